@@ -295,7 +295,7 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
 
 struct cpu_mark {
     struct report *report;
-    struct cluster *cluster; /* NULL = the cluster was not started by bench */
+    struct local_cluster *cluster; /* NULL = the cluster was not started by bench */
 };
 
 /* Called at the beginning and at the end of the measurement. */
@@ -309,7 +309,7 @@ static void mark_cpu(void *context, bool begins)
     if (!begins && mark->cluster != NULL) r->resident_bytes = cluster_resident_bytes(mark->cluster);
 }
 
-static int run_against(const struct cli *cli, const char *endpoints, struct cluster *cluster, struct report *r)
+static int run_against(const struct cli *cli, const char *endpoints, struct local_cluster *cluster, struct report *r)
 {
     char led_before[LOCKSTEP_NAME_BYTES_MAX], led_after[LOCKSTEP_NAME_BYTES_MAX];
     int rc = bench_look_at_cluster(cli, endpoints, r, &r->before, led_before);
@@ -365,7 +365,7 @@ static int run_own(const struct cli *cli, uint32_t nodes, struct report *r)
         .durability = cli->values[DURABILITY],
         .any_port = true,
     };
-    static struct cluster cluster; /* large */
+    static struct local_cluster cluster; /* large */
     uint32_t leader;
     rc = cluster_open(&options, &cluster, why);
     for (uint32_t i = 0; rc == 0 && i < cluster.count; i++) rc = cluster_start(&cluster, i);

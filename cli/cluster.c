@@ -91,7 +91,7 @@ static uint32_t any_ports(uint32_t nodes)
     return 0;
 }
 
-static int check_ports(const struct cluster *cluster, char why[CLUSTER_WHY_BYTES_MAX])
+static int check_ports(const struct local_cluster *cluster, char why[CLUSTER_WHY_BYTES_MAX])
 {
     for (uint32_t i = 0; i < cluster->count; i++) {
         const char *const addresses[] = {cluster->nodes[i].client, cluster->nodes[i].peer};
@@ -119,7 +119,7 @@ static void write_quoted(FILE *file, const char *text)
     fputc('"', file);
 }
 
-static int write_config(const struct cluster *cluster, const struct cluster_options *options,
+static int write_config(const struct local_cluster *cluster, const struct cluster_options *options,
                         char why[CLUSTER_WHY_BYTES_MAX])
 {
     /* Write to another name and rename the file when complete. */
@@ -147,7 +147,7 @@ fail:
 }
 
 /* Store the machine's name or absolute path: the configuration file is in another directory. */
-static int set_machine(struct cluster *cluster, const char *machine, char why[CLUSTER_WHY_BYTES_MAX])
+static int set_machine(struct local_cluster *cluster, const char *machine, char why[CLUSTER_WHY_BYTES_MAX])
 {
     size_t bytes = strlen(machine);
     bool is_path = strchr(machine, '/') != NULL || (bytes > 3 && strcmp(machine + bytes - 3, ".so") == 0);
@@ -167,7 +167,7 @@ static int set_machine(struct cluster *cluster, const char *machine, char why[CL
     return 0;
 }
 
-static void set_node(struct cluster *cluster, uint32_t at, const char *name, const char *client, const char *peer)
+static void set_node(struct local_cluster *cluster, uint32_t at, const char *name, const char *client, const char *peer)
 {
     struct cluster_node *node = &cluster->nodes[at];
     snprintf(node->name, sizeof node->name, "%s", name);
@@ -176,7 +176,8 @@ static void set_node(struct cluster *cluster, uint32_t at, const char *name, con
     text_to(node->log, sizeof node->log, "%s/%s.log", cluster->directory, node->name);
 }
 
-static int make_config(struct cluster *cluster, const struct cluster_options *options, char why[CLUSTER_WHY_BYTES_MAX])
+static int make_config(struct local_cluster *cluster, const struct cluster_options *options,
+                       char why[CLUSTER_WHY_BYTES_MAX])
 {
     cluster->count = options->nodes != 0 ? options->nodes : NODES_DEFAULT;
     if (options->durability != NULL && strcmp(options->durability, "fsync") != 0 &&
@@ -210,7 +211,7 @@ static const char *text_of(const struct config_value *table, const char *key)
 }
 
 /* Read the nodes from the existing file. `serve` checks the other settings. */
-static int read_nodes(struct cluster *cluster, const struct config *config, char why[CLUSTER_WHY_BYTES_MAX])
+static int read_nodes(struct local_cluster *cluster, const struct config *config, char why[CLUSTER_WHY_BYTES_MAX])
 {
     const struct config_value *nodes = config_find(config_root(config), "node");
     const char *machine = text_of(config_root(config), "machine");
@@ -232,7 +233,7 @@ static int read_nodes(struct cluster *cluster, const struct config *config, char
     return LOCKSTEP_EINVAL;
 }
 
-static int check_agrees(const struct cluster *cluster, const struct cluster_options *options,
+static int check_agrees(const struct local_cluster *cluster, const struct cluster_options *options,
                         char why[CLUSTER_WHY_BYTES_MAX])
 {
     if (options->nodes != 0 && options->nodes != cluster->count) {
@@ -248,7 +249,7 @@ static int check_agrees(const struct cluster *cluster, const struct cluster_opti
         return LOCKSTEP_EINVAL;
     }
     if (options->machine == NULL) return 0;
-    static struct cluster asked; /* too large for the stack */
+    static struct local_cluster asked; /* too large for the stack */
     int rc = set_machine(&asked, options->machine, why);
     if (rc != 0) return rc;
     if (strcmp(asked.machine, cluster->machine) == 0) return 0;
@@ -257,7 +258,7 @@ static int check_agrees(const struct cluster *cluster, const struct cluster_opti
     return LOCKSTEP_EINVAL;
 }
 
-int cluster_open(const struct cluster_options *options, struct cluster *ret, char why[CLUSTER_WHY_BYTES_MAX])
+int cluster_open(const struct cluster_options *options, struct local_cluster *ret, char why[CLUSTER_WHY_BYTES_MAX])
 {
     memset(ret, 0, sizeof *ret);
     bool made = mkdir(options->directory, 0777) == 0;
@@ -297,7 +298,7 @@ int cluster_open(const struct cluster_options *options, struct cluster *ret, cha
 
 /* Whether no node of the cluster has a log. Only then may a node found the cluster: an empty directory is not a lost
  * one. */
-static bool is_new(const struct cluster *cluster)
+static bool is_new(const struct local_cluster *cluster)
 {
     char path[sizeof cluster->directory + 32];
     uint32_t i = 0;
@@ -306,7 +307,7 @@ static bool is_new(const struct cluster *cluster)
     return i == cluster->count;
 }
 
-static void become_node(const struct cluster *cluster, const struct cluster_node *node, pid_t parent)
+static void become_node(const struct local_cluster *cluster, const struct cluster_node *node, pid_t parent)
 {
     char program[4096];
     ssize_t bytes = readlink("/proc/self/exe", program, sizeof program - 1);
@@ -331,7 +332,7 @@ static void become_node(const struct cluster *cluster, const struct cluster_node
     _exit(127);
 }
 
-int cluster_start(struct cluster *cluster, uint32_t at)
+int cluster_start(struct local_cluster *cluster, uint32_t at)
 {
     struct cluster_node *node = &cluster->nodes[at];
     lk_assert(node->pid == 0);
@@ -352,7 +353,7 @@ static void node_process_ended(struct cluster_node *node, int status)
     node->exit_code = WIFSIGNALED(status) ? -WTERMSIG(status) : WEXITSTATUS(status);
 }
 
-int cluster_reap(struct cluster *cluster)
+int cluster_reap(struct local_cluster *cluster)
 {
     for (uint32_t i = 0; i < cluster->count; i++) {
         struct cluster_node *node = &cluster->nodes[i];
@@ -364,7 +365,7 @@ int cluster_reap(struct cluster *cluster)
     return -1;
 }
 
-void cluster_kill(struct cluster *cluster, uint32_t at)
+void cluster_kill(struct local_cluster *cluster, uint32_t at)
 {
     struct cluster_node *node = &cluster->nodes[at];
     int status;
@@ -375,7 +376,7 @@ void cluster_kill(struct cluster *cluster, uint32_t at)
     node_process_ended(node, status);
 }
 
-int cluster_stop(struct cluster *cluster, int which, uint32_t timeout_ms)
+int cluster_stop(struct local_cluster *cluster, int which, uint32_t timeout_ms)
 {
     uint64_t until_ns = cli_now_ns() + timeout_ms * 1000000ull;
     int rc = 0;
@@ -404,7 +405,7 @@ int cluster_stop(struct cluster *cluster, int which, uint32_t timeout_ms)
     return rc;
 }
 
-int cluster_find(const struct cluster *cluster, const char *name_or_client)
+int cluster_find(const struct local_cluster *cluster, const char *name_or_client)
 {
     for (uint32_t i = 0; i < cluster->count; i++)
         if (strcmp(cluster->nodes[i].name, name_or_client) == 0 ||
@@ -413,7 +414,7 @@ int cluster_find(const struct cluster *cluster, const char *name_or_client)
     return -1;
 }
 
-void cluster_last_words(const struct cluster *cluster, uint32_t node, char *ret, size_t room)
+void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char *ret, size_t room)
 {
     char tail[2048];
     ssize_t bytes = 0;
@@ -433,7 +434,7 @@ void cluster_last_words(const struct cluster *cluster, uint32_t node, char *ret,
 /* --- waiting until the cluster takes commands --- */
 
 struct writable {
-    struct cluster *cluster;
+    struct local_cluster *cluster;
     int leader;
 };
 
@@ -448,7 +449,7 @@ static void cluster_status_came(void *context, const struct lockstep_result *res
 }
 
 /* Ask each node with its own client: a client with all endpoints would ask only one of them. */
-static int cluster_ask_all(struct cluster *cluster, struct lockstep_client **clients)
+static int cluster_ask_all(struct local_cluster *cluster, struct lockstep_client **clients)
 {
     struct writable writable = {.cluster = cluster, .leader = -1};
     for (uint32_t i = 0; i < cluster->count; i++) {
@@ -463,7 +464,7 @@ static int cluster_ask_all(struct cluster *cluster, struct lockstep_client **cli
     return writable.leader;
 }
 
-int cluster_wait_writable(struct cluster *cluster, uint32_t timeout_ms, uint32_t *ret_leader,
+int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, uint32_t *ret_leader,
                           char why[CLUSTER_WHY_BYTES_MAX])
 {
     struct lockstep_client *clients[CLUSTER_NODES_MAX] = {NULL};
@@ -512,7 +513,7 @@ static uint64_t cpu_ticks(pid_t pid)
     return user + system;
 }
 
-uint64_t cluster_cpu_ns(const struct cluster *cluster)
+uint64_t cluster_cpu_ns(const struct local_cluster *cluster)
 {
     uint64_t ticks = 0;
     for (uint32_t i = 0; i < cluster->count; i++)
@@ -520,7 +521,7 @@ uint64_t cluster_cpu_ns(const struct cluster *cluster)
     return ticks * (1000000000u / (uint64_t)sysconf(_SC_CLK_TCK));
 }
 
-uint64_t cluster_resident_bytes(const struct cluster *cluster)
+uint64_t cluster_resident_bytes(const struct local_cluster *cluster)
 {
     uint64_t bytes = 0;
     for (uint32_t i = 0; i < cluster->count; i++) {

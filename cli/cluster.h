@@ -37,7 +37,7 @@ struct cluster_node {
     uint32_t lives;
 };
 
-struct cluster {
+struct local_cluster {
     char directory[4096];
     char config[4200];
     char machine[4096];
@@ -51,36 +51,36 @@ struct cluster {
  * process.
  * why     on error `what: why; what to do`
  * EINVAL: the options are wrong or differ from the existing cluster · EEXIST: a port is in use · EIO, ENOMEM */
-int cluster_open(const struct cluster_options *options, struct cluster *ret, char why[CLUSTER_WHY_BYTES_MAX]);
+int cluster_open(const struct cluster_options *options, struct local_cluster *ret, char why[CLUSTER_WHY_BYTES_MAX]);
 
 /* Start a node that is not running. LOCKSTEP_EIO: fork or exec failed */
-int cluster_start(struct cluster *cluster, uint32_t node);
+int cluster_start(struct local_cluster *cluster, uint32_t node);
 
 /* Collect children that have ended. ret  the number of a node that has ended since the last call, or -1 */
-int cluster_reap(struct cluster *cluster);
+int cluster_reap(struct local_cluster *cluster);
 
 /* Kill a node with SIGKILL and wait for the end of the process. */
-void cluster_kill(struct cluster *cluster, uint32_t node);
+void cluster_kill(struct local_cluster *cluster, uint32_t node);
 
 /* Send SIGTERM to a node, or to all (-1), and wait until they have ended. After timeout_ms, send SIGKILL.
  * ret  0; LOCKSTEP_ETIMEDOUT: a node had to be killed; LOCKSTEP_EIO: a node ended with an exit code other than 0 */
-int cluster_stop(struct cluster *cluster, int node, uint32_t timeout_ms);
+int cluster_stop(struct local_cluster *cluster, int node, uint32_t timeout_ms);
 
 /* Poll until a leader has committed a block of its own term: from then on the cluster takes commands.
  * ret_leader  the leader's number
  * ETIMEDOUT · EIO: a node ended meanwhile; why has its last log line */
-int cluster_wait_writable(struct cluster *cluster, uint32_t timeout_ms, uint32_t *ret_leader,
+int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, uint32_t *ret_leader,
                           char why[CLUSTER_WHY_BYTES_MAX]);
 
 /* The number of the node with this name or client address; -1 = none. */
-int cluster_find(const struct cluster *cluster, const char *name_or_client);
+int cluster_find(const struct local_cluster *cluster, const char *name_or_client);
 
 /* The last line in the node's log file. */
-void cluster_last_words(const struct cluster *cluster, uint32_t node, char *ret, size_t room);
+void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char *ret, size_t room);
 
 /* Processor time of all running nodes since each started, and their resident memory now. From /proc. */
-uint64_t cluster_cpu_ns(const struct cluster *cluster);
-uint64_t cluster_resident_bytes(const struct cluster *cluster);
+uint64_t cluster_cpu_ns(const struct local_cluster *cluster);
+uint64_t cluster_resident_bytes(const struct local_cluster *cluster);
 
 /* Create a directory under `parent`. NULL: $TMPDIR, else /var/tmp, which is rarely in memory.
  * ret  0, EIO */

@@ -37,7 +37,7 @@ static const struct cli_flag flags[] = {
 
 struct demo {
     const struct cli *cli;
-    struct cluster cluster;
+    struct local_cluster cluster;
     struct demo_load *load;
     struct members members;
     uint64_t total;
@@ -111,7 +111,7 @@ static int ask_members(struct demo *demo)
 
 static int demo_start(struct demo *demo)
 {
-    struct cluster *cluster = &demo->cluster;
+    struct local_cluster *cluster = &demo->cluster;
     char why[CLUSTER_WHY_BYTES_MAX];
     int rc = 0;
     for (uint32_t i = 0; rc == 0 && i < cluster->count; i++) rc = cluster_start(cluster, i);
@@ -360,7 +360,7 @@ static int read_log(struct demo *demo, uint32_t node, struct log_extent *ret)
 
 static int read_logs(struct demo *demo)
 {
-    struct cluster *cluster = &demo->cluster;
+    struct local_cluster *cluster = &demo->cluster;
     int rc = cluster_stop(cluster, -1, DEMO_STOP_MS);
     if (rc != 0) return untrue(demo, "a node did not end in order on SIGTERM: %s", lockstep_error_text(rc));
     demo_say(demo, "all nodes have ended in order");

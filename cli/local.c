@@ -45,7 +45,7 @@ static void event(const struct cli *cli, const char *what, const struct cluster_
     (void)cli;
 }
 
-static int local_start_node(const struct cli *cli, struct cluster *cluster, uint32_t at)
+static int local_start_node(const struct cli *cli, struct local_cluster *cluster, uint32_t at)
 {
     int rc = cluster_start(cluster, at);
     struct cluster_node *node = &cluster->nodes[at];
@@ -57,7 +57,7 @@ static int local_start_node(const struct cli *cli, struct cluster *cluster, uint
     return EXIT_OK;
 }
 
-static void print_ready(const struct cli *cli, const struct cluster *cluster, uint32_t leader, uint64_t took_ns)
+static void print_ready(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader, uint64_t took_ns)
 {
     if (cli->json) {
         struct json json = json_to(stdout);
@@ -82,7 +82,7 @@ static void print_ready(const struct cli *cli, const struct cluster *cluster, ui
     fflush(stdout);
 }
 
-static void print_end(const struct cli *cli, const struct cluster *cluster, uint32_t at, const char *next)
+static void print_end(const struct cli *cli, const struct local_cluster *cluster, uint32_t at, const char *next)
 {
     const struct cluster_node *node = &cluster->nodes[at];
     if (cli->json) {
@@ -104,7 +104,7 @@ static bool is_hopeless(const struct cluster_node *node)
     return node->exit_code == EXIT_USAGE || node->exit_code == EXIT_DIVERGED;
 }
 
-static int local_watch(const struct cli *cli, struct cluster *cluster, int signals)
+static int local_watch(const struct cli *cli, struct local_cluster *cluster, int signals)
 {
     bool restart = cli->values[NO_RESTART] == NULL;
     bool is_due[CLUSTER_NODES_MAX] = {false}; /* to be started again */
@@ -135,14 +135,14 @@ static int local_watch(const struct cli *cli, struct cluster *cluster, int signa
 }
 
 /* If a node failed because of its configuration or data, its exit code is that of the command. */
-static int local_exit_code(const struct cluster *cluster)
+static int local_exit_code(const struct local_cluster *cluster)
 {
     for (uint32_t i = 0; i < cluster->count; i++)
         if (cluster->nodes[i].pid == 0 && is_hopeless(&cluster->nodes[i])) return cluster->nodes[i].exit_code;
     return EXIT_FAILED;
 }
 
-static int run_cluster(const struct cli *cli, struct cluster *cluster, int signals)
+static int run_cluster(const struct cli *cli, struct local_cluster *cluster, int signals)
 {
     if (!cli->json)
         printf("%" PRIu32 " %s on this host, machine %s, in %s%s\n", cluster->count,
@@ -178,7 +178,7 @@ static int local_run(struct cli *cli)
         .durability = cli->values[DURABILITY],
         .port = (uint32_t)port,
     };
-    static struct cluster cluster; /* large */
+    static struct local_cluster cluster; /* large */
     char why[CLUSTER_WHY_BYTES_MAX];
     rc = cluster_open(&options, &cluster, why);
     if (rc == LOCKSTEP_EINVAL || rc == LOCKSTEP_EEXIST) return cli_fail(cli, EXIT_USAGE, "local", "", "%s", why);

@@ -30,7 +30,7 @@ struct loop {
     struct loop_owner owner;
     struct node_env env;
     struct threads *threads;
-    struct log *log;
+    struct diagnostics *log;
     unsigned stops;
     _Atomic bool asleep, woken;
 };
@@ -69,7 +69,7 @@ static uint64_t env_random(void *context)
     return value;
 }
 
-static void env_wake(void *context, enum node_part part)
+static void env_wake(void *context, enum node_thread part)
 {
     struct loop *loop = context;
     if (part != NODE_LOOP) {
@@ -90,7 +90,7 @@ static bool env_pause(void *context, uint64_t ns)
 static void env_log(void *context, enum node_log_level level, const char *part, const char *text)
 {
     struct loop *loop = context;
-    log_line(loop->log, level, part, text);
+    diagnostics_line(loop->log, level, part, text);
 }
 
 /* --- the round --- */
@@ -134,7 +134,7 @@ static void signalled(uv_signal_t *signal, int number)
 
 /* --- open, run, close --- */
 
-int loop_open(struct log *log, struct loop **ret)
+int loop_open(struct diagnostics *log, struct loop **ret)
 {
     struct loop *loop = calloc(1, sizeof *loop);
     if (loop == NULL) return LOCKSTEP_ENOMEM;

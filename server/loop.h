@@ -8,8 +8,8 @@
 
 #include <uv.h>
 
-#include "server/log.h"
-#include "server/node_env.h"
+#include "server/diagnostics.h"
+#include "server/node/node_env.h"
 #include "server/threads.h"
 
 struct loop;
@@ -23,7 +23,7 @@ struct loop_owner {
 };
 
 /* Allocates. ENOMEM, EIO (no epoll, no eventfd). */
-int loop_open(struct log *log, struct loop **ret);
+int loop_open(struct diagnostics *log, struct loop **ret);
 uv_loop_t *loop_uv(struct loop *loop);
 /* Valid until loop_close. Wake-ups for parts are dropped until their threads run: each thread begins by looking for
  * work. */

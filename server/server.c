@@ -27,7 +27,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
-#include "server/front.h"
+#include "server/front/front.h"
 #include "server/loop.h"
 #include "transport/fault.h"
 #include "transport/local.h"
@@ -40,7 +40,7 @@ enum { STOP_MS = 8000, FILES_BESIDES_CONNECTIONS = 256 };
 struct server {
     struct server_options options; /* a copy, with plugin, disk and kv filled in */
     struct plugin plugin;
-    struct log *log;
+    struct diagnostics *log;
     struct loop *loop;
     struct front *front;
     struct node *node;
@@ -100,8 +100,8 @@ static int server_exit_code(int error)
 
 _Noreturn static void end_failed(struct server *server, int error, const char *why)
 {
-    log_format(server->log, NODE_LOG_ERROR, "server", "the node ends: %s", why);
-    log_close(server->log);
+    diagnostics_format(server->log, NODE_LOG_ERROR, "server", "the node ends: %s", why);
+    diagnostics_close(server->log);
     /* In a running node EINVAL is no usage error: the machine reported FATAL. */
     _exit(error == LOCKSTEP_ECORRUPT ? SERVER_EXIT_DAMAGED : SERVER_EXIT_FAILED);
 }
@@ -109,7 +109,7 @@ _Noreturn static void end_failed(struct server *server, int error, const char *w
 static void stop_begin(struct server *server, const char *why)
 {
     const struct node_env *env = loop_env(server->loop);
-    log_format(server->log, NODE_LOG_INFO, "server", "stopping: %s", why);
+    diagnostics_format(server->log, NODE_LOG_INFO, "server", "stopping: %s", why);
     server->stopping = true;
     server->stop_deadline_ns = env->now_ns(env->context) + STOP_MS * UINT64_C(1000000);
     node_stop(server->node);
@@ -126,9 +126,9 @@ static uint64_t server_turn(void *context)
     if (failed != 0) end_failed(server, failed, why);
     uint64_t deadline = node_deadline_ns(server->node);
     if (!server->stopping && node_removed(server->node)) {
-        log_line(server->log, NODE_LOG_WARN, "server",
-                 "this node was removed from its cluster and has nothing to do any "
-                 "more: its data directory may be deleted");
+        diagnostics_line(server->log, NODE_LOG_WARN, "server",
+                         "this node was removed from its cluster and has nothing to do any "
+                         "more: its data directory may be deleted");
         stop_begin(server, "removed");
     }
     if (!server->stopping && server->recover_id != 0)
@@ -136,7 +136,8 @@ static uint64_t server_turn(void *context)
     if (!server->stopping) return deadline;
     const struct node_env *env = loop_env(server->loop);
     bool late = env->now_ns(env->context) >= server->stop_deadline_ns;
-    if (late) log_line(server->log, NODE_LOG_WARN, "server", "not everything finished in time: stopping anyway");
+    if (late)
+        diagnostics_line(server->log, NODE_LOG_WARN, "server", "not everything finished in time: stopping anyway");
     if (late || (node_drained(server->node) && front_drained(server->front))) loop_end(server->loop);
     return deadline < server->stop_deadline_ns ? deadline : server->stop_deadline_ns;
 }
@@ -147,7 +148,7 @@ static void server_stop_signal(void *context, unsigned count)
     const struct node_env *env = loop_env(server->loop);
     server->signalled = true;
     if (count > 1) {
-        log_line(server->log, NODE_LOG_WARN, "server", "second signal: stopping at once");
+        diagnostics_line(server->log, NODE_LOG_WARN, "server", "second signal: stopping at once");
         server->stop_deadline_ns = env->now_ns(env->context);
         return;
     }
@@ -162,19 +163,19 @@ static uint64_t begin_recover(void *context)
     return server->recover_id;
 }
 
-static uint64_t server_part_work(void *context, enum node_part part)
+static uint64_t server_part_work(void *context, enum node_thread part)
 {
     return node_work(context, part);
 }
 
 static void report_transport(void *context, const char *text)
 {
-    log_line(context, NODE_LOG_WARN, "transport", text);
+    diagnostics_line(context, NODE_LOG_WARN, "transport", text);
 }
 
 static void front_log(void *context, enum node_log_level level, const char *part, const char *text)
 {
-    log_line(context, level, part, text);
+    diagnostics_line(context, level, part, text);
 }
 
 /* --- opening the parts; each fills `why` with a message for the user --- */
@@ -315,8 +316,8 @@ static int peer_port_open(struct server *server, char *why, size_t why_room)
     fault.inner = server->transport;
     rc = fault_open(&fault, &server->transport, why, why_room);
     if (rc == 0)
-        log_format(server->log, NODE_LOG_WARN, "transport", "faults are injected, shared memory is off: rules=%s",
-                   o->faults);
+        diagnostics_format(server->log, NODE_LOG_WARN, "transport",
+                           "faults are injected, shared memory is off: rules=%s", o->faults);
     return rc;
 }
 
@@ -358,7 +359,7 @@ static int failed_to_start(struct server *server, int code, const char *why)
     parts_close(server);
     /* Removes only an empty folder, which may be the mount point of a missing disk. */
     if (server->journal_folder_made) (void)rmdir(server->options.node.journal_directory);
-    log_close(server->log);
+    diagnostics_close(server->log);
     (void)fprintf(stderr, "lockstep: %s\n", why);
     free(server);
     return code;
@@ -372,7 +373,7 @@ static int parts_open_again(struct server *server, char *why, size_t why_room)
 {
     int rc = parts_open(server, why, why_room);
     while (rc == LOCKSTEP_ENOSPC) {
-        log_format(server->log, NODE_LOG_WARN, "server", "the node opens again when there is space: %s", why);
+        diagnostics_format(server->log, NODE_LOG_WARN, "server", "the node opens again when there is space: %s", why);
         parts_close(server);
         (void)sleep(1);
         rc = parts_open(server, why, why_room);
@@ -394,13 +395,13 @@ static int server_recover(struct server *server, char *why, size_t why_room)
     parts_close(server);
     if (rc == 0) rc = epoch_recover(&options, &result, why, why_room);
     if (rc != 0)
-        log_format(server->log, NODE_LOG_WARN, "server",
-                   "the recovery did not finish, the node opens with its directory as it is: %s", why);
+        diagnostics_format(server->log, NODE_LOG_WARN, "server",
+                           "the recovery did not finish, the node opens with its directory as it is: %s", why);
     else
-        log_format(server->log, NODE_LOG_WARN, "server",
-                   "recovered: cluster=%s id=%016llx member=%016llx last=%llu: this node is its only member",
-                   result.birth.cluster, (unsigned long long)result.configuration.configuration.cluster_id,
-                   (unsigned long long)result.member_id, (unsigned long long)result.last.index);
+        diagnostics_format(server->log, NODE_LOG_WARN, "server",
+                           "recovered: cluster=%s id=%016llx member=%016llx last=%llu: this node is its only member",
+                           result.birth.cluster, (unsigned long long)result.configuration.configuration.cluster_id,
+                           (unsigned long long)result.member_id, (unsigned long long)result.last.index);
     return parts_open_again(server, why, why_room);
 }
 
@@ -417,14 +418,15 @@ int server_run(const struct server_options *options)
     const char *debug = getenv("LOCKSTEP_DEBUG");
     server->options.connections_max = process_prepare(options->connections_max);
 
-    int rc = log_open(o->members[o->self].name, STDERR_FILENO, debug != NULL && *debug != 0, &server->log);
+    int rc = diagnostics_open(o->members[o->self].name, STDERR_FILENO, debug != NULL && *debug != 0, &server->log);
     if (rc != 0) return failed_to_start(server, server_exit_code(rc), why);
     if (server->options.connections_max < options->connections_max)
-        log_format(server->log, NODE_LOG_WARN, "server",
-                   "%u clients at a time, not %u: this process may open too few files; raise its limit (ulimit -n, "
-                   "LimitNOFILE= of "
-                   "systemd) or lower limits.connections",
-                   server->options.connections_max, options->connections_max);
+        diagnostics_format(
+            server->log, NODE_LOG_WARN, "server",
+            "%u clients at a time, not %u: this process may open too few files; raise its limit (ulimit -n, "
+            "LimitNOFILE= of "
+            "systemd) or lower limits.connections",
+            server->options.connections_max, options->connections_max);
     rc = machine_open(server, why, sizeof why);
     if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM)
         return failed_to_start(server, SERVER_EXIT_FAILED, why);
@@ -435,9 +437,9 @@ int server_run(const struct server_options *options)
             plugin_copy_undo(&server->plugin); /* a refused directory stays as it was */
         return failed_to_start(server, server_exit_code(rc), why);
     }
-    log_format(server->log, NODE_LOG_INFO, "server", "started: cluster=%s client=%s peer=%s machine=%s/%s data=%s",
-               o->cluster, options->listen_client, options->listen_peer, server->plugin.name, server->plugin.version,
-               o->data_directory);
+    diagnostics_format(
+        server->log, NODE_LOG_INFO, "server", "started: cluster=%s client=%s peer=%s machine=%s/%s data=%s", o->cluster,
+        options->listen_client, options->listen_peer, server->plugin.name, server->plugin.version, o->data_directory);
 
     const struct loop_owner owner = {.context = server, .turn = server_turn, .stop = server_stop_signal};
     for (;;) {
@@ -446,9 +448,9 @@ int server_run(const struct server_options *options)
         rc = server_recover(server, why, sizeof why);
         if (rc != 0) end_failed(server, rc, why);
     }
-    log_line(server->log, NODE_LOG_INFO, "server", "stopped");
+    diagnostics_line(server->log, NODE_LOG_INFO, "server", "stopped");
     parts_close(server);
-    log_close(server->log);
+    diagnostics_close(server->log);
     free(server);
     return SERVER_EXIT_OK;
 }

@@ -13,7 +13,7 @@
 
 struct thread {
     struct threads *threads;
-    enum node_part part;
+    enum node_thread part;
     struct park park;
     pthread_t id;
 };
@@ -23,7 +23,7 @@ struct threads {
     void *context;
     _Atomic bool ending;
     unsigned started; /* the threads of all parts below this number run, except NODE_LOOP */
-    struct thread thread[NODE_PARTS];
+    struct thread thread[NODE_THREADS];
 };
 
 enum { SNAPSHOTS_NICE = 10 }; /* snapshots are long work that is not urgent: other threads get the processor first */
@@ -49,19 +49,19 @@ static void *threads_run(void *context)
 
 int threads_open(threads_work *work, void *context, struct threads **ret)
 {
-    static const char *const names[NODE_PARTS] = {[NODE_JOURNAL] = "ls-journal",
-                                                  [NODE_LOG] = "ls-log-lmdb",
-                                                  [NODE_MACHINE] = "ls-machine",
-                                                  [NODE_CONTROL] = "ls-control",
-                                                  [NODE_SNAPSHOTS] = "ls-snapshots"};
+    static const char *const names[NODE_THREADS] = {[NODE_JOURNAL] = "ls-journal",
+                                                    [NODE_LOG] = "ls-log-lmdb",
+                                                    [NODE_MACHINE] = "ls-machine",
+                                                    [NODE_CONTROL] = "ls-control",
+                                                    [NODE_SNAPSHOTS] = "ls-snapshots"};
     struct threads *threads = calloc(1, sizeof *threads);
     if (threads == NULL) return LOCKSTEP_ENOMEM;
     threads->work = work;
     threads->context = context;
-    for (enum node_part part = NODE_LOOP; part < NODE_PARTS; part++) park_open(&threads->thread[part].park);
+    for (enum node_thread part = NODE_LOOP; part < NODE_THREADS; part++) park_open(&threads->thread[part].park);
     *ret = threads; /* set before the threads run, because they may wake each other */
     threads->started = NODE_LOOP + 1;
-    for (enum node_part part = NODE_LOOP + 1; part < NODE_PARTS; part++) {
+    for (enum node_thread part = NODE_LOOP + 1; part < NODE_THREADS; part++) {
         struct thread *thread = &threads->thread[part];
         thread->threads = threads;
         thread->part = part;
@@ -88,9 +88,9 @@ void threads_close(struct threads *threads)
     free(threads);
 }
 
-void threads_wake(struct threads *threads, enum node_part part)
+void threads_wake(struct threads *threads, enum node_thread part)
 {
     lk_assert(part > NODE_LOOP);
-    lk_assert(part < NODE_PARTS);
+    lk_assert(part < NODE_THREADS);
     park_wake(&threads->thread[part].park);
 }

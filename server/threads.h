@@ -8,12 +8,12 @@
 
 #include <stdbool.h>
 
-#include "server/node_env.h"
+#include "server/node/node_env.h"
 
 struct threads;
 
 /* The work of a part; contract as node_work(). */
-typedef uint64_t threads_work(void *context, enum node_part part);
+typedef uint64_t threads_work(void *context, enum node_thread part);
 
 /* Start all threads. Each calls work once before its first sleep. Allocates. ENOMEM. */
 int threads_open(threads_work *work, void *context, struct threads **ret);
@@ -24,6 +24,6 @@ void threads_close(struct threads *threads);
 bool threads_end(const struct threads *threads);
 
 /* Wake a part's thread. part  any but NODE_LOOP. Thread: any. */
-void threads_wake(struct threads *threads, enum node_part part);
+void threads_wake(struct threads *threads, enum node_thread part);
 
 #endif

@@ -4,7 +4,7 @@
 
   T1  A file includes only what the table FOLDERS gives its folder, written from the tree's root.
   T2  Each library has one home (HOMES); a header that is neither known there nor the system's is refused.
-  T3  The consensus core includes nothing that reaches outside itself; server/node*.[ch] neither loop nor threads.
+  T3  The consensus core includes nothing that reaches outside itself; server/node/ neither loop nor threads.
   T4  Each folder has a README.md.
   T5  No file is longer than LINES_MAX, and text is clean: UTF-8, LF, no blanks at line ends, a licence line in sources.
   T6  No file speaks of a machine's paths or of work left for later.
@@ -31,6 +31,8 @@ FOLDERS = {
     "transport": ["base/", "proto/", "raft/message.h", "storage/ring.h", "storage/log.h"],
     "statemachine/machines": ["lockstep/"],
     "statemachine": ["base/", "lockstep/", "proto/block.h", "storage/configuration.h", "storage/ring.h", "storage/log.h"],
+    "server/node": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
+    "server/front": ["lockstep/", "base/", "proto/", "storage/", "transport/", "statemachine/", "server/node/node.h"],
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "client": ["lockstep/", "base/", "proto/"],
     "cli": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/", "client/"],
@@ -114,8 +116,8 @@ def includes(path, text, known):
                 yield number, f'"{header}" is not written from the root'
         if path.startswith("raft/") and quote == "<" and header not in CORE_SYSTEM:
             yield number, f"raft/ computes and nothing else, <{header}> reaches outside; hand it in as an event"
-        if re.match(r"server/node[^/]*\.[ch]$", path) and header.startswith(NODE_NEVER):
-            yield number, f"server/node*.[ch] is run by the simulator too, without <{header}>; put it beside the node"
+        if folder == "server/node" and header.startswith(NODE_NEVER):
+            yield number, f"server/node/ is run by the simulator too, without <{header}>; put it beside the node"
         if path.startswith("statemachine/machines/") and quote == "<" and header[:-2] not in C_LIBRARY:
             yield number, f"a machine is deterministic: <{header}> is not of the C library; take it from the host"
 
@@ -223,8 +225,8 @@ def self_test():
     clean = {f"{folder.split('/')[0]}/README.md": "what lives here\n" for folder in FOLDERS}
     for path, lines in {
         "raft/raft.c": '#include "raft/raft.h"\n#include "base/ids.h"\n#include "lockstep/errors.h"\n#include <stdint.h>\n',
-        "server/loop.c": '#include "server/node.h"\n#include <uv.h>\n#include <pthread.h>\n#include "storage/disk.h"\n',
-        "server/node.c": '#include "transport/transport.h"\n#include <string.h>\n',
+        "server/loop.c": '#include "server/node/node.h"\n#include <uv.h>\n#include <pthread.h>\n#include "storage/disk.h"\n',
+        "server/node/node.c": '#include "transport/transport.h"\n#include <string.h>\n',
         "storage/kv.c": '#include "proto/block.h"\n#include <lmdb.h>\n#include <sys/uio.h>\n',
         "include/lockstep/machine.h": '#include "lockstep/errors.h"\n#include <stdint.h>\n',
         "statemachine/machines/kv.c": '#include "lockstep/machine.h"\n#include <string.h>\n',
@@ -235,7 +237,7 @@ def self_test():
         clean[path] = spdx + lines
     violations = [
         ("raft/a.c", '#include "storage/ring.h"', "raft/ may not include"),
-        ("raft/a.c", '#  include "server/node.h"', "raft/ may not include"),
+        ("raft/a.c", '#  include "server/node/node.h"', "raft/ may not include"),
         ("raft/a.c", "#include <time.h>", "reaches outside"),
         ("raft/a.c", "#include <stdlib.h>", "reaches outside"),
         ("base/a.c", '#include "raft/raft.h"', "base/ may not include"),
@@ -243,18 +245,18 @@ def self_test():
         ("storage/a.c", '#include "ring.h"', "not written from the root"),
         ("transport/a.c", '#include "storage/journal.h"', "transport/ may not include"),
         ("transport/a.c", '#include "raft/raft.h"', "transport/ may not include"),
-        ("statemachine/a.c", '#include "server/node.h"', "statemachine/ may not include"),
+        ("statemachine/a.c", '#include "server/node/node.h"', "statemachine/ may not include"),
         ("statemachine/machines/a.c", '#include "base/assert.h"', "machines/ may not include"),
         ("statemachine/machines/a.c", "#include <pthread.h>", "a machine is deterministic"),
         ("include/lockstep/a.h", '#include "base/ids.h"', "may not include"),
-        ("client/a.c", '#include "server/node.h"', "client/ may not include"),
+        ("client/a.c", '#include "server/node/node.h"', "client/ may not include"),
         ("client/a.c", "#include <uv.h>", "<uv.h> lives in"),
         ("cli/a.c", "#include <uv.h>", "<uv.h> lives in"),
         ("server/a.c", "#include <nghttp2/nghttp2.h>", "lives in proto/"),
         ("server/a.c", "#include <lmdb.h>", "lives in storage/"),
         ("server/a.c", '#include "client/client.h"', "server/ may not include"),
-        ("server/node_a.c", "#include <uv.h>", "run by the simulator too"),
-        ("server/node.h", "#include <pthread.h>", "run by the simulator too"),
+        ("server/node/a.c", "#include <uv.h>", "run by the simulator too"),
+        ("server/node/node.h", "#include <pthread.h>", "run by the simulator too"),
         ("statemachine/host.c", "#include <dlfcn.h>", "lives in statemachine/plugin.c"),
         ("proto/a.c", "#include <check.h>", "lives in tests/"),
         ("proto/a.c", "#include <zlib.h>", "a library without a home"),

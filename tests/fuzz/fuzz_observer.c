@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* fuzz_observer.c - what processes of this host may say to a node: hellos, questions and what is neither, and anything in the
- * slots that they write. All that the node does with it is real: the packets' readers, transport/local.c, node_observers.c
+ * slots that they write. All that the node does with it is real: the packets' readers, transport/local.c, observers.c
  * and a log that holds compacted, small and large blocks. Here are the door (transport/local_link.h) and a count of what is
  * owed: each question that was taken is answered exactly once, to who asked it, with what the log holds. */
 #include <stdlib.h>
@@ -10,7 +10,7 @@
 #include "base/assert.h"
 #include "lockstep/errors.h"
 #include "proto/ring_reader.h"
-#include "server/node_internal.h"
+#include "server/node/core.h"
 #include "tests/fuzz/input.h"
 #include "tests/support/cluster.h"
 #include "transport/local.h"

@@ -22,7 +22,7 @@
 
 #include "base/assert.h"
 #include "lockstep/client.h"
-#include "server/node_internal.h"
+#include "server/node/core.h"
 #include "storage/table.h"
 #include "tests/sim/world.h"
 
@@ -448,7 +448,7 @@ static void note_role(struct member *m)
 
 void checks_dies(struct member *m)
 {
-    if (m->node->birth.old_cluster_id != 0) checks_wiped(m); /* its new id stood in memory alone: node_restarts.c */
+    if (m->node->birth.old_cluster_id != 0) checks_wiped(m); /* its new id stood in memory alone: restarts.c */
     if (m->node->raft == NULL) return;
     struct raft_status status;
     raft_status_read(m->node->raft, &status);

@@ -11,7 +11,7 @@
 
 #include "base/ids.h"
 #include "lockstep/errors.h"
-#include "server/node_internal.h"
+#include "server/node/core.h"
 #include "storage/boot.h"
 #include "storage/frame.h"
 #include "tests/sim/world.h"

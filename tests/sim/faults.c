@@ -119,7 +119,7 @@ static bool anybody_stands_still(const struct world *world)
     return false;
 }
 
-static void slow(struct world *world, unsigned i, enum node_part part)
+static void slow(struct world *world, unsigned i, enum node_thread part)
 {
     uint64_t ns = length(world);
     trace_event(&world->trace, world->now_ns, i, TRACE_SLOW, part, ns / SIM_MS);
@@ -250,7 +250,7 @@ static void happen(struct world *world, enum plan_fault kind)
         break;
     case FAULT_TURN: stop_turns(world, i, length(world)); break;
     case FAULT_SLOW_DISK: slow(world, i, NODE_JOURNAL); break;
-    case FAULT_SLOW_PART: slow(world, i, NODE_LOG + (enum node_part)random_below(&world->random, 3)); break;
+    case FAULT_SLOW_PART: slow(world, i, NODE_LOG + (enum node_thread)random_below(&world->random, 3)); break;
     case FAULT_WALL_CLOCK: {
         int64_t jump = (int64_t)random_below(&world->random, 20 * SIM_S) - (int64_t)(10 * SIM_S);
         if (random_chance(&world->random, 1, 16)) jump = INT64_C(10000) * 3600 * (int64_t)SIM_S; /* more than a year */
@@ -324,7 +324,7 @@ static void mend(struct world *world, struct member *m)
     sim_disk_power_cut_after(m->disk, UINT64_MAX - sim_disk_operations(m->disk));
     if (m->flush_failed_ns == 0) sim_disk_fail_flush_after(m->disk, UINT64_MAX);
     m->turn_stops_ns = 0;
-    for (unsigned part = 0; part < NODE_PARTS; part++) m->blocked_ns[part] = world->now_ns;
+    for (unsigned part = 0; part < NODE_THREADS; part++) m->blocked_ns[part] = world->now_ns;
     if (m->node == NULL && m->restart_ns > world->now_ns + SIM_S)
         m->restart_ns = world->now_ns + random_below(&world->random, SIM_S);
 }

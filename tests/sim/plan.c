@@ -55,7 +55,7 @@ static void plan_delays(struct sim_plan *plan, struct random *r)
     plan->delay_ns_max = plan->delay_ns_min + spread(r, 10 * SIM_US, plan->election_timeout_ns / 8);
     if (random_chance(r, 1, 2)) plan->loss_per_1000 = (uint32_t)spread(r, 1, 100);
     if (random_chance(r, 1, 2)) plan->duplicate_per_1000 = (uint32_t)spread(r, 1, 100);
-    for (unsigned part = 0; part < NODE_PARTS; part++) {
+    for (unsigned part = 0; part < NODE_THREADS; part++) {
         plan->work_ns_min[part] = spread(r, SIM_US, 50 * SIM_US);
         plan->work_ns_max[part] = plan->work_ns_min[part] + spread(r, SIM_US, 500 * SIM_US);
     }

@@ -9,7 +9,7 @@
 #include <stdio.h>
 
 #include "base/random.h"
-#include "server/node_env.h"
+#include "server/node/node_env.h"
 #include "statemachine/sessions.h"
 #include "storage/configuration.h"
 
@@ -62,10 +62,10 @@ struct sim_plan {
     uint64_t election_timeout_ns, heartbeat_ns;
     uint64_t delay_ns_min, delay_ns_max;
     uint32_t loss_per_1000, duplicate_per_1000;
-    uint64_t work_ns_min[NODE_PARTS], work_ns_max[NODE_PARTS]; /* from a wake-up to the work's end */
-    uint64_t fault_ns[FAULTS];                                 /* enum plan_fault: mean time between two */
-    uint64_t fault_length_ns_max;                              /* of pauses, cuts, slowness; and until a restart */
-    uint32_t drift_ppm_max;                                    /* of a node's clock; leases bear 5 % */
+    uint64_t work_ns_min[NODE_THREADS], work_ns_max[NODE_THREADS]; /* from a wake-up to the work's end */
+    uint64_t fault_ns[FAULTS];                                     /* enum plan_fault: mean time between two */
+    uint64_t fault_length_ns_max;                                  /* of pauses, cuts, slowness; and until a restart */
+    uint32_t drift_ppm_max;                                        /* of a node's clock; leases bear 5 % */
     bool lease_reads;
     bool
         keeps_word; /* every start has --bootstrap, as a service file may say it; else only while there is no cluster */

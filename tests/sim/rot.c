@@ -10,7 +10,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "server/node_internal.h"
+#include "server/node/core.h"
 #include "storage/frame.h"
 #include "storage/snapshot_file.h"
 #include "storage/table.h"

@@ -12,7 +12,7 @@
 #include <stdint.h>
 
 #include "base/random.h"
-#include "server/node.h"
+#include "server/node/node.h"
 #include "tests/sim/linearizable.h"
 #include "tests/sim/plan.h"
 

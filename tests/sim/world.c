@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "server/node_internal.h"
+#include "server/node/core.h"
 
 enum { STEPS_WITHOUT_TIME_MAX = 100000 };
 
@@ -76,7 +76,7 @@ static uint64_t env_random(void *context)
     return random_u64(&m->world->random);
 }
 
-void world_wake(struct member *m, enum node_part part)
+void world_wake(struct member *m, enum node_thread part)
 {
     const struct sim_plan *plan = &m->world->plan;
     if (m->due_ns[part] <= m->world->now_ns + plan->work_ns_min[part]) return;
@@ -85,7 +85,7 @@ void world_wake(struct member *m, enum node_part part)
     if (at < m->due_ns[part]) m->due_ns[part] = at;
 }
 
-static void env_wake(void *context, enum node_part part)
+static void env_wake(void *context, enum node_thread part)
 {
     world_wake(context, part);
 }
@@ -305,7 +305,7 @@ static int member_open(struct member *m, char why[NODE_WHY_BYTES_MAX])
 {
     struct world *world = m->world;
     m->restart_ns = SIM_NEVER;
-    for (unsigned part = 0; part < NODE_PARTS; part++) {
+    for (unsigned part = 0; part < NODE_THREADS; part++) {
         m->due_ns[part] = SIM_NEVER;
         m->blocked_ns[part] = 0;
     }
@@ -458,7 +458,7 @@ unsigned world_leader(const struct member *m)
     return name[0] == 'n' ? (unsigned)(name[1] - '1') : SIM_NODES_MAX;
 }
 
-void world_block(struct world *world, unsigned i, enum node_part part, uint64_t ns)
+void world_block(struct world *world, unsigned i, enum node_thread part, uint64_t ns)
 {
     struct member *m = &world->members[i];
     if (m->blocked_ns[part] < world->now_ns + ns) m->blocked_ns[part] = world->now_ns + ns;
@@ -466,7 +466,7 @@ void world_block(struct world *world, unsigned i, enum node_part part, uint64_t 
 
 void world_pause(struct world *world, unsigned i, uint64_t ns)
 {
-    for (enum node_part part = NODE_LOOP; part < NODE_PARTS; part++) world_block(world, i, part, ns);
+    for (enum node_thread part = NODE_LOOP; part < NODE_THREADS; part++) world_block(world, i, part, ns);
 }
 
 /* --- steps ---------------------------------------------------------------------------------------------------- */
@@ -525,7 +525,7 @@ static void turn_stop(struct member *m)
     m->turn_stops_ns = 0;
 }
 
-static void part_work(struct member *m, enum node_part part)
+static void part_work(struct member *m, enum node_thread part)
 {
     struct world *world = m->world;
     if (part == NODE_LOOP && m->turn_stops_ns != 0) {
@@ -550,7 +550,7 @@ static void part_work(struct member *m, enum node_part part)
         m->due_ns[part] = world->now_ns + again_ns + SIM_US;
 }
 
-static uint64_t part_due(const struct member *m, enum node_part part)
+static uint64_t part_due(const struct member *m, enum node_thread part)
 {
     uint64_t due = m->due_ns[part];
     if (part == NODE_LOOP) {
@@ -585,7 +585,7 @@ static struct due next_due(struct world *world)
             earlier(&due, m->restart_ns, DUE_START, m, 0);
             continue;
         }
-        for (enum node_part part = NODE_LOOP; part < NODE_PARTS; part++)
+        for (enum node_thread part = NODE_LOOP; part < NODE_THREADS; part++)
             earlier(&due, part_due(m, part), DUE_PART, m, (uint8_t)part);
         if (m->calls_head != m->calls_tail) {
             uint64_t at_ns = m->calls[m->calls_head % SIM_CALLS_WAITING_MAX].due_ns;

@@ -16,7 +16,7 @@
  *   leases.c   what reads by lease stand on
  *   run.c      one seed: birth, safety phase, liveness phase, end
  *
- * Each part of a node (enum node_part) is a thread in the server; here it is a time at which it works next. A wake-up
+ * Each part of a node (enum node_thread) is a thread in the server; here it is a time at which it works next. A wake-up
  * sets that time a little ahead, as the seed decides; slowness moves it further. The world does what is due next, and
  * the clock jumps there: idle time costs nothing. No floating point, no address and no order of a hash table decides
  * anything, so that a seed is one run, byte for byte, on every host and compiler. */
@@ -26,7 +26,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "server/node.h"
+#include "server/node/node.h"
 #include "tests/sim/copies.h"
 #include "tests/sim/plan.h"
 #include "tests/sim/trace.h"
@@ -63,11 +63,11 @@ struct member {
     const struct plugin *inner;
 
     /* Time. */
-    uint64_t due_ns[NODE_PARTS];     /* when a part works next; SIM_NEVER: when woken */
-    uint64_t blocked_ns[NODE_PARTS]; /* but not before */
-    uint64_t deadline_ns;            /* the loop's, on the world's clock */
-    uint64_t restart_ns;             /* while it does not run */
-    uint64_t clock_at_ns, clock_ns;  /* at clock_at_ns of the world its clock showed clock_ns */
+    uint64_t due_ns[NODE_THREADS];     /* when a part works next; SIM_NEVER: when woken */
+    uint64_t blocked_ns[NODE_THREADS]; /* but not before */
+    uint64_t deadline_ns;              /* the loop's, on the world's clock */
+    uint64_t restart_ns;               /* while it does not run */
+    uint64_t clock_at_ns, clock_ns;    /* at clock_at_ns of the world its clock showed clock_ns */
     int64_t drift_ppm, wall_offset_ns;
     int64_t log_late_ns;    /* how far the newest block that it appended as a leader was behind its wall clock */
     uint64_t turn_stops_ns; /* the next turn is stopped for so long, behind its first look at the clock */
@@ -248,9 +248,9 @@ void world_crash(struct world *world, unsigned i, bool power, uint64_t restart_n
 /* Its host loses power, whether the node runs or not. */
 void world_host_down(struct world *world, unsigned i, uint64_t restart_ns);
 /* A part does nothing for so long; the whole process. */
-void world_block(struct world *world, unsigned i, enum node_part part, uint64_t ns);
+void world_block(struct world *world, unsigned i, enum node_thread part, uint64_t ns);
 void world_pause(struct world *world, unsigned i, uint64_t ns);
-void world_wake(struct member *m, enum node_part part);
+void world_wake(struct member *m, enum node_thread part);
 /* An empty directory takes the place of its old one. Not while it runs. */
 void world_wipe(struct world *world, unsigned i);
 uint64_t world_clock(const struct member *m); /* its own, monotonic */

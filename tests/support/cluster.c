@@ -45,8 +45,8 @@ struct member {
     uint64_t turn_late_ns, clock_read_at_ns;
     bool turn_begins; /* until it looks at the clock */
     uint32_t turns;
-    bool due[NODE_PARTS];
-    uint64_t work_ns[NODE_PARTS]; /* when a part wants to run though nobody woke it */
+    bool due[NODE_THREADS];
+    uint64_t work_ns[NODE_THREADS]; /* when a part wants to run though nobody woke it */
     uint64_t flush_ns;
     bool writes, writer_ends; /* a snapshot, at this moment */
     uint64_t writer_works_ns, writer_ns, writer_rested_ns;
@@ -348,7 +348,7 @@ static uint64_t env_random(void *context)
     return random_u64(&m->cluster->random);
 }
 
-static void env_wake(void *context, enum node_part part)
+static void env_wake(void *context, enum node_thread part)
 {
     struct member *m = context;
     m->due[part] = true;
@@ -576,7 +576,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
                                .changed = owner_changed};
     opening = m;
     memset(m->due, 0, sizeof m->due);
-    for (int part = 0; part < NODE_PARTS; part++) m->work_ns[part] = UINT64_MAX;
+    for (int part = 0; part < NODE_THREADS; part++) m->work_ns[part] = UINT64_MAX;
     m->paused = false;
     int rc = node_open(&options, &env, &owner, &m->node, cluster->why, sizeof cluster->why);
     if (rc != 0) return false;
@@ -806,7 +806,7 @@ void cluster_machine_hang(struct cluster *cluster, unsigned i, bool hangs)
 /* --- time ----------------------------------------------------------------------------------------------------- */
 
 /* When a part of a node is ready by itself; UINT64_MAX = only when woken. */
-static uint64_t part_ready_ns(const struct member *m, enum node_part part)
+static uint64_t part_ready_ns(const struct member *m, enum node_thread part)
 {
     if (part == NODE_MACHINE && m->hangs) return UINT64_MAX;
     uint64_t at = m->work_ns[part];
@@ -816,13 +816,13 @@ static uint64_t part_ready_ns(const struct member *m, enum node_part part)
     return at;
 }
 
-static bool part_ready(const struct member *m, enum node_part part)
+static bool part_ready(const struct member *m, enum node_thread part)
 {
     if (part == NODE_LOOP && sim_net_due(m->cluster->net, m->i)) return true;
     return part_ready_ns(m, part) <= m->cluster->now_ns;
 }
 
-static void part_run(struct member *m, enum node_part part)
+static void part_run(struct member *m, enum node_thread part)
 {
     struct cluster *cluster = m->cluster;
     m->due[part] = false;
@@ -855,11 +855,11 @@ static void part_run(struct member *m, enum node_part part)
 static bool step(struct cluster *cluster)
 {
     unsigned nodes = cluster->options.nodes;
-    uint64_t start = random_below(&cluster->random, nodes * NODE_PARTS);
-    for (unsigned k = 0; k < nodes * NODE_PARTS; k++) {
-        uint64_t pick = (start + k) % (nodes * NODE_PARTS);
-        struct member *m = &cluster->members[pick / NODE_PARTS];
-        enum node_part part = (enum node_part)(pick % NODE_PARTS);
+    uint64_t start = random_below(&cluster->random, nodes * NODE_THREADS);
+    for (unsigned k = 0; k < nodes * NODE_THREADS; k++) {
+        uint64_t pick = (start + k) % (nodes * NODE_THREADS);
+        struct member *m = &cluster->members[pick / NODE_THREADS];
+        enum node_thread part = (enum node_thread)(pick % NODE_THREADS);
         if (m->node == NULL || m->paused || !part_ready(m, part)) continue;
         part_run(m, part);
         return true;
@@ -873,7 +873,7 @@ static uint64_t next_event_ns(const struct cluster *cluster)
     for (unsigned i = 0; i < cluster->options.nodes; i++) {
         const struct member *m = &cluster->members[i];
         if (m->node == NULL || m->paused) continue;
-        for (enum node_part part = NODE_LOOP; part < NODE_PARTS; part++) {
+        for (enum node_thread part = NODE_LOOP; part < NODE_THREADS; part++) {
             uint64_t at = part_ready_ns(m, part);
             if (at > cluster->now_ns && at < next) next = at;
         }

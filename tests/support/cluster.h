@@ -8,7 +8,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "server/node.h"
+#include "server/node/node.h"
 #include "tests/support/sim_net.h"
 
 enum { CLUSTER_NODES_MAX = 8 };

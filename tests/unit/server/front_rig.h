@@ -5,7 +5,7 @@
 #define LOCKSTEP_TESTS_UNIT_SERVER_FRONT_RIG_H
 
 #include "proto/grpc_client.h"
-#include "server/front.h"
+#include "server/front/front.h"
 #include "tests/unit/server/fake_node.h"
 
 enum { CLIENT_CALLS_MAX = 64, CLIENT_LAST_BYTES = 8192, CLIENT_TAIL_BYTES = 192 };

@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node_internal.h"
+#include "server/node/core.h"
 #include "tests/unit/server/nodes.h"
 
 enum { ASKER = 2 }; /* whose place at the network the test takes */

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node_internal.h"
+#include "server/node/core.h"
 #include "tests/unit/server/nodes.h"
 
 /* A large command is as long as a quarter of a small ring, so that it does not fit there with its header. A small one opens a

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node_internal.h"
+#include "server/node/core.h"
 #include "tests/unit/server/nodes.h"
 
 static struct {

@@ -17,7 +17,7 @@
 #include <unistd.h>
 
 #include "lockstep/errors.h"
-#include "server/front.h"
+#include "server/front/front.h"
 #include "server/server.h"
 #include "tests/support/unit.h"
 

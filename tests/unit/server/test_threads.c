@@ -11,7 +11,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "server/log.h"
+#include "server/diagnostics.h"
 #include "server/loop.h"
 #include "server/park.h"
 #include "server/threads.h"
@@ -92,11 +92,11 @@ END_TEST
 /* --- threads --- */
 
 struct parts {
-    _Atomic uint64_t calls[NODE_PARTS];
+    _Atomic uint64_t calls[NODE_THREADS];
     _Atomic uint64_t again_ns; /* what the work returns */
 };
 
-static uint64_t count_calls(void *context, enum node_part part)
+static uint64_t count_calls(void *context, enum node_thread part)
 {
     struct parts *parts = context;
     atomic_fetch_add(&parts->calls[part], 1);
@@ -109,7 +109,7 @@ START_TEST(each_part_runs_once_at_start_and_once_a_wake)
     struct threads *threads;
     atomic_store(&parts.again_ns, UINT64_MAX);
     ck_assert_int_eq(threads_open(count_calls, &parts, &threads), 0);
-    for (enum node_part part = NODE_JOURNAL; part < NODE_PARTS; part++) {
+    for (enum node_thread part = NODE_JOURNAL; part < NODE_THREADS; part++) {
         while (atomic_load(&parts.calls[part]) == 0) sleep_ms(1);
         sleep_ms(5);
         ck_assert_uint_eq(atomic_load(&parts.calls[part]), 1);
@@ -167,14 +167,14 @@ static void take_stop(void *context, unsigned count)
     t->end_at = 0;
 }
 
-static struct log *quiet_log(void)
+static struct diagnostics *quiet_log(void)
 {
-    struct log *log;
-    ck_assert_int_eq(log_open("n1", open("/dev/null", O_WRONLY | O_CLOEXEC), false, &log), 0);
+    struct diagnostics *log;
+    ck_assert_int_eq(diagnostics_open("n1", open("/dev/null", O_WRONLY | O_CLOEXEC), false, &log), 0);
     return log;
 }
 
-static struct turns turns_open(struct log *log)
+static struct turns turns_open(struct diagnostics *log)
 {
     struct turns t = {.end_at = UINT64_MAX};
     ck_assert_int_eq(loop_open(log, &t.loop), 0);
@@ -189,7 +189,7 @@ static void turns_run(struct turns *t)
 
 START_TEST(turn_comes_at_its_deadline)
 {
-    struct log *log = quiet_log();
+    struct diagnostics *log = quiet_log();
     struct turns t = turns_open(log);
     t.deadline_ns = 5000000;
     t.end_at = 11;
@@ -197,20 +197,20 @@ START_TEST(turn_comes_at_its_deadline)
     turns_run(&t);
     ck_assert_uint_ge(now_ns() - from, 10 * UINT64_C(4000000));
     loop_close(t.loop);
-    log_close(log);
+    diagnostics_close(log);
 }
 END_TEST
 
 START_TEST(wake_within_a_turn_makes_another_turn)
 {
-    struct log *log = quiet_log();
+    struct diagnostics *log = quiet_log();
     struct turns t = turns_open(log);
     t.wakes_left = 1000;
     t.end_at = 1001; /* without deadline: only wakes make turns */
     turns_run(&t);
     ck_assert_uint_eq(t.turns, 1001);
     loop_close(t.loop);
-    log_close(log);
+    diagnostics_close(log);
 }
 END_TEST
 
@@ -236,7 +236,7 @@ static void ask(uv_async_t *reader)
 
 START_TEST(what_a_callback_asks_for_costs_one_turn)
 {
-    struct log *log = quiet_log();
+    struct diagnostics *log = quiet_log();
     struct turns t = turns_open(log);
     struct asker a = {.turns = &t};
     uv_timer_t timer;
@@ -250,7 +250,7 @@ START_TEST(what_a_callback_asks_for_costs_one_turn)
     uv_close((uv_handle_t *)&a.reader, NULL);
     uv_close((uv_handle_t *)&timer, NULL);
     loop_close(t.loop);
-    log_close(log);
+    diagnostics_close(log);
 }
 END_TEST
 
@@ -289,7 +289,7 @@ static void no_stop(void *context, unsigned count)
 
 START_TEST(no_wake_up_of_the_loop_is_lost)
 {
-    struct log *log = quiet_log();
+    struct diagnostics *log = quiet_log();
     struct knocker k = {.rounds = unit_rounds(20000)};
     pthread_t thread;
     ck_assert_int_eq(loop_open(log, &k.loop), 0);
@@ -299,7 +299,7 @@ START_TEST(no_wake_up_of_the_loop_is_lost)
     ck_assert_uint_eq(k.seen, k.rounds);
     pthread_join(thread, NULL);
     loop_close(k.loop);
-    log_close(log);
+    diagnostics_close(log);
 }
 END_TEST
 
@@ -313,7 +313,7 @@ static void *send_sigterm(void *context)
 
 START_TEST(sigterm_is_told_and_ends_nothing_by_itself)
 {
-    struct log *log = quiet_log();
+    struct diagnostics *log = quiet_log();
     struct turns t = turns_open(log);
     pthread_t thread;
     ck_assert_int_eq(park_thread_start(&thread, "test", send_sigterm, NULL), 0);
@@ -321,7 +321,7 @@ START_TEST(sigterm_is_told_and_ends_nothing_by_itself)
     ck_assert_uint_eq(t.stops, 1);
     pthread_join(thread, NULL);
     loop_close(t.loop);
-    log_close(log);
+    diagnostics_close(log);
 }
 END_TEST
 
@@ -332,7 +332,7 @@ struct pauses {
     bool ended;
 };
 
-static uint64_t pause_until_the_end(void *context, enum node_part part)
+static uint64_t pause_until_the_end(void *context, enum node_thread part)
 {
     struct pauses *p = context;
     if (part != NODE_SNAPSHOTS) return UINT64_MAX;
@@ -347,7 +347,7 @@ static uint64_t pause_until_the_end(void *context, enum node_part part)
 
 START_TEST(a_pause_takes_its_time_and_says_when_the_threads_end)
 {
-    struct log *log = quiet_log();
+    struct diagnostics *log = quiet_log();
     struct turns t = turns_open(log);
     static struct pauses p = {.shortest_ns = UINT64_MAX};
     p.env = t.env;
@@ -357,13 +357,13 @@ START_TEST(a_pause_takes_its_time_and_says_when_the_threads_end)
     ck_assert(p.ended);
     ck_assert_uint_ge(p.shortest_ns, 2000000);
     loop_close(t.loop);
-    log_close(log);
+    diagnostics_close(log);
 }
 END_TEST
 
 START_TEST(clocks_and_randomness_are_real)
 {
-    struct log *log = quiet_log();
+    struct diagnostics *log = quiet_log();
     struct turns t = turns_open(log);
     uint64_t before = t.env->now_ns(t.env->context);
     sleep_ms(2);
@@ -371,7 +371,7 @@ START_TEST(clocks_and_randomness_are_real)
     ck_assert_uint_ge(t.env->wall_ns(t.env->context), UINT64_C(1600000000000000000));
     ck_assert_uint_ne(t.env->random(t.env->context), t.env->random(t.env->context));
     loop_close(t.loop);
-    log_close(log);
+    diagnostics_close(log);
 }
 END_TEST
 
@@ -390,13 +390,13 @@ START_TEST(line_has_time_level_node_part_and_text)
 {
     int ends[2];
     char text[4096];
-    struct log *log;
+    struct diagnostics *log;
     ck_assert_int_eq(pipe(ends), 0);
-    ck_assert_int_eq(log_open("n2", ends[1], false, &log), 0);
-    log_line(log, NODE_LOG_DEBUG, "node", "not shown");
-    log_format(log, NODE_LOG_INFO, "node", "elected: term=%d", 7);
-    log_line(log, NODE_LOG_ERROR, "journal", "a\nb\x1b[31m");
-    log_close(log);
+    ck_assert_int_eq(diagnostics_open("n2", ends[1], false, &log), 0);
+    diagnostics_line(log, NODE_LOG_DEBUG, "node", "not shown");
+    diagnostics_format(log, NODE_LOG_INFO, "node", "elected: term=%d", 7);
+    diagnostics_line(log, NODE_LOG_ERROR, "journal", "a\nb\x1b[31m");
+    diagnostics_close(log);
     close(ends[1]);
     read_all(ends[0], text, sizeof text);
     close(ends[0]);
@@ -412,16 +412,16 @@ START_TEST(long_line_is_cut_and_stays_one_line)
 {
     int ends[2];
     char text[8192], line[3000];
-    struct log *log;
+    struct diagnostics *log;
     memset(line, 'x', sizeof line - 1);
     line[sizeof line - 1] = 0;
     ck_assert_int_eq(pipe(ends), 0);
-    ck_assert_int_eq(log_open("n2", ends[1], false, &log), 0);
-    log_line(log, NODE_LOG_INFO, "node", line);
-    log_close(log);
+    ck_assert_int_eq(diagnostics_open("n2", ends[1], false, &log), 0);
+    diagnostics_line(log, NODE_LOG_INFO, "node", line);
+    diagnostics_close(log);
     close(ends[1]);
-    ck_assert_uint_eq(read_all(ends[0], text, sizeof text), LOG_LINE_BYTES_MAX + 1);
-    ck_assert_ptr_eq(strchr(text, '\n'), text + LOG_LINE_BYTES_MAX);
+    ck_assert_uint_eq(read_all(ends[0], text, sizeof text), DIAGNOSTICS_LINE_BYTES_MAX + 1);
+    ck_assert_ptr_eq(strchr(text, '\n'), text + DIAGNOSTICS_LINE_BYTES_MAX);
     close(ends[0]);
 }
 END_TEST
@@ -430,11 +430,11 @@ START_TEST(blocked_stderr_drops_lines_counts_them_and_stalls_nobody)
 {
     int ends[2];
     char *text = calloc(1, 4 << 20);
-    struct log *log;
+    struct diagnostics *log;
     ck_assert_int_eq(pipe(ends), 0);
-    ck_assert_int_eq(log_open("n2", ends[1], false, &log), 0);
+    ck_assert_int_eq(diagnostics_open("n2", ends[1], false, &log), 0);
     uint64_t from = now_ns();
-    for (unsigned i = 0; i < 5000; i++) log_format(log, NODE_LOG_INFO, "node", "line %u %0500d", i, 0);
+    for (unsigned i = 0; i < 5000; i++) diagnostics_format(log, NODE_LOG_INFO, "node", "line %u %0500d", i, 0);
     ck_assert_uint_lt(now_ns() - from, UINT64_C(2000000000));
 
     /* Somebody reads again: what was kept comes, and the count. */
@@ -450,7 +450,7 @@ START_TEST(blocked_stderr_drops_lines_counts_them_and_stalls_nobody)
     const char *said = " warn n2 log: lines dropped: count=", *dropped = strstr(text, said);
     ck_assert_ptr_nonnull(dropped);
     ck_assert_uint_gt(strtoul(dropped + strlen(said), NULL, 10), 1000);
-    log_close(log);
+    diagnostics_close(log);
     close(ends[0]);
     close(ends[1]);
     free(text);
@@ -460,12 +460,12 @@ END_TEST
 START_TEST(closing_a_log_that_nobody_reads_does_not_hang)
 {
     int ends[2];
-    struct log *log;
+    struct diagnostics *log;
     ck_assert_int_eq(pipe(ends), 0);
-    ck_assert_int_eq(log_open("n2", ends[1], false, &log), 0);
-    for (unsigned i = 0; i < 500; i++) log_format(log, NODE_LOG_INFO, "node", "%0500d", i);
+    ck_assert_int_eq(diagnostics_open("n2", ends[1], false, &log), 0);
+    for (unsigned i = 0; i < 500; i++) diagnostics_format(log, NODE_LOG_INFO, "node", "%0500d", i);
     uint64_t from = now_ns();
-    log_close(log);
+    diagnostics_close(log);
     ck_assert_uint_lt(now_ns() - from, UINT64_C(3000000000));
     char sink[65536];
     fcntl(ends[0], F_SETFL, O_NONBLOCK); /* let its thread end, so that nothing is leaked */

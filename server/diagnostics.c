@@ -1,0 +1,162 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* diagnostics.c - see log.h. Thread: any, and the thread that writes the lines.
+ * O_NONBLOCK would not do instead of a thread: the flag would also apply to the shell and other nodes that share the
+ * terminal. Nor would poll(): with several writers to a pipe, the pipe may be full again before the write. */
+#include "server/diagnostics.h"
+
+#include <errno.h>
+#include <pthread.h>
+#include <stdarg.h>
+#include <stdatomic.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/assert.h"
+#include "base/queue.h"
+#include "lockstep/errors.h"
+#include "server/park.h"
+
+enum { CLOSE_MS = 500 };
+
+struct line {
+    uint16_t bytes;
+    char text[DIAGNOSTICS_LINE_BYTES_MAX + 1];
+};
+
+struct diagnostics {
+    struct mpsc lines;
+    struct park park;
+    pthread_t thread;
+    int fd;
+    bool debug;
+    char node[64];
+    _Atomic uint64_t dropped;
+    _Atomic bool closing;
+    /* How many of two have left: the thread at its end, diagnostics_close() when it gives up. The second frees the memory. */
+    _Atomic unsigned left;
+};
+
+static void log_write_all(int fd, const char *text, size_t bytes)
+{
+    while (bytes > 0) {
+        ssize_t n = write(fd, text, bytes);
+        if (n < 0 && errno == EINTR) continue;
+        if (n <= 0) return; /* an error of stderr cannot be reported */
+        text += n;
+        bytes -= (size_t)n;
+    }
+}
+
+static void line_make(const struct diagnostics *log, struct line *line, enum node_log_level level, const char *part,
+                      const char *text)
+{
+    static const char *const levels[] = {"error", "warn", "info", "debug"};
+    struct timespec now;
+    struct tm utc;
+    clock_gettime(CLOCK_REALTIME, &now);
+    gmtime_r(&now.tv_sec, &utc);
+    size_t at = strftime(line->text, sizeof line->text, "%Y-%m-%dT%H:%M:%S", &utc);
+    int more = snprintf(line->text + at, sizeof line->text - at, ".%03ldZ %s %s %s: %s", now.tv_nsec / 1000000,
+                        levels[level], log->node, part, text);
+    size_t bytes = at + (size_t)more;
+    if (bytes > DIAGNOSTICS_LINE_BYTES_MAX) bytes = DIAGNOSTICS_LINE_BYTES_MAX;
+    for (size_t i = 0; i < bytes; i++) {
+        unsigned char c = (unsigned char)line->text[i];
+        if (c < 0x20 || c == 0x7f) line->text[i] = ' ';
+    }
+    line->text[bytes] = '\n';
+    line->bytes = (uint16_t)(bytes + 1);
+}
+
+static void log_free(struct diagnostics *log)
+{
+    mpsc_close(&log->lines);
+    free(log);
+}
+
+static void *log_thread_run(void *context)
+{
+    struct diagnostics *log = context;
+    uint64_t told = 0;
+    for (;;) {
+        struct line line;
+        while (mpsc_try_pop(&log->lines, &line)) log_write_all(log->fd, line.text, line.bytes);
+        uint64_t dropped = atomic_load_explicit(&log->dropped, memory_order_relaxed);
+        if (dropped != told) {
+            char text[64];
+            (void)snprintf(text, sizeof text, "lines dropped: count=%llu total=%llu",
+                           (unsigned long long)(dropped - told), (unsigned long long)dropped);
+            told = dropped;
+            line_make(log, &line, NODE_LOG_WARN, "log", text);
+            log_write_all(log->fd, line.text, line.bytes);
+            continue;
+        }
+        /* acquire: pairs with the release in diagnostics_close(); all earlier lines are in the queue. */
+        bool closing = atomic_load_explicit(&log->closing, memory_order_acquire);
+        if (closing && !mpsc_try_pop(&log->lines, &line)) break;
+        if (closing) {
+            log_write_all(log->fd, line.text, line.bytes);
+            continue;
+        }
+        park_sleep(&log->park, UINT64_MAX);
+    }
+    if (atomic_fetch_add(&log->left, 1) == 1) log_free(log);
+    return NULL;
+}
+
+int diagnostics_open(const char *node, int fd, bool debug, struct diagnostics **ret)
+{
+    struct diagnostics *log = calloc(1, sizeof *log);
+    if (log == NULL) return LOCKSTEP_ENOMEM;
+    log->fd = fd;
+    log->debug = debug;
+    (void)snprintf(log->node, sizeof log->node, "%s", node);
+    if (!mpsc_open(&log->lines, DIAGNOSTICS_LINES_MAX, sizeof(struct line))) goto fail;
+    park_open(&log->park);
+    if (park_thread_start(&log->thread, "ls-log", log_thread_run, log) != 0) goto fail;
+    *ret = log;
+    return 0;
+fail:
+    log_free(log);
+    return LOCKSTEP_ENOMEM;
+}
+
+void diagnostics_close(struct diagnostics *log)
+{
+    if (log == NULL) return;
+    /* release: pairs with the acquire load in log_thread_run(). */
+    atomic_store_explicit(&log->closing, true, memory_order_release);
+    park_wake(&log->park);
+    for (int ms = 0; ms < CLOSE_MS && atomic_load(&log->left) == 0; ms++)
+        (void)nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
+    if (atomic_load(&log->left) == 1) {
+        (void)pthread_join(log->thread, NULL);
+        log_free(log);
+        return;
+    }
+    (void)pthread_detach(log->thread); /* the thread hangs in write(); the process is about to end */
+    if (atomic_fetch_add(&log->left, 1) == 1) log_free(log);
+}
+
+void diagnostics_line(struct diagnostics *log, enum node_log_level level, const char *part, const char *text)
+{
+    struct line line;
+    if (level == NODE_LOG_DEBUG && !log->debug) return;
+    line_make(log, &line, level, part, text);
+    if (!mpsc_try_push(&log->lines, &line)) atomic_fetch_add_explicit(&log->dropped, 1, memory_order_relaxed);
+    park_wake(&log->park);
+}
+
+void diagnostics_format(struct diagnostics *log, enum node_log_level level, const char *part, const char *format, ...)
+{
+    char text[DIAGNOSTICS_LINE_BYTES_MAX];
+    va_list arguments;
+    va_start(arguments, format);
+    (void)vsnprintf(text, sizeof text, format, arguments);
+    va_end(arguments);
+    diagnostics_line(log, level, part, text);
+}

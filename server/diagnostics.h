@@ -1,0 +1,33 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* diagnostics.h - log lines for people on stderr: `time level node part: text key=value`.
+ * Thread: any thread writes a line, and never waits. A separate thread takes the lines from a bounded queue and
+ * writes them, because a write to stderr may block. Owns: the queue and that thread.
+ * If the queue is full, a line is dropped and counted. The count gets its own line as soon as there is room.
+ * The lines of a thread stay in order. Each line is written whole, with control characters replaced. */
+#ifndef LOCKSTEP_SERVER_DIAGNOSTICS_H
+#define LOCKSTEP_SERVER_DIAGNOSTICS_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "server/node/node_env.h"
+
+enum { DIAGNOSTICS_LINE_BYTES_MAX = 1000, DIAGNOSTICS_LINES_MAX = 1024 };
+
+struct diagnostics;
+
+/* Allocates, starts a thread. ENOMEM.
+ * node   the name shown in each line; copied
+ * fd     where lines are written; stays open
+ * debug  also write lines of NODE_LOG_DEBUG */
+int diagnostics_open(const char *node, int fd, bool debug, struct diagnostics **ret);
+/* Write the queued lines for at most 500 ms, then end. If a write still blocks, the thread is left running and keeps
+ * its memory. Takes NULL. */
+void diagnostics_close(struct diagnostics *log);
+
+/* Write a line. text  without newline, cut at DIAGNOSTICS_LINE_BYTES_MAX. Thread: any. */
+void diagnostics_line(struct diagnostics *log, enum node_log_level level, const char *part, const char *text);
+void diagnostics_format(struct diagnostics *log, enum node_log_level level, const char *part, const char *format, ...)
+    __attribute__((format(printf, 4, 5)));
+
+#endif

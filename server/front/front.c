@@ -1,0 +1,693 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* front.c - the client port: the listener, its connections, reading, writing, and closing connections that exceed a
+ * limit.
+ * Thread: loop. Owns: the sockets, and the pool for all memory that clients use.
+ *
+ *   accept -> SNIFFING -> GRPC (grpc_conn)    -> flushed every turn -> closed
+ *                      -> HTTP1 (http_answer) ->
+ *
+ *   - Input goes through the codec at once. The codec's callbacks copy commands into the node's open block;
+ *     consensus starts later, in the node's turn. All output is written by front_flush(), once a turn.
+ *   - Consensus runs on the same thread. So reading and writing for clients end after turn_ns_max each, and continue
+ *     in the next turn. Input that was read and not handled waits in `in`; unread input waits in the socket, new
+ *     connections in the listener. Connections take turns in the queue `dirty`; in each turn a connection gets a
+ *     slice of input and a buffer of output.
+ *   - An HTTP/1.1 request is answered after its client has taken the previous answer.
+ *   - Every connection has limits for memory (grpc_server.h, and the pool) and for time. A connection is closed and
+ *     counted if its client sends no request, does not read its answers, or has had no call for long.
+ *   - If the socket takes only a part of a write, the rest is copied and libuv finishes it. Until then no more
+ *     output is taken from the codec, so a client that does not read costs at most this copy beyond the codec's
+ *     limits. */
+#include "server/front/front.h"
+
+#include <errno.h>
+#include <netdb.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/front/front_internal.h"
+#include "transport/tcp.h"
+
+enum { BACKLOG = 4096, SCAN_MS = 1000, KEEPALIVE_SECONDS = 60 };
+
+uint64_t front_now_ns(const struct front *front)
+{
+    return uv_now(front->options.loop) * FRONT_MS;
+}
+
+static void front_handle_closed(struct front *front)
+{
+    lk_assert(front->handles > 0);
+    if (--front->handles > 0) return;
+    lk_assert(front->closing);
+    stream_forget(front);
+    while (front->closed != NULL) {
+        struct connection *connection = front->closed;
+        front->closed = connection->next;
+        free(connection);
+    }
+    lk_assert(front->budget.bytes == 0);
+    pool_close(&front->pool);
+    arena_close(&front->unpack);
+    free(front->works);
+    free(front);
+}
+
+/* ---- closing ---- */
+
+static void connection_list_add(struct connection **list, struct connection *connection)
+{
+    connection->previous = NULL;
+    connection->next = *list;
+    if (*list != NULL) (*list)->previous = connection;
+    *list = connection;
+}
+
+static void list_remove(struct connection **list, struct connection *connection)
+{
+    if (connection->previous != NULL)
+        connection->previous->next = connection->next;
+    else
+        *list = connection->next;
+    if (connection->next != NULL) connection->next->previous = connection->previous;
+}
+
+void connection_answered(struct connection *connection)
+{
+    if (!connection->closed || connection->asked + connection->asked_queries > 0) return;
+    list_remove(&connection->front->closed, connection);
+    free(connection);
+}
+
+static void on_connection_closed(uv_handle_t *handle)
+{
+    struct connection *connection = handle->data;
+    struct front *front = connection->front;
+    pool_give(&front->budget, connection->write_bytes);
+    connection_list_add(&front->closed, connection);
+    connection->closed = true;
+    connection_answered(connection);
+    front_handle_closed(front);
+}
+
+static void dirty_remove(struct connection *connection)
+{
+    struct front *front = connection->front;
+    if (!connection->dirty) return;
+    if (connection->previous_dirty != NULL)
+        connection->previous_dirty->next_dirty = connection->next_dirty;
+    else
+        front->dirty_first = connection->next_dirty;
+    if (connection->next_dirty != NULL)
+        connection->next_dirty->previous_dirty = connection->previous_dirty;
+    else
+        front->dirty_last = connection->previous_dirty;
+    connection->dirty = false;
+}
+
+/* Must not be called from a callback of the connection's codec. */
+static void front_connection_close(struct connection *connection)
+{
+    struct front *front = connection->front;
+    if (connection->closing) return;
+    connection->closing = true;
+    grpc_conn_close(connection->grpc); /* cancels the connection's calls */
+    connection->grpc = NULL;
+    pool_give(&front->budget, connection->in);
+    lk_assert(connection->held.bytes == 0 && connection->answers.bytes == 0);
+    dirty_remove(connection);
+    list_remove(&front->connections, connection);
+    front->connection_count--;
+    uv_close((uv_handle_t *)&connection->tcp, on_connection_closed);
+}
+
+void connection_touch(struct connection *connection)
+{
+    struct front *front = connection->front;
+    if (connection->dirty || connection->closing) return;
+    connection->dirty = true;
+    connection->next_dirty = NULL;
+    connection->previous_dirty = front->dirty_last;
+    if (front->dirty_last != NULL)
+        front->dirty_last->next_dirty = connection;
+    else
+        front->dirty_first = connection;
+    front->dirty_last = connection;
+}
+
+/* Whether this turn's time for reading, or for writing, is used up. The first call of a turn starts the time. */
+static bool turn_is_over(struct front *front)
+{
+    uint64_t now_ns = uv_hrtime();
+    if (front->begun_ns == 0) front->begun_ns = now_ns;
+    return now_ns - front->begun_ns >= front->options.turn_ns_max;
+}
+
+/* ---- reading ---- */
+
+static void broke_protocol(struct connection *connection)
+{
+    connection->front->counters.protocol_errors++;
+    connection->last_answer = true; /* send the codec's last output (GOAWAY), then close the socket */
+    connection_touch(connection);
+}
+
+static bool grpc_begin(struct connection *connection)
+{
+    struct front *front = connection->front;
+    const struct grpc_conn_limits limits = {.calls_max = FRONT_CALLS_MAX,
+                                            .message_bytes_max = front->options.grpc_message_bytes_max,
+                                            .call_window_bytes = FRONT_CALL_WINDOW_BYTES,
+                                            .call_send_bytes_max = FRONT_CALL_SEND_BYTES_MAX,
+                                            .conn_send_bytes_max = FRONT_CONN_SEND_BYTES_MAX,
+                                            .messages_bytes_max = FRONT_CONN_SEND_BYTES_MAX +
+                                                                  4 * (size_t)front->options.grpc_message_bytes_max,
+                                            .untouched = {grpc_text("lockstep-outcome"), grpc_text("not-appended")}};
+    connection->kind = CONNECTION_GRPC;
+    connection->active_ns = front_now_ns(front);
+    if (grpc_conn_open(&front->pool, &limits, &service_ops, connection, &connection->grpc) != 0) return false;
+    if (front->stopping) grpc_conn_drain(connection->grpc);
+    connection_touch(connection);
+    return true;
+}
+
+static size_t in_count(const struct connection *connection)
+{
+    return connection->in_end - connection->in_first;
+}
+
+/* Keep input for later. ret  false: no memory, or the client has too much input waiting */
+static bool in_keep(struct connection *connection, const uint8_t *bytes, size_t n)
+{
+    size_t count = in_count(connection);
+    if (connection->in_first > 0) memmove(connection->in, connection->in + connection->in_first, count);
+    connection->in_first = 0;
+    connection->in_end = count;
+    if (count + n > connection->in_room) {
+        size_t room = count + n;
+        if (room > FRONT_HTTP_IN_BYTES_MAX + FRONT_IN_BYTES) return false;
+        uint8_t *in = pool_resize(&connection->front->budget, connection->in, room);
+        if (in == NULL) return false;
+        connection->in = in;
+        connection->in_room = room;
+    }
+    memcpy(connection->in + count, bytes, n);
+    connection->in_end += n;
+    return true;
+}
+
+static void in_drop(struct connection *connection, size_t n)
+{
+    connection->in_first += n;
+    if (in_count(connection) > 0) return;
+    pool_give(&connection->front->budget, connection->in);
+    connection->in = NULL;
+    connection->in_first = connection->in_end = connection->in_room = 0;
+}
+
+static void on_read_buffer(uv_handle_t *handle, size_t suggested, uv_buf_t *ret);
+static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer);
+
+/* Pause or resume reading, depending on how much input waits in `in`. ret  false: close the connection */
+static bool reading_adjust(struct connection *connection)
+{
+    bool pause = in_count(connection) >= (connection->kind == CONNECTION_GRPC ? 1 : FRONT_HTTP_IN_BYTES_MAX);
+    if (pause == connection->paused || connection->half_closed) return true;
+    connection->paused = pause;
+    if (!pause) return uv_read_start((uv_stream_t *)&connection->tcp, on_read_buffer, on_read) == 0;
+    uv_read_stop((uv_stream_t *)&connection->tcp);
+    return true;
+}
+
+/* Give the input to the codec until the turn's time is used up. ret  false: close the connection */
+static bool grpc_take(struct connection *connection, const uint8_t *bytes, size_t n)
+{
+    size_t at = 0;
+    connection_touch(connection);
+    do {
+        size_t slice = n - at < FRONT_SLICE_BYTES ? n - at : FRONT_SLICE_BYTES;
+        if (grpc_conn_receive(connection->grpc, bytes + at, slice) != 0) {
+            broke_protocol(connection);
+            return true;
+        }
+        at += slice;
+    } while (at < n && !turn_is_over(connection->front));
+    return at == n || (in_keep(connection, bytes + at, n - at) && reading_adjust(connection));
+}
+
+/* Give the codec a slice of the input that an earlier turn left. ret  false: close the connection */
+static bool grpc_take_kept(struct connection *connection)
+{
+    size_t slice = in_count(connection) < FRONT_SLICE_BYTES ? in_count(connection) : FRONT_SLICE_BYTES;
+    if (slice == 0 || connection->last_answer) return true;
+    if (grpc_conn_receive(connection->grpc, connection->in + connection->in_first, slice) != 0)
+        broke_protocol(connection);
+    in_drop(connection, slice);
+    return reading_adjust(connection);
+}
+
+/* Decide by the first bytes whether the client speaks gRPC or HTTP/1.1. ret  false: close the connection */
+static bool sniff(struct connection *connection, const uint8_t *bytes, size_t n)
+{
+    if (!in_keep(connection, bytes, n)) return false;
+    switch (proto_sniff(connection->in, in_count(connection))) {
+    case SNIFF_MORE: return true;
+    case SNIFF_HTTP1:
+        connection->kind = CONNECTION_HTTP1;
+        connection_touch(connection);
+        return true;
+    case SNIFF_HTTP2: break;
+    }
+    return grpc_begin(connection) && reading_adjust(connection);
+}
+
+static void on_read_buffer(uv_handle_t *handle, size_t suggested, uv_buf_t *ret)
+{
+    (void)suggested;
+    struct connection *connection = handle->data;
+    struct front *front = connection->front;
+    bool waits = front->is_short && connection->read_round == front->read_round;
+    bool is_over = !waits && turn_is_over(front);
+    front->ran_out |= is_over;
+    /* The buffer is free again before the next read. An empty buffer makes libuv read nothing and call again in the
+     * next turn. */
+    *ret = uv_buf_init((char *)front->in, waits || is_over ? 0 : FRONT_IN_BYTES);
+}
+
+static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
+{
+    struct connection *connection = stream->data;
+    struct front *front = connection->front;
+    if (n == UV_ENOBUFS) return;
+    if (n == UV_EOF && connection->kind == CONNECTION_HTTP1) {
+        /* The client may close its sending side after the request, and still read the answer. */
+        connection->half_closed = true;
+        connection_touch(connection);
+        return;
+    }
+    if (n < 0) {
+        front_connection_close(connection);
+        return;
+    }
+    connection->read_round = front->read_round;
+    if (n == 0 || connection->last_answer) return;
+    const uint8_t *bytes = (const uint8_t *)buffer->base;
+    bool good = true;
+    switch (connection->kind) {
+    case CONNECTION_SNIFFING: good = sniff(connection, bytes, (size_t)n); break;
+    case CONNECTION_HTTP1:
+        good = in_keep(connection, bytes, (size_t)n) && reading_adjust(connection);
+        connection_touch(connection);
+        break;
+    case CONNECTION_GRPC: good = grpc_take(connection, bytes, (size_t)n); break;
+    }
+    if (!good) {
+        front->counters.protocol_errors++;
+        front_connection_close(connection);
+    }
+}
+
+/* ---- writing ---- */
+
+/* The next bytes for the client. For HTTP/1.1, a single answer. */
+static size_t produce(struct connection *connection, uint8_t *to, size_t room)
+{
+    if (connection->kind == CONNECTION_GRPC) return grpc_conn_send(connection->grpc, to, room);
+    if (connection->kind != CONNECTION_HTTP1 || connection->last_answer || in_count(connection) == 0) return 0;
+    size_t used, n = http_answer(connection, connection->in + connection->in_first, in_count(connection), to, &used);
+    if (n > 0) in_drop(connection, used);
+    /* An incomplete request does not count as activity: a slow client gets silence_ns_max for the whole request. Nor
+     * do HTTP/2 frames, since a client could send PINGs for ever without a request. Calls count. */
+    if (in_count(connection) == 0) connection->active_ns = front_now_ns(connection->front);
+    return n;
+}
+
+static bool has_output(const struct connection *connection)
+{
+    if (connection->writing) return true;
+    return connection->kind == CONNECTION_GRPC && grpc_conn_queued_bytes(connection->grpc) > 0;
+}
+
+static void on_written(uv_write_t *write, int status)
+{
+    struct connection *connection = write->data;
+    struct front *front = connection->front;
+    connection->writing = false;
+    if (connection->closing) return; /* write_bytes is freed when the handle is closed */
+    pool_give(&front->budget, connection->write_bytes);
+    connection->write_bytes = NULL;
+    connection->moved_ns = front_now_ns(front);
+    if (status != 0)
+        front_connection_close(connection);
+    else
+        connection_touch(connection); /* the turn's flush continues the output */
+}
+
+/* Let libuv write the bytes that the socket did not take. ret  false: no memory, or the socket is broken */
+static bool write_later(struct connection *connection, const uint8_t *bytes, size_t n)
+{
+    struct front *front = connection->front;
+    connection->write_bytes = pool_take(&front->budget, n);
+    if (connection->write_bytes == NULL) return false;
+    memcpy(connection->write_bytes, bytes, n);
+    uv_buf_t buffer = uv_buf_init((char *)connection->write_bytes, (unsigned)n);
+    connection->write.data = connection;
+    if (uv_write(&connection->write, (uv_stream_t *)&connection->tcp, &buffer, 1, on_written) != 0) return false;
+    connection->writing = true;
+    connection->moved_ns = front_now_ns(front);
+    connection->write_left = n;
+    return true;
+}
+
+/* A connection's share of a turn: handle a slice of kept input and write up to a buffer of output. ret  false: close
+ * the connection */
+static bool connection_flush(struct connection *connection)
+{
+    struct front *front = connection->front;
+    size_t sent = 0, n = 0;
+    if (connection->kind == CONNECTION_GRPC && !grpc_take_kept(connection)) return false;
+    while (!connection->writing && sent < sizeof front->out) {
+        n = produce(connection, front->out, sizeof front->out);
+        if (n == 0) break;
+        sent += n;
+        connection->moved_ns = front_now_ns(front);
+        uv_buf_t buffer = uv_buf_init((char *)front->out, (unsigned)n);
+        int taken = uv_try_write((uv_stream_t *)&connection->tcp, &buffer, 1);
+        if (taken == UV_EAGAIN) taken = 0;
+        if (taken < 0) return false;
+        if ((size_t)taken < n && !write_later(connection, front->out + taken, n - (size_t)taken)) return false;
+        if (connection->kind == CONNECTION_HTTP1) break;
+    }
+    bool kept = connection->kind == CONNECTION_GRPC && in_count(connection) > 0 && !connection->last_answer;
+    /* There may be more output: continue in the connection's next turn. */
+    if (kept || (n > 0 && !connection->writing)) connection_touch(connection);
+    if (connection->kind == CONNECTION_HTTP1 && !reading_adjust(connection)) return false;
+    if (connection->writing || n > 0) return true;
+    if (connection->last_answer || connection->half_closed) return false;
+    return connection->kind != CONNECTION_GRPC || !grpc_conn_finished(connection->grpc);
+}
+
+/* ---- accepting ---- */
+
+static void on_connection(uv_stream_t *listener, int status)
+{
+    struct front *front = listener->data;
+    if (status != 0 || front->stopping) return;
+    /* libuv offers a connection once and waits for uv_accept(). Without time or memory for the connection now,
+     * front_flush() accepts it later. */
+    bool may_take = front->attached && !turn_is_over(front);
+    struct connection *connection = may_take ? calloc(1, sizeof *connection) : NULL;
+    front->offered = connection == NULL;
+    if (front->offered) return;
+    connection->front = front;
+    uv_tcp_init(front->options.loop, &connection->tcp);
+    front->handles++;
+    connection->tcp.data = connection;
+    connection->held =
+        (struct pool_budget){.pool = &front->pool, .bytes_max = 2 * (size_t)front->options.grpc_message_bytes_max};
+    connection->answers = (struct pool_budget){.pool = &front->pool, .bytes_max = FRONT_CONN_ANSWER_BYTES_MAX};
+    connection->active_ns = connection->moved_ns = front_now_ns(front);
+    connection_list_add(&front->connections, connection);
+    front->connection_count++;
+    if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0) {
+        front_connection_close(connection);
+        return;
+    }
+    if (front->connection_count > front->options.connections_max) {
+        front->counters.refused++;
+        front_connection_close(connection);
+        return;
+    }
+    front->counters.accepted++;
+    uv_tcp_nodelay(&connection->tcp, 1);
+    uv_tcp_keepalive(&connection->tcp, 1, KEEPALIVE_SECONDS);
+    if (uv_read_start((uv_stream_t *)&connection->tcp, on_read_buffer, on_read) != 0)
+        front_connection_close(connection);
+}
+
+/* ---- time ---- */
+
+static bool is_deaf(struct connection *connection, uint64_t now_ns)
+{
+    if (!has_output(connection)) {
+        connection->moved_ns = now_ns;
+        return false;
+    }
+    if (connection->writing) {
+        size_t left = uv_stream_get_write_queue_size((uv_stream_t *)&connection->tcp);
+        if (left != connection->write_left) connection->moved_ns = now_ns;
+        connection->write_left = left;
+    }
+    return now_ns - connection->moved_ns > connection->front->options.stall_ns_max;
+}
+
+static void look_at(struct connection *connection, uint64_t now_ns)
+{
+    struct front *front = connection->front;
+    uint64_t quiet_ns = now_ns - connection->active_ns;
+    if (is_deaf(connection, now_ns)) {
+        front->counters.closed_deaf++;
+        front_connection_close(connection);
+    } else if (connection->kind != CONNECTION_GRPC) {
+        if (quiet_ns <= front->options.silence_ns_max) return;
+        front->counters.closed_silent++;
+        front_connection_close(connection);
+    } else if (grpc_conn_call_count(connection->grpc) > 0) {
+        connection->active_ns = now_ns;
+        grpc_conn_second(connection->grpc);
+    } else if (quiet_ns > front->options.idle_ns_max && !connection->drained) {
+        front->counters.closed_idle++;
+        connection->drained = true;
+        grpc_conn_drain(connection->grpc); /* no call is open, so the connection closes when GOAWAY is sent */
+        connection_touch(connection);
+    }
+}
+
+static void on_tick(uv_timer_t *timer)
+{
+    struct front *front = timer->data;
+    uint64_t now_ns = front_now_ns(front);
+    service_tick(front, now_ns);
+    front->changed |= front->watches != NULL; /* a leader may become writable without a change of role */
+    if (now_ns - front->scanned_ns < (uint64_t)SCAN_MS * FRONT_MS) return;
+    front->scanned_ns = now_ns;
+    struct connection *next;
+    for (struct connection *connection = front->connections; connection != NULL; connection = next) {
+        next = connection->next;
+        look_at(connection, now_ns);
+    }
+}
+
+/* ---- callbacks of the node: record outcomes and queue the answers ---- */
+
+static struct work *work_of(struct front *front, uint64_t tag)
+{
+    lk_assert(tag < front->work_count);
+    lk_assert(front->works[tag].kind != WORK_FREE);
+    return &front->works[tag];
+}
+
+static void on_proposed(void *context, uint64_t tag, const struct node_outcome *outcome)
+{
+    struct front *front = context;
+    struct work *work = work_of(front, tag);
+    if (work->kind == WORK_BATCH) {
+        stream_answered(front, (uint32_t)tag, outcome);
+        return;
+    }
+    if (work->call != NULL && work->kind == WORK_SESSION)
+        session_answered(front, work, outcome);
+    else if (work->call != NULL)
+        propose_answered(front, work, outcome);
+    work_free(front, (uint32_t)tag);
+}
+
+static void on_queried(void *context, uint64_t tag, const struct node_answer *answer)
+{
+    struct front *front = context;
+    struct work *work = work_of(front, tag);
+    if (work->call != NULL && work->kind == WORK_OUTCOME)
+        outcome_answered(front, work, answer);
+    else if (work->call != NULL)
+        query_answered(front, work, answer);
+    work_free(front, (uint32_t)tag);
+}
+
+static void on_transferred(void *context, uint64_t tag, int error)
+{
+    struct front *front = context;
+    struct work *work = work_of(front, tag);
+    if (work->call != NULL) transfer_answered(front, work, error);
+    work_free(front, (uint32_t)tag);
+}
+
+static void on_member_changed(void *context, uint64_t tag, const struct node_change_result *result)
+{
+    struct front *front = context;
+    struct work *work = work_of(front, tag);
+    if (work->call != NULL) change_answered(front, work, result);
+    work_free(front, (uint32_t)tag);
+}
+
+static void on_changed(void *context)
+{
+    struct front *front = context;
+    front->changed = true;
+}
+
+struct node_owner front_node_owner(struct front *front)
+{
+    return (struct node_owner){.context = front,
+                               .proposed = on_proposed,
+                               .queried = on_queried,
+                               .transferred = on_transferred,
+                               .member_changed = on_member_changed,
+                               .changed = on_changed};
+}
+
+/* ---- open, turn, stop, close ---- */
+
+static void on_front_handle_closed(uv_handle_t *handle)
+{
+    front_handle_closed(handle->data);
+}
+
+static int bind_to(struct front *front, const char *address, char *why, size_t why_room)
+{
+    char host[256], port[8];
+    struct addrinfo *found = NULL;
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
+    if (!tcp_address_split(address, host, port)) {
+        (void)snprintf(why, why_room, "client address %s: not HOST:PORT; write it like 127.0.0.1:7401", address);
+        return LOCKSTEP_EINVAL;
+    }
+    int error = getaddrinfo(host, port, &hints, &found);
+    if (error != 0) {
+        (void)snprintf(why, why_room,
+                       "client address %s: cannot resolve it: %s; write listen_client with an address of this host",
+                       address, gai_strerror(error));
+        return LOCKSTEP_EINVAL;
+    }
+    int rc = uv_tcp_bind(&front->listener, found->ai_addr, 0);
+    freeaddrinfo(found);
+    if (rc == 0) rc = uv_listen((uv_stream_t *)&front->listener, BACKLOG, on_connection);
+    if (rc == 0) return 0;
+    (void)snprintf(why, why_room, "client address %s: cannot listen: %s; %s", address, uv_strerror(rc),
+                   rc == UV_EADDRINUSE ? "end the process that has it, or give this node another port"
+                                       : "write listen_client with an address of this host");
+    return rc == UV_EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
+}
+
+static void defaults(struct front_options *options)
+{
+    const uint64_t second_ns = 1000 * (uint64_t)FRONT_MS;
+    if (options->silence_ns_max == 0) options->silence_ns_max = 10 * second_ns;
+    if (options->idle_ns_max == 0) options->idle_ns_max = 900 * second_ns;
+    if (options->stall_ns_max == 0) options->stall_ns_max = 30 * second_ns;
+    if (options->turn_ns_max == 0) options->turn_ns_max = 2 * FRONT_MS;
+}
+
+int front_open(const struct front_options *options, struct front **ret, char *why, size_t why_room)
+{
+    struct front *front = calloc(1, sizeof *front);
+    if (front == NULL) return LOCKSTEP_ENOMEM;
+    front->options = *options;
+    defaults(&front->options);
+    pool_open(&front->pool, FRONT_POOL_BYTES_MAX);
+    front->budget = (struct pool_budget){.pool = &front->pool, .bytes_max = FRONT_POOL_BYTES_MAX};
+    front->work_count = options->proposals_max + options->queries_max +
+                        3; /* and a transfer, a change of members, and a repetition of either */
+    front->works = calloc(front->work_count, sizeof *front->works);
+    if (front->works == NULL || !arena_open(&front->unpack, FRONT_UNPACK_BYTES_MAX)) {
+        free(front->works);
+        free(front);
+        return LOCKSTEP_ENOMEM;
+    }
+    for (uint32_t i = 0; i < front->work_count; i++)
+        front->works[i].next_free = i + 1 < front->work_count ? i + 1 : WORK_NONE;
+    uv_tcp_init(options->loop, &front->listener); /* these cannot fail: no socket is created yet */
+    uv_timer_init(options->loop, &front->tick);
+    uv_idle_init(options->loop, &front->busy);
+    front->listener.data = front->tick.data = front->busy.data = front;
+    front->handles = 3;
+    int rc = bind_to(front, options->listen, why, why_room);
+    if (rc != 0) {
+        front_close(front);
+        return rc;
+    }
+    *ret = front;
+    return 0;
+}
+
+void front_attach(struct front *front, struct node *node)
+{
+    lk_assert(!front->attached);
+    front->node = node;
+    front->attached = true;
+    uv_timer_start(&front->tick, on_tick, FRONT_TICK_MS, FRONT_TICK_MS);
+}
+
+/* An active idle handle keeps the loop from sleeping; nothing else is to do. */
+static void on_busy(uv_idle_t *busy)
+{
+    (void)busy;
+}
+
+void front_flush(struct front *front)
+{
+    if (!front->attached) return;
+    stream_propose_waiting(front);
+    if (front->changed) {
+        front->changed = false;
+        health_tell(front);
+    }
+    front->begun_ns = 0;
+    /* connection_flush() may queue its connection again */
+    while (front->dirty_first != NULL && !turn_is_over(front)) {
+        struct connection *connection = front->dirty_first;
+        dirty_remove(connection);
+        if (!connection_flush(connection)) front_connection_close(connection);
+    }
+    front->begun_ns = 0;
+    if (front->offered) on_connection((uv_stream_t *)&front->listener, 0);
+    front->begun_ns = 0; /* the next read starts the time for reading */
+    front->read_round += !front->ran_out;
+    front->is_short = front->ran_out;
+    front->ran_out = false;
+    if (front->dirty_first != NULL || (front->offered && !front->stopping))
+        uv_idle_start(&front->busy, on_busy);
+    else
+        uv_idle_stop(&front->busy);
+}
+
+void front_stop(struct front *front)
+{
+    if (front->stopping) return;
+    front->stopping = true;
+    front->changed = true; /* tell watchers that this node stops serving */
+    uv_close((uv_handle_t *)&front->listener, on_front_handle_closed);
+    for (struct connection *connection = front->connections; connection != NULL; connection = connection->next) {
+        if (connection->grpc != NULL) grpc_conn_drain(connection->grpc);
+        connection->drained = true;
+        connection_touch(connection);
+    }
+}
+
+bool front_drained(const struct front *front)
+{
+    if (front->works_waiting > 0 || front->dirty_first != NULL) return false;
+    for (const struct connection *connection = front->connections; connection != NULL; connection = connection->next)
+        if (has_output(connection)) return false;
+    return true;
+}
+
+void front_close(struct front *front)
+{
+    if (front == NULL || front->closing) return;
+    front_stop(front);
+    front->closing = true;
+    while (front->connections != NULL) front_connection_close(front->connections);
+    uv_close((uv_handle_t *)&front->tick, on_front_handle_closed);
+    uv_close((uv_handle_t *)&front->busy, on_front_handle_closed);
+}

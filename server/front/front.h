@@ -1,0 +1,63 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* front.h - the client port: connections, gRPC and HTTP/1.1, and the calls that wait for the node. Thread: loop.
+ * Order of a server's life: front_open (listens, accepts no connection yet) -> node_open with front_node_owner ->
+ * front_attach (accepts) -> turns -> front_stop -> front_close -> the loop runs until the front's handles are
+ * closed.
+ *
+ * In a turn the loop calls node_drain(), then front_flush(). The node's callbacks record outcomes; front_flush()
+ * turns them into answers and writes them. front_flush() also proposes commands that had to wait for room; the node
+ * handles these in its next turn. */
+#ifndef LOCKSTEP_SERVER_FRONT_H
+#define LOCKSTEP_SERVER_FRONT_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <uv.h>
+
+#include "server/node/node.h"
+
+struct front;
+
+struct front_options {
+    uv_loop_t *loop;
+    const char *listen;              /* HOST:PORT to bind */
+    uint32_t connections_max;        /* further connections are closed at once and counted */
+    uint32_t grpc_message_bytes_max; /* larger messages get RESOURCE_EXHAUSTED, before memory is allocated */
+    uint32_t proposals_max; /* commands waiting for their outcome, over all connections: node_options.proposals_max */
+    uint32_t queries_max;   /* queries waiting for their answer, over all connections */
+    /* How long a connection may stay open before its first request, or an HTTP/1.1 connection between two requests.
+     * 0: 10 s. */
+    uint64_t silence_ns_max;
+    uint64_t idle_ns_max;  /* a gRPC connection without calls gets GOAWAY after this time; 0: 15 min */
+    uint64_t stall_ns_max; /* a client that does not read its answers is closed after this time; 0: 30 s */
+    uint64_t turn_ns_max;  /* limit per turn for reading from clients, and again for writing to them; 0: 2 ms */
+    /* Begin the recovery that node_recover_check() allowed. Returns the new cluster id; the recovery itself runs
+     * after this turn. */
+    void *recover_context;
+    uint64_t (*recover)(void *context);
+    /* Write a log line; contract as node_env.log. */
+    void *log_context;
+    void (*log)(void *context, enum node_log_level level, const char *part, const char *text);
+};
+
+/* Bind and listen. Blocks while the address is resolved. Allocates.
+ * why  filled on error with a sentence for people
+ * EINVAL: the address is wrong · EEXIST: the address is in use · EIO: the system refused · ENOMEM */
+int front_open(const struct front_options *options, struct front **ret, char *why, size_t why_room);
+/* The callbacks for node_open(), with this front as their context. */
+struct node_owner front_node_owner(struct front *front);
+/* Begin to accept connections and to propose to this node. */
+void front_attach(struct front *front, struct node *node);
+/* Write the answers. Call once a turn, after node_drain(). */
+void front_flush(struct front *front);
+/* Begin to stop: refuse new connections and commands (UNAVAILABLE), send GOAWAY, let running calls finish. */
+void front_stop(struct front *front);
+/* Whether no call waits for an outcome and all answers are written. */
+bool front_drained(const struct front *front);
+/* Close all connections. The front frees itself when its handles are closed, and does not call the node any more.
+ * Takes NULL. */
+void front_close(struct front *front);
+
+#endif

@@ -1,0 +1,280 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* front_internal.h - shared by the files of the client port: front.c (connections), front_http.c (HTTP/1.1),
+ * service.c (calls, errors) and service_*.c (the methods). Thread: loop. */
+#ifndef LOCKSTEP_SERVER_FRONT_INTERNAL_H
+#define LOCKSTEP_SERVER_FRONT_INTERNAL_H
+
+#include "base/arena.h"
+#include "base/assert.h"
+#include "base/buffer.h"
+#include "proto/grpc_server.h"
+#include "proto/http1.h"
+#include "proto/messages.h"
+#include "server/front/front.h"
+
+enum {
+    FRONT_MS = 1000000,                /* ns */
+    FRONT_TICK_MS = 50,                /* how often deadlines are checked; the client also checks its own */
+    FRONT_DEADLINE_DEFAULT_MS = 10000, /* for a unary call without a deadline */
+    /* Longer deadlines of unary calls are cut to this, so that waiting calls do not fill the node. */
+    FRONT_DEADLINE_MAX_MS = 600000,
+    /* Size of the table of deadlines: a deadline within this many ticks is looked at once, when due. */
+    FRONT_TICKS_AHEAD_MAX = 16384,
+    FRONT_CALLS_MAX = 1024,               /* open calls per connection */
+    FRONT_CALL_WINDOW_BYTES = 1 << 20,    /* request bytes of a call that wait to be proposed */
+    FRONT_CALL_SEND_BYTES_MAX = 1 << 20,  /* replies of a call that wait to be sent; a single reply always fits */
+    FRONT_CONN_SEND_BYTES_MAX = 16 << 20, /* the same, for all calls of a connection together */
+    /* Answers of a connection's streams that are incomplete or wait for earlier answers. */
+    FRONT_CONN_ANSWER_BYTES_MAX = 128 << 20,
+    FRONT_CONN_SHARE = 4,           /* a connection may use 1/4 of the node's room for commands and queries */
+    FRONT_POOL_BYTES_MAX = 1 << 30, /* hard limit of all memory that clients can make this process use */
+    FRONT_IN_BYTES = 65536,         /* bytes per read */
+    FRONT_SLICE_BYTES = 8192,       /* bytes handled before checking whether the turn's time is over */
+    FRONT_OUT_BYTES = 262144,       /* bytes written to a connection at a time */
+    FRONT_HTTP_IN_BYTES_MAX = HTTP1_HEAD_BYTES_MAX + HTTP1_BODY_BYTES_MAX, /* any valid request fits */
+    /* memory for decoding a message of a rarely used method */
+    FRONT_UNPACK_BYTES_MAX = 65536,
+};
+
+static_assert(FRONT_TICKS_AHEAD_MAX * FRONT_TICK_MS > FRONT_DEADLINE_MAX_MS, "those of all unary calls");
+
+#define FRONT_TICK_NS ((uint64_t)FRONT_TICK_MS * FRONT_MS)
+
+struct call;
+struct method;
+struct batch;
+
+enum connection_kind { CONNECTION_SNIFFING, CONNECTION_HTTP1, CONNECTION_GRPC };
+
+/* A client connection. An idle gRPC connection holds this struct, nghttp2's session (about 40 KiB) and no buffers. */
+struct connection {
+    uv_tcp_t tcp;
+    struct front *front;
+    struct connection *previous, *next;
+    struct connection *previous_dirty, *next_dirty;
+    enum connection_kind kind;
+    bool dirty;          /* in the front's queue of connections with something to read or write */
+    bool writing;        /* libuv is still writing; the next write waits */
+    bool last_answer;    /* close the connection when everything is written */
+    bool half_closed;    /* HTTP/1.1: the client sends no more; close when all its requests are answered */
+    uint64_t read_round; /* the last front->read_round in which this connection was read */
+    bool paused;         /* reading is paused, because `in` holds enough */
+    bool drained;        /* GOAWAY was sent */
+    bool closing;        /* uv_close() was called */
+    /* The socket is closed; the struct stays until the node has finished its commands and queries. */
+    bool closed;
+    struct grpc_conn *grpc;
+    uint8_t *in; /* input that was read and not handled yet; memory of the pool */
+    size_t in_first, in_end, in_room;
+    struct pool_budget held;    /* memory of messages that wait to be proposed */
+    struct pool_budget answers; /* memory of the streams' answers */
+    /* Commands and queries of this connection in the node, including those of ended calls. */
+    uint32_t asked, asked_queries;
+    uv_write_t write;
+    uint8_t *write_bytes; /* the bytes that libuv is writing */
+    uint64_t active_ns;   /* last complete HTTP/1.1 request; for gRPC, its start or the last time a call was open */
+    uint64_t moved_ns;    /* last time that the client took bytes, or that no bytes waited for the client */
+    size_t write_left;    /* bytes in libuv's queue at moved_ns */
+};
+
+/* A request that the node is working on. Its index in front->works is the tag that the node returns with the
+ * outcome. */
+enum work_kind {
+    WORK_FREE,
+    WORK_PROPOSE,
+    WORK_SESSION,
+    WORK_BATCH,
+    WORK_QUERY,
+    WORK_OUTCOME,
+    WORK_TRANSFER,
+    WORK_CHANGE
+};
+#define WORK_NONE UINT32_MAX
+
+struct work {
+    enum work_kind kind;
+    uint32_t next_free;
+    uint32_t place;    /* the query's place in the node */
+    struct call *call; /* NULL: the call has ended, and the outcome is dropped */
+    /* The connection that asked; stays allocated until its requests in the node are finished. */
+    struct connection *connection;
+    struct batch *batch; /* for WORK_BATCH */
+};
+
+/* An open gRPC call, from on_open() to its end. */
+struct call {
+    struct grpc_call *grpc;
+    struct connection *connection;
+    const struct method *method;
+    struct call *previous, *next; /* list of calls with a deadline in the same tick */
+    uint64_t deadline_ns;         /* UINT64_MAX: no deadline */
+    uint32_t work;                /* a unary call's entry in front->works */
+    bool asked;                   /* the first message has come */
+    bool may_forward;
+    enum command_kind session_command; /* of WORK_SESSION */
+    /* ProposeStream */
+    struct batch *first, *last; /* in the order sent, which is also the order of the answers */
+    struct batch *unproposed;   /* the first batch with commands that wait for room in the node */
+    uint32_t proposed_count;    /* number of batches before `unproposed` */
+    size_t proposed_bytes;      /* size of their messages */
+    uint32_t outstanding;       /* commands of all batches that are in the node */
+    struct call *previous_waiting, *next_waiting;
+    bool waiting; /* in front's list of streams that wait for room in the node */
+    bool half_closed;
+    bool too_many; /* a message had too many commands, which ended the call */
+    /* 0, or the error that ends this call: nothing more is proposed, and the call ends when the node has answered */
+    int ending;
+    /* Watch */
+    struct call *previous_watch, *next_watch;
+    int service;      /* enum health_service; -1: not chosen yet */
+    int watch_status; /* the last status sent; -1: none */
+};
+
+struct method {
+    const char *path;
+    bool unary;
+    void (*message)(struct call *call, const uint8_t *bytes, size_t n);
+    void (*half_close)(struct call *call); /* NULL for unary methods */
+    void (*writable)(struct call *call);   /* room to send again; NULL: the method never waits for room */
+    void (*end)(struct call *call);        /* free the method's part of the call; NULL: nothing to free */
+};
+
+struct front_counters {
+    uint64_t accepted, refused, protocol_errors, closed_silent, closed_idle, closed_deaf;
+    uint64_t calls, http_requests;
+};
+
+struct front {
+    struct front_options options;
+    uv_tcp_t listener;
+    uv_timer_t tick;
+    /* Open libuv handles of the front and its connections; closing the last handle frees the front. */
+    unsigned handles;
+    bool attached, stopping, closing;
+    bool offered;   /* a connection waits to be accepted */
+    uv_idle_t busy; /* active while work is left for the next turn, so that the loop does not sleep */
+    /* When a turn's time is too short to read all connections, each is read once per round before any is read again. */
+    uint64_t read_round;
+    bool is_short;     /* the previous turn had no time for all input */
+    bool ran_out;      /* this turn has no time for all input */
+    uint64_t begun_ns; /* when this turn's reading or writing began; 0: not yet */
+    struct node *node;
+    struct pool pool;
+    struct pool_budget budget; /* for calls, batches and writes; limited by the pool alone */
+    struct connection *connections, *closed, *dirty_first, *dirty_last;
+    uint32_t connection_count;
+    struct call *calls[FRONT_TICKS_AHEAD_MAX]; /* calls with a deadline, by its tick: waiting calls cost no time */
+    uint64_t ticked;                           /* the last tick that was checked */
+    uint32_t call_count;
+    struct work *works;
+    uint32_t work_free, work_count;
+    uint32_t works_waiting; /* works whose call is still open */
+    struct call *waiting_first, *waiting_last;
+    struct call *watches;
+    uint8_t health[3]; /* the last status sent to watchers, by service */
+    bool changed;      /* the node's status may have changed: tell the watchers at the next flush */
+    uint64_t scanned_ns;
+    struct arena unpack;
+    struct front_counters counters;
+    struct node_status status; /* scratch memory, because the struct is large */
+    uint8_t in[FRONT_IN_BYTES];
+    uint8_t out[FRONT_OUT_BYTES];
+};
+
+/* front.c */
+uint64_t front_now_ns(const struct front *front);
+void connection_touch(struct connection *connection); /* flush the connection in the next turn */
+/* The node has finished a request of this connection. Frees a closed connection after its last request. */
+void connection_answered(struct connection *connection);
+
+/* front_http.c: answer the first request in bytes.
+ * to        room of FRONT_OUT_BYTES for the answer
+ * ret_used  size of the request; 0 with an answer: the request is refused, and the connection ends
+ * ret       size of the answer; 0: the request is not complete yet */
+size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n, uint8_t *to, size_t *ret_used);
+
+/* service.c */
+extern const struct grpc_conn_ops service_ops; /* owner: the connection */
+void service_tick(struct front *front, uint64_t now_ns);
+/* Whether this connection has used up its share of the node's room for commands, which leaves room for other
+ * clients. */
+bool has_its_share(const struct connection *connection);
+/* Register a request to the node and count it in the connection's share; the commands of a WORK_BATCH are counted
+ * separately.
+ * ret  its index in front->works; WORK_NONE: no entry is free, or the connection's share is used up */
+uint32_t work_take(struct front *front, enum work_kind kind, struct call *call);
+void work_free(struct front *front, uint32_t work);
+/* How long the node may take for this call, from now on. Ends answer_ms before the call's deadline, so that the
+ * answer arrives in time; at least half of the time left, and never 0. A duration and not a time, because the node
+ * has its own clock. */
+uint64_t call_left_ns(const struct call *call, unsigned answer_ms);
+/* End the call. The pointer is invalid afterwards. */
+void call_finish(struct call *call, enum grpc_status status, const char *message);
+/* End the call with an error of the node: status, message and trailers follow from the error.
+ * what  the subject of the message: "the command", "the query" */
+void call_fail(struct call *call, int error, const char *what);
+/* End the call because a resource is full that empties slowly; the client may try again in a second. Nothing was
+ * appended. */
+void call_fail_full(struct call *call, const char *message);
+/* Answer the call with a message and OK. */
+void call_answer(struct call *call, const uint8_t *bytes, size_t n);
+/* The text of an error, as in call_fail(). A static string, or written to the caller's room. */
+enum { FRONT_ERROR_TEXT_BYTES_MAX = 512 };
+const char *error_text(struct front *front, int error, const char *what, char room[FRONT_ERROR_TEXT_BYTES_MAX]);
+/* Whether this error proves that the command is in no log. */
+bool error_is_not_appended(int error);
+enum grpc_status error_status(const struct front *front, int error);
+/* A command's outcome for this error, as enum propose_outcome. */
+uint32_t error_outcome(int error);
+/* The cluster's durability, as enum Durability of the client API. */
+uint32_t front_durability(const struct front *front);
+
+/* service_lockstep.c */
+void propose_message(struct call *call, const uint8_t *bytes, size_t n);
+void query_message(struct call *call, const uint8_t *bytes, size_t n);
+void propose_answered(struct front *front, struct work *work, const struct node_outcome *outcome);
+void query_answered(struct front *front, struct work *work, const struct node_answer *answer);
+
+/* service_sessions.c */
+void open_session_message(struct call *call, const uint8_t *bytes, size_t n);
+void keep_alive_message(struct call *call, const uint8_t *bytes, size_t n);
+void close_session_message(struct call *call, const uint8_t *bytes, size_t n);
+void outcome_message(struct call *call, const uint8_t *bytes, size_t n);
+void session_answered(struct front *front, struct work *work, const struct node_outcome *outcome);
+void outcome_answered(struct front *front, struct work *work, const struct node_answer *answer);
+
+/* service_stream.c */
+void stream_message(struct call *call, const uint8_t *bytes, size_t n);
+void stream_half_close(struct call *call);
+void stream_writable(struct call *call);
+void stream_end(struct call *call);
+void stream_answered(struct front *front, uint32_t work, const struct node_outcome *outcome);
+void stream_propose_waiting(struct front *front);
+/* Free the batches that still wait for the node, which is closed. No call is open. */
+void stream_forget(struct front *front);
+
+/* service_admin.c */
+void status_message(struct call *call, const uint8_t *bytes, size_t n);
+void transfer_message(struct call *call, const uint8_t *bytes, size_t n);
+void transfer_answered(struct front *front, struct work *work, int error);
+
+/* service_recover.c */
+void recover_message(struct call *call, const uint8_t *bytes, size_t n);
+
+/* service_members.c */
+void change_member_message(struct call *call, const uint8_t *bytes, size_t n);
+void change_answered(struct front *front, struct work *work, const struct node_change_result *result);
+
+/* service_health.c */
+void health_check_message(struct call *call, const uint8_t *bytes, size_t n);
+void health_watch_message(struct call *call, const uint8_t *bytes, size_t n);
+void health_watch_half_close(struct call *call);
+void health_watch_writable(struct call *call);
+void health_watch_end(struct call *call);
+void health_tell(struct front *front);
+
+/* service_reflection.c */
+void reflection_message(struct call *call, const uint8_t *bytes, size_t n);
+void reflection_half_close(struct call *call);
+
+#endif

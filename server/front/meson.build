@@ -1,0 +1,19 @@
+# SPDX-License-Identifier: Apache-2.0
+# The client port, against node.h alone.
+lib_front = static_library('front',
+  'front.c',
+  'front_http.c',
+  'service.c',
+  'service_admin.c',
+  'service_health.c',
+  'service_lockstep.c',
+  'service_members.c',
+  'service_recover.c',
+  'service_reflection.c',
+  'service_sessions.c',
+  'service_stream.c',
+  c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
+  include_directories: inc,
+  dependencies: [dep_base, dep_proto, dep_raft, dep_storage, dep_statemachine, dep_transport, dep_uv])
+dep_front = declare_dependency(include_directories: inc, link_with: lib_front,
+  dependencies: [dep_base, dep_proto, dep_transport, dep_uv])

@@ -1,0 +1,450 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* birth.c - founds a cluster, once, and brings a node without a cluster into an existing one.
+ * Thread: loop. Owns: the identity until it is complete.
+ * I2  A node is fresh while it has no complete birth record. A fresh node neither votes nor campaigns.
+ *     The first node in the configuration file founds the cluster, when every listed node has answered that it has no
+ *     cluster and has heard of none. The first node makes a birth record, or goes on with its pending record if all ids
+ *     in that record still match. Each node stores the record durably as pending and then acknowledges it. When all
+ *     have acknowledged the record, it is complete and never replaced. Every member gives its complete record to nodes
+ *     that ask, but only to ids that the record or a committed configuration names.
+ *     The listed nodes may be a few members of a cluster that has grown since, and all their directories may have been
+ *     emptied. So a fresh node only listens at first. The members of an existing cluster dial it, and after such a
+ *     hello its directory never founds a cluster.
+ *     A node that is listed alone cannot ask anybody. It founds a cluster only with `serve --bootstrap`, and also
+ *     listens first.
+ *
+ *   fresh --store--> pending --all acknowledged / complete record seen--> complete
+ *
+ * A node that is admitted later stores the same complete record and also the committed configuration that names its
+ * id. The node repeats its request until that configuration is committed. Then any member sends both.
+ *
+ * Frames: {kind u8, state u8, 2 reserved, record_bytes u32}, then a birth record if the kind has one. COMPLETE to a
+ * joining node also contains {index u64} and the configuration of that index.
+ *   ASK       from a node without a complete record to every peer, again and again
+ *   STATE     the answer of a fresh node that has listened long enough and has heard of no cluster
+ *   STORE     from the first node to all listed nodes: store this record as pending
+ *   STORED    the record is stored durably. The frame repeats the record, so that an old acknowledgement does not
+ *             count.
+ *   COMPLETE  the complete record, to a member or to a node that was admitted
+ *   REFUSED   a cluster exists, and the asking id is not admitted; state: enum birth_refusal */
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "server/node/core.h"
+
+enum { LISTEN_ROUNDS = NODE_BIRTH_LISTEN_NS / NODE_BIRTH_RETRY_NS };
+enum birth_refusal {
+    REFUSED_UNKNOWN, /* from a member: no configuration has the id or the name of the asking node */
+    REFUSED_WIPED,   /* from a member: the name of the asking node belongs to another id */
+    REFUSED_HEARSAY, /* from a fresh node that a member has contacted */
+};
+enum birth_kind { BIRTH_ASK = 1, BIRTH_STATE, BIRTH_STORE, BIRTH_STORED, BIRTH_COMPLETE, BIRTH_REFUSED };
+
+struct birth_frame {
+    uint8_t kind;
+    uint8_t state; /* enum identity_state of the sender; in REFUSED: enum birth_refusal */
+    uint8_t reserved[2];
+    uint32_t record_bytes;
+};
+static_assert(sizeof(struct birth_frame) == 8, "no padding on the wire");
+
+static void birth_send_all(struct node *node, unsigned slot, const struct birth_frame *head,
+                           const struct birth_record *record, const struct storage_configuration *joined)
+{
+    uint8_t bytes[BIRTH_RECORD_BYTES_MAX + sizeof joined->index + CONFIGURATION_BYTES_MAX];
+    struct birth_frame frame = *head;
+    if (record != NULL) frame.record_bytes = birth_record_write(record, bytes);
+    size_t count = frame.record_bytes;
+    if (joined != NULL) {
+        memcpy(bytes + count, &joined->index, sizeof joined->index);
+        count += sizeof joined->index;
+        count += configuration_write(&joined->configuration, bytes + count);
+    }
+    struct transport_send send = {
+        .slot = slot,
+        .type = FRAME_BIRTH,
+        .body = &frame,
+        .body_bytes = sizeof frame,
+        .more = bytes,
+        .more_bytes = count,
+    };
+    /* The peer may not be connected, or there may be no room. Every request is repeated, so nothing is lost. */
+    (void)node->transport->ops->send(node->transport, &send);
+}
+
+static void birth_send(struct node *node, unsigned slot, enum birth_kind kind, const struct birth_record *record)
+{
+    const struct birth_frame head = {.kind = (uint8_t)kind, .state = (uint8_t)node->identity.state};
+    birth_send_all(node, slot, &head, record, NULL);
+}
+
+static void birth_refuse(struct node *node, unsigned slot, enum birth_refusal why)
+{
+    const struct birth_frame head = {.kind = BIRTH_REFUSED, .state = (uint8_t)why};
+    birth_send_all(node, slot, &head, NULL, NULL);
+}
+
+/* Set what must happen before this node has a cluster, and log it if it is new. `status` and /readyz show it, too. */
+__attribute__((format(printf, 3, 4))) static void birth_waits(struct node *node, enum node_log_level level,
+                                                              const char *format, ...)
+{
+    char waits[sizeof node->birth.waits];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(waits, sizeof waits, format, args);
+    va_end(args);
+    if (strcmp(waits, node->birth.waits) == 0) return;
+    memcpy(node->birth.waits, waits, sizeof waits);
+    node->changed = true;
+    node_log(node, level, "%s", waits);
+}
+
+/* `who` has shown that the cluster exists. It is not known yet whether the cluster has this node as a member. */
+static void birth_exists(struct node *node, enum node_log_level level, const char *who)
+{
+    const struct node_options *o = &node->options;
+    const struct node_member_options *self = &o->members[o->self];
+    birth_waits(
+        node, level,
+        "not admitted: %s has shown that cluster \"%s\" exists, and no other one is founded: lockstep member "
+        "replace %s --client %s --peer %s, or member add, if it is new. If that cluster is gone for good, empty "
+        "the data directory",
+        who, o->cluster, self->name, self->client, self->peer);
+}
+
+void node_birth_open(struct node *node)
+{
+    const struct node_options *o = &node->options;
+    const struct node_member_options *self = &o->members[o->self];
+    node->birth.listen_rounds = LISTEN_ROUNDS;
+    node->birth.heard = node->identity.has_heard;
+    if (node->birth.heard)
+        birth_exists(node, NODE_LOG_WARN, "a member");
+    else if (node->listed_count > 1)
+        birth_waits(
+            node, NODE_LOG_INFO,
+            "no cluster yet: \"%s\" is founded when all %u nodes of the configuration file run and have heard of "
+            "no living cluster for 2 s",
+            o->cluster, node->listed_count);
+    else if (o->bootstrap)
+        birth_waits(node, NODE_LOG_INFO,
+                    "no cluster yet: \"%s\" is founded in 2 s, unless a member of a living one speaks to %s",
+                    o->cluster, self->name);
+    else
+        birth_waits(
+            node, NODE_LOG_WARN,
+            "the configuration file lists %s alone, so nobody can be asked for cluster \"%s\". If it is new: start "
+            "with --bootstrap. If it exists: lockstep member replace %s --client %s --peer %s, or member add, if it is "
+            "new",
+            self->name, o->cluster, self->name, self->client, self->peer);
+}
+
+/* Whether this node may found a cluster or take part in founding one. */
+static bool may_found(const struct node *node)
+{
+    return !node->birth.heard && node->birth.listen_rounds == 0 && (node->listed_count > 1 || node->options.bootstrap);
+}
+
+static bool same_record(const struct birth_record *a, const struct birth_record *b)
+{
+    uint8_t a_bytes[BIRTH_RECORD_BYTES_MAX], b_bytes[BIRTH_RECORD_BYTES_MAX];
+    uint32_t a_count = birth_record_write(a, a_bytes), b_count = birth_record_write(b, b_bytes);
+    return a_count == b_count && memcmp(a_bytes, b_bytes, a_count) == 0;
+}
+
+static bool names_id(const struct birth_record *record, raft_member id)
+{
+    return configuration_find(&record->configuration, id) != NULL;
+}
+
+static int store(struct node *node, enum identity_state state, const struct birth_record *record,
+                 const struct storage_configuration *joined)
+{
+    struct identity next = node->identity;
+    next.state = state;
+    next.birth = *record;
+    if (joined != NULL) next.joined = *joined;
+    /* This write ends the old member, so its files may be deleted now. */
+    next.has_old_files = node->birth.old_cluster_id != 0;
+    if (state == IDENTITY_COMPLETE) next.has_heard = false;
+    int rc = next.has_old_files ? identity_renew(node->directory, &next) : identity_store(node->directory, &next);
+    if (rc == 0)
+        node->identity = next;
+    else if (rc == LOCKSTEP_ENOSPC) /* the other nodes are asked again, and send this record again */
+        birth_waits(node, NODE_LOG_WARN, "%s: the disk is full, so the birth record cannot be stored; free some space",
+                    node->options.data_directory);
+    else
+        node_fail(node, rc, "%s: cannot store the birth record: %s; repair the disk, then start again",
+                  node->options.data_directory, lockstep_error_text(rc));
+    return rc;
+}
+
+/* A member of an existing cluster has contacted this node. From now on this directory never founds a cluster, even
+ * after a restart. If the disk is full, this is stored at the next contact. */
+static void hear(struct node *node)
+{
+    node->birth.heard = true;
+    if (node->identity.has_heard || node->birth.old_cluster_id != 0)
+        return; /* the directory may still belong to the old member */
+    struct identity next = node->identity;
+    next.has_heard = true;
+    int rc = identity_store(node->directory, &next);
+    if (rc == 0)
+        node->identity = next;
+    else if (rc != LOCKSTEP_ENOSPC)
+        node_fail(node, rc, "%s: cannot store that cluster \"%s\" exists: %s; repair the disk, then start again",
+                  node->options.data_directory, node->options.cluster, lockstep_error_text(rc));
+}
+
+static void become_complete(struct node *node, const struct birth_record *record,
+                            const struct storage_configuration *joined)
+{
+    char why[NODE_WHY_BYTES_MAX];
+    if (store(node, IDENTITY_COMPLETE, record, joined) != 0) return;
+    node->birth.waits[0] = 0;
+    node->birth.old_cluster_id = 0;
+    const struct configuration *members = joined != NULL ? &joined->configuration : &record->configuration;
+    node_log(node, NODE_LOG_INFO, "birth record complete: cluster=%s id=%016llx members=%u", record->cluster,
+             (unsigned long long)members->cluster_id, members->member_count);
+    int rc = node_come_alive(node, why, sizeof why);
+    if (rc != 0) {
+        node_fail(node, rc, "%s", why);
+        return;
+    }
+    struct transport_hello hello;
+    node_transport_hello(node, &hello);
+    node->transport->ops->hello_set(node->transport, &hello);
+}
+
+/* Make the record that every listed node has to store, and store it here. The pending record stays if it still names
+ * exactly the nodes that are here now. */
+static int record_make(struct node *node)
+{
+    const struct node_options *o = &node->options;
+    uint64_t ring_bytes = o->ring_bytes; /* R10: the smallest ring counts */
+    for (unsigned i = 0; i < node->listed_count; i++)
+        if (i != o->self && node->members.slots[i].ring_bytes < ring_bytes)
+            ring_bytes = node->members.slots[i].ring_bytes;
+    struct birth_record record = {
+        .cluster_id = node->env.random(node->env.context),
+        .time_ns = node->env.wall_ns(node->env.context),
+        .configuration = {.uncommitted_bytes_max = node_ring_share(ring_bytes),
+                          .level = (uint32_t)o->level,
+                          .session_window = o->sessions.window,
+                          .sessions_max = o->sessions.sessions_max,
+                          .session_replies_bytes = (uint32_t)o->sessions.replies_bytes,
+                          .session_expiry_ms = (uint32_t)(o->sessions.expiry_ns / NODE_MS),
+                          .life = 1,
+                          .member_count = node->listed_count},
+    };
+    record.configuration.cluster_id = record.cluster_id;
+    snprintf(record.cluster, sizeof record.cluster, "%s", o->cluster);
+    snprintf(record.machine, sizeof record.machine, "%s", o->plugin->name);
+    for (unsigned i = 0; i < node->listed_count; i++) {
+        struct configuration_member *member = &record.configuration.members[i];
+        member->id = i == o->self ? node->identity.member_id : node->birth.peers[i].id;
+        member->role = CONFIGURATION_VOTER;
+        snprintf(member->name, sizeof member->name, "%s", o->members[i].name);
+        snprintf(member->client, sizeof member->client, "%s", o->members[i].client);
+        snprintf(member->peer, sizeof member->peer, "%s", o->members[i].peer);
+    }
+    if (node->identity.state == IDENTITY_PENDING) {
+        struct birth_record again = record; /* the new record with the id and the time of the pending one */
+        again.cluster_id = again.configuration.cluster_id = node->identity.birth.cluster_id;
+        again.time_ns = node->identity.birth.time_ns;
+        if (same_record(&again, &node->identity.birth)) return 0;
+    }
+    for (unsigned i = 0; i < node->listed_count; i++) node->birth.peers[i].stored = false;
+    return store(node, IDENTITY_PENDING, &record, NULL);
+}
+
+/* The first node of the configuration file takes the next step, if all listed nodes have answered. */
+static void birth_lead(struct node *node)
+{
+    const struct node_options *o = &node->options;
+    if (!may_found(node)) return;
+    for (unsigned i = 0; i < node->listed_count; i++)
+        if (i != o->self && (!node->birth.peers[i].answered || node->members.slots[i].ring_bytes == 0)) return;
+    if (record_make(node) != 0) return;
+    bool all = true;
+    for (unsigned i = 0; i < node->listed_count; i++) {
+        if (i == o->self || node->birth.peers[i].stored) continue;
+        all = false;
+        birth_send(node, i, BIRTH_STORE, &node->identity.birth);
+    }
+    if (!all) return;
+    struct birth_record record = node->identity.birth;
+    become_complete(node, &record, NULL);
+    if (node->identity.state != IDENTITY_COMPLETE || node->failed != 0) return;
+    for (unsigned i = 0; i < node->listed_count; i++)
+        if (i != o->self) birth_send(node, i, BIRTH_COMPLETE, &record);
+}
+
+void node_birth_turn(struct node *node)
+{
+    if (node->failed != 0 || node->now_ns < node->birth.retry_ns) return;
+    node->birth.retry_ns = node->now_ns + NODE_BIRTH_RETRY_NS;
+    /* Turns are counted, not time: while the process is stopped, it hears no other node. */
+    if (node->birth.listen_rounds > 0) node->birth.listen_rounds--;
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
+        if (i != node->options.self && node->options.members[i].name[0] != 0) birth_send(node, i, BIRTH_ASK, NULL);
+    if (node->options.self == 0) birth_lead(node);
+}
+
+/* Read the parts of a frame. ret_joined does not change if the frame has no configuration. Returns an error if the
+ * frame is malformed. */
+static int birth_read(const struct transport_frame *frame, struct birth_frame *ret_head,
+                      struct birth_record *ret_record, struct storage_configuration *ret_joined)
+{
+    if (frame->body_bytes < sizeof *ret_head) return LOCKSTEP_EPROTO;
+    memcpy(ret_head, frame->body, sizeof *ret_head);
+    const uint8_t *at = frame->body + sizeof *ret_head;
+    size_t left = frame->body_bytes - sizeof *ret_head;
+    if (ret_head->record_bytes > left) return LOCKSTEP_EPROTO;
+    if (ret_head->record_bytes != 0 && birth_record_read(at, ret_head->record_bytes, ret_record) != 0)
+        return LOCKSTEP_EPROTO;
+    at += ret_head->record_bytes;
+    left -= ret_head->record_bytes;
+    if (left == 0) return 0;
+    if (left < sizeof ret_joined->index || ret_head->record_bytes == 0) return LOCKSTEP_EPROTO;
+    memcpy(&ret_joined->index, at, sizeof ret_joined->index);
+    return configuration_read(at + sizeof ret_joined->index, left - sizeof ret_joined->index,
+                              &ret_joined->configuration);
+}
+
+/* Whether the name of the asking node belongs to a member with another id. */
+static bool is_wiped(const struct node *node, const struct transport_frame *frame)
+{
+    const struct configuration *c = &node_configuration_known(node)->configuration;
+    const char *name = node->options.members[frame->slot].name;
+    uint32_t i = 0;
+    while (i < c->member_count && (strcmp(c->members[i].name, name) != 0 || c->members[i].id == frame->member_id)) i++;
+    return i < c->member_count;
+}
+
+/* The cluster exists. Only a committed configuration admits a node: an uncommitted one may still be cut, and a node
+ * that has a record is no longer fresh (R11). */
+static void answer_complete(struct node *node, const struct transport_frame *frame)
+{
+    const struct storage_configuration *committed = &node->members.configurations[0];
+    struct birth_frame head = {.kind = BIRTH_COMPLETE, .state = IDENTITY_COMPLETE};
+    bool is_first_life = node_cluster_id(node) == node->identity.birth.configuration.cluster_id;
+    if (is_first_life && names_id(&node->identity.birth, frame->member_id)) {
+        birth_send_all(node, frame->slot, &head, &node->identity.birth, NULL);
+    } else if (configuration_find(&committed->configuration, frame->member_id) != NULL) {
+        birth_send_all(node, frame->slot, &head, &node->identity.birth, committed);
+    } else {
+        birth_refuse(node, frame->slot, is_wiped(node, frame) ? REFUSED_WIPED : REFUSED_UNKNOWN);
+    }
+}
+
+void node_birth_hello(struct node *node, const struct transport_hello *hello)
+{
+    const struct identity *identity = &node->identity;
+    if (identity->state == IDENTITY_COMPLETE || hello->cluster_id == 0) return;
+    /* A node of another cluster. Its hello is refused with an explanation. */
+    if (strcmp(hello->cluster, node->options.cluster) != 0) return;
+    /* A member of the cluster that is being founded. Its record is complete already. */
+    if (identity->state == IDENTITY_PENDING && hello->cluster_id == identity->birth.cluster_id) return;
+    bool again = node->birth.heard;
+    hear(node);
+    if (again) return;
+    birth_exists(node, NODE_LOG_DEBUG, hello->name); /* this node asks that member next, and logs the answer */
+}
+
+void node_birth_refused(struct node *node, bool wiped)
+{
+    const struct node_options *o = &node->options;
+    const struct node_member_options *self = &o->members[o->self];
+    hear(node);
+    if (wiped && o->level == DURABILITY_LEVEL_MEMORY)
+        birth_waits(
+            node, NODE_LOG_WARN,
+            "%s, so %s is no voter: the leader of cluster \"%s\" replaces it by itself while a majority of the voters "
+            "runs; without a majority: lockstep recover on the node that has the most",
+            node->birth.old_cluster_id != 0 ? "the host went down" : "the data directory is new", self->name,
+            o->cluster);
+    else if (node->birth.old_cluster_id != 0)
+        birth_waits(
+            node, NODE_LOG_WARN,
+            "%s is no member of cluster \"%s\" any more: it was removed, or the cluster began again without it; "
+            "give it an empty data directory, then: lockstep member add %s --client %s --peer %s",
+            self->name, o->cluster, self->name, self->client, self->peer);
+    else if (wiped)
+        birth_waits(node, NODE_LOG_WARN,
+                    "not admitted: cluster \"%s\" knows %s by another data directory, and an emptied node is no voter: "
+                    "lockstep member replace %s --client %s --peer %s",
+                    o->cluster, self->name, self->name, self->client, self->peer);
+    else
+        birth_waits(node, NODE_LOG_INFO,
+                    "waiting to be admitted to cluster \"%s\": lockstep member add %s --client %s --peer %s",
+                    o->cluster, self->name, self->client, self->peer);
+}
+
+void node_birth_frame(struct node *node, const struct transport_frame *frame)
+{
+    struct birth_frame head;
+    struct birth_record record;
+    struct storage_configuration joined = {0};
+    if (birth_read(frame, &head, &record, &joined) != 0) goto refuse;
+    bool has_record = head.record_bytes != 0;
+    bool complete = node->identity.state == IDENTITY_COMPLETE;
+    bool first_listed = node->options.self == 0;
+    switch (head.kind) {
+    case BIRTH_ASK:
+        if (complete)
+            answer_complete(node, frame);
+        else if (node->birth.heard)
+            birth_refuse(node, frame->slot, REFUSED_HEARSAY);
+        else if (may_found(node))
+            birth_send(node, frame->slot, BIRTH_STATE, NULL);
+        return; /* otherwise this node still listens, and the peer asks again */
+    case BIRTH_STATE:
+        if (complete || !first_listed) return;
+        if (node->birth.peers[frame->slot].id != frame->member_id) node->birth.peers[frame->slot].stored = false;
+        node->birth.peers[frame->slot].answered = true;
+        node->birth.peers[frame->slot].id = frame->member_id;
+        return;
+    case BIRTH_STORE:
+        if (!has_record) goto refuse;
+        if (complete || first_listed || frame->slot != 0 || !may_found(node)) return;
+        /* Ignore a record that names an earlier id of this node. */
+        if (!names_id(&record, node->identity.member_id)) return;
+        if (strcmp(record.cluster, node->options.cluster) != 0 ||
+            strcmp(record.machine, node->options.plugin->name) != 0)
+            return; /* such a hello is refused with an explanation */
+        bool stored = node->identity.state == IDENTITY_PENDING && same_record(&node->identity.birth, &record);
+        if (!stored && store(node, IDENTITY_PENDING, &record, NULL) != 0) return;
+        birth_send(node, frame->slot, BIRTH_STORED, &record);
+        return;
+    case BIRTH_STORED:
+        if (!has_record) goto refuse;
+        if (complete || !first_listed || node->identity.state != IDENTITY_PENDING) return;
+        if (same_record(&record, &node->identity.birth)) {
+            node->birth.peers[frame->slot].stored = true;
+            birth_lead(node);
+        }
+        return;
+    case BIRTH_COMPLETE:
+        if (!has_record) goto refuse;
+        if (complete || strcmp(record.cluster, node->options.cluster) != 0) return;
+        if (node->birth.old_cluster_id != 0 && node->birth.old_cluster_id != record.cluster_id) return;
+        if (names_id(&record, node->identity.member_id))
+            become_complete(node, &record, NULL);
+        else if (joined.index != 0 && configuration_find(&joined.configuration, node->identity.member_id) != NULL)
+            become_complete(node, &record, &joined);
+        return;
+    case BIRTH_REFUSED:
+        if (complete) return;
+        node->birth.peers[frame->slot].answered = false;
+        if (head.state != REFUSED_HEARSAY)
+            node_birth_refused(node, head.state == REFUSED_WIPED);
+        else if (!node->birth.heard) /* that node may be wrong, so this one goes on asking */
+            birth_exists(node, NODE_LOG_WARN, "another listed node");
+        return;
+    default: break;
+    }
+refuse:
+    node->frames_refused++;
+}

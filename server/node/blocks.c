@@ -1,0 +1,146 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* blocks.c - answer members that ask for a single block, or for a piece of a snapshot. Any member that holds
+ * the data can answer; no leader is needed (J7).
+ * Thread: loop, except node_blocks_control_work, which reads the log and the snapshot. Owns: the members' open questions.
+ *
+ *   BLOCK_GET  {group u32, header_crc u32, index u64}
+ *   BLOCK      the same 16 bytes, then the block; no block = this node does not hold a block with that index and checksum
+ *   PIECE_GET  {group u32, checksum u32, index u64, offset u64, needed u64}: the asker holds `offset` bytes of that snapshot
+ *   PIECE      {the snapshot, 48 bytes (snapshot_file.h); offset u64}, then the piece; no piece = ask again later
+ *
+ *   IDLE -> READING [node_blocks_turn] -> DONE [node_blocks_control_work] -> IDLE [node_blocks_turn]
+ *
+ * - index and header_crc identify a block's bytes: the header's checksum covers body, term and chain. The asker knows header_crc
+ *   from the following block and checks the answer with it. So even an uncommitted block may be sent.
+ * - A snapshot that ends before the needed block is useless to the asker: this node then takes a new one first.
+ * - Each member has at most one open question; a newer one replaces it. One answer is read at a time, into one buffer of a
+ *   block's size. So members that ask often delay only each other. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/node/core.h"
+
+void node_question_frame(struct node *node, const struct transport_frame *frame)
+{
+    struct node_question q = {.from = frame->member_id, .type = frame->type};
+    bool is_block = frame->type == FRAME_BLOCK_GET;
+    if (node->members.slots[frame->slot].kind != NODE_SLOT_MEMBER) goto refuse;
+    if (frame->body_bytes != (is_block ? sizeof q.block : sizeof q.piece)) goto refuse;
+    memcpy(is_block ? (void *)&q.block : (void *)&q.piece, frame->body, frame->body_bytes);
+    if (q.block.group != 0 || q.piece.group != 0 || (is_block ? q.block.index : q.piece.needed) == 0) goto refuse;
+    node->blocks.asked[frame->slot] = q;
+    return;
+refuse:
+    node->frames_refused++;
+}
+
+/* Send an answer; no bytes = not held. If the member is not connected or the transport has no room, the answer is lost
+ * and the member asks again. */
+static void blocks_answer(struct node *node, unsigned slot, const struct node_question *q, const uint8_t *bytes,
+                          size_t count)
+{
+    bool is_block = q->type == FRAME_BLOCK_GET;
+    const struct node_piece_head none = {.offset = 0}, *head = count > 0 ? &node->blocks.ret_head : &none;
+    const struct transport_send send = {.slot = slot,
+                                        .type = is_block ? FRAME_BLOCK : FRAME_PIECE,
+                                        .body = is_block ? (const void *)&q->block : (const void *)head,
+                                        .body_bytes = is_block ? sizeof q->block : sizeof *head,
+                                        .more = bytes,
+                                        .more_bytes = count};
+    if (node->slot_id[slot] == q->from) (void)node->transport->ops->send(node->transport, &send);
+}
+
+/* Whether the control thread must read the answer from disk. False: the question has been answered. */
+static bool needs_disk(struct node *node, unsigned slot, const struct node_question *q)
+{
+    struct ring_slot at;
+    struct storage_status status;
+    if (q->type == FRAME_BLOCK_GET) {
+        if (ring_find(node->ring, q->block.index, &at) == 0) {
+            bool same = at.header_crc == q->block.header_crc;
+            blocks_answer(node, slot, q, same ? ring_at(node->ring, at.pos) : NULL, same ? at.bytes : 0);
+            return false;
+        }
+        if (q->block.index <= storage_stored(node->storage)) return true;
+    } else {
+        storage_status_read(node->storage, &status);
+        node->blocks.pieces_until_ns = node->now_ns + NODE_PIECES_NS;
+        if (status.snapshot >= q->piece.needed) return true;
+        if (host_applied_index(node->host) >= q->piece.needed) (void)host_snapshot_want(node->host);
+    }
+    blocks_answer(node, slot, q, NULL, 0);
+    return false;
+}
+
+/* Begin to read for the next slot that has a question. The slots take turns. */
+static void blocks_read_begin(struct node *node)
+{
+    struct node_blocks *b = &node->blocks;
+    for (unsigned k = 1; k <= RAFT_MEMBERS_MAX; k++) {
+        unsigned slot = (b->slot + k) % RAFT_MEMBERS_MAX;
+        struct node_question q = b->asked[slot];
+        if (q.type == 0) continue;
+        b->asked[slot].type = 0;
+        if (b->buffer == NULL) b->buffer = malloc(BLOCK_BYTES_MAX);
+        if (b->buffer == NULL || !needs_disk(node, slot, &q)) continue;
+        b->slot = slot;
+        b->reading = q;
+        /* release: pairs with the acquire load in node_blocks_control_work; the question must be visible before the
+         * state. */
+        atomic_store_explicit(&b->state, NODE_LOAD_READING, memory_order_release);
+        node->env.wake(node->env.context, NODE_CONTROL);
+        return;
+    }
+}
+
+void node_blocks_turn(struct node *node)
+{
+    struct node_blocks *b = &node->blocks;
+    int state = atomic_load_explicit(&b->state, memory_order_acquire); /* pairs with control's release */
+    if (state == NODE_LOAD_DONE) {
+        atomic_store_explicit(&b->state, NODE_LOAD_IDLE, memory_order_relaxed);
+        blocks_answer(node, b->slot, &b->reading, b->buffer, b->ret_bytes);
+    }
+    if (state != NODE_LOAD_READING) blocks_read_begin(node);
+}
+
+/* --- control's thread ------------------------------------------------------------------------------------------- */
+
+static uint32_t blocks_read(struct node *node, const struct node_block_name *name)
+{
+    const uint8_t *block;
+    struct block_header header;
+    int rc = storage_read(node->load_reader, name->index, &block, &header);
+    bool same = rc == 0 && header.header_crc == name->header_crc;
+    if (same) memcpy(node->blocks.buffer, block, header.bytes);
+    storage_read_end(node->load_reader);
+    return same ? header.bytes : 0;
+}
+
+static uint32_t read_piece(struct node *node, const struct node_piece_name *name)
+{
+    const struct raft_piece held = {.index = name->index, .checksum = name->checksum, .offset = name->offset};
+    struct storage_snapshot is;
+    uint64_t offset;
+    size_t count = node_snapshot_piece(node, &held, node->blocks.buffer, &is, &offset);
+    node->blocks.ret_head = (struct node_piece_head){.is = snapshot_to_bytes(&is), .offset = offset};
+    return (uint32_t)count;
+}
+
+void node_blocks_control_work(struct node *node)
+{
+    struct node_blocks *b = &node->blocks;
+    /* acquire: pairs with blocks_read_begin()'s release */
+    if (atomic_load_explicit(&b->state, memory_order_acquire) != NODE_LOAD_READING) return;
+    bool is_block = b->reading.type == FRAME_BLOCK_GET;
+    b->ret_bytes = is_block ? blocks_read(node, &b->reading.block) : read_piece(node, &b->reading.piece);
+    /* release: pairs with the acquire load in node_blocks_turn; the answer must be visible before the state. */
+    atomic_store_explicit(&b->state, NODE_LOAD_DONE, memory_order_release);
+    node->env.wake(node->env.context, NODE_LOOP);
+}
+
+void node_blocks_close(struct node *node)
+{
+    free(node->blocks.buffer);
+    node->blocks.buffer = NULL;
+}

@@ -1,0 +1,105 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* limits.c - R10: the members agree on how much a leader may append.
+ * Thread: loop.
+ *   - A follower can never take a block for which its ring has no room. So the newest configuration says how many
+ *     bytes may be uncommitted, which is also the size of the largest block: a quarter of the smallest ring among the
+ *     members.
+ *   - A node whose ring is too small for this number does not start (storage/open.c) and is not admitted
+ *     (change.c).
+ *   - A rolling restart raises the limits. Each node says the size of its ring in its hello. When all members have
+ *     room for more, the leader appends a configuration with the larger number.
+ *   - The number never falls, because the log holds blocks of that size. */
+#include <stdio.h>
+
+#include "base/text.h"
+#include "server/node/core.h"
+
+uint64_t node_ring_share(uint64_t ring_bytes)
+{
+    uint64_t share = ring_bytes / RING_PER_UNCOMMITTED;
+    return share < NODE_UNCOMMITTED_BYTES_MAX ? share : NODE_UNCOMMITTED_BYTES_MAX;
+}
+
+static uint64_t agreed_bytes(const struct node *node)
+{
+    const struct storage_configuration *newest = node_configuration(node);
+    return newest != NULL ? newest->configuration.uncommitted_bytes_max : UINT64_MAX;
+}
+
+uint32_t node_block_bytes_max(const struct node *node)
+{
+    uint64_t agreed = agreed_bytes(node);
+    return agreed < node->options.block_bytes_max ? (uint32_t)agreed : node->options.block_bytes_max;
+}
+
+uint32_t node_command_bytes_max(const struct node *node)
+{
+    uint32_t fits = (node_block_bytes_max(node) & ~7u) - BLOCK_HEADER_BYTES - (uint32_t)command_bytes(0);
+    return fits < node->options.command_bytes_max ? fits : node->options.command_bytes_max;
+}
+
+/* The size of this member's ring; 0 = the member is not connected, so nobody knows. */
+static uint64_t ring_bytes_of(const struct node *node, raft_member id)
+{
+    struct transport_peer_status peer;
+    if (id == node->identity.member_id) return node->options.ring_bytes;
+    unsigned slot = node_slot_of(node, id);
+    if (slot == RAFT_MEMBERS_MAX) return 0;
+    node->transport->ops->peer_status(node->transport, slot, &peer);
+    return peer.connected_out && peer.member_id == id ? node->members.slots[slot].ring_bytes : 0;
+}
+
+/* The member with the smallest ring. A member that is not connected counts as 0 bytes. */
+static const struct configuration_member *smallest_ring(const struct node *node, uint64_t *ret_bytes)
+{
+    const struct configuration *c = &node_configuration(node)->configuration;
+    const struct configuration_member *smallest = NULL;
+    *ret_bytes = UINT64_MAX;
+    for (uint32_t i = 0; i < c->member_count; i++) {
+        uint64_t bytes = ring_bytes_of(node, c->members[i].id);
+        if (bytes >= *ret_bytes) continue;
+        smallest = &c->members[i];
+        *ret_bytes = bytes;
+    }
+    return smallest;
+}
+
+bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX])
+{
+    uint64_t bytes, agreed = agreed_bytes(node);
+    if (node_ring_share(node->options.ring_bytes) <= agreed) return false;
+    const struct configuration_member *smallest = smallest_ring(node, &bytes);
+    if (node_ring_share(bytes) > agreed) return false; /* the leader is about to append the larger number */
+    int count =
+        snprintf(ret, TRANSPORT_REASON_BYTES_MAX,
+                 "blocks have %s at most, a quarter of the smallest limits.ring: ", text_write_bytes(agreed).text);
+    if (bytes != 0)
+        snprintf(ret + count, TRANSPORT_REASON_BYTES_MAX - (size_t)count, "%s has %s, this node %s", smallest->name,
+                 text_write_bytes(bytes).text, text_write_bytes(node->options.ring_bytes).text);
+    else
+        snprintf(ret + count, TRANSPORT_REASON_BYTES_MAX - (size_t)count,
+                 "%s is not connected, so its ring is not known", smallest->name);
+    return true;
+}
+
+void node_limits_turn(struct node *node)
+{
+    struct node_members *m = &node->members;
+    struct raft_configuration now, plan;
+    raft_member about;
+    uint64_t bytes;
+    if (!m->limits_due || !raft_is_leader(node->raft)) return;
+    m->limits_due = false;
+    /* Let a change of members end first: the ring of the new node may have room for the present limit only. */
+    if (node->change.begins || node->change.step != 0) return;
+    (void)smallest_ring(node, &bytes);
+    if (node_ring_share(bytes) <= agreed_bytes(node) || node_proposals_clear(node) != 0) return;
+    struct configuration next = node_configuration(node)->configuration;
+    node_configuration_core(&next, &now);
+    /* SAME: this leader may change the configuration now, and no other change is under way. */
+    if (raft_change_plan(node->raft, &now, false, &plan, &about) != RAFT_CHANGE_SAME) return;
+    next.uncommitted_bytes_max = node_ring_share(bytes);
+    if (node_propose_configuration(node, &next) != 0) return;
+    node_log(node, NODE_LOG_INFO, "all members have larger rings now, so larger blocks are accepted: block<=%s",
+             text_write_bytes(next.uncommitted_bytes_max).text);
+}

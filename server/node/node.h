@@ -1,0 +1,323 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* node.h - the public interface of a node: open, close, propose, query, drain.
+ * A node uses no sockets, no threads and no libuv. Time, wake-ups, peers, disk and database come in through four
+ * interfaces (node_env.h, transport.h, disk.h, kv.h). So the same code runs in the server and, from a seed, in the
+ * simulator.
+ * Thread: the loop calls every function except node_work(). Callbacks are called from node_drain(), never from the
+ * function that made the request.
+ *
+ * One turn is one call of node_drain(). It gives all received events to the core and performs the effects. Then, if
+ * this node still leads, it seals and publishes the open block. Then it sends. No I/O callback does any of this
+ * work. */
+#ifndef LOCKSTEP_SERVER_NODE_H
+#define LOCKSTEP_SERVER_NODE_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/ids.h"
+#include "lockstep/errors.h"
+#include "raft/raft.h"
+#include "server/node/node_env.h"
+#include "statemachine/host.h"
+#include "statemachine/plugin.h"
+#include "storage/identity.h"
+#include "storage/storage.h"
+#include "transport/transport.h"
+
+enum {
+    NODE_ADDRESS_BYTES_MAX = 272,
+    NODE_WHY_BYTES_MAX = 1024,
+    /* The map of data.mdb has this many times the size of the blocks that are kept behind a snapshot, because it
+     * must never become full. */
+    NODE_MAP_PER_LOG = 8,
+};
+
+struct node_member_options {
+    char name[IDENTITY_NAME_BYTES_MAX];
+    char client[NODE_ADDRESS_BYTES_MAX]; /* HOST:PORT for clients */
+    char peer[NODE_ADDRESS_BYTES_MAX];
+};
+
+struct node_options {
+    char cluster[IDENTITY_NAME_BYTES_MAX];
+    uint32_t member_count;
+    uint32_t self; /* the slot of this node */
+    /* For node_open(): the member_count members of the configuration file. From node_options_of(): the present
+     * slots, which include the members that the log names. A free slot has an empty name. */
+    struct node_member_options members[RAFT_MEMBERS_MAX];
+    char data_directory[4096];
+    char journal_directory[4096]; /* "" = the same as data_directory */
+    uint64_t election_timeout_ns, heartbeat_ns;
+    bool bootstrap; /* I2: the operator allows this node to found a new cluster */
+    /* R5: linearizable reads need no round, as long as the clocks drift apart by less than 5 %. */
+    bool lease_reads;
+    uint32_t command_bytes_max, block_bytes_max;
+    uint64_t ring_bytes, journal_bytes, map_bytes;
+    uint64_t append_inflight_bytes_max;
+    uint32_t proposals_max; /* most proposals that may wait for their outcome; a power of two */
+    uint32_t queries_max;
+    /* The limits of a cluster that this node founds; an existing cluster keeps its own. 0 = the default limits. */
+    struct session_limits sessions;
+    /* Take the next snapshot after this many bytes of blocks; 0 = take none and keep the whole log. */
+    uint64_t snapshot_after_bytes;
+    /* Also take the next snapshot when the last one is this old in log time; 0 = the number of bytes alone decides. */
+    uint64_t snapshot_age_ns;
+    uint32_t piece_bytes;                  /* size of a piece of a snapshot, for tests; 0 = the default size */
+    uint64_t snapshot_look_ns;             /* time between two checks of the newest snapshot, for tests; 0 = one hour */
+    uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in host_options; 0 = 16 MiB */
+    enum durability_level level;
+    const struct plugin *plugin;
+    const struct disk *disk;
+    const struct kv *kv;
+};
+
+/* The outcome of a proposal. */
+struct node_outcome {
+    /* 0                        applied
+     * EUNKNOWN                 appended, but whether it is committed is not known
+     * ENOTLEADER, EFULL, EUNAVAILABLE, ETOOBIG, EINVAL
+     *                          surely not applied
+     * ENOTFOUND, EWINDOW, EREPLIED
+     *                          the session refused this copy of the command (sessions_judge()). An earlier copy may
+     *                          have been applied; with EREPLIED one surely was. */
+    int error;
+    int32_t code;
+    raft_index index; /* block of the copy that was applied, even if that was an earlier copy */
+    log_position position;
+    const uint8_t *reply; /* valid only during the callback */
+    uint32_t reply_bytes;
+};
+
+struct node_answer {
+    /* 0, or ENOTLEADER, EUNAVAILABLE, EFULL, ETOOBIG, EINVAL (the machine answers no queries). A question about a
+     * session's command may also return the errors of sessions_find(). */
+    int error;
+    int32_t code;
+    /* Index of the state that answered. For a question about a session's command, index and position are those of the
+     * command. */
+    raft_index index;
+    log_position position; /* 0 = the session does not know the command */
+    const uint8_t *reply;  /* valid only during the callback */
+    uint32_t reply_bytes;
+};
+
+enum node_change_kind {
+    NODE_CHANGE_ADD = 1,
+    NODE_CHANGE_PROMOTE,
+    NODE_CHANGE_REMOVE,
+    NODE_CHANGE_REPLACE,
+    NODE_CHANGE_MOVE,
+};
+
+struct node_change_request {
+    enum node_change_kind kind;
+    /* The member to change, or its id as 16 hexadecimal digits. ADD, REPLACE: the name of the new member. */
+    char name[IDENTITY_NAME_BYTES_MAX];
+    char old_name[IDENTITY_NAME_BYTES_MAX]; /* REPLACE: the member to remove, or its id */
+    char client[NODE_ADDRESS_BYTES_MAX];    /* needed for ADD; REPLACE, MOVE: "" = keep the old address */
+    char peer[NODE_ADDRESS_BYTES_MAX];
+    bool learner;        /* ADD: the new member stays a learner */
+    bool force;          /* REMOVE: also remove a voter that is not heard */
+    uint8_t priority;    /* REPLACE: 0 = the priority of the old member */
+    uint64_t timeout_ns; /* the change ends after this time; its completed steps remain */
+};
+
+struct node_change_result {
+    /* 0                       done
+     * EINVAL                  refused, for the reason in `why`
+     * ENOTFOUND               no member has that name
+     * EUNAVAILABLE, ETIMEDOUT ask again: the change continues where it stopped */
+    int error;
+    raft_member id;   /* the member that was added or changed */
+    raft_index index; /* index of the newest configuration */
+    char why[NODE_WHY_BYTES_MAX];
+};
+
+/* The callbacks of the client front. All are called from node_drain(). A callback only notes what happened. It may
+ * call functions that read, like node_leader() and node_status_read(), but it proposes and queries nothing before
+ * the turn has ended. */
+struct node_owner {
+    void *context;
+    void (*proposed)(void *context, uint64_t tag, const struct node_outcome *outcome);
+    void (*queried)(void *context, uint64_t tag, const struct node_answer *answer);
+    /* Error 0: the target leads now. If no target was named, some other member does, see node_leader().
+     * ETIMEDOUT: the transfer failed. */
+    void (*transferred)(void *context, uint64_t tag, int error);
+    void (*member_changed)(void *context, uint64_t tag, const struct node_change_result *result);
+    /* The leader or the readiness of this node has changed. */
+    void (*changed)(void *context);
+};
+
+struct node;
+
+/* Open a node: lock the directory, read the identity and, if the node has a complete birth record, recover the
+ * storage. This blocks, so call it before the loop runs.
+ * why  after an error, a sentence for people
+ * Returns 0, EINVAL, or an error of storage_open() or identity_open(). */
+int node_open(const struct node_options *options, const struct node_env *env, const struct node_owner *owner,
+              struct node **ret, char *why, size_t why_room);
+/* The caller owns the transport. It opens the transport after node_open(), with this owner and this hello, and
+ * attaches it before the first node_drain(). It closes the transport after the last node_drain() and before
+ * node_close(). */
+struct transport_owner node_transport_owner(struct node *node);
+void node_transport_hello(const struct node *node, struct transport_hello *ret);
+void node_attach(struct node *node, struct transport *transport);
+/* Close a node after its threads have ended. The transport stays open. Takes NULL. */
+void node_close(struct node *node);
+
+/* Run one turn. */
+void node_drain(struct node *node);
+/* The time by which node_drain() must be called again. */
+uint64_t node_deadline_ns(const struct node *node);
+/* The work of one thread: handle everything that is queued and return without waiting. Not for NODE_LOOP.
+ * Returns the time in ns until the next call is due even without a wake-up; 0 = call again at once, UINT64_MAX =
+ * only after a wake-up. */
+uint64_t node_work(struct node *node, enum node_thread part);
+
+struct node_command {
+    uint16_t kind, flags; /* enum command_kind */
+    uint64_t session, seq, entity;
+    const uint8_t *payload;
+    uint32_t payload_bytes;
+    bool waits; /* the caller repeats the command until there is room, so EFULL does not count as a refusal */
+};
+
+/* Propose one command. Its bytes are copied before the function returns. Like the other functions that request
+ * something, it wakes NODE_LOOP, because a turn is due.
+ * may_forward  a follower may send the command to the leader, once
+ * Returns 0: `proposed` will be called exactly once with this tag. After an error the command is surely not
+ * appended:
+ * ENOTLEADER    node_leader() returns the leader
+ * EFULL         wait, then try again
+ * EUNAVAILABLE  no leader is known, this node starts or stops, or it hands leadership over (node_hands_over())
+ * ETOOBIG, EINVAL */
+int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag);
+
+enum node_consistency {
+    NODE_LINEARIZABLE = 0, /* the leader's state, confirmed by a read round or by the lease */
+    NODE_LOCAL = 1,        /* this node's present state */
+    /* Linearizable, from this node's state: the leader only tells the index that this state must have reached. */
+    NODE_FOLLOWER = 2,
+    /* This node's state, if it shows everything that was acknowledged max_staleness_ns ago. Otherwise as
+     * NODE_FOLLOWER. */
+    NODE_BOUNDED_STALE = 3,
+};
+struct node_query {
+    uint64_t entity;
+    enum node_consistency consistency;
+    raft_index min_index;      /* the state must include this block; ETIMEDOUT if it is not committed here in time */
+    uint64_t cluster_id;       /* the cluster that min_index is from; 0 = not checked */
+    uint64_t max_staleness_ns; /* for NODE_BOUNDED_STALE */
+    uint64_t timeout_ns;       /* from now; 0 = 10 s */
+    /* Not 0: there is no query. The question is what became of this command of the session. */
+    uint64_t session, seq;
+    const uint8_t *query;
+    uint32_t query_bytes;
+    uint32_t *ret_place; /* NULL, or set when the query is accepted: the place for node_query_cancel() */
+};
+/* Like node_propose(), but the answer comes through `queried`. Returns ENOTFOUND if min_index is of another cluster
+ * than node_cluster_id(). If the query was forwarded and the connection to the leader is lost, the answer is
+ * ECLOSED. */
+int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag);
+/* Cancel a query that was accepted and is not answered yet. O(1).
+ * Returns true: the query is cancelled, and `queried` will not be called for it. False: the machine has the query
+ * already, and `queried` will be called. */
+bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag);
+
+/* Hand leadership to the member with this name; "" = the most caught-up member.
+ * Returns ENOTLEADER, ENOTFOUND, EUNAVAILABLE, or EEXIST if that member already leads. */
+int node_transfer(struct node *node, const char *target, uint64_t tag);
+
+/* Change the members. Only the leader can do this, one change at a time. A second request for the same change takes
+ * over the running change. A request for something that is already so succeeds.
+ * Returns 0: `member_changed` will be called exactly once with this tag. Otherwise ENOTLEADER, or EUNAVAILABLE:
+ * there is no leader, this node starts or stops, or another change runs. */
+int node_change_members(struct node *node, const struct node_change_request *request, uint64_t tag);
+
+/* Whether this leader is handing leadership over. If no other member takes it, this node accepts commands again
+ * within an election timeout. So a caller that has time may wait instead of failing. */
+bool node_hands_over(const struct node *node);
+
+/* Whether this node may begin a new epoch of its cluster alone. It must be a running member that hears neither a
+ * leader nor a majority of the voters. Returns 0, or EINVAL with the reason in `why`. */
+int node_recover_check(const struct node *node, char *why, size_t why_room);
+
+/* The leader's slot, or RAFT_MEMBERS_MAX if no leader is known. */
+unsigned node_leader(const struct node *node);
+/* The id of the cluster that this node belongs to; 0 = none yet. A cluster gets a new id when `recover` or `restore`
+ * begins it again. */
+uint64_t node_cluster_id(const struct node *node);
+/* The size of the largest command that this node accepts as a leader, and of the largest query. */
+uint32_t node_command_bytes_max(const struct node *node);
+/* R10: whether this node's ring has room for larger blocks than the cluster accepts. If so, ret names the member
+ * whose ring is too small. */
+bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX]);
+/* How long a client should wait after EFULL. */
+uint32_t node_retry_after_ms(const struct node *node);
+
+/* Stop accepting proposals, hand leadership over, and let appended blocks finish. When node_drained() returns true,
+ * the node may be closed. */
+void node_stop(struct node *node);
+bool node_drained(const struct node *node);
+
+/* Whether this node was removed from its cluster and has told the other members what they needed. If so,
+ * call node_stop(). */
+bool node_removed(const struct node *node);
+
+/* Returns 0, or the error that must end this process (R8, damage, FATAL); `why` is a sentence for people. */
+int node_failed(const struct node *node, const char **why);
+
+struct node_counters {
+    uint64_t commands_appended, blocks_appended, bytes_appended;
+    uint64_t appends_sent, elections, rejected_full, frames_refused;
+    uint64_t terms_refused;   /* R12: messages refused because their term was too far above this node's */
+    uint64_t observer_blocks; /* blocks sent to observers from the log on the disk */
+    uint32_t appends_inflight_max;
+};
+
+/* The readers that keep blocks in the ring from being overwritten. */
+enum node_holder { NODE_HOLDER_JOURNAL, NODE_HOLDER_MACHINE, NODE_HOLDER_LOG, NODE_HOLDER_PEERS, NODE_HOLDERS };
+
+struct node_status {
+    bool born;
+    bool ready;            /* /readyz: a leader is known, and this node has applied nearly all committed blocks */
+    const char *not_ready; /* the reason if ready is false; owned by the node */
+    struct raft_status raft;
+    struct storage_status storage;
+    struct host_status host;
+    struct identity identity;
+    struct node_counters counters;
+    struct ring_status ring;
+    struct node_hold {
+        /* From the oldest byte that this reader needs to the newest byte; 0 = it needs none. */
+        uint64_t bytes;
+        uint64_t held_ns; /* for how long that byte has been the oldest one */
+    } holds[NODE_HOLDERS];
+    unsigned leader_slot;
+    struct {
+        raft_member id;         /* 0 = not known yet */
+        uint8_t role, priority; /* role: enum configuration_role; 0 = not a member, or not yet */
+        bool voter, connected;
+        bool joining; /* the node is being asked whether it can be admitted */
+        raft_index match;
+        bool shared_memory; /* this field to bells_spared: see struct transport_peer_status */
+        uint64_t lag_bytes, lapped, bells, bells_spared;
+        char note[TRANSPORT_REASON_BYTES_MAX];
+    } members[RAFT_MEMBERS_MAX]; /* by slot */
+    struct transport_observers observers;
+    raft_term last_term;            /* term of the last block */
+    raft_index configuration_index; /* index of the newest configuration's block; 0 = the birth record */
+    bool joint;
+    /* What the running change of members does; "" = no change runs here. */
+    char change[TRANSPORT_REASON_BYTES_MAX];
+    char warnings[4][TRANSPORT_REASON_BYTES_MAX];
+    uint32_t warning_count;
+};
+void node_status_read(struct node *node, struct node_status *ret);
+const struct node_options *node_options_of(const struct node *node);
+/* The limits of the cluster, or those of the configuration file before birth. */
+const struct session_limits *node_sessions(const struct node *node);
+
+#endif

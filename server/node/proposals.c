@@ -1,0 +1,308 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* proposals.c - collect commands in the open block, seal blocks, and report the outcome of every proposal.
+ * Thread: loop. Owns: the ring's open claim while this node leads, and the table of waiting proposals.
+ *   - A proposed command is copied once, into the open block. Consensus begins when the block is sealed.
+ *   - A full block is sealed at once. Any other block is sealed at the end of a turn if fewer than NODE_SEALED_MAX sealed blocks
+ *     are neither committed nor durable here; else it stays open and grows. So at low load a command does not wait, and under
+ *     load the blocks become larger.
+ *   - Positions have no gaps, so the table of waiting proposals is a ring indexed by position.
+ *   - M8: log time advances while the leader can take commands. If nothing else is appended, an empty block takes log time past
+ *     the end of a session, so that the session can end.
+ *   - Every accepted proposal gets exactly one outcome. When leadership ends, the outcome of sealed commands is unknown; commands
+ *     in the open block were certainly not appended. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/node/core.h"
+
+int node_proposals_open(struct node *node)
+{
+    struct node_proposals *p = &node->proposals;
+    lk_assert((node->options.proposals_max & (node->options.proposals_max - 1)) == 0);
+    p->table = calloc(node->options.proposals_max, sizeof *p->table);
+    if (p->table == NULL) return LOCKSTEP_ENOMEM;
+    return 0;
+}
+
+void node_proposals_close(struct node *node)
+{
+    free(node->proposals.table);
+    node->proposals.table = NULL;
+}
+
+bool node_proposals_idle(const struct node *node)
+{
+    return node->proposals.answered == node->proposals.next;
+}
+
+/* M8: advance log time to now. Called whenever a command can be taken. If no command could be taken for an election
+ * timeout or longer, that time does not count, because no client could keep its session alive. Log time that is ahead
+ * of the wall clock advances a tenth slower. */
+static void log_time_pass(struct node *node)
+{
+    struct node_proposals *p = &node->proposals;
+    uint64_t passed_ns = node->now_ns - p->log_at_ns, wall_ns = node->env.wall_ns(node->env.context);
+    p->log_at_ns = node->now_ns;
+    if (passed_ns < node->options.election_timeout_ns)
+        p->log_ns += p->log_ns > wall_ns ? passed_ns - passed_ns / 10 : passed_ns;
+    p->log_is_late = wall_ns > p->log_ns + NODE_LOG_LATE_NS;
+}
+
+/* M8: set log time forward to the wall clock. Only a block that renews every session may do this. */
+static void log_time_leap(struct node *node)
+{
+    struct node_proposals *p = &node->proposals;
+    uint64_t wall_ns = node->env.wall_ns(node->env.context);
+    p->log_at_ns = node->now_ns;
+    if (p->log_ns < wall_ns) p->log_ns = wall_ns;
+    p->log_is_late = false;
+}
+
+static void proposal_settle(struct node *node, const struct node_pending *pending, const struct node_outcome *outcome)
+{
+    if (pending->origin == NODE_ORIGIN_HERE)
+        node->owner.proposed(node->owner.context, pending->tag, outcome);
+    else
+        node_forward_outcome(node, pending->origin, pending->tag, outcome);
+}
+
+static struct node_pending *pending_at(struct node *node, log_position position)
+{
+    return &node->proposals.table[position & (node->options.proposals_max - 1)];
+}
+
+/* Publish the claimed block as the next block of this term, and tell the core. */
+static void publish(struct node *node, uint8_t *block, enum block_type type, uint32_t bytes, uint32_t count,
+                    const struct raft_configuration *configuration)
+{
+    struct block_base last = ring_last(node->ring);
+    if (type == BLOCK_TERM)
+        log_time_leap(node);
+    else
+        log_time_pass(node);
+    struct block_header header = {
+        .bytes = bytes,
+        .type = (uint16_t)type,
+        .count = count,
+        .index = last.index + 1,
+        .term = raft_current_term(node->raft),
+        .time_ns = node->proposals.log_ns,
+        .first_position = last.next_position,
+        .previous_crc = last.crc,
+    };
+    lk_assert(header.index == raft_last_index(node->raft) + 1);
+    block_seal(block, &header);
+    ring_publish(node->ring, &header);
+    node->counters.blocks_appended++;
+    node->counters.bytes_appended += bytes;
+    node->counters.commands_appended += count;
+    struct raft_event event = {.type = RAFT_EVENT_PROPOSE,
+                               .now_ns = node->now_ns,
+                               .as.propose = {.index = header.index, .bytes = bytes, .configuration = configuration}};
+    struct raft_result result;
+    node_step(node, &event, &result);
+    lk_assert(result.error == 0); /* the callers checked raft_may_propose() and raft_persist_room() */
+}
+
+/* Publish the open block, which may be empty. */
+static void seal(struct node *node, enum block_type type)
+{
+    struct node_proposals *p = &node->proposals;
+    uint8_t *block = p->open;
+    lk_assert(block != NULL);
+    lk_assert(p->open_first == ring_last(node->ring).next_position);
+    p->open = NULL;
+    publish(node, block, type, p->open_bytes, p->open_count, NULL);
+}
+
+static bool may_seal(const struct node *node)
+{
+    return raft_persist_room(node->raft) > NODE_PERSIST_ROOM_TO_SEAL &&
+           storage_persist_fits(node->storage, node->proposals.open_bytes) &&
+           raft_may_propose(node->raft, node->proposals.open_bytes);
+}
+
+/* Make room in the open block for a command with a payload of this size. Returns 0, EUNAVAILABLE or EFULL. A full open
+ * block is sealed at once, perhaps in the middle of a turn's input. This is safe: the core has not changed since the
+ * last turn, so the commands count as earlier than all input that still waits. */
+static int command_room(struct node *node, uint32_t payload_bytes)
+{
+    struct node_proposals *p = &node->proposals;
+    uint32_t bytes = (uint32_t)command_bytes(payload_bytes);
+    if (p->term_block_due || raft_is_transferring(node->raft)) return LOCKSTEP_EUNAVAILABLE;
+    if (p->next - p->answered >= node->options.proposals_max || node->disk.refuses) return LOCKSTEP_EFULL;
+    uint32_t block_bytes_max = node_block_bytes_max(node);
+    if (p->open != NULL && p->open_bytes + bytes > block_bytes_max) {
+        if (!may_seal(node)) return LOCKSTEP_EFULL;
+        seal(node, BLOCK_COMMANDS);
+    }
+    if (p->open == NULL) {
+        if (!raft_may_propose(node->raft, BLOCK_HEADER_BYTES + bytes)) return LOCKSTEP_EFULL;
+        if (!storage_persist_fits(node->storage, block_bytes_max)) return LOCKSTEP_EFULL;
+        int rc = ring_claim(node->ring, block_bytes_max, &p->open);
+        if (rc != 0) {
+            p->open = NULL;
+            return rc;
+        }
+        p->open_bytes = BLOCK_HEADER_BYTES;
+        p->open_count = 0;
+        p->open_first = ring_last(node->ring).next_position;
+    }
+    return raft_may_propose(node->raft, p->open_bytes + bytes) ? 0 : LOCKSTEP_EFULL;
+}
+
+int node_propose_from(struct node *node, const struct node_command *command, uint8_t origin, uint64_t tag)
+{
+    struct node_proposals *p = &node->proposals;
+    if (!atomic_load_explicit(&node->born, memory_order_relaxed) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
+    if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+    if (command->payload_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
+    if (command->kind > COMMAND_SESSION_CLOSE) return LOCKSTEP_EINVAL;
+    if (command->kind == COMMAND_MACHINE && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
+    int rc = command_room(node, command->payload_bytes);
+    if (rc == LOCKSTEP_EFULL && !command->waits) node->counters.rejected_full++;
+    if (rc != 0) return rc;
+    struct command_header header = {
+        .bytes = command->payload_bytes,
+        .kind = command->kind,
+        .flags = command->flags,
+        .session = command->session,
+        .seq = command->seq,
+        .entity = command->entity,
+    };
+    if (command->kind == COMMAND_SESSION_OPEN) header.session = session_id(node_cluster_id(node), p->next);
+    p->open_bytes += (uint32_t)command_write(p->open + p->open_bytes, &header, command->payload);
+    lk_assert(p->open_bytes <= node_block_bytes_max(node));
+    lk_assert(p->next == p->open_first + p->open_count);
+    *pending_at(node, p->next) = (struct node_pending){.tag = tag, .origin = origin};
+    p->open_count++;
+    p->next++;
+    return 0;
+}
+
+static void term_begin(struct node *node)
+{
+    struct node_proposals *p = &node->proposals;
+    uint8_t *block;
+    if (raft_persist_room(node->raft) < 2 || !storage_persist_fits(node->storage, BLOCK_HEADER_BYTES)) return;
+    if (ring_claim(node->ring, BLOCK_HEADER_BYTES, &block) != 0) return; /* the next turn tries again */
+    p->term_block_due = false;
+    p->log_ns = ring_last(node->ring).time_ns;
+    publish(node, block, BLOCK_TERM, BLOCK_HEADER_BYTES, 0, NULL);
+    p->answered = p->next = ring_last(node->ring).next_position;
+    host_answer_from(node->host, p->next);
+}
+
+void node_proposals_turn(struct node *node)
+{
+    struct node_proposals *p = &node->proposals;
+    if (!raft_is_leader(node->raft)) return;
+    if (p->term_block_due) {
+        term_begin(node);
+        return;
+    }
+    raft_index settled = raft_commit_index(node->raft);
+    if (raft_durable_index(node->raft) > settled) settled = raft_durable_index(node->raft);
+    if (raft_last_index(node->raft) - settled >= NODE_SEALED_MAX) return;
+    if (p->open != NULL && p->open_count > 0) {
+        if (!may_seal(node)) return;
+        seal(node, BLOCK_COMMANDS);
+    }
+    /* M8: log time may advance only if a keep-alive that arrived now would enter the log at once. */
+    if (node->stopping || command_room(node, 0) != 0 || !may_seal(node)) return;
+    log_time_pass(node);
+    uint64_t session_due_ns = host_session_due_ns(node->host);
+    if (p->log_is_late)
+        seal(node, BLOCK_TERM);
+    else if (session_due_ns <= p->log_ns && ring_last(node->ring).time_ns < session_due_ns)
+        seal(node, BLOCK_COMMANDS);
+}
+
+int node_proposals_clear(struct node *node)
+{
+    struct node_proposals *p = &node->proposals;
+    if (p->term_block_due) return LOCKSTEP_EUNAVAILABLE;
+    if (p->open == NULL) return 0;
+    if (p->open_count > 0) {
+        if (!may_seal(node)) return LOCKSTEP_EFULL;
+        seal(node, BLOCK_COMMANDS);
+        return 0;
+    }
+    ring_abandon(node->ring);
+    p->open = NULL;
+    return 0;
+}
+
+int node_propose_configuration(struct node *node, const struct configuration *configuration)
+{
+    uint8_t body[CONFIGURATION_BYTES_MAX], *block;
+    struct raft_configuration core;
+    uint32_t body_bytes = configuration_write(configuration, body), bytes = BLOCK_HEADER_BYTES + body_bytes;
+    lk_assert(node->proposals.open == NULL && raft_is_leader(node->raft));
+    if (raft_is_transferring(node->raft))
+        return LOCKSTEP_EUNAVAILABLE; /* the next leader appends it, or this node if the transfer fails */
+    if (raft_persist_room(node->raft) < 2 || !storage_persist_fits(node->storage, bytes)) return LOCKSTEP_EFULL;
+    if (ring_claim(node->ring, bytes, &block) != 0) return LOCKSTEP_EFULL;
+    int rc = node_configuration_push(node, ring_last(node->ring).index + 1, configuration);
+    if (rc != 0) {
+        ring_abandon(node->ring);
+        return rc;
+    }
+    memcpy(block + BLOCK_HEADER_BYTES, body, body_bytes);
+    node_configuration_core(configuration, &core);
+    publish(node, block, BLOCK_CONFIGURATION, bytes, 0, &core);
+    return 0;
+}
+
+void node_proposals_lead(struct node *node)
+{
+    struct node_proposals *p = &node->proposals;
+    lk_assert(p->open == NULL && p->next == p->answered);
+    p->term_block_due = true;
+}
+
+void node_proposals_lose(struct node *node)
+{
+    struct node_proposals *p = &node->proposals;
+    log_position sealed_end = p->next;
+    if (p->open != NULL) {
+        sealed_end = p->open_first;
+        ring_abandon(node->ring);
+        p->open = NULL;
+    }
+    host_answer_from(node->host, UINT64_MAX);
+    while (p->answered != p->next) {
+        struct node_outcome outcome = {.error = p->answered < sealed_end ? LOCKSTEP_EUNKNOWN : LOCKSTEP_ENOTLEADER};
+        struct node_pending pending = *pending_at(node, p->answered++);
+        proposal_settle(node, &pending, &outcome);
+    }
+    p->term_block_due = false;
+}
+
+void node_proposals_answer(struct node *node, const struct host_answer *answer)
+{
+    struct node_proposals *p = &node->proposals;
+    /* the answer belongs to an earlier leadership */
+    if (answer->position < p->answered || answer->position >= p->next) return;
+    lk_assert(answer->position == p->answered);
+    struct node_pending pending = *pending_at(node, p->answered++);
+    struct node_outcome outcome = {
+        .error = answer->error,
+        .code = answer->code,
+        .index = answer->first_index,
+        .position = answer->first_position,
+        .reply = answer->reply,
+        .reply_bytes = answer->reply_bytes,
+    };
+    proposal_settle(node, &pending, &outcome);
+}
+
+int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
+{
+    lk_assert(!node->in_turn);
+    node->env.wake(node->env.context, NODE_LOOP);
+    int rc = node_propose_from(node, command, NODE_ORIGIN_HERE, tag);
+    if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
+    if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
+    return node_forward_command(node, command, tag);
+}

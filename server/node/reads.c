@@ -1,0 +1,435 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* reads.c - queries: what each query has to wait for, and how fresh the state is that answers it.
+ * Thread: loop. Owns: the table of queries, and three queues of waiting queries.
+ *
+ *   LINEARIZABLE ─(leader)──> ROUNDS ── a round or the lease confirms: index ─┐
+ *   FOLLOWER ─┬──(leader)──>                                                  ├─> index committed here?
+ *             └─(follower)─> INDEXES ── the leader was asked for an index ────┤    yes: the machine answers, once applied
+ *   BOUNDED_STALE ── an index known recently enough, else as FOLLOWER ────────┤    no:  PARKED until committed, or too late
+ *   LOCAL ── min_index, or none ──────────────────────────────────────────────┘
+ *
+ * R5  A read may only use a round, or a question for an index, that is sent after the read arrived. All queries of a turn share
+ *     one ticket, requested after the turn's messages were stepped. A read runs once its index is applied.
+ * An index includes everything that was acknowledged before the index was asked for. So BOUNDED_STALE needs only this node's
+ * clock: the age of an index counts from when it was asked for, never from when the answer arrived.
+ * Queries whose index is not committed here yet wait in a queue of their own, because they may wait long and must not delay
+ * other queries. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/node/core.h"
+
+enum { INDEX_HEARTBEATS = 2 /* heartbeats without an answer before the leader is asked again */ };
+
+/* Size of each queue in bytes; a power of two. */
+static uint64_t reads_capacity(const struct node *node)
+{
+    uint64_t bytes = 1 << 16;
+    while (bytes < 4 * (uint64_t)node->options.command_bytes_max + (1 << 20)) bytes *= 2;
+    return bytes;
+}
+
+int node_reads_open(struct node *node)
+{
+    struct node_reads *r = &node->reads;
+    r->table = calloc(node->options.queries_max, sizeof *r->table);
+    bool made = r->table != NULL;
+    for (unsigned i = 0; i < NODE_READ_QUEUES && made; i++) {
+        r->queues[i].bytes = malloc(reads_capacity(node));
+        made = r->queues[i].bytes != NULL;
+    }
+    if (!made) {
+        node_reads_close(node);
+        return LOCKSTEP_ENOMEM;
+    }
+    r->parked_due_ns = r->index_due_ns = UINT64_MAX;
+    for (uint32_t i = 0; i < node->options.queries_max; i++)
+        r->table[i].next_free = i + 1 < node->options.queries_max ? i + 1 : UINT32_MAX;
+    r->free = 0;
+    return 0;
+}
+
+void node_reads_close(struct node *node)
+{
+    free(node->reads.table);
+    for (unsigned i = 0; i < NODE_READ_QUEUES; i++) free(node->reads.queues[i].bytes);
+    node->reads = (struct node_reads){0};
+}
+
+static uint32_t read_entry_take(struct node *node, uint8_t origin, uint64_t tag)
+{
+    struct node_reads *r = &node->reads;
+    uint32_t query = r->free;
+    r->free = r->table[query].next_free;
+    r->table[query] = (struct node_query_entry){.tag = tag, .origin = origin, .state = NODE_QUERY_WAITING};
+    return query;
+}
+
+static void read_entry_free(struct node *node, uint32_t query)
+{
+    node->reads.table[query].state = NODE_QUERY_FREE;
+    node->reads.table[query].next_free = node->reads.free;
+    node->reads.free = query;
+}
+
+static void read_settle(struct node *node, uint32_t query, const struct node_answer *answer)
+{
+    struct node_query_entry entry = node->reads.table[query];
+    read_entry_free(node, query);
+    if (entry.origin == NODE_ORIGIN_HERE)
+        node->owner.queried(node->owner.context, entry.tag, answer);
+    else
+        node_forward_answer(node, entry.origin, entry.tag, answer);
+}
+
+/* --- the queues --- */
+
+static uint64_t read_room(uint32_t bytes)
+{
+    return (sizeof(struct node_read) + bytes + 7) & ~UINT64_C(7);
+}
+
+/* Append a record. A record never wraps: the unused bytes at the end of the memory are skipped by a record with query
+ * UINT32_MAX, or by nothing if not even a record's head fits there. False: no room. */
+static bool read_put(struct node *node, struct node_read_queue *q, const struct node_read *read, const uint8_t *query)
+{
+    uint64_t capacity = reads_capacity(node), room = read_room(read->bytes);
+    uint64_t to_end = capacity - (q->tail & (capacity - 1));
+    uint64_t skip = to_end < room ? to_end : 0;
+    if (room > capacity || q->tail + skip + room - q->head > capacity) return false;
+    if (skip >= sizeof(struct node_read)) {
+        struct node_read filler = {.query = UINT32_MAX, .bytes = (uint32_t)(skip - sizeof(struct node_read))};
+        memcpy(q->bytes + (q->tail & (capacity - 1)), &filler, sizeof filler);
+    }
+    uint8_t *at = q->bytes + ((q->tail + skip) & (capacity - 1));
+    memcpy(at, read, sizeof *read);
+    /* memmove: parked_compact() moves records within the queue */
+    if (read->bytes > 0) memmove(at + sizeof *read, query, read->bytes);
+    q->tail += skip + room;
+    return true;
+}
+
+/* The first record at or after *position, without skipped ones; *position becomes the record's own. NULL: the tail is
+ * reached. */
+static struct node_read *read_queue_at(struct node *node, struct node_read_queue *q, uint64_t *position)
+{
+    uint64_t capacity = reads_capacity(node);
+    while (*position != q->tail) {
+        uint64_t to_end = capacity - (*position & (capacity - 1));
+        struct node_read *read = (struct node_read *)(void *)(q->bytes + (*position & (capacity - 1)));
+        if (to_end < sizeof *read)
+            *position += to_end;
+        else if (read->query == UINT32_MAX)
+            *position += read_room(read->bytes);
+        else
+            return read;
+    }
+    return NULL;
+}
+
+/* --- one query --- */
+
+static int ask_machine(struct node *node, const struct node_read *read, const uint8_t *query)
+{
+    if (read->session != 0) return host_outcome(node->host, read->query, read->session, read->seq, read->min_index);
+    return host_query(node->host, read->query, read->entity, read->min_index, query, read->bytes);
+}
+
+/* Run a read whose index is known. If the index is not committed here yet, the read is parked: the machine's mailbox
+ * keeps its order, so the read would hold up all others there. Error: the mailbox or the queue is full. */
+static int read_run(struct node *node, const struct node_read *read, const uint8_t *query)
+{
+    struct node_reads *r = &node->reads;
+    int rc;
+    if (read->min_index <= raft_commit_index(node->raft)) {
+        rc = ask_machine(node, read, query);
+        if (rc == 0) r->table[read->query].state = NODE_QUERY_RUNNING;
+    } else {
+        rc = read_put(node, &r->queues[NODE_READS_PARKED], read, query) ? 0 : LOCKSTEP_EFULL;
+        if (rc == 0) r->parked_bytes += read_room(read->bytes);
+        if (rc == 0 && read->deadline_ns < r->parked_due_ns) r->parked_due_ns = read->deadline_ns;
+    }
+    return rc;
+}
+
+/* Continue a read with the index that the leader gave for the time read->asked_ns, or end it with an error. */
+static void read_release(struct node *node, struct node_read *read, int error, raft_index index)
+{
+    struct node_reads *r = &node->reads;
+    if (error == 0 && read->asked_ns > r->known_ns) {
+        r->known_ns = read->asked_ns;
+        r->known_index = index;
+    }
+    if (r->table[read->query].state == NODE_QUERY_CANCELLED) {
+        read_entry_free(node, read->query);
+        return;
+    }
+    if (error == 0 && read->index_only) {
+        read_settle(node, read->query,
+                    &(struct node_answer){.index = index, .position = raft_current_term(node->raft)});
+        return;
+    }
+    if (read->min_index < index) read->min_index = index;
+    if (error == 0) error = read_run(node, read, (const uint8_t *)(read + 1));
+    if (error == LOCKSTEP_EFULL) node->counters.rejected_full++;
+    if (error != 0) read_settle(node, read->query, &(struct node_answer){.error = error});
+}
+
+static void queue_release(struct node *node, struct node_read_queue *q, uint64_t ready_ticket, uint64_t failed_ticket,
+                          raft_index index)
+{
+    while (q->head != q->ticketed) {
+        struct node_read *read = read_queue_at(node, q, &q->head);
+        if (read == NULL || q->head >= q->ticketed) break;
+        bool ready = read->ticket != 0 && read->ticket <= ready_ticket;
+        if (!ready && read->ticket > failed_ticket) break;
+        /* For a linearizable query the caller is told to ask the leader; a follower read may be repeated at this node. */
+        bool other_leads = node->leader != 0 && node->leader != node->identity.member_id;
+        bool go_there = other_leads && q == &node->reads.queues[NODE_READS_ROUNDS];
+        q->head += read_room(read->bytes);
+        read_release(node, read, ready ? 0 : go_there ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE, index);
+    }
+}
+
+/* Choose the queue that a query joins first. NODE_READ_QUEUES: none, the query only waits for its min_index and
+ * *ret_index. */
+static int queue_choose(const struct node *node, const struct node_query *query, uint64_t now_ns, unsigned *ret_queue,
+                        raft_index *ret_index)
+{
+    const struct node_reads *r = &node->reads;
+    bool leads = raft_is_leader(node->raft);
+    *ret_queue = leads ? NODE_READS_ROUNDS : NODE_READS_INDEXES;
+    *ret_index = 0;
+    switch (query->consistency) {
+    case NODE_LINEARIZABLE:
+        if (leads) return 0;
+        return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+    case NODE_LOCAL: *ret_queue = NODE_READ_QUEUES; return 0;
+    case NODE_BOUNDED_STALE:
+        if (r->known_ns != 0 && now_ns - r->known_ns <= query->max_staleness_ns) {
+            *ret_queue = NODE_READ_QUEUES;
+            *ret_index = r->known_index;
+            return 0;
+        }
+        break;
+    case NODE_FOLLOWER: break;
+    }
+    return leads || node->leader != 0 ? 0 : LOCKSTEP_EUNAVAILABLE;
+}
+
+static int query_take(struct node *node, const struct node_query *query, bool index_only, uint8_t origin, uint64_t tag)
+{
+    struct node_reads *r = &node->reads;
+    if (!atomic_load_explicit(&node->born, memory_order_relaxed)) return LOCKSTEP_EUNAVAILABLE;
+    if (query->query_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
+    bool checks_cluster = query->min_index != 0 && query->cluster_id != 0;
+    if (checks_cluster && query->cluster_id != node_cluster_id(node)) return LOCKSTEP_ENOTFOUND;
+    uint64_t now_ns = node->env.now_ns(node->env.context);
+    unsigned queue;
+    raft_index index;
+    int rc = queue_choose(node, query, now_ns, &queue, &index);
+    if (rc != 0) return rc;
+    if (r->free == UINT32_MAX) {
+        node->counters.rejected_full++;
+        return LOCKSTEP_EFULL;
+    }
+    struct node_read read = {
+        .entity = query->entity,
+        .min_index = query->min_index > index ? query->min_index : index,
+        .session = query->session,
+        .seq = query->seq,
+        .deadline_ns = now_ns + (query->timeout_ns != 0 ? query->timeout_ns : NODE_READ_WAIT_NS),
+        .query = read_entry_take(node, origin, tag),
+        .bytes = query->query_bytes,
+        .index_only = index_only,
+    };
+    if (queue == NODE_READ_QUEUES) {
+        rc = read_run(node, &read, query->query);
+    } else if (!read_put(node, &r->queues[queue], &read, query->query)) {
+        rc = LOCKSTEP_EFULL;
+    }
+    if (rc == LOCKSTEP_EFULL) node->counters.rejected_full++;
+    if (rc != 0)
+        read_entry_free(node, read.query);
+    else if (query->ret_place != NULL)
+        *query->ret_place = read.query;
+    return rc;
+}
+
+int node_query_from(struct node *node, const struct node_query *query, uint8_t origin, uint64_t tag)
+{
+    return query_take(node, query, false, origin, tag);
+}
+
+int node_index_from(struct node *node, uint8_t origin, uint64_t tag)
+{
+    const struct node_query query = {.consistency = NODE_LINEARIZABLE};
+    return query_take(node, &query, true, origin, tag);
+}
+
+/* --- the turn --- */
+
+void node_reads_ask_round(struct node *node)
+{
+    struct node_read_queue *q = &node->reads.queues[NODE_READS_ROUNDS];
+    struct node_read *read = read_queue_at(node, q, &q->ticketed);
+    if (read == NULL) return;
+    /* Read the clock after the reads arrived: a lease that is valid now was valid when they arrived. */
+    struct raft_event event = {.type = RAFT_EVENT_READ, .now_ns = node->env.now_ns(node->env.context)};
+    struct raft_result result;
+    node_step(node, &event, &result);
+    if (result.error == LOCKSTEP_EFULL) return; /* the next turn asks again */
+    for (; read != NULL; read = read_queue_at(node, q, &q->ticketed)) {
+        /* Without leadership there is no ticket. Ticket 0 is released below as failed, with all reads before it. */
+        read->ticket = result.error == 0 ? result.read_ticket : 0;
+        read->asked_ns = event.now_ns;
+        q->ticketed += read_room(read->bytes);
+    }
+    if (result.error != 0) queue_release(node, q, 0, UINT64_MAX, 0);
+}
+
+void node_reads_release(struct node *node, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index)
+{
+    queue_release(node, &node->reads.queues[NODE_READS_ROUNDS], ready_ticket, failed_ticket, index);
+}
+
+/* Ask the leader for an index. Only one question is open at a time; reads that arrive meanwhile share the next one. */
+static void ask_index(struct node *node)
+{
+    struct node_reads *r = &node->reads;
+    struct node_read_queue *q = &r->queues[NODE_READS_INDEXES];
+    if (node->now_ns >= r->index_due_ns) { /* the question or the answer may be lost */
+        r->index_due_ns = node->now_ns + INDEX_HEARTBEATS * node->options.heartbeat_ns;
+        (void)node_forward_index(node, r->index_ticket);
+    }
+    struct node_read *read = read_queue_at(node, q, &q->ticketed);
+    if (read == NULL || r->index_due_ns != UINT64_MAX) return;
+    uint64_t ticket = r->index_ticket + 1, now_ns = node->env.now_ns(node->env.context);
+    bool may_ask = !raft_is_leader(node->raft) && !node->stopping;
+    int rc = may_ask ? node_forward_index(node, ticket) : LOCKSTEP_EUNAVAILABLE;
+    if (rc == LOCKSTEP_EFULL) return; /* the next turn tries again */
+    r->index_ticket = ticket;
+    if (rc == 0) r->index_due_ns = now_ns + INDEX_HEARTBEATS * node->options.heartbeat_ns;
+    for (; read != NULL; read = read_queue_at(node, q, &q->ticketed)) {
+        read->ticket = ticket;
+        read->asked_ns = now_ns;
+        q->ticketed += read_room(read->bytes);
+    }
+    if (rc != 0) queue_release(node, q, 0, ticket, 0);
+}
+
+void node_reads_index(struct node *node, uint64_t ticket, int error, raft_index index, raft_term term)
+{
+    struct node_reads *r = &node->reads;
+    struct raft_event event = {.type = RAFT_EVENT_COMMITTED, .now_ns = node->now_ns};
+    struct raft_result result;
+    if (ticket != r->index_ticket || r->index_due_ns == UINT64_MAX) return; /* answered before */
+    r->index_due_ns = UINT64_MAX;
+    event.as.committed.index = index;
+    event.as.committed.term = term;
+    if (error == 0) node_step(node, &event, &result);
+    queue_release(node, &r->queues[NODE_READS_INDEXES], error == 0 ? ticket : 0, ticket, index);
+}
+
+/* Close the gaps of reads that ended before older ones, so that a read that waits long occupies only its own bytes. */
+static void parked_compact(struct node *node)
+{
+    struct node_read_queue *q = &node->reads.queues[NODE_READS_PARKED], old = *q;
+    q->tail = q->head;
+    for (struct node_read *read; (read = read_queue_at(node, &old, &old.head)) != NULL;) {
+        const struct node_read kept = *read;
+        bool put = read_put(node, q, &kept, (const uint8_t *)(read + 1)); /* a record only moves towards the head */
+        lk_assert(put);
+        old.head += read_room(kept.bytes);
+    }
+}
+
+/* Go through the parked reads: run those whose index is committed, end those whose deadline has passed, and free
+ * cancelled ones. If the machine's mailbox is full, that read and all after it stay. */
+static void unpark(struct node *node)
+{
+    struct node_reads *r = &node->reads;
+    struct node_read_queue *q = &r->queues[NODE_READS_PARKED];
+    raft_index commit = raft_commit_index(node->raft);
+    bool too_late = node->now_ns >= r->parked_due_ns;
+    if (commit == r->parked_commit && !too_late && !node->stopping) return;
+    r->parked_commit = commit;
+    r->parked_due_ns = UINT64_MAX;
+    struct node_read *read;
+    for (uint64_t at = q->head; (read = read_queue_at(node, q, &at)) != NULL; at += read_room(read->bytes)) {
+        int error = node->stopping ? LOCKSTEP_EUNAVAILABLE : node->now_ns >= read->deadline_ns ? LOCKSTEP_ETIMEDOUT : 0;
+        bool cancelled = r->table[read->query].state == NODE_QUERY_CANCELLED;
+        if (!cancelled && error == 0 && read->min_index > commit) {
+            if (read->deadline_ns < r->parked_due_ns) r->parked_due_ns = read->deadline_ns;
+            continue;
+        }
+        if (!cancelled && error == 0) error = read_run(node, read, (const uint8_t *)(read + 1));
+        if (error == LOCKSTEP_EFULL) { /* the mailbox is full: the machine's next answers start a turn */
+            r->parked_commit = 0;
+            r->parked_due_ns = read->deadline_ns < r->parked_due_ns ? read->deadline_ns : r->parked_due_ns;
+            break;
+        }
+        if (cancelled)
+            read_entry_free(node, read->query);
+        else if (error != 0)
+            read_settle(node, read->query, &(struct node_answer){.error = error});
+        read->query = UINT32_MAX; /* read_queue_at() skips the record from now on */
+        r->parked_bytes -= read_room(read->bytes);
+    }
+    (void)read_queue_at(node, q, &q->head);
+    if (q->tail - q->head > r->parked_bytes + reads_capacity(node) / 2) parked_compact(node);
+}
+
+void node_reads_turn(struct node *node)
+{
+    unpark(node);
+    ask_index(node);
+}
+
+uint64_t node_reads_deadline_ns(const struct node *node)
+{
+    const struct node_reads *r = &node->reads;
+    return r->index_due_ns < r->parked_due_ns ? r->index_due_ns : r->parked_due_ns;
+}
+
+void node_reads_answer(struct node *node, const struct host_answer *answer)
+{
+    lk_assert(answer->tag < node->options.queries_max);
+    lk_assert(node->reads.table[answer->tag].state == NODE_QUERY_RUNNING);
+    struct node_answer out = {
+        .error = answer->error,
+        .code = answer->code,
+        .index = answer->type == HOST_ANSWER_OUTCOME ? answer->first_index : answer->index,
+        .position = answer->first_position,
+        .reply = answer->reply,
+        .reply_bytes = answer->reply_bytes,
+    };
+    read_settle(node, (uint32_t)answer->tag, &out);
+}
+
+int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag)
+{
+    lk_assert(!node->in_turn);
+    node->env.wake(node->env.context, NODE_LOOP);
+    int rc = node_query_from(node, query, NODE_ORIGIN_HERE, tag);
+    if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
+    return node_forward_query(node, query, tag);
+}
+
+bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64_t tag)
+{
+    struct node_reads *r = &node->reads;
+    struct node_query_entry *entry = &r->table[place];
+    if (entry->state != NODE_QUERY_WAITING || entry->origin != origin || entry->tag != tag) return false;
+    entry->state = NODE_QUERY_CANCELLED; /* freed when its queue reaches it; for a parked query, in the next turn */
+    r->parked_due_ns = 0;
+    return true;
+}
+
+bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
+{
+    lk_assert(!node->in_turn);
+    node->env.wake(node->env.context, NODE_LOOP);
+    if (place >= node->options.queries_max) return node_forward_cancel(node, place - node->options.queries_max);
+    return node_reads_cancel(node, place, NODE_ORIGIN_HERE, tag);
+}

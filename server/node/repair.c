@@ -1,0 +1,367 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* repair.c - J7: gets damaged data back from other members before this node is alive: blocks of the journal or
+ * the log, and the newest snapshot.
+ * Thread: loop. The other members read the data in their control threads. Owns: the received data, until the storage
+ * is open.
+ *
+ * The storage says which data is missing, and opens only when all of this data is here. Until then the node is not
+ * alive: it neither votes, leads nor acknowledges blocks, and its status says why. The node requests one block or piece
+ * at a time and asks the members in turn. blocks.c answers there, and no leader is needed. When all data is here,
+ * the node opens the storage again.
+ *
+ *   blocks    A block is requested by {index, header_crc}, kept in memory and given to the storage as a patch.
+ *             Checksums alone prove that the block is right: header_crc covers the header, and the header covers the
+ *             body and the previous block.
+ *   snapshot  The pieces of a member's newest snapshot are stored like those of a leader's snapshot. The whole snapshot
+ *             is read into a new machine, and then replaces the damaged snapshot (builder_heal()). The node's votes and
+ *             the log behind the snapshot stay.
+ *
+ * Blocks come first: a snapshot is requested when nothing else is missing. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/node/core.h"
+#include "storage/advice.h"
+#include "storage/builder.h"
+
+static const struct storage_patch *given(const struct node_repair *repair, raft_index index, uint32_t crc)
+{
+    for (uint32_t i = 0; i < repair->patch_count; i++)
+        if (repair->patches[i].index == index && repair->patches[i].crc == crc) return &repair->patches[i];
+    return NULL;
+}
+
+static void repair_forget(struct node_repair *repair)
+{
+    for (uint32_t i = 0; i < repair->patch_count; i++) free((void *)(uintptr_t)repair->patches[i].block);
+    free(repair->patches);
+    repair->patches = NULL;
+    repair->patch_count = repair->patch_room = 0;
+}
+
+void node_repair_close(struct node *node)
+{
+    builder_close(node->repair.builder);
+    repair_forget(&node->repair);
+}
+
+/* Returns 0, ENOMEM, or ECORRUPT if there is no other member to ask. */
+static int blocks_begin(struct node *node, const struct storage_recovered *recovered)
+{
+    struct node_repair *repair = &node->repair;
+    int rc = node_members_wait(node, &recovered->members);
+    if (rc != 0) return rc;
+    if (node_configuration(node)->configuration.member_count < 2 && node->listed_count < 2) return LOCKSTEP_ECORRUPT;
+    memcpy(repair->missing, recovered->missing, sizeof repair->missing);
+    repair->missing_count = recovered->missing_count;
+    snprintf(repair->why, sizeof repair->why,
+             "block %" PRIu64
+             " in %.512s is damaged: this node neither votes nor leads until another one has given it back",
+             repair->missing[0].index, node->options.data_directory);
+    return 0;
+}
+
+/* Returns 0, ENOMEM, ECORRUPT if there is no other member to ask, or an error of storage_open() with its sentence in
+ * `why`. */
+static int snapshot_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room)
+{
+    struct node_repair *repair = &node->repair;
+    struct storage_options options;
+    int rc = node_members_wait(node, &recovered->members);
+    if (rc != 0) return rc;
+    if (node_configuration(node)->configuration.member_count < 2) return LOCKSTEP_ECORRUPT;
+    node_storage_options(node, &options);
+    options.without_snapshot = true;
+    rc = builder_open(&options, &repair->builder, why, why_room);
+    if (rc != 0) return rc;
+    repair->missing_count = 0;
+    repair->needed = recovered->base.index != 0 ? recovered->base.index : 1;
+    snprintf(repair->why, sizeof repair->why,
+             "the snapshot in %.512s is damaged: this node neither votes nor leads until another one has given it the "
+             "state; if no other member is left, restore a backup",
+             node->options.data_directory);
+    return 0;
+}
+
+int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room)
+{
+    struct node_repair *repair = &node->repair;
+    bool blocks = recovered->missing_count != 0;
+    if (!blocks && !recovered->snapshot_damaged) return LOCKSTEP_ECORRUPT;
+    int rc = blocks ? blocks_begin(node, recovered) : snapshot_begin(node, recovered, why, why_room);
+    if (rc != 0) return rc;
+    /* Log the damage without the advice that follows it. That advice is for the case that no repair can begin. */
+    const char *advice = strstr(why, "; " ADVICE_LOST);
+    if (!repair->opening)
+        node_log(node, NODE_LOG_WARN, "%.*s", (int)(advice != NULL ? (size_t)(advice - why) : strlen(why)), why);
+    if (blocks)
+        node_log(node, NODE_LOG_WARN, "repair: asks the others: blocks=%u first=%llu crc=%08x", repair->missing_count,
+                 (unsigned long long)repair->missing[0].index, repair->missing[0].crc);
+    else
+        node_log(node, NODE_LOG_WARN, "repair: asks the others for a snapshot: of block %llu or a later one",
+                 (unsigned long long)repair->needed);
+    repair->due_ns = node->now_ns;
+    node->boot = recovered->boot; /* the previous start's number; this start gets one when the storage opens */
+    repair->opening = true;
+    node->changed = true;
+    return LOCKSTEP_EUNAVAILABLE;
+}
+
+/* Find the next block to ask for. Each received block names the block before it. Returns false if none is missing. */
+static bool next_name(const struct node_repair *repair, struct node_block_name *ret)
+{
+    for (uint32_t i = 0; i < repair->missing_count; i++) {
+        const struct storage_missing *missing = &repair->missing[i];
+        *ret = (struct node_block_name){.index = missing->index, .header_crc = missing->crc};
+        while (ret->index >= missing->first) {
+            const struct storage_patch *patch = given(repair, ret->index, ret->header_crc);
+            struct block_header header;
+            if (patch == NULL) return true;
+            memcpy(&header, patch->block, sizeof header);
+            ret->header_crc = header.previous_crc;
+            ret->index--;
+        }
+    }
+    return false;
+}
+
+/* All requested data is here. The storage may find now that more is missing. */
+static void open_again(struct node *node)
+{
+    struct node_repair *repair = &node->repair;
+    char why[NODE_WHY_BYTES_MAX] = "";
+    uint32_t count = repair->patch_count;
+    int rc = node_come_alive(node, why, sizeof why);
+    if (rc == LOCKSTEP_EUNAVAILABLE) return;
+    if (rc != 0) {
+        node_fail(node, rc, "%s", why);
+        return;
+    }
+    node_log(node, NODE_LOG_INFO, "repair: done: blocks=%u", count);
+    repair->opening = false;
+    repair->repaired += count;
+    repair->missing_count = 0;
+    repair_forget(repair);
+    node->members.hello_due = true; /* the hello contains the number of this start */
+    node->changed = true;
+}
+
+/* Ask the member that gave the last block or piece. If the last request brought no data, ask the next member. */
+static void repair_ask(struct node *node, uint8_t type, const void *name, size_t bytes)
+{
+    struct node_repair *repair = &node->repair;
+    repair->due_ns = node->now_ns + NODE_REPAIR_RETRY_NS;
+    for (unsigned i = repair->answered ? 0 : 1; i <= RAFT_MEMBERS_MAX; i++) {
+        unsigned slot = (repair->slot + i) % RAFT_MEMBERS_MAX;
+        struct transport_send send = {.slot = slot, .type = type, .body = name, .body_bytes = bytes};
+        if (slot == node->options.self || node->options.members[slot].name[0] == 0) continue;
+        if (node->transport->ops->send(node->transport, &send) != 0) continue;
+        repair->slot = slot;
+        break;
+    }
+    repair->answered = false;
+}
+
+/* --- a snapshot ------------------------------------------------------------------------------------------------ */
+
+/* The part of another member's snapshot that is stored here, perhaps since an earlier start. */
+static struct storage_incoming held(const struct node *node)
+{
+    struct storage_incoming ret;
+    bool idle = storage_incoming(builder_storage(node->repair.builder), &ret);
+    lk_assert(idle); /* the builder has completed each command */
+    return ret;
+}
+
+/* Read the received snapshot into a new machine. A snapshot from which no machine can start must replace nothing. */
+static int repair_snapshot_read(struct node *node, struct storage_install_configuration *ret, char *why,
+                                size_t why_room)
+{
+    struct storage *storage = builder_storage(node->repair.builder);
+    struct storage_reader *reader = NULL;
+    struct lockstep_reader *from = NULL;
+    struct host *host = NULL;
+    struct host_state *state = NULL;
+    struct block_base base = held(node).snapshot.base;
+    struct configuration read;
+    int rc = storage_reader_open(storage, &reader);
+    if (rc == 0) rc = node_machine_open(node, storage, 1, NULL, &host);
+    if (rc == 0) from = node_snapshot_reader(reader, STORAGE_SNAPSHOT_INCOMING);
+    if (rc == 0 && from == NULL) rc = LOCKSTEP_ENOMEM;
+    snprintf(why, why_room, "%s", lockstep_error_text(rc));
+    if (rc == 0) rc = host_state_read(host, from, &state, why, why_room);
+    if (rc == 0 && !node_state_is_of(state, &base)) {
+        snprintf(why, why_room, "it is not what its sender says that it is");
+        rc = LOCKSTEP_ECORRUPT;
+    }
+    if (rc == 0) {
+        const struct host_configuration *configuration = host_state_configuration(state);
+        *ret = (struct storage_install_configuration){.index = configuration->index};
+        if (configuration->index != 0) {
+            rc = configuration_read(configuration->bytes, configuration->count, &read);
+            if (rc == 0) memcpy(ret->bytes, configuration->bytes, ret->count = configuration->count);
+        }
+    }
+    host_state_free(host, state);
+    node_snapshot_reader_close(from);
+    host_close(host);
+    storage_reader_close(reader);
+    return rc;
+}
+
+/* The whole snapshot is here: check it, then replace the damaged one. */
+static void snapshot_place(struct node *node)
+{
+    struct node_repair *repair = &node->repair;
+    struct storage_install_configuration configuration;
+    char why[NODE_WHY_BYTES_MAX];
+    raft_index index = held(node).snapshot.base.index;
+    int rc = repair_snapshot_read(node, &configuration, why, sizeof why);
+    if (rc != 0) {
+        node_log(node, NODE_LOG_WARN, "repair: the snapshot of block %llu cannot be used: %s; it is asked for again",
+                 (unsigned long long)index, why);
+        rc = builder_snapshot_drop(repair->builder);
+        repair->due_ns = node->now_ns + NODE_REPAIR_RETRY_NS;
+        if (rc == 0) return;
+    }
+    if (rc == 0) rc = builder_heal(repair->builder, &configuration);
+    if (rc != 0) {
+        node_fail(node, rc, "%s: %s", node->options.data_directory, builder_why(repair->builder));
+        return;
+    }
+    builder_close(repair->builder);
+    repair->builder = NULL;
+    repair->repaired++;
+    node_log(node, NODE_LOG_INFO, "repair: the snapshot of block %llu has taken the damaged one's place",
+             (unsigned long long)index);
+    open_again(node);
+}
+
+static void snapshot_turn(struct node *node)
+{
+    struct node_repair *repair = &node->repair;
+    struct storage_incoming part = held(node);
+    struct node_piece_name name = {.needed = repair->needed};
+    if (node->now_ns < repair->due_ns) return;
+    if (part.snapshot.base.index >= repair->needed) {
+        if (part.complete) {
+            snapshot_place(node);
+            return;
+        }
+        name.index = part.snapshot.base.index;
+        name.checksum = part.snapshot.checksum;
+        name.offset = part.offset;
+    }
+    repair_ask(node, FRAME_PIECE_GET, &name, sizeof name);
+}
+
+void node_repair_piece_frame(struct node *node, const struct transport_frame *frame)
+{
+    struct node_repair *repair = &node->repair;
+    struct node_piece_head head;
+    if (repair->builder == NULL || frame->partial || node->failed != 0) return;
+    if (frame->body_bytes < sizeof head) goto refuse;
+    memcpy(&head, frame->body, sizeof head);
+    struct storage_snapshot is = snapshot_from_bytes(&head.is);
+    const uint8_t *bytes = frame->body + sizeof head;
+    size_t count = frame->body_bytes - sizeof head;
+    if (count == 0) {
+        snprintf(
+            repair->why, sizeof repair->why,
+            "the snapshot in %.512s is damaged, and %s has none yet that reaches block %" PRIu64
+            "; if no member gets one, give the node an empty directory and run member replace, or restore a backup",
+            node->options.data_directory, node->options.members[frame->slot].name, repair->needed);
+        return;
+    }
+    struct storage_incoming part = held(node);
+    /* Ignore the second answer to a request that was repeated. */
+    if (head.offset != (snapshot_same(&part.snapshot, &is) ? part.offset : 0)) return;
+    if (is.base.index < repair->needed || head.offset >= is.bytes || count > is.bytes - head.offset) goto refuse;
+    int rc = builder_snapshot(repair->builder, &is, bytes, count);
+    if (rc == LOCKSTEP_EIO) {
+        node_fail(node, rc, "%s: %s", node->options.data_directory, builder_why(repair->builder));
+        return;
+    }
+    /* There is no space, or the pieces do not belong to this snapshot. In the second case the node asks for the
+     * snapshot again, from its first piece. */
+    if (rc != 0) {
+        node_log(node, NODE_LOG_WARN, "repair: %s", builder_why(repair->builder));
+        if (rc == LOCKSTEP_ECORRUPT) (void)builder_snapshot_drop(repair->builder);
+        return;
+    }
+    repair->answered = true;
+    repair->due_ns = node->now_ns; /* ask for the next piece at once */
+    snprintf(repair->why, sizeof repair->why,
+             "the snapshot in %.512s is damaged: this node neither votes nor leads until %s has given it another one, "
+             "%" PRIu64 " of %" PRIu64 " bytes have come",
+             node->options.data_directory, node->options.members[frame->slot].name, head.offset + count, is.bytes);
+    return;
+refuse:
+    node->frames_refused++;
+}
+
+/* --- the turn, and blocks -------------------------------------------------------------------------------------- */
+
+void node_repair_turn(struct node *node)
+{
+    struct node_repair *repair = &node->repair;
+    struct node_block_name name;
+    if (node->failed != 0) return; /* after a disk error the builder cannot go on */
+    if (repair->builder != NULL)
+        snapshot_turn(node);
+    else if (!next_name(repair, &name))
+        open_again(node);
+    else if (node->now_ns >= repair->due_ns)
+        repair_ask(node, FRAME_BLOCK_GET, &name, sizeof name);
+}
+
+static int add_patch(struct node_repair *repair, const uint8_t *block, const struct block_header *header)
+{
+    if (repair->patch_count == repair->patch_room) {
+        uint32_t room = repair->patch_room == 0 ? 64 : 2 * repair->patch_room;
+        struct storage_patch *more = realloc(repair->patches, room * sizeof *more);
+        if (more == NULL) return LOCKSTEP_ENOMEM;
+        repair->patches = more;
+        repair->patch_room = room;
+    }
+    uint8_t *copy = malloc(header->bytes);
+    if (copy == NULL) return LOCKSTEP_ENOMEM;
+    memcpy(copy, block, header->bytes);
+    repair->patches[repair->patch_count++] = (struct storage_patch){
+        .index = header->index, .crc = header->header_crc, .bytes = header->bytes, .block = copy};
+    return 0;
+}
+
+void node_repair_block_frame(struct node *node, const struct transport_frame *frame)
+{
+    struct node_repair *repair = &node->repair;
+    struct node_block_name name, wanted;
+    struct block_header header;
+    if (!repair->opening || frame->partial) return;
+    if (frame->body_bytes < sizeof name) goto refuse;
+    memcpy(&name, frame->body, sizeof name);
+    const uint8_t *block = frame->body + sizeof name;
+    size_t bytes = frame->body_bytes - sizeof name;
+    /* Ignore the second answer to a request that was repeated. */
+    if (!next_name(repair, &wanted) || memcmp(&name, &wanted, sizeof name) != 0) return;
+    if (bytes == 0) {
+        snprintf(repair->why, sizeof repair->why,
+                 "block %" PRIu64 " in %.512s is damaged and %s does not have it any more; if none has, give the node "
+                 "an empty directory and run member replace",
+                 name.index, node->options.data_directory, node->options.members[frame->slot].name);
+        return;
+    }
+    if (block_header_read(block, bytes, &header) != 0 || header.bytes != bytes || header.index != name.index ||
+        header.header_crc != name.header_crc || block_body_check(block, &header) != 0)
+        goto refuse;
+    if (add_patch(repair, block, &header) != 0)
+        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the blocks that repair %.512s",
+                  node->options.data_directory);
+    repair->answered = true;
+    repair->due_ns = node->now_ns; /* ask for the next block at once */
+    return;
+refuse:
+    node->frames_refused++;
+}
