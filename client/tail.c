@@ -5,7 +5,7 @@
  *
  *   LOOKING -> GREETING [tail_dial: the local socket accepted our hello]  LOOKING -> PAUSING [the node is not ready]
  *   PAUSING -> LOOKING [after RETRY_MS]
- *   GREETING -> FOLLOWING [greeted: ring and slot are mapped]
+ *   GREETING -> FOLLOWING [greeted: ring and page are mapped]
  *   FOLLOWING <-> ASKING [tail_ask: only the log has the block; told]
  *   GREETING, FOLLOWING, ASKING -> PAUSING [tail_lost: the node closed the connection, or refused for now]
  *   any -> FAILED [tail_fail: trying again would not help]
@@ -235,12 +235,12 @@ static void tail_look(struct lockstep_tail *tail)
     }
 }
 
-static void attach(struct lockstep_tail *tail, const struct local_reply *reply, int ring_fd, int slot_fd)
+static void attach(struct lockstep_tail *tail, const struct local_reply *reply, int ring_fd, int page_fd)
 {
     bool wanted = reply->cluster_id == tail->cluster_id && reply->member_id == tail->member_id;
-    int rc = wanted ? tail_reader_attach(&tail->reader, reply, ring_fd, slot_fd) : LOCKSTEP_EPROTO;
+    int rc = wanted ? tail_reader_attach(&tail->reader, reply, ring_fd, page_fd) : LOCKSTEP_EPROTO;
     close(ring_fd);
-    close(slot_fd);
+    close(page_fd);
     if (rc == LOCKSTEP_EVERSION) {
         tail_say(tail, "%s: the node's memory has the layout of another version; use its version of lockstep",
                  tail->endpoint);

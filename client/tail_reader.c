@@ -26,14 +26,14 @@ void tail_reader_close(struct tail_reader *reader)
     reader->buffer = NULL;
 }
 
-int tail_reader_attach(struct tail_reader *reader, const struct local_reply *reply, int ring_fd, int slot_fd)
+int tail_reader_attach(struct tail_reader *reader, const struct local_reply *reply, int ring_fd, int page_fd)
 {
     int rc = ring_reader_open(ring_fd, &reader->ring);
     if (rc == 0) {
         struct ring_identity identity = ring_reader_identity(reader->ring);
         bool fits = identity.cluster_id == reply->cluster_id && identity.member_id == reply->member_id &&
                     identity.boot == reply->boot && identity.group == reply->group;
-        rc = fits ? ring_reader_slot_map(slot_fd, &reader->slot) : LOCKSTEP_EPROTO;
+        rc = fits ? ring_reader_page_map(page_fd, &reader->page) : LOCKSTEP_EPROTO;
     }
     if (rc != 0) tail_reader_detach(reader);
     reader->lapped = false;
@@ -44,8 +44,8 @@ void tail_reader_detach(struct tail_reader *reader)
 {
     ring_reader_close(reader->ring);
     reader->ring = NULL;
-    ring_reader_slot_unmap(reader->slot);
-    reader->slot = NULL;
+    ring_reader_page_unmap(reader->page);
+    reader->page = NULL;
     reader->part_bytes = 0;
 }
 
@@ -152,10 +152,10 @@ enum tail_move tail_reader_told(struct tail_reader *reader, const uint8_t *packe
 
 /* --- reading from the ring ---------------------------------------------------------------------------------------- */
 
-/* Publish our position in the slot. The node's status shows it. */
+/* Publish our position in the page. The node's status shows it. */
 static void tell_position(struct tail_reader *reader, ring_pos position)
 {
-    if (ring_word_load(&reader->slot->position) != position) ring_word_store(&reader->slot->position, position);
+    if (ring_word_load(&reader->page->position) != position) ring_word_store(&reader->page->position, position);
 }
 
 enum tail_move tail_reader_pull(struct tail_reader *reader, struct local_ask *ret_ask)
@@ -188,8 +188,8 @@ enum tail_move tail_reader_pull(struct tail_reader *reader, struct local_ask *re
     case LOCKSTEP_EUNAVAILABLE: return TAIL_NOTHING;
     case LOCKSTEP_ELAPPED:
         if (!reader->lapped) {
-            reader->lapped_count++; /* counts all attachments; the slot counts only this one */
-            ring_word_store(&reader->slot->lapped, ring_word_load(&reader->slot->lapped) + 1);
+            reader->lapped_count++; /* counts all attachments; the page counts only this one */
+            ring_word_store(&reader->page->lapped, ring_word_load(&reader->page->lapped) + 1);
         }
         reader->lapped = true;
         return reader_ask(reader, ret_ask);
@@ -270,12 +270,12 @@ bool tail_reader_has_more(const struct tail_reader *reader)
 bool tail_reader_sleep(struct tail_reader *reader)
 {
     struct ring_view view;
-    ring_sleeps_store(&reader->slot->sleeps, true);
+    ring_sleeps_store(&reader->page->sleeps, true);
     int rc = ring_reader_look(reader->ring, &view);
     return rc == LOCKSTEP_EUNAVAILABLE || (rc == 0 && view.commit < reader->next_index);
 }
 
 void tail_reader_wake(struct tail_reader *reader)
 {
-    if (reader->slot != NULL) ring_sleeps_store(&reader->slot->sleeps, false);
+    if (reader->page != NULL) ring_sleeps_store(&reader->page->sleeps, false);
 }

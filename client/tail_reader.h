@@ -3,7 +3,7 @@
  * from answers to questions about the node's log, checks the blocks, and splits them into commands. The owner (tail.c,
  * or the simulator) carries questions and answers.
  * Thread: the owner's. Owns: a buffer and, while attached, the read-only mapping of the ring and the
- * reader's slot there.
+ * reader's page there.
  *
  *   attached --pull--> blocks in the buffer --record--> commands
  *       |  ^
@@ -28,7 +28,7 @@
 struct tail_reader {
     uint64_t from_position;
     struct ring_reader *ring; /* NULL = not attached */
-    struct ring_reader_slot *slot;
+    struct ring_reader_page *page;
 
     raft_index next_index; /* of the next block; 0 = unknown */
     bool chained;          /* base describes the block before next_index */
@@ -64,7 +64,7 @@ void tail_reader_close(struct tail_reader *reader);
 /* Map the memory that the node handed over. May be called again after a detachment. The caller keeps the descriptors.
  * EPROTO, EINVAL: the memory is not this node's ring; EVERSION: another layout; ENOMEM. After an error the
  * reader is not attached. */
-int tail_reader_attach(struct tail_reader *reader, const struct local_reply *reply, int ring_fd, int slot_fd);
+int tail_reader_attach(struct tail_reader *reader, const struct local_reply *reply, int ring_fd, int page_fd);
 /* Unmap the memory. A question that was asked will not be answered. */
 void tail_reader_detach(struct tail_reader *reader);
 

@@ -25,7 +25,7 @@ descriptor_source = custom_target('descriptor_source',
 
 proto_sources = files(
   'block.c',
-  'peer_frame.c',
+  'peer_header.c',
   'grpc.c',
   'grpc_client.c',
   'grpc_message.c',

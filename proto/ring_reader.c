@@ -209,7 +209,7 @@ int ring_reader_copy(const struct ring_reader *reader, const struct ring_view *v
 
 /* --- a reader's page --- */
 
-int ring_reader_slot_make(int *ret_fd, const struct ring_reader_slot **ret)
+int ring_reader_page_make(int *ret_fd, const struct ring_reader_page **ret)
 {
     int fd = ring_segment_make("lockstep-slot", RING_SEGMENT_PAGE_BYTES);
     if (fd < 0) return LOCKSTEP_ENOMEM;
@@ -224,7 +224,7 @@ fail:
     return LOCKSTEP_ENOMEM;
 }
 
-int ring_reader_slot_map(int fd, struct ring_reader_slot **ret)
+int ring_reader_page_map(int fd, struct ring_reader_page **ret)
 {
     if (sealed_bytes(fd, F_SEAL_SHRINK | F_SEAL_GROW) != RING_SEGMENT_PAGE_BYTES) return LOCKSTEP_EINVAL;
     void *at = mmap(NULL, RING_SEGMENT_PAGE_BYTES, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
@@ -233,7 +233,7 @@ int ring_reader_slot_map(int fd, struct ring_reader_slot **ret)
     return 0;
 }
 
-void ring_reader_slot_unmap(const struct ring_reader_slot *slot)
+void ring_reader_page_unmap(const struct ring_reader_page *page)
 {
-    if (slot != NULL) munmap((void *)(uintptr_t)slot, RING_SEGMENT_PAGE_BYTES);
+    if (page != NULL) munmap((void *)(uintptr_t)page, RING_SEGMENT_PAGE_BYTES);
 }

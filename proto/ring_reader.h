@@ -77,10 +77,10 @@ const ring_word *ring_reader_writer_sleeps(const struct ring_reader *reader);
 
 /* Make the page in which a reader acknowledges blocks. The ring's node calls this, keeps the read-only mapping and
  * sends the descriptor to the reader. The caller owns both. */
-int ring_reader_slot_make(int *ret_fd, const struct ring_reader_slot **ret); /* ENOMEM */
+int ring_reader_page_make(int *ret_fd, const struct ring_reader_page **ret); /* ENOMEM */
 /* Map the page, in the reader's process. EINVAL: fd is not a single page with the seals SHRINK and GROW; ENOMEM. fd
  * still belongs to the caller. */
-int ring_reader_slot_map(int fd, struct ring_reader_slot **ret);
-void ring_reader_slot_unmap(const struct ring_reader_slot *slot); /* accepts NULL */
+int ring_reader_page_map(int fd, struct ring_reader_page **ret);
+void ring_reader_page_unmap(const struct ring_reader_page *page); /* accepts NULL */
 
 #endif

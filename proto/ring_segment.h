@@ -6,7 +6,7 @@
  *     0          struct ring_segment: one page
  *     4096       index map: slot_count slots of 32 bytes, block i in slot i % slot_count
  *     bytes_at   the blocks: `bytes` bytes, a power of two; position p is at p % bytes
- * A reader's page (struct ring_reader_slot) is a sealed memfd too. The ring's node makes it and maps it read-only.
+ * A reader's page (struct ring_reader_page) is a sealed memfd too. The ring's node makes it and maps it read-only.
  * The reader writes it.
  *
  * Every word has a single writer, and all accesses are seq_cst, so that all processes see the same order of
@@ -203,7 +203,7 @@ static inline bool ring_map_read(const struct ring_map_slot *slot, raft_index in
 /* --- a reader's page --- */
 
 /* Written only by the reader. All zero at first: the reader follows no ring. */
-struct ring_reader_slot {
+struct ring_reader_page {
     ring_word epoch; /* epoch of the ring for which the next three words count; 0 = none */
     ring_word durable_index, validated_index;
     ring_word round;
@@ -211,7 +211,7 @@ struct ring_reader_slot {
     ring_word lapped;   /* how often the reader was too slow for the ring */
     ring_word sleeps;   /* as `sleeps` in struct ring_segment */
 };
-static_assert(sizeof(struct ring_reader_slot) == 56 && sizeof(struct ring_reader_slot) <= RING_SEGMENT_PAGE_BYTES,
+static_assert(sizeof(struct ring_reader_page) == 56 && sizeof(struct ring_reader_page) <= RING_SEGMENT_PAGE_BYTES,
               "must fit into a page");
 
 /* A reader's acknowledgement. `durable` is the lower of the reader's durable index and the last block that it
@@ -229,28 +229,28 @@ static inline bool ring_acks_equal(const struct ring_ack *a, const struct ring_a
 
 /* Called by the reader. For a new epoch, the old numbers are cleared before the epoch is stored, so that nobody sees
  * old numbers under a new epoch (S2). epoch 0: the reader follows no ring. */
-static inline void ring_ack_store(struct ring_reader_slot *slot, const struct ring_ack *ack)
+static inline void ring_ack_store(struct ring_reader_page *page, const struct ring_ack *ack)
 {
-    if (ring_word_own(&slot->epoch) != ack->epoch) {
-        ring_word_store(&slot->durable_index, 0);
-        ring_word_store(&slot->validated_index, 0);
-        ring_word_store(&slot->round, 0);
-        ring_word_store(&slot->epoch, ack->epoch);
+    if (ring_word_own(&page->epoch) != ack->epoch) {
+        ring_word_store(&page->durable_index, 0);
+        ring_word_store(&page->validated_index, 0);
+        ring_word_store(&page->round, 0);
+        ring_word_store(&page->epoch, ack->epoch);
     }
     if (ack->epoch == 0) return;
-    ring_word_store(&slot->round, ack->round);
-    ring_word_store(&slot->validated_index, ack->validated);
-    ring_word_store(&slot->durable_index, ack->durable);
+    ring_word_store(&page->round, ack->round);
+    ring_word_store(&page->validated_index, ack->validated);
+    ring_word_store(&page->durable_index, ack->durable);
 }
 
 /* Called by the ring's node with its ring's present, even epoch. False: the reader does not follow under this epoch.
  * The numbers come from another process; check them like an ack from the network. */
-static inline bool ring_ack_load(const struct ring_reader_slot *slot, uint64_t epoch, struct ring_ack *ret)
+static inline bool ring_ack_load(const struct ring_reader_page *page, uint64_t epoch, struct ring_ack *ret)
 {
-    if (ring_word_load(&slot->epoch) != epoch) return false;
-    uint64_t durable = ring_word_load(&slot->durable_index), validated = ring_word_load(&slot->validated_index);
+    if (ring_word_load(&page->epoch) != epoch) return false;
+    uint64_t durable = ring_word_load(&page->durable_index), validated = ring_word_load(&page->validated_index);
     *ret = (struct ring_ack){
-        .epoch = epoch, .durable = durable, .validated = validated, .round = ring_word_load(&slot->round)};
+        .epoch = epoch, .durable = durable, .validated = validated, .round = ring_word_load(&page->round)};
     return true;
 }
 

@@ -396,9 +396,9 @@ static int options_node_read(struct reader *reader, const struct config_value *t
     if (node->member_count == RAFT_MEMBERS_MAX)
         return complain(reader, &source, "more than 16 nodes; a cluster has 1 to 16, usually 3 or 5");
 
-    unsigned slot = node->member_count++;
-    struct node_member_options *member = &node->members[slot];
-    reader->nodes[slot] = table;
+    unsigned peer = node->member_count++;
+    struct node_member_options *member = &node->members[peer];
+    reader->nodes[peer] = table;
     (void)snprintf(member->name, sizeof member->name, "%s", table->key);
     for (const struct config_value *value = table->as.children.first; value != NULL; value = value->next) {
         size_t i = 0;
@@ -422,7 +422,7 @@ static int options_node_read(struct reader *reader, const struct config_value *t
             rc = text_store(reader, &source, value->key, address, i == 0 ? member->client : member->peer,
                             NODE_ADDRESS_BYTES_MAX);
         if (rc != 0) return rc;
-        *(i == 0 ? &reader->client[slot] : &reader->peer[slot]) = source;
+        *(i == 0 ? &reader->client[peer] : &reader->peer[peer]) = source;
     }
     source = in_file(table->place);
     if (member->client[0] == 0)

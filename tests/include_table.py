@@ -257,7 +257,7 @@ def self_test():
         ("server/a.c", '#include "client/client.h"', "server/ may not include"),
         ("server/node/a.c", "#include <uv.h>", "run by the simulator too"),
         ("server/node/node.h", "#include <pthread.h>", "run by the simulator too"),
-        ("statemachine/host.c", "#include <dlfcn.h>", "lives in statemachine/plugin.c"),
+        ("statemachine/runner.c", "#include <dlfcn.h>", "lives in statemachine/plugin.c"),
         ("proto/a.c", "#include <check.h>", "lives in tests/"),
         ("proto/a.c", "#include <zlib.h>", "a library without a home"),
         ("examples/a/a.c", '#include "base/ids.h"', "examples/ may not include"),

@@ -63,7 +63,7 @@ struct fault {
 
     /* The message that next() returned, until consume(). NULL = a message of the inner transport. */
     struct held *given;
-    unsigned given_slot;
+    unsigned given_peer;
     unsigned cursor;
 
     uv_timer_t timer;      /* fires when the next delayed message is due */
@@ -114,15 +114,15 @@ static bool rule_parse(const struct fault *fault, char *rule, struct rules *rule
 {
     struct behaviour b = {0};
     bool directions[DIRECTIONS] = {true, true}, meant = false;
-    unsigned slot = RAFT_MEMBERS_MAX; /* all peers */
+    unsigned peer = RAFT_MEMBERS_MAX; /* all peers */
     char *rest = rule;
     while (rest != NULL) {
         *word = rule_trim(strsep(&rest, ","));
         uint32_t *percent = NULL;
         if (strncmp(*word, "peer=", 5) == 0) {
-            for (slot = 0; slot < RAFT_MEMBERS_MAX; slot++)
-                if (strcmp(fault->peers[slot], *word + 5) == 0) break;
-            if (slot == RAFT_MEMBERS_MAX) return false;
+            for (peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+                if (strcmp(fault->peers[peer], *word + 5) == 0) break;
+            if (peer == RAFT_MEMBERS_MAX) return false;
         } else if (strcmp(*word, "dir=out") == 0) {
             directions[DIRECTION_IN] = false;
         } else if (strcmp(*word, "dir=in") == 0) {
@@ -148,7 +148,7 @@ static bool rule_parse(const struct fault *fault, char *rule, struct rules *rule
     }
     if (!meant) return false; /* the rule names a peer but no fault */
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
-        if (slot != RAFT_MEMBERS_MAX && slot != i) continue;
+        if (peer != RAFT_MEMBERS_MAX && peer != i) continue;
         for (unsigned d = 0; d < DIRECTIONS; d++)
             if (directions[d]) rules->behaviour[i][d] = b;
     }
@@ -226,21 +226,21 @@ static void fault_timer_arm(struct fault *fault, uint64_t due)
 }
 
 /* Copy a message into its lane. parts: the pieces of the body, in order. Allocates. */
-static void lane_hold(struct fault *fault, unsigned slot, enum direction direction, struct held head,
+static void lane_hold(struct fault *fault, unsigned peer, enum direction direction, struct held head,
                       const struct iovec *parts, size_t part_count)
 {
-    struct lane *lane = &fault->lanes[slot][direction];
+    struct lane *lane = &fault->lanes[peer][direction];
     head.bytes = 0;
     for (size_t i = 0; i < part_count; i++) head.bytes += parts[i].iov_len;
     struct held *held = NULL;
     if (lane->held_bytes + head.bytes <= FAULT_HELD_BYTES_MAX) held = malloc(sizeof *held + head.bytes);
     if (held == NULL) {
-        fault->lost[slot]++;
+        fault->lost[peer]++;
         return;
     }
     *held = head;
     held->next = NULL;
-    held->due_ns = uv_hrtime() + fault->rules.behaviour[slot][direction].delay_ns;
+    held->due_ns = uv_hrtime() + fault->rules.behaviour[peer][direction].delay_ns;
     /* F1: the delay may have become shorter since the previous message. */
     if (lane->last != NULL && held->due_ns < lane->last->due_ns) held->due_ns = lane->last->due_ns;
     size_t at = 0;
@@ -272,27 +272,27 @@ enum fate { FATE_LOST, FATE_PASSES, FATE_HELD, FATE_HELD_TWICE };
 /* Decide what happens to a message. Only Raft messages are repeated, because a TCP connection never repeats a
  * forwarded command. A hang-up is not sent over a network: it keeps its place behind earlier messages, and only a
  * cut loses it. */
-static enum fate throw_dice(struct fault *fault, unsigned slot, enum direction direction, uint8_t type)
+static enum fate throw_dice(struct fault *fault, unsigned peer, enum direction direction, uint8_t type)
 {
-    const struct behaviour *b = &fault->rules.behaviour[slot][direction];
-    if (b->cut || (type != FRAME_HANGUP && b->loss > 0 && random_chance(&fault->random, b->loss, PARTS_A_WHOLE))) {
-        fault->lost[slot]++;
+    const struct behaviour *b = &fault->rules.behaviour[peer][direction];
+    if (b->cut || (type != MESSAGE_HANGUP && b->loss > 0 && random_chance(&fault->random, b->loss, PARTS_A_WHOLE))) {
+        fault->lost[peer]++;
         return FATE_LOST;
     }
-    if (type == FRAME_RAFT && b->duplicate > 0 && random_chance(&fault->random, b->duplicate, PARTS_A_WHOLE))
+    if (type == MESSAGE_RAFT && b->duplicate > 0 && random_chance(&fault->random, b->duplicate, PARTS_A_WHOLE))
         return FATE_HELD_TWICE;
-    return b->delay_ns > 0 || fault->lanes[slot][direction].first != NULL ? FATE_HELD : FATE_PASSES;
+    return b->delay_ns > 0 || fault->lanes[peer][direction].first != NULL ? FATE_HELD : FATE_PASSES;
 }
 
 /* Send the delayed messages to this peer that are due. If the inner queue is full, the next tick tries again. */
-static bool lane_send_due(struct fault *fault, unsigned slot)
+static bool lane_send_due(struct fault *fault, unsigned peer)
 {
-    struct lane *lane = &fault->lanes[slot][DIRECTION_OUT];
+    struct lane *lane = &fault->lanes[peer][DIRECTION_OUT];
     bool sent = false;
     while (lane->first != NULL && lane->first->due_ns <= uv_hrtime()) {
         const struct held *held = lane->first;
         const struct transport_send send = {
-            .slot = slot, .type = held->type, .message = &held->message, .body = held->body, .body_bytes = held->bytes};
+            .peer = peer, .type = held->type, .raft = &held->message, .body = held->body, .body_bytes = held->bytes};
         if (fault->inner->ops->send(fault->inner, &send) == LOCKSTEP_EFULL) break;
         lane_pop(lane);
         sent = true;
@@ -326,12 +326,12 @@ static struct fault *fault_of(struct transport *t)
 static int fault_send(struct transport *t, const struct transport_send *send)
 {
     struct fault *fault = fault_of(t);
-    enum fate fate = throw_dice(fault, send->slot, DIRECTION_OUT, send->type);
+    enum fate fate = throw_dice(fault, send->peer, DIRECTION_OUT, send->type);
     if (fate == FATE_LOST) return 0;
     if (fate == FATE_PASSES) return fault->inner->ops->send(fault->inner, send);
 
     struct held head = {.type = send->type};
-    if (send->message != NULL) head.message = *send->message;
+    if (send->raft != NULL) head.message = *send->raft;
     const uint8_t *ring_bytes = NULL;
     if (send->ring_bytes > 0) ring_bytes = ring_at(fault->owner.ring(fault->owner.context), send->ring_from);
     /* iovec has no const, but the memory is only read */
@@ -342,55 +342,55 @@ static int fault_send(struct transport *t, const struct transport_send *send)
         {(void *)(uintptr_t)send->blocks, send->blocks_bytes},
     };
     for (unsigned i = fate == FATE_HELD_TWICE ? 0 : 1; i < 2; i++)
-        lane_hold(fault, send->slot, DIRECTION_OUT, head, parts, 4);
+        lane_hold(fault, send->peer, DIRECTION_OUT, head, parts, 4);
     return 0;
 }
 
-static uint64_t fault_queued_bytes(struct transport *t, unsigned slot)
+static uint64_t fault_queued_bytes(struct transport *t, unsigned peer)
 {
-    return fault_of(t)->inner->ops->queued_bytes(fault_of(t)->inner, slot);
+    return fault_of(t)->inner->ops->queued_bytes(fault_of(t)->inner, peer);
 }
 
-static bool fault_blocks_idle(struct transport *t, unsigned slot)
+static bool fault_blocks_idle(struct transport *t, unsigned peer)
 {
-    return fault_of(t)->inner->ops->blocks_idle(fault_of(t)->inner, slot);
+    return fault_of(t)->inner->ops->blocks_idle(fault_of(t)->inner, peer);
 }
 
 /* Get a received message that is due. The peers take turns. */
-static bool next_held(struct fault *fault, struct transport_frame *ret)
+static bool next_held(struct fault *fault, struct transport_message *ret)
 {
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
-        unsigned slot = (fault->cursor + i) % RAFT_MEMBERS_MAX;
-        struct held *held = fault->lanes[slot][DIRECTION_IN].first;
+        unsigned peer = (fault->cursor + i) % RAFT_MEMBERS_MAX;
+        struct held *held = fault->lanes[peer][DIRECTION_IN].first;
         if (held == NULL || held->due_ns > uv_hrtime()) continue;
-        *ret = (struct transport_frame){.slot = slot,
-                                        .member_id = held->member_id,
-                                        .type = held->type,
-                                        .message = held->message,
-                                        .body = held->body,
-                                        .body_bytes = held->bytes};
+        *ret = (struct transport_message){.peer = peer,
+                                          .member_id = held->member_id,
+                                          .type = held->type,
+                                          .raft = held->message,
+                                          .body = held->body,
+                                          .body_bytes = held->bytes};
         fault->given = held;
-        fault->given_slot = slot;
-        fault->cursor = slot + 1;
+        fault->given_peer = peer;
+        fault->cursor = peer + 1;
         return true;
     }
     return false;
 }
 
-static bool fault_next(struct transport *t, struct transport_frame *ret)
+static bool fault_next(struct transport *t, struct transport_message *ret)
 {
     struct fault *fault = fault_of(t);
     fault->given = NULL;
     if (next_held(fault, ret)) return true;
     while (fault->inner->ops->next(fault->inner, ret)) {
-        enum fate fate = throw_dice(fault, ret->slot, DIRECTION_IN, ret->type);
+        enum fate fate = throw_dice(fault, ret->peer, DIRECTION_IN, ret->type);
         if (fate == FATE_PASSES) return true;
-        const struct held head = {.type = ret->type, .member_id = ret->member_id, .message = ret->message};
+        const struct held head = {.type = ret->type, .member_id = ret->member_id, .message = ret->raft};
         const struct iovec body = {(void *)(uintptr_t)ret->body, ret->body_bytes};
         /* A partial message is dropped, because the complete message follows. */
         if (fate != FATE_LOST && !ret->partial)
             for (unsigned i = fate == FATE_HELD_TWICE ? 0 : 1; i < 2; i++)
-                lane_hold(fault, ret->slot, DIRECTION_IN, head, &body, 1);
+                lane_hold(fault, ret->peer, DIRECTION_IN, head, &body, 1);
         fault->inner->ops->consume(fault->inner);
     }
     return next_held(fault, ret); /* a repeated message may be due at once */
@@ -403,8 +403,8 @@ static void fault_consume(struct transport *t)
         fault->inner->ops->consume(fault->inner);
         return;
     }
-    lk_assert(fault->lanes[fault->given_slot][DIRECTION_IN].first == fault->given);
-    lane_pop(&fault->lanes[fault->given_slot][DIRECTION_IN]);
+    lk_assert(fault->lanes[fault->given_peer][DIRECTION_IN].first == fault->given);
+    lane_pop(&fault->lanes[fault->given_peer][DIRECTION_IN]);
     fault->given = NULL;
 }
 
@@ -414,15 +414,15 @@ static void fault_flush(struct transport *t)
 }
 
 /* The rules name peers, so the file is read again when a number gets another peer. */
-static int fault_peer_set(struct transport *t, unsigned slot, const char *name, const char *address)
+static int fault_peer_set(struct transport *t, unsigned peer, const char *name, const char *address)
 {
     struct fault *fault = fault_of(t);
-    int rc = fault->inner->ops->peer_set(fault->inner, slot, name, address);
-    if (rc != 0 || strcmp(fault->peers[slot], name) == 0) return rc;
+    int rc = fault->inner->ops->peer_set(fault->inner, peer, name, address);
+    if (rc != 0 || strcmp(fault->peers[peer], name) == 0) return rc;
     for (unsigned d = 0; d < DIRECTIONS; d++)
-        while (fault->lanes[slot][d].first != NULL) lane_pop(&fault->lanes[slot][d]);
-    (void)snprintf(fault->peers[slot], sizeof fault->peers[slot], "%s", name);
-    memset(fault->rules.behaviour[slot], 0, sizeof fault->rules.behaviour[slot]);
+        while (fault->lanes[peer][d].first != NULL) lane_pop(&fault->lanes[peer][d]);
+    (void)snprintf(fault->peers[peer], sizeof fault->peers[peer], "%s", name);
+    memset(fault->rules.behaviour[peer], 0, sizeof fault->rules.behaviour[peer]);
     fault->file_seen = false;
     if (fault->file != NULL) file_look(fault);
     return 0;
@@ -433,10 +433,10 @@ static void fault_hello_set(struct transport *t, const struct transport_hello *h
     fault_of(t)->inner->ops->hello_set(fault_of(t)->inner, hello);
 }
 
-static void fault_peer_status(struct transport *t, unsigned slot, struct transport_peer_status *ret)
+static void fault_peer_status(struct transport *t, unsigned peer, struct transport_peer_status *ret)
 {
-    fault_of(t)->inner->ops->peer_status(fault_of(t)->inner, slot, ret);
-    ret->frames_dropped += fault_of(t)->lost[slot];
+    fault_of(t)->inner->ops->peer_status(fault_of(t)->inner, peer, ret);
+    ret->messages_dropped += fault_of(t)->lost[peer];
 }
 
 static uint64_t fault_frames_refused(struct transport *t)

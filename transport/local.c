@@ -47,8 +47,8 @@ enum {
 struct reader {
     unsigned connection; /* NO_CONNECTION if there is none */
     raft_member member;  /* 0 = an observer */
-    const struct ring_reader_slot *slot;
-    int slot_fd;
+    const struct ring_reader_page *page;
+    int page_fd;
     struct ring_ack acked; /* newest ack that was handed to the node */
     bool served;           /* an ack was handed to the node in this turn */
     uint64_t rung;
@@ -123,7 +123,7 @@ static void source_drop(struct local *local, struct source *source)
 {
     if (source->reader != NULL) source_stop(source);
     ring_reader_close(source->reader);
-    ring_reader_slot_unmap(source->slot);
+    ring_reader_page_unmap(source->page);
     *source = (struct source){.connection = NO_CONNECTION,
                               .told = source->told,
                               .retry_ns = local->link->ops->now_ns(local->link) + LOCAL_RETRY_MS * UINT64_C(1000000)};
@@ -132,10 +132,10 @@ static void source_drop(struct local *local, struct source *source)
 static void reader_drop(struct local *local, struct reader *reader)
 {
     if (reader->connection != NO_CONNECTION && reader->member == 0)
-        local->of_observers.lapped += ring_word_load(&reader->slot->lapped);
-    ring_reader_slot_unmap(reader->slot);
-    if (reader->slot_fd >= 0) close(reader->slot_fd);
-    *reader = (struct reader){.connection = NO_CONNECTION, .slot_fd = -1};
+        local->of_observers.lapped += ring_word_load(&reader->page->lapped);
+    ring_reader_page_unmap(reader->page);
+    if (reader->page_fd >= 0) close(reader->page_fd);
+    *reader = (struct reader){.connection = NO_CONNECTION, .page_fd = -1};
 }
 
 static void connection_end(struct local *local, unsigned connection)
@@ -227,17 +227,17 @@ static int link_judge(void *context, unsigned connection, const struct local_hel
                        LOCAL_OBSERVERS_MAX);
         return observes ? LOCKSTEP_EFULL : LOCKSTEP_EFOREIGN;
     }
-    int slot_fd;
-    const struct ring_reader_slot *slot;
-    if (ring_reader_slot_make(&slot_fd, &slot) != 0) {
-        (void)snprintf(ret_reply->why, sizeof ret_reply->why, "this node has no memory or descriptor left for a slot");
+    int page_fd;
+    const struct ring_reader_page *page;
+    if (ring_reader_page_make(&page_fd, &page) != 0) {
+        (void)snprintf(ret_reply->why, sizeof ret_reply->why, "this node has no memory or descriptor left for a page");
         return LOCKSTEP_ENOMEM;
     }
     reader_end(local, reader); /* the newer connection belongs to the living process */
     raft_member member = hello->kind == LOCAL_FOLLOWER ? hello->member_id : 0;
-    *reader = (struct reader){.connection = connection, .member = member, .slot = slot, .slot_fd = slot_fd};
+    *reader = (struct reader){.connection = connection, .member = member, .page = page, .page_fd = page_fd};
     local->parties[connection] = (struct party){PARTY_READER, (uint8_t)(reader - local->readers)};
-    *ret_grant = (struct local_grant){.ring_fd = ring_fd(ring), .slot_fd = slot_fd};
+    *ret_grant = (struct local_grant){.ring_fd = ring_fd(ring), .page_fd = page_fd};
     return 0;
 }
 
@@ -251,7 +251,7 @@ static int source_map(struct local *local, struct source *source, const struct l
     if (identity.cluster_id != reply->cluster_id || identity.member_id != reply->member_id ||
         identity.boot != reply->boot || identity.group != reply->group)
         return LOCKSTEP_EFOREIGN;
-    return ring_reader_slot_map(grant->slot_fd, &source->slot);
+    return ring_reader_page_map(grant->page_fd, &source->page);
 }
 
 static int link_granted(void *context, unsigned connection, const struct local_reply *reply,
@@ -269,7 +269,7 @@ static int link_granted(void *context, unsigned connection, const struct local_r
         }
     }
     close(grant->ring_fd);
-    close(grant->slot_fd);
+    close(grant->page_fd);
     if (rc != 0) party->kind = PARTY_NONE;
     return rc;
 }
@@ -369,7 +369,7 @@ static void local_connect(struct local *local, struct ring *ring)
 /* Whether this reader follows our ring under its present epoch. */
 static bool reader_follows(const struct reader *reader, uint64_t epoch)
 {
-    return reader->connection != NO_CONNECTION && reader->member != 0 && ring_word_load(&reader->slot->epoch) == epoch;
+    return reader->connection != NO_CONNECTION && reader->member != 0 && ring_word_load(&reader->page->epoch) == epoch;
 }
 
 /* Our ring's epoch if our node leads under it, else 0. */
@@ -382,8 +382,8 @@ static uint64_t leading_epoch(struct local *local)
  * ring by flush. */
 static bool message_leave_to_ring(struct local *local, const struct transport_send *send)
 {
-    const struct raft_message *m = send->message;
-    const struct reader *reader = &local->readers[send->slot];
+    const struct raft_message *m = send->raft;
+    const struct reader *reader = &local->readers[send->peer];
     if (reader->connection == NO_CONNECTION || reader->member != m->to) return false;
     uint64_t epoch = local->led_epoch;
     if (!reader_follows(reader, epoch)) return false;
@@ -403,17 +403,17 @@ static bool reader_has_news(const struct reader *reader, uint64_t epoch, struct 
 {
     struct ring_ack again;
     if (reader->connection == NO_CONNECTION || reader->member == 0) return false;
-    if (!ring_ack_load(reader->slot, epoch, ret)) return false;
+    if (!ring_ack_load(reader->page, epoch, ret)) return false;
     /* The core would take a new round with older indexes for a lost APPEND. */
     for (unsigned i = 0; i < ACK_LOOKS_MAX; i++) {
-        if (!ring_ack_load(reader->slot, epoch, &again)) return false;
+        if (!ring_ack_load(reader->page, epoch, &again)) return false;
         if (ring_acks_equal(&again, ret)) break;
         *ret = again;
     }
     return !ring_acks_equal(ret, &reader->acked);
 }
 
-static bool next_ack(struct local *local, struct transport_frame *ret)
+static bool next_ack(struct local *local, struct transport_message *ret)
 {
     struct ring_ack ack;
     uint64_t epoch = leading_epoch(local);
@@ -423,10 +423,10 @@ static bool next_ack(struct local *local, struct transport_frame *ret)
         if (reader->served || !reader_has_news(reader, epoch, &ack)) continue;
         reader->served = true;
         reader->acked = ack;
-        *ret = (struct transport_frame){.slot = i, .member_id = reader->member, .type = FRAME_RAFT};
-        ret->message = (struct raft_message){
+        *ret = (struct transport_message){.peer = i, .member_id = reader->member, .type = MESSAGE_RAFT};
+        ret->raft = (struct raft_message){
             .type = RAFT_ACK, .from = reader->member, .to = local->hello.member_id, .term = local->led_term};
-        ret->message.as.ack =
+        ret->raft.as.ack =
             (struct raft_ack){.durable_index = ack.durable, .validated_index = ack.validated, .round = ack.round};
         return true;
     }
@@ -436,18 +436,18 @@ static bool next_ack(struct local *local, struct transport_frame *ret)
 /* --- the follower's side --- */
 
 /* Get the next message from a peer's ring. */
-static bool source_next_frame(struct local *local, unsigned index, struct transport_frame *ret)
+static bool source_next_message(struct local *local, unsigned index, struct transport_message *ret)
 {
     struct source *source = &local->sources[index];
     int rc = source_pull(source, local->hello.member_id, local->buffer, ret);
     if (rc == 0) {
-        ret->slot = index;
+        ret->peer = index;
         if (ret->body_bytes > 0) source->told = false;
         return true;
     }
     if (rc == LOCKSTEP_ELAPPED) {
         local->counters[index].lapped++;
-        ring_word_store(&source->slot->lapped, local->counters[index].lapped);
+        ring_word_store(&source->page->lapped, local->counters[index].lapped);
     } else if (rc != LOCKSTEP_EUNAVAILABLE) {
         report_of(local, source, "its ring has invalid content");
         source_end(local, source);
@@ -455,11 +455,11 @@ static bool source_next_frame(struct local *local, unsigned index, struct transp
     return false;
 }
 
-static bool next_pull(struct local *local, struct transport_frame *ret)
+static bool next_pull(struct local *local, struct transport_message *ret)
 {
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX && local->pulls < PULLS_A_TURN_MAX; i++) {
         unsigned index = (local->source_next + i) % RAFT_MEMBERS_MAX;
-        if (local->sources[index].epoch == 0 || !source_next_frame(local, index, ret)) continue;
+        if (local->sources[index].epoch == 0 || !source_next_message(local, index, ret)) continue;
         local->source_next = index + 1;
         local->pulls++;
         return true;
@@ -476,7 +476,7 @@ static void sleep_end(struct local *local)
     local->asleep = false;
     if (ring != NULL) ring_sleeps(ring, false);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
-        if (local->sources[i].slot != NULL) ring_sleeps_store(&local->sources[i].slot->sleeps, false);
+        if (local->sources[i].page != NULL) ring_sleeps_store(&local->sources[i].page->sleeps, false);
 }
 
 static bool anything_moved(struct local *local)
@@ -520,7 +520,7 @@ static void sleep_begin(struct local *local, struct ring *ring)
     local->asleep = true;
     ring_sleeps(ring, true);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
-        if (local->sources[i].epoch != 0) ring_sleeps_store(&local->sources[i].slot->sleeps, true);
+        if (local->sources[i].epoch != 0) ring_sleeps_store(&local->sources[i].page->sleeps, true);
     if (anything_moved(local)) local->owner.wake(local->owner.context);
 }
 
@@ -562,7 +562,7 @@ static void bells_ring_all(struct local *local)
     for (unsigned i = 0; i < READERS_MAX; i++) {
         struct reader *reader = &local->readers[i];
         if (reader->connection == NO_CONNECTION || !reader_needs_bell(reader, &local->seen, &view)) continue;
-        bell_ring_if_asleep(local, reader->connection, &reader->slot->sleeps, &reader->rung,
+        bell_ring_if_asleep(local, reader->connection, &reader->page->sleeps, &reader->rung,
                             i < RAFT_MEMBERS_MAX ? &local->counters[i] : &local->of_observers);
     }
     local->seen = view;
@@ -582,29 +582,29 @@ static void connections_end_marked(struct local *local)
 static int local_send(struct transport *t, const struct transport_send *send)
 {
     struct local *local = local_of(t);
-    if (send->type == FRAME_RAFT) {
-        uint8_t type = send->message->type;
-        if (type == RAFT_ACK && source_speak(&local->sources[send->slot], send->message)) return 0;
+    if (send->type == MESSAGE_RAFT) {
+        uint8_t type = send->raft->type;
+        if (type == RAFT_ACK && source_speak(&local->sources[send->peer], send->raft)) return 0;
         if (type == RAFT_HEARTBEAT || type == RAFT_APPEND) {
             local->led_epoch = ring_epoch(local_ring(local));
-            local->led_term = send->message->term;
+            local->led_term = send->raft->term;
             if (send->blocks_bytes == 0 && message_leave_to_ring(local, send)) return 0;
         }
     }
     return local->inner->ops->send(local->inner, send);
 }
 
-static uint64_t local_queued_bytes(struct transport *t, unsigned slot)
+static uint64_t local_queued_bytes(struct transport *t, unsigned peer)
 {
-    return local_of(t)->inner->ops->queued_bytes(local_of(t)->inner, slot);
+    return local_of(t)->inner->ops->queued_bytes(local_of(t)->inner, peer);
 }
 
-static bool local_blocks_idle(struct transport *t, unsigned slot)
+static bool local_blocks_idle(struct transport *t, unsigned peer)
 {
-    return local_of(t)->inner->ops->blocks_idle(local_of(t)->inner, slot);
+    return local_of(t)->inner->ops->blocks_idle(local_of(t)->inner, peer);
 }
 
-static bool local_next(struct transport *t, struct transport_frame *ret)
+static bool local_next(struct transport *t, struct transport_message *ret)
 {
     struct local *local = local_of(t);
     if (!local->in_turn) {
@@ -616,7 +616,7 @@ static bool local_next(struct transport *t, struct transport_frame *ret)
     local->given = GIVEN_INNER;
     if (local->inner->ops->next(local->inner, ret)) {
         /* The peer's process seems to have ended: stop reading its ring. */
-        if (ret->type == FRAME_HANGUP) source_end(local, &local->sources[ret->slot]);
+        if (ret->type == MESSAGE_HANGUP) source_end(local, &local->sources[ret->peer]);
         return true;
     }
     local->given = GIVEN_NOTHING;
@@ -650,15 +650,15 @@ static void local_flush(struct transport *t)
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) local->readers[i].served = false;
 }
 
-static int local_peer_set(struct transport *t, unsigned slot, const char *name, const char *address)
+static int local_peer_set(struct transport *t, unsigned peer, const char *name, const char *address)
 {
     struct local *local = local_of(t);
     struct transport_peer_status status;
-    int rc = local->inner->ops->peer_set(local->inner, slot, name, address);
+    int rc = local->inner->ops->peer_set(local->inner, peer, name, address);
     if (rc != 0) return rc;
-    local->inner->ops->peer_status(local->inner, slot, &status);
-    struct source *source = &local->sources[slot];
-    struct reader *reader = &local->readers[slot];
+    local->inner->ops->peer_status(local->inner, peer, &status);
+    struct source *source = &local->sources[peer];
+    struct reader *reader = &local->readers[peer];
     if (source->connection != NO_CONNECTION && source->member != status.member_id) source_end(local, source);
     if (reader->connection != NO_CONNECTION && reader->member != status.member_id) reader_end(local, reader);
     return 0;
@@ -677,16 +677,16 @@ static void local_hello_set(struct transport *t, const struct transport_hello *h
     local->listen_ns = local->look_ns = 0;
 }
 
-static void local_peer_status(struct transport *t, unsigned slot, struct transport_peer_status *ret)
+static void local_peer_status(struct transport *t, unsigned peer, struct transport_peer_status *ret)
 {
     struct local *local = local_of(t);
-    const struct source *source = &local->sources[slot];
-    const struct reader *reader = &local->readers[slot];
+    const struct source *source = &local->sources[peer];
+    const struct reader *reader = &local->readers[peer];
     struct ring_view view;
-    local->inner->ops->peer_status(local->inner, slot, ret);
-    ret->lapped = local->counters[slot].lapped;
-    ret->bells = local->counters[slot].bells;
-    ret->bells_spared = local->counters[slot].bells_spared;
+    local->inner->ops->peer_status(local->inner, peer, ret);
+    ret->lapped = local->counters[peer].lapped;
+    ret->bells = local->counters[peer].bells;
+    ret->bells_spared = local->counters[peer].bells_spared;
     ring_pos position = 0;
     if (source->epoch != 0 && ring_reader_look(source->reader, &view) == 0) {
         ret->shared_memory = view.epoch == source->epoch;
@@ -694,8 +694,8 @@ static void local_peer_status(struct transport *t, unsigned slot, struct transpo
     } else if (local->own != NULL && ring_reader_look(local->own, &view) == 0 && view.leads &&
                reader_follows(reader, view.epoch)) {
         ret->shared_memory = true;
-        position = ring_word_load(&reader->slot->position); /* written by another process */
-        ret->lapped += ring_word_load(&reader->slot->lapped);
+        position = ring_word_load(&reader->page->position); /* written by another process */
+        ret->lapped += ring_word_load(&reader->page->lapped);
     }
     if (!ret->shared_memory || position >= view.tail) return;
     ret->lag_bytes = view.tail - position;
@@ -718,9 +718,9 @@ static void local_observers(struct transport *t, struct transport_observers *ret
     for (unsigned i = RAFT_MEMBERS_MAX; i < READERS_MAX; i++) {
         const struct reader *reader = &local->readers[i];
         if (reader->connection == NO_CONNECTION) continue;
-        ring_pos position = ring_word_load(&reader->slot->position); /* written by other processes */
+        ring_pos position = ring_word_load(&reader->page->position); /* written by other processes */
         ret->count++;
-        ret->lapped += ring_word_load(&reader->slot->lapped);
+        ret->lapped += ring_word_load(&reader->page->lapped);
         if (seen && position < view.tail && view.tail - position > ret->lag_bytes)
             ret->lag_bytes = view.tail - position;
     }
@@ -763,7 +763,7 @@ static void local_close(struct transport *t)
     local->inner->ops->close(local->inner);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         ring_reader_close(local->sources[i].reader);
-        ring_reader_slot_unmap(local->sources[i].slot);
+        ring_reader_page_unmap(local->sources[i].page);
     }
     for (unsigned i = 0; i < READERS_MAX; i++) reader_drop(local, &local->readers[i]);
     ring_reader_close(local->own);
@@ -810,7 +810,7 @@ int local_open(const struct local_options *options, struct transport **ret)
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) local->sources[i].connection = NO_CONNECTION;
     for (unsigned i = 0; i < READERS_MAX; i++) {
         local->readers[i].connection = NO_CONNECTION;
-        local->readers[i].slot_fd = -1;
+        local->readers[i].page_fd = -1;
     }
     const struct local_link_owner owner = {.context = local,
                                            .wake = link_wake,

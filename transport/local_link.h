@@ -30,7 +30,7 @@ enum {
 };
 
 struct local_grant {
-    int ring_fd, slot_fd;
+    int ring_fd, page_fd;
 };
 
 struct local_link_owner {

@@ -10,7 +10,7 @@ void source_stop(struct source *source)
     if (source->epoch == 0) return;
     source->epoch = 0;
     source->ack = (struct ring_ack){0};
-    ring_ack_store(source->slot, &source->ack);
+    ring_ack_store(source->page, &source->ack);
 }
 
 /* Continue reading behind block `validated`. False: the ring does not hold that block, and nothing has changed. */
@@ -21,7 +21,7 @@ static bool source_continue_behind(struct source *source, const struct ring_view
     source->last = source->settled = validated;
     source->last_term = at.term;
     source->position = at.pos + at.bytes;
-    ring_word_store(&source->slot->position, source->position);
+    ring_word_store(&source->page->position, source->position);
     return true;
 }
 
@@ -64,7 +64,7 @@ bool source_speak(struct source *source, const struct raft_message *m)
         .epoch = source->epoch, .durable = ack->durable_index, .validated = ack->validated_index, .round = ack->round};
     if (ring_acks_equal(&news, &source->ack)) return true;
     source->ack = news;
-    ring_ack_store(source->slot, &news);
+    ring_ack_store(source->page, &news);
     source->spoke = true;
     return true;
 }
@@ -96,7 +96,7 @@ static int source_copy_blocks(const struct source *source, const struct ring_vie
     return ring_reader_copy(source->reader, view, first, first, buffer, BLOCK_BYTES_MAX, blocks);
 }
 
-int source_pull(struct source *source, raft_member self, uint8_t *buffer, struct transport_frame *ret)
+int source_pull(struct source *source, raft_member self, uint8_t *buffer, struct transport_message *ret)
 {
     struct ring_view view;
     struct ring_blocks blocks;
@@ -106,12 +106,12 @@ int source_pull(struct source *source, raft_member self, uint8_t *buffer, struct
         source_stop(source);
         return LOCKSTEP_EUNAVAILABLE;
     }
-    *ret = (struct transport_frame){.member_id = source->member, .type = FRAME_RAFT};
+    *ret = (struct transport_message){.member_id = source->member, .type = MESSAGE_RAFT};
     bool blocks_came = view.last_index > source->last;
     /* R5: a heartbeat is a message of its own, because its ack must not wait for the disk. */
     if (view.beat != source->beat || (!blocks_came && view.commit != source->commit)) {
-        ret->message = source_message(source, self, RAFT_HEARTBEAT);
-        ret->message.as.heartbeat = (struct raft_heartbeat){.commit = view.commit, .round = view.round};
+        ret->raft = source_message(source, self, RAFT_HEARTBEAT);
+        ret->raft.as.heartbeat = (struct raft_heartbeat){.commit = view.commit, .round = view.round};
         source->beat = view.beat;
         source->commit = view.commit;
         return 0;
@@ -123,18 +123,18 @@ int source_pull(struct source *source, raft_member self, uint8_t *buffer, struct
         return LOCKSTEP_ELAPPED;
     }
     if (rc != 0) return rc;
-    ret->message = source_message(source, self, RAFT_APPEND);
-    ret->message.as.append = (struct raft_append){.previous_index = source->last,
-                                                  .previous_term = source->last_term,
-                                                  .last_index = blocks.last,
-                                                  .commit = view.commit,
-                                                  .round = view.round};
+    ret->raft = source_message(source, self, RAFT_APPEND);
+    ret->raft.as.append = (struct raft_append){.previous_index = source->last,
+                                               .previous_term = source->last_term,
+                                               .last_index = blocks.last,
+                                               .commit = view.commit,
+                                               .round = view.round};
     ret->body = buffer;
     ret->body_bytes = blocks.bytes;
     source->last = blocks.last;
     source->last_term = blocks.last_term;
     source->position = blocks.end;
     source->commit = view.commit;
-    ring_word_store(&source->slot->position, blocks.end);
+    ring_word_store(&source->page->position, blocks.end);
     return 0;
 }

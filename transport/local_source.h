@@ -24,7 +24,7 @@ struct source {
 
     raft_member member; /* the member that owns the ring */
     struct ring_reader *reader;
-    struct ring_reader_slot *slot; /* our page for acknowledgements; the ring's node allocated it */
+    struct ring_reader_page *page; /* our page for acknowledgements; the ring's node allocated it */
 
     uint64_t epoch; /* epoch under which we read the ring; 0 = we do not read */
     raft_term term;
@@ -50,9 +50,9 @@ bool source_has_news(const struct source *source);
 /* Make the next message for our node from the changes in the ring. The source must be reading (epoch is not 0).
  * self    our node's member id
  * buffer  BLOCK_BYTES_MAX bytes for the blocks
- * ret     filled except `slot`
+ * ret     filled except `peer`
  * Errors  EUNAVAILABLE: nothing new. ELAPPED: blocks were overwritten before we read them; reading has stopped.
  *         Others: the ring's content is invalid, end the connection. */
-int source_pull(struct source *source, raft_member self, uint8_t *buffer, struct transport_frame *ret);
+int source_pull(struct source *source, raft_member self, uint8_t *buffer, struct transport_message *ret);
 
 #endif

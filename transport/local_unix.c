@@ -192,7 +192,7 @@ static void place_greeted(struct place *place)
         place_lost(place, greeting_text(rc, &reply));
         return;
     }
-    const struct local_grant grant = {.ring_fd = fds[0], .slot_fd = fds[1]};
+    const struct local_grant grant = {.ring_fd = fds[0], .page_fd = fds[1]};
     place->state = PLACE_OPEN;
     if (link->owner.granted(link->owner.context, place->number, &reply, &grant) != 0) {
         link->refused++;
@@ -244,7 +244,7 @@ static void place_hello(struct place *place)
     uint8_t packet[LOCAL_REPLY_BYTES];
     struct local_hello hello;
     struct local_reply reply = {0};
-    struct local_grant grant = {.ring_fd = -1, .slot_fd = -1};
+    struct local_grant grant = {.ring_fd = -1, .page_fd = -1};
     ssize_t got = fds_receive(place->fd, packet, sizeof packet, NULL, 0);
     if (got == LOCKSTEP_EUNAVAILABLE) return;
     int rc = got < 0 ? (int)got : local_hello_read(packet, (size_t)got, &hello);
@@ -264,7 +264,7 @@ static void place_hello(struct place *place)
     }
     reply.error = rc;
     local_reply_write(&reply, packet);
-    const int fds[LOCAL_FDS] = {grant.ring_fd, grant.slot_fd};
+    const int fds[LOCAL_FDS] = {grant.ring_fd, grant.page_fd};
     int sent = fds_send(place->fd, packet, sizeof packet, fds, rc == 0 ? LOCAL_FDS : 0);
     if (rc != 0 || sent != 0)
         place_lost(place, "it did not read the answer");

@@ -46,7 +46,7 @@ static bool arm_shape(uint8_t type, size_t *ret_numbers, uint8_t *ret_flags)
     }
 }
 
-size_t peer_message_write(const struct raft_message *message, uint8_t to[PEER_MESSAGE_BYTES_MAX])
+size_t peer_message_write(const struct raft_message *message, uint8_t to[PEER_RAFT_BYTES_MAX])
 {
     uint64_t n[8] = {0};
     unsigned flags = 0;

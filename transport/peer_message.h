@@ -25,19 +25,19 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "proto/peer_frame.h"
+#include "proto/peer_header.h"
 #include "transport/transport.h"
 
 enum {
-    PEER_MESSAGE_BYTES_MAX = 32 + 8 * 8,
+    PEER_RAFT_BYTES_MAX = 32 + 8 * 8,
     PEER_HELLO_BYTES = 64 + 4 * TRANSPORT_NAME_BYTES_MAX + 2 * TRANSPORT_ADDRESS_BYTES_MAX,
     PEER_HELLO_REPLY_BYTES = 40 + PEER_HELLO_BYTES + TRANSPORT_REASON_BYTES_MAX,
 };
-_Static_assert((int)PEER_HELLO_REPLY_BYTES <= (int)PEER_FRAME_FIELDS_BYTES_MAX,
+_Static_assert((int)PEER_HELLO_REPLY_BYTES <= (int)PEER_FIELDS_BYTES_MAX,
                "a hello reply must fit into the fields of a message");
 
 /* Returns the number of bytes written. The type must be in enum raft_message_type. */
-size_t peer_message_write(const struct raft_message *message, uint8_t to[PEER_MESSAGE_BYTES_MAX]);
+size_t peer_message_write(const struct raft_message *message, uint8_t to[PEER_RAFT_BYTES_MAX]);
 /* Errors: LOCKSTEP_EPROTO: unknown type, wrong length, or a flag that this type does not have. */
 int peer_message_read(const uint8_t *at, size_t bytes, struct raft_message *ret);
 

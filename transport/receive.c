@@ -11,7 +11,7 @@
 #include "lockstep/errors.h"
 #include "transport/peer_message.h"
 
-static_assert(RECEIVE_BYTES >= PEER_FRAME_BYTES_MAX + RECEIVE_READ_BYTES_MIN,
+static_assert(RECEIVE_BYTES >= PEER_MESSAGE_BYTES_MAX + RECEIVE_READ_BYTES_MIN,
               "reading must continue while a message of maximal size waits");
 
 int receive_open(struct receive *receive)
@@ -64,30 +64,29 @@ bool receive_has_room(const struct receive *receive)
 static int receive_check_fields(struct receive *receive)
 {
     const uint8_t *at = receive->bytes + receive->head;
-    int rc = peer_frame_header_read(at, receive->tail - receive->head, &receive->header);
+    int rc = peer_header_read(at, receive->tail - receive->head, &receive->header);
     if (rc != 0) return rc;
-    const struct peer_frame_header *h = &receive->header;
+    const struct peer_header *h = &receive->header;
     if (h->group != 0) return LOCKSTEP_EPROTO;
     switch (h->type) {
-    case FRAME_RAFT:
-        rc = peer_message_read(at + PEER_FRAME_HEADER_BYTES, h->fields_bytes, &receive->message);
+    case MESSAGE_RAFT:
+        rc = peer_message_read(at + PEER_HEADER_BYTES, h->fields_bytes, &receive->message);
         if (rc != 0) return rc;
-        if (receive->message.type != RAFT_APPEND && receive->message.type != RAFT_INSTALL &&
-            peer_frame_body_bytes(h) != 0)
+        if (receive->message.type != RAFT_APPEND && receive->message.type != RAFT_INSTALL && peer_body_bytes(h) != 0)
             return LOCKSTEP_EPROTO;
         return 0;
-    case FRAME_BIRTH:
-    case FRAME_FORWARD:
-    case FRAME_FORWARD_REPLY:
-    case FRAME_BLOCK_GET:
-    case FRAME_BLOCK:
-    case FRAME_PIECE_GET:
-    case FRAME_PIECE: return h->fields_bytes == 0 ? 0 : LOCKSTEP_EPROTO;
+    case MESSAGE_BIRTH:
+    case MESSAGE_FORWARD:
+    case MESSAGE_FORWARD_REPLY:
+    case MESSAGE_BLOCK_GET:
+    case MESSAGE_BLOCK:
+    case MESSAGE_PIECE_GET:
+    case MESSAGE_PIECE: return h->fields_bytes == 0 ? 0 : LOCKSTEP_EPROTO;
     default: return LOCKSTEP_EPROTO; /* a hello is only valid before the first message */
     }
 }
 
-int receive_next(struct receive *receive, struct transport_frame *ret)
+int receive_next(struct receive *receive, struct transport_message *ret)
 {
     if (!receive->checked) {
         if (receive->head == receive->tail) return 0;
@@ -97,20 +96,20 @@ int receive_next(struct receive *receive, struct transport_frame *ret)
         receive->checked = true;
         receive->partial_given = false;
     }
-    const struct peer_frame_header *h = &receive->header;
+    const struct peer_header *h = &receive->header;
     bool whole = receive->tail - receive->head >= h->bytes;
-    if (!whole && (h->type != FRAME_RAFT || receive->partial_given)) return 0;
+    if (!whole && (h->type != MESSAGE_RAFT || receive->partial_given)) return 0;
 
     const uint8_t *at = receive->bytes + receive->head;
-    if (whole && h->type != FRAME_RAFT) {
-        int rc = peer_frame_body_check(at, h);
+    if (whole && h->type != MESSAGE_RAFT) {
+        int rc = peer_body_check(at, h);
         if (rc != 0) return rc;
     }
-    *ret = (struct transport_frame){.type = (uint8_t)h->type, .partial = !whole};
-    if (h->type == FRAME_RAFT) ret->message = receive->message;
+    *ret = (struct transport_message){.type = (uint8_t)h->type, .partial = !whole};
+    if (h->type == MESSAGE_RAFT) ret->raft = receive->message;
     if (whole) {
-        ret->body = at + PEER_FRAME_HEADER_BYTES + h->fields_bytes;
-        ret->body_bytes = peer_frame_body_bytes(h);
+        ret->body = at + PEER_HEADER_BYTES + h->fields_bytes;
+        ret->body_bytes = peer_body_bytes(h);
     } else {
         receive->partial_given = true;
     }

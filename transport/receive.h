@@ -12,12 +12,12 @@
 #ifndef LOCKSTEP_TRANSPORT_RECEIVE_H
 #define LOCKSTEP_TRANSPORT_RECEIVE_H
 
-#include "proto/peer_frame.h"
+#include "proto/peer_header.h"
 #include "transport/transport.h"
 
 enum {
     RECEIVE_READ_BYTES_MIN = 256 << 10, /* free space for a read, unless unconsumed messages take it */
-    RECEIVE_BYTES = 2 * PEER_FRAME_BYTES_MAX,
+    RECEIVE_BYTES = 2 * PEER_MESSAGE_BYTES_MAX,
 };
 
 struct receive {
@@ -25,7 +25,7 @@ struct receive {
     size_t head, tail;
     bool checked;       /* header and fields at `head` were checked and are below */
     bool partial_given; /* the message at `head` was handed out as partial */
-    struct peer_frame_header header;
+    struct peer_header header;
     struct raft_message message;
 };
 
@@ -42,10 +42,10 @@ void receive_filled(struct receive *receive, size_t bytes);
 bool receive_has_room(const struct receive *receive);
 
 /* Get the message at the head, without removing it.
- * ret 1: *ret is filled, except slot and member_id. A partial message is returned only once.
+ * ret 1: *ret is filled, except peer and member_id. A partial message is returned only once.
  * ret 0: there is nothing new. Negative: the bytes are not valid messages (ECORRUPT, EVERSION, EPROTO); close the
  * connection. */
-int receive_next(struct receive *receive, struct transport_frame *ret);
+int receive_next(struct receive *receive, struct transport_message *ret);
 /* Remove the message at the head, which must be complete. */
 void receive_consume(struct receive *receive);
 

@@ -19,7 +19,7 @@ enum {
 };
 static_assert((SEGMENTS_MAX & (SEGMENTS_MAX - 1)) == 0, "must be a power of two, because counters are masked");
 static_assert((COPIED_BYTES_MAX & (COPIED_BYTES_MAX - 1)) == 0, "must be a power of two, because counters are masked");
-static_assert((size_t)COPIED_BYTES_MAX >= PEER_FRAME_BYTES_MAX, "the largest copied message must fit");
+static_assert((size_t)COPIED_BYTES_MAX >= PEER_MESSAGE_BYTES_MAX, "the largest copied message must fit");
 
 enum segment_kind { SEGMENT_COPIED, SEGMENT_RING, SEGMENT_MEMORY };
 
@@ -91,11 +91,11 @@ static void sendq_copy(struct sendq *queue, const void *bytes, size_t count)
 
 int sendq_put(struct sendq *queue, struct ring *ring, const struct transport_send *send)
 {
-    uint8_t head[PEER_FRAME_HEADER_BYTES + PEER_MESSAGE_BYTES_MAX];
+    uint8_t head[PEER_HEADER_BYTES + PEER_RAFT_BYTES_MAX];
     size_t fields_bytes = 0;
     uint32_t body_crc = 0;
-    if (send->type == FRAME_RAFT) {
-        fields_bytes = peer_message_write(send->message, head + PEER_FRAME_HEADER_BYTES);
+    if (send->type == MESSAGE_RAFT) {
+        fields_bytes = peer_message_write(send->raft, head + PEER_HEADER_BYTES);
     } else {
         lk_assert(send->ring_bytes == 0);
         lk_assert(send->blocks_bytes == 0);
@@ -103,7 +103,7 @@ int sendq_put(struct sendq *queue, struct ring *ring, const struct transport_sen
     }
     uint64_t blocks_bytes = send->ring_bytes + send->blocks_bytes;
     size_t body_bytes = send->body_bytes + send->more_bytes;
-    size_t copied_bytes = PEER_FRAME_HEADER_BYTES + fields_bytes + body_bytes;
+    size_t copied_bytes = PEER_HEADER_BYTES + fields_bytes + body_bytes;
 
     if (SEGMENTS_MAX - (queue->tail - queue->head) < 3) return LOCKSTEP_EFULL;
     if (COPIED_BYTES_MAX - (queue->copied_tail - queue->copied_head) < copied_bytes) return LOCKSTEP_EFULL;
@@ -115,8 +115,8 @@ int sendq_put(struct sendq *queue, struct ring *ring, const struct transport_sen
         queue->pinned = send->ring_from;
     }
 
-    peer_frame_seal(head, send->type, 0, fields_bytes, body_bytes + blocks_bytes, body_crc);
-    sendq_copy(queue, head, PEER_FRAME_HEADER_BYTES + fields_bytes);
+    peer_header_seal(head, send->type, 0, fields_bytes, body_bytes + blocks_bytes, body_crc);
+    sendq_copy(queue, head, PEER_HEADER_BYTES + fields_bytes);
     sendq_copy(queue, send->body, send->body_bytes);
     sendq_copy(queue, send->more, send->more_bytes);
     struct segment *last = queue->tail != queue->head ? segment_at(queue, queue->tail - 1) : NULL;

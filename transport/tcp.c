@@ -52,8 +52,8 @@ enum {
     IOV_MAX_A_WRITE = 64,
     /* Two for each peer, the strangers, and as many again for connections that close in this turn. */
     CONNECTIONS_MAX = 2 * (2 * RAFT_MEMBERS_MAX + STRANGERS_MAX),
-    HELLO_FRAME_BYTES = PEER_FRAME_HEADER_BYTES + PEER_HELLO_BYTES,
-    REPLY_FRAME_BYTES = PEER_FRAME_HEADER_BYTES + PEER_HELLO_REPLY_BYTES,
+    HELLO_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HELLO_BYTES,
+    REPLY_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HELLO_REPLY_BYTES,
 };
 
 enum connection_state {
@@ -74,15 +74,15 @@ struct connection {
     enum connection_state state;
     int fd;
     int events;           /* events that uv_poll waits for */
-    unsigned slot;        /* number of the peer; not set for a STRANGER */
+    unsigned peer;        /* number of the peer; not set for a STRANGER */
     uint64_t deadline_ms; /* for CONNECTING, GREETING, STRANGER */
     size_t filled;        /* bytes of `greeting` that have arrived */
-    uint8_t greeting[REPLY_FRAME_BYTES];
+    uint8_t greeting[REPLY_MESSAGE_BYTES];
 };
 
 struct peer {
     struct tcp *tcp;
-    unsigned slot;
+    unsigned peer;
     char name[TRANSPORT_NAME_BYTES_MAX]; /* "" = the number is free */
     char address[TRANSPORT_ADDRESS_BYTES_MAX];
 
@@ -97,7 +97,7 @@ struct peer {
 
     struct connection *in; /* NULL = not connected; `receive` may still hold messages */
     raft_member in_member; /* sender of the messages in `receive` */
-    bool hung_up;          /* next() returns FRAME_HANGUP when `receive` is empty */
+    bool hung_up;          /* next() returns MESSAGE_HANGUP when `receive` is empty */
     struct receive receive;
     struct transport_peer_status status;
 };
@@ -208,7 +208,7 @@ static struct connection *tcp_connection_open(struct tcp *tcp, int fd, enum conn
         c->tcp = tcp;
         c->state = state;
         c->fd = fd;
-        c->slot = 0;
+        c->peer = 0;
         c->filled = 0;
         c->events = events;
         tcp->handles++;
@@ -284,7 +284,7 @@ static void peer_retry_later(struct peer *peer)
 /* Whether this peer should be connected, now or after its back-off. */
 static bool peer_dialled(const struct tcp *tcp, const struct peer *peer)
 {
-    return peer->slot != tcp->self && peer->name[0] != 0 && peer->address[0] != 0 && !peer->is_resolving;
+    return peer->peer != tcp->self && peer->name[0] != 0 && peer->address[0] != 0 && !peer->is_resolving;
 }
 
 /* Close the dialled connection. The caller has written the reason into the status. */
@@ -322,7 +322,7 @@ static void peer_connect(struct peer *peer, const struct sockaddr *address, sock
         peer_lost(peer);
         return;
     }
-    peer->out->slot = peer->slot;
+    peer->out->peer = peer->peer;
     peer->out->deadline_ms = uv_now(peer->tcp->loop) + CONNECT_MS;
     tcp_timer_arm(peer->tcp);
 }
@@ -388,31 +388,31 @@ static void peer_connected(struct peer *peer)
         peer_lost(peer);
         return;
     }
-    uint8_t frame[HELLO_FRAME_BYTES];
-    peer_hello_write(&peer->tcp->hello, frame + PEER_FRAME_HEADER_BYTES);
-    peer_frame_seal(frame, FRAME_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
-    if (send(peer->out->fd, frame, sizeof frame, MSG_NOSIGNAL) != (ssize_t)sizeof frame) {
+    uint8_t message[HELLO_MESSAGE_BYTES];
+    peer_hello_write(&peer->tcp->hello, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, MESSAGE_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
+    if (send(peer->out->fd, message, sizeof message, MSG_NOSIGNAL) != (ssize_t)sizeof message) {
         peer_reason(peer, "cannot send the hello to %s: %s", peer->address, strerror(errno));
         peer_lost(peer);
         return;
     }
-    peer->status.sent_bytes += sizeof frame;
+    peer->status.sent_bytes += sizeof message;
     peer->out->state = CONNECTION_GREETING;
     tcp_connection_poll(peer->out, UV_READABLE);
 }
 
 /* Read more of a hello or its reply. 1: complete, with the header in *ret; 0: not complete; LOCKSTEP_ECLOSED or
  * another error: close the connection. */
-static int tcp_greeting_read(struct connection *c, uint16_t type, size_t whole_bytes, struct peer_frame_header *ret)
+static int tcp_greeting_read(struct connection *c, uint16_t type, size_t whole_bytes, struct peer_header *ret)
 {
     ssize_t got = recv(c->fd, c->greeting + c->filled, whole_bytes - c->filled, 0);
     if (got < 0 && (errno == EAGAIN || errno == EINTR)) return 0;
     if (got <= 0) return LOCKSTEP_ECLOSED;
     c->filled += (size_t)got;
-    int rc = peer_frame_header_read(c->greeting, c->filled, ret);
+    int rc = peer_header_read(c->greeting, c->filled, ret);
     if (rc == LOCKSTEP_EINVAL) return c->filled < whole_bytes ? 0 : LOCKSTEP_EPROTO;
     if (rc != 0) return rc;
-    if (ret->type != type || ret->bytes != whole_bytes || ret->fields_bytes != whole_bytes - PEER_FRAME_HEADER_BYTES)
+    if (ret->type != type || ret->bytes != whole_bytes || ret->fields_bytes != whole_bytes - PEER_HEADER_BYTES)
         return LOCKSTEP_EPROTO;
     return 1;
 }
@@ -420,14 +420,14 @@ static int tcp_greeting_read(struct connection *c, uint16_t type, size_t whole_b
 static void peer_greeted(struct peer *peer)
 {
     struct tcp *tcp = peer->tcp;
-    struct peer_frame_header header;
+    struct peer_header header;
     struct peer_hello_reply reply = {0};
     const struct transport_owner *owner = &tcp->owner;
     char reason[TRANSPORT_REASON_BYTES_MAX] = "";
-    unsigned slot = peer->slot;
-    int rc = tcp_greeting_read(peer->out, FRAME_HELLO_REPLY, REPLY_FRAME_BYTES, &header);
+    unsigned number = peer->peer;
+    int rc = tcp_greeting_read(peer->out, MESSAGE_HELLO_REPLY, REPLY_MESSAGE_BYTES, &header);
     if (rc == 0) return;
-    if (rc == 1) rc = peer_hello_reply_read(peer->out->greeting + PEER_FRAME_HEADER_BYTES, header.fields_bytes, &reply);
+    if (rc == 1) rc = peer_hello_reply_read(peer->out->greeting + PEER_HEADER_BYTES, header.fields_bytes, &reply);
     if (rc == LOCKSTEP_ECLOSED) {
         peer_reason(peer, "%s closed the connection without an answer", peer->address);
     } else if (rc != 0) {
@@ -443,7 +443,7 @@ static void peer_greeted(struct peer *peer)
         tcp_wake(tcp);
     } else if (strcmp(reply.hello.name, peer->name) != 0) {
         peer_reason(peer, "%s answers as node %s, not %s", peer->address, reply.hello.name, peer->name);
-    } else if ((peer->status.refuses = owner->hello_check(owner->context, &slot, &reply.hello, reason)) != 0) {
+    } else if ((peer->status.refuses = owner->hello_check(owner->context, &number, &reply.hello, reason)) != 0) {
         peer_reason(peer, "%s", reason);
         tcp_wake(tcp);
     } else {
@@ -567,37 +567,37 @@ static void in_hung_up(struct peer *peer)
 static void tcp_stranger_hello(struct connection *c)
 {
     struct tcp *tcp = c->tcp;
-    struct peer_frame_header header;
+    struct peer_header header;
     struct transport_hello hello;
-    int rc = tcp_greeting_read(c, FRAME_HELLO, HELLO_FRAME_BYTES, &header);
+    int rc = tcp_greeting_read(c, MESSAGE_HELLO, HELLO_MESSAGE_BYTES, &header);
     if (rc == 0) return;
-    if (rc == 1) rc = peer_hello_read(c->greeting + PEER_FRAME_HEADER_BYTES, header.fields_bytes, &hello);
+    if (rc == 1) rc = peer_hello_read(c->greeting + PEER_HEADER_BYTES, header.fields_bytes, &hello);
     if (rc != 0) {
         tcp_stranger_refuse(c);
         return;
     }
     struct peer_hello_reply reply = {0}; /* I1: a refusal gives the reason but no facts about this node */
-    unsigned slot = RAFT_MEMBERS_MAX;
-    reply.code = tcp->owner.hello_check(tcp->owner.context, &slot, &hello, reply.reason);
+    unsigned number = RAFT_MEMBERS_MAX;
+    reply.code = tcp->owner.hello_check(tcp->owner.context, &number, &hello, reply.reason);
     reply.accepted = reply.code == 0;
     if (reply.accepted) reply.hello = tcp->hello;
     if (hello.cluster_id == 0) reply.hello.cluster_id = 0; /* I1: only a dialler that names the cluster learns its id */
     if (tcp->owner.peer_known != NULL) tcp->owner.peer_known(tcp->owner.context, &hello, &reply.known);
-    lk_assert(!reply.accepted || (slot < RAFT_MEMBERS_MAX && slot != tcp->self));
-    lk_assert(!reply.accepted || tcp->peers[slot].name[0] != 0); /* the owner accepts only peers with a number */
-    uint8_t frame[REPLY_FRAME_BYTES];
-    peer_hello_reply_write(&reply, frame + PEER_FRAME_HEADER_BYTES);
-    peer_frame_seal(frame, FRAME_HELLO_REPLY, 0, PEER_HELLO_REPLY_BYTES, 0, 0);
-    bool answered = send(c->fd, frame, sizeof frame, MSG_NOSIGNAL) == (ssize_t)sizeof frame;
+    lk_assert(!reply.accepted || (number < RAFT_MEMBERS_MAX && number != tcp->self));
+    lk_assert(!reply.accepted || tcp->peers[number].name[0] != 0); /* the owner accepts only peers with a number */
+    uint8_t message[REPLY_MESSAGE_BYTES];
+    peer_hello_reply_write(&reply, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, MESSAGE_HELLO_REPLY, 0, PEER_HELLO_REPLY_BYTES, 0, 0);
+    bool answered = send(c->fd, message, sizeof message, MSG_NOSIGNAL) == (ssize_t)sizeof message;
     if (!reply.accepted || !answered) {
         tcp_stranger_refuse(c);
         return;
     }
-    struct peer *peer = &tcp->peers[slot];
+    struct peer *peer = &tcp->peers[number];
     if (peer->in != NULL) in_lost(peer); /* the newer connection belongs to the living process */
     tcp->stranger_count--;
     c->state = CONNECTION_IN;
-    c->slot = slot;
+    c->peer = number;
     peer->in = c;
     peer->in_member = hello.member_id;
     peer->hung_up = false;
@@ -605,7 +605,7 @@ static void tcp_stranger_hello(struct connection *c)
     peer->status.connected_in = true;
     peer->status.member_id = hello.member_id;
     peer->status.boot = hello.boot;
-    peer->status.received_bytes += HELLO_FRAME_BYTES;
+    peer->status.received_bytes += HELLO_MESSAGE_BYTES;
     if (peer_dialled(tcp, peer) && peer->out == NULL) { /* the peer is alive: dial without waiting for the back-off */
         peer->backoff_ms = BACKOFF_MS_MIN;
         peer->retry_ms = uv_now(tcp->loop);
@@ -638,7 +638,7 @@ static void in_readable(struct peer *peer)
 static void tcp_connection_event(uv_poll_t *poll, int status, int events)
 {
     struct connection *c = poll->data;
-    struct peer *peer = &c->tcp->peers[c->slot];
+    struct peer *peer = &c->tcp->peers[c->peer];
     /* An error stops the polling. The socket calls below find out which error it was. */
     if (status != 0) events = UV_READABLE;
     switch (c->state) {
@@ -653,7 +653,7 @@ static void tcp_connection_event(uv_poll_t *poll, int status, int events)
     default: lk_unreachable();
     }
     if (status == 0 || c->state == CONNECTION_CLOSING) return;
-    peer = &c->tcp->peers[c->slot]; /* tcp_stranger_hello() has set the number */
+    peer = &c->tcp->peers[c->peer]; /* tcp_stranger_hello() has set the number */
     /* Polling has stopped, but the socket calls found no error. Without polling the connection is of no use. */
     if (c->state == CONNECTION_STRANGER) {
         tcp_stranger_refuse(c);
@@ -729,43 +729,43 @@ static struct tcp *tcp_of(struct transport *t)
     return (struct tcp *)t; /* base is the first member */
 }
 
-static struct peer *tcp_peer(struct transport *t, unsigned slot)
+static struct peer *tcp_peer(struct transport *t, unsigned peer)
 {
     struct tcp *tcp = tcp_of(t);
-    lk_assert(slot < RAFT_MEMBERS_MAX);
-    lk_assert(slot != tcp->self);
-    return &tcp->peers[slot];
+    lk_assert(peer < RAFT_MEMBERS_MAX);
+    lk_assert(peer != tcp->self);
+    return &tcp->peers[peer];
 }
 
 static int tcp_send(struct transport *t, const struct transport_send *send)
 {
-    struct peer *peer = tcp_peer(t, send->slot);
-    lk_assert(send->type >= FRAME_RAFT && send->type < FRAME_TYPES);
+    struct peer *peer = tcp_peer(t, send->peer);
+    lk_assert(send->type >= MESSAGE_RAFT && send->type < MESSAGE_TYPES);
     if (!peer->status.connected_out) return LOCKSTEP_EUNREACHABLE;
     int rc = sendq_put(peer->queue, send->ring_bytes > 0 ? tcp_ring(peer->tcp) : NULL, send);
-    if (rc != 0) peer->status.frames_dropped++;
+    if (rc != 0) peer->status.messages_dropped++;
     return rc;
 }
 
-static uint64_t tcp_queued_bytes(struct transport *t, unsigned slot)
+static uint64_t tcp_queued_bytes(struct transport *t, unsigned number)
 {
-    struct peer *peer = tcp_peer(t, slot);
+    struct peer *peer = tcp_peer(t, number);
     return peer->queue != NULL ? sendq_blocks_queued_bytes(peer->queue) : 0;
 }
 
-static bool tcp_blocks_idle(struct transport *t, unsigned slot)
+static bool tcp_blocks_idle(struct transport *t, unsigned number)
 {
-    struct peer *peer = tcp_peer(t, slot);
+    struct peer *peer = tcp_peer(t, number);
     return peer->queue == NULL || sendq_memory_idle(peer->queue);
 }
 
-static bool tcp_next(struct transport *t, struct transport_frame *ret)
+static bool tcp_next(struct transport *t, struct transport_message *ret)
 {
     struct tcp *tcp = tcp_of(t);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
-        unsigned slot = (tcp->cursor + i) % RAFT_MEMBERS_MAX;
-        struct peer *peer = &tcp->peers[slot];
-        if (peer->name[0] == 0 || slot == tcp->self) continue;
+        unsigned number = (tcp->cursor + i) % RAFT_MEMBERS_MAX;
+        struct peer *peer = &tcp->peers[number];
+        if (peer->name[0] == 0 || number == tcp->self) continue;
         int rc = receive_next(&peer->receive, ret);
         if (rc < 0) {
             tcp->refused++;
@@ -775,12 +775,12 @@ static bool tcp_next(struct transport *t, struct transport_frame *ret)
         if (rc != 1) {
             if (!peer->hung_up) continue;
             peer->hung_up = false;
-            *ret = (struct transport_frame){.type = FRAME_HANGUP};
+            *ret = (struct transport_message){.type = MESSAGE_HANGUP};
         }
-        ret->slot = slot;
+        ret->peer = number;
         ret->member_id = peer->in_member;
-        tcp->cursor = slot;
-        tcp->cursor_whole = ret->type != FRAME_HANGUP && !ret->partial;
+        tcp->cursor = number;
+        tcp->cursor_whole = ret->type != MESSAGE_HANGUP && !ret->partial;
         return true;
     }
     return false;
@@ -811,7 +811,7 @@ static int peer_memory(struct peer *peer)
 {
     if (peer->queue != NULL) return 0;
     struct sendq *queue = NULL;
-    int rc = sendq_open(RING_PIN_PEER + peer->slot, peer->tcp->queued_bytes_max, &queue);
+    int rc = sendq_open(RING_PIN_PEER + peer->peer, peer->tcp->queued_bytes_max, &queue);
     if (rc == 0) rc = receive_open(&peer->receive);
     if (rc != 0) {
         sendq_close(queue);
@@ -821,10 +821,10 @@ static int peer_memory(struct peer *peer)
     return 0;
 }
 
-static int tcp_peer_set(struct transport *t, unsigned slot, const char *name, const char *address)
+static int tcp_peer_set(struct transport *t, unsigned number, const char *name, const char *address)
 {
     struct tcp *tcp = tcp_of(t);
-    struct peer *peer = tcp_peer(t, slot);
+    struct peer *peer = tcp_peer(t, number);
     char host[256], port[8];
     if (strcmp(peer->name, name) == 0 && strcmp(peer->address, address) == 0) return 0;
     if (strlen(name) >= sizeof peer->name || strlen(address) >= sizeof peer->address) return LOCKSTEP_EINVAL;
@@ -867,9 +867,9 @@ static void tcp_hello_set(struct transport *t, const struct transport_hello *hel
     }
 }
 
-static void tcp_peer_status(struct transport *t, unsigned slot, struct transport_peer_status *ret)
+static void tcp_peer_status(struct transport *t, unsigned peer, struct transport_peer_status *ret)
 {
-    *ret = tcp_peer(t, slot)->status;
+    *ret = tcp_peer(t, peer)->status;
 }
 
 static uint64_t tcp_frames_refused(struct transport *t)
@@ -976,7 +976,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         struct peer *peer = &tcp->peers[i];
         peer->tcp = tcp;
-        peer->slot = i;
+        peer->peer = i;
         peer->backoff_ms = BACKOFF_MS_MIN;
         peer->retry_ms = uv_now(tcp->loop);
         if (i >= options->peer_count || options->peers[i].name[0] == 0) continue;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* transport.h - moves messages between this node and its peers. Thread: loop.
  *
- * A peer message (`frame` in names) has a header, fields and a body. Each peer has a number (`slot` in names) from 0
+ * A peer message has a header, fields and a body. Each peer has a number from 0
  * to RAFT_MEMBERS_MAX - 1. The owner of the transport, which is the node, assigns the numbers with peer_set() and
  * hello_check(). The member id comes from the peer's hello.
  * Each connection carries messages in a single direction. Every node dials all its peers, sends on the connections
@@ -29,22 +29,22 @@
 enum { TRANSPORT_NAME_BYTES_MAX = 64, TRANSPORT_ADDRESS_BYTES_MAX = 272, TRANSPORT_REASON_BYTES_MAX = 256 };
 enum { TRANSPORT_APPEND_BYTES_MAX = 1 << 20 }; /* most bytes of blocks in an APPEND; a single larger block is allowed */
 
-enum transport_frame_type {
-    FRAME_HELLO = 1,       /* the dialler's first message on every connection */
-    FRAME_HELLO_REPLY = 2, /* the only message from acceptor to dialler: accepted, or refused with a reason */
-    FRAME_RAFT = 3,        /* a raft_message; an APPEND has blocks as its body */
-    FRAME_BIRTH = 4,       /* founds the cluster; the node defines the body */
-    FRAME_FORWARD = 5,     /* a client's command or query, for the leader */
-    FRAME_FORWARD_REPLY = 6,
-    FRAME_BLOCK_GET = 7, /* asks for a block by index and checksum */
-    FRAME_BLOCK = 8,
-    FRAME_PIECE_GET = 9, /* asks for a piece of a snapshot */
-    FRAME_PIECE = 10,
-    FRAME_TYPES, /* number of the types above, which are the types sent between nodes */
+enum transport_message_type {
+    MESSAGE_HELLO = 1,       /* the dialler's first message on every connection */
+    MESSAGE_HELLO_REPLY = 2, /* the only message from acceptor to dialler: accepted, or refused with a reason */
+    MESSAGE_RAFT = 3,        /* a raft_message; an APPEND has blocks as its body */
+    MESSAGE_BIRTH = 4,       /* founds the cluster; the node defines the body */
+    MESSAGE_FORWARD = 5,     /* a client's command or query, for the leader */
+    MESSAGE_FORWARD_REPLY = 6,
+    MESSAGE_BLOCK_GET = 7, /* asks for a block by index and checksum */
+    MESSAGE_BLOCK = 8,
+    MESSAGE_PIECE_GET = 9, /* asks for a piece of a snapshot */
+    MESSAGE_PIECE = 10,
+    MESSAGE_TYPES, /* number of the types above, which are the types sent between nodes */
     /* Made by the transport, never sent: the peer closed the connection on which its messages came, or its process
-     * died. All complete messages of that connection were handed out before. There is no FRAME_HANGUP if this node
+     * died. All complete messages of that connection were handed out before. There is no MESSAGE_HANGUP if this node
      * closed the connection or if a newer connection of the peer replaced it. */
-    FRAME_HANGUP,
+    MESSAGE_HANGUP,
 };
 
 /* How a node introduces itself. Nodes with a different cluster, protocol, format or machine refuse each other. */
@@ -80,23 +80,23 @@ struct transport_known {
 
 /* A received message. Its pointers are valid until `consume`. A large message is handed out twice: first with
  * `partial` set, when only header and fields have arrived, and again when it is complete. */
-struct transport_frame {
-    unsigned slot;         /* number of the peer */
+struct transport_message {
+    unsigned peer;         /* number of the peer */
     raft_member member_id; /* of the peer, from its hello */
-    uint8_t type;          /* enum transport_frame_type, except the two hellos */
+    uint8_t type;          /* enum transport_message_type, except the two hellos */
     bool partial;
-    struct raft_message message; /* for FRAME_RAFT */
-    const uint8_t *body;         /* FRAME_RAFT: blocks, not checked yet; other types: the checked body */
+    struct raft_message raft; /* for MESSAGE_RAFT */
+    const uint8_t *body;      /* MESSAGE_RAFT: blocks, not checked yet; other types: the checked body */
     size_t body_bytes;
 };
 
 /* A message to send. `body` and `more` are copied at once. Blocks can also be written without a copy, either from
  * the ring, starting at ring_from, or from `blocks`, whose memory must not change until blocks_idle() returns true. */
 struct transport_send {
-    unsigned slot;
+    unsigned peer;
     uint8_t type;
-    const struct raft_message *message; /* for FRAME_RAFT */
-    const void *body;                   /* copied; for FRAME_RAFT, blocks that are not in the ring */
+    const struct raft_message *raft; /* for MESSAGE_RAFT */
+    const void *body;                /* copied; for MESSAGE_RAFT, blocks that are not in the ring */
     size_t body_bytes;
     const void *more; /* copied too; follows `body` */
     size_t more_bytes;
@@ -115,7 +115,7 @@ struct transport_peer_status {
     int refused, refuses;
     /* Why there is no connection: the error of the attempt, or the text of the refusal. */
     char reason[TRANSPORT_REASON_BYTES_MAX];
-    uint64_t sent_bytes, received_bytes, frames_dropped;
+    uint64_t sent_bytes, received_bytes, messages_dropped;
     bool shared_memory; /* appends, heartbeats and acks go through shared memory */
     uint64_t lag_bytes; /* bytes of the ring that the reader has not read yet; 0 without shared memory */
     uint64_t lapped;    /* how often the reader was too slow for the ring and continued over TCP */
@@ -146,12 +146,12 @@ struct transport_ops {
     int (*send)(struct transport *t, const struct transport_send *send);
     /* queued_bytes: bytes of blocks that are queued for this peer and not written yet.
      * blocks_idle: no message refers to memory given as `blocks` any more. */
-    uint64_t (*queued_bytes)(struct transport *t, unsigned slot);
-    bool (*blocks_idle)(struct transport *t, unsigned slot);
+    uint64_t (*queued_bytes)(struct transport *t, unsigned peer);
+    bool (*blocks_idle)(struct transport *t, unsigned peer);
     /* next: the next received message; the peers take turns. False: there is none now.
      * consume: must follow each next(). Frees the message, whose pointers are invalid from then on. A partial
      * message is kept and comes again when it is complete. */
-    bool (*next)(struct transport *t, struct transport_frame *ret);
+    bool (*next)(struct transport *t, struct transport_message *ret);
     void (*consume)(struct transport *t);
     /* Write the messages that were queued. Called once, at the end of each turn. */
     void (*flush)(struct transport *t);
@@ -160,11 +160,11 @@ struct transport_ops {
      * Both strings are copied. Must not be called between next() and consume().
      * EINVAL: the address is not HOST:PORT. ENOMEM. Nothing has changed after an error. Allocates when a number is
      * used for the first time. */
-    int (*peer_set)(struct transport *t, unsigned slot, const char *name, const char *address);
+    int (*peer_set)(struct transport *t, unsigned peer, const char *name, const char *address);
     /* Set the hello for later connections. If cluster id, member id or start changed, existing connections are
      * closed and made again. */
     void (*hello_set)(struct transport *t, const struct transport_hello *hello);
-    void (*peer_status)(struct transport *t, unsigned slot, struct transport_peer_status *ret);
+    void (*peer_status)(struct transport *t, unsigned peer, struct transport_peer_status *ret);
     /* Number of damaged or malformed messages and of refused connections since the start. */
     uint64_t (*frames_refused)(struct transport *t);
     /* observers, asked and answer are NULL in transports without observers. */
@@ -190,10 +190,10 @@ struct transport_owner {
     void (*wake)(void *context);
     /* The ring to which messages refer; NULL before the cluster is founded. */
     struct ring *(*ring)(void *context);
-    /* Judge a peer's hello. *slot is the number of the peer that was dialled. For an accepted connection *slot is
+    /* Judge a peer's hello. *peer is the number of the peer that was dialled. For an accepted connection *peer is
      * RAFT_MEMBERS_MAX, and the owner sets it to the peer's number.
      * 0: accepted. Otherwise the error code and the reason are sent to the dialler, which shows them in its status. */
-    int (*hello_check)(void *context, unsigned *slot, const struct transport_hello *hello,
+    int (*hello_check)(void *context, unsigned *peer, const struct transport_hello *hello,
                        char reason[TRANSPORT_REASON_BYTES_MAX]);
     /* Get the facts that the owner remembers about the peer with this hello. May be NULL: nothing is remembered. */
     void (*peer_known)(void *context, const struct transport_hello *hello, struct transport_known *ret);

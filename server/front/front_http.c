@@ -34,9 +34,9 @@ static void node_metrics(struct front *front, struct buffer *to)
     gauge(to, "commit_index", "Last committed block.", s->raft.commit);
     gauge(to, "durable_index", "Last block that is durable here.", s->raft.durable_index);
     gauge(to, "stored_index", "Last block in LMDB.", s->storage.stored);
-    gauge(to, "applied_index", "Last block that the machine has applied.", s->host.applied_index);
-    gauge(to, "applied_position", "Last command that the machine has applied.", s->host.applied_position);
-    gauge(to, "machine_stopped", "1 after the machine or its host stopped for good.", s->host.error != 0);
+    gauge(to, "applied_index", "Last block that the machine has applied.", s->runner.applied_index);
+    gauge(to, "applied_position", "Last command that the machine has applied.", s->runner.applied_position);
+    gauge(to, "machine_stopped", "1 after the machine or its host stopped for good.", s->runner.error != 0);
     gauge(to, "journal_bytes", "Size of the journal.", s->storage.journal_bytes);
     gauge(to, "journal_used_bytes", "Bytes of the journal that cannot be reused yet.", s->storage.journal_used_bytes);
     counter(to, "commands_appended_total", "Commands that this node appended as leader.",
@@ -52,10 +52,11 @@ static void node_metrics(struct front *front, struct buffer *to)
     counter(to, "flushes_total", "Flushes of the journal.", s->storage.flushes);
     counter(to, "journal_written_bytes_total", "Bytes written to the journal.", s->storage.bytes);
     counter(to, "lmdb_transactions_total", "Transactions of LMDB.", s->storage.transactions);
-    counter(to, "commands_applied_total", "Commands that the machine applied.", s->host.commands);
-    counter(to, "commands_repeated_total", "Commands dropped because they had been applied before.", s->host.repeated);
-    gauge(to, "sessions", "Open sessions.", s->host.sessions);
-    counter(to, "queries_total", "Queries that the machine answered.", s->host.queries);
+    counter(to, "commands_applied_total", "Commands that the machine applied.", s->runner.commands);
+    counter(to, "commands_repeated_total", "Commands dropped because they had been applied before.",
+            s->runner.repeated);
+    gauge(to, "sessions", "Open sessions.", s->runner.sessions);
+    counter(to, "queries_total", "Queries that the machine answered.", s->runner.queries);
 }
 
 struct label {
@@ -78,46 +79,46 @@ static void member_metrics(struct front *front, struct buffer *to)
     const struct node_options *options = node_options_of(front->node);
     buffer_print(to, "# HELP lockstep_peer_connected 1 while the peer is connected.\n"
                      "# TYPE lockstep_peer_connected gauge\n");
-    for (unsigned slot = 0; slot < options->member_count; slot++)
-        if (slot != options->self && options->members[slot].name[0] != 0)
-            buffer_print(to, "lockstep_peer_connected{peer=\"%s\"} %d\n", label_of(options->members[slot].name).text,
-                         front->status.members[slot].connected);
+    for (unsigned peer = 0; peer < options->member_count; peer++)
+        if (peer != options->self && options->members[peer].name[0] != 0)
+            buffer_print(to, "lockstep_peer_connected{peer=\"%s\"} %d\n", label_of(options->members[peer].name).text,
+                         front->status.members[peer].connected);
 }
 
 static void peer_metric(struct front *front, struct buffer *to, const char *type, const char *name, const char *help,
-                        uint64_t (*value)(const struct node_status *status, unsigned slot))
+                        uint64_t (*value)(const struct node_status *status, unsigned peer))
 {
     const struct node_options *options = node_options_of(front->node);
     buffer_print(to, "# HELP lockstep_%s %s\n# TYPE lockstep_%s %s\n", name, help, name, type);
-    for (unsigned slot = 0; slot < options->member_count; slot++)
-        if (slot != options->self && options->members[slot].name[0] != 0)
-            buffer_print(to, "lockstep_%s{peer=\"%s\"} %" PRIu64 "\n", name, label_of(options->members[slot].name).text,
-                         value(&front->status, slot));
+    for (unsigned peer = 0; peer < options->member_count; peer++)
+        if (peer != options->self && options->members[peer].name[0] != 0)
+            buffer_print(to, "lockstep_%s{peer=\"%s\"} %" PRIu64 "\n", name, label_of(options->members[peer].name).text,
+                         value(&front->status, peer));
 }
 
-static uint64_t peer_shares(const struct node_status *status, unsigned slot)
+static uint64_t peer_shares(const struct node_status *status, unsigned peer)
 {
-    return status->members[slot].shared_memory;
+    return status->members[peer].shared_memory;
 }
 
-static uint64_t peer_lag(const struct node_status *status, unsigned slot)
+static uint64_t peer_lag(const struct node_status *status, unsigned peer)
 {
-    return status->members[slot].lag_bytes;
+    return status->members[peer].lag_bytes;
 }
 
-static uint64_t peer_lapped(const struct node_status *status, unsigned slot)
+static uint64_t peer_lapped(const struct node_status *status, unsigned peer)
 {
-    return status->members[slot].lapped;
+    return status->members[peer].lapped;
 }
 
-static uint64_t peer_bells(const struct node_status *status, unsigned slot)
+static uint64_t peer_bells(const struct node_status *status, unsigned peer)
 {
-    return status->members[slot].bells;
+    return status->members[peer].bells;
 }
 
-static uint64_t peer_bells_spared(const struct node_status *status, unsigned slot)
+static uint64_t peer_bells_spared(const struct node_status *status, unsigned peer)
 {
-    return status->members[slot].bells_spared;
+    return status->members[peer].bells_spared;
 }
 
 static void ring_metrics(struct front *front, struct buffer *to)

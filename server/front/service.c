@@ -176,9 +176,9 @@ uint32_t error_outcome(int error)
 /* The leader's member options; NULL while no leader is known. */
 static const struct node_member_options *leader_of(const struct front *front)
 {
-    unsigned slot = node_leader(front->node);
+    unsigned peer = node_leader(front->node);
     const struct node_options *options = node_options_of(front->node);
-    return slot < options->member_count ? &options->members[slot] : NULL;
+    return peer < options->member_count ? &options->members[peer] : NULL;
 }
 
 const char *error_text(struct front *front, int error, const char *what, char room[FRONT_ERROR_TEXT_BYTES_MAX])

@@ -10,7 +10,7 @@
 
 static const char *role_text(const struct node_status *status)
 {
-    if (status->host.error != 0) return "stopped";
+    if (status->runner.error != 0) return "stopped";
     if (!status->born) return "unborn";
     switch (status->raft.role) {
     case RAFT_FOLLOWER: return "follower";
@@ -47,14 +47,14 @@ static void fill_counters(const struct front *front, Lockstep__V1__Counters *ret
     ret->protocol_errors = front->counters.protocol_errors;
     ret->rejected_full = node->rejected_full;
     ret->frames_refused = node->frames_refused;
-    ret->commands_repeated = front->status.host.repeated;
-    ret->sessions = front->status.host.sessions;
+    ret->commands_repeated = front->status.runner.repeated;
+    ret->sessions = front->status.runner.sessions;
 }
 
-static const char *member_role_text(const struct node_status *status, unsigned slot)
+static const char *member_role_text(const struct node_status *status, unsigned peer)
 {
-    if (status->members[slot].joining) return "dialled";
-    switch (status->members[slot].role) {
+    if (status->members[peer].joining) return "dialled";
+    switch (status->members[peer].role) {
     case CONFIGURATION_VOTER: return "voter";
     case CONFIGURATION_LEARNER: return "learner";
     case CONFIGURATION_INCOMING: return "joining";
@@ -64,31 +64,31 @@ static const char *member_role_text(const struct node_status *status, unsigned s
     }
 }
 
-static const char *path_text(const struct front *front, unsigned slot)
+static const char *path_text(const struct front *front, unsigned peer)
 {
-    if (slot == node_options_of(front->node)->self) return "";
-    if (front->status.members[slot].shared_memory) return "shared memory";
-    return front->status.members[slot].connected ? "tcp" : "";
+    if (peer == node_options_of(front->node)->self) return "";
+    if (front->status.members[peer].shared_memory) return "shared memory";
+    return front->status.members[peer].connected ? "tcp" : "";
 }
 
-static void fill_member(struct front *front, unsigned slot, Lockstep__V1__MemberStatus *ret)
+static void fill_member(struct front *front, unsigned peer, Lockstep__V1__MemberStatus *ret)
 {
     const struct node_options *options = node_options_of(front->node);
     const struct node_status *status = &front->status;
     lockstep__v1__member_status__init(ret);
-    ret->name = admin_unconst(options->members[slot].name);
-    ret->client = admin_unconst(options->members[slot].client);
-    ret->peer = admin_unconst(options->members[slot].peer);
-    ret->id = status->members[slot].id;
-    ret->voter = status->members[slot].voter;
-    ret->connected = slot == options->self || status->members[slot].connected;
-    ret->match = status->members[slot].match;
-    ret->note = admin_unconst(status->members[slot].note);
-    ret->role = admin_unconst(member_role_text(status, slot));
-    ret->priority = status->members[slot].priority;
-    ret->path = admin_unconst(path_text(front, slot));
-    ret->lag_bytes = status->members[slot].lag_bytes;
-    ret->lapped = status->members[slot].lapped;
+    ret->name = admin_unconst(options->members[peer].name);
+    ret->client = admin_unconst(options->members[peer].client);
+    ret->peer = admin_unconst(options->members[peer].peer);
+    ret->id = status->members[peer].id;
+    ret->voter = status->members[peer].voter;
+    ret->connected = peer == options->self || status->members[peer].connected;
+    ret->match = status->members[peer].match;
+    ret->note = admin_unconst(status->members[peer].note);
+    ret->role = admin_unconst(member_role_text(status, peer));
+    ret->priority = status->members[peer].priority;
+    ret->path = admin_unconst(path_text(front, peer));
+    ret->lag_bytes = status->members[peer].lag_bytes;
+    ret->lapped = status->members[peer].lapped;
 }
 
 static void hash_bytes(struct lockstep_hash hash, uint8_t to[16])
@@ -121,28 +121,28 @@ void status_message(struct call *call, const uint8_t *bytes, size_t n)
     response.role = admin_unconst(role_text(status));
     response.last_term = status->last_term;
     response.term = status->raft.term;
-    if (status->leader_slot < options->member_count) {
-        response.leader = admin_unconst(options->members[status->leader_slot].name);
-        response.leader_client = admin_unconst(options->members[status->leader_slot].client);
+    if (status->leader_peer < options->member_count) {
+        response.leader = admin_unconst(options->members[status->leader_peer].name);
+        response.leader_client = admin_unconst(options->members[status->leader_peer].client);
     }
     response.last_index = status->raft.last_index;
     response.commit_index = status->raft.commit;
-    response.applied_index = status->host.applied_index;
-    response.applied_position = status->host.applied_position;
+    response.applied_index = status->runner.applied_index;
+    response.applied_position = status->runner.applied_position;
     response.durable_index = status->raft.durable_index;
     response.stored_index = status->storage.stored;
-    hash_bytes(status->host.state_hash, state_hash);
-    hash_bytes(status->host.reply_hash, reply_hash);
-    if (status->host.has_state_hash) response.state_hash = (ProtobufCBinaryData){sizeof state_hash, state_hash};
+    hash_bytes(status->runner.state_hash, state_hash);
+    hash_bytes(status->runner.reply_hash, reply_hash);
+    if (status->runner.has_state_hash) response.state_hash = (ProtobufCBinaryData){sizeof state_hash, state_hash};
     response.reply_hash = (ProtobufCBinaryData){sizeof reply_hash, reply_hash};
-    response.hash_index = status->host.hash_index;
+    response.hash_index = status->runner.hash_index;
     response.machine = admin_unconst(options->plugin->name);
     response.machine_version = admin_unconst(options->plugin->version);
     response.durability = (Lockstep__V1__Durability)front_durability(front);
-    for (unsigned slot = 0; slot < options->member_count; slot++) {
-        if (options->members[slot].name[0] == 0) continue;
+    for (unsigned peer = 0; peer < options->member_count; peer++) {
+        if (options->members[peer].name[0] == 0) continue;
         member_pointers[response.n_members] = &members[response.n_members];
-        fill_member(front, slot, &members[response.n_members++]);
+        fill_member(front, peer, &members[response.n_members++]);
     }
     response.members = member_pointers;
     fill_counters(front, &counters);
@@ -230,7 +230,7 @@ static void transfer_tell(struct call *call)
     Lockstep__V1__TransferLeaderResponse response;
     uint8_t *to;
     node_status_read(front->node, &front->status);
-    unsigned leader = front->status.leader_slot;
+    unsigned leader = front->status.leader_peer;
     lockstep__v1__transfer_leader_response__init(&response);
     if (leader < RAFT_MEMBERS_MAX) response.leader = admin_unconst(options->members[leader].name);
     response.term = front->status.raft.term;

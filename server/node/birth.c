@@ -18,12 +18,12 @@
  * A node that is admitted later stores the same complete record and also the committed configuration that names its
  * id. The node repeats its request until that configuration is committed. Then any member sends both.
  *
- * Frames: {kind u8, state u8, 2 reserved, record_bytes u32}, then a birth record if the kind has one. COMPLETE to a
+ * Messages: {kind u8, state u8, 2 reserved, record_bytes u32}, then a birth record if the kind has one. COMPLETE to a
  * joining node also contains {index u64} and the configuration of that index.
  *   ASK       from a node without a complete record to every peer, again and again
  *   STATE     the answer of a fresh node that has listened long enough and has heard of no cluster
  *   STORE     from the first node to all listed nodes: store this record as pending
- *   STORED    the record is stored durably. The frame repeats the record, so that an old acknowledgement does not
+ *   STORED    the record is stored durably. The message repeats the record, so that an old acknowledgement does not
  *             count.
  *   COMPLETE  the complete record, to a member or to a node that was admitted
  *   REFUSED   a cluster exists, and the asking id is not admitted; state: enum birth_refusal */
@@ -41,31 +41,31 @@ enum birth_refusal {
 };
 enum birth_kind { BIRTH_ASK = 1, BIRTH_STATE, BIRTH_STORE, BIRTH_STORED, BIRTH_COMPLETE, BIRTH_REFUSED };
 
-struct birth_frame {
+struct birth_message {
     uint8_t kind;
     uint8_t state; /* enum identity_state of the sender; in REFUSED: enum birth_refusal */
     uint8_t reserved[2];
     uint32_t record_bytes;
 };
-static_assert(sizeof(struct birth_frame) == 8, "no padding on the wire");
+static_assert(sizeof(struct birth_message) == 8, "no padding on the wire");
 
-static void birth_send_all(struct node *node, unsigned slot, const struct birth_frame *head,
+static void birth_send_all(struct node *node, unsigned peer, const struct birth_message *head,
                            const struct birth_record *record, const struct storage_configuration *joined)
 {
     uint8_t bytes[BIRTH_RECORD_BYTES_MAX + sizeof joined->index + CONFIGURATION_BYTES_MAX];
-    struct birth_frame frame = *head;
-    if (record != NULL) frame.record_bytes = birth_record_write(record, bytes);
-    size_t count = frame.record_bytes;
+    struct birth_message message = *head;
+    if (record != NULL) message.record_bytes = birth_record_write(record, bytes);
+    size_t count = message.record_bytes;
     if (joined != NULL) {
         memcpy(bytes + count, &joined->index, sizeof joined->index);
         count += sizeof joined->index;
         count += configuration_write(&joined->configuration, bytes + count);
     }
     struct transport_send send = {
-        .slot = slot,
-        .type = FRAME_BIRTH,
-        .body = &frame,
-        .body_bytes = sizeof frame,
+        .peer = peer,
+        .type = MESSAGE_BIRTH,
+        .body = &message,
+        .body_bytes = sizeof message,
         .more = bytes,
         .more_bytes = count,
     };
@@ -73,16 +73,16 @@ static void birth_send_all(struct node *node, unsigned slot, const struct birth_
     (void)node->transport->ops->send(node->transport, &send);
 }
 
-static void birth_send(struct node *node, unsigned slot, enum birth_kind kind, const struct birth_record *record)
+static void birth_send(struct node *node, unsigned peer, enum birth_kind kind, const struct birth_record *record)
 {
-    const struct birth_frame head = {.kind = (uint8_t)kind, .state = (uint8_t)node->identity.state};
-    birth_send_all(node, slot, &head, record, NULL);
+    const struct birth_message head = {.kind = (uint8_t)kind, .state = (uint8_t)node->identity.state};
+    birth_send_all(node, peer, &head, record, NULL);
 }
 
-static void birth_refuse(struct node *node, unsigned slot, enum birth_refusal why)
+static void birth_refuse(struct node *node, unsigned peer, enum birth_refusal why)
 {
-    const struct birth_frame head = {.kind = BIRTH_REFUSED, .state = (uint8_t)why};
-    birth_send_all(node, slot, &head, NULL, NULL);
+    const struct birth_message head = {.kind = BIRTH_REFUSED, .state = (uint8_t)why};
+    birth_send_all(node, peer, &head, NULL, NULL);
 }
 
 /* Set what must happen before this node has a cluster, and log it if it is new. `status` and /readyz show it, too. */
@@ -292,15 +292,15 @@ void node_birth_turn(struct node *node)
     if (node->options.self == 0) birth_lead(node);
 }
 
-/* Read the parts of a frame. ret_joined does not change if the frame has no configuration. Returns an error if the
- * frame is malformed. */
-static int birth_read(const struct transport_frame *frame, struct birth_frame *ret_head,
+/* Read the parts of a message. ret_joined does not change if the message has no configuration. Returns an error if the
+ * message is malformed. */
+static int birth_read(const struct transport_message *message, struct birth_message *ret_head,
                       struct birth_record *ret_record, struct storage_configuration *ret_joined)
 {
-    if (frame->body_bytes < sizeof *ret_head) return LOCKSTEP_EPROTO;
-    memcpy(ret_head, frame->body, sizeof *ret_head);
-    const uint8_t *at = frame->body + sizeof *ret_head;
-    size_t left = frame->body_bytes - sizeof *ret_head;
+    if (message->body_bytes < sizeof *ret_head) return LOCKSTEP_EPROTO;
+    memcpy(ret_head, message->body, sizeof *ret_head);
+    const uint8_t *at = message->body + sizeof *ret_head;
+    size_t left = message->body_bytes - sizeof *ret_head;
     if (ret_head->record_bytes > left) return LOCKSTEP_EPROTO;
     if (ret_head->record_bytes != 0 && birth_record_read(at, ret_head->record_bytes, ret_record) != 0)
         return LOCKSTEP_EPROTO;
@@ -314,28 +314,29 @@ static int birth_read(const struct transport_frame *frame, struct birth_frame *r
 }
 
 /* Whether the name of the asking node belongs to a member with another id. */
-static bool is_wiped(const struct node *node, const struct transport_frame *frame)
+static bool is_wiped(const struct node *node, const struct transport_message *message)
 {
     const struct configuration *c = &node_configuration_known(node)->configuration;
-    const char *name = node->options.members[frame->slot].name;
+    const char *name = node->options.members[message->peer].name;
     uint32_t i = 0;
-    while (i < c->member_count && (strcmp(c->members[i].name, name) != 0 || c->members[i].id == frame->member_id)) i++;
+    while (i < c->member_count && (strcmp(c->members[i].name, name) != 0 || c->members[i].id == message->member_id))
+        i++;
     return i < c->member_count;
 }
 
 /* The cluster exists. Only a committed configuration admits a node: an uncommitted one may still be cut, and a node
  * that has a record is no longer fresh (R11). */
-static void answer_complete(struct node *node, const struct transport_frame *frame)
+static void answer_complete(struct node *node, const struct transport_message *message)
 {
     const struct storage_configuration *committed = &node->members.configurations[0];
-    struct birth_frame head = {.kind = BIRTH_COMPLETE, .state = IDENTITY_COMPLETE};
+    struct birth_message head = {.kind = BIRTH_COMPLETE, .state = IDENTITY_COMPLETE};
     bool is_first_life = node_cluster_id(node) == node->identity.birth.configuration.cluster_id;
-    if (is_first_life && names_id(&node->identity.birth, frame->member_id)) {
-        birth_send_all(node, frame->slot, &head, &node->identity.birth, NULL);
-    } else if (configuration_find(&committed->configuration, frame->member_id) != NULL) {
-        birth_send_all(node, frame->slot, &head, &node->identity.birth, committed);
+    if (is_first_life && names_id(&node->identity.birth, message->member_id)) {
+        birth_send_all(node, message->peer, &head, &node->identity.birth, NULL);
+    } else if (configuration_find(&committed->configuration, message->member_id) != NULL) {
+        birth_send_all(node, message->peer, &head, &node->identity.birth, committed);
     } else {
-        birth_refuse(node, frame->slot, is_wiped(node, frame) ? REFUSED_WIPED : REFUSED_UNKNOWN);
+        birth_refuse(node, message->peer, is_wiped(node, message) ? REFUSED_WIPED : REFUSED_UNKNOWN);
     }
 }
 
@@ -382,33 +383,33 @@ void node_birth_refused(struct node *node, bool wiped)
                     o->cluster, self->name, self->client, self->peer);
 }
 
-void node_birth_frame(struct node *node, const struct transport_frame *frame)
+void node_birth_message(struct node *node, const struct transport_message *message)
 {
-    struct birth_frame head;
+    struct birth_message head;
     struct birth_record record;
     struct storage_configuration joined = {0};
-    if (birth_read(frame, &head, &record, &joined) != 0) goto refuse;
+    if (birth_read(message, &head, &record, &joined) != 0) goto refuse;
     bool has_record = head.record_bytes != 0;
     bool complete = node->identity.state == IDENTITY_COMPLETE;
     bool first_listed = node->options.self == 0;
     switch (head.kind) {
     case BIRTH_ASK:
         if (complete)
-            answer_complete(node, frame);
+            answer_complete(node, message);
         else if (node->birth.heard)
-            birth_refuse(node, frame->slot, REFUSED_HEARSAY);
+            birth_refuse(node, message->peer, REFUSED_HEARSAY);
         else if (may_found(node))
-            birth_send(node, frame->slot, BIRTH_STATE, NULL);
+            birth_send(node, message->peer, BIRTH_STATE, NULL);
         return; /* otherwise this node still listens, and the peer asks again */
     case BIRTH_STATE:
         if (complete || !first_listed) return;
-        if (node->birth.peers[frame->slot].id != frame->member_id) node->birth.peers[frame->slot].stored = false;
-        node->birth.peers[frame->slot].answered = true;
-        node->birth.peers[frame->slot].id = frame->member_id;
+        if (node->birth.peers[message->peer].id != message->member_id) node->birth.peers[message->peer].stored = false;
+        node->birth.peers[message->peer].answered = true;
+        node->birth.peers[message->peer].id = message->member_id;
         return;
     case BIRTH_STORE:
         if (!has_record) goto refuse;
-        if (complete || first_listed || frame->slot != 0 || !may_found(node)) return;
+        if (complete || first_listed || message->peer != 0 || !may_found(node)) return;
         /* Ignore a record that names an earlier id of this node. */
         if (!names_id(&record, node->identity.member_id)) return;
         if (strcmp(record.cluster, node->options.cluster) != 0 ||
@@ -416,13 +417,13 @@ void node_birth_frame(struct node *node, const struct transport_frame *frame)
             return; /* such a hello is refused with an explanation */
         bool stored = node->identity.state == IDENTITY_PENDING && same_record(&node->identity.birth, &record);
         if (!stored && store(node, IDENTITY_PENDING, &record, NULL) != 0) return;
-        birth_send(node, frame->slot, BIRTH_STORED, &record);
+        birth_send(node, message->peer, BIRTH_STORED, &record);
         return;
     case BIRTH_STORED:
         if (!has_record) goto refuse;
         if (complete || !first_listed || node->identity.state != IDENTITY_PENDING) return;
         if (same_record(&record, &node->identity.birth)) {
-            node->birth.peers[frame->slot].stored = true;
+            node->birth.peers[message->peer].stored = true;
             birth_lead(node);
         }
         return;
@@ -437,7 +438,7 @@ void node_birth_frame(struct node *node, const struct transport_frame *frame)
         return;
     case BIRTH_REFUSED:
         if (complete) return;
-        node->birth.peers[frame->slot].answered = false;
+        node->birth.peers[message->peer].answered = false;
         if (head.state != REFUSED_HEARSAY)
             node_birth_refused(node, head.state == REFUSED_WIPED);
         else if (!node->birth.heard) /* that node may be wrong, so this one goes on asking */

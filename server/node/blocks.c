@@ -20,15 +20,15 @@
 
 #include "server/node/core.h"
 
-void node_question_frame(struct node *node, const struct transport_frame *frame)
+void node_question_message(struct node *node, const struct transport_message *message)
 {
-    struct node_question q = {.from = frame->member_id, .type = frame->type};
-    bool is_block = frame->type == FRAME_BLOCK_GET;
-    if (node->members.slots[frame->slot].kind != NODE_SLOT_MEMBER) goto refuse;
-    if (frame->body_bytes != (is_block ? sizeof q.block : sizeof q.piece)) goto refuse;
-    memcpy(is_block ? (void *)&q.block : (void *)&q.piece, frame->body, frame->body_bytes);
+    struct node_question q = {.from = message->member_id, .type = message->type};
+    bool is_block = message->type == MESSAGE_BLOCK_GET;
+    if (node->members.slots[message->peer].kind != NODE_SLOT_MEMBER) goto refuse;
+    if (message->body_bytes != (is_block ? sizeof q.block : sizeof q.piece)) goto refuse;
+    memcpy(is_block ? (void *)&q.block : (void *)&q.piece, message->body, message->body_bytes);
     if (q.block.group != 0 || q.piece.group != 0 || (is_block ? q.block.index : q.piece.needed) == 0) goto refuse;
-    node->blocks.asked[frame->slot] = q;
+    node->blocks.asked[message->peer] = q;
     return;
 refuse:
     node->frames_refused++;
@@ -36,29 +36,29 @@ refuse:
 
 /* Send an answer; no bytes = not held. If the member is not connected or the transport has no room, the answer is lost
  * and the member asks again. */
-static void blocks_answer(struct node *node, unsigned slot, const struct node_question *q, const uint8_t *bytes,
+static void blocks_answer(struct node *node, unsigned peer, const struct node_question *q, const uint8_t *bytes,
                           size_t count)
 {
-    bool is_block = q->type == FRAME_BLOCK_GET;
+    bool is_block = q->type == MESSAGE_BLOCK_GET;
     const struct node_piece_head none = {.offset = 0}, *head = count > 0 ? &node->blocks.ret_head : &none;
-    const struct transport_send send = {.slot = slot,
-                                        .type = is_block ? FRAME_BLOCK : FRAME_PIECE,
+    const struct transport_send send = {.peer = peer,
+                                        .type = is_block ? MESSAGE_BLOCK : MESSAGE_PIECE,
                                         .body = is_block ? (const void *)&q->block : (const void *)head,
                                         .body_bytes = is_block ? sizeof q->block : sizeof *head,
                                         .more = bytes,
                                         .more_bytes = count};
-    if (node->slot_id[slot] == q->from) (void)node->transport->ops->send(node->transport, &send);
+    if (node->slot_id[peer] == q->from) (void)node->transport->ops->send(node->transport, &send);
 }
 
 /* Whether the control thread must read the answer from disk. False: the question has been answered. */
-static bool needs_disk(struct node *node, unsigned slot, const struct node_question *q)
+static bool needs_disk(struct node *node, unsigned peer, const struct node_question *q)
 {
     struct ring_slot at;
     struct storage_status status;
-    if (q->type == FRAME_BLOCK_GET) {
+    if (q->type == MESSAGE_BLOCK_GET) {
         if (ring_find(node->ring, q->block.index, &at) == 0) {
             bool same = at.header_crc == q->block.header_crc;
-            blocks_answer(node, slot, q, same ? ring_at(node->ring, at.pos) : NULL, same ? at.bytes : 0);
+            blocks_answer(node, peer, q, same ? ring_at(node->ring, at.pos) : NULL, same ? at.bytes : 0);
             return false;
         }
         if (q->block.index <= storage_stored(node->storage)) return true;
@@ -66,9 +66,9 @@ static bool needs_disk(struct node *node, unsigned slot, const struct node_quest
         storage_status_read(node->storage, &status);
         node->blocks.pieces_until_ns = node->now_ns + NODE_PIECES_NS;
         if (status.snapshot >= q->piece.needed) return true;
-        if (host_applied_index(node->host) >= q->piece.needed) (void)host_snapshot_want(node->host);
+        if (runner_applied_index(node->runner) >= q->piece.needed) (void)runner_snapshot_want(node->runner);
     }
-    blocks_answer(node, slot, q, NULL, 0);
+    blocks_answer(node, peer, q, NULL, 0);
     return false;
 }
 
@@ -77,13 +77,13 @@ static void blocks_read_begin(struct node *node)
 {
     struct node_blocks *b = &node->blocks;
     for (unsigned k = 1; k <= RAFT_MEMBERS_MAX; k++) {
-        unsigned slot = (b->slot + k) % RAFT_MEMBERS_MAX;
-        struct node_question q = b->asked[slot];
+        unsigned peer = (b->peer + k) % RAFT_MEMBERS_MAX;
+        struct node_question q = b->asked[peer];
         if (q.type == 0) continue;
-        b->asked[slot].type = 0;
+        b->asked[peer].type = 0;
         if (b->buffer == NULL) b->buffer = malloc(BLOCK_BYTES_MAX);
-        if (b->buffer == NULL || !needs_disk(node, slot, &q)) continue;
-        b->slot = slot;
+        if (b->buffer == NULL || !needs_disk(node, peer, &q)) continue;
+        b->peer = peer;
         b->reading = q;
         /* release: pairs with the acquire load in node_blocks_control_work; the question must be visible before the
          * state. */
@@ -99,7 +99,7 @@ void node_blocks_turn(struct node *node)
     int state = atomic_load_explicit(&b->state, memory_order_acquire); /* pairs with control's release */
     if (state == NODE_LOAD_DONE) {
         atomic_store_explicit(&b->state, NODE_LOAD_IDLE, memory_order_relaxed);
-        blocks_answer(node, b->slot, &b->reading, b->buffer, b->ret_bytes);
+        blocks_answer(node, b->peer, &b->reading, b->buffer, b->ret_bytes);
     }
     if (state != NODE_LOAD_READING) blocks_read_begin(node);
 }
@@ -132,7 +132,7 @@ void node_blocks_control_work(struct node *node)
     struct node_blocks *b = &node->blocks;
     /* acquire: pairs with blocks_read_begin()'s release */
     if (atomic_load_explicit(&b->state, memory_order_acquire) != NODE_LOAD_READING) return;
-    bool is_block = b->reading.type == FRAME_BLOCK_GET;
+    bool is_block = b->reading.type == MESSAGE_BLOCK_GET;
     b->ret_bytes = is_block ? blocks_read(node, &b->reading.block) : read_piece(node, &b->reading.piece);
     /* release: pairs with the acquire load in node_blocks_turn; the answer must be visible before the state. */
     atomic_store_explicit(&b->state, NODE_LOAD_DONE, memory_order_release);

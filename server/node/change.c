@@ -71,7 +71,7 @@ static void end(struct node *node, int error, const char *format, ...)
     va_start(args, format);
     vsnprintf(result.why, sizeof result.why, format, args);
     va_end(args);
-    node_slot_release(node, c->slot);
+    node_slot_release(node, c->peer);
     c->step = CHANGE_NONE;
     c->progress[0] = 0;
     node->changed = true;
@@ -220,8 +220,8 @@ static void begin_dial(struct node *node)
         end(node, LOCKSTEP_EINVAL, "the cluster has %d members, which is as many as it can have", RAFT_MEMBERS_MAX);
         return;
     }
-    c->slot = node_slot_take(node, NODE_SLOT_JOINING, r->name, r->client, r->peer);
-    if (c->slot == RAFT_MEMBERS_MAX) {
+    c->peer = node_slot_take(node, NODE_SLOT_JOINING, r->name, r->client, r->peer);
+    if (c->peer == RAFT_MEMBERS_MAX) {
         end(node, LOCKSTEP_EINVAL, "%s cannot be dialled at %s: not HOST:PORT, or no room for one more", r->name,
             r->peer);
         return;
@@ -238,14 +238,14 @@ static void dial_turn(struct node *node)
     struct node_change *c = &node->change;
     const struct configuration *now = &node_configuration(node)->configuration;
     struct transport_peer_status peer;
-    node->transport->ops->peer_status(node->transport, c->slot, &peer);
+    node->transport->ops->peer_status(node->transport, c->peer, &peer);
     int refused = peer.refused != 0 ? peer.refused : peer.refuses;
     if (refused == LOCKSTEP_EFOREIGN || refused == LOCKSTEP_EVERSION) {
         end(node, LOCKSTEP_EINVAL, "%s", peer.reason);
         return;
     }
-    raft_member id = node->slot_id[c->slot];
-    if (peer.connected_out && node->members.slots[c->slot].hello_cluster_id != 0) { /* no need to dial back */
+    raft_member id = node->slot_id[c->peer];
+    if (peer.connected_out && node->members.slots[c->peer].hello_cluster_id != 0) { /* no need to dial back */
         c->id = id;
         /* If the new node has the old node's name, the old id may already be the replacement's: the request was
          * repeated, which is no error. If the names differ, the new node runs with the old node's directory. */
@@ -274,7 +274,7 @@ static void dial_turn(struct node *node)
         end(node, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
         return;
     }
-    uint64_t ring_bytes = node->members.slots[c->slot].ring_bytes;
+    uint64_t ring_bytes = node->members.slots[c->peer].ring_bytes;
     uint64_t needed = RING_PER_UNCOMMITTED * now->uncommitted_bytes_max; /* R10 */
     if (ring_bytes < needed) {
         end(node, LOCKSTEP_EINVAL,
@@ -411,9 +411,9 @@ static bool is_cut_off(const struct node *node, const struct configuration_membe
     struct raft_status status;
     uint32_t at;
     const char *peer = node->change.request.peer;
-    unsigned slot = node_slot_of(node, m->id);
+    unsigned number = node_slot_of(node, m->id);
     if (strcmp(m->peer, peer) == 0) return false;
-    if (slot != RAFT_MEMBERS_MAX && strcmp(node->members.slots[slot].said_peer, peer) == 0) return false;
+    if (number != RAFT_MEMBERS_MAX && strcmp(node->members.slots[number].said_peer, peer) == 0) return false;
     return m->id == node->identity.member_id ||
            (change_peer_of(node, m->id, &status, &at) && status.peers[at].recently_active);
 }
@@ -590,7 +590,7 @@ void node_change_begin_turn(struct node *node)
     if (!c->begins) return;
     c->begins = false;
     c->id = c->old_id = 0;
-    c->slot = RAFT_MEMBERS_MAX;
+    c->peer = RAFT_MEMBERS_MAX;
     c->progress[0] = 0;
     c->hear_deadline_ns = node->now_ns + 2 * node->options.election_timeout_ns;
     step_to(node, CHANGE_VOTE);              /* end() needs a running change; begin_*() below sets the real step */

@@ -7,7 +7,7 @@
  *   change.c  adds, promotes, removes, replaces and moves members
  *   limits.c          raises the number of bytes that a leader may append, when all members agree
  *   restarts.c        level memory: replaces members that lost their data
- *   peers.c           receives and sends frames, takes the leader's blocks, loads old blocks for slow peers
+ *   peers.c           receives and sends messages, takes the leader's blocks, loads old blocks for slow peers
  *   blocks.c          gives single blocks and pieces of snapshots to members that ask for them
  *   observers.c       gives old blocks to processes of this host that follow the committed log
  *   snapshots.c        takes snapshots, sends them to peers, installs the leader's; follows the start of the log
@@ -36,11 +36,11 @@ enum {
     /* Answers of the machine handled in one turn; one answer is always handled. */
     NODE_ANSWERS_BYTES_MAX = 1 << 20,
     NODE_ANSWER_BYTES_MIN = 64, /* a shorter answer counts as this many bytes */
-    NODE_FRAMES_A_TURN_MAX = 256,
-    /* Peers' frames are handled only while the core has room for this many persists. Otherwise the frames wait in
+    NODE_MESSAGES_A_TURN_MAX = 256,
+    /* Peers' messages are handled only while the core has room for this many persists. Otherwise the messages wait in
      * the transport. */
     NODE_PERSIST_ROOM_TO_READ = 8,
-    /* A leader needs more room to seal a block than to read frames. So it still reads them when its disk hangs. */
+    /* A leader needs more room to seal a block than to read messages. So it still reads them when its disk hangs. */
     NODE_PERSIST_ROOM_TO_SEAL = 2 * NODE_PERSIST_ROOM_TO_READ,
     NODE_READY_LAG_BLOCKS = 4096, /* a ready node has applied all but the last 4096 committed blocks */
     NODE_PROTOCOL = 1,            /* version of the peer protocol; both nodes must have the same */
@@ -134,7 +134,7 @@ struct node_reads {
     uint32_t free;                  /* first free entry, UINT32_MAX = none */
     struct node_read_queue queues[NODE_READ_QUEUES];
     uint64_t index_ticket; /* ticket of the newest request for the leader's index */
-    /* When to repeat that request, because a frame may be lost; UINT64_MAX = no request is open. */
+    /* When to repeat that request, because a message may be lost; UINT64_MAX = no request is open. */
     uint64_t index_due_ns;
     /* A state with this index applied shows all that was acknowledged before known_ns; 0 = no index is known. */
     raft_index known_index;
@@ -151,7 +151,7 @@ struct node_forward_entry {
     uint64_t tag;
     uint64_t sent_ns;
     uint8_t kind;
-    uint8_t slot;
+    uint8_t peer;
 };
 
 /* How far the installation of the leader's snapshot has come. */
@@ -173,7 +173,7 @@ struct node_install {
     bool storing;                  /* a piece is being written to the disk; the leader gets the ack afterwards */
     struct raft_snapshot snapshot; /* the snapshot that the newest piece belongs to */
     uint64_t piece_ns;             /* when the newest piece arrived */
-    struct host_state *state;
+    struct runner_state *state;
     int error;
     char why[NODE_WHY_BYTES_MAX];
 };
@@ -225,7 +225,7 @@ static_assert(sizeof(struct node_piece_name) == 32 && sizeof(struct node_piece_h
 /* A request of another member for a block or a piece of a snapshot. */
 struct node_question {
     raft_member from;
-    uint8_t type; /* FRAME_BLOCK_GET or FRAME_PIECE_GET; 0 = no request */
+    uint8_t type; /* MESSAGE_BLOCK_GET or MESSAGE_PIECE_GET; 0 = no request */
     struct node_block_name block;
     struct node_piece_name piece;
 };
@@ -234,7 +234,7 @@ struct node_blocks {
     struct node_question asked[RAFT_MEMBERS_MAX];
     /* enum node_load_state. The loop sets IDLE/DONE -> READING, control sets READING -> DONE. */
     _Atomic int state;
-    unsigned slot; /* the peer whose request is being read, or was read last */
+    unsigned peer; /* the peer whose request is being read, or was read last */
     /* In state READING, the fields from here to ret_head belong to the control thread. */
     struct node_question reading;
     uint8_t *buffer;    /* allocated at the first request */
@@ -336,7 +336,7 @@ struct node_change {
     uint64_t superseded_tag;
     raft_member id, old_id; /* the member that is added or changed, and the member that is removed; 0 = none */
     bool votes;             /* member `id` becomes a voter; decided in the step VOTE */
-    unsigned slot;          /* the JOINING slot of the new node; RAFT_MEMBERS_MAX = none */
+    unsigned peer;          /* the JOINING slot of the new node; RAFT_MEMBERS_MAX = none */
     uint64_t dial_deadline_ns, hear_deadline_ns, deadline_ns;
     uint64_t own_again_ns;  /* restarts.c may not begin another change before then */
     raft_index waits_index; /* index of the configuration that the current step appended; 0 = none yet */
@@ -374,7 +374,7 @@ struct node_repair {
     uint32_t patch_count, patch_room;
     uint64_t repaired; /* blocks and snapshots repaired since the start */
     uint64_t due_ns;   /* when to send the next request */
-    unsigned slot;     /* the member that was asked last */
+    unsigned peer;     /* the member that was asked last */
     bool answered;     /* that member gave what it was asked for */
     char why[NODE_WHY_BYTES_MAX];
 };
@@ -403,7 +403,7 @@ struct node {
     struct node_env env;
     struct node_owner owner;
     struct transport *transport;
-    uint64_t now_ns; /* read at the beginning of a turn, and again after each frame */
+    uint64_t now_ns; /* read at the beginning of a turn, and again after each message */
     bool in_turn;    /* node_drain() runs: its callbacks may not propose or query */
 
     struct identity_directory *directory;
@@ -416,7 +416,7 @@ struct node {
     _Atomic bool born;
     struct storage *storage;
     struct ring *ring;
-    struct host *host;
+    struct runner *runner;
     struct raft *raft;
     void *raft_memory;
     uint64_t boot;                         /* number of this start, with a random part */
@@ -508,12 +508,12 @@ int node_come_alive(struct node *node, char *why, size_t why_room);
 /* The options with which storage and machine are opened, also for a repair. */
 void node_storage_options(struct node *node, struct storage_options *ret);
 int node_machine_open(struct node *node, struct storage *storage, raft_index start_index,
-                      struct lockstep_reader *restore, struct host **ret);
+                      struct lockstep_reader *restore, struct runner **ret);
 
 /* birth.c */
 void node_birth_open(struct node *node); /* this node has no complete birth record */
 void node_birth_turn(struct node *node);
-void node_birth_frame(struct node *node, const struct transport_frame *frame);
+void node_birth_message(struct node *node, const struct transport_message *received);
 /* Called for every hello, accepted or refused: a hello may show that the cluster exists already. */
 void node_birth_hello(struct node *node, const struct transport_hello *hello);
 /* The cluster exists and has not admitted this node. wiped: the cluster has a member with this node's name but
@@ -549,10 +549,10 @@ void node_members_gone(struct node *node); /* this node has been removed from th
  * HOST:PORT. */
 unsigned node_slot_take(struct node *node, enum node_slot_kind kind, const char *name, const char *client,
                         const char *peer);
-void node_slot_release(struct node *node, unsigned slot); /* does nothing unless the slot is JOINING */
+void node_slot_release(struct node *node, unsigned number); /* does nothing unless the slot is JOINING */
 /* Whether the last accepted connection of this slot named the cluster's id. Only members are told that id. */
-bool node_slot_is_proven(const struct node *node, unsigned slot);
-int node_hello_check(void *context, unsigned *slot, const struct transport_hello *hello,
+bool node_slot_is_proven(const struct node *node, unsigned number);
+int node_hello_check(void *context, unsigned *number, const struct transport_hello *hello,
                      char reason[TRANSPORT_REASON_BYTES_MAX]);
 /* I1: node_peer_known() tells a peer what this node remembers of it. node_self_known() checks what a peer remembers
  * of this node. */
@@ -592,7 +592,7 @@ void node_loads_turn(struct node *node);
 void node_control_work(struct node *node);
 
 /* blocks.c */
-void node_question_frame(struct node *node, const struct transport_frame *frame);
+void node_question_message(struct node *node, const struct transport_message *received);
 void node_blocks_turn(struct node *node);
 void node_blocks_control_work(struct node *node);
 void node_blocks_close(struct node *node);
@@ -607,9 +607,9 @@ void node_observers_control_work(struct node *node);
 struct lockstep_reader *node_snapshot_reader(struct storage_reader *reader, enum storage_which which);
 void node_snapshot_reader_close(struct lockstep_reader *reader); /* takes NULL */
 /* Whether this state is the result of the log up to and including this block. */
-bool node_state_is_of(const struct host_state *state, const struct block_base *base);
+bool node_state_is_of(const struct runner_state *state, const struct block_base *base);
 void node_snapshots_piece(struct node *node, const struct raft_message *message, const uint8_t *bytes, size_t count);
-void node_snapshots_loaded(struct node *node, unsigned slot);
+void node_snapshots_loaded(struct node *node, unsigned number);
 void node_snapshots_turn(struct node *node);
 /* Read the next piece of the newest snapshot for a peer. Thread: control.
  * held  the part that the peer has; if it is of another snapshot, the first piece is read
@@ -632,7 +632,7 @@ int node_propose_configuration(struct node *node, const struct configuration *co
 void node_proposals_lead(struct node *node); /* leadership has begun */
 /* Leadership has ended: report an outcome for every waiting proposal. */
 void node_proposals_lose(struct node *node);
-void node_proposals_answer(struct node *node, const struct host_answer *answer);
+void node_proposals_answer(struct node *node, const struct runner_answer *answer);
 bool node_proposals_idle(const struct node *node);
 
 /* reads.c */
@@ -649,7 +649,7 @@ uint64_t node_reads_deadline_ns(const struct node *node);
 void node_reads_release(struct node *node, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
 /* Cancel a query that still waits. Returns false if it no longer waits, or if another query has its place by now. */
 bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64_t tag);
-void node_reads_answer(struct node *node, const struct host_answer *answer);
+void node_reads_answer(struct node *node, const struct runner_answer *answer);
 
 /* repair.c */
 /* Begin a repair after storage_open() returned ECORRUPT and the sentence `why`: ask other members for the missing
@@ -660,8 +660,8 @@ void node_reads_answer(struct node *node, const struct host_answer *answer);
  * others        the repair cannot begin, for the reason in `why` */
 int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room);
 void node_repair_turn(struct node *node); /* during a repair */
-void node_repair_block_frame(struct node *node, const struct transport_frame *frame);
-void node_repair_piece_frame(struct node *node, const struct transport_frame *frame);
+void node_repair_block_message(struct node *node, const struct transport_message *received);
+void node_repair_piece_message(struct node *node, const struct transport_message *received);
 void node_repair_close(struct node *node);
 
 /* disk.c */
@@ -676,12 +676,12 @@ int node_forward_query(struct node *node, const struct node_query *query, uint64
  * be told now. */
 bool node_forward_cancel(struct node *node, uint32_t place);
 int node_forward_index(struct node *node, uint64_t ticket);
-void node_forward_frame(struct node *node, const struct transport_frame *frame);
+void node_forward_message(struct node *node, const struct transport_message *received);
 void node_forward_outcome(struct node *node, uint8_t origin, uint64_t id, const struct node_outcome *outcome);
 void node_forward_answer(struct node *node, uint8_t origin, uint64_t id, const struct node_answer *answer);
 void node_forwards_turn(struct node *node); /* ends requests that have waited too long */
 void node_forwards_leader_changed(struct node *node);
 /* The connection has ended, so no answer will come from this slot. */
-void node_forwards_hangup(struct node *node, unsigned slot);
+void node_forwards_hangup(struct node *node, unsigned number);
 
 #endif

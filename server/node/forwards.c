@@ -114,14 +114,14 @@ static void forward_give_up(struct node *node, struct node_forward_entry *entry,
 static int forward(struct node *node, struct forward_request *request, const uint8_t *payload, uint32_t bytes,
                    uint64_t tag)
 {
-    unsigned slot = node_slot_of(node, node->leader);
-    if (slot == RAFT_MEMBERS_MAX) return LOCKSTEP_EUNAVAILABLE;
+    unsigned peer = node_slot_of(node, node->leader);
+    if (peer == RAFT_MEMBERS_MAX) return LOCKSTEP_EUNAVAILABLE;
     struct node_forward_entry *entry = forward_entry_take(node);
     if (entry == NULL) return LOCKSTEP_EFULL;
     request->id = node->forward_id;
     struct transport_send send = {
-        .slot = slot,
-        .type = FRAME_FORWARD,
+        .peer = peer,
+        .type = MESSAGE_FORWARD,
         .body = request,
         .body_bytes = sizeof *request,
         .more = payload,
@@ -131,7 +131,7 @@ static int forward(struct node *node, struct forward_request *request, const uin
     if (rc == LOCKSTEP_EUNREACHABLE) return LOCKSTEP_ENOTLEADER; /* the caller may still reach the leader itself */
     if (rc != 0) return rc;
     *entry = (struct node_forward_entry){
-        .id = request->id, .tag = tag, .sent_ns = node->now_ns, .kind = request->kind, .slot = (uint8_t)slot};
+        .id = request->id, .tag = tag, .sent_ns = node->now_ns, .kind = request->kind, .peer = (uint8_t)peer};
     node->forward_count++;
     return 0;
 }
@@ -168,7 +168,7 @@ bool node_forward_cancel(struct node *node, uint32_t place)
     lk_assert(entry->id != 0 && entry->kind == FORWARD_QUERY);
     struct forward_request request = {.id = entry->id, .kind = FORWARD_CANCEL};
     struct transport_send send = {
-        .slot = entry->slot, .type = FRAME_FORWARD, .body = &request, .body_bytes = sizeof request};
+        .peer = entry->peer, .type = MESSAGE_FORWARD, .body = &request, .body_bytes = sizeof request};
     if (node->transport->ops->send(node->transport, &send) != 0) return false;
     entry->id = 0;
     node->forward_count--;
@@ -181,12 +181,12 @@ int node_forward_index(struct node *node, uint64_t ticket)
     return forward(node, &request, NULL, 0, ticket);
 }
 
-static void reply_send(struct node *node, uint8_t slot, const struct forward_reply *reply, const uint8_t *bytes,
+static void reply_send(struct node *node, uint8_t peer, const struct forward_reply *reply, const uint8_t *bytes,
                        uint32_t count)
 {
     struct transport_send send = {
-        .slot = slot,
-        .type = FRAME_FORWARD_REPLY,
+        .peer = peer,
+        .type = MESSAGE_FORWARD_REPLY,
         .body = reply,
         .body_bytes = sizeof *reply,
         .more = bytes,
@@ -214,21 +214,21 @@ void node_forward_answer(struct node *node, uint8_t origin, uint64_t id, const s
     reply_send(node, origin, &reply, answer->reply, answer->reply_bytes);
 }
 
-static void requested(struct node *node, const struct transport_frame *frame)
+static void requested(struct node *node, const struct transport_message *message)
 {
     struct forward_request request;
-    if (frame->body_bytes < sizeof request) {
+    if (message->body_bytes < sizeof request) {
         node->frames_refused++;
         return;
     }
-    memcpy(&request, frame->body, sizeof request);
+    memcpy(&request, message->body, sizeof request);
     if (request.zero8 != 0 || request.zero16 != 0 ||
         request.flags != 0) { /* sent by a version with more fields than this one knows */
         node->frames_refused++;
         return;
     }
-    const uint8_t *payload = frame->body + sizeof request;
-    size_t bytes = frame->body_bytes - sizeof request;
+    const uint8_t *payload = message->body + sizeof request;
+    size_t bytes = message->body_bytes - sizeof request;
     int rc;
     if (bytes > node->options.command_bytes_max) {
         rc = LOCKSTEP_ETOOBIG;
@@ -242,7 +242,7 @@ static void requested(struct node *node, const struct transport_frame *frame)
             .payload = payload,
             .payload_bytes = (uint32_t)bytes,
         };
-        rc = node_propose_from(node, &command, (uint8_t)frame->slot, request.id);
+        rc = node_propose_from(node, &command, (uint8_t)message->peer, request.id);
     } else if (request.kind == FORWARD_QUERY) {
         struct node_query query = {
             .entity = request.entity,
@@ -251,43 +251,43 @@ static void requested(struct node *node, const struct transport_frame *frame)
             .seq = request.seq,
             .query = payload,
             .query_bytes = (uint32_t)bytes,
-            .ret_place = &node->forwarded[frame->slot].places[request.id % NODE_FORWARDS_MAX],
+            .ret_place = &node->forwarded[message->peer].places[request.id % NODE_FORWARDS_MAX],
         };
-        rc = node_query_from(node, &query, (uint8_t)frame->slot, request.id);
+        rc = node_query_from(node, &query, (uint8_t)message->peer, request.id);
     } else if (request.kind == FORWARD_CANCEL) {
-        uint32_t place = node->forwarded[frame->slot].places[request.id % NODE_FORWARDS_MAX];
-        (void)node_reads_cancel(node, place, (uint8_t)frame->slot, request.id);
+        uint32_t place = node->forwarded[message->peer].places[request.id % NODE_FORWARDS_MAX];
+        (void)node_reads_cancel(node, place, (uint8_t)message->peer, request.id);
         return;
     } else if (request.kind == FORWARD_INDEX) {
-        rc = node_index_from(node, (uint8_t)frame->slot, request.id);
+        rc = node_index_from(node, (uint8_t)message->peer, request.id);
     } else {
         node->frames_refused++;
         return;
     }
     if (rc != 0)
-        reply_send(node, (uint8_t)frame->slot, &(struct forward_reply){.id = request.id, .error = rc}, NULL, 0);
+        reply_send(node, (uint8_t)message->peer, &(struct forward_reply){.id = request.id, .error = rc}, NULL, 0);
 }
 
-static void replied(struct node *node, const struct transport_frame *frame)
+static void replied(struct node *node, const struct transport_message *message)
 {
     struct forward_reply reply;
-    if (frame->body_bytes < sizeof reply) {
+    if (message->body_bytes < sizeof reply) {
         node->frames_refused++;
         return;
     }
-    memcpy(&reply, frame->body, sizeof reply);
+    memcpy(&reply, message->body, sizeof reply);
     struct node_forward_entry *entry = &node->forwards[reply.id % NODE_FORWARDS_MAX];
     /* this forward has ended already */
-    if (reply.id == 0 || entry->id != reply.id || entry->slot != frame->slot) return;
-    forward_settle(node, entry, &reply, frame->body + sizeof reply, (uint32_t)(frame->body_bytes - sizeof reply));
+    if (reply.id == 0 || entry->id != reply.id || entry->peer != message->peer) return;
+    forward_settle(node, entry, &reply, message->body + sizeof reply, (uint32_t)(message->body_bytes - sizeof reply));
 }
 
-void node_forward_frame(struct node *node, const struct transport_frame *frame)
+void node_forward_message(struct node *node, const struct transport_message *message)
 {
-    if (frame->type == FRAME_FORWARD)
-        requested(node, frame);
+    if (message->type == MESSAGE_FORWARD)
+        requested(node, message);
     else
-        replied(node, frame);
+        replied(node, message);
 }
 
 void node_forwards_leader_changed(struct node *node)
@@ -296,10 +296,10 @@ void node_forwards_leader_changed(struct node *node)
         if (node->forwards[i].id != 0) forward_give_up(node, &node->forwards[i], LOCKSTEP_EUNAVAILABLE);
 }
 
-void node_forwards_hangup(struct node *node, unsigned slot)
+void node_forwards_hangup(struct node *node, unsigned peer)
 {
     for (uint32_t i = 0; node->forward_count > 0 && i < NODE_FORWARDS_MAX; i++)
-        if (node->forwards[i].id != 0 && node->forwards[i].slot == slot)
+        if (node->forwards[i].id != 0 && node->forwards[i].peer == peer)
             forward_give_up(node, &node->forwards[i], LOCKSTEP_ECLOSED);
 }
 

@@ -43,10 +43,10 @@ static uint64_t ring_bytes_of(const struct node *node, raft_member id)
 {
     struct transport_peer_status peer;
     if (id == node->identity.member_id) return node->options.ring_bytes;
-    unsigned slot = node_slot_of(node, id);
-    if (slot == RAFT_MEMBERS_MAX) return 0;
-    node->transport->ops->peer_status(node->transport, slot, &peer);
-    return peer.connected_out && peer.member_id == id ? node->members.slots[slot].ring_bytes : 0;
+    unsigned number = node_slot_of(node, id);
+    if (number == RAFT_MEMBERS_MAX) return 0;
+    node->transport->ops->peer_status(node->transport, number, &peer);
+    return peer.connected_out && peer.member_id == id ? node->members.slots[number].ring_bytes : 0;
 }
 
 /* The member with the smallest ring. A member that is not connected counts as 0 bytes. */

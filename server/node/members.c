@@ -5,7 +5,7 @@
  *     truncation of the log can return to: the newest committed one, and all above it (T31, T32).
  *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before birth;
  *     `status` later warns where the file differs from the log.
- *   - A slot is this process's own number for a peer. A slot is given to another peer only between turns, when no frame and
+ *   - A slot is this process's own number for a peer. A slot is given to another peer only between turns, when no message and
  *     no send of the turn refers to it.
  *
  *   slot   FREE -> LISTED   in the file; before birth             -> MEMBER  when a configuration names the peer
@@ -135,7 +135,7 @@ void node_members_open(struct node *node)
     memcpy(node->listed, o->members, sizeof node->listed);
     memcpy(own->said_client, o->members[o->self].client, sizeof own->said_client);
     memcpy(own->said_peer, o->members[o->self].peer, sizeof own->said_peer);
-    for (unsigned slot = 0; slot < o->member_count; slot++) node->members.slots[slot].kind = NODE_SLOT_LISTED;
+    for (unsigned peer = 0; peer < o->member_count; peer++) node->members.slots[peer].kind = NODE_SLOT_LISTED;
     node->options.member_count = RAFT_MEMBERS_MAX;
     node->members.slots_due = true;
 }
@@ -182,37 +182,37 @@ bool node_removed(const struct node *node)
 
 /* --- slots --------------------------------------------------------------------------------------------------- */
 
-static bool is_free(const struct node *node, unsigned slot)
+static bool is_free(const struct node *node, unsigned peer)
 {
-    return slot != node->options.self && node->members.slots[slot].kind == NODE_SLOT_FREE;
+    return peer != node->options.self && node->members.slots[peer].kind == NODE_SLOT_FREE;
 }
 
-static void slot_set(struct node *node, unsigned slot, enum node_slot_kind kind, raft_member id, const char *name,
+static void slot_set(struct node *node, unsigned number, enum node_slot_kind kind, raft_member id, const char *name,
                      const char *client, const char *peer)
 {
-    struct node_member_options *options = &node->options.members[slot];
-    struct node_slot *s = &node->members.slots[slot];
-    if (s->kind != kind || node->slot_id[slot] != id) node->changed = true;
-    if (node->slot_id[slot] != id) node->boot_seen[slot] = node->acked[slot] = s->hello_number = s->far_term = 0;
+    struct node_member_options *options = &node->options.members[number];
+    struct node_slot *s = &node->members.slots[number];
+    if (s->kind != kind || node->slot_id[number] != id) node->changed = true;
+    if (node->slot_id[number] != id) node->boot_seen[number] = node->acked[number] = s->hello_number = s->far_term = 0;
     s->kind = (uint8_t)kind;
-    node->slot_id[slot] = id;
+    node->slot_id[number] = id;
     snprintf(options->name, sizeof options->name, "%s", name);
     snprintf(options->client, sizeof options->client, "%s", client);
     snprintf(options->peer, sizeof options->peer, "%s", peer);
 }
 
-static void slot_free(struct node *node, unsigned slot)
+static void slot_free(struct node *node, unsigned peer)
 {
-    slot_set(node, slot, NODE_SLOT_FREE, 0, "", "", "");
-    node->members.slots[slot] = (struct node_slot){.kind = NODE_SLOT_FREE};
+    slot_set(node, peer, NODE_SLOT_FREE, 0, "", "", "");
+    node->members.slots[peer] = (struct node_slot){.kind = NODE_SLOT_FREE};
     node->members.slots_due = true; /* the transport is told at the end of the turn */
 }
 
 /* Whether a node answers at the address that this guest named. At an invented address, none does. */
-static bool guest_answers(const struct node *node, unsigned slot)
+static bool guest_answers(const struct node *node, unsigned number)
 {
     struct transport_peer_status peer;
-    node->transport->ops->peer_status(node->transport, slot, &peer);
+    node->transport->ops->peer_status(node->transport, number, &peer);
     return peer.connected_out;
 }
 
@@ -220,35 +220,35 @@ static bool guest_answers(const struct node *node, unsigned slot)
  * another guest, only a guest that does not answer. Returns the slot, or RAFT_MEMBERS_MAX: no guest may lose its slot. */
 static unsigned guest_evict(struct node *node, bool for_guest)
 {
-    unsigned slot = 0;
-    while (slot < RAFT_MEMBERS_MAX &&
-           (node->members.slots[slot].kind != NODE_SLOT_GUEST || (for_guest && guest_answers(node, slot))))
-        slot++;
-    if (slot == RAFT_MEMBERS_MAX) return slot;
-    slot_free(node, slot);
-    int rc = node->transport->ops->peer_set(node->transport, slot, "", "");
+    unsigned peer = 0;
+    while (peer < RAFT_MEMBERS_MAX &&
+           (node->members.slots[peer].kind != NODE_SLOT_GUEST || (for_guest && guest_answers(node, peer))))
+        peer++;
+    if (peer == RAFT_MEMBERS_MAX) return peer;
+    slot_free(node, peer);
+    int rc = node->transport->ops->peer_set(node->transport, peer, "", "");
     lk_assert(rc == 0); /* an empty address only closes connections, which cannot fail */
-    return slot;
+    return peer;
 }
 
 unsigned node_slot_take(struct node *node, enum node_slot_kind kind, const char *name, const char *client,
                         const char *peer)
 {
-    unsigned slot = 0;
-    while (slot < RAFT_MEMBERS_MAX && !is_free(node, slot)) slot++;
-    if (slot == RAFT_MEMBERS_MAX) slot = guest_evict(node, kind == NODE_SLOT_GUEST);
-    if (slot == RAFT_MEMBERS_MAX) return slot;
-    slot_set(node, slot, kind, 0, name, client, peer);
-    if (node->transport != NULL && node->transport->ops->peer_set(node->transport, slot, name, peer) != 0) {
-        slot_free(node, slot);
+    unsigned number = 0;
+    while (number < RAFT_MEMBERS_MAX && !is_free(node, number)) number++;
+    if (number == RAFT_MEMBERS_MAX) number = guest_evict(node, kind == NODE_SLOT_GUEST);
+    if (number == RAFT_MEMBERS_MAX) return number;
+    slot_set(node, number, kind, 0, name, client, peer);
+    if (node->transport != NULL && node->transport->ops->peer_set(node->transport, number, name, peer) != 0) {
+        slot_free(node, number);
         return RAFT_MEMBERS_MAX;
     }
-    return slot;
+    return number;
 }
 
-void node_slot_release(struct node *node, unsigned slot)
+void node_slot_release(struct node *node, unsigned peer)
 {
-    if (slot < RAFT_MEMBERS_MAX && node->members.slots[slot].kind == NODE_SLOT_JOINING) slot_free(node, slot);
+    if (peer < RAFT_MEMBERS_MAX && node->members.slots[peer].kind == NODE_SLOT_JOINING) slot_free(node, peer);
 }
 
 /* The slot for a configured member: the slot with the member's id, else a slot that waits for a node of this name,
@@ -258,16 +258,16 @@ static unsigned member_slot_for(const struct node *node, const struct configurat
     const struct node_member_options *options = node->options.members;
     unsigned self = node->options.self;
     if (member->id == node->identity.member_id) return self;
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++)
-        if (slot != self && node->slot_id[slot] == member->id) return slot;
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++) {
-        enum node_slot_kind kind = node->members.slots[slot].kind;
-        if (slot == self || kind == NODE_SLOT_FREE || kind == NODE_SLOT_MEMBER || node->slot_id[slot] != 0) continue;
-        if (strcmp(options[slot].name, member->name) == 0) return slot;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (peer != self && node->slot_id[peer] == member->id) return peer;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        enum node_slot_kind kind = node->members.slots[peer].kind;
+        if (peer == self || kind == NODE_SLOT_FREE || kind == NODE_SLOT_MEMBER || node->slot_id[peer] != 0) continue;
+        if (strcmp(options[peer].name, member->name) == 0) return peer;
     }
-    unsigned slot = 0;
-    while (slot < RAFT_MEMBERS_MAX && !is_free(node, slot)) slot++;
-    return slot;
+    unsigned peer = 0;
+    while (peer < RAFT_MEMBERS_MAX && !is_free(node, peer)) peer++;
+    return peer;
 }
 
 /* Whether `known`, or any configuration of the list, names this id. A removed member counts until its removal is
@@ -281,17 +281,17 @@ static bool names(const struct node *node, const struct storage_configuration *k
     return false;
 }
 
-static bool slot_stays(const struct node *node, unsigned slot, const struct storage_configuration *known)
+static bool slot_stays(const struct node *node, unsigned peer, const struct storage_configuration *known)
 {
-    const struct node_slot *s = &node->members.slots[slot];
+    const struct node_slot *s = &node->members.slots[peer];
     switch (s->kind) {
-    case NODE_SLOT_MEMBER: return names(node, known, node->slot_id[slot]);
+    case NODE_SLOT_MEMBER: return names(node, known, node->slot_id[peer]);
     case NODE_SLOT_GUEST: /* a guest that became a member keeps its connection and what its hello said */
-        return s->guest_index > known->index || configuration_find(&known->configuration, node->slot_id[slot]) != NULL;
+        return s->guest_index > known->index || configuration_find(&known->configuration, node->slot_id[peer]) != NULL;
     case NODE_SLOT_JOINING: return true; /* the end of its change frees the slot */
     case NODE_SLOT_LISTED:
         for (uint32_t i = 0; i < known->configuration.member_count; i++)
-            if (strcmp(known->configuration.members[i].name, node->options.members[slot].name) == 0) return true;
+            if (strcmp(known->configuration.members[i].name, node->options.members[peer].name) == 0) return true;
         return false;
     case NODE_SLOT_FREE: break;
     }
@@ -300,19 +300,19 @@ static bool slot_stays(const struct node *node, unsigned slot, const struct stor
 
 static void slots_fill(struct node *node, const struct storage_configuration *known)
 {
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++)
-        if (slot != node->options.self && !slot_stays(node, slot, known)) slot_free(node, slot);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (peer != node->options.self && !slot_stays(node, peer, known)) slot_free(node, peer);
     for (uint32_t i = 0; i < known->configuration.member_count; i++) {
         const struct configuration_member *member = &known->configuration.members[i];
-        unsigned slot = member_slot_for(node, member);
-        if (slot == RAFT_MEMBERS_MAX) slot = guest_evict(node, false);
+        unsigned peer = member_slot_for(node, member);
+        if (peer == RAFT_MEMBERS_MAX) peer = guest_evict(node, false);
         /* only while this node is no member itself: the members then need one slot more than there are */
-        if (slot == RAFT_MEMBERS_MAX) continue;
-        slot_set(node, slot, NODE_SLOT_MEMBER, member->id, member->name, member->client, member->peer);
+        if (peer == RAFT_MEMBERS_MAX) continue;
+        slot_set(node, peer, NODE_SLOT_MEMBER, member->id, member->name, member->client, member->peer);
     }
     /* Free the slots that still wait for a listed node: its member has another slot. */
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++)
-        if (slot != node->options.self && node->members.slots[slot].kind == NODE_SLOT_LISTED) slot_free(node, slot);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (peer != node->options.self && node->members.slots[peer].kind == NODE_SLOT_LISTED) slot_free(node, peer);
 }
 
 int node_members_wait(struct node *node, const struct storage_configuration *known)
@@ -338,21 +338,21 @@ int node_members_recover(struct node *node, const struct storage_recovered *reco
 }
 
 /* The peer address that this node's configuration file gives for the slot's member; "" = none. */
-static const char *listed_peer(const struct node *node, unsigned slot)
+static const char *listed_peer(const struct node *node, unsigned peer)
 {
     uint32_t k = 0;
-    while (k < node->listed_count && strcmp(node->listed[k].name, node->options.members[slot].name) != 0) k++;
+    while (k < node->listed_count && strcmp(node->listed[k].name, node->options.members[peer].name) != 0) k++;
     return k < node->listed_count ? node->listed[k].peer : "";
 }
 
 /* Choose which address of a member to dial. If the member does not answer at the address in the configuration and this
  * node's file has a different one, both are tried in turns until the member itself says which is right. Without this,
  * a cluster that moved as a whole, with all its files changed, could never elect a leader to commit the new addresses. */
-static void dial_in_turns(struct node *node, unsigned slot, const struct transport_peer_status *peer)
+static void dial_in_turns(struct node *node, unsigned number, const struct transport_peer_status *peer)
 {
-    struct node_slot *s = &node->members.slots[slot];
-    const char *listed = listed_peer(node, slot);
-    bool differs = listed[0] != 0 && strcmp(listed, node->options.members[slot].peer) != 0, next = false;
+    struct node_slot *s = &node->members.slots[number];
+    const char *listed = listed_peer(node, number);
+    bool differs = listed[0] != 0 && strcmp(listed, node->options.members[number].peer) != 0, next = false;
     if (peer->connected_out) s->dial_ns = node->now_ns;
     if (differs && peer->connected_out) return;
     if (differs && s->said_peer[0] != 0)
@@ -370,16 +370,16 @@ static void dial_in_turns(struct node *node, unsigned slot, const struct transpo
  * directory came back before the change was over. If neither has said hello, a member that stays is dialled rather
  * than a member that leaves, and then the newest: a node whose newest configuration is the joint one must be able to
  * answer the replacement. */
-static const char *address_to_dial(const struct node *node, unsigned slot)
+static const char *address_to_dial(const struct node *node, unsigned number)
 {
     const struct storage_configuration *known = node_configuration_known(node);
-    const char *peer = node->options.members[slot].peer;
-    if (node->members.slots[slot].kind != NODE_SLOT_MEMBER || known == NULL) return peer;
-    if (node->members.slots[slot].dials_listed) peer = listed_peer(node, slot);
+    const char *peer = node->options.members[number].peer;
+    if (node->members.slots[number].kind != NODE_SLOT_MEMBER || known == NULL) return peer;
+    if (node->members.slots[number].dials_listed) peer = listed_peer(node, number);
     if (strcmp(peer, node->options.members[node->options.self].peer) == 0) return "";
-    const struct configuration_member *own = configuration_find(&known->configuration, node->slot_id[slot]);
+    const struct configuration_member *own = configuration_find(&known->configuration, node->slot_id[number]);
     bool leaves = own == NULL || own->role == CONFIGURATION_LEAVING;
-    uint64_t own_hello = node->members.slots[slot].hello_number;
+    uint64_t own_hello = node->members.slots[number].hello_number;
     for (uint32_t i = 0; i < known->configuration.member_count; i++) {
         const struct configuration_member *other = &known->configuration.members[i];
         bool other_leaves = other->role == CONFIGURATION_LEAVING;
@@ -401,11 +401,11 @@ static const char *address_to_dial(const struct node *node, unsigned slot)
 static void acks_note(struct node *node)
 {
     if (!atomic_load_explicit(&node->born, memory_order_relaxed) || !raft_is_leader(node->raft)) return;
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++) {
-        raft_index index = node->slot_id[slot] != 0 ? raft_acked_index(node->raft, node->slot_id[slot]) : 0;
-        if (index <= node->acked[slot]) continue;
-        node->acked[slot] = index;
-        node->acked_term[slot] = raft_term_at(node->raft, index);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        raft_index index = node->slot_id[peer] != 0 ? raft_acked_index(node->raft, node->slot_id[peer]) : 0;
+        if (index <= node->acked[peer]) continue;
+        node->acked[peer] = index;
+        node->acked_term[peer] = raft_term_at(node->raft, index);
     }
 }
 
@@ -422,34 +422,34 @@ static void presence_look(struct node *node)
     for (uint32_t i = 0; i < status.peer_count; i++) {
         unsigned at = node_slot_of(node, status.peers[i].id);
         if (at == RAFT_MEMBERS_MAX || at == node->options.self) continue;
-        struct node_slot *slot = &node->members.slots[at];
+        struct node_slot *number = &node->members.slots[at];
         const char *name = node->options.members[at].name;
         if (status.peers[i].recently_active) {
-            if (slot->lost)
+            if (number->lost)
                 node_log(node, NODE_LOG_INFO, "member %s is back: after_ms=%llu", name,
-                         (unsigned long long)((node->now_ns - slot->silent_since_ns) / NODE_MS));
-            slot->silent_since_ns = 0;
-            slot->lost = false;
-        } else if (slot->silent_since_ns == 0) {
-            slot->silent_since_ns = node->now_ns;
-        } else if (!slot->lost && node->now_ns - slot->silent_since_ns >= NODE_LOST_NS) {
+                         (unsigned long long)((node->now_ns - number->silent_since_ns) / NODE_MS));
+            number->silent_since_ns = 0;
+            number->lost = false;
+        } else if (number->silent_since_ns == 0) {
+            number->silent_since_ns = node->now_ns;
+        } else if (!number->lost && node->now_ns - number->silent_since_ns >= NODE_LOST_NS) {
             struct transport_peer_status peer;
             node->transport->ops->peer_status(node->transport, at, &peer);
             node_log(node, NODE_LOG_WARN, "member %s is lost: %s", name,
                      peer.reason[0] != 0 ? peer.reason : "it is connected, but does not answer");
-            slot->lost = true;
+            number->lost = true;
         }
     }
 }
 
 /* If a member's own addresses differ from the configuration's, write the command that corrects them. False: they
  * agree, or the member's addresses are not known. */
-static bool advise_move(const struct node *node, unsigned slot, char *ret, size_t ret_room)
+static bool advise_move(const struct node *node, unsigned peer, char *ret, size_t ret_room)
 {
-    const struct node_slot *s = &node->members.slots[slot];
+    const struct node_slot *s = &node->members.slots[peer];
     const struct storage_configuration *known = node_configuration_known(node);
-    const struct configuration_member *m = known != NULL && node->slot_id[slot] != 0
-                                               ? configuration_find(&known->configuration, node->slot_id[slot])
+    const struct configuration_member *m = known != NULL && node->slot_id[peer] != 0
+                                               ? configuration_find(&known->configuration, node->slot_id[peer])
                                                : NULL;
     if (m == NULL || s->said_peer[0] == 0) return false;
     bool same_peer = strcmp(m->peer, s->said_peer) == 0;
@@ -467,10 +467,10 @@ static void moves_look(struct node *node)
     char text[sizeof node->members.moved];
     bool leads = atomic_load_explicit(&node->born, memory_order_relaxed) && raft_is_leader(node->raft);
     node->members.moved[0] = 0;
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++) {
-        struct node_slot *s = &node->members.slots[slot];
-        bool is_self = slot == node->options.self;
-        bool advised = (is_self || leads) && advise_move(node, slot, text, sizeof text);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        struct node_slot *s = &node->members.slots[peer];
+        bool is_self = peer == node->options.self;
+        bool advised = (is_self || leads) && advise_move(node, peer, text, sizeof text);
         if (advised && !s->move_advised) node_log(node, NODE_LOG_WARN, "%s", text);
         if (advised && is_self) memcpy(node->members.moved, text, sizeof text);
         s->move_advised = advised;
@@ -485,13 +485,14 @@ void node_members_turn(struct node *node)
     if (m->slots_due) {
         if (node->identity.state == IDENTITY_COMPLETE && known != NULL) slots_fill(node, known);
         m->slots_due = false;
-        for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++) {
-            if (slot == node->options.self) continue;
-            int rc = node->transport->ops->peer_set(node->transport, slot, node->options.members[slot].name,
-                                                    address_to_dial(node, slot));
+        for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
+            if (number == node->options.self) continue;
+            int rc = node->transport->ops->peer_set(node->transport, number, node->options.members[number].name,
+                                                    address_to_dial(node, number));
             if (rc != 0) /* addresses are checked before they enter the log */
                 node_log(node, NODE_LOG_WARN, "member %s cannot be connected to: address=%s: %s",
-                         node->options.members[slot].name, node->options.members[slot].peer, lockstep_error_text(rc));
+                         node->options.members[number].name, node->options.members[number].peer,
+                         lockstep_error_text(rc));
         }
     }
     if (m->hello_due) {
@@ -506,12 +507,13 @@ void node_members_turn(struct node *node)
     node_restarts_look(node);
     presence_look(node);
     moves_look(node);
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++) {
+    for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
         struct transport_peer_status peer;
-        if (slot == node->options.self || m->slots[slot].kind == NODE_SLOT_FREE) continue;
-        node->transport->ops->peer_status(node->transport, slot, &peer);
-        if (m->slots[slot].kind == NODE_SLOT_MEMBER) dial_in_turns(node, slot, &peer);
-        if (m->slots[slot].kind == NODE_SLOT_GUEST && !peer.connected_in && !peer.connected_out) slot_free(node, slot);
+        if (number == node->options.self || m->slots[number].kind == NODE_SLOT_FREE) continue;
+        node->transport->ops->peer_status(node->transport, number, &peer);
+        if (m->slots[number].kind == NODE_SLOT_MEMBER) dial_in_turns(node, number, &peer);
+        if (m->slots[number].kind == NODE_SLOT_GUEST && !peer.connected_in && !peer.connected_out)
+            slot_free(node, number);
         if (peer.refused == LOCKSTEP_EGONE) node_members_gone(node);
         bool refused = peer.refused == LOCKSTEP_ENOTFOUND || peer.refused == LOCKSTEP_EEXIST;
         if (refused && node->identity.state != IDENTITY_COMPLETE)
@@ -594,31 +596,31 @@ static int check_alike(struct node *node, const struct transport_hello *hello, c
 }
 
 /* Note that this slot's member runs at its address, even if another member was dialled there. */
-static void said_hello(struct node *node, unsigned slot)
+static void said_hello(struct node *node, unsigned peer)
 {
     struct node_members *m = &node->members;
-    uint64_t before = m->slots[slot].hello_number;
-    m->slots[slot].hello_number = ++m->hello_count;
+    uint64_t before = m->slots[peer].hello_number;
+    m->slots[peer].hello_number = ++m->hello_count;
     for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++)
-        if (other != slot && m->slots[other].kind == NODE_SLOT_MEMBER && m->slots[other].hello_number >= before &&
-            strcmp(node->options.members[other].peer, node->options.members[slot].peer) == 0)
+        if (other != peer && m->slots[other].kind == NODE_SLOT_MEMBER && m->slots[other].hello_number >= before &&
+            strcmp(node->options.members[other].peer, node->options.members[peer].peer) == 0)
             m->slots_due = true; /* two members share the address: choose again which to dial */
 }
 
 static unsigned slot_named(const struct node *node, enum node_slot_kind kind, const char *name)
 {
-    unsigned slot = 0;
-    while (slot < RAFT_MEMBERS_MAX && (slot == node->options.self || node->members.slots[slot].kind != kind ||
-                                       strcmp(node->options.members[slot].name, name) != 0))
-        slot++;
-    return slot;
+    unsigned peer = 0;
+    while (peer < RAFT_MEMBERS_MAX && (peer == node->options.self || node->members.slots[peer].kind != kind ||
+                                       strcmp(node->options.members[peer].name, name) != 0))
+        peer++;
+    return peer;
 }
 
 /* The slot of the node that said hello on an accepted connection. Before birth no ids are known, so the name counts. */
 static unsigned slot_of_hello(const struct node *node, const struct transport_hello *hello)
 {
-    unsigned slot = node_slot_of(node, hello->member_id);
-    if (slot != RAFT_MEMBERS_MAX || node->identity.state == IDENTITY_COMPLETE) return slot;
+    unsigned peer = node_slot_of(node, hello->member_id);
+    if (peer != RAFT_MEMBERS_MAX || node->identity.state == IDENTITY_COMPLETE) return peer;
     return slot_named(node, NODE_SLOT_LISTED, hello->name);
 }
 
@@ -640,7 +642,7 @@ static int refuse_fresh(struct node *node, const struct transport_hello *hello, 
 
 /* Handle a hello from an unknown node. The node gets a slot if it belongs to a cluster while this node waits to be
  * admitted, or if its configuration is newer than all that this node has: otherwise this node could never catch up. */
-static int welcome_guest(struct node *node, unsigned *slot, const struct transport_hello *hello, char *reason)
+static int welcome_guest(struct node *node, unsigned *peer, const struct transport_hello *hello, char *reason)
 {
     bool complete = node->identity.state == IDENTITY_COMPLETE;
     const struct node_members *m = &node->members;
@@ -658,29 +660,29 @@ static int welcome_guest(struct node *node, unsigned *slot, const struct transpo
                                 hello->name, (unsigned long long)hello->member_id, hello->cluster);
         return refuse_hello(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is not known to the other node yet", hello->name);
     }
-    *slot = node_slot_take(node, NODE_SLOT_GUEST, hello->name, "", hello->address);
-    if (*slot == RAFT_MEMBERS_MAX)
+    *peer = node_slot_take(node, NODE_SLOT_GUEST, hello->name, "", hello->address);
+    if (*peer == RAFT_MEMBERS_MAX)
         return refuse_hello(node, reason, LOCKSTEP_EFULL, "there is no room for %s: the other node knows %d others",
                             hello->name, RAFT_MEMBERS_MAX - 1);
-    node->slot_id[*slot] = hello->member_id;
-    node->members.slots[*slot].guest_index = hello->configuration_index;
-    node->members.slots[*slot].said_cluster_id = hello->cluster_id;
+    node->slot_id[*peer] = hello->member_id;
+    node->members.slots[*peer].guest_index = hello->configuration_index;
+    node->members.slots[*peer].said_cluster_id = hello->cluster_id;
     return 0;
 }
 
-bool node_slot_is_proven(const struct node *node, unsigned slot)
+bool node_slot_is_proven(const struct node *node, unsigned peer)
 {
     return node->identity.state == IDENTITY_COMPLETE &&
-           node->members.slots[slot].said_cluster_id == node_cluster_id(node);
+           node->members.slots[peer].said_cluster_id == node_cluster_id(node);
 }
 
 /* Check a member's start number against the newest known one. Only a hello from the member's own address changes the
  * known number; otherwise any node could use the member's name to make the others refuse the member. A member that
  * runs in an older copy of its directory finds that out itself, from the answers to its hello (node_self_known). */
-static int start_check(struct node *node, unsigned slot, const struct transport_hello *hello, bool dialled,
+static int start_check(struct node *node, unsigned number, const struct transport_hello *hello, bool dialled,
                        char *reason)
 {
-    uint64_t seen = node->boot_seen[slot];
+    uint64_t seen = node->boot_seen[number];
     struct transport_peer_status peer;
     if (hello->boot == 0 || hello->boot == seen) return 0; /* 0: the node has no log yet and promises nothing */
     if (boot_counter(hello->boot) <= boot_counter(seen))
@@ -689,10 +691,10 @@ static int start_check(struct node *node, unsigned slot, const struct transport_
             "%s runs in an older copy of its directory: it says start %llu, and another start %llu was met",
             hello->name, (unsigned long long)boot_counter(hello->boot), (unsigned long long)boot_counter(seen));
     if (dialled) {
-        node->boot_seen[slot] = hello->boot;
+        node->boot_seen[number] = hello->boot;
         return 0;
     }
-    node->transport->ops->peer_status(node->transport, slot, &peer);
+    node->transport->ops->peer_status(node->transport, number, &peer);
     if (!peer.connected_out || seen == 0) return 0;
     return refuse_hello(
         node, reason, LOCKSTEP_EUNAVAILABLE,
@@ -701,32 +703,32 @@ static int start_check(struct node *node, unsigned slot, const struct transport_
         hello->name, (unsigned long long)boot_counter(seen), (unsigned long long)boot_counter(hello->boot));
 }
 
-int node_hello_check(void *context, unsigned *slot, const struct transport_hello *hello,
+int node_hello_check(void *context, unsigned *peer, const struct transport_hello *hello,
                      char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     struct node *node = context;
     const struct node_options *o = &node->options;
-    bool dialled = *slot != RAFT_MEMBERS_MAX; /* we dialled the address that the configuration or the operator gave */
+    bool dialled = *peer != RAFT_MEMBERS_MAX; /* we dialled the address that the configuration or the operator gave */
     node_birth_hello(node, hello);
     int rc = check_alike(node, hello, reason);
     if (rc != 0) return rc;
-    if (!dialled) *slot = slot_of_hello(node, hello);
-    if (*slot == RAFT_MEMBERS_MAX || *slot == o->self) {
+    if (!dialled) *peer = slot_of_hello(node, hello);
+    if (*peer == RAFT_MEMBERS_MAX || *peer == o->self) {
         if (strcmp(hello->name, o->members[o->self].name) == 0 && hello->cluster_id == 0 &&
             node->identity.state != IDENTITY_COMPLETE)
             return refuse_hello(node, reason, LOCKSTEP_EFOREIGN,
                                 "two nodes call themselves %s; start each with its own --node", hello->name);
-        *slot = RAFT_MEMBERS_MAX;
-        return welcome_guest(node, slot, hello, reason);
+        *peer = RAFT_MEMBERS_MAX;
+        return welcome_guest(node, peer, hello, reason);
     }
-    struct node_slot *s = &node->members.slots[*slot];
-    if (!dialled && hello->cluster_id == 0 && node_slot_is_proven(node, *slot))
+    struct node_slot *s = &node->members.slots[*peer];
+    if (!dialled && hello->cluster_id == 0 && node_slot_is_proven(node, *peer))
         return refuse_hello(
             node, reason, LOCKSTEP_EFOREIGN,
             "%s has lost its record of the cluster: its directory is an old copy, or another node has its id",
             hello->name);
-    if (dialled && s->kind == NODE_SLOT_JOINING) node->slot_id[*slot] = hello->member_id;
-    raft_member known = node->slot_id[*slot];
+    if (dialled && s->kind == NODE_SLOT_JOINING) node->slot_id[*peer] = hello->member_id;
+    raft_member known = node->slot_id[*peer];
     unsigned there = node_slot_of(node, hello->member_id);
     if (dialled) {
         s->hello_cluster_id = hello->cluster_id;
@@ -740,7 +742,7 @@ int node_hello_check(void *context, unsigned *slot, const struct transport_hello
             "%s has the directory of member %016llx, the cluster knows it as %016llx; start it with its "
             "own directory, or with an empty one and run member replace",
             hello->name, (unsigned long long)hello->member_id, (unsigned long long)known);
-    if (is_judged) rc = start_check(node, *slot, hello, dialled, reason);
+    if (is_judged) rc = start_check(node, *peer, hello, dialled, reason);
     if (rc == 0 && is_judged) {
         memcpy(s->said_client, hello->client, sizeof s->said_client);
         memcpy(s->said_peer, hello->address, sizeof s->said_peer);
@@ -755,13 +757,13 @@ int node_hello_check(void *context, unsigned *slot, const struct transport_hello
 void node_peer_known(void *context, const struct transport_hello *hello, struct transport_known *ret)
 {
     struct node *node = context;
-    unsigned slot = node_slot_of(node, hello->member_id);
-    if (slot == RAFT_MEMBERS_MAX || node->identity.state != IDENTITY_COMPLETE ||
+    unsigned peer = node_slot_of(node, hello->member_id);
+    if (peer == RAFT_MEMBERS_MAX || node->identity.state != IDENTITY_COMPLETE ||
         hello->cluster_id != node_cluster_id(node))
         return;
-    *ret = (struct transport_known){.boot = node->boot_seen[slot],
-                                    .index = node->acked[slot],
-                                    .term = node->acked_term[slot],
+    *ret = (struct transport_known){.boot = node->boot_seen[peer],
+                                    .index = node->acked[peer],
+                                    .term = node->acked_term[peer],
                                     .from = node->identity.member_id};
 }
 
@@ -832,10 +834,10 @@ static void warn_of_differences(const struct node *node, struct node_status *ret
     const struct configuration *known = &node_configuration_known(node)->configuration;
     for (uint32_t i = 0; i < known->member_count; i++) {
         const struct configuration_member *m = &known->members[i];
-        unsigned slot = node_slot_of(node, m->id);
+        unsigned peer = node_slot_of(node, m->id);
         char move[NODE_WHY_BYTES_MAX];
         uint32_t k = 0;
-        if (slot != RAFT_MEMBERS_MAX && advise_move(node, slot, move, sizeof move)) {
+        if (peer != RAFT_MEMBERS_MAX && advise_move(node, peer, move, sizeof move)) {
             warn(ret, "%s", move);
             continue;
         }
@@ -870,12 +872,12 @@ static void warn_of_log_time(struct node *node, struct node_status *ret)
 }
 
 /* Add what only the leader knows about a peer. */
-static void peer_status(struct node_status *ret, unsigned slot, uint32_t peer)
+static void peer_status(struct node_status *ret, unsigned number, uint32_t peer)
 {
-    ret->members[slot].match = ret->raft.peers[peer].match;
-    if (ret->raft.peers[peer].state != RAFT_PROGRESS_SNAPSHOT || ret->members[slot].note[0] != 0) return;
+    ret->members[number].match = ret->raft.peers[peer].match;
+    if (ret->raft.peers[peer].state != RAFT_PROGRESS_SNAPSHOT || ret->members[number].note[0] != 0) return;
     snprintf(
-        ret->members[slot].note, sizeof ret->members[slot].note,
+        ret->members[number].note, sizeof ret->members[number].note,
         "is behind the log, which begins at block %llu: it is brought the snapshot of block %llu, %llu of %llu bytes",
         (unsigned long long)ret->raft.base_index + 1, (unsigned long long)ret->raft.peers[peer].install_index,
         (unsigned long long)ret->raft.peers[peer].install_offset,
@@ -895,9 +897,9 @@ static bool hears_majority(const struct node *node, const struct configuration *
             (after ? role == CONFIGURATION_INCOMING : role == CONFIGURATION_OUTGOING || role == CONFIGURATION_LEAVING);
         if (!votes) continue;
         voters++;
-        unsigned slot = node_slot_of(node, c->members[i].id);
+        unsigned number = node_slot_of(node, c->members[i].id);
         bool self = c->members[i].id == node->identity.member_id;
-        if (!self && slot < RAFT_MEMBERS_MAX) node->transport->ops->peer_status(node->transport, slot, &peer);
+        if (!self && number < RAFT_MEMBERS_MAX) node->transport->ops->peer_status(node->transport, number, &peer);
         heard += self || (peer.connected_in && peer.connected_out && peer.member_id == c->members[i].id);
     }
     return heard > voters / 2;
@@ -933,39 +935,40 @@ void node_members_status(struct node *node, struct node_status *ret)
 {
     const struct node_options *o = &node->options;
     const struct storage_configuration *newest = node_configuration(node);
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++) {
+    for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
         struct transport_peer_status peer;
-        if (o->members[slot].name[0] == 0) continue;
-        ret->members[slot].id = node->slot_id[slot];
-        ret->members[slot].joining = node->members.slots[slot].kind == NODE_SLOT_JOINING;
+        if (o->members[number].name[0] == 0) continue;
+        ret->members[number].id = node->slot_id[number];
+        ret->members[number].joining = node->members.slots[number].kind == NODE_SLOT_JOINING;
         const struct configuration_member *member =
-            newest != NULL && node->slot_id[slot] != 0 ? configuration_find(&newest->configuration, node->slot_id[slot])
-                                                       : NULL;
+            newest != NULL && node->slot_id[number] != 0
+                ? configuration_find(&newest->configuration, node->slot_id[number])
+                : NULL;
         if (member != NULL) {
-            ret->members[slot].role = member->role;
-            ret->members[slot].priority = member->priority;
-            ret->members[slot].voter = member->role != CONFIGURATION_LEARNER;
+            ret->members[number].role = member->role;
+            ret->members[number].priority = member->priority;
+            ret->members[number].voter = member->role != CONFIGURATION_LEARNER;
         }
-        if (slot == o->self) {
-            ret->members[slot].connected = true;
-            ret->members[slot].match = ret->raft.durable_index;
+        if (number == o->self) {
+            ret->members[number].connected = true;
+            ret->members[number].match = ret->raft.durable_index;
             continue;
         }
-        node->transport->ops->peer_status(node->transport, slot, &peer);
-        ret->members[slot].connected = peer.connected_in && peer.connected_out;
-        ret->members[slot].shared_memory = peer.shared_memory;
-        ret->members[slot].lag_bytes = peer.lag_bytes;
-        ret->members[slot].lapped = peer.lapped;
-        ret->members[slot].bells = peer.bells;
-        ret->members[slot].bells_spared = peer.bells_spared;
-        if (node->members.slots[slot].far_term > ret->raft.term) /* R12 */
-            snprintf(ret->members[slot].note, sizeof ret->members[slot].note,
+        node->transport->ops->peer_status(node->transport, number, &peer);
+        ret->members[number].connected = peer.connected_in && peer.connected_out;
+        ret->members[number].shared_memory = peer.shared_memory;
+        ret->members[number].lag_bytes = peer.lag_bytes;
+        ret->members[number].lapped = peer.lapped;
+        ret->members[number].bells = peer.bells;
+        ret->members[number].bells_spared = peer.bells_spared;
+        if (node->members.slots[number].far_term > ret->raft.term) /* R12 */
+            snprintf(ret->members[number].note, sizeof ret->members[number].note,
                      "a message in its name was refused: its term %llu is too far above this node's",
-                     (unsigned long long)node->members.slots[slot].far_term);
+                     (unsigned long long)node->members.slots[number].far_term);
         else
-            snprintf(ret->members[slot].note, sizeof ret->members[slot].note, "%s", peer.reason);
+            snprintf(ret->members[number].note, sizeof ret->members[number].note, "%s", peer.reason);
         for (uint32_t i = 0; i < ret->raft.peer_count; i++)
-            if (ret->raft.peers[i].id == node->slot_id[slot]) peer_status(ret, slot, i);
+            if (ret->raft.peers[i].id == node->slot_id[number]) peer_status(ret, number, i);
     }
     if (node->transport->ops->observers != NULL) node->transport->ops->observers(node->transport, &ret->observers);
     if (node->birth.waits[0] != 0) warn(ret, "%s", node->birth.waits);

@@ -2,7 +2,7 @@
 /* node.c - a node: opens and closes its parts, runs its turn, performs the core's effects, reports the status.
  * Thread: loop, except node_work().
  *
- *   peers' frames ─┐                        ┌─> sends, straight from the ring
+ *   peers' messages ─┐                        ┌─> sends, straight from the ring
  *   completions ───┼─> raft_step ─ raft_take ┼─> persist: journal ──> PERSISTED
  *   time, reads ───┘                        ├─> commit: log thread, machine ──> answers
  *   proposals ──> open block ── seal ──────┘
@@ -44,8 +44,8 @@ void node_fail(struct node *node, int error, const char *format, ...)
 
 unsigned node_slot_of(const struct node *node, raft_member id)
 {
-    for (unsigned slot = 0; id != 0 && slot < RAFT_MEMBERS_MAX; slot++)
-        if (node->slot_id[slot] == id) return slot;
+    for (unsigned peer = 0; id != 0 && peer < RAFT_MEMBERS_MAX; peer++)
+        if (node->slot_id[peer] == id) return peer;
     return RAFT_MEMBERS_MAX;
 }
 
@@ -59,25 +59,25 @@ static void storage_wake(void *context, enum storage_part part)
     node->env.wake(node->env.context, parts[part]);
 }
 
-static void host_wake_loop(void *context)
+static void runner_wake_loop(void *context)
 {
     struct node *node = context;
     node->env.wake(node->env.context, NODE_LOOP);
 }
 
-static void host_wake_machine(void *context)
+static void runner_wake_machine(void *context)
 {
     struct node *node = context;
     node->env.wake(node->env.context, NODE_MACHINE);
 }
 
-static void host_wake_snapshots(void *context)
+static void runner_wake_snapshots(void *context)
 {
     struct node *node = context;
     node->env.wake(node->env.context, NODE_SNAPSHOTS);
 }
 
-static void node_host_log(void *context, const char *line)
+static void node_runner_log(void *context, const char *line)
 {
     struct node *node = context;
     node->env.log(node->env.context, NODE_LOG_INFO, "machine", line);
@@ -180,7 +180,7 @@ void node_storage_options(struct node *node, struct storage_options *ret)
 }
 
 int node_machine_open(struct node *node, struct storage *storage, raft_index start_index,
-                      struct lockstep_reader *restore, struct host **ret)
+                      struct lockstep_reader *restore, struct runner **ret)
 {
     const struct node_options *o = &node->options;
     const struct configuration *first = &node->identity.birth.configuration;
@@ -188,7 +188,7 @@ int node_machine_open(struct node *node, struct storage *storage, raft_index sta
                                              .sessions_max = first->sessions_max,
                                              .replies_bytes = first->session_replies_bytes,
                                              .expiry_ns = first->session_expiry_ms * NODE_MS};
-    const struct host_options options = {
+    const struct runner_options options = {
         .plugin = o->plugin,
         .storage = storage,
         .start_index = start_index,
@@ -198,17 +198,17 @@ int node_machine_open(struct node *node, struct storage *storage, raft_index sta
             (uint32_t)(o->ring_bytes / 8 < MACHINE_BATCH_BYTES ? o->ring_bytes / 8 : MACHINE_BATCH_BYTES),
         .sessions = node->sessions,
         .cluster_id = first->cluster_id,
-        .wake_loop = host_wake_loop,
-        .wake_machine = host_wake_machine,
-        .wake_snapshots = host_wake_snapshots,
+        .wake_loop = runner_wake_loop,
+        .wake_machine = runner_wake_machine,
+        .wake_snapshots = runner_wake_snapshots,
         .snapshot_after_bytes = o->snapshot_after_bytes,
         .log_bytes_max = o->map_bytes / NODE_MAP_PER_LOG,
         .snapshot_age_ns = o->snapshot_age_ns,
         .restore = restore,
-        .log = node_host_log,
+        .log = node_runner_log,
         .context = node,
     };
-    return host_open(&options, ret);
+    return runner_open(&options, ret);
 }
 
 int node_come_alive(struct node *node, char *why, size_t why_room)
@@ -248,7 +248,7 @@ int node_come_alive(struct node *node, char *why, size_t why_room)
     struct lockstep_reader *restore = NULL;
     if (recovered.snapshot.base.index != 0)
         restore = node_snapshot_reader(node->snapshot_reader, STORAGE_SNAPSHOT_NEWEST);
-    rc = node_machine_open(node, node->storage, recovered.base.index + 1, restore, &node->host);
+    rc = node_machine_open(node, node->storage, recovered.base.index + 1, restore, &node->runner);
     node_snapshot_reader_close(restore);
     if (rc != 0 && recovered.snapshot.base.index != 0) {
         snprintf(
@@ -272,8 +272,8 @@ int node_come_alive(struct node *node, char *why, size_t why_room)
         return rc;
     }
     node->proposals.answered = node->proposals.next = recovered.last.next_position;
-    host_answer_from(node->host, UINT64_MAX);
-    host_commit(node->host, recovered.commit);
+    runner_answer_from(node->runner, UINT64_MAX);
+    runner_commit(node->runner, recovered.commit);
     storage_commit(node->storage, recovered.commit);
     ring_commit(node->ring, recovered.commit);
     node_ring_follow_raft(node, 0);
@@ -375,9 +375,9 @@ void node_close(struct node *node)
     node_repair_close(node);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) free(node->loads[i].buffer);
     node_blocks_close(node);
-    if (node->install.state != NULL) host_state_free(node->host, node->install.state);
+    if (node->install.state != NULL) runner_state_free(node->runner, node->install.state);
     free(node->look.piece);
-    host_close(node->host);
+    runner_close(node->runner);
     storage_close(node->storage);
     free(node->raft_memory);
     identity_close(node->directory);
@@ -454,12 +454,12 @@ static void leader_changed(struct node *node, const struct raft_effects *effects
     if (effects->role == RAFT_CANDIDATE) node->counters.elections++;
     bool other = effects->leader != node->leader;
     if (other) {
-        unsigned slot = node_slot_of(node, effects->leader), before = node_slot_of(node, node->leader);
+        unsigned peer = node_slot_of(node, effects->leader), before = node_slot_of(node, node->leader);
         char why[NODE_WHY_BYTES_MAX] = "";
         if (before < RAFT_MEMBERS_MAX)
             snprintf(why, sizeof why, ": %s %s", o->members[before].name, leader_end(node, effects));
         node_log(node, NODE_LOG_INFO, "leader: term=%llu leader=%s%s", (unsigned long long)effects->term,
-                 slot < RAFT_MEMBERS_MAX ? o->members[slot].name : "none", why);
+                 peer < RAFT_MEMBERS_MAX ? o->members[peer].name : "none", why);
         node->leader_hung_up = false;
     }
     node->leader = effects->leader;
@@ -493,7 +493,7 @@ void node_take_and_perform(struct node *node)
         node->disk.asked_seq = fx->persist_seq;
     }
     storage_commit(node->storage, fx->commit);
-    host_commit(node->host, fx->commit);
+    runner_commit(node->runner, fx->commit);
     ring_commit(node->ring, fx->commit);
     node_configurations_commit(node, fx->commit);
     if (fx->role_changed) leader_changed(node, fx);
@@ -545,11 +545,11 @@ static void step_completions(struct node *node)
  * turn, so that peers and timers are served in time. */
 static void answers(struct node *node)
 {
-    struct host_answer answer;
+    struct runner_answer answer;
     size_t bytes = 0;
-    while (bytes < NODE_ANSWERS_BYTES_MAX && host_answer_next(node->host, &answer)) {
+    while (bytes < NODE_ANSWERS_BYTES_MAX && runner_answer_next(node->runner, &answer)) {
         bytes += NODE_ANSWER_BYTES_MIN + answer.reply_bytes;
-        if (answer.type == HOST_ANSWER_APPLIED)
+        if (answer.type == RUNNER_ANSWER_APPLIED)
             node_proposals_answer(node, &answer);
         else
             node_reads_answer(node, &answer);
@@ -602,8 +602,8 @@ static void holds_look(struct node *node)
                                      [NODE_HOLDER_MACHINE] = ring_pinned(node->ring, RING_PIN_MACHINE),
                                      [NODE_HOLDER_LOG] = ring_pinned(node->ring, RING_PIN_LOG),
                                      [NODE_HOLDER_PEERS] = UINT64_MAX};
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++) {
-        ring_pos pos = ring_pinned(node->ring, RING_PIN_PEER + slot);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        ring_pos pos = ring_pinned(node->ring, RING_PIN_PEER + peer);
         if (pos < lowest[NODE_HOLDER_PEERS]) lowest[NODE_HOLDER_PEERS] = pos;
     }
     for (unsigned i = 0; i < NODE_HOLDERS; i++) {
@@ -648,19 +648,19 @@ static void alive_turn(struct node *node)
     promise_turn(node);
     storage_reclaim(node->storage);
     holds_look(node);
-    struct host_status host;
-    host_status_read(node->host, &host);
-    parked_turn(node, host.parked);
-    if (host.error == LOCKSTEP_ECORRUPT)
-        node_fail(node, host.error,
+    struct runner_status runner;
+    runner_status_read(node->runner, &runner);
+    parked_turn(node, runner.parked);
+    if (runner.error == LOCKSTEP_ECORRUPT)
+        node_fail(node, runner.error,
                   "%s: block %llu of the log is damaged, machine %s cannot go on behind it; start the node again: it "
                   "gets the block back from the others; and look at its disk",
-                  node->options.data_directory, (unsigned long long)host.error_index, node->options.plugin->name);
-    else if (host.error != 0)
-        node_fail(node, host.error, "machine %s stopped at index %llu, position %llu: %s", node->options.plugin->name,
-                  (unsigned long long)host.error_index, (unsigned long long)host.error_position,
-                  host.error == LOCKSTEP_EINVAL ? "it said FATAL; this replica cannot go on, the others can"
-                                                : lockstep_error_text(host.error));
+                  node->options.data_directory, (unsigned long long)runner.error_index, node->options.plugin->name);
+    else if (runner.error != 0)
+        node_fail(node, runner.error, "machine %s stopped at index %llu, position %llu: %s", node->options.plugin->name,
+                  (unsigned long long)runner.error_index, (unsigned long long)runner.error_position,
+                  runner.error == LOCKSTEP_EINVAL ? "it said FATAL; this replica cannot go on, the others can"
+                                                  : lockstep_error_text(runner.error));
 }
 
 void node_drain(struct node *node)
@@ -716,7 +716,7 @@ uint64_t node_work(struct node *node, enum node_thread part)
     switch (part) {
     case NODE_JOURNAL: return storage_journal_work(node->storage, node->env.now_ns(node->env.context));
     case NODE_LOG: return storage_log_work(node->storage, node->env.now_ns(node->env.context));
-    case NODE_MACHINE: return host_work(node->host) ? 0 : UINT64_MAX;
+    case NODE_MACHINE: return runner_work(node->runner) ? 0 : UINT64_MAX;
     case NODE_CONTROL: node_control_work(node); return UINT64_MAX;
     case NODE_SNAPSHOTS: return node_snapshots_work(node);
     case NODE_LOOP:
@@ -818,8 +818,8 @@ static const char *why_not_ready(const struct node *node, const struct node_stat
     if (node->stopping) return "draining";
     if (node->disk.why[0] != 0) return node->disk.why;
     if (node->leader == 0) return node->members.moved[0] != 0 ? node->members.moved : "no leader is known";
-    if (status->host.parked) return "the machine is parked at a block it does not know; upgrade this node";
-    if (status->host.applied_index + NODE_READY_LAG_BLOCKS < status->raft.commit) return "catching up";
+    if (status->runner.parked) return "the machine is parked at a block it does not know; upgrade this node";
+    if (status->runner.applied_index + NODE_READY_LAG_BLOCKS < status->raft.commit) return "catching up";
     return NULL;
 }
 
@@ -830,13 +830,13 @@ void node_status_read(struct node *node, struct node_status *ret)
     ret->identity = node->identity;
     ret->counters = node->counters;
     ret->counters.frames_refused = node->frames_refused + node->transport->ops->frames_refused(node->transport);
-    ret->leader_slot = RAFT_MEMBERS_MAX;
+    ret->leader_peer = RAFT_MEMBERS_MAX;
     ret->not_ready = node->failed != 0 ? node->failed_why : node->repair.opening ? node->repair.why : node->birth.waits;
     if (ret->born) {
         raft_status_read(node->raft, &ret->raft);
         storage_status_read(node->storage, &ret->storage);
-        host_status_read(node->host, &ret->host);
-        ret->leader_slot = node_leader(node);
+        runner_status_read(node->runner, &ret->runner);
+        ret->leader_peer = node_leader(node);
         holds_read(node, ret);
         ret->last_term = ring_last(node->ring).term;
         ret->counters.appends_inflight_max = ret->raft.appends_inflight_max;

@@ -20,7 +20,7 @@
 #include "lockstep/errors.h"
 #include "raft/raft.h"
 #include "server/node/node_env.h"
-#include "statemachine/host.h"
+#include "statemachine/runner.h"
 #include "statemachine/plugin.h"
 #include "storage/identity.h"
 #include "storage/storage.h"
@@ -66,7 +66,7 @@ struct node_options {
     uint64_t snapshot_age_ns;
     uint32_t piece_bytes;                  /* size of a piece of a snapshot, for tests; 0 = the default size */
     uint64_t snapshot_look_ns;             /* time between two checks of the newest snapshot, for tests; 0 = one hour */
-    uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in host_options; 0 = 16 MiB */
+    uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in runner_options; 0 = 16 MiB */
     enum durability_level level;
     const struct plugin *plugin;
     const struct disk *disk;
@@ -286,7 +286,7 @@ struct node_status {
     const char *not_ready; /* the reason if ready is false; owned by the node */
     struct raft_status raft;
     struct storage_status storage;
-    struct host_status host;
+    struct runner_status runner;
     struct identity identity;
     struct node_counters counters;
     struct ring_status ring;
@@ -295,7 +295,7 @@ struct node_status {
         uint64_t bytes;
         uint64_t held_ns; /* for how long that byte has been the oldest one */
     } holds[NODE_HOLDERS];
-    unsigned leader_slot;
+    unsigned leader_peer;
     struct {
         raft_member id;         /* 0 = not known yet */
         uint8_t role, priority; /* role: enum configuration_role; 0 = not a member, or not yet */

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* peers.c - handle frames from peers, and send the core's messages.
+/* peers.c - handle messages from peers, and send the core's messages.
  * Thread: loop, except node_control_work, which reads old blocks for lagging peers.
  *   - The blocks of an APPEND are checked one by one (header, body, chain) in the receive buffer. The core then decides, and only
  *     accepted blocks are copied into the ring. So no claim in the ring ever waits for a socket.
  *   - A send refers to blocks by their ring position. Blocks that have left the ring are read from the log by the control thread,
  *     into the peer's load buffer: a page fault there delays no heartbeat.
- *   - A node with a full ring continues to read frames: without room the core drops the blocks and tells the leader so (R10). */
+ *   - A node with a full ring continues to read messages: without room the core drops the blocks and tells the leader so (R10). */
 #include <stdlib.h>
 #include <string.h>
 
@@ -15,22 +15,22 @@ static_assert((int)TRANSPORT_APPEND_BYTES_MAX <= (int)BLOCK_BYTES_MAX, "a load b
 
 /* --- receiving ----------------------------------------------------------------------------------------------- */
 
-static void safety_lost(struct node *node, const struct transport_frame *frame)
+static void safety_lost(struct node *node, const struct transport_message *received)
 {
-    const struct raft_message *message = &frame->message;
+    const struct raft_message *message = &received->raft;
     node_fail(node, LOCKSTEP_ECORRUPT,
               "a message from %s (type %u, term %llu) proves that the group's safety is lost: two leaders in a term "
               "or a committed block contradicted; keep all data directories as they are and find the damaged one",
-              node->options.members[frame->slot].name, message->type, (unsigned long long)message->term);
+              node->options.members[received->peer].name, message->type, (unsigned long long)message->term);
 }
 
 /* Check an APPEND's blocks and list them in node->entries. Returns their count, or -1: a block is invalid, or this
  * node has failed. */
-static int entries_read(struct node *node, const struct transport_frame *frame)
+static int entries_read(struct node *node, const struct transport_message *message)
 {
-    const struct raft_append *append = &frame->message.as.append;
-    const uint8_t *at = frame->body;
-    size_t left = frame->body_bytes;
+    const struct raft_append *append = &message->raft.as.append;
+    const uint8_t *at = message->body;
+    size_t left = message->body_bytes;
     int count = 0;
     struct block_base previous;
     struct ring_slot slot;
@@ -53,12 +53,12 @@ static int entries_read(struct node *node, const struct transport_frame *frame)
         if (count == NODE_ENTRIES_MAX || block_header_read(at, left, &header) != 0 || header.bytes > left) return -1;
         if (header.index != append->previous_index + 1 + (uint64_t)count) return -1;
         if (chained && block_chain_check(&previous, &header) != 0) return -1;
-        if (header.term > frame->message.term || block_body_check(at, &header) != 0) return -1;
+        if (header.term > message->raft.term || block_body_check(at, &header) != 0) return -1;
         /* The core identifies a block by index and term, because only one leader can have made it. Two different
          * blocks with the same index and term prove that safety is lost. */
         if (ring_find(node->ring, header.index, &slot) == 0 && slot.term == header.term &&
             slot.header_crc != header.header_crc) {
-            safety_lost(node, frame);
+            safety_lost(node, message);
             return -1;
         }
         const struct raft_configuration *carried = NULL;
@@ -90,12 +90,12 @@ static void configuration_appended(struct node *node, const uint8_t *block, cons
                   (unsigned long long)header->index);
 }
 
-/* Copy the accepted blocks first..last of the frame into the ring. The core has checked that the ring has room for
+/* Copy the accepted blocks first..last of the message into the ring. The core has checked that the ring has room for
  * them. */
-static void entries_copy(struct node *node, const struct transport_frame *frame, raft_index first, raft_index last)
+static void entries_copy(struct node *node, const struct transport_message *message, raft_index first, raft_index last)
 {
-    const uint8_t *at = frame->body;
-    for (raft_index index = frame->message.as.append.previous_index + 1; index <= last; index++) {
+    const uint8_t *at = message->body;
+    for (raft_index index = message->raft.as.append.previous_index + 1; index <= last; index++) {
         struct block_header header;
         memcpy(&header, at, sizeof header);
         if (index >= first) {
@@ -146,30 +146,30 @@ static uint64_t room_for_append(struct node *node, const struct raft_append *app
 
 /* R12: count a refused term. The log reports it once per peer, and again only after this node has reached the refused
  * term: a flood of forged messages gives one line. */
-static void far_term_refused(struct node *node, const struct transport_frame *frame)
+static void far_term_refused(struct node *node, const struct transport_message *message)
 {
-    struct node_slot *slot = &node->members.slots[frame->slot];
-    raft_term term = frame->message.term, ours = raft_current_term(node->raft);
+    struct node_slot *peer = &node->members.slots[message->peer];
+    raft_term term = message->raft.term, ours = raft_current_term(node->raft);
     node->counters.terms_refused++;
-    if (slot->far_term <= ours)
+    if (peer->far_term <= ours)
         node_log(
             node, NODE_LOG_WARN,
             "a message was refused because its term is too far ahead: from=%s term=%llu our_term=%llu; it is forged or "
             "damaged, unless one of the two nodes was away for very long",
-            node->options.members[frame->slot].name, (unsigned long long)term, (unsigned long long)ours);
-    if (slot->far_term < term) slot->far_term = term;
+            node->options.members[message->peer].name, (unsigned long long)term, (unsigned long long)ours);
+    if (peer->far_term < term) peer->far_term = term;
 }
 
-static void raft_frame(struct node *node, const struct transport_frame *frame)
+static void raft_message(struct node *node, const struct transport_message *received)
 {
-    const struct raft_message *message = &frame->message;
-    if (message->from != frame->member_id || message->to != node->identity.member_id) {
+    const struct raft_message *message = &received->raft;
+    if (message->from != received->member_id || message->to != node->identity.member_id) {
         node->frames_refused++;
         return;
     }
     struct raft_event event = {.type = RAFT_EVENT_MESSAGE, .now_ns = node->now_ns};
     struct raft_result result;
-    if (frame->partial) {
+    if (received->partial) {
         event.type = RAFT_EVENT_CONTACT;
         event.as.contact.from = message->from;
         event.as.contact.term = message->term;
@@ -178,12 +178,12 @@ static void raft_frame(struct node *node, const struct transport_frame *frame)
     }
     int count = 0;
     if (message->type == RAFT_APPEND) {
-        count = entries_read(node, frame);
+        count = entries_read(node, received);
         if (node->failed != 0) return;
         if (count < 0) {
             node->frames_refused++;
             node_log(node, NODE_LOG_WARN, "append refused: damaged or out of chain: from=%s first=%llu",
-                     node->options.members[frame->slot].name,
+                     node->options.members[received->peer].name,
                      (unsigned long long)message->as.append.previous_index + 1);
             return;
         }
@@ -191,48 +191,48 @@ static void raft_frame(struct node *node, const struct transport_frame *frame)
     event.as.message.message = message;
     event.as.message.entries = node->entries;
     event.as.message.entry_count = (uint32_t)count;
-    if (count > 0) event.as.message.room_bytes = room_for_append(node, &message->as.append, frame->body_bytes);
+    if (count > 0) event.as.message.room_bytes = room_for_append(node, &message->as.append, received->body_bytes);
     node_step(node, &event, &result);
     if (result.error == LOCKSTEP_EINVAL) node->frames_refused++;
-    if (result.far_term) far_term_refused(node, frame);
-    if (result.error == LOCKSTEP_EPROTO) safety_lost(node, frame);
-    if (result.accept_first != 0) entries_copy(node, frame, result.accept_first, result.accept_last);
-    if (result.install) node_snapshots_piece(node, message, frame->body, frame->body_bytes);
+    if (result.far_term) far_term_refused(node, received);
+    if (result.error == LOCKSTEP_EPROTO) safety_lost(node, received);
+    if (result.accept_first != 0) entries_copy(node, received, result.accept_first, result.accept_last);
+    if (result.install) node_snapshots_piece(node, message, received->body, received->body_bytes);
 }
 
 /* A peer's connection has ended. If the peer was the leader, the core soon asks the other members about an election.
  * Raft repeats any other message that was lost. */
-static void hangup(struct node *node, const struct transport_frame *frame)
+static void hangup(struct node *node, const struct transport_message *message)
 {
     struct raft_event event = {.type = RAFT_EVENT_HANGUP, .now_ns = node->now_ns};
     struct raft_result result;
-    event.as.hangup.from = frame->member_id;
-    if (frame->member_id == node->leader) node->leader_hung_up = true;
+    event.as.hangup.from = message->member_id;
+    if (message->member_id == node->leader) node->leader_hung_up = true;
     node_step(node, &event, &result);
-    node_forwards_hangup(node, frame->slot);
+    node_forwards_hangup(node, message->peer);
 }
 
-static void frame_handle(struct node *node, const struct transport_frame *frame, bool alive)
+static void peers_dispatch(struct node *node, const struct transport_message *message, bool alive)
 {
-    switch (frame->type) {
-    case FRAME_BIRTH:
-        if (!node->repair.opening) node_birth_frame(node, frame);
+    switch (message->type) {
+    case MESSAGE_BIRTH:
+        if (!node->repair.opening) node_birth_message(node, message);
         break;
-    case FRAME_BLOCK: node_repair_block_frame(node, frame); break;
-    case FRAME_PIECE: node_repair_piece_frame(node, frame); break;
-    case FRAME_RAFT:
-        if (alive) raft_frame(node, frame);
+    case MESSAGE_BLOCK: node_repair_block_message(node, message); break;
+    case MESSAGE_PIECE: node_repair_piece_message(node, message); break;
+    case MESSAGE_RAFT:
+        if (alive) raft_message(node, message);
         break;
-    case FRAME_FORWARD:
-    case FRAME_FORWARD_REPLY:
-        if (alive && !frame->partial) node_forward_frame(node, frame);
+    case MESSAGE_FORWARD:
+    case MESSAGE_FORWARD_REPLY:
+        if (alive && !message->partial) node_forward_message(node, message);
         break;
-    case FRAME_BLOCK_GET:
-    case FRAME_PIECE_GET:
-        if (alive) node_question_frame(node, frame);
+    case MESSAGE_BLOCK_GET:
+    case MESSAGE_PIECE_GET:
+        if (alive) node_question_message(node, message);
         break;
-    case FRAME_HANGUP:
-        if (alive) hangup(node, frame);
+    case MESSAGE_HANGUP:
+        if (alive) hangup(node, message);
         break;
     default: node->frames_refused++;
     }
@@ -240,26 +240,26 @@ static void frame_handle(struct node *node, const struct transport_frame *frame,
 
 void node_peers_receive(struct node *node)
 {
-    struct transport_frame frame;
+    struct transport_message message;
     const struct transport_ops *ops = node->transport->ops;
-    for (int i = 0; i < NODE_FRAMES_A_TURN_MAX; i++) {
+    for (int i = 0; i < NODE_MESSAGES_A_TURN_MAX; i++) {
         bool alive = atomic_load_explicit(&node->born, memory_order_relaxed);
-        /* A step may need a persist. Without room for one, frames wait in the transport. */
+        /* A step may need a persist. Without room for one, messages wait in the transport. */
         if (alive && raft_persist_room(node->raft) < NODE_PERSIST_ROOM_TO_READ) return;
-        if (!ops->next(node->transport, &frame)) return;
-        /* R5: promises made because of a frame count from now. Shared memory may deliver frames that arrived after the
+        if (!ops->next(node->transport, &message)) return;
+        /* R5: promises made because of a message count from now. Shared memory may deliver messages that arrived after the
          * turn began. */
         node->now_ns = node->env.now_ns(node->env.context);
-        /* A node that has not yet proven that it belongs to the cluster may only exchange birth frames. */
-        bool is_free = frame.type == FRAME_BIRTH || frame.type == FRAME_HANGUP;
-        if (!is_free && !node_slot_is_proven(node, frame.slot))
+        /* A node that has not yet proven that it belongs to the cluster may only exchange birth messages. */
+        bool is_free = message.type == MESSAGE_BIRTH || message.type == MESSAGE_HANGUP;
+        if (!is_free && !node_slot_is_proven(node, message.peer))
             node->frames_refused++;
         else
-            frame_handle(node, &frame, alive);
+            peers_dispatch(node, &message, alive);
         ops->consume(node->transport);
         if (node->failed != 0) return;
     }
-    node->env.wake(node->env.context, NODE_LOOP); /* more frames are waiting for the next turn */
+    node->env.wake(node->env.context, NODE_LOOP); /* more messages are waiting for the next turn */
 }
 
 /* --- sending ------------------------------------------------------------------------------------------------- */
@@ -268,12 +268,12 @@ void node_peers_send(struct node *node, const struct raft_effects *effects)
 {
     for (uint32_t i = 0; i < effects->send_count; i++) {
         const struct raft_send *s = &effects->sends[i];
-        struct transport_send send = {.type = FRAME_RAFT, .message = &s->message};
-        send.slot = node_slot_of(node, s->message.to);
-        if (send.slot == RAFT_MEMBERS_MAX) continue; /* the peer is in no configuration of ours */
+        struct transport_send send = {.type = MESSAGE_RAFT, .raft = &s->message};
+        send.peer = node_slot_of(node, s->message.to);
+        if (send.peer == RAFT_MEMBERS_MAX) continue; /* the peer is in no configuration of ours */
         if (s->first != 0) node->counters.appends_sent++;
         if (s->loaded) {
-            struct node_load *load = &node->loads[send.slot];
+            struct node_load *load = &node->loads[send.peer];
             if (load->is_piece)
                 lk_assert(s->message.type == RAFT_INSTALL && s->message.as.install.offset == load->ret_offset);
             else
@@ -329,10 +329,10 @@ void node_peers_send(struct node *node, const struct raft_effects *effects)
 
 /* --- old blocks ---------------------------------------------------------------------------------------------- */
 
-static void load_begin(struct node *node, unsigned slot)
+static void load_begin(struct node *node, unsigned peer)
 {
-    struct node_load *load = &node->loads[slot];
-    if (load->on_its_way && !node->transport->ops->blocks_idle(node->transport, slot)) return;
+    struct node_load *load = &node->loads[peer];
+    if (load->on_its_way && !node->transport->ops->blocks_idle(node->transport, peer)) return;
     load->on_its_way = false;
     if (load->buffer == NULL) {
         load->buffer_bytes = BLOCK_BYTES_MAX;
@@ -345,11 +345,11 @@ static void load_begin(struct node *node, unsigned slot)
 }
 
 /* Tell the core which blocks are ready for this slot's peer. If there are none, the core asks again. */
-static void loaded(struct node *node, unsigned slot, raft_index first, raft_index last, uint64_t bytes)
+static void loaded(struct node *node, unsigned peer, raft_index first, raft_index last, uint64_t bytes)
 {
     struct raft_event event = {.type = RAFT_EVENT_LOADED, .now_ns = node->now_ns};
     struct raft_result result;
-    event.as.loaded.peer = node->slot_id[slot];
+    event.as.loaded.peer = node->slot_id[peer];
     event.as.loaded.first = first;
     event.as.loaded.last = last;
     event.as.loaded.bytes = bytes;
@@ -358,29 +358,29 @@ static void loaded(struct node *node, unsigned slot, raft_index first, raft_inde
 
 /* A request came while an earlier load was being read. Tell the core that neither a piece nor blocks are being loaded,
  * so that it asks again. */
-static void ask_again(struct node *node, unsigned slot)
+static void ask_again(struct node *node, unsigned peer)
 {
     struct raft_event event = {.type = RAFT_EVENT_PIECE, .now_ns = node->now_ns};
     struct raft_result result;
-    node->loads[slot].dropped = false;
-    event.as.piece.peer = node->slot_id[slot];
+    node->loads[peer].dropped = false;
+    event.as.piece.peer = node->slot_id[peer];
     node_step(node, &event, &result);
-    loaded(node, slot, 1, 0, 0);
+    loaded(node, peer, 1, 0, 0);
 }
 
 void node_loads_turn(struct node *node)
 {
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++) {
-        struct node_load *load = &node->loads[slot];
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        struct node_load *load = &node->loads[peer];
         int state = atomic_load_explicit(&load->state, memory_order_acquire); /* pairs with control's release */
-        if (state == NODE_LOAD_WANTED) load_begin(node, slot);
+        if (state == NODE_LOAD_WANTED) load_begin(node, peer);
         if (state != NODE_LOAD_DONE) continue;
         atomic_store_explicit(&load->state, NODE_LOAD_IDLE, memory_order_relaxed);
         if (load->is_piece)
-            node_snapshots_loaded(node, slot);
+            node_snapshots_loaded(node, peer);
         else
-            loaded(node, slot, load->first, load->ret_last, load->ret_bytes);
-        if (load->dropped) ask_again(node, slot);
+            loaded(node, peer, load->first, load->ret_last, load->ret_bytes);
+        if (load->dropped) ask_again(node, peer);
     }
 }
 
@@ -406,8 +406,8 @@ static void load_read(struct node *node, struct node_load *load)
 
 void node_control_work(struct node *node)
 {
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++) {
-        struct node_load *load = &node->loads[slot];
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        struct node_load *load = &node->loads[peer];
         /* acquire: pairs with load_begin()'s release */
         if (atomic_load_explicit(&load->state, memory_order_acquire) != NODE_LOAD_READING) continue;
         if (load->is_piece)

@@ -190,7 +190,7 @@ static void term_begin(struct node *node)
     p->log_ns = ring_last(node->ring).time_ns;
     publish(node, block, BLOCK_TERM, BLOCK_HEADER_BYTES, 0, NULL);
     p->answered = p->next = ring_last(node->ring).next_position;
-    host_answer_from(node->host, p->next);
+    runner_answer_from(node->runner, p->next);
 }
 
 void node_proposals_turn(struct node *node)
@@ -211,7 +211,7 @@ void node_proposals_turn(struct node *node)
     /* M8: log time may advance only if a keep-alive that arrived now would enter the log at once. */
     if (node->stopping || command_room(node, 0) != 0 || !may_seal(node)) return;
     log_time_pass(node);
-    uint64_t session_due_ns = host_session_due_ns(node->host);
+    uint64_t session_due_ns = runner_session_due_ns(node->runner);
     if (p->log_is_late)
         seal(node, BLOCK_TERM);
     else if (session_due_ns <= p->log_ns && ring_last(node->ring).time_ns < session_due_ns)
@@ -270,7 +270,7 @@ void node_proposals_lose(struct node *node)
         ring_abandon(node->ring);
         p->open = NULL;
     }
-    host_answer_from(node->host, UINT64_MAX);
+    runner_answer_from(node->runner, UINT64_MAX);
     while (p->answered != p->next) {
         struct node_outcome outcome = {.error = p->answered < sealed_end ? LOCKSTEP_EUNKNOWN : LOCKSTEP_ENOTLEADER};
         struct node_pending pending = *pending_at(node, p->answered++);
@@ -279,7 +279,7 @@ void node_proposals_lose(struct node *node)
     p->term_block_due = false;
 }
 
-void node_proposals_answer(struct node *node, const struct host_answer *answer)
+void node_proposals_answer(struct node *node, const struct runner_answer *answer)
 {
     struct node_proposals *p = &node->proposals;
     /* the answer belongs to an earlier leadership */

@@ -131,8 +131,8 @@ static struct node_read *read_queue_at(struct node *node, struct node_read_queue
 
 static int ask_machine(struct node *node, const struct node_read *read, const uint8_t *query)
 {
-    if (read->session != 0) return host_outcome(node->host, read->query, read->session, read->seq, read->min_index);
-    return host_query(node->host, read->query, read->entity, read->min_index, query, read->bytes);
+    if (read->session != 0) return runner_outcome(node->runner, read->query, read->session, read->seq, read->min_index);
+    return runner_query(node->runner, read->query, read->entity, read->min_index, query, read->bytes);
 }
 
 /* Run a read whose index is known. If the index is not committed here yet, the read is parked: the machine's mailbox
@@ -392,14 +392,14 @@ uint64_t node_reads_deadline_ns(const struct node *node)
     return r->index_due_ns < r->parked_due_ns ? r->index_due_ns : r->parked_due_ns;
 }
 
-void node_reads_answer(struct node *node, const struct host_answer *answer)
+void node_reads_answer(struct node *node, const struct runner_answer *answer)
 {
     lk_assert(answer->tag < node->options.queries_max);
     lk_assert(node->reads.table[answer->tag].state == NODE_QUERY_RUNNING);
     struct node_answer out = {
         .error = answer->error,
         .code = answer->code,
-        .index = answer->type == HOST_ANSWER_OUTCOME ? answer->first_index : answer->index,
+        .index = answer->type == RUNNER_ANSWER_OUTCOME ? answer->first_index : answer->index,
         .position = answer->first_position,
         .reply = answer->reply,
         .reply_bytes = answer->reply_bytes,

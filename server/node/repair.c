@@ -154,11 +154,11 @@ static void repair_ask(struct node *node, uint8_t type, const void *name, size_t
     struct node_repair *repair = &node->repair;
     repair->due_ns = node->now_ns + NODE_REPAIR_RETRY_NS;
     for (unsigned i = repair->answered ? 0 : 1; i <= RAFT_MEMBERS_MAX; i++) {
-        unsigned slot = (repair->slot + i) % RAFT_MEMBERS_MAX;
-        struct transport_send send = {.slot = slot, .type = type, .body = name, .body_bytes = bytes};
-        if (slot == node->options.self || node->options.members[slot].name[0] == 0) continue;
+        unsigned peer = (repair->peer + i) % RAFT_MEMBERS_MAX;
+        struct transport_send send = {.peer = peer, .type = type, .body = name, .body_bytes = bytes};
+        if (peer == node->options.self || node->options.members[peer].name[0] == 0) continue;
         if (node->transport->ops->send(node->transport, &send) != 0) continue;
-        repair->slot = slot;
+        repair->peer = peer;
         break;
     }
     repair->answered = false;
@@ -182,31 +182,31 @@ static int repair_snapshot_read(struct node *node, struct storage_install_config
     struct storage *storage = builder_storage(node->repair.builder);
     struct storage_reader *reader = NULL;
     struct lockstep_reader *from = NULL;
-    struct host *host = NULL;
-    struct host_state *state = NULL;
+    struct runner *runner = NULL;
+    struct runner_state *state = NULL;
     struct block_base base = held(node).snapshot.base;
     struct configuration read;
     int rc = storage_reader_open(storage, &reader);
-    if (rc == 0) rc = node_machine_open(node, storage, 1, NULL, &host);
+    if (rc == 0) rc = node_machine_open(node, storage, 1, NULL, &runner);
     if (rc == 0) from = node_snapshot_reader(reader, STORAGE_SNAPSHOT_INCOMING);
     if (rc == 0 && from == NULL) rc = LOCKSTEP_ENOMEM;
     snprintf(why, why_room, "%s", lockstep_error_text(rc));
-    if (rc == 0) rc = host_state_read(host, from, &state, why, why_room);
+    if (rc == 0) rc = runner_state_read(runner, from, &state, why, why_room);
     if (rc == 0 && !node_state_is_of(state, &base)) {
         snprintf(why, why_room, "it is not what its sender says that it is");
         rc = LOCKSTEP_ECORRUPT;
     }
     if (rc == 0) {
-        const struct host_configuration *configuration = host_state_configuration(state);
+        const struct runner_configuration *configuration = runner_state_configuration(state);
         *ret = (struct storage_install_configuration){.index = configuration->index};
         if (configuration->index != 0) {
             rc = configuration_read(configuration->bytes, configuration->count, &read);
             if (rc == 0) memcpy(ret->bytes, configuration->bytes, ret->count = configuration->count);
         }
     }
-    host_state_free(host, state);
+    runner_state_free(runner, state);
     node_snapshot_reader_close(from);
-    host_close(host);
+    runner_close(runner);
     storage_reader_close(reader);
     return rc;
 }
@@ -254,25 +254,25 @@ static void snapshot_turn(struct node *node)
         name.checksum = part.snapshot.checksum;
         name.offset = part.offset;
     }
-    repair_ask(node, FRAME_PIECE_GET, &name, sizeof name);
+    repair_ask(node, MESSAGE_PIECE_GET, &name, sizeof name);
 }
 
-void node_repair_piece_frame(struct node *node, const struct transport_frame *frame)
+void node_repair_piece_message(struct node *node, const struct transport_message *message)
 {
     struct node_repair *repair = &node->repair;
     struct node_piece_head head;
-    if (repair->builder == NULL || frame->partial || node->failed != 0) return;
-    if (frame->body_bytes < sizeof head) goto refuse;
-    memcpy(&head, frame->body, sizeof head);
+    if (repair->builder == NULL || message->partial || node->failed != 0) return;
+    if (message->body_bytes < sizeof head) goto refuse;
+    memcpy(&head, message->body, sizeof head);
     struct storage_snapshot is = snapshot_from_bytes(&head.is);
-    const uint8_t *bytes = frame->body + sizeof head;
-    size_t count = frame->body_bytes - sizeof head;
+    const uint8_t *bytes = message->body + sizeof head;
+    size_t count = message->body_bytes - sizeof head;
     if (count == 0) {
         snprintf(
             repair->why, sizeof repair->why,
             "the snapshot in %.512s is damaged, and %s has none yet that reaches block %" PRIu64
             "; if no member gets one, give the node an empty directory and run member replace, or restore a backup",
-            node->options.data_directory, node->options.members[frame->slot].name, repair->needed);
+            node->options.data_directory, node->options.members[message->peer].name, repair->needed);
         return;
     }
     struct storage_incoming part = held(node);
@@ -296,7 +296,7 @@ void node_repair_piece_frame(struct node *node, const struct transport_frame *fr
     snprintf(repair->why, sizeof repair->why,
              "the snapshot in %.512s is damaged: this node neither votes nor leads until %s has given it another one, "
              "%" PRIu64 " of %" PRIu64 " bytes have come",
-             node->options.data_directory, node->options.members[frame->slot].name, head.offset + count, is.bytes);
+             node->options.data_directory, node->options.members[message->peer].name, head.offset + count, is.bytes);
     return;
 refuse:
     node->frames_refused++;
@@ -314,7 +314,7 @@ void node_repair_turn(struct node *node)
     else if (!next_name(repair, &name))
         open_again(node);
     else if (node->now_ns >= repair->due_ns)
-        repair_ask(node, FRAME_BLOCK_GET, &name, sizeof name);
+        repair_ask(node, MESSAGE_BLOCK_GET, &name, sizeof name);
 }
 
 static int add_patch(struct node_repair *repair, const uint8_t *block, const struct block_header *header)
@@ -334,23 +334,23 @@ static int add_patch(struct node_repair *repair, const uint8_t *block, const str
     return 0;
 }
 
-void node_repair_block_frame(struct node *node, const struct transport_frame *frame)
+void node_repair_block_message(struct node *node, const struct transport_message *message)
 {
     struct node_repair *repair = &node->repair;
     struct node_block_name name, wanted;
     struct block_header header;
-    if (!repair->opening || frame->partial) return;
-    if (frame->body_bytes < sizeof name) goto refuse;
-    memcpy(&name, frame->body, sizeof name);
-    const uint8_t *block = frame->body + sizeof name;
-    size_t bytes = frame->body_bytes - sizeof name;
+    if (!repair->opening || message->partial) return;
+    if (message->body_bytes < sizeof name) goto refuse;
+    memcpy(&name, message->body, sizeof name);
+    const uint8_t *block = message->body + sizeof name;
+    size_t bytes = message->body_bytes - sizeof name;
     /* Ignore the second answer to a request that was repeated. */
     if (!next_name(repair, &wanted) || memcmp(&name, &wanted, sizeof name) != 0) return;
     if (bytes == 0) {
         snprintf(repair->why, sizeof repair->why,
                  "block %" PRIu64 " in %.512s is damaged and %s does not have it any more; if none has, give the node "
                  "an empty directory and run member replace",
-                 name.index, node->options.data_directory, node->options.members[frame->slot].name);
+                 name.index, node->options.data_directory, node->options.members[message->peer].name);
         return;
     }
     if (block_header_read(block, bytes, &header) != 0 || header.bytes != bytes || header.index != name.index ||

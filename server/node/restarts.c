@@ -30,15 +30,15 @@
 
 /* The id of a node that is connected under this member's name, but has another id and no record of the cluster. 0 =
  * there is no such node. */
-static raft_member newcomer(const struct node *node, unsigned slot)
+static raft_member newcomer(const struct node *node, unsigned number)
 {
     struct transport_peer_status peer;
-    const struct node_slot *s = &node->members.slots[slot];
+    const struct node_slot *s = &node->members.slots[number];
     /* The slot of a node that is being admitted has the id of its last hello. The learner's id is in node->change. */
-    raft_member known = s->kind == NODE_SLOT_JOINING ? node->change.id : node->slot_id[slot];
-    if (slot == node->options.self || s->hello_cluster_id != 0) return 0;
+    raft_member known = s->kind == NODE_SLOT_JOINING ? node->change.id : node->slot_id[number];
+    if (number == node->options.self || s->hello_cluster_id != 0) return 0;
     if (s->kind != NODE_SLOT_MEMBER && s->kind != NODE_SLOT_JOINING) return 0;
-    node->transport->ops->peer_status(node->transport, slot, &peer);
+    node->transport->ops->peer_status(node->transport, number, &peer);
     bool other = peer.member_id != 0 && peer.member_id != known;
     return other && (peer.connected_in || peer.connected_out) ? peer.member_id : 0;
 }
@@ -68,11 +68,11 @@ static bool restart_is_heard(const struct raft_status *status, raft_member id)
 /* Whether a node without a record of the cluster asks under this name. */
 static bool asks(const struct node *node, const char *name)
 {
-    unsigned slot = 0;
-    while (slot < RAFT_MEMBERS_MAX &&
-           (strcmp(node->options.members[slot].name, name) != 0 || newcomer(node, slot) == 0))
-        slot++;
-    return slot < RAFT_MEMBERS_MAX;
+    unsigned peer = 0;
+    while (peer < RAFT_MEMBERS_MAX &&
+           (strcmp(node->options.members[peer].name, name) != 0 || newcomer(node, peer) == 0))
+        peer++;
+    return peer < RAFT_MEMBERS_MAX;
 }
 
 /* The other member with the same name; NULL = there is none. */

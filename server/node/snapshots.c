@@ -85,17 +85,17 @@ static int write_pieces(struct lockstep_writer *writer, const void *bytes, size_
 static void install_take(struct node *node)
 {
     struct block_base base;
-    if (!host_snapshot_ready(node->host, &base)) return;
+    if (!runner_snapshot_ready(node->runner, &base)) return;
     struct piece_writer writer = {.face = {.size = sizeof writer.face, .write = write_pieces},
                                   .node = node,
                                   .since_ns = node->env.now_ns(node->env.context)};
     int rc = storage_snapshot_begin(node->storage, &base);
     if (rc == 0) {
-        rc = host_snapshot_write(node->host, &writer.face);
+        rc = runner_snapshot_write(node->runner, &writer.face);
         int error = storage_snapshot_end(node->storage, rc == 0);
         if (rc == 0) rc = error;
     }
-    host_snapshot_done(node->host);
+    runner_snapshot_done(node->runner);
     if (rc != 0 && !writer.stopped)
         node_log(node, NODE_LOG_WARN, "snapshot given up: index=%llu: %s; the log is kept and the next one is tried",
                  (unsigned long long)base.index, lockstep_error_text(rc));
@@ -121,13 +121,13 @@ size_t node_snapshot_piece(struct node *node, const struct raft_piece *held, voi
     return rc == 0 ? count : 0; /* 0 also if the snapshot is damaged: heal_turn() has a new one taken */
 }
 
-void node_snapshots_loaded(struct node *node, unsigned slot)
+void node_snapshots_loaded(struct node *node, unsigned peer)
 {
-    const struct node_load *load = &node->loads[slot];
+    const struct node_load *load = &node->loads[peer];
     const struct storage_snapshot *is = &load->ret_snapshot;
     struct raft_event event = {.type = RAFT_EVENT_PIECE, .now_ns = node->now_ns};
     struct raft_result result;
-    event.as.piece.peer = node->slot_id[slot];
+    event.as.piece.peer = node->slot_id[peer];
     event.as.piece.offset = load->ret_offset;
     event.as.piece.bytes = load->ret_bytes;
     event.as.piece.snapshot = (struct raft_snapshot){.index = is->base.index,
@@ -232,7 +232,7 @@ static void install_read(struct node *node)
     install->error = LOCKSTEP_ENOMEM;
     snprintf(install->why, sizeof install->why, "%s", lockstep_error_text(LOCKSTEP_ENOMEM));
     if (reader != NULL)
-        install->error = host_state_read(node->host, reader, &install->state, install->why, sizeof install->why);
+        install->error = runner_state_read(node->runner, reader, &install->state, install->why, sizeof install->why);
     node_snapshot_reader_close(reader);
     install_step_set(node, NODE_INSTALL_READ);
     node->env.wake(node->env.context, NODE_LOOP);
@@ -240,7 +240,7 @@ static void install_read(struct node *node)
 
 static void install_give_up(struct node *node)
 {
-    host_state_free(node->host, node->install.state);
+    runner_state_free(node->runner, node->install.state);
     node->install.state = NULL;
     storage_install_drop(node->storage);
     install_step_set(node, NODE_INSTALL_NONE);
@@ -249,18 +249,18 @@ static void install_give_up(struct node *node)
 /* The snapshot's configuration, or the birth record's if the snapshot has none. False: the configuration is invalid. */
 static bool configuration_of(struct node *node, struct configuration *ret)
 {
-    const struct host_configuration *from = host_state_configuration(node->install.state);
+    const struct runner_configuration *from = runner_state_configuration(node->install.state);
     if (from->index == 0) {
         *ret = node->identity.birth.configuration;
         return true;
     }
-    return from->index <= host_state_base(node->install.state).index &&
+    return from->index <= runner_state_base(node->install.state).index &&
            configuration_read(from->bytes, from->count, ret) == 0;
 }
 
-bool node_state_is_of(const struct host_state *state, const struct block_base *base)
+bool node_state_is_of(const struct runner_state *state, const struct block_base *base)
 {
-    struct block_base read = host_state_base(state);
+    struct block_base read = runner_state_base(state);
     return read.index == base->index && read.term == base->term && read.crc == base->crc &&
            read.next_position == base->next_position && read.time_ns == base->time_ns;
 }
@@ -274,7 +274,7 @@ static void install_ask(struct node *node)
     struct raft_event event = {.type = RAFT_EVENT_INSTALL, .now_ns = node->now_ns};
     struct raft_result result;
     if (!storage_incoming(node->storage, &held)) return;
-    if (!host_goes_on(node->host)) return; /* a slow machine has not yet taken over the previous install's state */
+    if (!runner_goes_on(node->runner)) return; /* a slow machine has not yet taken over the previous install's state */
     struct block_base base = held.snapshot.base;
     bool whole = install->error == 0 && held.complete && install_holds(&held, &install->snapshot);
     if (whole) whole = node_state_is_of(install->state, &base) && configuration_of(node, &configuration);
@@ -299,15 +299,15 @@ static void install_ask(struct node *node)
         install_give_up(node);
         return;
     }
-    host_halt(node->host);
+    runner_halt(node->runner);
     install_step_set(node, NODE_INSTALL_HALTING);
 }
 
 static void install_store(struct node *node)
 {
     struct storage_incoming held;
-    if (!host_halted(node->host) || !storage_incoming(node->storage, &held)) return;
-    const struct host_configuration *from = host_state_configuration(node->install.state);
+    if (!runner_halted(node->runner) || !storage_incoming(node->storage, &held)) return;
+    const struct runner_configuration *from = runner_state_configuration(node->install.state);
     struct storage_install_configuration configuration = {.index = from->index, .count = from->count};
     memcpy(configuration.bytes, from->bytes, from->count); /* configuration_read() accepted the size */
     storage_install(node->storage, &configuration);
@@ -332,7 +332,7 @@ static void install_finish(struct node *node)
     if (!done) return;
     bool known = configuration_of(node, &configuration);
     lk_assert(known);
-    raft_index configuration_index = host_state_configuration(install->state)->index;
+    raft_index configuration_index = runner_state_configuration(install->state)->index;
     node_configuration_install(node, configuration_index, &configuration);
     node_configuration_core(&configuration, &core);
     event.as.install.index = base.index;
@@ -342,9 +342,9 @@ static void install_finish(struct node *node)
     raft_step(node->raft, &event, &result);
     node->base_told = base.index;
     node->proposals.answered = node->proposals.next = base.next_position;
-    host_replace(node->host, install->state);
+    runner_replace(node->runner, install->state);
     install->state = NULL;
-    host_commit(node->host, base.index);
+    runner_commit(node->runner, base.index);
     install_step_set(node, NODE_INSTALL_NONE);
     node_log(node, NODE_LOG_INFO, "installed: index=%llu term=%llu bytes=%llu", (unsigned long long)base.index,
              (unsigned long long)base.term, (unsigned long long)install->snapshot.bytes);
@@ -390,11 +390,11 @@ static void tell_people(struct node *node, const struct storage_status *status)
     struct raft_status raft;
     raft_status_read(node->raft, &raft);
     for (uint32_t i = 0; i < raft.peer_count; i++) {
-        unsigned slot = node_slot_of(node, raft.peers[i].id);
-        if (slot == RAFT_MEMBERS_MAX) continue;
+        unsigned peer = node_slot_of(node, raft.peers[i].id);
+        if (peer == RAFT_MEMBERS_MAX) continue;
         raft_index now = raft.peers[i].state == RAFT_PROGRESS_SNAPSHOT ? raft.peers[i].install_index : 0;
-        if (now == node->install_told[slot]) continue;
-        const char *name = node->options.members[slot].name;
+        if (now == node->install_told[peer]) continue;
+        const char *name = node->options.members[peer].name;
         if (now != 0)
             node_log(node, NODE_LOG_INFO, "snapshot for %s: index=%llu bytes=%llu: it needs blocks up from %llu", name,
                      (unsigned long long)now, (unsigned long long)raft.peers[i].install_bytes,
@@ -402,7 +402,7 @@ static void tell_people(struct node *node, const struct storage_status *status)
         else
             node_log(node, NODE_LOG_INFO, "snapshot for %s: done: it holds block %llu", name,
                      (unsigned long long)raft.peers[i].match);
-        node->install_told[slot] = now;
+        node->install_told[peer] = now;
     }
 }
 
@@ -437,9 +437,9 @@ static void heal_turn(struct node *node, const struct storage_status *status)
     if (!is_snapshot && index <= status->snapshot)
         return; /* no damage, or a snapshot covers the block and the log thread erases it */
     if (node->now_ns < heal->again_ns || storage_snapshot_busy(node->storage)) return;
-    if (install_step(node) != NODE_INSTALL_NONE || host_applied_index(node->host) < index) return;
+    if (install_step(node) != NODE_INSTALL_NONE || runner_applied_index(node->runner) < index) return;
     heal->again_ns = node->now_ns + NODE_HEAL_RETRY_NS;
-    if (!host_snapshot_want(node->host))
+    if (!runner_snapshot_want(node->runner))
         node_fail(
             node, LOCKSTEP_ECORRUPT,
             "%s: block %llu of the log cannot be read, and machine %s takes no snapshot that could stand for it; start "
@@ -454,7 +454,7 @@ static void space_turn(struct node *node, const struct storage_status *status)
     if (storage_snapshot_busy(node->storage) || install_step(node) != NODE_INSTALL_NONE) return;
     if (status->snapshot_failed && node->now_ns < node->space_again_ns) return;
     node->space_again_ns = node->now_ns + NODE_SPACE_RETRY_NS;
-    (void)host_snapshot_want(node->host);
+    (void)runner_snapshot_want(node->runner);
 }
 
 void node_snapshots_turn(struct node *node)
@@ -467,9 +467,9 @@ void node_snapshots_turn(struct node *node)
     tell_base(node, &status);
     tell_people(node, &status);
     bool is_given = raft_installs_run(node->raft) || node->now_ns < node->blocks.pieces_until_ns;
-    bool needed = is_given && status.log_bytes < HOLD_MAX * host_snapshot_interval(node->host);
-    host_snapshot_allow(node->host,
-                        !needed && !storage_snapshot_busy(node->storage) && install_step(node) == NODE_INSTALL_NONE);
+    bool needed = is_given && status.log_bytes < HOLD_MAX * runner_snapshot_interval(node->runner);
+    runner_snapshot_allow(node->runner,
+                          !needed && !storage_snapshot_busy(node->storage) && install_step(node) == NODE_INSTALL_NONE);
 }
 
 /* --- checking the newest snapshot: thread snapshots ----------------------------------------------------------------- */

@@ -68,8 +68,8 @@ struct shared {
 static const struct path *path;
 static struct shared *shared;
 static struct ring *ring;
-static const struct ring_reader_slot *slot_seen;
-static struct ring_reader_slot *slot;
+static const struct ring_reader_page *slot_seen;
+static struct ring_reader_page *slot;
 static int ends[2], bells[2]; /* [0] the sender's, [1] the receiver's */
 static struct block_base last;
 static uint8_t body[BLOCK_BYTES_MOST];
@@ -286,9 +286,9 @@ static pid_t receiver_start(bool acks)
         int fd, rc = ring_open(&options, &ring);
         lk_assert(rc == 0);
         ring_start(ring, &last);
-        rc = ring_reader_slot_make(&fd, &slot_seen);
+        rc = ring_reader_page_make(&fd, &slot_seen);
         lk_assert(rc == 0);
-        rc = ring_reader_slot_map(fd, &slot);
+        rc = ring_reader_page_map(fd, &slot);
         lk_assert(rc == 0);
         close(fd);
     } else if (path->medium == UNIX_SOCKET) {
@@ -324,8 +324,8 @@ static void receiver_end(pid_t pid)
     }
     if (path->medium != RING) return;
     ring_close(ring);
-    ring_reader_slot_unmap(slot);
-    ring_reader_slot_unmap(slot_seen);
+    ring_reader_page_unmap(slot);
+    ring_reader_page_unmap(slot_seen);
 }
 
 /* --- measuring ---------------------------------------------------------------------------------------------------- */

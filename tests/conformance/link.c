@@ -51,7 +51,7 @@ static int on_judge(void *context, unsigned connection, const struct local_hello
     side->hello = *hello;
     *ret_reply = (struct local_reply){.cluster_id = cluster, .member_id = hello->wanted_id, .boot = 3, .group = 9};
     if (side->refuse != 0) snprintf(ret_reply->why, sizeof ret_reply->why, "not today");
-    *ret_grant = (struct local_grant){.ring_fd = memory[0], .slot_fd = memory[1]};
+    *ret_grant = (struct local_grant){.ring_fd = memory[0], .page_fd = memory[1]};
     return side->refuse;
 }
 
@@ -59,7 +59,7 @@ static void grant_close(struct side *side)
 {
     if (side->granted == 0) return;
     close(side->grant.ring_fd);
-    close(side->grant.slot_fd);
+    close(side->grant.page_fd);
 }
 
 static int on_granted(void *context, unsigned connection, const struct local_reply *reply,
@@ -193,7 +193,7 @@ START_TEST(who_dials_is_granted_memory_that_both_see)
     ck_assert_int_eq(pwrite(memory[0], "ring", 4, 0), 4);
     ck_assert_int_eq(pwrite(memory[1], "slot", 4, 0), 4);
     ck_assert_int_eq(pread(sides[0].grant.ring_fd, text[0], 4, 0), 4);
-    ck_assert_int_eq(pread(sides[0].grant.slot_fd, text[1], 4, 0), 4);
+    ck_assert_int_eq(pread(sides[0].grant.page_fd, text[1], 4, 0), 4);
     ck_assert_str_eq(text[0], "ring");
     ck_assert_str_eq(text[1], "slot");
     ck_assert_uint_gt(sides[0].wakes, 0);

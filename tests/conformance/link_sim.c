@@ -74,7 +74,7 @@ static int on_judge(void *context, unsigned connection, const struct local_hello
     (void)hello;
     seen[*(unsigned *)context].judged++;
     *ret_reply = (struct local_reply){0};
-    *ret_grant = (struct local_grant){.ring_fd = memory, .slot_fd = memory};
+    *ret_grant = (struct local_grant){.ring_fd = memory, .page_fd = memory};
     return 0;
 }
 
@@ -86,7 +86,7 @@ static int on_granted(void *context, unsigned connection, const struct local_rep
     seen[*(unsigned *)context].granted++;
     seen[*(unsigned *)context].granted_ns = now_ns;
     close(grant->ring_fd);
-    close(grant->slot_fd);
+    close(grant->page_fd);
     return 0;
 }
 

@@ -83,8 +83,8 @@ static struct ring_reader *reader;
 static uint8_t *node_image, *ring_image; /* copies of segment and struct ring at the beginning of the case */
 static size_t ring_image_bytes;
 static uint8_t *segment; /* in the node's mapping */
-static const struct ring_reader_slot *slots_seen[READERS];
-static struct ring_reader_slot *slots[READERS];
+static const struct ring_reader_page *slots_seen[READERS];
+static struct ring_reader_page *slots[READERS];
 static unsigned self; /* the running reader */
 
 static bool is_planted(const char *name)
@@ -462,7 +462,7 @@ static void follow_and_sleep(void)
     raft_index next = 1, wanted = now->looks[size];
     while (next <= wanted) {
         struct ring_view view;
-        const struct ring_reader_slot *slot = slots[self];
+        const struct ring_reader_page *slot = slots[self];
         steps_merge(next | ring_word_own(&slot->sleeps) << 8 | rung_by_reader << 16 |
                     ring_word_own(&slot->epoch) << 32);
         int rc = ring_reader_look(reader, &view);
@@ -561,8 +561,8 @@ static void case_open(void)
     lk_assert(rc == 0);
     for (unsigned i = 0; i < READERS; i++) {
         int fd;
-        rc = ring_reader_slot_make(&fd, &slots_seen[i]);
-        if (rc == 0) rc = ring_reader_slot_map(fd, &slots[i]);
+        rc = ring_reader_page_make(&fd, &slots_seen[i]);
+        if (rc == 0) rc = ring_reader_page_map(fd, &slots[i]);
         lk_assert(rc == 0);
         close(fd);
     }
@@ -602,8 +602,8 @@ static void case_close(void)
     ring_reader_close(reader);
     ring_close(ring);
     for (unsigned i = 0; i < READERS; i++) {
-        ring_reader_slot_unmap(slots[i]);
-        ring_reader_slot_unmap(slots_seen[i]);
+        ring_reader_page_unmap(slots[i]);
+        ring_reader_page_unmap(slots_seen[i]);
     }
     free(node_image);
     free(ring_image);

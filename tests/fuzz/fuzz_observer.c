@@ -29,7 +29,7 @@ enum {
 struct visitor {
     bool there, owed;
     struct local_ask ask;
-    struct ring_reader_slot *slot; /* as its process has it: for writing */
+    struct ring_reader_page *page; /* as its process has it: for writing */
 };
 
 static struct cluster *cluster;
@@ -191,7 +191,7 @@ static const struct local_link_ops door_ops = {
 
 static void forget(struct visitor *visitor)
 {
-    ring_reader_slot_unmap(visitor->slot);
+    ring_reader_page_unmap(visitor->page);
     *visitor = (struct visitor){0};
 }
 
@@ -307,7 +307,7 @@ static void hello(struct input *input)
     lk_assert(local_reply_read(told, sizeof told, &read) == 0 && read.error == rc); /* a tail takes it */
     if (rc != 0) return;
     visitors[connection].there = true;
-    lk_assert(ring_reader_slot_map(grant.slot_fd, &visitors[connection].slot) == 0);
+    lk_assert(ring_reader_page_map(grant.page_fd, &visitors[connection].page) == 0);
 }
 
 /* One of those that are there; NULL: nobody is. */
@@ -359,17 +359,17 @@ static void write_slot(struct input *input)
     if (visitor == NULL) return;
     uint64_t value = input_byte(input) % 2 == 0 ? UINT64_MAX - input_byte(input) : input_byte(input);
     switch (input_byte(input) % 4) {
-    case 0: ring_word_store(&visitor->slot->epoch, value); break;
-    case 1: ring_word_store(&visitor->slot->position, value); break;
-    case 2: ring_word_store(&visitor->slot->lapped, value); break;
-    default: ring_word_store(&visitor->slot->sleeps, value); break;
+    case 0: ring_word_store(&visitor->page->epoch, value); break;
+    case 1: ring_word_store(&visitor->page->position, value); break;
+    case 2: ring_word_store(&visitor->page->lapped, value); break;
+    default: ring_word_store(&visitor->page->sleeps, value); break;
     }
 }
 
 static void turn(void)
 {
-    struct transport_frame frame;
-    while (node->transport->ops->next(node->transport, &frame)) node->transport->ops->consume(node->transport);
+    struct transport_message message;
+    while (node->transport->ops->next(node->transport, &message)) node->transport->ops->consume(node->transport);
     node_observers_turn(node);
     node->transport->ops->flush(node->transport);
     node_observers_control_work(node);

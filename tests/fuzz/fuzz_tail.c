@@ -128,8 +128,8 @@ static void reply(struct input *input, bool good)
     uint8_t packet[LOCAL_REPLY_BYTES + 8] = {0}, again[LOCAL_REPLY_BYTES];
     size_t count = LOCAL_REPLY_BYTES;
     uint8_t how = good ? 0 : input_byte(input);
-    int slot_fd;
-    const struct ring_reader_slot *slot;
+    int page_fd;
+    const struct ring_reader_page *page;
     if (how % 8 == 1) {
         r.error = -(int)(input_byte(input) % 24);
         memcpy(r.why, "no", 3);
@@ -141,15 +141,15 @@ static void reply(struct input *input, bool good)
         read = (struct local_reply){0};
         lk_assert(local_reply_read(again, sizeof again, &read) == 0);
     }
-    lk_assert(ring_reader_slot_make(&slot_fd, &slot) == 0);
-    int fds[FDS_MAX] = {ring_fd(ring), slot_fd, slot_fd, listener};
+    lk_assert(ring_reader_page_make(&page_fd, &page) == 0);
+    int fds[FDS_MAX] = {ring_fd(ring), page_fd, page_fd, listener};
     unsigned fd_count = r.error == 0 ? LOCAL_FDS : 0;
-    if (how % 8 == 2) fds[0] = slot_fd; /* sealed memory, and no ring */
+    if (how % 8 == 2) fds[0] = page_fd; /* sealed memory, and no ring */
     if (how % 8 == 3) fds[1] = listener;
     if (how % 8 == 4) fd_count = input_byte(input) % (FDS_MAX + 1);
     say(packet, count, fds, fd_count);
-    ring_reader_slot_unmap(slot);
-    close(slot_fd);
+    ring_reader_page_unmap(page);
+    close(page_fd);
     granted = true;
 }
 

@@ -4,7 +4,7 @@
 fuzz_targets = {
   'config': [dep_base],
   'block': [dep_proto],
-  'peer_frame': [dep_transport],
+  'peer_header': [dep_transport],
   'http': [dep_proto],
   'ring': [dep_proto],
   'grpc': [dep_proto],

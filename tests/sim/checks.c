@@ -651,8 +651,8 @@ void checks_sent(struct world *world, unsigned from, unsigned to, const struct t
     if (send->ring_bytes > 0)
         hash = trace_hash(hash, ring_at(world->members[from].node->ring, send->ring_from), send->ring_bytes);
     if (send->blocks_bytes > 0 && send->blocks != NULL) hash = trace_hash(hash, send->blocks, send->blocks_bytes);
-    if (send->type == FRAME_RAFT)
-        note_message(world, from, to, send->message, hash);
+    if (send->type == MESSAGE_RAFT)
+        note_message(world, from, to, send->raft, hash);
     else
         trace_event(&world->trace, world->now_ns, from, TRACE_SEND_OTHER, to, send->type, bytes, hash);
 }
@@ -708,17 +708,17 @@ static void check_pulled_block(struct member *m, const struct block_header *head
                    (unsigned long long)header->index, (unsigned long long)header->term);
 }
 
-static uint64_t check_pulled(struct member *m, const struct transport_frame *frame)
+static uint64_t check_pulled(struct member *m, const struct transport_message *message)
 {
-    const struct raft_append *append = &frame->message.as.append;
+    const struct raft_append *append = &message->raft.as.append;
     raft_index index = append->previous_index;
     uint64_t hash = 0;
-    for (size_t at = 0; at < frame->body_bytes;) {
+    for (size_t at = 0; at < message->body_bytes;) {
         struct block_header header;
-        int rc = block_header_read(frame->body + at, frame->body_bytes - at, &header);
-        if (rc != 0 || header.bytes > frame->body_bytes - at || header.index != index + 1)
+        int rc = block_header_read(message->body + at, message->body_bytes - at, &header);
+        if (rc != 0 || header.bytes > message->body_bytes - at || header.index != index + 1)
             world_violated(m->world, "C10: n%u pulls nonsense behind block %llu", m->i + 1, (unsigned long long)index);
-        check_pulled_block(m, &header, frame->body + at);
+        check_pulled_block(m, &header, message->body + at);
         hash = header.header_crc;
         index = header.index;
         at += header.bytes;
@@ -730,7 +730,7 @@ static uint64_t check_pulled(struct member *m, const struct transport_frame *fra
 }
 
 /* C10. It was given to this leader in this term. What was said in an older one may come still, but is not known any more. */
-static void check_slot_ack(struct member *m, const struct raft_message *message)
+static void check_page_ack(struct member *m, const struct raft_message *message)
 {
     const struct raft_ack *ack = &message->as.ack;
     const struct said *newest = said_between(m->world, message->from, message->to);
@@ -752,16 +752,16 @@ static void check_round(struct member *m, const struct member *from, const struc
                        (unsigned long long)round);
 }
 
-void checks_shared(struct member *m, const struct transport_frame *frame)
+void checks_shared(struct member *m, const struct transport_message *received)
 {
     struct world *world = m->world;
-    const struct raft_message *message = &frame->message;
+    const struct raft_message *message = &received->raft;
     const struct raft_append *append = &message->as.append;
     const struct raft_heartbeat *heartbeat = &message->as.heartbeat;
     const struct raft_ack *ack = &message->as.ack;
     const struct member *from = member_of(world, message->from);
     unsigned i = from == NULL ? TRACE_WORLD : from->i;
-    if (message->to != m->id || message->from != frame->member_id)
+    if (message->to != m->id || message->from != received->member_id)
         world_violated(world, "C10: n%u finds a message in memory that is not for it", m->i + 1);
     bool lives = from != NULL && from->node != NULL && from->node->raft != NULL;
     /* Its ring shows what it is now; that of a process that has died, also while the next one lives, what it was. */
@@ -778,7 +778,7 @@ void checks_shared(struct member *m, const struct transport_frame *frame)
     switch (message->type) {
     case RAFT_APPEND:
         trace_event(&world->trace, world->now_ns, m->i, TRACE_PULL, i, message->term, append->previous_index,
-                    append->last_index, append->commit, check_pulled(m, frame));
+                    append->last_index, append->commit, check_pulled(m, received));
         check_round(m, from, message, append->round);
         break;
     case RAFT_HEARTBEAT:
@@ -787,9 +787,9 @@ void checks_shared(struct member *m, const struct transport_frame *frame)
         check_round(m, from, message, heartbeat->round);
         break;
     case RAFT_ACK:
-        trace_event(&world->trace, world->now_ns, m->i, TRACE_SLOT_ACK, i, message->term, ack->durable_index,
+        trace_event(&world->trace, world->now_ns, m->i, TRACE_PAGE_ACK, i, message->term, ack->durable_index,
                     ack->validated_index, ack->round);
-        check_slot_ack(m, message);
+        check_page_ack(m, message);
         break;
     default: world_violated(world, "C10: a message of type %u comes from memory", message->type);
     }

@@ -30,56 +30,56 @@ static struct watch *watch_of(struct transport *t)
 static int watch_send(struct transport *t, const struct transport_send *send)
 {
     struct watch *watch = watch_of(t);
-    if (send->type == FRAME_RAFT) checks_said(watch->m, send->message);
+    if (send->type == MESSAGE_RAFT) checks_said(watch->m, send->raft);
     return watch->inner->ops->send(watch->inner, send);
 }
 
-static uint64_t watch_queued_bytes(struct transport *t, unsigned slot)
+static uint64_t watch_queued_bytes(struct transport *t, unsigned peer)
 {
-    return watch_of(t)->inner->ops->queued_bytes(watch_of(t)->inner, slot);
+    return watch_of(t)->inner->ops->queued_bytes(watch_of(t)->inner, peer);
 }
 
-static bool watch_blocks_idle(struct transport *t, unsigned slot)
+static bool watch_blocks_idle(struct transport *t, unsigned peer)
 {
-    return watch_of(t)->inner->ops->blocks_idle(watch_of(t)->inner, slot);
+    return watch_of(t)->inner->ops->blocks_idle(watch_of(t)->inner, peer);
 }
 
-static void from_memory(struct watch *watch, const struct transport_frame *frame)
+static void from_memory(struct watch *watch, const struct transport_message *received)
 {
     struct world *world = watch->m->world;
-    const struct raft_message *message = &frame->message;
-    if (frame->type != FRAME_RAFT) world_violated(world, "a frame of type %u comes from memory", frame->type);
-    checks_shared(watch->m, frame);
+    const struct raft_message *message = &received->raft;
+    if (received->type != MESSAGE_RAFT) world_violated(world, "a frame of type %u comes from memory", received->type);
+    checks_shared(watch->m, received);
     switch (message->type) {
     case RAFT_APPEND:
         world->memory.blocks += message->as.append.last_index - message->as.append.previous_index;
-        watch->pulled_in[frame->slot] = message->term;
+        watch->pulled_in[received->peer] = message->term;
         break;
     case RAFT_HEARTBEAT: world->memory.beats++; break;
     default: world->memory.acks++;
     }
 }
 
-static void fell(struct watch *watch, unsigned slot)
+static void fell(struct watch *watch, unsigned peer)
 {
     struct memory_counts *counts = &watch->m->world->memory;
     struct transport_peer_status status;
-    watch->inner->ops->peer_status(watch->inner, slot, &status);
-    if (status.lapped > watch->lapped[slot]) counts->lapped++;
+    watch->inner->ops->peer_status(watch->inner, peer, &status);
+    if (status.lapped > watch->lapped[peer]) counts->lapped++;
     counts->falls++;
-    watch->lapped[slot] = status.lapped;
-    watch->pulled_in[slot] = 0;
+    watch->lapped[peer] = status.lapped;
+    watch->pulled_in[peer] = 0;
 }
 
-static bool watch_next(struct transport *t, struct transport_frame *ret)
+static bool watch_next(struct transport *t, struct transport_message *ret)
 {
     struct watch *watch = watch_of(t);
     if (!watch->inner->ops->next(watch->inner, ret)) return false;
     if (!sim_net_hands(watch->m->world->net, watch->m->i)) {
         from_memory(watch, ret);
-    } else if (ret->type == FRAME_RAFT && ret->message.type == RAFT_APPEND && ret->body_bytes > 0 &&
-               ret->message.term == watch->pulled_in[ret->slot]) {
-        fell(watch, ret->slot);
+    } else if (ret->type == MESSAGE_RAFT && ret->raft.type == RAFT_APPEND && ret->body_bytes > 0 &&
+               ret->raft.term == watch->pulled_in[ret->peer]) {
+        fell(watch, ret->peer);
     }
     return true;
 }
@@ -94,9 +94,9 @@ static void watch_flush(struct transport *t)
     watch_of(t)->inner->ops->flush(watch_of(t)->inner);
 }
 
-static int watch_peer_set(struct transport *t, unsigned slot, const char *name, const char *address)
+static int watch_peer_set(struct transport *t, unsigned peer, const char *name, const char *address)
 {
-    return watch_of(t)->inner->ops->peer_set(watch_of(t)->inner, slot, name, address);
+    return watch_of(t)->inner->ops->peer_set(watch_of(t)->inner, peer, name, address);
 }
 
 static void watch_hello_set(struct transport *t, const struct transport_hello *hello)
@@ -104,9 +104,9 @@ static void watch_hello_set(struct transport *t, const struct transport_hello *h
     watch_of(t)->inner->ops->hello_set(watch_of(t)->inner, hello);
 }
 
-static void watch_peer_status(struct transport *t, unsigned slot, struct transport_peer_status *ret)
+static void watch_peer_status(struct transport *t, unsigned peer, struct transport_peer_status *ret)
 {
-    watch_of(t)->inner->ops->peer_status(watch_of(t)->inner, slot, ret);
+    watch_of(t)->inner->ops->peer_status(watch_of(t)->inner, peer, ret);
 }
 
 static uint64_t watch_frames_refused(struct transport *t)

@@ -84,9 +84,9 @@ static int granted(void *context, unsigned connection, const struct local_reply 
 {
     struct observer *o = context;
     lk_assert(o->state == GREETING && connection == o->connection);
-    int rc = tail_reader_attach(&o->reader, reply, grant->ring_fd, grant->slot_fd);
+    int rc = tail_reader_attach(&o->reader, reply, grant->ring_fd, grant->page_fd);
     close(grant->ring_fd);
-    close(grant->slot_fd);
+    close(grant->page_fd);
     if (rc != 0 || reply->member_id != o->member || reply->cluster_id != o->cluster_id)
         world_violated(o->world, "C11: an observer is granted what is not n%u's ring: error %d", o->node + 1, rc);
     o->state = FOLLOWING;

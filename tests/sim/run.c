@@ -56,7 +56,7 @@ static bool level(struct world *world)
         if (m->given_up || checks_role(world, i) == 0) continue;
         if (m->node == NULL || m->seen.commit != checks_committed(world)) return false;
         node_status_read(m->node, &status);
-        if (!status.born || status.host.applied_index != checks_committed(world)) return false;
+        if (!status.born || status.runner.applied_index != checks_committed(world)) return false;
     }
     /* Level memory: each node that lost what it held has been replaced. */
     return world->plan.level != DURABILITY_LEVEL_MEMORY || any_given_up(world) || !checks_strangers(world);

@@ -55,7 +55,7 @@ static const struct {
     [TRACE_ROT_UNDONE] = {"rot undone", {"where"}},
     [TRACE_PULL] = {"pulls", {"from", "term", "previous", "last", "commit", "#"}},
     [TRACE_BEAT] = {"sees a heartbeat", {"from", "term", "commit", "round"}},
-    [TRACE_SLOT_ACK] = {"sees an ack", {"from", "term", "durable", "validated", "round"}},
+    [TRACE_PAGE_ACK] = {"sees an ack", {"from", "term", "durable", "validated", "round"}},
     [TRACE_LOCAL_HANG_UP] = {"local hang-up", {"to"}},
     [TRACE_AWAY] = {"shared memory", {"away"}},
     [TRACE_OBSERVER_KILL] = {"observer killed", {"number", "before_position"}},

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* witness.c - stands between host and machine. It hands everything through, and tells checks.c what it saw: each command
+/* witness.c - stands between runner and machine. It hands everything through, and tells checks.c what it saw: each command
  * with its reply, the state's hash at the end of each batch and behind each snapshot, each query. */
 #include <stdlib.h>
 #include <string.h>

@@ -236,7 +236,7 @@ static void options_of(const struct member *m, struct node_options *options)
         .piece_bytes = plan->piece_bytes,
         .sessions = plan->sessions,
         .lease_reads = plan->lease_reads,
-        .replies_bytes = HOST_REPLIES_BYTES_MIN,
+        .replies_bytes = RUNNER_REPLIES_BYTES_MIN,
         .queries_bytes = 256 << 10,
         .level = plan->level,
         .plugin = &m->plugin,
@@ -295,9 +295,9 @@ static void member_dials(const struct member *from, const struct transport_owner
 {
     char reason[TRANSPORT_REASON_BYTES_MAX];
     struct transport_hello hello;
-    unsigned slot = RAFT_MEMBERS_MAX;
+    unsigned peer = RAFT_MEMBERS_MAX;
     node_transport_hello(from->node, &hello);
-    (void)to->hello_check(to->context, &slot, &hello, reason);
+    (void)to->hello_check(to->context, &peer, &hello, reason);
 }
 
 /* Open the node on its directory as it is, and connect it. Returns node_open()'s error; then there is no node. */
@@ -339,9 +339,9 @@ static int member_open(struct member *m, char why[NODE_WHY_BYTES_MAX])
     node_transport_hello(m->node, &hello);
     m->transport = sim_net_attach(world->net, m->i, &transport_owner, &hello);
     /* As tcp does it: a slot that nobody was given is nobody's, and nobody dials himself. */
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++)
-        if (slot >= options.member_count || slot == options.self)
-            (void)m->transport->ops->peer_set(m->transport, slot, "", "");
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (peer >= options.member_count || peer == options.self)
+            (void)m->transport->ops->peer_set(m->transport, peer, "", "");
     if (world->plan.shares_memory) m->transport = memory_open(m, m->transport, &transport_owner, &hello);
     node_attach(m->node, m->transport);
     return 0;
@@ -384,8 +384,8 @@ int world_try(struct world *world, unsigned i, char why[NODE_WHY_BYTES_MAX])
     if (rc == 0) {
         const char *text = "";
         struct transport_peer_status peer;
-        for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++)
-            m->transport->ops->peer_status(m->transport, slot, &peer);
+        for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++)
+            m->transport->ops->peer_status(m->transport, number, &peer);
         if (m->node->storage != NULL) rc = storage_failed(m->node->storage, &text);
         snprintf(why, NODE_WHY_BYTES_MAX, "%s", text);
         m->transport->ops->close(m->transport);
@@ -452,9 +452,9 @@ void world_wipe(struct world *world, unsigned i)
 
 unsigned world_leader(const struct member *m)
 {
-    unsigned slot = node_leader(m->node);
-    if (slot >= RAFT_MEMBERS_MAX) return SIM_NODES_MAX;
-    const char *name = node_options_of(m->node)->members[slot].name;
+    unsigned peer = node_leader(m->node);
+    if (peer >= RAFT_MEMBERS_MAX) return SIM_NODES_MAX;
+    const char *name = node_options_of(m->node)->members[peer].name;
     return name[0] == 'n' ? (unsigned)(name[1] - '1') : SIM_NODES_MAX;
 }
 
@@ -554,10 +554,10 @@ static uint64_t part_due(const struct member *m, enum node_thread part)
 {
     uint64_t due = m->due_ns[part];
     if (part == NODE_LOOP) {
-        uint64_t frame = sim_net_first_ns(m->world->net, m->i);
+        uint64_t message = sim_net_first_ns(m->world->net, m->i);
         if (m->deadline_ns < due) due = m->deadline_ns;
         uint64_t local = sim_link_first_ns(m->world->links, m->i);
-        if (frame < due) due = frame;
+        if (message < due) due = message;
         if (local < due) due = local;
     }
     return due < m->blocked_ns[part] ? m->blocked_ns[part] : due;

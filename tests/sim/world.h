@@ -11,7 +11,7 @@
  *   observers.c  other processes of a host, which follow what is committed
  *   clients.c  who asks for what, what they were told, and their histories
  *   keeper.c   a client that only keeps its session alive
- *   witness.c  stands between host and machine, and sees every command and reply
+ *   witness.c  stands between runner and machine, and sees every command and reply
  *   checks.c   what must hold after every step
  *   leases.c   what reads by lease stand on
  *   run.c      one seed: birth, safety phase, liveness phase, end
@@ -360,7 +360,7 @@ void checks_wiped(struct member *m);
 void checks_new_life(struct member *m);
 /* What a node says to a peer, whichever way it goes; and what comes out of shared memory: it must have been said. */
 void checks_said(struct member *m, const struct raft_message *message);
-void checks_shared(struct member *m, const struct transport_frame *frame);
+void checks_shared(struct member *m, const struct transport_message *received);
 /* What node i is in the newest committed configuration: enum raft_member_role, 0 = no member. */
 uint8_t checks_role(const struct world *world, unsigned i);
 bool checks_joint(const struct world *world);

@@ -931,7 +931,7 @@ static bool level(struct cluster *cluster)
         if (cluster->members[i].node == NULL) continue;
         node_status_read(cluster->members[i].node, &status);
         if (!status.born && strstr(status.not_ready, "lockstep member") != NULL) continue; /* waits to be admitted */
-        if (!status.born || status.host.applied_index != last) return false;
+        if (!status.born || status.runner.applied_index != last) return false;
     }
     return true;
 }

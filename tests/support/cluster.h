@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cluster.h - whole nodes in one thread, from a seed: the real node, core, ring, journal, log and machine host over a
+/* cluster.h - whole nodes in one thread, from a seed: the real node, core, ring, journal, log and runner over a
  * simulated network, disk, map and clock. The threads' work functions run in an order that the seed decides.
  * The machine remembers every command that it applied, so that replicas can be compared command by command. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_CLUSTER_H

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* direct.h - call a machine without a host: one command or query in, its answer out.
+/* direct.h - call a machine without a runner: one command or query in, its answer out.
  * Payloads lie at an odd address in a buffer that ends where they end, so that sanitizers see a machine that reads
  * numbers in place or reads too far. A breach of the contract (no answer, two answers, a bad code) fails the test. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_DIRECT_H

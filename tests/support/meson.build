@@ -9,7 +9,7 @@ dep_blocks = declare_dependency(include_directories: inc, dependencies: dep_prot
 dep_sim = declare_dependency(include_directories: inc, dependencies: [dep_base, dep_storage],
   link_with: static_library('sim', 'sim_disk.c', 'sim_kv.c', 'sim_link.c', 'sim_net.c',
     dependencies: [dep_base, dep_storage], include_directories: inc))
-# A machine without a host around it, and kv not as a plugin but linked in: `lockstep_machine` is kv's.
+# A machine without a runner around it, and kv not as a plugin but linked in: `lockstep_machine` is kv's.
 dep_kv_inside = declare_dependency(include_directories: inc,
   link_with: static_library('kv_inside', machine_sources['kv'], include_directories: inc))
 dep_direct = declare_dependency(include_directories: inc, dependencies: dep_base,

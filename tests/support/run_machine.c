@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* run_machine.c - a plugin under a test host: run_machine FOLDER FILE.so NAME < lines
+/* run_machine.c - a plugin under a test runner: run_machine FOLDER FILE.so NAME < lines
  * Each line of standard input is a command; a line that begins with "? " is a query. Prints `OK REPLY`,
  * `REJECT CODE REPLY` or `FATAL` for each, and at the end `hash LOW HIGH`. FOLDER is for the private copy. */
 #include <inttypes.h>

@@ -91,7 +91,7 @@ static void news_free(struct news *news)
     news->wire->news--;
     if (news->kind == NEWS_GRANTED) {
         if (news->grant.ring_fd >= 0) close(news->grant.ring_fd);
-        if (news->grant.slot_fd >= 0) close(news->grant.slot_fd);
+        if (news->grant.page_fd >= 0) close(news->grant.page_fd);
     }
     free(news);
 }
@@ -225,7 +225,7 @@ static void hello_came(struct news *news)
     struct side *side = &wire->sides[LISTENED];
     struct end *end = side->end;
     struct local_reply reply = {0};
-    struct local_grant grant = {.ring_fd = -1, .slot_fd = -1};
+    struct local_grant grant = {.ring_fd = -1, .page_fd = -1};
     if (!side_open(side)) {
         end->refused++;
         side_end(wire, DIALLED, "it closed the connection without an answer");
@@ -246,8 +246,8 @@ static void hello_came(struct news *news)
     struct news *answer = news_new(wire, DIALLED, NEWS_GRANTED, NULL, 0);
     answer->reply = reply;
     answer->grant.ring_fd = fcntl(grant.ring_fd, F_DUPFD_CLOEXEC, 0);
-    answer->grant.slot_fd = fcntl(grant.slot_fd, F_DUPFD_CLOEXEC, 0);
-    lk_assert(answer->grant.ring_fd >= 0 && answer->grant.slot_fd >= 0);
+    answer->grant.page_fd = fcntl(grant.page_fd, F_DUPFD_CLOEXEC, 0);
+    lk_assert(answer->grant.ring_fd >= 0 && answer->grant.page_fd >= 0);
     struct sim_links *links = end->links;
     if (random_chance(links->random, links->faults.hang_up_per_1000, 1000))
         side_end(wire, DIALLED, "it closed the connection without an answer");
@@ -267,7 +267,7 @@ static void grant_came(struct news *news)
     struct end *end = side->end;
     struct sim_links *links = end->links;
     const struct local_grant grant = news->grant;
-    news->grant = (struct local_grant){.ring_fd = -1, .slot_fd = -1}; /* the owner's */
+    news->grant = (struct local_grant){.ring_fd = -1, .page_fd = -1}; /* the owner's */
     side->granted = true;
     if (end->owner.granted(end->owner.context, side->number, &news->reply, &grant) != 0) {
         end->refused++;

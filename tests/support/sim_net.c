@@ -12,8 +12,8 @@ struct packet {
     struct packet *next; /* by due time, then by sending */
     uint64_t due_ns;
     unsigned from;
-    unsigned slot;       /* of the sender at the receiver */
-    uint32_t generation; /* of that slot: a frame for another peer than has it now is lost with its connection */
+    unsigned peer;       /* of the sender at the receiver */
+    uint32_t generation; /* of that number: a message for another peer than has it now is lost with its connection */
     raft_member from_id;
     uint8_t type;
     struct raft_message message;
@@ -24,18 +24,18 @@ struct packet {
 struct end {
     struct transport transport; /* first: ops find the end by it */
     struct sim_net *net;
-    unsigned slot;
+    unsigned peer;
     bool attached, mute;
     struct transport_owner owner;
     struct transport_hello hello;
     struct packet *inbox; /* ordered */
     struct packet *handed;
-    unsigned end_of[RAFT_MEMBERS_MAX]; /* by slot; RAFT_MEMBERS_MAX = nobody, or not dialled */
+    unsigned end_of[RAFT_MEMBERS_MAX]; /* by peer number; RAFT_MEMBERS_MAX = nobody, or not dialled */
     uint32_t generation[RAFT_MEMBERS_MAX];
     char peers[RAFT_MEMBERS_MAX][TRANSPORT_NAME_BYTES_MAX + TRANSPORT_ADDRESS_BYTES_MAX];
-    int refused[RAFT_MEMBERS_MAX]; /* [slot]: our hello, with this code; refuses: we refused theirs */
+    int refused[RAFT_MEMBERS_MAX]; /* [peer]: our hello, with this code; refuses: we refused theirs */
     int refuses[RAFT_MEMBERS_MAX];
-    raft_member accepted[RAFT_MEMBERS_MAX]; /* [slot]: who answered the last hello; 0 = nobody, or it is gone */
+    raft_member accepted[RAFT_MEMBERS_MAX]; /* [peer]: who answered the last hello; 0 = nobody, or it is gone */
     char reason[RAFT_MEMBERS_MAX][TRANSPORT_REASON_BYTES_MAX];
 };
 
@@ -114,9 +114,9 @@ static struct packet *packet_copy(const struct packet *packet)
     return copy;
 }
 
-void sim_net_mute(struct sim_net *net, unsigned slot)
+void sim_net_mute(struct sim_net *net, unsigned peer)
 {
-    net->ends[slot].mute = true;
+    net->ends[peer].mute = true;
 }
 
 void sim_net_watch_set(struct sim_net *net, const struct sim_net_watch *watch)
@@ -124,18 +124,18 @@ void sim_net_watch_set(struct sim_net *net, const struct sim_net_watch *watch)
     net->watch = *watch;
 }
 
-/* A frame without a body, as on from's connection to `to`; NULL where `to` does not listen, or `from` is no peer of it. */
+/* A message without a body, as on from's connection to `to`; NULL where `to` does not listen, or `from` is no peer of it. */
 static struct packet *packet_between(const struct sim_net *net, unsigned from, unsigned to, uint8_t type)
 {
     const struct end *end = &net->ends[to];
-    unsigned slot = 0;
-    while (slot < RAFT_MEMBERS_MAX && end->end_of[slot] != from) slot++;
-    if (!end->attached || slot == RAFT_MEMBERS_MAX) return NULL;
+    unsigned peer = 0;
+    while (peer < RAFT_MEMBERS_MAX && end->end_of[peer] != from) peer++;
+    if (!end->attached || peer == RAFT_MEMBERS_MAX) return NULL;
     struct packet *packet = calloc(1, sizeof *packet);
     lk_assert(packet != NULL);
     packet->from = from;
-    packet->slot = slot;
-    packet->generation = end->generation[slot];
+    packet->peer = peer;
+    packet->generation = end->generation[peer];
     packet->from_id = net->ends[from].hello.member_id;
     packet->type = type;
     return packet;
@@ -143,7 +143,7 @@ static struct packet *packet_between(const struct sim_net *net, unsigned from, u
 
 void sim_net_forge(struct sim_net *net, unsigned from, unsigned to, const struct raft_message *message)
 {
-    struct packet *packet = packet_between(net, from, to, FRAME_RAFT);
+    struct packet *packet = packet_between(net, from, to, MESSAGE_RAFT);
     if (packet == NULL) return;
     packet->message = *message;
     deliver(net, &net->ends[to], packet);
@@ -151,7 +151,7 @@ void sim_net_forge(struct sim_net *net, unsigned from, unsigned to, const struct
 
 void sim_net_hang_up(struct sim_net *net, unsigned from, unsigned to)
 {
-    struct packet *packet = net->cut[from][to] ? NULL : packet_between(net, from, to, FRAME_HANGUP);
+    struct packet *packet = net->cut[from][to] ? NULL : packet_between(net, from, to, MESSAGE_HANGUP);
     if (packet == NULL) return;
     packet->due_ns = *net->now_ns + random_between(net->random, net->faults.delay_ns_min, net->faults.delay_ns_max);
     struct packet **at = &net->ends[to].inbox, **behind = at;
@@ -163,29 +163,29 @@ void sim_net_hang_up(struct sim_net *net, unsigned from, unsigned to)
     *behind = packet;
 }
 
-/* Whether somebody listens at the address of this slot's peer: at that port, too, which the peer's hello names. */
-static bool listens(const struct end *end, unsigned slot)
+/* Whether somebody listens at the address of this peer: at that port, too, which the peer's hello names. */
+static bool listens(const struct end *end, unsigned peer)
 {
-    const struct end *to = &end->net->ends[end->end_of[slot]];
-    const char *dialled = strchr(end->peers[slot], ' '); /* NULL: no address was set */
+    const struct end *to = &end->net->ends[end->end_of[peer]];
+    const char *dialled = strchr(end->peers[peer], ' '); /* NULL: no address was set */
     return to->attached && to != end && (dialled == NULL || strcmp(dialled + 1, to->hello.address) == 0);
 }
 
-/* Both say who they are, and each accepts the other; *ret_slot is the dialler's at the other end. Those who did so before their
+/* Both say who they are, and each accepts the other; *ret_peer is the dialler's at the other end. Those who did so before their
  * link was cut stay connected. */
-static bool hello_accepted(struct end *end, unsigned slot, unsigned *ret_slot)
+static bool hello_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
 {
-    if (end->end_of[slot] == RAFT_MEMBERS_MAX) return false;
-    struct end *to = &end->net->ends[end->end_of[slot]];
-    char *reason = end->reason[slot];
-    unsigned dialled = slot;
-    *ret_slot = RAFT_MEMBERS_MAX;
-    if (!listens(end, slot)) {
+    if (end->end_of[peer] == RAFT_MEMBERS_MAX) return false;
+    struct end *to = &end->net->ends[end->end_of[peer]];
+    char *reason = end->reason[peer];
+    unsigned dialled = peer;
+    *ret_peer = RAFT_MEMBERS_MAX;
+    if (!listens(end, peer)) {
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX, "connection refused");
         return false;
     }
-    bool is_cut = end->net->cut[end->slot][to->slot] || end->net->cut[to->slot][end->slot];
-    if (is_cut && end->accepted[slot] != to->hello.member_id) {
+    bool is_cut = end->net->cut[end->peer][to->peer] || end->net->cut[to->peer][end->peer];
+    if (is_cut && end->accepted[peer] != to->hello.member_id) {
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX, "no answer");
         return false;
     }
@@ -194,31 +194,31 @@ static bool hello_accepted(struct end *end, unsigned slot, unsigned *ret_slot)
     end->net->judging = true;
     struct transport_hello answer = to->hello;
     if (end->hello.cluster_id == 0) answer.cluster_id = 0; /* as transport/tcp.c answers */
-    end->refused[slot] = to->owner.hello_check(to->owner.context, ret_slot, &end->hello, reason);
+    end->refused[peer] = to->owner.hello_check(to->owner.context, ret_peer, &end->hello, reason);
     if (to->owner.peer_known != NULL) to->owner.peer_known(to->owner.context, &end->hello, &known);
-    if (end->owner.self_known != NULL) end->refuses[slot] = end->owner.self_known(end->owner.context, &known, reason);
-    if (end->refused[slot] == 0 && end->refuses[slot] == 0)
-        end->refuses[slot] = end->owner.hello_check(end->owner.context, &dialled, &answer, reason);
+    if (end->owner.self_known != NULL) end->refuses[peer] = end->owner.self_known(end->owner.context, &known, reason);
+    if (end->refused[peer] == 0 && end->refuses[peer] == 0)
+        end->refuses[peer] = end->owner.hello_check(end->owner.context, &dialled, &answer, reason);
     end->net->judging = false;
-    bool accepted = end->refused[slot] == 0 && end->refuses[slot] == 0;
-    end->accepted[slot] = accepted ? to->hello.member_id : 0;
+    bool accepted = end->refused[peer] == 0 && end->refuses[peer] == 0;
+    end->accepted[peer] = accepted ? to->hello.member_id : 0;
     if (accepted) reason[0] = 0;
     return accepted;
 }
 
-static struct packet *packet_of(const struct end *end, const struct transport_send *send, unsigned slot,
+static struct packet *packet_of(const struct end *end, const struct transport_send *send, unsigned peer,
                                 uint32_t generation)
 {
     size_t bytes = send->body_bytes + send->more_bytes + send->ring_bytes + send->blocks_bytes;
     struct packet *packet = malloc(sizeof *packet + bytes);
     lk_assert(packet != NULL);
-    *packet = (struct packet){.from = end->slot,
-                              .slot = slot,
+    *packet = (struct packet){.from = end->peer,
+                              .peer = peer,
                               .generation = generation,
                               .from_id = end->hello.member_id,
                               .type = send->type,
                               .bytes = bytes};
-    if (send->message != NULL) packet->message = *send->message;
+    if (send->raft != NULL) packet->message = *send->raft;
     uint8_t *to = packet->body;
     if (send->body_bytes > 0) memcpy(to, send->body, send->body_bytes);
     to += send->body_bytes;
@@ -235,34 +235,34 @@ static int net_send(struct transport *t, const struct transport_send *send)
 {
     struct end *end = (struct end *)t;
     struct sim_net *net = end->net;
-    unsigned slot, to = end->end_of[send->slot];
+    unsigned peer, to = end->end_of[send->peer];
     if (end->mute) return LOCKSTEP_EUNREACHABLE;
-    if (net->watch.sent != NULL && to != RAFT_MEMBERS_MAX) net->watch.sent(net->watch.context, end->slot, to, send);
-    if (!hello_accepted(end, send->slot, &slot)) return LOCKSTEP_EUNREACHABLE;
+    if (net->watch.sent != NULL && to != RAFT_MEMBERS_MAX) net->watch.sent(net->watch.context, end->peer, to, send);
+    if (!hello_accepted(end, send->peer, &peer)) return LOCKSTEP_EUNREACHABLE;
     struct end *other = &net->ends[to];
-    bool lost = net->cut[end->slot][to] || random_chance(net->random, net->faults.loss_per_1000, 1000);
-    struct packet *packet = lost ? NULL : packet_of(end, send, slot, other->generation[slot]);
+    bool lost = net->cut[end->peer][to] || random_chance(net->random, net->faults.loss_per_1000, 1000);
+    struct packet *packet = lost ? NULL : packet_of(end, send, peer, other->generation[peer]);
     if (!lost) deliver(net, other, packet);
-    bool twice = send->type == FRAME_RAFT && random_chance(net->random, net->faults.duplicate_per_1000, 1000);
+    bool twice = send->type == MESSAGE_RAFT && random_chance(net->random, net->faults.duplicate_per_1000, 1000);
     if (!lost && twice) deliver(net, other, packet_copy(packet));
     return 0;
 }
 
-static uint64_t net_queued_bytes(struct transport *t, unsigned slot)
+static uint64_t net_queued_bytes(struct transport *t, unsigned peer)
 {
     (void)t;
-    (void)slot;
+    (void)peer;
     return 0;
 }
 
-static bool net_blocks_idle(struct transport *t, unsigned slot)
+static bool net_blocks_idle(struct transport *t, unsigned peer)
 {
     (void)t;
-    (void)slot;
+    (void)peer;
     return true; /* copied at send */
 }
 
-static bool net_next(struct transport *t, struct transport_frame *ret)
+static bool net_next(struct transport *t, struct transport_message *ret)
 {
     struct end *end = (struct end *)t;
     lk_assert(end->handed == NULL);
@@ -271,16 +271,16 @@ static bool net_next(struct transport *t, struct transport_frame *ret)
         packet = end->inbox;
         if (packet == NULL || packet->due_ns > *end->net->now_ns) return false;
         end->inbox = packet->next;
-        if (packet->generation == end->generation[packet->slot]) break;
+        if (packet->generation == end->generation[packet->peer]) break;
         free(packet);
     }
     end->handed = packet;
-    *ret = (struct transport_frame){.slot = packet->slot,
-                                    .member_id = packet->from_id,
-                                    .type = packet->type,
-                                    .message = packet->message,
-                                    .body = packet->body,
-                                    .body_bytes = packet->bytes};
+    *ret = (struct transport_message){.peer = packet->peer,
+                                      .member_id = packet->from_id,
+                                      .type = packet->type,
+                                      .raft = packet->message,
+                                      .body = packet->body,
+                                      .body_bytes = packet->bytes};
     return true;
 }
 
@@ -297,18 +297,18 @@ static void net_flush(struct transport *t)
     (void)t;
 }
 
-static int net_peer_set(struct transport *t, unsigned slot, const char *name, const char *address)
+static int net_peer_set(struct transport *t, unsigned number, const char *name, const char *address)
 {
     struct end *end = (struct end *)t;
     char peer[sizeof end->peers[0]];
     snprintf(peer, sizeof peer, "%s %s", name, address);
-    if (strcmp(peer, end->peers[slot]) == 0) return 0;
-    memcpy(end->peers[slot], peer, sizeof peer);
-    end->generation[slot]++;
-    end->refused[slot] = end->refuses[slot] = 0;
-    end->accepted[slot] = 0;
-    end->reason[slot][0] = 0;
-    end->end_of[slot] = name[0] != 0 && address[0] != 0 ? (unsigned)atoi(address) : RAFT_MEMBERS_MAX;
+    if (strcmp(peer, end->peers[number]) == 0) return 0;
+    memcpy(end->peers[number], peer, sizeof peer);
+    end->generation[number]++;
+    end->refused[number] = end->refuses[number] = 0;
+    end->accepted[number] = 0;
+    end->reason[number][0] = 0;
+    end->end_of[number] = name[0] != 0 && address[0] != 0 ? (unsigned)atoi(address) : RAFT_MEMBERS_MAX;
     return 0;
 }
 
@@ -317,19 +317,19 @@ static void net_hello_set(struct transport *t, const struct transport_hello *hel
     ((struct end *)t)->hello = *hello;
 }
 
-static void net_peer_status(struct transport *t, unsigned slot, struct transport_peer_status *ret)
+static void net_peer_status(struct transport *t, unsigned peer, struct transport_peer_status *ret)
 {
     struct end *end = (struct end *)t;
     unsigned there;
     *ret = (struct transport_peer_status){0};
     /* Whoever asks while a hello is judged is told what was known before: a status asks nobody. */
-    ret->connected_out = end->net->judging ? end->accepted[slot] != 0 : hello_accepted(end, slot, &there);
+    ret->connected_out = end->net->judging ? end->accepted[peer] != 0 : hello_accepted(end, peer, &there);
     ret->connected_in = ret->connected_out;
-    if (ret->connected_out) ret->member_id = end->accepted[slot];
-    if (ret->connected_out) ret->boot = end->net->ends[end->end_of[slot]].hello.boot;
-    ret->refused = end->refused[slot];
-    ret->refuses = end->refuses[slot];
-    snprintf(ret->reason, sizeof ret->reason, "%s", end->reason[slot]);
+    if (ret->connected_out) ret->member_id = end->accepted[peer];
+    if (ret->connected_out) ret->boot = end->net->ends[end->end_of[peer]].hello.boot;
+    ret->refused = end->refused[peer];
+    ret->refuses = end->refuses[peer];
+    snprintf(ret->reason, sizeof ret->reason, "%s", end->reason[peer]);
 }
 
 static uint64_t net_frames_refused(struct transport *t)
@@ -341,7 +341,7 @@ static uint64_t net_frames_refused(struct transport *t)
 static void net_close(struct transport *t)
 {
     struct end *end = (struct end *)t;
-    sim_net_detach(end->net, end->slot);
+    sim_net_detach(end->net, end->peer);
 }
 
 static const struct transport_ops net_ops = {
@@ -358,31 +358,31 @@ static const struct transport_ops net_ops = {
     .close = net_close,
 };
 
-struct transport *sim_net_attach(struct sim_net *net, unsigned slot, const struct transport_owner *owner,
+struct transport *sim_net_attach(struct sim_net *net, unsigned peer, const struct transport_owner *owner,
                                  const struct transport_hello *hello)
 {
-    struct end *end = &net->ends[slot];
+    struct end *end = &net->ends[peer];
     lk_assert(!end->attached);
-    *end = (struct end){.transport.ops = &net_ops, .net = net, .slot = slot, .attached = true};
+    *end = (struct end){.transport.ops = &net_ops, .net = net, .peer = peer, .attached = true};
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) end->end_of[i] = i;
     end->owner = *owner;
     end->hello = *hello;
     return &end->transport;
 }
 
-void sim_net_detach(struct sim_net *net, unsigned slot)
+void sim_net_detach(struct sim_net *net, unsigned number)
 {
-    inbox_clear(&net->ends[slot]);
-    net->ends[slot].attached = false;
+    inbox_clear(&net->ends[number]);
+    net->ends[number].attached = false;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
-            if (net->ends[i].end_of[peer] == slot) net->ends[i].accepted[peer] = 0;
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) sim_net_hang_up(net, slot, i);
+            if (net->ends[i].end_of[peer] == number) net->ends[i].accepted[peer] = 0;
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) sim_net_hang_up(net, number, i);
 }
 
-uint64_t sim_net_first_ns(const struct sim_net *net, unsigned slot)
+uint64_t sim_net_first_ns(const struct sim_net *net, unsigned peer)
 {
-    return net->ends[slot].inbox == NULL ? UINT64_MAX : net->ends[slot].inbox->due_ns;
+    return net->ends[peer].inbox == NULL ? UINT64_MAX : net->ends[peer].inbox->due_ns;
 }
 
 uint64_t sim_net_next_ns(const struct sim_net *net)
@@ -396,12 +396,12 @@ uint64_t sim_net_next_ns(const struct sim_net *net)
     return next;
 }
 
-bool sim_net_due(const struct sim_net *net, unsigned slot)
+bool sim_net_due(const struct sim_net *net, unsigned peer)
 {
-    return net->ends[slot].inbox != NULL && net->ends[slot].inbox->due_ns <= *net->now_ns;
+    return net->ends[peer].inbox != NULL && net->ends[peer].inbox->due_ns <= *net->now_ns;
 }
 
-bool sim_net_hands(const struct sim_net *net, unsigned slot)
+bool sim_net_hands(const struct sim_net *net, unsigned peer)
 {
-    return net->ends[slot].handed != NULL;
+    return net->ends[peer].handed != NULL;
 }

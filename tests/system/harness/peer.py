@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The least of the peer protocol that it takes to misbehave: frames by hand (proto/peer_frame.h, transport/peer_message.h)."""
+"""The least of the peer protocol that it takes to misbehave: frames by hand (proto/peer_header.h, transport/peer_message.h)."""
 import socket
 import struct
 
-HELLO, HELLO_REPLY, RAFT = 1, 2, 3  # enum transport_frame_type
+HELLO, HELLO_REPLY, RAFT = 1, 2, 3  # enum transport_message_type
 (PREVOTE, PREVOTE_REPLY, VOTE, VOTE_REPLY, APPEND, HEARTBEAT, ACK, TIMEOUT_NOW, INSTALL,
  INSTALL_ACK) = range(1, 11)  # enum raft_message_type
 NUMBERS = {PREVOTE: 3, PREVOTE_REPLY: 1, VOTE: 3, VOTE_REPLY: 1, APPEND: 5, HEARTBEAT: 4, ACK: 6, TIMEOUT_NOW: 0,

@@ -34,9 +34,9 @@ static struct {
     struct ring *ring;
     uint64_t boot;
     int listener, connection;
-    int slot_fd;
+    int page_fd;
     int fake_fd; /* handed out instead of the ring's; -1 = none */
-    const struct ring_reader_slot *slot;
+    const struct ring_reader_page *page;
     uint8_t *blocks[BLOCKS_MAX]; /* by index: what was appended */
     struct block_header headers[BLOCKS_MAX];
     raft_index compacted, stored; /* the log has what lies between */
@@ -61,7 +61,7 @@ static void node_up(const struct block_base *base)
     ring_start(node.ring, base);
     node.says = (struct local_reply){.cluster_id = cluster_id, .member_id = member_id, .boot = node.boot};
     node.connection = -1;
-    node.slot_fd = -1;
+    node.page_fd = -1;
     node.fake_fd = -1;
     node.answers = true;
     node.listener = socket(AF_UNIX, SOCK_SEQPACKET | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
@@ -74,10 +74,10 @@ static void hang_up(void)
 {
     if (node.connection >= 0) close(node.connection);
     node.connection = -1;
-    ring_reader_slot_unmap(node.slot);
-    node.slot = NULL;
-    if (node.slot_fd >= 0) close(node.slot_fd);
-    node.slot_fd = -1;
+    ring_reader_page_unmap(node.page);
+    node.page = NULL;
+    if (node.page_fd >= 0) close(node.page_fd);
+    node.page_fd = -1;
 }
 
 static void node_down(void)
@@ -161,8 +161,8 @@ static void greet(void)
     reply.error = node.refuses;
     if (node.refuses != 0) snprintf(reply.why, sizeof reply.why, "no");
     local_reply_write(&reply, packet);
-    ck_assert_int_eq(ring_reader_slot_make(&node.slot_fd, &node.slot), 0);
-    const int fds[LOCAL_FDS] = {node.fake_fd >= 0 ? node.fake_fd : ring_fd(node.ring), node.slot_fd};
+    ck_assert_int_eq(ring_reader_page_make(&node.page_fd, &node.page), 0);
+    const int fds[LOCAL_FDS] = {node.fake_fd >= 0 ? node.fake_fd : ring_fd(node.ring), node.page_fd};
     ck_assert_int_eq(fds_send(node.connection, packet, sizeof packet, fds, node.refuses == 0 ? LOCAL_FDS : 0), 0);
     if (node.refuses != 0) hang_up();
 }
@@ -230,7 +230,7 @@ static void node_turn(void)
         node.connection = accept4(node.listener, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
         return;
     }
-    if (node.slot == NULL)
+    if (node.page == NULL)
         greet();
     else if (node.answers && ask_take(&ask))
         answer(&ask);
@@ -391,11 +391,11 @@ START_TEST(who_sleeps_says_so_and_looks_once_more) /* S7 */
     settle();
     append();
     ck_assert_int_eq(lockstep_tail_timeout_ms(tail), -1);
-    ck_assert_uint_eq(ring_word_load(&node.slot->sleeps) % 2, 1);
+    ck_assert_uint_eq(ring_word_load(&node.page->sleeps) % 2, 1);
     commit(1);
     ck_assert_int_eq(lockstep_tail_timeout_ms(tail), 0);
     ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), 0);
-    ck_assert_uint_eq(ring_word_load(&node.slot->sleeps) % 2, 0);
+    ck_assert_uint_eq(ring_word_load(&node.page->sleeps) % 2, 0);
     ck_assert_int_eq(lockstep_tail_timeout_ms(tail), 0); /* there is more in the block */
     while (lockstep_tail_next(tail, &record, 0) == 0) {
     }
@@ -407,7 +407,7 @@ START_TEST(who_sleeps_says_so_and_looks_once_more) /* S7 */
         soon = lockstep_tail_timeout_ms(tail);
     }
     ck_assert_int_eq(soon, 1);
-    ck_assert_uint_eq(ring_word_load(&node.slot->sleeps) % 2, 0);
+    ck_assert_uint_eq(ring_word_load(&node.page->sleeps) % 2, 0);
 }
 END_TEST
 
@@ -419,15 +419,15 @@ START_TEST(it_tells_how_far_it_is)
     tail_from(LOCKSTEP_TAIL_NOW);
     settle(); /* there is nothing to read, so nothing behind it */
     ring_status_read(node.ring, &ring);
-    ck_assert_uint_eq(ring_word_load(&node.slot->position), ring.tail);
+    ck_assert_uint_eq(ring_word_load(&node.page->position), ring.tail);
     append(), append();
     commit(11);
     expect(1 + 10 * COMMANDS, 11);
     commit(12);
     ring_status_read(node.ring, &ring);
-    ck_assert_uint_lt(ring_word_load(&node.slot->position), ring.tail + 1);
+    ck_assert_uint_lt(ring_word_load(&node.page->position), ring.tail + 1);
     expect(1 + 11 * COMMANDS, 12);
-    ck_assert_uint_eq(ring_word_load(&node.slot->position), ring.tail);
+    ck_assert_uint_eq(ring_word_load(&node.page->position), ring.tail);
 }
 END_TEST
 
@@ -445,7 +445,7 @@ START_TEST(lapped_it_goes_on_from_the_log_and_then_from_the_ring) /* S1 */
     raft_index last = ring_last(node.ring).index;
     expect(2, last);
     ck_assert_uint_eq(status().lapped, 1);
-    ck_assert_uint_eq(ring_word_load(&node.slot->lapped), 1);
+    ck_assert_uint_eq(ring_word_load(&node.page->lapped), 1);
     ck_assert_uint_gt(node.asked, 0);
     unsigned asked = node.asked;
     for (int i = 0; i < 10; i++) append();
@@ -457,7 +457,7 @@ START_TEST(lapped_it_goes_on_from_the_log_and_then_from_the_ring) /* S1 */
     lap();
     expect(block_base_after(&node.headers[last + 10]).next_position, ring_last(node.ring).index);
     ck_assert_uint_gt(status().lapped, 1);
-    ck_assert_uint_eq(ring_word_load(&node.slot->lapped), 1); /* the node has counted the first */
+    ck_assert_uint_eq(ring_word_load(&node.page->lapped), 1); /* the node has counted the first */
 }
 END_TEST
 
@@ -741,7 +741,7 @@ START_TEST(descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_th
         tail_from(1);
         if (greeted) {
             ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), LOCKSTEP_EUNAVAILABLE);
-            while (node.slot == NULL) node_turn();
+            while (node.page == NULL) node_turn();
         }
         struct rlimit before = descriptors_end();
         int rc = lockstep_tail_next(tail, &record, 0);
@@ -793,7 +793,7 @@ static struct local_ask next_question(void)
     for (int i = 0; i < 400 && !asked; i++) {
         (void)lockstep_tail_next(tail, &record, i < 20 ? 0 : 1);
         node_turn();
-        if (node.slot != NULL) asked = ask_take(&question);
+        if (node.page != NULL) asked = ask_take(&question);
     }
     ck_assert(asked);
     return question;

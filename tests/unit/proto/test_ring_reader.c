@@ -528,12 +528,12 @@ END_TEST
 
 START_TEST(ack_counts_under_its_epoch_alone) /* S2 */
 {
-    const struct ring_reader_slot *seen;
-    struct ring_reader_slot *slot;
+    const struct ring_reader_page *seen;
+    struct ring_reader_page *slot;
     struct ring_ack ack;
     int fd;
-    ck_assert_int_eq(ring_reader_slot_make(&fd, &seen), 0);
-    ck_assert_int_eq(ring_reader_slot_map(fd, &slot), 0);
+    ck_assert_int_eq(ring_reader_page_make(&fd, &seen), 0);
+    ck_assert_int_eq(ring_reader_page_map(fd, &slot), 0);
     close(fd);
     ck_assert(!ring_ack_load(seen, 2, &ack));
     ring_ack_store(slot, &(struct ring_ack){.epoch = 2, .durable = 5, .validated = 6, .round = 7});
@@ -545,12 +545,12 @@ START_TEST(ack_counts_under_its_epoch_alone) /* S2 */
     ring_ack_store(slot, &(struct ring_ack){.epoch = 0});
     ck_assert(!ring_ack_load(seen, 2, &ack));
     ck_assert_uint_eq(ring_word_load(&seen->durable_index), 0);
-    ring_reader_slot_unmap(slot);
-    ring_reader_slot_unmap(seen);
+    ring_reader_page_unmap(slot);
+    ring_reader_page_unmap(seen);
 }
 END_TEST
 
-START_TEST(slot_is_one_sealed_page)
+START_TEST(readers_page_is_sealed)
 {
     const struct {
         off_t bytes;
@@ -561,11 +561,11 @@ START_TEST(slot_is_one_sealed_page)
                  {8192, F_SEAL_SHRINK | F_SEAL_GROW, LOCKSTEP_EINVAL},
                  {0, F_SEAL_SHRINK | F_SEAL_GROW, LOCKSTEP_EINVAL}};
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
-        struct ring_reader_slot *slot = NULL;
+        struct ring_reader_page *slot = NULL;
         int fd = ring_segment_make("slot", (uint64_t)cases[i].bytes);
         ck_assert_int_eq(fcntl(fd, F_ADD_SEALS, cases[i].seals), 0);
-        ck_assert_int_eq(ring_reader_slot_map(fd, &slot), cases[i].rc);
-        ring_reader_slot_unmap(slot);
+        ck_assert_int_eq(ring_reader_page_map(fd, &slot), cases[i].rc);
+        ring_reader_page_unmap(slot);
         close(fd);
     }
 }
@@ -608,7 +608,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, last_index_that_comes_after_its_tail_is_seen);
     tcase_add_test(tests, longest_copy_stays_within_the_ring_and_the_buffer);
     tcase_add_test(tests, ack_counts_under_its_epoch_alone);
-    tcase_add_test(tests, slot_is_one_sealed_page);
+    tcase_add_test(tests, readers_page_is_sealed);
     tcase_add_test(tests, bell_is_rung_once_for_each_sleep);
 }
 

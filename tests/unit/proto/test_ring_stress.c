@@ -31,7 +31,7 @@ enum { BYTES = RING_BYTES_MIN, BLOCK_MAX = 8192, READERS = 3, PROOFS = 256, KEPT
 
 /* What a reader tells with its ack, in its page behind the slot: which block it means. For this test alone. */
 struct page {
-    struct ring_reader_slot slot;
+    struct ring_reader_page slot;
     ring_word proofs[PROOFS]; /* header_crc of the block with this index, modulo */
 };
 static_assert(sizeof(struct page) <= RING_SEGMENT_PAGE_BYTES, "in the slot's page");
@@ -292,11 +292,11 @@ static void open_all(void)
     ck_assert_int_eq(ring_open(&options, &ring), 0);
     ring_start(ring, &(struct block_base){.next_position = 1});
     for (unsigned i = 0; i < READERS; i++) {
-        const struct ring_reader_slot *seen;
-        struct ring_reader_slot *slot;
+        const struct ring_reader_page *seen;
+        struct ring_reader_page *slot;
         int fd;
-        ck_assert_int_eq(ring_reader_slot_make(&fd, &seen), 0);
-        ck_assert_int_eq(ring_reader_slot_map(fd, &slot), 0);
+        ck_assert_int_eq(ring_reader_page_make(&fd, &seen), 0);
+        ck_assert_int_eq(ring_reader_page_map(fd, &slot), 0);
         pages_seen[i] = (const struct page *)(const void *)seen;
         pages[i] = (struct page *)(void *)slot;
         close(fd);
@@ -312,8 +312,8 @@ static void close_all(void)
 {
     ring_close(ring);
     for (unsigned i = 0; i < READERS; i++) {
-        ring_reader_slot_unmap(&pages_seen[i]->slot);
-        ring_reader_slot_unmap(&pages[i]->slot);
+        ring_reader_page_unmap(&pages_seen[i]->slot);
+        ring_reader_page_unmap(&pages[i]->slot);
     }
     for (unsigned i = 0; i < 1 + READERS; i++) {
         close(bells[i][0]);

@@ -30,9 +30,9 @@ void fake_node_init(struct node *node)
     node->status.raft.writable = true;
     node->status.raft.term = 7;
     node->status.raft.commit = 42;
-    node->status.host.has_state_hash = true;
-    node->status.host.applied_position = 41;
-    node->status.host.state_hash = (struct lockstep_hash){.low = 2, .high = 1};
+    node->status.runner.has_state_hash = true;
+    node->status.runner.applied_position = 41;
+    node->status.runner.state_hash = (struct lockstep_hash){.low = 2, .high = 1};
 }
 
 static int ask(struct node *node, uint64_t tag, struct fake_asked **ret)
@@ -148,7 +148,7 @@ uint32_t node_retry_after_ms(const struct node *node)
 void node_status_read(struct node *node, struct node_status *ret)
 {
     *ret = node->status;
-    ret->leader_slot = node->leader;
+    ret->leader_peer = node->leader;
 }
 
 const struct node_options *node_options_of(const struct node *node)

@@ -58,9 +58,9 @@ static inline uint8_t role_of(struct cluster *cluster, unsigned i)
     struct node_status status = status_of(cluster, leader);
     char name[16];
     snprintf(name, sizeof name, "n%u", i + 1);
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++)
-        if (strcmp(options->members[slot].name, name) == 0 && status.members[slot].role != 0)
-            return status.members[slot].role;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (strcmp(options->members[peer].name, name) == 0 && status.members[peer].role != 0)
+            return status.members[peer].role;
     return 0;
 }
 

@@ -99,17 +99,17 @@ START_TEST(member_goes_on_whoever_says_hello_in_its_name)
                   {UINT64_MAX, LOCKSTEP_EUNAVAILABLE, "runs in a copy"},
                   {own, 0, ""}};
     for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
-        unsigned slot = RAFT_MEMBERS_MAX;
+        unsigned number = RAFT_MEMBERS_MAX;
         hello.boot = others[i].boot;
         reason[0] = 0;
-        ck_assert_int_eq(owner.hello_check(owner.context, &slot, &hello, reason), others[i].error);
+        ck_assert_int_eq(owner.hello_check(owner.context, &number, &hello, reason), others[i].error);
         ck_assert_msg(strstr(reason, others[i].reason) != NULL, "%s", reason);
     }
     propose_some(cluster, 5);
     cluster_crash(cluster, member); /* and it comes back as the newest */
     hello.boot = UINT64_MAX;
-    unsigned slot = RAFT_MEMBERS_MAX;
-    ck_assert_int_eq(owner.hello_check(owner.context, &slot, &hello, reason),
+    unsigned number = RAFT_MEMBERS_MAX;
+    ck_assert_int_eq(owner.hello_check(owner.context, &number, &hello, reason),
                      0); /* nobody runs there: it may be true */
     ck_assert(cluster_start(cluster, member));
     propose_some(cluster, 5);

@@ -245,7 +245,7 @@ START_TEST(wiped_node_is_replaced_under_its_name) /* I2, T52 */
     ck_assert_uint_eq(cluster_applied_count(cluster, victim), 120);
     struct node_status status = status_of(cluster, leader_of(cluster));
     unsigned voters = 0;
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++) voters += status.members[slot].role == CONFIGURATION_VOTER;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) voters += status.members[peer].role == CONFIGURATION_VOTER;
     ck_assert_uint_eq(voters, 3);
     cluster_close(cluster);
 }
@@ -547,13 +547,13 @@ static struct ring *stranger_ring(void *context)
     return NULL;
 }
 
-static int stranger_check(void *context, unsigned *slot, const struct transport_hello *hello,
+static int stranger_check(void *context, unsigned *peer, const struct transport_hello *hello,
                           char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     (void)context;
     (void)hello;
     (void)reason;
-    if (*slot == RAFT_MEMBERS_MAX) *slot = 0;
+    if (*peer == RAFT_MEMBERS_MAX) *peer = 0;
     return 0;
 }
 
@@ -564,7 +564,7 @@ static struct transport *stranger_attach(struct cluster *cluster, unsigned end, 
     return sim_net_attach(cluster_net(cluster), end, &owner, hello);
 }
 
-START_TEST(birth_frames_of_any_bytes_change_nothing) /* I2: outside data is checked, then used */
+START_TEST(birth_messages_of_any_bytes_change_nothing) /* I2: outside data is checked, then used */
 {
     struct cluster *cluster = start(4, 3, 19);
     struct random *random = cluster_random(cluster);
@@ -592,7 +592,7 @@ START_TEST(birth_frames_of_any_bytes_change_nothing) /* I2: outside data is chec
             bytes[random_below(random, count)] ^= (uint8_t)(1 << random_below(random, 8));
         unsigned cut = random_chance(random, 1, 3) ? (unsigned)random_below(random, count + 1) : count;
         const struct transport_send send = {
-            .slot = k % 2 == 0 ? 0 : 3, .type = FRAME_BIRTH, .body = bytes, .body_bytes = cut};
+            .peer = k % 2 == 0 ? 0 : 3, .type = MESSAGE_BIRTH, .body = bytes, .body_bytes = cut};
         (void)stranger->ops->send(stranger, &send);
         if (k % 16 == 0) cluster_run(cluster, CLUSTER_MS);
     }
@@ -618,11 +618,11 @@ START_TEST(hello_of_nobody_and_of_too_many_takes_no_members_place)
         hello.configuration_index = UINT64_MAX; /* whatever is known, it claims to know more */
         for (unsigned k = 0; k < 40; k++) {
             char reason[TRANSPORT_REASON_BYTES_MAX];
-            unsigned slot = RAFT_MEMBERS_MAX;
+            unsigned peer = RAFT_MEMBERS_MAX;
             hello.member_id = 0x9000 + k;
             snprintf(hello.name, sizeof hello.name, "x%u", k);
             if (k == 0) hello.name[0] = 0;
-            int rc = owner.hello_check(owner.context, &slot, &hello, reason);
+            int rc = owner.hello_check(owner.context, &peer, &hello, reason);
             ck_assert_int_eq(rc,
                              k == 0 ? LOCKSTEP_EINVAL : 0); /* none answers at its address: the next takes its place */
         }
@@ -633,7 +633,7 @@ START_TEST(hello_of_nobody_and_of_too_many_takes_no_members_place)
     for (unsigned i = 0; i < 3; i++) {
         struct node_status status = status_of(cluster, i);
         unsigned known = 0;
-        for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++) known += status.members[slot].role != 0;
+        for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) known += status.members[peer].role != 0;
         ck_assert_uint_eq(known, 4);
     }
     cluster_close(cluster);
@@ -642,9 +642,9 @@ END_TEST
 
 static int greet(struct cluster *cluster, unsigned i, const struct transport_hello *hello, char *reason)
 {
-    unsigned slot = RAFT_MEMBERS_MAX;
+    unsigned peer = RAFT_MEMBERS_MAX;
     struct transport_owner owner = node_transport_owner(cluster_node(cluster, i));
-    return owner.hello_check(owner.context, &slot, hello, reason);
+    return owner.hello_check(owner.context, &peer, hello, reason);
 }
 
 START_TEST(a_stranger_is_told_nothing_and_gets_no_members_connection) /* I1 */
@@ -699,7 +699,7 @@ START_TEST(who_names_no_cluster_may_ask_for_its_record_and_nothing_else) /* I1 *
     struct node_status before = status_of(cluster, 0);
     const struct raft_message message = {
         .type = RAFT_ACK, .from = hello.member_id, .to = before.identity.member_id, .term = before.raft.term + 5};
-    const struct transport_send send = {.slot = 0, .type = FRAME_RAFT, .message = &message};
+    const struct transport_send send = {.peer = 0, .type = MESSAGE_RAFT, .raft = &message};
     ck_assert_int_eq(stranger->ops->send(stranger, &send), 0);
     cluster_run(cluster, SECOND);
     ck_assert_uint_eq(status_of(cluster, 0).raft.term, before.raft.term);
@@ -984,7 +984,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, change_in_a_partition_loses_nothing_that_was_acknowledged);
     tcase_add_test(tests, member_that_slept_behind_a_compacted_log_goes_by_the_members_of_the_snapshot);
     tcase_add_test(tests, newcomer_behind_a_compacted_log_gets_the_members_with_the_snapshot);
-    tcase_add_test(tests, birth_frames_of_any_bytes_change_nothing);
+    tcase_add_test(tests, birth_messages_of_any_bytes_change_nothing);
     tcase_add_test(tests, hello_of_nobody_and_of_too_many_takes_no_members_place);
     tcase_add_test(tests, a_stranger_is_told_nothing_and_gets_no_members_connection);
     tcase_add_test(tests, who_names_no_cluster_may_ask_for_its_record_and_nothing_else);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node_blocks.c - single blocks, asked for by their names: a member that speaks frames by hand asks whole nodes. */
+/* test_node_blocks.c - single blocks, asked for by their names: a member that speaks messages by hand asks whole nodes. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -32,12 +32,12 @@ static struct ring *no_ring(void *context)
 }
 
 /* Slots are the ends of the network here. */
-static int any_hello(void *context, unsigned *slot, const struct transport_hello *hello,
+static int any_hello(void *context, unsigned *peer, const struct transport_hello *hello,
                      char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     (void)context;
     (void)reason;
-    *slot = (unsigned)(hello->name[1] - '1');
+    *peer = (unsigned)(hello->name[1] - '1');
     return 0;
 }
 
@@ -81,7 +81,7 @@ static void asker_close(struct asker *a)
 
 static void send_bytes(struct asker *a, unsigned node, const void *bytes, size_t count)
 {
-    const struct transport_send send = {.slot = node, .type = FRAME_BLOCK_GET, .body = bytes, .body_bytes = count};
+    const struct transport_send send = {.peer = node, .type = MESSAGE_BLOCK_GET, .body = bytes, .body_bytes = count};
     ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
 }
 
@@ -89,10 +89,10 @@ static void send_bytes(struct asker *a, unsigned node, const void *bytes, size_t
 static bool receive(struct asker *a, uint64_t ns)
 {
     for (uint64_t waited = 0; waited < ns; waited += CLUSTER_MS) {
-        struct transport_frame frame;
-        while (a->transport->ops->next(a->transport, &frame)) {
-            bool found = frame.type == FRAME_BLOCK;
-            if (found) memcpy(a->answer, frame.body, a->answer_bytes = frame.body_bytes);
+        struct transport_message message;
+        while (a->transport->ops->next(a->transport, &message)) {
+            bool found = message.type == MESSAGE_BLOCK;
+            if (found) memcpy(a->answer, message.body, a->answer_bytes = message.body_bytes);
             a->transport->ops->consume(a->transport);
             if (found) return true;
         }
@@ -211,7 +211,7 @@ START_TEST(leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_
         .term = next.term,
         .as.append = {.previous_index = slot.index, .previous_term = slot.term, .last_index = next.index}};
     const struct transport_send send = {
-        .slot = 0, .type = FRAME_RAFT, .message = &append, .blocks = blocks, .blocks_bytes = header.bytes + next.bytes};
+        .peer = 0, .type = MESSAGE_RAFT, .raft = &append, .blocks = blocks, .blocks_bytes = header.bytes + next.bytes};
     ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
     for (unsigned ms = 0; ms < 1000 && cluster_runs(a->cluster, 0); ms++) cluster_run(a->cluster, CLUSTER_MS);
     ck_assert(!cluster_runs(a->cluster, 0));
@@ -285,7 +285,7 @@ START_TEST(forwarded_request_that_says_more_than_is_known_here_is_refused)
         uint8_t request[48] = {[0] = 1, [8] = 1};
         request[places[i]] = 1;
         const struct transport_send send = {
-            .slot = 0, .type = FRAME_FORWARD, .body = request, .body_bytes = sizeof request};
+            .peer = 0, .type = MESSAGE_FORWARD, .body = request, .body_bytes = sizeof request};
         ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
     }
     cluster_run(a->cluster, SECOND);
@@ -327,7 +327,7 @@ START_TEST(node_with_a_block_of_an_unknown_type_votes_and_does_not_lead) /* M5 *
                                                           .last_index = header.index,
                                                           .commit = own.index + (i == 0)}};
         const struct transport_send send = {
-            .slot = i, .type = FRAME_RAFT, .message = &append, .blocks = block, .blocks_bytes = sizeof block};
+            .peer = i, .type = MESSAGE_RAFT, .raft = &append, .blocks = block, .blocks_bytes = sizeof block};
         ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
     }
     bool led = false;
@@ -339,7 +339,7 @@ START_TEST(node_with_a_block_of_an_unknown_type_votes_and_does_not_lead) /* M5 *
         led |= status.raft.role == RAFT_LEADER; /* by node 0's vote; then it meets the block, and stands back too */
     }
     ck_assert(led);
-    ck_assert(status.host.parked);
+    ck_assert(status.runner.parked);
     ck_assert_int_ne(status.raft.role, RAFT_LEADER);
     asker_close(a);
 }
@@ -358,8 +358,8 @@ START_TEST(malformed_questions_are_counted_and_many_are_answered_one_by_one)
     send_bytes(a, 0, &name, sizeof name);
     struct node_piece_name piece = {.needed = 0};
     const struct transport_send pieces[] = {
-        {.slot = 0, .type = FRAME_PIECE_GET, .body = &piece, .body_bytes = sizeof piece},
-        {.slot = 0, .type = FRAME_PIECE_GET, .body = &name, .body_bytes = sizeof name},
+        {.peer = 0, .type = MESSAGE_PIECE_GET, .body = &piece, .body_bytes = sizeof piece},
+        {.peer = 0, .type = MESSAGE_PIECE_GET, .body = &name, .body_bytes = sizeof name},
     };
     for (unsigned i = 0; i < 2; i++) ck_assert_int_eq(a->transport->ops->send(a->transport, &pieces[i]), 0);
     ck_assert(!receive(a, SECOND));

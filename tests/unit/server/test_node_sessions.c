@@ -44,11 +44,11 @@ static uint64_t open_session(struct cluster *cluster)
     return 0;
 }
 
-static struct host_status host_of(struct cluster *cluster, unsigned i)
+static struct runner_status host_of(struct cluster *cluster, unsigned i)
 {
     static struct node_status status;
     node_status_read(cluster_node(cluster, i), &status);
-    return status.host;
+    return status.runner;
 }
 
 /* Both ways. */
@@ -352,7 +352,7 @@ START_TEST(a_session_opened_by_a_leader_that_is_cut_off_never_was) /* T29 */
         if (i != old) cut(cluster, old, i, false);
     ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(host_of(cluster, i).sessions, 2);
-    struct host_status a = host_of(cluster, old), b = host_of(cluster, leader);
+    struct runner_status a = host_of(cluster, old), b = host_of(cluster, leader);
     ck_assert_uint_eq(a.hash_index, b.hash_index);
     ck_assert_mem_eq(&a.reply_hash, &b.reply_hash, sizeof a.reply_hash);
     cluster_close(cluster);
@@ -449,9 +449,9 @@ START_TEST(clients_that_send_again_across_dying_leaders_have_every_command_appli
         struct node_status status;
         node_status_read(cluster_node(cluster, 0), &status);
         if (round % 2 == 0) ck_assert_uint_gt(status.storage.base, 0);
-        struct host_status first = host_of(cluster, 0);
+        struct runner_status first = host_of(cluster, 0);
         for (unsigned i = 1; i < 3; i++) {
-            struct host_status other = host_of(cluster, i);
+            struct runner_status other = host_of(cluster, i);
             ck_assert_uint_eq(other.hash_index, first.hash_index);
             ck_assert_mem_eq(&other.reply_hash, &first.reply_hash, sizeof other.reply_hash);
         }

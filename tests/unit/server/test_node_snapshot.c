@@ -70,9 +70,9 @@ START_TEST(a_follower_behind_a_dropped_log_comes_back_by_an_install_while_comman
     check_level(cluster);
     struct node_status status = status_of(cluster, away), other = status_of(cluster, leader);
     ck_assert_uint_eq(status.storage.installs, 1);
-    ck_assert_uint_eq(status.host.hash_index, other.host.hash_index);
-    ck_assert_uint_eq(status.host.state_hash.high, other.host.state_hash.high);
-    ck_assert_uint_eq(status.host.reply_hash.low, other.host.reply_hash.low);
+    ck_assert_uint_eq(status.runner.hash_index, other.runner.hash_index);
+    ck_assert_uint_eq(status.runner.state_hash.high, other.runner.state_hash.high);
+    ck_assert_uint_eq(status.runner.reply_hash.low, other.runner.reply_hash.low);
     cluster_crash(cluster, away);
     ck_assert_msg(cluster_start(cluster, away), "%s", cluster_why(cluster));
     check_level(cluster);

@@ -49,8 +49,8 @@ static uint8_t role_of(struct cluster *cluster, unsigned i)
     raft_member id = id_of(cluster, i);
     struct node_status status = status_of(cluster, (unsigned)leader);
     if (status.joint || status.raft.commit < status.configuration_index) return 0;
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++)
-        if (status.members[slot].id == id) return status.members[slot].role;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (status.members[peer].id == id) return status.members[peer].role;
     return 0;
 }
 
@@ -64,7 +64,7 @@ static unsigned members_of(struct cluster *cluster)
 {
     struct node_status status = status_of(cluster, leader_of(cluster));
     unsigned count = 0;
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++) count += status.members[slot].role != 0;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) count += status.members[peer].role != 0;
     return count;
 }
 
@@ -205,8 +205,8 @@ START_TEST(restarted_learner_is_a_learner_again)
     ck_assert_uint_eq(members_of(cluster), 4);
     ck_assert_uint_eq(role_of(cluster, 3), CONFIGURATION_LEARNER);
     struct node_status status = status_of(cluster, leader_of(cluster));
-    for (unsigned slot = 0; slot < RAFT_MEMBERS_MAX; slot++)
-        if (status.members[slot].role == CONFIGURATION_LEARNER) ck_assert_uint_eq(status.members[slot].priority, 7);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (status.members[peer].role == CONFIGURATION_LEARNER) ck_assert_uint_eq(status.members[peer].priority, 7);
     ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
     cluster_close(cluster);
 }
@@ -271,7 +271,7 @@ START_TEST(a_node_may_go_on_alone_only_while_it_hears_neither_a_leader_nor_a_maj
     ck_assert_int_eq(node_recover_check(cluster_node(cluster, other), text, sizeof text), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(text, "has a leader"));
     cluster_crash(cluster, leader); /* the two that are left elect one, but have not yet */
-    for (unsigned k = 0; k < 10000 && status_of(cluster, other).leader_slot < RAFT_MEMBERS_MAX; k++)
+    for (unsigned k = 0; k < 10000 && status_of(cluster, other).leader_peer < RAFT_MEMBERS_MAX; k++)
         cluster_run(cluster, CLUSTER_MS / 100);
     ck_assert_int_eq(node_recover_check(cluster_node(cluster, other), text, sizeof text), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(text, "a majority of the voters"));

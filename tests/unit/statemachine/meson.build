@@ -20,17 +20,17 @@ test('statemachine_machines', executable('test_statemachine_machines', 'test_mac
   args: [copies, machine_counter, machine_kv], suite: 'unit', env: test_env, timeout: 120)
 
 # world.c stands in for the log, so it is linked as an object, before any library.
-foreach name : ['host', 'host_sessions', 'host_threads']
+foreach name : ['runner', 'runner_sessions', 'runner_threads']
   test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c', 'world.c',
       dependencies: [dep_statemachine, dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
 
-test('statemachine_host_snapshot', executable('test_statemachine_host_snapshot', 'test_host_snapshot.c', 'world.c',
+test('statemachine_runner_snapshot', executable('test_statemachine_runner_snapshot', 'test_runner_snapshot.c', 'world.c',
     dependencies: [dep_statemachine, dep_unit]),
   args: [copies, machine_kv], suite: 'unit', env: test_env, timeout: 120)
 
-test('statemachine_host_storage', executable('test_statemachine_host_storage', 'test_host_storage.c',
+test('statemachine_runner_storage', executable('test_statemachine_runner_storage', 'test_runner_storage.c',
     dependencies: [dep_statemachine, dep_store, dep_kv_inside, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
 

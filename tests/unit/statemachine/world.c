@@ -256,11 +256,11 @@ void world_open(struct world *world, uint64_t ring_bytes)
         .name = "probe",
         .version = "1",
     };
-    world->options = (struct host_options){
+    world->options = (struct runner_options){
         .plugin = &world->plugin,
         .storage = &world->storage,
         .start_index = 1,
-        .replies_bytes = HOST_REPLIES_BYTES_MIN,
+        .replies_bytes = RUNNER_REPLIES_BYTES_MIN,
         .queries_bytes = 4096,
         .batch_bytes_max = 1 << 20,
         .sessions = {.window = 8, .sessions_max = 16, .replies_bytes = 1 << 16, .expiry_ns = 100000},
@@ -273,13 +273,13 @@ void world_open(struct world *world, uint64_t ring_bytes)
 
 void world_start(struct world *world)
 {
-    int rc = host_open(&world->options, &world->host);
+    int rc = runner_open(&world->options, &world->runner);
     lk_assert(rc == 0);
 }
 
 void world_close(struct world *world)
 {
-    host_close(world->host);
+    runner_close(world->runner);
     lk_assert(world->storage.readers == 0);
     ring_close(world->storage.ring);
     for (raft_index i = 1; i < WORLD_BLOCKS_MAX; i++)
@@ -402,22 +402,22 @@ void world_fill_ring(struct world *world)
 void world_commit(struct world *world)
 {
     ring_commit(world->storage.ring, world->last.index);
-    host_commit(world->host, world->last.index);
+    runner_commit(world->runner, world->last.index);
 }
 
 unsigned world_run(struct world *world)
 {
     unsigned steps = 1;
-    while (host_work(world->host)) {
+    while (runner_work(world->runner)) {
         steps++;
         lk_assert(steps < 100000);
     }
     return steps;
 }
 
-struct host_status world_status(struct world *world)
+struct runner_status world_status(struct world *world)
 {
-    struct host_status status;
-    host_status_read(world->host, &status);
+    struct runner_status status;
+    runner_status_read(world->runner, &status);
     return status;
 }

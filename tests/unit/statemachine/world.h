@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* world.h - a host and what is around it: the real ring, a log that can be told to fail, a machine that does what its
+/* world.h - a runner and what is around it: the real ring, a log that can be told to fail, a machine that does what its
  * commands say, and doorbells that are counted.
- * Thread: the functions here are the loop's; host_work() may run on another thread.
+ * Thread: the functions here are the loop's; runner_work() may run on another thread.
  *
  * The probe machine. A command's first byte says what to do, the rest is its text:
  *     e OK, the text      r REJECT 7, the text    n no answer             b OK, as many bytes as the text says
@@ -18,7 +18,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "statemachine/host.h"
+#include "statemachine/runner.h"
 #include "storage/ring.h"
 
 enum { WORLD_BLOCKS_MAX = 65536, PROBE_SEEN_MAX = 8192 };
@@ -53,8 +53,8 @@ struct probe {
 struct world {
     struct storage storage;
     struct plugin plugin;
-    struct host_options options;
-    struct host *host;
+    struct runner_options options;
+    struct runner *runner;
     struct block_base last;
     struct block_header open; /* the block being written */
     uint8_t *claim;
@@ -66,7 +66,7 @@ struct world {
     char log[8192];     /* all lines */
 };
 
-/* Sets everything up but the host; change world->options before world_start(). */
+/* Sets everything up but the runner; change world->options before world_start(). */
 void world_open(struct world *world, uint64_t ring_bytes);
 void world_start(struct world *world);
 void world_close(struct world *world);
@@ -96,7 +96,7 @@ void world_flush_ring(struct world *world);
 /* Write large blocks, and store them, for two laps of the ring: nothing is pinned. */
 void world_fill_ring(struct world *world);
 void world_commit(struct world *world);  /* all blocks */
-unsigned world_run(struct world *world); /* host_work until it has nothing to do; returns how often */
-struct host_status world_status(struct world *world);
+unsigned world_run(struct world *world); /* runner_work until it has nothing to do; returns how often */
+struct runner_status world_status(struct world *world);
 
 #endif

@@ -16,9 +16,9 @@
 
 static const char *const names[ENDS_MAX] = {"n1", "n2", "n3"};
 
-raft_member end_member(unsigned slot)
+raft_member end_member(unsigned peer)
 {
-    return 0x1000 + slot;
+    return 0x1000 + peer;
 }
 
 static void nothing(uv_timer_t *timer)
@@ -37,7 +37,7 @@ void ends_open(struct ends *ends, unsigned count)
     for (unsigned i = 0; i < count; i++) {
         struct end *end = &ends->end[i];
         end->ends = ends;
-        end->slot = i;
+        end->peer = i;
         end->port = unit_free_port();
         end->next_position = 1;
         const struct ring_options options = {.bytes = 1 << 20, .block_bytes_max = ENDS_BLOCK_BYTES_MAX};
@@ -48,8 +48,8 @@ void ends_open(struct ends *ends, unsigned count)
 
 void end_forget(struct end *end)
 {
-    for (unsigned i = 0; i < end->frame_count; i++) free(end->frames[i].body);
-    end->frame_count = 0;
+    for (unsigned i = 0; i < end->message_count; i++) free(end->messages[i].body);
+    end->message_count = 0;
 }
 
 void ends_close(struct ends *ends)
@@ -76,14 +76,14 @@ static struct ring *owner_ring(void *context)
     return end->ring;
 }
 
-static int owner_hello_check(void *context, unsigned *slot, const struct transport_hello *hello,
+static int owner_hello_check(void *context, unsigned *peer, const struct transport_hello *hello,
                              char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     struct end *end = context;
-    for (unsigned i = 0; i < end->ends->count && *slot == RAFT_MEMBERS_MAX; i++)
-        if (strcmp(hello->name, names[i]) == 0) *slot = i;
+    for (unsigned i = 0; i < end->ends->count && *peer == RAFT_MEMBERS_MAX; i++)
+        if (strcmp(hello->name, names[i]) == 0) *peer = i;
     bool known = hello->cluster_id == 7 || (end->takes_fresh && hello->cluster_id == 0);
-    if (*slot < end->ends->count && *slot != end->slot && end->refuse == NULL && known) return 0;
+    if (*peer < end->ends->count && *peer != end->peer && end->refuse == NULL && known) return 0;
     snprintf(reason, TRANSPORT_REASON_BYTES_MAX, "%s", end->refuse != NULL ? end->refuse : "not one of us");
     return LOCKSTEP_EFOREIGN;
 }
@@ -94,18 +94,18 @@ struct tcp_options end_options(struct end *end)
     struct tcp_options options = {
         .loop = &end->ends->loop,
         .owner = {.context = end, .wake = owner_wake, .ring = owner_ring, .hello_check = owner_hello_check},
-        .hello = {.protocol = 1, .cluster_id = 7, .member_id = end_member(end->slot), .boot = 1},
-        .self = end->slot,
+        .hello = {.protocol = 1, .cluster_id = 7, .member_id = end_member(end->peer), .boot = 1},
+        .self = end->peer,
         .peer_count = end->ends->count,
         .queued_bytes_max = end->ends->queued_bytes_max,
     };
-    snprintf(options.hello.name, sizeof options.hello.name, "%s", names[end->slot]);
+    snprintf(options.hello.name, sizeof options.hello.name, "%s", names[end->peer]);
     for (unsigned i = 0; i < end->ends->count; i++) {
         snprintf(addresses[i], sizeof addresses[i], "127.0.0.1:%d", end->ends->end[i].port);
         options.peers[i].name = names[i];
         options.peers[i].address = addresses[i];
     }
-    options.listen = addresses[end->slot];
+    options.listen = addresses[end->peer];
     return options;
 }
 
@@ -123,21 +123,21 @@ void end_close(struct end *end)
     end->transport = NULL;
 }
 
-static void take_frames(struct end *end)
+static void take_messages(struct end *end)
 {
-    struct transport_frame frame;
-    while (end->transport->ops->next(end->transport, &frame)) {
-        ck_assert_uint_lt(end->frame_count, ENDS_FRAMES_MAX);
-        struct ends_frame *kept = &end->frames[end->frame_count++];
-        *kept = (struct ends_frame){.slot = frame.slot,
-                                    .member_id = frame.member_id,
-                                    .type = frame.type,
-                                    .partial = frame.partial,
-                                    .message = frame.message,
-                                    .body_bytes = frame.body_bytes};
-        if (frame.body_bytes > 0) {
-            kept->body = malloc(frame.body_bytes);
-            memcpy(kept->body, frame.body, frame.body_bytes);
+    struct transport_message message;
+    while (end->transport->ops->next(end->transport, &message)) {
+        ck_assert_uint_lt(end->message_count, ENDS_FRAMES_MAX);
+        struct ends_message *kept = &end->messages[end->message_count++];
+        *kept = (struct ends_message){.peer = message.peer,
+                                      .member_id = message.member_id,
+                                      .type = message.type,
+                                      .partial = message.partial,
+                                      .message = message.raft,
+                                      .body_bytes = message.body_bytes};
+        if (message.body_bytes > 0) {
+            kept->body = malloc(message.body_bytes);
+            memcpy(kept->body, message.body, message.body_bytes);
         }
         end->transport->ops->consume(end->transport);
     }
@@ -150,7 +150,7 @@ bool ends_run(struct ends *ends, bool (*condition)(struct ends *ends, const void
         for (unsigned i = 0; i < ends->count; i++) {
             struct end *end = &ends->end[i];
             if (end->transport == NULL) continue;
-            if (!end->deaf) take_frames(end);
+            if (!end->deaf) take_messages(end);
             end->transport->ops->flush(end->transport);
         }
         if (condition(ends, context)) return true;
@@ -179,10 +179,10 @@ void ends_run_ms(struct ends *ends, unsigned ms)
     ends_run(ends, span_is_over, &span);
 }
 
-struct transport_peer_status end_status(struct end *end, unsigned slot)
+struct transport_peer_status end_status(struct end *end, unsigned peer)
 {
     struct transport_peer_status status;
-    end->transport->ops->peer_status(end->transport, slot, &status);
+    end->transport->ops->peer_status(end->transport, peer, &status);
     return status;
 }
 
@@ -204,10 +204,10 @@ void ends_connect(struct ends *ends)
     ck_assert(ends_run(ends, ends_connected, NULL));
 }
 
-unsigned end_whole_frames(const struct end *end)
+unsigned end_whole_messages(const struct end *end)
 {
     unsigned count = 0;
-    for (unsigned i = 0; i < end->frame_count; i++) count += !end->frames[i].partial;
+    for (unsigned i = 0; i < end->message_count; i++) count += !end->messages[i].partial;
     return count;
 }
 
@@ -245,10 +245,10 @@ int end_append(struct end *end, unsigned to, raft_index first, raft_index last)
     struct ring_slot slot;
     raft_index packed;
     ck_assert_int_eq(ring_find(end->ring, first, &slot), 0);
-    struct raft_message message = {.type = RAFT_APPEND, .from = end_member(end->slot), .to = end_member(to), .term = 1};
+    struct raft_message message = {.type = RAFT_APPEND, .from = end_member(end->peer), .to = end_member(to), .term = 1};
     message.as.append.previous_index = first - 1;
     message.as.append.last_index = last;
-    struct transport_send send = {.slot = to, .type = FRAME_RAFT, .message = &message, .ring_from = slot.pos};
+    struct transport_send send = {.peer = to, .type = MESSAGE_RAFT, .raft = &message, .ring_from = slot.pos};
     send.ring_bytes = ring_pack(end->ring, first, last, UINT64_MAX, &packed);
     ck_assert_uint_eq(packed, last);
     return end->transport->ops->send(end->transport, &send);
@@ -256,13 +256,13 @@ int end_append(struct end *end, unsigned to, raft_index first, raft_index last)
 
 int end_send(struct end *end, unsigned to, const struct raft_message *message)
 {
-    const struct transport_send send = {.slot = to, .type = FRAME_RAFT, .message = message};
+    const struct transport_send send = {.peer = to, .type = MESSAGE_RAFT, .raft = message};
     return end->transport->ops->send(end->transport, &send);
 }
 
 int end_send_body(struct end *end, unsigned to, uint8_t type, const void *body, size_t bytes)
 {
-    const struct transport_send send = {.slot = to, .type = type, .body = body, .body_bytes = bytes};
+    const struct transport_send send = {.peer = to, .type = type, .body = body, .body_bytes = bytes};
     return end->transport->ops->send(end->transport, &send);
 }
 

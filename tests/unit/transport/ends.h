@@ -8,8 +8,8 @@
 
 enum { ENDS_MAX = 3, ENDS_FRAMES_MAX = 4096, ENDS_BLOCK_BYTES_MAX = 256 << 10 };
 
-struct ends_frame {
-    unsigned slot;
+struct ends_message {
+    unsigned peer;
     raft_member member_id;
     uint8_t type;
     bool partial;
@@ -22,7 +22,7 @@ struct ends;
 
 struct end {
     struct ends *ends;
-    unsigned slot;
+    unsigned peer;
     int port;
     struct transport *transport; /* NULL: closed */
     struct ring *ring;
@@ -31,10 +31,10 @@ struct end {
     log_position next_position;
     const char *refuse; /* every hello, with this reason */
     bool takes_fresh;   /* accept also who names no cluster */
-    bool deaf;          /* frames stay where they are */
+    bool deaf;          /* messages stay where they are */
     unsigned wakes;
-    struct ends_frame frames[ENDS_FRAMES_MAX];
-    unsigned frame_count;
+    struct ends_message messages[ENDS_FRAMES_MAX];
+    unsigned message_count;
 };
 
 struct ends {
@@ -53,16 +53,16 @@ void end_open(struct end *end);
 void end_close(struct end *end);
 struct tcp_options end_options(struct end *end);
 
-/* Turns of the loop, frames taken in and flushed, until condition(context) or for at most 5 s. ret  the condition. */
+/* Turns of the loop, messages taken in and flushed, until condition(context) or for at most 5 s. ret  the condition. */
 bool ends_run(struct ends *ends, bool (*condition)(struct ends *ends, const void *context), const void *context);
 /* For this long, and for a number of turns: also where the process stood still. What is waited for has a condition. */
 void ends_run_ms(struct ends *ends, unsigned ms);
 bool ends_connected(struct ends *ends, const void *unused); /* all of them, both ways */
 void ends_connect(struct ends *ends);                       /* open all, run until connected */
 
-struct transport_peer_status end_status(struct end *end, unsigned slot);
-unsigned end_whole_frames(const struct end *end); /* not partial */
-void end_forget(struct end *end);                 /* frames so far */
+struct transport_peer_status end_status(struct end *end, unsigned peer);
+unsigned end_whole_messages(const struct end *end); /* not partial */
+void end_forget(struct end *end);                   /* messages so far */
 
 /* Publish one block with a payload of so many bytes at the end's ring. EFULL as ring_claim. */
 int end_publish(struct end *end, uint32_t payload_bytes);
@@ -74,6 +74,6 @@ int end_send_body(struct end *end, unsigned to, uint8_t type, const void *body, 
 /* A stranger's blocking socket to an end's listener; reads and writes give up after 3 s. */
 int end_dial_raw(const struct end *end);
 
-raft_member end_member(unsigned slot);
+raft_member end_member(unsigned peer);
 
 #endif

@@ -31,26 +31,26 @@ static int inner_send(struct transport *t, const struct transport_send *send)
 {
     struct rig_node *node = node_of_inner(t);
     ck_assert_uint_lt(node->sent_count, RIG_FRAMES_MAX);
-    struct rig_frame *frame = &node->sent[node->sent_count++];
-    *frame = (struct rig_frame){
-        .slot = send->slot, .type = send->type, .ring_bytes = send->ring_bytes, .blocks_bytes = send->blocks_bytes};
-    if (send->message != NULL) frame->message = *send->message;
+    struct rig_message *message = &node->sent[node->sent_count++];
+    *message = (struct rig_message){
+        .peer = send->peer, .type = send->type, .ring_bytes = send->ring_bytes, .blocks_bytes = send->blocks_bytes};
+    if (send->raft != NULL) message->message = *send->raft;
     return 0;
 }
 
-static uint64_t inner_queued_bytes(struct transport *t, unsigned slot)
+static uint64_t inner_queued_bytes(struct transport *t, unsigned peer)
 {
     (void)t;
-    return 100 + slot;
+    return 100 + peer;
 }
 
-static bool inner_blocks_idle(struct transport *t, unsigned slot)
+static bool inner_blocks_idle(struct transport *t, unsigned peer)
 {
     (void)t;
-    return slot == 2;
+    return peer == 2;
 }
 
-static bool inner_next(struct transport *t, struct transport_frame *ret)
+static bool inner_next(struct transport *t, struct transport_message *ret)
 {
     struct rig_node *node = node_of_inner(t);
     if (node->come_count == 0) return false;
@@ -70,13 +70,13 @@ static void inner_flush(struct transport *t)
     node_of_inner(t)->inner_flushes++;
 }
 
-static int inner_peer_set(struct transport *t, unsigned slot, const char *name, const char *address)
+static int inner_peer_set(struct transport *t, unsigned peer, const char *name, const char *address)
 {
     struct rig_node *node = node_of_inner(t);
     (void)address;
     if (name[0] == '!') return LOCKSTEP_EINVAL;
     if (name[0] == '=') return 0; /* the same as before */
-    node->status[slot] = (struct transport_peer_status){0};
+    node->status[peer] = (struct transport_peer_status){0};
     return 0;
 }
 
@@ -86,9 +86,9 @@ static void inner_hello_set(struct transport *t, const struct transport_hello *h
     (void)hello;
 }
 
-static void inner_peer_status(struct transport *t, unsigned slot, struct transport_peer_status *ret)
+static void inner_peer_status(struct transport *t, unsigned peer, struct transport_peer_status *ret)
 {
-    *ret = slot < RIG_NODES ? node_of_inner(t)->status[slot] : (struct transport_peer_status){0};
+    *ret = peer < RIG_NODES ? node_of_inner(t)->status[peer] : (struct transport_peer_status){0};
 }
 
 static uint64_t inner_frames_refused(struct transport *t)
@@ -253,7 +253,7 @@ void rig_link_turn(void)
                 (struct rig_connection){.used = true, .granted = true, .node = i, .connection = c};
             dialled->granted = true;
             dialled->connection = number;
-            grant = (struct local_grant){.ring_fd = dup(grant.ring_fd), .slot_fd = dup(grant.slot_fd)};
+            grant = (struct local_grant){.ring_fd = dup(grant.ring_fd), .page_fd = dup(grant.page_fd)};
             if (rig[i].link_owner.granted(rig[i].link_owner.context, c, &reply, &grant) == 0) continue;
             dialled->used = to->connections[number].used = false;
             to->link_owner.ended(to->link_owner.context, number, "it closed the connection");
@@ -307,7 +307,7 @@ void rig_open(void)
         struct rig_node *node = &rig[i];
         node->inner.ops = &inner_ops;
         node->link.ops = &link_ops;
-        node->slot = i;
+        node->peer = i;
         node->next_position = 1;
         const struct ring_options options = {.bytes = 1 << 20,
                                              .block_bytes_max = RIG_BLOCK_BYTES_MAX,
@@ -348,17 +348,17 @@ void rig_close(void)
     for (unsigned i = 0; i < RIG_NODES; i++) ring_close(rig[i].ring);
 }
 
-static void frames_free(struct rig_frame *frames, unsigned *count)
+static void messages_free(struct rig_message *messages, unsigned *count)
 {
-    for (unsigned i = 0; i < *count; i++) free(frames[i].body);
+    for (unsigned i = 0; i < *count; i++) free(messages[i].body);
     *count = 0;
 }
 
 void rig_forget(void)
 {
     for (unsigned i = 0; i < RIG_NODES; i++) {
-        frames_free(rig[i].sent, &rig[i].sent_count);
-        frames_free(rig[i].got, &rig[i].got_count);
+        messages_free(rig[i].sent, &rig[i].sent_count);
+        messages_free(rig[i].got, &rig[i].got_count);
         for (unsigned c = 0; c < LOCAL_CONNECTIONS_MAX; c++) rig[i].connections[c].bells = 0;
         rig[i].wakes = rig[i].ends = 0;
     }
@@ -367,15 +367,15 @@ void rig_forget(void)
 void rig_turn(unsigned number)
 {
     struct rig_node *node = &rig[number];
-    struct transport_frame frame;
-    while (node->transport->ops->next(node->transport, &frame)) {
+    struct transport_message message;
+    while (node->transport->ops->next(node->transport, &message)) {
         ck_assert_uint_lt(node->got_count, RIG_FRAMES_MAX);
-        struct rig_frame *got = &node->got[node->got_count++];
-        *got = (struct rig_frame){
-            .slot = frame.slot, .type = frame.type, .message = frame.message, .body_bytes = frame.body_bytes};
-        if (frame.body_bytes > 0) {
-            got->body = malloc(frame.body_bytes);
-            memcpy(got->body, frame.body, frame.body_bytes);
+        struct rig_message *got = &node->got[node->got_count++];
+        *got = (struct rig_message){
+            .peer = message.peer, .type = message.type, .message = message.raft, .body_bytes = message.body_bytes};
+        if (message.body_bytes > 0) {
+            got->body = malloc(message.body_bytes);
+            memcpy(got->body, message.body, message.body_bytes);
         }
         node->transport->ops->consume(node->transport);
     }
@@ -437,9 +437,9 @@ void rig_publish(unsigned number, raft_term term, uint32_t payload_bytes)
 int rig_send(unsigned node, unsigned to, const struct raft_message *message, uint64_t ring_bytes, uint64_t blocks_bytes)
 {
     static const uint8_t blocks[64];
-    const struct transport_send send = {.slot = to,
-                                        .type = FRAME_RAFT,
-                                        .message = message,
+    const struct transport_send send = {.peer = to,
+                                        .type = MESSAGE_RAFT,
+                                        .raft = message,
                                         .ring_bytes = ring_bytes,
                                         .blocks = blocks_bytes > 0 ? blocks : NULL,
                                         .blocks_bytes = blocks_bytes};
@@ -479,18 +479,18 @@ struct transport_peer_status rig_status(unsigned node, unsigned peer)
     return status;
 }
 
-unsigned rig_count(const struct rig_frame *frames, unsigned count, uint8_t raft_type)
+unsigned rig_count(const struct rig_message *messages, unsigned count, uint8_t raft_type)
 {
     unsigned ret = 0;
     for (unsigned i = 0; i < count; i++)
-        ret += frames[i].type == FRAME_RAFT && (raft_type == 0 || frames[i].message.type == raft_type);
+        ret += messages[i].type == MESSAGE_RAFT && (raft_type == 0 || messages[i].message.type == raft_type);
     return ret;
 }
 
-const struct rig_frame *rig_last(const struct rig_frame *frames, unsigned count, uint8_t raft_type)
+const struct rig_message *rig_last(const struct rig_message *messages, unsigned count, uint8_t raft_type)
 {
     for (unsigned i = count; i-- > 0;)
-        if (frames[i].type == FRAME_RAFT && frames[i].message.type == raft_type) return &frames[i];
+        if (messages[i].type == MESSAGE_RAFT && messages[i].message.type == raft_type) return &messages[i];
     return NULL;
 }
 

@@ -10,8 +10,8 @@
 
 enum { RIG_NODES = 3, RIG_FRAMES_MAX = 512, RIG_CLUSTER = 7, RIG_BLOCK_BYTES_MAX = 128 << 10 };
 
-struct rig_frame {
-    unsigned slot; /* who sent it, or to whom */
+struct rig_message {
+    unsigned peer; /* who sent it, or to whom */
     uint8_t type;
     struct raft_message message;
     uint8_t *body; /* received blocks */
@@ -29,7 +29,7 @@ struct rig_connection {
 struct rig_node {
     struct transport inner;
     struct local_link link;
-    unsigned slot;
+    unsigned peer;
     struct transport *transport; /* NULL: closed */
     struct ring *ring;
     struct ring *ring_shown; /* what the owner says it is: NULL before birth */
@@ -38,12 +38,12 @@ struct rig_node {
     log_position next_position;
 
     struct transport_peer_status status[RIG_NODES]; /* of the transport beneath */
-    struct rig_frame sent[RIG_FRAMES_MAX];          /* through the transport beneath */
+    struct rig_message sent[RIG_FRAMES_MAX];        /* through the transport beneath */
     unsigned sent_count;
-    struct transport_frame come[16]; /* lie there, to be handed out */
+    struct transport_message come[16]; /* lie there, to be handed out */
     unsigned come_count, inner_consumed, inner_flushes;
 
-    struct rig_frame got[RIG_FRAMES_MAX]; /* handed to the node */
+    struct rig_message got[RIG_FRAMES_MAX]; /* handed to the node */
     unsigned got_count;
 
     struct local_link_owner link_owner;
@@ -67,7 +67,7 @@ void rig_close(void);
 raft_member rig_member(unsigned node);
 void rig_node_close(unsigned node); /* hangs up */
 
-/* The frames that there are for this node, taken, and its turn's end. */
+/* The messages that there are for this node, taken, and its turn's end. */
 void rig_turn(unsigned node);
 /* Dialled connections are judged and granted or refused. */
 void rig_link_turn(void);
@@ -90,8 +90,8 @@ int rig_heartbeat(unsigned node, unsigned to, raft_term term, uint64_t round);
 
 struct transport_peer_status rig_status(unsigned node, unsigned peer);
 void rig_forget(void); /* what was sent, handed out and rung so far */
-unsigned rig_count(const struct rig_frame *frames, unsigned count, uint8_t raft_type);
-const struct rig_frame *rig_last(const struct rig_frame *frames, unsigned count, uint8_t raft_type); /* or NULL */
+unsigned rig_count(const struct rig_message *messages, unsigned count, uint8_t raft_type);
+const struct rig_message *rig_last(const struct rig_message *messages, unsigned count, uint8_t raft_type); /* or NULL */
 
 /* Node 0 leads in term 1, has `blocks` blocks, and nodes 1 and 2 pull from it, all read. */
 void rig_follow(unsigned blocks);

@@ -65,35 +65,35 @@ static void beat(unsigned from, unsigned to, unsigned count)
 
 struct expected {
     const struct end *end;
-    unsigned frames;
+    unsigned messages;
 };
 
-static bool frames_arrived(struct ends *unused, const void *context)
+static bool messages_arrived(struct ends *unused, const void *context)
 {
     (void)unused;
     const struct expected *expected = context;
-    return end_whole_frames(expected->end) >= expected->frames;
+    return end_whole_messages(expected->end) >= expected->messages;
 }
 
-static bool arrive(unsigned slot, unsigned frames)
+static bool arrive(unsigned peer, unsigned messages)
 {
-    return ends_run(&ends, frames_arrived, &(struct expected){&ends.end[slot], frames});
+    return ends_run(&ends, messages_arrived, &(struct expected){&ends.end[peer], messages});
 }
 
-static void in_order(unsigned slot, unsigned count)
+static void in_order(unsigned peer, unsigned count)
 {
-    ck_assert_uint_eq(end_whole_frames(&ends.end[slot]), count);
-    for (unsigned i = 0; i < count; i++) ck_assert_uint_eq(ends.end[slot].frames[i].message.as.heartbeat.round, i);
+    ck_assert_uint_eq(end_whole_messages(&ends.end[peer]), count);
+    for (unsigned i = 0; i < count; i++) ck_assert_uint_eq(ends.end[peer].messages[i].message.as.heartbeat.round, i);
 }
 
-static double seconds_until_arrival(unsigned slot, unsigned frames)
+static double seconds_until_arrival(unsigned peer, unsigned messages)
 {
     uint64_t from_ns = uv_hrtime();
-    ck_assert(arrive(slot, frames));
+    ck_assert(arrive(peer, messages));
     return (double)(uv_hrtime() - from_ns) / 1e9;
 }
 
-START_TEST(without_rules_frames_pass_both_ways)
+START_TEST(without_rules_messages_pass_both_ways)
 {
     connect_with("");
     beat(0, 1, 10);
@@ -105,14 +105,14 @@ START_TEST(without_rules_frames_pass_both_ways)
 }
 END_TEST
 
-START_TEST(delay_out_holds_frames_in_order_for_its_time)
+START_TEST(delay_out_holds_messages_in_order_for_its_time)
 {
     connect_with("peer=n2, dir=out, delay=1s");
     uint64_t from_ns = uv_hrtime();
     beat(0, 1, 100);
     beat(1, 0, 1);
     ck_assert(arrive(0, 1));
-    ck_assert_uint_eq(end_whole_frames(&ends.end[1]), 0); /* nobody else waits */
+    ck_assert_uint_eq(end_whole_messages(&ends.end[1]), 0); /* nobody else waits */
     ck_assert(arrive(1, 100));
     ck_assert_uint_ge(uv_hrtime() - from_ns, UINT64_C(990000000));
     in_order(1, 100);
@@ -145,7 +145,7 @@ START_TEST(delayed_blocks_are_the_bytes_of_when_they_were_sent)
         ring_release(ring, ends.end[0].last_index);
     }
     ck_assert(arrive(1, 1));
-    const struct ends_frame *f = &ends.end[1].frames[ends.end[1].frame_count - 1];
+    const struct ends_message *f = &ends.end[1].messages[ends.end[1].message_count - 1];
     ck_assert_uint_eq(f->body_bytes, 20096);
     ck_assert_mem_eq(f->body, copy, 20096);
     free(copy);
@@ -155,7 +155,7 @@ END_TEST
 static bool has_dropped(struct ends *unused, const void *count)
 {
     (void)unused;
-    return end_status(&ends.end[0], 1).frames_dropped >= *(const unsigned *)count;
+    return end_status(&ends.end[0], 1).messages_dropped >= *(const unsigned *)count;
 }
 
 START_TEST(cut_loses_everything_and_is_not_noticed_by_the_sender)
@@ -165,9 +165,9 @@ START_TEST(cut_loses_everything_and_is_not_noticed_by_the_sender)
     beat(1, 0, 10);
     ck_assert(ends_run(&ends, has_dropped, &(unsigned){20}));
     ends_run_ms(&ends, 20);
-    ck_assert_uint_eq(end_whole_frames(&ends.end[0]), 0);
-    ck_assert_uint_eq(end_whole_frames(&ends.end[1]), 0);
-    ck_assert_uint_eq(end_status(&ends.end[0], 1).frames_dropped, 20);
+    ck_assert_uint_eq(end_whole_messages(&ends.end[0]), 0);
+    ck_assert_uint_eq(end_whole_messages(&ends.end[1]), 0);
+    ck_assert_uint_eq(end_status(&ends.end[0], 1).messages_dropped, 20);
     ck_assert(end_status(&ends.end[0], 1).connected_out);
 }
 END_TEST
@@ -178,7 +178,7 @@ START_TEST(cut_in_one_direction_is_one_direction)
     beat(1, 0, 10);
     beat(0, 1, 10);
     ck_assert(arrive(1, 10));
-    ck_assert_uint_eq(end_whole_frames(&ends.end[0]), 0);
+    ck_assert_uint_eq(end_whole_messages(&ends.end[0]), 0);
 }
 END_TEST
 
@@ -195,11 +195,11 @@ START_TEST(cut_hides_a_hang_up)
     end_close(&ends.end[1]);
     ck_assert(ends_run(&ends, has_lost_n2, NULL));
     ends_run_ms(&ends, 20);
-    ck_assert_uint_eq(ends.end[0].frame_count, 0);
+    ck_assert_uint_eq(ends.end[0].message_count, 0);
 }
 END_TEST
 
-START_TEST(hang_up_waits_behind_delayed_frames)
+START_TEST(hang_up_waits_behind_delayed_messages)
 {
     connect_with("peer=n2, dir=in, delay=50ms");
     beat(1, 0, 10);
@@ -207,19 +207,19 @@ START_TEST(hang_up_waits_behind_delayed_frames)
     end_close(&ends.end[1]);
     double seconds = seconds_until_arrival(0, 11);
     ck_assert_double_ge(seconds, 0.049);
-    for (unsigned i = 0; i < 10; i++) ck_assert_uint_eq(ends.end[0].frames[i].type, FRAME_RAFT);
-    ck_assert_uint_eq(ends.end[0].frames[10].type, FRAME_HANGUP);
+    for (unsigned i = 0; i < 10; i++) ck_assert_uint_eq(ends.end[0].messages[i].type, MESSAGE_RAFT);
+    ck_assert_uint_eq(ends.end[0].messages[10].type, MESSAGE_HANGUP);
 }
 END_TEST
 
-START_TEST(loss_of_every_frame_loses_no_hang_up)
+START_TEST(loss_of_every_message_loses_no_hang_up)
 {
     connect_with("peer=n2, dir=in, loss=100%");
     beat(1, 0, 10);
     ends.end[1].transport->ops->flush(ends.end[1].transport);
     end_close(&ends.end[1]);
     ck_assert(arrive(0, 1));
-    ck_assert_uint_eq(ends.end[0].frames[0].type, FRAME_HANGUP);
+    ck_assert_uint_eq(ends.end[0].messages[0].type, MESSAGE_HANGUP);
 }
 END_TEST
 
@@ -229,7 +229,7 @@ START_TEST(loss_loses_about_its_share)
     beat(0, 1, 2000);
     ck_assert(arrive(1, 1301));
     ends_run_ms(&ends, 100);
-    ck_assert_uint_lt(end_whole_frames(&ends.end[1]), 1700);
+    ck_assert_uint_lt(end_whole_messages(&ends.end[1]), 1700);
 }
 END_TEST
 
@@ -241,7 +241,8 @@ START_TEST(duplicates_arrive_twice_in_both_directions)
     ck_assert(arrive(1, 20));
     ck_assert(arrive(0, 20));
     for (unsigned end = 0; end < 2; end++)
-        for (unsigned i = 0; i < 20; i++) ck_assert_uint_eq(ends.end[end].frames[i].message.as.heartbeat.round, i / 2);
+        for (unsigned i = 0; i < 20; i++)
+            ck_assert_uint_eq(ends.end[end].messages[i].message.as.heartbeat.round, i / 2);
 }
 END_TEST
 
@@ -251,7 +252,7 @@ START_TEST(later_rule_replaces_the_behaviour_of_what_it_names)
     beat(0, 1, 5);
     beat(1, 0, 5);
     ck_assert(arrive(1, 5));
-    ck_assert_uint_eq(end_whole_frames(&ends.end[0]), 0);
+    ck_assert_uint_eq(end_whole_messages(&ends.end[0]), 0);
 }
 END_TEST
 
@@ -286,13 +287,13 @@ START_TEST(file_of_rules_is_read_again_when_it_changes)
     ck_assert(ends_run(&ends, was_reported, "read again"));
     beat(0, 1, 1);
     ends_run_ms(&ends, 30);
-    ck_assert_uint_eq(end_whole_frames(&ends.end[1]), 1);
+    ck_assert_uint_eq(end_whole_messages(&ends.end[1]), 1);
 
     write_file(path, "peer=n9, cut\n"); /* wrong: said, and changes nothing */
     ck_assert(ends_run(&ends, was_reported, "peer=n9"));
     beat(0, 1, 1);
     ends_run_ms(&ends, 30);
-    ck_assert_uint_eq(end_whole_frames(&ends.end[1]), 1);
+    ck_assert_uint_eq(end_whole_messages(&ends.end[1]), 1);
 
     reported[0] = 0;
     unlink(path);
@@ -325,15 +326,15 @@ static void add(TCase *tests)
 {
     tcase_set_timeout(tests, 60);
     tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, without_rules_frames_pass_both_ways);
-    tcase_add_test(tests, delay_out_holds_frames_in_order_for_its_time);
+    tcase_add_test(tests, without_rules_messages_pass_both_ways);
+    tcase_add_test(tests, delay_out_holds_messages_in_order_for_its_time);
     tcase_add_test(tests, delay_in_holds_what_comes);
     tcase_add_test(tests, delayed_blocks_are_the_bytes_of_when_they_were_sent);
     tcase_add_test(tests, cut_loses_everything_and_is_not_noticed_by_the_sender);
     tcase_add_test(tests, cut_in_one_direction_is_one_direction);
     tcase_add_test(tests, cut_hides_a_hang_up);
-    tcase_add_test(tests, hang_up_waits_behind_delayed_frames);
-    tcase_add_test(tests, loss_of_every_frame_loses_no_hang_up);
+    tcase_add_test(tests, hang_up_waits_behind_delayed_messages);
+    tcase_add_test(tests, loss_of_every_message_loses_no_hang_up);
     tcase_add_test(tests, loss_loses_about_its_share);
     tcase_add_test(tests, duplicates_arrive_twice_in_both_directions);
     tcase_add_test(tests, later_rule_replaces_the_behaviour_of_what_it_names);

@@ -123,7 +123,7 @@ START_TEST(a_name_that_is_taken_is_said_once_and_tried_again)
 END_TEST
 
 /* Level memory: the same node under another member id; a slot that goes to another peer; a peer that is removed. */
-START_TEST(a_slot_that_goes_to_another_member_loses_its_connections)
+START_TEST(a_number_that_goes_to_another_member_loses_its_connections)
 {
     rig_follow(3);
     ck_assert_int_eq(rig[0].transport->ops->peer_set(rig[0].transport, 1, "=", ""), 0);
@@ -194,8 +194,8 @@ START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_behind)
     ck_assert_uint_eq(rig[1].sent_count, 0); /* it stands in the slot */
     rig_turn(1);
     ck_assert_uint_eq(rig[1].got_count, 1);
-    const struct rig_frame *f = &rig[1].got[0];
-    ck_assert_uint_eq(f->slot, 0);
+    const struct rig_message *f = &rig[1].got[0];
+    ck_assert_uint_eq(f->peer, 0);
     ck_assert_uint_eq(f->message.type, RAFT_APPEND);
     ck_assert_uint_eq(f->message.from, rig_member(0));
     ck_assert_uint_eq(f->message.to, rig_member(1));
@@ -211,9 +211,9 @@ START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_behind)
     ck_assert_uint_eq(rig[1].got_count, 1); /* once */
 
     rig_turn(0);
-    const struct rig_frame *ack = rig_last(GOT(0), RAFT_ACK);
+    const struct rig_message *ack = rig_last(GOT(0), RAFT_ACK);
     ck_assert_ptr_nonnull(ack);
-    ck_assert_uint_eq(ack->slot, 1);
+    ck_assert_uint_eq(ack->peer, 1);
     ck_assert_uint_eq(ack->message.from, rig_member(1));
     ck_assert_uint_eq(ack->message.to, rig_member(0));
     ck_assert_uint_eq(ack->message.term, 5);
@@ -292,7 +292,7 @@ START_TEST(one_beat_a_turn_tells_all_readers_of_a_round)
 END_TEST
 
 /* R5: an ack of a round must not wait for the disk behind blocks. */
-START_TEST(a_heartbeat_that_comes_with_blocks_is_a_frame_of_its_own)
+START_TEST(a_heartbeat_that_comes_with_blocks_is_a_message_of_its_own)
 {
     rig_follow(3);
     rig_publish(0, 1, 8);
@@ -362,16 +362,16 @@ START_TEST(a_ring_that_moves_without_end_keeps_nobody_from_another_one) /* an ol
     for (unsigned i = 0; i < 3; i++) rig_publish(2, 2, 100);
     rig_ack(1, 2, 2, 1, 0, 0);
     struct transport *t = rig[1].transport;
-    struct transport_frame frame;
-    unsigned frames = 0, of_the_new_leader = 0;
-    for (uint64_t round = 1; ring_beat(rig[0].ring, round), t->ops->next(t, &frame); round++) {
-        frames++;
-        if (frame.slot == 2 && frame.message.type == RAFT_APPEND) of_the_new_leader++;
+    struct transport_message message;
+    unsigned messages = 0, of_the_new_leader = 0;
+    for (uint64_t round = 1; ring_beat(rig[0].ring, round), t->ops->next(t, &message); round++) {
+        messages++;
+        if (message.peer == 2 && message.raft.type == RAFT_APPEND) of_the_new_leader++;
         t->ops->consume(t);
     }
     t->ops->flush(t);
     ck_assert_uint_eq(of_the_new_leader, 1);
-    ck_assert_uint_lt(frames, 16); /* nor the node from its turn's end */
+    ck_assert_uint_lt(messages, 16); /* nor the node from its turn's end */
 }
 END_TEST
 
@@ -389,7 +389,7 @@ START_TEST(blocks_arrive_byte_for_byte_over_many_laps)
         rig_turn(0);
         rig_turn(1);
         for (unsigned i = 0; i < rig[1].got_count; i++) {
-            const struct rig_frame *f = &rig[1].got[i];
+            const struct rig_message *f = &rig[1].got[i];
             struct ring_slot slot;
             if (f->message.type != RAFT_APPEND) continue;
             ck_assert_uint_eq(f->message.as.append.previous_index, last);
@@ -470,8 +470,8 @@ START_TEST(blocks_that_the_node_did_not_take_are_the_transports_beneath_again)
     ck_assert(goes_beneath(0, 1, 1));
     /* but in the turn that hands it out an ack may have left before it was judged */
     rig_ack(1, 0, 1, 3, 3, 8); /* begins anew */
-    struct transport_frame frame;
-    ck_assert(rig[1].transport->ops->next(rig[1].transport, &frame));
+    struct transport_message message;
+    ck_assert(rig[1].transport->ops->next(rig[1].transport, &message));
     rig[1].transport->ops->consume(rig[1].transport);
     rig_ack(1, 0, 1, 3, 3, 9);
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 1);
@@ -575,10 +575,10 @@ START_TEST(nothing_is_pulled_behind_a_hang_up_beneath)
 {
     rig_follow(3);
     rig[1].come[rig[1].come_count++] =
-        (struct transport_frame){.slot = 0, .member_id = rig_member(0), .type = FRAME_HANGUP};
-    struct transport_frame frame;
-    ck_assert(rig[1].transport->ops->next(rig[1].transport, &frame));
-    ck_assert_uint_eq(frame.type, FRAME_HANGUP);
+        (struct transport_message){.peer = 0, .member_id = rig_member(0), .type = MESSAGE_HANGUP};
+    struct transport_message message;
+    ck_assert(rig[1].transport->ops->next(rig[1].transport, &message));
+    ck_assert_uint_eq(message.type, MESSAGE_HANGUP);
     rig[1].transport->ops->consume(rig[1].transport);
     rig_publish(0, 1, 8);
     rig_turn(1);
@@ -587,22 +587,22 @@ START_TEST(nothing_is_pulled_behind_a_hang_up_beneath)
 }
 END_TEST
 
-START_TEST(frames_of_the_transport_beneath_are_handed_on_and_consumed_there)
+START_TEST(messages_of_the_transport_beneath_are_handed_on_and_consumed_there)
 {
     rig_follow(3);
-    rig[1].come[rig[1].come_count++] = (struct transport_frame){.slot = 2, .type = FRAME_FORWARD};
+    rig[1].come[rig[1].come_count++] = (struct transport_message){.peer = 2, .type = MESSAGE_FORWARD};
     rig_publish(0, 1, 8);
     rig_turn(1);
     ck_assert_uint_eq(rig[1].got_count, 2);
-    ck_assert_uint_eq(rig[1].got[1].type, FRAME_FORWARD);
+    ck_assert_uint_eq(rig[1].got[1].type, MESSAGE_FORWARD);
     ck_assert_uint_eq(rig[1].inner_consumed, 1);
     const struct transport_ops *ops = rig[1].transport->ops;
     ck_assert_uint_eq(ops->queued_bytes(rig[1].transport, 2), 102);
     ck_assert(ops->blocks_idle(rig[1].transport, 2) && !ops->blocks_idle(rig[1].transport, 0));
     ck_assert_uint_eq(ops->frames_refused(rig[1].transport), 7);
-    const struct transport_send forward = {.slot = 2, .type = FRAME_FORWARD, .body = "x", .body_bytes = 1};
+    const struct transport_send forward = {.peer = 2, .type = MESSAGE_FORWARD, .body = "x", .body_bytes = 1};
     ck_assert_int_eq(ops->send(rig[1].transport, &forward), 0);
-    ck_assert_uint_eq(rig[1].sent[0].type, FRAME_FORWARD);
+    ck_assert_uint_eq(rig[1].sent[0].type, MESSAGE_FORWARD);
 }
 END_TEST
 
@@ -623,8 +623,8 @@ START_TEST(who_sleeps_is_rung_once_and_who_is_awake_is_not)
         rig_turn(0);
     }
     ck_assert_uint_eq(bells_at(1), 1);
-    struct transport_frame frame;
-    ck_assert(rig[1].transport->ops->next(rig[1].transport, &frame)); /* awake, in the middle of a turn */
+    struct transport_message message;
+    ck_assert(rig[1].transport->ops->next(rig[1].transport, &message)); /* awake, in the middle of a turn */
     rig[1].transport->ops->consume(rig[1].transport);
     rig_publish(0, 1, 8);
     rig_turn(0);
@@ -716,9 +716,9 @@ END_TEST
 /* S7: between the last look and the sleep nothing gets lost. */
 START_TEST(what_comes_between_the_look_and_the_sleep_wakes)
 {
-    struct transport_frame frame;
+    struct transport_message message;
     rig_follow(3);
-    ck_assert(!rig[1].transport->ops->next(rig[1].transport, &frame)); /* it has looked */
+    ck_assert(!rig[1].transport->ops->next(rig[1].transport, &message)); /* it has looked */
     rig_publish(0, 1, 8);
     rig_turn(0);
     ck_assert_uint_eq(bells_at(1), 0); /* it is awake: it looks again */
@@ -728,7 +728,7 @@ START_TEST(what_comes_between_the_look_and_the_sleep_wakes)
 
     rig_turn(1);
     rig_forget();
-    ck_assert(!rig[0].transport->ops->next(rig[0].transport, &frame)); /* and the leader likewise */
+    ck_assert(!rig[0].transport->ops->next(rig[0].transport, &message)); /* and the leader likewise */
     rig_ack(1, 0, 1, 4, 4, 0);
     rig_turn(1);
     ck_assert_uint_eq(bells_at(0), 0);
@@ -737,16 +737,16 @@ START_TEST(what_comes_between_the_look_and_the_sleep_wakes)
 }
 END_TEST
 
-/* Without room in the core the node leaves frames lying and comes back by itself: it must not turn in circles until then. */
-START_TEST(a_node_that_leaves_frames_lying_is_not_woken_for_them)
+/* Without room in the core the node leaves messages lying and comes back by itself: it must not turn in circles until then. */
+START_TEST(a_node_that_leaves_messages_lying_is_not_woken_for_them)
 {
     rig_follow(3);
     rig_publish(0, 1, 8);
     rig[1].transport->ops->flush(rig[1].transport); /* a turn that asks for nothing */
     ck_assert_uint_eq(rig[1].wakes, 0);
-    struct transport_frame frame;
+    struct transport_message message;
     rig_publish(0, 1, 8);
-    ck_assert(rig[1].transport->ops->next(rig[1].transport, &frame)); /* one that asks for one frame */
+    ck_assert(rig[1].transport->ops->next(rig[1].transport, &message)); /* one that asks for one message */
     rig[1].transport->ops->consume(rig[1].transport);
     rig_publish(0, 1, 8);
     rig[1].transport->ops->flush(rig[1].transport);
@@ -795,8 +795,8 @@ END_TEST
 
 /* --- garbage (S5) --------------------------------------------------------------------------------------------------------- */
 
-/* A follower of node 0 that is no node: with a slot in which it may write anything. ret  its connection at node 0. */
-static unsigned stranger(unsigned connection, struct ring_reader_slot **ret_slot)
+/* A follower of node 0 that is no node: with a page in which it may write anything. ret  its connection at node 0. */
+static unsigned stranger(unsigned connection, struct ring_reader_page **ret_page)
 {
     const struct local_hello hello = {.kind = LOCAL_FOLLOWER,
                                       .cluster_id = RIG_CLUSTER,
@@ -807,14 +807,14 @@ static unsigned stranger(unsigned connection, struct ring_reader_slot **ret_slot
     struct local_reply reply;
     struct local_grant grant;
     ck_assert_int_eq(rig[0].link_owner.judge(rig[0].link_owner.context, connection, &hello, &reply, &grant), 0);
-    ck_assert_int_eq(ring_reader_slot_map(grant.slot_fd, ret_slot), 0);
+    ck_assert_int_eq(ring_reader_page_map(grant.page_fd, ret_page), 0);
     return connection;
 }
 
-START_TEST(a_slot_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_else)
+START_TEST(a_page_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_else)
 {
     struct random r;
-    struct ring_reader_slot *slot;
+    struct ring_reader_page *page;
     random_seed(&r, unit_seed(0x47415242));
     rig_role(0, 1, true);
     for (unsigned i = 0; i < 3; i++) rig_publish(0, 1, 8);
@@ -822,14 +822,14 @@ START_TEST(a_slot_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_
     rig_now_ns += LOCAL_LOOK_MS * MS;
     rig_turn(0);
     rig_forget();
-    unsigned connection = stranger(50, &slot);
+    unsigned connection = stranger(50, &page);
     rig[0].connections[connection].used = true; /* the stranger is on no rig: bells go into the void */
     rig[0].connections[connection].granted = true;
     rig[0].connections[connection].node = 2;
     uint64_t rounds = unit_rounds(20000);
     for (uint64_t i = 0; i < rounds; i++) {
-        ring_word *words = (ring_word *)(void *)slot;
-        for (unsigned w = 0; w < sizeof *slot / sizeof *words; w++)
+        ring_word *words = (ring_word *)(void *)page;
+        for (unsigned w = 0; w < sizeof *page / sizeof *words; w++)
             atomic_store(&words[w], random_chance(&r, 1, 3)   ? ring_epoch(rig[0].ring)
                                     : random_chance(&r, 1, 2) ? random_below(&r, 5)
                                                               : random_u64(&r));
@@ -840,7 +840,7 @@ START_TEST(a_slot_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_
         if (rig[0].got_count > 0) ck_assert_uint_eq(rig[0].got[0].message.from, rig_member(1));
         rig_forget();
     }
-    ring_reader_slot_unmap(slot);
+    ring_reader_page_unmap(page);
     rig[0].link_owner.ended(rig[0].link_owner.context, connection, "");
     rig[0].connections[connection].used = false;
 }
@@ -857,15 +857,15 @@ START_TEST(a_grant_that_is_no_ring_or_another_ones_is_refused_and_its_descriptor
     int before = dup(0);
     close(before);
     for (unsigned i = 0; i < 6; i++) {
-        int slot_fd;
-        const struct ring_reader_slot *slot;
+        int page_fd;
+        const struct ring_reader_page *page;
         rig_now_ns += LOCAL_RETRY_MS * MS;
         rig_turn(1); /* dials node 2 anew */
         unsigned connection = rig_dialled(1, 2);
         ck_assert_uint_ne(connection, LOCAL_CONNECTIONS_MAX);
         struct local_reply reply = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(2), .boot = 12};
-        ck_assert_int_eq(ring_reader_slot_make(&slot_fd, &slot), 0);
-        struct local_grant grant = {.ring_fd = dup(ring_fd(rig[2].ring)), .slot_fd = slot_fd};
+        ck_assert_int_eq(ring_reader_page_make(&page_fd, &page), 0);
+        struct local_grant grant = {.ring_fd = dup(ring_fd(rig[2].ring)), .page_fd = page_fd};
         if (i == 0) reply.cluster_id++;
         if (i == 1) reply.member_id++;
         if (i == 2) reply.boot++;
@@ -877,13 +877,13 @@ START_TEST(a_grant_that_is_no_ring_or_another_ones_is_refused_and_its_descriptor
             close(grant.ring_fd);
             grant.ring_fd = memfd_create("nothing", MFD_CLOEXEC);
         }
-        if (i == 5) { /* no slot */
-            close(grant.slot_fd);
-            grant.slot_fd = memfd_create("nothing", MFD_CLOEXEC);
+        if (i == 5) { /* no page */
+            close(grant.page_fd);
+            grant.page_fd = memfd_create("nothing", MFD_CLOEXEC);
         }
         ck_assert_int_ne(rig[1].link_owner.granted(rig[1].link_owner.context, connection, &reply, &grant), 0);
         rig[1].connections[connection].used = false;
-        ring_reader_slot_unmap(slot);
+        ring_reader_page_unmap(page);
         int after = dup(0);
         close(after);
         ck_assert_int_eq(after, before);
@@ -941,7 +941,7 @@ START_TEST(observers_are_counted_with_what_they_say_of_themselves)
     const struct local_hello hello = {.kind = LOCAL_OBSERVER, .cluster_id = RIG_CLUSTER, .wanted_id = rig_member(0)};
     struct local_reply reply;
     struct local_grant grant;
-    struct ring_reader_slot *slots[2];
+    struct ring_reader_page *pages[2];
     struct ring_status ring;
     rig_settle();
     rig_role(0, 1, true);
@@ -949,18 +949,18 @@ START_TEST(observers_are_counted_with_what_they_say_of_themselves)
     ck_assert_uint_eq(observers().count, 0);
     for (unsigned i = 0; i < 2; i++) {
         ck_assert_int_eq(rig[0].link_owner.judge(rig[0].link_owner.context, 30 + i, &hello, &reply, &grant), 0);
-        ck_assert_int_eq(ring_reader_slot_map(grant.slot_fd, &slots[i]), 0);
+        ck_assert_int_eq(ring_reader_page_map(grant.page_fd, &pages[i]), 0);
     }
     ring_status_read(rig[0].ring, &ring);
     ck_assert_uint_eq(observers().count, 2);
     ck_assert_uint_eq(observers().lag_bytes, ring.tail); /* neither has read anything */
-    ring_word_store(&slots[0]->position, ring.tail - 8);
-    ring_word_store(&slots[1]->position, ring.tail - 64);
+    ring_word_store(&pages[0]->position, ring.tail - 8);
+    ring_word_store(&pages[1]->position, ring.tail - 64);
     ck_assert_uint_eq(observers().lag_bytes, 64); /* the last one's */
-    ring_word_store(&slots[1]->position, UINT64_MAX);
+    ring_word_store(&pages[1]->position, UINT64_MAX);
     ck_assert_uint_eq(observers().lag_bytes, 8);
-    ring_word_store(&slots[0]->lapped, 3);
-    ring_word_store(&slots[1]->lapped, 4);
+    ring_word_store(&pages[0]->lapped, 3);
+    ring_word_store(&pages[1]->lapped, 4);
     ck_assert_uint_eq(observers().lapped, 7);
     ck_assert_uint_eq(rig_status(0, 1).lapped, 0); /* no member's */
     rig[0].link_owner.ended(rig[0].link_owner.context, 31, "");
@@ -970,7 +970,7 @@ START_TEST(observers_are_counted_with_what_they_say_of_themselves)
     ck_assert_uint_eq(observers().count, 0);
     ck_assert_uint_eq(observers().lag_bytes, 0);
     ck_assert_uint_eq(observers().lapped, 7);
-    for (unsigned i = 0; i < 2; i++) ring_reader_slot_unmap(slots[i]);
+    for (unsigned i = 0; i < 2; i++) ring_reader_page_unmap(pages[i]);
 }
 END_TEST
 
@@ -1061,7 +1061,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, another_cluster_member_start_or_group_is_refused);
     tcase_add_test(tests, before_birth_nobody_is_found_and_nothing_is_touched);
     tcase_add_test(tests, a_name_that_is_taken_is_said_once_and_tried_again);
-    tcase_add_test(tests, a_slot_that_goes_to_another_member_loses_its_connections);
+    tcase_add_test(tests, a_number_that_goes_to_another_member_loses_its_connections);
     tcase_add_test(tests, a_member_that_says_another_id_beneath_is_dialled_anew);
     tcase_add_test(tests, another_identity_of_this_node_ends_everything);
     tcase_add_test(tests, a_peer_that_closes_and_one_that_is_closed_leave_the_others_alone);
@@ -1069,7 +1069,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath);
     tcase_add_test(tests, the_leader_sends_nothing_that_its_reader_finds_in_memory);
     tcase_add_test(tests, one_beat_a_turn_tells_all_readers_of_a_round);
-    tcase_add_test(tests, a_heartbeat_that_comes_with_blocks_is_a_frame_of_its_own);
+    tcase_add_test(tests, a_heartbeat_that_comes_with_blocks_is_a_message_of_its_own);
     tcase_add_test(tests, a_commit_reaches_its_readers_without_a_message);
     tcase_add_test(tests, an_ack_that_says_nothing_new_is_not_said);
     tcase_add_test(tests, blocks_that_came_by_tcp_meanwhile_are_not_pulled_again);
@@ -1085,7 +1085,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_follower_of_a_higher_term_says_so_beneath);
     tcase_add_test(tests, hang_up_of_a_reader_gives_its_leader_the_transport_beneath_back);
     tcase_add_test(tests, nothing_is_pulled_behind_a_hang_up_beneath);
-    tcase_add_test(tests, frames_of_the_transport_beneath_are_handed_on_and_consumed_there);
+    tcase_add_test(tests, messages_of_the_transport_beneath_are_handed_on_and_consumed_there);
     tcase_add_test(tests, who_sleeps_is_rung_once_and_who_is_awake_is_not);
     tcase_add_test(tests, a_beat_wakes_who_sleeps);
     tcase_add_test(tests, a_bell_that_the_system_had_no_memory_for_is_rung_by_what_moves_next);
@@ -1094,9 +1094,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_change_of_epoch_rings_those_who_followed_and_nobody_else);
     tcase_add_test(tests, a_follower_rings_nobody_when_its_own_ring_moves);
     tcase_add_test(tests, what_comes_between_the_look_and_the_sleep_wakes);
-    tcase_add_test(tests, a_node_that_leaves_frames_lying_is_not_woken_for_them);
+    tcase_add_test(tests, a_node_that_leaves_messages_lying_is_not_woken_for_them);
     tcase_add_test(tests, who_spins_sees_what_comes_without_a_bell_and_sleeps_when_nothing_does);
-    tcase_add_test(tests, a_slot_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_else);
+    tcase_add_test(tests, a_page_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_else);
     tcase_add_test(tests, a_grant_that_is_no_ring_or_another_ones_is_refused_and_its_descriptors_are_closed);
     tcase_add_test(tests, whoever_is_handed_a_ring_cannot_write_it);
     tcase_add_test(tests, observers_are_bounded_and_take_no_followers_place);

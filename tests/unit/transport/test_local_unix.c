@@ -50,7 +50,7 @@ static int on_judge(void *context, unsigned connection, const struct local_hello
     side->judged++;
     side->connection = connection;
     *ret_reply = (struct local_reply){.cluster_id = cluster, .member_id = hello->wanted_id, .boot = 3, .group = 9};
-    *ret_grant = (struct local_grant){.ring_fd = memory[0], .slot_fd = memory[1]};
+    *ret_grant = (struct local_grant){.ring_fd = memory[0], .page_fd = memory[1]};
     return 0;
 }
 
@@ -63,7 +63,7 @@ static int on_granted(void *context, unsigned connection, const struct local_rep
     side->connection = connection;
     if (side->granted > 1) {
         close(side->grant.ring_fd);
-        close(side->grant.slot_fd);
+        close(side->grant.page_fd);
     }
     side->grant = *grant;
     return 0;
@@ -114,7 +114,7 @@ static void tear_down(void)
         if (sides[i].link != NULL) sides[i].link->ops->close(sides[i].link);
         if (sides[i].granted > 0) {
             close(sides[i].grant.ring_fd);
-            close(sides[i].grant.slot_fd);
+            close(sides[i].grant.page_fd);
         }
         close(memory[i]);
     }

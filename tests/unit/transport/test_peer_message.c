@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_wire.c - the fields of peer frames: what is written is read, and nothing else is. */
+/* test_wire.c - the fields of peer messages: what is written is read, and nothing else is. */
 #include <string.h>
 
 #include "base/random.h"
@@ -94,7 +94,7 @@ START_TEST(every_message_is_read_as_it_was_written)
     random_seed(&r, unit_seed(0x57495245));
     for (unsigned round = 0; round < 100; round++)
         for (uint8_t type = RAFT_PREVOTE; type < RAFT_MESSAGE_TYPES; type++) {
-            uint8_t bytes[PEER_MESSAGE_BYTES_MAX];
+            uint8_t bytes[PEER_RAFT_BYTES_MAX];
             struct raft_message read, written = random_message(&r, type);
             size_t count = peer_message_write(&written, bytes);
             ck_assert_int_eq(peer_message_read(bytes, count, &read), 0);
@@ -108,7 +108,7 @@ START_TEST(message_of_another_length_type_or_unknown_bit_is_refused)
     struct random r;
     random_seed(&r, 1);
     for (uint8_t type = RAFT_PREVOTE; type < RAFT_MESSAGE_TYPES; type++) {
-        uint8_t bytes[PEER_MESSAGE_BYTES_MAX + 8] = {0};
+        uint8_t bytes[PEER_RAFT_BYTES_MAX + 8] = {0};
         struct raft_message read, written = random_message(&r, type);
         size_t count = peer_message_write(&written, bytes);
         for (size_t other = 0; other <= sizeof bytes; other++)

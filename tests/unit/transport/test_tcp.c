@@ -14,7 +14,7 @@
 
 #include "base/random.h"
 #include "lockstep/errors.h"
-#include "proto/peer_frame.h"
+#include "proto/peer_header.h"
 #include "tests/support/unit.h"
 #include "transport/peer_message.h"
 
@@ -32,19 +32,19 @@ static void tear_down(void)
 
 struct expected {
     const struct end *end;
-    unsigned frames;
+    unsigned messages;
 };
 
-static bool frames_arrived(struct ends *unused, const void *context)
+static bool messages_arrived(struct ends *unused, const void *context)
 {
     (void)unused;
     const struct expected *expected = context;
-    return end_whole_frames(expected->end) >= expected->frames;
+    return end_whole_messages(expected->end) >= expected->messages;
 }
 
-static bool arrive(const struct end *end, unsigned frames)
+static bool arrive(const struct end *end, unsigned messages)
 {
-    return ends_run(&ends, frames_arrived, &(struct expected){end, frames});
+    return ends_run(&ends, messages_arrived, &(struct expected){end, messages});
 }
 
 static struct raft_message heartbeat(unsigned from, unsigned to, uint64_t round)
@@ -64,29 +64,29 @@ START_TEST(both_ends_connect_and_know_each_others_member_id)
 }
 END_TEST
 
-START_TEST(frames_of_all_types_arrive_in_order_with_their_sender)
+START_TEST(messages_of_all_types_arrive_in_order_with_their_sender)
 {
     ends_connect(&ends);
     struct raft_message message = heartbeat(0, 1, 99);
-    ck_assert_int_eq(end_send_body(&ends.end[0], 1, FRAME_BIRTH, "born", 4), 0);
+    ck_assert_int_eq(end_send_body(&ends.end[0], 1, MESSAGE_BIRTH, "born", 4), 0);
     ck_assert_int_eq(end_send(&ends.end[0], 1, &message), 0);
-    ck_assert_int_eq(end_send_body(&ends.end[0], 1, FRAME_FORWARD, "put a 1", 7), 0);
+    ck_assert_int_eq(end_send_body(&ends.end[0], 1, MESSAGE_FORWARD, "put a 1", 7), 0);
     const struct transport_send two_parts = {
-        .slot = 1, .type = FRAME_FORWARD_REPLY, .body = "he", .body_bytes = 2, .more = "ad", .more_bytes = 2};
+        .peer = 1, .type = MESSAGE_FORWARD_REPLY, .body = "he", .body_bytes = 2, .more = "ad", .more_bytes = 2};
     ck_assert_int_eq(ends.end[0].transport->ops->send(ends.end[0].transport, &two_parts), 0);
     ck_assert(arrive(&ends.end[1], 4));
-    const struct ends_frame *f = ends.end[1].frames;
-    ck_assert_uint_eq(f[0].type, FRAME_BIRTH);
+    const struct ends_message *f = ends.end[1].messages;
+    ck_assert_uint_eq(f[0].type, MESSAGE_BIRTH);
     ck_assert_mem_eq(f[0].body, "born", 4);
-    ck_assert_uint_eq(f[1].type, FRAME_RAFT);
+    ck_assert_uint_eq(f[1].type, MESSAGE_RAFT);
     ck_assert_uint_eq(f[1].message.as.heartbeat.round, 99);
     ck_assert_uint_eq(f[1].message.term, 3);
-    ck_assert_uint_eq(f[2].type, FRAME_FORWARD);
+    ck_assert_uint_eq(f[2].type, MESSAGE_FORWARD);
     ck_assert_uint_eq(f[2].body_bytes, 7);
-    ck_assert_uint_eq(f[3].type, FRAME_FORWARD_REPLY);
+    ck_assert_uint_eq(f[3].type, MESSAGE_FORWARD_REPLY);
     ck_assert_mem_eq(f[3].body, "head", 4);
     for (unsigned i = 0; i < 4; i++) {
-        ck_assert_uint_eq(f[i].slot, 0);
+        ck_assert_uint_eq(f[i].peer, 0);
         ck_assert_uint_eq(f[i].member_id, end_member(0));
     }
 }
@@ -113,7 +113,7 @@ START_TEST(blocks_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps)
         for (uint64_t i = 0; i < blocks; i++) ck_assert_int_eq(end_publish(from, (uint32_t)random_below(&r, 30000)), 0);
         ck_assert_int_eq(end_append(from, 1, first, from->last_index), 0);
         ck_assert(arrive(&ends.end[1], 1));
-        const struct ends_frame *f = &ends.end[1].frames[ends.end[1].frame_count - 1];
+        const struct ends_message *f = &ends.end[1].messages[ends.end[1].message_count - 1];
         struct ring_slot slot;
         ck_assert_int_eq(ring_find(from->ring, first, &slot), 0);
         ck_assert_uint_eq(f->message.as.append.last_index, from->last_index);
@@ -133,14 +133,14 @@ START_TEST(blocks_sent_from_memory_are_idle_when_written)
     memset(blocks, 0x5a, 1 << 20);
     struct raft_message message = {.type = RAFT_APPEND, .from = end_member(0), .to = end_member(1), .term = 1};
     const struct transport_send send = {
-        .slot = 1, .type = FRAME_RAFT, .message = &message, .blocks = blocks, .blocks_bytes = 1 << 20};
+        .peer = 1, .type = MESSAGE_RAFT, .raft = &message, .blocks = blocks, .blocks_bytes = 1 << 20};
     ck_assert_int_eq(t->ops->send(t, &send), 0);
     ck_assert(!t->ops->blocks_idle(t, 1));
     ck_assert_uint_eq(t->ops->queued_bytes(t, 1), 1 << 20);
     ck_assert(arrive(&ends.end[1], 1));
     ck_assert(t->ops->blocks_idle(t, 1));
     ck_assert_uint_eq(t->ops->queued_bytes(t, 1), 0);
-    const struct ends_frame *f = &ends.end[1].frames[ends.end[1].frame_count - 1];
+    const struct ends_message *f = &ends.end[1].messages[ends.end[1].message_count - 1];
     ck_assert_uint_eq(f->body_bytes, 1 << 20);
     ck_assert_mem_eq(f->body, blocks, 1 << 20);
     free(blocks);
@@ -155,7 +155,7 @@ static bool is_queued(struct ends *unused, const void *context)
     return t->ops->queued_bytes(t, 1) > 0;
 }
 
-/* Nobody takes frames at the other end: its buffer fills, then the socket, then our queue, then EFULL. The bytes that
+/* Nobody takes messages at the other end: its buffer fills, then the socket, then our queue, then EFULL. The bytes that
  * wait stay pinned in the ring: it refuses claims rather than change them. */
 START_TEST(queue_of_a_deaf_peer_is_bounded_and_pins_the_ring)
 {
@@ -173,7 +173,7 @@ START_TEST(queue_of_a_deaf_peer_is_bounded_and_pins_the_ring)
     }
     /* No turn from here on: where the kernel was only slow to move bytes, the socket would take what waits. */
     ck_assert_int_eq(rc, LOCKSTEP_EFULL);
-    ck_assert_uint_eq(end_status(from, 1).frames_dropped, 1);
+    ck_assert_uint_eq(end_status(from, 1).messages_dropped, 1);
     ck_assert(is_queued(&ends, NULL));
     ck_assert_uint_le(from->transport->ops->queued_bytes(from->transport, 1), ends.queued_bytes_max);
 
@@ -190,8 +190,8 @@ START_TEST(queue_of_a_deaf_peer_is_bounded_and_pins_the_ring)
 
     ends.end[1].deaf = false;
     ck_assert(arrive(&ends.end[1], sent));
-    for (unsigned i = 0; i < ends.end[1].frame_count; i++) {
-        const struct ends_frame *f = &ends.end[1].frames[i];
+    for (unsigned i = 0; i < ends.end[1].message_count; i++) {
+        const struct ends_message *f = &ends.end[1].messages[i];
         struct block_header header;
         if (f->partial) continue;
         ck_assert_int_eq(block_header_read(f->body, f->body_bytes, &header), 0);
@@ -213,23 +213,23 @@ START_TEST(one_block_larger_than_the_queue_is_still_taken)
 }
 END_TEST
 
-START_TEST(large_frame_is_announced_once_before_it_is_whole)
+START_TEST(large_message_is_announced_once_before_it_is_whole)
 {
     ends_connect(&ends);
     ends.end[1].deaf = true;
     uint8_t *blocks = calloc(1, BLOCK_BYTES_MAX);
     struct raft_message message = {.type = RAFT_APPEND, .from = end_member(0), .to = end_member(1), .term = 9};
     const struct transport_send send = {
-        .slot = 1, .type = FRAME_RAFT, .message = &message, .blocks = blocks, .blocks_bytes = BLOCK_BYTES_MAX};
+        .peer = 1, .type = MESSAGE_RAFT, .raft = &message, .blocks = blocks, .blocks_bytes = BLOCK_BYTES_MAX};
     struct transport *t = ends.end[0].transport;
     ck_assert_int_eq(t->ops->send(t, &send), 0);
     ends.end[1].deaf = false;
     ck_assert(arrive(&ends.end[1], 1));
-    ck_assert_uint_eq(ends.end[1].frame_count, 2);
-    ck_assert(ends.end[1].frames[0].partial);
-    ck_assert_uint_eq(ends.end[1].frames[0].message.term, 9);
-    ck_assert_uint_eq(ends.end[1].frames[0].body_bytes, 0);
-    ck_assert_uint_eq(ends.end[1].frames[1].body_bytes, BLOCK_BYTES_MAX);
+    ck_assert_uint_eq(ends.end[1].message_count, 2);
+    ck_assert(ends.end[1].messages[0].partial);
+    ck_assert_uint_eq(ends.end[1].messages[0].message.term, 9);
+    ck_assert_uint_eq(ends.end[1].messages[0].body_bytes, 0);
+    ck_assert_uint_eq(ends.end[1].messages[1].body_bytes, BLOCK_BYTES_MAX);
     free(blocks);
 }
 END_TEST
@@ -268,7 +268,7 @@ START_TEST(restarted_peer_is_dialled_again_and_the_queue_starts_empty)
     struct raft_message message = heartbeat(0, 1, 5);
     ck_assert_int_eq(end_send(&ends.end[0], 1, &message), 0);
     ck_assert(arrive(&ends.end[1], 1));
-    ck_assert_uint_eq(ends.end[1].frames[0].message.as.heartbeat.round, 5);
+    ck_assert_uint_eq(ends.end[1].messages[0].message.as.heartbeat.round, 5);
 }
 END_TEST
 
@@ -283,12 +283,12 @@ START_TEST(peer_that_stops_reading_is_given_up_within_seconds)
         ends_run_ms(&ends, 1);
         fd = accept(listener, NULL, NULL);
     }
-    uint8_t frame[PEER_FRAME_HEADER_BYTES + PEER_HELLO_REPLY_BYTES];
+    uint8_t message[PEER_HEADER_BYTES + PEER_HELLO_REPLY_BYTES];
     struct peer_hello_reply reply = {.accepted = true, .hello = {.cluster_id = 7, .name = "n2"}};
-    peer_hello_reply_write(&reply, frame + PEER_FRAME_HEADER_BYTES);
-    peer_frame_seal(frame, FRAME_HELLO_REPLY, 0, PEER_HELLO_REPLY_BYTES, 0, 0);
+    peer_hello_reply_write(&reply, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, MESSAGE_HELLO_REPLY, 0, PEER_HELLO_REPLY_BYTES, 0, 0);
     for (uint8_t byte; recv(fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) != 1;) ends_run_ms(&ends, 1); /* its hello */
-    ck_assert_int_eq(send(fd, frame, sizeof frame, MSG_NOSIGNAL), (ssize_t)sizeof frame);
+    ck_assert_int_eq(send(fd, message, sizeof message, MSG_NOSIGNAL), (ssize_t)sizeof message);
     ck_assert(ends_run(&ends, is_connected_out, NULL));
 
     ck_assert_int_eq(end_publish(&ends.end[0], 200 << 10), 0);
@@ -320,18 +320,18 @@ START_TEST(last_words_of_a_peer_that_closes_are_still_read) /* a leader hands ov
     ck_assert(ends_run(&ends, has_lost_n1, NULL));
     ends.end[1].deaf = false;
     ck_assert(arrive(&ends.end[1], 1));
-    ck_assert_uint_eq(ends.end[1].frames[0].message.type, RAFT_TIMEOUT_NOW);
+    ck_assert_uint_eq(ends.end[1].messages[0].message.type, RAFT_TIMEOUT_NOW);
 }
 END_TEST
 
 static unsigned hangups(const struct end *end)
 {
     unsigned count = 0;
-    for (unsigned i = 0; i < end->frame_count; i++) count += end->frames[i].type == FRAME_HANGUP;
+    for (unsigned i = 0; i < end->message_count; i++) count += end->messages[i].type == MESSAGE_HANGUP;
     return count;
 }
 
-START_TEST(hang_up_of_a_peer_is_handed_out_once_behind_its_last_frame) /* its process died */
+START_TEST(hang_up_of_a_peer_is_handed_out_once_behind_its_last_message) /* its process died */
 {
     ends_connect(&ends);
     ends.end[1].deaf = true;
@@ -343,18 +343,18 @@ START_TEST(hang_up_of_a_peer_is_handed_out_once_behind_its_last_frame) /* its pr
     ends.end[1].deaf = false;
     ck_assert(arrive(&ends.end[1], 101));
     ends_run_ms(&ends, 50);
-    ck_assert_uint_eq(ends.end[1].frame_count, 101);
+    ck_assert_uint_eq(ends.end[1].message_count, 101);
     ck_assert_uint_eq(hangups(&ends.end[1]), 1);
-    const struct ends_frame *last = &ends.end[1].frames[100];
-    ck_assert_uint_eq(last->type, FRAME_HANGUP);
-    ck_assert_uint_eq(last->slot, 0);
+    const struct ends_message *last = &ends.end[1].messages[100];
+    ck_assert_uint_eq(last->type, MESSAGE_HANGUP);
+    ck_assert_uint_eq(last->peer, 0);
     ck_assert_uint_eq(last->member_id, end_member(0));
     ck_assert_uint_eq(last->body_bytes, 0);
     end_open(&ends.end[0]);
     ck_assert(ends_run(&ends, ends_connected, NULL));
     ck_assert_int_eq(end_send(&ends.end[0], 1, &message), 0);
     ck_assert(arrive(&ends.end[1], 102));
-    ck_assert_uint_eq(ends.end[1].frames[101].type, FRAME_RAFT);
+    ck_assert_uint_eq(ends.end[1].messages[101].type, MESSAGE_RAFT);
 }
 END_TEST
 
@@ -515,13 +515,13 @@ static void closed_after(const void *bytes, size_t count)
     ck_assert(ends_connected(&ends, NULL)); /* nobody else notices */
 }
 
-static size_t hello_frame(uint8_t *frame, const char *name)
+static size_t hello_message(uint8_t *message, const char *name)
 {
     struct transport_hello hello = {.protocol = 1, .cluster_id = 7, .member_id = 42, .boot = 1};
     snprintf(hello.name, sizeof hello.name, "%s", name);
-    peer_hello_write(&hello, frame + PEER_FRAME_HEADER_BYTES);
-    peer_frame_seal(frame, FRAME_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
-    return PEER_FRAME_HEADER_BYTES + PEER_HELLO_BYTES;
+    peer_hello_write(&hello, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, MESSAGE_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
+    return PEER_HEADER_BYTES + PEER_HELLO_BYTES;
 }
 
 START_TEST(garbage_is_closed_and_counted)
@@ -548,41 +548,40 @@ END_TEST
 START_TEST(hello_with_hostile_lengths_or_damage_is_closed_at_once)
 {
     ends_connect(&ends);
-    uint8_t frame[2048];
-    size_t bytes = hello_frame(frame, "n1");
-    for (unsigned bit = 32; bit < 8 * PEER_FRAME_HEADER_BYTES;
-         bit++) { /* behind the magic: length, type, version, crc */
-        frame[bit / 8] ^= (uint8_t)(1u << bit % 8);
-        closed_after(frame, bytes);
-        frame[bit / 8] ^= (uint8_t)(1u << bit % 8);
+    uint8_t message[2048];
+    size_t bytes = hello_message(message, "n1");
+    for (unsigned bit = 32; bit < 8 * PEER_HEADER_BYTES; bit++) { /* behind the magic: length, type, version, crc */
+        message[bit / 8] ^= (uint8_t)(1u << bit % 8);
+        closed_after(message, bytes);
+        message[bit / 8] ^= (uint8_t)(1u << bit % 8);
         if (bit >= 64) bit += 6; /* a sample of the rest */
     }
-    peer_frame_seal(frame, FRAME_RAFT, 0, PEER_HELLO_BYTES, 0, 0); /* first frame is no hello */
-    closed_after(frame, bytes);
-    peer_frame_seal(frame, FRAME_HELLO, 0, PEER_HELLO_BYTES, 100, 0); /* a hello has no body */
-    closed_after(frame, bytes);
-    memset(frame + PEER_FRAME_HEADER_BYTES + 64, 'a', 64); /* a name that does not end */
-    peer_frame_seal(frame, FRAME_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
-    closed_after(frame, bytes);
+    peer_header_seal(message, MESSAGE_RAFT, 0, PEER_HELLO_BYTES, 0, 0); /* first message is no hello */
+    closed_after(message, bytes);
+    peer_header_seal(message, MESSAGE_HELLO, 0, PEER_HELLO_BYTES, 100, 0); /* a hello has no body */
+    closed_after(message, bytes);
+    memset(message + PEER_HEADER_BYTES + 64, 'a', 64); /* a name that does not end */
+    peer_header_seal(message, MESSAGE_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
+    closed_after(message, bytes);
 }
 END_TEST
 
 START_TEST(hello_in_small_pieces_is_read)
 {
     ends_connect(&ends);
-    uint8_t frame[2048];
-    size_t bytes = hello_frame(frame, "nobody");
+    uint8_t message[2048];
+    size_t bytes = hello_message(message, "nobody");
     struct stranger s = {.fd = end_dial_raw(&ends.end[1])};
     for (size_t i = 0, piece; i < bytes; i += piece) {
-        piece = i < PEER_FRAME_HEADER_BYTES + 16 ? 1 : 32; /* it has two seconds to say who it is */
+        piece = i < PEER_HEADER_BYTES + 16 ? 1 : 32; /* it has two seconds to say who it is */
         if (piece > bytes - i) piece = bytes - i;
-        ck_assert_int_eq(send(s.fd, frame + i, piece, MSG_NOSIGNAL), (ssize_t)piece);
+        ck_assert_int_eq(send(s.fd, message + i, piece, MSG_NOSIGNAL), (ssize_t)piece);
         ends_run_ms(&ends, 1);
     }
     ck_assert(ends_run(&ends, is_closed, &s));
     struct peer_hello_reply reply;
-    ck_assert_uint_eq(s.filled, PEER_FRAME_HEADER_BYTES + PEER_HELLO_REPLY_BYTES);
-    ck_assert_int_eq(peer_hello_reply_read(s.got + PEER_FRAME_HEADER_BYTES, PEER_HELLO_REPLY_BYTES, &reply), 0);
+    ck_assert_uint_eq(s.filled, PEER_HEADER_BYTES + PEER_HELLO_REPLY_BYTES);
+    ck_assert_int_eq(peer_hello_reply_read(s.got + PEER_HEADER_BYTES, PEER_HELLO_REPLY_BYTES, &reply), 0);
     ck_assert(!reply.accepted);
     ck_assert_str_eq(reply.reason, "not one of us");
     close(s.fd);
@@ -592,18 +591,18 @@ END_TEST
 /* Say hello to n2 by hand, and read the answer. */
 static struct peer_hello_reply answer_to(const struct transport_hello *hello)
 {
-    uint8_t frame[2048];
+    uint8_t message[2048];
     struct peer_hello_reply reply;
     struct stranger s = {.fd = end_dial_raw(&ends.end[1])};
-    peer_hello_write(hello, frame + PEER_FRAME_HEADER_BYTES);
-    peer_frame_seal(frame, FRAME_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
-    size_t bytes = PEER_FRAME_HEADER_BYTES + PEER_HELLO_BYTES;
-    ck_assert_int_eq(send(s.fd, frame, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
-    while (s.filled < PEER_FRAME_HEADER_BYTES + PEER_HELLO_REPLY_BYTES) {
+    peer_hello_write(hello, message + PEER_HEADER_BYTES);
+    peer_header_seal(message, MESSAGE_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
+    size_t bytes = PEER_HEADER_BYTES + PEER_HELLO_BYTES;
+    ck_assert_int_eq(send(s.fd, message, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
+    while (s.filled < PEER_HEADER_BYTES + PEER_HELLO_REPLY_BYTES) {
         ends_run_ms(&ends, 1);
         (void)is_closed(&ends, &s);
     }
-    ck_assert_int_eq(peer_hello_reply_read(s.got + PEER_FRAME_HEADER_BYTES, PEER_HELLO_REPLY_BYTES, &reply), 0);
+    ck_assert_int_eq(peer_hello_reply_read(s.got + PEER_HEADER_BYTES, PEER_HELLO_REPLY_BYTES, &reply), 0);
     close(s.fd);
     return reply;
 }
@@ -650,11 +649,11 @@ END_TEST
 /* A stranger that greets as n1 and then says `bytes`. */
 static struct stranger impostor(void)
 {
-    uint8_t frame[2048];
-    size_t bytes = hello_frame(frame, "n1");
+    uint8_t message[2048];
+    size_t bytes = hello_message(message, "n1");
     struct stranger s = {.fd = end_dial_raw(&ends.end[1])};
-    ck_assert_int_eq(send(s.fd, frame, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
-    while (s.filled < PEER_FRAME_HEADER_BYTES + PEER_HELLO_REPLY_BYTES) {
+    ck_assert_int_eq(send(s.fd, message, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
+    while (s.filled < PEER_HEADER_BYTES + PEER_HELLO_REPLY_BYTES) {
         ends_run_ms(&ends, 1);
         ck_assert(!is_closed(&ends, &s));
     }
@@ -670,57 +669,56 @@ START_TEST(second_connection_of_a_member_replaces_the_first)
     struct transport_peer_status status = end_status(&ends.end[1], 0);
     ck_assert(status.connected_in);
     ck_assert_uint_eq(hangups(&ends.end[1]), 0); /* it lives */
-    uint8_t frame[128];
+    uint8_t received[128];
     struct raft_message message = {.type = RAFT_TIMEOUT_NOW, .from = 42, .to = end_member(1), .term = 8};
-    size_t fields = peer_message_write(&message, frame + PEER_FRAME_HEADER_BYTES);
-    peer_frame_seal(frame, FRAME_RAFT, 0, fields, 0, 0);
-    ck_assert_int_eq(send(second.fd, frame, PEER_FRAME_HEADER_BYTES + fields, 0),
-                     (ssize_t)(PEER_FRAME_HEADER_BYTES + fields));
+    size_t fields = peer_message_write(&message, received + PEER_HEADER_BYTES);
+    peer_header_seal(received, MESSAGE_RAFT, 0, fields, 0, 0);
+    ck_assert_int_eq(send(second.fd, received, PEER_HEADER_BYTES + fields, 0), (ssize_t)(PEER_HEADER_BYTES + fields));
     ck_assert(arrive(&ends.end[1], 1));
-    ck_assert_uint_eq(ends.end[1].frames[0].member_id, 42);
+    ck_assert_uint_eq(ends.end[1].messages[0].member_id, 42);
     close(first.fd);
     close(second.fd);
 }
 END_TEST
 
-START_TEST(damaged_frame_of_a_member_closes_its_connection_and_is_counted)
+START_TEST(damaged_message_of_a_member_closes_its_connection_and_is_counted)
 {
     end_open(&ends.end[1]);
-    uint8_t frame[128];
+    uint8_t received[128];
     struct raft_message message = {.type = RAFT_TIMEOUT_NOW, .from = 42, .to = end_member(1), .term = 8};
-    size_t fields = peer_message_write(&message, frame + PEER_FRAME_HEADER_BYTES);
-    size_t bytes = PEER_FRAME_HEADER_BYTES + fields;
+    size_t fields = peer_message_write(&message, received + PEER_HEADER_BYTES);
+    size_t bytes = PEER_HEADER_BYTES + fields;
     for (unsigned bit = 0; bit < 8 * bytes; bit += 13) {
         struct stranger s = impostor();
         uint64_t before = refused();
-        peer_frame_seal(frame, FRAME_RAFT, 0, fields, 0, 0);
-        frame[bit / 8] ^= (uint8_t)(1u << bit % 8);
-        ck_assert_int_eq(send(s.fd, frame, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
+        peer_header_seal(received, MESSAGE_RAFT, 0, fields, 0, 0);
+        received[bit / 8] ^= (uint8_t)(1u << bit % 8);
+        ck_assert_int_eq(send(s.fd, received, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
         /* A longer fields_bytes that is still in range waits for bytes that then fail the checksum. */
-        uint8_t more[PEER_FRAME_FIELDS_BYTES_MAX] = {0};
+        uint8_t more[PEER_FIELDS_BYTES_MAX] = {0};
         (void)!send(s.fd, more, sizeof more, MSG_NOSIGNAL);
         ck_assert(ends_run(&ends, is_closed, &s));
         ck_assert_uint_eq(refused(), before + 1);
         ck_assert(!end_status(&ends.end[1], 0).connected_in);
         close(s.fd);
     }
-    ck_assert_uint_eq(end_whole_frames(&ends.end[1]), 0);
+    ck_assert_uint_eq(end_whole_messages(&ends.end[1]), 0);
 }
 END_TEST
 
-START_TEST(hang_up_in_the_middle_of_a_frame_is_noticed_and_an_unread_one_ends_with_the_next_connection)
+START_TEST(hang_up_in_the_middle_of_a_message_is_noticed_and_an_unread_one_ends_with_the_next_connection)
 {
     end_open(&ends.end[1]);
-    uint8_t frame[128];
+    uint8_t received[128];
     struct raft_message message = {.type = RAFT_TIMEOUT_NOW, .from = 42, .to = end_member(1), .term = 8};
-    size_t fields = peer_message_write(&message, frame + PEER_FRAME_HEADER_BYTES);
-    peer_frame_seal(frame, FRAME_RAFT, 0, fields, 0, 0);
+    size_t fields = peer_message_write(&message, received + PEER_HEADER_BYTES);
+    peer_header_seal(received, MESSAGE_RAFT, 0, fields, 0, 0);
     struct stranger first = impostor();
-    ck_assert_int_eq(send(first.fd, frame, 40, 0), 40);
+    ck_assert_int_eq(send(first.fd, received, 40, 0), 40);
     close(first.fd);
     ck_assert(arrive(&ends.end[1], 1));
-    ck_assert_uint_eq(ends.end[1].frames[0].type, FRAME_HANGUP);
-    ck_assert_uint_eq(ends.end[1].frames[0].member_id, 42);
+    ck_assert_uint_eq(ends.end[1].messages[0].type, MESSAGE_HANGUP);
+    ck_assert_uint_eq(ends.end[1].messages[0].member_id, 42);
 
     struct stranger second = impostor();
     ends.end[1].deaf = true;
@@ -729,22 +727,22 @@ START_TEST(hang_up_in_the_middle_of_a_frame_is_noticed_and_an_unread_one_ends_wi
     struct stranger third = impostor();
     ends.end[1].deaf = false;
     ends_run_ms(&ends, 50);
-    ck_assert_uint_eq(ends.end[1].frame_count, 1);
+    ck_assert_uint_eq(ends.end[1].message_count, 1);
     close(third.fd);
 }
 END_TEST
 
-START_TEST(a_hang_up_sent_as_a_frame_is_refused) /* it is made here, never received */
+START_TEST(a_hang_up_sent_as_a_message_is_refused) /* it is made here, never received */
 {
     end_open(&ends.end[1]);
     struct stranger s = impostor();
-    uint8_t frame[PEER_FRAME_HEADER_BYTES];
+    uint8_t message[PEER_HEADER_BYTES];
     uint64_t before = refused();
-    peer_frame_seal(frame, FRAME_HANGUP, 0, 0, 0, 0);
-    ck_assert_int_eq(send(s.fd, frame, sizeof frame, MSG_NOSIGNAL), (ssize_t)sizeof frame);
+    peer_header_seal(message, MESSAGE_HANGUP, 0, 0, 0, 0);
+    ck_assert_int_eq(send(s.fd, message, sizeof message, MSG_NOSIGNAL), (ssize_t)sizeof message);
     ck_assert(ends_run(&ends, is_closed, &s));
     ck_assert_uint_eq(refused(), before + 1);
-    ck_assert_uint_eq(ends.end[1].frame_count, 0);
+    ck_assert_uint_eq(ends.end[1].message_count, 0);
     close(s.fd);
 }
 END_TEST
@@ -753,10 +751,10 @@ START_TEST(damaged_body_of_a_forwarded_command_is_refused)
 {
     end_open(&ends.end[1]);
     struct stranger s = impostor();
-    uint8_t frame[PEER_FRAME_HEADER_BYTES + 8] = {0};
+    uint8_t message[PEER_HEADER_BYTES + 8] = {0};
     uint64_t before = refused();
-    peer_frame_seal(frame, FRAME_FORWARD, 0, 0, 8, 0x12345678);
-    ck_assert_int_eq(send(s.fd, frame, sizeof frame, MSG_NOSIGNAL), (ssize_t)sizeof frame);
+    peer_header_seal(message, MESSAGE_FORWARD, 0, 0, 8, 0x12345678);
+    ck_assert_int_eq(send(s.fd, message, sizeof message, MSG_NOSIGNAL), (ssize_t)sizeof message);
     ck_assert(ends_run(&ends, is_closed, &s));
     ck_assert_uint_eq(refused(), before + 1);
     close(s.fd);
@@ -822,17 +820,17 @@ static void add(TCase *tests)
     tcase_set_timeout(tests, 60);
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, both_ends_connect_and_know_each_others_member_id);
-    tcase_add_test(tests, frames_of_all_types_arrive_in_order_with_their_sender);
+    tcase_add_test(tests, messages_of_all_types_arrive_in_order_with_their_sender);
     tcase_add_test(tests, send_to_a_peer_that_is_not_connected_is_refused);
     tcase_add_test(tests, blocks_sent_from_the_ring_arrive_byte_for_byte_over_many_wraps);
     tcase_add_test(tests, blocks_sent_from_memory_are_idle_when_written);
     tcase_add_test(tests, queue_of_a_deaf_peer_is_bounded_and_pins_the_ring);
     tcase_add_test(tests, one_block_larger_than_the_queue_is_still_taken);
-    tcase_add_test(tests, large_frame_is_announced_once_before_it_is_whole);
+    tcase_add_test(tests, large_message_is_announced_once_before_it_is_whole);
     tcase_add_test(tests, restarted_peer_is_dialled_again_and_the_queue_starts_empty);
     tcase_add_test(tests, peer_that_stops_reading_is_given_up_within_seconds);
     tcase_add_test(tests, last_words_of_a_peer_that_closes_are_still_read);
-    tcase_add_test(tests, hang_up_of_a_peer_is_handed_out_once_behind_its_last_frame);
+    tcase_add_test(tests, hang_up_of_a_peer_is_handed_out_once_behind_its_last_message);
     tcase_add_test(tests, refused_hello_is_answered_with_the_reason);
     tcase_add_test(tests, dialler_judges_who_answers_too);
     tcase_add_test(tests, address_where_another_node_answers_is_named);
@@ -847,9 +845,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_id);
     tcase_add_test(tests, crowd_of_strangers_does_not_keep_a_member_out);
     tcase_add_test(tests, second_connection_of_a_member_replaces_the_first);
-    tcase_add_test(tests, damaged_frame_of_a_member_closes_its_connection_and_is_counted);
-    tcase_add_test(tests, hang_up_in_the_middle_of_a_frame_is_noticed_and_an_unread_one_ends_with_the_next_connection);
-    tcase_add_test(tests, a_hang_up_sent_as_a_frame_is_refused);
+    tcase_add_test(tests, damaged_message_of_a_member_closes_its_connection_and_is_counted);
+    tcase_add_test(tests,
+                   hang_up_in_the_middle_of_a_message_is_noticed_and_an_unread_one_ends_with_the_next_connection);
+    tcase_add_test(tests, a_hang_up_sent_as_a_message_is_refused);
     tcase_add_test(tests, damaged_body_of_a_forwarded_command_is_refused);
     tcase_add_test(tests, addresses_are_split_or_refused);
     tcase_add_test(tests, addresses_that_nobody_can_connect_to_are_known);

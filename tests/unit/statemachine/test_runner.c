@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_host.c - the actor on one thread: what is applied, answered, hashed, and when it stops (M2, M4, M6, H1 to H4). */
+/* test_runner.c - the actor on one thread: what is applied, answered, hashed, and when it stops (M2, M4, M6, H1 to H4). */
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/world.h"
 
@@ -29,9 +29,9 @@ static void start_world(void)
 /* The next answer is this one. */
 static void expect_applied(log_position position, int32_t code, const char *reply)
 {
-    struct host_answer answer;
-    ck_assert(host_answer_next(world.host, &answer));
-    ck_assert_int_eq(answer.type, HOST_ANSWER_APPLIED);
+    struct runner_answer answer;
+    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert_int_eq(answer.type, RUNNER_ANSWER_APPLIED);
     ck_assert_int_eq(answer.error, 0);
     ck_assert_uint_eq(answer.position, position);
     ck_assert_int_eq(answer.code, code);
@@ -41,9 +41,9 @@ static void expect_applied(log_position position, int32_t code, const char *repl
 
 static void expect_query(uint64_t tag, int error, int32_t code, raft_index index, const char *reply)
 {
-    struct host_answer answer;
-    ck_assert(host_answer_next(world.host, &answer));
-    ck_assert_int_eq(answer.type, HOST_ANSWER_QUERY);
+    struct runner_answer answer;
+    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert_int_eq(answer.type, RUNNER_ANSWER_QUERY);
     ck_assert_uint_eq(answer.tag, tag);
     ck_assert_int_eq(answer.error, error);
     ck_assert_int_eq(answer.code, code);
@@ -54,13 +54,13 @@ static void expect_query(uint64_t tag, int error, int32_t code, raft_index index
 
 static void expect_no_answer(void)
 {
-    struct host_answer answer;
-    ck_assert(!host_answer_next(world.host, &answer));
+    struct runner_answer answer;
+    ck_assert(!runner_answer_next(world.runner, &answer));
 }
 
 static int ask(uint64_t tag, raft_index min_index, const char *query)
 {
-    return host_query(world.host, tag, 5, min_index, (const uint8_t *)query, (uint32_t)strlen(query));
+    return runner_query(world.runner, tag, 5, min_index, (const uint8_t *)query, (uint32_t)strlen(query));
 }
 
 static bool hash_equal(struct lockstep_hash a, struct lockstep_hash b)
@@ -79,14 +79,14 @@ START_TEST(committed_commands_are_applied_in_order_each_with_its_place)
     block(&world, "e");
     raft_index last = block(&world, "edef");
     ring_commit(world.storage.ring, last);
-    host_commit(world.host, 2); /* not all of it */
+    runner_commit(world.runner, 2); /* not all of it */
     ck_assert_uint_eq(world.machine_wakes, 1);
     ck_assert_uint_eq(world_run(&world), 1);
-    ck_assert_uint_eq(host_applied_index(world.host), 2);
+    ck_assert_uint_eq(runner_applied_index(world.runner), 2);
     ck_assert_uint_eq(world_probe()->applied, 3);
-    host_commit(world.host, 3);
-    host_commit(world.host, 2); /* an older one changes nothing */
-    host_commit(world.host, 3);
+    runner_commit(world.runner, 3);
+    runner_commit(world.runner, 2); /* an older one changes nothing */
+    runner_commit(world.runner, 3);
     ck_assert_uint_eq(world.machine_wakes, 2);
     world_run(&world);
     static const struct {
@@ -137,7 +137,7 @@ START_TEST(blocks_without_commands_pass_and_nothing_is_applied)
     block_empty(&world, BLOCK_TYPE_IGNORABLE | 77);
     world_commit(&world);
     world_run(&world);
-    ck_assert_uint_eq(host_applied_index(world.host), 4);
+    ck_assert_uint_eq(runner_applied_index(world.runner), 4);
     ck_assert_uint_eq(world_probe()->batches, 0);
     block(&world, "ex");
     world_commit(&world);
@@ -171,19 +171,19 @@ START_TEST(an_unknown_block_parks_and_nothing_behind_it_is_applied) /* T61 */
     block_empty(&world, 9);
     block(&world, "eb");
     ring_commit(world.storage.ring, 3);
-    host_commit(world.host, 1);
+    runner_commit(world.runner, 1);
     world_run(&world);
     ck_assert(!world_status(&world).parked);
     ck_assert_int_eq(ask(1, 1, "count"), 0);
     ck_assert_int_eq(ask(2, 2, "count"), 0);
     ck_assert_int_eq(ask(3, 1, "count"), 0);
-    host_commit(world.host, 3);
+    runner_commit(world.runner, 3);
     unsigned wakes = world.loop_wakes;
     world_run(&world);
     ck_assert(world_status(&world).parked);
     ck_assert_int_eq(world_status(&world).error, 0);
     ck_assert_uint_gt(world.loop_wakes, wakes);
-    ck_assert_uint_eq(host_applied_index(world.host), 1);
+    ck_assert_uint_eq(runner_applied_index(world.runner), 1);
     ck_assert_uint_eq(world_probe()->applied, 1);
     ck_assert_ptr_nonnull(strstr(world.log, "block 2 is of type 9"));
     expect_query(1, 0, 0, 1, "1");
@@ -204,7 +204,7 @@ START_TEST(an_unknown_block_inside_a_run_ends_it)
     world_commit(&world);
     world_run(&world);
     ck_assert(world_status(&world).parked);
-    ck_assert_uint_eq(host_applied_index(world.host), 1);
+    ck_assert_uint_eq(runner_applied_index(world.runner), 1);
     world_close(&world);
 }
 END_TEST
@@ -216,10 +216,10 @@ START_TEST(a_step_is_bounded_in_bytes_and_one_block_always_fits)
     world_start(&world);
     for (unsigned i = 0; i < 6; i++) block(&world, "ea", "eb"); /* 64 + 2 * 40 = 144 bytes: two a run */
     world_commit(&world);
-    ck_assert(host_work(world.host));
-    ck_assert_uint_eq(host_applied_index(world.host), 2);
+    ck_assert(runner_work(world.runner));
+    ck_assert_uint_eq(runner_applied_index(world.runner), 2);
     ck_assert_uint_eq(world_run(&world), 2);
-    ck_assert_uint_eq(host_applied_index(world.host), 6);
+    ck_assert_uint_eq(runner_applied_index(world.runner), 6);
     ck_assert_uint_eq(world_status(&world).batches, 3);
     world_close(&world);
 
@@ -229,7 +229,7 @@ START_TEST(a_step_is_bounded_in_bytes_and_one_block_always_fits)
     for (unsigned i = 0; i < 3; i++) block(&world, "ea", "eb");
     world_commit(&world);
     ck_assert_uint_eq(world_run(&world), 3);
-    ck_assert_uint_eq(host_applied_index(world.host), 3);
+    ck_assert_uint_eq(runner_applied_index(world.runner), 3);
     world_close(&world);
 }
 END_TEST
@@ -245,7 +245,7 @@ START_TEST(what_the_ring_has_passed_is_read_from_the_log_and_then_the_ring_again
     for (unsigned i = 0; i < 5; i++) block(&world, "ec", "ed");
     world_commit(&world);
     world_run(&world);
-    ck_assert_uint_eq(host_applied_index(world.host), 10);
+    ck_assert_uint_eq(runner_applied_index(world.runner), 10);
     ck_assert_uint_eq(world_probe()->applied, 20);
     for (unsigned i = 0; i < 20; i++) {
         ck_assert_uint_eq(world_probe()->seen[i].position, i + 1);
@@ -268,9 +268,9 @@ START_TEST(a_block_that_cannot_be_read_stops_the_machine_and_is_named)
         world_flush_ring(&world);
         world.storage.fail_index = 3;
         world.storage.fail_error = errors[i];
-        host_commit(world.host, 4);
+        runner_commit(world.runner, 4);
         world_run(&world);
-        struct host_status status = world_status(&world);
+        struct runner_status status = world_status(&world);
         ck_assert_int_eq(status.error, errors[i]);
         ck_assert_uint_eq(status.error_index, 3);
         ck_assert_uint_eq(status.error_position, 0);
@@ -278,7 +278,7 @@ START_TEST(a_block_that_cannot_be_read_stops_the_machine_and_is_named)
         ck_assert_uint_gt(world.loop_wakes, 0);
         world.storage.fail_index = 0;
         world_run(&world);
-        ck_assert_uint_eq(host_applied_index(world.host), 2); /* for good */
+        ck_assert_uint_eq(runner_applied_index(world.runner), 2); /* for good */
         world_close(&world);
     }
 }
@@ -291,7 +291,7 @@ START_TEST(a_committed_block_that_is_nowhere_is_damage)
     world_store(&world, 1);
     world_flush_ring(&world);
     atomic_store(&world.storage.stored, 0);
-    host_commit(world.host, 1);
+    runner_commit(world.runner, 1);
     world_run(&world);
     ck_assert_int_eq(world_status(&world).error, LOCKSTEP_ECORRUPT);
     ck_assert_uint_eq(world_status(&world).error_index, 1);
@@ -333,7 +333,7 @@ START_TEST(a_gap_in_the_positions_is_damage)
     ck_assert_int_eq(block_header_read(world.storage.blocks[2], 4096, &header), 0);
     header.first_position++;
     block_seal(world.storage.blocks[2], &header);
-    host_commit(world.host, 2);
+    runner_commit(world.runner, 2);
     world_run(&world);
     ck_assert_int_eq(world_status(&world).error, LOCKSTEP_ECORRUPT);
     ck_assert_uint_eq(world_status(&world).error_index, 2);
@@ -349,7 +349,7 @@ START_TEST(applying_begins_behind_the_last_compacted_block)
     block(&world, "ec");
     world.options.start_index = 2;
     world_start(&world);
-    ck_assert_uint_eq(host_applied_index(world.host), 1);
+    ck_assert_uint_eq(runner_applied_index(world.runner), 1);
     ck_assert_uint_eq(world_status(&world).hash_index, 1);
     world_commit(&world);
     world_run(&world);
@@ -366,7 +366,7 @@ START_TEST(commands_of_this_node_are_answered_in_order_and_others_are_not)
     start_world();
     block(&world, "ea", "eb");
     block(&world, "ec", "rno", "n");
-    host_answer_from(world.host, 2);
+    runner_answer_from(world.runner, 2);
     world_commit(&world);
     world_run(&world);
     ck_assert_uint_eq(world.loop_wakes, 1);
@@ -375,7 +375,7 @@ START_TEST(commands_of_this_node_are_answered_in_order_and_others_are_not)
     expect_applied(4, 7, "no");
     expect_applied(5, 0, ""); /* not answered by the machine: OK and empty */
     expect_no_answer();
-    host_answer_from(world.host, UINT64_MAX);
+    runner_answer_from(world.runner, UINT64_MAX);
     block(&world, "ed");
     world_commit(&world);
     world_run(&world);
@@ -390,14 +390,14 @@ START_TEST(an_answer_carries_index_position_and_up_to_a_mebibyte)
     start_world();
     char text[32];
     snprintf(text, sizeof text, "b%d", LOCKSTEP_REPLY_BYTES_MAX);
-    host_answer_from(world.host, 1);
+    runner_answer_from(world.runner, 1);
     block(&world, "ea");
     block(&world, text);
     world_commit(&world);
     world_run(&world);
-    struct host_answer answer;
+    struct runner_answer answer;
     expect_applied(1, 0, "a");
-    ck_assert(host_answer_next(world.host, &answer));
+    ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_uint_eq(answer.index, 2);
     ck_assert_uint_eq(answer.reply_bytes, LOCKSTEP_REPLY_BYTES_MAX);
     ck_assert_int_eq(answer.reply[LOCKSTEP_REPLY_BYTES_MAX - 1], 'b');
@@ -408,7 +408,7 @@ END_TEST
 START_TEST(a_full_answer_queue_stops_the_machine_inside_a_block_and_the_loop_wakes_it)
 {
     start_world();
-    host_answer_from(world.host, 1);
+    runner_answer_from(world.runner, 1);
     /* A large answer each: three of four fit, for the fourth the longest might not. */
     block_begin(&world);
     for (unsigned i = 0; i < 9; i++) block_add(&world, "b1000000");
@@ -417,21 +417,21 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_a_block_and_the_loop_wak
     world_commit(&world);
     ck_assert_int_eq(ask(77, 1, "count"), 0);
     ck_assert_int_eq(ask(78, 0, "count"), 0);
-    ck_assert(!host_work(world.host)); /* it sleeps, though there is work */
+    ck_assert(!runner_work(world.runner)); /* it sleeps, though there is work */
     uint64_t before = world_probe()->applied;
     ck_assert_uint_gt(before, 0);
     ck_assert_uint_lt(before, 9);
-    ck_assert_uint_eq(host_applied_index(world.host), 0); /* H1: half a block is none */
-    ck_assert(!host_work(world.host));
+    ck_assert_uint_eq(runner_applied_index(world.runner), 0); /* H1: half a block is none */
+    ck_assert(!runner_work(world.runner));
     ck_assert_uint_eq(world_probe()->applied, before);
     ck_assert_uint_eq(world.loop_wakes, 1);
     unsigned wakes = world.machine_wakes;
     log_position position = 1;
-    struct host_answer answer;
+    struct runner_answer answer;
     unsigned rounds = 0;
     while (position <= 9) {
-        while (host_answer_next(world.host, &answer)) {
-            ck_assert_int_eq(answer.type, HOST_ANSWER_APPLIED); /* no query ran inside the block */
+        while (runner_answer_next(world.runner, &answer)) {
+            ck_assert_int_eq(answer.type, RUNNER_ANSWER_APPLIED); /* no query ran inside the block */
             ck_assert_uint_eq(answer.position, position);
             ck_assert_uint_eq(answer.reply_bytes, 1000000);
             position++;
@@ -440,7 +440,7 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_a_block_and_the_loop_wak
         if (position > 9) break;
         ck_assert_uint_gt(world.machine_wakes, wakes); /* it was woken, and had to be */
         wakes = world.machine_wakes;
-        (void)host_work(world.host);
+        (void)runner_work(world.runner);
         ck_assert_uint_lt(rounds++, 20);
     }
     world_run(&world);
@@ -448,7 +448,7 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_a_block_and_the_loop_wak
     expect_query(77, 0, 0, 2, "10");
     expect_query(78, 0, 0, 2, "10");
     expect_no_answer();
-    ck_assert_uint_eq(host_applied_index(world.host), 2);
+    ck_assert_uint_eq(runner_applied_index(world.runner), 2);
     ck_assert_uint_eq(world_probe()->applied, 10);
     for (unsigned i = 0; i < 10; i++) ck_assert_uint_eq(world_probe()->seen[i].position, i + 1);
     world_close(&world);
@@ -457,28 +457,28 @@ END_TEST
 
 static void take_all_answers(void)
 {
-    struct host_answer answer;
-    while (host_answer_next(world.host, &answer)) ck_assert_int_eq(answer.type, HOST_ANSWER_APPLIED);
+    struct runner_answer answer;
+    while (runner_answer_next(world.runner, &answer)) ck_assert_int_eq(answer.type, RUNNER_ANSWER_APPLIED);
 }
 
 START_TEST(no_query_runs_inside_a_block_though_there_is_room_for_its_answer) /* H1 */
 {
     start_world();
-    host_answer_from(world.host, 1);
+    runner_answer_from(world.runner, 1);
     block_begin(&world);
     for (unsigned i = 0; i < 6; i++) block_add(&world, "b1000000");
     block_end(&world, BLOCK_COMMANDS);
     world_commit(&world);
     ck_assert_int_eq(ask(1, 0, "count"), 0);
     world_probe()->at_end = take_all_answers; /* as the loop might, at the worst moment */
-    ck_assert(host_work(world.host));
+    ck_assert(runner_work(world.runner));
     ck_assert_uint_gt(world_probe()->applied, 0);
     ck_assert_uint_lt(world_probe()->applied, 6);
     expect_no_answer();
     world_probe()->at_end = NULL;
     world_run(&world);
-    struct host_answer answer;
-    while (host_answer_next(world.host, &answer) && answer.type == HOST_ANSWER_APPLIED) continue;
+    struct runner_answer answer;
+    while (runner_answer_next(world.runner, &answer) && answer.type == RUNNER_ANSWER_APPLIED) continue;
     ck_assert_uint_eq(answer.index, 1);
     ck_assert_mem_eq(answer.reply, "6", answer.reply_bytes);
     world_close(&world);
@@ -491,7 +491,7 @@ START_TEST(a_follower_applies_though_nobody_takes_answers)
     for (unsigned i = 0; i < 50; i++) block(&world, "b1000000");
     world_commit(&world);
     world_run(&world);
-    ck_assert_uint_eq(host_applied_index(world.host), 50);
+    ck_assert_uint_eq(runner_applied_index(world.runner), 50);
     ck_assert_uint_eq(world.loop_wakes, 0);
     world_close(&world);
 }
@@ -505,15 +505,15 @@ START_TEST(nothing_is_allocated_after_open) /* H5; the log of this test gives ou
     world_flush_ring(&world);
     for (unsigned i = 0; i < 300; i++) block(&world, "ea", "rb");
     world_start(&world);
-    host_answer_from(world.host, 1);
+    runner_answer_from(world.runner, 1);
     ck_assert(true); /* check keeps the file of the last assertion: the same one both times */
     struct mallinfo2 before = mallinfo2();
     world_commit(&world);
     for (uint64_t i = 0; i < 20; i++) ck_assert_int_eq(ask(i, 600, "count"), 0);
     world_run(&world);
-    struct host_answer answer;
+    struct runner_answer answer;
     unsigned answers = 0;
-    while (host_answer_next(world.host, &answer)) answers++;
+    while (runner_answer_next(world.runner, &answer)) answers++;
     ck_assert_uint_eq(answers, 1220);
     struct mallinfo2 behind = mallinfo2();
     ck_assert_uint_eq(before.uordblks, behind.uordblks);
@@ -525,7 +525,7 @@ END_TEST
 START_TEST(a_long_run_wakes_the_loop_before_its_end)
 {
     start_world();
-    host_answer_from(world.host, 1);
+    runner_answer_from(world.runner, 1);
     for (unsigned i = 0; i < 100; i++) block(&world, "ea", "eb", "ec", "ed", "ee", "ef");
     world_commit(&world);
     ck_assert_uint_eq(world_run(&world), 1);
@@ -548,10 +548,10 @@ START_TEST(a_query_waits_for_its_index_and_the_others_wait_behind_it) /* T48 */
     world_run(&world);
     expect_query(1, 0, 0, 0, "0");
     expect_no_answer();
-    host_commit(world.host, 1);
+    runner_commit(world.runner, 1);
     world_run(&world);
     expect_no_answer();
-    host_commit(world.host, 2);
+    runner_commit(world.runner, 2);
     world_run(&world);
     expect_query(2, 0, 0, 2, "2");
     expect_query(3, 0, 0, 2, "third");
@@ -567,7 +567,7 @@ START_TEST(a_query_of_a_committed_index_is_answered_in_the_step_that_applies_it)
     block(&world, "ea");
     world_commit(&world);
     ck_assert_int_eq(ask(1, 1, "count"), 0);
-    ck_assert(!host_work(world.host));
+    ck_assert(!runner_work(world.runner));
     expect_query(1, 0, 0, 1, "1");
     world_close(&world);
 }
@@ -588,7 +588,7 @@ START_TEST(a_query_that_fails_fails_alone)
     block(&world, "ea");
     world_commit(&world);
     world_run(&world);
-    ck_assert_uint_eq(host_applied_index(world.host), 1);
+    ck_assert_uint_eq(runner_applied_index(world.runner), 1);
     world_close(&world);
 }
 END_TEST
@@ -610,17 +610,17 @@ START_TEST(a_full_query_queue_refuses_and_a_query_too_long_for_it_too)
     start_world();
     static uint8_t bytes[4096];
     memcpy(bytes, "echo:", 5);
-    ck_assert_int_eq(host_query(world.host, 1, 0, 0, bytes, 2048), LOCKSTEP_ETOOBIG);
-    ck_assert_int_eq(host_query(world.host, 1, 0, 0, bytes, UINT32_MAX), LOCKSTEP_ETOOBIG);
+    ck_assert_int_eq(runner_query(world.runner, 1, 0, 0, bytes, 2048), LOCKSTEP_ETOOBIG);
+    ck_assert_int_eq(runner_query(world.runner, 1, 0, 0, bytes, UINT32_MAX), LOCKSTEP_ETOOBIG);
     unsigned taken = 0;
-    while (host_query(world.host, taken, 0, 0, bytes, 200) == 0) taken++;
+    while (runner_query(world.runner, taken, 0, 0, bytes, 200) == 0) taken++;
     ck_assert_uint_gt(taken, 10);
-    ck_assert_int_eq(host_query(world.host, 99, 0, 0, bytes, 200), LOCKSTEP_EFULL);
+    ck_assert_int_eq(runner_query(world.runner, 99, 0, 0, bytes, 200), LOCKSTEP_EFULL);
     world_run(&world);
-    ck_assert_int_eq(host_query(world.host, 100, 0, 0, bytes, 200), 0);
+    ck_assert_int_eq(runner_query(world.runner, 100, 0, 0, bytes, 200), 0);
     for (unsigned i = 0; i < taken; i++) {
-        struct host_answer answer;
-        ck_assert(host_answer_next(world.host, &answer));
+        struct runner_answer answer;
+        ck_assert(runner_answer_next(world.runner, &answer));
         ck_assert_uint_eq(answer.tag, i);
         ck_assert_uint_eq(answer.reply_bytes, 195);
     }
@@ -632,16 +632,16 @@ START_TEST(queries_wait_for_room_for_their_answers)
 {
     start_world();
     for (uint64_t i = 0; i < 9; i++) ck_assert_int_eq(ask(i, 0, "b"), 0);
-    ck_assert(!host_work(world.host));
+    ck_assert(!runner_work(world.runner));
     uint64_t tag = 0;
-    struct host_answer answer;
+    struct runner_answer answer;
     for (unsigned rounds = 0; tag < 9; rounds++) {
         ck_assert_uint_lt(rounds, 20);
-        while (host_answer_next(world.host, &answer)) {
+        while (runner_answer_next(world.runner, &answer)) {
             ck_assert_uint_eq(answer.tag, tag++);
             ck_assert_uint_eq(answer.reply_bytes, LOCKSTEP_REPLY_BYTES_MAX);
         }
-        (void)host_work(world.host);
+        (void)runner_work(world.runner);
     }
     expect_no_answer();
     world_close(&world);
@@ -656,8 +656,8 @@ START_TEST(queries_do_not_keep_commands_waiting)
     for (uint64_t i = 0; i < 2000; i++) ck_assert_int_eq(ask(i, 0, "count"), 0);
     block(&world, "ea");
     world_commit(&world);
-    ck_assert(host_work(world.host)); /* a bounded number a step */
-    ck_assert_uint_eq(host_applied_index(world.host), 1);
+    ck_assert(runner_work(world.runner)); /* a bounded number a step */
+    ck_assert_uint_eq(runner_applied_index(world.runner), 1);
     ck_assert_uint_lt(world_status(&world).queries, 1000);
     world_run(&world);
     ck_assert_uint_eq(world_status(&world).queries, 2000);
@@ -686,14 +686,14 @@ START_TEST(fatal_and_each_breach_of_the_contract_stop_the_machine_for_good)
 {
     for (size_t i = 0; i < sizeof breaches / sizeof breaches[0]; i++) {
         start_world();
-        host_answer_from(world.host, 1);
+        runner_answer_from(world.runner, 1);
         block(&world, "ea");
         block(&world, "eb", breaches[i].command, "ec");
         block(&world, "ed");
         world_commit(&world);
         ck_assert_int_eq(ask(9, 3, "count"), 0);
-        ck_assert(!host_work(world.host));
-        struct host_status status = world_status(&world);
+        ck_assert(!runner_work(world.runner));
+        struct runner_status status = world_status(&world);
         ck_assert_int_eq(status.error, LOCKSTEP_EINVAL);
         ck_assert_uint_eq(status.error_index, 2);
         ck_assert_uint_eq(status.error_position, 3);
@@ -704,8 +704,8 @@ START_TEST(fatal_and_each_breach_of_the_contract_stop_the_machine_for_good)
         ck_assert_uint_eq(world.loop_wakes, 1);
         expect_applied(1, 0, "a"); /* what was applied before stays answered */
         expect_applied(2, 0, "b");
-        struct host_answer answer;
-        while (host_answer_next(world.host, &answer) && answer.type == HOST_ANSWER_APPLIED)
+        struct runner_answer answer;
+        while (runner_answer_next(world.runner, &answer) && answer.type == RUNNER_ANSWER_APPLIED)
             ck_assert_uint_eq(answer.position, 3); /* the first of two answers, say */
         ck_assert_int_eq(answer.error, LOCKSTEP_EUNAVAILABLE);
         ck_assert_uint_eq(answer.tag, 9);
@@ -713,10 +713,10 @@ START_TEST(fatal_and_each_breach_of_the_contract_stop_the_machine_for_good)
         block(&world, "ee");
         world_commit(&world);
         ck_assert_int_eq(ask(10, 0, "count"), 0);
-        ck_assert(!host_work(world.host));
+        ck_assert(!runner_work(world.runner));
         expect_query(10, LOCKSTEP_EUNAVAILABLE, 0, 1, ""); /* the state may be half of block 2 */
         ck_assert_uint_eq(world_probe()->applied, 3);
-        ck_assert_uint_eq(host_applied_index(world.host), 1);
+        ck_assert_uint_eq(runner_applied_index(world.runner), 1);
         world_fill_ring(&world); /* the pin is gone */
         world_close(&world);
     }
@@ -764,9 +764,9 @@ START_TEST(a_machine_that_does_not_open_is_an_error_and_is_not_closed)
 {
     open_world();
     world.plugin.machine.open = open_fails;
-    struct host *host = NULL;
-    ck_assert_int_eq(host_open(&world.options, &host), LOCKSTEP_EINVAL);
-    ck_assert_ptr_null(host);
+    struct runner *runner = NULL;
+    ck_assert_int_eq(runner_open(&world.options, &runner), LOCKSTEP_EINVAL);
+    ck_assert_ptr_null(runner);
     world_close(&world);
 }
 END_TEST
@@ -774,20 +774,20 @@ END_TEST
 START_TEST(sizes_out_of_range_are_refused_before_the_machine_is_opened)
 {
     open_world();
-    struct host *host = NULL;
-    struct host_options options = world.options;
-    options.replies_bytes = HOST_REPLIES_BYTES_MIN / 2;
-    ck_assert_int_eq(host_open(&options, &host), LOCKSTEP_EINVAL);
-    options.replies_bytes = HOST_REPLIES_BYTES_MIN + 8;
-    ck_assert_int_eq(host_open(&options, &host), LOCKSTEP_EINVAL);
+    struct runner *runner = NULL;
+    struct runner_options options = world.options;
+    options.replies_bytes = RUNNER_REPLIES_BYTES_MIN / 2;
+    ck_assert_int_eq(runner_open(&options, &runner), LOCKSTEP_EINVAL);
+    options.replies_bytes = RUNNER_REPLIES_BYTES_MIN + 8;
+    ck_assert_int_eq(runner_open(&options, &runner), LOCKSTEP_EINVAL);
     options = world.options;
     options.queries_bytes = 5000;
-    ck_assert_int_eq(host_open(&options, &host), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(runner_open(&options, &runner), LOCKSTEP_EINVAL);
     options = world.options;
     options.start_index = 0;
-    ck_assert_int_eq(host_open(&options, &host), LOCKSTEP_EINVAL);
-    ck_assert_ptr_null(host);
-    host_close(NULL);
+    ck_assert_int_eq(runner_open(&options, &runner), LOCKSTEP_EINVAL);
+    ck_assert_ptr_null(runner);
+    runner_close(NULL);
     world_close(&world);
 }
 END_TEST
@@ -804,14 +804,14 @@ END_TEST
 /* --- hashes --- */
 
 /* The same random history each time, applied in another way; ends at rest. Returns what status then says. */
-static struct host_status apply_history(uint64_t seed, struct random *way, bool answered)
+static struct runner_status apply_history(uint64_t seed, struct random *way, bool answered)
 {
     struct random history;
     random_seed(&history, seed);
     open_world();
     world.options.batch_bytes_max = (uint32_t)random_between(way, 1, 5000);
     world_start(&world);
-    if (answered) host_answer_from(world.host, random_between(way, 1, 100));
+    if (answered) runner_answer_from(world.runner, random_between(way, 1, 100));
     for (unsigned i = 0; i < 1500; i++) {
         uint64_t commands = random_below(&history, 4);
         block_begin(&world);
@@ -828,14 +828,14 @@ static struct host_status apply_history(uint64_t seed, struct random *way, bool 
             world_flush_ring(&world);
         }
         if (random_below(way, 10) == 0) world_commit(&world);
-        if (random_below(way, 10) == 0) (void)host_work(world.host);
-        struct host_answer answer;
+        if (random_below(way, 10) == 0) (void)runner_work(world.runner);
+        struct runner_answer answer;
         if (random_below(way, 20) == 0)
-            while (host_answer_next(world.host, &answer)) continue;
+            while (runner_answer_next(world.runner, &answer)) continue;
     }
     world_commit(&world);
     world_run(&world);
-    struct host_status status = world_status(&world);
+    struct runner_status status = world_status(&world);
     world_close(&world);
     return status;
 }
@@ -845,17 +845,17 @@ START_TEST(hashes_do_not_depend_on_how_the_log_was_cut_into_runs)
     uint64_t seed = unit_seed(0x68617368);
     struct random way;
     random_seed(&way, seed + 1);
-    struct host_status first = apply_history(seed, &way, false);
+    struct runner_status first = apply_history(seed, &way, false);
     ck_assert_uint_eq(first.hash_index, 1500);
     ck_assert(first.has_state_hash);
     for (uint64_t i = 0; i < unit_rounds(20); i++) {
-        struct host_status again = apply_history(seed, &way, i % 2 == 0);
+        struct runner_status again = apply_history(seed, &way, i % 2 == 0);
         ck_assert_uint_eq(again.applied_index, first.applied_index);
         ck_assert_uint_eq(again.hash_index, first.hash_index);
         ck_assert(hash_equal(again.state_hash, first.state_hash));
         ck_assert(hash_equal(again.reply_hash, first.reply_hash));
     }
-    struct host_status other = apply_history(seed + 7, &way, false);
+    struct runner_status other = apply_history(seed + 7, &way, false);
     ck_assert(!hash_equal(other.state_hash, first.state_hash));
     ck_assert(!hash_equal(other.reply_hash, first.reply_hash));
 }
@@ -892,11 +892,11 @@ START_TEST(at_rest_the_hash_is_that_of_the_commit_index_however_it_was_reached)
         for (unsigned i = 1; i <= 2100; i++) {
             block_empty(&world, BLOCK_TERM);
             ring_commit(world.storage.ring, i);
-            if (way == 0) host_commit(world.host, i);
+            if (way == 0) runner_commit(world.runner, i);
             if (way == 0 || (way == 1 && i % 100 == 0)) world_run(&world);
             if (way == 0) ck_assert_uint_eq(world_status(&world).hash_index, i);
         }
-        host_commit(world.host, 2100);
+        runner_commit(world.runner, 2100);
         world_run(&world);
         ck_assert_uint_eq(world_status(&world).hash_index, 2100);
         world_close(&world);
@@ -910,9 +910,9 @@ START_TEST(a_replica_that_never_rests_shows_multiples_of_1024)
     for (unsigned i = 1; i <= 4000; i++) block_empty(&world, BLOCK_TERM);
     world_commit(&world);
     for (raft_index expected = 1024; expected <= 3072; expected += 1024) {
-        ck_assert(host_work(world.host));
+        ck_assert(runner_work(world.runner));
         ck_assert_uint_eq(world_status(&world).hash_index, expected);
-        ck_assert_uint_eq(host_applied_index(world.host), expected); /* hashed exactly there */
+        ck_assert_uint_eq(runner_applied_index(world.runner), expected); /* hashed exactly there */
     }
     world_run(&world);
     ck_assert_uint_eq(world_status(&world).hash_index, 4000);
@@ -978,5 +978,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("host", add);
+    return unit_main("runner", add);
 }

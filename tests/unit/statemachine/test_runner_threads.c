@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_host_threads.c - loop and machine on two threads over the real ring, a third one reading status; a machine that
+/* test_runner_threads.c - loop and machine on two threads over the real ring, a third one reading status; a machine that
  * hangs while the ring moves on (M4). Meant for TSan too. */
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/world.h"
@@ -22,7 +22,7 @@ static void *run_machine(void *argument)
 {
     (void)argument;
     while (!atomic_load(&ending)) {
-        if (host_work(world.host)) continue;
+        if (runner_work(world.runner)) continue;
         sem_wait(&world.machine_bell); /* a lost wake-up hangs here, and the test times out */
     }
     return NULL;
@@ -47,9 +47,9 @@ static void end_machine(pthread_t thread)
 static void *run_observer(void *argument)
 {
     _Atomic uint64_t *looks = argument;
-    struct host_status before = {.hash_index = 0};
+    struct runner_status before = {.hash_index = 0};
     while (!atomic_load(&ending)) {
-        struct host_status now = world_status(&world);
+        struct runner_status now = world_status(&world);
         lk_assert(now.hash_index >= before.hash_index);
         lk_assert(now.applied_index >= before.applied_index);
         lk_assert(now.applied_index >= now.hash_index);
@@ -89,7 +89,7 @@ static void write_block(struct random *history, uint32_t room)
 
 static uint64_t blocks_of_history;
 
-static struct host_status apply_inline(uint64_t seed)
+static struct runner_status apply_inline(uint64_t seed)
 {
     struct random history;
     random_seed(&history, seed);
@@ -100,7 +100,7 @@ static struct host_status apply_inline(uint64_t seed)
         world_commit(&world);
         world_run(&world);
     }
-    struct host_status status = world_status(&world);
+    struct runner_status status = world_status(&world);
     world_close(&world);
     return status;
 }
@@ -109,14 +109,14 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
 {
     uint64_t seed = unit_seed(0x7477327468);
     blocks_of_history = unit_rounds(4000);
-    struct host_status expected = apply_inline(seed);
+    struct runner_status expected = apply_inline(seed);
 
     struct random history, way;
     random_seed(&history, seed);
     random_seed(&way, seed + 1);
     world_open(&world, 1 << 17); /* small: the machine often finds that the ring has passed it */
     world_start(&world);
-    host_answer_from(world.host, 1);
+    runner_answer_from(world.runner, 1);
     pthread_t machine = start_machine(), observer;
     _Atomic uint64_t looks = 0;
     uint64_t queries_asked = 0, queries_answered = 0;
@@ -132,21 +132,21 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
             if (random_below(&way, 3) == 0 || written == blocks_of_history) world_commit(&world);
             if (random_below(&way, 8) == 0) {
                 world_store(&world, world.last.index);
-                host_commit(world.host, world.last.index);
+                runner_commit(world.runner, world.last.index);
                 (void)ring_room(world.storage.ring, random_below(&way, 1 << 17));
             }
             char query[24];
             snprintf(query, sizeof query, "echo:%llu", (unsigned long long)queries_asked);
-            raft_index min_index = random_below(&way, host_applied_index(world.host) + 1);
-            if (random_below(&way, 4) == 0 && host_query(world.host, queries_asked, 0, min_index,
-                                                         (const uint8_t *)query, (uint32_t)strlen(query)) == 0)
+            raft_index min_index = random_below(&way, runner_applied_index(world.runner) + 1);
+            if (random_below(&way, 4) == 0 && runner_query(world.runner, queries_asked, 0, min_index,
+                                                           (const uint8_t *)query, (uint32_t)strlen(query)) == 0)
                 queries_asked++;
             if (random_below(&way, 10) != 0) continue;
         }
-        struct host_answer answer;
-        while (host_answer_next(world.host, &answer)) {
+        struct runner_answer answer;
+        while (runner_answer_next(world.runner, &answer)) {
             ck_assert_int_eq(answer.error, 0);
-            if (answer.type == HOST_ANSWER_APPLIED) {
+            if (answer.type == RUNNER_ANSWER_APPLIED) {
                 ck_assert_uint_eq(answer.position, answered + 1);
                 answered++;
             } else {
@@ -161,7 +161,7 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
     while (world_status(&world).hash_index < blocks_of_history) sched_yield(); /* answered is a little before hashed */
     end_machine(machine);
     pthread_join(observer, NULL);
-    struct host_status status = world_status(&world);
+    struct runner_status status = world_status(&world);
     ck_assert_uint_eq(status.applied_index, blocks_of_history);
     ck_assert_uint_eq(status.hash_index, expected.hash_index);
     ck_assert_uint_eq(status.state_hash.low, expected.state_hash.low);
@@ -186,25 +186,25 @@ START_TEST(a_machine_that_hangs_holds_one_batch_and_nobody_waits_for_it) /* M4 *
     probe_await_hanging();
 
     /* The loop goes on: status, queries, and blocks until the ring has nothing left but what is pinned. */
-    ck_assert_int_eq(host_query(world.host, 1, 0, 2, (const uint8_t *)"count", 5), 0);
+    ck_assert_int_eq(runner_query(world.runner, 1, 0, 2, (const uint8_t *)"count", 5), 0);
     uint64_t bytes = 0;
     while (world.last.index < WORLD_BLOCKS_MAX / 2 && block_try_begin(&world, 4096)) {
         for (unsigned i = 0; i < 40; i++) block_add(&world, "ea filler, that is not so short as others");
         bytes += world.open.bytes;
         world_store(&world, block_end(&world, BLOCK_COMMANDS));
-        host_commit(world.host, world.last.index);
-        ck_assert_uint_le(host_applied_index(world.host), 1);
+        runner_commit(world.runner, world.last.index);
+        ck_assert_uint_le(runner_applied_index(world.runner), 1);
     }
     ck_assert_uint_ge(bytes, RING_BYTES - 2 * BATCH_BYTES);
 
     probe_release();
-    while (host_applied_index(world.host) < world.last.index) sched_yield();
+    while (runner_applied_index(world.runner) < world.last.index) sched_yield();
     ck_assert_uint_eq(world_status(&world).applied_position, world.last.next_position - 1);
-    struct host_answer answer;
-    ck_assert(host_answer_next(world.host, &answer));
+    struct runner_answer answer;
+    ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_uint_eq(answer.tag, 1);
     ck_assert_int_eq(answer.error, 0);
-    ck_assert(!host_answer_next(world.host, &answer));
+    ck_assert(!runner_answer_next(world.runner, &answer));
     end_machine(machine);
     ck_assert_uint_eq(world_probe()->applied, world.last.next_position - 1);
     world_fill_ring(&world); /* and the pin is gone */
@@ -221,5 +221,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("host threads", add);
+    return unit_main("runner threads", add);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_peer_frame.c - any bytes from a peer: frames that lie within what came and say what their bytes say, or framing
- * is lost. Twice: as they are, and cut into frames with good checksums, since else nothing gets behind those. */
+/* fuzz_peer_header.c - any bytes from a peer: messages that lie within what came and say what their bytes say, or framing
+ * is lost. Twice: as they are, and cut into messages with good checksums, since else nothing gets behind those. */
 #include <string.h>
 
 #include "base/assert.h"
@@ -13,22 +13,22 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
 static struct receive receive; /* one for all runs: it maps memory */
 
-static void check(const struct transport_frame *frame)
+static void check(const struct transport_message *message)
 {
     const uint8_t *at = receive.bytes + receive.head;
     size_t here = receive.tail - receive.head;
-    if (frame->type == FRAME_RAFT) {
-        uint8_t again[PEER_MESSAGE_BYTES_MAX];
-        size_t fields = peer_message_write(&frame->message, again);
+    if (message->type == MESSAGE_RAFT) {
+        uint8_t again[PEER_RAFT_BYTES_MAX];
+        size_t fields = peer_message_write(&message->raft, again);
         lk_assert(fields == receive.header.fields_bytes);
-        lk_assert(memcmp(at + PEER_FRAME_HEADER_BYTES, again, fields) == 0);
+        lk_assert(memcmp(at + PEER_HEADER_BYTES, again, fields) == 0);
     }
-    if (frame->partial) {
-        lk_assert(frame->body == NULL);
+    if (message->partial) {
+        lk_assert(message->body == NULL);
         lk_assert(here < receive.header.bytes);
     } else {
-        lk_assert(frame->body >= at + PEER_FRAME_HEADER_BYTES);
-        lk_assert(frame->body + frame->body_bytes == at + receive.header.bytes);
+        lk_assert(message->body >= at + PEER_HEADER_BYTES);
+        lk_assert(message->body + message->body_bytes == at + receive.header.bytes);
         lk_assert(here >= receive.header.bytes);
     }
 }
@@ -45,11 +45,11 @@ static bool feed(const uint8_t *bytes, size_t count, size_t piece)
         receive_filled(&receive, part);
         bytes += part;
         count -= part;
-        struct transport_frame frame;
+        struct transport_message message;
         int rc;
-        while ((rc = receive_next(&receive, &frame)) == 1) {
-            check(&frame);
-            if (!frame.partial) receive_consume(&receive);
+        while ((rc = receive_next(&receive, &message)) == 1) {
+            check(&message);
+            if (!message.partial) receive_consume(&receive);
         }
         if (rc < 0) {
             lk_assert(rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EVERSION || rc == LOCKSTEP_EPROTO);
@@ -59,24 +59,24 @@ static bool feed(const uint8_t *bytes, size_t count, size_t piece)
     return true;
 }
 
-/* The next frame from the bytes themselves: {type, fields, body} chosen by the first ones, checksums made good. */
-static size_t make_frame(const uint8_t *bytes, size_t count, uint8_t frame[1024])
+/* The next message from the bytes themselves: {type, fields, body} chosen by the first ones, checksums made good. */
+static size_t make_message(const uint8_t *bytes, size_t count, uint8_t received[1024])
 {
     size_t fields = count > 1 ? bytes[1] % 96 : 0, body = count > 2 ? bytes[2] : 0;
     size_t have = count > 3 ? count - 3 : 0;
-    memset(frame, 0, 1024);
-    memcpy(frame + PEER_FRAME_HEADER_BYTES, bytes + (count - have), have < fields + body ? have : fields + body);
-    uint16_t type = bytes[0] % (FRAME_TYPES + 1);
-    if (type == FRAME_RAFT && fields >= 8) { /* a length that fits the type, in one of two cases */
+    memset(received, 0, 1024);
+    memcpy(received + PEER_HEADER_BYTES, bytes + (count - have), have < fields + body ? have : fields + body);
+    uint16_t type = bytes[0] % (MESSAGE_TYPES + 1);
+    if (type == MESSAGE_RAFT && fields >= 8) { /* a length that fits the type, in one of two cases */
         static const uint8_t lengths[] = {32, 56, 40, 56, 40, 72, 64, 80, 32};
-        uint8_t *message = frame + PEER_FRAME_HEADER_BYTES;
+        uint8_t *message = received + PEER_HEADER_BYTES;
         message[0] %= sizeof lengths + 1;
         if (bytes[0] & 0x40) memset(message + 2, 0, 6);
         if (bytes[0] & 0x80 && message[0] < sizeof lengths) fields = lengths[message[0]];
     }
-    uint32_t crc = type == FRAME_RAFT ? 0 : crc32c(frame + PEER_FRAME_HEADER_BYTES + fields, body);
-    peer_frame_seal(frame, type, 0, fields, body, crc);
-    return PEER_FRAME_HEADER_BYTES + fields + body;
+    uint32_t crc = type == MESSAGE_RAFT ? 0 : crc32c(received + PEER_HEADER_BYTES + fields, body);
+    peer_header_seal(received, type, 0, fields, body, crc);
+    return PEER_HEADER_BYTES + fields + body;
 }
 
 static void greet(const uint8_t *bytes, size_t count)
@@ -105,8 +105,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 
     receive_reset(&receive);
     while (count > 0) {
-        uint8_t frame[1024];
-        if (!feed(frame, make_frame(bytes, count, frame), piece)) break;
+        uint8_t message[1024];
+        if (!feed(message, make_message(bytes, count, message), piece)) break;
         size_t used = count < 40 ? count : 40;
         bytes += used;
         count -= used;

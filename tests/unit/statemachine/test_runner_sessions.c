@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_host_sessions.c - what the actor does with sessions: what a machine sees of them, and what clients are told (M1). */
+/* test_runner_sessions.c - what the actor does with sessions: what a machine sees of them, and what clients are told (M1). */
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/world.h"
 
@@ -34,12 +34,12 @@ static log_position put(uint16_t kind, uint64_t session, uint64_t seq, const cha
     return position;
 }
 
-static struct host_answer answer;
+static struct runner_answer answer;
 
 static void expect(log_position position, int error, log_position first, const char *reply)
 {
-    ck_assert(host_answer_next(world.host, &answer));
-    ck_assert_int_eq(answer.type, HOST_ANSWER_APPLIED);
+    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert_int_eq(answer.type, RUNNER_ANSWER_APPLIED);
     ck_assert_uint_eq(answer.position, position);
     ck_assert_int_eq(answer.error, error);
     if (error == 0) ck_assert_uint_eq(answer.first_position, first);
@@ -51,7 +51,7 @@ static void expect(log_position position, int error, log_position first, const c
 /* The reply is the session's id. */
 static void expect_open(log_position position, uint64_t id)
 {
-    ck_assert(host_answer_next(world.host, &answer));
+    ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_uint_eq(answer.position, position);
     ck_assert_int_eq(answer.error, 0);
     ck_assert_uint_eq(answer.reply_bytes, sizeof id);
@@ -61,7 +61,7 @@ static void expect_open(log_position position, uint64_t id)
 START_TEST(a_repeated_command_reaches_the_machine_once_and_is_answered_alike) /* T59 */
 {
     start();
-    host_answer_from(world.host, 1);
+    runner_answer_from(world.runner, 1);
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     ck_assert_uint_eq(session, 1);
     put(0, session, 1, "eone");
@@ -103,7 +103,7 @@ START_TEST(a_machine_is_not_called_for_what_is_not_its)
     run();
     ck_assert_uint_eq(world_probe()->batches, 0);
     ck_assert_uint_eq(world_status(&world).commands, 5);
-    ck_assert_uint_eq(host_applied_index(world.host), 5);
+    ck_assert_uint_eq(runner_applied_index(world.runner), 5);
     world_close(&world);
 }
 END_TEST
@@ -111,7 +111,7 @@ END_TEST
 START_TEST(refusals_of_sessions_are_told_and_are_no_ones_end)
 {
     start();
-    host_answer_from(world.host, 1);
+    runner_answer_from(world.runner, 1);
     put(0, 99, 1, "e");
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     put(0, session, 0, "e");
@@ -148,23 +148,23 @@ END_TEST
 START_TEST(a_session_ends_at_the_first_block_that_is_late_also_an_empty_one) /* R9, T64 */
 {
     start();
-    host_answer_from(world.host, 1);
-    ck_assert_uint_eq(host_session_due_ns(world.host), UINT64_MAX);
+    runner_answer_from(world.runner, 1);
+    ck_assert_uint_eq(runner_session_due_ns(world.runner), UINT64_MAX);
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, ""); /* at 1000 ns; they live 100000 */
     run();
-    ck_assert_uint_eq(host_session_due_ns(world.host), 101000);
+    ck_assert_uint_eq(runner_session_due_ns(world.runner), 101000);
     block_begin(&world);
     world.open.time_ns = 500000;
     block_end(&world, BLOCK_TERM);
     run();
     ck_assert_uint_eq(world_status(&world).sessions, 1);
-    ck_assert_uint_eq(host_session_due_ns(world.host), 600000);
+    ck_assert_uint_eq(runner_session_due_ns(world.runner), 600000);
     block_begin(&world);
     world.open.time_ns = 600000;
     block_end(&world, BLOCK_COMMANDS);
     run();
     ck_assert_uint_eq(world_status(&world).sessions, 0);
-    ck_assert_uint_eq(host_session_due_ns(world.host), UINT64_MAX);
+    ck_assert_uint_eq(runner_session_due_ns(world.runner), UINT64_MAX);
     block_begin(&world);
     world.session = session;
     world.seq = 1;
@@ -182,7 +182,7 @@ START_TEST(a_session_has_the_id_that_its_command_names) /* E1 */
 {
     const uint64_t id = session_id(0x123456789abcdef0, 1);
     start();
-    host_answer_from(world.host, 1);
+    runner_answer_from(world.runner, 1);
     put(COMMAND_SESSION_OPEN, id, 0, "");
     put(0, id, 1, "eone");
     put(0, 1, 1, "eby position"); /* the id of no session */
@@ -204,7 +204,7 @@ START_TEST(all_sessions_end_where_the_cluster_begins_another_life) /* E7 */
     world_open(&world, 1 << 20);
     world.options.cluster_id = 7;
     world_start(&world);
-    host_answer_from(world.host, 1);
+    runner_answer_from(world.runner, 1);
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     put(0, session, 1, "eone");
     block_configuration(&world, 7); /* a change of members */
@@ -218,15 +218,15 @@ START_TEST(all_sessions_end_where_the_cluster_begins_another_life) /* E7 */
     put(0, session, 1, "eone");
     put(COMMAND_SESSION_KEEP, session, 0, "");
     run();
-    ck_assert_int_eq(host_outcome(world.host, 5, session, 1, world.last.index), 0);
+    ck_assert_int_eq(runner_outcome(world.runner, 5, session, 1, world.last.index), 0);
     world_run(&world);
     expect_open(1, session);
-    ck_assert(host_answer_next(world.host, &answer));
-    ck_assert(host_answer_next(world.host, &answer));
+    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_int_eq(answer.error, 0);
     for (log_position position = 4; position < 7; position++) expect(position, LOCKSTEP_ENOTFOUND, 0, "");
-    ck_assert(host_answer_next(world.host, &answer));
-    ck_assert_int_eq(answer.type, HOST_ANSWER_OUTCOME);
+    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert_int_eq(answer.type, RUNNER_ANSWER_OUTCOME);
     ck_assert_int_eq(answer.error, LOCKSTEP_ENOTFOUND);
     ck_assert_uint_eq(world_probe()->applied, 2);
     world_close(&world);
@@ -250,13 +250,13 @@ START_TEST(what_became_of_a_command_can_be_asked)
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     put(0, session, 1, "rone");
     run();
-    ck_assert_int_eq(host_outcome(world.host, 5, session, 1, 2), 0);
-    ck_assert_int_eq(host_outcome(world.host, 6, session, 2, 3), 0); /* waits for block 3 */
-    ck_assert_int_eq(host_outcome(world.host, 7, session + 1, 1, 2), 0);
-    ck_assert_int_eq(host_outcome(world.host, 8, 0, 1, 2), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(runner_outcome(world.runner, 5, session, 1, 2), 0);
+    ck_assert_int_eq(runner_outcome(world.runner, 6, session, 2, 3), 0); /* waits for block 3 */
+    ck_assert_int_eq(runner_outcome(world.runner, 7, session + 1, 1, 2), 0);
+    ck_assert_int_eq(runner_outcome(world.runner, 8, 0, 1, 2), LOCKSTEP_EINVAL);
     world_run(&world);
-    ck_assert(host_answer_next(world.host, &answer));
-    ck_assert_int_eq(answer.type, HOST_ANSWER_OUTCOME);
+    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert_int_eq(answer.type, RUNNER_ANSWER_OUTCOME);
     ck_assert_uint_eq(answer.tag, 5);
     ck_assert_int_eq(answer.error, 0);
     ck_assert_int_eq(answer.code, 7);
@@ -264,14 +264,14 @@ START_TEST(what_became_of_a_command_can_be_asked)
     ck_assert_uint_eq(answer.first_index, 2);
     ck_assert_uint_eq(answer.reply_bytes, 3);
     ck_assert_mem_eq(answer.reply, "one", 3);
-    ck_assert(!host_answer_next(world.host, &answer));
+    ck_assert(!runner_answer_next(world.runner, &answer));
     put(0, 0, 0, "e");
     run();
-    ck_assert(host_answer_next(world.host, &answer));
+    ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_uint_eq(answer.tag, 6);
     ck_assert_int_eq(answer.error, 0);
     ck_assert_uint_eq(answer.first_position, 0); /* not known */
-    ck_assert(host_answer_next(world.host, &answer));
+    ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_uint_eq(answer.tag, 7);
     ck_assert_int_eq(answer.error, LOCKSTEP_ENOTFOUND);
     world_close(&world);
@@ -285,7 +285,7 @@ START_TEST(a_command_of_an_unknown_kind_is_never_passed_over) /* T61 */
     put(9, 0, 0, "e");
     put(0, 0, 0, "e");
     run();
-    struct host_status status = world_status(&world);
+    struct runner_status status = world_status(&world);
     ck_assert_int_eq(status.error, LOCKSTEP_EVERSION);
     ck_assert_uint_eq(status.error_position, 2);
     ck_assert_uint_eq(world_probe()->applied, 1);
@@ -320,8 +320,8 @@ END_TEST
 START_TEST(a_run_that_ends_inside_a_block_judges_no_command_twice)
 {
     start();
-    world.options.replies_bytes = HOST_REPLIES_BYTES_MIN;
-    host_answer_from(world.host, 1);
+    world.options.replies_bytes = RUNNER_REPLIES_BYTES_MIN;
+    runner_answer_from(world.runner, 1);
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     block_begin(&world);
     world.session = session;
@@ -331,7 +331,7 @@ START_TEST(a_run_that_ends_inside_a_block_judges_no_command_twice)
     unsigned answers = 0;
     while (answers < 9) {
         world_run(&world);
-        while (host_answer_next(world.host, &answer)) {
+        while (runner_answer_next(world.runner, &answer)) {
             ck_assert_int_eq(answer.error, 0);
             ck_assert_uint_eq(answer.first_position, ++answers);
         }
@@ -359,5 +359,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("statemachine host sessions", add);
+    return unit_main("staterunner sessions", add);
 }

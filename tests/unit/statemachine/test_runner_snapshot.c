@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_host_snapshot.c - the replicated state as bytes: when it is taken, what it holds, how it is put in place. The machine is
+/* test_runner_snapshot.c - the replicated state as bytes: when it is taken, what it holds, how it is put in place. The machine is
  * kv, through its plugin. Arguments: a folder for the copies, kv.so. */
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/world.h"
@@ -68,7 +68,7 @@ static void start(struct world *one, uint64_t after)
     one->options.snapshot_after_bytes = after;
     one->options.wake_snapshots = wake_snapshots;
     world_start(one);
-    host_snapshot_allow(one->host, true);
+    runner_snapshot_allow(one->runner, true);
     control_wakes = 0;
 }
 
@@ -83,11 +83,11 @@ static struct block_base take(struct world *one, struct bytes *to)
 {
     struct block_base base;
     bytes_start(to);
-    ck_assert(host_snapshot_ready(one->host, &base));
-    ck_assert_int_eq(host_snapshot_write(one->host, &to->writer), 0);
-    host_snapshot_done(one->host);
+    ck_assert(runner_snapshot_ready(one->runner, &base));
+    ck_assert_int_eq(runner_snapshot_write(one->runner, &to->writer), 0);
+    runner_snapshot_done(one->runner);
     world_run(one);
-    ck_assert(!host_snapshot_ready(one->host, &base));
+    ck_assert(!runner_snapshot_ready(one->runner, &base));
     return base;
 }
 
@@ -107,7 +107,7 @@ static bool hashes_equal(struct lockstep_hash a, struct lockstep_hash b)
 
 static void check_same(void)
 {
-    struct host_status a = world_status(&world), b = world_status(&other);
+    struct runner_status a = world_status(&world), b = world_status(&other);
     ck_assert_uint_eq(a.applied_index, b.applied_index);
     ck_assert_uint_eq(a.applied_position, b.applied_position);
     ck_assert_uint_eq(a.hash_index, b.hash_index);
@@ -154,7 +154,7 @@ START_TEST(a_snapshot_is_due_after_so_many_bytes_and_stands_at_a_blocks_end)
     start(&world, 1500);
     fill(&world, 0, 5);
     run(&world);
-    ck_assert(!host_snapshot_ready(world.host, &base));
+    ck_assert(!runner_snapshot_ready(world.runner, &base));
     fill(&world, 5, 40);
     run(&world);
     base = take(&world, &first);
@@ -177,10 +177,10 @@ START_TEST(the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_siz
     run(&world);
     take(&world, &first);
     ck_assert_uint_gt(4 * first.count, 100);
-    ck_assert_uint_eq(host_snapshot_interval(world.host), 4 * first.count);
+    ck_assert_uint_eq(runner_snapshot_interval(world.runner), 4 * first.count);
     struct ring_slot slot;
     uint64_t since = 0;
-    for (int i = 1; !host_snapshot_ready(world.host, &base); i++) {
+    for (int i = 1; !runner_snapshot_ready(world.runner, &base); i++) {
         ck_assert_uint_lt(since, 4 * first.count);
         fill(&world, i, i + 1);
         ck_assert_int_eq(ring_find(world.storage.ring, world.last.index, &slot), 0);
@@ -190,8 +190,8 @@ START_TEST(the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_siz
     ck_assert_uint_ge(since, 4 * first.count);
     base = take(&world, &second);
     start_other_from(&second, &base, 100); /* who starts from it waits as long */
-    ck_assert_uint_eq(host_snapshot_interval(other.host), 4 * second.count);
-    ck_assert_uint_eq(host_snapshot_interval(world.host), 4 * second.count);
+    ck_assert_uint_eq(runner_snapshot_interval(other.runner), 4 * second.count);
+    ck_assert_uint_eq(runner_snapshot_interval(world.runner), 4 * second.count);
     world_close(&other);
     world_close(&world);
 }
@@ -205,12 +205,12 @@ START_TEST(the_next_snapshot_does_not_wait_for_more_than_the_log_has_room_for)
     world.options.log_bytes_max = 101;
     world.options.wake_snapshots = wake_snapshots;
     world_start(&world);
-    host_snapshot_allow(world.host, true);
+    runner_snapshot_allow(world.runner, true);
     fill(&world, 0, 1);
     run(&world);
     take(&world, &first);
     ck_assert_uint_gt(4 * first.count, 101);
-    ck_assert_uint_eq(host_snapshot_interval(world.host), 101);
+    ck_assert_uint_eq(runner_snapshot_interval(world.runner), 101);
     world_close(&world);
 }
 END_TEST
@@ -224,17 +224,17 @@ START_TEST(a_snapshot_is_due_at_the_first_block_that_is_so_much_log_time_behind_
     world.options.snapshot_age_ns = 5000; /* a block is 1,000 */
     world.options.wake_snapshots = wake_snapshots;
     world_start(&world);
-    host_snapshot_allow(world.host, true);
+    runner_snapshot_allow(world.runner, true);
     fill(&world, 0, 5);
     run(&world);
-    ck_assert(!host_snapshot_ready(world.host, &base));
+    ck_assert(!runner_snapshot_ready(world.runner, &base));
     fill(&world, 5, 9);
     run(&world);
     base = take(&world, &first);
     ck_assert_uint_eq(base.index, 6); /* the first block's time counts as that of a snapshot */
     fill(&world, 9, 10);
     run(&world);
-    ck_assert(!host_snapshot_ready(world.host, &base));
+    ck_assert(!runner_snapshot_ready(world.runner, &base));
     fill(&world, 10, 20);
     run(&world);
     ck_assert_uint_eq(take(&world, &second).index, 11);
@@ -249,7 +249,7 @@ START_TEST(replicas_take_the_same_snapshots_at_the_same_blocks) /* T44 */
     fill(&world, 0, 30);
     copy_log(1);
     for (raft_index i = 1; i <= 30; i++) { /* block by block here, at once there */
-        host_commit(world.host, i);
+        runner_commit(world.runner, i);
         world_run(&world);
     }
     run(&other);
@@ -266,11 +266,11 @@ START_TEST(nothing_is_taken_unless_it_is_allowed)
 {
     struct block_base base;
     start(&world, 1);
-    host_snapshot_allow(world.host, false);
+    runner_snapshot_allow(world.runner, false);
     fill(&world, 0, 10);
     run(&world);
-    ck_assert(!host_snapshot_ready(world.host, &base));
-    host_snapshot_allow(world.host, true);
+    ck_assert(!runner_snapshot_ready(world.runner, &base));
+    runner_snapshot_allow(world.runner, true);
     fill(&world, 10, 11);
     run(&world);
     ck_assert_uint_eq(take(&world, &first).index, 11);
@@ -284,10 +284,10 @@ START_TEST(a_machine_without_snapshots_takes_none_and_says_so)
     world_open(&world, 1 << 20);
     world.options.snapshot_after_bytes = 1;
     world_start(&world); /* the probe has none */
-    host_snapshot_allow(world.host, true);
+    runner_snapshot_allow(world.runner, true);
     block(&world, "e1");
     run(&world);
-    ck_assert(!host_snapshot_ready(world.host, &base));
+    ck_assert(!runner_snapshot_ready(world.runner, &base));
     ck_assert(!world_status(&world).can_snapshot);
     world_close(&world);
     start(&world, 1);
@@ -296,7 +296,7 @@ START_TEST(a_machine_without_snapshots_takes_none_and_says_so)
 }
 END_TEST
 
-START_TEST(a_host_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all) /* T48, T51 */
+START_TEST(a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all) /* T48, T51 */
 {
     start(&world, 3000);
     fill(&world, 0, 60);
@@ -318,52 +318,53 @@ END_TEST
 
 START_TEST(a_repeated_command_is_known_after_a_restore) /* M1, T59 */
 {
-    struct host_answer answer;
+    struct runner_answer answer;
     start(&world, 1);
     world.kind = COMMAND_SESSION_OPEN;
     block(&world, "");
     world.kind = 0;
     world.session = 1;
     world.seq = 5;
-    host_snapshot_allow(world.host, false);
+    runner_snapshot_allow(world.runner, false);
     block(&world, "incr n 3");
     run(&world);
-    host_snapshot_allow(world.host, true);
+    runner_snapshot_allow(world.runner, true);
     block_empty(&world, BLOCK_TERM);
     run(&world);
     take(&world, &first);
-    struct host_state *state;
+    struct runner_state *state;
     char why[256] = "";
-    ck_assert_msg(host_state_read(world.host, &first.reader, &state, why, sizeof why) == 0, "%s", why);
-    ck_assert_uint_eq(host_state_base(state).index, 3);
+    ck_assert_msg(runner_state_read(world.runner, &first.reader, &state, why, sizeof why) == 0, "%s", why);
+    ck_assert_uint_eq(runner_state_base(state).index, 3);
     start(&other, 0);
-    ck_assert(host_goes_on(other.host));
-    host_halt(other.host);
+    ck_assert(runner_goes_on(other.runner));
+    runner_halt(other.runner);
     world_run(&other);
-    ck_assert(host_halted(other.host));
+    ck_assert(runner_halted(other.runner));
     ring_epoch_begin(other.storage.ring);
-    struct block_base base = host_state_base(state);
+    struct block_base base = runner_state_base(state);
     ring_restart(other.storage.ring, &base);
     ring_epoch_end(other.storage.ring, 3, false);
     other.last = base;
-    host_replace(other.host, state);
-    ck_assert(!host_goes_on(other.host)); /* the machine is slow: the next install waits (tests/sim: seed 0x186ad) */
+    runner_replace(other.runner, state);
+    ck_assert(
+        !runner_goes_on(other.runner)); /* the machine is slow: the next install waits (tests/sim: seed 0x186ad) */
     world_run(&other);
-    ck_assert(host_goes_on(other.host));
-    ck_assert(!host_halted(other.host));
+    ck_assert(runner_goes_on(other.runner));
+    ck_assert(!runner_halted(other.runner));
     ck_assert_uint_eq(world_status(&other).applied_index, 3);
-    host_answer_from(other.host, 1);
+    runner_answer_from(other.runner, 1);
     other.session = 1;
     other.seq = 5;
     block(&other, "incr n 3");
     other.session = other.seq = 0;
     block(&other, "get n");
     run(&other);
-    ck_assert(host_answer_next(other.host, &answer));
+    ck_assert(runner_answer_next(other.runner, &answer));
     ck_assert_uint_eq(answer.first_position, 2);
     ck_assert_uint_eq(answer.reply_bytes, 1);
     ck_assert_uint_eq(answer.reply[0], '3');
-    ck_assert(host_answer_next(other.host, &answer));
+    ck_assert(runner_answer_next(other.runner, &answer));
     ck_assert_uint_eq(answer.reply[0], '3'); /* and not 6 */
     world_close(&world);
     world_close(&other);
@@ -372,7 +373,7 @@ END_TEST
 
 START_TEST(a_state_takes_the_machines_place_in_one_step_behind_a_halt) /* T40, T48 */
 {
-    struct host_state *state;
+    struct runner_state *state;
     char why[256];
     start(&world, 3000);
     fill(&world, 0, 60);
@@ -381,36 +382,36 @@ START_TEST(a_state_takes_the_machines_place_in_one_step_behind_a_halt) /* T40, T
     start(&other, 0);
     block(&other, "put old state");
     run(&other);
-    ck_assert_int_eq(host_state_read(world.host, &first.reader, &state, why, sizeof why), 0);
+    ck_assert_int_eq(runner_state_read(world.runner, &first.reader, &state, why, sizeof why), 0);
     first.read = 0;
-    host_state_free(world.host, state);
-    ck_assert_int_eq(host_state_read(other.host, &first.reader, &state, why, sizeof why), 0);
-    host_halt(other.host);
+    runner_state_free(world.runner, state);
+    ck_assert_int_eq(runner_state_read(other.runner, &first.reader, &state, why, sizeof why), 0);
+    runner_halt(other.runner);
     block(&other, "put never applied");
     run(&other);
-    ck_assert(host_halted(other.host));
+    ck_assert(runner_halted(other.runner));
     ck_assert_uint_eq(world_status(&other).applied_index, 1);
-    ck_assert_int_eq(host_query(other.host, 1, 0, 1, (const uint8_t *)"get old", 7), 0); /* the old state answers */
+    ck_assert_int_eq(runner_query(other.runner, 1, 0, 1, (const uint8_t *)"get old", 7), 0); /* the old state answers */
     world_run(&other);
-    struct host_answer answer;
-    ck_assert(host_answer_next(other.host, &answer));
+    struct runner_answer answer;
+    ck_assert(runner_answer_next(other.runner, &answer));
     ck_assert_uint_eq(answer.reply_bytes, 5);
-    ck_assert(!host_answer_next(other.host, &answer));
+    ck_assert(!runner_answer_next(other.runner, &answer));
     ring_epoch_begin(other.storage.ring);
     ring_cut(other.storage.ring, 3);
     ring_restart(other.storage.ring, &base);
     ring_epoch_end(other.storage.ring, 3, false);
     other.last = base;
-    host_replace(other.host, state);
-    host_commit(other.host, base.index);
+    runner_replace(other.runner, state);
+    runner_commit(other.runner, base.index);
     world_run(&other);
     ck_assert_uint_eq(world_status(&other).hash_index, base.index);
     copy_log(base.index + 1);
     run(&other);
     check_same();
-    ck_assert_int_eq(host_query(other.host, 2, 0, 1, (const uint8_t *)"get old", 7), 0);
+    ck_assert_int_eq(runner_query(other.runner, 2, 0, 1, (const uint8_t *)"get old", 7), 0);
     world_run(&other);
-    ck_assert(host_answer_next(other.host, &answer));
+    ck_assert(runner_answer_next(other.runner, &answer));
     ck_assert_int_eq(answer.code, 1); /* no such key */
     world_close(&world);
     world_close(&other);
@@ -419,7 +420,7 @@ END_TEST
 
 START_TEST(a_state_waits_until_the_old_machines_snapshot_is_let_go) /* T41 */
 {
-    struct host_state *state;
+    struct runner_state *state;
     struct block_base base;
     char why[256], large[2048] = "put large ";
     memset(large + strlen(large), 'x', sizeof large - strlen(large) - 1);
@@ -429,18 +430,18 @@ START_TEST(a_state_waits_until_the_old_machines_snapshot_is_let_go) /* T41 */
     take(&world, &first);
     block(&world, large, "append log .");
     run(&world);
-    ck_assert(host_snapshot_ready(world.host, &base)); /* control is still to write it */
-    ck_assert_int_eq(host_state_read(world.host, &first.reader, &state, why, sizeof why), 0);
-    host_halt(world.host);
+    ck_assert(runner_snapshot_ready(world.runner, &base)); /* control is still to write it */
+    ck_assert_int_eq(runner_state_read(world.runner, &first.reader, &state, why, sizeof why), 0);
+    runner_halt(world.runner);
     world_run(&world);
-    host_replace(world.host, state);
+    runner_replace(world.runner, state);
     world_run(&world);
-    ck_assert(host_halted(world.host));
+    ck_assert(runner_halted(world.runner));
     bytes_start(&second);
-    ck_assert_int_eq(host_snapshot_write(world.host, &second.writer), 0);
-    host_snapshot_done(world.host);
+    ck_assert_int_eq(runner_snapshot_write(world.runner, &second.writer), 0);
+    runner_snapshot_done(world.runner);
     world_run(&world);
-    ck_assert(!host_halted(world.host));
+    ck_assert(!runner_halted(world.runner));
     ck_assert_uint_eq(world_status(&world).applied_index, 2); /* it went on behind block 1 */
     world_close(&world);
 }
@@ -448,24 +449,24 @@ END_TEST
 
 START_TEST(the_newest_configuration_goes_along) /* R6 */
 {
-    struct host_state *state;
+    struct runner_state *state;
     char why[256];
     start(&world, 1);
-    host_snapshot_allow(world.host, false);
+    runner_snapshot_allow(world.runner, false);
     block(&world, "put a b");
     block_configuration(&world, 7);
     run(&world);
-    host_snapshot_allow(world.host, true);
+    runner_snapshot_allow(world.runner, true);
     block(&world, "put a c");
     run(&world);
     take(&world, &first);
-    ck_assert_int_eq(host_state_read(world.host, &first.reader, &state, why, sizeof why), 0);
-    const struct host_configuration *configuration = host_state_configuration(state);
+    ck_assert_int_eq(runner_state_read(world.runner, &first.reader, &state, why, sizeof why), 0);
+    const struct runner_configuration *configuration = runner_state_configuration(state);
     ck_assert_uint_eq(configuration->index, 2);
     struct configuration members;
     ck_assert_int_eq(configuration_read(configuration->bytes, configuration->count, &members), 0);
     ck_assert_uint_eq(members.cluster_id, 7);
-    host_state_free(world.host, state);
+    runner_state_free(world.runner, state);
     world_close(&world);
 }
 END_TEST
@@ -473,13 +474,13 @@ END_TEST
 START_TEST(a_snapshot_says_in_which_life_it_was_taken) /* E7 */
 {
     start(&world, 1);
-    host_snapshot_allow(world.host, false);
+    runner_snapshot_allow(world.runner, false);
     block_configuration(&world, 7);
     world.kind = COMMAND_SESSION_OPEN;
     block(&world, "");
     world.kind = 0;
     run(&world);
-    host_snapshot_allow(world.host, true);
+    runner_snapshot_allow(world.runner, true);
     block(&world, "put a b");
     run(&world);
     struct block_base base = take(&world, &first);
@@ -497,7 +498,7 @@ END_TEST
 
 START_TEST(damaged_foreign_and_newer_snapshots_are_refused)
 {
-    struct host_state *state;
+    struct runner_state *state;
     char why[256];
     start(&world, 200);
     fill(&world, 0, 4);
@@ -507,14 +508,14 @@ START_TEST(damaged_foreign_and_newer_snapshots_are_refused)
         bytes_start(&second);
         memcpy(second.at, first.at, cut);
         second.count = cut;
-        ck_assert_int_ne(host_state_read(world.host, &second.reader, &state, why, sizeof why), 0);
+        ck_assert_int_ne(runner_state_read(world.runner, &second.reader, &state, why, sizeof why), 0);
     }
     for (size_t at = 0; at < first.count; at++) {
         bytes_start(&second);
         memcpy(second.at, first.at, first.count);
         second.count = first.count;
         second.at[at] ^= (uint8_t)(1 << at % 8);
-        int rc = host_state_read(world.host, &second.reader, &state, why, sizeof why);
+        int rc = runner_state_read(world.runner, &second.reader, &state, why, sizeof why);
         ck_assert_msg(rc != 0, "byte %zu of %zu", at, first.count);
     }
     bytes_start(&second);
@@ -522,7 +523,7 @@ START_TEST(damaged_foreign_and_newer_snapshots_are_refused)
     second.count = first.count;
     world_open(&other, 1 << 20);
     world_start(&other); /* of the probe */
-    ck_assert_int_eq(host_state_read(other.host, &second.reader, &state, why, sizeof why), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(runner_state_read(other.runner, &second.reader, &state, why, sizeof why), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, "probe"));
     world_close(&other);
     world_close(&world);
@@ -537,9 +538,9 @@ START_TEST(a_writer_that_fails_ends_the_snapshot)
     run(&world);
     bytes_start(&first);
     first.fail_at = 200;
-    ck_assert(host_snapshot_ready(world.host, &base));
-    ck_assert_int_eq(host_snapshot_write(world.host, &first.writer), LOCKSTEP_ENOSPC);
-    host_snapshot_done(world.host);
+    ck_assert(runner_snapshot_ready(world.runner, &base));
+    ck_assert_int_eq(runner_snapshot_write(world.runner, &first.writer), LOCKSTEP_ENOSPC);
+    runner_snapshot_done(world.runner);
     world_run(&world);
     fill(&world, 1, 2);
     run(&world);
@@ -557,7 +558,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, replicas_take_the_same_snapshots_at_the_same_blocks);
     tcase_add_test(tests, nothing_is_taken_unless_it_is_allowed);
     tcase_add_test(tests, a_machine_without_snapshots_takes_none_and_says_so);
-    tcase_add_test(tests, a_host_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all);
+    tcase_add_test(tests, a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all);
     tcase_add_test(tests, a_repeated_command_is_known_after_a_restore);
     tcase_add_test(tests, a_state_takes_the_machines_place_in_one_step_behind_a_halt);
     tcase_add_test(tests, a_state_waits_until_the_old_machines_snapshot_is_let_go);
@@ -575,5 +576,5 @@ int main(int argc, char **argv)
         fprintf(stderr, "%s\n", why);
         return 2;
     }
-    return unit_main("host snapshot", add);
+    return unit_main("runner snapshot", add);
 }

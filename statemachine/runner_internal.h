@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* host_internal.h - the private parts of a host. Only the files host*.c include this header.
- *   host.c            applies blocks, answers queries, publishes hashes; the functions for the loop
- *   host_snapshot.c   freezes, writes, reads and replaces the state */
-#ifndef LOCKSTEP_STATEMACHINE_HOST_INTERNAL_H
-#define LOCKSTEP_STATEMACHINE_HOST_INTERNAL_H
+/* runner_internal.h - the private parts of a runner. Only the files runner*.c include this header.
+ *   runner.c            applies blocks, answers queries, publishes hashes; the functions for the loop
+ *   runner_snapshot.c   freezes, writes, reads and replaces the state */
+#ifndef LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
+#define LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
 
 #include <assert.h>
 #include <stdatomic.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
-#include "statemachine/host.h"
+#include "statemachine/runner.h"
 #include "statemachine/mailbox.h"
 
 enum {
@@ -38,7 +38,7 @@ struct answer_record {
 
 enum { ANSWER_BYTES_MAX = sizeof(struct answer_record) + LOCKSTEP_REPLY_BYTES_MAX };
 
-static_assert(ANSWER_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= HOST_REPLIES_BYTES_MIN / 2, "one always fits");
+static_assert(ANSWER_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= RUNNER_REPLIES_BYTES_MIN / 2, "one always fits");
 
 /* A published pair of hashes. The writer fills the next slot and then increments hashes_published. A reader therefore
  * has time for HASH_SLOTS - 1 publications before its slot is overwritten. */
@@ -56,7 +56,7 @@ enum command_state {
 
 struct run {
     struct lockstep_batch face; /* must be first: the machine gets a pointer to this member */
-    struct host *host;
+    struct runner *runner;
     raft_index limit; /* the last block that this run may apply */
     uint64_t bytes_left;
     log_position answer_from;
@@ -84,12 +84,12 @@ struct query_run {
 };
 
 /* A complete state that was read from a snapshot. */
-struct host_state {
+struct runner_state {
     void *machine;
     struct sessions *sessions;
     struct block_base base; /* the last block that was applied */
     struct lockstep_hash reply_hash;
-    struct host_configuration configuration;
+    struct runner_configuration configuration;
     uint64_t cluster_id; /* the cluster id of the configuration in force */
     uint64_t bytes;      /* size of the snapshot */
 };
@@ -98,8 +98,8 @@ struct host_state {
  * WRITTEN -> NONE (machine's thread: release the frozen state) */
 enum frozen { FROZEN_NONE, FROZEN_FREEZING, FROZEN_READY, FROZEN_WRITTEN };
 
-struct host {
-    struct host_options options;
+struct runner {
+    struct runner_options options;
     const struct lockstep_machine *table;
     void *machine;
     struct lockstep_host services;
@@ -111,7 +111,7 @@ struct host {
     _Atomic raft_index commit;
     _Atomic log_position answer_from;
     /* Only for the loop. */
-    bool answer_held; /* host_answer_next() has returned the oldest answer, which must still be removed */
+    bool answer_held; /* runner_answer_next() has returned the oldest answer, which must still be removed */
 
     /* Only for the machine's thread. */
     raft_index next_index;
@@ -128,7 +128,7 @@ struct host {
     /* Written by the machine's thread, read by any thread. */
     _Atomic raft_index applied_index;
     _Atomic log_position applied_position;
-    /* release: pairs with the acquire in host_status_read(). Written after error_index and error_position */
+    /* release: pairs with the acquire in runner_status_read(). Written after error_index and error_position */
     _Atomic int error;
     _Atomic raft_index error_index;
     _Atomic log_position error_position;
@@ -144,15 +144,15 @@ struct host {
     struct {
         struct block_base base;
         struct lockstep_hash state_hash, sessions_hash, reply_hash;
-        struct host_configuration configuration;
-        uint64_t bytes; /* size of the snapshot; host_snapshot_write() sets it at the end */
+        struct runner_configuration configuration;
+        uint64_t bytes; /* size of the snapshot; runner_snapshot_write() sets it at the end */
     } frozen_is;
     _Atomic uint64_t snapshot_interval; /* the next snapshot is due after so many bytes of blocks */
     _Atomic bool snapshot_allowed, snapshot_wanted, halt, halted;
-    _Atomic(struct host_state *) replacement; /* from the loop to the machine's thread */
+    _Atomic(struct runner_state *) replacement; /* from the loop to the machine's thread */
     /* Only for the machine's thread. */
     struct block_base base; /* the last block that was applied; index 0 = none */
-    struct host_configuration configuration;
+    struct runner_configuration configuration;
     uint64_t cluster_id;  /* the cluster id of the configuration in force (E7) */
     uint64_t bytes_since; /* bytes of blocks that were applied since the last snapshot */
     uint64_t snapshot_ns; /* log time of the last snapshot, or of the first block; 0 = there was neither */
@@ -162,22 +162,22 @@ struct host {
     _Atomic uint64_t hashes_published; /* the newest pair is in slot hashes_published % HASH_SLOTS */
 };
 
-/* host.c */
-void host_log(struct host *host, const char *format, ...) __attribute__((format(printf, 2, 3)));
-void host_publish_hashes(struct host *host, raft_index index);
-void host_publish_applied(struct host *host);
-/* M2: never call the machine again. If the host has stopped before, the first error stays. */
-void host_stop(struct host *host, int error, raft_index index, log_position position);
+/* runner.c */
+void runner_log(struct runner *runner, const char *format, ...) __attribute__((format(printf, 2, 3)));
+void runner_publish_hashes(struct runner *runner, raft_index index);
+void runner_publish_applied(struct runner *runner);
+/* M2: never call the machine again. If the runner has stopped before, the first error stays. */
+void runner_stop(struct runner *runner, int error, raft_index index, log_position position);
 
-/* host_snapshot.c; for the machine's thread */
+/* runner_snapshot.c; for the machine's thread */
 /* A block was applied. true = a snapshot is due, so the run must end here. */
-bool host_snapshot_after(struct host *host, const struct block_header *header, const uint8_t *block);
+bool runner_snapshot_after(struct runner *runner, const struct block_header *header, const uint8_t *block);
 /* Call this after a run, at the end of a block. It freezes the state if a snapshot is due, releases a state that was
  * written, or installs a new state. true = there is more to do at once. */
-bool host_snapshot_step(struct host *host);
-bool host_is_halted(struct host *host);
-/* The snapshot part of host_open() and host_close(). */
-int host_snapshot_open(struct host *host);
-void host_snapshot_close(struct host *host);
+bool runner_snapshot_step(struct runner *runner);
+bool runner_is_halted(struct runner *runner);
+/* The snapshot part of runner_open() and runner_close(). */
+int runner_snapshot_open(struct runner *runner);
+void runner_snapshot_close(struct runner *runner);
 
 #endif

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* host_snapshot.c - takes snapshots of the replicated state, reads them, and installs them.
- * Thread: see host.h. Owns: the frozen state, and the new state until it is installed.
+/* runner_snapshot.c - takes snapshots of the replicated state, reads them, and installs them.
+ * Thread: see runner.h. Owns: the frozen state, and the new state until it is installed.
  *
  *   a snapshot   head (168 bytes), then sections: {kind u32, zero u32}, then runs {bytes u32, bytes}; a run of 0
  *   bytes ends the section
@@ -18,7 +18,7 @@
 #include <string.h>
 
 #include "base/crc32c.h"
-#include "statemachine/host_internal.h"
+#include "statemachine/runner_internal.h"
 
 enum {
     MAGIC = 0x4e53534c, /* "LSSN" */
@@ -49,171 +49,172 @@ static uint32_t state_head_crc(const struct head *head)
     return crc32c((const uint8_t *)head + CRC_FROM, sizeof *head - CRC_FROM);
 }
 
-static uint32_t configuration_crc(const struct host_configuration *configuration)
+static uint32_t configuration_crc(const struct runner_configuration *configuration)
 {
     return crc32c_extend(crc32c(&configuration->index, sizeof configuration->index), configuration->bytes,
                          configuration->count);
 }
 
-static bool can_snapshot(const struct host *host)
+static bool can_snapshot(const struct runner *runner)
 {
-    return host->table->snapshot_begin != NULL && host->table->snapshot_write != NULL &&
-           host->table->snapshot_end != NULL && host->table->restore != NULL;
+    return runner->table->snapshot_begin != NULL && runner->table->snapshot_write != NULL &&
+           runner->table->snapshot_end != NULL && runner->table->restore != NULL;
 }
 
 /* Choose when the next snapshot is due, given the size of the newest. */
-static void snapshot_bytes_set(struct host *host, uint64_t bytes)
+static void snapshot_bytes_set(struct runner *runner, uint64_t bytes)
 {
     uint64_t interval = LOG_PER_SNAPSHOT * bytes;
-    uint64_t most = host->options.log_bytes_max;
-    if (interval < host->options.snapshot_after_bytes) interval = host->options.snapshot_after_bytes;
+    uint64_t most = runner->options.log_bytes_max;
+    if (interval < runner->options.snapshot_after_bytes) interval = runner->options.snapshot_after_bytes;
     if (most != 0 && interval > most) interval = most;
     /* relaxed: this value only decides when, not what */
-    atomic_store_explicit(&host->snapshot_interval, interval, memory_order_relaxed);
+    atomic_store_explicit(&runner->snapshot_interval, interval, memory_order_relaxed);
 }
 
 /* --- taking a snapshot: the machine's thread --------------------------------------------------------------------- */
 
 /* E7: if the configuration has a new cluster id, another life begins, and all sessions end. */
-static int apply_configuration(struct host *host, const struct block_header *header, const uint8_t *body)
+static int apply_configuration(struct runner *runner, const struct block_header *header, const uint8_t *body)
 {
     struct configuration configuration;
     uint32_t count = header->bytes - BLOCK_HEADER_BYTES;
     int rc = configuration_read(body, count, &configuration);
     if (rc != 0) return rc;
-    if (configuration.cluster_id != host->cluster_id) sessions_end_all(host->sessions);
-    host->cluster_id = configuration.cluster_id;
-    host->configuration.index = header->index;
-    host->configuration.count = count;
-    memcpy(host->configuration.bytes, body, count);
+    if (configuration.cluster_id != runner->cluster_id) sessions_end_all(runner->sessions);
+    runner->cluster_id = configuration.cluster_id;
+    runner->configuration.index = header->index;
+    runner->configuration.count = count;
+    memcpy(runner->configuration.bytes, body, count);
     return 0;
 }
 
-bool host_snapshot_after(struct host *host, const struct block_header *header, const uint8_t *block)
+bool runner_snapshot_after(struct runner *runner, const struct block_header *header, const uint8_t *block)
 {
-    host->base = block_base_after(header);
+    runner->base = block_base_after(header);
     int rc = 0;
-    if (header->type == BLOCK_CONFIGURATION) rc = apply_configuration(host, header, block + BLOCK_HEADER_BYTES);
+    if (header->type == BLOCK_CONFIGURATION) rc = apply_configuration(runner, header, block + BLOCK_HEADER_BYTES);
     if (rc != 0) {
-        host_log(host, "the configuration in block %" PRIu64 " cannot be read: %s", header->index,
-                 lockstep_error_text(rc));
-        host_stop(host, rc, header->index, 0);
+        runner_log(runner, "the configuration in block %" PRIu64 " cannot be read: %s", header->index,
+                   lockstep_error_text(rc));
+        runner_stop(runner, rc, header->index, 0);
         return true;
     }
-    host->bytes_since += header->bytes;
-    if (host->snapshot_ns == 0) host->snapshot_ns = header->time_ns;
-    bool is_old =
-        host->options.snapshot_age_ns != 0 && header->time_ns - host->snapshot_ns >= host->options.snapshot_age_ns;
+    runner->bytes_since += header->bytes;
+    if (runner->snapshot_ns == 0) runner->snapshot_ns = header->time_ns;
+    bool is_old = runner->options.snapshot_age_ns != 0 &&
+                  header->time_ns - runner->snapshot_ns >= runner->options.snapshot_age_ns;
     /* relaxed: these values only decide when, not what */
-    host->snapshot_due = host->options.snapshot_after_bytes != 0 &&
-                         (is_old || host->bytes_since >= host_snapshot_interval(host)) && can_snapshot(host) &&
-                         atomic_load_explicit(&host->snapshot_allowed, memory_order_relaxed) &&
-                         atomic_load_explicit(&host->frozen, memory_order_relaxed) == FROZEN_NONE;
-    return host->snapshot_due;
+    runner->snapshot_due = runner->options.snapshot_after_bytes != 0 &&
+                           (is_old || runner->bytes_since >= runner_snapshot_interval(runner)) &&
+                           can_snapshot(runner) &&
+                           atomic_load_explicit(&runner->snapshot_allowed, memory_order_relaxed) &&
+                           atomic_load_explicit(&runner->frozen, memory_order_relaxed) == FROZEN_NONE;
+    return runner->snapshot_due;
 }
 
-/* Whether host_snapshot_want() was called and the machine is at the end of a block. */
-static bool is_wanted(const struct host *host)
+/* Whether runner_snapshot_want() was called and the machine is at the end of a block. */
+static bool is_wanted(const struct runner *runner)
 {
-    return atomic_load_explicit(&host->snapshot_wanted, memory_order_relaxed) && host->base.index != 0 &&
-           host->next_offset == BLOCK_HEADER_BYTES &&
-           atomic_load_explicit(&host->frozen, memory_order_relaxed) == FROZEN_NONE;
+    return atomic_load_explicit(&runner->snapshot_wanted, memory_order_relaxed) && runner->base.index != 0 &&
+           runner->next_offset == BLOCK_HEADER_BYTES &&
+           atomic_load_explicit(&runner->frozen, memory_order_relaxed) == FROZEN_NONE;
 }
 
-static void freeze(struct host *host)
+static void freeze(struct runner *runner)
 {
-    atomic_store_explicit(&host->snapshot_wanted, false, memory_order_relaxed);
-    host->snapshot_due = false;
-    host->bytes_since = 0; /* if this fails, the next try is a whole interval later */
-    host->snapshot_ns = host->base.time_ns;
-    if (host->table->snapshot_begin(host->machine, &host->frozen_machine) != 0) {
-        host_log(host, "no snapshot at index %" PRIu64 ": %s cannot begin one", host->base.index,
-                 host->options.plugin->name);
+    atomic_store_explicit(&runner->snapshot_wanted, false, memory_order_relaxed);
+    runner->snapshot_due = false;
+    runner->bytes_since = 0; /* if this fails, the next try is a whole interval later */
+    runner->snapshot_ns = runner->base.time_ns;
+    if (runner->table->snapshot_begin(runner->machine, &runner->frozen_machine) != 0) {
+        runner_log(runner, "no snapshot at index %" PRIu64 ": %s cannot begin one", runner->base.index,
+                   runner->options.plugin->name);
         return;
     }
-    if (sessions_freeze(host->sessions) != 0) {
-        host_log(host, "no snapshot at index %" PRIu64 ": out of memory", host->base.index);
-        host->table->snapshot_end(host->machine, host->frozen_machine);
+    if (sessions_freeze(runner->sessions) != 0) {
+        runner_log(runner, "no snapshot at index %" PRIu64 ": out of memory", runner->base.index);
+        runner->table->snapshot_end(runner->machine, runner->frozen_machine);
         return;
     }
-    host->frozen_is.base = host->base;
-    host->frozen_is.bytes = 0;
-    host->frozen_is.configuration = host->configuration;
-    host->frozen_is.reply_hash = host->reply_hash;
-    host->frozen_is.sessions_hash = sessions_hash(host->sessions);
-    host->frozen_is.state_hash = (struct lockstep_hash){0, 0};
-    if (host->table->hash != NULL) host->frozen_is.state_hash = host->table->hash(host->machine);
-    atomic_store_explicit(&host->frozen, FROZEN_FREEZING, memory_order_relaxed);
+    runner->frozen_is.base = runner->base;
+    runner->frozen_is.bytes = 0;
+    runner->frozen_is.configuration = runner->configuration;
+    runner->frozen_is.reply_hash = runner->reply_hash;
+    runner->frozen_is.sessions_hash = sessions_hash(runner->sessions);
+    runner->frozen_is.state_hash = (struct lockstep_hash){0, 0};
+    if (runner->table->hash != NULL) runner->frozen_is.state_hash = runner->table->hash(runner->machine);
+    atomic_store_explicit(&runner->frozen, FROZEN_FREEZING, memory_order_relaxed);
 }
 
 /* Copy a part of the sessions, between two runs. */
-static void freeze_step(struct host *host)
+static void freeze_step(struct runner *runner)
 {
-    if (!sessions_freeze_step(host->sessions, FREEZE_STEP_BYTES)) return;
-    host->frozen_sessions = sessions_thaw(host->sessions, &host->frozen_sessions_bytes);
-    /* release: pairs with the acquire in host_snapshot_ready() */
-    atomic_store_explicit(&host->frozen, FROZEN_READY, memory_order_release);
-    host->options.wake_snapshots(host->options.context);
+    if (!sessions_freeze_step(runner->sessions, FREEZE_STEP_BYTES)) return;
+    runner->frozen_sessions = sessions_thaw(runner->sessions, &runner->frozen_sessions_bytes);
+    /* release: pairs with the acquire in runner_snapshot_ready() */
+    atomic_store_explicit(&runner->frozen, FROZEN_READY, memory_order_release);
+    runner->options.wake_snapshots(runner->options.context);
 }
 
-static void let_go(struct host *host)
+static void let_go(struct runner *runner)
 {
-    host->table->snapshot_end(host->machine, host->frozen_machine);
-    host->frozen_machine = NULL;
-    if (host->frozen_is.bytes != 0) snapshot_bytes_set(host, host->frozen_is.bytes);
-    atomic_store_explicit(&host->frozen, FROZEN_NONE, memory_order_relaxed);
+    runner->table->snapshot_end(runner->machine, runner->frozen_machine);
+    runner->frozen_machine = NULL;
+    if (runner->frozen_is.bytes != 0) snapshot_bytes_set(runner, runner->frozen_is.bytes);
+    atomic_store_explicit(&runner->frozen, FROZEN_NONE, memory_order_relaxed);
 }
 
-static void take_place(struct host *host, struct host_state *state)
+static void take_place(struct runner *runner, struct runner_state *state)
 {
-    host->table->close(host->machine);
-    sessions_close(host->sessions);
-    host->machine = state->machine;
-    host->sessions = state->sessions;
-    host->base = state->base;
-    host->configuration = state->configuration;
-    host->cluster_id = state->cluster_id;
-    host->reply_hash = state->reply_hash;
-    host->next_index = state->base.index + 1;
-    host->next_offset = BLOCK_HEADER_BYTES;
-    host->next_position = state->base.next_position;
-    host->bytes_since = 0;
-    host->snapshot_ns = host->base.time_ns;
-    snapshot_bytes_set(host, state->bytes);
+    runner->table->close(runner->machine);
+    sessions_close(runner->sessions);
+    runner->machine = state->machine;
+    runner->sessions = state->sessions;
+    runner->base = state->base;
+    runner->configuration = state->configuration;
+    runner->cluster_id = state->cluster_id;
+    runner->reply_hash = state->reply_hash;
+    runner->next_index = state->base.index + 1;
+    runner->next_offset = BLOCK_HEADER_BYTES;
+    runner->next_position = state->base.next_position;
+    runner->bytes_since = 0;
+    runner->snapshot_ns = runner->base.time_ns;
+    snapshot_bytes_set(runner, state->bytes);
     free(state);
 }
 
-bool host_snapshot_step(struct host *host)
+bool runner_snapshot_step(struct runner *runner)
 {
-    if ((host->snapshot_due || is_wanted(host)) && !host->stopped) freeze(host);
-    if (atomic_load_explicit(&host->frozen, memory_order_relaxed) == FROZEN_FREEZING) {
-        freeze_step(host);
+    if ((runner->snapshot_due || is_wanted(runner)) && !runner->stopped) freeze(runner);
+    if (atomic_load_explicit(&runner->frozen, memory_order_relaxed) == FROZEN_FREEZING) {
+        freeze_step(runner);
         return true;
     }
-    /* acquire: pairs with the release in host_snapshot_done(). The writer no longer uses the frozen state. */
-    if (atomic_load_explicit(&host->frozen, memory_order_acquire) == FROZEN_WRITTEN) let_go(host);
-    if (atomic_load_explicit(&host->frozen, memory_order_relaxed) != FROZEN_NONE) return false;
-    /* acquire: pairs with the release in host_replace(). A frozen state belongs to the old machine, so it was
+    /* acquire: pairs with the release in runner_snapshot_done(). The writer no longer uses the frozen state. */
+    if (atomic_load_explicit(&runner->frozen, memory_order_acquire) == FROZEN_WRITTEN) let_go(runner);
+    if (atomic_load_explicit(&runner->frozen, memory_order_relaxed) != FROZEN_NONE) return false;
+    /* acquire: pairs with the release in runner_replace(). A frozen state belongs to the old machine, so it was
      * released before (T41). */
-    struct host_state *state = atomic_exchange_explicit(&host->replacement, NULL, memory_order_acquire);
+    struct runner_state *state = atomic_exchange_explicit(&runner->replacement, NULL, memory_order_acquire);
     if (state == NULL) return false;
-    take_place(host, state);
-    atomic_store_explicit(&host->parked, false, memory_order_relaxed); /* the new state includes the unknown block */
-    host_publish_applied(host);
-    host_publish_hashes(host, host->base.index);
-    atomic_store_explicit(&host->halted, false, memory_order_relaxed);
-    atomic_store_explicit(&host->halt, false, memory_order_release);
-    host->options.wake_loop(host->options.context);
+    take_place(runner, state);
+    atomic_store_explicit(&runner->parked, false, memory_order_relaxed); /* the new state includes the unknown block */
+    runner_publish_applied(runner);
+    runner_publish_hashes(runner, runner->base.index);
+    atomic_store_explicit(&runner->halted, false, memory_order_relaxed);
+    atomic_store_explicit(&runner->halt, false, memory_order_release);
+    runner->options.wake_loop(runner->options.context);
     return true;
 }
 
-bool host_is_halted(struct host *host)
+bool runner_is_halted(struct runner *runner)
 {
-    if (!atomic_load_explicit(&host->halt, memory_order_acquire)) return false;
-    if (atomic_load_explicit(&host->halted, memory_order_relaxed)) return true;
-    /* release: pairs with the acquire in host_halted(). This thread holds no block and looks for none. */
-    atomic_store_explicit(&host->halted, true, memory_order_release);
-    host->options.wake_loop(host->options.context);
+    if (!atomic_load_explicit(&runner->halt, memory_order_acquire)) return false;
+    if (atomic_load_explicit(&runner->halted, memory_order_relaxed)) return true;
+    /* release: pairs with the acquire in runner_halted(). This thread holds no block and looks for none. */
+    atomic_store_explicit(&runner->halted, true, memory_order_release);
+    runner->options.wake_loop(runner->options.context);
     return true;
 }
 
@@ -271,33 +272,33 @@ static void section_end(struct sink *sink)
     sink_out(sink, &none, sizeof none);
 }
 
-bool host_snapshot_ready(struct host *host, struct block_base *ret)
+bool runner_snapshot_ready(struct runner *runner, struct block_base *ret)
 {
-    if (atomic_load_explicit(&host->frozen, memory_order_acquire) != FROZEN_READY) return false;
-    *ret = host->frozen_is.base;
+    if (atomic_load_explicit(&runner->frozen, memory_order_acquire) != FROZEN_READY) return false;
+    *ret = runner->frozen_is.base;
     return true;
 }
 
-int host_snapshot_write(struct host *host, struct lockstep_writer *writer)
+int runner_snapshot_write(struct runner *runner, struct lockstep_writer *writer)
 {
-    const struct block_base *base = &host->frozen_is.base;
-    const struct host_configuration *configuration = &host->frozen_is.configuration;
+    const struct block_base *base = &runner->frozen_is.base;
+    const struct runner_configuration *configuration = &runner->frozen_is.configuration;
     struct head head = {
         .magic = MAGIC,
         .version = VERSION,
-        .flags = host->table->hash != NULL ? FLAG_HASH : 0,
+        .flags = runner->table->hash != NULL ? FLAG_HASH : 0,
         .index = base->index,
         .term = base->term,
         .next_position = base->next_position,
         .time_ns = base->time_ns,
         .block_crc = base->crc,
         .parts_crc =
-            crc32c_extend(configuration_crc(configuration), host->frozen_sessions, host->frozen_sessions_bytes),
-        .state_hash = host->frozen_is.state_hash,
-        .sessions_hash = host->frozen_is.sessions_hash,
-        .reply_hash = host->frozen_is.reply_hash,
+            crc32c_extend(configuration_crc(configuration), runner->frozen_sessions, runner->frozen_sessions_bytes),
+        .state_hash = runner->frozen_is.state_hash,
+        .sessions_hash = runner->frozen_is.sessions_hash,
+        .reply_hash = runner->frozen_is.reply_hash,
     };
-    snprintf(head.machine, sizeof head.machine, "%s", host->options.plugin->name);
+    snprintf(head.machine, sizeof head.machine, "%s", runner->options.plugin->name);
     head.crc = state_head_crc(&head);
     struct sink *sink = malloc(sizeof *sink);
     if (sink == NULL) return LOCKSTEP_ENOMEM;
@@ -312,25 +313,25 @@ int host_snapshot_write(struct host *host, struct lockstep_writer *writer)
     sink_write(&sink->face, configuration->bytes, configuration->count);
     section_end(sink);
     section_begin(sink, SECTION_SESSIONS);
-    sink_write(&sink->face, host->frozen_sessions, host->frozen_sessions_bytes);
+    sink_write(&sink->face, runner->frozen_sessions, runner->frozen_sessions_bytes);
     section_end(sink);
     section_begin(sink, SECTION_MACHINE);
     int rc = sink->error;
-    if (rc == 0) rc = host->table->snapshot_write(host->machine, host->frozen_machine, &sink->face);
+    if (rc == 0) rc = runner->table->snapshot_write(runner->machine, runner->frozen_machine, &sink->face);
     section_end(sink);
     section_begin(sink, SECTION_END);
     if (rc == 0) rc = sink->error;
-    if (rc == 0) host->frozen_is.bytes = sink->written;
+    if (rc == 0) runner->frozen_is.bytes = sink->written;
     free(sink);
     return rc;
 }
 
-void host_snapshot_done(struct host *host)
+void runner_snapshot_done(struct runner *runner)
 {
-    free(host->frozen_sessions);
-    host->frozen_sessions = NULL;
-    atomic_store_explicit(&host->frozen, FROZEN_WRITTEN, memory_order_release);
-    host->options.wake_machine(host->options.context);
+    free(runner->frozen_sessions);
+    runner->frozen_sessions = NULL;
+    atomic_store_explicit(&runner->frozen, FROZEN_WRITTEN, memory_order_release);
+    runner->options.wake_machine(runner->options.context);
 }
 
 /* --- reading a snapshot: any thread ------------------------------------------------------------------------------- */
@@ -411,7 +412,7 @@ static bool section_bytes(struct source *source, void *to, size_t room, size_t *
     return section_close(source);
 }
 
-static bool read_configuration(struct source *source, struct host_configuration *ret)
+static bool read_configuration(struct source *source, struct runner_configuration *ret)
 {
     uint8_t bytes[sizeof ret->index + sizeof ret->bytes];
     size_t count = 0;
@@ -449,10 +450,10 @@ static bool read_sessions(struct source *source, struct sessions *sessions, uint
     return source->error == 0;
 }
 
-static bool read_machine(struct host *host, struct source *source, void *machine)
+static bool read_machine(struct runner *runner, struct source *source, void *machine)
 {
     if (!section_open(source, SECTION_MACHINE)) return false;
-    int rc = host->table->restore(machine, &source->face);
+    int rc = runner->table->restore(machine, &source->face);
     if (source->error == 0 && rc != 0) source->error = LOCKSTEP_ECORRUPT;
     return section_close(source);
 }
@@ -463,20 +464,20 @@ static bool hashes_equal(struct lockstep_hash a, struct lockstep_hash b)
 }
 
 /* Read and check the head. */
-static int read_state_head(struct host *host, struct source *source, struct head *head)
+static int read_state_head(struct runner *runner, struct source *source, struct head *head)
 {
     if (!source_take(source, head, sizeof *head)) return source->error;
     if (head->magic != MAGIC || head->crc != state_head_crc(head)) return LOCKSTEP_ECORRUPT;
     if (head->version != VERSION || (head->flags & ~(uint32_t)FLAG_HASH) != 0) return LOCKSTEP_EVERSION;
     if (head->machine[sizeof head->machine - 1] != 0 || head->index == 0) return LOCKSTEP_ECORRUPT;
-    return strcmp(head->machine, host->options.plugin->name) == 0 ? 0 : LOCKSTEP_EFOREIGN;
+    return strcmp(head->machine, runner->options.plugin->name) == 0 ? 0 : LOCKSTEP_EFOREIGN;
 }
 
-static int read_state(struct host *host, struct source *source, struct host_state *state, const char **ret_what)
+static int read_state(struct runner *runner, struct source *source, struct runner_state *state, const char **ret_what)
 {
     struct head head;
     *ret_what = "its head";
-    int rc = read_state_head(host, source, &head);
+    int rc = read_state_head(runner, source, &head);
     if (rc != 0) return rc;
     state->base = (struct block_base){.index = head.index,
                                       .term = head.term,
@@ -486,7 +487,7 @@ static int read_state(struct host *host, struct source *source, struct host_stat
     state->reply_hash = head.reply_hash;
     *ret_what = "its configuration";
     if (!read_configuration(source, &state->configuration)) return source->error;
-    state->cluster_id = host->options.cluster_id;
+    state->cluster_id = runner->options.cluster_id;
     if (state->configuration.index != 0) {
         struct configuration configuration;
         rc = configuration_read(state->configuration.bytes, state->configuration.count, &configuration);
@@ -495,18 +496,18 @@ static int read_state(struct host *host, struct source *source, struct host_stat
     }
     uint32_t crc = configuration_crc(&state->configuration);
     *ret_what = "its sessions";
-    rc = sessions_open(&host->options.sessions, &state->sessions);
+    rc = sessions_open(&runner->options.sessions, &state->sessions);
     if (rc != 0) return rc;
     if (!read_sessions(source, state->sessions, crc, head.parts_crc)) return source->error;
     if (!hashes_equal(sessions_hash(state->sessions), head.sessions_hash)) return LOCKSTEP_ECORRUPT;
     *ret_what = "the machine's state";
-    if (host->table->open(&host->services, &state->machine) != 0) {
+    if (runner->table->open(&runner->services, &state->machine) != 0) {
         state->machine = NULL;
         return LOCKSTEP_ENOMEM;
     }
-    if (!read_machine(host, source, state->machine)) return source->error;
-    if (host->table->hash != NULL && (head.flags & FLAG_HASH) != 0 &&
-        !hashes_equal(host->table->hash(state->machine), head.state_hash))
+    if (!read_machine(runner, source, state->machine)) return source->error;
+    if (runner->table->hash != NULL && (head.flags & FLAG_HASH) != 0 &&
+        !hashes_equal(runner->table->hash(state->machine), head.state_hash))
         return LOCKSTEP_ECORRUPT;
     *ret_what = "its end";
     if (!section_open(source, SECTION_END)) return source->error;
@@ -514,113 +515,113 @@ static int read_state(struct host *host, struct source *source, struct host_stat
     return 0;
 }
 
-int host_state_read(struct host *host, struct lockstep_reader *reader, struct host_state **ret, char *why,
-                    size_t why_room)
+int runner_state_read(struct runner *runner, struct lockstep_reader *reader, struct runner_state **ret, char *why,
+                      size_t why_room)
 {
     struct source source = {.face = {.size = sizeof source.face, .read = source_read}, .from = reader};
     const char *what = "it";
-    if (host->table->restore == NULL) {
-        snprintf(why, why_room, "machine %s has no restore", host->options.plugin->name);
+    if (runner->table->restore == NULL) {
+        snprintf(why, why_room, "machine %s has no restore", runner->options.plugin->name);
         return LOCKSTEP_EINVAL;
     }
-    struct host_state *state = calloc(1, sizeof *state);
-    int rc = state != NULL ? read_state(host, &source, state, &what) : LOCKSTEP_ENOMEM;
+    struct runner_state *state = calloc(1, sizeof *state);
+    int rc = state != NULL ? read_state(runner, &source, state, &what) : LOCKSTEP_ENOMEM;
     if (rc == 0) {
         *ret = state;
         return 0;
     }
-    snprintf(why, why_room, "a snapshot for machine %s %s cannot be read: %s: %s", host->options.plugin->name,
-             host->options.plugin->version, what, lockstep_error_text(rc));
-    host_state_free(host, state);
+    snprintf(why, why_room, "a snapshot for machine %s %s cannot be read: %s: %s", runner->options.plugin->name,
+             runner->options.plugin->version, what, lockstep_error_text(rc));
+    runner_state_free(runner, state);
     return rc;
 }
 
-void host_state_free(struct host *host, struct host_state *state)
+void runner_state_free(struct runner *runner, struct runner_state *state)
 {
     if (state == NULL) return;
-    if (state->machine != NULL) host->table->close(state->machine);
+    if (state->machine != NULL) runner->table->close(state->machine);
     sessions_close(state->sessions);
     free(state);
 }
 
-struct block_base host_state_base(const struct host_state *state)
+struct block_base runner_state_base(const struct runner_state *state)
 {
     return state->base;
 }
 
-const struct host_configuration *host_state_configuration(const struct host_state *state)
+const struct runner_configuration *runner_state_configuration(const struct runner_state *state)
 {
     return &state->configuration;
 }
 
-uint64_t host_snapshot_interval(const struct host *host)
+uint64_t runner_snapshot_interval(const struct runner *runner)
 {
-    return atomic_load_explicit(&host->snapshot_interval, memory_order_relaxed);
+    return atomic_load_explicit(&runner->snapshot_interval, memory_order_relaxed);
 }
 
 /* --- for the loop ------------------------------------------------------------------------------------------------- */
 
-void host_snapshot_allow(struct host *host, bool allow)
+void runner_snapshot_allow(struct runner *runner, bool allow)
 {
-    atomic_store_explicit(&host->snapshot_allowed, allow, memory_order_relaxed);
+    atomic_store_explicit(&runner->snapshot_allowed, allow, memory_order_relaxed);
 }
 
-bool host_snapshot_want(struct host *host)
+bool runner_snapshot_want(struct runner *runner)
 {
-    if (host->options.snapshot_after_bytes == 0 || !can_snapshot(host)) return false;
+    if (runner->options.snapshot_after_bytes == 0 || !can_snapshot(runner)) return false;
     /* a snapshot is being taken already */
-    if (atomic_load_explicit(&host->frozen, memory_order_relaxed) != FROZEN_NONE) return true;
-    if (!atomic_exchange_explicit(&host->snapshot_wanted, true, memory_order_relaxed))
-        host->options.wake_machine(host->options.context);
+    if (atomic_load_explicit(&runner->frozen, memory_order_relaxed) != FROZEN_NONE) return true;
+    if (!atomic_exchange_explicit(&runner->snapshot_wanted, true, memory_order_relaxed))
+        runner->options.wake_machine(runner->options.context);
     return true;
 }
 
-void host_halt(struct host *host)
+void runner_halt(struct runner *runner)
 {
-    atomic_store_explicit(&host->halt, true, memory_order_release);
-    host->options.wake_machine(host->options.context);
+    atomic_store_explicit(&runner->halt, true, memory_order_release);
+    runner->options.wake_machine(runner->options.context);
 }
 
-bool host_halted(const struct host *host)
+bool runner_halted(const struct runner *runner)
 {
-    return atomic_load_explicit(&host->halted, memory_order_acquire);
+    return atomic_load_explicit(&runner->halted, memory_order_acquire);
 }
 
-bool host_goes_on(const struct host *host)
+bool runner_goes_on(const struct runner *runner)
 {
-    return !atomic_load_explicit(&host->halt, memory_order_acquire);
+    return !atomic_load_explicit(&runner->halt, memory_order_acquire);
 }
 
-void host_replace(struct host *host, struct host_state *state)
+void runner_replace(struct runner *runner, struct runner_state *state)
 {
-    lk_assert(host_halted(host));
-    struct host_state *before = atomic_exchange_explicit(&host->replacement, state, memory_order_release);
+    lk_assert(runner_halted(runner));
+    struct runner_state *before = atomic_exchange_explicit(&runner->replacement, state, memory_order_release);
     lk_assert(before == NULL);
-    host->options.wake_machine(host->options.context);
+    runner->options.wake_machine(runner->options.context);
 }
 
 /* --- open and close ----------------------------------------------------------------------------------------------- */
 
-int host_snapshot_open(struct host *host)
+int runner_snapshot_open(struct runner *runner)
 {
-    snapshot_bytes_set(host, 0);
-    if (host->options.restore == NULL) return 0;
-    struct host_state *state = NULL;
+    snapshot_bytes_set(runner, 0);
+    if (runner->options.restore == NULL) return 0;
+    struct runner_state *state = NULL;
     char why[256];
-    int rc = host_state_read(host, host->options.restore, &state, why, sizeof why);
+    int rc = runner_state_read(runner, runner->options.restore, &state, why, sizeof why);
     if (rc != 0) {
-        host_log(host, "%s", why);
+        runner_log(runner, "%s", why);
         return rc;
     }
-    take_place(host, state);
-    atomic_store_explicit(&host->commit, host->base.index, memory_order_relaxed);
-    host_publish_applied(host);
+    take_place(runner, state);
+    atomic_store_explicit(&runner->commit, runner->base.index, memory_order_relaxed);
+    runner_publish_applied(runner);
     return 0;
 }
 
-void host_snapshot_close(struct host *host)
+void runner_snapshot_close(struct runner *runner)
 {
-    host_state_free(host, atomic_load_explicit(&host->replacement, memory_order_relaxed));
-    if (atomic_load_explicit(&host->frozen, memory_order_relaxed) != FROZEN_NONE) let_go(host);
-    free(host->frozen_sessions); /* not NULL if the snapshot was never written */
+    runner_state_free(runner, atomic_load_explicit(&runner->replacement, memory_order_relaxed));
+    if (atomic_load_explicit(&runner->frozen, memory_order_relaxed) != FROZEN_NONE) let_go(runner);
+    free(runner->frozen_sessions); /* not NULL if the snapshot was never written */
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_host_storage.c - host, kv and the real storage together: ring, journal and LMDB on the real disk. The machine runs
+/* test_runner_storage.c - runner, kv and the real storage together: ring, journal and LMDB on the real disk. The machine runs
  * on its own thread and is lapped by the ring; after a restart it comes to the same hashes (T51, T62). */
 #include <pthread.h>
 #include <sched.h>
@@ -11,20 +11,20 @@
 
 #include "base/assert.h"
 #include "base/random.h"
-#include "statemachine/host.h"
+#include "statemachine/runner.h"
 #include "tests/support/store.h"
 #include "tests/support/unit.h"
 
 static char directory[64];
 static struct store store;
 static struct plugin kv_plugin;
-static struct host *host;
+static struct runner *runner;
 static sem_t machine_bell;
 static _Atomic bool ending;
 
 static void setup(void)
 {
-    snprintf(directory, sizeof directory, "/tmp/lockstep-host-XXXXXX");
+    snprintf(directory, sizeof directory, "/tmp/lockstep-runner-XXXXXX");
     ck_assert_ptr_nonnull(mkdtemp(directory));
     store_options(&store, directory, disk_posix(), kv_lmdb());
     snprintf(kv_plugin.name, sizeof kv_plugin.name, "kv");
@@ -59,7 +59,7 @@ static void *run_machine(void *argument)
 {
     (void)argument;
     while (!atomic_load(&ending))
-        if (!host_work(host)) sem_wait(&machine_bell);
+        if (!runner_work(runner)) sem_wait(&machine_bell);
     return NULL;
 }
 
@@ -67,11 +67,11 @@ static pthread_t start(void)
 {
     int rc = store_open(&store);
     ck_assert_msg(rc == 0, "%d %s", rc, store.why);
-    struct host_options options = {
+    struct runner_options options = {
         .plugin = &kv_plugin,
         .storage = store.storage,
         .start_index = store.recovered.base.index + 1,
-        .replies_bytes = HOST_REPLIES_BYTES_MIN,
+        .replies_bytes = RUNNER_REPLIES_BYTES_MIN,
         .queries_bytes = 65536,
         .batch_bytes_max = 16384,
         .sessions = {.window = 8, .sessions_max = 16, .replies_bytes = 1 << 16, .expiry_ns = 100000},
@@ -79,21 +79,21 @@ static pthread_t start(void)
         .wake_machine = wake_machine,
         .log = log_line,
     };
-    ck_assert_int_eq(host_open(&options, &host), 0);
+    ck_assert_int_eq(runner_open(&options, &runner), 0);
     pthread_t machine;
     atomic_store(&ending, false);
     ck_assert_int_eq(pthread_create(&machine, NULL, run_machine, NULL), 0);
     return machine;
 }
 
-static struct host_status status(void)
+static struct runner_status status(void)
 {
-    struct host_status now;
-    host_status_read(host, &now);
+    struct runner_status now;
+    runner_status_read(runner, &now);
     return now;
 }
 
-static struct host_status await(raft_index index)
+static struct runner_status await(raft_index index)
 {
     while (status().hash_index < index) {
         lk_assert(status().error == 0);
@@ -107,7 +107,7 @@ static void end(pthread_t machine)
     atomic_store(&ending, true);
     sem_post(&machine_bell);
     pthread_join(machine, NULL);
-    host_close(host);
+    runner_close(runner);
     store_close(&store);
 }
 
@@ -160,10 +160,10 @@ START_TEST(a_machine_that_the_ring_laps_and_one_that_restarts_come_to_the_same_h
         store_run_log(&store, 20000000);
         /* Late on purpose: what the machine is told of lies in LMDB alone (surely after the first half, which is larger
          * than the ring), or in both, or not yet there. */
-        if (written > blocks / 2 && random_below(&random, 3) == 0) host_commit(host, ring_last(store.ring).index);
+        if (written > blocks / 2 && random_below(&random, 3) == 0) runner_commit(runner, ring_last(store.ring).index);
     }
-    host_commit(host, blocks);
-    struct host_status before = await(blocks);
+    runner_commit(runner, blocks);
+    struct runner_status before = await(blocks);
     ck_assert_uint_eq(before.applied_index, blocks);
     ck_assert_uint_gt(before.log_reads, 0);
     ck_assert_uint_lt(before.log_reads, blocks); /* the others came from the ring */
@@ -171,8 +171,8 @@ START_TEST(a_machine_that_the_ring_laps_and_one_that_restarts_come_to_the_same_h
 
     machine = start();
     ck_assert_uint_eq(store.recovered.last.index, blocks);
-    host_commit(host, blocks);
-    struct host_status behind = await(blocks);
+    runner_commit(runner, blocks);
+    struct runner_status behind = await(blocks);
     ck_assert_uint_eq(behind.hash_index, before.hash_index);
     ck_assert_uint_eq(behind.state_hash.low, before.state_hash.low);
     ck_assert_uint_eq(behind.state_hash.high, before.state_hash.high);
@@ -192,5 +192,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("host storage", add);
+    return unit_main("runner storage", add);
 }

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* host.h - runs a machine: applies the committed commands, answers queries, takes and restores snapshots. In this
- * folder, a "host" is this struct and never a computer.
- * Two threads use a host. The loop reports the commit index, adds queries and collects answers. The machine's thread
- * calls host_work(), which applies at most one batch, answers some queries, and returns without waiting.
+/* runner.h - runs a machine: applies the committed commands, answers queries, takes and restores snapshots. In this
+ * folder, a "runner" is this struct and never a computer.
+ * Two threads use a runner. The loop reports the commit index, adds queries and collects answers. The machine's thread
+ * calls runner_work(), which applies at most one batch, answers some queries, and returns without waiting.
  * Rules, worded in README.md: M1 applied-once; M2 never-skip; M4 bounded-mailbox; M6 comparable-hashes. */
-#ifndef LOCKSTEP_STATEMACHINE_HOST_H
-#define LOCKSTEP_STATEMACHINE_HOST_H
+#ifndef LOCKSTEP_STATEMACHINE_RUNNER_H
+#define LOCKSTEP_STATEMACHINE_RUNNER_H
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -17,25 +17,26 @@
 #include "storage/configuration.h"
 #include "storage/log.h"
 
-struct host;
+struct runner;
 
 /* Room for two of the longest answers, so that one always fits, even if the queue's end must stay unused. */
-enum { HOST_REPLIES_BYTES_MIN = 4 * LOCKSTEP_REPLY_BYTES_MAX };
+enum { RUNNER_REPLIES_BYTES_MIN = 4 * LOCKSTEP_REPLY_BYTES_MAX };
 
 /* The body of the last configuration block that was applied. */
-struct host_configuration {
+struct runner_configuration {
     raft_index index; /* 0 = none was applied: the configuration of the birth record is in force */
     uint32_t count;
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
 };
 
-struct host_options {
-    const struct plugin *plugin; /* must stay valid until host_close() */
+struct runner_options {
+    const struct plugin *plugin; /* must stay valid until runner_close() */
     struct storage *storage; /* the log: blocks come from its ring, or from the stored log if they have left the ring */
     raft_index start_index;  /* the first block to apply: the first that the log still has */
-    uint64_t replies_bytes;  /* size of the answer queue; a power of two, at least HOST_REPLIES_BYTES_MIN */
+    uint64_t replies_bytes;  /* size of the answer queue; a power of two, at least RUNNER_REPLIES_BYTES_MIN */
     uint64_t queries_bytes;  /* size of the query queue; a power of two. A query may use at most half of it */
-    uint32_t batch_bytes_max; /* how many bytes of blocks one host_work() may apply; a single block is always allowed */
+    uint32_t
+        batch_bytes_max; /* how many bytes of blocks one runner_work() may apply; a single block is always allowed */
     struct session_limits sessions; /* the same on every node of the cluster */
     uint64_t cluster_id;            /* the cluster id in the birth record */
     uint64_t snapshot_after_bytes;  /* take a snapshot after so many bytes of blocks (N1); 0 = take no snapshots */
@@ -55,100 +56,100 @@ struct host_options {
     void *context;
 };
 
-/* Make the host and its machine. Allocates all memory that the host will need. Call this before the
+/* Make the runner and its machine. Allocates all memory that the runner will need. Call this before the
  * machine's thread starts.
  * Errors  ENOMEM; EINVAL: a size is out of range, or the machine's open failed; with `restore`, also those
- *         of host_state_read() */
-int host_open(const struct host_options *options, struct host **ret);
-void host_close(struct host *host); /* call this after the machine's thread has ended; takes NULL */
+ *         of runner_state_read() */
+int runner_open(const struct runner_options *options, struct runner **ret);
+void runner_close(struct runner *runner); /* call this after the machine's thread has ended; takes NULL */
 
 /* --- for the loop --- */
 
 /* The blocks up to `commit` are committed: apply them. */
-void host_commit(struct host *host, raft_index commit);
+void runner_commit(struct runner *runner, raft_index commit);
 /* Produce answers for the commands from this position on, because this node appended them; UINT64_MAX = for none. Call
  * this before the first such command is committed. Replies to earlier commands only enter the reply hash. */
-void host_answer_from(struct host *host, log_position first);
+void runner_answer_from(struct runner *runner, log_position first);
 /* Run a query as soon as min_index has been applied. min_index must be committed. Queries run in the order of these
  * calls. The bytes are copied.
  * Errors  EFULL: retry later; ETOOBIG: longer than half of the queue. */
-int host_query(struct host *host, uint64_t tag, uint64_t entity, raft_index min_index, const uint8_t *query,
-               uint32_t bytes);
-/* Ask whether a session's command was applied, and for its answer. Otherwise like host_query(). */
-int host_outcome(struct host *host, uint64_t tag, uint64_t session, uint64_t seq, raft_index min_index);
+int runner_query(struct runner *runner, uint64_t tag, uint64_t entity, raft_index min_index, const uint8_t *query,
+                 uint32_t bytes);
+/* Ask whether a session's command was applied, and for its answer. Otherwise like runner_query(). */
+int runner_outcome(struct runner *runner, uint64_t tag, uint64_t session, uint64_t seq, raft_index min_index);
 
-enum host_answer_type { HOST_ANSWER_APPLIED = 1, HOST_ANSWER_QUERY = 2, HOST_ANSWER_OUTCOME = 3 };
+enum runner_answer_type { RUNNER_ANSWER_APPLIED = 1, RUNNER_ANSWER_QUERY = 2, RUNNER_ANSWER_OUTCOME = 3 };
 
-struct host_answer {
+struct runner_answer {
     uint8_t type;
     /* Of a command: 0; ENOTFOUND, EWINDOW, EREPLIED or EINVAL from sessions_judge(); EFULL: too many sessions. Of a
      * query: EINVAL: the machine has no queries, or this query failed; EUNAVAILABLE: the machine stopped or was parked
      * before min_index. Of an outcome: the errors of a query and of sessions_find(). */
     int error;
     int32_t code;     /* 0 = OK, otherwise the machine's REJECT code */
-    uint64_t tag;     /* the tag that was given to host_query() or host_outcome() */
+    uint64_t tag;     /* the tag that was given to runner_query() or runner_outcome() */
     raft_index index; /* the command's block. For a query or outcome: the last block that was applied before it ran */
     log_position position; /* the command's position */
     /* Where the applied command is in the log. If a client sent a command twice, this is the first copy. For an
      * outcome: 0 = the command was not applied. */
     raft_index first_index;
     log_position first_position;
-    const uint8_t *reply; /* valid until the next call of host_answer_next() */
+    const uint8_t *reply; /* valid until the next call of runner_answer_next() */
     uint32_t reply_bytes;
 };
 /* Get the next answer, in the order in which commands and queries ran. false = there is none now. */
-bool host_answer_next(struct host *host, struct host_answer *ret);
+bool runner_answer_next(struct runner *runner, struct runner_answer *ret);
 
 /* --- for the machine's thread --- */
 
 /* Do a limited amount of work: apply blocks and answer queries. Returns true if there is more to do at once. */
-bool host_work(struct host *host);
+bool runner_work(struct runner *runner);
 
 /* --- snapshots ---
  * To take a snapshot, the machine's thread freezes the state at the end of a block. Another thread writes the frozen
  * state, while the machine continues to apply commands. Then the machine's thread releases the frozen state.
- * To install a snapshot from a leader, host_state_read() reads it into a second machine, while the first still answers
+ * To install a snapshot from a leader, runner_state_read() reads it into a second machine, while the first still answers
  * queries. Then the machine's thread replaces the first machine by the second in a single step. */
 
 /* Set whether snapshots may be taken now. Loop. */
-void host_snapshot_allow(struct host *host, bool allow);
-/* Take a snapshot at the end of the current block, even if none is due or allowed. Returns false if this host takes
+void runner_snapshot_allow(struct runner *runner, bool allow);
+/* Take a snapshot at the end of the current block, even if none is due or allowed. Returns false if this runner takes
  * no snapshots. Loop. */
-bool host_snapshot_want(struct host *host);
+bool runner_snapshot_want(struct runner *runner);
 /* How many bytes of blocks must follow the newest snapshot before the next is due. Any thread. */
-uint64_t host_snapshot_interval(const struct host *host);
+uint64_t runner_snapshot_interval(const struct runner *runner);
 /* Whether a frozen state is ready to be written; *ret is the last block that it contains. Snapshot writer. */
-bool host_snapshot_ready(struct host *host, struct block_base *ret);
+bool runner_snapshot_ready(struct runner *runner, struct block_base *ret);
 /* Write the frozen state. Equal states give equal bytes. Returns the error of `writer`, or a negative error of the
  * machine. Snapshot writer. */
-int host_snapshot_write(struct host *host, struct lockstep_writer *writer);
+int runner_snapshot_write(struct runner *runner, struct lockstep_writer *writer);
 /* The frozen state is no longer needed, whether it was written or not. Snapshot writer. */
-void host_snapshot_done(struct host *host);
+void runner_snapshot_done(struct runner *runner);
 
-struct host_state;
+struct runner_state;
 /* Read a snapshot into a new machine, and check its hashes. Any thread; allocates.
  * Errors  ECORRUPT: not a snapshot, damaged, or refused by the machine; EFOREIGN: of another machine, or of a cluster
  *         with other session limits; EVERSION; EINVAL: the machine has no restore; ENOMEM; any error of `reader`. */
-int host_state_read(struct host *host, struct lockstep_reader *reader, struct host_state **ret, char *why,
-                    size_t why_room);
-void host_state_free(struct host *host, struct host_state *state); /* takes NULL */
-struct block_base host_state_base(const struct host_state *state);
-const struct host_configuration *host_state_configuration(const struct host_state *state);
+int runner_state_read(struct runner *runner, struct lockstep_reader *reader, struct runner_state **ret, char *why,
+                      size_t why_room);
+void runner_state_free(struct runner *runner, struct runner_state *state); /* takes NULL */
+struct block_base runner_state_base(const struct runner_state *state);
+const struct runner_configuration *runner_state_configuration(const struct runner_state *state);
 
-/* Stop applying blocks; queries are still answered. When host_halted() returns true, the state may
+/* Stop applying blocks; queries are still answered. When runner_halted() returns true, the state may
  * be replaced. Loop. */
-void host_halt(struct host *host);
-bool host_halted(const struct host *host);
-/* Whether blocks are applied: host_halt() was not called, or host_replace() has finished. The loop is woken
+void runner_halt(struct runner *runner);
+bool runner_halted(const struct runner *runner);
+/* Whether blocks are applied: runner_halt() was not called, or runner_replace() has finished. The loop is woken
  * when that changes. */
-bool host_goes_on(const struct host *host);
-/* Replace the machine and its sessions by this newer state, and continue with the block after it. The host takes
+bool runner_goes_on(const struct runner *runner);
+/* Replace the machine and its sessions by this newer state, and continue with the block after it. The runner takes
  * ownership of `state`. Loop. */
-void host_replace(struct host *host, struct host_state *state);
+void runner_replace(struct runner *runner, struct runner_state *state);
 
 /* --- for any thread --- */
 
-struct host_status {
+struct runner_status {
     raft_index applied_index;
     log_position applied_position;
     raft_index hash_index; /* the index at which both hashes were taken (H3) */
@@ -168,8 +169,8 @@ struct host_status {
     /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
     uint64_t session_due_ns;
 };
-void host_status_read(const struct host *host, struct host_status *ret);
-raft_index host_applied_index(const struct host *host);
-uint64_t host_session_due_ns(const struct host *host); /* the same value as in the status */
+void runner_status_read(const struct runner *runner, struct runner_status *ret);
+raft_index runner_applied_index(const struct runner *runner);
+uint64_t runner_session_due_ns(const struct runner *runner); /* the same value as in the status */
 
 #endif
