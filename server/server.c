@@ -217,7 +217,7 @@ static int owner_check(const char *directory, char *why, size_t why_room)
     return 0;
 }
 
-static int machine_open(struct server *server, char *why, size_t why_room)
+static int server_plugin_load(struct server *server, char *why, size_t why_room)
 {
     const struct server_options *o = &server->options;
     const char *data = o->node.data_directory;
@@ -254,7 +254,7 @@ static int client_port_open(struct server *server, char *why, size_t why_room)
     return front_open(&options, &server->front, why, why_room);
 }
 
-static int node_start(struct server *server, char *why, size_t why_room)
+static int server_node_start(struct server *server, char *why, size_t why_room)
 {
     struct node_options *o = &server->options.node;
     o->plugin = &server->plugin;
@@ -326,7 +326,7 @@ static int parts_open(struct server *server, char *why, size_t why_room)
     int rc = loop_open(server->log, &server->loop);
     if (rc != 0) (void)snprintf(why, why_room, "event loop: %s", lockstep_error_text(rc));
     if (rc == 0) rc = client_port_open(server, why, why_room);
-    if (rc == 0) rc = node_start(server, why, why_room);
+    if (rc == 0) rc = server_node_start(server, why, why_room);
     if (rc == 0) rc = peer_port_open(server, why, why_room);
     if (rc != 0) return rc;
     node_attach(server->node, server->transport);
@@ -427,7 +427,7 @@ int server_run(const struct server_options *options)
             "LimitNOFILE= of "
             "systemd) or lower limits.connections",
             server->options.connections_max, options->connections_max);
-    rc = machine_open(server, why, sizeof why);
+    rc = server_plugin_load(server, why, sizeof why);
     if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM)
         return failed_to_start(server, SERVER_EXIT_FAILED, why);
     if (rc != 0) return failed_to_start(server, SERVER_EXIT_USAGE, why); /* a wrong configuration or machine */

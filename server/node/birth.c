@@ -27,11 +27,37 @@
  *             count.
  *   COMPLETE  the complete record, to a member or to a node that was admitted
  *   REFUSED   a cluster exists, and the asking id is not admitted; state: enum birth_refusal */
+#include "server/node/birth.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/configurations.h"
+#include "server/node/limits.h"
+#include "server/node/peers.h"
+#include "server/node/repair.h"
+#include "server/node/start.h"
+
+#define NODE_BIRTH_RETRY_NS  (50 * NODE_MS)
+#define NODE_BIRTH_LISTEN_NS (2000 * NODE_MS) /* a member dials each peer once a second: transport/tcp.c */
+
+struct node_birth {
+    uint64_t retry_ns;
+    unsigned listen_rounds; /* for so many more periods of NODE_BIRTH_RETRY_NS this node only listens */
+    /* A member of an existing cluster has contacted this node. identity.has_heard is the durable copy. */
+    bool heard;
+    /* What must happen before this node belongs to a cluster; "" = this node has a cluster. */
+    char waits[NODE_WHY_BYTES_MAX];
+    /* Not 0: node_restarts_begin() gave this node a new member id, and the directory still holds the old member's
+     * log. This is the id of the cluster of that log. */
+    uint64_t old_cluster_id;
+    struct {
+        bool answered; /* the peer belongs to no cluster and has heard of none */
+        raft_member id;
+        bool stored; /* the peer has stored our pending birth record durably */
+    } peers[RAFT_MEMBERS_MAX];
+};
 
 enum { LISTEN_ROUNDS = NODE_BIRTH_LISTEN_NS / NODE_BIRTH_RETRY_NS };
 enum birth_refusal {
@@ -89,13 +115,13 @@ static void birth_refuse(struct node *node, unsigned peer, enum birth_refusal wh
 __attribute__((format(printf, 3, 4))) static void birth_waits(struct node *node, enum node_log_level level,
                                                               const char *format, ...)
 {
-    char waits[sizeof node->birth.waits];
+    char waits[sizeof node->birth->waits];
     va_list args;
     va_start(args, format);
     vsnprintf(waits, sizeof waits, format, args);
     va_end(args);
-    if (strcmp(waits, node->birth.waits) == 0) return;
-    memcpy(node->birth.waits, waits, sizeof waits);
+    if (strcmp(waits, node->birth->waits) == 0) return;
+    memcpy(node->birth->waits, waits, sizeof waits);
     node->changed = true;
     node_log(node, level, "%s", waits);
 }
@@ -113,13 +139,13 @@ static void birth_exists(struct node *node, enum node_log_level level, const cha
         who, o->cluster, self->name, self->client, self->peer);
 }
 
-void node_birth_open(struct node *node)
+void node_birth_begin(struct node *node)
 {
     const struct node_options *o = &node->options;
     const struct node_member_options *self = &o->members[o->self];
-    node->birth.listen_rounds = LISTEN_ROUNDS;
-    node->birth.heard = node->identity.has_heard;
-    if (node->birth.heard)
+    node->birth->listen_rounds = LISTEN_ROUNDS;
+    node->birth->heard = node->identity.has_heard;
+    if (node->birth->heard)
         birth_exists(node, NODE_LOG_WARN, "a member");
     else if (node->listed_count > 1)
         birth_waits(
@@ -143,7 +169,8 @@ void node_birth_open(struct node *node)
 /* Whether this node may found a cluster or take part in founding one. */
 static bool may_found(const struct node *node)
 {
-    return !node->birth.heard && node->birth.listen_rounds == 0 && (node->listed_count > 1 || node->options.bootstrap);
+    return !node->birth->heard && node->birth->listen_rounds == 0 &&
+           (node->listed_count > 1 || node->options.bootstrap);
 }
 
 static bool same_record(const struct birth_record *a, const struct birth_record *b)
@@ -158,15 +185,15 @@ static bool names_id(const struct birth_record *record, raft_member id)
     return configuration_find(&record->configuration, id) != NULL;
 }
 
-static int store(struct node *node, enum identity_state state, const struct birth_record *record,
-                 const struct storage_configuration *joined)
+static int birth_store(struct node *node, enum identity_state state, const struct birth_record *record,
+                       const struct storage_configuration *joined)
 {
     struct identity next = node->identity;
     next.state = state;
     next.birth = *record;
     if (joined != NULL) next.joined = *joined;
     /* This write ends the old member, so its files may be deleted now. */
-    next.has_old_files = node->birth.old_cluster_id != 0;
+    next.has_old_files = node->birth->old_cluster_id != 0;
     if (state == IDENTITY_COMPLETE) next.has_heard = false;
     int rc = next.has_old_files ? identity_renew(node->directory, &next) : identity_store(node->directory, &next);
     if (rc == 0)
@@ -182,10 +209,10 @@ static int store(struct node *node, enum identity_state state, const struct birt
 
 /* A member of an existing cluster has contacted this node. From now on this directory never founds a cluster, even
  * after a restart. If the disk is full, this is stored at the next contact. */
-static void hear(struct node *node)
+static void birth_hear(struct node *node)
 {
-    node->birth.heard = true;
-    if (node->identity.has_heard || node->birth.old_cluster_id != 0)
+    node->birth->heard = true;
+    if (node->identity.has_heard || node->birth->old_cluster_id != 0)
         return; /* the directory may still belong to the old member */
     struct identity next = node->identity;
     next.has_heard = true;
@@ -201,9 +228,9 @@ static void become_complete(struct node *node, const struct birth_record *record
                             const struct storage_configuration *joined)
 {
     char why[NODE_WHY_BYTES_MAX];
-    if (store(node, IDENTITY_COMPLETE, record, joined) != 0) return;
-    node->birth.waits[0] = 0;
-    node->birth.old_cluster_id = 0;
+    if (birth_store(node, IDENTITY_COMPLETE, record, joined) != 0) return;
+    node->birth->waits[0] = 0;
+    node->birth->old_cluster_id = 0;
     const struct configuration *members = joined != NULL ? &joined->configuration : &record->configuration;
     node_log(node, NODE_LOG_INFO, "birth record complete: cluster=%s id=%016llx members=%u", record->cluster,
              (unsigned long long)members->cluster_id, members->member_count);
@@ -224,8 +251,8 @@ static int record_make(struct node *node)
     const struct node_options *o = &node->options;
     uint64_t ring_bytes = o->ring_bytes; /* R10: the smallest ring counts */
     for (unsigned i = 0; i < node->listed_count; i++)
-        if (i != o->self && node->members.slots[i].ring_bytes < ring_bytes)
-            ring_bytes = node->members.slots[i].ring_bytes;
+        if (i != o->self && node_peer_at(node, i)->ring_bytes < ring_bytes)
+            ring_bytes = node_peer_at(node, i)->ring_bytes;
     struct birth_record record = {
         .cluster_id = node->env.random(node->env.context),
         .time_ns = node->env.wall_ns(node->env.context),
@@ -243,7 +270,7 @@ static int record_make(struct node *node)
     snprintf(record.machine, sizeof record.machine, "%s", o->plugin->name);
     for (unsigned i = 0; i < node->listed_count; i++) {
         struct configuration_member *member = &record.configuration.members[i];
-        member->id = i == o->self ? node->identity.member_id : node->birth.peers[i].id;
+        member->id = i == o->self ? node->identity.member_id : node->birth->peers[i].id;
         member->role = CONFIGURATION_VOTER;
         snprintf(member->name, sizeof member->name, "%s", o->members[i].name);
         snprintf(member->client, sizeof member->client, "%s", o->members[i].client);
@@ -255,8 +282,8 @@ static int record_make(struct node *node)
         again.time_ns = node->identity.birth.time_ns;
         if (same_record(&again, &node->identity.birth)) return 0;
     }
-    for (unsigned i = 0; i < node->listed_count; i++) node->birth.peers[i].stored = false;
-    return store(node, IDENTITY_PENDING, &record, NULL);
+    for (unsigned i = 0; i < node->listed_count; i++) node->birth->peers[i].stored = false;
+    return birth_store(node, IDENTITY_PENDING, &record, NULL);
 }
 
 /* The first node of the configuration file takes the next step, if all listed nodes have answered. */
@@ -265,11 +292,11 @@ static void birth_lead(struct node *node)
     const struct node_options *o = &node->options;
     if (!may_found(node)) return;
     for (unsigned i = 0; i < node->listed_count; i++)
-        if (i != o->self && (!node->birth.peers[i].answered || node->members.slots[i].ring_bytes == 0)) return;
+        if (i != o->self && (!node->birth->peers[i].answered || node_peer_at(node, i)->ring_bytes == 0)) return;
     if (record_make(node) != 0) return;
     bool all = true;
     for (unsigned i = 0; i < node->listed_count; i++) {
-        if (i == o->self || node->birth.peers[i].stored) continue;
+        if (i == o->self || node->birth->peers[i].stored) continue;
         all = false;
         birth_send(node, i, BIRTH_STORE, &node->identity.birth);
     }
@@ -283,10 +310,10 @@ static void birth_lead(struct node *node)
 
 void node_birth_turn(struct node *node)
 {
-    if (node->failed != 0 || node->now_ns < node->birth.retry_ns) return;
-    node->birth.retry_ns = node->now_ns + NODE_BIRTH_RETRY_NS;
+    if (node->failed != 0 || node->now_ns < node->birth->retry_ns) return;
+    node->birth->retry_ns = node->now_ns + NODE_BIRTH_RETRY_NS;
     /* Turns are counted, not time: while the process is stopped, it hears no other node. */
-    if (node->birth.listen_rounds > 0) node->birth.listen_rounds--;
+    if (node->birth->listen_rounds > 0) node->birth->listen_rounds--;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         if (i != node->options.self && node->options.members[i].name[0] != 0) birth_send(node, i, BIRTH_ASK, NULL);
     if (node->options.self == 0) birth_lead(node);
@@ -328,7 +355,7 @@ static bool is_wiped(const struct node *node, const struct transport_message *me
  * that has a record is no longer fresh (R11). */
 static void answer_complete(struct node *node, const struct transport_message *message)
 {
-    const struct storage_configuration *committed = &node->members.configurations[0];
+    const struct storage_configuration *committed = node_configuration_committed(node);
     struct birth_message head = {.kind = BIRTH_COMPLETE, .state = IDENTITY_COMPLETE};
     bool is_first_life = node_cluster_id(node) == node->identity.birth.configuration.cluster_id;
     if (is_first_life && names_id(&node->identity.birth, message->member_id)) {
@@ -348,8 +375,8 @@ void node_birth_hello(struct node *node, const struct transport_hello *hello)
     if (strcmp(hello->cluster, node->options.cluster) != 0) return;
     /* A member of the cluster that is being founded. Its record is complete already. */
     if (identity->state == IDENTITY_PENDING && hello->cluster_id == identity->birth.cluster_id) return;
-    bool again = node->birth.heard;
-    hear(node);
+    bool again = node->birth->heard;
+    birth_hear(node);
     if (again) return;
     birth_exists(node, NODE_LOG_DEBUG, hello->name); /* this node asks that member next, and logs the answer */
 }
@@ -358,15 +385,15 @@ void node_birth_refused(struct node *node, bool wiped)
 {
     const struct node_options *o = &node->options;
     const struct node_member_options *self = &o->members[o->self];
-    hear(node);
+    birth_hear(node);
     if (wiped && o->level == DURABILITY_LEVEL_MEMORY)
         birth_waits(
             node, NODE_LOG_WARN,
             "%s, so %s is no voter: the leader of cluster \"%s\" replaces it by itself while a majority of the voters "
             "runs; without a majority: lockstep recover on the node that has the most",
-            node->birth.old_cluster_id != 0 ? "the host went down" : "the data directory is new", self->name,
+            node->birth->old_cluster_id != 0 ? "the host went down" : "the data directory is new", self->name,
             o->cluster);
-    else if (node->birth.old_cluster_id != 0)
+    else if (node->birth->old_cluster_id != 0)
         birth_waits(
             node, NODE_LOG_WARN,
             "%s is no member of cluster \"%s\" any more: it was removed, or the cluster began again without it; "
@@ -388,6 +415,7 @@ void node_birth_message(struct node *node, const struct transport_message *messa
     struct birth_message head;
     struct birth_record record;
     struct storage_configuration joined = {0};
+    if (node_repair_runs(node)) return;
     if (birth_read(message, &head, &record, &joined) != 0) goto refuse;
     bool has_record = head.record_bytes != 0;
     bool complete = node->identity.state == IDENTITY_COMPLETE;
@@ -396,16 +424,17 @@ void node_birth_message(struct node *node, const struct transport_message *messa
     case BIRTH_ASK:
         if (complete)
             answer_complete(node, message);
-        else if (node->birth.heard)
+        else if (node->birth->heard)
             birth_refuse(node, message->peer, REFUSED_HEARSAY);
         else if (may_found(node))
             birth_send(node, message->peer, BIRTH_STATE, NULL);
         return; /* otherwise this node still listens, and the peer asks again */
     case BIRTH_STATE:
         if (complete || !first_listed) return;
-        if (node->birth.peers[message->peer].id != message->member_id) node->birth.peers[message->peer].stored = false;
-        node->birth.peers[message->peer].answered = true;
-        node->birth.peers[message->peer].id = message->member_id;
+        if (node->birth->peers[message->peer].id != message->member_id)
+            node->birth->peers[message->peer].stored = false;
+        node->birth->peers[message->peer].answered = true;
+        node->birth->peers[message->peer].id = message->member_id;
         return;
     case BIRTH_STORE:
         if (!has_record) goto refuse;
@@ -416,21 +445,21 @@ void node_birth_message(struct node *node, const struct transport_message *messa
             strcmp(record.machine, node->options.plugin->name) != 0)
             return; /* such a hello is refused with an explanation */
         bool stored = node->identity.state == IDENTITY_PENDING && same_record(&node->identity.birth, &record);
-        if (!stored && store(node, IDENTITY_PENDING, &record, NULL) != 0) return;
+        if (!stored && birth_store(node, IDENTITY_PENDING, &record, NULL) != 0) return;
         birth_send(node, message->peer, BIRTH_STORED, &record);
         return;
     case BIRTH_STORED:
         if (!has_record) goto refuse;
         if (complete || !first_listed || node->identity.state != IDENTITY_PENDING) return;
         if (same_record(&record, &node->identity.birth)) {
-            node->birth.peers[message->peer].stored = true;
+            node->birth->peers[message->peer].stored = true;
             birth_lead(node);
         }
         return;
     case BIRTH_COMPLETE:
         if (!has_record) goto refuse;
         if (complete || strcmp(record.cluster, node->options.cluster) != 0) return;
-        if (node->birth.old_cluster_id != 0 && node->birth.old_cluster_id != record.cluster_id) return;
+        if (node->birth->old_cluster_id != 0 && node->birth->old_cluster_id != record.cluster_id) return;
         if (names_id(&record, node->identity.member_id))
             become_complete(node, &record, NULL);
         else if (joined.index != 0 && configuration_find(&joined.configuration, node->identity.member_id) != NULL)
@@ -438,14 +467,49 @@ void node_birth_message(struct node *node, const struct transport_message *messa
         return;
     case BIRTH_REFUSED:
         if (complete) return;
-        node->birth.peers[message->peer].answered = false;
+        node->birth->peers[message->peer].answered = false;
         if (head.state != REFUSED_HEARSAY)
             node_birth_refused(node, head.state == REFUSED_WIPED);
-        else if (!node->birth.heard) /* that node may be wrong, so this one goes on asking */
+        else if (!node->birth->heard) /* that node may be wrong, so this one goes on asking */
             birth_exists(node, NODE_LOG_WARN, "another listed node");
         return;
     default: break;
     }
 refuse:
-    node->frames_refused++;
+    node->counters.frames_refused++;
 }
+
+void node_birth_again(struct node *node, const struct identity *identity)
+{
+    node->birth->old_cluster_id = node->identity.birth.cluster_id;
+    node->identity = *identity;
+    node_birth_refused(node, true);
+}
+
+bool node_birth_is_again(const struct node *node)
+{
+    return node->birth->old_cluster_id != 0;
+}
+
+static uint64_t birth_deadline_ns(const struct node *node)
+{
+    return node_is_alive(node) || node_repair_runs(node) ? UINT64_MAX : node->birth->retry_ns;
+}
+
+static void birth_status(const struct node *node, struct node_status *ret)
+{
+    if (!node_is_alive(node)) ret->not_ready = node->birth->waits;
+    if (node->birth->waits[0] != 0) node_warn(ret, "%s", node->birth->waits);
+}
+
+static int birth_open(struct node *node)
+{
+    node->birth = node_alloc(node, sizeof *node->birth);
+    return node->birth != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_birth_part = {
+    .open = birth_open,
+    .deadline_ns = birth_deadline_ns,
+    .status = birth_status,
+};

@@ -16,6 +16,8 @@
  *   - A silent voter is removed only by force, and never if this leader hears too few of the remaining voters.
  *   - A member that answers at its peer address is moved only to the address in its own configuration file: a typing error
  *     would cut the member off. A member that does not answer has no connection to lose, and may be moved again. */
+#include "server/node/change.h"
+
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -23,16 +25,41 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/core.h"
+#include "server/node/configurations.h"
+#include "server/node/peers.h"
+#include "server/node/proposals.h"
+
+#define NODE_CHANGE_DIAL_NS    (5000 * NODE_MS)
+#define NODE_CHANGE_LOOK_NS    (20 * NODE_MS)
+#define NODE_RESTARTS_AGAIN_NS (1000 * NODE_MS) /* pause before the next attempt */
 
 enum change_step { CHANGE_NONE, CHANGE_DIAL, CHANGE_LEARN, CHANGE_CATCH_UP, CHANGE_VOTE, CHANGE_MOVE };
+
+/* The change of members that this leader carries out. */
+struct node_change {
+    bool begins; /* the change was requested after the last turn, and begins in the next one */
+    bool is_own; /* restarts.c requested the change, so no caller waits for the result */
+    enum change_step step;
+    struct node_change_request request;
+    uint64_t tag;
+    /* Another call asks for the same change: the first caller gets an error, the new one the result. */
+    bool superseded;
+    uint64_t superseded_tag;
+    raft_member id, old_id; /* the member that is added or changed, and the member that is removed; 0 = none */
+    bool votes;             /* member `id` becomes a voter; decided in the step VOTE */
+    unsigned peer;          /* the number of the JOINING peer; RAFT_MEMBERS_MAX = none */
+    uint64_t dial_deadline_ns, hear_deadline_ns, deadline_ns;
+    uint64_t own_again_ns;  /* restarts.c may not begin another change before then */
+    raft_index waits_index; /* index of the configuration that the current step appended; 0 = none yet */
+    char progress[NODE_WHY_BYTES_MAX];
+};
 
 /* --- proposing ----------------------------------------------------------------------------------------------- */
 
 /* Build the configuration to append. Ids and roles come from the core's plan; names and addresses come from `target`,
  * and for members that leave, from `now`. */
-static void dress(const struct raft_configuration *plan, const struct configuration *target,
-                  const struct configuration *now, struct configuration *ret)
+static void change_configuration_make(const struct raft_configuration *plan, const struct configuration *target,
+                                      const struct configuration *now, struct configuration *ret)
 {
     *ret = *target;
     ret->member_count = plan->count;
@@ -45,7 +72,8 @@ static void dress(const struct raft_configuration *plan, const struct configurat
     }
 }
 
-void node_members_lead_turn(struct node *node)
+/* End a joint configuration once it is committed, whichever leader began it. */
+static void joint_turn(struct node *node)
 {
     const struct storage_configuration *newest = node_configuration(node);
     struct raft_configuration joint, plan;
@@ -54,24 +82,24 @@ void node_members_lead_turn(struct node *node)
     if (newest->index > raft_commit_index(node->raft) || !configuration_is_joint(&newest->configuration)) return;
     node_configuration_core(&newest->configuration, &joint);
     raft_configuration_leave(&joint, &plan);
-    dress(&plan, &newest->configuration, &newest->configuration, &next);
+    change_configuration_make(&plan, &newest->configuration, &newest->configuration, &next);
     /* no room: the next turn tries again */
     if (node_proposals_clear(node) == 0) (void)node_propose_configuration(node, &next);
 }
 
 /* --- the change that runs ------------------------------------------------------------------------------------ */
 
-static void end(struct node *node, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
+static void change_end(struct node *node, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
-static void end(struct node *node, int error, const char *format, ...)
+static void change_end(struct node *node, int error, const char *format, ...)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     struct node_change_result result = {.error = error, .id = c->id, .index = node_configuration(node)->index};
     va_list args;
     va_start(args, format);
     vsnprintf(result.why, sizeof result.why, format, args);
     va_end(args);
-    node_slot_release(node, c->peer);
+    node_peer_release(node, c->peer);
     c->step = CHANGE_NONE;
     c->progress[0] = 0;
     node->changed = true;
@@ -83,34 +111,34 @@ static void end(struct node *node, int error, const char *format, ...)
     c->is_own = false;
 }
 
-static void progress(struct node *node, const char *format, ...) __attribute__((format(printf, 2, 3)));
+static void change_progress(struct node *node, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-static void progress(struct node *node, const char *format, ...)
+static void change_progress(struct node *node, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
-    vsnprintf(node->change.progress, sizeof node->change.progress, format, args);
+    vsnprintf(node->change->progress, sizeof node->change->progress, format, args);
     va_end(args);
 }
 
-static void step_to(struct node *node, enum change_step step)
+static void change_step_to(struct node *node, enum change_step step)
 {
-    node->change.step = (uint8_t)step;
-    node->change.waits_index = 0;
+    node->change->step = step;
+    node->change->waits_index = 0;
 }
 
 /* The member's name for messages; the name in the request if the configuration lacks the member. */
 static const char *name_of(const struct node *node, raft_member id)
 {
     const struct configuration_member *m = configuration_find(&node_configuration(node)->configuration, id);
-    return m != NULL ? m->name : node->change.request.name;
+    return m != NULL ? m->name : node->change->request.name;
 }
 
 /* Ask the core whether `target` may come next, and append the core's plan. True: appended; waits_index is the index of
  * its block. */
 static bool change_propose(struct node *node, const struct configuration *target)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     struct raft_configuration wanted, plan;
     raft_member about;
     const struct configuration *now = &node_configuration(node)->configuration;
@@ -127,29 +155,29 @@ static bool change_propose(struct node *node, const struct configuration *target
     switch (may) {
     case RAFT_CHANGE_MAY: {
         struct configuration next;
-        dress(&plan, target, now, &next);
+        change_configuration_make(&plan, target, now, &next);
         if (node_propose_configuration(node, &next) != 0) return false;
         c->waits_index = node_configuration(node)->index;
         return true;
     }
-    case RAFT_CHANGE_NOT_LEADER: return false; /* node_change_turn() ends the change */
-    case RAFT_CHANGE_NOT_YET: progress(node, "this leader is not ready yet"); return false;
-    case RAFT_CHANGE_RUNS: progress(node, "another change is being finished"); return false;
-    case RAFT_CHANGE_SAME: end(node, 0, "it is so already"); return false;
+    case RAFT_CHANGE_NOT_LEADER: return false; /* change_turn() ends the change */
+    case RAFT_CHANGE_NOT_YET: change_progress(node, "this leader is not ready yet"); return false;
+    case RAFT_CHANGE_RUNS: change_progress(node, "another change is being finished"); return false;
+    case RAFT_CHANGE_SAME: change_end(node, 0, "it is so already"); return false;
     case RAFT_CHANGE_NO_LEARNER:
     case RAFT_CHANGE_INVALID:
-        end(node, LOCKSTEP_EINVAL, "no such configuration is possible: at least one voter, at most %d members",
-            RAFT_MEMBERS_MAX);
+        change_end(node, LOCKSTEP_EINVAL, "no such configuration is possible: at least one voter, at most %d members",
+                   RAFT_MEMBERS_MAX);
         return false;
     case RAFT_CHANGE_LAGS: return false; /* catch_up_turn() reports the progress */
     case RAFT_CHANGE_LOSES_QUORUM:
-        progress(node, "%s is not heard", name_of(node, about));
+        change_progress(node, "%s is not heard", name_of(node, about));
         if (node->now_ns < c->hear_deadline_ns) return false; /* a new leader needs time to hear the members */
-        end(node, LOCKSTEP_EINVAL,
-            "the quorum would be lost: %s is not heard, and without it too few voters would be left to commit "
-            "anything; "
-            "start it first",
-            name_of(node, about));
+        change_end(node, LOCKSTEP_EINVAL,
+                   "the quorum would be lost: %s is not heard, and without it too few voters would be left to commit "
+                   "anything; "
+                   "start it first",
+                   name_of(node, about));
         return false;
     }
     lk_unreachable();
@@ -214,52 +242,54 @@ static bool stays_learner(const struct node_change_request *request)
 
 static void begin_dial(struct node *node)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     const struct node_change_request *r = &c->request;
     if (node_configuration(node)->configuration.member_count == RAFT_MEMBERS_MAX) {
-        end(node, LOCKSTEP_EINVAL, "the cluster has %d members, which is as many as it can have", RAFT_MEMBERS_MAX);
+        change_end(node, LOCKSTEP_EINVAL, "the cluster has %d members, which is as many as it can have",
+                   RAFT_MEMBERS_MAX);
         return;
     }
-    c->peer = node_slot_take(node, NODE_SLOT_JOINING, r->name, r->client, r->peer);
+    c->peer = node_peer_take(node, NODE_PEER_JOINING, r->name, r->client, r->peer);
     if (c->peer == RAFT_MEMBERS_MAX) {
-        end(node, LOCKSTEP_EINVAL, "%s cannot be dialled at %s: not HOST:PORT, or no room for one more", r->name,
-            r->peer);
+        change_end(node, LOCKSTEP_EINVAL, "%s cannot be dialled at %s: not HOST:PORT, or no room for one more", r->name,
+                   r->peer);
         return;
     }
-    node->members.slots_due = true; /* stop dialling other members at this address meanwhile */
+    node_peers_update(node); /* stop dialling other members at this address meanwhile */
     c->dial_deadline_ns = node->now_ns + NODE_CHANGE_DIAL_NS;
-    step_to(node, CHANGE_DIAL);
+    change_step_to(node, CHANGE_DIAL);
 }
 
 /* Wait until the new node is connected in both directions. Both sides have then accepted the hello: cluster, versions,
  * machine and durability level agree. */
 static void dial_turn(struct node *node)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     const struct configuration *now = &node_configuration(node)->configuration;
     struct transport_peer_status peer;
     node->transport->ops->peer_status(node->transport, c->peer, &peer);
     int refused = peer.refused != 0 ? peer.refused : peer.refuses;
     if (refused == LOCKSTEP_EFOREIGN || refused == LOCKSTEP_EVERSION) {
-        end(node, LOCKSTEP_EINVAL, "%s", peer.reason);
+        change_end(node, LOCKSTEP_EINVAL, "%s", peer.reason);
         return;
     }
-    raft_member id = node->slot_id[c->peer];
-    if (peer.connected_out && node->members.slots[c->peer].hello_cluster_id != 0) { /* no need to dial back */
+    raft_member id = node_peer_at(node, c->peer)->id;
+    if (peer.connected_out && node_peer_at(node, c->peer)->hello_cluster_id != 0) { /* no need to dial back */
         c->id = id;
         /* If the new node has the old node's name, the old id may already be the replacement's: the request was
          * repeated, which is no error. If the names differ, the new node runs with the old node's directory. */
         bool is_old = id == c->old_id && strcmp(c->request.old_name, c->request.name) != 0;
         if (is_old)
-            end(node, LOCKSTEP_EINVAL,
-                "%s runs with the directory that is to go (%016" PRIx64
-                "), nothing was changed; to replace it, stop it, "
-                "give it an empty directory, start it and ask again",
-                c->request.name, id);
+            change_end(node, LOCKSTEP_EINVAL,
+                       "%s runs with the directory that is to go (%016" PRIx64
+                       "), nothing was changed; to replace it, stop it, "
+                       "give it an empty directory, start it and ask again",
+                       c->request.name, id);
         else if (configuration_find(now, id) != NULL)
-            end(node, 0, "it is a member already");
+            change_end(node, 0, "it is a member already");
         else
-            end(node, LOCKSTEP_EINVAL,
+            change_end(
+                node, LOCKSTEP_EINVAL,
                 "%s has a directory that was a member of this cluster before; give it an empty one: ids are never used "
                 "again",
                 c->request.name);
@@ -267,29 +297,30 @@ static void dial_turn(struct node *node)
     }
     if (!peer.connected_out || !peer.connected_in || id == 0) {
         bool is_replaced = c->request.kind == NODE_CHANGE_REPLACE;
-        progress(node, "dialling %s at %s%s: %s", c->request.name, c->request.peer,
-                 is_replaced ? " (if it is elsewhere, give --client and --peer)" : "",
-                 peer.reason[0] != 0 ? peer.reason : "waiting for it to dial back");
+        change_progress(node, "dialling %s at %s%s: %s", c->request.name, c->request.peer,
+                        is_replaced ? " (if it is elsewhere, give --client and --peer)" : "",
+                        peer.reason[0] != 0 ? peer.reason : "waiting for it to dial back");
         if (node->now_ns < c->dial_deadline_ns) return;
-        end(node, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
+        change_end(node, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
         return;
     }
-    uint64_t ring_bytes = node->members.slots[c->peer].ring_bytes;
+    uint64_t ring_bytes = node_peer_at(node, c->peer)->ring_bytes;
     uint64_t needed = RING_PER_UNCOMMITTED * now->uncommitted_bytes_max; /* R10 */
     if (ring_bytes < needed) {
-        end(node, LOCKSTEP_EINVAL,
+        change_end(
+            node, LOCKSTEP_EINVAL,
             "%s has limits.ring = %s, and the members agreed on %s at least; set it there, start %s again, and ask "
             "again",
             c->request.name, text_write_bytes(ring_bytes).text, text_write_bytes(needed).text, c->request.name);
         return;
     }
     c->id = id;
-    step_to(node, CHANGE_LEARN);
+    change_step_to(node, CHANGE_LEARN);
 }
 
 static void learn_turn(struct node *node)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     if (c->waits_index == 0) {
         struct configuration target = node_configuration(node)->configuration;
         if (configuration_is_joint(&target)) return; /* the leader ends the joint configuration first */
@@ -302,15 +333,15 @@ static void learn_turn(struct node *node)
         target.members[target.member_count++] = member;
         if (!change_propose(node, &target)) return;
     }
-    progress(node, "admitting %s as a learner", c->request.name);
-    if (node->members.configurations[0].index < c->waits_index) return;
-    step_to(node, CHANGE_CATCH_UP);
+    change_progress(node, "admitting %s as a learner", c->request.name);
+    if (node_configuration_committed(node)->index < c->waits_index) return;
+    change_step_to(node, CHANGE_CATCH_UP);
 }
 
 /* The configuration that this change leads to. A node that replaces a learner remains a learner. */
 static void vote_target(struct node *node, struct configuration *ret)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     const struct configuration *now = &node_configuration(node)->configuration;
     const struct configuration_member *old = configuration_find(now, c->old_id);
     c->votes = c->request.kind != NODE_CHANGE_REPLACE || (old != NULL && old->role == CONFIGURATION_VOTER);
@@ -334,34 +365,35 @@ static bool change_peer_of(const struct node *node, raft_member id, struct raft_
 
 static void catch_up_turn(struct node *node)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     struct raft_status status;
     uint32_t at;
     if (!change_peer_of(node, c->id, &status, &at)) {
-        end(node, LOCKSTEP_EINVAL, "%s was removed meanwhile", c->request.name);
+        change_end(node, LOCKSTEP_EINVAL, "%s was removed meanwhile", c->request.name);
         return;
     }
     if (status.peers[at].recently_active)
-        progress(node, "%s catches up: it has block %" PRIu64 " of %" PRIu64, c->request.name, status.peers[at].match,
-                 status.last_index);
+        change_progress(node, "%s catches up: it has block %" PRIu64 " of %" PRIu64, c->request.name,
+                        status.peers[at].match, status.last_index);
     else
-        progress(node,
-                 "%s is not heard: start it; if its directory is gone, it cannot come back: lockstep member remove "
-                 "%016" PRIx64,
-                 c->request.name, c->id);
+        change_progress(
+            node,
+            "%s is not heard: start it; if its directory is gone, it cannot come back: lockstep member remove "
+            "%016" PRIx64,
+            c->request.name, c->id);
     if (!status.peers[at].caught_up || !status.peers[at].recently_active) return;
     if (stays_learner(&c->request))
-        end(node, 0, "done");
+        change_end(node, 0, "done");
     else
-        step_to(node, CHANGE_VOTE);
+        change_step_to(node, CHANGE_VOTE);
 }
 
 /* Whether the requested configuration is committed. This does not depend on who leads: a leader that removes itself
  * sees the commit after its leadership ended. */
 static bool is_done(const struct node *node)
 {
-    const struct node_change *c = &node->change;
-    const struct storage_configuration *committed = &node->members.configurations[0];
+    const struct node_change *c = node->change;
+    const struct storage_configuration *committed = node_configuration_committed(node);
     const struct configuration_member *member = configuration_find(&committed->configuration, c->id);
     if (c->waits_index == 0 || committed->index < c->waits_index) return false;
     if (c->step == CHANGE_MOVE) return member != NULL && is_there(member, &c->request);
@@ -376,21 +408,22 @@ static bool voter_is_silent(const struct node *node, raft_member id)
 {
     struct raft_status status;
     uint32_t at;
-    return node->change.request.kind == NODE_CHANGE_REMOVE && id != node->identity.member_id &&
+    return node->change->request.kind == NODE_CHANGE_REMOVE && id != node->identity.member_id &&
            change_peer_of(node, id, &status, &at) && status.peers[at].role == RAFT_VOTER &&
            !status.peers[at].recently_active;
 }
 
 static void vote_turn(struct node *node)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     if (c->waits_index == 0) {
         struct configuration target;
         if (configuration_is_joint(&node_configuration(node)->configuration)) return;
         if (!c->request.force && voter_is_silent(node, c->old_id)) {
-            progress(node, "%s is not heard", name_of(node, c->old_id));
+            change_progress(node, "%s is not heard", name_of(node, c->old_id));
             if (node->now_ns < c->hear_deadline_ns) return;
-            end(node, LOCKSTEP_EINVAL,
+            change_end(
+                node, LOCKSTEP_EINVAL,
                 "%s is not heard: start it, or force its removal if it is gone for good (--force): it could not vote "
                 "again with its directory",
                 name_of(node, c->old_id));
@@ -398,11 +431,12 @@ static void vote_turn(struct node *node)
         }
         vote_target(node, &target);
         if (!change_propose(node, &target)) {
-            if (c->step == CHANGE_VOTE && c->request.kind != NODE_CHANGE_REMOVE) step_to(node, CHANGE_CATCH_UP);
+            if (c->step == CHANGE_VOTE && c->request.kind != NODE_CHANGE_REMOVE) change_step_to(node, CHANGE_CATCH_UP);
             return;
         }
     }
-    progress(node, c->request.kind == NODE_CHANGE_REMOVE ? "removing %s" : "%s becomes a voter", c->request.name);
+    change_progress(node, c->request.kind == NODE_CHANGE_REMOVE ? "removing %s" : "%s becomes a voter",
+                    c->request.name);
 }
 
 /* Whether a move would cut off the member: it answers at its present address, and its hello does not name the new one. */
@@ -410,17 +444,17 @@ static bool is_cut_off(const struct node *node, const struct configuration_membe
 {
     struct raft_status status;
     uint32_t at;
-    const char *peer = node->change.request.peer;
-    unsigned number = node_slot_of(node, m->id);
+    const char *peer = node->change->request.peer;
+    unsigned number = node_peer_of(node, m->id);
     if (strcmp(m->peer, peer) == 0) return false;
-    if (number != RAFT_MEMBERS_MAX && strcmp(node->members.slots[number].said_peer, peer) == 0) return false;
+    if (number != RAFT_MEMBERS_MAX && strcmp(node_peer_at(node, number)->said_peer, peer) == 0) return false;
     return m->id == node->identity.member_id ||
            (change_peer_of(node, m->id, &status, &at) && status.peers[at].recently_active);
 }
 
 static void move_turn(struct node *node)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     const struct node_change_request *r = &c->request;
     if (c->waits_index == 0) {
         struct configuration target = node_configuration(node)->configuration;
@@ -428,14 +462,15 @@ static void move_turn(struct node *node)
         uint32_t i = 0;
         while (i < target.member_count && target.members[i].id != c->id) i++;
         if (i == target.member_count) {
-            end(node, LOCKSTEP_EINVAL, "%s was removed meanwhile", r->name);
+            change_end(node, LOCKSTEP_EINVAL, "%s was removed meanwhile", r->name);
             return;
         }
         struct configuration_member *m = &target.members[i];
         if (is_cut_off(node, m)) {
-            progress(node, "%s answers at %s", m->name, m->peer);
+            change_progress(node, "%s answers at %s", m->name, m->peer);
             if (node->now_ns < c->hear_deadline_ns) return; /* the member may have stopped a moment ago */
-            end(node, LOCKSTEP_EINVAL,
+            change_end(
+                node, LOCKSTEP_EINVAL,
                 "%s answers at %s, and does not say that it is at %s: start it with that address in its configuration "
                 "file, then ask again",
                 m->name, m->peer, r->peer);
@@ -445,16 +480,17 @@ static void move_turn(struct node *node)
         memcpy(m->peer, r->peer, sizeof m->peer);
         if (!change_propose(node, &target)) return;
     }
-    progress(node, "moving %s to %s", r->name, r->peer);
+    change_progress(node, "moving %s to %s", r->name, r->peer);
 }
 
 static void begin_move(struct node *node)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     const struct storage_configuration *newest = node_configuration(node);
     const struct configuration_member *m = find_member(&newest->configuration, c->request.name), *taken;
     if (m == NULL) {
-        end(node, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names", c->request.name);
+        change_end(node, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
+                   c->request.name);
         return;
     }
     c->id = m->id;
@@ -462,55 +498,55 @@ static void begin_move(struct node *node)
     if (c->request.peer[0] == 0) memcpy(c->request.peer, m->peer, sizeof c->request.peer);
     taken = find_taken(&newest->configuration, &c->request, m->id);
     if (taken != NULL) {
-        end(node, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s", taken->name,
-            taken->client, taken->peer);
+        change_end(node, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
+                   taken->name, taken->client, taken->peer);
         return;
     }
-    step_to(node, CHANGE_MOVE);
+    change_step_to(node, CHANGE_MOVE);
     if (!is_there(m, &c->request)) return;
     if (newest->index <= raft_commit_index(node->raft))
-        end(node, 0, "it is there already");
+        change_end(node, 0, "it is there already");
     else
         c->waits_index = newest->index; /* the request was repeated: wait for the commit */
 }
 
 static void begin_add(struct node *node)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     const struct configuration *now = &node_configuration(node)->configuration;
     const struct configuration_member *taken = find_taken(now, &c->request, 0);
     if (taken == NULL) {
         begin_dial(node);
     } else if (!is_as_asked(taken, &c->request)) {
-        end(node, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s", taken->name,
-            taken->client, taken->peer);
+        change_end(node, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
+                   taken->name, taken->client, taken->peer);
     } else if (taken->role == CONFIGURATION_VOTER) {
         c->id = taken->id;
-        end(node, 0, "it is a voter already");
+        change_end(node, 0, "it is a voter already");
     } else {
         c->id = taken->id;
-        step_to(node, CHANGE_CATCH_UP);
+        change_step_to(node, CHANGE_CATCH_UP);
     }
 }
 
 static void begin_replace(struct node *node)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     const struct configuration *now = &node_configuration(node)->configuration;
     const struct configuration_member *old = find_member(now, c->request.old_name), *taken;
     if (old == NULL) {
         taken = find_member(now, c->request.name);
         if (taken != NULL) c->id = taken->id;
         if (taken != NULL && is_as_asked(taken, &c->request)) /* the request was repeated */
-            end(node, 0, "it has taken the old one's place already");
+            change_end(node, 0, "it has taken the old one's place already");
         else
-            end(node, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
-                c->request.old_name);
+            change_end(node, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
+                       c->request.old_name);
         return;
     }
     if (old->id == node->identity.member_id) {
-        end(node, LOCKSTEP_EINVAL, "%s leads: it is not gone; move leadership first: lockstep leader transfer",
-            old->name);
+        change_end(node, LOCKSTEP_EINVAL, "%s leads: it is not gone; move leadership first: lockstep leader transfer",
+                   old->name);
         return;
     }
     c->old_id = old->id;
@@ -521,54 +557,55 @@ static void begin_replace(struct node *node)
     if (taken == NULL) {
         begin_dial(node);
     } else if (!is_as_asked(taken, &c->request) || taken->role != CONFIGURATION_LEARNER) {
-        end(node, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s", taken->name,
-            taken->client, taken->peer);
+        change_end(node, LOCKSTEP_EINVAL, "the member %s has this name or address already: client %s, peer %s",
+                   taken->name, taken->client, taken->peer);
     } else {
         c->id = taken->id;
-        step_to(node, CHANGE_CATCH_UP);
+        change_step_to(node, CHANGE_CATCH_UP);
     }
 }
 
 static void begin_with_member(struct node *node)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     const struct configuration *now = &node_configuration(node)->configuration;
     const struct configuration_member *m = find_member(now, c->request.name);
     if (m == NULL) {
-        end(node, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names", c->request.name);
+        change_end(node, LOCKSTEP_ENOTFOUND, "no member is called %s; `lockstep status` shows the names",
+                   c->request.name);
     } else if (c->request.kind == NODE_CHANGE_PROMOTE && m->role == CONFIGURATION_VOTER) {
         c->id = m->id;
-        end(node, 0, "it is a voter already");
+        change_end(node, 0, "it is a voter already");
     } else if (c->request.kind == NODE_CHANGE_PROMOTE) {
         c->id = m->id;
-        step_to(node, CHANGE_CATCH_UP);
+        change_step_to(node, CHANGE_CATCH_UP);
     } else {
         c->old_id = m->id;
-        step_to(node, CHANGE_VOTE);
+        change_step_to(node, CHANGE_VOTE);
     }
 }
 
-void node_change_turn(struct node *node)
+static void change_turn(struct node *node)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     if (c->step == CHANGE_NONE) return;
     /* A leader that removed itself steps down in the event that commits its removal, before the effects report the
      * commit. So read the commit index from the core. */
     node_configurations_commit(node, raft_commit_index(node->raft));
     if (is_done(node)) {
-        end(node, 0, "done");
+        change_end(node, 0, "done");
         return;
     }
     if (!raft_is_leader(node->raft)) {
-        end(node, LOCKSTEP_EUNAVAILABLE, "leadership was lost; ask again: it goes on where it stopped");
+        change_end(node, LOCKSTEP_EUNAVAILABLE, "leadership was lost; ask again: it goes on where it stopped");
         return;
     }
     if (node->now_ns >= c->deadline_ns) {
         if (c->step == CHANGE_DIAL) /* nothing was appended */
-            end(node, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
+            change_end(node, LOCKSTEP_EUNAVAILABLE, "%s", c->progress);
         else
-            end(node, LOCKSTEP_ETIMEDOUT, "%s; ask again: it goes on where it stopped",
-                c->progress[0] != 0 ? c->progress : "not done in time");
+            change_end(node, LOCKSTEP_ETIMEDOUT, "%s; ask again: it goes on where it stopped",
+                       c->progress[0] != 0 ? c->progress : "not done in time");
         return;
     }
     if (c->step == CHANGE_DIAL) dial_turn(node);
@@ -578,9 +615,9 @@ void node_change_turn(struct node *node)
     if (c->step == CHANGE_MOVE) move_turn(node);
 }
 
-void node_change_begin_turn(struct node *node)
+static void change_begin_turn(struct node *node)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     if (c->superseded) { /* a second call asked for the same change: it gets the result, and the first call ends here */
         const struct node_change_result result = {.error = LOCKSTEP_EUNAVAILABLE,
                                                   .why = "the same change was asked for by another call"};
@@ -593,8 +630,8 @@ void node_change_begin_turn(struct node *node)
     c->peer = RAFT_MEMBERS_MAX;
     c->progress[0] = 0;
     c->hear_deadline_ns = node->now_ns + 2 * node->options.election_timeout_ns;
-    step_to(node, CHANGE_VOTE);              /* end() needs a running change; begin_*() below sets the real step */
-    if (!raft_is_leader(node->raft)) return; /* node_change_turn() reports the lost leadership */
+    change_step_to(node, CHANGE_VOTE); /* change_end() needs a running change; begin_*() below sets the real step */
+    if (!raft_is_leader(node->raft)) return; /* change_turn() reports the lost leadership */
     switch (c->request.kind) {
     case NODE_CHANGE_ADD: begin_add(node); break;
     case NODE_CHANGE_REPLACE: begin_replace(node); break;
@@ -604,10 +641,10 @@ void node_change_begin_turn(struct node *node)
     }
 }
 
-uint64_t node_change_deadline_ns(const struct node *node)
+static uint64_t change_deadline_ns(const struct node *node)
 {
-    if (node->change.begins) return node->now_ns;
-    return node->change.step != CHANGE_NONE ? node->now_ns + NODE_CHANGE_LOOK_NS : UINT64_MAX;
+    if (node->change->begins) return node->now_ns;
+    return node->change->step != CHANGE_NONE ? node->now_ns + NODE_CHANGE_LOOK_NS : UINT64_MAX;
 }
 
 /* Whether `b` repeats the request `a`. Each may name the old member by name or by id, and `b` may leave out addresses. */
@@ -622,7 +659,7 @@ static bool is_same(const struct node *node, const struct node_change_request *a
 
 bool node_change_own(struct node *node, const struct node_change_request *request)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     if (c->begins || c->superseded || c->step != CHANGE_NONE || node->stopping || node->now_ns < c->own_again_ns)
         return false;
     c->request = *request;
@@ -633,17 +670,17 @@ bool node_change_own(struct node *node, const struct node_change_request *reques
 
 void node_change_own_end(struct node *node, const char *why)
 {
-    struct node_change *c = &node->change;
-    if (c->is_own && c->step == CHANGE_CATCH_UP) end(node, LOCKSTEP_EUNAVAILABLE, "%s", why);
+    struct node_change *c = node->change;
+    if (c->is_own && c->step == CHANGE_CATCH_UP) change_end(node, LOCKSTEP_EUNAVAILABLE, "%s", why);
     c->own_again_ns = 0;
 }
 
 int node_change_members(struct node *node, const struct node_change_request *request, uint64_t tag)
 {
-    struct node_change *c = &node->change;
+    struct node_change *c = node->change;
     lk_assert(!node->in_turn);
-    node->env.wake(node->env.context, NODE_LOOP);
-    if (!atomic_load_explicit(&node->born, memory_order_relaxed) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
+    node_wake(node, NODE_LOOP);
+    if (!node_is_alive(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (c->begins || c->superseded || (c->step != CHANGE_NONE && !is_same(node, &c->request, request)))
         return LOCKSTEP_EUNAVAILABLE;
@@ -652,12 +689,44 @@ int node_change_members(struct node *node, const struct node_change_request *req
         c->is_own = false;
         c->superseded_tag = c->tag;
         c->tag = tag;
-        c->deadline_ns = node->env.now_ns(node->env.context) + request->timeout_ns;
+        c->deadline_ns = node_clock_ns(node) + request->timeout_ns;
         return 0;
     }
     c->request = *request;
-    c->deadline_ns = node->env.now_ns(node->env.context) + request->timeout_ns;
+    c->deadline_ns = node_clock_ns(node) + request->timeout_ns;
     c->tag = tag;
     c->begins = true;
     return 0;
 }
+
+bool node_change_runs(const struct node *node)
+{
+    return node->change->begins || node->change->step != CHANGE_NONE;
+}
+
+raft_member node_change_member(const struct node *node)
+{
+    return node->change->id;
+}
+
+static void change_status(const struct node *node, struct node_status *ret)
+{
+    snprintf(ret->change, sizeof ret->change, "%.255s", node->change->progress);
+}
+
+static int change_open(struct node *node)
+{
+    node->change = node_alloc(node, sizeof *node->change);
+    return node->change != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_change_part = {
+    .open = change_open,
+    .turn = change_turn,
+    .deadline_ns = change_deadline_ns,
+    .status = change_status,
+};
+
+const struct node_part node_change_begin_part = {.turn = change_begin_turn};
+
+const struct node_part node_joint_part = {.turn = joint_turn};

@@ -10,10 +10,20 @@
  * If no answer can come any more, a command's outcome is unknown; a query ends with an error and may be repeated, since reading
  * twice does no harm. This happens at once when the connection that carries the answers ends, or when another node becomes
  * leader. If a request or an answer was lost, it happens after NODE_FORWARD_TIMEOUT_NS. */
-#include <stdlib.h>
+#include "server/node/forwards.h"
+
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/peers.h"
+#include "server/node/proposals.h"
+#include "server/node/reads.h"
+
+enum {
+    NODE_FORWARDS_MAX = 4096, /* commands and queries that wait for the leader's answer */
+};
+
+#define NODE_FORWARD_TIMEOUT_NS (15000 * NODE_MS) /* longer than any default deadline, so the client has given up */
+#define NODE_FORWARD_SWEEP_NS   (100 * NODE_MS)
 
 enum {
     FORWARD_COMMAND = 1,
@@ -43,34 +53,32 @@ struct forward_reply {
 };
 static_assert(sizeof(struct forward_reply) == 32, "no padding on the wire");
 
-int node_forwards_open(struct node *node)
-{
-    /* Begin with a random id: the leader may still answer requests of this node's previous process, and those ids must
-     * not match (T59). */
-    node->forward_id = node->env.random(node->env.context);
-    node->forwards = calloc(NODE_FORWARDS_MAX, sizeof *node->forwards);
-    node->forwarded = calloc(RAFT_MEMBERS_MAX, sizeof *node->forwarded);
-    if (node->forwards != NULL && node->forwarded != NULL) return 0;
-    node_forwards_close(node);
-    return LOCKSTEP_ENOMEM;
-}
+/* A command or query that was sent to the leader and waits for its answer. */
+struct node_forward_entry {
+    uint64_t id; /* 0 = this entry is free. The leader's answer repeats the id. No id is used twice. */
+    uint64_t tag;
+    uint64_t sent_ns;
+    uint8_t kind;
+    uint8_t peer;
+};
 
-void node_forwards_close(struct node *node)
-{
-    free(node->forwards);
-    free(node->forwarded);
-    node->forwards = NULL;
-    node->forwarded = NULL;
-}
+struct node_forwards {
+    struct node_forward_entry table[NODE_FORWARDS_MAX];
+    uint32_t count;    /* entries in use */
+    uint64_t id;       /* the id of the newest request */
+    uint64_t sweep_ns; /* when to look for requests that have waited too long */
+    /* At the leader, by peer and request id: the place of a forwarded query, so that the peer can cancel the query. */
+    uint32_t places[RAFT_MEMBERS_MAX][NODE_FORWARDS_MAX];
+};
 
 /* Take a free entry. Ids count up, and an entry's place is its id modulo the table's size, so that a reply finds it at
  * once. Places still used by older forwards are skipped. */
 static struct node_forward_entry *forward_entry_take(struct node *node)
 {
-    if (node->forward_count == NODE_FORWARDS_MAX) return NULL;
+    if (node->forwards->count == NODE_FORWARDS_MAX) return NULL;
     for (;;) {
-        struct node_forward_entry *entry = &node->forwards[++node->forward_id % NODE_FORWARDS_MAX];
-        if (entry->id == 0 && node->forward_id != 0) return entry;
+        struct node_forward_entry *entry = &node->forwards->table[++node->forwards->id % NODE_FORWARDS_MAX];
+        if (entry->id == 0 && node->forwards->id != 0) return entry;
     }
 }
 
@@ -79,7 +87,7 @@ static void forward_settle(struct node *node, struct node_forward_entry *entry, 
 {
     struct node_forward_entry done = *entry;
     entry->id = 0;
-    node->forward_count--;
+    node->forwards->count--;
     if (done.kind == FORWARD_COMMAND) {
         struct node_outcome outcome = {.error = reply->error,
                                        .code = reply->code,
@@ -111,14 +119,14 @@ static void forward_give_up(struct node *node, struct node_forward_entry *entry,
     forward_settle(node, entry, &reply, NULL, 0);
 }
 
-static int forward(struct node *node, struct forward_request *request, const uint8_t *payload, uint32_t bytes,
-                   uint64_t tag)
+static int forward_send(struct node *node, struct forward_request *request, const uint8_t *payload, uint32_t bytes,
+                        uint64_t tag)
 {
-    unsigned peer = node_slot_of(node, node->leader);
+    unsigned peer = node_peer_of(node, node->leader);
     if (peer == RAFT_MEMBERS_MAX) return LOCKSTEP_EUNAVAILABLE;
     struct node_forward_entry *entry = forward_entry_take(node);
     if (entry == NULL) return LOCKSTEP_EFULL;
-    request->id = node->forward_id;
+    request->id = node->forwards->id;
     struct transport_send send = {
         .peer = peer,
         .type = MESSAGE_FORWARD,
@@ -132,7 +140,7 @@ static int forward(struct node *node, struct forward_request *request, const uin
     if (rc != 0) return rc;
     *entry = (struct node_forward_entry){
         .id = request->id, .tag = tag, .sent_ns = node->now_ns, .kind = request->kind, .peer = (uint8_t)peer};
-    node->forward_count++;
+    node->forwards->count++;
     return 0;
 }
 
@@ -146,7 +154,7 @@ int node_forward_command(struct node *node, const struct node_command *command, 
         .seq = command->seq,
         .entity = command->entity,
     };
-    return forward(node, &request, command->payload, command->payload_bytes, tag);
+    return forward_send(node, &request, command->payload, command->payload_bytes, tag);
 }
 
 int node_forward_query(struct node *node, const struct node_query *query, uint64_t tag)
@@ -156,7 +164,7 @@ int node_forward_query(struct node *node, const struct node_query *query, uint64
                                       .seq = query->seq,
                                       .entity = query->entity,
                                       .min_index = query->min_index};
-    int rc = forward(node, &request, query->query, query->query_bytes, tag);
+    int rc = forward_send(node, &request, query->query, query->query_bytes, tag);
     if (rc == 0 && query->ret_place != NULL)
         *query->ret_place = node->options.queries_max + (uint32_t)(request.id % NODE_FORWARDS_MAX);
     return rc;
@@ -164,21 +172,21 @@ int node_forward_query(struct node *node, const struct node_query *query, uint64
 
 bool node_forward_cancel(struct node *node, uint32_t place)
 {
-    struct node_forward_entry *entry = &node->forwards[place];
+    struct node_forward_entry *entry = &node->forwards->table[place];
     lk_assert(entry->id != 0 && entry->kind == FORWARD_QUERY);
     struct forward_request request = {.id = entry->id, .kind = FORWARD_CANCEL};
     struct transport_send send = {
         .peer = entry->peer, .type = MESSAGE_FORWARD, .body = &request, .body_bytes = sizeof request};
     if (node->transport->ops->send(node->transport, &send) != 0) return false;
     entry->id = 0;
-    node->forward_count--;
+    node->forwards->count--;
     return true;
 }
 
 int node_forward_index(struct node *node, uint64_t ticket)
 {
     struct forward_request request = {.kind = FORWARD_INDEX};
-    return forward(node, &request, NULL, 0, ticket);
+    return forward_send(node, &request, NULL, 0, ticket);
 }
 
 static void reply_send(struct node *node, uint8_t peer, const struct forward_reply *reply, const uint8_t *bytes,
@@ -214,17 +222,18 @@ void node_forward_answer(struct node *node, uint8_t origin, uint64_t id, const s
     reply_send(node, origin, &reply, answer->reply, answer->reply_bytes);
 }
 
-static void requested(struct node *node, const struct transport_message *message)
+void node_forward_request_message(struct node *node, const struct transport_message *message)
 {
     struct forward_request request;
+    if (message->partial) return;
     if (message->body_bytes < sizeof request) {
-        node->frames_refused++;
+        node->counters.frames_refused++;
         return;
     }
     memcpy(&request, message->body, sizeof request);
     if (request.zero8 != 0 || request.zero16 != 0 ||
         request.flags != 0) { /* sent by a version with more fields than this one knows */
-        node->frames_refused++;
+        node->counters.frames_refused++;
         return;
     }
     const uint8_t *payload = message->body + sizeof request;
@@ -251,65 +260,84 @@ static void requested(struct node *node, const struct transport_message *message
             .seq = request.seq,
             .query = payload,
             .query_bytes = (uint32_t)bytes,
-            .ret_place = &node->forwarded[message->peer].places[request.id % NODE_FORWARDS_MAX],
+            .ret_place = &node->forwards->places[message->peer][request.id % NODE_FORWARDS_MAX],
         };
         rc = node_query_from(node, &query, (uint8_t)message->peer, request.id);
     } else if (request.kind == FORWARD_CANCEL) {
-        uint32_t place = node->forwarded[message->peer].places[request.id % NODE_FORWARDS_MAX];
+        uint32_t place = node->forwards->places[message->peer][request.id % NODE_FORWARDS_MAX];
         (void)node_reads_cancel(node, place, (uint8_t)message->peer, request.id);
         return;
     } else if (request.kind == FORWARD_INDEX) {
         rc = node_index_from(node, (uint8_t)message->peer, request.id);
     } else {
-        node->frames_refused++;
+        node->counters.frames_refused++;
         return;
     }
     if (rc != 0)
         reply_send(node, (uint8_t)message->peer, &(struct forward_reply){.id = request.id, .error = rc}, NULL, 0);
 }
 
-static void replied(struct node *node, const struct transport_message *message)
+void node_forward_reply_message(struct node *node, const struct transport_message *message)
 {
     struct forward_reply reply;
+    if (message->partial) return;
     if (message->body_bytes < sizeof reply) {
-        node->frames_refused++;
+        node->counters.frames_refused++;
         return;
     }
     memcpy(&reply, message->body, sizeof reply);
-    struct node_forward_entry *entry = &node->forwards[reply.id % NODE_FORWARDS_MAX];
+    struct node_forward_entry *entry = &node->forwards->table[reply.id % NODE_FORWARDS_MAX];
     /* this forward has ended already */
     if (reply.id == 0 || entry->id != reply.id || entry->peer != message->peer) return;
     forward_settle(node, entry, &reply, message->body + sizeof reply, (uint32_t)(message->body_bytes - sizeof reply));
 }
 
-void node_forward_message(struct node *node, const struct transport_message *message)
-{
-    if (message->type == MESSAGE_FORWARD)
-        requested(node, message);
-    else
-        replied(node, message);
-}
-
 void node_forwards_leader_changed(struct node *node)
 {
-    for (uint32_t i = 0; node->forward_count > 0 && i < NODE_FORWARDS_MAX; i++)
-        if (node->forwards[i].id != 0) forward_give_up(node, &node->forwards[i], LOCKSTEP_EUNAVAILABLE);
+    for (uint32_t i = 0; node->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++)
+        if (node->forwards->table[i].id != 0) forward_give_up(node, &node->forwards->table[i], LOCKSTEP_EUNAVAILABLE);
 }
 
 void node_forwards_hangup(struct node *node, unsigned peer)
 {
-    for (uint32_t i = 0; node->forward_count > 0 && i < NODE_FORWARDS_MAX; i++)
-        if (node->forwards[i].id != 0 && node->forwards[i].peer == peer)
-            forward_give_up(node, &node->forwards[i], LOCKSTEP_ECLOSED);
+    for (uint32_t i = 0; node->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++)
+        if (node->forwards->table[i].id != 0 && node->forwards->table[i].peer == peer)
+            forward_give_up(node, &node->forwards->table[i], LOCKSTEP_ECLOSED);
 }
 
-void node_forwards_turn(struct node *node)
+static void forwards_turn(struct node *node)
 {
-    if (node->now_ns < node->forward_sweep_ns) return;
-    node->forward_sweep_ns = node->now_ns + NODE_FORWARD_SWEEP_NS;
-    for (uint32_t i = 0; node->forward_count > 0 && i < NODE_FORWARDS_MAX; i++) {
-        struct node_forward_entry *entry = &node->forwards[i];
+    if (node->now_ns < node->forwards->sweep_ns) return;
+    node->forwards->sweep_ns = node->now_ns + NODE_FORWARD_SWEEP_NS;
+    for (uint32_t i = 0; node->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++) {
+        struct node_forward_entry *entry = &node->forwards->table[i];
         if (entry->id != 0 && node->now_ns - entry->sent_ns > NODE_FORWARD_TIMEOUT_NS)
             forward_give_up(node, entry, LOCKSTEP_EUNAVAILABLE);
     }
 }
+
+bool node_forwards_idle(const struct node *node)
+{
+    return node->forwards->count == 0;
+}
+
+static uint64_t forwards_deadline_ns(const struct node *node)
+{
+    return node_forwards_idle(node) ? UINT64_MAX : node->forwards->sweep_ns;
+}
+
+static int forwards_open(struct node *node)
+{
+    node->forwards = node_alloc(node, sizeof *node->forwards);
+    if (node->forwards == NULL) return LOCKSTEP_ENOMEM;
+    /* Begin with a random id: the leader may still answer requests of this node's previous process, and those ids must
+     * not match (T59). */
+    node->forwards->id = node->env.random(node->env.context);
+    return 0;
+}
+
+const struct node_part node_forwards_part = {
+    .open = forwards_open,
+    .turn = forwards_turn,
+    .deadline_ns = forwards_deadline_ns,
+};

@@ -9,10 +9,25 @@
  *   - A rolling restart raises the limits. Each node says the size of its ring in its hello. When all members have
  *     room for more, the leader appends a configuration with the larger number.
  *   - The number never falls, because the log holds blocks of that size. */
+#include "server/node/limits.h"
+
 #include <stdio.h>
 
 #include "base/text.h"
-#include "server/node/core.h"
+#include "server/node/change.h"
+#include "server/node/configurations.h"
+#include "server/node/peers.h"
+#include "server/node/proposals.h"
+
+enum {
+    /* R10: the most uncommitted bytes that the members agree on. A leader needs no more. So no ring has to be larger
+     * than four times this number, and one that is can be made smaller again. */
+    NODE_UNCOMMITTED_BYTES_MAX = 16 << 20,
+};
+
+struct node_limits {
+    bool due; /* check in the next turn whether the rings of all members have become larger */
+};
 
 uint64_t node_ring_share(uint64_t ring_bytes)
 {
@@ -43,10 +58,10 @@ static uint64_t ring_bytes_of(const struct node *node, raft_member id)
 {
     struct transport_peer_status peer;
     if (id == node->identity.member_id) return node->options.ring_bytes;
-    unsigned number = node_slot_of(node, id);
+    unsigned number = node_peer_of(node, id);
     if (number == RAFT_MEMBERS_MAX) return 0;
     node->transport->ops->peer_status(node->transport, number, &peer);
-    return peer.connected_out && peer.member_id == id ? node->members.slots[number].ring_bytes : 0;
+    return peer.connected_out && peer.member_id == id ? node_peer_at(node, number)->ring_bytes : 0;
 }
 
 /* The member with the smallest ring. A member that is not connected counts as 0 bytes. */
@@ -82,16 +97,15 @@ bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MA
     return true;
 }
 
-void node_limits_turn(struct node *node)
+static void limits_turn(struct node *node)
 {
-    struct node_members *m = &node->members;
     struct raft_configuration now, plan;
     raft_member about;
     uint64_t bytes;
-    if (!m->limits_due || !raft_is_leader(node->raft)) return;
-    m->limits_due = false;
+    if (!node->limits->due || !raft_is_leader(node->raft)) return;
+    node->limits->due = false;
     /* Let a change of members end first: the ring of the new node may have room for the present limit only. */
-    if (node->change.begins || node->change.step != 0) return;
+    if (node_change_runs(node)) return;
     (void)smallest_ring(node, &bytes);
     if (node_ring_share(bytes) <= agreed_bytes(node) || node_proposals_clear(node) != 0) return;
     struct configuration next = node_configuration(node)->configuration;
@@ -103,3 +117,26 @@ void node_limits_turn(struct node *node)
     node_log(node, NODE_LOG_INFO, "all members have larger rings now, so larger blocks are accepted: block<=%s",
              text_write_bytes(next.uncommitted_bytes_max).text);
 }
+
+void node_limits_look(struct node *node)
+{
+    node->limits->due = true;
+}
+
+static void limits_status(const struct node *node, struct node_status *ret)
+{
+    char why[TRANSPORT_REASON_BYTES_MAX];
+    if (node_is_alive(node) && node_limits_why(node, why)) node_warn(ret, "%s", why);
+}
+
+static int limits_open(struct node *node)
+{
+    node->limits = node_alloc(node, sizeof *node->limits);
+    return node->limits != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_limits_part = {
+    .open = limits_open,
+    .turn = limits_turn,
+    .status = limits_status,
+};

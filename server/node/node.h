@@ -43,9 +43,9 @@ struct node_member_options {
 struct node_options {
     char cluster[IDENTITY_NAME_BYTES_MAX];
     uint32_t member_count;
-    uint32_t self; /* the slot of this node */
+    uint32_t self; /* this node's place in `members` */
     /* For node_open(): the member_count members of the configuration file. From node_options_of(): the present
-     * slots, which include the members that the log names. A free slot has an empty name. */
+     * peers by their numbers, which include the members that the log names. A free number has an empty name. */
     struct node_member_options members[RAFT_MEMBERS_MAX];
     char data_directory[4096];
     char journal_directory[4096]; /* "" = the same as data_directory */
@@ -174,7 +174,7 @@ uint64_t node_deadline_ns(const struct node *node);
 /* The work of one thread: handle everything that is queued and return without waiting. Not for NODE_LOOP.
  * Returns the time in ns until the next call is due even without a wake-up; 0 = call again at once, UINT64_MAX =
  * only after a wake-up. */
-uint64_t node_work(struct node *node, enum node_thread part);
+uint64_t node_work(struct node *node, enum node_thread thread);
 
 struct node_command {
     uint16_t kind, flags; /* enum command_kind */
@@ -244,7 +244,7 @@ bool node_hands_over(const struct node *node);
  * leader nor a majority of the voters. Returns 0, or EINVAL with the reason in `why`. */
 int node_recover_check(const struct node *node, char *why, size_t why_room);
 
-/* The leader's slot, or RAFT_MEMBERS_MAX if no leader is known. */
+/* The leader's peer number, or RAFT_MEMBERS_MAX if no leader is known. */
 unsigned node_leader(const struct node *node);
 /* The id of the cluster that this node belongs to; 0 = none yet. A cluster gets a new id when `recover` or `restore`
  * begins it again. */
@@ -305,7 +305,7 @@ struct node_status {
         bool shared_memory; /* this field to bells_spared: see struct transport_peer_status */
         uint64_t lag_bytes, lapped, bells, bells_spared;
         char note[TRANSPORT_REASON_BYTES_MAX];
-    } members[RAFT_MEMBERS_MAX]; /* by slot */
+    } members[RAFT_MEMBERS_MAX]; /* by peer number */
     struct transport_observers observers;
     raft_term last_term;            /* term of the last block */
     raft_index configuration_index; /* index of the newest configuration's block; 0 = the birth record */

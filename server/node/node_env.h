@@ -6,7 +6,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-/* Whose work function is meant; each but NODE_LOOP runs node_work() on a thread of its own, or inline. */
+/* The threads of a node. All but NODE_LOOP run node_work(); the simulator runs them one after the other. */
 enum node_thread { NODE_LOOP, NODE_JOURNAL, NODE_LOG, NODE_MACHINE, NODE_CONTROL, NODE_SNAPSHOTS, NODE_THREADS };
 
 enum node_log_level { NODE_LOG_ERROR, NODE_LOG_WARN, NODE_LOG_INFO, NODE_LOG_DEBUG };
@@ -16,8 +16,8 @@ struct node_env {
     uint64_t (*now_ns)(void *context);  /* CLOCK_BOOTTIME: elections, leases, timeouts (R9) */
     uint64_t (*wall_ns)(void *context); /* CLOCK_REALTIME: for the birth record and log time (M8) alone */
     uint64_t (*random)(void *context);  /* 64 bits */
-    /* There is something to do for `part`. Any thread; cheap when it is awake already. */
-    void (*wake)(void *context, enum node_thread part);
+    /* There is something to do for `thread`. Any thread; cheap when it is awake already. */
+    void (*wake)(void *context, enum node_thread thread);
     /* Let others work for so long. Not the loop. False: the process ends, so the rest of the work is not worth doing. */
     bool (*pause)(void *context, uint64_t ns);
     /* One line `key=value ...` for people. Any thread; never blocks. */

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* observers.c - observers are processes on this host that follow the committed blocks. This file sends them blocks that have
  * left the ring.
- * Thread: loop, except node_observers_control_work, which reads the log. Owns: the one question that is being answered.
+ * Thread: loop, except observers_control_work, which reads the log. Owns: the one question that is being answered.
  *
- *   IDLE -> READING [observer_read_begin] -> DONE [node_observers_control_work] -> IDLE [node_observers_turn: answered]
+ *   IDLE -> READING [observer_read_begin] -> DONE [observers_control_work] -> IDLE [observers_turn: answered]
  *
  * - Only one question of all observers is answered at a time, in turns, with one packet of at most 64 KiB. The control thread
  *   first reads for lagging peers, and interrupts a search for a position after SEARCH_READS_MAX reads. So observers mostly delay
@@ -14,11 +14,24 @@
 
 #include "server/node/core.h"
 
+struct node_observers {
+    _Atomic int state; /* enum node_load_state */
+    /* In state READING, this field and those below belong to the control thread. */
+    struct transport_question question;
+    /* When the question came, the log on the disk held the blocks base + 1 to stored. */
+    raft_index base, stored;
+    raft_index low, high; /* the block with the wanted position is one of low to high */
+    struct local_answer answer;
+    uint32_t ret_bytes;
+    uint32_t ret_blocks; /* number of blocks whose last byte is in the answer */
+    uint8_t packet[LOCAL_ANSWER_BYTES_MAX];
+};
+
 enum { SEARCH_READS_MAX = 4, ROOM = LOCAL_ANSWER_BYTES_MAX - LOCAL_ANSWER_BYTES };
 
 static void answer_send(struct node *node)
 {
-    struct node_observers *o = &node->observers;
+    struct node_observers *o = node->observers;
     local_answer_write(&o->answer, o->packet);
     node->counters.observer_blocks += o->ret_blocks;
     node->transport->ops->answer(node->transport, o->question.ticket, o->packet, LOCAL_ANSWER_BYTES + o->ret_bytes);
@@ -30,7 +43,7 @@ static log_position oldest_of_empty(const struct node *node)
 {
     struct ring_slot at;
     struct block_header header;
-    if (ring_find(node->ring, node->observers.base + 1, &at) == 0 &&
+    if (ring_find(node->ring, node->observers->base + 1, &at) == 0 &&
         block_header_read(ring_at(node->ring, at.pos), at.bytes, &header) == 0)
         return header.first_position;
     return ring_last(node->ring).next_position;
@@ -39,7 +52,7 @@ static log_position oldest_of_empty(const struct node *node)
 /* Whether the control thread must read the log. False: o->answer is complete. */
 static bool needs_log(struct node *node)
 {
-    struct node_observers *o = &node->observers;
+    struct node_observers *o = node->observers;
     const struct local_ask *ask = &o->question.ask;
     if (o->base < o->stored && ask->index <= o->stored) return true;
     o->answer.error = LOCKSTEP_ENOTFOUND;
@@ -53,7 +66,7 @@ static bool needs_log(struct node *node)
 
 static void observer_read_begin(struct node *node)
 {
-    struct node_observers *o = &node->observers;
+    struct node_observers *o = node->observers;
     struct storage_status status;
     if (!node->transport->ops->asked(node->transport, &o->question)) return;
     storage_status_read(node->storage, &status);
@@ -66,18 +79,18 @@ static void observer_read_begin(struct node *node)
         .number = o->question.ask.number, .index = o->question.ask.index, .offset = o->question.ask.offset};
     if (!needs_log(node)) {
         answer_send(node);
-        node->env.wake(node->env.context, NODE_LOOP); /* other observers may wait */
+        node_wake(node, NODE_LOOP); /* other observers may wait */
         return;
     }
-    /* release: pairs with the acquire load in node_observers_control_work; the question must be visible before the
+    /* release: pairs with the acquire load in observers_control_work; the question must be visible before the
      * state. */
     atomic_store_explicit(&o->state, NODE_LOAD_READING, memory_order_release);
-    node->env.wake(node->env.context, NODE_CONTROL);
+    node_wake(node, NODE_CONTROL);
 }
 
-void node_observers_turn(struct node *node)
+static void observers_turn(struct node *node)
 {
-    struct node_observers *o = &node->observers;
+    struct node_observers *o = node->observers;
     if (node->transport->ops->asked == NULL) return;
     int state = atomic_load_explicit(&o->state, memory_order_acquire); /* pairs with control's release */
     if (state == NODE_LOAD_DONE) {
@@ -93,8 +106,8 @@ void node_observers_turn(struct node *node)
 static bool observer_read_block(struct node *node, raft_index index, const uint8_t **ret_block,
                                 struct block_header *ret)
 {
-    struct node_observers *o = &node->observers;
-    if (storage_read(node->load_reader, index, ret_block, ret) == 0) return true;
+    struct node_observers *o = node->observers;
+    if (storage_read(node->control_reader, index, ret_block, ret) == 0) return true;
     /* The observer asks again. The block was compacted just now, memory was short, or the block is damaged and will be
      * removed (J7). */
     o->answer.error = LOCKSTEP_EUNAVAILABLE;
@@ -109,9 +122,9 @@ static void say_gone(struct node_observers *o, const struct block_header *oldest
 
 /* Search for the block that holds the wanted position: the last block of low..high that does not begin after it. True:
  * the search has ended, with answer.index or answer.error. False: call again to continue. */
-static bool search(struct node *node)
+static bool observer_search(struct node *node)
 {
-    struct node_observers *o = &node->observers;
+    struct node_observers *o = node->observers;
     const log_position wanted = o->question.ask.position;
     const uint8_t *block;
     struct block_header header;
@@ -140,7 +153,7 @@ static bool search(struct node *node)
 /* Fill the packet with blocks from answer.index on: as many whole blocks as fit, or a part of one block. */
 static void observer_answer(struct node *node)
 {
-    struct node_observers *o = &node->observers;
+    struct node_observers *o = node->observers;
     const uint8_t *block;
     struct block_header header;
     uint8_t *to = o->packet + LOCAL_ANSWER_BYTES;
@@ -166,19 +179,31 @@ static void observer_answer(struct node *node)
     if (o->ret_bytes > 0) o->answer.error = 0; /* the observer asks again for what failed after these bytes */
 }
 
-void node_observers_control_work(struct node *node)
+static void observers_control_work(struct node *node)
 {
-    struct node_observers *o = &node->observers;
+    struct node_observers *o = node->observers;
     /* acquire: pairs with observer_read_begin()'s release */
     if (atomic_load_explicit(&o->state, memory_order_acquire) != NODE_LOAD_READING) return;
-    bool found = o->answer.index != 0 || search(node);
+    bool found = o->answer.index != 0 || observer_search(node);
     if (found && o->answer.error == 0) observer_answer(node);
-    storage_read_end(node->load_reader);
+    storage_read_end(node->control_reader);
     if (!found) {
-        node->env.wake(node->env.context, NODE_CONTROL);
+        node_wake(node, NODE_CONTROL);
         return;
     }
-    /* release: pairs with the acquire load in node_observers_turn; the answer must be visible before the state. */
+    /* release: pairs with the acquire load in observers_turn; the answer must be visible before the state. */
     atomic_store_explicit(&o->state, NODE_LOAD_DONE, memory_order_release);
-    node->env.wake(node->env.context, NODE_LOOP);
+    node_wake(node, NODE_LOOP);
 }
+
+static int observers_open(struct node *node)
+{
+    node->observers = node_alloc(node, sizeof *node->observers);
+    return node->observers != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_observers_part = {
+    .open = observers_open,
+    .turn = observers_turn,
+    .control_work = observers_control_work,
+};

@@ -1,154 +1,275 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* peers.c - handle messages from peers, and send the core's messages.
- * Thread: loop, except node_control_work, which reads old blocks for lagging peers.
- *   - The blocks of an APPEND are checked one by one (header, body, chain) in the receive buffer. The core then decides, and only
- *     accepted blocks are copied into the ring. So no claim in the ring ever waits for a socket.
- *   - A send refers to blocks by their ring position. Blocks that have left the ring are read from the log by the control thread,
- *     into the peer's load buffer: a page fault there delays no heartbeat.
- *   - A node with a full ring continues to read messages: without room the core drops the blocks and tells the leader so (R10). */
-#include <stdlib.h>
+/* peers.c - the nodes that this node talks to: their numbers, where they are dialled, and which of them a hello is from.
+ * Thread: loop. Owns: the table of peers, and their names and addresses in node->options.members.
+ *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before birth;
+ *     `status` later warns where the file differs from the log.
+ *   - A peer's number means something in this process alone. A number is given to another peer only between turns, when no
+ *     message and no send of the turn refers to it.
+ *
+ *   FREE -> LISTED   in the file; before birth             -> MEMBER  when a configuration names the peer
+ *   FREE -> GUEST    has a newer configuration than ours   -> MEMBER, or FREE when we have one that does not name it
+ *   FREE -> JOINING  dialled by `member add`               -> MEMBER, or FREE when the change ends
+ *   MEMBER -> FREE   neither the committed configuration nor a later one names the peer
+ *   GUEST -> FREE    also when its connections have ended, or when no other number is left for a MEMBER or a JOINING peer;
+ *                    for another GUEST only if no node answers at the address that the old guest named */
+#include "server/node/peers.h"
+
+#include <stdio.h>
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/birth.h"
+#include "server/node/configurations.h"
+#include "server/node/hello.h"
+#include "server/node/limits.h"
+#include "server/node/restarts.h"
 
-static_assert((int)TRANSPORT_APPEND_BYTES_MAX <= (int)BLOCK_BYTES_MAX, "a load buffer holds one append or one block");
+#define NODE_MEMBERS_LOOK_NS (250 * NODE_MS)
+#define NODE_LOST_NS         (1000 * NODE_MS) /* the leader logs a member as lost after this much silence */
+#define NODE_DIAL_TURN_NS    (1000 * NODE_MS) /* then the member's other address is tried */
 
-/* --- receiving ----------------------------------------------------------------------------------------------- */
+struct node_peers {
+    struct node_peer table[RAFT_MEMBERS_MAX];            /* by number; this node has an entry, too */
+    struct node_member_options listed[RAFT_MEMBERS_MAX]; /* the members of the configuration file */
+    uint64_t hello_count;
+    bool update_due, hello_due; /* update the transport's peers, or this node's hello, at the end of this turn */
+    uint64_t look_ns;           /* when to look at the connections again */
+    /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
+    char moved[NODE_WHY_BYTES_MAX];
+};
 
-static void safety_lost(struct node *node, const struct transport_message *received)
+const struct node_peer *node_peer_at(const struct node *node, unsigned number)
 {
-    const struct raft_message *message = &received->raft;
-    node_fail(node, LOCKSTEP_ECORRUPT,
-              "a message from %s (type %u, term %llu) proves that the group's safety is lost: two leaders in a term "
-              "or a committed block contradicted; keep all data directories as they are and find the damaged one",
-              node->options.members[received->peer].name, message->type, (unsigned long long)message->term);
+    return &node->peers->table[number];
 }
 
-/* Check an APPEND's blocks and list them in node->entries. Returns their count, or -1: a block is invalid, or this
- * node has failed. */
-static int entries_read(struct node *node, const struct transport_message *message)
+unsigned node_peer_of(const struct node *node, raft_member id)
 {
-    const struct raft_append *append = &message->raft.as.append;
-    const uint8_t *at = message->body;
-    size_t left = message->body_bytes;
-    int count = 0;
-    struct block_base previous;
-    struct ring_slot slot;
-    struct block_header header;
-    struct configuration configuration;
-    uint32_t configurations = 0;
-    bool chained = false;
-    if (append->last_index < append->previous_index) return -1;
-    /* If this node holds the block before the first one, the first one must chain to it. */
-    struct block_base last = ring_last(node->ring);
-    if (last.index == append->previous_index && last.term == append->previous_term) {
-        previous = last;
-        chained = true;
-    } else if (ring_find(node->ring, append->previous_index, &slot) == 0 && slot.term == append->previous_term &&
-               block_header_read(ring_at(node->ring, slot.pos), slot.bytes, &header) == 0) {
-        previous = block_base_after(&header);
-        chained = true;
+    for (unsigned peer = 0; id != 0 && peer < RAFT_MEMBERS_MAX; peer++)
+        if (node->peers->table[peer].id == id) return peer;
+    return RAFT_MEMBERS_MAX;
+}
+
+void node_peers_update(struct node *node)
+{
+    node->peers->update_due = true;
+}
+
+void node_peers_hello_update(struct node *node)
+{
+    node->peers->hello_due = true;
+}
+
+/* --- numbers --------------------------------------------------------------------------------------------------- */
+
+static bool peer_is_free(const struct node *node, unsigned peer)
+{
+    return peer != node->options.self && node->peers->table[peer].kind == NODE_PEER_FREE;
+}
+
+static void peers_assign(struct node *node, unsigned number, enum node_peer_kind kind, raft_member id, const char *name,
+                         const char *client, const char *peer)
+{
+    struct node_member_options *options = &node->options.members[number];
+    struct node_peer *s = &node->peers->table[number];
+    if (s->kind != kind || s->id != id) node->changed = true;
+    if (s->id != id) s->boot_seen = s->acked = s->hello_number = s->far_term = 0;
+    s->kind = (uint8_t)kind;
+    s->id = id;
+    snprintf(options->name, sizeof options->name, "%s", name);
+    snprintf(options->client, sizeof options->client, "%s", client);
+    snprintf(options->peer, sizeof options->peer, "%s", peer);
+}
+
+static void peers_free(struct node *node, unsigned peer)
+{
+    peers_assign(node, peer, NODE_PEER_FREE, 0, "", "", "");
+    node->peers->table[peer] = (struct node_peer){.kind = NODE_PEER_FREE};
+    node_peers_update(node); /* the transport is told at the end of the turn */
+}
+
+/* Whether a node answers at the address that this guest named. At an invented address, none does. */
+static bool guest_answers(const struct node *node, unsigned number)
+{
+    struct transport_peer_status peer;
+    node->transport->ops->peer_status(node->transport, number, &peer);
+    return peer.connected_out;
+}
+
+/* Free the number of a guest and end its connections. For a member or a joining node any guest may lose its number; for
+ * another guest, only a guest that does not answer. Returns the number, or RAFT_MEMBERS_MAX: no guest may lose its number. */
+static unsigned guest_evict(struct node *node, bool for_guest)
+{
+    unsigned peer = 0;
+    while (peer < RAFT_MEMBERS_MAX &&
+           (node->peers->table[peer].kind != NODE_PEER_GUEST || (for_guest && guest_answers(node, peer))))
+        peer++;
+    if (peer == RAFT_MEMBERS_MAX) return peer;
+    peers_free(node, peer);
+    int rc = node->transport->ops->peer_set(node->transport, peer, "", "");
+    lk_assert(rc == 0); /* an empty address only closes connections, which cannot fail */
+    return peer;
+}
+
+unsigned node_peer_take(struct node *node, enum node_peer_kind kind, const char *name, const char *client,
+                        const char *peer)
+{
+    unsigned number = 0;
+    while (number < RAFT_MEMBERS_MAX && !peer_is_free(node, number)) number++;
+    if (number == RAFT_MEMBERS_MAX) number = guest_evict(node, kind == NODE_PEER_GUEST);
+    if (number == RAFT_MEMBERS_MAX) return number;
+    peers_assign(node, number, kind, 0, name, client, peer);
+    if (node->transport != NULL && node->transport->ops->peer_set(node->transport, number, name, peer) != 0) {
+        peers_free(node, number);
+        return RAFT_MEMBERS_MAX;
     }
-    while (left > 0) {
-        if (count == NODE_ENTRIES_MAX || block_header_read(at, left, &header) != 0 || header.bytes > left) return -1;
-        if (header.index != append->previous_index + 1 + (uint64_t)count) return -1;
-        if (chained && block_chain_check(&previous, &header) != 0) return -1;
-        if (header.term > message->raft.term || block_body_check(at, &header) != 0) return -1;
-        /* The core identifies a block by index and term, because only one leader can have made it. Two different
-         * blocks with the same index and term prove that safety is lost. */
-        if (ring_find(node->ring, header.index, &slot) == 0 && slot.term == header.term &&
-            slot.header_crc != header.header_crc) {
-            safety_lost(node, message);
-            return -1;
-        }
-        const struct raft_configuration *carried = NULL;
-        if (header.type == BLOCK_CONFIGURATION) {
-            if (configuration_read(at + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES, &configuration) != 0)
-                return -1;
-            if (configurations == NODE_ENTRY_CONFIGURATIONS_MAX) return -1;
-            node_configuration_core(&configuration, &node->entry_configurations[configurations]);
-            carried = &node->entry_configurations[configurations++];
-        }
-        node->entries[count++] = (struct raft_entry){
-            .index = header.index, .term = header.term, .bytes = header.bytes, .configuration = carried};
-        previous = block_base_after(&header);
-        chained = true;
-        at += header.bytes;
-        left -= header.bytes;
+    return number;
+}
+
+void node_peer_release(struct node *node, unsigned peer)
+{
+    if (peer < RAFT_MEMBERS_MAX && node->peers->table[peer].kind == NODE_PEER_JOINING) peers_free(node, peer);
+}
+
+/* The number for a configured member: the number with the member's id, else a number that waits for a node of this name,
+ * else a free one. RAFT_MEMBERS_MAX: no number is left. */
+static unsigned peers_number_for(const struct node *node, const struct configuration_member *member)
+{
+    const struct node_member_options *options = node->options.members;
+    unsigned self = node->options.self;
+    if (member->id == node->identity.member_id) return self;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (peer != self && node->peers->table[peer].id == member->id) return peer;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        enum node_peer_kind kind = node->peers->table[peer].kind;
+        if (peer == self || kind == NODE_PEER_FREE || kind == NODE_PEER_MEMBER || node->peers->table[peer].id != 0)
+            continue;
+        if (strcmp(options[peer].name, member->name) == 0) return peer;
     }
-    return append->last_index == append->previous_index + (uint64_t)count ? count : -1;
+    unsigned peer = 0;
+    while (peer < RAFT_MEMBERS_MAX && !peer_is_free(node, peer)) peer++;
+    return peer;
 }
 
-/* R6: the configuration counts from now on, committed or not. entries_read() has checked it. */
-static void configuration_appended(struct node *node, const uint8_t *block, const struct block_header *header)
+static bool peer_stays(const struct node *node, unsigned peer, const struct storage_configuration *known)
 {
-    struct configuration configuration;
-    int rc = configuration_read(block + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES, &configuration);
-    lk_assert(rc == 0);
-    if (node_configuration_push(node, header->index, &configuration) != 0)
-        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the configuration of block %llu",
-                  (unsigned long long)header->index);
-}
-
-/* Copy the accepted blocks first..last of the message into the ring. The core has checked that the ring has room for
- * them. */
-static void entries_copy(struct node *node, const struct transport_message *message, raft_index first, raft_index last)
-{
-    const uint8_t *at = message->body;
-    for (raft_index index = message->raft.as.append.previous_index + 1; index <= last; index++) {
-        struct block_header header;
-        memcpy(&header, at, sizeof header);
-        if (index >= first) {
-            uint8_t *to;
-            int rc = ring_claim(node->ring, header.bytes, &to);
-            lk_assert(rc == 0);
-            memcpy(to, at, header.bytes);
-            ring_publish(node->ring, &header);
-            if (header.type == BLOCK_CONFIGURATION) configuration_appended(node, at, &header);
-        }
-        at += header.bytes;
+    const struct node_peer *s = &node->peers->table[peer];
+    switch (s->kind) {
+    case NODE_PEER_MEMBER: return node_configurations_name(node, node->peers->table[peer].id);
+    case NODE_PEER_GUEST: /* a guest that became a member keeps its connection and what its hello said */
+        return s->guest_index > known->index ||
+               configuration_find(&known->configuration, node->peers->table[peer].id) != NULL;
+    case NODE_PEER_JOINING: return true; /* the end of its change frees the number */
+    case NODE_PEER_LISTED:
+        for (uint32_t i = 0; i < known->configuration.member_count; i++)
+            if (strcmp(known->configuration.members[i].name, node->options.members[peer].name) == 0) return true;
+        return false;
+    case NODE_PEER_FREE: break;
     }
+    return true;
 }
 
-/* Room for new blocks, in bytes. If a follower's ring is full only because of dead bytes, its live blocks are
- * published again behind them, which frees the dead bytes (R10). */
-static uint64_t room_for(struct node *node, uint64_t bytes)
+void node_peers_fill(struct node *node)
 {
-    if (bytes == 0) return 0;
-    if (!storage_persist_fits(node->storage, bytes)) return 0;
-    uint64_t room = ring_room(node->ring, bytes);
-    if (room >= bytes || raft_is_leader(node->raft)) return room;
-    struct ring_status status;
-    ring_status_read(node->ring, &status);
-    if (status.dead_bytes > 0) {
-        ring_epoch_begin(node->ring);
-        (void)ring_republish(node->ring, raft_commit_index(node->raft) + 1);
-        ring_epoch_end(node->ring, node->ring_term, node->ring_leads);
-        room = ring_room(node->ring, bytes);
+    const struct storage_configuration *known = node_configuration_known(node);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (peer != node->options.self && !peer_stays(node, peer, known)) peers_free(node, peer);
+    for (uint32_t i = 0; i < known->configuration.member_count; i++) {
+        const struct configuration_member *member = &known->configuration.members[i];
+        unsigned peer = peers_number_for(node, member);
+        if (peer == RAFT_MEMBERS_MAX) peer = guest_evict(node, false);
+        /* only while this node is no member itself: the members then need one number more than there are */
+        if (peer == RAFT_MEMBERS_MAX) continue;
+        peers_assign(node, peer, NODE_PEER_MEMBER, member->id, member->name, member->client, member->peer);
     }
-    return room;
+    /* Free the numbers that still wait for a listed node: its member has another number. */
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (peer != node->options.self && node->peers->table[peer].kind == NODE_PEER_LISTED) peers_free(node, peer);
 }
 
-/* Room for an APPEND, in bytes. Blocks that may replace others need more room: the replaced blocks stay in the ring as
- * dead bytes, and there must still be room to publish every block again that is not stored yet. Without that much room
- * nothing is accepted, and the leader sends again. */
-static uint64_t room_for_append(struct node *node, const struct raft_append *append, uint64_t bytes)
+/* The peer address that this node's configuration file gives for this peer; "" = none. */
+static const char *listed_peer(const struct node *node, unsigned peer)
 {
-    uint64_t room = room_for(node, bytes);
-    if (append->previous_index >= raft_last_index(node->raft)) return room;
-    if (room < bytes) return 0; /* a part of the blocks may replace others, too */
-    struct ring_status status;
-    ring_status_read(node->ring, &status);
-    uint64_t need =
-        2 * bytes + status.live_bytes; /* blocks that are published again keep their places in the index map */
-    return ring_room_bytes(node->ring, need) >= need ? room : 0;
+    uint32_t k = 0;
+    while (k < node->listed_count && strcmp(node->peers->listed[k].name, node->options.members[peer].name) != 0) k++;
+    return k < node->listed_count ? node->peers->listed[k].peer : "";
+}
+
+/* Choose which address of a member to dial. If the member does not answer at the address in the configuration and this
+ * node's file has a different one, both are tried in turns until the member itself says which is right. Without this,
+ * a cluster that moved as a whole, with all its files changed, could never elect a leader to commit the new addresses. */
+static void dial_in_turns(struct node *node, unsigned number, const struct transport_peer_status *peer)
+{
+    struct node_peer *s = &node->peers->table[number];
+    const char *listed = listed_peer(node, number);
+    bool differs = listed[0] != 0 && strcmp(listed, node->options.members[number].peer) != 0, next = false;
+    if (peer->connected_out) s->dial_ns = node->now_ns;
+    if (differs && peer->connected_out) return;
+    if (differs && s->said_peer[0] != 0)
+        next = strcmp(s->said_peer, listed) == 0;
+    else if (differs)
+        next = node->now_ns - s->dial_ns < NODE_DIAL_TURN_NS ? s->dials_listed : !s->dials_listed;
+    if (next == s->dials_listed) return;
+    s->dials_listed = next;
+    s->dial_ns = node->now_ns;
+    node_peers_update(node);
+}
+
+/* A replaced node and its replacement may share an address. Whether the member `rival` is more likely to run there than
+ * the peer with this number. */
+static bool peer_yields_address(const struct node *node, unsigned number, const struct configuration_member *rival)
+{
+    const struct node_peer *table = node->peers->table;
+    unsigned other = node_peer_of(node, rival->id);
+    /* The member that said hello last runs there, also if the old directory came back before the change was over. */
+    uint64_t rival_hello = other < RAFT_MEMBERS_MAX ? table[other].hello_number : 0;
+    if (rival_hello != table[number].hello_number) return rival_hello > table[number].hello_number;
+    /* Neither has said hello. A node that knows only the joint configuration must be able to answer the replacement.
+     * So prefer the member that stays, and then the newer member. */
+    const struct configuration_member *own =
+        configuration_find(&node_configuration_known(node)->configuration, table[number].id);
+    if (own == NULL) return true;
+    bool leaves = own->role == CONFIGURATION_LEAVING, rival_leaves = rival->role == CONFIGURATION_LEAVING;
+    return leaves != rival_leaves ? leaves : rival > own;
+}
+
+/* The address at which to dial this peer; "" = do not dial, because another node is expected at that address. */
+static const char *address_to_dial(const struct node *node, unsigned number)
+{
+    const struct storage_configuration *known = node_configuration_known(node);
+    const struct node_peer *table = node->peers->table;
+    const char *address = node->options.members[number].peer;
+    if (table[number].kind != NODE_PEER_MEMBER || known == NULL) return address;
+    if (table[number].dials_listed) address = listed_peer(node, number);
+    for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++) {
+        bool comes_first = other == node->options.self || table[other].kind == NODE_PEER_JOINING;
+        if (comes_first && strcmp(node->options.members[other].peer, address) == 0) return "";
+    }
+    for (uint32_t i = 0; i < known->configuration.member_count; i++) {
+        const struct configuration_member *rival = &known->configuration.members[i];
+        if (rival->id == table[number].id || strcmp(rival->peer, address) != 0) continue;
+        if (peer_yields_address(node, number, rival)) return "";
+    }
+    return address;
+}
+
+/* I1: note what each member acknowledged. node_peer_known() needs this also after this node's leadership ended. */
+static void acks_note(struct node *node)
+{
+    if (!node_is_alive(node) || !raft_is_leader(node->raft)) return;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        raft_index index =
+            node->peers->table[peer].id != 0 ? raft_acked_index(node->raft, node->peers->table[peer].id) : 0;
+        if (index <= node->peers->table[peer].acked) continue;
+        node->peers->table[peer].acked = index;
+        node->peers->table[peer].acked_term = raft_term_at(node->raft, index);
+    }
 }
 
 /* R12: count a refused term. The log reports it once per peer, and again only after this node has reached the refused
  * term: a flood of forged messages gives one line. */
-static void far_term_refused(struct node *node, const struct transport_message *message)
+void node_peer_term_refused(struct node *node, const struct transport_message *message)
 {
-    struct node_slot *peer = &node->members.slots[message->peer];
+    struct node_peer *peer = &node->peers->table[message->peer];
     raft_term term = message->raft.term, ours = raft_current_term(node->raft);
     node->counters.terms_refused++;
     if (peer->far_term <= ours)
@@ -160,268 +281,422 @@ static void far_term_refused(struct node *node, const struct transport_message *
     if (peer->far_term < term) peer->far_term = term;
 }
 
-static void raft_message(struct node *node, const struct transport_message *received)
+/* The leader logs when a member is lost, and when it is back. */
+static void presence_look(struct node *node)
 {
-    const struct raft_message *message = &received->raft;
-    if (message->from != received->member_id || message->to != node->identity.member_id) {
-        node->frames_refused++;
-        return;
+    struct raft_status status;
+    if (!node_is_alive(node)) return;
+    raft_status_read(node->raft, &status);
+    for (unsigned at = 0; at < RAFT_MEMBERS_MAX && status.role != RAFT_LEADER; at++) {
+        node->peers->table[at].silent_since_ns = 0;
+        node->peers->table[at].lost = false;
     }
-    struct raft_event event = {.type = RAFT_EVENT_MESSAGE, .now_ns = node->now_ns};
-    struct raft_result result;
-    if (received->partial) {
-        event.type = RAFT_EVENT_CONTACT;
-        event.as.contact.from = message->from;
-        event.as.contact.term = message->term;
-        node_step(node, &event, &result);
-        return;
-    }
-    int count = 0;
-    if (message->type == RAFT_APPEND) {
-        count = entries_read(node, received);
-        if (node->failed != 0) return;
-        if (count < 0) {
-            node->frames_refused++;
-            node_log(node, NODE_LOG_WARN, "append refused: damaged or out of chain: from=%s first=%llu",
-                     node->options.members[received->peer].name,
-                     (unsigned long long)message->as.append.previous_index + 1);
-            return;
+    for (uint32_t i = 0; i < status.peer_count; i++) {
+        unsigned at = node_peer_of(node, status.peers[i].id);
+        if (at == RAFT_MEMBERS_MAX || at == node->options.self) continue;
+        struct node_peer *member = &node->peers->table[at];
+        const char *name = node->options.members[at].name;
+        if (status.peers[i].recently_active) {
+            if (member->lost)
+                node_log(node, NODE_LOG_INFO, "member %s is back: after_ms=%llu", name,
+                         (unsigned long long)((node->now_ns - member->silent_since_ns) / NODE_MS));
+            member->silent_since_ns = 0;
+            member->lost = false;
+        } else if (member->silent_since_ns == 0) {
+            member->silent_since_ns = node->now_ns;
+        } else if (!member->lost && node->now_ns - member->silent_since_ns >= NODE_LOST_NS) {
+            struct transport_peer_status peer;
+            node->transport->ops->peer_status(node->transport, at, &peer);
+            node_log(node, NODE_LOG_WARN, "member %s is lost: %s", name,
+                     peer.reason[0] != 0 ? peer.reason : "it is connected, but does not answer");
+            member->lost = true;
         }
     }
-    event.as.message.message = message;
-    event.as.message.entries = node->entries;
-    event.as.message.entry_count = (uint32_t)count;
-    if (count > 0) event.as.message.room_bytes = room_for_append(node, &message->as.append, received->body_bytes);
-    node_step(node, &event, &result);
-    if (result.error == LOCKSTEP_EINVAL) node->frames_refused++;
-    if (result.far_term) far_term_refused(node, received);
-    if (result.error == LOCKSTEP_EPROTO) safety_lost(node, received);
-    if (result.accept_first != 0) entries_copy(node, received, result.accept_first, result.accept_last);
-    if (result.install) node_snapshots_piece(node, message, received->body, received->body_bytes);
 }
 
-/* A peer's connection has ended. If the peer was the leader, the core soon asks the other members about an election.
- * Raft repeats any other message that was lost. */
-static void hangup(struct node *node, const struct transport_message *message)
+/* If a member's own addresses differ from the configuration's, write the command that corrects them. False: they
+ * agree, or the member's addresses are not known. */
+static bool advise_move(const struct node *node, unsigned peer, char *ret, size_t ret_room)
 {
-    struct raft_event event = {.type = RAFT_EVENT_HANGUP, .now_ns = node->now_ns};
-    struct raft_result result;
-    event.as.hangup.from = message->member_id;
-    if (message->member_id == node->leader) node->leader_hung_up = true;
-    node_step(node, &event, &result);
-    node_forwards_hangup(node, message->peer);
+    const struct node_peer *s = &node->peers->table[peer];
+    const struct storage_configuration *known = node_configuration_known(node);
+    const struct configuration_member *m = known != NULL && node->peers->table[peer].id != 0
+                                               ? configuration_find(&known->configuration, node->peers->table[peer].id)
+                                               : NULL;
+    if (m == NULL || s->said_peer[0] == 0) return false;
+    bool same_peer = strcmp(m->peer, s->said_peer) == 0;
+    if (same_peer && strcmp(m->client, s->said_client) == 0) return false;
+    snprintf(ret, ret_room, "%s is at %s, the cluster knows %s: lockstep member move %s --client %s --peer %s", m->name,
+             same_peer ? s->said_client : s->said_peer, same_peer ? m->client : m->peer, m->name, s->said_client,
+             s->said_peer);
+    return true;
 }
 
-static void peers_dispatch(struct node *node, const struct transport_message *message, bool alive)
+/* Log a warning when a member runs at another address than the configuration says. The member itself and the leader
+ * both log it. */
+static void moves_look(struct node *node)
 {
-    switch (message->type) {
-    case MESSAGE_BIRTH:
-        if (!node->repair.opening) node_birth_message(node, message);
-        break;
-    case MESSAGE_BLOCK: node_repair_block_message(node, message); break;
-    case MESSAGE_PIECE: node_repair_piece_message(node, message); break;
-    case MESSAGE_RAFT:
-        if (alive) raft_message(node, message);
-        break;
-    case MESSAGE_FORWARD:
-    case MESSAGE_FORWARD_REPLY:
-        if (alive && !message->partial) node_forward_message(node, message);
-        break;
-    case MESSAGE_BLOCK_GET:
-    case MESSAGE_PIECE_GET:
-        if (alive) node_question_message(node, message);
-        break;
-    case MESSAGE_HANGUP:
-        if (alive) hangup(node, message);
-        break;
-    default: node->frames_refused++;
+    char text[sizeof node->peers->moved];
+    bool leads = node_is_alive(node) && raft_is_leader(node->raft);
+    node->peers->moved[0] = 0;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        struct node_peer *s = &node->peers->table[peer];
+        bool is_self = peer == node->options.self;
+        bool advised = (is_self || leads) && advise_move(node, peer, text, sizeof text);
+        if (advised && !s->move_advised) node_log(node, NODE_LOG_WARN, "%s", text);
+        if (advised && is_self) memcpy(node->peers->moved, text, sizeof text);
+        s->move_advised = advised;
     }
 }
 
-void node_peers_receive(struct node *node)
+/* The regular look at the connections of all peers. */
+static void peers_look(struct node *node)
 {
-    struct transport_message message;
-    const struct transport_ops *ops = node->transport->ops;
-    for (int i = 0; i < NODE_MESSAGES_A_TURN_MAX; i++) {
-        bool alive = atomic_load_explicit(&node->born, memory_order_relaxed);
-        /* A step may need a persist. Without room for one, messages wait in the transport. */
-        if (alive && raft_persist_room(node->raft) < NODE_PERSIST_ROOM_TO_READ) return;
-        if (!ops->next(node->transport, &message)) return;
-        /* R5: promises made because of a message count from now. Shared memory may deliver messages that arrived after the
-         * turn began. */
-        node->now_ns = node->env.now_ns(node->env.context);
-        /* A node that has not yet proven that it belongs to the cluster may only exchange birth messages. */
-        bool is_free = message.type == MESSAGE_BIRTH || message.type == MESSAGE_HANGUP;
-        if (!is_free && !node_slot_is_proven(node, message.peer))
-            node->frames_refused++;
-        else
-            peers_dispatch(node, &message, alive);
-        ops->consume(node->transport);
-        if (node->failed != 0) return;
+    struct node_peers *m = node->peers;
+    node_limits_look(node);
+    node_restarts_look(node);
+    presence_look(node);
+    moves_look(node);
+    for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
+        struct transport_peer_status peer;
+        if (number == node->options.self || m->table[number].kind == NODE_PEER_FREE) continue;
+        node->transport->ops->peer_status(node->transport, number, &peer);
+        if (m->table[number].kind == NODE_PEER_MEMBER) dial_in_turns(node, number, &peer);
+        if (m->table[number].kind == NODE_PEER_GUEST && !peer.connected_in && !peer.connected_out)
+            peers_free(node, number);
+        if (peer.refused == LOCKSTEP_EGONE) node_removal_note(node);
+        bool refused = peer.refused == LOCKSTEP_ENOTFOUND || peer.refused == LOCKSTEP_EEXIST;
+        if (refused && node->identity.state != IDENTITY_COMPLETE)
+            node_birth_refused(node, peer.refused == LOCKSTEP_EEXIST);
     }
-    node->env.wake(node->env.context, NODE_LOOP); /* more messages are waiting for the next turn */
 }
 
-/* --- sending ------------------------------------------------------------------------------------------------- */
-
-void node_peers_send(struct node *node, const struct raft_effects *effects)
+void node_peers_turn(struct node *node)
 {
-    for (uint32_t i = 0; i < effects->send_count; i++) {
-        const struct raft_send *s = &effects->sends[i];
-        struct transport_send send = {.type = MESSAGE_RAFT, .raft = &s->message};
-        send.peer = node_slot_of(node, s->message.to);
-        if (send.peer == RAFT_MEMBERS_MAX) continue; /* the peer is in no configuration of ours */
-        if (s->first != 0) node->counters.appends_sent++;
-        if (s->loaded) {
-            struct node_load *load = &node->loads[send.peer];
-            if (load->is_piece)
-                lk_assert(s->message.type == RAFT_INSTALL && s->message.as.install.offset == load->ret_offset);
-            else
-                lk_assert(s->first == load->first && s->last <= load->ret_last);
-            send.blocks = load->buffer;
-            send.blocks_bytes = load->ret_bytes;
-            load->on_its_way = true;
-        } else if (s->first != 0) {
-            struct ring_slot slot;
-            raft_index last;
-            int rc = ring_find(node->ring, s->first, &slot);
-            lk_assert(rc == 0); /* the core packed it in this turn, so the ring has it */
-            send.ring_from = slot.pos;
-            send.ring_bytes = ring_pack(node->ring, s->first, s->last, UINT64_MAX, &last);
-            lk_assert(last == s->last);
+    struct node_peers *m = node->peers;
+    const struct storage_configuration *known = node_configuration_known(node);
+    acks_note(node);
+    if (m->update_due) {
+        if (node->identity.state == IDENTITY_COMPLETE && known != NULL) node_peers_fill(node);
+        m->update_due = false;
+        for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
+            if (number == node->options.self) continue;
+            int rc = node->transport->ops->peer_set(node->transport, number, node->options.members[number].name,
+                                                    address_to_dial(node, number));
+            if (rc != 0) /* addresses are checked before they enter the log */
+                node_log(node, NODE_LOG_WARN, "member %s cannot be connected to: address=%s: %s",
+                         node->options.members[number].name, node->options.members[number].peer,
+                         lockstep_error_text(rc));
         }
-        /* If the peer is not connected or the transport has no room, the message is lost. Raft repeats what matters. */
-        (void)node->transport->ops->send(node->transport, &send);
     }
-    for (uint32_t i = 0; i < effects->load_count; i++) {
-        const struct raft_load *l = &effects->loads[i];
-        unsigned slot = node_slot_of(node, l->peer);
-        if (slot == RAFT_MEMBERS_MAX) continue;
-        struct node_load *load = &node->loads[slot];
-        int state = atomic_load_explicit(&load->state, memory_order_acquire); /* pairs with control's release */
-        /* the load under way is for an earlier leadership, or for the slot's previous peer */
-        if (state == NODE_LOAD_READING) {
-            load->dropped = true;
+    if (m->hello_due) {
+        struct transport_hello hello;
+        m->hello_due = false;
+        node_transport_hello(node, &hello);
+        node->transport->ops->hello_set(node->transport, &hello);
+    }
+    if (node->now_ns < m->look_ns) return;
+    m->look_ns = node->now_ns + NODE_MEMBERS_LOOK_NS;
+    peers_look(node);
+}
+
+/* --- hello --------------------------------------------------------------------------------------------------- */
+
+/* Note that this member runs at its address, even if another member was dialled there. */
+static void said_hello(struct node *node, unsigned peer)
+{
+    struct node_peers *m = node->peers;
+    uint64_t before = m->table[peer].hello_number;
+    m->table[peer].hello_number = ++m->hello_count;
+    for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++)
+        if (other != peer && m->table[other].kind == NODE_PEER_MEMBER && m->table[other].hello_number >= before &&
+            strcmp(node->options.members[other].peer, node->options.members[peer].peer) == 0)
+            m->update_due = true; /* two members share the address: choose again which to dial */
+}
+
+static unsigned peer_named(const struct node *node, enum node_peer_kind kind, const char *name)
+{
+    unsigned peer = 0;
+    while (peer < RAFT_MEMBERS_MAX && (peer == node->options.self || node->peers->table[peer].kind != kind ||
+                                       strcmp(node->options.members[peer].name, name) != 0))
+        peer++;
+    return peer;
+}
+
+/* The number of the node that said hello on an accepted connection. Before birth no ids are known, so the name counts. */
+static unsigned peer_of_hello(const struct node *node, const struct transport_hello *hello)
+{
+    unsigned peer = node_peer_of(node, hello->member_id);
+    if (peer != RAFT_MEMBERS_MAX || node->identity.state == IDENTITY_COMPLETE) return peer;
+    return peer_named(node, NODE_PEER_LISTED, hello->name);
+}
+
+/* Refuse a node that has no cluster yet and whose id was never admitted. The reason tells its operator what to do. */
+static int refuse_fresh(struct node *node, const struct transport_hello *hello, char *reason)
+{
+    const char *name = hello->name;
+    if (peer_named(node, NODE_PEER_JOINING, name) != RAFT_MEMBERS_MAX)
+        return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE,
+                                 "%s is being asked at the address that was given for it", name);
+    if (peer_named(node, NODE_PEER_MEMBER, name) != RAFT_MEMBERS_MAX)
+        return node_hello_refuse(node, reason, LOCKSTEP_EEXIST,
+                                 "%s is a member of cluster \"%s\" with another directory", name, hello->cluster);
+    return node_hello_refuse(
+        node, reason, LOCKSTEP_ENOTFOUND,
+        "%s is no member of cluster \"%s\"; admit it: lockstep member add %s --client HOST:PORT --peer "
+        "HOST:PORT",
+        name, hello->cluster, name);
+}
+
+/* Handle a hello from an unknown node. The node gets a number if it belongs to a cluster while this node waits to be
+ * admitted, or if its configuration is newer than all that this node has: otherwise this node could never catch up. */
+static int welcome_guest(struct node *node, unsigned *peer, const struct transport_hello *hello, char *reason)
+{
+    bool complete = node->identity.state == IDENTITY_COMPLETE;
+    if (complete && hello->cluster_id == 0) return refuse_fresh(node, hello, reason);
+    if (hello->cluster_id == 0)
+        return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
+                                 "%s is not in the other node's configuration file; give all nodes the same file",
+                                 hello->name);
+    if (complete && hello->configuration_index <= node_configuration_known(node)->index) {
+        if (node_configurations_name(node, hello->member_id))
+            return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is being admitted", hello->name);
+        if (hello->configuration_index < node_configuration_committed(node)->index)
+            return node_hello_refuse(
+                node, reason, LOCKSTEP_EGONE,
+                "%s (member %016llx) was removed from cluster \"%s\"; its directory is of no more use", hello->name,
+                (unsigned long long)hello->member_id, hello->cluster);
+        return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is not known to the other node yet",
+                                 hello->name);
+    }
+    *peer = node_peer_take(node, NODE_PEER_GUEST, hello->name, "", hello->address);
+    if (*peer == RAFT_MEMBERS_MAX)
+        return node_hello_refuse(node, reason, LOCKSTEP_EFULL,
+                                 "there is no room for %s: the other node knows %d others", hello->name,
+                                 RAFT_MEMBERS_MAX - 1);
+    node->peers->table[*peer].id = hello->member_id;
+    node->peers->table[*peer].guest_index = hello->configuration_index;
+    node->peers->table[*peer].said_cluster_id = hello->cluster_id;
+    return 0;
+}
+
+bool node_peer_is_proven(const struct node *node, unsigned peer)
+{
+    return node->identity.state == IDENTITY_COMPLETE &&
+           node->peers->table[peer].said_cluster_id == node_cluster_id(node);
+}
+
+/* Check a member's start number against the newest known one. Only a hello from the member's own address changes the
+ * known number; otherwise any node could use the member's name to make the others refuse the member. A member that
+ * runs in an older copy of its directory finds that out itself, from the answers to its hello (node_self_known). */
+static int start_check(struct node *node, unsigned number, const struct transport_hello *hello, bool dialled,
+                       char *reason)
+{
+    uint64_t seen = node->peers->table[number].boot_seen;
+    struct transport_peer_status peer;
+    if (hello->boot == 0 || hello->boot == seen) return 0; /* 0: the node has no log yet and promises nothing */
+    if (boot_counter(hello->boot) <= boot_counter(seen))
+        return node_hello_refuse(
+            node, reason, LOCKSTEP_EFOREIGN,
+            "%s runs in an older copy of its directory: it says start %llu, and another start %llu was met",
+            hello->name, (unsigned long long)boot_counter(hello->boot), (unsigned long long)boot_counter(seen));
+    if (dialled) {
+        node->peers->table[number].boot_seen = hello->boot;
+        return 0;
+    }
+    node->transport->ops->peer_status(node->transport, number, &peer);
+    if (!peer.connected_out || seen == 0) return 0;
+    return node_hello_refuse(
+        node, reason, LOCKSTEP_EUNAVAILABLE,
+        "%s is connected with its start %llu, and says hello with start %llu: the former has just ended, or one "
+        "of the two runs in a copy of the directory",
+        hello->name, (unsigned long long)boot_counter(seen), (unsigned long long)boot_counter(hello->boot));
+}
+
+int node_hello_check(void *context, unsigned *peer, const struct transport_hello *hello,
+                     char reason[TRANSPORT_REASON_BYTES_MAX])
+{
+    struct node *node = context;
+    const struct node_options *o = &node->options;
+    bool dialled = *peer != RAFT_MEMBERS_MAX; /* we dialled the address that the configuration or the operator gave */
+    node_birth_hello(node, hello);
+    int rc = node_hello_compare(node, hello, reason);
+    if (rc != 0) return rc;
+    if (!dialled) *peer = peer_of_hello(node, hello);
+    if (*peer == RAFT_MEMBERS_MAX || *peer == o->self) {
+        if (strcmp(hello->name, o->members[o->self].name) == 0 && hello->cluster_id == 0 &&
+            node->identity.state != IDENTITY_COMPLETE)
+            return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
+                                     "two nodes call themselves %s; start each with its own --node", hello->name);
+        *peer = RAFT_MEMBERS_MAX;
+        return welcome_guest(node, peer, hello, reason);
+    }
+    struct node_peer *s = &node->peers->table[*peer];
+    if (!dialled && hello->cluster_id == 0 && node_peer_is_proven(node, *peer))
+        return node_hello_refuse(
+            node, reason, LOCKSTEP_EFOREIGN,
+            "%s has lost its record of the cluster: its directory is an old copy, or another node has its id",
+            hello->name);
+    if (dialled && s->kind == NODE_PEER_JOINING) node->peers->table[*peer].id = hello->member_id;
+    raft_member known = node->peers->table[*peer].id;
+    unsigned there = node_peer_of(node, hello->member_id);
+    if (dialled) {
+        s->hello_cluster_id = hello->cluster_id;
+        s->ring_bytes = hello->ring_bytes;
+        if (there != RAFT_MEMBERS_MAX) said_hello(node, there);
+    }
+    bool is_judged = known != 0 && hello->cluster_id != 0 && node->identity.state == IDENTITY_COMPLETE;
+    if (is_judged && hello->member_id != known)
+        return node_hello_refuse(
+            node, reason, LOCKSTEP_EFOREIGN,
+            "%s has the directory of member %016llx, the cluster knows it as %016llx; start it with its "
+            "own directory, or with an empty one and run member replace",
+            hello->name, (unsigned long long)hello->member_id, (unsigned long long)known);
+    if (is_judged) rc = start_check(node, *peer, hello, dialled, reason);
+    if (rc == 0 && is_judged) {
+        memcpy(s->said_client, hello->client, sizeof s->said_client);
+        memcpy(s->said_peer, hello->address, sizeof s->said_peer);
+    }
+    if (rc != 0 || dialled) return rc;
+    /* A refused hello changes nothing above: an earlier connection may still be the real member's. */
+    s->said_cluster_id = hello->cluster_id;
+    if (there != RAFT_MEMBERS_MAX) said_hello(node, there);
+    return 0;
+}
+
+void node_peer_known(void *context, const struct transport_hello *hello, struct transport_known *ret)
+{
+    struct node *node = context;
+    unsigned peer = node_peer_of(node, hello->member_id);
+    if (peer == RAFT_MEMBERS_MAX || node->identity.state != IDENTITY_COMPLETE ||
+        hello->cluster_id != node_cluster_id(node))
+        return;
+    *ret = (struct transport_known){.boot = node->peers->table[peer].boot_seen,
+                                    .index = node->peers->table[peer].acked,
+                                    .term = node->peers->table[peer].acked_term,
+                                    .from = node->identity.member_id};
+}
+
+/* --- status -------------------------------------------------------------------------------------------------- */
+
+/* Warn where the configuration file, or a member itself, contradicts the log. The log counts. */
+static void warn_of_differences(const struct node *node, struct node_status *ret)
+{
+    const struct configuration *known = &node_configuration_known(node)->configuration;
+    for (uint32_t i = 0; i < known->member_count; i++) {
+        const struct configuration_member *m = &known->members[i];
+        unsigned peer = node_peer_of(node, m->id);
+        char move[NODE_WHY_BYTES_MAX];
+        uint32_t k = 0;
+        if (peer != RAFT_MEMBERS_MAX && advise_move(node, peer, move, sizeof move)) {
+            node_warn(ret, "%s", move);
             continue;
         }
-        load->first = l->first;
-        load->last = l->last;
-        load->bytes_max = l->bytes_max;
-        load->is_piece = false;
-        atomic_store_explicit(&load->state, NODE_LOAD_WANTED, memory_order_relaxed);
+        while (k < node->listed_count && strcmp(node->peers->listed[k].name, m->name) != 0) k++;
+        if (k == node->listed_count)
+            node_warn(ret, "member %.63s is not in the configuration file", m->name);
+        else if (strcmp(node->peers->listed[k].peer, m->peer) != 0)
+            node_warn(ret, "the file says that %.63s has peer address %.80s, the cluster says %.80s", m->name,
+                      node->peers->listed[k].peer, m->peer);
+        else if (strcmp(node->peers->listed[k].client, m->client) != 0)
+            node_warn(ret, "the file says that %.63s has client address %.80s, the cluster says %.80s", m->name,
+                      node->peers->listed[k].client, m->client);
     }
-    for (uint32_t i = 0; i < effects->piece_count; i++) {
-        unsigned slot = node_slot_of(node, effects->pieces[i].peer);
-        if (slot == RAFT_MEMBERS_MAX) continue;
-        struct node_load *load = &node->loads[slot];
-        if (atomic_load_explicit(&load->state, memory_order_acquire) == NODE_LOAD_READING) {
-            load->dropped = true;
+    for (uint32_t k = 0; k < node->listed_count; k++) {
+        uint32_t i = 0;
+        while (i < known->member_count && strcmp(known->members[i].name, node->peers->listed[k].name) != 0) i++;
+        if (i == known->member_count)
+            node_warn(ret, "%.63s is in the configuration file, but no member of the cluster",
+                      node->peers->listed[k].name);
+    }
+}
+
+/* Add what only the leader knows about a peer. */
+static void peer_progress_status(struct node_status *ret, unsigned number, uint32_t peer)
+{
+    ret->members[number].match = ret->raft.peers[peer].match;
+    if (ret->raft.peers[peer].state != RAFT_PROGRESS_SNAPSHOT || ret->members[number].note[0] != 0) return;
+    snprintf(
+        ret->members[number].note, sizeof ret->members[number].note,
+        "is behind the log, which begins at block %llu: it is brought the snapshot of block %llu, %llu of %llu bytes",
+        (unsigned long long)ret->raft.base_index + 1, (unsigned long long)ret->raft.peers[peer].install_index,
+        (unsigned long long)ret->raft.peers[peer].install_offset,
+        (unsigned long long)ret->raft.peers[peer].install_bytes);
+}
+
+static void peers_status(const struct node *node, struct node_status *ret)
+{
+    const struct node_options *o = &node->options;
+    const struct storage_configuration *newest = node_configuration(node);
+    for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
+        struct transport_peer_status peer;
+        if (o->members[number].name[0] == 0) continue;
+        ret->members[number].id = node->peers->table[number].id;
+        ret->members[number].joining = node->peers->table[number].kind == NODE_PEER_JOINING;
+        const struct configuration_member *member =
+            newest != NULL && node->peers->table[number].id != 0
+                ? configuration_find(&newest->configuration, node->peers->table[number].id)
+                : NULL;
+        if (member != NULL) {
+            ret->members[number].role = member->role;
+            ret->members[number].priority = member->priority;
+            ret->members[number].voter = member->role != CONFIGURATION_LEARNER;
+        }
+        if (number == o->self) {
+            ret->members[number].connected = true;
+            ret->members[number].match = ret->raft.durable_index;
             continue;
         }
-        load->is_piece = true;
-        load->piece = effects->pieces[i];
-        atomic_store_explicit(&load->state, NODE_LOAD_WANTED, memory_order_relaxed);
-    }
-    /* node_loads_turn() begins to read in the next turn. Without this wake, that turn might only come with the next
-     * heartbeat. */
-    if (effects->load_count + effects->piece_count > 0) node->env.wake(node->env.context, NODE_LOOP);
-}
-
-/* --- old blocks ---------------------------------------------------------------------------------------------- */
-
-static void load_begin(struct node *node, unsigned peer)
-{
-    struct node_load *load = &node->loads[peer];
-    if (load->on_its_way && !node->transport->ops->blocks_idle(node->transport, peer)) return;
-    load->on_its_way = false;
-    if (load->buffer == NULL) {
-        load->buffer_bytes = BLOCK_BYTES_MAX;
-        load->buffer = malloc(load->buffer_bytes);
-        if (load->buffer == NULL) return; /* every turn tries again */
-    }
-    /* release: pairs with the acquire load in node_control_work; the request must be visible before the state. */
-    atomic_store_explicit(&load->state, NODE_LOAD_READING, memory_order_release);
-    node->env.wake(node->env.context, NODE_CONTROL);
-}
-
-/* Tell the core which blocks are ready for this slot's peer. If there are none, the core asks again. */
-static void loaded(struct node *node, unsigned peer, raft_index first, raft_index last, uint64_t bytes)
-{
-    struct raft_event event = {.type = RAFT_EVENT_LOADED, .now_ns = node->now_ns};
-    struct raft_result result;
-    event.as.loaded.peer = node->slot_id[peer];
-    event.as.loaded.first = first;
-    event.as.loaded.last = last;
-    event.as.loaded.bytes = bytes;
-    node_step(node, &event, &result);
-}
-
-/* A request came while an earlier load was being read. Tell the core that neither a piece nor blocks are being loaded,
- * so that it asks again. */
-static void ask_again(struct node *node, unsigned peer)
-{
-    struct raft_event event = {.type = RAFT_EVENT_PIECE, .now_ns = node->now_ns};
-    struct raft_result result;
-    node->loads[peer].dropped = false;
-    event.as.piece.peer = node->slot_id[peer];
-    node_step(node, &event, &result);
-    loaded(node, peer, 1, 0, 0);
-}
-
-void node_loads_turn(struct node *node)
-{
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        struct node_load *load = &node->loads[peer];
-        int state = atomic_load_explicit(&load->state, memory_order_acquire); /* pairs with control's release */
-        if (state == NODE_LOAD_WANTED) load_begin(node, peer);
-        if (state != NODE_LOAD_DONE) continue;
-        atomic_store_explicit(&load->state, NODE_LOAD_IDLE, memory_order_relaxed);
-        if (load->is_piece)
-            node_snapshots_loaded(node, peer);
+        node->transport->ops->peer_status(node->transport, number, &peer);
+        ret->members[number].connected = peer.connected_in && peer.connected_out;
+        ret->members[number].shared_memory = peer.shared_memory;
+        ret->members[number].lag_bytes = peer.lag_bytes;
+        ret->members[number].lapped = peer.lapped;
+        ret->members[number].bells = peer.bells;
+        ret->members[number].bells_spared = peer.bells_spared;
+        if (node->peers->table[number].far_term > ret->raft.term) /* R12 */
+            snprintf(ret->members[number].note, sizeof ret->members[number].note,
+                     "a message in its name was refused: its term %llu is too far above this node's",
+                     (unsigned long long)node->peers->table[number].far_term);
         else
-            loaded(node, peer, load->first, load->ret_last, load->ret_bytes);
-        if (load->dropped) ask_again(node, peer);
+            snprintf(ret->members[number].note, sizeof ret->members[number].note, "%s", peer.reason);
+        for (uint32_t i = 0; i < ret->raft.peer_count; i++)
+            if (ret->raft.peers[i].id == node->peers->table[number].id) peer_progress_status(ret, number, i);
     }
+    if (node->transport->ops->observers != NULL) node->transport->ops->observers(node->transport, &ret->observers);
+    if (newest != NULL) warn_of_differences(node, ret);
 }
 
-/* Thread: control. */
-static void load_read(struct node *node, struct node_load *load)
+const char *node_peers_move_advice(const struct node *node)
 {
-    load->ret_bytes = 0;
-    load->ret_last = load->first - 1;
-    for (raft_index index = load->first; index <= load->last; index++) {
-        const uint8_t *block;
-        struct block_header header;
-        /* A failed read is temporary, and the core asks again: the block is not stored yet, or memory was short. A
-         * damaged block will be removed, and the peer then needs a snapshot (J7). */
-        if (storage_read(node->load_reader, index, &block, &header) != 0) break;
-        if (load->ret_bytes > 0 && load->ret_bytes + header.bytes > load->bytes_max) break;
-        if (load->ret_bytes + header.bytes > load->buffer_bytes) break;
-        memcpy(load->buffer + load->ret_bytes, block, header.bytes);
-        load->ret_bytes += header.bytes;
-        load->ret_last = index;
-    }
-    storage_read_end(node->load_reader);
+    return node->peers->moved[0] != 0 ? node->peers->moved : NULL;
 }
 
-void node_control_work(struct node *node)
+static uint64_t peers_deadline_ns(const struct node *node)
 {
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        struct node_load *load = &node->loads[peer];
-        /* acquire: pairs with load_begin()'s release */
-        if (atomic_load_explicit(&load->state, memory_order_acquire) != NODE_LOAD_READING) continue;
-        if (load->is_piece)
-            load->ret_bytes =
-                node_snapshot_piece(node, &load->piece, load->buffer, &load->ret_snapshot, &load->ret_offset);
-        else
-            load_read(node, load);
-        /* release: pairs with the acquire loads on the loop; the blocks must be visible before the state. */
-        atomic_store_explicit(&load->state, NODE_LOAD_DONE, memory_order_release);
-        node->env.wake(node->env.context, NODE_LOOP);
-    }
-    node_blocks_control_work(node);
-    node_observers_control_work(node);
-    /* acquire: pairs with promise_turn()'s release */
-    if (atomic_exchange_explicit(&node->promise_over, false, memory_order_acquire))
-        (void)storage_promise_over(node->storage);
+    return node->peers->look_ns;
 }
+
+/* Give a number to each member in the configuration file. */
+static int peers_open(struct node *node)
+{
+    node->peers = node_alloc(node, sizeof *node->peers);
+    if (node->peers == NULL) return LOCKSTEP_ENOMEM;
+    const struct node_options *o = &node->options;
+    struct node_peer *own = &node->peers->table[o->self];
+    node->listed_count = o->member_count;
+    memcpy(node->peers->listed, o->members, sizeof node->peers->listed);
+    memcpy(own->said_client, o->members[o->self].client, sizeof own->said_client);
+    memcpy(own->said_peer, o->members[o->self].peer, sizeof own->said_peer);
+    for (unsigned peer = 0; peer < o->member_count; peer++) node->peers->table[peer].kind = NODE_PEER_LISTED;
+    node->options.member_count = RAFT_MEMBERS_MAX;
+    node_peers_update(node);
+    return 0;
+}
+
+const struct node_part node_peers_part = {
+    .open = peers_open,
+    .turn = node_peers_turn,
+    .deadline_ns = peers_deadline_ns,
+    .status = peers_status,
+};

@@ -10,29 +10,47 @@
  *     the end of a session, so that the session can end.
  *   - Every accepted proposal gets exactly one outcome. When leadership ends, the outcome of sealed commands is unknown; commands
  *     in the open block were certainly not appended. */
-#include <stdlib.h>
+#include "server/node/proposals.h"
+
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/configurations.h"
+#include "server/node/disk.h"
+#include "server/node/forwards.h"
+#include "server/node/limits.h"
 
-int node_proposals_open(struct node *node)
-{
-    struct node_proposals *p = &node->proposals;
-    lk_assert((node->options.proposals_max & (node->options.proposals_max - 1)) == 0);
-    p->table = calloc(node->options.proposals_max, sizeof *p->table);
-    if (p->table == NULL) return LOCKSTEP_ENOMEM;
-    return 0;
-}
+enum {
+    /* A leader has at most this many sealed blocks that are neither committed nor durable here. Until one of them
+     * is, the open block grows. */
+    NODE_SEALED_MAX = 4,
+};
 
-void node_proposals_close(struct node *node)
-{
-    free(node->proposals.table);
-    node->proposals.table = NULL;
-}
+#define NODE_LOG_LATE_NS  (1000 * NODE_MS)  /* M8: log time further behind the wall clock leaps forward */
+#define NODE_LOG_AHEAD_NS (10000 * NODE_MS) /* `status` warns when log time is further ahead of the clock */
+
+/* A proposal in the log or in the open block. Its client waits for the outcome. */
+struct node_pending {
+    uint64_t tag;
+    uint8_t origin; /* the number of the peer that forwarded the proposal, or NODE_ORIGIN_HERE */
+};
+
+struct node_proposals {
+    struct node_pending *table; /* a ring of proposals_max entries, indexed by position */
+    log_position answered;      /* every position below this one has had its outcome */
+    log_position next;          /* position of the next command; answered to next - 1 wait for their outcome */
+    uint8_t *open;              /* the open block, claimed in the ring; NULL = none is open */
+    uint32_t open_bytes;
+    uint32_t open_count;
+    log_position open_first; /* position of the first command in the open block */
+    bool term_block_due;     /* this leader still has to publish the first block of its term */
+    uint64_t log_ns;         /* M8: log time; kept only while this node leads */
+    uint64_t log_at_ns;      /* the now_ns at which log_ns was computed */
+    bool log_is_late;        /* log time is more than NODE_LOG_LATE_NS behind the wall clock */
+};
 
 bool node_proposals_idle(const struct node *node)
 {
-    return node->proposals.answered == node->proposals.next;
+    return node->proposals->answered == node->proposals->next;
 }
 
 /* M8: advance log time to now. Called whenever a command can be taken. If no command could be taken for an election
@@ -40,7 +58,7 @@ bool node_proposals_idle(const struct node *node)
  * of the wall clock advances a tenth slower. */
 static void log_time_pass(struct node *node)
 {
-    struct node_proposals *p = &node->proposals;
+    struct node_proposals *p = node->proposals;
     uint64_t passed_ns = node->now_ns - p->log_at_ns, wall_ns = node->env.wall_ns(node->env.context);
     p->log_at_ns = node->now_ns;
     if (passed_ns < node->options.election_timeout_ns)
@@ -51,7 +69,7 @@ static void log_time_pass(struct node *node)
 /* M8: set log time forward to the wall clock. Only a block that renews every session may do this. */
 static void log_time_leap(struct node *node)
 {
-    struct node_proposals *p = &node->proposals;
+    struct node_proposals *p = node->proposals;
     uint64_t wall_ns = node->env.wall_ns(node->env.context);
     p->log_at_ns = node->now_ns;
     if (p->log_ns < wall_ns) p->log_ns = wall_ns;
@@ -68,12 +86,12 @@ static void proposal_settle(struct node *node, const struct node_pending *pendin
 
 static struct node_pending *pending_at(struct node *node, log_position position)
 {
-    return &node->proposals.table[position & (node->options.proposals_max - 1)];
+    return &node->proposals->table[position & (node->options.proposals_max - 1)];
 }
 
 /* Publish the claimed block as the next block of this term, and tell the core. */
-static void publish(struct node *node, uint8_t *block, enum block_type type, uint32_t bytes, uint32_t count,
-                    const struct raft_configuration *configuration)
+static void proposals_publish(struct node *node, uint8_t *block, enum block_type type, uint32_t bytes, uint32_t count,
+                              const struct raft_configuration *configuration)
 {
     struct block_base last = ring_last(node->ring);
     if (type == BLOCK_TERM)
@@ -86,7 +104,7 @@ static void publish(struct node *node, uint8_t *block, enum block_type type, uin
         .count = count,
         .index = last.index + 1,
         .term = raft_current_term(node->raft),
-        .time_ns = node->proposals.log_ns,
+        .time_ns = node->proposals->log_ns,
         .first_position = last.next_position,
         .previous_crc = last.crc,
     };
@@ -105,21 +123,21 @@ static void publish(struct node *node, uint8_t *block, enum block_type type, uin
 }
 
 /* Publish the open block, which may be empty. */
-static void seal(struct node *node, enum block_type type)
+static void proposals_seal(struct node *node, enum block_type type)
 {
-    struct node_proposals *p = &node->proposals;
+    struct node_proposals *p = node->proposals;
     uint8_t *block = p->open;
     lk_assert(block != NULL);
     lk_assert(p->open_first == ring_last(node->ring).next_position);
     p->open = NULL;
-    publish(node, block, type, p->open_bytes, p->open_count, NULL);
+    proposals_publish(node, block, type, p->open_bytes, p->open_count, NULL);
 }
 
 static bool may_seal(const struct node *node)
 {
     return raft_persist_room(node->raft) > NODE_PERSIST_ROOM_TO_SEAL &&
-           storage_persist_fits(node->storage, node->proposals.open_bytes) &&
-           raft_may_propose(node->raft, node->proposals.open_bytes);
+           storage_persist_fits(node->storage, node->proposals->open_bytes) &&
+           raft_may_propose(node->raft, node->proposals->open_bytes);
 }
 
 /* Make room in the open block for a command with a payload of this size. Returns 0, EUNAVAILABLE or EFULL. A full open
@@ -127,14 +145,14 @@ static bool may_seal(const struct node *node)
  * last turn, so the commands count as earlier than all input that still waits. */
 static int command_room(struct node *node, uint32_t payload_bytes)
 {
-    struct node_proposals *p = &node->proposals;
+    struct node_proposals *p = node->proposals;
     uint32_t bytes = (uint32_t)command_bytes(payload_bytes);
     if (p->term_block_due || raft_is_transferring(node->raft)) return LOCKSTEP_EUNAVAILABLE;
-    if (p->next - p->answered >= node->options.proposals_max || node->disk.refuses) return LOCKSTEP_EFULL;
+    if (p->next - p->answered >= node->options.proposals_max || node_disk_refuses(node)) return LOCKSTEP_EFULL;
     uint32_t block_bytes_max = node_block_bytes_max(node);
     if (p->open != NULL && p->open_bytes + bytes > block_bytes_max) {
         if (!may_seal(node)) return LOCKSTEP_EFULL;
-        seal(node, BLOCK_COMMANDS);
+        proposals_seal(node, BLOCK_COMMANDS);
     }
     if (p->open == NULL) {
         if (!raft_may_propose(node->raft, BLOCK_HEADER_BYTES + bytes)) return LOCKSTEP_EFULL;
@@ -153,8 +171,8 @@ static int command_room(struct node *node, uint32_t payload_bytes)
 
 int node_propose_from(struct node *node, const struct node_command *command, uint8_t origin, uint64_t tag)
 {
-    struct node_proposals *p = &node->proposals;
-    if (!atomic_load_explicit(&node->born, memory_order_relaxed) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
+    struct node_proposals *p = node->proposals;
+    if (!node_is_alive(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (command->payload_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
     if (command->kind > COMMAND_SESSION_CLOSE) return LOCKSTEP_EINVAL;
@@ -182,20 +200,20 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
 
 static void term_begin(struct node *node)
 {
-    struct node_proposals *p = &node->proposals;
+    struct node_proposals *p = node->proposals;
     uint8_t *block;
     if (raft_persist_room(node->raft) < 2 || !storage_persist_fits(node->storage, BLOCK_HEADER_BYTES)) return;
     if (ring_claim(node->ring, BLOCK_HEADER_BYTES, &block) != 0) return; /* the next turn tries again */
     p->term_block_due = false;
     p->log_ns = ring_last(node->ring).time_ns;
-    publish(node, block, BLOCK_TERM, BLOCK_HEADER_BYTES, 0, NULL);
+    proposals_publish(node, block, BLOCK_TERM, BLOCK_HEADER_BYTES, 0, NULL);
     p->answered = p->next = ring_last(node->ring).next_position;
     runner_answer_from(node->runner, p->next);
 }
 
-void node_proposals_turn(struct node *node)
+static void proposals_turn(struct node *node)
 {
-    struct node_proposals *p = &node->proposals;
+    struct node_proposals *p = node->proposals;
     if (!raft_is_leader(node->raft)) return;
     if (p->term_block_due) {
         term_begin(node);
@@ -206,26 +224,26 @@ void node_proposals_turn(struct node *node)
     if (raft_last_index(node->raft) - settled >= NODE_SEALED_MAX) return;
     if (p->open != NULL && p->open_count > 0) {
         if (!may_seal(node)) return;
-        seal(node, BLOCK_COMMANDS);
+        proposals_seal(node, BLOCK_COMMANDS);
     }
     /* M8: log time may advance only if a keep-alive that arrived now would enter the log at once. */
     if (node->stopping || command_room(node, 0) != 0 || !may_seal(node)) return;
     log_time_pass(node);
     uint64_t session_due_ns = runner_session_due_ns(node->runner);
     if (p->log_is_late)
-        seal(node, BLOCK_TERM);
+        proposals_seal(node, BLOCK_TERM);
     else if (session_due_ns <= p->log_ns && ring_last(node->ring).time_ns < session_due_ns)
-        seal(node, BLOCK_COMMANDS);
+        proposals_seal(node, BLOCK_COMMANDS);
 }
 
 int node_proposals_clear(struct node *node)
 {
-    struct node_proposals *p = &node->proposals;
+    struct node_proposals *p = node->proposals;
     if (p->term_block_due) return LOCKSTEP_EUNAVAILABLE;
     if (p->open == NULL) return 0;
     if (p->open_count > 0) {
         if (!may_seal(node)) return LOCKSTEP_EFULL;
-        seal(node, BLOCK_COMMANDS);
+        proposals_seal(node, BLOCK_COMMANDS);
         return 0;
     }
     ring_abandon(node->ring);
@@ -238,7 +256,7 @@ int node_propose_configuration(struct node *node, const struct configuration *co
     uint8_t body[CONFIGURATION_BYTES_MAX], *block;
     struct raft_configuration core;
     uint32_t body_bytes = configuration_write(configuration, body), bytes = BLOCK_HEADER_BYTES + body_bytes;
-    lk_assert(node->proposals.open == NULL && raft_is_leader(node->raft));
+    lk_assert(node->proposals->open == NULL && raft_is_leader(node->raft));
     if (raft_is_transferring(node->raft))
         return LOCKSTEP_EUNAVAILABLE; /* the next leader appends it, or this node if the transfer fails */
     if (raft_persist_room(node->raft) < 2 || !storage_persist_fits(node->storage, bytes)) return LOCKSTEP_EFULL;
@@ -250,20 +268,25 @@ int node_propose_configuration(struct node *node, const struct configuration *co
     }
     memcpy(block + BLOCK_HEADER_BYTES, body, body_bytes);
     node_configuration_core(configuration, &core);
-    publish(node, block, BLOCK_CONFIGURATION, bytes, 0, &core);
+    proposals_publish(node, block, BLOCK_CONFIGURATION, bytes, 0, &core);
     return 0;
+}
+
+void node_proposals_begin_at(struct node *node, log_position next)
+{
+    node->proposals->answered = node->proposals->next = next;
 }
 
 void node_proposals_lead(struct node *node)
 {
-    struct node_proposals *p = &node->proposals;
+    struct node_proposals *p = node->proposals;
     lk_assert(p->open == NULL && p->next == p->answered);
     p->term_block_due = true;
 }
 
 void node_proposals_lose(struct node *node)
 {
-    struct node_proposals *p = &node->proposals;
+    struct node_proposals *p = node->proposals;
     log_position sealed_end = p->next;
     if (p->open != NULL) {
         sealed_end = p->open_first;
@@ -281,7 +304,7 @@ void node_proposals_lose(struct node *node)
 
 void node_proposals_answer(struct node *node, const struct runner_answer *answer)
 {
-    struct node_proposals *p = &node->proposals;
+    struct node_proposals *p = node->proposals;
     /* the answer belongs to an earlier leadership */
     if (answer->position < p->answered || answer->position >= p->next) return;
     lk_assert(answer->position == p->answered);
@@ -300,9 +323,38 @@ void node_proposals_answer(struct node *node, const struct runner_answer *answer
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
 {
     lk_assert(!node->in_turn);
-    node->env.wake(node->env.context, NODE_LOOP);
+    node_wake(node, NODE_LOOP);
     int rc = node_propose_from(node, command, NODE_ORIGIN_HERE, tag);
     if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
     if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
     return node_forward_command(node, command, tag);
 }
+
+/* M8: warn if log time is far ahead of this host's clock. Log time leaps forward to a leader's wall clock and never
+ * goes back. */
+static void proposals_status(const struct node *node, struct node_status *ret)
+{
+    if (!node_is_alive(node)) return;
+    uint64_t wall_ns = node->env.wall_ns(node->env.context), log_ns = ring_last(node->ring).time_ns;
+    if (log_ns <= wall_ns + NODE_LOG_AHEAD_NS) return;
+    node_warn(
+        ret,
+        "log time is %llu s ahead of this host's clock: this clock is behind, or a leader's was ahead; set the clocks "
+        "of all hosts; log time never goes back, it runs a tenth slower until it is right",
+        (unsigned long long)((log_ns - wall_ns) / (1000 * NODE_MS)));
+}
+
+static int proposals_open(struct node *node)
+{
+    lk_assert((node->options.proposals_max & (node->options.proposals_max - 1)) == 0);
+    struct node_proposals *p = node->proposals = node_alloc(node, sizeof *p);
+    if (p == NULL) return LOCKSTEP_ENOMEM;
+    p->table = node_alloc(node, node->options.proposals_max * sizeof *p->table);
+    return p->table != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_proposals_part = {
+    .open = proposals_open,
+    .turn = proposals_turn,
+    .status = proposals_status,
+};

@@ -14,10 +14,59 @@
  * clock: the age of an index counts from when it was asked for, never from when the answer arrived.
  * Queries whose index is not committed here yet wait in a queue of their own, because they may wait long and must not delay
  * other queries. */
+#include "server/node/reads.h"
+
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/forwards.h"
+
+#define NODE_READ_WAIT_NS (10000 * NODE_MS) /* for min_index, unless the query has its own timeout */
+
+enum node_query_state { NODE_QUERY_FREE, NODE_QUERY_WAITING, NODE_QUERY_CANCELLED, NODE_QUERY_RUNNING };
+
+struct node_query_entry {
+    uint64_t tag;
+    uint8_t origin;
+    uint8_t state;
+    uint32_t next_free;
+};
+
+/* A query that waits in a queue. The bytes of the query follow this struct. */
+struct node_read {
+    uint64_t ticket;      /* the read round, or the request for an index, that this query joined; 0 = none yet */
+    uint64_t asked_ns;    /* when that round or request began */
+    uint64_t deadline_ns; /* the query fails if min_index is not committed here by then */
+    uint64_t entity;
+    raft_index min_index;
+    uint64_t session, seq;
+    uint32_t query; /* entry in the table of queries; UINT32_MAX = this record is empty, skip it */
+    uint32_t bytes;
+    bool index_only; /* a follower asked for the committed index alone, there is no query to run */
+};
+
+enum { NODE_READS_ROUNDS, NODE_READS_INDEXES, NODE_READS_PARKED, NODE_READ_QUEUES };
+
+struct node_read_queue {
+    uint8_t *bytes;                /* a ring of records: a struct node_read and its query. No record wraps around. */
+    uint64_t head, tail, ticketed; /* positions in the ring; ticketed = the first record without a ticket */
+};
+
+struct node_reads {
+    struct node_query_entry *table; /* queries_max entries */
+    uint32_t free;                  /* first free entry, UINT32_MAX = none */
+    struct node_read_queue queues[NODE_READ_QUEUES];
+    uint64_t index_ticket; /* ticket of the newest request for the leader's index */
+    /* When to repeat that request, because a message may be lost; UINT64_MAX = no request is open. */
+    uint64_t index_due_ns;
+    /* A state with this index applied shows all that was acknowledged before known_ns; 0 = no index is known. */
+    raft_index known_index;
+    uint64_t known_ns;
+    raft_index parked_commit; /* the commit index when the parked queries were last checked */
+    uint64_t parked_due_ns;   /* the earliest deadline of a parked query */
+    /* Total size of the queries that are still parked. The queue also holds records of queries that have left it. */
+    uint64_t parked_bytes;
+};
 
 enum { INDEX_HEARTBEATS = 2 /* heartbeats without an answer before the leader is asked again */ };
 
@@ -29,36 +78,9 @@ static uint64_t reads_capacity(const struct node *node)
     return bytes;
 }
 
-int node_reads_open(struct node *node)
-{
-    struct node_reads *r = &node->reads;
-    r->table = calloc(node->options.queries_max, sizeof *r->table);
-    bool made = r->table != NULL;
-    for (unsigned i = 0; i < NODE_READ_QUEUES && made; i++) {
-        r->queues[i].bytes = malloc(reads_capacity(node));
-        made = r->queues[i].bytes != NULL;
-    }
-    if (!made) {
-        node_reads_close(node);
-        return LOCKSTEP_ENOMEM;
-    }
-    r->parked_due_ns = r->index_due_ns = UINT64_MAX;
-    for (uint32_t i = 0; i < node->options.queries_max; i++)
-        r->table[i].next_free = i + 1 < node->options.queries_max ? i + 1 : UINT32_MAX;
-    r->free = 0;
-    return 0;
-}
-
-void node_reads_close(struct node *node)
-{
-    free(node->reads.table);
-    for (unsigned i = 0; i < NODE_READ_QUEUES; i++) free(node->reads.queues[i].bytes);
-    node->reads = (struct node_reads){0};
-}
-
 static uint32_t read_entry_take(struct node *node, uint8_t origin, uint64_t tag)
 {
-    struct node_reads *r = &node->reads;
+    struct node_reads *r = node->reads;
     uint32_t query = r->free;
     r->free = r->table[query].next_free;
     r->table[query] = (struct node_query_entry){.tag = tag, .origin = origin, .state = NODE_QUERY_WAITING};
@@ -67,14 +89,14 @@ static uint32_t read_entry_take(struct node *node, uint8_t origin, uint64_t tag)
 
 static void read_entry_free(struct node *node, uint32_t query)
 {
-    node->reads.table[query].state = NODE_QUERY_FREE;
-    node->reads.table[query].next_free = node->reads.free;
-    node->reads.free = query;
+    node->reads->table[query].state = NODE_QUERY_FREE;
+    node->reads->table[query].next_free = node->reads->free;
+    node->reads->free = query;
 }
 
 static void read_settle(struct node *node, uint32_t query, const struct node_answer *answer)
 {
-    struct node_query_entry entry = node->reads.table[query];
+    struct node_query_entry entry = node->reads->table[query];
     read_entry_free(node, query);
     if (entry.origin == NODE_ORIGIN_HERE)
         node->owner.queried(node->owner.context, entry.tag, answer);
@@ -139,7 +161,7 @@ static int ask_machine(struct node *node, const struct node_read *read, const ui
  * keeps its order, so the read would hold up all others there. Error: the mailbox or the queue is full. */
 static int read_run(struct node *node, const struct node_read *read, const uint8_t *query)
 {
-    struct node_reads *r = &node->reads;
+    struct node_reads *r = node->reads;
     int rc;
     if (read->min_index <= raft_commit_index(node->raft)) {
         rc = ask_machine(node, read, query);
@@ -155,7 +177,7 @@ static int read_run(struct node *node, const struct node_read *read, const uint8
 /* Continue a read with the index that the leader gave for the time read->asked_ns, or end it with an error. */
 static void read_release(struct node *node, struct node_read *read, int error, raft_index index)
 {
-    struct node_reads *r = &node->reads;
+    struct node_reads *r = node->reads;
     if (error == 0 && read->asked_ns > r->known_ns) {
         r->known_ns = read->asked_ns;
         r->known_index = index;
@@ -185,7 +207,7 @@ static void queue_release(struct node *node, struct node_read_queue *q, uint64_t
         if (!ready && read->ticket > failed_ticket) break;
         /* For a linearizable query the caller is told to ask the leader; a follower read may be repeated at this node. */
         bool other_leads = node->leader != 0 && node->leader != node->identity.member_id;
-        bool go_there = other_leads && q == &node->reads.queues[NODE_READS_ROUNDS];
+        bool go_there = other_leads && q == &node->reads->queues[NODE_READS_ROUNDS];
         q->head += read_room(read->bytes);
         read_release(node, read, ready ? 0 : go_there ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE, index);
     }
@@ -196,7 +218,7 @@ static void queue_release(struct node *node, struct node_read_queue *q, uint64_t
 static int queue_choose(const struct node *node, const struct node_query *query, uint64_t now_ns, unsigned *ret_queue,
                         raft_index *ret_index)
 {
-    const struct node_reads *r = &node->reads;
+    const struct node_reads *r = node->reads;
     bool leads = raft_is_leader(node->raft);
     *ret_queue = leads ? NODE_READS_ROUNDS : NODE_READS_INDEXES;
     *ret_index = 0;
@@ -219,12 +241,12 @@ static int queue_choose(const struct node *node, const struct node_query *query,
 
 static int query_take(struct node *node, const struct node_query *query, bool index_only, uint8_t origin, uint64_t tag)
 {
-    struct node_reads *r = &node->reads;
-    if (!atomic_load_explicit(&node->born, memory_order_relaxed)) return LOCKSTEP_EUNAVAILABLE;
+    struct node_reads *r = node->reads;
+    if (!node_is_alive(node)) return LOCKSTEP_EUNAVAILABLE;
     if (query->query_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
     bool checks_cluster = query->min_index != 0 && query->cluster_id != 0;
     if (checks_cluster && query->cluster_id != node_cluster_id(node)) return LOCKSTEP_ENOTFOUND;
-    uint64_t now_ns = node->env.now_ns(node->env.context);
+    uint64_t now_ns = node_clock_ns(node);
     unsigned queue;
     raft_index index;
     int rc = queue_choose(node, query, now_ns, &queue, &index);
@@ -269,13 +291,13 @@ int node_index_from(struct node *node, uint8_t origin, uint64_t tag)
 
 /* --- the turn --- */
 
-void node_reads_ask_round(struct node *node)
+static void read_round_turn(struct node *node)
 {
-    struct node_read_queue *q = &node->reads.queues[NODE_READS_ROUNDS];
+    struct node_read_queue *q = &node->reads->queues[NODE_READS_ROUNDS];
     struct node_read *read = read_queue_at(node, q, &q->ticketed);
     if (read == NULL) return;
     /* Read the clock after the reads arrived: a lease that is valid now was valid when they arrived. */
-    struct raft_event event = {.type = RAFT_EVENT_READ, .now_ns = node->env.now_ns(node->env.context)};
+    struct raft_event event = {.type = RAFT_EVENT_READ, .now_ns = node_clock_ns(node)};
     struct raft_result result;
     node_step(node, &event, &result);
     if (result.error == LOCKSTEP_EFULL) return; /* the next turn asks again */
@@ -290,13 +312,13 @@ void node_reads_ask_round(struct node *node)
 
 void node_reads_release(struct node *node, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index)
 {
-    queue_release(node, &node->reads.queues[NODE_READS_ROUNDS], ready_ticket, failed_ticket, index);
+    queue_release(node, &node->reads->queues[NODE_READS_ROUNDS], ready_ticket, failed_ticket, index);
 }
 
 /* Ask the leader for an index. Only one question is open at a time; reads that arrive meanwhile share the next one. */
 static void ask_index(struct node *node)
 {
-    struct node_reads *r = &node->reads;
+    struct node_reads *r = node->reads;
     struct node_read_queue *q = &r->queues[NODE_READS_INDEXES];
     if (node->now_ns >= r->index_due_ns) { /* the question or the answer may be lost */
         r->index_due_ns = node->now_ns + INDEX_HEARTBEATS * node->options.heartbeat_ns;
@@ -304,7 +326,7 @@ static void ask_index(struct node *node)
     }
     struct node_read *read = read_queue_at(node, q, &q->ticketed);
     if (read == NULL || r->index_due_ns != UINT64_MAX) return;
-    uint64_t ticket = r->index_ticket + 1, now_ns = node->env.now_ns(node->env.context);
+    uint64_t ticket = r->index_ticket + 1, now_ns = node_clock_ns(node);
     bool may_ask = !raft_is_leader(node->raft) && !node->stopping;
     int rc = may_ask ? node_forward_index(node, ticket) : LOCKSTEP_EUNAVAILABLE;
     if (rc == LOCKSTEP_EFULL) return; /* the next turn tries again */
@@ -320,7 +342,7 @@ static void ask_index(struct node *node)
 
 void node_reads_index(struct node *node, uint64_t ticket, int error, raft_index index, raft_term term)
 {
-    struct node_reads *r = &node->reads;
+    struct node_reads *r = node->reads;
     struct raft_event event = {.type = RAFT_EVENT_COMMITTED, .now_ns = node->now_ns};
     struct raft_result result;
     if (ticket != r->index_ticket || r->index_due_ns == UINT64_MAX) return; /* answered before */
@@ -334,7 +356,7 @@ void node_reads_index(struct node *node, uint64_t ticket, int error, raft_index 
 /* Close the gaps of reads that ended before older ones, so that a read that waits long occupies only its own bytes. */
 static void parked_compact(struct node *node)
 {
-    struct node_read_queue *q = &node->reads.queues[NODE_READS_PARKED], old = *q;
+    struct node_read_queue *q = &node->reads->queues[NODE_READS_PARKED], old = *q;
     q->tail = q->head;
     for (struct node_read *read; (read = read_queue_at(node, &old, &old.head)) != NULL;) {
         const struct node_read kept = *read;
@@ -346,9 +368,9 @@ static void parked_compact(struct node *node)
 
 /* Go through the parked reads: run those whose index is committed, end those whose deadline has passed, and free
  * cancelled ones. If the machine's mailbox is full, that read and all after it stay. */
-static void unpark(struct node *node)
+static void reads_unpark(struct node *node)
 {
-    struct node_reads *r = &node->reads;
+    struct node_reads *r = node->reads;
     struct node_read_queue *q = &r->queues[NODE_READS_PARKED];
     raft_index commit = raft_commit_index(node->raft);
     bool too_late = node->now_ns >= r->parked_due_ns;
@@ -380,22 +402,22 @@ static void unpark(struct node *node)
     if (q->tail - q->head > r->parked_bytes + reads_capacity(node) / 2) parked_compact(node);
 }
 
-void node_reads_turn(struct node *node)
+static void reads_turn(struct node *node)
 {
-    unpark(node);
+    reads_unpark(node);
     ask_index(node);
 }
 
-uint64_t node_reads_deadline_ns(const struct node *node)
+static uint64_t reads_deadline_ns(const struct node *node)
 {
-    const struct node_reads *r = &node->reads;
+    const struct node_reads *r = node->reads;
     return r->index_due_ns < r->parked_due_ns ? r->index_due_ns : r->parked_due_ns;
 }
 
 void node_reads_answer(struct node *node, const struct runner_answer *answer)
 {
     lk_assert(answer->tag < node->options.queries_max);
-    lk_assert(node->reads.table[answer->tag].state == NODE_QUERY_RUNNING);
+    lk_assert(node->reads->table[answer->tag].state == NODE_QUERY_RUNNING);
     struct node_answer out = {
         .error = answer->error,
         .code = answer->code,
@@ -410,7 +432,7 @@ void node_reads_answer(struct node *node, const struct runner_answer *answer)
 int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag)
 {
     lk_assert(!node->in_turn);
-    node->env.wake(node->env.context, NODE_LOOP);
+    node_wake(node, NODE_LOOP);
     int rc = node_query_from(node, query, NODE_ORIGIN_HERE, tag);
     if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
     return node_forward_query(node, query, tag);
@@ -418,7 +440,7 @@ int node_query(struct node *node, const struct node_query *query, bool may_forwa
 
 bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64_t tag)
 {
-    struct node_reads *r = &node->reads;
+    struct node_reads *r = node->reads;
     struct node_query_entry *entry = &r->table[place];
     if (entry->state != NODE_QUERY_WAITING || entry->origin != origin || entry->tag != tag) return false;
     entry->state = NODE_QUERY_CANCELLED; /* freed when its queue reaches it; for a parked query, in the next turn */
@@ -429,7 +451,37 @@ bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64
 bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
 {
     lk_assert(!node->in_turn);
-    node->env.wake(node->env.context, NODE_LOOP);
+    node_wake(node, NODE_LOOP);
     if (place >= node->options.queries_max) return node_forward_cancel(node, place - node->options.queries_max);
     return node_reads_cancel(node, place, NODE_ORIGIN_HERE, tag);
 }
+
+static int reads_open(struct node *node)
+{
+    struct node_reads *r = node->reads = node_alloc(node, sizeof *r);
+    if (r == NULL) return LOCKSTEP_ENOMEM;
+    r->table = node_alloc(node, node->options.queries_max * sizeof *r->table);
+    if (r->table == NULL) return LOCKSTEP_ENOMEM;
+    for (uint32_t i = 0; i < node->options.queries_max; i++)
+        r->table[i].next_free = i + 1 < node->options.queries_max ? i + 1 : UINT32_MAX;
+    r->parked_due_ns = r->index_due_ns = UINT64_MAX;
+    /* The queues are large and need not be zeroed. */
+    uint8_t *bytes = malloc(NODE_READ_QUEUES * reads_capacity(node));
+    if (bytes == NULL) return LOCKSTEP_ENOMEM;
+    for (unsigned i = 0; i < NODE_READ_QUEUES; i++) r->queues[i].bytes = bytes + i * reads_capacity(node);
+    return 0;
+}
+
+static void reads_close(struct node *node)
+{
+    free(node->reads->queues[0].bytes);
+}
+
+const struct node_part node_reads_part = {
+    .open = reads_open,
+    .close = reads_close,
+    .turn = reads_turn,
+    .deadline_ns = reads_deadline_ns,
+};
+
+const struct node_part node_read_round_part = {.turn = read_round_turn};

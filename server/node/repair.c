@@ -17,16 +17,42 @@
  *             the log behind the snapshot stay.
  *
  * Blocks come first: a snapshot is requested when nothing else is missing. */
+#include "server/node/repair.h"
+
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/blocks.h"
+#include "server/node/configurations.h"
+#include "server/node/machine.h"
+#include "server/node/peers.h"
+#include "server/node/snapshots.h"
+#include "server/node/start.h"
 #include "storage/advice.h"
 #include "storage/builder.h"
 
-static const struct storage_patch *given(const struct node_repair *repair, raft_index index, uint32_t crc)
+#define NODE_REPAIR_RETRY_NS (200 * NODE_MS)
+
+struct node_repair {
+    bool opening; /* a repair runs: the storage is damaged and not open yet */
+    /* Not NULL: only the newest snapshot is damaged, and the builder stores the snapshot that another member sends.
+     * NULL: blocks are missing. */
+    struct builder *builder;
+    raft_index needed; /* the new snapshot must contain the log up to this block at least */
+    struct storage_missing missing[STORAGE_MISSING_MAX];
+    uint32_t missing_count;
+    struct storage_patch *patches; /* the blocks that other members gave; each is allocated by itself */
+    uint32_t patch_count, patch_room;
+    uint64_t repaired; /* blocks and snapshots repaired since the start */
+    uint64_t due_ns;   /* when to send the next request */
+    unsigned peer;     /* the member that was asked last */
+    bool answered;     /* that member gave what it was asked for */
+    char why[NODE_WHY_BYTES_MAX];
+};
+
+static const struct storage_patch *repair_patch_find(const struct node_repair *repair, raft_index index, uint32_t crc)
 {
     for (uint32_t i = 0; i < repair->patch_count; i++)
         if (repair->patches[i].index == index && repair->patches[i].crc == crc) return &repair->patches[i];
@@ -41,17 +67,11 @@ static void repair_forget(struct node_repair *repair)
     repair->patch_count = repair->patch_room = 0;
 }
 
-void node_repair_close(struct node *node)
-{
-    builder_close(node->repair.builder);
-    repair_forget(&node->repair);
-}
-
 /* Returns 0, ENOMEM, or ECORRUPT if there is no other member to ask. */
 static int blocks_begin(struct node *node, const struct storage_recovered *recovered)
 {
-    struct node_repair *repair = &node->repair;
-    int rc = node_members_wait(node, &recovered->members);
+    struct node_repair *repair = node->repair;
+    int rc = node_configurations_assume(node, &recovered->members);
     if (rc != 0) return rc;
     if (node_configuration(node)->configuration.member_count < 2 && node->listed_count < 2) return LOCKSTEP_ECORRUPT;
     memcpy(repair->missing, recovered->missing, sizeof repair->missing);
@@ -67,9 +87,9 @@ static int blocks_begin(struct node *node, const struct storage_recovered *recov
  * `why`. */
 static int snapshot_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room)
 {
-    struct node_repair *repair = &node->repair;
+    struct node_repair *repair = node->repair;
     struct storage_options options;
-    int rc = node_members_wait(node, &recovered->members);
+    int rc = node_configurations_assume(node, &recovered->members);
     if (rc != 0) return rc;
     if (node_configuration(node)->configuration.member_count < 2) return LOCKSTEP_ECORRUPT;
     node_storage_options(node, &options);
@@ -87,7 +107,7 @@ static int snapshot_begin(struct node *node, const struct storage_recovered *rec
 
 int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room)
 {
-    struct node_repair *repair = &node->repair;
+    struct node_repair *repair = node->repair;
     bool blocks = recovered->missing_count != 0;
     if (!blocks && !recovered->snapshot_damaged) return LOCKSTEP_ECORRUPT;
     int rc = blocks ? blocks_begin(node, recovered) : snapshot_begin(node, recovered, why, why_room);
@@ -116,7 +136,7 @@ static bool next_name(const struct node_repair *repair, struct node_block_name *
         const struct storage_missing *missing = &repair->missing[i];
         *ret = (struct node_block_name){.index = missing->index, .header_crc = missing->crc};
         while (ret->index >= missing->first) {
-            const struct storage_patch *patch = given(repair, ret->index, ret->header_crc);
+            const struct storage_patch *patch = repair_patch_find(repair, ret->index, ret->header_crc);
             struct block_header header;
             if (patch == NULL) return true;
             memcpy(&header, patch->block, sizeof header);
@@ -130,7 +150,7 @@ static bool next_name(const struct node_repair *repair, struct node_block_name *
 /* All requested data is here. The storage may find now that more is missing. */
 static void open_again(struct node *node)
 {
-    struct node_repair *repair = &node->repair;
+    struct node_repair *repair = node->repair;
     char why[NODE_WHY_BYTES_MAX] = "";
     uint32_t count = repair->patch_count;
     int rc = node_come_alive(node, why, sizeof why);
@@ -144,14 +164,14 @@ static void open_again(struct node *node)
     repair->repaired += count;
     repair->missing_count = 0;
     repair_forget(repair);
-    node->members.hello_due = true; /* the hello contains the number of this start */
+    node_peers_hello_update(node); /* the hello contains the number of this start */
     node->changed = true;
 }
 
 /* Ask the member that gave the last block or piece. If the last request brought no data, ask the next member. */
 static void repair_ask(struct node *node, uint8_t type, const void *name, size_t bytes)
 {
-    struct node_repair *repair = &node->repair;
+    struct node_repair *repair = node->repair;
     repair->due_ns = node->now_ns + NODE_REPAIR_RETRY_NS;
     for (unsigned i = repair->answered ? 0 : 1; i <= RAFT_MEMBERS_MAX; i++) {
         unsigned peer = (repair->peer + i) % RAFT_MEMBERS_MAX;
@@ -167,10 +187,10 @@ static void repair_ask(struct node *node, uint8_t type, const void *name, size_t
 /* --- a snapshot ------------------------------------------------------------------------------------------------ */
 
 /* The part of another member's snapshot that is stored here, perhaps since an earlier start. */
-static struct storage_incoming held(const struct node *node)
+static struct storage_incoming repair_incoming(const struct node *node)
 {
     struct storage_incoming ret;
-    bool idle = storage_incoming(builder_storage(node->repair.builder), &ret);
+    bool idle = storage_incoming(builder_storage(node->repair->builder), &ret);
     lk_assert(idle); /* the builder has completed each command */
     return ret;
 }
@@ -179,15 +199,15 @@ static struct storage_incoming held(const struct node *node)
 static int repair_snapshot_read(struct node *node, struct storage_install_configuration *ret, char *why,
                                 size_t why_room)
 {
-    struct storage *storage = builder_storage(node->repair.builder);
+    struct storage *storage = builder_storage(node->repair->builder);
     struct storage_reader *reader = NULL;
     struct lockstep_reader *from = NULL;
     struct runner *runner = NULL;
     struct runner_state *state = NULL;
-    struct block_base base = held(node).snapshot.base;
+    struct block_base base = repair_incoming(node).snapshot.base;
     struct configuration read;
     int rc = storage_reader_open(storage, &reader);
-    if (rc == 0) rc = node_machine_open(node, storage, 1, NULL, &runner);
+    if (rc == 0) rc = node_runner_open(node, storage, 1, NULL, &runner);
     if (rc == 0) from = node_snapshot_reader(reader, STORAGE_SNAPSHOT_INCOMING);
     if (rc == 0 && from == NULL) rc = LOCKSTEP_ENOMEM;
     snprintf(why, why_room, "%s", lockstep_error_text(rc));
@@ -214,10 +234,10 @@ static int repair_snapshot_read(struct node *node, struct storage_install_config
 /* The whole snapshot is here: check it, then replace the damaged one. */
 static void snapshot_place(struct node *node)
 {
-    struct node_repair *repair = &node->repair;
+    struct node_repair *repair = node->repair;
     struct storage_install_configuration configuration;
     char why[NODE_WHY_BYTES_MAX];
-    raft_index index = held(node).snapshot.base.index;
+    raft_index index = repair_incoming(node).snapshot.base.index;
     int rc = repair_snapshot_read(node, &configuration, why, sizeof why);
     if (rc != 0) {
         node_log(node, NODE_LOG_WARN, "repair: the snapshot of block %llu cannot be used: %s; it is asked for again",
@@ -241,8 +261,8 @@ static void snapshot_place(struct node *node)
 
 static void snapshot_turn(struct node *node)
 {
-    struct node_repair *repair = &node->repair;
-    struct storage_incoming part = held(node);
+    struct node_repair *repair = node->repair;
+    struct storage_incoming part = repair_incoming(node);
     struct node_piece_name name = {.needed = repair->needed};
     if (node->now_ns < repair->due_ns) return;
     if (part.snapshot.base.index >= repair->needed) {
@@ -259,7 +279,7 @@ static void snapshot_turn(struct node *node)
 
 void node_repair_piece_message(struct node *node, const struct transport_message *message)
 {
-    struct node_repair *repair = &node->repair;
+    struct node_repair *repair = node->repair;
     struct node_piece_head head;
     if (repair->builder == NULL || message->partial || node->failed != 0) return;
     if (message->body_bytes < sizeof head) goto refuse;
@@ -275,7 +295,7 @@ void node_repair_piece_message(struct node *node, const struct transport_message
             node->options.data_directory, node->options.members[message->peer].name, repair->needed);
         return;
     }
-    struct storage_incoming part = held(node);
+    struct storage_incoming part = repair_incoming(node);
     /* Ignore the second answer to a request that was repeated. */
     if (head.offset != (snapshot_same(&part.snapshot, &is) ? part.offset : 0)) return;
     if (is.base.index < repair->needed || head.offset >= is.bytes || count > is.bytes - head.offset) goto refuse;
@@ -299,14 +319,14 @@ void node_repair_piece_message(struct node *node, const struct transport_message
              node->options.data_directory, node->options.members[message->peer].name, head.offset + count, is.bytes);
     return;
 refuse:
-    node->frames_refused++;
+    node->counters.frames_refused++;
 }
 
 /* --- the turn, and blocks -------------------------------------------------------------------------------------- */
 
 void node_repair_turn(struct node *node)
 {
-    struct node_repair *repair = &node->repair;
+    struct node_repair *repair = node->repair;
     struct node_block_name name;
     if (node->failed != 0) return; /* after a disk error the builder cannot go on */
     if (repair->builder != NULL)
@@ -336,7 +356,7 @@ static int add_patch(struct node_repair *repair, const uint8_t *block, const str
 
 void node_repair_block_message(struct node *node, const struct transport_message *message)
 {
-    struct node_repair *repair = &node->repair;
+    struct node_repair *repair = node->repair;
     struct node_block_name name, wanted;
     struct block_header header;
     if (!repair->opening || message->partial) return;
@@ -363,5 +383,52 @@ void node_repair_block_message(struct node *node, const struct transport_message
     repair->due_ns = node->now_ns; /* ask for the next block at once */
     return;
 refuse:
-    node->frames_refused++;
+    node->counters.frames_refused++;
 }
+
+bool node_repair_runs(const struct node *node)
+{
+    return node->repair->opening;
+}
+
+uint64_t node_repair_count(const struct node *node)
+{
+    return node->repair->repaired;
+}
+
+const struct storage_patch *node_repair_patches(const struct node *node, uint32_t *ret_count)
+{
+    *ret_count = node->repair->patch_count;
+    return node->repair->patches;
+}
+
+static uint64_t repair_deadline_ns(const struct node *node)
+{
+    return node->repair->opening ? node->repair->due_ns : UINT64_MAX;
+}
+
+static void repair_status(const struct node *node, struct node_status *ret)
+{
+    if (!node->repair->opening) return;
+    ret->not_ready = node->repair->why;
+    node_warn(ret, "%s", node->repair->why);
+}
+
+static void repair_close(struct node *node)
+{
+    builder_close(node->repair->builder);
+    repair_forget(node->repair);
+}
+
+static int repair_open(struct node *node)
+{
+    node->repair = node_alloc(node, sizeof *node->repair);
+    return node->repair != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_repair_part = {
+    .open = repair_open,
+    .close = repair_close,
+    .deadline_ns = repair_deadline_ns,
+    .status = repair_status,
+};

@@ -22,22 +22,29 @@
  * Why this is safe: the old id never sends a message again, so it counts as a voter that is gone. The new id gets a
  * vote only by a configuration that a majority of the old voters committed. Without that majority nothing happens,
  * and every directory stays as it is. So `lockstep recover` can still begin with the best one. */
+#include "server/node/restarts.h"
+
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/birth.h"
+#include "server/node/change.h"
+#include "server/node/configurations.h"
+#include "server/node/peers.h"
+
+#define NODE_RESTARTS_NS (60000 * NODE_MS) /* for one attempt to replace a member that lost its data */
 
 /* The id of a node that is connected under this member's name, but has another id and no record of the cluster. 0 =
  * there is no such node. */
-static raft_member newcomer(const struct node *node, unsigned number)
+static raft_member restart_newcomer(const struct node *node, unsigned number)
 {
     struct transport_peer_status peer;
-    const struct node_slot *s = &node->members.slots[number];
-    /* The slot of a node that is being admitted has the id of its last hello. The learner's id is in node->change. */
-    raft_member known = s->kind == NODE_SLOT_JOINING ? node->change.id : node->slot_id[number];
+    const struct node_peer *s = node_peer_at(node, number);
+    /* A peer that is being admitted has the id of its last hello. The change knows the learner's id. */
+    raft_member known = s->kind == NODE_PEER_JOINING ? node_change_member(node) : node_peer_at(node, number)->id;
     if (number == node->options.self || s->hello_cluster_id != 0) return 0;
-    if (s->kind != NODE_SLOT_MEMBER && s->kind != NODE_SLOT_JOINING) return 0;
+    if (s->kind != NODE_PEER_MEMBER && s->kind != NODE_PEER_JOINING) return 0;
     node->transport->ops->peer_status(node->transport, number, &peer);
     bool other = peer.member_id != 0 && peer.member_id != known;
     return other && (peer.connected_in || peer.connected_out) ? peer.member_id : 0;
@@ -53,9 +60,7 @@ void node_restarts_begin(struct node *node)
         "deleted there before the cluster has admitted this node as a new member: member=%016" PRIx64
         " before=%016" PRIx64,
         node->options.data_directory, next.member_id, node->identity.member_id);
-    node->birth.old_cluster_id = node->identity.birth.cluster_id;
-    node->identity = next;
-    node_birth_refused(node, true);
+    node_birth_again(node, &next);
 }
 
 static bool restart_is_heard(const struct raft_status *status, raft_member id)
@@ -66,24 +71,25 @@ static bool restart_is_heard(const struct raft_status *status, raft_member id)
 }
 
 /* Whether a node without a record of the cluster asks under this name. */
-static bool asks(const struct node *node, const char *name)
+static bool restart_is_asked(const struct node *node, const char *name)
 {
     unsigned peer = 0;
     while (peer < RAFT_MEMBERS_MAX &&
-           (strcmp(node->options.members[peer].name, name) != 0 || newcomer(node, peer) == 0))
+           (strcmp(node->options.members[peer].name, name) != 0 || restart_newcomer(node, peer) == 0))
         peer++;
     return peer < RAFT_MEMBERS_MAX;
 }
 
 /* The other member with the same name; NULL = there is none. */
-static const struct configuration_member *beside(const struct configuration *c, const struct configuration_member *m)
+static const struct configuration_member *restart_namesake(const struct configuration *c,
+                                                           const struct configuration_member *m)
 {
     for (uint32_t i = 0; i < c->member_count; i++)
         if (&c->members[i] != m && strcmp(c->members[i].name, m->name) == 0) return &c->members[i];
     return NULL;
 }
 
-static void replace(struct node *node, const struct configuration_member *old)
+static void restart_replace(struct node *node, const struct configuration_member *old)
 {
     struct node_change_request request = {.kind = NODE_CHANGE_REPLACE, .timeout_ns = NODE_RESTARTS_NS};
     snprintf(request.name, sizeof request.name, "%s", old->name);
@@ -94,7 +100,7 @@ static void replace(struct node *node, const struct configuration_member *old)
                  old->id);
 }
 
-static void drop(struct node *node, const struct configuration_member *learner)
+static void restart_drop(struct node *node, const struct configuration_member *learner)
 {
     struct node_change_request request = {.kind = NODE_CHANGE_REMOVE, .timeout_ns = NODE_RESTARTS_NS};
     snprintf(request.name, sizeof request.name, "%016" PRIx64, learner->id);
@@ -104,24 +110,24 @@ static void drop(struct node *node, const struct configuration_member *learner)
 void node_restarts_look(struct node *node)
 {
     struct raft_status status;
-    bool alive = atomic_load_explicit(&node->born, memory_order_relaxed);
+    bool alive = node_is_alive(node);
     if (!alive || node->options.level != DURABILITY_LEVEL_MEMORY || !raft_is_leader(node->raft)) return;
     const struct storage_configuration *newest = node_configuration(node);
     const struct configuration *c = &newest->configuration;
     raft_status_read(node->raft, &status);
     if (newest->index > status.commit || configuration_is_joint(c)) return;
     for (uint32_t i = 0; i < c->member_count; i++) {
-        const struct configuration_member *m = &c->members[i], *other = beside(c, m);
+        const struct configuration_member *m = &c->members[i], *other = restart_namesake(c, m);
         if (restart_is_heard(&status, m->id)) continue;
         bool other_heard = other != NULL && restart_is_heard(&status, other->id);
-        if (!other_heard && !asks(node, m->name)) continue;
+        if (!other_heard && !restart_is_asked(node, m->name)) continue;
         if (other == NULL || (other_heard && other->role == CONFIGURATION_LEARNER)) {
-            replace(node, m);
+            restart_replace(node, m);
         } else {
             const struct configuration_member *gone = m->role == CONFIGURATION_LEARNER ? m : other;
-            if (node->change.id == m->id || node->change.id == other->id)
+            if (node_change_member(node) == m->id || node_change_member(node) == other->id)
                 node_change_own_end(node, "it lost what it held once more");
-            drop(node, gone);
+            restart_drop(node, gone);
         }
         return; /* one change at a time */
     }

@@ -10,7 +10,7 @@
 #include "base/assert.h"
 #include "lockstep/errors.h"
 #include "proto/ring_reader.h"
-#include "server/node/core.h"
+#include "server/node/observers.c" /* the part's private state and functions */
 #include "tests/fuzz/input.h"
 #include "tests/support/cluster.h"
 #include "transport/local.h"
@@ -230,13 +230,13 @@ static void log_copy(void)
     bool large = false;
     for (raft_index index = base + 1; index <= stored; index++) {
         const uint8_t *block;
-        lk_assert(storage_read(node->load_reader, index, &block, &headers[index]) == 0);
+        lk_assert(storage_read(node->control_reader, index, &block, &headers[index]) == 0);
         blocks[index] = malloc(headers[index].bytes);
         lk_assert(blocks[index] != NULL);
         memcpy(blocks[index], block, headers[index].bytes);
         large = large || headers[index].bytes > LOCAL_ANSWER_BYTES_MAX;
     }
-    storage_read_end(node->load_reader);
+    storage_read_end(node->control_reader);
     lk_assert(large);
 }
 
@@ -370,9 +370,9 @@ static void turn(void)
 {
     struct transport_message message;
     while (node->transport->ops->next(node->transport, &message)) node->transport->ops->consume(node->transport);
-    node_observers_turn(node);
+    observers_turn(node);
     node->transport->ops->flush(node->transport);
-    node_observers_control_work(node);
+    observers_control_work(node);
 }
 
 static bool anybody_owed(void)
@@ -412,7 +412,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     for (unsigned i = 0; i < LOCAL_CONNECTIONS_MAX; i++)
         if (visitors[i].there) hang_up(i);
     turn(); /* what was asked by who is gone */
-    for (unsigned i = 0; i < SEARCH_STEPS_MAX && node->observers.state != NODE_LOAD_IDLE; i++) turn();
-    lk_assert(node->observers.state == NODE_LOAD_IDLE);
+    for (unsigned i = 0; i < SEARCH_STEPS_MAX && node->observers->state != NODE_LOAD_IDLE; i++) turn();
+    lk_assert(node->observers->state == NODE_LOAD_IDLE);
     return 0;
 }

@@ -22,7 +22,8 @@
 
 #include "base/assert.h"
 #include "lockstep/client.h"
-#include "server/node/core.h"
+#include "server/node/birth.h"
+#include "server/node/repair.h"
 #include "storage/table.h"
 #include "tests/sim/world.h"
 
@@ -448,7 +449,7 @@ static void note_role(struct member *m)
 
 void checks_dies(struct member *m)
 {
-    if (m->node->birth.old_cluster_id != 0) checks_wiped(m); /* its new id stood in memory alone: restarts.c */
+    if (node_birth_is_again(m->node)) checks_wiped(m); /* its new id stood in memory alone: restarts.c */
     if (m->node->raft == NULL) return;
     struct raft_status status;
     raft_status_read(m->node->raft, &status);
@@ -586,7 +587,7 @@ void checks_started(struct member *m)
     struct world *world = m->world;
     if (m->id == 0) m->id = m->node->identity.member_id;
     if (m->id != m->node->identity.member_id) world_violated(world, "n%u has forgotten who it is", m->i + 1);
-    if (m->node->raft == NULL && m->died_term != 0 && !m->node->repair.opening)
+    if (m->node->raft == NULL && m->died_term != 0 && !node_repair_runs(m->node))
         world_violated(world, "C7: n%u has forgotten its birth", m->i + 1);
     checks_turned(m);
 }

@@ -11,7 +11,7 @@
 
 #include "base/ids.h"
 #include "lockstep/errors.h"
-#include "server/node/core.h"
+#include "server/node/peers.h"
 #include "storage/boot.h"
 #include "storage/frame.h"
 #include "tests/sim/world.h"
@@ -106,10 +106,11 @@ static uint64_t hellos(const struct world *world, unsigned i)
     const struct earlier *earlier = &world->earlier;
     const struct member *peer = &world->members[i];
     if (i == earlier->i || peer->node == NULL || !peer->seen.alive) return 0;
-    unsigned slot = node_slot_of(peer->node, earlier->id);
-    if (slot == RAFT_MEMBERS_MAX) return 0;
-    bool knows = boot_counter(peer->node->boot_seen[slot]) > earlier->start || peer->node->acked[slot] > earlier->last;
-    return knows ? peer->node->members.slots[slot].hello_number : 0;
+    unsigned number = node_peer_of(peer->node, earlier->id);
+    if (number == RAFT_MEMBERS_MAX) return 0;
+    const struct node_peer *known = node_peer_at(peer->node, number);
+    bool knows = boot_counter(known->boot_seen) > earlier->start || known->acked > earlier->last;
+    return knows ? known->hello_number : 0;
 }
 
 static void all_files(struct world *world, struct member *m)

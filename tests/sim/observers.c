@@ -192,7 +192,7 @@ static bool something_happens(struct observer *o)
 static bool may_be_found(const struct observer *o, const struct member *m)
 {
     if (m->i >= o->world->plan.nodes || o->world->plan.host[m->i] != o->host) return false;
-    if (m->node == NULL || !m->node->born) return false;
+    if (m->node == NULL || !m->node->alive) return false;
     /* When nothing is broken any more it is not led to those that are given up. */
     return o->world->faults_on || (!m->given_up && checks_role(o->world, m->i) != 0);
 }

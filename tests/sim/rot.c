@@ -10,7 +10,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "server/node/core.h"
+#include "server/node/repair.h"
 #include "storage/frame.h"
 #include "storage/snapshot_file.h"
 #include "storage/table.h"
@@ -171,7 +171,7 @@ void rot_survived(struct member *m)
     if (!world->rot.on || world->rot.i != m->i) return;
     if (world->rot.runs && world->rot.starts == m->starts) return; /* it may not have seen it yet */
     world->rot.on = false;
-    world->repaired += m->node->repair.repaired;
+    world->repaired += node_repair_count(m->node);
 }
 
 void rot_work(struct world *world)

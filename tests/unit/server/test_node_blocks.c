@@ -3,7 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/core.h"
+#include "server/node/blocks.h"
+#include "server/node/loads.c" /* two tests look at the part's private state */
 #include "tests/unit/server/nodes.h"
 
 enum { ASKER = 2 }; /* whose place at the network the test takes */
@@ -203,7 +204,7 @@ START_TEST(leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_
     ck_assert_uint_ne(own.crc, other.crc);
     ck_assert_int_eq(ring_find(node->ring, header.index - 1, &slot), 0);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
-        if (strcmp(node->options.members[i].name, "n3") == 0) asker = node->slot_id[i];
+        if (strcmp(node->options.members[i].name, "n3") == 0) asker = node_peer_at(node, i)->id;
     const struct raft_message append = {
         .type = RAFT_APPEND,
         .from = asker,
@@ -236,7 +237,7 @@ static struct node_load *load_for_lagging_node(uint64_t seed, uint64_t snapshot_
     cluster_run(cluster, SECOND);
     *ret_cluster = cluster;
     *ret_lagging = lagging;
-    return &cluster_node(cluster, leader)->loads[lagging];
+    return &cluster_node(cluster, leader)->loads->of[lagging];
 }
 
 /* The leader is idle, so no other work gives it a turn before the next heartbeat. Found by tests/sim: seed 0x5f6018b */
@@ -279,7 +280,7 @@ END_TEST
 START_TEST(forwarded_request_that_says_more_than_is_known_here_is_refused)
 {
     struct asker *a = ask_as_a_member(6, 0);
-    uint64_t refused = cluster_node(a->cluster, 0)->frames_refused;
+    uint64_t refused = cluster_node(a->cluster, 0)->counters.frames_refused;
     static const unsigned places[] = {9, 10, 14}; /* the reserved ones, and the flags of a command */
     for (unsigned i = 0; i < 3; i++) {
         uint8_t request[48] = {[0] = 1, [8] = 1};
@@ -289,7 +290,7 @@ START_TEST(forwarded_request_that_says_more_than_is_known_here_is_refused)
         ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
     }
     cluster_run(a->cluster, SECOND);
-    ck_assert_uint_eq(cluster_node(a->cluster, 0)->frames_refused, refused + 3);
+    ck_assert_uint_eq(cluster_node(a->cluster, 0)->counters.frames_refused, refused + 3);
     asker_close(a);
 }
 END_TEST
@@ -305,7 +306,7 @@ START_TEST(node_with_a_block_of_an_unknown_type_votes_and_does_not_lead) /* M5 *
     const struct block_base own = ring_last(node->ring);
     raft_member asker = 0;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
-        if (strcmp(node->options.members[i].name, "n3") == 0) asker = node->slot_id[i];
+        if (strcmp(node->options.members[i].name, "n3") == 0) asker = node_peer_at(node, i)->id;
     uint8_t block[BLOCK_HEADER_BYTES];
     struct block_header header = {.bytes = BLOCK_HEADER_BYTES,
                                   .type = 77,
@@ -348,7 +349,7 @@ END_TEST
 START_TEST(malformed_questions_are_counted_and_many_are_answered_one_by_one)
 {
     struct asker *a = ask_as_a_member(3, 0);
-    uint64_t refused = cluster_node(a->cluster, 0)->frames_refused;
+    uint64_t refused = cluster_node(a->cluster, 0)->counters.frames_refused;
     struct name name = {.index = 5};
     send_bytes(a, 0, &name, sizeof name - 1);
     send_bytes(a, 0, NULL, 0);
@@ -363,7 +364,7 @@ START_TEST(malformed_questions_are_counted_and_many_are_answered_one_by_one)
     };
     for (unsigned i = 0; i < 2; i++) ck_assert_int_eq(a->transport->ops->send(a->transport, &pieces[i]), 0);
     ck_assert(!receive(a, SECOND));
-    ck_assert_uint_eq(cluster_node(a->cluster, 0)->frames_refused, refused + 6);
+    ck_assert_uint_eq(cluster_node(a->cluster, 0)->counters.frames_refused, refused + 6);
     cluster_crash(a->cluster, 0);
     ck_assert(cluster_start(a->cluster, 0)); /* its ring is empty: what is asked for is read from the log */
     cluster_run(a->cluster, SECOND);

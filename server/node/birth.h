@@ -1,0 +1,23 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* birth.h - a node without a cluster founds one, or waits to be admitted (I2). Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_BIRTH_H
+#define LOCKSTEP_SERVER_NODE_BIRTH_H
+
+#include "server/node/core.h"
+
+/* Begin to ask for a cluster: the directory has no complete birth record. */
+void node_birth_begin(struct node *node);
+/* Begin to ask under a new identity, which is stored only after the old cluster has admitted it (restarts.c).
+ * node_birth_is_again() is true until then. */
+void node_birth_again(struct node *node, const struct identity *identity);
+bool node_birth_is_again(const struct node *node);
+/* The turn of a node that is neither alive nor in repair. */
+void node_birth_turn(struct node *node);
+void node_birth_message(struct node *node, const struct transport_message *message);
+/* Called for every hello, accepted or refused: a hello may show that the cluster exists already. */
+void node_birth_hello(struct node *node, const struct transport_hello *hello);
+/* The cluster exists and has not admitted this node. wiped: the cluster has a member with this node's name but
+ * another id. */
+void node_birth_refused(struct node *node, bool wiped);
+
+#endif

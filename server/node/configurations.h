@@ -1,0 +1,38 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* configurations.h - which nodes are members, by the log (R6). Thread: loop.
+ * A returned configuration is valid until the list changes. NULL = this node has no cluster yet. */
+#ifndef LOCKSTEP_SERVER_NODE_CONFIGURATIONS_H
+#define LOCKSTEP_SERVER_NODE_CONFIGURATIONS_H
+
+#include "server/node/core.h"
+
+/* The newest configuration in the log, and the newest one that this node knows at all. A joining node knows the
+ * configuration that admitted it before its log contains it. */
+const struct storage_configuration *node_configuration(const struct node *node);
+const struct storage_configuration *node_configuration_known(const struct node *node);
+/* The newest committed configuration. The later ones, up to node_configuration(), follow it in an array. */
+const struct storage_configuration *node_configuration_committed(const struct node *node);
+/* Whether the committed configuration or any newer one names this id. A removed member counts until its removal is
+ * committed, so that a leader that removes itself is heard until then (T35). */
+bool node_configurations_name(const struct node *node, raft_member id);
+/* Convert a configuration for the core, which knows no names or addresses. */
+void node_configuration_core(const struct configuration *from, struct raft_configuration *ret);
+
+/* Take the configurations of the log that was just opened. Returns 0 or ENOMEM. */
+int node_configurations_recover(struct node *node, const struct storage_recovered *recovered);
+/* The node cannot be alive yet. Take the members that it can ask for help from `known`, or from the birth record if
+ * known->index is 0. Returns 0 or ENOMEM. */
+int node_configurations_assume(struct node *node, const struct storage_configuration *known);
+/* A configuration was appended as this block. Returns 0 or ENOMEM. */
+int node_configuration_push(struct node *node, raft_index index, const struct configuration *configuration);
+/* The blocks from `cut` on were removed from the log. */
+void node_configurations_cut(struct node *node, raft_index cut);
+void node_configurations_commit(struct node *node, raft_index commit);
+/* A snapshot has replaced the log. Its configuration replaces all others. */
+void node_configuration_install(struct node *node, raft_index index, const struct configuration *configuration);
+
+/* R11: this node has learnt that it was removed from the cluster. node_removed() follows a little later. */
+void node_removal_note(struct node *node);
+bool node_removal_is_known(const struct node *node);
+
+#endif

@@ -1,0 +1,114 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* core.c - gives events to the Raft core and performs its effects. Also the helpers that all parts use.
+ * Thread: loop.
+ *
+ *   peers' messages ─┐                          ┌─> sends, straight from the ring
+ *   completions ─────┼─> raft_step ─ raft_take ─┼─> persist: journal ──> PERSISTED
+ *   time, reads ─────┤                          └─> commit: log thread, machine ──> answers
+ *   sealed blocks ───┘
+ *
+ * Room in every queue is reserved before an event is given to the core, so no effect can fail. */
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "server/node/configurations.h"
+#include "server/node/core.h"
+#include "server/node/disk.h"
+#include "server/node/leadership.h"
+#include "server/node/loads.h"
+#include "server/node/messages.h"
+#include "server/node/proposals.h"
+#include "server/node/reads.h"
+
+void node_log(struct node *node, enum node_log_level level, const char *format, ...)
+{
+    char text[1024];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(text, sizeof text, format, args);
+    va_end(args);
+    node->env.log(node->env.context, level, "node", text);
+}
+
+void node_fail(struct node *node, int error, const char *format, ...)
+{
+    if (node->failed != 0) return; /* only the first error is reported */
+    va_list args;
+    va_start(args, format);
+    vsnprintf(node->failed_why, sizeof node->failed_why, format, args);
+    va_end(args);
+    node->failed = error;
+}
+
+void node_warn(struct node_status *ret, const char *format, ...)
+{
+    if (ret->warning_count == sizeof ret->warnings / sizeof ret->warnings[0]) return;
+    va_list args;
+    va_start(args, format);
+    vsnprintf(ret->warnings[ret->warning_count++], sizeof ret->warnings[0], format, args);
+    va_end(args);
+}
+
+void *node_alloc(struct node *node, size_t bytes)
+{
+    lk_assert(node->allocation_count < NODE_ALLOCATIONS_MAX);
+    return node->allocations[node->allocation_count++] = calloc(1, bytes);
+}
+
+/* S2: the epoch of the ring changes before a block of the new term is written to the ring. */
+void node_ring_follow_raft(struct node *node, raft_index cut)
+{
+    raft_term term = raft_current_term(node->raft);
+    bool leads = raft_is_leader(node->raft);
+    if (cut == 0 && term == node->ring_term && leads == node->ring_leads) return;
+    ring_epoch_begin(node->ring);
+    if (cut != 0) ring_cut(node->ring, cut);
+    node->ring_term = term;
+    node->ring_leads = leads;
+    ring_epoch_end(node->ring, term, leads);
+}
+
+void node_take_and_perform(struct node *node)
+{
+    struct raft_effects *fx = &node->effects;
+    raft_take(node->raft, node->now_ns, fx);
+    node_messages_send(node, fx);
+    node_loads_want(node, fx);
+    if (fx->persist_seq != 0) node_disk_persist(node, fx);
+    storage_commit(node->storage, fx->commit);
+    runner_commit(node->runner, fx->commit);
+    ring_commit(node->ring, fx->commit);
+    node_configurations_commit(node, fx->commit);
+    if (fx->role_changed) node_leader_changed(node, fx);
+    node_reads_release(node, fx->reads_ready, fx->reads_failed, fx->reads_index);
+    node_transfer_follow(node, fx);
+}
+
+void node_step(struct node *node, const struct raft_event *event, struct raft_result *ret)
+{
+    /* After a change of role or term, or after a cut, the effects must be performed before the next event. */
+    if (raft_must_take(node->raft)) node_take_and_perform(node);
+    bool led = raft_is_leader(node->raft);
+    raft_step(node->raft, event, ret);
+    /* Leadership was lost: give up the open block before another leader's blocks are written to the ring. */
+    if (led && !raft_is_leader(node->raft)) node_proposals_lose(node);
+    /* Leadership was won: from this event on, nothing is proposed before the first block of the term. */
+    if (!led && raft_is_leader(node->raft)) node_proposals_lead(node);
+    node_ring_follow_raft(node, ret->cut);
+    if (ret->cut != 0) node_configurations_cut(node, ret->cut);
+}
+
+static void clock_turn(struct node *node)
+{
+    struct raft_result result;
+    node_step(node, &(struct raft_event){.type = RAFT_EVENT_TIME, .now_ns = node->now_ns}, &result);
+}
+
+static uint64_t clock_deadline_ns(const struct node *node)
+{
+    return node_is_alive(node) ? node->effects.deadline_ns : UINT64_MAX;
+}
+
+const struct node_part node_clock_part = {.turn = clock_turn, .deadline_ns = clock_deadline_ns};
+const struct node_part node_effects_part = {.turn = node_take_and_perform};

@@ -1,0 +1,17 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* disk.h - the node's writes, and the trouble of its disk (J8). Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_DISK_H
+#define LOCKSTEP_SERVER_NODE_DISK_H
+
+#include "server/node/core.h"
+
+/* Ask the journal to make the hard state and the blocks of these effects durable. The core is told when they are. */
+void node_disk_persist(struct node *node, const struct raft_effects *effects);
+/* Whether commands must be refused because the journal has no space. */
+bool node_disk_refuses(const struct node *node);
+/* Whether this node neither leads nor votes because its journal is stalled. */
+bool node_disk_abstains(const struct node *node);
+/* The present trouble as a sentence, valid until the next turn; NULL = the disk works. */
+const char *node_disk_trouble(const struct node *node);
+
+#endif

@@ -1,0 +1,15 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* leadership.h - the news that leadership.c needs from the core and the transport. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_LEADERSHIP_H
+#define LOCKSTEP_SERVER_NODE_LEADERSHIP_H
+
+#include "server/node/core.h"
+
+/* The core's effects report another role, term or leader. */
+void node_leader_changed(struct node *node, const struct raft_effects *effects);
+/* The connection of node->leader has ended. */
+void node_leader_hangup(struct node *node);
+/* Answer the caller of node_transfer() if these effects end the transfer. */
+void node_transfer_follow(struct node *node, const struct raft_effects *effects);
+
+#endif

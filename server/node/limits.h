@@ -1,0 +1,15 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* limits.h - how much a leader may append (R10). Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_LIMITS_H
+#define LOCKSTEP_SERVER_NODE_LIMITS_H
+
+#include "server/node/core.h"
+
+/* Bytes that may be uncommitted if every member has a ring of this size. */
+uint64_t node_ring_share(uint64_t ring_bytes);
+/* The size of the largest block that this node seals as a leader. */
+uint32_t node_block_bytes_max(const struct node *node);
+/* Let the next turn of a leader raise the limit, if all rings allow that. */
+void node_limits_look(struct node *node);
+
+#endif

@@ -1,0 +1,13 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* loads.h - old blocks and snapshots for peers that lag. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_LOADS_H
+#define LOCKSTEP_SERVER_NODE_LOADS_H
+
+#include "server/node/core.h"
+
+/* Begin the reads that these effects ask for. The core gets an event when each read is done. */
+void node_loads_want(struct node *node, const struct raft_effects *effects);
+/* Let `send` refer to the bytes that were read for `s`. They stay unchanged until the transport has written them. */
+void node_load_lend(struct node *node, const struct raft_send *s, struct transport_send *send);
+
+#endif

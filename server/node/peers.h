@@ -1,0 +1,73 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* peers.h - the nodes that this node talks to. Thread: loop.
+ * Each peer has a number below RAFT_MEMBERS_MAX. Other parts may read a peer; only peers.c changes it. */
+#ifndef LOCKSTEP_SERVER_NODE_PEERS_H
+#define LOCKSTEP_SERVER_NODE_PEERS_H
+
+#include "server/node/core.h"
+
+enum node_peer_kind {
+    NODE_PEER_FREE,
+    NODE_PEER_LISTED,  /* from the configuration file, before birth */
+    NODE_PEER_MEMBER,  /* named by the newest configuration */
+    NODE_PEER_GUEST,   /* knows a newer configuration than this node does */
+    NODE_PEER_JOINING, /* dialled because it is to be admitted as a member */
+};
+
+struct node_peer {
+    uint8_t kind;       /* enum node_peer_kind */
+    raft_member id;     /* 0 = not known */
+    uint64_t boot_seen; /* the member's newest start, by a hello from its own address */
+    /* The last block that the member acknowledged to this node as leader, and the term of that block. */
+    raft_index acked;
+    raft_term acked_term;
+    /* The cluster id in the last hello from the member's own address; 0 = the node there has no complete birth
+     * record. */
+    uint64_t hello_cluster_id;
+    uint64_t said_cluster_id; /* the cluster id in the hello of the connection that was accepted last */
+    raft_index guest_index;   /* GUEST: index of the newer configuration that this peer knows */
+    uint64_t ring_bytes;      /* size of the member's ring, by the last hello from its own address */
+    /* The number of the last hello with this member's id, counted over the hellos of all members; 0 = none came. */
+    uint64_t hello_number;
+    raft_term far_term; /* R12: the highest term for which a message of this peer was refused; 0 = none */
+    /* Since when this node, as the leader, has heard nothing of the member; 0 = the member is heard. */
+    uint64_t silent_since_ns;
+    bool lost; /* a log line has said that this member is lost */
+    /* The addresses in the member's own configuration file; "" = not known. */
+    char said_client[NODE_ADDRESS_BYTES_MAX], said_peer[NODE_ADDRESS_BYTES_MAX];
+    bool move_advised; /* a log line has said that the cluster knows other addresses of this member */
+    /* The member is dialled at the address in this node's configuration file, not at the one in the cluster's
+     * configuration. */
+    bool dials_listed;
+    uint64_t dial_ns; /* when the member was last connected, or when dials_listed last changed */
+};
+
+const struct node_peer *node_peer_at(const struct node *node, unsigned number);
+/* The number of this member; RAFT_MEMBERS_MAX = the member has none. */
+unsigned node_peer_of(const struct node *node, raft_member id);
+/* Take a free number for a node that is not a member. Returns RAFT_MEMBERS_MAX if there is none, or if `peer` is not
+ * HOST:PORT. */
+unsigned node_peer_take(struct node *node, enum node_peer_kind kind, const char *name, const char *client,
+                        const char *peer);
+void node_peer_release(struct node *node, unsigned number); /* does nothing unless the peer is JOINING */
+/* Whether the last accepted connection of this peer named the cluster's id. Only members are told that id. */
+bool node_peer_is_proven(const struct node *node, unsigned number);
+/* R12: the core has refused this message because its term is too far ahead. */
+void node_peer_term_refused(struct node *node, const struct transport_message *message);
+
+/* Give each member of node_configuration_known() a number now, and free the numbers of former members. */
+void node_peers_fill(struct node *node);
+/* The members, or this node's hello, have changed. The transport is told at the end of the turn. */
+void node_peers_update(struct node *node);
+void node_peers_hello_update(struct node *node);
+/* The end of every turn, also before the node is alive. */
+void node_peers_turn(struct node *node);
+/* The advice to run `member move`, if the cluster knows another address of this node; NULL = the address is right. */
+const char *node_peers_move_advice(const struct node *node);
+
+/* hello_check and peer_known of struct transport_owner. The context is the node. */
+int node_hello_check(void *context, unsigned *number, const struct transport_hello *hello,
+                     char reason[TRANSPORT_REASON_BYTES_MAX]);
+void node_peer_known(void *context, const struct transport_hello *hello, struct transport_known *ret);
+
+#endif

@@ -1,0 +1,26 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* proposals.h - the leader's way into the log. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_PROPOSALS_H
+#define LOCKSTEP_SERVER_NODE_PROPOSALS_H
+
+#include "server/node/core.h"
+
+/* As node_propose(), but never forwards. origin: the peer that gets the outcome, or NODE_ORIGIN_HERE. */
+int node_propose_from(struct node *node, const struct node_command *command, uint8_t origin, uint64_t tag);
+/* Seal the open block, so that a configuration can be planned and appended. Returns EFULL or EUNAVAILABLE if that is
+ * not possible in this turn. */
+int node_proposals_clear(struct node *node);
+/* Append a configuration as a block of its own. No block may be open. After an error nothing has changed: EFULL,
+ * ENOMEM, or EUNAVAILABLE while leadership is handed over. */
+int node_propose_configuration(struct node *node, const struct configuration *configuration);
+/* The log was opened, or replaced by a snapshot. The next command has this position. */
+void node_proposals_begin_at(struct node *node, log_position next);
+void node_proposals_lead(struct node *node); /* leadership has begun */
+/* Leadership has ended: report an outcome for every waiting proposal. */
+void node_proposals_lose(struct node *node);
+/* The machine has applied a command: report the outcome. */
+void node_proposals_answer(struct node *node, const struct runner_answer *answer);
+/* Whether every accepted proposal has had its outcome. */
+bool node_proposals_idle(const struct node *node);
+
+#endif

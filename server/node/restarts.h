@@ -1,0 +1,12 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* restarts.h - level memory: a node that lost its data becomes a new member. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_RESTARTS_H
+#define LOCKSTEP_SERVER_NODE_RESTARTS_H
+
+#include "server/node/core.h"
+
+/* The data is lost: take a new member id and wait to be admitted. */
+void node_restarts_begin(struct node *node);
+void node_restarts_look(struct node *node); /* the leader replaces members that lost their data */
+
+#endif
