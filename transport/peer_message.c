@@ -9,7 +9,6 @@
 #include "base/little.h"
 #include "lockstep/errors.h"
 
-enum { FLAG_TRANSFER = 1, FLAG_GRANTED = 1, FLAG_REJECTED = 1, FLAG_FULL = 2 };
 enum { REPLY_HELLO_AT = 40 };
 enum {
     MESSAGE_HEAD_BYTES = 32,
@@ -18,169 +17,92 @@ enum {
     HELLO_CLIENT_AT = HELLO_ADDRESS_AT + TRANSPORT_ADDRESS_BYTES_MAX
 };
 
-/* The count of 64-bit numbers in a message of this type, and the flags that it may have. */
-static bool arm_shape(uint8_t type, size_t *ret_numbers, uint8_t *ret_flags)
-{
-    *ret_flags = 0;
-    switch (type) {
-    case RAFT_PREVOTE:
-    case RAFT_VOTE:
-        *ret_numbers = 3;
-        *ret_flags = FLAG_TRANSFER;
-        return true;
-    case RAFT_PREVOTE_REPLY:
-    case RAFT_VOTE_REPLY:
-        *ret_numbers = 1;
-        *ret_flags = FLAG_GRANTED;
-        return true;
-    case RAFT_APPEND: *ret_numbers = 5; return true;
-    case RAFT_HEARTBEAT: *ret_numbers = 4; return true;
-    case RAFT_ACK:
-        *ret_numbers = 6;
-        *ret_flags = FLAG_REJECTED | FLAG_FULL;
-        return true;
-    case RAFT_TIMEOUT_NOW: *ret_numbers = 0; return true;
-    case RAFT_INSTALL: *ret_numbers = 8; return true;
-    case RAFT_INSTALL_ACK: *ret_numbers = 3; return true;
-    default: return false;
+/* A member of struct raft_message, and its size in a message. A number that is wider there is padded with zeros. */
+struct field {
+    uint8_t offset, bytes, wire_bytes;
+};
+#define PADDED(member, wire_bytes)                                                                                     \
+    {                                                                                                                  \
+        offsetof(struct raft_message, as.member), sizeof((struct raft_message *)0)->as.member, wire_bytes              \
     }
-}
+#define FIELD(member) PADDED(member, sizeof((struct raft_message *)0)->as.member)
+
+enum { NUMBERS_MAX = 9, FLAGS_MAX = 2 };
+
+/* The fields of each type of message, in their order on the wire. Both lists end with an empty field. */
+static const struct layout {
+    struct field numbers[NUMBERS_MAX + 1];
+    struct field flags[FLAGS_MAX + 1]; /* bools; the first is bit 0 */
+} layouts[] = {
+    [RAFT_PREVOTE] = {.numbers = {FIELD(vote.campaign_term), FIELD(vote.last_index), FIELD(vote.last_term)},
+                      .flags = {FIELD(vote.transfer)}},
+    [RAFT_PREVOTE_REPLY] = {.numbers = {FIELD(vote_reply.campaign_term)}, .flags = {FIELD(vote_reply.granted)}},
+    [RAFT_VOTE] = {.numbers = {FIELD(vote.campaign_term), FIELD(vote.last_index), FIELD(vote.last_term)},
+                   .flags = {FIELD(vote.transfer)}},
+    [RAFT_VOTE_REPLY] = {.numbers = {FIELD(vote_reply.campaign_term)}, .flags = {FIELD(vote_reply.granted)}},
+    [RAFT_APPEND] = {.numbers = {FIELD(append.previous_index), FIELD(append.previous_term), FIELD(append.last_index),
+                                 FIELD(append.commit), FIELD(append.round)}},
+    [RAFT_HEARTBEAT] = {.numbers = {FIELD(heartbeat.match_index), FIELD(heartbeat.match_term), FIELD(heartbeat.commit),
+                                    FIELD(heartbeat.round)}},
+    [RAFT_ACK] = {.numbers = {FIELD(ack.durable_index), FIELD(ack.validated_index), FIELD(ack.rejected_index),
+                              FIELD(ack.hint_index), FIELD(ack.hint_term), FIELD(ack.round)},
+                  .flags = {FIELD(ack.rejected), FIELD(ack.full)}},
+    [RAFT_TIMEOUT_NOW] = {.numbers = {{0}}},
+    [RAFT_INSTALL] = {.numbers = {FIELD(install.snapshot.index), FIELD(install.snapshot.term),
+                                  FIELD(install.snapshot.block_crc), FIELD(install.snapshot.checksum),
+                                  FIELD(install.snapshot.next_position), FIELD(install.snapshot.time_ns),
+                                  FIELD(install.snapshot.bytes), FIELD(install.offset), FIELD(install.round)}},
+    [RAFT_INSTALL_ACK] = {.numbers = {FIELD(install_ack.index), PADDED(install_ack.checksum, 8),
+                                      FIELD(install_ack.offset)}},
+};
+_Static_assert(sizeof layouts / sizeof layouts[0] == RAFT_MESSAGE_TYPES, "every type of message needs its fields");
 
 size_t peer_message_write(const struct raft_message *message, uint8_t to[PEER_RAFT_BYTES_MAX])
 {
-    uint64_t n[8] = {0};
-    unsigned flags = 0;
-    switch (message->type) {
-    case RAFT_PREVOTE:
-    case RAFT_VOTE:
-        n[0] = message->as.vote.campaign_term;
-        n[1] = message->as.vote.last_index;
-        n[2] = message->as.vote.last_term;
-        flags = message->as.vote.transfer ? FLAG_TRANSFER : 0;
-        break;
-    case RAFT_PREVOTE_REPLY:
-    case RAFT_VOTE_REPLY:
-        n[0] = message->as.vote_reply.campaign_term;
-        flags = message->as.vote_reply.granted ? FLAG_GRANTED : 0;
-        break;
-    case RAFT_APPEND:
-        n[0] = message->as.append.previous_index;
-        n[1] = message->as.append.previous_term;
-        n[2] = message->as.append.last_index;
-        n[3] = message->as.append.commit;
-        n[4] = message->as.append.round;
-        break;
-    case RAFT_HEARTBEAT:
-        n[0] = message->as.heartbeat.match_index;
-        n[1] = message->as.heartbeat.match_term;
-        n[2] = message->as.heartbeat.commit;
-        n[3] = message->as.heartbeat.round;
-        break;
-    case RAFT_ACK:
-        n[0] = message->as.ack.durable_index;
-        n[1] = message->as.ack.validated_index;
-        n[2] = message->as.ack.rejected_index;
-        n[3] = message->as.ack.hint_index;
-        n[4] = message->as.ack.hint_term;
-        n[5] = message->as.ack.round;
-        flags = (message->as.ack.rejected ? FLAG_REJECTED : 0) | (message->as.ack.full ? FLAG_FULL : 0);
-        break;
-    case RAFT_INSTALL:
-        n[0] = message->as.install.snapshot.index;
-        n[1] = message->as.install.snapshot.term;
-        n[2] = message->as.install.snapshot.block_crc | (uint64_t)message->as.install.snapshot.checksum << 32;
-        n[3] = message->as.install.snapshot.next_position;
-        n[4] = message->as.install.snapshot.time_ns;
-        n[5] = message->as.install.snapshot.bytes;
-        n[6] = message->as.install.offset;
-        n[7] = message->as.install.round;
-        break;
-    case RAFT_INSTALL_ACK:
-        n[0] = message->as.install_ack.index;
-        n[1] = message->as.install_ack.checksum;
-        n[2] = message->as.install_ack.offset;
-        break;
-    case RAFT_TIMEOUT_NOW: break;
-    default: lk_unreachable();
-    }
-    size_t numbers;
-    uint8_t flags_allowed;
-    bool known = arm_shape(message->type, &numbers, &flags_allowed);
-    lk_assert(known);
-    lk_assert((flags & ~(unsigned)flags_allowed) == 0);
-
-    memset(to, 0, 8);
+    lk_assert(message->type != 0 && message->type < RAFT_MESSAGE_TYPES);
+    const struct layout *layout = &layouts[message->type];
+    const uint8_t *from = (const uint8_t *)message;
+    size_t bytes = MESSAGE_HEAD_BYTES;
+    memset(to, 0, PEER_RAFT_BYTES_MAX);
     to[0] = message->type;
-    to[1] = (uint8_t)flags;
+    for (unsigned bit = 0; layout->flags[bit].bytes != 0; bit++)
+        to[1] |= (uint8_t)(from[layout->flags[bit].offset] << bit);
     little_put64(to + 8, message->from);
     little_put64(to + 16, message->to);
     little_put64(to + 24, message->term);
-    for (size_t i = 0; i < numbers; i++) little_put64(to + MESSAGE_HEAD_BYTES + 8 * i, n[i]);
-    return MESSAGE_HEAD_BYTES + 8 * numbers;
+    for (const struct field *field = layout->numbers; field->bytes != 0; field++) {
+        lk_assert(bytes + field->wire_bytes <= PEER_RAFT_BYTES_MAX);
+        memcpy(to + bytes, from + field->offset, field->bytes); /* hosts are little-endian: proto/block.c */
+        bytes += field->wire_bytes;
+    }
+    return bytes;
 }
 
 int peer_message_read(const uint8_t *at, size_t bytes, struct raft_message *ret)
 {
-    static const uint8_t zeros[6];
-    size_t numbers;
-    uint8_t flags_allowed;
-    if (bytes < MESSAGE_HEAD_BYTES) return LOCKSTEP_EPROTO;
-    if (!arm_shape(at[0], &numbers, &flags_allowed)) return LOCKSTEP_EPROTO;
-    if (bytes != MESSAGE_HEAD_BYTES + 8 * numbers) return LOCKSTEP_EPROTO;
-    unsigned flags = at[1];
-    if ((flags & ~(unsigned)flags_allowed) != 0) return LOCKSTEP_EPROTO;
-    if (memcmp(at + 2, zeros, sizeof zeros) != 0) return LOCKSTEP_EPROTO;
+    static const uint8_t zeros[8];
+    if (bytes < MESSAGE_HEAD_BYTES || at[0] == 0 || at[0] >= RAFT_MESSAGE_TYPES) return LOCKSTEP_EPROTO;
+    const struct layout *layout = &layouts[at[0]];
+    struct raft_message message;
+    uint8_t *to = memset(&message, 0, sizeof message);
+    message.type = at[0];
+    message.from = little_get64(at + 8);
+    message.to = little_get64(at + 16);
+    message.term = little_get64(at + 24);
 
-    uint64_t n[8] = {0};
-    for (size_t i = 0; i < numbers; i++) n[i] = little_get64(at + MESSAGE_HEAD_BYTES + 8 * i);
-    struct raft_message m = {
-        .type = at[0], .from = little_get64(at + 8), .to = little_get64(at + 16), .term = little_get64(at + 24)};
-    switch (m.type) {
-    case RAFT_PREVOTE:
-    case RAFT_VOTE:
-        m.as.vote = (struct raft_vote_request){
-            .campaign_term = n[0], .last_index = n[1], .last_term = n[2], .transfer = (flags & FLAG_TRANSFER) != 0};
-        break;
-    case RAFT_PREVOTE_REPLY:
-    case RAFT_VOTE_REPLY:
-        m.as.vote_reply = (struct raft_vote_reply){.campaign_term = n[0], .granted = (flags & FLAG_GRANTED) != 0};
-        break;
-    case RAFT_APPEND:
-        m.as.append = (struct raft_append){
-            .previous_index = n[0], .previous_term = n[1], .last_index = n[2], .commit = n[3], .round = n[4]};
-        break;
-    case RAFT_HEARTBEAT:
-        m.as.heartbeat =
-            (struct raft_heartbeat){.match_index = n[0], .match_term = n[1], .commit = n[2], .round = n[3]};
-        break;
-    case RAFT_ACK:
-        m.as.ack = (struct raft_ack){.durable_index = n[0],
-                                     .validated_index = n[1],
-                                     .rejected_index = n[2],
-                                     .hint_index = n[3],
-                                     .hint_term = n[4],
-                                     .round = n[5],
-                                     .rejected = (flags & FLAG_REJECTED) != 0,
-                                     .full = (flags & FLAG_FULL) != 0};
-        break;
-    case RAFT_INSTALL:
-        m.as.install = (struct raft_install){.snapshot = {.index = n[0],
-                                                          .term = n[1],
-                                                          .block_crc = (uint32_t)n[2],
-                                                          .checksum = (uint32_t)(n[2] >> 32),
-                                                          .next_position = n[3],
-                                                          .time_ns = n[4],
-                                                          .bytes = n[5]},
-                                             .offset = n[6],
-                                             .round = n[7]};
-        break;
-    case RAFT_INSTALL_ACK:
-        if (n[1] > UINT32_MAX) return LOCKSTEP_EPROTO;
-        m.as.install_ack = (struct raft_install_ack){.index = n[0], .checksum = (uint32_t)n[1], .offset = n[2]};
-        break;
-    default: break; /* TIMEOUT_NOW has no numbers */
+    unsigned flags = at[1];
+    for (const struct field *flag = layout->flags; flag->bytes != 0; flag++, flags >>= 1) to[flag->offset] = flags & 1;
+    if (flags != 0 || memcmp(at + 2, zeros, 6) != 0) return LOCKSTEP_EPROTO;
+
+    size_t used = MESSAGE_HEAD_BYTES;
+    for (const struct field *field = layout->numbers; field->bytes != 0; field++) {
+        if (bytes - used < field->wire_bytes) return LOCKSTEP_EPROTO;
+        if (memcmp(at + used + field->bytes, zeros, field->wire_bytes - field->bytes) != 0) return LOCKSTEP_EPROTO;
+        memcpy(to + field->offset, at + used, field->bytes);
+        used += field->wire_bytes;
     }
-    *ret = m;
+    if (used != bytes) return LOCKSTEP_EPROTO;
+    *ret = message;
     return 0;
 }
 

@@ -2,15 +2,8 @@
 /* peer_message.h - encodes and decodes the fields of peer messages: Raft messages, hellos and their replies.
  * Little-endian.
  *
- *   message   0 type u8   1 flags u8   2 zero (6 bytes)   8 from   16 to   24 term   32 numbers by type, u64 each:
- *     PREVOTE, VOTE              campaign_term last_index last_term                             flags: transfer
- *     PREVOTE_REPLY, VOTE_REPLY  campaign_term                                                  flags: granted
- *     APPEND                     previous_index previous_term last_index commit round
- *     HEARTBEAT                  match_index match_term commit round
- *     ACK                        durable validated rejected hint_index hint_term round          flags: rejected, full
- *     TIMEOUT_NOW                nothing
- *     INSTALL                    index term block_crc|checksum<<32 next_position time_ns bytes offset round
- *     INSTALL_ACK                index checksum offset
+ *   message   0 type u8   1 flags u8   2 zero (6 bytes)   8 from   16 to   24 term   32 numbers
+ *             layouts[] in peer_message.c lists the flags and numbers of each type.
  *   hello     0 protocol u32  4 format u32  8 feature_level u32  12 level u32  16 cluster_id  24 member_id  32 boot
  *             40 configuration_index  48 promise_ns  56 ring_bytes  64 cluster, name, machine, machine_version: 64 bytes
  *             each, padded with at least one zero  320 address, client: 272 bytes each, padded in the same way
@@ -36,7 +29,7 @@ enum {
 _Static_assert((int)PEER_HELLO_REPLY_BYTES <= (int)PEER_FIELDS_BYTES_MAX,
                "a hello reply must fit into the fields of a message");
 
-/* Returns the number of bytes written. The type must be in enum raft_message_type. */
+/* Returns the size of the message; the rest of `to` is zeroed. The type must be in enum raft_message_type. */
 size_t peer_message_write(const struct raft_message *message, uint8_t to[PEER_RAFT_BYTES_MAX]);
 /* Errors: LOCKSTEP_EPROTO: unknown type, wrong length, or a flag that this type does not have. */
 int peer_message_read(const uint8_t *at, size_t bytes, struct raft_message *ret);
