@@ -63,7 +63,7 @@ int block_header_read(const uint8_t *at, size_t room, struct block_header *ret)
         *ret = (struct block_header){.version = header.version};
         return LOCKSTEP_EVERSION;
     }
-    if (header.version < BLOCK_VERSION) return LOCKSTEP_ECORRUPT;
+    if (header.version < BLOCK_VERSION_MIN) return LOCKSTEP_ECORRUPT;
     if (header.bytes < BLOCK_HEADER_BYTES || header.bytes > BLOCK_BYTES_MAX) return LOCKSTEP_ECORRUPT;
     if (header.bytes % 8 != 0) return LOCKSTEP_ECORRUPT;
     *ret = header;

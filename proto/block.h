@@ -19,11 +19,11 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/formats.h"
 #include "base/ids.h"
 
 enum {
     BLOCK_MAGIC = 0x4b4c534c, /* "LSLK" */
-    BLOCK_VERSION = 1,
     BLOCK_HEADER_BYTES = 64,
     COMMAND_HEADER_BYTES = 32,
     /* No larger block is accepted. The configuration can only lower the limit for new blocks. */

@@ -86,7 +86,7 @@ static int head_check(const uint8_t *at, size_t bytes, uint32_t magic, size_t wh
     if (bytes < sizeof head) return LOCKSTEP_EPROTO;
     memcpy(head, at, sizeof head);
     if (head[0] != magic) return LOCKSTEP_EPROTO;
-    if (head[1] != LOCAL_PACKET_VERSION) return LOCKSTEP_EVERSION;
+    if (!FORMAT_IS_READ(LOCAL_PACKET, head[1])) return LOCKSTEP_EVERSION;
     return bytes == whole_bytes ? 0 : LOCKSTEP_EPROTO;
 }
 

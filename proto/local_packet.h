@@ -20,10 +20,10 @@
 #include <sys/socket.h>
 #include <sys/un.h>
 
+#include "base/formats.h"
 #include "base/ids.h"
 
 enum {
-    LOCAL_PACKET_VERSION = 1,
     LOCAL_HELLO_BYTES = 64,
     LOCAL_WHY_BYTES_MAX = 128,
     LOCAL_REPLY_BYTES = 48 + LOCAL_WHY_BYTES_MAX,

@@ -14,13 +14,13 @@ static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__,
 enum { CRC_FROM = 8 }; /* crc does not cover magic and itself */
 
 void peer_header_seal(uint8_t *at, uint16_t type, uint32_t group, size_t fields_bytes, size_t body_bytes,
-                     uint32_t body_crc)
+                      uint32_t body_crc)
 {
     lk_assert(fields_bytes <= PEER_FIELDS_BYTES_MAX);
     lk_assert(body_bytes <= PEER_BODY_BYTES_MAX);
     struct peer_header header = {
         .magic = PEER_MAGIC,
-        .version = PEER_VERSION,
+        .version = PEER_HEADER_VERSION,
         .type = type,
         .group = group,
         .bytes = (uint32_t)(PEER_HEADER_BYTES + fields_bytes + body_bytes),
@@ -39,8 +39,8 @@ int peer_header_read(const uint8_t *at, size_t room, struct peer_header *ret)
     /* The magic is checked first, so that invalid data is refused after four bytes. */
     if (room >= sizeof header.magic && header.magic != PEER_MAGIC) return LOCKSTEP_ECORRUPT;
     if (room < sizeof header) return LOCKSTEP_EINVAL;
-    if (header.version > PEER_VERSION) return LOCKSTEP_EVERSION;
-    if (header.version != PEER_VERSION) return LOCKSTEP_ECORRUPT;
+    if (header.version > PEER_HEADER_VERSION) return LOCKSTEP_EVERSION;
+    if (!FORMAT_IS_READ(PEER_HEADER, header.version)) return LOCKSTEP_ECORRUPT;
     if (header.fields_bytes > PEER_FIELDS_BYTES_MAX) return LOCKSTEP_ECORRUPT;
     if (header.bytes < PEER_HEADER_BYTES + header.fields_bytes) return LOCKSTEP_ECORRUPT;
     if (peer_body_bytes(&header) > PEER_BODY_BYTES_MAX) return LOCKSTEP_ECORRUPT;

@@ -16,11 +16,11 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/formats.h"
 #include "proto/block.h"
 
 enum {
     PEER_MAGIC = 0x4650534c, /* "LSPF" */
-    PEER_VERSION = 1,
     PEER_HEADER_BYTES = 32,
     PEER_FIELDS_BYTES_MAX = 1280,
     PEER_BODY_BYTES_MAX = BLOCK_BYTES_MAX + 4096, /* the largest block, or a command and its details */
@@ -38,8 +38,7 @@ struct peer_header {
     uint32_t body_crc;
     uint32_t zero;
 };
-_Static_assert(sizeof(struct peer_header) == PEER_HEADER_BYTES,
-               "the struct must have the layout of the format");
+_Static_assert(sizeof(struct peer_header) == PEER_HEADER_BYTES, "the struct must have the layout of the format");
 
 static inline size_t peer_body_bytes(const struct peer_header *header)
 {
@@ -50,7 +49,7 @@ static inline size_t peer_body_bytes(const struct peer_header *header)
  * body_bytes  length of the body, at most PEER_BODY_BYTES_MAX
  * body_crc    crc32c of the body; 0 if the body is blocks or empty */
 void peer_header_seal(uint8_t *at, uint16_t type, uint32_t group, size_t fields_bytes, size_t body_bytes,
-                     uint32_t body_crc);
+                      uint32_t body_crc);
 
 /* Copy the header at `at`, and check header and fields. The body is not read.
  * room    readable bytes at `at`

@@ -50,7 +50,7 @@ static int64_t sealed_bytes(int fd, int seals_wanted)
 static int geometry_check(const struct ring_segment *segment, uint64_t file_bytes)
 {
     if (segment->magic != RING_SEGMENT_MAGIC) return LOCKSTEP_EINVAL;
-    if (segment->version != RING_SEGMENT_VERSION) return LOCKSTEP_EVERSION;
+    if (!FORMAT_IS_READ(RING_SEGMENT, segment->version)) return LOCKSTEP_EVERSION;
     uint64_t bytes = segment->bytes;
     if (bytes < RING_BYTES_MIN || bytes > RING_BYTES_MAX || (bytes & (bytes - 1)) != 0) return LOCKSTEP_EINVAL;
     if (segment->slot_count != ring_segment_slots(bytes)) return LOCKSTEP_EINVAL;

@@ -26,11 +26,11 @@
 #include <stdint.h>
 #include <string.h>
 
+#include "base/formats.h"
 #include "base/ids.h"
 
 enum {
     RING_SEGMENT_MAGIC = 0x4752534c, /* "LSRG" */
-    RING_SEGMENT_VERSION = 2,
     RING_SEGMENT_PAGE_BYTES = 4096,
     RING_BYTES_MIN = 65536,
     RING_BYTES_PER_SLOT = 256, /* the map takes 1/8 of the ring's size: 2^18 slots of 32 bytes for 64 MiB */

@@ -18,11 +18,11 @@
 #include <string.h>
 
 #include "base/crc32c.h"
+#include "base/formats.h"
 #include "statemachine/runner_internal.h"
 
 enum {
     MAGIC = 0x4e53534c, /* "LSSN" */
-    VERSION = 1,
     FLAG_HASH = 1,
     CRC_FROM = 8,
     RUN_BYTES_MAX = 1 << 16,
@@ -285,7 +285,7 @@ int runner_snapshot_write(struct runner *runner, struct lockstep_writer *writer)
     const struct runner_configuration *configuration = &runner->frozen_is.configuration;
     struct head head = {
         .magic = MAGIC,
-        .version = VERSION,
+        .version = SNAPSHOT_STATE_VERSION,
         .flags = runner->table->hash != NULL ? FLAG_HASH : 0,
         .index = base->index,
         .term = base->term,
@@ -468,7 +468,8 @@ static int read_state_head(struct runner *runner, struct source *source, struct 
 {
     if (!source_take(source, head, sizeof *head)) return source->error;
     if (head->magic != MAGIC || head->crc != state_head_crc(head)) return LOCKSTEP_ECORRUPT;
-    if (head->version != VERSION || (head->flags & ~(uint32_t)FLAG_HASH) != 0) return LOCKSTEP_EVERSION;
+    if (!FORMAT_IS_READ(SNAPSHOT_STATE, head->version) || (head->flags & ~(uint32_t)FLAG_HASH) != 0)
+        return LOCKSTEP_EVERSION;
     if (head->machine[sizeof head->machine - 1] != 0 || head->index == 0) return LOCKSTEP_ECORRUPT;
     return strcmp(head->machine, runner->options.plugin->name) == 0 ? 0 : LOCKSTEP_EFOREIGN;
 }

@@ -27,6 +27,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "base/formats.h"
 #include "lockstep/errors.h"
 
 #define NONE UINT32_MAX
@@ -37,7 +38,6 @@ enum {
     REPLY_BYTES_USUAL = 128, /* one bucket for so many bytes of the ring */
     COPIED_ITEMS = 64,
     STATE_MAGIC = 0x53534b4c,
-    STATE_VERSION = 1,
     FIRST_OFFSET = 8, /* because 0 means "no offset" */
 };
 
@@ -606,7 +606,7 @@ int sessions_freeze(struct sessions *sessions)
     if (frozen == NULL) return LOCKSTEP_ENOMEM;
     struct state_header header = {
         .magic = STATE_MAGIC,
-        .version = STATE_VERSION,
+        .version = SESSIONS_VERSION,
         .window = sessions->limits.window,
         .sessions_max = sessions->limits.sessions_max,
         .replies_bytes = sessions->limits.replies_bytes,
@@ -767,7 +767,7 @@ int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes
     if (bytes < sizeof header) return LOCKSTEP_ECORRUPT;
     memcpy(&header, from, sizeof header);
     if (header.magic != STATE_MAGIC) return LOCKSTEP_ECORRUPT;
-    if (header.version != STATE_VERSION) return LOCKSTEP_EVERSION;
+    if (!FORMAT_IS_READ(SESSIONS, header.version)) return LOCKSTEP_EVERSION;
     if (header.window != limits->window || header.sessions_max != limits->sessions_max ||
         header.replies_bytes != limits->replies_bytes || header.expiry_ns != limits->expiry_ns)
         return LOCKSTEP_EFOREIGN;

@@ -332,7 +332,7 @@ static int backup_read_head(struct reading *r)
     memcpy(&h, bytes, sizeof h);
     if (h.crc != crc32c(bytes + CRC_FROM, h.bytes - CRC_FROM)) return backup_damaged(r, "its head is damaged");
     head->version = h.version;
-    if (h.version != BACKUP_VERSION)
+    if (!FORMAT_IS_READ(BACKUP, h.version))
         return backup_refuse(r, LOCKSTEP_EVERSION,
                              "made by another version of lockstep (format %" PRIu32
                              ", this one knows %d); use that version",

@@ -20,12 +20,13 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/formats.h"
 #include "storage/disk.h"
 #include "storage/identity.h"
 #include "storage/inspect.h"
 #include "storage/snapshot.h"
 
-enum { BACKUP_VERSION = 1, BACKUP_SNAPSHOT_PIECE_BYTES_MAX = SNAPSHOT_PIECE_BYTES_MAX };
+enum { BACKUP_SNAPSHOT_PIECE_BYTES_MAX = SNAPSHOT_PIECE_BYTES_MAX };
 
 struct backup_head {
     uint32_t version;                   /* the only field that is set after EVERSION */

@@ -59,7 +59,7 @@ static int boot_parse(void *context, const uint8_t *at, size_t room)
         return LOCKSTEP_ECORRUPT;
     if (bytes.crc != boot_crc(at, bytes.bytes)) return LOCKSTEP_ECORRUPT;
     *ret = (struct boot){.version = bytes.version};
-    if (bytes.version != BOOT_VERSION) return LOCKSTEP_EVERSION;
+    if (!FORMAT_IS_READ(BOOT, bytes.version)) return LOCKSTEP_EVERSION;
     if (bytes.bytes != sizeof bytes) return LOCKSTEP_ECORRUPT;
     ret->boot = bytes.boot;
     ret->stored = bytes.stored;

@@ -10,11 +10,12 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/formats.h"
 #include "base/ids.h"
 #include "storage/configuration.h"
 #include "storage/disk.h"
 
-enum { BOOT_VERSION = 4, BOOT_EARLIER_MAX = 1006 /* so the record fits a page */ };
+enum { BOOT_EARLIER_MAX = 1006 /* so the record fits a page */ };
 
 struct boot {
     uint64_t boot; /* the newest start (boot_counter(), base/ids.h); 0 = never started */

@@ -162,7 +162,7 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
     if (head.magic != MAGIC || head.bytes != bytes) return LOCKSTEP_ECORRUPT;
     if (head.crc != crc32c(at + CRC_FROM, head.bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
     if (head.version > CONFIGURATION_VERSION) return LOCKSTEP_EVERSION;
-    if (head.version == 0 || head.member_count > RAFT_MEMBERS_MAX) return LOCKSTEP_ECORRUPT;
+    if (head.version < CONFIGURATION_VERSION_MIN || head.member_count > RAFT_MEMBERS_MAX) return LOCKSTEP_ECORRUPT;
     const size_t head_bytes = head.version == 1 ? HEAD_BYTES_VERSION_1 : sizeof head;
     if (bytes != head_bytes + head.member_count * sizeof(struct member_bytes)) return LOCKSTEP_ECORRUPT;
     memcpy(&head, at, head_bytes);

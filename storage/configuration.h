@@ -13,10 +13,10 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/formats.h"
 #include "base/ids.h"
 
 enum {
-    CONFIGURATION_VERSION = 2,
     CONFIGURATION_NAME_BYTES_MAX = 64, /* with the final 0 */
     CONFIGURATION_ADDRESS_BYTES_MAX = 272,
 };

@@ -80,7 +80,7 @@ int frame_header_read(const uint8_t *at, size_t room, struct frame_header *ret)
         *ret = (struct frame_header){.version = fixed.version};
         return LOCKSTEP_EVERSION;
     }
-    if (fixed.version < FRAME_VERSION || fixed.groups > 1 || fixed.repeats > 1 || fixed.zero != 0) {
+    if (fixed.version < FRAME_VERSION_MIN || fixed.groups > 1 || fixed.repeats > 1 || fixed.zero != 0) {
         return LOCKSTEP_ECORRUPT;
     }
     if (fixed.type != FRAME_RECORDS && fixed.type != FRAME_MARKER && fixed.type != FRAME_PACK &&

@@ -21,12 +21,12 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/formats.h"
 #include "base/ids.h"
 
 enum {
     FRAME_PAGE_BYTES = 4096,
     FRAME_MAGIC = 0x4d46534c, /* "LSFM" */
-    FRAME_VERSION = 1,
     FRAME_FIXED_BYTES = 72,
     FRAME_GROUP_BYTES = 40,
     FRAME_HEADER_BYTES_MAX = FRAME_FIXED_BYTES + 2 * FRAME_GROUP_BYTES, /* only one group exists so far */

@@ -19,6 +19,7 @@
 
 #include "base/assert.h"
 #include "base/crc32c.h"
+#include "base/formats.h"
 #include "base/little.h"
 #include "lockstep/errors.h"
 #include "storage/advice.h"
@@ -28,7 +29,6 @@ enum {
     IDENTITY_MAGIC = 0x4449534c, /* "LSID" */
     IDENTITY_HEADER_BYTES = 112,
     BIRTH_MAGIC = 0x5442534c, /* "LSBT" */
-    BIRTH_VERSION = 1,
     BIRTH_HEADER_BYTES = 160,
     CRC_FROM = 8,
 };
@@ -90,7 +90,7 @@ int birth_record_read(const uint8_t *at, uint32_t bytes, struct birth_record *re
     if (little_get32(at + 12) != bytes || little_get32(at + 4) != crc32c(at + CRC_FROM, bytes - CRC_FROM)) {
         return LOCKSTEP_ECORRUPT;
     }
-    if (little_get32(at + 8) > BIRTH_VERSION) return LOCKSTEP_EVERSION;
+    if (!FORMAT_IS_READ(BIRTH, little_get32(at + 8))) return LOCKSTEP_EVERSION;
     struct birth_record record = {.cluster_id = little_get64(at + 16), .time_ns = little_get64(at + 24)};
     int rc = get_name(at + 32, record.cluster);
     if (rc == 0) rc = get_name(at + 96, record.machine);
@@ -109,7 +109,7 @@ static size_t identity_write(const struct identity *identity, uint8_t to[RECORD_
     uint32_t bytes = IDENTITY_HEADER_BYTES + birth_bytes + joined_bytes;
     memset(to, 0, IDENTITY_HEADER_BYTES);
     little_put32(to, IDENTITY_MAGIC);
-    little_put32(to + 8, STORAGE_FORMAT);
+    little_put32(to + 8, STORAGE_VERSION);
     little_put32(to + 12, bytes);
     little_put64(to + 16, identity->member_id);
     little_put32(to + 24, identity->state);
@@ -129,7 +129,7 @@ static int identity_read(const uint8_t *at, size_t room, struct identity *ret)
     if (bytes < IDENTITY_HEADER_BYTES || bytes > room ||
         little_get32(at + 4) != crc32c(at + CRC_FROM, bytes - CRC_FROM))
         return LOCKSTEP_ECORRUPT;
-    if (little_get32(at + 8) != STORAGE_FORMAT) return LOCKSTEP_EVERSION;
+    if (!FORMAT_IS_READ(STORAGE, little_get32(at + 8))) return LOCKSTEP_EVERSION;
     struct identity identity = {.member_id = little_get64(at + 16)};
     uint32_t state = little_get32(at + 24), birth_bytes = little_get32(at + 28), joined_bytes = little_get32(at + 104);
     uint32_t flags = little_get32(at + 108);
@@ -164,7 +164,7 @@ static void name_other_part(const uint8_t *at, struct identity_parsed *ret)
     const uint8_t *birth = at + IDENTITY_HEADER_BYTES, *joined = birth + little_get32(at + 28);
     ret->part = "the record";
     ret->format = little_get32(at + 8);
-    ret->known = STORAGE_FORMAT;
+    ret->known = STORAGE_VERSION;
     if (ret->format != ret->known) return;
     ret->part = "the birth record";
     ret->format = little_get32(birth + 8);

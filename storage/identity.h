@@ -13,6 +13,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/formats.h"
 #include "base/ids.h"
 #include "proto/block.h"
 #include "storage/configuration.h"
@@ -20,7 +21,6 @@
 
 enum {
     IDENTITY_NAME_BYTES_MAX = CONFIGURATION_NAME_BYTES_MAX, /* cluster, node and machine names, with their final 0 */
-    STORAGE_FORMAT = 3,
 };
 
 enum identity_state { IDENTITY_FRESH = 0, IDENTITY_PENDING = 1, IDENTITY_COMPLETE = 2 };

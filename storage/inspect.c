@@ -148,7 +148,7 @@ static void look_at_table(struct inspection *i)
             found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0, "is empty: the log was lost; %s", ADVICE_LOST);
         return;
     case LOCKSTEP_EVERSION:
-        found_format(i, "data.mdb", UINT64_MAX, 0, "its state record is", table.format, STORAGE_FORMAT);
+        found_format(i, "data.mdb", UINT64_MAX, 0, "its state record is", table.format, STORAGE_VERSION);
         return;
     case LOCKSTEP_ECORRUPT:
         found(i, rc, "data.mdb", UINT64_MAX, 0, "its state record is damaged, votes may be lost; %s", ADVICE_LOST);

@@ -100,7 +100,7 @@ int journal_open(struct journal *journal, const struct disk *disk, const char *d
     if (count != sizeof header || header.magic != HEADER_MAGIC || header.crc != file_header_crc(&header)) goto fail;
     version = header.version;
     rc = LOCKSTEP_EVERSION;
-    if (version > JOURNAL_VERSION) goto fail;
+    if (!FORMAT_IS_READ(JOURNAL, version)) goto fail;
     journal->id = header.journal_id;
     journal->version = version;
     return 0;

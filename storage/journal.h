@@ -19,11 +19,11 @@
 #include <stdint.h>
 #include <sys/uio.h>
 
+#include "base/formats.h"
 #include "storage/disk.h"
 #include "storage/frame.h"
 
 enum {
-    JOURNAL_VERSION = 1, /* of page 0 */
     JOURNAL_FRAME_BYTES_MAX = 8 << 20,
     JOURNAL_PARTS_MAX = 256, /* ranges of blocks in a frame */
     JOURNAL_FILL_STEP_BYTES = 1 << 20,

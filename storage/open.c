@@ -216,7 +216,8 @@ static int table_open(struct opening *o)
     case 0: break;
     case LOCKSTEP_ENOTFOUND:
         return opening_refuse(o, LOCKSTEP_ECORRUPT, "its log was lost: data.mdb is empty; %s", ADVICE_LOST);
-    case LOCKSTEP_EVERSION: return refuse_format(o, "the state record in data.mdb is", s->table.format, STORAGE_FORMAT);
+    case LOCKSTEP_EVERSION:
+        return refuse_format(o, "the state record in data.mdb is", s->table.format, STORAGE_VERSION);
     default:
         return opening_refuse(o, rc, "the state record in data.mdb is damaged, votes may be lost; %s", ADVICE_LOST);
     }

@@ -141,7 +141,7 @@ static int head_read(struct snapshot_file *file, struct snapshot_file_head *ret)
     if (count != sizeof bytes || bytes.magic != MAGIC || bytes.crc != snapshot_head_crc(&bytes))
         return LOCKSTEP_ECORRUPT;
     *ret = (struct snapshot_file_head){.version = bytes.version};
-    if (bytes.version != SNAPSHOT_FILE_VERSION) return LOCKSTEP_EVERSION;
+    if (!FORMAT_IS_READ(SNAPSHOT_FILE, bytes.version)) return LOCKSTEP_EVERSION;
     ret->group = bytes.group;
     ret->piece_bytes = bytes.piece_bytes;
     ret->is = snapshot_from_bytes(&bytes.is);

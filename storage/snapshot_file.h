@@ -21,11 +21,11 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/formats.h"
 #include "storage/disk.h"
 #include "storage/snapshot.h"
 
 enum {
-    SNAPSHOT_FILE_VERSION = 1,
     SNAPSHOT_FILE_HEAD_BYTES = 4096,
     SNAPSHOT_PIECE_HEAD_BYTES = 16,
     SNAPSHOT_NAME_BYTES = 32, /* with the final 0 */

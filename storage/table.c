@@ -68,7 +68,7 @@ int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state
     if (bytes.magic != STATE_MAGIC || bytes.crc != crc32c((const uint8_t *)value + CRC_FROM, count - CRC_FROM))
         return LOCKSTEP_ECORRUPT;
     *ret = (struct table_state){.format = bytes.format};
-    if (bytes.format != STORAGE_FORMAT) return LOCKSTEP_EVERSION;
+    if (!FORMAT_IS_READ(STORAGE, bytes.format)) return LOCKSTEP_EVERSION;
     if (count != sizeof bytes || bytes.zero != 0) return LOCKSTEP_ECORRUPT;
     *ret = (struct table_state){.format = bytes.format,
                                 .group = bytes.group,
@@ -97,7 +97,7 @@ int table_state_read(const struct kv *kv, struct kv_txn *txn, struct table_state
 int table_state_write(const struct kv *kv, struct kv_txn *txn, const struct table_state *state)
 {
     struct state_bytes bytes = {.magic = STATE_MAGIC,
-                                .format = STORAGE_FORMAT,
+                                .format = STORAGE_VERSION,
                                 .group = state->group,
                                 .member_id = state->member_id,
                                 .journal_id = state->journal_id,

@@ -9,13 +9,13 @@
 #include <string.h>
 
 #include "base/crc32c.h"
+#include "base/formats.h"
 #include "base/text.h"
 #include "server/node/configurations.h"
 #include "server/node/peers.h"
 #include "server/node/promise.h"
 
 enum {
-    NODE_PROTOCOL = 1, /* version of the peer protocol; both nodes must have the same */
     NODE_FEATURE_LEVEL = 1,
     NODE_REFUSALS_REMEMBERED = 8,
 };
@@ -30,8 +30,8 @@ void node_transport_hello(const struct node *node, struct transport_hello *ret)
 {
     const struct node_options *o = &node->options;
     *ret = (struct transport_hello){
-        .protocol = NODE_PROTOCOL,
-        .format = STORAGE_FORMAT,
+        .protocol = PEER_PROTOCOL_VERSION,
+        .format = STORAGE_VERSION,
         .feature_level = NODE_FEATURE_LEVEL,
         .level = (uint32_t)o->level,
         .cluster_id = node_cluster_id(node),
@@ -73,7 +73,7 @@ int node_hello_compare(struct node *node, const struct transport_hello *hello, c
     if (!text_is_name(hello->name) || hello->member_id == 0 || hello->ring_bytes < RING_BYTES_MIN)
         return node_hello_refuse(node, reason, LOCKSTEP_EINVAL,
                                  "a node without a valid name, member id or ring said hello");
-    if (hello->protocol != NODE_PROTOCOL || hello->format != STORAGE_FORMAT ||
+    if (!FORMAT_IS_READ(PEER_PROTOCOL, hello->protocol) || hello->format != STORAGE_VERSION ||
         hello->feature_level != NODE_FEATURE_LEVEL)
         return node_hello_refuse(
             node, reason, LOCKSTEP_EVERSION,

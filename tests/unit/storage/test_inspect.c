@@ -393,7 +393,7 @@ static void check_refused(const char *file, unsigned format, unsigned known)
 START_TEST(a_newer_identity_is_refused_with_both_numbers)
 {
     patch_file("identity", 0, 112 + 160 + 64 + 624, 8, 9, 4);
-    check_refused("identity", 9, STORAGE_FORMAT);
+    check_refused("identity", 9, STORAGE_VERSION);
 }
 END_TEST
 
@@ -461,14 +461,14 @@ END_TEST
 START_TEST(a_newer_state_record_is_refused_with_both_numbers)
 {
     patch_value(TABLE_STATE, 1, 8, 8, 4, 0);
-    check_refused("data.mdb", 8, STORAGE_FORMAT);
+    check_refused("data.mdb", 8, STORAGE_VERSION);
 }
 END_TEST
 
 START_TEST(an_older_state_record_is_refused_with_both_numbers) /* another layout, not damage */
 {
     patch_value(TABLE_STATE, 1, 8, 1, 4, 0);
-    check_refused("data.mdb", 1, STORAGE_FORMAT);
+    check_refused("data.mdb", 1, STORAGE_VERSION);
 }
 END_TEST
 

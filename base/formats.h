@@ -1,0 +1,37 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* formats.h - every format that lockstep writes for a disk or for another process: the version that this build writes,
+ * the oldest version that it reads, and the file that describes the layout.
+ * The client API is versioned by its protobuf package, and a machine versions its own snapshots. */
+#ifndef LOCKSTEP_BASE_FORMATS_H
+#define LOCKSTEP_BASE_FORMATS_H
+
+/* Each row defines NAME_VERSION and NAME_VERSION_MIN. */
+#define FORMAT(name, written, oldest_read) name##_VERSION = (written), name##_VERSION_MIN = (oldest_read)
+enum {
+    /* Files. STORAGE covers the file `identity` and the state record in data.mdb. */
+    FORMAT(STORAGE, 3, 3),       /* storage/identity.c, storage/table.c */
+    FORMAT(BOOT, 4, 4),          /* storage/boot.h */
+    FORMAT(JOURNAL, 1, 1),       /* storage/journal.h */
+    FORMAT(FRAME, 1, 1),         /* storage/frame.h */
+    FORMAT(SNAPSHOT_FILE, 1, 1), /* storage/snapshot_file.h */
+    FORMAT(BACKUP, 1, 1),        /* storage/backup.h */
+
+    /* Records that are stored in files and also sent to peers. */
+    FORMAT(BLOCK, 1, 1),          /* proto/block.h */
+    FORMAT(CONFIGURATION, 2, 1),  /* storage/configuration.c */
+    FORMAT(BIRTH, 1, 1),          /* storage/identity.c */
+    FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */
+    FORMAT(SESSIONS, 1, 1),       /* statemachine/sessions.c */
+
+    /* Between running processes. PEER_PROTOCOL covers the fields and bodies of all peer messages. */
+    FORMAT(PEER_HEADER, 1, 1),   /* proto/peer_header.h */
+    FORMAT(PEER_PROTOCOL, 1, 1), /* transport/peer_message.h */
+    FORMAT(LOCAL_PACKET, 1, 1),  /* proto/local_packet.h */
+    FORMAT(RING_SEGMENT, 2, 2),  /* proto/ring_segment.h */
+};
+#undef FORMAT
+
+/* Whether this build reads this version of the format `name`. */
+#define FORMAT_IS_READ(name, version) ((version) >= name##_VERSION_MIN && (version) <= name##_VERSION)
+
+#endif
