@@ -46,7 +46,7 @@ const char *cli_error_name(int error)
 {
     switch (error) {
     case 0: return "ok";
-#define NAME(name, value, text)                                                                                        \
+#define NAME(name, value, grpc_status, exit_code, text)                                                                \
     case value: return &#name[sizeof "LOCKSTEP_" - 1];
         LOCKSTEP_ERRORS(NAME)
 #undef NAME
@@ -54,24 +54,22 @@ const char *cli_error_name(int error)
     }
 }
 
+int cli_error_exit(int error)
+{
+    switch (error) {
+#define EXIT_CODE(name, value, grpc_status, exit_code, text)                                                           \
+    case name: return EXIT_##exit_code;
+        LOCKSTEP_ERRORS(EXIT_CODE)
+#undef EXIT_CODE
+    default: return EXIT_FAILED;
+    }
+}
+
 int cli_exit_of(const struct lockstep_result *result)
 {
     if (result->error == 0) return result->code == 0 ? EXIT_OK : EXIT_REFUSED;
     if (result->fate == LOCKSTEP_UNKNOWN) return EXIT_UNKNOWN;
-    switch (result->error) {
-    case LOCKSTEP_EUNREACHABLE: return EXIT_UNREACHABLE;
-    case LOCKSTEP_EUNAVAILABLE:
-    case LOCKSTEP_ENOTLEADER:
-    case LOCKSTEP_EFULL:
-    case LOCKSTEP_ETIMEDOUT: return EXIT_NOT_READY;
-    case LOCKSTEP_EINVAL:
-    case LOCKSTEP_ETOOBIG:
-    case LOCKSTEP_ENOTFOUND:
-    case LOCKSTEP_EWINDOW:
-    case LOCKSTEP_EEXIST: return EXIT_REFUSED;
-    case LOCKSTEP_ECORRUPT: return EXIT_DIVERGED;
-    default: return EXIT_FAILED;
-    }
+    return cli_error_exit(result->error);
 }
 
 int cli_fail_result(const struct cli *cli, const char *what, const struct lockstep_result *result)

@@ -81,6 +81,8 @@ int cli_fail(const struct cli *cli, int code, const char *what, const char *advi
     __attribute__((format(printf, 5, 6)));
 /* The same for a failed operation of the client library, with the exit code and the advice that belong to its error. */
 int cli_fail_result(const struct cli *cli, const char *what, const struct lockstep_result *result);
+/* The exit code for an error, by the table in errors.h, and for the whole result of an operation. */
+int cli_error_exit(int error);
 int cli_exit_of(const struct lockstep_result *result);
 /* The error's stable name for scripts: "EUNKNOWN" for LOCKSTEP_EUNKNOWN. */
 const char *cli_error_name(int error);

@@ -117,19 +117,6 @@ static void record_show(const struct cli *cli, const struct lockstep_tail *tail,
     putchar('\n');
 }
 
-static int tail_exit_code(int error)
-{
-    switch (error) {
-    case LOCKSTEP_EUNREACHABLE: return EXIT_UNREACHABLE;
-    case LOCKSTEP_EFULL:
-    case LOCKSTEP_ETIMEDOUT: return EXIT_NOT_READY;
-    case LOCKSTEP_EGONE:
-    case LOCKSTEP_EFOREIGN: return EXIT_REFUSED;
-    case LOCKSTEP_ECORRUPT: return EXIT_DIVERGED;
-    default: return EXIT_FAILED;
-    }
-}
-
 /* Whether the output may still have a reader. A reader that has left is no error, as in `lockstep tail | head`. */
 static bool is_read(bool left)
 {
@@ -182,7 +169,7 @@ static int tail_print(const struct cli *cli, struct lockstep_tail *tail, uint64_
             continue;
         }
         const char *text = lockstep_tail_text(tail);
-        if (rc != LOCKSTEP_EUNAVAILABLE) return cli_fail(cli, tail_exit_code(rc), "tail", "", "%s", text);
+        if (rc != LOCKSTEP_EUNAVAILABLE) return cli_fail(cli, cli_error_exit(rc), "tail", "", "%s", text);
         if (is_over) return timeout_end(cli, count);
         if (text[0] != 0 && strcmp(text, said) != 0) { /* the library waits for the node */
             snprintf(said, sizeof said, "%s", text);

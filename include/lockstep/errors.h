@@ -4,34 +4,38 @@
 #ifndef LOCKSTEP_ERRORS_H
 #define LOCKSTEP_ERRORS_H
 
+/* X(name, value, grpc_status, exit_code, text)
+ * grpc_status  how a node reports the error to a client
+ * exit_code    how a command that talks to a node ends with the error, unless a proposal's outcome is unknown */
 #define LOCKSTEP_ERRORS(X)                                                                                             \
-    X(LOCKSTEP_EFULL, -1, "limit reached, retry later")                                                                \
-    X(LOCKSTEP_ENOTLEADER, -2, "not the leader, ask the leader")                                                       \
-    X(LOCKSTEP_EUNAVAILABLE, -3, "no leader, starting or draining, retry")                                             \
-    X(LOCKSTEP_EINVAL, -4, "invalid argument, do not retry")                                                           \
-    X(LOCKSTEP_ECORRUPT, -5, "damaged: a checksum or a chain does not match")                                          \
-    X(LOCKSTEP_EIO, -6, "input/output error, final for this process")                                                  \
-    X(LOCKSTEP_ENOSPC, -7, "no space left, free some")                                                                 \
-    X(LOCKSTEP_ENOMEM, -8, "out of memory")                                                                            \
-    X(LOCKSTEP_ETOOBIG, -9, "larger than the limit, send less")                                                        \
-    X(LOCKSTEP_ELAPPED, -10, "already overwritten in memory, read the log")                                            \
-    X(LOCKSTEP_EGONE, -11, "removed by compaction, only a snapshot has it")                                            \
-    X(LOCKSTEP_EVERSION, -12, "written by a newer version, upgrade")                                                   \
-    X(LOCKSTEP_EFOREIGN, -13, "belongs to another cluster or member")                                                  \
-    X(LOCKSTEP_ELOCKED, -14, "in use by another process")                                                              \
-    X(LOCKSTEP_EUNKNOWN, -15, "appended, outcome unknown: retry only with the same session and seq")                   \
-    X(LOCKSTEP_ETIMEDOUT, -16, "deadline passed, outcome unknown")                                                     \
-    X(LOCKSTEP_ENOTFOUND, -17, "not found")                                                                            \
-    X(LOCKSTEP_EUNREACHABLE, -18, "no endpoint could be reached")                                                      \
-    X(LOCKSTEP_EPROTO, -19, "the other side broke the protocol")                                                       \
-    X(LOCKSTEP_ECLOSED, -20, "closed")                                                                                 \
-    X(LOCKSTEP_EABI, -21, "plugin built for another ABI, or without the lockstep_machine symbol")                      \
-    X(LOCKSTEP_EEXIST, -22, "exists already")                                                                          \
-    X(LOCKSTEP_EWINDOW, -23, "seq is below the session's window: the client has confirmed its answer")                 \
-    X(LOCKSTEP_EREPLIED, -24, "applied once, but the reply is no longer kept")
+    X(LOCKSTEP_EFULL, -1, RESOURCE_EXHAUSTED, NOT_READY, "limit reached, retry later")                                 \
+    X(LOCKSTEP_ENOTLEADER, -2, FAILED_PRECONDITION, NOT_READY, "not the leader, ask the leader")                       \
+    X(LOCKSTEP_EUNAVAILABLE, -3, UNAVAILABLE, NOT_READY, "no leader, starting or draining, retry")                     \
+    X(LOCKSTEP_EINVAL, -4, INVALID_ARGUMENT, REFUSED, "invalid argument, do not retry")                                \
+    X(LOCKSTEP_ECORRUPT, -5, INTERNAL, DIVERGED, "damaged: a checksum or a chain does not match")                      \
+    X(LOCKSTEP_EIO, -6, INTERNAL, FAILED, "input/output error, final for this process")                                \
+    X(LOCKSTEP_ENOSPC, -7, INTERNAL, FAILED, "no space left, free some")                                               \
+    X(LOCKSTEP_ENOMEM, -8, INTERNAL, FAILED, "out of memory")                                                          \
+    X(LOCKSTEP_ETOOBIG, -9, INVALID_ARGUMENT, REFUSED, "larger than the limit, send less")                             \
+    X(LOCKSTEP_ELAPPED, -10, INTERNAL, FAILED, "already overwritten in memory, read the log")                          \
+    X(LOCKSTEP_EGONE, -11, INTERNAL, REFUSED, "removed by compaction, only a snapshot has it")                         \
+    X(LOCKSTEP_EVERSION, -12, INTERNAL, FAILED, "written by a newer version, upgrade")                                 \
+    X(LOCKSTEP_EFOREIGN, -13, INTERNAL, REFUSED, "belongs to another cluster or member")                               \
+    X(LOCKSTEP_ELOCKED, -14, INTERNAL, REFUSED, "in use by another process")                                           \
+    X(LOCKSTEP_EUNKNOWN, -15, ABORTED, FAILED, "appended, outcome unknown: retry only with the same session and seq")  \
+    X(LOCKSTEP_ETIMEDOUT, -16, DEADLINE_EXCEEDED, NOT_READY, "deadline passed, outcome unknown")                       \
+    X(LOCKSTEP_ENOTFOUND, -17, NOT_FOUND, REFUSED, "not found")                                                        \
+    X(LOCKSTEP_EUNREACHABLE, -18, INTERNAL, UNREACHABLE, "no endpoint could be reached")                               \
+    X(LOCKSTEP_EPROTO, -19, INTERNAL, FAILED, "the other side broke the protocol")                                     \
+    X(LOCKSTEP_ECLOSED, -20, INTERNAL, FAILED, "closed")                                                               \
+    X(LOCKSTEP_EABI, -21, INTERNAL, FAILED, "plugin built for another ABI, or without the lockstep_machine symbol")    \
+    X(LOCKSTEP_EEXIST, -22, ALREADY_EXISTS, REFUSED, "exists already")                                                 \
+    X(LOCKSTEP_EWINDOW, -23, OUT_OF_RANGE, REFUSED,                                                                    \
+      "seq is below the session's window: the client has confirmed its answer")                                        \
+    X(LOCKSTEP_EREPLIED, -24, ALREADY_EXISTS, FAILED, "applied once, but the reply is no longer kept")
 
 enum lockstep_error {
-#define LOCKSTEP_ERROR_VALUE(name, value, text) name = (value),
+#define LOCKSTEP_ERROR_VALUE(name, value, grpc_status, exit_code, text) name = (value),
     LOCKSTEP_ERRORS(LOCKSTEP_ERROR_VALUE)
 #undef LOCKSTEP_ERROR_VALUE
 };
@@ -41,7 +45,7 @@ static inline const char *lockstep_error_text(int code)
 {
     switch (code) {
     case 0: return "ok";
-#define LOCKSTEP_ERROR_TEXT(name, value, text)                                                                         \
+#define LOCKSTEP_ERROR_TEXT(name, value, grpc_status, exit_code, text)                                                 \
     case value: return text;
         LOCKSTEP_ERRORS(LOCKSTEP_ERROR_TEXT)
 #undef LOCKSTEP_ERROR_TEXT

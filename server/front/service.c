@@ -224,18 +224,12 @@ const char *error_text(struct front *front, int error, const char *what, char ro
 
 enum grpc_status error_status(const struct front *front, int error)
 {
+    if (error == LOCKSTEP_ENOTLEADER && leader_of(front) == NULL) error = LOCKSTEP_EUNAVAILABLE;
     switch (error) {
-    case LOCKSTEP_ENOTLEADER: return leader_of(front) != NULL ? GRPC_FAILED_PRECONDITION : GRPC_UNAVAILABLE;
-    case LOCKSTEP_EFULL: return GRPC_RESOURCE_EXHAUSTED;
-    case LOCKSTEP_EUNAVAILABLE: return GRPC_UNAVAILABLE;
-    case LOCKSTEP_ETOOBIG:
-    case LOCKSTEP_EINVAL: return GRPC_INVALID_ARGUMENT;
-    case LOCKSTEP_ENOTFOUND: return GRPC_NOT_FOUND;
-    case LOCKSTEP_EWINDOW: return GRPC_OUT_OF_RANGE;
-    case LOCKSTEP_EREPLIED:
-    case LOCKSTEP_EEXIST: return GRPC_ALREADY_EXISTS;
-    case LOCKSTEP_EUNKNOWN: return GRPC_ABORTED;
-    case LOCKSTEP_ETIMEDOUT: return GRPC_DEADLINE_EXCEEDED;
+#define STATUS(name, value, grpc_status, exit_code, text)                                                              \
+    case name: return GRPC_##grpc_status;
+        LOCKSTEP_ERRORS(STATUS)
+#undef STATUS
     default: return GRPC_INTERNAL;
     }
 }
