@@ -63,12 +63,37 @@ struct command {
     int (*run)(struct cli *cli);  /* returns the exit code */
 };
 
-extern const struct command command_serve, command_local, command_status, command_propose, command_query, command_tail,
-    command_leader_transfer, command_member_add, command_member_promote, command_member_remove, command_member_replace,
-    command_member_move, command_log_inspect, command_log_verify, command_snapshot_list, command_snapshot_verify,
-    command_backup_create, command_backup_verify, command_backup_restore, command_recover, command_bench, command_demo,
-    command_version, command_help;
-/* All commands in the order of help, ended by NULL. */
+/* All commands, in the order of help. Each is a `const struct command` in a file of this folder. */
+#define CLI_COMMANDS(X)                                                                                                \
+    X(command_local)                                                                                                   \
+    X(command_demo)                                                                                                    \
+    X(command_bench)                                                                                                   \
+    X(command_status)                                                                                                  \
+    X(command_propose)                                                                                                 \
+    X(command_query)                                                                                                   \
+    X(command_tail)                                                                                                    \
+    X(command_leader_transfer)                                                                                         \
+    X(command_member_add)                                                                                              \
+    X(command_member_promote)                                                                                          \
+    X(command_member_remove)                                                                                           \
+    X(command_member_replace)                                                                                          \
+    X(command_member_move)                                                                                             \
+    X(command_serve)                                                                                                   \
+    X(command_log_inspect)                                                                                             \
+    X(command_log_verify)                                                                                              \
+    X(command_snapshot_list)                                                                                           \
+    X(command_snapshot_verify)                                                                                         \
+    X(command_backup_create)                                                                                           \
+    X(command_backup_verify)                                                                                           \
+    X(command_backup_restore)                                                                                          \
+    X(command_recover)                                                                                                 \
+    X(command_help)                                                                                                    \
+    X(command_version)
+
+#define COMMAND(name) extern const struct command name;
+CLI_COMMANDS(COMMAND)
+#undef COMMAND
+/* The same list, ended by NULL. */
 extern const struct command *const cli_commands[];
 
 /* --- errors --- */

@@ -19,6 +19,7 @@
 #include "lockstep/client.h"
 #include "proto/grpc_client.h"
 #include "proto/pool.h"
+#include "proto/rpc.h"
 
 #define CLIENT_MS_NS 1000000ull
 
@@ -79,19 +80,6 @@ enum call_owner { CALL_OPERATION = 1, CALL_STREAM = 2, CALL_NOBODY = 3 };
 
 /* --- operations --- */
 
-enum operation_kind {
-    OPERATION_PROPOSE,
-    OPERATION_QUERY,
-    OPERATION_STATUS,
-    OPERATION_TRANSFER,
-    OPERATION_HEALTH,
-    OPERATION_MEMBER,
-    OPERATION_RECOVER,
-    OPERATION_OUTCOME,
-    OPERATION_OPEN_SESSION,
-    OPERATION_KEEP_ALIVE,
-};
-
 enum operation_state {
     OPERATION_FREE,
     OPERATION_UNNUMBERED, /* in client->unnumbered, until the session has room -> WAITING [operation_number] */
@@ -104,7 +92,8 @@ struct operation {
     enum call_owner owner;             /* CALL_OPERATION */
     struct operation *previous, *next; /* links in the list of the states UNNUMBERED, WAITING and FREE */
     struct lockstep_client *client;
-    enum operation_kind kind;
+    enum rpc rpc;
+    bool raw; /* the result's reply is the encoded response */
     enum operation_state state;
     uint64_t started_ns, deadline_ns;
     uint64_t due_ns; /* the key in client->heap: when operation_turn() must look at this operation next */
@@ -286,8 +275,8 @@ bool client_may_be_forwarded(const struct lockstep_client *client);
 
 /* Start an operation. The caller writes the request's request_bytes to (*ret)->request.
  * Errors  EFULL, ETOOBIG, ECLOSED. Allocates while the number of running operations grows. */
-int operation_start(struct lockstep_client *client, enum operation_kind kind, size_t request_bytes,
-                    uint32_t deadline_ms, struct operation **ret);
+int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
+                    struct operation **ret);
 /* End the operation without calling its callback. */
 void operation_drop(struct operation *operation);
 /* Send the waiting operations on the chosen endpoint. */

@@ -14,24 +14,12 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "client/call.h"
 #include "client/internal.h"
 #include "proto/messages.h"
 
 /* After so many lost connections a query is not sent again (C2): it may crash every node that runs it. */
 enum { QUERY_LOSSES_MAX = 2 };
-
-static const char *const paths[] = {
-    [OPERATION_PROPOSE] = "/lockstep.v1.Lockstep/Propose",
-    [OPERATION_QUERY] = "/lockstep.v1.Lockstep/Query",
-    [OPERATION_STATUS] = "/lockstep.v1.Admin/Status",
-    [OPERATION_TRANSFER] = "/lockstep.v1.Admin/TransferLeader",
-    [OPERATION_HEALTH] = "/grpc.health.v1.Health/Check",
-    [OPERATION_OUTCOME] = "/lockstep.v1.Lockstep/Outcome",
-    [OPERATION_OPEN_SESSION] = "/lockstep.v1.Lockstep/OpenSession",
-    [OPERATION_KEEP_ALIVE] = "/lockstep.v1.Lockstep/KeepAlive",
-    [OPERATION_MEMBER] = "/lockstep.v1.Admin/ChangeMember",
-    [OPERATION_RECOVER] = "/lockstep.v1.Admin/Recover",
-};
 
 /* --- the heap of due times: heap[0] is the earliest --- */
 
@@ -134,13 +122,13 @@ static int heap_grow(struct lockstep_client *client)
     return 0;
 }
 
-int operation_start(struct lockstep_client *client, enum operation_kind kind, size_t request_bytes,
-                    uint32_t deadline_ms, struct operation **ret)
+int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
+                    struct operation **ret)
 {
     if (client->closing) return LOCKSTEP_ECLOSED;
     if (request_bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
     /* proposals wait for these, so operations_max does not apply */
-    bool internal = kind == OPERATION_OPEN_SESSION || kind == OPERATION_KEEP_ALIVE;
+    bool internal = rpc == RPC_OPEN_SESSION || rpc == RPC_KEEP_ALIVE;
     if (client->running - client->internal >= client->options.operations_max && !internal) return LOCKSTEP_EFULL;
     if (client->heap_count == client->heap_room && heap_grow(client) != 0) return LOCKSTEP_EFULL;
     struct operation *operation = client->free_operations;
@@ -161,7 +149,8 @@ int operation_start(struct lockstep_client *client, enum operation_kind kind, si
     memset(operation, 0, offsetof(struct operation, small));
     operation->owner = CALL_OPERATION;
     operation->client = client;
-    operation->kind = kind;
+    operation->rpc = rpc;
+    operation->raw = internal; /* session.c decodes its responses */
     operation->request = request;
     operation->request_bytes = (uint32_t)request_bytes;
     operation->started_ns = now_ns;
@@ -191,7 +180,7 @@ static void operation_retire(struct operation *operation)
     operation->state = OPERATION_FREE;
     heap_remove(client, operation);
     client->running--;
-    client->internal -= operation->kind == OPERATION_OPEN_SESSION || operation->kind == OPERATION_KEEP_ALIVE;
+    client->internal -= operation->rpc == RPC_OPEN_SESSION || operation->rpc == RPC_KEEP_ALIVE;
     if (!operation->numbers_itself || operation->seq == 0) return;
     session_seq_ended(&client->session, operation->session, operation->seq);
     operation_number(client);
@@ -219,7 +208,7 @@ static void operation_end(struct operation *operation, const struct lockstep_res
 {
     operation_retire(operation);
     operation->client->told = true;
-    if (operation->kind == OPERATION_STATUS)
+    if (operation->rpc == RPC_STATUS && !operation->raw)
         operation->callback.status(operation->context, result, status);
     else
         operation->callback.result(operation->context, result);
@@ -234,22 +223,15 @@ void operation_drop(struct operation *operation)
 
 static bool appends(const struct operation *operation)
 {
-    return operation->kind == OPERATION_PROPOSE;
-}
-
-/* Whether repeating the request would do something a second time. Such a request is not repeated if its
- * outcome is unknown. */
-static bool happens_once(const struct operation *operation)
-{
-    return operation->kind == OPERATION_TRANSFER || operation->kind == OPERATION_RECOVER;
+    return operation->rpc == RPC_PROPOSE;
 }
 
 /* Whether the request may be sent again although an earlier copy may have been handled: yes if the request appends
  * nothing, or if the cluster recognises a copy by its seq. */
 static bool is_repeatable(const struct operation *operation)
 {
-    if (happens_once(operation) || operation->kind == OPERATION_MEMBER) return false;
-    return operation->kind != OPERATION_PROPOSE || (operation->session != 0 && operation->seq != 0);
+    if (appends(operation)) return operation->session != 0 && operation->seq != 0;
+    return rpc_is(operation->rpc, RPC_IDEMPOTENT);
 }
 
 static void end_failed(struct operation *operation, int error, bool may_be_appended, const char *text)
@@ -321,11 +303,9 @@ static void check_silence_later(struct operation *operation, uint64_t now_ns)
 static int attempt(struct operation *operation, struct endpoint *endpoint, uint64_t now_ns)
 {
     static const struct grpc_pair no_forward = {{"lockstep-forward", 16}, {"no", 2}};
-    bool by_leader = operation->kind != OPERATION_STATUS && operation->kind != OPERATION_TRANSFER &&
-                     operation->kind != OPERATION_HEALTH && operation->kind != OPERATION_MEMBER;
-    size_t pairs = by_leader && !client_may_be_forwarded(operation->client) ? 1 : 0;
+    size_t pairs = rpc_is(operation->rpc, RPC_FORWARDED) && !client_may_be_forwarded(operation->client) ? 1 : 0;
     struct grpc_client_call *call;
-    int rc = grpc_client_start(endpoint->codec, paths[operation->kind], operation->deadline_ns - now_ns, &no_forward,
+    int rc = grpc_client_start(endpoint->codec, rpc_path(operation->rpc), operation->deadline_ns - now_ns, &no_forward,
                                pairs, operation, &call);
     if (rc != 0) return rc;
     rc = grpc_client_message(call, operation->request, operation->request_bytes);
@@ -576,7 +556,7 @@ static struct verdict attempt_judge(const struct operation *operation, const str
     if (is_repeatable(operation)) {
         verdict.again = passing || failed->error == LOCKSTEP_EUNKNOWN;
     } else {
-        bool undone = from_server || !happens_once(operation);
+        bool undone = from_server || !rpc_is(operation->rpc, RPC_AT_MOST_ONCE);
         verdict.again = passing && !verdict.may_be_applied && undone;
     }
     return verdict;
@@ -653,22 +633,22 @@ static int read_answer(const struct operation *operation, struct lockstep_result
 {
     const uint8_t *bytes = operation->answer;
     size_t n = operation->answer_bytes;
-    switch (operation->kind) {
-    case OPERATION_PROPOSE: return message_proposal_read(bytes, n, result);
-    case OPERATION_QUERY: return message_query_read(bytes, n, result);
-    case OPERATION_STATUS: return message_status_read(bytes, n, status);
-    case OPERATION_TRANSFER: return message_transfer_read(bytes, n, result);
-    case OPERATION_HEALTH: return message_health_read(bytes, n, result);
-    case OPERATION_MEMBER: return message_member_change_read(bytes, n, result);
-    case OPERATION_RECOVER: return message_recover_read(bytes, n, result);
-    case OPERATION_OUTCOME: return message_outcome_read(bytes, n, result);
-    case OPERATION_OPEN_SESSION:
-    case OPERATION_KEEP_ALIVE:
-        result->reply = bytes; /* the session's callback decodes the reply */
+    if (operation->raw) {
+        result->reply = bytes;
         result->reply_bytes = n;
         return 0;
     }
-    lk_unreachable();
+    switch (operation->rpc) {
+    case RPC_PROPOSE: return message_proposal_read(bytes, n, result);
+    case RPC_QUERY: return message_query_read(bytes, n, result);
+    case RPC_STATUS: return message_status_read(bytes, n, status);
+    case RPC_TRANSFER: return message_transfer_read(bytes, n, result);
+    case RPC_HEALTH_CHECK: return message_health_read(bytes, n, result);
+    case RPC_CHANGE_MEMBER: return message_member_change_read(bytes, n, result);
+    case RPC_RECOVER: return message_recover_read(bytes, n, result);
+    case RPC_OUTCOME: return message_outcome_read(bytes, n, result);
+    default: lk_unreachable(); /* the other RPCs are started as raw operations */
+    }
 }
 
 void operation_call_end(struct operation *operation, const struct grpc_client_result *call_result)
@@ -680,7 +660,7 @@ void operation_call_end(struct operation *operation, const struct grpc_client_re
     bool lost = !call_result->from_server && !call_result->untouched;
     /* a node that forwarded the request lost the connection to the leader */
     lost |= call_result->status == GRPC_ABORTED;
-    if (lost && operation->kind == OPERATION_QUERY && ++operation->losses == QUERY_LOSSES_MAX) {
+    if (lost && operation->rpc == RPC_QUERY && ++operation->losses == QUERY_LOSSES_MAX) {
         attempt.error = LOCKSTEP_ECLOSED; /* not sent again */
         snprintf(
             attempt.text, sizeof attempt.text,
@@ -705,6 +685,20 @@ void operation_call_end(struct operation *operation, const struct grpc_client_re
     operation_end(operation, &result, &status);
 }
 
+int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *request, size_t request_bytes,
+                lockstep_result_callback *callback, void *context)
+{
+    struct operation *operation;
+    lk_assert(!rpc_is(rpc, RPC_STREAMING));
+    int rc = operation_start(client, rpc, request_bytes, 0, &operation);
+    if (rc != 0) return rc;
+    memcpy(operation->request, request, request_bytes);
+    operation->raw = true;
+    operation->callback.result = callback;
+    operation->context = context;
+    return 0;
+}
+
 /* --- the functions of client.h --- */
 
 int lockstep_propose(struct lockstep_client *client, const struct lockstep_proposal *proposal,
@@ -713,7 +707,7 @@ int lockstep_propose(struct lockstep_client *client, const struct lockstep_propo
     struct operation *operation;
     bool numbers_itself = !client->options.no_session && proposal->session == 0;
     size_t bytes = message_proposal_bytes(proposal);
-    int rc = operation_start(client, OPERATION_PROPOSE, bytes + (numbers_itself ? MESSAGE_NUMBER_BYTES : 0),
+    int rc = operation_start(client, RPC_PROPOSE, bytes + (numbers_itself ? MESSAGE_NUMBER_BYTES : 0),
                              proposal->deadline_ms, &operation);
     if (rc != 0) return rc;
     message_proposal_write(operation->request, proposal);
@@ -736,7 +730,7 @@ int lockstep_outcome(struct lockstep_client *client, uint64_t session, uint64_t 
     struct session_request request = {.session = session, .seq = seq};
     if (session == 0 || seq == 0) return LOCKSTEP_EINVAL;
     struct operation *operation;
-    int rc = operation_start(client, OPERATION_OUTCOME, session_request_bytes(&request), deadline_ms, &operation);
+    int rc = operation_start(client, RPC_OUTCOME, session_request_bytes(&request), deadline_ms, &operation);
     if (rc != 0) return rc;
     session_request_put(operation->request, &request);
     operation->callback.result = callback;
@@ -752,7 +746,7 @@ int lockstep_query(struct lockstep_client *client, const struct lockstep_query *
     if ((unsigned)query->consistency > LOCKSTEP_BOUNDED_STALE) return LOCKSTEP_EINVAL;
     if (query->min_index != 0 && query->cluster_id == 0) return LOCKSTEP_EINVAL; /* C6 */
     struct operation *operation;
-    int rc = operation_start(client, OPERATION_QUERY, message_query_bytes(query), query->deadline_ms, &operation);
+    int rc = operation_start(client, RPC_QUERY, message_query_bytes(query), query->deadline_ms, &operation);
     if (rc != 0) return rc;
     message_query_write(operation->request, query);
     operation->callback.result = callback;
@@ -764,18 +758,18 @@ int lockstep_status(struct lockstep_client *client, uint32_t deadline_ms, lockst
                     void *context)
 {
     struct operation *operation;
-    int rc = operation_start(client, OPERATION_STATUS, 0, deadline_ms, &operation);
+    int rc = operation_start(client, RPC_STATUS, 0, deadline_ms, &operation);
     if (rc != 0) return rc;
     operation->callback.status = callback;
     operation->context = context;
     return 0;
 }
 
-static int start_named(struct lockstep_client *client, enum operation_kind kind, const char *name, uint32_t deadline_ms,
+static int start_named(struct lockstep_client *client, enum rpc rpc, const char *name, uint32_t deadline_ms,
                        lockstep_result_callback *callback, void *context)
 {
     struct operation *operation;
-    int rc = operation_start(client, kind, message_name_bytes(name), deadline_ms, &operation);
+    int rc = operation_start(client, rpc, message_name_bytes(name), deadline_ms, &operation);
     if (rc != 0) return rc;
     message_name_write(operation->request, name);
     operation->callback.result = callback;
@@ -786,15 +780,15 @@ static int start_named(struct lockstep_client *client, enum operation_kind kind,
 int lockstep_transfer(struct lockstep_client *client, const char *target, uint32_t deadline_ms,
                       lockstep_result_callback *callback, void *context)
 {
-    return start_named(client, OPERATION_TRANSFER, target, deadline_ms, callback, context);
+    return start_named(client, RPC_TRANSFER, target, deadline_ms, callback, context);
 }
 
 int lockstep_recover(struct lockstep_client *client, const char *cluster, uint64_t cluster_id, uint64_t member_id,
                      uint32_t deadline_ms, lockstep_result_callback *callback, void *context)
 {
     struct operation *operation;
-    int rc = operation_start(client, OPERATION_RECOVER, message_recover_bytes(cluster, cluster_id, member_id),
-                             deadline_ms, &operation);
+    int rc = operation_start(client, RPC_RECOVER, message_recover_bytes(cluster, cluster_id, member_id), deadline_ms,
+                             &operation);
     if (rc != 0) return rc;
     message_recover_write(operation->request, cluster, cluster_id, member_id);
     operation->callback.result = callback;
@@ -812,7 +806,7 @@ int lockstep_member_change(struct lockstep_client *client, const struct lockstep
         return LOCKSTEP_EINVAL;
     memcpy(&whole, change, change->size < sizeof whole ? change->size : sizeof whole);
     int rc =
-        operation_start(client, OPERATION_MEMBER, message_member_change_bytes(&whole), whole.deadline_ms, &operation);
+        operation_start(client, RPC_CHANGE_MEMBER, message_member_change_bytes(&whole), whole.deadline_ms, &operation);
     if (rc != 0) return rc;
     message_member_change_write(operation->request, &whole);
     operation->callback.result = callback;
@@ -823,5 +817,5 @@ int lockstep_member_change(struct lockstep_client *client, const struct lockstep
 int lockstep_health(struct lockstep_client *client, const char *service, uint32_t deadline_ms,
                     lockstep_result_callback *callback, void *context)
 {
-    return start_named(client, OPERATION_HEALTH, service, deadline_ms, callback, context);
+    return start_named(client, RPC_HEALTH_CHECK, service, deadline_ms, callback, context);
 }

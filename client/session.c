@@ -100,7 +100,7 @@ void session_turn(struct client_session *session, bool wanted, uint64_t now_ns)
     uint64_t keep_ms = session->expiry_ns / 3 / CLIENT_MS_NS + 1;
     uint32_t deadline_ms = keeps && keep_ms < session->client->options.deadline_ms ? (uint32_t)keep_ms : 0;
     struct operation *operation;
-    int rc = operation_start(session->client, keeps ? OPERATION_KEEP_ALIVE : OPERATION_OPEN_SESSION,
+    int rc = operation_start(session->client, keeps ? RPC_KEEP_ALIVE : RPC_OPEN_SESSION,
                              keeps ? session_request_bytes(&request) : 0, deadline_ms, &operation);
     if (rc != 0) {
         pause_session(session);
@@ -142,8 +142,8 @@ void session_close(struct client_session *session)
         struct endpoint *endpoint = &client->endpoints[(client->current + i) % client->endpoint_count];
         struct grpc_client_call *call;
         if (endpoint->state != ENDPOINT_READY || endpoint->draining) continue;
-        if (grpc_client_start(endpoint->codec, "/lockstep.v1.Lockstep/CloseSession", CLIENT_GOODBYE_MS * CLIENT_MS_NS,
-                              NULL, 0, &nobody, &call) != 0)
+        if (grpc_client_start(endpoint->codec, rpc_path(RPC_CLOSE_SESSION), CLIENT_GOODBYE_MS * CLIENT_MS_NS, NULL, 0,
+                              &nobody, &call) != 0)
             continue;
         if (grpc_client_message(call, bytes, n) == 0)
             grpc_client_half_close(call);

@@ -147,8 +147,8 @@ static void open_call(struct lockstep_stream *stream, struct endpoint *endpoint,
     static const struct grpc_pair forward = {{"lockstep-forward", 16}, {"yes", 3}};
     struct grpc_client_call *call;
     int rc = endpoint->state == ENDPOINT_READY && !endpoint->draining
-                 ? grpc_client_start(endpoint->codec, "/lockstep.v1.Lockstep/ProposeStream", 0, &forward, leads ? 0 : 1,
-                                     stream, &call)
+                 ? grpc_client_start(endpoint->codec, rpc_path(RPC_PROPOSE_STREAM), 0, &forward, leads ? 0 : 1, stream,
+                                     &call)
                  : LOCKSTEP_ECLOSED;
     if (rc != 0) {
         lose(stream, LOCKSTEP_EUNAVAILABLE, LOCKSTEP_NOT_APPENDED, lockstep_error_text(rc), false);
@@ -236,7 +236,7 @@ void stream_turn(struct lockstep_stream *stream, uint64_t now_ns)
     send_again(stream, now_ns);
     if (stream->state != STREAM_SEEKING || now_ns < stream->seek_ns) return;
     struct operation *operation;
-    if (operation_start(stream->client, OPERATION_STATUS, 0, stream->options.deadline_ms, &operation) != 0) {
+    if (operation_start(stream->client, RPC_STATUS, 0, stream->options.deadline_ms, &operation) != 0) {
         stream->seek_ns = now_ns + CLIENT_RETRY_MS_MIN * CLIENT_MS_NS; /* operations_max is reached */
         return;
     }

@@ -10,6 +10,8 @@
 #include "proto/grpc_server.h"
 #include "proto/http1.h"
 #include "proto/messages.h"
+#include "proto/rpc.h"
+#include "proto/unpack.h"
 #include "server/front/front.h"
 
 enum {
@@ -110,6 +112,7 @@ struct call {
     uint64_t deadline_ns;         /* UINT64_MAX: no deadline */
     uint32_t work;                /* a unary call's entry in front->works */
     bool asked;                   /* the first message has come */
+    bool unary;
     bool may_forward;
     enum command_kind session_command; /* of WORK_SESSION */
     /* ProposeStream */
@@ -130,14 +133,17 @@ struct call {
     int watch_status; /* the last status sent; -1: none */
 };
 
+/* The handler of an RPC. `message` must end a unary call, at once or when the node has answered. */
 struct method {
-    const char *path;
-    bool unary;
     void (*message)(struct call *call, const uint8_t *bytes, size_t n);
     void (*half_close)(struct call *call); /* NULL for unary methods */
     void (*writable)(struct call *call);   /* room to send again; NULL: the method never waits for room */
     void (*end)(struct call *call);        /* free the method's part of the call; NULL: nothing to free */
 };
+
+#define METHOD(name, handler, path, flags) extern const struct method handler;
+RPCS(METHOD)
+#undef METHOD
 
 struct front_counters {
     uint64_t accepted, refused, protocol_errors, closed_silent, closed_idle, closed_deaf;
@@ -216,7 +222,11 @@ void call_fail(struct call *call, int error, const char *what);
 /* End the call because a resource is full that empties slowly; the client may try again in a second. Nothing was
  * appended. */
 void call_fail_full(struct call *call, const char *message);
-/* Answer the call with a message and OK. */
+/* Decode a request with protobuf-c; the result is valid until the handler returns. NULL: the request is malformed, and
+ * the call has ended. */
+const void *call_request(struct call *call, const ProtobufCMessageDescriptor *type, const uint8_t *bytes, size_t n);
+/* End the call with OK and a response: a message of protobuf-c, or encoded bytes. */
+void call_respond(struct call *call, const ProtobufCMessage *response);
 void call_answer(struct call *call, const uint8_t *bytes, size_t n);
 /* The text of an error, as in call_fail(). A static string, or written to the caller's room. */
 enum { FRONT_ERROR_TEXT_BYTES_MAX = 512 };
@@ -230,51 +240,26 @@ uint32_t error_outcome(int error);
 uint32_t front_durability(const struct front *front);
 
 /* service_lockstep.c */
-void propose_message(struct call *call, const uint8_t *bytes, size_t n);
-void query_message(struct call *call, const uint8_t *bytes, size_t n);
 void propose_answered(struct front *front, struct work *work, const struct node_outcome *outcome);
 void query_answered(struct front *front, struct work *work, const struct node_answer *answer);
 
 /* service_sessions.c */
-void open_session_message(struct call *call, const uint8_t *bytes, size_t n);
-void keep_alive_message(struct call *call, const uint8_t *bytes, size_t n);
-void close_session_message(struct call *call, const uint8_t *bytes, size_t n);
-void outcome_message(struct call *call, const uint8_t *bytes, size_t n);
 void session_answered(struct front *front, struct work *work, const struct node_outcome *outcome);
 void outcome_answered(struct front *front, struct work *work, const struct node_answer *answer);
 
 /* service_stream.c */
-void stream_message(struct call *call, const uint8_t *bytes, size_t n);
-void stream_half_close(struct call *call);
-void stream_writable(struct call *call);
-void stream_end(struct call *call);
 void stream_answered(struct front *front, uint32_t work, const struct node_outcome *outcome);
 void stream_propose_waiting(struct front *front);
 /* Free the batches that still wait for the node, which is closed. No call is open. */
 void stream_forget(struct front *front);
 
 /* service_admin.c */
-void status_message(struct call *call, const uint8_t *bytes, size_t n);
-void transfer_message(struct call *call, const uint8_t *bytes, size_t n);
 void transfer_answered(struct front *front, struct work *work, int error);
 
-/* service_recover.c */
-void recover_message(struct call *call, const uint8_t *bytes, size_t n);
-
 /* service_members.c */
-void change_member_message(struct call *call, const uint8_t *bytes, size_t n);
 void change_answered(struct front *front, struct work *work, const struct node_change_result *result);
 
 /* service_health.c */
-void health_check_message(struct call *call, const uint8_t *bytes, size_t n);
-void health_watch_message(struct call *call, const uint8_t *bytes, size_t n);
-void health_watch_half_close(struct call *call);
-void health_watch_writable(struct call *call);
-void health_watch_end(struct call *call);
 void health_tell(struct front *front);
-
-/* service_reflection.c */
-void reflection_message(struct call *call, const uint8_t *bytes, size_t n);
-void reflection_half_close(struct call *call);
 
 #endif

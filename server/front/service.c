@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* service.c - gRPC calls: the table of methods, deadlines, and the answers for errors.
+/* service.c - gRPC calls: their way to a handler (proto/rpc.h), deadlines, and the answers for errors.
  * Thread: loop. Owns: the calls, and the table of requests that wait for the node.
  *   - If a call ends early, its query is cancelled while it still waits in the node. Other requests cannot be
  *     cancelled: the node answers them, and the answer is dropped.
@@ -9,35 +9,9 @@
 
 #include "server/front/front_internal.h"
 
-static const struct method methods[] = {
-    {.path = "/lockstep.v1.Lockstep/Propose", .unary = true, .message = propose_message},
-    {.path = "/lockstep.v1.Lockstep/ProposeStream",
-     .message = stream_message,
-     .half_close = stream_half_close,
-     .writable = stream_writable,
-     .end = stream_end},
-    {.path = "/lockstep.v1.Lockstep/Query", .unary = true, .message = query_message},
-    {.path = "/lockstep.v1.Lockstep/OpenSession", .unary = true, .message = open_session_message},
-    {.path = "/lockstep.v1.Lockstep/KeepAlive", .unary = true, .message = keep_alive_message},
-    {.path = "/lockstep.v1.Lockstep/CloseSession", .unary = true, .message = close_session_message},
-    {.path = "/lockstep.v1.Lockstep/Outcome", .unary = true, .message = outcome_message},
-    {.path = "/lockstep.v1.Admin/Status", .unary = true, .message = status_message},
-    {.path = "/lockstep.v1.Admin/TransferLeader", .unary = true, .message = transfer_message},
-    {.path = "/lockstep.v1.Admin/ChangeMember", .unary = true, .message = change_member_message},
-    {.path = "/lockstep.v1.Admin/Recover", .unary = true, .message = recover_message},
-    {.path = "/grpc.health.v1.Health/Check", .unary = true, .message = health_check_message},
-    {.path = "/grpc.health.v1.Health/Watch",
-     .message = health_watch_message,
-     .half_close = health_watch_half_close,
-     .writable = health_watch_writable,
-     .end = health_watch_end},
-    {.path = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-     .message = reflection_message,
-     .half_close = reflection_half_close},
-    {.path = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
-     .message = reflection_message,
-     .half_close = reflection_half_close},
-};
+#define METHOD(name, handler, path, flags) &handler,
+static const struct method *const methods[] = {RPCS(METHOD)};
+#undef METHOD
 
 /* ---- work ---- */
 
@@ -140,6 +114,26 @@ uint64_t call_left_ns(const struct call *call, unsigned answer_ms)
 void call_finish(struct call *call, enum grpc_status status, const char *message)
 {
     call_finish_with(call, status, message, NULL, 0);
+}
+
+const void *call_request(struct call *call, const ProtobufCMessageDescriptor *type, const uint8_t *bytes, size_t n)
+{
+    struct arena *arena = &call->connection->front->unpack;
+    arena_reset(arena);
+    const ProtobufCMessage *request = unpack(arena, type, bytes, n);
+    if (request == NULL) call_fail(call, LOCKSTEP_EINVAL, "the request");
+    return request;
+}
+
+void call_respond(struct call *call, const ProtobufCMessage *response)
+{
+    uint8_t *to;
+    if (grpc_call_claim(call->grpc, protobuf_c_message_get_packed_size(response), &to) != 0) {
+        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
+        return;
+    }
+    grpc_call_commit(call->grpc, protobuf_c_message_pack(response, to));
+    call_finish(call, GRPC_OK, "");
 }
 
 void call_answer(struct call *call, const uint8_t *bytes, size_t n)
@@ -279,7 +273,7 @@ static void call_deadline_passed(struct call *call)
         call_finish_with(call, GRPC_DEADLINE_EXCEEDED, "the deadline passed before the outcome was known", NULL, 0);
     else
         call_finish_with(call, GRPC_DEADLINE_EXCEEDED, "the deadline passed before the request was complete",
-                         &not_appended, call->method->unary ? 1 : 0);
+                         &not_appended, call->unary ? 1 : 0);
 }
 
 void service_tick(struct front *front, uint64_t now_ns)
@@ -298,11 +292,12 @@ void service_tick(struct front *front, uint64_t now_ns)
 
 /* ---- from the codec ---- */
 
-static const struct method *method_of(struct grpc_text path)
+/* Returns false if no RPC has this path. */
+static bool rpc_find(struct grpc_text path, enum rpc *ret)
 {
-    for (size_t i = 0; i < sizeof methods / sizeof methods[0]; i++)
-        if (grpc_text_equals(path, methods[i].path)) return &methods[i];
-    return NULL;
+    for (*ret = 0; *ret < sizeof methods / sizeof methods[0]; (*ret)++)
+        if (grpc_text_equals(path, rpc_path(*ret))) return true;
+    return false;
 }
 
 /* Whether the call's metadata contain `lockstep-forward: value`. */
@@ -315,14 +310,14 @@ static bool says_forward(const struct grpc_request *request, const char *value)
     return false;
 }
 
-static uint64_t deadline_of(const struct front *front, const struct method *method, uint64_t timeout_ns)
+static uint64_t deadline_of(const struct front *front, bool unary, uint64_t timeout_ns)
 {
     static const uint64_t usual_ns = (uint64_t)FRONT_DEADLINE_DEFAULT_MS * FRONT_MS;
     static const uint64_t max_ns = (uint64_t)FRONT_DEADLINE_MAX_MS * FRONT_MS;
     uint64_t now_ns = front_now_ns(front), deadline_ns;
-    if (timeout_ns == 0 && !method->unary) return UINT64_MAX;
+    if (timeout_ns == 0 && !unary) return UINT64_MAX;
     if (timeout_ns == 0) timeout_ns = usual_ns;
-    if (method->unary && timeout_ns > max_ns) timeout_ns = max_ns;
+    if (unary && timeout_ns > max_ns) timeout_ns = max_ns;
     return __builtin_add_overflow(now_ns, timeout_ns, &deadline_ns) ? UINT64_MAX : deadline_ns;
 }
 
@@ -330,9 +325,9 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
 {
     struct connection *connection = owner;
     struct front *front = connection->front;
-    const struct method *method = method_of(request->path);
+    enum rpc rpc;
     front->counters.calls++;
-    if (method == NULL) {
+    if (!rpc_find(request->path, &rpc)) {
         grpc_call_finish(grpc, GRPC_UNIMPLEMENTED, grpc_text("there is no such method"), &not_appended, 1);
         return;
     }
@@ -342,12 +337,14 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
                          1);
         return;
     }
+    bool unary = !rpc_is(rpc, RPC_STREAMING);
     *call = (struct call){.grpc = grpc,
                           .connection = connection,
-                          .method = method,
-                          .deadline_ns = deadline_of(front, method, request->timeout_ns),
+                          .method = methods[rpc],
+                          .unary = unary,
+                          .deadline_ns = deadline_of(front, unary, request->timeout_ns),
                           .work = WORK_NONE,
-                          .may_forward = method->unary ? !says_forward(request, "no") : says_forward(request, "yes"),
+                          .may_forward = unary ? !says_forward(request, "no") : says_forward(request, "yes"),
                           .service = -1,
                           .watch_status = -1};
     if (call->deadline_ns != UINT64_MAX) {
@@ -364,7 +361,7 @@ static void on_message(void *owner, struct grpc_call *grpc, const uint8_t *bytes
 {
     (void)owner;
     struct call *call = grpc_call_user(grpc);
-    if (call->method->unary && call->asked) {
+    if (call->unary && call->asked) {
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
         return;
     }
@@ -377,7 +374,7 @@ static void on_half_close(void *owner, struct grpc_call *grpc)
     (void)owner;
     struct call *call = grpc_call_user(grpc);
     call->half_closed = true;
-    if (call->method->unary) {
+    if (call->unary) {
         if (!call->asked)
             call_finish_with(call, GRPC_INVALID_ARGUMENT, "this method takes one message", &not_appended, 1);
         return;

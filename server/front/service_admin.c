@@ -5,7 +5,6 @@
 #include <string.h>
 
 #include "proto/lockstep.pb-c.h"
-#include "proto/unpack.h"
 #include "server/front/front_internal.h"
 
 static const char *role_text(const struct node_status *status)
@@ -99,7 +98,7 @@ static void hash_bytes(struct lockstep_hash hash, uint8_t to[16])
     }
 }
 
-void status_message(struct call *call, const uint8_t *bytes, size_t n)
+static void status_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     (void)bytes; /* StatusRequest has no fields */
     (void)n;
@@ -160,13 +159,7 @@ void status_message(struct call *call, const uint8_t *bytes, size_t n)
     response.observer_lag_bytes = status->observers.lag_bytes;
     response.observer_lapped = status->observers.lapped;
 
-    uint8_t *to;
-    if (grpc_call_claim(call->grpc, lockstep__v1__status_response__get_packed_size(&response), &to) != 0) {
-        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
-        return;
-    }
-    grpc_call_commit(call->grpc, lockstep__v1__status_response__pack(&response, to));
-    call_finish(call, GRPC_OK, "");
+    call_respond(call, &response.base);
 }
 
 /* Why a transfer failed; NULL: use the general text of the error. named  the request named a target */
@@ -199,16 +192,12 @@ static void transfer_fail(struct call *call, int error, bool named)
         call_finish(call, GRPC_UNAVAILABLE, text);
 }
 
-void transfer_message(struct call *call, const uint8_t *bytes, size_t n)
+static void transfer_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct front *front = call->connection->front;
-    arena_reset(&front->unpack);
-    const Lockstep__V1__TransferLeaderRequest *request = (const Lockstep__V1__TransferLeaderRequest *)unpack(
-        &front->unpack, &lockstep__v1__transfer_leader_request__descriptor, bytes, n);
-    if (request == NULL) {
-        call_fail(call, LOCKSTEP_EINVAL, "the request");
-        return;
-    }
+    const Lockstep__V1__TransferLeaderRequest *request =
+        call_request(call, &lockstep__v1__transfer_leader_request__descriptor, bytes, n);
+    if (request == NULL) return;
     uint32_t work = work_take(front, WORK_TRANSFER, call);
     if (work == WORK_NONE) {
         call_fail(call, LOCKSTEP_EFULL, "the transfer");
@@ -228,18 +217,12 @@ static void transfer_tell(struct call *call)
     struct front *front = call->connection->front;
     const struct node_options *options = node_options_of(front->node);
     Lockstep__V1__TransferLeaderResponse response;
-    uint8_t *to;
     node_status_read(front->node, &front->status);
     unsigned leader = front->status.leader_peer;
     lockstep__v1__transfer_leader_response__init(&response);
     if (leader < RAFT_MEMBERS_MAX) response.leader = admin_unconst(options->members[leader].name);
     response.term = front->status.raft.term;
-    if (grpc_call_claim(call->grpc, lockstep__v1__transfer_leader_response__get_packed_size(&response), &to) != 0) {
-        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
-        return;
-    }
-    grpc_call_commit(call->grpc, lockstep__v1__transfer_leader_response__pack(&response, to));
-    call_finish(call, GRPC_OK, "");
+    call_respond(call, &response.base);
 }
 
 void transfer_answered(struct front *front, struct work *work, int error)
@@ -252,3 +235,6 @@ void transfer_answered(struct front *front, struct work *work, int error)
     else
         transfer_tell(call);
 }
+
+const struct method method_status = {.message = status_message};
+const struct method method_transfer = {.message = transfer_message};

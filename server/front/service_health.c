@@ -45,7 +45,7 @@ static size_t response_put(uint8_t to[2], enum serving status)
     return (size_t)(wire_put_uint(to, 1, status) - to);
 }
 
-void health_check_message(struct call *call, const uint8_t *bytes, size_t n)
+static void health_check_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     enum health_service service;
     uint8_t response[2];
@@ -62,7 +62,7 @@ void health_check_message(struct call *call, const uint8_t *bytes, size_t n)
 
 /* Send a watcher the new status if it differs from the last sent status. If the client does not read, the status is
  * sent later. */
-void health_watch_writable(struct call *call)
+static void health_watch_writable(struct call *call)
 {
     uint8_t response[2];
     enum serving status = health_status_of(call->connection->front, (enum health_service)call->service);
@@ -72,7 +72,7 @@ void health_watch_writable(struct call *call)
     connection_touch(call->connection);
 }
 
-void health_watch_message(struct call *call, const uint8_t *bytes, size_t n)
+static void health_watch_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct front *front = call->connection->front;
     enum health_service service;
@@ -91,12 +91,12 @@ void health_watch_message(struct call *call, const uint8_t *bytes, size_t n)
     health_watch_writable(call);
 }
 
-void health_watch_half_close(struct call *call)
+static void health_watch_half_close(struct call *call)
 {
     if (call->service < 0) call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
 }
 
-void health_watch_end(struct call *call)
+static void health_watch_end(struct call *call)
 {
     if (call->service < 0) return;
     if (call->previous_watch != NULL)
@@ -118,3 +118,11 @@ void health_tell(struct front *front)
     for (struct call *call = changed ? front->watches : NULL; call != NULL; call = call->next_watch)
         health_watch_writable(call);
 }
+
+const struct method method_health_check = {.message = health_check_message};
+const struct method method_health_watch = {
+    .message = health_watch_message,
+    .half_close = health_watch_half_close,
+    .writable = health_watch_writable,
+    .end = health_watch_end,
+};

@@ -7,7 +7,7 @@
 
 #include "server/front/front_internal.h"
 
-void propose_message(struct call *call, const uint8_t *bytes, size_t n)
+static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct front *front = call->connection->front;
     struct propose_request request;
@@ -69,7 +69,7 @@ static void fail_other_cluster(struct call *call, uint64_t cluster_id)
     call_finish(call, GRPC_NOT_FOUND, text);
 }
 
-void query_message(struct call *call, const uint8_t *bytes, size_t n)
+static void query_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct front *front = call->connection->front;
     struct query_request request;
@@ -139,3 +139,6 @@ void query_answered(struct front *front, struct work *work, const struct node_an
     grpc_call_commit(call->grpc, (size_t)(query_response_put(to, &response) - to));
     call_finish(call, GRPC_OK, "");
 }
+
+const struct method method_propose = {.message = propose_message};
+const struct method method_query = {.message = query_message};

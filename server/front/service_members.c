@@ -7,7 +7,6 @@
 
 #include "base/text.h"
 #include "proto/lockstep.pb-c.h"
-#include "proto/unpack.h"
 #include "server/front/front_internal.h"
 #include "transport/tcp.h"
 
@@ -66,16 +65,12 @@ static const char *request_read(const Lockstep__V1__ChangeMemberRequest *from, s
     return NULL;
 }
 
-void change_member_message(struct call *call, const uint8_t *bytes, size_t n)
+static void change_member_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct front *front = call->connection->front;
-    arena_reset(&front->unpack);
-    const Lockstep__V1__ChangeMemberRequest *message = (const Lockstep__V1__ChangeMemberRequest *)unpack(
-        &front->unpack, &lockstep__v1__change_member_request__descriptor, bytes, n);
-    if (message == NULL) {
-        call_fail(call, LOCKSTEP_EINVAL, "the request");
-        return;
-    }
+    const Lockstep__V1__ChangeMemberRequest *message =
+        call_request(call, &lockstep__v1__change_member_request__descriptor, bytes, n);
+    if (message == NULL) return;
     struct node_change_request request;
     const char *why = request_read(message, &request);
     if (why != NULL) {
@@ -121,16 +116,12 @@ void change_answered(struct front *front, struct work *work, const struct node_c
     }
     Lockstep__V1__ChangeMemberResponse response;
     char text[NODE_WHY_BYTES_MAX];
-    uint8_t *to;
     lockstep__v1__change_member_response__init(&response);
     response.configuration_index = result->index;
     response.member_id = result->id;
     memcpy(text, result->why, sizeof text);
     response.text = text;
-    if (grpc_call_claim(call->grpc, lockstep__v1__change_member_response__get_packed_size(&response), &to) != 0) {
-        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
-        return;
-    }
-    grpc_call_commit(call->grpc, lockstep__v1__change_member_response__pack(&response, to));
-    call_finish(call, GRPC_OK, "");
+    call_respond(call, &response.base);
 }
+
+const struct method method_change_member = {.message = change_member_message};

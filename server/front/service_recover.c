@@ -5,20 +5,15 @@
 #include <string.h>
 
 #include "proto/lockstep.pb-c.h"
-#include "proto/unpack.h"
 #include "server/front/front_internal.h"
 
-void recover_message(struct call *call, const uint8_t *bytes, size_t n)
+static void recover_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct front *front = call->connection->front;
     char why[NODE_WHY_BYTES_MAX];
-    arena_reset(&front->unpack);
-    const Lockstep__V1__RecoverRequest *request = (const Lockstep__V1__RecoverRequest *)unpack(
-        &front->unpack, &lockstep__v1__recover_request__descriptor, bytes, n);
-    if (request == NULL) {
-        call_fail(call, LOCKSTEP_EINVAL, "the request");
-        return;
-    }
+    const Lockstep__V1__RecoverRequest *request =
+        call_request(call, &lockstep__v1__recover_request__descriptor, bytes, n);
+    if (request == NULL) return;
     if (front->stopping) {
         call_fail(call, LOCKSTEP_EUNAVAILABLE, "the recovery");
         return;
@@ -37,9 +32,9 @@ void recover_message(struct call *call, const uint8_t *bytes, size_t n)
         return;
     }
     Lockstep__V1__RecoverResponse response;
-    uint8_t answer[16];
     lockstep__v1__recover_response__init(&response);
     response.cluster_id = front->options.recover(front->options.recover_context);
-    lk_assert(lockstep__v1__recover_response__get_packed_size(&response) <= sizeof answer);
-    call_answer(call, answer, lockstep__v1__recover_response__pack(&response, answer));
+    call_respond(call, &response.base);
 }
+
+const struct method method_recover = {.message = recover_message};

@@ -209,7 +209,7 @@ static void write_response(struct writer *w, struct piece request, uint32_t ask,
     write_answer(w, ask, what);
 }
 
-void reflection_message(struct call *call, const uint8_t *bytes, size_t n)
+static void reflection_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct piece request = {bytes, n}, what = {(const uint8_t *)"", 0};
     struct wire wire = wire_of(bytes, n);
@@ -241,7 +241,9 @@ void reflection_message(struct call *call, const uint8_t *bytes, size_t n)
     connection_touch(call->connection);
 }
 
-void reflection_half_close(struct call *call)
+static void reflection_half_close(struct call *call)
 {
     call_finish(call, GRPC_OK, "");
 }
+
+const struct method method_reflection = {.message = reflection_message, .half_close = reflection_half_close};

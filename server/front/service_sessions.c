@@ -33,20 +33,20 @@ static bool request_read(struct call *call, const uint8_t *bytes, size_t n, stru
     return false;
 }
 
-void open_session_message(struct call *call, const uint8_t *bytes, size_t n)
+static void open_session_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     (void)bytes;
     (void)n;
     session_propose(call, COMMAND_SESSION_OPEN, 0);
 }
 
-void keep_alive_message(struct call *call, const uint8_t *bytes, size_t n)
+static void keep_alive_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct session_request request;
     if (request_read(call, bytes, n, &request)) session_propose(call, COMMAND_SESSION_KEEP, request.session);
 }
 
-void close_session_message(struct call *call, const uint8_t *bytes, size_t n)
+static void close_session_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct session_request request;
     if (request_read(call, bytes, n, &request)) session_propose(call, COMMAND_SESSION_CLOSE, request.session);
@@ -79,7 +79,7 @@ void session_answered(struct front *front, struct work *work, const struct node_
     call_answer(call, bytes, n);
 }
 
-void outcome_message(struct call *call, const uint8_t *bytes, size_t n)
+static void outcome_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct front *front = call->connection->front;
     struct session_request request;
@@ -129,3 +129,8 @@ void outcome_answered(struct front *front, struct work *work, const struct node_
     grpc_call_commit(call->grpc, (size_t)(propose_result_put(to, &result) - to));
     call_finish(call, GRPC_OK, "");
 }
+
+const struct method method_open_session = {.message = open_session_message};
+const struct method method_keep_alive = {.message = keep_alive_message};
+const struct method method_close_session = {.message = close_session_message};
+const struct method method_outcome = {.message = outcome_message};

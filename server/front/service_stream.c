@@ -300,7 +300,7 @@ static bool count_commands(struct wire wire, uint32_t *ret)
     return rc == 0;
 }
 
-void stream_message(struct call *call, const uint8_t *bytes, size_t n)
+static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     struct front *front = front_of(call);
     if (call->ending != 0) return; /* the error that ends the call also covers this message */
@@ -343,17 +343,17 @@ void stream_message(struct call *call, const uint8_t *bytes, size_t n)
         stream_answer_due(call); /* an empty or wholly refused message is answered at once */
 }
 
-void stream_half_close(struct call *call)
+static void stream_half_close(struct call *call)
 {
     stream_answer_due(call);
 }
 
-void stream_writable(struct call *call)
+static void stream_writable(struct call *call)
 {
     stream_answer_due(call);
 }
 
-void stream_end(struct call *call)
+static void stream_end(struct call *call)
 {
     struct front *front = front_of(call);
     wait_no_more(call);
@@ -451,3 +451,10 @@ void stream_forget(struct front *front)
         batch_free(front, batch);
     }
 }
+
+const struct method method_propose_stream = {
+    .message = stream_message,
+    .half_close = stream_half_close,
+    .writable = stream_writable,
+    .end = stream_end,
+};

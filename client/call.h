@@ -1,0 +1,17 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* call.h - makes any unary RPC of proto/rpc.h, so that a command of the program needs no function in the public
+ * library. Thread: the client's owner. */
+#ifndef LOCKSTEP_CLIENT_CALL_H
+#define LOCKSTEP_CLIENT_CALL_H
+
+#include "lockstep/client.h"
+#include "proto/rpc.h"
+
+/* Start a call with the client's default deadline. The client follows the leader and repeats the request as the RPC's
+ * flags allow. The encoded request is copied.
+ * Returns 0: the callback comes exactly once, and its result's reply is the encoded response. Otherwise EFULL, ETOOBIG
+ * or ECLOSED. */
+int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *request, size_t request_bytes,
+                lockstep_result_callback *callback, void *context);
+
+#endif

@@ -1,0 +1,61 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* rpc.h - the table of RPCs, for the server and the client library. lockstep/v1/lockstep.proto has their messages.
+ * Any thread. */
+#ifndef LOCKSTEP_PROTO_RPC_H
+#define LOCKSTEP_PROTO_RPC_H
+
+#include <stdbool.h>
+
+/* A request that is neither IDEMPOTENT nor AT_MOST_ONCE is sent again when a node refused it or became unavailable. A
+ * proposal has rules of its own: C1 and C2 in lockstep/client.h. */
+enum rpc_flag {
+    RPC_STREAMING = 1, /* a call may have many messages; otherwise one request and one response */
+    RPC_FORWARDED = 2, /* a follower can forward the request to the leader */
+    /* A second copy does no harm, so the client also repeats the request when a node stays silent. */
+    RPC_IDEMPOTENT = 4,
+    /* A second copy would act again, so the client repeats the request only after a node has refused it. */
+    RPC_AT_MOST_ONCE = 8,
+};
+
+/* X(name, handler, path, flags). A file of server/front defines the handler: `const struct method method_...`. */
+#define RPCS(X)                                                                                                        \
+    X(RPC_PROPOSE, method_propose, "/lockstep.v1.Lockstep/Propose", RPC_FORWARDED)                                     \
+    X(RPC_PROPOSE_STREAM, method_propose_stream, "/lockstep.v1.Lockstep/ProposeStream", RPC_STREAMING | RPC_FORWARDED) \
+    X(RPC_QUERY, method_query, "/lockstep.v1.Lockstep/Query", RPC_FORWARDED | RPC_IDEMPOTENT)                          \
+    X(RPC_OPEN_SESSION, method_open_session, "/lockstep.v1.Lockstep/OpenSession", RPC_FORWARDED | RPC_IDEMPOTENT)      \
+    X(RPC_KEEP_ALIVE, method_keep_alive, "/lockstep.v1.Lockstep/KeepAlive", RPC_FORWARDED | RPC_IDEMPOTENT)            \
+    X(RPC_CLOSE_SESSION, method_close_session, "/lockstep.v1.Lockstep/CloseSession", RPC_FORWARDED | RPC_IDEMPOTENT)   \
+    X(RPC_OUTCOME, method_outcome, "/lockstep.v1.Lockstep/Outcome", RPC_FORWARDED | RPC_IDEMPOTENT)                    \
+    X(RPC_STATUS, method_status, "/lockstep.v1.Admin/Status", RPC_IDEMPOTENT)                                          \
+    X(RPC_TRANSFER, method_transfer, "/lockstep.v1.Admin/TransferLeader", RPC_AT_MOST_ONCE)                            \
+    X(RPC_CHANGE_MEMBER, method_change_member, "/lockstep.v1.Admin/ChangeMember", 0)                                   \
+    X(RPC_RECOVER, method_recover, "/lockstep.v1.Admin/Recover", RPC_AT_MOST_ONCE)                                     \
+    X(RPC_HEALTH_CHECK, method_health_check, "/grpc.health.v1.Health/Check", RPC_IDEMPOTENT)                           \
+    X(RPC_HEALTH_WATCH, method_health_watch, "/grpc.health.v1.Health/Watch", RPC_STREAMING)                            \
+    X(RPC_REFLECTION, method_reflection, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", RPC_STREAMING)   \
+    X(RPC_REFLECTION_ALPHA, method_reflection, "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",       \
+      RPC_STREAMING)
+
+enum rpc {
+#define RPC_NAME(name, handler, path, flags) name,
+    RPCS(RPC_NAME)
+#undef RPC_NAME
+};
+
+static inline const char *rpc_path(enum rpc rpc)
+{
+#define RPC_PATH(name, handler, path, flags) path,
+    static const char *const paths[] = {RPCS(RPC_PATH)};
+#undef RPC_PATH
+    return paths[rpc];
+}
+
+static inline bool rpc_is(enum rpc rpc, enum rpc_flag flag)
+{
+#define RPC_FLAGS(name, handler, path, flags) flags,
+    static const unsigned flags[] = {RPCS(RPC_FLAGS)};
+#undef RPC_FLAGS
+    return (flags[rpc] & flag) != 0;
+}
+
+#endif
