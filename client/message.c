@@ -78,15 +78,15 @@ static void applied(const struct propose_response *response, struct lockstep_res
 {
     *ret = (struct lockstep_result){
         .fate = LOCKSTEP_APPLIED,
-        .code = response->code,
+        .code = response->reply.code,
         .durability = response->durability <= LOCKSTEP_DURABILITY_MEMORY
                           ? (enum lockstep_durability)response->durability
                           : LOCKSTEP_DURABILITY_UNSPECIFIED,
-        .index = response->index,
-        .position = response->position,
+        .index = response->reply.index,
+        .position = response->reply.position,
         .cluster_id = response->cluster_id,
-        .reply = response->reply,
-        .reply_bytes = response->reply_bytes,
+        .reply = response->reply.body,
+        .reply_bytes = response->reply.body_bytes,
         .endpoint = ret->endpoint,
         .text = "",
     };
@@ -166,11 +166,11 @@ int message_query_read(const uint8_t *bytes, size_t n, struct lockstep_result *r
 {
     struct query_response response;
     if (query_response_read(bytes, n, &response) != 0) return LOCKSTEP_EPROTO;
-    ret->code = response.code;
-    ret->index = response.index;
+    ret->code = response.reply.code;
+    ret->index = response.reply.index;
     ret->cluster_id = response.cluster_id;
-    ret->reply = response.reply;
-    ret->reply_bytes = response.reply_bytes;
+    ret->reply = response.reply.body;
+    ret->reply_bytes = response.reply.body_bytes;
     return 0;
 }
 

@@ -97,12 +97,12 @@ int propose_response_read(const uint8_t *bytes, size_t count, struct propose_res
     while ((rc = wire_next(&wire, &field)) == 1) {
         switch (key(&field)) {
         case FIELD(1, WIRE_BYTES):
-            ret->reply = field.bytes;
-            ret->reply_bytes = field.count;
+            ret->reply.body = field.bytes;
+            ret->reply.body_bytes = field.count;
             break;
-        case FIELD(2, WIRE_VARINT): ret->code = int32_in(field.value); break;
-        case FIELD(3, WIRE_FIXED64): ret->index = field.value; break;
-        case FIELD(4, WIRE_FIXED64): ret->position = field.value; break;
+        case FIELD(2, WIRE_VARINT): ret->reply.code = int32_in(field.value); break;
+        case FIELD(3, WIRE_FIXED64): ret->reply.index = field.value; break;
+        case FIELD(4, WIRE_FIXED64): ret->reply.position = field.value; break;
         case FIELD(5, WIRE_VARINT): ret->durability = (uint32_t)field.value; break;
         case FIELD(6, WIRE_FIXED64): ret->cluster_id = field.value; break;
         default: break;
@@ -113,17 +113,17 @@ int propose_response_read(const uint8_t *bytes, size_t count, struct propose_res
 
 size_t propose_response_bytes(const struct propose_response *response)
 {
-    return wire_bytes_bytes(response->reply_bytes) + wire_uint_bytes(int32_out(response->code)) +
-           wire_fixed64_bytes(response->index) + wire_fixed64_bytes(response->position) +
+    return wire_bytes_bytes(response->reply.body_bytes) + wire_uint_bytes(int32_out(response->reply.code)) +
+           wire_fixed64_bytes(response->reply.index) + wire_fixed64_bytes(response->reply.position) +
            wire_uint_bytes(response->durability) + wire_fixed64_bytes(response->cluster_id);
 }
 
 uint8_t *propose_response_put(uint8_t *to, const struct propose_response *response)
 {
-    to = wire_put_bytes(to, 1, response->reply, response->reply_bytes);
-    to = wire_put_uint(to, 2, int32_out(response->code));
-    to = wire_put_fixed64(to, 3, response->index);
-    to = wire_put_fixed64(to, 4, response->position);
+    to = wire_put_bytes(to, 1, response->reply.body, response->reply.body_bytes);
+    to = wire_put_uint(to, 2, int32_out(response->reply.code));
+    to = wire_put_fixed64(to, 3, response->reply.index);
+    to = wire_put_fixed64(to, 4, response->reply.position);
     to = wire_put_uint(to, 5, response->durability);
     return wire_put_fixed64(to, 6, response->cluster_id);
 }
@@ -298,11 +298,11 @@ int query_response_read(const uint8_t *bytes, size_t count, struct query_respons
     while ((rc = wire_next(&wire, &field)) == 1) {
         switch (key(&field)) {
         case FIELD(1, WIRE_BYTES):
-            ret->reply = field.bytes;
-            ret->reply_bytes = field.count;
+            ret->reply.body = field.bytes;
+            ret->reply.body_bytes = field.count;
             break;
-        case FIELD(2, WIRE_VARINT): ret->code = int32_in(field.value); break;
-        case FIELD(3, WIRE_FIXED64): ret->index = field.value; break;
+        case FIELD(2, WIRE_VARINT): ret->reply.code = int32_in(field.value); break;
+        case FIELD(3, WIRE_FIXED64): ret->reply.index = field.value; break;
         case FIELD(4, WIRE_FIXED64): ret->cluster_id = field.value; break;
         default: break;
         }
@@ -312,14 +312,14 @@ int query_response_read(const uint8_t *bytes, size_t count, struct query_respons
 
 size_t query_response_bytes(const struct query_response *response)
 {
-    return wire_bytes_bytes(response->reply_bytes) + wire_uint_bytes(int32_out(response->code)) +
-           wire_fixed64_bytes(response->index) + wire_fixed64_bytes(response->cluster_id);
+    return wire_bytes_bytes(response->reply.body_bytes) + wire_uint_bytes(int32_out(response->reply.code)) +
+           wire_fixed64_bytes(response->reply.index) + wire_fixed64_bytes(response->cluster_id);
 }
 
 uint8_t *query_response_put(uint8_t *to, const struct query_response *response)
 {
-    to = wire_put_bytes(to, 1, response->reply, response->reply_bytes);
-    to = wire_put_uint(to, 2, int32_out(response->code));
-    to = wire_put_fixed64(to, 3, response->index);
+    to = wire_put_bytes(to, 1, response->reply.body, response->reply.body_bytes);
+    to = wire_put_uint(to, 2, int32_out(response->reply.code));
+    to = wire_put_fixed64(to, 3, response->reply.index);
     return wire_put_fixed64(to, 4, response->cluster_id);
 }

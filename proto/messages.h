@@ -10,6 +10,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/reply.h"
 #include "proto/wire.h"
 
 /* ProposeRequest */
@@ -31,10 +32,7 @@ uint8_t *propose_stream_request_item_put(uint8_t *to, const struct propose_reque
 
 /* ProposeResponse */
 struct propose_response {
-    const uint8_t *reply;
-    size_t reply_bytes;
-    int32_t code;
-    uint64_t index, position;
+    struct reply reply;  /* without an error */
     uint32_t durability; /* enum Durability */
     uint64_t cluster_id;
 };
@@ -98,10 +96,8 @@ uint8_t *query_request_put(uint8_t *to, const struct query_request *request);
 
 /* QueryResponse */
 struct query_response {
-    const uint8_t *reply;
-    size_t reply_bytes;
-    int32_t code;
-    uint64_t index, cluster_id;
+    struct reply reply; /* without an error or a position */
+    uint64_t cluster_id;
 };
 int query_response_read(const uint8_t *bytes, size_t count, struct query_response *ret);
 size_t query_response_bytes(const struct query_response *response);

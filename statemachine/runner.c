@@ -262,30 +262,22 @@ static void announce(struct runner *runner)
     runner->options.wake_loop(runner->options.context);
 }
 
-static void push_answer(struct runner *runner, uint8_t *room, const struct answer_record *record, uint64_t reply_bytes)
+static void push_answer(struct runner *runner, uint8_t *room, const struct runner_answer *record)
 {
     memcpy(room, record, sizeof *record);
-    mailbox_publish(&runner->answers, sizeof *record + reply_bytes);
+    mailbox_publish(&runner->answers, sizeof *record + record->reply.body_bytes);
     if (++runner->unannounced == ANSWERS_A_WAKE) announce(runner);
 }
 
 /* Answer the current command. */
-static void answer_command(struct runner *runner, const struct session_answer *answer)
+static void answer_command(struct runner *runner, const struct reply *answer)
 {
     struct run *run = &runner->run;
-    fold_reply(runner, answer->error != 0 ? answer->error : answer->code, answer->reply, answer->reply_bytes);
+    fold_reply(runner, answer->error != 0 ? answer->error : answer->code, answer->body, answer->body_bytes);
     if (run->answer == NULL) return;
-    if (answer->reply_bytes > 0) memcpy(run->answer + sizeof(struct answer_record), answer->reply, answer->reply_bytes);
-    struct answer_record record = {
-        .type = RUNNER_ANSWER_APPLIED,
-        .error = answer->error,
-        .code = answer->code,
-        .index = run->command.index,
-        .position = run->command.position,
-        .first_index = answer->index,
-        .first_position = answer->position,
-    };
-    push_answer(runner, run->answer, &record, answer->reply_bytes);
+    if (answer->body_bytes > 0) memcpy(run->answer + sizeof(struct runner_answer), answer->body, answer->body_bytes);
+    struct runner_answer record = {.type = RUNNER_ANSWER_APPLIED, .position = run->command.position, .reply = *answer};
+    push_answer(runner, run->answer, &record);
 }
 
 /* Why the machine must not give this answer; NULL = the answer is allowed. */
@@ -322,12 +314,12 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
         return;
     }
     run->state = COMMAND_ANSWERED;
-    struct session_answer answer = {
+    struct reply answer = {
         .code = code,
         .index = run->command.index,
         .position = run->command.position,
-        .reply = bytes,
-        .reply_bytes = (uint32_t)bytes_count,
+        .body = bytes,
+        .body_bytes = (uint32_t)bytes_count,
     };
     if (run->command.session != 0) sessions_answered(runner->sessions, run->command.session, run->command.seq, &answer);
     answer_command(runner, &answer);
@@ -353,15 +345,15 @@ static void finish_command(struct runner *runner)
 }
 
 /* E1. The reply is the session's id. */
-static void open_session(struct runner *runner, struct session_answer *ret)
+static void open_session(struct runner *runner, struct reply *ret)
 {
     struct lockstep_command *command = &runner->run.command;
     /* Older versions did not write an id into the command; the id was the position. Backups may contain such logs. */
     if (command->session == 0) command->session = command->position;
     ret->error = sessions_begin(runner->sessions, command->session);
     if (ret->error != 0) return;
-    ret->reply = (const uint8_t *)&command->session;
-    ret->reply_bytes = sizeof command->session;
+    ret->body = (const uint8_t *)&command->session;
+    ret->body_bytes = sizeof command->session;
 }
 
 /* M1: handle a command that is not for the machine: a session command, or a copy of an applied command. false = the
@@ -369,7 +361,7 @@ static void open_session(struct runner *runner, struct session_answer *ret)
 static bool apply_in_host(struct runner *runner)
 {
     const struct lockstep_command *command = &runner->run.command;
-    struct session_answer answer = {.index = command->index, .position = command->position};
+    struct reply answer = {.index = command->index, .position = command->position};
     switch (command->kind) {
     case COMMAND_MACHINE:
         if (command->session == 0) return false;
@@ -484,7 +476,7 @@ static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome
     query->answered = true;
     query->code = code;
     query->reply_bytes = bytes_count;
-    if (bytes_count > 0) memcpy(query->answer + sizeof(struct answer_record), bytes, bytes_count);
+    if (bytes_count > 0) memcpy(query->answer + sizeof(struct runner_answer), bytes, bytes_count);
 }
 
 /* Run a query. The machine's reply is written directly to its place in the queue. */
@@ -502,33 +494,26 @@ static void run_query(struct runner *runner, const struct query_record *record, 
         if (rc == 0 && query->answered && !query->failed) error = 0;
         count(&runner->queries_run);
     }
-    struct answer_record answer = {
+    struct runner_answer answer = {
         .type = RUNNER_ANSWER_QUERY,
-        .error = error,
-        .code = error == 0 ? query->code : 0,
         .tag = record->tag,
-        .index = runner->next_index - 1,
+        .reply = {.error = error,
+                  .code = error == 0 ? query->code : 0,
+                  .index = runner->next_index - 1,
+                  .body_bytes = error == 0 ? query->reply_bytes : 0},
     };
-    push_answer(runner, room, &answer, error == 0 ? query->reply_bytes : 0);
+    push_answer(runner, room, &answer);
 }
 
 /* Answer a question about a session's command. */
 static void run_outcome(struct runner *runner, const struct query_record *record, uint8_t *room)
 {
-    struct session_answer found = {0};
+    struct reply found = {0};
     (void)sessions_find(runner->sessions, record->session, record->seq, &found);
-    if (found.reply_bytes > 0) memcpy(room + sizeof(struct answer_record), found.reply, found.reply_bytes);
-    struct answer_record answer = {
-        .type = RUNNER_ANSWER_OUTCOME,
-        .error = found.error,
-        .code = found.code,
-        .tag = record->tag,
-        .index = runner->next_index - 1,
-        .first_index = found.index,
-        .first_position = found.position,
-    };
+    if (found.body_bytes > 0) memcpy(room + sizeof(struct runner_answer), found.body, found.body_bytes);
+    struct runner_answer answer = {.type = RUNNER_ANSWER_OUTCOME, .tag = record->tag, .reply = found};
     count(&runner->queries_run);
-    push_answer(runner, room, &answer, found.reply_bytes);
+    push_answer(runner, room, &answer);
 }
 
 static bool is_parked(const struct runner *runner)
@@ -552,13 +537,13 @@ static enum query_step step_query(struct runner *runner)
     uint8_t *room = mailbox_claim(&runner->answers, ANSWER_BYTES_MAX);
     if (room == NULL) return QUERY_NO_ROOM;
     if (ended) {
-        struct answer_record answer = {
+        struct runner_answer answer = {
             .type = record.session != 0 ? RUNNER_ANSWER_OUTCOME : RUNNER_ANSWER_QUERY,
-            .error = LOCKSTEP_EUNAVAILABLE,
+            .reply.error = LOCKSTEP_EUNAVAILABLE,
             .tag = record.tag,
-            .index = runner->next_index - 1,
+            .reply.index = runner->next_index - 1,
         };
-        push_answer(runner, room, &answer, 0);
+        push_answer(runner, room, &answer);
     } else if (record.session != 0) {
         run_outcome(runner, &record, room);
     } else {
@@ -707,20 +692,8 @@ bool runner_answer_next(struct runner *runner, struct runner_answer *ret)
     const uint8_t *at = mailbox_peek(&runner->answers, &bytes);
     runner->answer_held = at != NULL;
     if (at == NULL) return false;
-    struct answer_record record;
-    memcpy(&record, at, sizeof record);
-    *ret = (struct runner_answer){
-        .type = (uint8_t)record.type,
-        .error = record.error,
-        .code = record.code,
-        .tag = record.tag,
-        .index = record.index,
-        .position = record.position,
-        .first_index = record.first_index,
-        .first_position = record.first_position,
-        .reply = at + sizeof record,
-        .reply_bytes = (uint32_t)(bytes - sizeof record),
-    };
+    memcpy(ret, at, sizeof *ret);
+    ret->reply.body = at + sizeof *ret;
     return true;
 }
 

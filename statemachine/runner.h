@@ -12,6 +12,7 @@
 #include <stdint.h>
 
 #include "base/ids.h"
+#include "base/reply.h"
 #include "statemachine/plugin.h"
 #include "statemachine/sessions.h"
 #include "storage/configuration.h"
@@ -81,21 +82,17 @@ int runner_outcome(struct runner *runner, uint64_t tag, uint64_t session, uint64
 enum runner_answer_type { RUNNER_ANSWER_APPLIED = 1, RUNNER_ANSWER_QUERY = 2, RUNNER_ANSWER_OUTCOME = 3 };
 
 struct runner_answer {
-    uint8_t type;
-    /* Of a command: 0; ENOTFOUND, EWINDOW, EREPLIED or EINVAL from sessions_judge(); EFULL: too many sessions. Of a
-     * query: EINVAL: the machine has no queries, or this query failed; EUNAVAILABLE: the machine stopped or was parked
-     * before min_index. Of an outcome: the errors of a query and of sessions_find(). */
-    int error;
-    int32_t code;     /* 0 = OK, otherwise the machine's REJECT code */
-    uint64_t tag;     /* the tag that was given to runner_query() or runner_outcome() */
-    raft_index index; /* the command's block. For a query or outcome: the last block that was applied before it ran */
-    log_position position; /* the command's position */
-    /* Where the applied command is in the log. If a client sent a command twice, this is the first copy. For an
-     * outcome: 0 = the command was not applied. */
-    raft_index first_index;
-    log_position first_position;
-    const uint8_t *reply; /* valid until the next call of runner_answer_next() */
-    uint32_t reply_bytes;
+    enum runner_answer_type type;
+    union {
+        log_position position; /* of a command: the position of this copy */
+        uint64_t tag;          /* otherwise: the tag that was given to runner_query() or runner_outcome() */
+    };
+    /* The body is valid until the next call of runner_answer_next(). The errors:
+     * command  those of sessions_judge(); EFULL: too many sessions
+     * query    EINVAL: the machine has no queries, or this query failed; EUNAVAILABLE: the machine stopped or was parked
+     *          before min_index
+     * outcome  those of a query and of sessions_find(). Without an error, position 0 = the command was not applied. */
+    struct reply reply;
 };
 /* Get the next answer, in the order in which commands and queries ran. false = there is none now. */
 bool runner_answer_next(struct runner *runner, struct runner_answer *ret);

@@ -28,15 +28,8 @@ struct query_record {
     uint64_t session, seq; /* set when the record asks for the outcome of a session's command */
 };
 
-struct answer_record {
-    int32_t type, error, code;
-    uint32_t unused;
-    uint64_t tag;
-    raft_index index, first_index;
-    log_position position, first_position;
-};
-
-enum { ANSWER_BYTES_MAX = sizeof(struct answer_record) + LOCKSTEP_REPLY_BYTES_MAX };
+/* A record in the queue `answers` is a struct runner_answer, followed by the body of its reply. */
+enum { ANSWER_BYTES_MAX = sizeof(struct runner_answer) + LOCKSTEP_REPLY_BYTES_MAX };
 
 static_assert(ANSWER_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= RUNNER_REPLIES_BYTES_MIN / 2, "one always fits");
 

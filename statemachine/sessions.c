@@ -53,7 +53,7 @@ struct session {
 };
 
 /* The header of a reply. Its bytes follow, padded to a multiple of 8. */
-struct reply {
+struct kept_reply {
     uint64_t session; /* the session's id; or FILL | bytes, without the other members */
     uint64_t seq;
     raft_index index;
@@ -62,7 +62,7 @@ struct reply {
     uint32_t bytes;
     int32_t code;
 };
-static_assert(sizeof(struct reply) == 48, "no padding is written");
+static_assert(sizeof(struct kept_reply) == 48, "no padding is written");
 
 /* An array as it was when the state was frozen. Items are copied before their first change. */
 struct before {
@@ -439,7 +439,7 @@ static uint8_t *at(const struct sessions *s, uint64_t offset)
 
 static uint64_t reply_room(uint64_t bytes)
 {
-    return sizeof(struct reply) + ((bytes + 7) & ~UINT64_C(7));
+    return sizeof(struct kept_reply) + ((bytes + 7) & ~UINT64_C(7));
 }
 
 static bool is_kept(const struct sessions *s, uint64_t bytes)
@@ -455,7 +455,7 @@ static void advance(struct sessions *s, uint64_t end)
     if (s->frozen != NULL && end > s->limits.replies_bytes) frozen_replies(s, s->frozen, end - s->limits.replies_bytes);
     s->end = end;
     while (end - s->first > s->limits.replies_bytes) {
-        struct reply reply;
+        struct kept_reply reply;
         memcpy(&reply.session, at(s, s->first), sizeof reply.session);
         if ((reply.session & FILL) != 0) {
             s->first += reply.session & ~FILL;
@@ -489,7 +489,7 @@ static uint64_t reply_place_of(const struct sessions *s, uint64_t bytes)
 }
 
 /* Store a reply. This function sets header->older. */
-static void reply_put(struct sessions *s, struct reply *header, const uint8_t *bytes)
+static void reply_put(struct sessions *s, struct kept_reply *header, const uint8_t *bytes)
 {
     uint64_t offset = reply_place_of(s, header->bytes);
     uint64_t *bucket = reply_bucket_of(s, header->session, header->seq);
@@ -502,19 +502,19 @@ static void reply_put(struct sessions *s, struct reply *header, const uint8_t *b
 }
 
 /* Find a reply. false = it was overwritten. */
-static bool reply_find(const struct sessions *s, uint64_t session, uint64_t seq, struct session_answer *ret)
+static bool reply_find(const struct sessions *s, uint64_t session, uint64_t seq, struct reply *ret)
 {
     uint64_t offset = *reply_bucket_of(s, session, seq);
-    struct reply reply;
+    struct kept_reply reply;
     for (; offset >= s->first; offset = reply.older) {
         memcpy(&reply, at(s, offset), sizeof reply);
         if (reply.session != session || reply.seq != seq) continue;
-        *ret = (struct session_answer){
+        *ret = (struct reply){
             .code = reply.code,
             .index = reply.index,
             .position = reply.position,
-            .reply = at(s, offset) + sizeof reply,
-            .reply_bytes = reply.bytes,
+            .body = at(s, offset) + sizeof reply,
+            .body_bytes = reply.bytes,
         };
         return true;
     }
@@ -524,9 +524,9 @@ static bool reply_find(const struct sessions *s, uint64_t session, uint64_t seq,
 /* --- commands --- */
 
 /* Like sessions_find(), for a session that exists. */
-static bool find_seq(const struct sessions *s, const struct session *session, uint64_t seq, struct session_answer *ret)
+static bool find_seq(const struct sessions *s, const struct session *session, uint64_t seq, struct reply *ret)
 {
-    *ret = (struct session_answer){0};
+    *ret = (struct reply){0};
     if (seq == 0)
         ret->error = LOCKSTEP_EINVAL;
     else if (is_below_window(s, session, seq))
@@ -538,19 +538,19 @@ static bool find_seq(const struct sessions *s, const struct session *session, ui
     return true;
 }
 
-bool sessions_find(const struct sessions *sessions, uint64_t session, uint64_t seq, struct session_answer *ret)
+bool sessions_find(const struct sessions *sessions, uint64_t session, uint64_t seq, struct reply *ret)
 {
     uint32_t slot = session_slot_of(sessions, session);
     if (slot != NONE) return find_seq(sessions, &sessions->slots[slot], seq, ret);
-    *ret = (struct session_answer){.error = LOCKSTEP_ENOTFOUND};
+    *ret = (struct reply){.error = LOCKSTEP_ENOTFOUND};
     return true;
 }
 
-bool sessions_judge(struct sessions *sessions, uint64_t session, uint64_t seq, struct session_answer *ret)
+bool sessions_judge(struct sessions *sessions, uint64_t session, uint64_t seq, struct reply *ret)
 {
     uint32_t slot = session_slot_of(sessions, session);
     if (slot == NONE) {
-        *ret = (struct session_answer){.error = LOCKSTEP_ENOTFOUND};
+        *ret = (struct reply){.error = LOCKSTEP_ENOTFOUND};
         return false;
     }
     struct session *known = &sessions->slots[slot];
@@ -565,18 +565,18 @@ bool sessions_judge(struct sessions *sessions, uint64_t session, uint64_t seq, s
     return is_new;
 }
 
-void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct session_answer *answer)
+void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer)
 {
     lk_assert(answer->error == 0);
-    struct reply header = {
+    struct kept_reply header = {
         .session = session,
         .seq = seq,
         .index = answer->index,
         .position = answer->position,
-        .bytes = answer->reply_bytes,
+        .bytes = (uint32_t)answer->body_bytes,
         .code = answer->code,
     };
-    if (is_kept(sessions, header.bytes)) reply_put(sessions, &header, answer->reply);
+    if (is_kept(sessions, header.bytes)) reply_put(sessions, &header, answer->body);
 }
 
 /* --- the state as bytes: header, sessions from the oldest touch, replies from the oldest --- */
@@ -653,7 +653,7 @@ static const struct session *frozen_find(const struct sessions *s, const struct 
 static void frozen_replies(const struct sessions *s, struct frozen *frozen, uint64_t to)
 {
     while (frozen->next < to && frozen->next < frozen->end) {
-        struct reply reply;
+        struct kept_reply reply;
         uint64_t offset = frozen->next;
         memcpy(&reply.session, at(s, offset), sizeof reply.session);
         if ((reply.session & FILL) != 0) {
@@ -731,7 +731,7 @@ static int session_read(struct sessions *s, const uint8_t *from)
 /* Read a reply from a snapshot. ret  the number of bytes read; 0 = damaged */
 static uint64_t reply_read(struct sessions *s, const uint8_t *from, uint64_t bytes, uint64_t end)
 {
-    struct reply reply;
+    struct kept_reply reply;
     if (bytes < sizeof reply) return 0;
     memcpy(&reply, from, sizeof reply);
     uint64_t offset = reply.older, room = reply_room(reply.bytes);

@@ -18,6 +18,7 @@
 #include <stdint.h>
 
 #include "base/ids.h"
+#include "base/reply.h"
 #include "lockstep/machine.h"
 
 enum {
@@ -43,17 +44,11 @@ static inline struct session_limits session_limits_usual(void)
                                    .expiry_ns = UINT64_C(60000000000)};
 }
 
-/* The answer to a command. */
-struct session_answer {
-    /* 0, or ENOTFOUND: there is no such session; EWINDOW: seq is below the window (E2); EREPLIED: applied, but the
-     * reply is gone (E3); EINVAL: seq is 0 */
-    int error;
-    int32_t code;
-    raft_index index;      /* if error is 0: of the first copy of the command */
-    log_position position; /* if error is 0 */
-    const uint8_t *reply;  /* valid until the sessions change */
-    uint32_t reply_bytes;
-};
+/* The body of a reply from this file is valid until the sessions change. The reply's errors:
+ * ENOTFOUND  there is no such session
+ * EWINDOW    seq is below the window (E2)
+ * EREPLIED   the command was applied, but its reply is gone (E3)
+ * EINVAL     seq is 0 */
 
 struct sessions;
 
@@ -84,14 +79,14 @@ void sessions_end_all(struct sessions *sessions); /* for E7 */
 
 /* Decide whether to apply (session, seq) now. true = apply the command: it counts as seen, and sessions_answered() must
  * follow. false = do not apply it: *ret is the answer. Touches the session. O(1) */
-bool sessions_judge(struct sessions *sessions, uint64_t session, uint64_t seq, struct session_answer *ret);
+bool sessions_judge(struct sessions *sessions, uint64_t session, uint64_t seq, struct reply *ret);
 /* Keep the machine's answer to the command that sessions_judge() has just accepted. answer->error must be 0.
  * The reply is copied. */
-void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct session_answer *answer);
+void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer);
 
 /* Find the answer to (session, seq), without changing anything. true = the command was seen, or can no longer be
  * applied, and *ret is the answer. false = the session has not seen this command. */
-bool sessions_find(const struct sessions *sessions, uint64_t session, uint64_t seq, struct session_answer *ret);
+bool sessions_find(const struct sessions *sessions, uint64_t session, uint64_t seq, struct reply *ret);
 
 /* The log time at which the next session expires; UINT64_MAX = there is none. */
 uint64_t sessions_due_ns(const struct sessions *sessions);

@@ -488,7 +488,7 @@ static struct work *work_of(struct front *front, uint64_t tag)
     return &front->works[tag];
 }
 
-static void on_proposed(void *context, uint64_t tag, const struct node_outcome *outcome)
+static void on_proposed(void *context, uint64_t tag, const struct reply *outcome)
 {
     struct front *front = context;
     struct work *work = work_of(front, tag);
@@ -503,7 +503,7 @@ static void on_proposed(void *context, uint64_t tag, const struct node_outcome *
     work_free(front, (uint32_t)tag);
 }
 
-static void on_queried(void *context, uint64_t tag, const struct node_answer *answer)
+static void on_queried(void *context, uint64_t tag, const struct reply *answer)
 {
     struct front *front = context;
     struct work *work = work_of(front, tag);

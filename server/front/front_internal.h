@@ -240,15 +240,15 @@ uint32_t error_outcome(int error);
 uint32_t front_durability(const struct front *front);
 
 /* service_lockstep.c */
-void propose_answered(struct front *front, struct work *work, const struct node_outcome *outcome);
-void query_answered(struct front *front, struct work *work, const struct node_answer *answer);
+void propose_answered(struct front *front, struct work *work, const struct reply *outcome);
+void query_answered(struct front *front, struct work *work, const struct reply *answer);
 
 /* service_sessions.c */
-void session_answered(struct front *front, struct work *work, const struct node_outcome *outcome);
-void outcome_answered(struct front *front, struct work *work, const struct node_answer *answer);
+void session_answered(struct front *front, struct work *work, const struct reply *outcome);
+void outcome_answered(struct front *front, struct work *work, const struct reply *answer);
 
 /* service_stream.c */
-void stream_answered(struct front *front, uint32_t work, const struct node_outcome *outcome);
+void stream_answered(struct front *front, uint32_t work, const struct reply *outcome);
 void stream_propose_waiting(struct front *front);
 /* Free the batches that still wait for the node, which is closed. No call is open. */
 void stream_forget(struct front *front);

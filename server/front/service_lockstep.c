@@ -34,7 +34,7 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
     call->work = work;
 }
 
-void propose_answered(struct front *front, struct work *work, const struct node_outcome *outcome)
+void propose_answered(struct front *front, struct work *work, const struct reply *outcome)
 {
     struct call *call = work->call;
     uint8_t *to;
@@ -43,13 +43,8 @@ void propose_answered(struct front *front, struct work *work, const struct node_
         call_fail(call, outcome->error, "the command");
         return;
     }
-    struct propose_response response = {.reply = outcome->reply,
-                                        .reply_bytes = outcome->reply_bytes,
-                                        .code = outcome->code,
-                                        .index = outcome->index,
-                                        .position = outcome->position,
-                                        .durability = front_durability(front),
-                                        .cluster_id = node_cluster_id(front->node)};
+    struct propose_response response = {
+        .reply = *outcome, .durability = front_durability(front), .cluster_id = node_cluster_id(front->node)};
     if (grpc_call_claim(call->grpc, propose_response_bytes(&response), &to) != 0) {
         call_finish(call, GRPC_RESOURCE_EXHAUSTED, "applied, but too many answers wait on this connection; read them");
         return;
@@ -103,7 +98,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
     call->work = work;
 }
 
-void query_answered(struct front *front, struct work *work, const struct node_answer *answer)
+void query_answered(struct front *front, struct work *work, const struct reply *answer)
 {
     struct call *call = work->call;
     uint8_t *to;
@@ -127,11 +122,7 @@ void query_answered(struct front *front, struct work *work, const struct node_an
         call_fail(call, answer->error, "the query");
         return;
     }
-    struct query_response response = {.reply = answer->reply,
-                                      .reply_bytes = answer->reply_bytes,
-                                      .code = answer->code,
-                                      .index = answer->index,
-                                      .cluster_id = node_cluster_id(front->node)};
+    struct query_response response = {.reply = *answer, .cluster_id = node_cluster_id(front->node)};
     if (grpc_call_claim(call->grpc, query_response_bytes(&response), &to) != 0) {
         call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
         return;

@@ -52,7 +52,7 @@ static void close_session_message(struct call *call, const uint8_t *bytes, size_
     if (request_read(call, bytes, n, &request)) session_propose(call, COMMAND_SESSION_CLOSE, request.session);
 }
 
-void session_answered(struct front *front, struct work *work, const struct node_outcome *outcome)
+void session_answered(struct front *front, struct work *work, const struct reply *outcome)
 {
     struct call *call = work->call;
     call->work = WORK_NONE; /* the caller frees the work */
@@ -70,8 +70,8 @@ void session_answered(struct front *front, struct work *work, const struct node_
     struct session_response response = {.expiry_ms = limits->expiry_ns / FRONT_MS, .window = limits->window};
     if (call->session_command == COMMAND_SESSION_OPEN) {
         /* checked, because a forwarded command's answer came over the network */
-        if (outcome->reply_bytes == sizeof response.session)
-            memcpy(&response.session, outcome->reply, sizeof response.session);
+        if (outcome->body_bytes == sizeof response.session)
+            memcpy(&response.session, outcome->body, sizeof response.session);
         n = session_response_bytes(&response);
         lk_assert(n <= sizeof bytes);
         session_response_put(bytes, &response);
@@ -102,7 +102,7 @@ static void outcome_message(struct call *call, const uint8_t *bytes, size_t n)
     call->work = work;
 }
 
-void outcome_answered(struct front *front, struct work *work, const struct node_answer *answer)
+void outcome_answered(struct front *front, struct work *work, const struct reply *answer)
 {
     struct call *call = work->call;
     uint8_t *to;
@@ -115,13 +115,8 @@ void outcome_answered(struct front *front, struct work *work, const struct node_
     struct propose_result result = {.outcome = error_outcome(answer->error)};
     if (answer->error == 0 && answer->position == 0) result.outcome = PROPOSE_UNKNOWN;
     if (result.outcome == PROPOSE_APPLIED)
-        result.response = (struct propose_response){.reply = answer->reply,
-                                                    .reply_bytes = answer->reply_bytes,
-                                                    .code = answer->code,
-                                                    .index = answer->index,
-                                                    .position = answer->position,
-                                                    .durability = front_durability(front),
-                                                    .cluster_id = node_cluster_id(front->node)};
+        result.response = (struct propose_response){
+            .reply = *answer, .durability = front_durability(front), .cluster_id = node_cluster_id(front->node)};
     if (grpc_call_claim(call->grpc, propose_result_bytes(&result), &to) != 0) {
         call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
         return;

@@ -85,7 +85,7 @@ static bool result_add(struct batch *batch, const struct propose_result *result)
     lk_assert(batch->results_left > 0);
     batch->results_left--;
     if (needed + (size_t)batch->results_left * BARE_RESULT_BYTES_MAX > ANSWER_BYTES_MAX) {
-        bare.response.reply_bytes = 0;
+        bare.response.reply.body_bytes = 0;
         static_assert(sizeof left_out - 1 <= REFUSED_TEXT_BYTES, "as any other text");
         bare.error = left_out;
         bare.error_bytes = sizeof left_out - 1;
@@ -374,7 +374,7 @@ static void stream_end(struct call *call)
     call->last = NULL;
 }
 
-void stream_answered(struct front *front, uint32_t work, const struct node_outcome *outcome)
+void stream_answered(struct front *front, uint32_t work, const struct reply *outcome)
 {
     struct batch *batch = front->works[work].batch;
     struct call *call = batch->call;
@@ -391,13 +391,8 @@ void stream_answered(struct front *front, uint32_t work, const struct node_outco
     struct propose_result result = {0};
     if (outcome->error == 0) {
         result.outcome = PROPOSE_APPLIED;
-        result.response = (struct propose_response){.reply = outcome->reply,
-                                                    .reply_bytes = outcome->reply_bytes,
-                                                    .code = outcome->code,
-                                                    .index = outcome->index,
-                                                    .position = outcome->position,
-                                                    .durability = front_durability(front),
-                                                    .cluster_id = node_cluster_id(front->node)};
+        result.response = (struct propose_response){
+            .reply = *outcome, .durability = front_durability(front), .cluster_id = node_cluster_id(front->node)};
     } else {
         result.outcome = error_outcome(outcome->error);
         result.error = error_text(front, outcome->error, "the command", room);

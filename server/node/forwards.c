@@ -82,41 +82,27 @@ static struct node_forward_entry *forward_entry_take(struct node *node)
     }
 }
 
-static void forward_settle(struct node *node, struct node_forward_entry *entry, const struct forward_reply *reply,
-                           const uint8_t *bytes, uint32_t count)
+static void forward_settle(struct node *node, struct node_forward_entry *entry, const struct reply *reply)
 {
     struct node_forward_entry done = *entry;
     entry->id = 0;
     node->forwards->count--;
-    if (done.kind == FORWARD_COMMAND) {
-        struct node_outcome outcome = {.error = reply->error,
-                                       .code = reply->code,
-                                       .index = reply->index,
-                                       .position = reply->position,
-                                       .reply = bytes,
-                                       .reply_bytes = count};
-        node->owner.proposed(node->owner.context, done.tag, &outcome);
-    } else if (done.kind == FORWARD_INDEX) {
+    if (done.kind == FORWARD_COMMAND)
+        node->owner.proposed(node->owner.context, done.tag, reply);
+    else if (done.kind == FORWARD_INDEX)
         node_reads_index(node, done.tag, reply->error, reply->index, reply->position);
-    } else {
-        struct node_answer answer = {.error = reply->error,
-                                     .code = reply->code,
-                                     .index = reply->index,
-                                     .position = reply->position,
-                                     .reply = bytes,
-                                     .reply_bytes = count};
-        node->owner.queried(node->owner.context, done.tag, &answer);
-    }
+    else
+        node->owner.queried(node->owner.context, done.tag, reply);
 }
 
 /* End a forward that will get no answer. query_error: the error for a query; ECLOSED if the query itself may have
  * ended the leader. */
 static void forward_give_up(struct node *node, struct node_forward_entry *entry, int query_error)
 {
-    struct forward_reply reply = {.error = LOCKSTEP_EUNAVAILABLE};
+    struct reply reply = {.error = LOCKSTEP_EUNAVAILABLE};
     if (entry->kind == FORWARD_COMMAND) reply.error = LOCKSTEP_EUNKNOWN;
     if (entry->kind == FORWARD_QUERY) reply.error = query_error;
-    forward_settle(node, entry, &reply, NULL, 0);
+    forward_settle(node, entry, &reply);
 }
 
 static int forward_send(struct node *node, struct forward_request *request, const uint8_t *payload, uint32_t bytes,
@@ -189,37 +175,21 @@ int node_forward_index(struct node *node, uint64_t ticket)
     return forward_send(node, &request, NULL, 0, ticket);
 }
 
-static void reply_send(struct node *node, uint8_t peer, const struct forward_reply *reply, const uint8_t *bytes,
-                       uint32_t count)
+void node_forward_answer(struct node *node, uint8_t origin, uint64_t id, const struct reply *answer)
 {
+    struct forward_reply head = {
+        .id = id, .error = answer->error, .code = answer->code, .index = answer->index, .position = answer->position};
     struct transport_send send = {
-        .peer = peer,
+        .peer = origin,
         .type = MESSAGE_FORWARD_REPLY,
-        .body = reply,
-        .body_bytes = sizeof *reply,
-        .more = bytes,
-        .more_bytes = count,
+        .body = &head,
+        .body_bytes = sizeof head,
+        .more = answer->body,
+        .more_bytes = answer->body_bytes,
     };
     /* If the transport has no room, the answer is lost. The asking node then gives up after its own timeout, and a
      * command's outcome is unknown there. */
     (void)node->transport->ops->send(node->transport, &send);
-}
-
-void node_forward_outcome(struct node *node, uint8_t origin, uint64_t id, const struct node_outcome *outcome)
-{
-    struct forward_reply reply = {.id = id,
-                                  .error = outcome->error,
-                                  .code = outcome->code,
-                                  .index = outcome->index,
-                                  .position = outcome->position};
-    reply_send(node, origin, &reply, outcome->reply, outcome->reply_bytes);
-}
-
-void node_forward_answer(struct node *node, uint8_t origin, uint64_t id, const struct node_answer *answer)
-{
-    struct forward_reply reply = {
-        .id = id, .error = answer->error, .code = answer->code, .index = answer->index, .position = answer->position};
-    reply_send(node, origin, &reply, answer->reply, answer->reply_bytes);
 }
 
 void node_forward_request_message(struct node *node, const struct transport_message *message)
@@ -273,23 +243,28 @@ void node_forward_request_message(struct node *node, const struct transport_mess
         node->counters.frames_refused++;
         return;
     }
-    if (rc != 0)
-        reply_send(node, (uint8_t)message->peer, &(struct forward_reply){.id = request.id, .error = rc}, NULL, 0);
+    if (rc != 0) node_forward_answer(node, (uint8_t)message->peer, request.id, &(struct reply){.error = rc});
 }
 
 void node_forward_reply_message(struct node *node, const struct transport_message *message)
 {
-    struct forward_reply reply;
+    struct forward_reply head;
     if (message->partial) return;
-    if (message->body_bytes < sizeof reply) {
+    if (message->body_bytes < sizeof head) {
         node->counters.frames_refused++;
         return;
     }
-    memcpy(&reply, message->body, sizeof reply);
-    struct node_forward_entry *entry = &node->forwards->table[reply.id % NODE_FORWARDS_MAX];
+    memcpy(&head, message->body, sizeof head);
+    struct node_forward_entry *entry = &node->forwards->table[head.id % NODE_FORWARDS_MAX];
     /* this forward has ended already */
-    if (reply.id == 0 || entry->id != reply.id || entry->peer != message->peer) return;
-    forward_settle(node, entry, &reply, message->body + sizeof reply, (uint32_t)(message->body_bytes - sizeof reply));
+    if (head.id == 0 || entry->id != head.id || entry->peer != message->peer) return;
+    const struct reply reply = {.error = head.error,
+                                .code = head.code,
+                                .index = head.index,
+                                .position = head.position,
+                                .body = message->body + sizeof head,
+                                .body_bytes = message->body_bytes - sizeof head};
+    forward_settle(node, entry, &reply);
 }
 
 void node_forwards_leader_changed(struct node *node)

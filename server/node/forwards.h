@@ -23,7 +23,6 @@ void node_forwards_hangup(struct node *node, unsigned number);
 void node_forward_request_message(struct node *node, const struct transport_message *message);
 void node_forward_reply_message(struct node *node, const struct transport_message *message);
 /* At the leader: answer the request `id` of the peer `origin`. */
-void node_forward_outcome(struct node *node, uint8_t origin, uint64_t id, const struct node_outcome *outcome);
-void node_forward_answer(struct node *node, uint8_t origin, uint64_t id, const struct node_answer *answer);
+void node_forward_answer(struct node *node, uint8_t origin, uint64_t id, const struct reply *answer);
 
 #endif

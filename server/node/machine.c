@@ -95,7 +95,7 @@ static void answers_turn(struct node *node)
     struct runner_answer answer;
     size_t bytes = 0;
     while (bytes < NODE_ANSWERS_BYTES_MAX && runner_answer_next(node->runner, &answer)) {
-        bytes += NODE_ANSWER_BYTES_MIN + answer.reply_bytes;
+        bytes += NODE_ANSWER_BYTES_MIN + answer.reply.body_bytes;
         if (answer.type == RUNNER_ANSWER_APPLIED)
             node_proposals_answer(node, &answer);
         else

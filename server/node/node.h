@@ -17,11 +17,12 @@
 #include <stdint.h>
 
 #include "base/ids.h"
+#include "base/reply.h"
 #include "lockstep/errors.h"
 #include "raft/raft.h"
 #include "server/node/node_env.h"
-#include "statemachine/runner.h"
 #include "statemachine/plugin.h"
+#include "statemachine/runner.h"
 #include "storage/identity.h"
 #include "storage/storage.h"
 #include "transport/transport.h"
@@ -73,36 +74,6 @@ struct node_options {
     const struct kv *kv;
 };
 
-/* The outcome of a proposal. */
-struct node_outcome {
-    /* 0                        applied
-     * EUNKNOWN                 appended, but whether it is committed is not known
-     * ENOTLEADER, EFULL, EUNAVAILABLE, ETOOBIG, EINVAL
-     *                          surely not applied
-     * ENOTFOUND, EWINDOW, EREPLIED
-     *                          the session refused this copy of the command (sessions_judge()). An earlier copy may
-     *                          have been applied; with EREPLIED one surely was. */
-    int error;
-    int32_t code;
-    raft_index index; /* block of the copy that was applied, even if that was an earlier copy */
-    log_position position;
-    const uint8_t *reply; /* valid only during the callback */
-    uint32_t reply_bytes;
-};
-
-struct node_answer {
-    /* 0, or ENOTLEADER, EUNAVAILABLE, EFULL, ETOOBIG, EINVAL (the machine answers no queries). A question about a
-     * session's command may also return the errors of sessions_find(). */
-    int error;
-    int32_t code;
-    /* Index of the state that answered. For a question about a session's command, index and position are those of the
-     * command. */
-    raft_index index;
-    log_position position; /* 0 = the session does not know the command */
-    const uint8_t *reply;  /* valid only during the callback */
-    uint32_t reply_bytes;
-};
-
 enum node_change_kind {
     NODE_CHANGE_ADD = 1,
     NODE_CHANGE_PROMOTE,
@@ -140,8 +111,19 @@ struct node_change_result {
  * the turn has ended. */
 struct node_owner {
     void *context;
-    void (*proposed)(void *context, uint64_t tag, const struct node_outcome *outcome);
-    void (*queried)(void *context, uint64_t tag, const struct node_answer *answer);
+    /* The outcome of a proposal. As in `queried`, the body is valid only during the call. The errors:
+     * 0                        applied
+     * EUNKNOWN                 appended, but whether it is committed is not known
+     * ENOTLEADER, EFULL, EUNAVAILABLE, ETOOBIG, EINVAL
+     *                          surely not applied
+     * ENOTFOUND, EWINDOW, EREPLIED
+     *                          the session refused this copy of the command (sessions_judge()). An earlier copy may
+     *                          have been applied; with EREPLIED one surely was. */
+    void (*proposed)(void *context, uint64_t tag, const struct reply *outcome);
+    /* The errors: ENOTLEADER, EUNAVAILABLE, EFULL, ETOOBIG, EINVAL (the machine answers no queries). A question about a
+     * session's command gets that command's reply, or an error of sessions_find(); position 0 = the session does not
+     * know the command. */
+    void (*queried)(void *context, uint64_t tag, const struct reply *answer);
     /* Error 0: the target leads now. If no target was named, some other member does, see node_leader().
      * ETIMEDOUT: the transfer failed. */
     void (*transferred)(void *context, uint64_t tag, int error);

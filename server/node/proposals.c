@@ -76,12 +76,12 @@ static void log_time_leap(struct node *node)
     p->log_is_late = false;
 }
 
-static void proposal_settle(struct node *node, const struct node_pending *pending, const struct node_outcome *outcome)
+static void proposal_settle(struct node *node, const struct node_pending *pending, const struct reply *outcome)
 {
     if (pending->origin == NODE_ORIGIN_HERE)
         node->owner.proposed(node->owner.context, pending->tag, outcome);
     else
-        node_forward_outcome(node, pending->origin, pending->tag, outcome);
+        node_forward_answer(node, pending->origin, pending->tag, outcome);
 }
 
 static struct node_pending *pending_at(struct node *node, log_position position)
@@ -295,7 +295,7 @@ void node_proposals_lose(struct node *node)
     }
     runner_answer_from(node->runner, UINT64_MAX);
     while (p->answered != p->next) {
-        struct node_outcome outcome = {.error = p->answered < sealed_end ? LOCKSTEP_EUNKNOWN : LOCKSTEP_ENOTLEADER};
+        struct reply outcome = {.error = p->answered < sealed_end ? LOCKSTEP_EUNKNOWN : LOCKSTEP_ENOTLEADER};
         struct node_pending pending = *pending_at(node, p->answered++);
         proposal_settle(node, &pending, &outcome);
     }
@@ -309,15 +309,7 @@ void node_proposals_answer(struct node *node, const struct runner_answer *answer
     if (answer->position < p->answered || answer->position >= p->next) return;
     lk_assert(answer->position == p->answered);
     struct node_pending pending = *pending_at(node, p->answered++);
-    struct node_outcome outcome = {
-        .error = answer->error,
-        .code = answer->code,
-        .index = answer->first_index,
-        .position = answer->first_position,
-        .reply = answer->reply,
-        .reply_bytes = answer->reply_bytes,
-    };
-    proposal_settle(node, &pending, &outcome);
+    proposal_settle(node, &pending, &answer->reply);
 }
 
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)

@@ -94,7 +94,7 @@ static void read_entry_free(struct node *node, uint32_t query)
     node->reads->free = query;
 }
 
-static void read_settle(struct node *node, uint32_t query, const struct node_answer *answer)
+static void read_settle(struct node *node, uint32_t query, const struct reply *answer)
 {
     struct node_query_entry entry = node->reads->table[query];
     read_entry_free(node, query);
@@ -187,14 +187,13 @@ static void read_release(struct node *node, struct node_read *read, int error, r
         return;
     }
     if (error == 0 && read->index_only) {
-        read_settle(node, read->query,
-                    &(struct node_answer){.index = index, .position = raft_current_term(node->raft)});
+        read_settle(node, read->query, &(struct reply){.index = index, .position = raft_current_term(node->raft)});
         return;
     }
     if (read->min_index < index) read->min_index = index;
     if (error == 0) error = read_run(node, read, (const uint8_t *)(read + 1));
     if (error == LOCKSTEP_EFULL) node->counters.rejected_full++;
-    if (error != 0) read_settle(node, read->query, &(struct node_answer){.error = error});
+    if (error != 0) read_settle(node, read->query, &(struct reply){.error = error});
 }
 
 static void queue_release(struct node *node, struct node_read_queue *q, uint64_t ready_ticket, uint64_t failed_ticket,
@@ -394,7 +393,7 @@ static void reads_unpark(struct node *node)
         if (cancelled)
             read_entry_free(node, read->query);
         else if (error != 0)
-            read_settle(node, read->query, &(struct node_answer){.error = error});
+            read_settle(node, read->query, &(struct reply){.error = error});
         read->query = UINT32_MAX; /* read_queue_at() skips the record from now on */
         r->parked_bytes -= read_room(read->bytes);
     }
@@ -418,15 +417,7 @@ void node_reads_answer(struct node *node, const struct runner_answer *answer)
 {
     lk_assert(answer->tag < node->options.queries_max);
     lk_assert(node->reads->table[answer->tag].state == NODE_QUERY_RUNNING);
-    struct node_answer out = {
-        .error = answer->error,
-        .code = answer->code,
-        .index = answer->type == RUNNER_ANSWER_OUTCOME ? answer->first_index : answer->index,
-        .position = answer->first_position,
-        .reply = answer->reply,
-        .reply_bytes = answer->reply_bytes,
-    };
-    read_settle(node, (uint32_t)answer->tag, &out);
+    read_settle(node, (uint32_t)answer->tag, &answer->reply);
 }
 
 int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag)

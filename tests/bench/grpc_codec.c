@@ -41,10 +41,10 @@ static void unary_message(struct grpc_call *call, const uint8_t *bytes, size_t n
     lk_assert(propose_request_read(bytes, n, &request) == 0);
     bench.commands++;
     grpc_call_consumed(call, n);
-    struct propose_response response = {.reply = request.command,
-                                        .reply_bytes = 4,
-                                        .index = bench.commands,
-                                        .position = bench.commands,
+    struct propose_response response = {.reply.body = request.command,
+                                        .reply.body_bytes = 4,
+                                        .reply.index = bench.commands,
+                                        .reply.position = bench.commands,
                                         .durability = 1};
     uint8_t *to;
     lk_assert(grpc_call_claim(call, propose_response_bytes(&response), &to) == 0);
@@ -62,10 +62,10 @@ static void stream_message(struct grpc_call *call, const uint8_t *bytes, size_t 
     while (propose_stream_request_next(&wire, &request) == 1) {
         bench.commands++;
         struct propose_result result = {.outcome = PROPOSE_APPLIED,
-                                        .response = {.reply = request.command,
-                                                     .reply_bytes = 4,
-                                                     .index = bench.commands,
-                                                     .position = bench.commands,
+                                        .response = {.reply.body = request.command,
+                                                     .reply.body_bytes = 4,
+                                                     .reply.index = bench.commands,
+                                                     .reply.position = bench.commands,
                                                      .durability = 1}};
         to = propose_stream_response_item_put(to, &result);
     }

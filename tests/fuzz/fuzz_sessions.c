@@ -18,7 +18,7 @@ static void happen(struct sessions *sessions, const uint8_t *bytes, size_t count
     uint64_t now_ns = 1, position = 1;
     for (size_t i = 0; i + 2 < count; i += 3, position++) {
         uint64_t session = bytes[i + 1] % (position + 1), seq = bytes[i + 2];
-        struct session_answer answer = {0};
+        struct reply answer = {0};
         switch (bytes[i] % 8) {
         case 0: (void)sessions_begin(sessions, position); break;
         case 1: (void)sessions_keep(sessions, session); break;
@@ -31,10 +31,8 @@ static void happen(struct sessions *sessions, const uint8_t *bytes, size_t count
         case 3: sessions_block(sessions, (seq & 1) != 0, now_ns += bytes[i + 1]); break;
         default:
             if (!sessions_judge(sessions, session, seq, &answer)) break;
-            answer = (struct session_answer){.code = bytes[i],
-                                             .position = position,
-                                             .reply = bytes,
-                                             .reply_bytes = (uint32_t)(seq < count ? seq : 0)};
+            answer = (struct reply){
+                .code = bytes[i], .position = position, .body = bytes, .body_bytes = (uint32_t)(seq < count ? seq : 0)};
             sessions_answered(sessions, session, seq, &answer);
         }
     }
@@ -72,9 +70,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         state[((uint64_t)bytes[i] << 8 | bytes[i + 1]) % state_bytes] ^= bytes[i + 2];
     if (sessions_read(damaged, state, state_bytes) == 0) {
         for (uint64_t seq = 1; seq < 40; seq++) {
-            struct session_answer answer = {0};
+            struct reply answer = {0};
             if (sessions_judge(damaged, seq % 9, seq, &answer))
-                sessions_answered(damaged, seq % 9, seq, &(struct session_answer){.position = seq});
+                sessions_answered(damaged, seq % 9, seq, &(struct reply){.position = seq});
         }
         free(written(damaged, &again_bytes));
     } else {

@@ -40,7 +40,7 @@ static void result(const struct propose_result *result)
     lk_assert(propose_stream_response_next(&wire, &again) == 1);
     lk_assert(again.outcome == result->outcome);
     lk_assert(again.error_bytes == result->error_bytes);
-    if (result->outcome == PROPOSE_APPLIED) lk_assert(again.response.index == result->response.index);
+    if (result->outcome == PROPOSE_APPLIED) lk_assert(again.response.reply.index == result->response.reply.index);
     free(to);
 }
 

@@ -396,7 +396,7 @@ static void check_life(struct world *world, const struct call *c, uint64_t call,
                        error == 0 ? "answered" : "refused");
 }
 
-static void owner_proposed(void *context, uint64_t tag, const struct node_outcome *outcome)
+static void owner_proposed(void *context, uint64_t tag, const struct reply *outcome)
 {
     struct member *m = context;
     struct world *world = m->world;
@@ -410,8 +410,8 @@ static void owner_proposed(void *context, uint64_t tag, const struct node_outcom
     struct operation *operation = &world->operations[world->calls[tag].operation];
     if (outcome->error == 0) {
         if (operation->kind == COMMAND_MACHINE)
-            checks_told(world, outcome->position, outcome->index, operation->command_hash, outcome->code,
-                        outcome->reply, outcome->reply_bytes);
+            checks_told(world, outcome->position, outcome->index, operation->command_hash, outcome->code, outcome->body,
+                        outcome->body_bytes);
         if (outcome->position <= operation->floor_position || outcome->index <= operation->floor_index)
             world_violated(world,
                            "L3: call %llu began when position %llu (block %llu) was known, and stands at position %llu "
@@ -423,11 +423,11 @@ static void owner_proposed(void *context, uint64_t tag, const struct node_outcom
     } else if (outcome->error != LOCKSTEP_EUNKNOWN) {
         surely_not(world, operation);
     }
-    answered(world, (uint32_t)tag, outcome->error, outcome->code, outcome->index, outcome->position, outcome->reply,
-             outcome->reply_bytes);
+    answered(world, (uint32_t)tag, outcome->error, outcome->code, outcome->index, outcome->position, outcome->body,
+             (uint32_t)outcome->body_bytes);
 }
 
-static void owner_queried(void *context, uint64_t tag, const struct node_answer *answer)
+static void owner_queried(void *context, uint64_t tag, const struct reply *answer)
 {
     struct member *m = context;
     struct world *world = m->world;
@@ -437,12 +437,12 @@ static void owner_queried(void *context, uint64_t tag, const struct node_answer 
     if (c->outcome) {
         bool known = answer->error == 0 && answer->position != 0;
         if (known)
-            checks_told(world, answer->position, answer->index, operation->command_hash, answer->code, answer->reply,
-                        answer->reply_bytes);
+            checks_told(world, answer->position, answer->index, operation->command_hash, answer->code, answer->body,
+                        answer->body_bytes);
         if (known) check_session(world, operation, tag);
         /* Not known to the session yet: a try may still be on its way. */
         answered(world, (uint32_t)tag, answer->error == 0 && !known ? LOCKSTEP_EUNAVAILABLE : answer->error,
-                 answer->code, answer->index, answer->position, answer->reply, answer->reply_bytes);
+                 answer->code, answer->index, answer->position, answer->body, (uint32_t)answer->body_bytes);
         return;
     }
     static const char *const levels[] = {"linearizable", "local", "follower's", "bounded-stale"};
@@ -456,7 +456,8 @@ static void owner_queried(void *context, uint64_t tag, const struct node_answer 
                        (unsigned long long)tag, level, (unsigned long long)c->min_index,
                        (unsigned long long)answer->index);
     check_life(world, c, tag, answer->error);
-    answered(world, (uint32_t)tag, answer->error, answer->code, answer->index, 0, answer->reply, answer->reply_bytes);
+    answered(world, (uint32_t)tag, answer->error, answer->code, answer->index, 0, answer->body,
+             (uint32_t)answer->body_bytes);
 }
 
 static void owner_transferred(void *context, uint64_t tag, int error)

@@ -47,12 +47,12 @@ void keeper_work(struct world *world)
     }
 }
 
-void keeper_answered(struct world *world, uint64_t tag, const struct node_outcome *outcome)
+void keeper_answered(struct world *world, uint64_t tag, const struct reply *outcome)
 {
     struct keeper *keeper = &world->keeper;
     if ((tag & ~SIM_KEEPER) != keeper->number) return;
     if (keeper->session == 0 && outcome->error == 0) {
-        memcpy(&keeper->session, outcome->reply, sizeof keeper->session);
+        memcpy(&keeper->session, outcome->body, sizeof keeper->session);
         keeper->number++;
     } else if (keeper->session != 0 && outcome->error == LOCKSTEP_ENOTFOUND) {
         world_violated(world, "L5: a session has ended though its client asked for it every %llu ms",

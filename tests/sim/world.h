@@ -343,7 +343,7 @@ void keeper_open(struct world *world);
 uint64_t keeper_next_ns(const struct world *world);
 void keeper_work(struct world *world);
 void keeper_forget(struct world *world); /* it gives its session up, and opens another one */
-void keeper_answered(struct world *world, uint64_t tag, const struct node_outcome *outcome);
+void keeper_answered(struct world *world, uint64_t tag, const struct reply *outcome);
 
 /* witness.c */
 void witness_open(struct member *m, const struct plugin *inner);

@@ -362,7 +362,7 @@ static void env_log(void *context, enum node_log_level level, const char *part, 
         fprintf(stderr, "%8" PRIu64 " us n%u %s: %s\n", m->cluster->now_ns / 1000, m->i + 1, part, text);
 }
 
-static void owner_proposed(void *context, uint64_t tag, const struct node_outcome *outcome)
+static void owner_proposed(void *context, uint64_t tag, const struct reply *outcome)
 {
     struct member *m = context;
     struct cluster_proposal *p = &m->cluster->proposals[tag];
@@ -371,13 +371,13 @@ static void owner_proposed(void *context, uint64_t tag, const struct node_outcom
     p->position = outcome->position;
     if (outcome->error == 0 && p->command.kind == COMMAND_MACHINE) {
         uint64_t number;
-        if (outcome->reply_bytes != sizeof number) violated(m->cluster, "a reply is not the machine's");
-        memcpy(&number, outcome->reply, sizeof number);
+        if (outcome->body_bytes != sizeof number) violated(m->cluster, "a reply is not the machine's");
+        memcpy(&number, outcome->body, sizeof number);
         if (number != p->number) violated(m->cluster, "a reply belongs to another proposal");
     }
     if (outcome->error == 0 && p->command.kind == COMMAND_SESSION_OPEN) {
-        if (outcome->reply_bytes != sizeof p->command.session) violated(m->cluster, "no session's id was answered");
-        memcpy(&p->command.session, outcome->reply, sizeof p->command.session);
+        if (outcome->body_bytes != sizeof p->command.session) violated(m->cluster, "no session's id was answered");
+        memcpy(&p->command.session, outcome->body, sizeof p->command.session);
     }
     switch (outcome->error) {
     case 0: p->state = PROPOSAL_APPLIED; break;
@@ -389,7 +389,7 @@ static void owner_proposed(void *context, uint64_t tag, const struct node_outcom
     }
 }
 
-static void owner_queried(void *context, uint64_t tag, const struct node_answer *answer)
+static void owner_queried(void *context, uint64_t tag, const struct reply *answer)
 {
     struct member *m = context;
     struct cluster_query *q = &m->cluster->queries[tag];
@@ -401,7 +401,7 @@ static void owner_queried(void *context, uint64_t tag, const struct node_answer 
     if (answer->error == 0 && q->of_command)
         q->applied_count = answer->position;
     else if (answer->error == 0)
-        memcpy(&q->applied_count, answer->reply, sizeof q->applied_count);
+        memcpy(&q->applied_count, answer->body, sizeof q->applied_count);
 }
 
 static void owner_transferred(void *context, uint64_t tag, int error)

@@ -153,11 +153,11 @@ START_TEST(a_stream_response_carries_outcomes_in_order)
     ck_assert(arena_open(&arena, 1 << 16));
     const struct propose_result sent[] = {
         {.outcome = PROPOSE_APPLIED,
-         .response = {.reply = (const uint8_t *)"ok",
-                      .reply_bytes = 2,
-                      .code = -5,
-                      .index = 7,
-                      .position = 8,
+         .response = {.reply.body = (const uint8_t *)"ok",
+                      .reply.body_bytes = 2,
+                      .reply.code = -5,
+                      .reply.index = 7,
+                      .reply.position = 8,
                       .durability = 1,
                       .cluster_id = 9}},
         {.outcome = PROPOSE_NOT_APPENDED, .error = "full", .error_bytes = 4, .status = 8},
@@ -179,10 +179,10 @@ START_TEST(a_stream_response_carries_outcomes_in_order)
     struct wire wire = wire_of(bytes, n);
     struct propose_result read;
     ck_assert_int_eq(propose_stream_response_next(&wire, &read), 1);
-    ck_assert_int_eq(read.response.code, -5);
-    ck_assert_uint_eq(read.response.position, 8);
+    ck_assert_int_eq(read.response.reply.code, -5);
+    ck_assert_uint_eq(read.response.reply.position, 8);
     ck_assert_uint_eq(read.response.cluster_id, 9);
-    ck_assert_mem_eq(read.response.reply, "ok", 2);
+    ck_assert_mem_eq(read.response.reply.body, "ok", 2);
     ck_assert_int_eq(propose_stream_response_next(&wire, &read), 1);
     ck_assert_uint_eq(read.outcome, PROPOSE_NOT_APPENDED);
     ck_assert_uint_eq(read.status, 8);
@@ -216,17 +216,17 @@ START_TEST(queries_are_what_protobuf_says)
     ck_assert_uint_eq(read.max_staleness_ms, 7);
     ck_assert_uint_eq(read.cluster_id, 11);
     ck_assert_mem_eq(read.query, "get k", 5);
-    struct query_response answer = {.reply = (const uint8_t *)"v",
-                                    .reply_bytes = 1,
-                                    .code = 3,
-                                    .index = 4,
+    struct query_response answer = {.reply.body = (const uint8_t *)"v",
+                                    .reply.body_bytes = 1,
+                                    .reply.code = 3,
+                                    .reply.index = 4,
                                     .cluster_id = 5},
                           got;
     n = (size_t)(query_response_put(bytes, &answer) - bytes);
     ck_assert_uint_eq(n, query_response_bytes(&answer));
     ck_assert_int_eq(query_response_read(bytes, n, &got), 0);
-    ck_assert_int_eq(got.code, 3);
-    ck_assert_uint_eq(got.index, 4);
+    ck_assert_int_eq(got.reply.code, 3);
+    ck_assert_uint_eq(got.reply.index, 4);
     ck_assert_uint_eq(got.cluster_id, 5);
     Lockstep__V1__QueryResponse *answered = decode(&lockstep__v1__query_response__descriptor, bytes, n);
     ck_assert_uint_eq(answered->cluster_id, 5);

@@ -175,16 +175,16 @@ static void answer_one(struct node *node, int error)
         node->owner.transferred(node->owner.context, asked->tag, error);
     } else if (asked->is_query) {
         uint32_t n = asked->query.query_bytes;
-        struct node_answer answer = {.error = error, .index = 5};
-        if (error == 0) answer.reply = asked->bytes, answer.reply_bytes = n < 64 ? n : 64;
+        struct reply answer = {.error = error, .index = 5};
+        if (error == 0) answer.body = asked->bytes, answer.body_bytes = n < 64 ? n : 64;
         node->owner.queried(node->owner.context, asked->tag, &answer);
     } else {
         uint32_t n = asked->command.payload_bytes;
-        struct node_outcome outcome = {.error = error};
+        struct reply outcome = {.error = error};
         if (error == 0) {
-            outcome.reply = asked->bytes;
-            outcome.reply_bytes = n < 64 ? n : 64;
-            if (node->reply != NULL) outcome.reply = node->reply, outcome.reply_bytes = node->reply_bytes;
+            outcome.body = asked->bytes;
+            outcome.body_bytes = n < 64 ? n : 64;
+            if (node->reply != NULL) outcome.body = node->reply, outcome.body_bytes = node->reply_bytes;
             outcome.position = ++node->position;
             outcome.index = 100 + node->position;
         }

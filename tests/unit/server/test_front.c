@@ -63,10 +63,10 @@ START_TEST(a_command_is_proposed_and_its_outcome_answered)
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
     struct propose_response response;
     ck_assert_int_eq(propose_response_read(seen(0)->last, seen(0)->last_bytes, &response), 0);
-    ck_assert_uint_eq(response.position, 1);
-    ck_assert_uint_eq(response.index, 101);
+    ck_assert_uint_eq(response.reply.position, 1);
+    ck_assert_uint_eq(response.reply.index, 101);
     ck_assert_uint_eq(response.durability, 1);
-    ck_assert_mem_eq(response.reply, "put k v", 7);
+    ck_assert_mem_eq(response.reply.body, "put k v", 7);
     ck_assert(front_drained(rig.front));
     rig_close(&rig);
 }
@@ -133,14 +133,14 @@ START_TEST(a_machines_refusal_is_an_answer)
     set_up();
     propose(0, "x");
     rig_settle(&rig);
-    struct node_outcome outcome = {.code = -3, .index = 9, .position = 8};
+    struct reply outcome = {.code = -3, .index = 9, .position = 8};
     rig.node.answered_count = 1;
     rig.node.owner.proposed(rig.node.owner.context, rig.node.asked[0].tag, &outcome);
     rig_settle(&rig);
     struct propose_response response;
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
     ck_assert_int_eq(propose_response_read(seen(0)->last, seen(0)->last_bytes, &response), 0);
-    ck_assert_int_eq(response.code, -3);
+    ck_assert_int_eq(response.reply.code, -3);
     rig_close(&rig);
 }
 END_TEST
@@ -155,7 +155,7 @@ static void ask_about(const char *method, uint64_t session, uint64_t seq)
     rig_settle(&rig);
 }
 
-static void propose_ends(struct node_outcome outcome)
+static void propose_ends(struct reply outcome)
 {
     const struct fake_asked *asked = &rig.node.asked[rig.node.answered_count++];
     rig.node.owner.proposed(rig.node.owner.context, asked->tag, &outcome);
@@ -170,8 +170,7 @@ START_TEST(sessions_are_commands_of_their_own_kind) /* M1 */
     ck_assert_uint_eq(rig.node.asked[0].command.kind, COMMAND_SESSION_OPEN);
     ck_assert(rig.node.asked[0].may_forward);
     const uint64_t id = 0x4000000000000017;
-    propose_ends(
-        (struct node_outcome){.index = 3, .position = 17, .reply = (const uint8_t *)&id, .reply_bytes = sizeof id});
+    propose_ends((struct reply){.index = 3, .position = 17, .body = (const uint8_t *)&id, .body_bytes = sizeof id});
     struct session_response response;
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
     ck_assert_int_eq(session_response_read(seen(0)->last, seen(0)->last_bytes, &response), 0);
@@ -188,19 +187,19 @@ START_TEST(sessions_are_commands_of_their_own_kind) /* M1 */
         ck_assert_uint_eq(rig.node.asked[at].command.kind, others[i].kind);
         ck_assert_uint_eq(rig.node.asked[at].command.session, 17);
         ck_assert_uint_eq(rig.node.asked[at].command.payload_bytes, 0);
-        propose_ends((struct node_outcome){.position = 18});
+        propose_ends((struct reply){.position = 18});
         ck_assert_int_eq(seen(0)->status, GRPC_OK);
         ck_assert_uint_eq(seen(0)->messages, 1);
         ck_assert_uint_eq(seen(0)->last_bytes, 0);
         ask_about(others[i].method, 17, 0);
-        propose_ends((struct node_outcome){.error = LOCKSTEP_ENOTFOUND});
+        propose_ends((struct reply){.error = LOCKSTEP_ENOTFOUND});
         ck_assert_int_eq(seen(0)->status, GRPC_NOT_FOUND);
         ask_about(others[i].method, 0, 0);
         ck_assert_int_eq(seen(0)->status, GRPC_INVALID_ARGUMENT);
     }
     client_call(client, 0, LOCKSTEP "OpenSession", "", 0, false);
     rig_settle(&rig);
-    propose_ends((struct node_outcome){.error = LOCKSTEP_EFULL});
+    propose_ends((struct reply){.error = LOCKSTEP_EFULL});
     ck_assert_int_eq(seen(0)->status, GRPC_RESOURCE_EXHAUSTED);
     ck_assert_str_eq(seen(0)->outcome, "not-appended");
     ck_assert_str_eq(seen(0)->retry_after, "1000");
@@ -208,7 +207,7 @@ START_TEST(sessions_are_commands_of_their_own_kind) /* M1 */
 }
 END_TEST
 
-static struct propose_result outcome_of(struct node_answer answer)
+static struct propose_result outcome_of(struct reply answer)
 {
     uint32_t at = rig.node.answered_count++;
     ask_about("Outcome", 17, 4);
@@ -227,19 +226,19 @@ static struct propose_result outcome_of(struct node_answer answer)
 START_TEST(what_became_of_a_command_is_told)
 {
     set_up();
-    struct propose_result result = outcome_of(
-        (struct node_answer){.code = 6, .index = 5, .position = 9, .reply = (uint8_t *)"abc", .reply_bytes = 3});
+    struct propose_result result =
+        outcome_of((struct reply){.code = 6, .index = 5, .position = 9, .body = (uint8_t *)"abc", .body_bytes = 3});
     ck_assert_uint_eq(result.outcome, PROPOSE_APPLIED);
-    ck_assert_int_eq(result.response.code, 6);
-    ck_assert_uint_eq(result.response.index, 5);
-    ck_assert_uint_eq(result.response.position, 9);
+    ck_assert_int_eq(result.response.reply.code, 6);
+    ck_assert_uint_eq(result.response.reply.index, 5);
+    ck_assert_uint_eq(result.response.reply.position, 9);
     ck_assert_uint_eq(result.response.durability, 1);
-    ck_assert_mem_eq(result.response.reply, "abc", 3);
-    ck_assert_uint_eq(outcome_of((struct node_answer){0}).outcome, PROPOSE_UNKNOWN);
-    ck_assert_uint_eq(outcome_of((struct node_answer){.error = LOCKSTEP_EREPLIED}).outcome, PROPOSE_REPLY_DROPPED);
-    outcome_of((struct node_answer){.error = LOCKSTEP_ENOTFOUND});
+    ck_assert_mem_eq(result.response.reply.body, "abc", 3);
+    ck_assert_uint_eq(outcome_of((struct reply){0}).outcome, PROPOSE_UNKNOWN);
+    ck_assert_uint_eq(outcome_of((struct reply){.error = LOCKSTEP_EREPLIED}).outcome, PROPOSE_REPLY_DROPPED);
+    outcome_of((struct reply){.error = LOCKSTEP_ENOTFOUND});
     ck_assert_int_eq(seen(0)->status, GRPC_NOT_FOUND);
-    outcome_of((struct node_answer){.error = LOCKSTEP_EWINDOW});
+    outcome_of((struct reply){.error = LOCKSTEP_EWINDOW});
     ck_assert_int_eq(seen(0)->status, GRPC_OUT_OF_RANGE);
     rig_close(&rig);
 }
@@ -315,8 +314,8 @@ START_TEST(queries_are_asked_and_answered)
     struct query_response response;
     ck_assert_int_eq(seen(0)->status, GRPC_OK);
     ck_assert_int_eq(query_response_read(seen(0)->last, seen(0)->last_bytes, &response), 0);
-    ck_assert_mem_eq(response.reply, "get k", 5);
-    ck_assert_uint_eq(response.index, 5);
+    ck_assert_mem_eq(response.reply.body, "get k", 5);
+    ck_assert_uint_eq(response.reply.index, 5);
     ck_assert_uint_eq(response.cluster_id, 0xc1);
     client_call(client, 0, LOCKSTEP "Query", bytes, n, false);
     client_call(client, 1, LOCKSTEP "Query", "\x18\x04", 2, false); /* consistency 4 does not exist */

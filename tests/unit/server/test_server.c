@@ -37,14 +37,14 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
     return 0;
 }
 
-static void proposed(void *context, uint64_t tag, const struct node_outcome *outcome)
+static void proposed(void *context, uint64_t tag, const struct reply *outcome)
 {
     (void)context;
     (void)tag;
     (void)outcome;
 }
 
-static void queried(void *context, uint64_t tag, const struct node_answer *answer)
+static void queried(void *context, uint64_t tag, const struct reply *answer)
 {
     (void)context;
     (void)tag;

@@ -86,12 +86,12 @@ START_TEST(messages_are_answered_in_the_order_sent_when_all_their_outcomes_are_k
     ck_assert_uint_eq(seen()->messages, 1);
     ck_assert_uint_eq(result_count(), 3);
     ck_assert_uint_eq(result_of(0).outcome, PROPOSE_APPLIED);
-    ck_assert_uint_eq(result_of(2).response.position, 3);
-    ck_assert_mem_eq(result_of(2).response.reply, "c3", 2);
+    ck_assert_uint_eq(result_of(2).response.reply.position, 3);
+    ck_assert_mem_eq(result_of(2).response.reply.body, "c3", 2);
     fake_answer(&rig.node, 1, 0);
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 2);
-    ck_assert_uint_eq(result_of(1).response.position, 5);
+    ck_assert_uint_eq(result_of(1).response.reply.position, 5);
     ck_assert_uint_eq(seen()->ends, 0);
     grpc_client_half_close(call);
     rig_settle(&rig);
@@ -499,7 +499,7 @@ START_TEST(a_busy_stream_stays_in_order)
             ck_assert_int_eq(grpc_client_message(call, bytes, message_of(bytes, sent + 1, 64)), 0);
         rig_settle(&rig);
         ck_assert_uint_eq(seen()->messages, 4 * (round + 1));
-        ck_assert_uint_eq(result_of(63).response.position, sent);
+        ck_assert_uint_eq(result_of(63).response.reply.position, sent);
     }
     rig_close(&rig);
 }

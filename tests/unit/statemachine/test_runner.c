@@ -32,11 +32,11 @@ static void expect_applied(log_position position, int32_t code, const char *repl
     struct runner_answer answer;
     ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_int_eq(answer.type, RUNNER_ANSWER_APPLIED);
-    ck_assert_int_eq(answer.error, 0);
+    ck_assert_int_eq(answer.reply.error, 0);
     ck_assert_uint_eq(answer.position, position);
-    ck_assert_int_eq(answer.code, code);
-    ck_assert_uint_eq(answer.reply_bytes, strlen(reply));
-    ck_assert_mem_eq(answer.reply, reply, answer.reply_bytes);
+    ck_assert_int_eq(answer.reply.code, code);
+    ck_assert_uint_eq(answer.reply.body_bytes, strlen(reply));
+    ck_assert_mem_eq(answer.reply.body, reply, answer.reply.body_bytes);
 }
 
 static void expect_query(uint64_t tag, int error, int32_t code, raft_index index, const char *reply)
@@ -45,11 +45,11 @@ static void expect_query(uint64_t tag, int error, int32_t code, raft_index index
     ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_int_eq(answer.type, RUNNER_ANSWER_QUERY);
     ck_assert_uint_eq(answer.tag, tag);
-    ck_assert_int_eq(answer.error, error);
-    ck_assert_int_eq(answer.code, code);
-    ck_assert_uint_eq(answer.index, index);
-    ck_assert_uint_eq(answer.reply_bytes, strlen(reply));
-    ck_assert_mem_eq(answer.reply, reply, answer.reply_bytes);
+    ck_assert_int_eq(answer.reply.error, error);
+    ck_assert_int_eq(answer.reply.code, code);
+    ck_assert_uint_eq(answer.reply.index, index);
+    ck_assert_uint_eq(answer.reply.body_bytes, strlen(reply));
+    ck_assert_mem_eq(answer.reply.body, reply, answer.reply.body_bytes);
 }
 
 static void expect_no_answer(void)
@@ -398,9 +398,9 @@ START_TEST(an_answer_carries_index_position_and_up_to_a_mebibyte)
     struct runner_answer answer;
     expect_applied(1, 0, "a");
     ck_assert(runner_answer_next(world.runner, &answer));
-    ck_assert_uint_eq(answer.index, 2);
-    ck_assert_uint_eq(answer.reply_bytes, LOCKSTEP_REPLY_BYTES_MAX);
-    ck_assert_int_eq(answer.reply[LOCKSTEP_REPLY_BYTES_MAX - 1], 'b');
+    ck_assert_uint_eq(answer.reply.index, 2);
+    ck_assert_uint_eq(answer.reply.body_bytes, LOCKSTEP_REPLY_BYTES_MAX);
+    ck_assert_int_eq(answer.reply.body[LOCKSTEP_REPLY_BYTES_MAX - 1], 'b');
     world_close(&world);
 }
 END_TEST
@@ -433,7 +433,7 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_a_block_and_the_loop_wak
         while (runner_answer_next(world.runner, &answer)) {
             ck_assert_int_eq(answer.type, RUNNER_ANSWER_APPLIED); /* no query ran inside the block */
             ck_assert_uint_eq(answer.position, position);
-            ck_assert_uint_eq(answer.reply_bytes, 1000000);
+            ck_assert_uint_eq(answer.reply.body_bytes, 1000000);
             position++;
             if (position > 9) break;
         }
@@ -479,8 +479,8 @@ START_TEST(no_query_runs_inside_a_block_though_there_is_room_for_its_answer) /* 
     world_run(&world);
     struct runner_answer answer;
     while (runner_answer_next(world.runner, &answer) && answer.type == RUNNER_ANSWER_APPLIED) continue;
-    ck_assert_uint_eq(answer.index, 1);
-    ck_assert_mem_eq(answer.reply, "6", answer.reply_bytes);
+    ck_assert_uint_eq(answer.reply.index, 1);
+    ck_assert_mem_eq(answer.reply.body, "6", answer.reply.body_bytes);
     world_close(&world);
 }
 END_TEST
@@ -622,7 +622,7 @@ START_TEST(a_full_query_queue_refuses_and_a_query_too_long_for_it_too)
         struct runner_answer answer;
         ck_assert(runner_answer_next(world.runner, &answer));
         ck_assert_uint_eq(answer.tag, i);
-        ck_assert_uint_eq(answer.reply_bytes, 195);
+        ck_assert_uint_eq(answer.reply.body_bytes, 195);
     }
     world_close(&world);
 }
@@ -639,7 +639,7 @@ START_TEST(queries_wait_for_room_for_their_answers)
         ck_assert_uint_lt(rounds, 20);
         while (runner_answer_next(world.runner, &answer)) {
             ck_assert_uint_eq(answer.tag, tag++);
-            ck_assert_uint_eq(answer.reply_bytes, LOCKSTEP_REPLY_BYTES_MAX);
+            ck_assert_uint_eq(answer.reply.body_bytes, LOCKSTEP_REPLY_BYTES_MAX);
         }
         (void)runner_work(world.runner);
     }
@@ -707,7 +707,7 @@ START_TEST(fatal_and_each_breach_of_the_contract_stop_the_machine_for_good)
         struct runner_answer answer;
         while (runner_answer_next(world.runner, &answer) && answer.type == RUNNER_ANSWER_APPLIED)
             ck_assert_uint_eq(answer.position, 3); /* the first of two answers, say */
-        ck_assert_int_eq(answer.error, LOCKSTEP_EUNAVAILABLE);
+        ck_assert_int_eq(answer.reply.error, LOCKSTEP_EUNAVAILABLE);
         ck_assert_uint_eq(answer.tag, 9);
 
         block(&world, "ee");

@@ -41,11 +41,11 @@ static void expect(log_position position, int error, log_position first, const c
     ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_int_eq(answer.type, RUNNER_ANSWER_APPLIED);
     ck_assert_uint_eq(answer.position, position);
-    ck_assert_int_eq(answer.error, error);
-    if (error == 0) ck_assert_uint_eq(answer.first_position, first);
-    if (error == 0) ck_assert_uint_eq(answer.first_index, first); /* one command a block here */
-    ck_assert_uint_eq(answer.reply_bytes, strlen(reply));
-    ck_assert_mem_eq(answer.reply, reply, answer.reply_bytes);
+    ck_assert_int_eq(answer.reply.error, error);
+    if (error == 0) ck_assert_uint_eq(answer.reply.position, first);
+    if (error == 0) ck_assert_uint_eq(answer.reply.index, first); /* one command a block here */
+    ck_assert_uint_eq(answer.reply.body_bytes, strlen(reply));
+    ck_assert_mem_eq(answer.reply.body, reply, answer.reply.body_bytes);
 }
 
 /* The reply is the session's id. */
@@ -53,9 +53,9 @@ static void expect_open(log_position position, uint64_t id)
 {
     ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_uint_eq(answer.position, position);
-    ck_assert_int_eq(answer.error, 0);
-    ck_assert_uint_eq(answer.reply_bytes, sizeof id);
-    ck_assert_mem_eq(answer.reply, &id, sizeof id);
+    ck_assert_int_eq(answer.reply.error, 0);
+    ck_assert_uint_eq(answer.reply.body_bytes, sizeof id);
+    ck_assert_mem_eq(answer.reply.body, &id, sizeof id);
 }
 
 START_TEST(a_repeated_command_reaches_the_machine_once_and_is_answered_alike) /* T59 */
@@ -80,9 +80,9 @@ START_TEST(a_repeated_command_reaches_the_machine_once_and_is_answered_alike) /*
     expect(3, 0, 2, "one");
     expect(4, 0, 4, "no session");
     expect(5, 0, 5, "two");
-    ck_assert_int_eq(answer.code, 7);
+    ck_assert_int_eq(answer.reply.code, 7);
     expect(6, 0, 5, "two");
-    ck_assert_int_eq(answer.code, 7);
+    ck_assert_int_eq(answer.reply.code, 7);
     expect(7, 0, 2, "one");
     ck_assert_uint_eq(world_status(&world).commands, 7);
     ck_assert_uint_eq(world_status(&world).repeated, 3);
@@ -223,11 +223,11 @@ START_TEST(all_sessions_end_where_the_cluster_begins_another_life) /* E7 */
     expect_open(1, session);
     ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert(runner_answer_next(world.runner, &answer));
-    ck_assert_int_eq(answer.error, 0);
+    ck_assert_int_eq(answer.reply.error, 0);
     for (log_position position = 4; position < 7; position++) expect(position, LOCKSTEP_ENOTFOUND, 0, "");
     ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_int_eq(answer.type, RUNNER_ANSWER_OUTCOME);
-    ck_assert_int_eq(answer.error, LOCKSTEP_ENOTFOUND);
+    ck_assert_int_eq(answer.reply.error, LOCKSTEP_ENOTFOUND);
     ck_assert_uint_eq(world_probe()->applied, 2);
     world_close(&world);
 }
@@ -258,22 +258,22 @@ START_TEST(what_became_of_a_command_can_be_asked)
     ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_int_eq(answer.type, RUNNER_ANSWER_OUTCOME);
     ck_assert_uint_eq(answer.tag, 5);
-    ck_assert_int_eq(answer.error, 0);
-    ck_assert_int_eq(answer.code, 7);
-    ck_assert_uint_eq(answer.first_position, 2);
-    ck_assert_uint_eq(answer.first_index, 2);
-    ck_assert_uint_eq(answer.reply_bytes, 3);
-    ck_assert_mem_eq(answer.reply, "one", 3);
+    ck_assert_int_eq(answer.reply.error, 0);
+    ck_assert_int_eq(answer.reply.code, 7);
+    ck_assert_uint_eq(answer.reply.position, 2);
+    ck_assert_uint_eq(answer.reply.index, 2);
+    ck_assert_uint_eq(answer.reply.body_bytes, 3);
+    ck_assert_mem_eq(answer.reply.body, "one", 3);
     ck_assert(!runner_answer_next(world.runner, &answer));
     put(0, 0, 0, "e");
     run();
     ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_uint_eq(answer.tag, 6);
-    ck_assert_int_eq(answer.error, 0);
-    ck_assert_uint_eq(answer.first_position, 0); /* not known */
+    ck_assert_int_eq(answer.reply.error, 0);
+    ck_assert_uint_eq(answer.reply.position, 0); /* not known */
     ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_uint_eq(answer.tag, 7);
-    ck_assert_int_eq(answer.error, LOCKSTEP_ENOTFOUND);
+    ck_assert_int_eq(answer.reply.error, LOCKSTEP_ENOTFOUND);
     world_close(&world);
 }
 END_TEST
@@ -332,8 +332,8 @@ START_TEST(a_run_that_ends_inside_a_block_judges_no_command_twice)
     while (answers < 9) {
         world_run(&world);
         while (runner_answer_next(world.runner, &answer)) {
-            ck_assert_int_eq(answer.error, 0);
-            ck_assert_uint_eq(answer.first_position, ++answers);
+            ck_assert_int_eq(answer.reply.error, 0);
+            ck_assert_uint_eq(answer.reply.position, ++answers);
         }
     }
     ck_assert_uint_eq(world_status(&world).repeated, 0);

@@ -361,11 +361,11 @@ START_TEST(a_repeated_command_is_known_after_a_restore) /* M1, T59 */
     block(&other, "get n");
     run(&other);
     ck_assert(runner_answer_next(other.runner, &answer));
-    ck_assert_uint_eq(answer.first_position, 2);
-    ck_assert_uint_eq(answer.reply_bytes, 1);
-    ck_assert_uint_eq(answer.reply[0], '3');
+    ck_assert_uint_eq(answer.reply.position, 2);
+    ck_assert_uint_eq(answer.reply.body_bytes, 1);
+    ck_assert_uint_eq(answer.reply.body[0], '3');
     ck_assert(runner_answer_next(other.runner, &answer));
-    ck_assert_uint_eq(answer.reply[0], '3'); /* and not 6 */
+    ck_assert_uint_eq(answer.reply.body[0], '3'); /* and not 6 */
     world_close(&world);
     world_close(&other);
 }
@@ -395,7 +395,7 @@ START_TEST(a_state_takes_the_machines_place_in_one_step_behind_a_halt) /* T40, T
     world_run(&other);
     struct runner_answer answer;
     ck_assert(runner_answer_next(other.runner, &answer));
-    ck_assert_uint_eq(answer.reply_bytes, 5);
+    ck_assert_uint_eq(answer.reply.body_bytes, 5);
     ck_assert(!runner_answer_next(other.runner, &answer));
     ring_epoch_begin(other.storage.ring);
     ring_cut(other.storage.ring, 3);
@@ -412,7 +412,7 @@ START_TEST(a_state_takes_the_machines_place_in_one_step_behind_a_halt) /* T40, T
     ck_assert_int_eq(runner_query(other.runner, 2, 0, 1, (const uint8_t *)"get old", 7), 0);
     world_run(&other);
     ck_assert(runner_answer_next(other.runner, &answer));
-    ck_assert_int_eq(answer.code, 1); /* no such key */
+    ck_assert_int_eq(answer.reply.code, 1); /* no such key */
     world_close(&world);
     world_close(&other);
 }

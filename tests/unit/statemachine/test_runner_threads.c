@@ -145,7 +145,7 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
         }
         struct runner_answer answer;
         while (runner_answer_next(world.runner, &answer)) {
-            ck_assert_int_eq(answer.error, 0);
+            ck_assert_int_eq(answer.reply.error, 0);
             if (answer.type == RUNNER_ANSWER_APPLIED) {
                 ck_assert_uint_eq(answer.position, answered + 1);
                 answered++;
@@ -153,8 +153,8 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
                 char echo[24];
                 snprintf(echo, sizeof echo, "%llu", (unsigned long long)answer.tag);
                 ck_assert_uint_eq(answer.tag, queries_answered++);
-                ck_assert_uint_eq(answer.reply_bytes, strlen(echo));
-                ck_assert_mem_eq(answer.reply, echo, answer.reply_bytes);
+                ck_assert_uint_eq(answer.reply.body_bytes, strlen(echo));
+                ck_assert_mem_eq(answer.reply.body, echo, answer.reply.body_bytes);
             }
         }
     }
@@ -203,7 +203,7 @@ START_TEST(a_machine_that_hangs_holds_one_batch_and_nobody_waits_for_it) /* M4 *
     struct runner_answer answer;
     ck_assert(runner_answer_next(world.runner, &answer));
     ck_assert_uint_eq(answer.tag, 1);
-    ck_assert_int_eq(answer.error, 0);
+    ck_assert_int_eq(answer.reply.error, 0);
     ck_assert(!runner_answer_next(world.runner, &answer));
     end_machine(machine);
     ck_assert_uint_eq(world_probe()->applied, world.last.next_position - 1);

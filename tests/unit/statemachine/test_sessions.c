@@ -17,7 +17,7 @@ static const struct session_limits small = {
     .window = 8, .sessions_max = 4, .replies_bytes = 4096, .expiry_ns = 60 * SECOND};
 
 static struct sessions *table;
-static struct session_answer answer;
+static struct reply answer;
 
 static void set_up_with(struct session_limits limits)
 {
@@ -42,11 +42,11 @@ static void tear_down(void)
 static bool apply(uint64_t session, uint64_t seq, log_position position, const char *text)
 {
     if (!sessions_judge(table, session, seq, &answer)) return false;
-    answer = (struct session_answer){.index = position / 10,
-                                     .position = position,
-                                     .code = (int32_t)(position % 3),
-                                     .reply = (const uint8_t *)text,
-                                     .reply_bytes = (uint32_t)strlen(text)};
+    answer = (struct reply){.index = position / 10,
+                            .position = position,
+                            .code = (int32_t)(position % 3),
+                            .body = (const uint8_t *)text,
+                            .body_bytes = (uint32_t)strlen(text)};
     sessions_answered(table, session, seq, &answer);
     return true;
 }
@@ -73,12 +73,12 @@ START_TEST(a_command_that_comes_again_is_not_applied_and_gets_the_first_ones_ans
         ck_assert_int_eq(answer.code, 20 % 3);
         ck_assert_uint_eq(answer.index, 2);
         ck_assert_uint_eq(answer.position, 20);
-        ck_assert_uint_eq(answer.reply_bytes, 3);
-        ck_assert_mem_eq(answer.reply, "one", 3);
+        ck_assert_uint_eq(answer.body_bytes, 3);
+        ck_assert_mem_eq(answer.body, "one", 3);
     }
     ck_assert(!apply(7, 2, 31, "another"));
     ck_assert_uint_eq(answer.position, 21);
-    ck_assert_uint_eq(answer.reply_bytes, 0);
+    ck_assert_uint_eq(answer.body_bytes, 0);
 }
 END_TEST
 
@@ -381,8 +381,8 @@ static void happen(struct random *random, log_position position)
     case 5: (void)sessions_begin(table, position); break;
     default:
         if (!sessions_judge(table, id, seq, &answer)) break;
-        answer = (struct session_answer){
-            .position = position, .reply = reply, .reply_bytes = (uint32_t)random_below(random, sizeof reply)};
+        answer = (struct reply){
+            .position = position, .body = reply, .body_bytes = (uint32_t)random_below(random, sizeof reply)};
         sessions_answered(table, id, seq, &answer);
     }
 }
@@ -481,9 +481,9 @@ START_TEST(damaged_bytes_are_refused_or_make_a_table_that_works)
             uint8_t *out = written(other, &out_bytes);
             free(out);
             for (uint64_t seq = 1; seq < 40; seq++) {
-                struct session_answer found = {0};
+                struct reply found = {0};
                 if (sessions_judge(other, 1 + seq % 3, seq, &found))
-                    sessions_answered(other, 1 + seq % 3, seq, &(struct session_answer){.position = 1});
+                    sessions_answered(other, 1 + seq % 3, seq, &(struct reply){.position = 1});
             }
         } else {
             ck_assert_uint_eq(sessions_count(other), 0);
@@ -622,7 +622,7 @@ START_TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothin
                 uint64_t above = random_below(&random, 10) == 0 ? 60 : 3;
                 uint64_t seq = s->highest + above > 20 ? s->highest + above - random_below(&random, 20) : 1;
                 if (seq >= MODEL_SEQS) break;
-                struct session_answer found = {0};
+                struct reply found = {0};
                 int expected = model_judge(&model, id, seq);
                 ck_assert_int_eq(sessions_find(table, id, seq, &found), expected != 1);
                 bool is_new = sessions_judge(table, id, seq, &found);
@@ -632,16 +632,15 @@ START_TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothin
                     ck_assert_int_eq(found.error, expected);
                     if (expected != 0) break;
                     ck_assert_uint_eq(found.position, s->seqs[seq].position);
-                    ck_assert_uint_eq(found.reply_bytes, s->seqs[seq].reply_bytes);
-                    for (uint64_t i = 0; i < found.reply_bytes; i++)
-                        if (found.reply[i] != reply_byte(found.position, i)) ck_abort_msg("another reply");
+                    ck_assert_uint_eq(found.body_bytes, s->seqs[seq].reply_bytes);
+                    for (uint64_t i = 0; i < found.body_bytes; i++)
+                        if (found.body[i] != reply_byte(found.position, i)) ck_abort_msg("another reply");
                     break;
                 }
                 uint64_t bytes = random_below(&random, reply_bytes_max);
                 for (uint64_t i = 0; i < bytes; i++) reply[i] = reply_byte(position, i);
-                sessions_answered(
-                    table, id, seq,
-                    &(struct session_answer){.position = position, .reply = reply, .reply_bytes = (uint32_t)bytes});
+                sessions_answered(table, id, seq,
+                                  &(struct reply){.position = position, .body = reply, .body_bytes = (uint32_t)bytes});
                 model_see(&model, id, seq, position, bytes);
                 break;
             }
