@@ -171,14 +171,14 @@ raft_index checks_committed(const struct world *world)
 static bool block_of(const struct member *m, raft_index index, raft_term *ret_term, uint32_t *ret_crc)
 {
     struct ring_slot slot;
-    if (ring_find(m->node->ring, index, &slot) == 0) {
+    if (ring_find(m->host.node->ring, index, &slot) == 0) {
         *ret_term = slot.term;
         *ret_crc = slot.header_crc;
         return true;
     }
     size_t bytes;
     struct block_header header;
-    const uint8_t *stored = sim_kv_value(m->kv, TABLE_BLOCKS, index, &bytes);
+    const uint8_t *stored = sim_kv_value(m->host.kv, TABLE_BLOCKS, index, &bytes);
     if (stored == NULL || block_header_read(stored, bytes, &header) != 0) return false;
     *ret_term = header.term;
     *ret_crc = header.header_crc;
@@ -212,7 +212,7 @@ static bool note_block(struct member *m, raft_index index)
 
 static void note_log(struct member *m)
 {
-    raft_index last = raft_last_index(m->node->raft);
+    raft_index last = raft_last_index(m->host.node->raft);
     for (raft_index index = last; index > 0 && !note_block(m, index); index--) {
     }
     /* What it held above is gone: should it come back, then on another chain. */
@@ -220,23 +220,23 @@ static void note_log(struct member *m)
     for (; *chain_last > last; (*chain_last)--) *ITEM(m->world->truth->chain[m->i], *chain_last, uint32_t) = 0;
     *chain_last = last;
     if (last < m->seen.last) trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_CUT, last, m->seen.last);
-    if (last > m->seen.last && raft_is_leader(m->node->raft))
-        m->log_late_ns = (int64_t)(world_wall(m) - ring_last(m->node->ring).time_ns);
+    if (last > m->seen.last && raft_is_leader(m->host.node->raft))
+        m->log_late_ns = (int64_t)(sim_host_wall_ns(&m->host) - ring_last(m->host.node->ring).time_ns);
     m->seen.last = last;
 }
 
 /* C9. Whether node m holds the committed block `index` durably, as far as it says; one that is down, as far as it did. */
 static bool holds_durably(const struct member *m, raft_index index, uint32_t crc)
 {
-    bool lives = m->node != NULL && m->node->raft != NULL;
-    raft_index durable = lives ? raft_durable_index(m->node->raft) : m->died_durable;
+    bool lives = m->host.node != NULL && m->host.node->raft != NULL;
+    raft_index durable = lives ? raft_durable_index(m->host.node->raft) : m->died_durable;
     return durable >= index && *ITEM(m->world->truth->chain[m->i], index, uint32_t) == crc;
 }
 
 static raft_index base_of(const struct member *m)
 {
     struct raft_status status;
-    raft_status_read(m->node->raft, &status);
+    raft_status_read(m->host.node->raft, &status);
     return status.base_index;
 }
 
@@ -270,7 +270,8 @@ static void note_commit(struct member *m, raft_index index)
     if (observed != 0 && observed != crc)
         world_violated(world, "C11: an observer was shown another block %llu, %08x, than is committed, %08x",
                        (unsigned long long)index, observed, crc);
-    *committed = (struct block_committed){.term = term, .leader_term = raft_current_term(m->node->raft), .crc = crc};
+    *committed =
+        (struct block_committed){.term = term, .leader_term = raft_current_term(m->host.node->raft), .crc = crc};
     trace_event(&world->trace, world->now_ns, m->i, TRACE_COMMIT, index, term, crc);
 }
 
@@ -310,10 +311,10 @@ static void check_majority(struct member *m, raft_index index)
 {
     struct world *world = m->world;
     struct raft_configuration now, committed;
-    if (!raft_is_leader(m->node->raft)) return; /* it was told so; what it was told by is gone */
+    if (!raft_is_leader(m->host.node->raft)) return; /* it was told so; what it was told by is gone */
     uint32_t crc = ITEM(world->truth->committed, index, struct block_committed)->crc;
-    raft_configuration_read(m->node->raft, false, &now);
-    raft_configuration_read(m->node->raft, true, &committed); /* a new one may have come behind it in this turn */
+    raft_configuration_read(m->host.node->raft, false, &now);
+    raft_configuration_read(m->host.node->raft, true, &committed); /* a new one may have come behind it in this turn */
     if (!is_majority(world, &now, holds_durably, index, crc) &&
         !is_majority(world, &committed, holds_durably, index, crc))
         world_violated(world, "C9: block %llu is committed on n%u, and is not durable on a majority",
@@ -323,7 +324,7 @@ static void check_majority(struct member *m, raft_index index)
 static void note_configuration(struct member *m)
 {
     struct truth *truth = m->world->truth;
-    raft_configuration_read(m->node->raft, true, &truth->configuration);
+    raft_configuration_read(m->host.node->raft, true, &truth->configuration);
     for (uint32_t i = 0; i < truth->configuration.count; i++)
         for (unsigned k = 0; k < m->world->plan.nodes; k++)
             if (m->world->members[k].id == truth->configuration.members[i].id) m->world->members[k].was_member = true;
@@ -353,8 +354,8 @@ static bool configuration_next(const struct world *world, unsigned *at, struct r
         }
         const struct member *m = &world->members[i - 1];
         if (checks_role(world, i - 1) == 0) continue;
-        if (m->node != NULL && m->node->raft != NULL)
-            raft_configuration_read(m->node->raft, false, ret);
+        if (m->host.node != NULL && m->host.node->raft != NULL)
+            raft_configuration_read(m->host.node->raft, false, ret);
         else if (m->died_configuration.count != 0) /* it may come back with it */
             *ret = m->died_configuration;
         else
@@ -399,7 +400,7 @@ bool checks_majority_left(const struct world *world)
 
 static void note_commits(struct member *m)
 {
-    raft_index commit = raft_commit_index(m->node->raft);
+    raft_index commit = raft_commit_index(m->host.node->raft);
     if (commit < m->seen.commit)
         world_violated(m->world, "C5: n%u's commit falls from %llu to %llu", m->i + 1,
                        (unsigned long long)m->seen.commit, (unsigned long long)commit);
@@ -417,12 +418,12 @@ static void note_role(struct member *m)
 {
     struct world *world = m->world;
     struct truth *truth = world->truth;
-    raft_term term = raft_current_term(m->node->raft);
+    raft_term term = raft_current_term(m->host.node->raft);
     if (term < m->seen.term)
         world_violated(world, "C6: n%u's term falls from %llu to %llu", m->i + 1, (unsigned long long)m->seen.term,
                        (unsigned long long)term);
     m->seen.term = term;
-    if (!raft_is_leader(m->node->raft) || m->seen.role_term == term) return;
+    if (!raft_is_leader(m->host.node->raft) || m->seen.role_term == term) return;
     m->seen.role_term = term;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ROLE, RAFT_LEADER, term);
     raft_member *leader = ITEM(truth->leaders, term, raft_member);
@@ -436,7 +437,7 @@ static void note_role(struct member *m)
     raft_term held_term;
     uint32_t held;
     if (index <= base_of(m)) return;
-    bool holds = raft_last_index(m->node->raft) >= index;
+    bool holds = raft_last_index(m->host.node->raft) >= index;
     if (holds && !rot_hides_block(m, index))
         holds =
             block_of(m, index, &held_term, &held) && held == ITEM(truth->committed, index, struct block_committed)->crc;
@@ -449,14 +450,14 @@ static void note_role(struct member *m)
 
 void checks_dies(struct member *m)
 {
-    if (node_birth_is_again(m->node)) checks_wiped(m); /* its new id stood in memory alone: restarts.c */
-    if (m->node->raft == NULL) return;
+    if (node_birth_is_again(m->host.node)) checks_wiped(m); /* its new id stood in memory alone: restarts.c */
+    if (m->host.node->raft == NULL) return;
     struct raft_status status;
-    raft_status_read(m->node->raft, &status);
+    raft_status_read(m->host.node->raft, &status);
     note_log(m); /* chain[] keeps what it holds */
     m->died_term = status.term;
     m->died_durable = status.durable_index;
-    raft_configuration_read(m->node->raft, false, &m->died_configuration);
+    raft_configuration_read(m->host.node->raft, false, &m->died_configuration);
     /* A leader has promised to itself, a follower what its leader validated. */
     m->died_promised = status.durable_index;
     if (status.role != RAFT_LEADER && status.validated_index < m->died_promised)
@@ -536,8 +537,8 @@ static void check_memory(struct member *m)
     struct world *world = m->world;
     struct truth *truth = world->truth;
     struct raft_status status;
-    raft_status_read(m->node->raft, &status);
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_START, boot_counter(m->node->boot), status.term,
+    raft_status_read(m->host.node->raft, &status);
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_START, boot_counter(m->host.node->boot), status.term,
                 status.last_index, status.commit);
     if (status.term < truth->said[m->i])
         world_violated(world, "C6: n%u starts in term %llu and has spoken in term %llu", m->i + 1,
@@ -561,7 +562,7 @@ static void check_memory(struct member *m)
 static void check_cluster(struct member *m)
 {
     struct truth *truth = m->world->truth;
-    uint64_t id = m->node->identity.birth.cluster_id;
+    uint64_t id = m->host.node->identity.birth.cluster_id;
     if (truth->cluster_id == 0) truth->cluster_id = id;
     if (id != truth->cluster_id)
         world_violated(m->world, "C12: n%u is in cluster %016llx, which was founded beside %016llx", m->i + 1,
@@ -571,7 +572,7 @@ static void check_cluster(struct member *m)
 void checks_turned(struct member *m)
 {
     struct truth *truth = m->world->truth;
-    if (m->node->raft == NULL) return; /* not born, or its log is not open */
+    if (m->host.node->raft == NULL) return; /* not born, or its log is not open */
     if (!m->seen.alive) check_cluster(m);
     if (!m->seen.alive) check_memory(m);
     m->seen.alive = true;
@@ -579,15 +580,15 @@ void checks_turned(struct member *m)
     note_log(m);
     note_role(m);
     note_commits(m);
-    if (truth->turns++ % CORE_CHECK_EVERY == 0) raft_check(m->node->raft);
+    if (truth->turns++ % CORE_CHECK_EVERY == 0) raft_check(m->host.node->raft);
 }
 
 void checks_started(struct member *m)
 {
     struct world *world = m->world;
-    if (m->id == 0) m->id = m->node->identity.member_id;
-    if (m->id != m->node->identity.member_id) world_violated(world, "n%u has forgotten who it is", m->i + 1);
-    if (m->node->raft == NULL && m->died_term != 0 && !node_repair_runs(m->node))
+    if (m->id == 0) m->id = m->host.node->identity.member_id;
+    if (m->id != m->host.node->identity.member_id) world_violated(world, "n%u has forgotten who it is", m->i + 1);
+    if (m->host.node->raft == NULL && m->died_term != 0 && !node_repair_runs(m->host.node))
         world_violated(world, "C7: n%u has forgotten its birth", m->i + 1);
     checks_turned(m);
 }
@@ -650,7 +651,7 @@ void checks_sent(struct world *world, unsigned from, unsigned to, const struct t
     if (send->body_bytes > 0) hash = trace_hash(hash, send->body, send->body_bytes);
     if (send->more_bytes > 0) hash = trace_hash(hash, send->more, send->more_bytes);
     if (send->ring_bytes > 0)
-        hash = trace_hash(hash, ring_at(world->members[from].node->ring, send->ring_from), send->ring_bytes);
+        hash = trace_hash(hash, ring_at(world->members[from].host.node->ring, send->ring_from), send->ring_bytes);
     if (send->blocks_bytes > 0 && send->blocks != NULL) hash = trace_hash(hash, send->blocks, send->blocks_bytes);
     if (send->type == MESSAGE_RAFT)
         note_message(world, from, to, send->raft, hash);
@@ -764,10 +765,10 @@ void checks_shared(struct member *m, const struct transport_message *received)
     unsigned i = from == NULL ? TRACE_WORLD : from->i;
     if (message->to != m->id || message->from != received->member_id)
         world_violated(world, "C10: n%u finds a message in memory that is not for it", m->i + 1);
-    bool lives = from != NULL && from->node != NULL && from->node->raft != NULL;
+    bool lives = from != NULL && from->host.node != NULL && from->host.node->raft != NULL;
     /* Its ring shows what it is now; that of a process that has died, also while the next one lives, what it was. */
     if (lives && message->type != RAFT_ACK && from->seen.role_term == message->term &&
-        (!raft_is_leader(from->node->raft) || raft_current_term(from->node->raft) != message->term))
+        (!raft_is_leader(from->host.node->raft) || raft_current_term(from->host.node->raft) != message->term))
         world_violated(world, "C10: n%u follows the ring of n%u, which does not lead in term %llu", m->i + 1, i + 1,
                        (unsigned long long)message->term);
     if (*ITEM(world->truth->leaders, message->term, raft_member) !=
@@ -912,7 +913,7 @@ void checks_observed(const struct member *m, struct world *world, const struct l
 void checks_observer_gone(const struct member *m, struct world *world, log_position wanted, log_position oldest)
 {
     const struct command_applied *applied = ITEM(world->truth->applied, wanted, struct command_applied);
-    bool kept = m != NULL && m->node->raft != NULL && applied->there && applied->index > base_of(m);
+    bool kept = m != NULL && m->host.node->raft != NULL && applied->there && applied->index > base_of(m);
     if (oldest <= wanted || kept)
         world_violated(world, "C11: an observer hears that position %llu is gone, and %llu the oldest one",
                        (unsigned long long)wanted, (unsigned long long)oldest);

@@ -175,7 +175,7 @@ static void call(struct world *world, struct client *client)
         c->min_life = client->told_life;
     }
     c->outcome = operation->seq != 0 && operation->calls++ > 0 && random_chance(&world->random, 1, 4);
-    if (m->node == NULL || m->calls_tail - m->calls_head == SIM_CALLS_WAITING_MAX) { /* nobody listens */
+    if (m->host.node == NULL || m->calls_tail - m->calls_head == SIM_CALLS_WAITING_MAX) { /* nobody listens */
         c->state = CALL_ENDED;
         back_off(world, client, true);
         return;
@@ -294,7 +294,7 @@ static void hear(struct world *world, struct client *client)
     } else {
         unsigned leader = SIM_NODES_MAX;
         struct member *m = &world->members[c->node];
-        if (m->node != NULL && c->error == LOCKSTEP_ENOTLEADER) leader = world_leader(m);
+        if (m->host.node != NULL && c->error == LOCKSTEP_ENOTLEADER) leader = world_leader(m);
         back_off(world, client, leader >= world->plan.nodes);
         if (leader < world->plan.nodes) client->node = leader;
     }
@@ -346,7 +346,7 @@ static void answered(struct world *world, uint32_t number, int error, int32_t co
                 position, (uint64_t)(int64_t)code);
     c->state = CALL_ENDED;
     c->life = world->lives;
-    c->told_id = node_cluster_id(world->members[c->node].node);
+    c->told_id = node_cluster_id(world->members[c->node].host.node);
     c->error = error;
     c->code = code;
     c->index = index;
@@ -375,7 +375,7 @@ static void surely_not(struct world *world, struct operation *operation)
 
 static bool leaves(const struct member *m)
 {
-    return sim_disk_powered(m->disk); /* the power went in the middle of this turn: nobody hears this any more */
+    return sim_disk_powered(m->host.disk); /* the power went in the middle of this turn: nobody hears this any more */
 }
 
 /* L2. */
@@ -504,7 +504,7 @@ void clients_arrive(struct world *world, struct member *m)
     int rc;
     if (c->outcome) {
         struct node_query query = {.session = operation->session, .seq = operation->seq};
-        rc = node_query(m->node, &query, forward, number);
+        rc = node_query(m->host.node, &query, forward, number);
     } else if (what->query) {
         struct node_query query = {.consistency = what->consistency,
                                    .min_index = c->min_index,
@@ -513,7 +513,7 @@ void clients_arrive(struct world *world, struct member *m)
                                    .query = what->payload,
                                    .query_bytes = what->payload_bytes};
         c->floor_index = what->consistency == NODE_LOCAL ? 0 : floor_at(world, oldest_ns(world, c));
-        rc = node_query(m->node, &query, forward && what->consistency == NODE_LINEARIZABLE, number);
+        rc = node_query(m->host.node, &query, forward && what->consistency == NODE_LINEARIZABLE, number);
         if (rc != 0) check_life(world, c, number, rc);
     } else {
         struct node_command command = {.kind = operation->kind,
@@ -522,10 +522,10 @@ void clients_arrive(struct world *world, struct member *m)
                                        .payload = what->payload,
                                        .payload_bytes = what->payload_bytes};
         perhaps(world, operation);
-        rc = node_propose(m->node, &command, forward, number);
+        rc = node_propose(m->host.node, &command, forward, number);
         if (rc != 0) surely_not(world, operation);
     }
-    world_wake(m, NODE_LOOP);
+    sim_host_wake(&m->host, NODE_LOOP);
     const struct client *client = &world->clients[c->client];
     /* Its client has turned to something else, and no other try needs it. */
     bool ended = client->state == CLIENT_RESTS || client->operation != c->operation;

@@ -46,12 +46,12 @@ void earlier_forget(struct world *world)
 static void keep(struct world *world, struct member *m)
 {
     bool complete = false;
-    if (m->node == NULL || !m->seen.alive || !m->was_member) return;
+    if (m->host.node == NULL || !m->seen.alive || !m->was_member) return;
     struct earlier *earlier = &world->earlier;
-    *earlier = (struct earlier){.i = m->i, .id = m->id, .lives = world->lives, .disk = sim_disk_copy(m->disk)};
-    earlier->kv = sim_kv_copy(m->kv, earlier->disk);
+    *earlier = (struct earlier){.i = m->i, .id = m->id, .lives = world->lives, .disk = sim_disk_copy(m->host.disk)};
+    earlier->kv = sim_kv_copy(m->host.kv, earlier->disk);
     earlier->start = newest_start(earlier->disk, m->i, &complete);
-    earlier->last = raft_last_index(m->node->raft);
+    earlier->last = raft_last_index(m->host.node->raft);
     if (!complete) earlier_forget(world);
     if (random_chance(&world->random, 2, 3)) world_crash(world, m->i, false, restart_soon_ns(world));
 }
@@ -61,12 +61,12 @@ static void put(struct member *m, const struct sim_disk *disk, const struct sim_
 {
     char path[32];
     if (what == ALL_FILES) {
-        sim_disk_put_back(m->disk, disk, NULL);
+        sim_disk_put_back(m->host.disk, disk, NULL);
     } else if (what != DATA) {
         snprintf(path, sizeof path, "n%u/%s", m->i + 1, files[what]);
-        sim_disk_put_back(m->disk, disk, path);
+        sim_disk_put_back(m->host.disk, disk, path);
     }
-    if (what == ALL_FILES || what == DATA) sim_kv_put_back(m->kv, kv);
+    if (what == ALL_FILES || what == DATA) sim_kv_put_back(m->host.kv, kv);
 }
 
 /* Whether the header of a frame in this member's journal is damaged. */
@@ -77,9 +77,9 @@ static bool has_damaged_frame(struct member *m)
     struct boot boot;
     struct frame_header header;
     snprintf(path, sizeof path, "n%u", m->i + 1);
-    if (boot_read(sim_disk(m->disk), path, &boot) != 0) return false;
+    if (boot_read(sim_disk(m->host.disk), path, &boot) != 0) return false;
     snprintf(path, sizeof path, "n%u/journal", m->i + 1);
-    const uint8_t *journal = sim_disk_bytes(m->disk, path, &bytes);
+    const uint8_t *journal = sim_disk_bytes(m->host.disk, path, &bytes);
     for (uint64_t at = FRAME_PAGE_BYTES; at + FRAME_PAGE_BYTES <= bytes; at += FRAME_PAGE_BYTES)
         if (frame_header_read(journal + at, FRAME_PAGE_BYTES, &header) == LOCKSTEP_ECORRUPT &&
             frame_names_journal(journal + at, FRAME_PAGE_BYTES, boot.journal_id))
@@ -105,10 +105,10 @@ static uint64_t hellos(const struct world *world, unsigned i)
 {
     const struct earlier *earlier = &world->earlier;
     const struct member *peer = &world->members[i];
-    if (i == earlier->i || peer->node == NULL || !peer->seen.alive) return 0;
-    unsigned number = node_peer_of(peer->node, earlier->id);
+    if (i == earlier->i || peer->host.node == NULL || !peer->seen.alive) return 0;
+    unsigned number = node_peer_of(peer->host.node, earlier->id);
     if (number == RAFT_MEMBERS_MAX) return 0;
-    const struct node_peer *known = node_peer_at(peer->node, number);
+    const struct node_peer *known = node_peer_at(peer->host.node, number);
     bool knows = boot_counter(known->boot_seen) > earlier->start || known->acked > earlier->last;
     return knows ? known->hello_number : 0;
 }
@@ -143,10 +143,10 @@ void earlier_happen(struct world *world, struct member *m)
         return;
     }
     bool power = random_chance(&world->random, 1, 2); /* apart: compilers differ in the order of arguments */
-    if (m->node != NULL) world_crash(world, m->i, power, restart_soon_ns(world));
+    if (m->host.node != NULL) world_crash(world, m->i, power, restart_soon_ns(world));
     uint64_t restart_ns = m->restart_ns;
-    struct sim_disk *disk = sim_disk_copy(m->disk);
-    struct sim_kv *kv = sim_kv_copy(m->kv, disk);
+    struct sim_disk *disk = sim_disk_copy(m->host.disk);
+    struct sim_kv *kv = sim_kv_copy(m->host.kv, disk);
     world_disarm(m);
     bool complete = false, started = newest_start(disk, m->i, &complete) > earlier->start;
     for (unsigned what = started && complete ? 0 : ALL_FILES; what <= ALL_FILES; what++) {

@@ -115,7 +115,7 @@ static void stop_turns(struct world *world, unsigned i, uint64_t ns)
 static bool anybody_stands_still(const struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++)
-        if (world->members[i].node != NULL && world_paused(&world->members[i])) return true;
+        if (world->members[i].host.node != NULL && world_paused(&world->members[i])) return true;
     return false;
 }
 
@@ -123,21 +123,21 @@ static void slow(struct world *world, unsigned i, enum node_thread part)
 {
     uint64_t ns = length(world);
     trace_event(&world->trace, world->now_ns, i, TRACE_SLOW, part, ns / SIM_MS);
-    world_block(world, i, part, ns);
+    sim_host_block(&world->members[i].host, part, ns);
 }
 
 static void power_cut_soon(struct world *world, struct member *m)
 {
     uint64_t operations = random_below(&world->random, 12);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ARMED, operations, SIM_NEVER);
-    sim_disk_power_cut_after(m->disk, operations);
+    sim_disk_power_cut_after(m->host.disk, operations);
 }
 
 static void flush_fails_soon(struct world *world, struct member *m)
 {
     uint64_t flushes = random_below(&world->random, 12);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ARMED, SIM_NEVER, flushes);
-    sim_disk_fail_flush_after(m->disk, flushes);
+    sim_disk_fail_flush_after(m->host.disk, flushes);
 }
 
 /* What a start and the log's own book-keeping need is left, or nothing at all. */
@@ -146,19 +146,19 @@ static void disk_full(struct world *world, struct member *m, uint64_t until_ns)
     bool log_alone = random_chance(&world->random, 1, 2);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_FULL, 1, log_alone);
     if (!log_alone) {
-        sim_disk_capacity(m->disk, 0);
-        sim_disk_full_at(m->disk, SIM_DISK_FULL_AT_FLUSH);
+        sim_disk_capacity(m->host.disk, 0);
+        sim_disk_full_at(m->host.disk, SIM_DISK_FULL_AT_FLUSH);
     }
-    sim_kv_capacity(m->kv, sim_kv_bytes(m->kv) + LOG_ROOM_TO_START);
+    sim_kv_capacity(m->host.kv, sim_kv_bytes(m->host.kv) + LOG_ROOM_TO_START);
     m->full_until_ns = until_ns;
 }
 
 static void disk_freed(struct world *world, struct member *m)
 {
     trace_event(&world->trace, world->now_ns, m->i, TRACE_FULL, 0);
-    sim_disk_capacity(m->disk, UINT64_MAX);
-    sim_disk_full_at(m->disk, SIM_DISK_FULL_NOWHERE);
-    sim_kv_capacity(m->kv, UINT64_MAX);
+    sim_disk_capacity(m->host.disk, UINT64_MAX);
+    sim_disk_full_at(m->host.disk, SIM_DISK_FULL_NOWHERE);
+    sim_kv_capacity(m->host.kv, UINT64_MAX);
     m->full_until_ns = 0;
 }
 
@@ -180,7 +180,7 @@ static void memory_back(struct world *world, struct member *m)
 static void all_down(struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++)
-        if (world->members[i].node != NULL) world_crash(world, i, true, world->now_ns + length(world));
+        if (world->members[i].host.node != NULL) world_crash(world, i, true, world->now_ns + length(world));
 }
 
 static void all_asleep(struct world *world, uint64_t ns)
@@ -201,7 +201,7 @@ static void transfer(struct world *world, struct member *m)
         name[0] = 'n';
         name[1] = (char)('1' + target);
     }
-    int rc = node_transfer(m->node, name, 0);
+    int rc = node_transfer(m->host.node, name, 0);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_TRANSFER, target, (uint64_t)(int64_t)rc);
 }
 
@@ -210,14 +210,14 @@ static void happen(struct world *world, enum plan_fault kind)
     unsigned i = (unsigned)random_below(&world->random, world->plan.nodes);
     struct member *m = &world->members[i];
     /* Half of the time whoever leads is meant: that is where most is at stake. */
-    if (random_chance(&world->random, 1, 2) && m->node != NULL) {
+    if (random_chance(&world->random, 1, 2) && m->host.node != NULL) {
         unsigned leader = world_leader(m);
         if (leader < world->plan.nodes) m = &world->members[i = leader];
     }
     if (m == world->survivor.m) return; /* life.c decides what happens to it */
     unsigned other = (unsigned)random_below(&world->random, world->plan.nodes);
     uint64_t until_ns = world->now_ns + length(world);
-    bool runs = m->node != NULL;
+    bool runs = m->host.node != NULL;
     switch (kind) {
     case FAULT_POWER_CUT: power_cut_soon(world, m); break; /* also while it starts */
     case FAULT_KILL:
@@ -228,7 +228,7 @@ static void happen(struct world *world, enum plan_fault kind)
         if (runs && !m->stopping) {
             trace_event(&world->trace, world->now_ns, i, TRACE_STOP, 0);
             m->stopping = true;
-            node_stop(m->node);
+            node_stop(m->host.node);
         }
         break;
     case FAULT_FLUSH: flush_fails_soon(world, m); break;
@@ -256,7 +256,7 @@ static void happen(struct world *world, enum plan_fault kind)
         if (random_chance(&world->random, 1, 16)) jump = INT64_C(10000) * 3600 * (int64_t)SIM_S; /* more than a year */
         trace_event(&world->trace, world->now_ns, i, TRACE_WALL_JUMP, (uint64_t)(jump < 0 ? -jump : jump) / SIM_MS,
                     jump < 0);
-        m->wall_offset_ns += jump;
+        m->host.wall_offset_ns += jump;
         break;
     }
     case FAULT_TRANSFER:
@@ -306,7 +306,7 @@ static void give_up(struct world *world, struct member *m)
     unsigned how = (unsigned)random_below(&world->random, 4);
     switch (how) {
     case 0:
-        if (m->node != NULL) world_crash(world, m->i, world->plan.level != DURABILITY_LEVEL_MEMORY, SIM_NEVER);
+        if (m->host.node != NULL) world_crash(world, m->i, world->plan.level != DURABILITY_LEVEL_MEMORY, SIM_NEVER);
         m->restart_ns = SIM_NEVER;
         break;
     case 1: pause_node(world, m->i, 1000 * SIM_S); break;
@@ -321,11 +321,11 @@ static void mend(struct world *world, struct member *m)
     m->given_up = false;
     if (m->full_until_ns != 0) disk_freed(world, m);
     if (m->away_until_ns != 0) memory_back(world, m);
-    sim_disk_power_cut_after(m->disk, UINT64_MAX - sim_disk_operations(m->disk));
-    if (m->flush_failed_ns == 0) sim_disk_fail_flush_after(m->disk, UINT64_MAX);
+    sim_disk_power_cut_after(m->host.disk, UINT64_MAX - sim_disk_operations(m->host.disk));
+    if (m->flush_failed_ns == 0) sim_disk_fail_flush_after(m->host.disk, UINT64_MAX);
     m->turn_stops_ns = 0;
-    for (unsigned part = 0; part < NODE_THREADS; part++) m->blocked_ns[part] = world->now_ns;
-    if (m->node == NULL && m->restart_ns > world->now_ns + SIM_S)
+    for (unsigned part = 0; part < NODE_THREADS; part++) m->host.blocked_ns[part] = world->now_ns;
+    if (m->host.node == NULL && m->restart_ns > world->now_ns + SIM_S)
         m->restart_ns = world->now_ns + random_below(&world->random, SIM_S);
 }
 

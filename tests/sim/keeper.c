@@ -37,13 +37,13 @@ void keeper_work(struct world *world)
                                    .session = keeper->session};
     for (unsigned i = 0; i < world->plan.nodes; i++) {
         struct member *m = &world->members[i];
-        if (m->node == NULL || world_leader(m) != i) continue;
+        if (m->host.node == NULL || world_leader(m) != i) continue;
         if (world_paused(m)) {
-            if (m->blocked_ns[NODE_LOOP] < keeper->due_ns) keeper->due_ns = m->blocked_ns[NODE_LOOP];
+            if (m->host.blocked_ns[NODE_LOOP] < keeper->due_ns) keeper->due_ns = m->host.blocked_ns[NODE_LOOP];
             continue;
         }
-        (void)node_propose(m->node, &command, false, SIM_KEEPER | keeper->number);
-        world_wake(m, NODE_LOOP);
+        (void)node_propose(m->host.node, &command, false, SIM_KEEPER | keeper->number);
+        sim_host_wake(&m->host, NODE_LOOP);
     }
 }
 

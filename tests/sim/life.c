@@ -24,8 +24,9 @@ static void directory_look(struct member *m, struct inspect_view *ret)
     struct inspection *inspection;
     size_t count;
     snprintf(directory, sizeof directory, "n%u", m->i + 1);
-    const struct inspect_options options = {.directory = directory, .disk = sim_disk(m->disk), .kv = sim_kv(m->kv)};
-    sim_disk_full_at(m->disk, SIM_DISK_FULL_NOWHERE); /* who finds no space looks again */
+    const struct inspect_options options = {
+        .directory = directory, .disk = sim_disk(m->host.disk), .kv = sim_kv(m->host.kv)};
+    sim_disk_full_at(m->host.disk, SIM_DISK_FULL_NOWHERE); /* who finds no space looks again */
     int rc = inspect_open(&options, &inspection, why, sizeof why);
     if (rc != 0) world_violated(m->world, "n%u cannot be looked at: error %d: %s", m->i + 1, rc, why);
     const struct inspect_finding *findings = inspect_findings(inspection, &count);
@@ -50,8 +51,8 @@ static int recover(struct member *m)
                                                       .map_bytes = 1 << 30,
                                                       .block_bytes_max = BLOCK_BYTES_MAX,
                                                       .keep_bytes = UINT64_MAX,
-                                                      .disk = sim_disk(m->disk),
-                                                      .kv = sim_kv(m->kv)},
+                                                      .disk = sim_disk(m->host.disk),
+                                                      .kv = sim_kv(m->host.kv)},
                                           .cluster = "sim",
                                           .node = name,
                                           .client = client,
@@ -60,7 +61,7 @@ static int recover(struct member *m)
                                           .random_id = random_u64(&m->world->random)};
     int rc = epoch_recover(&options, &result, why, sizeof why);
     bool full = rc == LOCKSTEP_ENOSPC && m->full_until_ns != 0; /* its operator frees space, and tries again */
-    if (rc != 0 && !full && sim_disk_powered(m->disk))
+    if (rc != 0 && !full && sim_disk_powered(m->host.disk))
         world_violated(m->world, "n%u cannot go on alone: error %d: %s", m->i + 1, rc, why);
     return rc;
 }
@@ -73,10 +74,10 @@ static bool life_begins(struct member *m)
     world_disarm(m);
     directory_look(m, &before);
     if (random_chance(&world->random, 3, 4))
-        sim_disk_power_cut_after(m->disk, random_below(&world->random, OPERATIONS_MAX));
+        sim_disk_power_cut_after(m->host.disk, random_below(&world->random, OPERATIONS_MAX));
     int rc = recover(m);
-    bool cut = !sim_disk_powered(m->disk);
-    if (cut) sim_disk_power_on(m->disk);
+    bool cut = !sim_disk_powered(m->host.disk);
+    if (cut) sim_disk_power_on(m->host.disk);
     world_disarm(m);
     directory_look(m, &after);
     bool begun = after.configuration.configuration.life > before.configuration.configuration.life;
@@ -99,7 +100,7 @@ void majority_lost(struct world *world, struct member *m)
     /* The survivor is a listed node: without it, the emptied others would found a cluster of their own. */
     if (survivor->m != NULL || m->i >= world->plan.listed || !m->was_member || m->id == 0) return;
     if (world->rot.on || m->full_until_ns != 0) return;
-    if (m->node != NULL) world_crash(world, m->i, random_chance(&world->random, 1, 2), SIM_NEVER);
+    if (m->host.node != NULL) world_crash(world, m->i, random_chance(&world->random, 1, 2), SIM_NEVER);
     if (m->died_term == 0) return; /* it never came so far */
     m->restart_ns = SIM_NEVER;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_MAJORITY_LOST, m->died_term, m->died_durable);
@@ -111,7 +112,7 @@ static void others_lost(struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++) {
         if (i == world->survivor.m->i) continue;
-        if (world->members[i].node != NULL) world_crash(world, i, false, SIM_NEVER);
+        if (world->members[i].host.node != NULL) world_crash(world, i, false, SIM_NEVER);
         world_wipe(world, i);
         world->members[i].restart_ns = world->now_ns + random_between(&world->random, SIM_MS, 5 * SIM_S);
     }

@@ -10,10 +10,10 @@
 static void ask(struct world *world, enum node_change_kind kind, unsigned i)
 {
     struct member *m = &world->members[random_below(&world->random, world->plan.nodes)];
-    if (m->node == NULL) return;
+    if (m->host.node == NULL) return;
     unsigned leader = world_leader(m);
     if (leader < world->plan.nodes) m = &world->members[leader];
-    if (m->node == NULL || world_paused(m)) return;
+    if (m->host.node == NULL || world_paused(m)) return;
     struct node_change_request request = {.kind = kind};
     snprintf(request.name, sizeof request.name, "n%u", i + 1);
     if (kind == NODE_CHANGE_REPLACE) snprintf(request.old_name, sizeof request.old_name, "n%u", i + 1);
@@ -30,12 +30,12 @@ static void ask(struct world *world, enum node_change_kind kind, unsigned i)
     uint64_t length_ns = random_between(&world->random, 100 * SIM_MS, 10 * SIM_S);
     uint64_t until_ns = world->now_ns + length_ns + SIM_S; /* clocks differ */
     request.timeout_ns = length_ns;
-    int rc = node_change_members(m->node, &request, 0);
+    int rc = node_change_members(m->host.node, &request, 0);
     if (rc == 0) {
         world->changes++;
         if (until_ns > world->changes_until_ns) world->changes_until_ns = until_ns;
     }
-    world_wake(m, NODE_LOOP);
+    sim_host_wake(&m->host, NODE_LOOP);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_MEMBERS, kind, i, (uint64_t)(int64_t)rc, request.force);
 }
 
@@ -47,7 +47,7 @@ static void take_directory(struct world *world, unsigned i)
         world_host_down(world, i, restart_ns);
         return;
     }
-    if (world->members[i].node != NULL) world_crash(world, i, false, SIM_NEVER);
+    if (world->members[i].host.node != NULL) world_crash(world, i, false, SIM_NEVER);
     world_wipe(world, i);
     world->members[i].restart_ns = restart_ns;
 }
@@ -57,7 +57,7 @@ static void power_cut_soon_again(struct world *world, struct member *m)
 {
     uint64_t operations = random_below(&world->random, 30);
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ARMED, operations, SIM_NEVER);
-    sim_disk_power_cut_after(m->disk, operations);
+    sim_disk_power_cut_after(m->host.disk, operations);
 }
 
 static void lost_is_replaced(struct world *world)
@@ -65,7 +65,7 @@ static void lost_is_replaced(struct world *world)
     struct member *m = &world->members[world->lost_i];
     world->lost = 0;
     if (world->plan.level == DURABILITY_LEVEL_MEMORY) /* what was armed there */
-        sim_disk_power_cut_after(m->disk, UINT64_MAX - sim_disk_operations(m->disk));
+        sim_disk_power_cut_after(m->host.disk, UINT64_MAX - sim_disk_operations(m->host.disk));
 }
 
 bool members_change_runs(struct world *world)

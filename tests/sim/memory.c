@@ -155,13 +155,13 @@ static const struct transport_ops watch_ops = {
 
 static uint64_t link_clock(const void *context)
 {
-    return world_clock(context);
+    return sim_host_clock_ns(context);
 }
 
 static void report(void *context, const char *text)
 {
     struct member *m = context;
-    world_log(m, "transport", text);
+    sim_host_log(&m->host, "transport", text);
 }
 
 struct transport *memory_open(struct member *m, struct transport *beneath, const struct transport_owner *owner,
@@ -175,7 +175,7 @@ struct transport *memory_open(struct member *m, struct transport *beneath, const
         .inner = beneath,
         .link = sim_link_open(world->links, m->i, world->plan.host[m->i], link_clock, m),
         .hello = *hello,
-        .self = node_options_of(m->node)->self,
+        .self = node_options_of(m->host.node)->self,
         .report_context = m,
         .report = report,
     };

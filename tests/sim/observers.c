@@ -58,7 +58,7 @@ static struct member *whom(const struct observer *o)
 /* Whether the process that it dialled still runs. */
 static bool is_alive(const struct observer *o)
 {
-    return whom(o)->node != NULL && whom(o)->starts == o->life;
+    return whom(o)->host.node != NULL && whom(o)->starts == o->life;
 }
 
 static void note(struct observer *o, enum trace_kind what, uint64_t number)
@@ -192,7 +192,7 @@ static bool something_happens(struct observer *o)
 static bool may_be_found(const struct observer *o, const struct member *m)
 {
     if (m->i >= o->world->plan.nodes || o->world->plan.host[m->i] != o->host) return false;
-    if (m->node == NULL || !m->node->alive) return false;
+    if (m->host.node == NULL || !m->host.node->alive) return false;
     /* When nothing is broken any more it is not led to those that are given up. */
     return o->world->faults_on || (!m->given_up && checks_role(o->world, m->i) != 0);
 }
@@ -207,7 +207,7 @@ static void dial(struct observer *o)
         if (!may_be_found(o, m)) continue;
         o->node = m->i;
         o->life = m->starts;
-        o->cluster_id = node_cluster_id(m->node);
+        o->cluster_id = node_cluster_id(m->host.node);
         o->cluster_life = world->lives;
         if (o->next_id != 0 && o->next_id != o->cluster_id) { /* a tail ends here, and its owner begins anew */
             note(o, TRACE_OBSERVER_AGAIN, o->next);
@@ -215,7 +215,7 @@ static void dial(struct observer *o)
             begin(o, 1, 0);
             return;
         }
-        o->member = m->node->identity.member_id;
+        o->member = m->host.node->identity.member_id;
         const struct local_hello hello = {.kind = LOCAL_OBSERVER, .cluster_id = o->cluster_id, .wanted_id = o->member};
         if (o->link->ops->dial(o->link, &hello, &o->connection) != 0) return;
         o->state = GREETING;

@@ -27,8 +27,8 @@ static uint8_t *place(struct world *world, size_t *ret_bytes)
 {
     const struct rot *rot = &world->rot;
     struct member *m = &world->members[rot->i];
-    if (rot->where == ROT_BLOCK) return sim_kv_value(m->kv, TABLE_BLOCKS, rot->number, ret_bytes);
-    if (rot->where == ROT_STATE) return sim_kv_value(m->kv, TABLE_STATE, rot->number, ret_bytes);
+    if (rot->where == ROT_BLOCK) return sim_kv_value(m->host.kv, TABLE_BLOCKS, rot->number, ret_bytes);
+    if (rot->where == ROT_STATE) return sim_kv_value(m->host.kv, TABLE_STATE, rot->number, ret_bytes);
     char path[64];
     uint64_t bytes = 0;
     char snapshot[SNAPSHOT_NAME_BYTES];
@@ -37,7 +37,7 @@ static uint8_t *place(struct world *world, size_t *ret_bytes)
                        : rot->where == ROT_SNAPSHOT ? snapshot
                                                     : small_files[rot->number];
     snprintf(path, sizeof path, "n%u/%s", rot->i + 1, name);
-    uint8_t *at = sim_disk_bytes(m->disk, path, &bytes);
+    uint8_t *at = sim_disk_bytes(m->host.disk, path, &bytes);
     *ret_bytes = (size_t)bytes;
     return at;
 }
@@ -58,7 +58,7 @@ static void note_snapshot(void *context, const char *name)
 
 static raft_index newest_snapshot(const struct member *m)
 {
-    const struct disk *disk = sim_disk(m->disk);
+    const struct disk *disk = sim_disk(m->host.disk);
     raft_index newest = 0;
     char directory[8];
     snprintf(directory, sizeof directory, "n%u", m->i + 1);
@@ -93,7 +93,8 @@ static bool choose(struct world *world, struct member *m)
 {
     struct rot *rot = &world->rot;
     size_t from = 0, bytes = 0, all = 0;
-    raft_index stored = rot->runs ? storage_stored(m->node->storage) : m->died_durable, snapshot = newest_snapshot(m);
+    raft_index stored = rot->runs ? storage_stored(m->host.node->storage) : m->died_durable,
+               snapshot = newest_snapshot(m);
     uint64_t kind = random_below(&world->random, 20);
     rot->where = kind < 10 ? ROT_JOURNAL : kind < 18 ? ROT_BLOCK : kind < 19 ? ROT_STATE : ROT_SMALL_FILE;
     if (rot->runs) rot->where = ROT_BLOCK;
@@ -124,8 +125,8 @@ void rot_happen(struct world *world, struct member *m, uint64_t until_ns)
 {
     struct rot *rot = &world->rot;
     if (rot->on || m->id == 0 || !m->was_member || m->stopping) return;
-    rot->runs = m->node != NULL && m->seen.alive && random_chance(&world->random, 1, 2);
-    if (m->node != NULL && !rot->runs) world_crash(world, m->i, random_chance(&world->random, 1, 2), until_ns);
+    rot->runs = m->host.node != NULL && m->seen.alive && random_chance(&world->random, 1, 2);
+    if (m->host.node != NULL && !rot->runs) world_crash(world, m->i, random_chance(&world->random, 1, 2), until_ns);
     rot->i = m->i;
     rot->starts = m->starts;
     if ((m->died_term == 0 && !rot->runs) || !choose(world, m)) return;
@@ -171,7 +172,7 @@ void rot_survived(struct member *m)
     if (!world->rot.on || world->rot.i != m->i) return;
     if (world->rot.runs && world->rot.starts == m->starts) return; /* it may not have seen it yet */
     world->rot.on = false;
-    world->repaired += node_repair_count(m->node);
+    world->repaired += node_repair_count(m->host.node);
 }
 
 void rot_work(struct world *world)
@@ -180,7 +181,7 @@ void rot_work(struct world *world)
     if (!rot->on || rot->undo_ns > world->now_ns) return;
     struct member *m = &world->members[rot->i];
     rot->undo_ns = world->now_ns + SIM_S;
-    if (m->node == NULL) return; /* it has not seen it yet */
+    if (m->host.node == NULL) return; /* it has not seen it yet */
     if (rot->runs && rot->starts == m->starts && !is_there(world)) {
         rot->on = false;
         world->healed++;
@@ -194,6 +195,6 @@ void rot_end(struct world *world)
 {
     struct rot *rot = &world->rot;
     if (!rot->on) return;
-    if (world->members[rot->i].node != NULL) world_crash(world, rot->i, false, world->now_ns + SIM_MS);
+    if (world->members[rot->i].host.node != NULL) world_crash(world, rot->i, false, world->now_ns + SIM_MS);
     rot_undo(world);
 }

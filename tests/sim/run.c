@@ -42,7 +42,8 @@ static bool log_is_on_time(const struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++) {
         const struct member *m = &world->members[i];
-        if (m->node != NULL && !m->given_up && world_leader(m) == i && m->log_late_ns > (int64_t)SIM_S) return false;
+        if (m->host.node != NULL && !m->given_up && world_leader(m) == i && m->log_late_ns > (int64_t)SIM_S)
+            return false;
     }
     return true;
 }
@@ -54,8 +55,8 @@ static bool level(struct world *world)
         struct member *m = &world->members[i];
         struct node_status status;
         if (m->given_up || checks_role(world, i) == 0) continue;
-        if (m->node == NULL || m->seen.commit != checks_committed(world)) return false;
-        node_status_read(m->node, &status);
+        if (m->host.node == NULL || m->seen.commit != checks_committed(world)) return false;
+        node_status_read(m->host.node, &status);
         if (!status.born || status.runner.applied_index != checks_committed(world)) return false;
     }
     /* Level memory: each node that lost what it held has been replaced. */
@@ -129,13 +130,13 @@ static void run_set_up_anew(struct world *world)
     unsigned hears = 0, others = 0;
     while (hears < plan->listed && checks_role(world, hears) == 0) hears++;
     for (unsigned i = plan->listed; i < plan->nodes; i++)
-        others += world->members[i].node != NULL && checks_role(world, i) != 0;
+        others += world->members[i].host.node != NULL && checks_role(world, i) != 0;
     if (hears == plan->listed || others == 0) return;
     phase(world, "anew", 4);
     plan->hears = SIM_NODES_MAX; /* the network alone says who hears what */
     plan->keeps_word = random_chance(&world->random, 1, 2);
     for (unsigned i = 0; i < plan->listed; i++) {
-        if (world->members[i].node != NULL) world_crash(world, i, false, SIM_NEVER);
+        if (world->members[i].host.node != NULL) world_crash(world, i, false, SIM_NEVER);
         world->members[i].restart_ns = SIM_NEVER;
     }
     uint64_t end_ns = world->now_ns + SIM_S; /* what they said last arrives */
@@ -169,16 +170,16 @@ static bool run_outage(struct world *world)
     plan->hears = SIM_NODES_MAX; /* there is nobody to hear */
     for (unsigned i = 0; i < plan->nodes; i++) {
         world_host_down(world, i, world->now_ns + random_between(&world->random, SIM_MS, SIM_S));
-        writes[i] = sim_disk_writes(world->members[i].disk);
+        writes[i] = sim_disk_writes(world->members[i].host.disk);
     }
     uint64_t end_ns = world->now_ns + 5 * SIM_S;
     while (world_step(world, end_ns)) {
     }
     for (unsigned i = 0; i < plan->nodes; i++) {
         const struct member *m = &world->members[i];
-        if (m->node == NULL || m->seen.alive)
+        if (m->host.node == NULL || m->seen.alive)
             world_violated(world, "n%u does not wait, though all hosts went down", i + 1);
-        if (was_member[i] && sim_disk_writes(m->disk) != writes[i])
+        if (was_member[i] && sim_disk_writes(m->host.disk) != writes[i])
             world_violated(world, "n%u changes its directory, which may be the only one left", i + 1);
     }
     return true;

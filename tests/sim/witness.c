@@ -144,7 +144,7 @@ static int witness_restore(void *machine, struct lockstep_reader *reader)
 
 static int witness_open_machine(const struct lockstep_host *host, void **ret_machine)
 {
-    struct member *m = world_opening;
+    struct member *m = (struct member *)sim_host_working;
     struct witness *w = calloc(1, sizeof *w);
     lk_assert(w != NULL);
     w->m = m;

@@ -11,8 +11,6 @@
 
 enum { STEPS_WITHOUT_TIME_MAX = 100000 };
 
-struct member *world_opening;
-
 _Noreturn void world_violated(struct world *world, const char *format, ...)
 {
     char text[1024];
@@ -23,92 +21,6 @@ _Noreturn void world_violated(struct world *world, const char *format, ...)
     fprintf(stderr, "VIOLATED in the %s phase, at %llu.%06llu s: %s\n", world->phase,
             (unsigned long long)(world->now_ns / SIM_S), (unsigned long long)(world->now_ns / SIM_US % 1000000), text);
     abort();
-}
-
-/* --- clocks: a node's own runs a little faster or slower than the world's ------------------------------------- */
-
-static uint64_t clock_at(const struct member *m, uint64_t at_ns)
-{
-    int64_t since = (int64_t)(at_ns - m->clock_at_ns);
-    int64_t drift = since / 1000000 * m->drift_ppm + since % 1000000 * m->drift_ppm / 1000000;
-    return m->clock_ns + (uint64_t)(since + drift);
-}
-
-uint64_t world_clock(const struct member *m)
-{
-    return clock_at(m, m->world->now_ns);
-}
-
-/* When its clock will show `ns`. */
-static uint64_t clock_when(const struct member *m, uint64_t ns)
-{
-    if (ns <= m->clock_ns) return m->world->now_ns;
-    uint64_t wait = ns - m->clock_ns;
-    if (wait > 1000000 * SIM_S) return SIM_NEVER;
-    uint64_t ticks = (uint64_t)(1000000 + m->drift_ppm);
-    uint64_t since = wait / ticks * 1000000 + wait % ticks * 1000000 / ticks;
-    /* Rounded: a late turn is harmless, an early one would come again and again. */
-    return m->clock_at_ns + since + SIM_US;
-}
-
-/* A turn that was stopped had looked at the clock before. */
-static uint64_t env_now(void *context)
-{
-    struct member *m = context;
-    uint64_t at_ns = m->turn_began_ns != 0 ? m->turn_began_ns : m->world->now_ns;
-    m->turn_began_ns = 0;
-    return clock_at(m, at_ns);
-}
-
-uint64_t world_wall(const struct member *m)
-{
-    return UINT64_C(1700000000) * SIM_S + (uint64_t)((int64_t)m->world->now_ns + m->wall_offset_ns);
-}
-
-static uint64_t env_wall(void *context)
-{
-    return world_wall(context);
-}
-
-static uint64_t env_random(void *context)
-{
-    struct member *m = context;
-    return random_u64(&m->world->random);
-}
-
-void world_wake(struct member *m, enum node_thread part)
-{
-    const struct sim_plan *plan = &m->world->plan;
-    if (m->due_ns[part] <= m->world->now_ns + plan->work_ns_min[part]) return;
-    uint64_t at =
-        m->world->now_ns + random_between(&m->world->random, plan->work_ns_min[part], plan->work_ns_max[part]);
-    if (at < m->due_ns[part]) m->due_ns[part] = at;
-}
-
-static void env_wake(void *context, enum node_thread part)
-{
-    world_wake(context, part);
-}
-
-/* No time passes within a part's work. */
-static bool env_pause(void *context, uint64_t ns)
-{
-    (void)context;
-    (void)ns;
-    return true;
-}
-
-void world_log(struct member *m, const char *part, const char *text)
-{
-    if (m->world->trace.print)
-        printf("%4llu.%06llu n%u %s: %s\n", (unsigned long long)(m->world->now_ns / SIM_S),
-               (unsigned long long)(m->world->now_ns / SIM_US % 1000000), m->i + 1, part, text);
-}
-
-static void env_log(void *context, enum node_log_level level, const char *part, const char *text)
-{
-    (void)level;
-    world_log(context, part, text);
 }
 
 /* --- what the doors tell -------------------------------------------------------------------------------------- */
@@ -133,7 +45,7 @@ static void disk_power_cut(void *context)
     struct member *m = context;
     sim_net_mute(m->world->net, m->i);
     sim_link_mute(m->world->links, m->i);
-    trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_POWER_CUT, sim_disk_operations(m->disk), 1);
+    trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_POWER_CUT, sim_disk_operations(m->host.disk), 1);
 }
 
 static void net_sent(void *context, unsigned from, unsigned to, const struct transport_send *send)
@@ -145,11 +57,10 @@ static void net_sent(void *context, unsigned from, unsigned to, const struct tra
 
 static void doors_open(struct member *m)
 {
-    m->disk = sim_disk_open(random_u64(&m->world->random));
-    m->kv = sim_kv_open(m->disk);
+    sim_host_wipe(&m->host);
     sim_disk_watch_set(
-        m->disk, &(struct sim_disk_watch){.context = m, .operation = disk_operation, .power_cut = disk_power_cut});
-    sim_disk_lie(m->disk, m->world->plan.lying_disk);
+        m->host.disk, &(struct sim_disk_watch){.context = m, .operation = disk_operation, .power_cut = disk_power_cut});
+    sim_disk_lie(m->host.disk, m->world->plan.lying_disk);
 }
 
 void world_open(struct world *world, const struct sim_plan *plan, struct copies *copies, struct workload *workload,
@@ -166,17 +77,24 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
     world->net = sim_net_open(&world->random, &world->now_ns);
     world->links = sim_links_open(&world->random, &world->now_ns);
     sim_net_watch_set(world->net, &(struct sim_net_watch){.context = world, .sent = net_sent});
+    world->site = (struct sim_site){.now_ns = &world->now_ns,
+                                    .random = &world->random,
+                                    .net = world->net,
+                                    .wake_ns_min = world->plan.work_ns_min,
+                                    .wake_ns_max = world->plan.work_ns_max,
+                                    .print = print};
     world->truth = truth_open();
     for (unsigned i = 0; i < plan->nodes; i++) {
         struct member *m = &world->members[i];
         m->world = world;
         m->i = i;
+        m->host = (struct sim_host){.site = &world->site, .end = i};
         doors_open(m);
         m->restart_ns = world->now_ns + random_below(&world->random, 100 * SIM_MS);
-        m->clock_at_ns = world->now_ns;
-        m->clock_ns = random_between(&world->random, 1 * SIM_S, 100000 * SIM_S);
+        m->host.clock_at_ns = world->now_ns;
+        m->host.clock_ns = random_between(&world->random, 1 * SIM_S, 100000 * SIM_S);
         if (plan->drift_ppm_max != 0)
-            m->drift_ppm =
+            m->host.drift_ppm =
                 (int64_t)random_below(&world->random, 2 * plan->drift_ppm_max + 1) - (int64_t)plan->drift_ppm_max;
     }
     for (unsigned kind = 0; kind < FAULTS; kind++) world->fault_due_ns[kind] = SIM_NEVER;
@@ -188,13 +106,7 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
 
 void world_close(struct world *world)
 {
-    for (unsigned i = 0; i < world->plan.nodes; i++) {
-        struct member *m = &world->members[i];
-        if (m->node != NULL) m->transport->ops->close(m->transport);
-        node_close(m->node);
-        sim_kv_close(m->kv);
-        sim_disk_close(m->disk);
-    }
+    for (unsigned i = 0; i < world->plan.nodes; i++) sim_host_close(&world->members[i].host);
     earlier_forget(world);
     observers_close(world);
     sim_links_close(world->links);
@@ -203,22 +115,12 @@ void world_close(struct world *world)
     truth_close(world->truth);
 }
 
-/* As a configuration file does. */
-static void member_describe(struct node_member_options *member, unsigned i)
-{
-    snprintf(member->name, sizeof member->name, "n%u", i + 1);
-    snprintf(member->client, sizeof member->client, "n%u:1", i + 1);
-    snprintf(member->peer, sizeof member->peer, "%u:2", i); /* sim_net's */
-}
-
 static void options_of(const struct member *m, struct node_options *options)
 {
     const struct sim_plan *plan = &m->world->plan;
     const unsigned growth = world_growth(m->world);
     *options = (struct node_options){
         .cluster = "sim",
-        .member_count = plan->listed,
-        .self = m->i < plan->listed ? m->i : plan->listed,
         .election_timeout_ns = plan->election_timeout_ns,
         .heartbeat_ns = plan->heartbeat_ns,
         .bootstrap = plan->keeps_word || checks_committed(m->world) == 0,
@@ -240,12 +142,8 @@ static void options_of(const struct member *m, struct node_options *options)
         .queries_bytes = 256 << 10,
         .level = plan->level,
         .plugin = &m->plugin,
-        .disk = sim_disk(m->disk),
-        .kv = sim_kv(m->kv),
     };
-    snprintf(options->data_directory, sizeof options->data_directory, "n%u", m->i + 1);
-    for (unsigned k = 0; k < plan->listed; k++) member_describe(&options->members[k], k);
-    if (m->i >= plan->listed) member_describe(&options->members[options->member_count++], m->i);
+    sim_host_configure(&m->host, plan->listed, options);
 }
 
 /* Members that were removed are told so, and end. */
@@ -265,13 +163,13 @@ static void start_failed(struct member *m, int error, const char *why)
 {
     struct world *world = m->world;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_START_FAILED, (uint64_t)(int64_t)error);
-    bool power_cut = !sim_disk_powered(m->disk);
+    bool power_cut = !sim_disk_powered(m->host.disk);
     bool full = error == LOCKSTEP_ENOSPC && m->full_until_ns != 0;
     bool rotten = !power_cut && rot_excuses(m, error);
     if (!power_cut && m->flush_failed_ns == 0 && !full && !was_removed(m) && !rotten)
         world_violated(world, "n%u does not start on its own data: error %d: %s", m->i + 1, error, why);
-    if (!power_cut) sim_disk_kill(m->disk);
-    sim_disk_power_on(m->disk);
+    if (!power_cut) sim_disk_kill(m->host.disk);
+    sim_disk_power_on(m->host.disk);
     if (power_cut) host_went_down(m);
     if (rotten) rot_undo(world);
     m->flush_fails = false;
@@ -284,7 +182,7 @@ static struct member *speaker(struct world *world)
 {
     for (unsigned k = 0; k < world->plan.nodes; k++) {
         struct member *m = &world->members[k];
-        if (m->node != NULL && m->node->identity.state == IDENTITY_COMPLETE && !world_paused(m)) return m;
+        if (m->host.node != NULL && m->host.node->identity.state == IDENTITY_COMPLETE && !world_paused(m)) return m;
     }
     return NULL;
 }
@@ -296,7 +194,7 @@ static void member_dials(const struct member *from, const struct transport_owner
     char reason[TRANSPORT_REASON_BYTES_MAX];
     struct transport_hello hello;
     unsigned peer = RAFT_MEMBERS_MAX;
-    node_transport_hello(from->node, &hello);
+    node_transport_hello(from->host.node, &hello);
     (void)to->hello_check(to->context, &peer, &hello, reason);
 }
 
@@ -305,52 +203,28 @@ static int member_open(struct member *m, char why[NODE_WHY_BYTES_MAX])
 {
     struct world *world = m->world;
     m->restart_ns = SIM_NEVER;
-    for (unsigned part = 0; part < NODE_THREADS; part++) {
-        m->due_ns[part] = SIM_NEVER;
-        m->blocked_ns[part] = 0;
-    }
-    m->turn_began_ns = 0;
     m->stopping = false;
     m->starts++;
     memset(&m->seen, 0, sizeof m->seen);
     witness_open(m, copies_fresh(world->copies, m->i));
     struct node_options options;
     options_of(m, &options);
-    struct node_env env = {.context = m,
-                           .now_ns = env_now,
-                           .wall_ns = env_wall,
-                           .random = env_random,
-                           .wake = env_wake,
-                           .pause = env_pause,
-                           .log = env_log};
+    struct node_env env = sim_host_env(&m->host);
     struct node_owner owner = clients_owner(m);
-    world_opening = m;
-    int rc = node_open(&options, &env, &owner, &m->node, why, NODE_WHY_BYTES_MAX);
-    if (rc == 0 && !sim_disk_powered(m->disk)) { /* the very last write: it was open for no time */
-        node_close(m->node);
-        rc = LOCKSTEP_EIO;
-    }
-    if (rc != 0) {
-        m->node = NULL;
-        return rc;
-    }
-    struct transport_owner transport_owner = node_transport_owner(m->node);
+    int rc = sim_host_start(&m->host, &options, &env, &owner, why);
+    if (rc != 0) return rc;
+    struct transport_owner transport_owner = node_transport_owner(m->host.node);
     struct transport_hello hello;
-    node_transport_hello(m->node, &hello);
-    m->transport = sim_net_attach(world->net, m->i, &transport_owner, &hello);
-    /* As tcp does it: a slot that nobody was given is nobody's, and nobody dials himself. */
-    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
-        if (peer >= options.member_count || peer == options.self)
-            (void)m->transport->ops->peer_set(m->transport, peer, "", "");
-    if (world->plan.shares_memory) m->transport = memory_open(m, m->transport, &transport_owner, &hello);
-    node_attach(m->node, m->transport);
+    node_transport_hello(m->host.node, &hello);
+    if (world->plan.shares_memory) m->host.transport = memory_open(m, m->host.transport, &transport_owner, &hello);
+    node_attach(m->host.node, m->host.transport);
     return 0;
 }
 
 void world_start(struct world *world, unsigned i)
 {
     struct member *m = &world->members[i];
-    lk_assert(m->node == NULL);
+    lk_assert(m->host.node == NULL);
     bool hears = i == world->plan.hears && !m->was_member && checks_committed(world) > 0;
     const struct member *from = speaker(world);
     if (hears && from == NULL) { /* whoever sets it up anew waits until the cluster is there */
@@ -363,76 +237,66 @@ void world_start(struct world *world, unsigned i)
         start_failed(m, rc, why);
         return;
     }
-    struct transport_owner transport_owner = node_transport_owner(m->node);
-    if (hears && m->node->identity.state != IDENTITY_COMPLETE) member_dials(from, &transport_owner);
+    struct transport_owner transport_owner = node_transport_owner(m->host.node);
+    if (hears && m->host.node->identity.state != IDENTITY_COMPLETE) member_dials(from, &transport_owner);
     checks_started(m);
-    m->due_ns[NODE_LOOP] = world->now_ns;
-    m->deadline_ns = world->now_ns;
+    m->host.due_ns[NODE_LOOP] = world->now_ns;
 }
 
 void world_disarm(struct member *m)
 {
-    sim_disk_power_cut_after(m->disk, UINT64_MAX - sim_disk_operations(m->disk));
-    sim_disk_fail_flush_after(m->disk, UINT64_MAX);
+    sim_disk_power_cut_after(m->host.disk, UINT64_MAX - sim_disk_operations(m->host.disk));
+    sim_disk_fail_flush_after(m->host.disk, UINT64_MAX);
 }
 
 int world_try(struct world *world, unsigned i, char why[NODE_WHY_BYTES_MAX])
 {
     struct member *m = &world->members[i];
-    lk_assert(m->node == NULL);
+    lk_assert(m->host.node == NULL);
     int rc = member_open(m, why);
     if (rc == 0) {
         const char *text = "";
         struct transport_peer_status peer;
         for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++)
-            m->transport->ops->peer_status(m->transport, number, &peer);
-        if (m->node->storage != NULL) rc = storage_failed(m->node->storage, &text);
+            m->host.transport->ops->peer_status(m->host.transport, number, &peer);
+        if (m->host.node->storage != NULL) rc = storage_failed(m->host.node->storage, &text);
         snprintf(why, NODE_WHY_BYTES_MAX, "%s", text);
-        m->transport->ops->close(m->transport);
-        node_close(m->node);
-        m->node = NULL;
+        m->host.transport->ops->close(m->host.transport);
+        node_close(m->host.node);
+        m->host.node = NULL;
     }
-    sim_disk_kill(m->disk);
-    sim_disk_power_on(m->disk);
+    sim_disk_kill(m->host.disk);
+    sim_disk_power_on(m->host.disk);
     return rc;
 }
 
 void world_crash(struct world *world, unsigned i, bool power, uint64_t restart_ns)
 {
     struct member *m = &world->members[i];
-    lk_assert(m->node != NULL);
+    lk_assert(m->host.node != NULL);
     checks_dies(m);
-    m->transport->ops->close(m->transport);
-    if (sim_disk_powered(m->disk)) { /* before close: nothing that close does reaches the disk */
-        if (power)
-            sim_disk_power_cut(m->disk);
-        else
-            sim_disk_kill(m->disk);
-        if (!power) trace_event(&world->trace, world->now_ns, i, TRACE_KILL, 0);
-    }
-    node_close(m->node);
-    m->node = NULL;
-    sim_disk_power_on(m->disk);
+    if (!power && sim_disk_powered(m->host.disk)) trace_event(&world->trace, world->now_ns, i, TRACE_KILL, 0);
+    sim_host_crash(&m->host, power);
     clients_node_died(world, m);
     m->flush_fails = false;
     m->flush_failed_ns = 0;
     m->restart_ns = restart_ns;
     if (power) host_went_down(m);
     if (power && random_chance(&world->random, 1, 2)) { /* the host started anew, and with it its clock */
-        m->clock_at_ns = world->now_ns;
-        m->clock_ns = random_between(&world->random, 1 * SIM_S, 100 * SIM_S);
+        m->host.clock_at_ns = world->now_ns;
+        m->host.clock_ns = random_between(&world->random, 1 * SIM_S, 100 * SIM_S);
     }
 }
 
 void world_host_down(struct world *world, unsigned i, uint64_t restart_ns)
 {
     struct member *m = &world->members[i];
-    if (m->node != NULL) {
+    if (m->host.node != NULL) {
         world_crash(world, i, true, restart_ns);
         return;
     }
-    sim_disk_power_cut(m->disk);
-    sim_disk_power_on(m->disk);
+    sim_disk_power_cut(m->host.disk);
+    sim_disk_power_on(m->host.disk);
     host_went_down(m);
     m->restart_ns = restart_ns;
 }
@@ -440,10 +304,8 @@ void world_host_down(struct world *world, unsigned i, uint64_t restart_ns)
 void world_wipe(struct world *world, unsigned i)
 {
     struct member *m = &world->members[i];
-    lk_assert(m->node == NULL);
+    lk_assert(m->host.node == NULL);
     trace_event(&world->trace, world->now_ns, i, TRACE_WIPE, 0);
-    sim_kv_close(m->kv);
-    sim_disk_close(m->disk);
     doors_open(m);
     m->full_until_ns = 0;
     if (world->rot.i == i) world->rot.on = false;
@@ -452,21 +314,16 @@ void world_wipe(struct world *world, unsigned i)
 
 unsigned world_leader(const struct member *m)
 {
-    unsigned peer = node_leader(m->node);
+    unsigned peer = node_leader(m->host.node);
     if (peer >= RAFT_MEMBERS_MAX) return SIM_NODES_MAX;
-    const char *name = node_options_of(m->node)->members[peer].name;
+    const char *name = node_options_of(m->host.node)->members[peer].name;
     return name[0] == 'n' ? (unsigned)(name[1] - '1') : SIM_NODES_MAX;
-}
-
-void world_block(struct world *world, unsigned i, enum node_thread part, uint64_t ns)
-{
-    struct member *m = &world->members[i];
-    if (m->blocked_ns[part] < world->now_ns + ns) m->blocked_ns[part] = world->now_ns + ns;
 }
 
 void world_pause(struct world *world, unsigned i, uint64_t ns)
 {
-    for (enum node_thread part = NODE_LOOP; part < NODE_THREADS; part++) world_block(world, i, part, ns);
+    for (enum node_thread thread = NODE_LOOP; thread < NODE_THREADS; thread++)
+        sim_host_block(&world->members[i].host, thread, ns);
 }
 
 /* --- steps ---------------------------------------------------------------------------------------------------- */
@@ -493,26 +350,25 @@ static void loop_turn(struct member *m)
 {
     struct world *world = m->world;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_TURN, 0);
-    node_drain(m->node);
-    if (!sim_disk_powered(m->disk)) {
+    sim_host_work(&m->host, NODE_LOOP);
+    if (!sim_disk_powered(m->host.disk)) {
         world_crash(world, m->i, true, restart_soon(world));
         return;
     }
     checks_turned(m);
     const char *why = "told to stop";
-    int error = node_failed(m->node, &why);
-    if (node_removed(m->node) && !m->stopping) { /* as the server does */
+    int error = node_failed(m->host.node, &why);
+    if (node_removed(m->host.node) && !m->stopping) { /* as the server does */
         m->stopping = true;
-        node_stop(m->node);
+        node_stop(m->host.node);
     }
-    if (error != 0 || (m->stopping && node_drained(m->node))) {
+    if (error != 0 || (m->stopping && node_drained(m->host.node))) {
         ended(m, error, why);
         return;
     }
     /* R8: a failed flush ends the process, and it takes no long thought. */
     if (m->flush_failed_ns != 0 && world->now_ns > m->flush_failed_ns + SIM_S)
         world_violated(world, "n%u goes on after a failed flush", m->i + 1);
-    m->deadline_ns = clock_when(m, node_deadline_ns(m->node));
 }
 
 /* The process is stopped behind its first look at the clock. What comes until it goes on belongs to the same turn. */
@@ -520,60 +376,48 @@ static void turn_stop(struct member *m)
 {
     struct world *world = m->world;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_TURN_STOPPED, m->turn_stops_ns / SIM_MS);
-    m->turn_began_ns = m->due_ns[NODE_LOOP] = world->now_ns;
+    m->host.turn_began_ns = m->host.due_ns[NODE_LOOP] = world->now_ns;
     world_pause(world, m->i, m->turn_stops_ns);
     m->turn_stops_ns = 0;
 }
 
-static void part_work(struct member *m, enum node_thread part)
+static void thread_work(struct member *m, enum node_thread thread)
 {
     struct world *world = m->world;
-    if (part == NODE_LOOP && m->turn_stops_ns != 0) {
+    if (thread == NODE_LOOP && m->turn_stops_ns != 0) {
         turn_stop(m);
         return;
     }
-    if (part == NODE_LOOP && world->plan.shares_memory) sim_link_work(world->links, m->i);
-    m->due_ns[part] = SIM_NEVER;
-    m->blocked_ns[part] = world->now_ns + SIM_US; /* nothing takes no time */
-    world_opening = m;                            /* birth opens the machine in the middle of a turn */
-    if (part == NODE_LOOP) {
+    if (thread == NODE_LOOP && world->plan.shares_memory) sim_link_work(world->links, m->i);
+    if (thread == NODE_LOOP) {
         loop_turn(m);
         return;
     }
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_WORK, part);
-    uint64_t again_ns = node_work(m->node, part);
-    if (!sim_disk_powered(m->disk)) {
-        world_crash(world, m->i, true, restart_soon(world));
-        return;
-    }
-    if (again_ns != UINT64_MAX && world->now_ns + again_ns + SIM_US < m->due_ns[part])
-        m->due_ns[part] = world->now_ns + again_ns + SIM_US;
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_WORK, thread);
+    sim_host_work(&m->host, thread);
+    if (!sim_disk_powered(m->host.disk)) world_crash(world, m->i, true, restart_soon(world));
 }
 
-static uint64_t part_due(const struct member *m, enum node_thread part)
+/* The loop also works when a process of the same host rings. */
+static uint64_t thread_due(const struct member *m, enum node_thread thread)
 {
-    uint64_t due = m->due_ns[part];
-    if (part == NODE_LOOP) {
-        uint64_t message = sim_net_first_ns(m->world->net, m->i);
-        if (m->deadline_ns < due) due = m->deadline_ns;
-        uint64_t local = sim_link_first_ns(m->world->links, m->i);
-        if (message < due) due = message;
-        if (local < due) due = local;
-    }
-    return due < m->blocked_ns[part] ? m->blocked_ns[part] : due;
+    uint64_t due_ns = sim_host_due_ns(&m->host, thread);
+    uint64_t local_ns = thread == NODE_LOOP ? sim_link_first_ns(m->world->links, m->i) : SIM_NEVER;
+    if (local_ns < m->host.blocked_ns[thread]) local_ns = m->host.blocked_ns[thread];
+    return local_ns < due_ns ? local_ns : due_ns;
 }
 
-enum { DUE_NOTHING, DUE_PART, DUE_START, DUE_CALL, DUE_CLIENTS, DUE_KEEPER, DUE_OBSERVERS, DUE_FAULTS };
+enum { DUE_NOTHING, DUE_THREAD, DUE_START, DUE_CALL, DUE_CLIENTS, DUE_KEEPER, DUE_OBSERVERS, DUE_FAULTS };
 
 struct due {
     uint64_t at_ns;
-    uint8_t what, part;
+    uint8_t what, thread;
     struct member *m;
 };
 
-static void earlier(struct due *due, uint64_t at_ns, uint8_t what, struct member *m, uint8_t part)
+static void earlier(struct due *due, uint64_t at_ns, uint8_t what, struct member *m, uint8_t thread)
 {
-    if (at_ns < due->at_ns) *due = (struct due){.at_ns = at_ns, .what = what, .part = part, .m = m};
+    if (at_ns < due->at_ns) *due = (struct due){.at_ns = at_ns, .what = what, .thread = thread, .m = m};
 }
 
 static struct due next_due(struct world *world)
@@ -581,15 +425,15 @@ static struct due next_due(struct world *world)
     struct due due = {.at_ns = SIM_NEVER};
     for (unsigned i = 0; i < world->plan.nodes; i++) {
         struct member *m = &world->members[i];
-        if (m->node == NULL) {
+        if (m->host.node == NULL) {
             earlier(&due, m->restart_ns, DUE_START, m, 0);
             continue;
         }
-        for (enum node_thread part = NODE_LOOP; part < NODE_THREADS; part++)
-            earlier(&due, part_due(m, part), DUE_PART, m, (uint8_t)part);
+        for (enum node_thread thread = NODE_LOOP; thread < NODE_THREADS; thread++)
+            earlier(&due, thread_due(m, thread), DUE_THREAD, m, (uint8_t)thread);
         if (m->calls_head != m->calls_tail) {
             uint64_t at_ns = m->calls[m->calls_head % SIM_CALLS_WAITING_MAX].due_ns;
-            if (at_ns < m->blocked_ns[NODE_LOOP]) at_ns = m->blocked_ns[NODE_LOOP];
+            if (at_ns < m->host.blocked_ns[NODE_LOOP]) at_ns = m->host.blocked_ns[NODE_LOOP];
             earlier(&due, at_ns, DUE_CALL, m, 0);
         }
     }
@@ -616,7 +460,7 @@ bool world_step(struct world *world, uint64_t end_ns)
     }
     world->steps++;
     switch (due.what) {
-    case DUE_PART: part_work(due.m, due.part); break;
+    case DUE_THREAD: thread_work(due.m, due.thread); break;
     case DUE_START: world_start(world, due.m->i); break;
     case DUE_CALL: clients_arrive(world, due.m); break;
     case DUE_CLIENTS: clients_work(world); break;

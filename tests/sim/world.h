@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* world.h - whole nodes in one thread, from a seed: the real node, core, ring, journal, recovery, log thread and machine
- * host, over a simulated disk, map, network and clock.
+/* world.h - a cluster of simulated hosts (tests/support/sim_host.h), with the faults and clients of a seed.
  *
- *   world.c    nodes: start, die, clocks, and which part of which node works next
+ *   world.c    starts and ends nodes, and runs the step that is due next
  *   faults.c   what goes wrong, and when
  *   members.c  somebody who changes the members
  *   earlier.c  a member's directory, or a file of it, is put back as it was earlier
@@ -16,9 +15,7 @@
  *   leases.c   what reads by lease stand on
  *   run.c      one seed: birth, safety phase, liveness phase, end
  *
- * Each part of a node (enum node_thread) is a thread in the server; here it is a time at which it works next. A wake-up
- * sets that time a little ahead, as the seed decides; slowness moves it further. The world does what is due next, and
- * the clock jumps there: idle time costs nothing. No floating point, no address and no order of a hash table decides
+ * No floating point, no address and no order of a hash table decides
  * anything, so that a seed is one run, byte for byte, on every host and compiler. */
 #ifndef LOCKSTEP_TESTS_SIM_WORLD_H
 #define LOCKSTEP_TESTS_SIM_WORLD_H
@@ -30,13 +27,10 @@
 #include "tests/sim/copies.h"
 #include "tests/sim/plan.h"
 #include "tests/sim/trace.h"
-#include "tests/support/sim_disk.h"
-#include "tests/support/sim_kv.h"
+#include "tests/support/sim_host.h"
 #include "tests/support/sim_link.h"
-#include "tests/support/sim_net.h"
 
 enum { SIM_CLIENTS_MAX = 32, SIM_CALLS_WAITING_MAX = 256 };
-#define SIM_NEVER UINT64_MAX
 
 struct world;
 struct truth;
@@ -53,25 +47,16 @@ struct seen {
 };
 
 struct member {
+    struct sim_host host; /* first, so that sim_host_working leads to the member */
     struct world *world;
     unsigned i;
-    struct node *node; /* NULL: it does not run */
-    struct transport *transport;
-    struct sim_disk *disk;
-    struct sim_kv *kv;
     struct plugin plugin; /* the witness in front of this node's copy of the machine */
     const struct plugin *inner;
 
     /* Time. */
-    uint64_t due_ns[NODE_THREADS];     /* when a part works next; SIM_NEVER: when woken */
-    uint64_t blocked_ns[NODE_THREADS]; /* but not before */
-    uint64_t deadline_ns;              /* the loop's, on the world's clock */
-    uint64_t restart_ns;               /* while it does not run */
-    uint64_t clock_at_ns, clock_ns;    /* at clock_at_ns of the world its clock showed clock_ns */
-    int64_t drift_ppm, wall_offset_ns;
+    uint64_t restart_ns;    /* while it does not run */
     int64_t log_late_ns;    /* how far the newest block that it appended as a leader was behind its wall clock */
     uint64_t turn_stops_ns; /* the next turn is stopped for so long, behind its first look at the clock */
-    uint64_t turn_began_ns; /* when the turn that is stopped looked at it, on the world's; 0 = none is */
 
     /* Faults that are under way. */
     bool flush_fails;         /* was armed: it may end by itself */
@@ -182,6 +167,7 @@ struct world {
     struct trace trace;
     struct copies *copies;
     struct sim_net *net;
+    struct sim_site site;
     struct sim_links *links;
     struct memory_counts memory;
     struct member members[SIM_NODES_MAX];
@@ -247,15 +233,10 @@ void world_disarm(struct member *m);
 void world_crash(struct world *world, unsigned i, bool power, uint64_t restart_ns);
 /* Its host loses power, whether the node runs or not. */
 void world_host_down(struct world *world, unsigned i, uint64_t restart_ns);
-/* A part does nothing for so long; the whole process. */
-void world_block(struct world *world, unsigned i, enum node_thread part, uint64_t ns);
+/* The whole process does nothing for so long. */
 void world_pause(struct world *world, unsigned i, uint64_t ns);
-void world_wake(struct member *m, enum node_thread part);
 /* An empty directory takes the place of its old one. Not while it runs. */
 void world_wipe(struct world *world, unsigned i);
-uint64_t world_clock(const struct member *m); /* its own, monotonic */
-uint64_t world_wall(const struct member *m);  /* what its host takes for the time of day */
-void world_log(struct member *m, const char *part, const char *text);
 /* Whom this node believes to lead; SIM_NODES_MAX: nobody. */
 unsigned world_leader(const struct member *m);
 /* How many times the plan's ring, journal and blocks a node has that starts now. */
@@ -266,10 +247,8 @@ static inline unsigned world_growth(const struct world *world)
 
 static inline bool world_paused(const struct member *m)
 {
-    return m->blocked_ns[NODE_LOOP] > m->world->now_ns;
+    return m->host.blocked_ns[NODE_LOOP] > m->world->now_ns;
 }
-/* The node whose machine is being opened: a machine's open knows no node. */
-extern struct member *world_opening;
 
 /* faults.c */
 void faults_begin(struct world *world);

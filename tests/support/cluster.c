@@ -13,10 +13,9 @@
 #include "base/assert.h"
 #include "storage/epoch.h"
 #include "storage/table.h"
-#include "tests/support/sim_disk.h"
-#include "tests/support/sim_kv.h"
+#include "tests/support/sim_host.h"
 
-enum { TURNS_WITHOUT_TIME_MAX = 100000, CHANGES_MAX = 256 };
+enum { BUSY_STEPS_MAX = 100000, WAKE_NS_MAX = 2000, CHANGES_MAX = 256 };
 
 /* A replica's memory: which proposal stands at which position. */
 struct replica {
@@ -28,36 +27,26 @@ struct replica {
 };
 
 struct member {
+    struct sim_host host; /* first, so that sim_host_working and the context of the node's env lead to the member */
     struct cluster *cluster;
-    unsigned i;
-    struct node *node;
-    struct sim_disk *disk;
-    struct sim_kv *kv;
     struct sim_disk *copied_disk; /* cluster_copy() */
     struct sim_kv *copied_kv;
     bool paused;
-    unsigned port;                   /* of its peer address, from the next start on */
-    bool port_listed;                /* in all files; else the others have 2 there */
-    uint64_t election_timeout_ns;    /* from the next start on; 0 = as the options say */
-    int64_t clock_ppm;               /* its clock runs so much faster than time */
-    uint64_t clock_ns, clock_set_ns; /* what it showed when that was set, and when that was */
-    int64_t wall_offset_ns;
-    uint64_t turn_late_ns, clock_read_at_ns;
-    bool turn_begins; /* until it looks at the clock */
+    unsigned port;                /* of its peer address, from the next start on */
+    bool port_listed;             /* in all files; else the others have SIM_PEER_PORT there */
+    uint64_t election_timeout_ns; /* from the next start on; 0 = as the options say */
+    uint64_t turn_late_ns;
+    uint64_t clock_read_at_ns; /* a late turn begins no earlier, because a clock never goes back */
     uint32_t turns;
-    bool due[NODE_THREADS];
-    uint64_t work_ns[NODE_THREADS]; /* when a part wants to run though nobody woke it */
     uint64_t flush_ns;
     bool writes, writer_ends; /* a snapshot, at this moment */
     uint64_t writer_works_ns, writer_ns, writer_rested_ns;
-    uint64_t journal_busy_until_ns;
     struct replica *replica; /* the node's; the one before it, until that is closed */
     struct replica
         *newest; /* opened last: a snapshot is read into one of its own, which takes the other's place or goes */
     /* A machine that hangs stands in a thread of its own, in the middle of apply; nothing runs beside it. */
     bool hang_wanted, hangs;
     pthread_t hung_thread;
-    uint64_t hung_again; /* what its node_work returned */
     sem_t hung_stopped, hung_goes_on;
 };
 
@@ -66,6 +55,9 @@ struct cluster {
     struct random random;
     uint64_t now_ns;
     struct sim_net *net;
+    struct sim_site site;
+    uint64_t wake_ns_min[NODE_THREADS], wake_ns_max[NODE_THREADS];
+    unsigned busy_steps; /* steps since all threads last slept */
     struct plugin plugin;
     struct member members[CLUSTER_NODES_MAX];
     struct cluster_proposal *proposals;
@@ -99,8 +91,6 @@ static void print_seed(int number)
 
 /* --- the machine ---------------------------------------------------------------------------------------------- */
 
-static struct member *opening; /* whose machine is being opened: a plugin's open knows no node */
-
 static void replica_free(struct replica *replica)
 {
     if (replica == NULL) return;
@@ -113,7 +103,7 @@ static int machine_open(const struct lockstep_host *host, void **ret_machine)
     (void)host;
     struct replica *replica = calloc(1, sizeof *replica);
     lk_assert(replica != NULL);
-    replica->member = opening;
+    struct member *opening = replica->member = (struct member *)sim_host_working;
     if (opening->replica != NULL && opening->replica->closed) {
         replica_free(opening->replica);
         opening->replica = NULL;
@@ -249,40 +239,13 @@ static int machine_restore(void *machine, struct lockstep_reader *reader)
 
 /* --- clocks: each node's own; time is cluster->now_ns -------------------------------------------------------------- */
 
-#define MILLION UINT64_C(1000000)
-
-static uint64_t clock_rate(const struct member *m) /* in a million ns */
-{
-    return (uint64_t)((int64_t)MILLION + m->clock_ppm);
-}
-
-static uint64_t clock_shows_at(const struct member *m, uint64_t at_ns)
-{
-    if (at_ns < m->clock_set_ns) at_ns = m->clock_set_ns;
-    return m->clock_ns + (at_ns - m->clock_set_ns) * clock_rate(m) / MILLION;
-}
-
-static uint64_t clock_shows(const struct member *m)
-{
-    return clock_shows_at(m, m->cluster->now_ns);
-}
-
-/* The first moment at which its clock shows that. */
-static uint64_t time_of_clock(const struct member *m, uint64_t shown_ns)
-{
-    if (shown_ns <= m->clock_ns) return m->clock_set_ns;
-    uint64_t ns = shown_ns - m->clock_ns;
-    if (ns > UINT64_MAX / MILLION - MILLION) return UINT64_MAX; /* hours away */
-    return m->clock_set_ns + (ns * MILLION + clock_rate(m) - 1) / clock_rate(m);
-}
-
 void cluster_clock_drift(struct cluster *cluster, unsigned i, int64_t ppm)
 {
-    struct member *m = &cluster->members[i];
-    lk_assert(ppm > -(int64_t)MILLION && ppm < (int64_t)MILLION);
-    m->clock_ns = clock_shows(m);
-    m->clock_set_ns = cluster->now_ns;
-    m->clock_ppm = ppm;
+    struct sim_host *host = &cluster->members[i].host;
+    host->clock_ns = sim_host_clock_ns(host);
+    host->clock_at_ns = cluster->now_ns;
+    host->drift_ppm = ppm;
+    sim_host_wake(host, NODE_LOOP); /* the node's deadline has moved */
 }
 
 void cluster_turns_late(struct cluster *cluster, unsigned i, uint64_t ns)
@@ -293,18 +256,15 @@ void cluster_turns_late(struct cluster *cluster, unsigned i, uint64_t ns)
 
 /* --- the doors ------------------------------------------------------------------------------------------------ */
 
+/* The host's clock, except that the writer of a snapshot sees the time that its work takes. */
 static uint64_t env_now(void *context)
 {
     struct member *m = context;
-    if (!m->writes) {
-        uint64_t at_ns = m->cluster->now_ns;
-        if (m->turn_begins) at_ns -= m->turn_late_ns;
-        if (at_ns > m->clock_read_at_ns) m->clock_read_at_ns = at_ns;
-        m->turn_begins = false;
-        return clock_shows_at(m, m->clock_read_at_ns);
-    }
+    uint64_t now_ns = sim_host_env(&m->host).now_ns(&m->host);
+    m->clock_read_at_ns = m->cluster->now_ns;
+    if (!m->writes) return now_ns;
     m->writer_ns += m->writer_works_ns;
-    return clock_shows(m) + m->writer_ns;
+    return now_ns + m->writer_ns;
 }
 
 static bool env_pause(void *context, uint64_t ns)
@@ -326,40 +286,14 @@ uint64_t cluster_writer_rested_ns(const struct cluster *cluster, unsigned i)
     return cluster->members[i].writer_rested_ns;
 }
 
-static uint64_t env_wall(void *context)
-{
-    struct member *m = context;
-    return (uint64_t)((int64_t)cluster_wall_ns(m->cluster) + m->wall_offset_ns);
-}
-
 uint64_t cluster_wall_ns(const struct cluster *cluster)
 {
-    return UINT64_C(1700000000) * 1000 * CLUSTER_MS + cluster->now_ns;
+    return SIM_WALL_NS_AT_ZERO + cluster->now_ns;
 }
 
 void cluster_wall_clock(struct cluster *cluster, unsigned i, int64_t offset_ns)
 {
-    cluster->members[i].wall_offset_ns = offset_ns;
-}
-
-static uint64_t env_random(void *context)
-{
-    struct member *m = context;
-    return random_u64(&m->cluster->random);
-}
-
-static void env_wake(void *context, enum node_thread part)
-{
-    struct member *m = context;
-    m->due[part] = true;
-}
-
-static void env_log(void *context, enum node_log_level level, const char *part, const char *text)
-{
-    struct member *m = context;
-    (void)level;
-    if (getenv("LOCKSTEP_SIM_LOG") != NULL)
-        fprintf(stderr, "%8" PRIu64 " us n%u %s: %s\n", m->cluster->now_ns / 1000, m->i + 1, part, text);
+    cluster->members[i].host.wall_offset_ns = offset_ns;
 }
 
 static void owner_proposed(void *context, uint64_t tag, const struct reply *outcome)
@@ -442,6 +376,13 @@ struct cluster *cluster_open(const struct cluster_options *options)
     cluster->bootstrap = true;
     cluster->net = sim_net_open(&cluster->random, &cluster->now_ns);
     sim_net_faults_set(cluster->net, &(struct sim_net_faults){.delay_ns_min = 20000, .delay_ns_max = 200000});
+    for (unsigned thread = 0; thread < NODE_THREADS; thread++) cluster->wake_ns_max[thread] = WAKE_NS_MAX;
+    cluster->site = (struct sim_site){.now_ns = &cluster->now_ns,
+                                      .random = &cluster->random,
+                                      .net = cluster->net,
+                                      .wake_ns_min = cluster->wake_ns_min,
+                                      .wake_ns_max = cluster->wake_ns_max,
+                                      .print = getenv("LOCKSTEP_SIM_LOG") != NULL};
     cluster->plugin = (struct plugin){
         .machine = {.size = sizeof(struct lockstep_machine),
                     .abi = LOCKSTEP_MACHINE_ABI,
@@ -462,13 +403,12 @@ struct cluster *cluster_open(const struct cluster_options *options)
     for (unsigned i = 0; i < options->nodes; i++) {
         struct member *m = &cluster->members[i];
         m->cluster = cluster;
-        m->i = i;
-        m->port = 2;
+        m->host = (struct sim_host){.site = &cluster->site, .end = i};
+        m->port = SIM_PEER_PORT;
         m->flush_ns = 100000;
         sem_init(&m->hung_stopped, 0, 0);
         sem_init(&m->hung_goes_on, 0, 0);
-        m->disk = sim_disk_open(random_u64(&cluster->random));
-        m->kv = sim_kv_open(m->disk);
+        sim_host_wipe(&m->host);
     }
     return cluster;
 }
@@ -484,11 +424,8 @@ void cluster_close(struct cluster *cluster)
     if (cluster == NULL) return;
     for (unsigned i = 0; i < cluster->options.nodes; i++) {
         struct member *m = &cluster->members[i];
-        if (m->node != NULL) sim_net_detach(cluster->net, i);
         cluster_machine_hang(cluster, i, false);
-        node_close(m->node);
-        sim_kv_close(m->kv);
-        sim_disk_close(m->disk);
+        sim_host_close(&m->host);
         copy_close(m);
         replica_free(m->replica);
     }
@@ -497,14 +434,6 @@ void cluster_close(struct cluster *cluster)
     free(cluster->queries);
     free(cluster->leader_of_term);
     free(cluster);
-}
-
-/* As a configuration file does. */
-static void member_describe(struct node_member_options *member, unsigned i, unsigned port)
-{
-    snprintf(member->name, sizeof member->name, "n%u", i + 1);
-    snprintf(member->client, sizeof member->client, "n%u:1", i + 1);
-    snprintf(member->peer, sizeof member->peer, "%u:%u", i, port);
 }
 
 void cluster_election_timeout(struct cluster *cluster, unsigned i, uint64_t ns)
@@ -526,12 +455,10 @@ void cluster_bootstrap(struct cluster *cluster, bool given)
 bool cluster_start(struct cluster *cluster, unsigned i)
 {
     struct member *m = &cluster->members[i];
-    lk_assert(m->node == NULL);
+    lk_assert(m->host.node == NULL);
     uint64_t ring_bytes = cluster->options.rings != NULL ? cluster->options.rings[i] : cluster->options.ring_bytes;
     struct node_options options = {
         .cluster = "test",
-        .member_count = cluster->options.listed,
-        .self = i < cluster->options.listed ? i : cluster->options.listed,
         .election_timeout_ns = m->election_timeout_ns != 0
                                    ? m->election_timeout_ns
                                    : ((cluster->options.longer_timeouts >> i & 1) != 0 ? 500 : 300) * CLUSTER_MS,
@@ -552,39 +479,23 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .level = cluster->options.level != 0 ? cluster->options.level : DURABILITY_LEVEL_FSYNC,
         .sessions = cluster->options.sessions,
         .plugin = &cluster->plugin,
-        .disk = sim_disk(m->disk),
-        .kv = sim_kv(m->kv),
     };
-    snprintf(options.data_directory, sizeof options.data_directory, "n%u", i + 1);
-    for (unsigned k = 0; k < cluster->options.listed; k++) {
-        const struct member *its = &cluster->members[k];
-        member_describe(&options.members[k], k, k == i || its->port_listed ? its->port : 2);
-    }
-    if (i >= cluster->options.listed) member_describe(&options.members[options.member_count++], i, m->port);
-    struct node_env env = {.context = m,
-                           .now_ns = env_now,
-                           .wall_ns = env_wall,
-                           .random = env_random,
-                           .wake = env_wake,
-                           .pause = env_pause,
-                           .log = env_log};
+    sim_host_configure(&m->host, cluster->options.listed, &options);
+    for (unsigned k = 0; k < cluster->options.listed; k++)
+        if (cluster->members[k].port_listed) sim_host_describe(k, cluster->members[k].port, &options.members[k]);
+    sim_host_describe(i, m->port, &options.members[options.self]);
+    struct node_env env = sim_host_env(&m->host);
+    env.now_ns = env_now;
+    env.pause = env_pause;
     struct node_owner owner = {.context = m,
                                .proposed = owner_proposed,
                                .queried = owner_queried,
                                .transferred = owner_transferred,
                                .member_changed = owner_member_changed,
                                .changed = owner_changed};
-    opening = m;
-    memset(m->due, 0, sizeof m->due);
-    for (int part = 0; part < NODE_THREADS; part++) m->work_ns[part] = UINT64_MAX;
     m->paused = false;
-    int rc = node_open(&options, &env, &owner, &m->node, cluster->why, sizeof cluster->why);
-    if (rc != 0) return false;
-    struct transport_owner transport_owner = node_transport_owner(m->node);
-    struct transport_hello hello;
-    node_transport_hello(m->node, &hello);
-    node_attach(m->node, sim_net_attach(cluster->net, i, &transport_owner, &hello));
-    m->due[NODE_LOOP] = true;
+    if (sim_host_start(&m->host, &options, &env, &owner, cluster->why) != 0) return false;
+    node_attach(m->host.node, m->host.transport);
     return true;
 }
 
@@ -603,27 +514,21 @@ static void forget(struct cluster *cluster, unsigned i)
     for (uint32_t q = 0; q < cluster->query_count; q++) cluster->queries[q].done = true;
 }
 
-static void end_process(struct cluster *cluster, unsigned i, void (*disk_ends)(struct sim_disk *sim))
+static void end_process(struct cluster *cluster, unsigned i, bool power_cut)
 {
-    struct member *m = &cluster->members[i];
-    lk_assert(m->node != NULL);
     cluster_machine_hang(cluster, i, false);
-    sim_net_detach(cluster->net, i);
-    disk_ends(m->disk); /* before close: nothing that close does reaches the disk */
-    node_close(m->node);
-    m->node = NULL;
-    sim_disk_power_on(m->disk);
+    sim_host_crash(&cluster->members[i].host, power_cut);
     forget(cluster, i);
 }
 
 void cluster_crash(struct cluster *cluster, unsigned i)
 {
-    end_process(cluster, i, sim_disk_power_cut);
+    end_process(cluster, i, true);
 }
 
 void cluster_kill(struct cluster *cluster, unsigned i)
 {
-    end_process(cluster, i, sim_disk_kill);
+    end_process(cluster, i, false);
 }
 
 struct identity cluster_identity(struct cluster *cluster, unsigned i)
@@ -632,9 +537,9 @@ struct identity cluster_identity(struct cluster *cluster, unsigned i)
     struct identity_directory *directory;
     struct identity identity;
     char path[8];
-    lk_assert(m->node == NULL);
+    lk_assert(m->host.node == NULL);
     snprintf(path, sizeof path, "n%u", i + 1);
-    int rc = identity_look(sim_disk(m->disk), path, &directory, &identity, cluster->why, sizeof cluster->why);
+    int rc = identity_look(sim_disk(m->host.disk), path, &directory, &identity, cluster->why, sizeof cluster->why);
     lk_assert(rc == 0);
     identity_close(directory);
     return identity;
@@ -642,12 +547,7 @@ struct identity cluster_identity(struct cluster *cluster, unsigned i)
 
 void cluster_wipe(struct cluster *cluster, unsigned i)
 {
-    struct member *m = &cluster->members[i];
-    lk_assert(m->node == NULL);
-    sim_kv_close(m->kv);
-    sim_disk_close(m->disk);
-    m->disk = sim_disk_open(random_u64(&cluster->random));
-    m->kv = sim_kv_open(m->disk);
+    sim_host_wipe(&cluster->members[i].host);
 }
 
 /* Another cluster, or another life of it, has terms of its own. */
@@ -663,16 +563,16 @@ int cluster_recover(struct cluster *cluster, unsigned i)
     struct member *m = &cluster->members[i];
     struct node_member_options self;
     struct epoch_result result;
-    for (unsigned k = 0; k < cluster->options.nodes; k++) lk_assert(cluster->members[k].node == NULL);
-    member_describe(&self, i, cluster->members[i].port);
+    for (unsigned k = 0; k < cluster->options.nodes; k++) lk_assert(cluster->members[k].host.node == NULL);
+    sim_host_describe(i, cluster->members[i].port, &self);
     const struct epoch_options options = {.storage = {.directory = self.name,
                                                       .ring_bytes = cluster->options.ring_bytes,
                                                       .journal_bytes = 4 * cluster->options.ring_bytes,
                                                       .map_bytes = 1 << 30,
                                                       .block_bytes_max = BLOCK_BYTES_MAX,
                                                       .keep_bytes = UINT64_MAX,
-                                                      .disk = sim_disk(m->disk),
-                                                      .kv = sim_kv(m->kv)},
+                                                      .disk = sim_disk(m->host.disk),
+                                                      .kv = sim_kv(m->host.kv)},
                                           .cluster = "test",
                                           .node = self.name,
                                           .client = self.client,
@@ -694,16 +594,16 @@ void cluster_copy(struct cluster *cluster, unsigned i)
 {
     struct member *m = &cluster->members[i];
     copy_close(m);
-    m->copied_disk = sim_disk_copy(m->disk);
-    m->copied_kv = sim_kv_copy(m->kv, m->copied_disk);
+    m->copied_disk = sim_disk_copy(m->host.disk);
+    m->copied_kv = sim_kv_copy(m->host.kv, m->copied_disk);
 }
 
 void cluster_put_back(struct cluster *cluster, unsigned i)
 {
     struct member *m = &cluster->members[i];
-    lk_assert(m->node == NULL);
-    sim_disk_put_back(m->disk, m->copied_disk, NULL);
-    sim_kv_put_back(m->kv, m->copied_kv);
+    lk_assert(m->host.node == NULL);
+    sim_disk_put_back(m->host.disk, m->copied_disk, NULL);
+    sim_kv_put_back(m->host.kv, m->copied_kv);
 }
 
 const char *cluster_why(const struct cluster *cluster)
@@ -713,7 +613,7 @@ const char *cluster_why(const struct cluster *cluster)
 
 bool cluster_runs(const struct cluster *cluster, unsigned i)
 {
-    return cluster->members[i].node != NULL;
+    return cluster->members[i].host.node != NULL;
 }
 
 void cluster_pause(struct cluster *cluster, unsigned i, bool paused)
@@ -723,7 +623,7 @@ void cluster_pause(struct cluster *cluster, unsigned i, bool paused)
 
 struct node *cluster_node(struct cluster *cluster, unsigned i)
 {
-    return cluster->members[i].node;
+    return cluster->members[i].host.node;
 }
 
 struct sim_net *cluster_net(struct cluster *cluster)
@@ -739,7 +639,7 @@ struct random *cluster_random(struct cluster *cluster)
 void cluster_damage(struct cluster *cluster, unsigned i, raft_index index)
 {
     size_t bytes;
-    uint8_t *block = sim_kv_value(cluster->members[i].kv, TABLE_BLOCKS, index, &bytes);
+    uint8_t *block = sim_kv_value(cluster->members[i].host.kv, TABLE_BLOCKS, index, &bytes);
     lk_assert(block != NULL);
     block[bytes - 1] ^= 0x10;
 }
@@ -748,23 +648,24 @@ uint8_t *cluster_file(struct cluster *cluster, unsigned i, const char *name, uin
 {
     char path[64];
     snprintf(path, sizeof path, "n%u/%s", i + 1, name);
-    return sim_disk_bytes(cluster->members[i].disk, path, ret_bytes);
+    return sim_disk_bytes(cluster->members[i].host.disk, path, ret_bytes);
 }
 
 void cluster_readers_left(struct cluster *cluster, unsigned i, uint32_t count)
 {
-    sim_kv_readers_left(cluster->members[i].kv, count);
+    sim_kv_readers_left(cluster->members[i].host.kv, count);
 }
 
 void cluster_log_full(struct cluster *cluster, unsigned i, bool full)
 {
     enum { ROOM_TO_START = 1 << 20 }; /* no less than a start asks for; what is kept back is more */
-    sim_kv_capacity(cluster->members[i].kv, full ? sim_kv_bytes(cluster->members[i].kv) + ROOM_TO_START : UINT64_MAX);
+    sim_kv_capacity(cluster->members[i].host.kv,
+                    full ? sim_kv_bytes(cluster->members[i].host.kv) + ROOM_TO_START : UINT64_MAX);
 }
 
 void cluster_files_full(struct cluster *cluster, unsigned i, bool full)
 {
-    sim_disk_capacity(cluster->members[i].disk, full ? 0 : UINT64_MAX);
+    sim_disk_capacity(cluster->members[i].host.disk, full ? 0 : UINT64_MAX);
 }
 
 void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns)
@@ -775,20 +676,18 @@ void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns)
 static void *hanging_work(void *argument)
 {
     struct member *m = argument;
-    m->hung_again = node_work(m->node, NODE_MACHINE);
+    sim_host_work(&m->host, NODE_MACHINE);
     sem_post(&m->hung_stopped);
     return NULL;
 }
 
 /* A step that hangs in apply, or ends without one. */
-static uint64_t machine_work_or_hang(struct member *m)
+static void machine_work_or_hang(struct member *m)
 {
     int rc = pthread_create(&m->hung_thread, NULL, hanging_work, m);
     lk_assert(rc == 0);
     sem_wait(&m->hung_stopped);
-    if (m->hangs) return UINT64_MAX;
-    pthread_join(m->hung_thread, NULL);
-    return m->hung_again;
+    if (!m->hangs) pthread_join(m->hung_thread, NULL);
 }
 
 void cluster_machine_hang(struct cluster *cluster, unsigned i, bool hangs)
@@ -800,103 +699,71 @@ void cluster_machine_hang(struct cluster *cluster, unsigned i, bool hangs)
     pthread_join(m->hung_thread, NULL);
     sem_wait(&m->hung_stopped);
     m->hangs = false;
-    m->due[NODE_MACHINE] = true;
+    sim_host_wake(&m->host, NODE_MACHINE);
 }
 
 /* --- time ----------------------------------------------------------------------------------------------------- */
 
-/* When a part of a node is ready by itself; UINT64_MAX = only when woken. */
-static uint64_t part_ready_ns(const struct member *m, enum node_thread part)
-{
-    if (part == NODE_MACHINE && m->hangs) return UINT64_MAX;
-    uint64_t at = m->work_ns[part];
-    if (part == NODE_LOOP) at = time_of_clock(m, node_deadline_ns(m->node));
-    if (m->due[part]) at = 0;
-    if (part == NODE_JOURNAL && at < m->journal_busy_until_ns) at = m->journal_busy_until_ns;
-    return at;
-}
-
-static bool part_ready(const struct member *m, enum node_thread part)
-{
-    if (part == NODE_LOOP && sim_net_due(m->cluster->net, m->i)) return true;
-    return part_ready_ns(m, part) <= m->cluster->now_ns;
-}
-
-static void part_run(struct member *m, enum node_thread part)
+static void member_turn(struct member *m)
 {
     struct cluster *cluster = m->cluster;
-    m->due[part] = false;
-    opening = m; /* birth opens the machine in the middle of a turn */
-    if (part == NODE_LOOP) {
-        m->turn_begins = true;
-        m->turns++;
-        node_drain(m->node);
-        m->clock_read_at_ns = cluster->now_ns; /* the next turn begins no earlier */
-        const char *why;
-        if (node_failed(m->node, &why) != 0) {
-            snprintf(cluster->why, sizeof cluster->why, "%s", why);
-            cluster_crash(cluster, m->i);
-        } else if (node_removed(m->node)) {
-            snprintf(cluster->why, sizeof cluster->why, "n%u was removed", m->i + 1);
-            cluster_crash(cluster, m->i);
-        }
-        return;
+    uint64_t began_ns = cluster->now_ns - m->turn_late_ns;
+    const char *why;
+    m->host.turn_began_ns = began_ns > m->clock_read_at_ns ? began_ns : m->clock_read_at_ns;
+    m->turns++;
+    sim_host_work(&m->host, NODE_LOOP);
+    if (node_failed(m->host.node, &why) != 0) {
+        snprintf(cluster->why, sizeof cluster->why, "%s", why);
+        cluster_crash(cluster, m->host.end);
+    } else if (node_removed(m->host.node)) {
+        snprintf(cluster->why, sizeof cluster->why, "n%u was removed", m->host.end + 1);
+        cluster_crash(cluster, m->host.end);
     }
-    bool may_hang = part == NODE_MACHINE && m->hang_wanted;
-    m->writes = part == NODE_SNAPSHOTS;
-    uint64_t again = may_hang ? machine_work_or_hang(m) : node_work(m->node, part);
+}
+
+static void member_work(struct member *m, enum node_thread thread)
+{
+    m->writes = thread == NODE_SNAPSHOTS;
+    if (thread == NODE_LOOP)
+        member_turn(m);
+    else if (thread == NODE_MACHINE && m->hang_wanted)
+        machine_work_or_hang(m);
+    else
+        sim_host_work(&m->host, thread);
     m->writes = false;
-    m->work_ns[part] = again == UINT64_MAX ? UINT64_MAX : cluster->now_ns + again;
-    /* A flush takes its time; what is submitted meanwhile shares the next one. */
-    if (part == NODE_JOURNAL) m->journal_busy_until_ns = cluster->now_ns + m->flush_ns;
+    /* A flush takes its time; the writes that are submitted meanwhile share the next flush. */
+    if (thread == NODE_JOURNAL) sim_host_block(&m->host, NODE_JOURNAL, m->flush_ns);
 }
 
-/* Run one ready part of one node, chosen by the seed. False: nobody is ready now. */
-static bool step(struct cluster *cluster)
+/* Let the thread work that is due first. Returns false if none is due by end_ns. */
+static bool cluster_step(struct cluster *cluster, uint64_t end_ns)
 {
-    unsigned nodes = cluster->options.nodes;
-    uint64_t start = random_below(&cluster->random, nodes * NODE_THREADS);
-    for (unsigned k = 0; k < nodes * NODE_THREADS; k++) {
-        uint64_t pick = (start + k) % (nodes * NODE_THREADS);
-        struct member *m = &cluster->members[pick / NODE_THREADS];
-        enum node_thread part = (enum node_thread)(pick % NODE_THREADS);
-        if (m->node == NULL || m->paused || !part_ready(m, part)) continue;
-        part_run(m, part);
-        return true;
-    }
-    return false;
-}
-
-static uint64_t next_event_ns(const struct cluster *cluster)
-{
-    uint64_t next = sim_net_next_ns(cluster->net);
-    for (unsigned i = 0; i < cluster->options.nodes; i++) {
-        const struct member *m = &cluster->members[i];
-        if (m->node == NULL || m->paused) continue;
-        for (enum node_thread part = NODE_LOOP; part < NODE_THREADS; part++) {
-            uint64_t at = part_ready_ns(m, part);
-            if (at > cluster->now_ns && at < next) next = at;
+    struct member *first = NULL;
+    enum node_thread first_thread = NODE_LOOP;
+    uint64_t first_ns = end_ns + 1;
+    for (struct member *m = cluster->members; m < cluster->members + cluster->options.nodes; m++) {
+        if (m->host.node == NULL || m->paused) continue;
+        for (enum node_thread thread = NODE_LOOP; thread < NODE_THREADS; thread++) {
+            uint64_t due_ns = sim_host_due_ns(&m->host, thread);
+            if (due_ns >= first_ns || (thread == NODE_MACHINE && m->hangs)) continue;
+            first = m;
+            first_thread = thread;
+            first_ns = due_ns;
         }
     }
-    return next;
-}
-
-static void run_to(struct cluster *cluster, uint64_t end_ns)
-{
-    for (;;) {
-        unsigned turns = 0;
-        while (step(cluster))
-            if (++turns > TURNS_WITHOUT_TIME_MAX) violated(cluster, "nodes turn without end while no time passes");
-        uint64_t next = next_event_ns(cluster);
-        if (next > end_ns) break;
-        cluster->now_ns = next;
-    }
-    cluster->now_ns = end_ns;
+    if (first == NULL) return false;
+    cluster->busy_steps = first_ns <= cluster->now_ns + WAKE_NS_MAX ? cluster->busy_steps + 1 : 0;
+    if (cluster->busy_steps > BUSY_STEPS_MAX) violated(cluster, "nodes work without end and never sleep");
+    if (first_ns > cluster->now_ns) cluster->now_ns = first_ns;
+    member_work(first, first_thread);
+    return true;
 }
 
 void cluster_run(struct cluster *cluster, uint64_t ns)
 {
-    run_to(cluster, cluster->now_ns + ns);
+    uint64_t end_ns = cluster->now_ns + ns;
+    while (cluster_step(cluster, end_ns)) continue;
+    cluster->now_ns = end_ns;
     cluster_check(cluster);
 }
 
@@ -904,9 +771,9 @@ static int writable(struct cluster *cluster)
 {
     for (unsigned i = 0; i < cluster->options.nodes; i++) {
         struct member *m = &cluster->members[i];
-        if (m->node == NULL || m->paused) continue;
+        if (m->host.node == NULL || m->paused) continue;
         struct node_status status;
-        node_status_read(m->node, &status);
+        node_status_read(m->host.node, &status);
         if (status.born && status.raft.role == RAFT_LEADER && status.raft.writable) return (int)i;
     }
     return -1;
@@ -925,11 +792,11 @@ static bool level(struct cluster *cluster)
     int leader = writable(cluster);
     if (leader < 0) return false;
     struct node_status status;
-    node_status_read(cluster->members[leader].node, &status);
+    node_status_read(cluster->members[leader].host.node, &status);
     raft_index last = status.raft.last_index;
     for (unsigned i = 0; i < cluster->options.nodes; i++) {
-        if (cluster->members[i].node == NULL) continue;
-        node_status_read(cluster->members[i].node, &status);
+        if (cluster->members[i].host.node == NULL) continue;
+        node_status_read(cluster->members[i].host.node, &status);
         if (!status.born && strstr(status.not_ready, "lockstep member") != NULL) continue; /* waits to be admitted */
         if (!status.born || status.runner.applied_index != last) return false;
     }
@@ -949,8 +816,7 @@ int cluster_transfer(struct cluster *cluster, unsigned i, const char *target)
 {
     struct member *m = &cluster->members[i];
     cluster->transfer_result = 1;
-    m->due[NODE_LOOP] = true;
-    return node_transfer(m->node, target, 0);
+    return node_transfer(m->host.node, target, 0);
 }
 
 int cluster_transfer_result(const struct cluster *cluster)
@@ -964,9 +830,8 @@ int cluster_change(struct cluster *cluster, unsigned i, const struct node_change
     lk_assert(cluster->change_count < CHANGES_MAX);
     int number = (int)cluster->change_count;
     cluster->changes[number] = (struct cluster_change){.node = i};
-    if (m->node == NULL) return LOCKSTEP_EUNREACHABLE;
-    int rc = node_change_members(m->node, request, (uint64_t)number);
-    m->due[NODE_LOOP] = true;
+    if (m->host.node == NULL) return LOCKSTEP_EUNREACHABLE;
+    int rc = node_change_members(m->host.node, request, (uint64_t)number);
     if (rc != 0) return rc;
     cluster->change_count++;
     return number;
@@ -976,7 +841,7 @@ int cluster_change_kind(struct cluster *cluster, unsigned i, enum node_change_ki
 {
     struct node_change_request request = {.kind = kind, .timeout_ns = ns};
     struct node_member_options options;
-    member_describe(&options, member, cluster->members[member].port);
+    sim_host_describe(member, cluster->members[member].port, &options);
     memcpy(request.name, options.name, sizeof request.name);
     if (kind == NODE_CHANGE_REPLACE) memcpy(request.old_name, options.name, sizeof request.old_name);
     memcpy(request.client, options.client, sizeof request.client);
@@ -1025,9 +890,8 @@ static uint32_t propose(struct cluster *cluster, struct cluster_proposal *p, uns
     p->node = (uint8_t)i;
     int rc = LOCKSTEP_EUNAVAILABLE;
     struct member *m = &cluster->members[i];
-    if (m->node != NULL && !m->paused) {
-        rc = node_propose(m->node, &command, may_forward, tag);
-        m->due[NODE_LOOP] = true;
+    if (m->host.node != NULL && !m->paused) {
+        rc = node_propose(m->host.node, &command, may_forward, tag);
     }
     if (rc != 0) {
         p->state = PROPOSAL_NOT_APPENDED;
@@ -1087,8 +951,7 @@ static uint32_t ask(struct cluster *cluster, unsigned i, const struct node_query
     uint32_t number = cluster->query_count++;
     cluster->queries[number] = (struct cluster_query){.of_command = query->session != 0};
     struct member *m = &cluster->members[i];
-    int rc = m->node != NULL ? node_query(m->node, query, may_forward, number) : LOCKSTEP_EUNAVAILABLE;
-    m->due[NODE_LOOP] = true;
+    int rc = m->host.node != NULL ? node_query(m->host.node, query, may_forward, number) : LOCKSTEP_EUNAVAILABLE;
     if (rc != 0) cluster->queries[number] = (struct cluster_query){.done = true, .error = rc};
     return number;
 }
@@ -1136,12 +999,12 @@ uint32_t cluster_applied(const struct cluster *cluster, unsigned i, log_position
 static void check_leaders(struct cluster *cluster)
 {
     for (unsigned i = 0; i < cluster->options.nodes; i++) {
-        if (cluster->members[i].node == NULL) continue;
+        if (cluster->members[i].host.node == NULL) continue;
         struct node_status status;
-        node_status_read(cluster->members[i].node, &status);
+        node_status_read(cluster->members[i].host.node, &status);
         if (!status.born || status.raft.role != RAFT_LEADER) continue;
         raft_term term = status.raft.term;
-        uint64_t cluster_id = node_cluster_id(cluster->members[i].node);
+        uint64_t cluster_id = node_cluster_id(cluster->members[i].host.node);
         if (cluster->cluster_id != 0 && cluster->cluster_id != cluster_id)
             violated(cluster, "a second cluster was founded");
         cluster->cluster_id = cluster_id;

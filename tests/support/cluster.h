@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cluster.h - whole nodes in one thread, from a seed: the real node, core, ring, journal, log and runner over a
- * simulated network, disk, map and clock. The threads' work functions run in an order that the seed decides.
+/* cluster.h - the steps of a directed test on simulated hosts (sim_host.h): start, crash, propose, let time pass.
+ * The seed decides the order in which threads work. With LOCKSTEP_SIM_LOG set, the log lines are printed.
  * The machine remembers every command that it applied, so that replicas can be compared command by command. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_CLUSTER_H
 #define LOCKSTEP_TESTS_SUPPORT_CLUSTER_H

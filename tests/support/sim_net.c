@@ -385,22 +385,6 @@ uint64_t sim_net_first_ns(const struct sim_net *net, unsigned peer)
     return net->ends[peer].inbox == NULL ? UINT64_MAX : net->ends[peer].inbox->due_ns;
 }
 
-uint64_t sim_net_next_ns(const struct sim_net *net)
-{
-    uint64_t next = UINT64_MAX;
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
-        const struct packet *packet = net->ends[i].inbox;
-        while (packet != NULL && packet->due_ns <= *net->now_ns) packet = packet->next;
-        if (packet != NULL && packet->due_ns < next) next = packet->due_ns;
-    }
-    return next;
-}
-
-bool sim_net_due(const struct sim_net *net, unsigned peer)
-{
-    return net->ends[peer].inbox != NULL && net->ends[peer].inbox->due_ns <= *net->now_ns;
-}
-
 bool sim_net_hands(const struct sim_net *net, unsigned peer)
 {
     return net->ends[peer].handed != NULL;

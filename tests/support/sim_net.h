@@ -50,9 +50,6 @@ void sim_net_watch_set(struct sim_net *net, const struct sim_net_watch *watch);
 
 /* When the next message of this node becomes due; UINT64_MAX = none is on its way. */
 uint64_t sim_net_first_ns(const struct sim_net *net, unsigned end);
-/* When the next message becomes due anywhere, after now; UINT64_MAX = none. */
-uint64_t sim_net_next_ns(const struct sim_net *net);
-bool sim_net_due(const struct sim_net *net, unsigned end);
 /* Whether the message that lies there, to be consumed, is one of this network's: another part may hand out its own. */
 bool sim_net_hands(const struct sim_net *net, unsigned end);
 

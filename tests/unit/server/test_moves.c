@@ -144,7 +144,7 @@ START_TEST(emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_it
         unsigned self = node_options_of(cluster_node(cluster, 3))->self;
         ck_assert_uint_eq(status_of(cluster, 3).members[self].priority, 7);
         ck_assert_uint_eq(role_of(cluster, 3), CONFIGURATION_VOTER);
-        ck_assert_uint_eq(status_of(cluster, 0).raft.peer_count, 3);
+        ck_assert_uint_eq(status_of(cluster, leader_of(cluster)).raft.peer_count, 3);
     }
     cluster_close(cluster);
 }
