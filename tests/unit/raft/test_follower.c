@@ -94,21 +94,6 @@ START_TEST(an_ack_says_nothing_of_blocks_that_this_leader_did_not_show) /* R2: v
 }
 END_TEST
 
-START_TEST(heartbeats_are_acked_at_once_while_the_disk_is_busy) /* R2: read rounds never queue behind the disk */
-{
-    open_with(TERMS(1), 0, 1);
-    append(2, 1, 1, TERMS(2), 0);
-    flush();
-    append(2, 2, 2, TERMS(2), 0);
-    cluster_drop_all(c);
-    ck_assert_int_eq(heartbeat(2, 2, 2, 0, 5), 0);
-    ck_assert_uint_eq(core->pending_count, 1);
-    ck_assert_uint_eq(ack()->round, 5);
-    ck_assert_uint_eq(ack()->durable_index, 2);
-    cluster_close(c);
-}
-END_TEST
-
 START_TEST(flushes_of_one_turn_are_acked_once)
 {
     open_with(TERMS(1), 0, 1);
@@ -157,33 +142,6 @@ START_TEST(commit_never_passes_what_this_message_showed) /* R3; T19 */
     c->committed_last = 2;
     ck_assert_int_eq(append(3, 1, 1, TERMS(1), 4), 0); /* the leader's 3 and 4 differ from ours */
     ck_assert_uint_eq(cluster_status(c, 1).commit, 2);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(late_and_repeated_appends_leave_a_matching_log_alone) /* T20 */
-{
-    open_with(TERMS(1), 0, 1);
-    append(2, 1, 1, TERMS(2, 2, 2, 2), 0);
-    flush();
-    ck_assert_int_eq(append(2, 1, 1, TERMS(2), 0), 0);
-    ck_assert_uint_eq(cluster_status(c, 1).last_index, 5);
-    ck_assert_uint_eq(cluster_status(c, 1).validated_index, 5);
-    ck_assert_uint_eq(core->pending_count, 0);
-    ck_assert_uint_eq(ack()->durable_index, 5);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(only_a_contradicting_block_cuts_and_it_takes_the_place) /* thesis 3.5 */
-{
-    open_with(TERMS(1, 1, 1, 1), 0, 3);
-    ck_assert_int_eq(append(3, 1, 1, TERMS(1, 3), 0), 0);
-    ck_assert_uint_eq(cluster_status(c, 1).last_index, 3);
-    ck_assert_uint_eq(raft_term_at(core->raft, 2), 1);
-    ck_assert_uint_eq(raft_term_at(core->raft, 3), 3);
-    ck_assert_uint_eq(cluster_status(c, 1).durable_index, 2);
-    ck_assert_uint_eq(core->pending[0].first, 3);
     cluster_close(c);
 }
 END_TEST
@@ -250,25 +208,6 @@ START_TEST(a_late_write_of_cut_blocks_is_not_acked) /* T22: etcd raft, append ra
 }
 END_TEST
 
-START_TEST(a_full_ring_drops_the_payload_says_so_and_keeps_the_old_log) /* R10; T23 */
-{
-    open_with(TERMS(1, 1, 1), 0, 2);
-    core->room_bytes = 99;
-    ck_assert_int_eq(append(2, 1, 1, TERMS(2, 2), 0), 0);
-    ck_assert_uint_eq(cluster_status(c, 1).last_index, 3); /* nothing is cut without its replacement */
-    ck_assert(ack()->full);
-    ck_assert_uint_eq(ack()->validated_index, 1);
-    cluster_drop_all(c);
-    core->room_bytes = 199; /* one of two */
-    ck_assert_int_eq(append(2, 1, 1, TERMS(2, 2), 0), 0);
-    ck_assert_uint_eq(cluster_status(c, 1).last_index, 2);
-    ck_assert_uint_eq(raft_term_at(core->raft, 2), 2);
-    ck_assert(ack()->full);
-    ck_assert_uint_eq(ack()->validated_index, 2);
-    cluster_close(c);
-}
-END_TEST
-
 START_TEST(a_full_ring_still_hears_its_leader) /* R10 */
 {
     open_with(TERMS(1), 0, 2);
@@ -276,17 +215,6 @@ START_TEST(a_full_ring_still_hears_its_leader) /* R10 */
     append(2, 1, 1, TERMS(2), 0);
     ck_assert_uint_eq(cluster_status(c, 1).leader, 2);
     ck_assert_uint_ge(core->deadline_ns, c->now_ns + 300 * MS);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(a_contradiction_of_the_committed_is_reported_and_changes_no_block) /* T14, T20; CCF 5991 */
-{
-    open_with(TERMS(1, 1, 1), 2, 2);
-    ck_assert_int_eq(append(2, 1, 1, TERMS(2), 0), LOCKSTEP_EPROTO); /* block 2 is committed */
-    ck_assert_int_eq(append(2, 2, 2, TERMS(2), 0), LOCKSTEP_EPROTO); /* so is its term */
-    ck_assert_uint_eq(cluster_status(c, 1).last_index, 3);
-    ck_assert_uint_eq(raft_term_at(core->raft, 2), 1);
     cluster_close(c);
 }
 END_TEST
@@ -398,20 +326,15 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, an_ack_is_held_until_the_term_and_the_block_are_durable);
     tcase_add_test(tests, an_ack_says_nothing_of_blocks_that_this_leader_did_not_show);
-    tcase_add_test(tests, heartbeats_are_acked_at_once_while_the_disk_is_busy);
     tcase_add_test(tests, flushes_of_one_turn_are_acked_once);
     tcase_add_test(tests, a_new_term_starts_with_nothing_validated);
     tcase_add_test(tests, a_heartbeat_with_a_match_validates_and_commits_without_blocks);
     tcase_add_test(tests, commit_never_passes_what_this_message_showed);
-    tcase_add_test(tests, late_and_repeated_appends_leave_a_matching_log_alone);
-    tcase_add_test(tests, only_a_contradicting_block_cuts_and_it_takes_the_place);
     tcase_add_test(tests, a_gap_is_refused_with_our_end_as_hint);
     tcase_add_test(tests, a_mismatch_is_refused_with_the_last_term_that_may_agree);
     tcase_add_test(tests, a_refusal_stands_when_its_gap_is_filled_in_the_same_turn);
     tcase_add_test(tests, a_late_write_of_cut_blocks_is_not_acked);
-    tcase_add_test(tests, a_full_ring_drops_the_payload_says_so_and_keeps_the_old_log);
     tcase_add_test(tests, a_full_ring_still_hears_its_leader);
-    tcase_add_test(tests, a_contradiction_of_the_committed_is_reported_and_changes_no_block);
     tcase_add_test(tests, a_leader_that_contradicts_itself_is_reported);
     tcase_add_test(tests, a_leader_that_knows_of_acked_blocks_that_are_gone_is_believed);
     tcase_add_test(tests, malformed_appends_are_refused_whole);

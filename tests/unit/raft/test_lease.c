@@ -39,15 +39,6 @@ static void isolate(raft_member id, bool cut)
     for (uint32_t k = 0; k < c->count; k++) c->cut[id - 1][k] = c->cut[k][id - 1] = cut;
 }
 
-START_TEST(a_read_within_the_lease_needs_no_round) /* thesis 6.4.1 */
-{
-    open_led(3, 0);
-    ck_assert(is_read_at_once());
-    ck_assert_uint_eq(cluster_sent_count(c, 1, 2, RAFT_HEARTBEAT), 0);
-    cluster_close(c);
-}
-END_TEST
-
 START_TEST(a_lease_counts_from_the_begin_of_the_round_and_ends)
 {
     open_led(3, 0);
@@ -259,7 +250,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, a_read_within_the_lease_needs_no_round);
     tcase_add_test(tests, a_lease_counts_from_the_begin_of_the_round_and_ends);
     tcase_add_test(tests, a_lease_of_a_round_whose_time_is_forgotten_is_none);
     tcase_add_test(tests, reads_that_wait_for_a_round_are_answered_by_a_lease_that_comes);

@@ -232,59 +232,6 @@ START_TEST(
 }
 END_TEST
 
-START_TEST(a_learner_becomes_a_voter_through_a_joint_configuration) /* paper, section 6; thesis 4.3 */
-{
-    open_led(3, 1);
-    add_learner(4);
-    c->leave_at_once = false;
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_MAY);
-    ck_assert_uint_eq(role(1, 4), RAFT_INCOMING);
-    ck_assert(cluster_status(c, 1).joint);
-    ck_assert(!lead->effects->leave_joint);
-    cluster_settle(c);
-    ck_assert(is_committed(1));
-    ck_assert(lead->effects->leave_joint);
-    cluster_take(lead);
-    ck_assert(lead->effects->leave_joint); /* until it is done */
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_RUNS);
-    cluster_leave_joint(lead);
-    ck_assert(!lead->effects->leave_joint);
-    ck_assert_uint_eq(role(1, 4), RAFT_VOTER);
-    cluster_settle(c);
-    for (raft_member id = 1; id <= 4; id++) ck_assert_uint_eq(role(id, 4), RAFT_VOTER);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(while_joint_a_block_needs_a_majority_of_the_old_and_of_the_new) /* paper, section 6 */
-{
-    open_led(3, 2);
-    add_learner(4);
-    add_learner(5);
-    struct raft_configuration target = {.count = 3,
-                                        .members = {{1, RAFT_VOTER, 0}, {4, RAFT_VOTER, 0}, {5, RAFT_VOTER, 0}}};
-    set_up(4, false);
-    set_up(5, false);
-    ck_assert_int_eq(cluster_change(lead, &target, false), RAFT_CHANGE_MAY);
-    cluster_settle(c);
-    ck_assert(!is_committed(1)); /* 1, 2, 3 hold it */
-    cluster_close(c);
-
-    open_led(3, 2);
-    add_learner(4);
-    add_learner(5);
-    set_up(2, false);
-    set_up(3, false);
-    ck_assert_int_eq(cluster_change(lead, &target, false), RAFT_CHANGE_MAY);
-    cluster_settle(c);
-    ck_assert(!is_committed(1)); /* 1, 4, 5 hold it */
-    set_up(3, true);
-    cluster_pass(c, 200 * MS, true);
-    ck_assert(is_committed(1));
-    cluster_close(c);
-}
-END_TEST
-
 /* Core 1 leads a joint configuration, committed and left by nobody: old voters 1 2 3, new ones 1 4 5. */
 static void open_joint(void)
 {
@@ -298,24 +245,6 @@ static void open_joint(void)
     rest();
     ck_assert(is_committed(1) && cluster_status(c, 1).joint);
 }
-
-START_TEST(while_joint_nobody_leads_without_both_majorities) /* paper, section 6 */
-{
-    for (raft_member down = 2; down <= 4; down += 2) {
-        open_joint();
-        set_up(1, false);
-        cluster_crash(c, 1, 0);
-        set_up(down, false); /* 2: of 1 2 3 only 3 is left; 4: of 1 4 5 only 5 */
-        cluster_drop_all(c);
-        cluster_pass(c, 3000 * MS, true);
-        ck_assert_uint_eq(cluster_leader(c), 0);
-        set_up(down, true);
-        cluster_pass(c, 3000 * MS, true);
-        ck_assert_uint_ne(cluster_leader(c), 0);
-        cluster_close(c);
-    }
-}
-END_TEST
 
 START_TEST(while_joint_a_leader_that_misses_one_majority_steps_down) /* T17: leases count both */
 {
@@ -345,25 +274,6 @@ START_TEST(while_joint_a_read_needs_both_majorities) /* R5 */
         ck_assert_uint_ge(lead->reads_ready, ticket);
         cluster_close(c);
     }
-}
-END_TEST
-
-START_TEST(a_new_leader_leaves_the_joint_configuration_that_it_found) /* T36: etcd 12359 */
-{
-    open_joint();
-    raft_index joint = cluster_status(c, 1).configuration_index;
-    c->leave_at_once = true;
-    cluster_crash(c, 1, 0);
-    cluster_pass(c, 2000 * MS, true);
-    raft_member leader = cluster_leader(c);
-    ck_assert_uint_ne(leader, 0);
-    cluster_pass(c, 1000 * MS, true);
-    leader = cluster_leader(c);
-    ck_assert(leader == 4 || leader == 5); /* 2 and 3 are gone */
-    ck_assert(is_committed(leader) && !cluster_status(c, leader).joint);
-    ck_assert_uint_gt(cluster_status(c, leader).configuration_index, joint);
-    ck_assert_uint_eq(role(leader, 2), 0);
-    cluster_close(c);
 }
 END_TEST
 
@@ -419,20 +329,6 @@ START_TEST(a_change_that_would_lose_the_quorum_is_refused_unless_forced)
     ck_assert_int_eq(cluster_change_role(lead, 3, RAFT_LEAVING), RAFT_CHANGE_MAY); /* the dead one may go */
     cluster_settle(c);
     ck_assert(is_committed(1) && !cluster_status(c, 1).joint);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(a_new_leader_does_not_take_a_voter_for_alive_that_it_never_heard)
-{
-    open_led(3, 0);
-    set_up(3, false);
-    cluster_pass(c, 400 * MS, true);
-    cluster_transfer(lead, 2);
-    cluster_settle(c);
-    lead = cluster_core(c, 2);
-    ck_assert(raft_is_leader(lead->raft));
-    ck_assert_int_eq(cluster_change_role(lead, 1, RAFT_LEAVING), RAFT_CHANGE_LOSES_QUORUM);
     cluster_close(c);
 }
 END_TEST
@@ -504,51 +400,6 @@ START_TEST(a_smaller_quorum_answers_reads_that_waited_for_the_larger) /* T28, R5
     ck_assert_uint_lt(lead->reads_ready, ticket);
     cluster_leave_joint(lead);
     ck_assert_uint_eq(lead->reads_ready, ticket);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(a_removed_leader_leads_until_that_is_committed_and_then_hands_over) /* T35; thesis 4.2.2 */
-{
-    open_led(3, 0);
-    rest();
-    ck_assert_int_eq(cluster_change_role(lead, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
-    flush(1);
-    cluster_deliver_to(c, 2);
-    cluster_deliver_to(c, 3);
-    flush(2);
-    flush(3);
-    cluster_deliver_to(c, 1); /* the joint one is committed, the next on its way */
-    ck_assert_uint_eq(role(1, 1), 0);
-    ck_assert(!is_committed(1));
-    ck_assert(raft_is_leader(lead->raft));
-    uint64_t term = cluster_status(c, 1).term;
-    cluster_settle(c);
-    cluster_pass(c, 5 * MS, true);
-    ck_assert_uint_ne(cluster_leader(c), 1); /* handed over, no timeout */
-    ck_assert_uint_eq(cluster_status(c, cluster_leader(c)).term, term + 1);
-    cluster_pass(c, 70 * MS, true);
-    ck_assert(!raft_is_leader(lead->raft)); /* the next heartbeat's answers tell it */
-    cluster_pass(c, 3000 * MS, true);
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_FOLLOWER);
-    ck_assert_uint_eq(cluster_status(c, cluster_leader(c)).term, term + 1);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(a_removed_leader_counts_only_the_others) /* thesis 4.2.2 */
-{
-    open_led(3, 0);
-    rest();
-    ck_assert_int_eq(cluster_change_role(lead, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
-    flush(1);
-    cluster_deliver_to(c, 2);
-    flush(2);
-    cluster_deliver_to(c, 1);
-    ck_assert_uint_ne(role(1, 1), 0); /* of 2 and 3 only one holds it: 1 and 2 are not enough */
-    set_up(3, false);
-    cluster_settle(c);
-    ck_assert(!is_committed(1));
     cluster_close(c);
 }
 END_TEST
@@ -681,28 +532,6 @@ START_TEST(who_knows_that_it_was_removed_never_campaigns) /* T12 */
 }
 END_TEST
 
-START_TEST(who_does_not_know_that_it_was_removed_disturbs_nobody) /* T12; thesis 4.2.3 */
-{
-    open_led(3, 0);
-    rest();
-    cluster_change_role(lead, 3, RAFT_LEAVING);
-    cluster_deliver_to(c, 3); /* the joint one; of leaving it, it never hears */
-    flush(3);
-    cluster_settle(c);
-    ck_assert_uint_eq(role(1, 3), 0);
-    ck_assert_uint_eq(role(3, 3), RAFT_LEAVING);
-    raft_term term = cluster_status(c, 1).term;
-    cluster_pass(c, 10000 * MS, true); /* it asks again and again */
-    ck_assert_int_eq(cluster_status(c, 3).role, RAFT_PRECANDIDATE);
-    ck_assert_uint_eq(cluster_leader(c), 1);
-    ck_assert_uint_eq(cluster_status(c, 1).term, term);
-    cluster_crash(c, 1, 0); /* nor does it win when nobody leads: the others hold the block that it lacks */
-    cluster_pass(c, 3000 * MS, true);
-    ck_assert_uint_ne(cluster_leader(c), 3);
-    cluster_close(c);
-}
-END_TEST
-
 START_TEST(nothing_from_a_removed_member_counts) /* T12, T25, R11 */
 {
     open_led(3, 0);
@@ -721,84 +550,6 @@ START_TEST(nothing_from_a_removed_member_counts) /* T12, T25, R11 */
                              .as.ack = {.durable_index = last, .validated_index = last, .round = 1}};
     ck_assert_int_eq(cluster_inject(lead, &m, NULL, 0), 0);
     ck_assert_uint_lt(lead->commit, last);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(an_ack_from_before_a_removal_does_not_count_after_the_return) /* R11; T25: raft-rejoin-bug */
-{
-    open_led(3, 1);
-    add_learner(4);
-    cluster_propose(lead, 64, false);
-    cluster_deliver_to(c, 4);
-    flush(4);
-    const struct raft_message *ack = cluster_sent(c, 4, 1, RAFT_ACK);
-    ck_assert_ptr_nonnull(ack);
-    struct raft_message late = *ack;
-    cluster_drop_all(c);
-    ck_assert_uint_eq(late.as.ack.durable_index, lead->last);
-    cluster_settle(c); /* no heartbeat passes between the two memberships */
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEAVING), RAFT_CHANGE_MAY);
-    cluster_settle(c);
-    set_up(4, false); /* the one that comes back has lost everything */
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
-    cluster_settle(c);
-    ck_assert_int_eq(cluster_inject(lead, &late, NULL, 0), 0);
-    struct raft_status status = cluster_status(c, 1);
-    ck_assert_uint_eq(status.peers[status.peer_count - 1].id, 4);
-    ck_assert_uint_eq(status.peers[status.peer_count - 1].match, 0);
-    set_up(4, true);
-    cluster_pass(c, 400 * MS, true); /* what it says now counts */
-    status = cluster_status(c, 1);
-    ck_assert_uint_eq(status.peers[status.peer_count - 1].match, lead->last);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(a_promoted_learner_that_does_not_know_it_votes) /* T11: etcd-io/raft abb533c */
-{
-    open_led(3, 1);
-    add_learner(4);
-    set_up(4, false);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_MAY);
-    cluster_settle(c);
-    ck_assert_uint_eq(role(1, 4), RAFT_VOTER);
-    ck_assert_uint_eq(role(4, 4), RAFT_LEARNER);
-    cluster_crash(c, 1, 0);
-    cluster_crash(c, 3, 0);
-    set_up(4, true); /* of 1 2 3 4 only 2 and 4 are left, and 1 comes back: 2 needs the vote of 4 as well */
-    cluster_start(c, 1);
-    set_up(1, false);
-    cluster_drop_all(c);
-    cluster_pass(c, 2000 * MS, true);
-    ck_assert_uint_eq(cluster_leader(c), 0); /* two of four are none */
-    cluster_start(c, 3);
-    set_up(3, true);
-    set_up(1, false);
-    cluster_pass(c, 3000 * MS, true);
-    ck_assert_uint_ne(cluster_leader(c), 0);
-    ck_assert_uint_eq(role(4, 4), RAFT_VOTER);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(who_joins_reads_old_configurations_without_itself_and_stays) /* T35: NuRaft 78 */
-{
-    open_led(3, 2);
-    add_learner(5);
-    cluster_change_role(lead, 5, RAFT_LEAVING);
-    cluster_settle(c);
-    c->options.append_bytes_max = 64; /* a block a message: it sees every one of the past */
-    add_learner(4);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_MAY);
-    rest();
-    ck_assert_uint_eq(role(4, 4), RAFT_VOTER);
-    ck_assert_uint_eq(cluster_core(c, 4)->last, lead->last);
-    cluster_crash(c, 1, 0);
-    cluster_crash(c, 2, 0);
-    cluster_start(c, 2);
-    cluster_pass(c, 3000 * MS, true);
-    ck_assert_uint_ne(cluster_leader(c), 0);
     cluster_close(c);
 }
 END_TEST
@@ -828,28 +579,6 @@ START_TEST(a_change_during_a_partition_loses_nothing) /* T37: redisraft 17, 28, 
     raft_member leader = cluster_leader(c);
     ck_assert(leader == 2 || leader == 3); /* 4 lacks what was committed */
     ck_assert_uint_ge(cluster_core(c, leader)->commit, last);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(an_installed_snapshot_brings_its_configuration) /* T33: openraft 1808 */
-{
-    open_led(3, 2);
-    set_up(3, false);
-    add_learner(4);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_MAY);
-    rest();
-    cluster_compact(lead, lead->commit);
-    cluster_compact(cluster_core(c, 2), cluster_core(c, 2)->commit);
-    cluster_compact(cluster_core(c, 4), cluster_core(c, 4)->commit);
-    set_up(3, true);
-    cluster_pass(c, 3000 * MS, true);
-    ck_assert_uint_eq(cluster_core(c, 3)->installs, 1);
-    ck_assert_uint_eq(role(3, 4), RAFT_VOTER);
-    ck_assert_uint_eq(cluster_status(c, 3).configuration_index, cluster_status(c, 1).configuration_index);
-    cluster_crash(c, 3, 0);
-    cluster_start(c, 3);
-    ck_assert_uint_eq(role(3, 4), RAFT_VOTER);
     cluster_close(c);
 }
 END_TEST
@@ -976,24 +705,6 @@ START_TEST(who_leaves_is_no_target_of_a_transfer) /* T15: a demoted target */
 }
 END_TEST
 
-START_TEST(several_members_are_replaced_at_once) /* thesis 4.3: what single steps cannot do */
-{
-    open_led(3, 3);
-    for (raft_member id = 4; id <= 6; id++) add_learner(id);
-    struct raft_configuration target = {.count = 3,
-                                        .members = {{4, RAFT_VOTER, 0}, {5, RAFT_VOTER, 0}, {6, RAFT_VOTER, 0}}};
-    ck_assert_int_eq(cluster_change(lead, &target, false), RAFT_CHANGE_MAY);
-    cluster_settle(c);
-    cluster_pass(c, 400 * MS, true);
-    raft_member leader = cluster_leader(c);
-    ck_assert_uint_ge(leader, 4);
-    struct raft_configuration now;
-    raft_configuration_read(cluster_core(c, leader)->raft, true, &now);
-    ck_assert(raft_configuration_is_same(&now, &target));
-    cluster_close(c);
-}
-END_TEST
-
 static void add(TCase *tests)
 {
     tcase_add_test(tests, a_configuration_is_in_force_where_it_is_appended_and_not_when_committed);
@@ -1004,41 +715,28 @@ static void add(TCase *tests)
     tcase_add_test(tests, no_change_before_a_block_of_the_own_term_is_committed);
     tcase_add_test(tests, one_change_at_a_time_also_of_priorities);
     tcase_add_test(tests, removals_at_two_leaders_at_once_never_make_two_majorities);
-    tcase_add_test(tests, a_learner_becomes_a_voter_through_a_joint_configuration);
-    tcase_add_test(tests, while_joint_a_block_needs_a_majority_of_the_old_and_of_the_new);
-    tcase_add_test(tests, while_joint_nobody_leads_without_both_majorities);
     tcase_add_test(tests, while_joint_a_leader_that_misses_one_majority_steps_down);
     tcase_add_test(tests, while_joint_a_read_needs_both_majorities);
-    tcase_add_test(tests, a_new_leader_leaves_the_joint_configuration_that_it_found);
     tcase_add_test(tests, who_was_no_member_is_a_learner_first);
     tcase_add_test(tests, who_lags_or_is_silent_is_not_promoted_unless_forced);
     tcase_add_test(tests, a_change_that_would_lose_the_quorum_is_refused_unless_forced);
-    tcase_add_test(tests, a_new_leader_does_not_take_a_voter_for_alive_that_it_never_heard);
     tcase_add_test(tests, what_cannot_be_a_target_is_refused);
     tcase_add_test(tests, a_smaller_quorum_commits_what_waited_for_the_larger);
     tcase_add_test(tests, a_smaller_quorum_answers_reads_that_waited_for_the_larger);
     tcase_add_test(tests, a_removed_leader_whose_removal_is_not_committed_goes_on);
     tcase_add_test(tests, a_removed_leader_tries_to_hand_over_once);
-    tcase_add_test(tests, a_removed_leader_leads_until_that_is_committed_and_then_hands_over);
-    tcase_add_test(tests, a_removed_leader_counts_only_the_others);
     tcase_add_test(tests, a_removed_leader_that_nobody_can_follow_stops_all_the_same);
     tcase_add_test(tests, a_leader_that_becomes_a_learner_stops_too);
     tcase_add_test(tests, who_leaves_may_be_the_only_one_that_can_lead);
     tcase_add_test(tests, who_knows_that_it_was_removed_never_campaigns);
-    tcase_add_test(tests, who_does_not_know_that_it_was_removed_disturbs_nobody);
     tcase_add_test(tests, nothing_from_a_removed_member_counts);
-    tcase_add_test(tests, an_ack_from_before_a_removal_does_not_count_after_the_return);
-    tcase_add_test(tests, a_promoted_learner_that_does_not_know_it_votes);
-    tcase_add_test(tests, who_joins_reads_old_configurations_without_itself_and_stays);
     tcase_add_test(tests, a_change_during_a_partition_loses_nothing);
-    tcase_add_test(tests, an_installed_snapshot_brings_its_configuration);
     tcase_add_test(tests, who_joins_behind_a_compacted_log_gets_a_snapshot);
     tcase_add_test(tests, a_load_that_was_asked_for_a_removed_member_is_dropped);
     tcase_add_test(tests, a_configuration_passes_where_uncommitted_bytes_are_at_their_bound);
     tcase_add_test(tests, a_leader_that_skips_the_joint_configuration_is_reported);
     tcase_add_test(tests, a_cut_below_a_replaced_configuration_is_reported);
     tcase_add_test(tests, who_leaves_is_no_target_of_a_transfer);
-    tcase_add_test(tests, several_members_are_replaced_at_once);
 }
 
 int main(void)

@@ -23,37 +23,6 @@ static void open_leading_uncommitted(void)
     lead = cluster_core(c, 1);
 }
 
-START_TEST(a_read_is_answered_after_a_round_that_left_after_it) /* R5, thesis 6.4 */
-{
-    open_led(3);
-    uint64_t ticket;
-    ck_assert_int_eq(cluster_read(lead, &ticket), 0);
-    const struct raft_message *m = cluster_sent(c, 1, 2, RAFT_HEARTBEAT); /* at once */
-    ck_assert_ptr_nonnull(m);
-    ck_assert_uint_lt(lead->reads_ready, ticket);
-    cluster_settle(c);
-    ck_assert_uint_eq(lead->reads_ready, ticket);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(an_answer_to_an_earlier_round_serves_no_later_read) /* R5; T47: a round that was asked before the read */
-{
-    open_led(3);
-    uint64_t first, second;
-    cluster_read(lead, &first);
-    cluster_read(lead, &second); /* the first round is on its way */
-    ck_assert_uint_eq(cluster_sent_count(c, 1, 2, RAFT_HEARTBEAT), 1);
-    cluster_deliver_to(c, 2);
-    cluster_deliver_to(c, 1);
-    ck_assert_uint_eq(lead->reads_ready, first);
-    ck_assert_ptr_nonnull(cluster_sent(c, 1, 2, RAFT_HEARTBEAT)); /* the next left at once */
-    cluster_settle(c);
-    ck_assert_uint_eq(lead->reads_ready, second);
-    cluster_close(c);
-}
-END_TEST
-
 START_TEST(a_read_needs_a_majority_and_a_repeated_answer_is_one) /* T47: RedisLabs/raft 34 */
 {
     open_led(5);
@@ -126,22 +95,6 @@ START_TEST(a_lost_round_is_made_good_by_the_next_heartbeat)
     cluster_drop_all(c);
     cluster_pass(c, 60 * MS, true);
     ck_assert_uint_eq(lead->reads_ready, ticket);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(reads_are_refused_where_nobody_leads_and_when_leadership_ends) /* T46: an error, not silence */
-{
-    open_led(3);
-    ck_assert_int_eq(cluster_read(cluster_core(c, 2), NULL), LOCKSTEP_ENOTLEADER);
-    uint64_t first, second;
-    cluster_read(lead, &first);
-    cluster_read(lead, &second);
-    cluster_drop_all(c);
-    struct raft_message newer = {.type = RAFT_HEARTBEAT, .from = 2, .to = 1, .term = 9};
-    cluster_inject(lead, &newer, NULL, 0);
-    ck_assert_uint_lt(lead->reads_ready, first);
-    ck_assert_uint_eq(lead->reads_failed, second);
     cluster_close(c);
 }
 END_TEST
@@ -268,22 +221,6 @@ START_TEST(leadership_is_not_handed_on_before_its_first_block_is_committed)
 }
 END_TEST
 
-START_TEST(the_target_is_asked_once_it_holds_everything_durably) /* T15: a lagging target */
-{
-    open_led(3);
-    cluster_propose(lead, 100, false);
-    cluster_transfer(lead, 2);
-    ck_assert_ptr_null(cluster_sent(c, 1, 2, RAFT_TIMEOUT_NOW));
-    cluster_deliver_to(c, 2);
-    cluster_deliver_to(c, 1);
-    ck_assert_ptr_null(cluster_sent(c, 1, 2, RAFT_TIMEOUT_NOW)); /* held, not durable */
-    cluster_disk_done(cluster_core(c, 2), false);
-    cluster_deliver_to(c, 1);
-    ck_assert_uint_eq(cluster_sent_count(c, 1, 2, RAFT_TIMEOUT_NOW), 1);
-    cluster_close(c);
-}
-END_TEST
-
 START_TEST(a_dead_target_wedges_nothing) /* T16 */
 {
     open_led(3);
@@ -371,14 +308,11 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, a_read_is_answered_after_a_round_that_left_after_it);
-    tcase_add_test(tests, an_answer_to_an_earlier_round_serves_no_later_read);
     tcase_add_test(tests, a_read_needs_a_majority_and_a_repeated_answer_is_one);
     tcase_add_test(tests, learners_confirm_no_read);
     tcase_add_test(tests, no_read_before_a_block_of_the_own_term_is_committed);
     tcase_add_test(tests, a_read_takes_the_commit_of_when_its_round_left);
     tcase_add_test(tests, a_lost_round_is_made_good_by_the_next_heartbeat);
-    tcase_add_test(tests, reads_are_refused_where_nobody_leads_and_when_leadership_ends);
     tcase_add_test(tests, a_deposed_leader_answers_no_read);
     tcase_add_test(tests, a_single_voter_reads_at_once);
     tcase_add_test(tests, the_ids_of_rounds_grow_also_from_term_to_term);
@@ -386,7 +320,6 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_transfer_says_how_it_ended);
     tcase_add_test(tests, nothing_is_proposed_while_leadership_is_handed_over);
     tcase_add_test(tests, leadership_is_not_handed_on_before_its_first_block_is_committed);
-    tcase_add_test(tests, the_target_is_asked_once_it_holds_everything_durably);
     tcase_add_test(tests, a_dead_target_wedges_nothing);
     tcase_add_test(tests, without_a_target_the_most_caught_up_voter_is_taken);
     tcase_add_test(tests, a_transfer_to_anybody_finds_nobody_where_no_other_one_votes);

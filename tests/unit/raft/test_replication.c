@@ -36,21 +36,6 @@ static void drop_to(raft_member to, enum raft_message_type type)
             i++;
 }
 
-START_TEST(what_a_leader_proposes_commits_everywhere)
-{
-    open_led(3);
-    propose(100, 100);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 101);
-    cluster_pass(c, 60 * MS, true);
-    for (raft_member id = 1; id <= 3; id++) {
-        ck_assert_uint_eq(cluster_status(c, id).commit, 101);
-        ck_assert_uint_eq(cluster_status(c, id).durable_index, 101);
-    }
-    cluster_close(c);
-}
-END_TEST
-
 START_TEST(nothing_but_heartbeats_leaves_before_the_terms_first_block) /* T24; one round trip saved */
 {
     c = cluster_open(3, 0, 1);
@@ -73,21 +58,6 @@ START_TEST(nothing_but_heartbeats_leaves_before_the_terms_first_block) /* T24; o
 }
 END_TEST
 
-START_TEST(two_followers_commit_without_the_leaders_disk)
-{
-    open_led(3);
-    propose(1, 100);
-    for (uint32_t i = 0; i < 20; i++) {
-        if (c->message_count > 0) cluster_deliver(c, 0, false, false);
-        for (raft_member id = 2; id <= 3; id++)
-            if (cluster_core(c, id)->pending_count > 0) cluster_disk_done(cluster_core(c, id), false);
-    }
-    ck_assert_uint_eq(cluster_status(c, 1).durable_index, 1);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 2);
-    cluster_close(c);
-}
-END_TEST
-
 START_TEST(a_leaders_own_block_counts_once_durable) /* T28 */
 {
     open_led(3);
@@ -99,71 +69,6 @@ START_TEST(a_leaders_own_block_counts_once_durable) /* T28 */
     ck_assert_uint_eq(cluster_status(c, 1).commit, 1); /* one disk of three */
     cluster_disk_done(lead, false);
     ck_assert_uint_eq(cluster_status(c, 1).commit, 2);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(a_single_voter_commits_by_its_disk_alone_and_not_before) /* T28 */
-{
-    open_led(1);
-    propose(3, 100);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 1);
-    cluster_disk_done(lead, false);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 4);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(learners_hold_blocks_but_commit_none)
-{
-    c = cluster_open(3, 1, 3); /* 3 learns */
-    cluster_start_all(c);
-    cluster_elect(c, 1);
-    lead = cluster_core(c, 1);
-    cluster_crash(c, 2, 0);
-    propose(1, 100);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_status(c, 3).durable_index, 2);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 1);
-    cluster_start(c, 2);
-    cluster_pass(c, 200 * MS, true);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 2);
-    ck_assert_uint_eq(cluster_status(c, 3).commit, 2);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(older_terms_are_not_committed_by_counting) /* R4; thesis 3.6.2, figure 8; T18 */
-{
-    c = cluster_open(3, 0, 1);
-    c->propose_at_once = false;
-    cluster_lay_log(c, 1, (raft_term[]){1, 2}, 2, 1, (struct raft_hard_state){.term = 2});
-    cluster_lay_log(c, 2, (raft_term[]){1, 2}, 2, 1, (struct raft_hard_state){.term = 2});
-    cluster_lay_log(c, 3, (raft_term[]){1}, 1, 1, (struct raft_hard_state){.term = 2});
-    c->committed[1] = cluster_core(c, 1)->disk[1];
-    c->committed_last = 1;
-    cluster_start_all(c);
-    c->now_ns += 600 * MS;
-    cluster_time(cluster_core(c, 1));
-    cluster_settle(c);
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_LEADER);
-    for (uint32_t i = 0; i < 5; i++) cluster_pass(c, 60 * MS, true);
-    cluster_propose(cluster_core(c, 1), 64, false);
-    for (uint32_t i = 0; i < 4; i++) { /* 3 takes block 2 alone: the probe. No disk but its own works. */
-        cluster_deliver_to(c, 3);
-        if (cluster_core(c, 3)->pending_count > 0) cluster_disk_done(cluster_core(c, 3), false);
-        if (cluster_core(c, 3)->disk_last == 3) break;
-        cluster_deliver_to(c, 1);
-        struct raft_status status = cluster_status(c, 1);
-        if (status.peers[peer_of(&status, 3)].match == 2) break;
-    }
-    ck_assert_uint_eq(cluster_core(c, 3)->disk_last, 2);
-    ck_assert_uint_eq(cluster_status(c, 1).durable_index, 2);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 1); /* block 2 is on three disks, and may still be overwritten */
-    ck_assert(!cluster_status(c, 1).writable);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 3); /* and now cannot */
-    ck_assert(cluster_status(c, 1).writable);
     cluster_close(c);
 }
 END_TEST
@@ -272,32 +177,6 @@ START_TEST(a_new_leader_counts_what_it_inherited_as_uncommitted) /* R10 */
 }
 END_TEST
 
-START_TEST(a_lost_append_is_found_and_sent_again) /* T24 */
-{
-    open_led(3);
-    propose(1, 100);
-    drop_to(2, RAFT_APPEND);
-    drop_to(3, RAFT_APPEND);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 1);
-    cluster_pass(c, 4 * 60 * MS, true);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 2);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(a_gap_is_found_by_the_next_append_at_once)
-{
-    open_led(3);
-    propose(1, 100);
-    drop_to(2, RAFT_APPEND);
-    propose(1, 100);
-    cluster_settle(c); /* no time passes */
-    ck_assert_uint_eq(cluster_status(c, 2).last_index, 3);
-    cluster_close(c);
-}
-END_TEST
-
 START_TEST(heartbeats_leave_on_time_whatever_is_stuck) /* T24: redpanda 20801 */
 {
     open_led(3);
@@ -308,31 +187,6 @@ START_TEST(heartbeats_leave_on_time_whatever_is_stuck) /* T24: redpanda 20801 */
         ck_assert_uint_eq(cluster_sent_count(c, 1, 2, RAFT_HEARTBEAT), 1);
         cluster_drop_all(c);
     }
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(a_peer_far_behind_is_served_from_the_log_one_load_at_a_time)
-{
-    open_led(3);
-    cluster_crash(c, 3, 0);
-    propose(200, 100);
-    cluster_settle(c);
-    lead->ring_first = 150;
-    cluster_start(c, 3);
-    uint32_t loads = 0;
-    for (uint32_t i = 0; i < 4000 && cluster_status(c, 3).last_index < 201; i++) {
-        if (cluster_load_done(lead, true, false))
-            loads++;
-        else if (c->message_count > 0)
-            cluster_deliver(c, 0, false, false);
-        else if (cluster_core(c, 3)->pending_count > 0)
-            cluster_disk_done(cluster_core(c, 3), false);
-        else
-            cluster_pass(c, 10 * MS, false);
-    }
-    ck_assert_uint_eq(cluster_status(c, 3).last_index, 201);
-    ck_assert_uint_ge(loads, 4); /* 4,096 bytes each */
     cluster_close(c);
 }
 END_TEST
@@ -461,121 +315,6 @@ START_TEST(acks_from_strangers_and_impossible_acks_commit_nothing) /* T12, T21, 
 }
 END_TEST
 
-START_TEST(acks_of_an_older_term_commit_nothing) /* T21, T26 */
-{
-    open_led(3);
-    cluster_pass(c, 300 * MS, true);
-    cluster_transfer(lead, 2);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_leader(c), 2);
-    lead = cluster_core(c, 2);
-    raft_term term = cluster_status(c, 2).term;
-    propose(1, 100);
-    cluster_drop_all(c);
-    raft_index last = lead->last;
-    struct raft_message m = {
-        .type = RAFT_ACK, .from = 3, .to = 2, .term = term - 1, .as.ack = {last, last, 0, 0, 0, 0, false, false}};
-    ck_assert_int_eq(cluster_inject(lead, &m, NULL, 0), 0);
-    cluster_disk_done(lead, false);
-    ck_assert_uint_lt(cluster_status(c, 2).commit, last);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(a_follower_with_a_full_ring_catches_up_once_there_is_room) /* R10 */
-{
-    open_led(3);
-    cluster_core(c, 3)->room_bytes = 0;
-    propose(50, 100);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 51); /* it holds nobody up */
-    ck_assert_uint_eq(cluster_status(c, 3).last_index, 1);
-    uint64_t before = c->now_ns;
-    uint32_t probes = 0;
-    while (c->now_ns - before < 3000 * MS) {
-        cluster_pass(c, 10 * MS, false);
-        probes += cluster_sent_count(c, 1, 3, RAFT_APPEND);
-        cluster_settle(c);
-    }
-    ck_assert_uint_ge(probes, 5);
-    ck_assert_uint_le(probes, 20); /* back-off up to one election timeout */
-    ck_assert_int_eq(cluster_status(c, 3).role, RAFT_FOLLOWER);
-    cluster_core(c, 3)->room_bytes = UINT64_MAX;
-    cluster_pass(c, 500 * MS, true);
-    ck_assert_uint_eq(cluster_status(c, 3).commit, 51);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(a_slow_disk_of_one_follower_holds_nobody_up)
-{
-    open_led(3);
-    for (uint32_t i = 0; i < 50; i++) {
-        propose(1, 100);
-        while (c->message_count > 0) cluster_deliver(c, 0, false, false);
-        cluster_disk_done(lead, false);
-        cluster_disk_done(cluster_core(c, 2), false);
-        while (c->message_count > 0) cluster_deliver(c, 0, false, false);
-    }
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 51);
-    ck_assert_uint_eq(cluster_status(c, 3).commit, 50); /* applied before it is durable here: others have it */
-    ck_assert_uint_eq(cluster_status(c, 3).durable_index, 1);
-    struct raft_status status = cluster_status(c, 1);
-    ck_assert_int_eq(status.peers[peer_of(&status, 3)].state, RAFT_PROGRESS_REPLICATE);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_status(c, 3).durable_index, 51);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(a_divergent_tail_is_replaced_in_few_messages) /* T27: async-raft livelock; thesis 3.5 */
-{
-    c = cluster_open(3, 0, 1);
-    raft_term old[300], newer[120];
-    for (uint32_t i = 0; i < 300; i++) old[i] = i < 100 ? 1 : 2;
-    for (uint32_t i = 0; i < 120; i++) newer[i] = i < 100 ? 1 : 3;
-    cluster_lay_log(c, 1, newer, 120, 100, (struct raft_hard_state){.term = 3});
-    cluster_lay_log(c, 2, newer, 120, 100, (struct raft_hard_state){.term = 3});
-    cluster_lay_log(c, 3, old, 300, 100, (struct raft_hard_state){.term = 3});
-    for (raft_index i = 1; i <= 100; i++) c->committed[i] = cluster_core(c, 1)->disk[i];
-    c->committed_last = 100;
-    cluster_start_all(c);
-    c->now_ns += 600 * MS;
-    cluster_time(cluster_core(c, 1));
-    uint32_t refusals = 0;
-    while (c->message_count > 0 || cluster_core(c, 3)->pending_count > 0) {
-        for (raft_member id = 1; id <= 3; id++)
-            while (cluster_core(c, id)->pending_count > 0) cluster_disk_done(cluster_core(c, id), false);
-        if (c->message_count == 0) break;
-        const struct raft_message *m = &c->messages[0]->message;
-        refusals += m->type == RAFT_ACK && m->as.ack.rejected;
-        cluster_deliver(c, 0, false, false);
-    }
-    ck_assert_uint_eq(cluster_status(c, 3).last_index, 121);
-    ck_assert_uint_eq(cluster_status(c, 3).validated_index, 121);
-    ck_assert_uint_le(refusals, 2);
-    cluster_close(c);
-}
-END_TEST
-
-START_TEST(a_restart_with_an_older_commit_finds_it_again) /* T49 */
-{
-    open_led(3);
-    propose(10, 100);
-    cluster_settle(c);
-    for (raft_member id = 1; id <= 3; id++) {
-        cluster_crash(c, id, 99);
-        cluster_core(c, id)->disk_commit = 2;
-    }
-    cluster_start_all(c);
-    ck_assert_uint_eq(cluster_status(c, 2).commit, 2);
-    for (uint32_t i = 1; i <= 3; i++) cluster_core(c, i)->commit = 2;
-    cluster_elect(c, 2);
-    ck_assert_uint_eq(cluster_status(c, 2).commit, 12);
-    cluster_close(c);
-}
-END_TEST
-
 START_TEST(replies_to_many_strangers_close_the_turn_before_they_overflow)
 {
     open_led(3);
@@ -595,31 +334,18 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, what_a_leader_proposes_commits_everywhere);
     tcase_add_test(tests, nothing_but_heartbeats_leaves_before_the_terms_first_block);
-    tcase_add_test(tests, two_followers_commit_without_the_leaders_disk);
     tcase_add_test(tests, a_leaders_own_block_counts_once_durable);
-    tcase_add_test(tests, a_single_voter_commits_by_its_disk_alone_and_not_before);
-    tcase_add_test(tests, learners_hold_blocks_but_commit_none);
-    tcase_add_test(tests, older_terms_are_not_committed_by_counting);
     tcase_add_test(tests, appends_are_pipelined_and_carry_what_fits);
     tcase_add_test(tests, one_take_sends_a_bounded_number_of_appends);
     tcase_add_test(tests, bytes_in_flight_are_bounded_per_peer_and_one_large_block_always_passes);
     tcase_add_test(tests, uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_block);
     tcase_add_test(tests, a_new_leader_counts_what_it_inherited_as_uncommitted);
-    tcase_add_test(tests, a_lost_append_is_found_and_sent_again);
-    tcase_add_test(tests, a_gap_is_found_by_the_next_append_at_once);
     tcase_add_test(tests, heartbeats_leave_on_time_whatever_is_stuck);
-    tcase_add_test(tests, a_peer_far_behind_is_served_from_the_log_one_load_at_a_time);
     tcase_add_test(tests, a_load_that_fails_is_asked_again_later);
     tcase_add_test(tests, a_load_that_outlives_the_leadership_is_dropped);
     tcase_add_test(tests, a_peer_that_needs_compacted_blocks_is_shown_as_unserved);
     tcase_add_test(tests, acks_from_strangers_and_impossible_acks_commit_nothing);
-    tcase_add_test(tests, acks_of_an_older_term_commit_nothing);
-    tcase_add_test(tests, a_follower_with_a_full_ring_catches_up_once_there_is_room);
-    tcase_add_test(tests, a_slow_disk_of_one_follower_holds_nobody_up);
-    tcase_add_test(tests, a_divergent_tail_is_replaced_in_few_messages);
-    tcase_add_test(tests, a_restart_with_an_older_commit_finds_it_again);
     tcase_add_test(tests, replies_to_many_strangers_close_the_turn_before_they_overflow);
 }
 

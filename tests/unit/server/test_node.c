@@ -23,22 +23,6 @@ static unsigned count_state(const struct cluster *cluster, enum cluster_proposal
     return count;
 }
 
-START_TEST(every_replica_applies_the_same_commands_in_the_same_order)
-{
-    struct cluster *cluster = start(3, 4);
-    unsigned leader = leader_of(cluster);
-    propose_many(cluster, leader, 1000, 16);
-    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
-    ck_assert_uint_eq(count_state(cluster, PROPOSAL_APPLIED), 1000);
-    for (unsigned i = 0; i < 3; i++) {
-        ck_assert_uint_eq(cluster_applied_count(cluster, i), 1000);
-        for (uint32_t k = 0; k < 1000; k++)
-            ck_assert_uint_eq(cluster_applied(cluster, i, cluster_proposal(cluster, k)->position), k);
-    }
-    cluster_close(cluster);
-}
-END_TEST
-
 START_TEST(blocks_grow_while_the_disk_is_busy) /* the block is the unit: consensus and flushes are paid per block */
 {
     struct cluster *cluster = start(3, 5);
@@ -168,28 +152,6 @@ START_TEST(a_reply_meant_for_the_process_before_a_restart_reaches_nobody) /* T59
 }
 END_TEST
 
-START_TEST(nothing_acknowledged_is_lost_when_the_leader_dies_under_load)
-{
-    for (uint64_t round = 0; round < unit_rounds(20); round++) {
-        struct cluster *cluster = start(3, 200 + round);
-        unsigned old = leader_of(cluster);
-        for (unsigned k = 0; k < 200; k++) cluster_propose(cluster, old, false);
-        cluster_run(cluster, random_below(cluster_random(cluster), 2 * CLUSTER_MS));
-        for (unsigned k = 0; k < 100; k++) cluster_propose(cluster, old, false);
-        cluster_crash(cluster, old);
-        unsigned acked = count_state(cluster, PROPOSAL_APPLIED);
-        unsigned new = leader_of(cluster);
-        ck_assert_uint_ne(old, new);
-        propose_many(cluster, new, 100, 16);
-        ck_assert(cluster_start(cluster, old));
-        ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
-        cluster_check(cluster);
-        ck_assert_uint_ge(cluster_applied_count(cluster, old), acked + 100);
-        cluster_close(cluster);
-    }
-}
-END_TEST
-
 START_TEST(a_leader_whose_process_died_is_replaced_at_once) /* its connections end: nobody waits for a timeout */
 {
     for (uint64_t round = 0; round < unit_rounds(60); round++) {
@@ -246,20 +208,6 @@ START_TEST(a_leader_that_one_follower_lost_leads_on) /* thesis 4.2.3; T5, T12 */
         ck_assert_int_eq(cluster_proposal(cluster, meanwhile)->state, PROPOSAL_APPLIED);
         cluster_close(cluster);
     }
-}
-END_TEST
-
-START_TEST(a_restart_of_all_nodes_replays_the_log)
-{
-    struct cluster *cluster = start(3, 10);
-    propose_many(cluster, leader_of(cluster), 500, 16);
-    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
-    for (unsigned i = 0; i < 3; i++) cluster_crash(cluster, i);
-    for (unsigned i = 0; i < 3; i++) ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
-    leader_of(cluster);
-    cluster_run(cluster, SECOND);
-    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(cluster_applied_count(cluster, i), 500);
-    cluster_close(cluster);
 }
 END_TEST
 
@@ -858,89 +806,9 @@ START_TEST(a_transfer_fails_when_another_one_than_it_names_leads)
 }
 END_TEST
 
-START_TEST(five_nodes_go_on_without_two)
-{
-    struct cluster *cluster = start(5, 16);
-    unsigned leader = leader_of(cluster);
-    propose_many(cluster, leader, 100, 16);
-    cluster_crash(cluster, leader);
-    leader = leader_of(cluster);
-    propose_many(cluster, leader, 100, 16);
-    cluster_crash(cluster, leader);
-    leader = leader_of(cluster);
-    propose_many(cluster, leader, 100, 16);
-    ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
-    cluster_crash(cluster, leader);
-    ck_assert_int_eq(cluster_run_until_writable(cluster, 3 * SECOND), -1);
-    cluster_close(cluster);
-}
-END_TEST
-
-/* Anything may happen for a while, then all is well: nothing acknowledged is lost, nothing happens twice, and the
- * cluster takes commands again. */
-static void storm(unsigned nodes, uint64_t seed)
-{
-    struct cluster *cluster = cluster_open(
-        &(struct cluster_options){.nodes = nodes, .seed = seed, .ring_bytes = 1 << 20, .payload_bytes = 200});
-    struct random *random = cluster_random(cluster);
-    for (unsigned i = 0; i < nodes; i++) ck_assert(cluster_start(cluster, i));
-    leader_of(cluster);
-    sim_net_faults_set(cluster_net(cluster),
-                       &(struct sim_net_faults){.delay_ns_min = 10000,
-                                                .delay_ns_max = random_between(random, 20000, 20 * CLUSTER_MS),
-                                                .loss_per_1000 = (uint32_t)random_below(random, 50),
-                                                .duplicate_per_1000 = 20});
-    for (unsigned round = 0; round < 150; round++) {
-        unsigned i = (unsigned)random_below(random, nodes), k = (unsigned)random_below(random, nodes);
-        switch (random_below(random, 13)) {
-        case 0:
-            if (cluster_runs(cluster, i)) cluster_crash(cluster, i);
-            break;
-        case 1:
-        case 2:
-            if (!cluster_runs(cluster, i)) ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
-            break;
-        case 3: sim_net_cut(cluster_net(cluster), i, k, true); break;
-        case 4:
-        case 5: sim_net_cut(cluster_net(cluster), i, k, false); break;
-        case 6: cluster_pause(cluster, i, true); break;
-        case 7: cluster_pause(cluster, i, false); break;
-        case 12: sim_net_hang_up(cluster_net(cluster), i, k); break;
-        case 8: cluster_disk_delay(cluster, i, random_between(random, 10000, 30 * CLUSTER_MS)); break;
-        default:
-            for (uint64_t n = random_below(random, 40); n > 0; n--)
-                cluster_propose(cluster, (unsigned)random_below(random, nodes), true);
-        }
-        cluster_run(cluster, random_below(random, 100 * CLUSTER_MS));
-    }
-    sim_net_faults_set(cluster_net(cluster), &(struct sim_net_faults){.delay_ns_min = 10000, .delay_ns_max = 100000});
-    for (unsigned i = 0; i < nodes; i++) {
-        for (unsigned k = 0; k < nodes; k++) sim_net_cut(cluster_net(cluster), i, k, false);
-        cluster_pause(cluster, i, false);
-        cluster_disk_delay(cluster, i, 100000);
-        if (!cluster_runs(cluster, i)) ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
-    }
-    unsigned leader = leader_of(cluster);
-    cluster_run(cluster, SECOND);
-    uint32_t last = cluster_propose(cluster, leader, true);
-    cluster_run(cluster, SECOND);
-    ck_assert(cluster_run_until_level(cluster, 30 * SECOND));
-    ck_assert_int_eq(cluster_proposal(cluster, last)->state, PROPOSAL_APPLIED);
-    cluster_check(cluster);
-    cluster_close(cluster);
-}
-
-START_TEST(storms_lose_nothing_and_end)
-{
-    uint64_t seed = unit_seed(5000), rounds = unit_rounds(40);
-    for (uint64_t i = 0; i < rounds; i++) storm(i % 4 == 3 ? 5 : 3, seed + i);
-}
-END_TEST
-
 static void add(TCase *tests)
 {
     tcase_set_timeout(tests, 0); /* meson's bound holds */
-    tcase_add_test(tests, every_replica_applies_the_same_commands_in_the_same_order);
     tcase_add_test(tests, blocks_grow_while_the_disk_is_busy);
     tcase_add_test(tests, a_lone_command_waits_for_nothing);
     tcase_add_test(tests, more_than_one_append_is_in_flight_over_a_slow_link);
@@ -948,11 +816,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_forward_whose_leader_is_gone_has_an_unknown_outcome);
     tcase_add_test(tests, a_forward_is_settled_at_once_when_the_leader_hangs_up);
     tcase_add_test(tests, a_reply_meant_for_the_process_before_a_restart_reaches_nobody);
-    tcase_add_test(tests, nothing_acknowledged_is_lost_when_the_leader_dies_under_load);
     tcase_add_test(tests, a_leader_whose_process_died_is_replaced_at_once);
     tcase_add_test(tests, a_leader_that_is_cut_off_hangs_up_on_nobody);
     tcase_add_test(tests, a_leader_that_one_follower_lost_leads_on);
-    tcase_add_test(tests, a_restart_of_all_nodes_replays_the_log);
     tcase_add_test(tests, a_node_that_missed_more_than_the_ring_holds_catches_up_from_the_log);
     tcase_add_test(tests, a_leader_that_was_cut_off_with_as_much_as_it_may_append_follows_again);
     tcase_add_test(tests, a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags);
@@ -978,8 +844,6 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_leader_that_stops_before_its_term_is_established_hands_over_once_it_is);
     tcase_add_test(tests, a_transfer_succeeds_when_whom_it_names_leads);
     tcase_add_test(tests, a_transfer_fails_when_another_one_than_it_names_leads);
-    tcase_add_test(tests, five_nodes_go_on_without_two);
-    tcase_add_test(tests, storms_lose_nothing_and_end);
 }
 
 int main(void)

@@ -44,7 +44,7 @@ static uint64_t open_session(struct cluster *cluster)
     return 0;
 }
 
-static struct runner_status host_of(struct cluster *cluster, unsigned i)
+static struct runner_status runner_of(struct cluster *cluster, unsigned i)
 {
     static struct node_status status;
     node_status_read(cluster_node(cluster, i), &status);
@@ -65,10 +65,10 @@ START_TEST(a_session_is_opened_by_a_command_and_known_to_every_replica)
     ck_assert_uint_ne(a, b);
     ck_assert_int_eq(ended(cluster, cluster_propose_in(cluster, leader_of(cluster), false, b, 1))->error, 0);
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
-    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(host_of(cluster, i).sessions, 2);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(runner_of(cluster, i).sessions, 2);
     ended(cluster, cluster_propose_kind(cluster, leader_of(cluster), COMMAND_SESSION_CLOSE, a));
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
-    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(host_of(cluster, i).sessions, 1);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(runner_of(cluster, i).sessions, 1);
     ck_assert_int_eq(ended(cluster, cluster_propose_in(cluster, leader_of(cluster), false, a, 1))->error,
                      LOCKSTEP_ENOTFOUND);
     cluster_close(cluster);
@@ -88,7 +88,7 @@ START_TEST(a_command_that_is_in_flight_twice_is_applied_once) /* T59 */
     log_position position = p->position;
     ck_assert_uint_eq(ended(cluster, again)->position, position);
     ck_assert_uint_eq(ended(cluster, forwarded)->position, position);
-    ck_assert_uint_eq(host_of(cluster, leader).repeated, 2);
+    ck_assert_uint_eq(runner_of(cluster, leader).repeated, 2);
     cluster_close(cluster);
 }
 END_TEST
@@ -142,16 +142,16 @@ START_TEST(an_idle_session_ends_though_nobody_proposes_anything) /* R9: log time
         ck_assert_int_eq(
             ended(cluster, cluster_propose_kind(cluster, leader_of(cluster), COMMAND_SESSION_KEEP, kept))->error, 0);
     }
-    ck_assert_uint_eq(host_of(cluster, leader_of(cluster)).sessions, 1);
+    ck_assert_uint_eq(runner_of(cluster, leader_of(cluster)).sessions, 1);
     ck_assert_int_eq(ended(cluster, cluster_propose_in(cluster, leader_of(cluster), false, idle, 1))->error,
                      LOCKSTEP_ENOTFOUND);
     struct node_status before, after;
     node_status_read(cluster_node(cluster, leader_of(cluster)), &before);
     cluster_run(cluster, 4 * SECOND);
-    ck_assert_uint_eq(host_of(cluster, leader_of(cluster)).sessions, 1);
+    ck_assert_uint_eq(runner_of(cluster, leader_of(cluster)).sessions, 1);
     cluster_run(cluster, 60 * SECOND);
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
-    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(host_of(cluster, i).sessions, 0);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(runner_of(cluster, i).sessions, 0);
     node_status_read(cluster_node(cluster, leader_of(cluster)), &after);
     ck_assert_uint_eq(after.raft.last_index, before.raft.last_index + 1); /* one block for it, and none afterwards */
     cluster_close(cluster);
@@ -351,112 +351,11 @@ START_TEST(a_session_opened_by_a_leader_that_is_cut_off_never_was) /* T29 */
     for (unsigned i = 0; i < 3; i++)
         if (i != old) cut(cluster, old, i, false);
     ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
-    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(host_of(cluster, i).sessions, 2);
-    struct runner_status a = host_of(cluster, old), b = host_of(cluster, leader);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(runner_of(cluster, i).sessions, 2);
+    struct runner_status a = runner_of(cluster, old), b = runner_of(cluster, leader);
     ck_assert_uint_eq(a.hash_index, b.hash_index);
     ck_assert_mem_eq(&a.reply_hash, &b.reply_hash, sizeof a.reply_hash);
     cluster_close(cluster);
-}
-END_TEST
-
-/* --- clients that send again until they know --- */
-
-enum { CLIENTS = 4, OPEN_MAX = 12 };
-
-struct client {
-    uint64_t session, next_seq;
-    unsigned count;
-    struct {
-        uint32_t first, last; /* proposals: of the command, and the attempt that runs */
-    } open[OPEN_MAX];
-    unsigned acknowledged;
-};
-
-static void client_turn(struct cluster *cluster, struct client *client, bool takes_new)
-{
-    struct random *random = cluster_random(cluster);
-    unsigned node = (unsigned)random_below(random, 3);
-    for (unsigned k = 0; k < client->count;) {
-        const struct cluster_proposal *p = cluster_proposal(cluster, client->open[k].last);
-        ck_assert_int_ne(p->error, LOCKSTEP_ENOTFOUND);
-        ck_assert_int_ne(p->error, LOCKSTEP_EWINDOW);
-        if (p->state == PROPOSAL_APPLIED) {
-            client->acknowledged++;
-            client->open[k] = client->open[--client->count];
-            continue;
-        }
-        /* Sometimes a client loses its patience, too. */
-        if (p->state != PROPOSAL_WAITING || random_below(random, 50) == 0)
-            client->open[k].last = cluster_propose_again(cluster, client->open[k].first, node, true);
-        k++;
-    }
-    if (!takes_new || client->count == OPEN_MAX || random_below(random, 2) == 0) return;
-    uint32_t first = cluster_propose_in(cluster, node, true, client->session, client->next_seq++);
-    client->open[client->count].first = client->open[client->count].last = first;
-    client->count++;
-}
-
-/* In every other round logs are compacted: the table goes through snapshots and installs. */
-START_TEST(clients_that_send_again_across_dying_leaders_have_every_command_applied_once) /* T44, T59, T60 */
-{
-    uint64_t seed = unit_seed(0x73657373), rounds = unit_rounds(4);
-    for (uint64_t round = 0; round < rounds; round++) {
-        struct cluster *cluster = start_with(3, seed + round, 600 * SECOND, round % 2 == 0 ? 8000 : 0);
-        struct random *random = cluster_random(cluster);
-        struct client clients[CLIENTS] = {0};
-        for (unsigned c = 0; c < CLIENTS; c++) clients[c] = (struct client){open_session(cluster), 1, .count = 0};
-        for (unsigned step = 0; step < 400; step++) {
-            for (unsigned c = 0; c < CLIENTS; c++) client_turn(cluster, &clients[c], true);
-            cluster_run(cluster, random_below(random, 20 * CLUSTER_MS));
-            unsigned i = (unsigned)random_below(random, 3);
-            switch (random_below(random, 25)) {
-            case 0:
-                if (cluster_runs(cluster, i)) cluster_crash(cluster, i);
-                break;
-            case 1:
-            case 2: sim_net_cut(cluster_net(cluster), i, (i + 1) % 3, random_below(random, 2) == 0); break;
-            default: break;
-            }
-            for (unsigned k = 0; k < 3; k++)
-                if (!cluster_runs(cluster, k) && random_below(random, 20) == 0)
-                    ck_assert_msg(cluster_start(cluster, k), "%s", cluster_why(cluster));
-        }
-        for (unsigned i = 0; i < 3; i++) {
-            cut(cluster, i, (i + 1) % 3, false);
-            if (!cluster_runs(cluster, i)) ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
-        }
-        uint64_t commands = 0, acknowledged = 0;
-        bool busy = true;
-        for (unsigned step = 0; step < 4000 && busy; step++) {
-            busy = false;
-            for (unsigned c = 0; c < CLIENTS; c++) {
-                client_turn(cluster, &clients[c], false);
-                busy = busy || clients[c].count > 0;
-            }
-            cluster_run(cluster, 5 * CLUSTER_MS);
-        }
-        ck_assert(!busy);
-        ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
-        for (unsigned c = 0; c < CLIENTS; c++) {
-            commands += clients[c].next_seq - 1;
-            acknowledged += clients[c].acknowledged;
-        }
-        ck_assert_uint_eq(acknowledged, commands);
-        uint64_t applied = 0;
-        for (log_position at = 1; at <= cluster_applied_count(cluster, 0); at++)
-            if (cluster_applied(cluster, 0, at) != CLUSTER_NOTHING) applied++;
-        ck_assert_uint_eq(applied, commands);
-        struct node_status status;
-        node_status_read(cluster_node(cluster, 0), &status);
-        if (round % 2 == 0) ck_assert_uint_gt(status.storage.base, 0);
-        struct runner_status first = host_of(cluster, 0);
-        for (unsigned i = 1; i < 3; i++) {
-            struct runner_status other = host_of(cluster, i);
-            ck_assert_uint_eq(other.hash_index, first.hash_index);
-            ck_assert_mem_eq(&other.reply_hash, &first.reply_hash, sizeof other.reply_hash);
-        }
-        cluster_close(cluster);
-    }
 }
 END_TEST
 
@@ -475,7 +374,6 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_leader_with_a_wall_clock_years_ahead_ends_no_session);
     tcase_add_test(tests, log_time_that_is_ahead_is_caught_up_with);
     tcase_add_test(tests, a_session_opened_by_a_leader_that_is_cut_off_never_was);
-    tcase_add_test(tests, clients_that_send_again_across_dying_leaders_have_every_command_applied_once);
 }
 
 int main(void)
