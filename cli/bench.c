@@ -20,7 +20,7 @@
 #include "base/histogram.h"
 #include "cli/bench_load.h"
 #include "cli/cli.h"
-#include "cli/cluster.h"
+#include "cli/local_cluster.h"
 #include "cli/output.h"
 #include "storage/disk.h"
 

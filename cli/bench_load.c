@@ -15,7 +15,7 @@
 
 #include "base/assert.h"
 #include "cli/cli.h"
-#include "cli/cluster.h"
+#include "cli/local_cluster.h"
 #include "lockstep/client.h"
 
 enum { LOAD_PROGRESS_NS = 500000000, LOAD_DRAIN_NS = 2000000000, LOAD_STREAM_MESSAGES_MAX = 4096 };

@@ -13,7 +13,7 @@
 #include <string.h>
 
 #include "cli/cli.h"
-#include "cli/cluster.h"
+#include "cli/local_cluster.h"
 #include "cli/demo_load.h"
 #include "cli/members.h"
 #include "cli/output.h"

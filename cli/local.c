@@ -11,7 +11,7 @@
 #include <unistd.h>
 
 #include "cli/cli.h"
-#include "cli/cluster.h"
+#include "cli/local_cluster.h"
 #include "cli/output.h"
 
 enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000 };

@@ -2,7 +2,7 @@
 # build/tests/scenario/scenario --rewrite tests/scenario/*.txt writes what happens now; review it as a diff.
 dep_show = declare_dependency(include_directories: inc, dependencies: [dep_raft, dep_one_thread],
   link_with: static_library('show', 'show.c', dependencies: dep_raft, include_directories: inc))
-scenario_exe = executable('scenario', 'scenario.c', dependencies: [dep_raft, dep_raft_cluster, dep_show])
+scenario_exe = executable('scenario', 'scenario.c', dependencies: [dep_raft, dep_raft_cores, dep_show])
 foreach name : ['election', 'prevote_lease', 'prevote_terms', 'figure_8', 'truncation', 'append_race', 'stale_acks',
     'transfer', 'transfer_dead_target', 'read_index', 'check_quorum', 'slow_disk', 'full_ring', 'lost_append', 'load',
     'two_leaders', 'double_vote', 'hangup', 'election_restriction', 'split_vote', 'log_repair', 'follower_crash',

@@ -43,12 +43,12 @@
 #include "base/assert.h"
 #include "lockstep/errors.h"
 #include "tests/scenario/show.h"
-#include "tests/unit/raft/cluster.h"
+#include "tests/unit/raft/cores.h"
 
 static const uint64_t MS = 1000000;
 
 static FILE *out;
-static struct cluster *c;
+static struct cores *c;
 static bool quiet;
 static const char *where; /* file:line, for errors in a transcript */
 
@@ -77,14 +77,14 @@ static void say_message(const struct raft_message *m)
     if (!quiet) show_message(out, m);
 }
 
-static struct show_before shown[CLUSTER_CORES_MAX + 1];
+static struct show_before shown[CORES_CORES_MAX + 1];
 
-static void show_core_step(struct cluster_core *core, const struct raft_result *result, const struct raft_effects *fx)
+static void show_core_step(struct cores_core *core, const struct raft_result *result, const struct raft_effects *fx)
 {
     show_step(quiet ? NULL : out, core->id, core->raft, result, fx, &shown[core->id]);
 }
 
-static void show_terms(const struct cluster_block *log, raft_index last)
+static void show_terms(const struct cores_block *log, raft_index last)
 {
     if (last == 0) transcript_print(" empty");
     for (raft_index i = 1; i <= last;) {
@@ -100,7 +100,7 @@ static void show_state(void)
                                          [RAFT_PROGRESS_REPLICATE] = "replicate",
                                          [RAFT_PROGRESS_SNAPSHOT] = "snapshot"};
     for (uint32_t i = 0; i < c->count; i++) {
-        const struct cluster_core *core = &c->cores[i];
+        const struct cores_core *core = &c->cores[i];
         if (!core->up) {
             transcript_print("  %" U " down, term %" U " vote %" U ", durable log", core->id, core->disk_hard.term,
                              core->disk_hard.vote);
@@ -108,7 +108,7 @@ static void show_state(void)
             transcript_print("\n");
             continue;
         }
-        struct raft_status s = cluster_status(c, core->id);
+        struct raft_status s = cores_status(c, core->id);
         transcript_print("  %" U " %s term %" U " vote %" U " leader %" U ", last %" U " commit %" U " durable %" U
                          " validated %" U "%s%s, log",
                          core->id, show_role(s.role), s.term, s.vote, s.leader, s.last_index, s.commit, s.durable_index,
@@ -171,16 +171,16 @@ static uint64_t number_or(uint64_t usual)
     return is_number_next() ? next_number() : usual;
 }
 
-static struct cluster_core *next_core(void)
+static struct cores_core *next_core(void)
 {
     uint64_t id = next_number();
     if (c == NULL || id < 1 || id > c->count) wrong("there is no such core");
-    return cluster_core(c, id);
+    return cores_core(c, id);
 }
 
-static struct cluster_core *next_running_core(void)
+static struct cores_core *next_running_core(void)
 {
-    struct cluster_core *core = next_core();
+    struct cores_core *core = next_core();
     if (!core->up) wrong("this core does not run");
     return core;
 }
@@ -206,7 +206,7 @@ static uint32_t next_terms(raft_term *ret)
             next_pair('x', &term, &times);
         else
             term = next_number();
-        for (; times > 0 && count < CLUSTER_BLOCKS_MAX; times--) ret[count++] = term;
+        for (; times > 0 && count < CORES_BLOCKS_MAX; times--) ret[count++] = term;
     }
     return count;
 }
@@ -242,9 +242,9 @@ static void on_network(const char *verb)
         transcript_print("%s %" U ">%" U " ", verb, m->from, m->to);
         say_message(m);
         if (strcmp(verb, "drop") == 0)
-            cluster_drop(c, i);
+            cores_drop(c, i);
         else
-            cluster_deliver(c, i, strcmp(verb, "repeat") == 0, false);
+            cores_deliver(c, i, strcmp(verb, "repeat") == 0, false);
         if (strcmp(verb, "repeat") == 0) i++;
     }
 }
@@ -252,17 +252,17 @@ static void on_network(const char *verb)
 static void inject_message(void)
 {
     uint64_t from, to;
-    static struct raft_entry entries[CLUSTER_ENTRIES_MAX];
+    static struct raft_entry entries[CORES_ENTRIES_MAX];
     uint32_t count = 0;
     next_pair('>', &from, &to);
     struct raft_message m = {.from = from, .to = to, .type = type_of(next_word())};
     m.term = next_number();
     switch ((enum raft_message_type)m.type) {
     case RAFT_APPEND: {
-        static raft_term terms[CLUSTER_BLOCKS_MAX];
+        static raft_term terms[CORES_BLOCKS_MAX];
         next_pair('/', &m.as.append.previous_index, &m.as.append.previous_term);
         count = next_terms(terms);
-        if (count > CLUSTER_ENTRIES_MAX) wrong("too many blocks");
+        if (count > CORES_ENTRIES_MAX) wrong("too many blocks");
         m.as.append.last_index = m.as.append.previous_index + count;
         for (uint32_t i = 0; i < count; i++)
             entries[i] = (struct raft_entry){m.as.append.previous_index + 1 + i, terms[i], 100, NULL};
@@ -281,7 +281,7 @@ static void inject_message(void)
         break;
     case RAFT_INSTALL:
         next_pair('/', &m.as.install.snapshot.index, &m.as.install.snapshot.term);
-        m.as.install.snapshot.bytes = CLUSTER_SNAPSHOT_PIECES;
+        m.as.install.snapshot.bytes = CORES_SNAPSHOT_PIECES;
         break;
     case RAFT_ACK: m.as.ack.durable_index = m.as.ack.validated_index = next_number(); break;
     case RAFT_TIMEOUT_NOW:
@@ -290,19 +290,19 @@ static void inject_message(void)
     case RAFT_INSTALL_ACK: break;
     default: wrong("this message cannot be injected");
     }
-    cluster_inject(cluster_core(c, to), &m, entries, count);
+    cores_inject(cores_core(c, to), &m, entries, count);
 }
 
 static void lay(void)
 {
-    static raft_term terms[CLUSTER_BLOCKS_MAX];
-    struct cluster_core *core = next_core();
+    static raft_term terms[CORES_BLOCKS_MAX];
+    struct cores_core *core = next_core();
     uint32_t count = next_terms(terms);
     raft_index commit = is_next("commit") ? next_number() : 0;
     struct raft_hard_state hard = {.term = count > 0 ? terms[count - 1] : 0};
     if (is_next("term")) hard.term = next_number();
     if (is_next("vote")) hard.vote = next_number();
-    cluster_lay_log(c, core->id, terms, count, commit, hard);
+    cores_lay_log(c, core->id, terms, count, commit, hard);
     for (raft_index i = c->committed_last + 1; i <= commit; i++) c->committed[c->committed_last = i] = core->disk[i];
 }
 
@@ -324,13 +324,13 @@ static void option(void)
 
 static void propose_blocks(void)
 {
-    struct cluster_core *core = next_running_core();
+    struct cores_core *core = next_running_core();
     uint64_t count = number_or(1), bytes = number_or(100);
     for (uint64_t i = 0; i < count; i++) {
-        int rc = cluster_propose(core, (uint32_t)bytes, true);
+        int rc = cores_propose(core, (uint32_t)bytes, true);
         if (rc != 0) transcript_print("  %" U " refuses: %s\n", core->id, lockstep_error_text(rc));
     }
-    cluster_take(core);
+    cores_take(core);
 }
 
 static void plan_change(void)
@@ -345,7 +345,7 @@ static void plan_change(void)
         [RAFT_CHANGE_LAGS] = "the new voter is silent or behind",
         [RAFT_CHANGE_LOSES_QUORUM] = "the quorum would be lost",
     };
-    struct cluster_core *core = next_running_core();
+    struct cores_core *core = next_running_core();
     const char *letters = next_word();
     struct raft_configuration target = {0};
     for (uint32_t i = 0; letters[i] != '\0'; i++) {
@@ -354,7 +354,7 @@ static void plan_change(void)
         target.members[target.count].id = i + 1;
         target.members[target.count++].role = letters[i] == 'V' ? RAFT_VOTER : RAFT_LEARNER;
     }
-    enum raft_change may = cluster_change(core, &target, is_next("forced"));
+    enum raft_change may = cores_change(core, &target, is_next("forced"));
     if (may != RAFT_CHANGE_MAY) transcript_print("  %" U " refuses: %s\n", core->id, answers[may]);
 }
 
@@ -365,14 +365,14 @@ static void leave(void)
     else if (is_next("later"))
         c->leave_at_once = false;
     else
-        cluster_leave_joint(next_running_core());
+        cores_leave_joint(next_running_core());
 }
 
-static void start_core(struct cluster_core *core)
+static void start_core(struct cores_core *core)
 {
     if (core->up) wrong("this core runs");
     shown[core->id] = (struct show_before){.commit = core->disk_commit};
-    cluster_start(c, core->id);
+    cores_start(c, core->id);
 }
 
 static void transcript_command(void)
@@ -381,9 +381,9 @@ static void transcript_command(void)
     const char *verb = next_word();
     if (strcmp(verb, "cores") == 0) {
         uint64_t count = next_number();
-        cluster_close(c);
-        c = cluster_open((uint32_t)count, is_next("learners") ? (uint32_t)next_number() : 0, 1);
-        if (is_next("outside")) cluster_leave_out(c, (uint32_t)next_number());
+        cores_close(c);
+        c = cores_open((uint32_t)count, is_next("learners") ? (uint32_t)next_number() : 0, 1);
+        if (is_next("outside")) cores_leave_out(c, (uint32_t)next_number());
         c->watch = show_core_step;
         memset(shown, 0, sizeof shown);
     } else if (c == NULL) {
@@ -401,22 +401,22 @@ static void transcript_command(void)
         else
             for (uint32_t i = 0; i < c->count; i++) start_core(&c->cores[i]);
     } else if (strcmp(verb, "timeout") == 0) {
-        struct cluster_core *core = next_running_core();
+        struct cores_core *core = next_running_core();
         if (c->now_ns < core->deadline_ns) c->now_ns = core->deadline_ns;
-        cluster_time(core);
+        cores_time(core);
     } else if (strcmp(verb, "pass") == 0) {
-        cluster_pass(c, next_number() * MS, false);
+        cores_pass(c, next_number() * MS, false);
     } else if (strcmp(verb, "deliver") == 0 || strcmp(verb, "drop") == 0 || strcmp(verb, "repeat") == 0) {
         on_network(verb);
     } else if (strcmp(verb, "disk") == 0) {
-        struct cluster_core *core = next_running_core();
-        for (uint64_t n = number_or(UINT64_MAX); n > 0 && core->pending_count > 0; n--) cluster_disk_done(core, false);
+        struct cores_core *core = next_running_core();
+        for (uint64_t n = number_or(UINT64_MAX); n > 0 && core->pending_count > 0; n--) cores_disk_done(core, false);
     } else if (strcmp(verb, "load") == 0) {
-        if (!cluster_load_done(next_running_core(), true, false)) wrong("nothing was asked for");
+        if (!cores_load_done(next_running_core(), true, false)) wrong("nothing was asked for");
     } else if (strcmp(verb, "settle") == 0) {
-        cluster_settle(c);
+        cores_settle(c);
     } else if (strcmp(verb, "run") == 0) {
-        cluster_pass(c, next_number() * MS, true);
+        cores_pass(c, next_number() * MS, true);
     } else if (strcmp(verb, "cut") == 0) {
         uint64_t from, to;
         next_pair('>', &from, &to);
@@ -426,54 +426,54 @@ static void transcript_command(void)
         memset(c->cut, 0, sizeof c->cut);
     } else if (strcmp(verb, "elect") == 0) {
         quiet = true;
-        cluster_elect(c, next_running_core()->id);
+        cores_elect(c, next_running_core()->id);
     } else if (strcmp(verb, "propose") == 0) {
         propose_blocks();
     } else if (strcmp(verb, "read") == 0) {
         uint64_t ticket;
-        int rc = cluster_read(next_running_core(), &ticket);
+        int rc = cores_read(next_running_core(), &ticket);
         transcript_print(rc == 0 ? "  ticket %" U "\n" : "  refused\n", ticket);
     } else if (strcmp(verb, "transfer") == 0) {
-        struct cluster_core *core = next_running_core();
-        cluster_transfer(core, next_number());
+        struct cores_core *core = next_running_core();
+        cores_transfer(core, next_number());
     } else if (strcmp(verb, "crash") == 0) {
-        struct cluster_core *core = next_running_core();
-        cluster_crash(c, core->id, (uint32_t)number_or(0));
+        struct cores_core *core = next_running_core();
+        cores_crash(c, core->id, (uint32_t)number_or(0));
     } else if (strcmp(verb, "room") == 0) {
-        struct cluster_core *core = next_core();
+        struct cores_core *core = next_core();
         core->room_bytes = next_number();
     } else if (strcmp(verb, "ring") == 0) {
-        struct cluster_core *core = next_running_core();
+        struct cores_core *core = next_running_core();
         core->ring_first = next_number();
     } else if (strcmp(verb, "fail-disk") == 0) {
-        cluster_step(next_running_core(), &(struct raft_event){.type = RAFT_EVENT_DISK_FAILED}, false);
+        cores_step(next_running_core(), &(struct raft_event){.type = RAFT_EVENT_DISK_FAILED}, false);
     } else if (strcmp(verb, "contact") == 0) {
-        struct cluster_core *core = next_running_core();
+        struct cores_core *core = next_running_core();
         struct raft_event event = {.type = RAFT_EVENT_CONTACT};
         event.as.contact.from = next_number();
         event.as.contact.term = next_number();
-        cluster_step(core, &event, false);
+        cores_step(core, &event, false);
     } else if (strcmp(verb, "hangup") == 0) {
-        struct cluster_core *core = next_running_core();
+        struct cores_core *core = next_running_core();
         struct raft_event event = {.type = RAFT_EVENT_HANGUP, .as.hangup = {.from = next_number()}};
-        cluster_step(core, &event, false);
+        cores_step(core, &event, false);
     } else if (strcmp(verb, "stand-back") == 0) {
-        struct cluster_core *core = next_running_core();
+        struct cores_core *core = next_running_core();
         struct raft_event event = {.type = RAFT_EVENT_STAND_BACK, .as.stand_back = {.stands_back = is_next("on")}};
         if (!event.as.stand_back.stands_back && !is_next("off")) wrong("on or off?");
-        cluster_step(core, &event, false);
+        cores_step(core, &event, false);
     } else if (strcmp(verb, "change") == 0) {
         plan_change();
     } else if (strcmp(verb, "leave") == 0) {
         leave();
     } else if (strcmp(verb, "compact") == 0) {
-        struct cluster_core *core = next_running_core();
-        cluster_compact(core, next_number());
+        struct cores_core *core = next_running_core();
+        cores_compact(core, next_number());
     } else if (strcmp(verb, "piece") == 0) {
-        struct cluster_core *core = next_running_core();
-        if (!cluster_piece_done(core, !is_next("unreadable"), false)) wrong("nothing was asked for");
+        struct cores_core *core = next_running_core();
+        if (!cores_piece_done(core, !is_next("unreadable"), false)) wrong("nothing was asked for");
     } else if (strcmp(verb, "install") == 0) {
-        if (!cluster_install_step(next_running_core(), false)) wrong("there is no complete snapshot");
+        if (!cores_install_step(next_running_core(), false)) wrong("there is no complete snapshot");
     } else if (strcmp(verb, "inject") == 0) {
         inject_message();
     } else if (strcmp(verb, "state") == 0) {
@@ -530,7 +530,7 @@ static char *transcript_run(const char *path, const char *text)
         line += length + (line[length] == '\n');
     }
     fclose(out);
-    cluster_close(c);
+    cores_close(c);
     c = NULL;
     return now;
 }

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-dep_raft_cluster = declare_dependency(include_directories: inc, dependencies: [dep_raft, dep_one_thread],
-  link_with: static_library('raft_cluster', 'cluster.c', dependencies: dep_raft, include_directories: inc))
+dep_raft_cores = declare_dependency(include_directories: inc, dependencies: [dep_raft, dep_one_thread],
+  link_with: static_library('raft_cores', 'cores.c', dependencies: dep_raft, include_directories: inc))
 
 foreach name : ['parts', 'configuration', 'election', 'follower', 'replication', 'read_transfer', 'lease', 'membership', 'priority', 'random']
   test('raft_' + name, executable('test_raft_' + name, 'test_' + name + '.c',
-    dependencies: [dep_raft, dep_raft_cluster, dep_unit]), suite: 'unit', env: test_env, timeout: 60)
+    dependencies: [dep_raft, dep_raft_cores, dep_unit]), suite: 'unit', env: test_env, timeout: 60)
 endforeach

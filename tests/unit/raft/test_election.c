@@ -3,15 +3,15 @@
  * or only speak through messages made here. */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
-#include "tests/unit/raft/cluster.h"
+#include "tests/unit/raft/cores.h"
 
 static const uint64_t MS = 1000000;
-static struct cluster *c; /* of the running test */
+static struct cores *c; /* of the running test */
 
 static void open_started(uint32_t count, uint32_t started)
 {
-    c = cluster_open(count, 0, 7);
-    for (raft_member id = 1; id <= started; id++) cluster_start(c, id);
+    c = cores_open(count, 0, 7);
+    for (raft_member id = 1; id <= started; id++) cores_start(c, id);
 }
 
 static struct raft_message vote(raft_member from, raft_term term, raft_index last, raft_term last_term)
@@ -52,30 +52,30 @@ static struct raft_message answer(enum raft_message_type type, raft_member from,
 
 static int inject(struct raft_message m)
 {
-    return cluster_inject(cluster_core(c, 1), &m, NULL, 0);
+    return cores_inject(cores_core(c, 1), &m, NULL, 0);
 }
 
 static void flush(void)
 {
-    while (cluster_core(c, 1)->pending_count > 0) cluster_disk_done(cluster_core(c, 1), false);
+    while (cores_core(c, 1)->pending_count > 0) cores_disk_done(cores_core(c, 1), false);
 }
 
 /* Core 1's timer runs out. */
 static void time_out(void)
 {
     c->now_ns += 600 * MS;
-    cluster_time(cluster_core(c, 1));
+    cores_time(cores_core(c, 1));
 }
 
 static bool granted(raft_member to)
 {
-    const struct raft_message *m = cluster_sent(c, 1, to, RAFT_VOTE_REPLY);
+    const struct raft_message *m = cores_sent(c, 1, to, RAFT_VOTE_REPLY);
     return m != NULL && m->as.vote_reply.granted;
 }
 
 static bool prevote_granted(raft_member to)
 {
-    const struct raft_message *m = cluster_sent(c, 1, to, RAFT_PREVOTE_REPLY);
+    const struct raft_message *m = cores_sent(c, 1, to, RAFT_PREVOTE_REPLY);
     ck_assert_ptr_nonnull(m);
     return m->as.vote_reply.granted;
 }
@@ -84,14 +84,14 @@ START_TEST(timeouts_are_drawn_from_one_to_two_times_the_shortest_and_differ) /* 
 {
     uint64_t least = UINT64_MAX, most = 0;
     for (uint64_t seed = 0; seed < 200; seed++) {
-        c = cluster_open(3, 0, seed);
-        cluster_start(c, 1);
-        uint64_t timeout = cluster_core(c, 1)->deadline_ns - c->now_ns;
+        c = cores_open(3, 0, seed);
+        cores_start(c, 1);
+        uint64_t timeout = cores_core(c, 1)->deadline_ns - c->now_ns;
         ck_assert_uint_ge(timeout, 300 * MS);
         ck_assert_uint_lt(timeout, 600 * MS);
         if (timeout < least) least = timeout;
         if (timeout > most) most = timeout;
-        cluster_close(c);
+        cores_close(c);
     }
     ck_assert_uint_lt(least, 320 * MS);
     ck_assert_uint_gt(most, 580 * MS);
@@ -103,18 +103,18 @@ START_TEST(a_grant_leaves_after_the_disk_and_survives_a_crash) /* R7, T7: votes 
     open_started(3, 1);
     inject(vote(2, 5, 0, 0));
     ck_assert(!granted(2));
-    cluster_crash(c, 1, 0); /* before the write: the vote was never given */
-    cluster_start(c, 1);
+    cores_crash(c, 1, 0); /* before the write: the vote was never given */
+    cores_start(c, 1);
     inject(vote(3, 5, 0, 0));
     ck_assert(!granted(3));
     flush();
     ck_assert(granted(3));
-    cluster_crash(c, 1, 0);
-    cluster_start(c, 1);
+    cores_crash(c, 1, 0);
+    cores_start(c, 1);
     inject(vote(2, 5, 0, 0));
     flush();
     ck_assert(!granted(2));
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -124,14 +124,14 @@ START_TEST(one_vote_a_term_and_the_same_candidate_is_answered_again) /* T10 */
     inject(vote(2, 5, 0, 0));
     flush();
     ck_assert(granted(2));
-    cluster_drop_all(c);
+    cores_drop_all(c);
     inject(vote(3, 5, 0, 0));
     flush();
     ck_assert(!granted(3));
     inject(vote(2, 5, 0, 0));
     ck_assert(granted(2));
-    ck_assert_uint_eq(cluster_core(c, 1)->pending_count, 0); /* nothing new to write */
-    cluster_close(c);
+    ck_assert_uint_eq(cores_core(c, 1)->pending_count, 0); /* nothing new to write */
+    cores_close(c);
 }
 END_TEST
 
@@ -141,12 +141,12 @@ START_TEST(a_vote_outlives_the_pre_vote_of_the_same_term) /* T1 */
     inject(vote(2, 5, 0, 0));
     flush();
     time_out();
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_PRECANDIDATE);
-    ck_assert_uint_eq(cluster_status(c, 1).vote, 2);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_PRECANDIDATE);
+    ck_assert_uint_eq(cores_status(c, 1).vote, 2);
     inject(vote(3, 5, 0, 0));
     flush();
     ck_assert(!granted(3));
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -157,12 +157,12 @@ START_TEST(a_vote_outlives_stepping_down_in_the_same_term) /* T1 */
     inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
     flush();
     inject(heartbeat(3, 1)); /* somebody else won term 1 */
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_FOLLOWER);
-    ck_assert_uint_eq(cluster_status(c, 1).vote, 1);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
+    ck_assert_uint_eq(cores_status(c, 1).vote, 1);
     inject(vote(2, 1, 0, 0));
     flush();
     ck_assert(!granted(2));
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -171,30 +171,30 @@ START_TEST(blocks_in_flight_to_the_disk_count_in_the_vote_check) /* R7 */
     open_started(3, 1);
     struct raft_message append = {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 1, .as.append = {.last_index = 2}};
     struct raft_entry entries[] = {{1, 1, 100, NULL}, {2, 1, 100, NULL}};
-    ck_assert_int_eq(cluster_inject(cluster_core(c, 1), &append, entries, 2), 0);
+    ck_assert_int_eq(cores_inject(cores_core(c, 1), &append, entries, 2), 0);
     c->now_ns += 700 * MS; /* its leader is gone; nothing was flushed */
     inject(vote(3, 2, 1, 1));
     flush();
     ck_assert(!granted(3));
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(a_pre_vote_changes_nothing_where_it_is_asked) /* T6; T4: nor does granting one count as contact */
 {
     open_started(3, 1);
-    uint64_t deadline = cluster_core(c, 1)->deadline_ns;
-    struct raft_status before = cluster_status(c, 1);
+    uint64_t deadline = cores_core(c, 1)->deadline_ns;
+    struct raft_status before = cores_status(c, 1);
     c->now_ns += 100 * MS;
     inject(prevote(2, 40, 0, 0));
     ck_assert(prevote_granted(2));
-    struct raft_status after = cluster_status(c, 1);
+    struct raft_status after = cores_status(c, 1);
     ck_assert_uint_eq(after.term, before.term);
     ck_assert_uint_eq(after.vote, before.vote);
     ck_assert_int_eq(after.role, before.role);
-    ck_assert_uint_eq(cluster_core(c, 1)->deadline_ns, deadline);
-    ck_assert_uint_eq(cluster_core(c, 1)->pending_count, 0);
-    cluster_close(c);
+    ck_assert_uint_eq(cores_core(c, 1)->deadline_ns, deadline);
+    ck_assert_uint_eq(cores_core(c, 1)->pending_count, 0);
+    cores_close(c);
 }
 END_TEST
 
@@ -205,26 +205,26 @@ START_TEST(the_frame_header_of_a_large_append_counts_as_contact) /* R10 */
     flush();
     c->now_ns += 250 * MS;
     struct raft_event contact = {.type = RAFT_EVENT_CONTACT, .as.contact = {.from = 2, .term = 1}};
-    cluster_step(cluster_core(c, 1), &contact, false);
-    ck_assert_uint_ge(cluster_core(c, 1)->deadline_ns, c->now_ns + 300 * MS);
+    cores_step(cores_core(c, 1), &contact, false);
+    ck_assert_uint_ge(cores_core(c, 1)->deadline_ns, c->now_ns + 300 * MS);
     c->now_ns += 250 * MS;
     inject(prevote(3, 1, 9, 1));
     ck_assert(!prevote_granted(3));
-    uint64_t deadline = cluster_core(c, 1)->deadline_ns;
+    uint64_t deadline = cores_core(c, 1)->deadline_ns;
     contact.as.contact.from = 3; /* not our leader */
-    cluster_step(cluster_core(c, 1), &contact, false);
-    ck_assert_uint_eq(cluster_core(c, 1)->deadline_ns, deadline);
+    cores_step(cores_core(c, 1), &contact, false);
+    ck_assert_uint_eq(cores_core(c, 1)->deadline_ns, deadline);
     contact = (struct raft_event){.type = RAFT_EVENT_CONTACT, .as.contact = {.from = 2, .term = 0}};
-    cluster_step(cluster_core(c, 1), &contact, false); /* of an old term */
-    ck_assert_uint_eq(cluster_core(c, 1)->deadline_ns, deadline);
-    cluster_close(c);
+    cores_step(cores_core(c, 1), &contact, false); /* of an old term */
+    ck_assert_uint_eq(cores_core(c, 1)->deadline_ns, deadline);
+    cores_close(c);
 }
 END_TEST
 
 static void hang_up(raft_member at, raft_member from)
 {
     struct raft_event event = {.type = RAFT_EVENT_HANGUP, .as.hangup = {.from = from}};
-    cluster_step(cluster_core(c, at), &event, false);
+    cores_step(cores_core(c, at), &event, false);
 }
 
 START_TEST(who_was_hung_up_on_by_its_leader_refuses_no_longer_and_asks_soon) /* thesis 4.2.3, 9.6 */
@@ -232,22 +232,22 @@ START_TEST(who_was_hung_up_on_by_its_leader_refuses_no_longer_and_asks_soon) /* 
     open_started(3, 1);
     inject(heartbeat(3, 1));
     flush();
-    cluster_drop_all(c);
+    cores_drop_all(c);
     hang_up(1, 2); /* not our leader */
     inject(prevote(2, 1, 9, 1));
     ck_assert(!prevote_granted(2));
     hang_up(1, 3);
     inject(prevote(2, 1, 9, 1));
     ck_assert(prevote_granted(2));
-    ck_assert_uint_eq(cluster_status(c, 1).leader, 3); /* it may be heard again */
-    ck_assert_uint_le(cluster_core(c, 1)->deadline_ns, c->now_ns + 30 * MS);
-    c->now_ns = cluster_core(c, 1)->deadline_ns;
-    cluster_time(cluster_core(c, 1));
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_PRECANDIDATE);
-    ck_assert_uint_eq(cluster_status(c, 1).term, 1); /* it only asks */
-    ck_assert_ptr_nonnull(cluster_sent(c, 1, 2, RAFT_PREVOTE));
-    ck_assert_ptr_nonnull(cluster_sent(c, 1, 3, RAFT_PREVOTE));
-    cluster_close(c);
+    ck_assert_uint_eq(cores_status(c, 1).leader, 3); /* it may be heard again */
+    ck_assert_uint_le(cores_core(c, 1)->deadline_ns, c->now_ns + 30 * MS);
+    c->now_ns = cores_core(c, 1)->deadline_ns;
+    cores_time(cores_core(c, 1));
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_PRECANDIDATE);
+    ck_assert_uint_eq(cores_status(c, 1).term, 1); /* it only asks */
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 2, RAFT_PREVOTE));
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_PREVOTE));
+    cores_close(c);
 }
 END_TEST
 
@@ -255,16 +255,16 @@ START_TEST(followers_of_a_dead_leader_ask_in_turn_and_do_not_split_their_votes) 
 {
     for (raft_member dead = 1; dead <= 5; dead++) {
         open_started(5, 5);
-        cluster_elect(c, dead);
-        cluster_pass(c, 100 * MS, true);
-        raft_term term = cluster_status(c, dead).term;
-        cluster_crash(c, dead, 0);
+        cores_elect(c, dead);
+        cores_pass(c, 100 * MS, true);
+        raft_term term = cores_status(c, dead).term;
+        cores_crash(c, dead, 0);
         for (raft_member id = 1; id <= 5; id++)
             if (id != dead) hang_up(id, dead);
-        cluster_pass(c, 10 * MS, true);
-        ck_assert_uint_eq(cluster_leader(c), dead % 5 + 1); /* the next in order */
-        ck_assert_uint_eq(cluster_status(c, cluster_leader(c)).term, term + 1);
-        cluster_close(c);
+        cores_pass(c, 10 * MS, true);
+        ck_assert_uint_eq(cores_leader(c), dead % 5 + 1); /* the next in order */
+        ck_assert_uint_eq(cores_status(c, cores_leader(c)).term, term + 1);
+        cores_close(c);
     }
 }
 END_TEST
@@ -272,30 +272,30 @@ END_TEST
 START_TEST(when_the_first_follower_in_turn_cannot_win_the_next_one_does)
 {
     open_started(5, 5);
-    cluster_elect(c, 5);
-    cluster_crash(c, 1, 0); /* is first after 5 */
-    cluster_propose(cluster_core(c, 5), 100, false);
-    cluster_settle(c);
-    cluster_start(c, 1); /* hears nobody: it has no leader, and an older log */
-    cluster_crash(c, 5, 0);
+    cores_elect(c, 5);
+    cores_crash(c, 1, 0); /* is first after 5 */
+    cores_propose(cores_core(c, 5), 100, false);
+    cores_settle(c);
+    cores_start(c, 1); /* hears nobody: it has no leader, and an older log */
+    cores_crash(c, 5, 0);
     for (raft_member id = 1; id <= 4; id++) hang_up(id, 5);
-    cluster_pass(c, 25 * MS, true);
-    ck_assert_uint_eq(cluster_leader(c), 2);
-    cluster_close(c);
+    cores_pass(c, 25 * MS, true);
+    ck_assert_uint_eq(cores_leader(c), 2);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(a_hang_up_makes_no_learner_and_no_leader_campaign) /* T11 */
 {
-    c = cluster_open(4, 1, 1);
-    cluster_start_all(c);
-    cluster_elect(c, 1);
-    uint64_t deadline = cluster_core(c, 4)->deadline_ns;
+    c = cores_open(4, 1, 1);
+    cores_start_all(c);
+    cores_elect(c, 1);
+    uint64_t deadline = cores_core(c, 4)->deadline_ns;
     hang_up(4, 1);
-    ck_assert_uint_eq(cluster_core(c, 4)->deadline_ns, deadline);
+    ck_assert_uint_eq(cores_core(c, 4)->deadline_ns, deadline);
     for (raft_member id = 2; id <= 4; id++) hang_up(1, id);
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_LEADER);
-    cluster_close(c);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER);
+    cores_close(c);
 }
 END_TEST
 
@@ -308,7 +308,7 @@ START_TEST(a_leader_that_asks_for_a_pre_vote_leads_no_more) /* T4: its own follo
     ck_assert(prevote_granted(2));
     inject(prevote(3, 1, 0, 0));
     ck_assert(!prevote_granted(3));
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -318,7 +318,7 @@ START_TEST(a_request_from_a_member_not_known_yet_is_judged_by_its_log) /* T11, T
     inject(vote(99, 1, 0, 0));
     flush();
     ck_assert(granted(99));
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -327,14 +327,14 @@ START_TEST(answers_from_outside_the_configuration_do_not_count) /* T12, I1 */
     open_started(3, 1);
     time_out();
     inject(answer(RAFT_PREVOTE_REPLY, 99, 0, 1, true));
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_PRECANDIDATE);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_PRECANDIDATE);
     inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
     flush();
     inject(answer(RAFT_VOTE_REPLY, 99, 1, 1, true));
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_CANDIDATE);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
     inject(answer(RAFT_VOTE_REPLY, 3, 1, 1, true));
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_LEADER);
-    cluster_close(c);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER);
+    cores_close(c);
 }
 END_TEST
 
@@ -345,11 +345,11 @@ START_TEST(nobody_leads_before_its_own_vote_is_durable) /* R7; fuzz_raft found i
     inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
     inject(answer(RAFT_VOTE_REPLY, 2, 1, 1, true)); /* to a question that was not asked yet */
     inject(answer(RAFT_VOTE_REPLY, 3, 1, 1, true));
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_CANDIDATE);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
     flush();
     inject(answer(RAFT_VOTE_REPLY, 3, 1, 1, true));
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_LEADER);
-    cluster_close(c);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER);
+    cores_close(c);
 }
 END_TEST
 
@@ -358,23 +358,23 @@ START_TEST(one_voter_answering_twice_is_one_vote)
     open_started(5, 1);
     time_out();
     for (uint32_t i = 0; i < 3; i++) inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_PRECANDIDATE);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_PRECANDIDATE);
     inject(answer(RAFT_PREVOTE_REPLY, 3, 0, 1, true));
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_CANDIDATE);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
     flush();
     for (uint32_t i = 0; i < 3; i++) inject(answer(RAFT_VOTE_REPLY, 2, 1, 1, true));
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_CANDIDATE);
-    cluster_close(c);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
+    cores_close(c);
 }
 END_TEST
 
 /* Nothing but time passes until core 1 asks again. */
 static void ask_again(void)
 {
-    cluster_drop_all(c);
-    ck_assert_uint_eq(cluster_core(c, 1)->deadline_ns, c->now_ns + 60 * MS);
+    cores_drop_all(c);
+    ck_assert_uint_eq(cores_core(c, 1)->deadline_ns, c->now_ns + 60 * MS);
     c->now_ns += 60 * MS;
-    cluster_time(cluster_core(c, 1));
+    cores_time(cores_core(c, 1));
 }
 
 START_TEST(unanswered_requests_are_repeated_and_refused_votes_are_not)
@@ -383,15 +383,15 @@ START_TEST(unanswered_requests_are_repeated_and_refused_votes_are_not)
     time_out();
     inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
     ask_again();
-    ck_assert_ptr_null(cluster_sent(c, 1, 2, RAFT_PREVOTE));
-    ck_assert_ptr_nonnull(cluster_sent(c, 1, 3, RAFT_PREVOTE));
+    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_PREVOTE));
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_PREVOTE));
     inject(answer(RAFT_PREVOTE_REPLY, 3, 0, 1, true));
     flush();
     inject(answer(RAFT_VOTE_REPLY, 2, 1, 1, false));
     ask_again();
-    ck_assert_ptr_null(cluster_sent(c, 1, 2, RAFT_VOTE));
-    ck_assert_ptr_nonnull(cluster_sent(c, 1, 3, RAFT_VOTE));
-    cluster_close(c);
+    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_VOTE));
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_VOTE));
+    cores_close(c);
 }
 END_TEST
 
@@ -401,10 +401,10 @@ START_TEST(a_refused_pre_vote_is_asked_for_again_soon) /* the asked one may have
     time_out();
     inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, false));
     ask_again();
-    ck_assert_ptr_nonnull(cluster_sent(c, 1, 2, RAFT_PREVOTE));
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 2, RAFT_PREVOTE));
     inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_CANDIDATE);
-    cluster_close(c);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
+    cores_close(c);
 }
 END_TEST
 
@@ -415,120 +415,120 @@ START_TEST(a_candidate_whose_vote_times_out_asks_again_before_the_next_term) /* 
     inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
     flush();
     time_out();
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_PRECANDIDATE);
-    ck_assert_uint_eq(cluster_status(c, 1).term, 1);
-    cluster_close(c);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_PRECANDIDATE);
+    ck_assert_uint_eq(cores_status(c, 1).term, 1);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(a_leader_of_the_past_hears_of_the_newer_term) /* T3: or it and the stray would wait for ever */
 {
-    c = cluster_open(3, 0, 1);
-    cluster_lay_log(c, 1, NULL, 0, 0, (struct raft_hard_state){.term = 9});
-    cluster_start(c, 1);
+    c = cores_open(3, 0, 1);
+    cores_lay_log(c, 1, NULL, 0, 0, (struct raft_hard_state){.term = 9});
+    cores_start(c, 1);
     inject(heartbeat(2, 4));
-    const struct raft_message *m = cluster_sent(c, 1, 2, RAFT_ACK);
+    const struct raft_message *m = cores_sent(c, 1, 2, RAFT_ACK);
     ck_assert_ptr_nonnull(m);
     ck_assert_uint_eq(m->term, 9);
     ck_assert_uint_eq(m->as.ack.durable_index, 0);
-    ck_assert_uint_eq(cluster_status(c, 1).leader, 0);
-    cluster_close(c);
+    ck_assert_uint_eq(cores_status(c, 1).leader, 0);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(a_learner_never_campaigns_but_votes_when_asked) /* T11 */
 {
-    c = cluster_open(3, 1, 1);
-    cluster_start(c, 3);
+    c = cores_open(3, 1, 1);
+    cores_start(c, 3);
     for (uint32_t i = 0; i < 20; i++) {
         c->now_ns += 600 * MS;
-        cluster_time(cluster_core(c, 3));
+        cores_time(cores_core(c, 3));
     }
-    ck_assert_int_eq(cluster_status(c, 3).role, RAFT_FOLLOWER);
+    ck_assert_int_eq(cores_status(c, 3).role, RAFT_FOLLOWER);
     ck_assert_uint_eq(c->message_count, 0);
     struct raft_message m = vote(2, 1, 0, 0);
     m.to = 3;
-    cluster_inject(cluster_core(c, 3), &m, NULL, 0);
-    cluster_disk_done(cluster_core(c, 3), false);
-    ck_assert(cluster_sent(c, 3, 2, RAFT_VOTE_REPLY)->as.vote_reply.granted);
+    cores_inject(cores_core(c, 3), &m, NULL, 0);
+    cores_disk_done(cores_core(c, 3), false);
+    ck_assert(cores_sent(c, 3, 2, RAFT_VOTE_REPLY)->as.vote_reply.granted);
     m = (struct raft_message){.type = RAFT_HEARTBEAT, .from = 2, .to = 3, .term = 1};
-    cluster_inject(cluster_core(c, 3), &m, NULL, 0);
+    cores_inject(cores_core(c, 3), &m, NULL, 0);
     m.type = RAFT_TIMEOUT_NOW;
-    cluster_inject(cluster_core(c, 3), &m, NULL, 0);
-    ck_assert_int_eq(cluster_status(c, 3).role, RAFT_FOLLOWER);
-    cluster_close(c);
+    cores_inject(cores_core(c, 3), &m, NULL, 0);
+    ck_assert_int_eq(cores_status(c, 3).role, RAFT_FOLLOWER);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(a_learner_names_no_leader_that_it_does_not_hear)
 {
-    c = cluster_open(3, 1, 1);
-    cluster_start_all(c);
-    cluster_elect(c, 1);
-    cluster_pass(c, 2000 * MS, true);
-    ck_assert_uint_eq(cluster_status(c, 3).leader, 1);
-    cluster_crash(c, 1, 0);
-    cluster_crash(c, 2, 0);
-    cluster_pass(c, 600 * MS, true);
-    ck_assert_uint_eq(cluster_status(c, 3).leader, 0);
-    ck_assert_int_eq(cluster_status(c, 3).role, RAFT_FOLLOWER);
-    cluster_close(c);
+    c = cores_open(3, 1, 1);
+    cores_start_all(c);
+    cores_elect(c, 1);
+    cores_pass(c, 2000 * MS, true);
+    ck_assert_uint_eq(cores_status(c, 3).leader, 1);
+    cores_crash(c, 1, 0);
+    cores_crash(c, 2, 0);
+    cores_pass(c, 600 * MS, true);
+    ck_assert_uint_eq(cores_status(c, 3).leader, 0);
+    ck_assert_int_eq(cores_status(c, 3).role, RAFT_FOLLOWER);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(a_node_without_a_configuration_never_campaigns) /* before its birth record is complete */
 {
-    c = cluster_open(1, 0, 1);
+    c = cores_open(1, 0, 1);
     c->configuration.count = 0;
-    cluster_start(c, 1);
+    cores_start(c, 1);
     for (uint32_t i = 0; i < 5; i++) time_out();
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_FOLLOWER);
-    cluster_close(c);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(learners_do_not_keep_a_leader_in_office) /* T17 */
 {
-    c = cluster_open(5, 2, 1);
-    cluster_start_all(c);
-    cluster_elect(c, 1);
-    cluster_crash(c, 2, 0);
-    cluster_crash(c, 3, 0);
-    cluster_pass(c, 500 * MS, true);
-    ck_assert_int_ne(cluster_status(c, 1).role, RAFT_LEADER);
-    cluster_close(c);
+    c = cores_open(5, 2, 1);
+    cores_start_all(c);
+    cores_elect(c, 1);
+    cores_crash(c, 2, 0);
+    cores_crash(c, 3, 0);
+    cores_pass(c, 500 * MS, true);
+    ck_assert_int_ne(cores_status(c, 1).role, RAFT_LEADER);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(a_leader_that_hears_another_of_its_own_term_reports_it) /* T14 */
 {
     open_started(3, 3);
-    cluster_elect(c, 1);
+    cores_elect(c, 1);
     ck_assert_int_eq(inject(heartbeat(2, 1)), LOCKSTEP_EPROTO);
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_LEADER);
-    cluster_close(c);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(nothing_is_promised_once_the_disk_has_failed) /* R8 */
 {
     open_started(3, 3);
-    cluster_elect(c, 1);
-    struct cluster_core *core = cluster_core(c, 1);
-    ck_assert_int_eq(cluster_read(core, NULL), 0);
-    cluster_drop_all(c);
+    cores_elect(c, 1);
+    struct cores_core *core = cores_core(c, 1);
+    ck_assert_int_eq(cores_read(core, NULL), 0);
+    cores_drop_all(c);
     struct raft_event failed = {.type = RAFT_EVENT_DISK_FAILED};
-    cluster_step(core, &failed, false);
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_FOLLOWER);
+    cores_step(core, &failed, false);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
     ck_assert_uint_eq(core->reads_failed, 1);
     ck_assert_int_eq(inject(vote(2, 9, 99, 9)), LOCKSTEP_EIO);
     ck_assert_int_eq(inject(heartbeat(2, 10)), LOCKSTEP_EIO);
     c->now_ns += 5000 * MS;
-    ck_assert_int_eq(cluster_time(core), LOCKSTEP_EIO);
+    ck_assert_int_eq(cores_time(core), LOCKSTEP_EIO);
     ck_assert_uint_eq(c->message_count, 0);
     ck_assert_uint_eq(core->pending_count, 0);
     ck_assert_uint_eq(core->deadline_ns, UINT64_MAX);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -537,41 +537,41 @@ START_TEST(a_disk_that_fails_under_a_grant_keeps_it_for_ever) /* R8, R7 */
     open_started(3, 1);
     inject(vote(2, 5, 0, 0));
     struct raft_event failed = {.type = RAFT_EVENT_DISK_FAILED};
-    cluster_step(cluster_core(c, 1), &failed, false);
-    cluster_disk_done(cluster_core(c, 1), false); /* "success" after a failure proves nothing */
+    cores_step(cores_core(c, 1), &failed, false);
+    cores_disk_done(cores_core(c, 1), false); /* "success" after a failure proves nothing */
     ck_assert(!granted(2));
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
-static void abstain(struct cluster_core *core, bool abstains)
+static void abstain(struct cores_core *core, bool abstains)
 {
     struct raft_event event = {.type = RAFT_EVENT_ABSTAIN, .as.abstain.abstains = abstains};
-    cluster_step(core, &event, false);
+    cores_step(core, &event, false);
 }
 
 START_TEST(who_abstains_stops_leading_and_the_others_elect_another) /* J7, J8 */
 {
     open_started(3, 3);
-    cluster_elect(c, 1);
-    struct cluster_core *core = cluster_core(c, 1);
+    cores_elect(c, 1);
+    struct cores_core *core = cores_core(c, 1);
     abstain(core, true);
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_FOLLOWER);
-    ck_assert_uint_eq(cluster_status(c, 1).term, 1); /* no new term for it */
-    cluster_pass(c, 5000 * MS, true);
-    ck_assert_uint_ne(cluster_leader(c), 0);
-    ck_assert_uint_ne(cluster_leader(c), 1);
-    raft_index last = cluster_status(c, cluster_leader(c)).last_index;
-    ck_assert_int_eq(cluster_propose(cluster_core(c, cluster_leader(c)), 100, false), 0);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_status(c, 1).durable_index, last + 1); /* it follows */
-    cluster_crash(c, cluster_leader(c), 0);
-    cluster_pass(c, 5000 * MS, true);
-    ck_assert_uint_eq(cluster_leader(c), 0); /* the third has no majority without its vote */
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
+    ck_assert_uint_eq(cores_status(c, 1).term, 1); /* no new term for it */
+    cores_pass(c, 5000 * MS, true);
+    ck_assert_uint_ne(cores_leader(c), 0);
+    ck_assert_uint_ne(cores_leader(c), 1);
+    raft_index last = cores_status(c, cores_leader(c)).last_index;
+    ck_assert_int_eq(cores_propose(cores_core(c, cores_leader(c)), 100, false), 0);
+    cores_settle(c);
+    ck_assert_uint_eq(cores_status(c, 1).durable_index, last + 1); /* it follows */
+    cores_crash(c, cores_leader(c), 0);
+    cores_pass(c, 5000 * MS, true);
+    ck_assert_uint_eq(cores_leader(c), 0); /* the third has no majority without its vote */
     abstain(core, false);
-    cluster_pass(c, 5000 * MS, true);
-    ck_assert_uint_ne(cluster_leader(c), 0);
-    cluster_close(c);
+    cores_pass(c, 5000 * MS, true);
+    ck_assert_uint_ne(cores_leader(c), 0);
+    cores_close(c);
 }
 END_TEST
 
@@ -579,56 +579,56 @@ START_TEST(who_abstains_grants_nothing_not_even_what_is_on_its_way_to_the_disk) 
 {
     open_started(3, 1);
     inject(vote(2, 5, 0, 0));
-    abstain(cluster_core(c, 1), true);
-    cluster_disk_done(cluster_core(c, 1), false);
+    abstain(cores_core(c, 1), true);
+    cores_disk_done(cores_core(c, 1), false);
     ck_assert(!granted(2));
-    cluster_drop_all(c);
+    cores_drop_all(c);
     inject(vote(2, 6, 99, 5));
-    cluster_disk_done(cluster_core(c, 1), false);
+    cores_disk_done(cores_core(c, 1), false);
     ck_assert(!granted(2));
-    abstain(cluster_core(c, 1), false);
+    abstain(cores_core(c, 1), false);
     inject(vote(2, 6, 99, 5)); /* asked again, by whom it had not refused in that term */
-    while (cluster_core(c, 1)->pending_count > 0) cluster_disk_done(cluster_core(c, 1), false);
+    while (cores_core(c, 1)->pending_count > 0) cores_disk_done(cores_core(c, 1), false);
     ck_assert(granted(2));
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
-static void stand_back(struct cluster_core *core, bool stands_back)
+static void stand_back(struct cores_core *core, bool stands_back)
 {
     struct raft_event event = {.type = RAFT_EVENT_STAND_BACK, .as.stand_back.stands_back = stands_back};
-    cluster_step(core, &event, false);
+    cores_step(core, &event, false);
 }
 
 START_TEST(who_stands_back_and_finds_no_successor_stops_leading_all_the_same) /* M5 */
 {
     open_started(3, 3);
-    cluster_elect(c, 1);
-    cluster_pass(c, 100 * MS, true);
-    for (raft_member id = 1; id <= 3; id++) stand_back(cluster_core(c, id), true);
-    cluster_pass(c, 5000 * MS, true);
-    ck_assert_uint_eq(cluster_leader(c), 0);
-    stand_back(cluster_core(c, 1), false);
-    cluster_pass(c, 5000 * MS, true);
-    ck_assert_uint_eq(cluster_leader(c), 1);
-    cluster_close(c);
+    cores_elect(c, 1);
+    cores_pass(c, 100 * MS, true);
+    for (raft_member id = 1; id <= 3; id++) stand_back(cores_core(c, id), true);
+    cores_pass(c, 5000 * MS, true);
+    ck_assert_uint_eq(cores_leader(c), 0);
+    stand_back(cores_core(c, 1), false);
+    cores_pass(c, 5000 * MS, true);
+    ck_assert_uint_eq(cores_leader(c), 1);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(no_election_begins_above_the_highest_term)
 {
     const raft_term highest = UINT64_MAX / 4, log[] = {1};
-    c = cluster_open(1, 0, 7);
-    cluster_lay_log(c, 1, log, 1, 0, (struct raft_hard_state){.term = highest - 1});
-    cluster_start(c, 1);
-    cluster_elect(c, 1);
-    ck_assert_uint_eq(cluster_status(c, 1).term, highest);
-    cluster_crash(c, 1, 0);
-    cluster_start(c, 1);
+    c = cores_open(1, 0, 7);
+    cores_lay_log(c, 1, log, 1, 0, (struct raft_hard_state){.term = highest - 1});
+    cores_start(c, 1);
+    cores_elect(c, 1);
+    ck_assert_uint_eq(cores_status(c, 1).term, highest);
+    cores_crash(c, 1, 0);
+    cores_start(c, 1);
     time_out();
-    ck_assert_uint_eq(cluster_status(c, 1).role, RAFT_FOLLOWER);
-    ck_assert_uint_eq(cluster_status(c, 1).term, highest);
-    cluster_close(c);
+    ck_assert_uint_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
+    ck_assert_uint_eq(cores_status(c, 1).term, highest);
+    cores_close(c);
 }
 END_TEST
 
@@ -657,32 +657,32 @@ START_TEST(malformed_messages_are_refused_and_change_nothing)
     };
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
         ck_assert_int_eq(inject(bad[i]), LOCKSTEP_EINVAL);
-        ck_assert_uint_eq(cluster_status(c, 1).term, 0);
+        ck_assert_uint_eq(cores_status(c, 1).term, 0);
         ck_assert_uint_eq(c->message_count, 0);
     }
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(cores_cut_off_in_one_direction_do_not_disturb_the_others) /* T5: the partial partition */
 {
     open_started(5, 5);
-    cluster_elect(c, 1);
-    raft_term term = cluster_status(c, 1).term;
+    cores_elect(c, 1);
+    raft_term term = cores_status(c, 1).term;
     /* 5 hears nobody, the others hear 5 */
     for (uint32_t i = 0; i < 400; i++) {
-        cluster_pass(c, 10 * MS, false);
+        cores_pass(c, 10 * MS, false);
         for (uint32_t k = 0; k < c->message_count;)
             if (c->messages[k]->message.to == 5)
-                cluster_drop(c, k);
+                cores_drop(c, k);
             else
                 k++;
-        cluster_settle(c);
+        cores_settle(c);
     }
-    ck_assert_uint_eq(cluster_leader(c), 1);
-    ck_assert_uint_eq(cluster_status(c, 1).term, term);
-    ck_assert_int_eq(cluster_status(c, 5).role, RAFT_PRECANDIDATE);
-    cluster_close(c);
+    ck_assert_uint_eq(cores_leader(c), 1);
+    ck_assert_uint_eq(cores_status(c, 1).term, term);
+    ck_assert_int_eq(cores_status(c, 5).role, RAFT_PRECANDIDATE);
+    cores_close(c);
 }
 END_TEST
 

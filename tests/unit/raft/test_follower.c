@@ -3,20 +3,20 @@
  * Blocks are 100 bytes. The core's own checks run after every step. */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
-#include "tests/unit/raft/cluster.h"
+#include "tests/unit/raft/cores.h"
 
 static const uint64_t MS = 1000000;
-static struct cluster *c;
-static struct cluster_core *core;
+static struct cores *c;
+static struct cores_core *core;
 
 static void open_with(const raft_term *terms, uint32_t count, raft_index commit, raft_term term)
 {
-    c = cluster_open(3, 0, 1);
-    core = cluster_core(c, 1);
-    cluster_lay_log(c, 1, terms, count, commit, (struct raft_hard_state){.term = term});
+    c = cores_open(3, 0, 1);
+    core = cores_core(c, 1);
+    cores_lay_log(c, 1, terms, count, commit, (struct raft_hard_state){.term = term});
     for (raft_index i = 1; i <= commit; i++) c->committed[i] = core->disk[i];
     c->committed_last = commit;
-    cluster_start(c, 1);
+    cores_start(c, 1);
 }
 
 /* Leader 2 of `term`: blocks of these terms behind (previous, previous_term), commit. */
@@ -34,10 +34,10 @@ static int append(raft_term term, raft_index previous, raft_term previous_term, 
                       .commit = commit,
                       .round = 1},
     };
-    struct raft_entry entries[CLUSTER_ENTRIES_MAX];
+    struct raft_entry entries[CORES_ENTRIES_MAX];
     for (uint32_t i = 0; i < count; i++)
         entries[i] = (struct raft_entry){.index = previous + 1 + i, .term = terms[i], .bytes = 100};
-    return cluster_inject(core, &m, entries, count);
+    return cores_inject(core, &m, entries, count);
 }
 
 static int heartbeat(raft_term term, raft_index match, raft_term match_term, raft_index commit, uint64_t round)
@@ -49,17 +49,17 @@ static int heartbeat(raft_term term, raft_index match, raft_term match_term, raf
         .term = term,
         .as.heartbeat = {.match_index = match, .match_term = match_term, .commit = commit, .round = round},
     };
-    return cluster_inject(core, &m, NULL, 0);
+    return cores_inject(core, &m, NULL, 0);
 }
 
 static void flush(void)
 {
-    while (core->pending_count > 0) cluster_disk_done(core, false);
+    while (core->pending_count > 0) cores_disk_done(core, false);
 }
 
 static const struct raft_ack *ack(void)
 {
-    const struct raft_message *m = cluster_sent(c, 1, 2, RAFT_ACK);
+    const struct raft_message *m = cores_sent(c, 1, 2, RAFT_ACK);
     ck_assert_ptr_nonnull(m);
     return &m->as.ack;
 }
@@ -71,16 +71,16 @@ START_TEST(an_ack_is_held_until_the_term_and_the_block_are_durable) /* R7 */
 {
     open_with(TERMS(1), 0, 1);
     ck_assert_int_eq(append(2, 1, 1, TERMS(2, 2), 0), 0);
-    ck_assert_ptr_null(cluster_sent(c, 1, 2, RAFT_ACK)); /* term 2 is not on disk */
-    cluster_disk_done(core, false);
+    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_ACK)); /* term 2 is not on disk */
+    cores_disk_done(core, false);
     ck_assert_uint_eq(ack()->durable_index, 3);
-    ck_assert_uint_eq(cluster_sent_count(c, 1, 2, RAFT_ACK), 1);
-    cluster_drop_all(c);
+    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_ACK), 1);
+    cores_drop_all(c);
     ck_assert_int_eq(append(2, 3, 2, TERMS(2), 0), 0);
-    ck_assert_ptr_null(cluster_sent(c, 1, 2, RAFT_ACK)); /* one ack for one append: the flush brings it */
-    cluster_disk_done(core, false);
+    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_ACK)); /* one ack for one append: the flush brings it */
+    cores_disk_done(core, false);
     ck_assert_uint_eq(ack()->durable_index, 4);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -90,7 +90,7 @@ START_TEST(an_ack_says_nothing_of_blocks_that_this_leader_did_not_show) /* R2: v
     ck_assert_int_eq(append(2, 1, 1, TERMS(1), 0), 0);
     flush();
     ck_assert_uint_eq(ack()->durable_index, 2); /* 3..5 are durable here, and may be another leader's */
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -99,12 +99,12 @@ START_TEST(flushes_of_one_turn_are_acked_once)
     open_with(TERMS(1), 0, 1);
     append(1, 1, 1, TERMS(1), 0);
     append(1, 2, 1, TERMS(1), 0);
-    cluster_disk_done(core, true);
-    cluster_disk_done(core, true);
-    cluster_take(core);
-    ck_assert_uint_eq(cluster_sent_count(c, 1, 2, RAFT_ACK), 1);
+    cores_disk_done(core, true);
+    cores_disk_done(core, true);
+    cores_take(core);
+    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_ACK), 1);
     ck_assert_uint_eq(ack()->durable_index, 3);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -113,11 +113,11 @@ START_TEST(a_new_term_starts_with_nothing_validated) /* R2 */
     open_with(TERMS(1, 1), 0, 1);
     append(1, 2, 1, TERMS(1), 0);
     flush();
-    ck_assert_uint_eq(cluster_status(c, 1).validated_index, 3);
+    ck_assert_uint_eq(cores_status(c, 1).validated_index, 3);
     ck_assert_int_eq(heartbeat(2, 0, 0, 3, 1), 0);
-    ck_assert_uint_eq(cluster_status(c, 1).validated_index, 0);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 0); /* R3 */
-    cluster_close(c);
+    ck_assert_uint_eq(cores_status(c, 1).validated_index, 0);
+    ck_assert_uint_eq(cores_status(c, 1).commit, 0); /* R3 */
+    cores_close(c);
 }
 END_TEST
 
@@ -128,9 +128,9 @@ START_TEST(a_heartbeat_with_a_match_validates_and_commits_without_blocks) /* R2,
     c->committed[2] = core->disk[2];
     c->committed_last = 2;
     ck_assert_int_eq(heartbeat(1, 2, 1, 3, 1), 0);
-    ck_assert_uint_eq(cluster_status(c, 1).validated_index, 2);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 2); /* not 3, though it is here */
-    cluster_close(c);
+    ck_assert_uint_eq(cores_status(c, 1).validated_index, 2);
+    ck_assert_uint_eq(cores_status(c, 1).commit, 2); /* not 3, though it is here */
+    cores_close(c);
 }
 END_TEST
 
@@ -141,8 +141,8 @@ START_TEST(commit_never_passes_what_this_message_showed) /* R3; T19 */
     c->committed[2] = core->disk[2];
     c->committed_last = 2;
     ck_assert_int_eq(append(3, 1, 1, TERMS(1), 4), 0); /* the leader's 3 and 4 differ from ours */
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 2);
-    cluster_close(c);
+    ck_assert_uint_eq(cores_status(c, 1).commit, 2);
+    cores_close(c);
 }
 END_TEST
 
@@ -155,7 +155,7 @@ START_TEST(a_gap_is_refused_with_our_end_as_hint)
     ck_assert_uint_eq(ack()->hint_index, 2);
     ck_assert_uint_eq(ack()->hint_term, 1);
     ck_assert_uint_eq(ack()->durable_index, 0);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -167,8 +167,8 @@ START_TEST(a_mismatch_is_refused_with_the_last_term_that_may_agree) /* thesis 3.
     ck_assert(ack()->rejected);
     ck_assert_uint_eq(ack()->hint_index, 2);
     ck_assert_uint_eq(ack()->hint_term, 1);
-    ck_assert_uint_eq(cluster_status(c, 1).last_index, 5);
-    cluster_close(c);
+    ck_assert_uint_eq(cores_status(c, 1).last_index, 5);
+    cores_close(c);
 }
 END_TEST
 
@@ -176,7 +176,7 @@ START_TEST(a_refusal_stands_when_its_gap_is_filled_in_the_same_turn) /* what it 
 {
     open_with(TERMS(1), 0, 2);
     heartbeat(2, 0, 0, 0, 1);
-    cluster_drop_all(c);
+    cores_drop_all(c);
     struct raft_message late = {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 2, .as.append = {2, 2, 3, 0, 1}};
     struct raft_entry third = {3, 2, 100, NULL};
     struct raft_event event = {
@@ -185,11 +185,11 @@ START_TEST(a_refusal_stands_when_its_gap_is_filled_in_the_same_turn) /* what it 
     raft_step(core->raft, &event, &result); /* not taken yet */
     ck_assert_uint_eq(result.accept_first, 0);
     append(2, 1, 1, TERMS(2), 0);
-    ck_assert_uint_eq(cluster_sent_count(c, 1, 2, RAFT_ACK), 1);
+    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_ACK), 1);
     ck_assert(ack()->rejected);
     ck_assert_uint_eq(ack()->rejected_index, 2);
     ck_assert_uint_eq(ack()->validated_index, 2);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -198,13 +198,13 @@ START_TEST(a_late_write_of_cut_blocks_is_not_acked) /* T22: etcd raft, append ra
     open_with(TERMS(1), 0, 1);
     append(1, 1, 1, TERMS(1, 1), 0); /* persist 1: blocks 2, 3 of term 1 */
     append(2, 1, 1, TERMS(2, 2), 0); /* persist 2: cut, other blocks 2, 3, and term 2 */
-    cluster_disk_done(core, false);  /* the old one is done */
-    ck_assert_uint_eq(cluster_status(c, 1).durable_index, 1);
-    const struct raft_message *m = cluster_sent(c, 1, 2, RAFT_ACK);
+    cores_disk_done(core, false);    /* the old one is done */
+    ck_assert_uint_eq(cores_status(c, 1).durable_index, 1);
+    const struct raft_message *m = cores_sent(c, 1, 2, RAFT_ACK);
     ck_assert(m == NULL || m->as.ack.durable_index <= 1);
-    cluster_disk_done(core, false);
+    cores_disk_done(core, false);
     ck_assert_uint_eq(ack()->durable_index, 3);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -213,9 +213,9 @@ START_TEST(a_full_ring_still_hears_its_leader) /* R10 */
     open_with(TERMS(1), 0, 2);
     core->room_bytes = 0;
     append(2, 1, 1, TERMS(2), 0);
-    ck_assert_uint_eq(cluster_status(c, 1).leader, 2);
+    ck_assert_uint_eq(cores_status(c, 1).leader, 2);
     ck_assert_uint_ge(core->deadline_ns, c->now_ns + 300 * MS);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -225,8 +225,8 @@ START_TEST(a_leader_that_contradicts_itself_is_reported) /* T14 */
     append(3, 1, 1, TERMS(2, 2), 0);
     ck_assert_int_eq(append(3, 1, 1, TERMS(2, 3), 0), LOCKSTEP_EPROTO);
     ck_assert_int_eq(append(3, 3, 3, TERMS(3), 0), LOCKSTEP_EPROTO);
-    ck_assert_uint_eq(cluster_status(c, 1).last_index, 3);
-    cluster_close(c);
+    ck_assert_uint_eq(cores_status(c, 1).last_index, 3);
+    cores_close(c);
 }
 END_TEST
 
@@ -234,8 +234,8 @@ START_TEST(a_leader_that_knows_of_acked_blocks_that_are_gone_is_believed) /* T14
 {
     open_with(TERMS(1, 1), 0, 1);
     ck_assert_int_eq(heartbeat(1, 5, 1, 0, 1), LOCKSTEP_EPROTO);
-    ck_assert_uint_eq(cluster_status(c, 1).validated_index, 0);
-    cluster_close(c);
+    ck_assert_uint_eq(cores_status(c, 1).validated_index, 0);
+    cores_close(c);
 }
 END_TEST
 
@@ -248,12 +248,12 @@ START_TEST(malformed_appends_are_refused_whole)
     ck_assert_int_eq(append(3, 1, 3, TERMS(2), 0), LOCKSTEP_EINVAL);
     struct raft_message m = {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 3, .as.append = {1, 1, 2, 0, 0}};
     struct raft_entry gap[] = {{3, 3, 100, NULL}};
-    ck_assert_int_eq(cluster_inject(core, &m, gap, 1), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(cores_inject(core, &m, gap, 1), LOCKSTEP_EINVAL);
     struct raft_entry more[] = {{2, 3, 100, NULL}, {3, 3, 100, NULL}};
-    ck_assert_int_eq(cluster_inject(core, &m, more, 2), LOCKSTEP_EINVAL);
-    ck_assert_uint_eq(cluster_status(c, 1).term, 1);
-    ck_assert_uint_eq(cluster_status(c, 1).last_index, 1);
-    cluster_close(c);
+    ck_assert_int_eq(cores_inject(core, &m, more, 2), LOCKSTEP_EINVAL);
+    ck_assert_uint_eq(cores_status(c, 1).term, 1);
+    ck_assert_uint_eq(cores_status(c, 1).last_index, 1);
+    cores_close(c);
 }
 END_TEST
 
@@ -261,12 +261,12 @@ START_TEST(appends_of_an_old_term_change_nothing)
 {
     open_with(TERMS(1, 1), 0, 5);
     ck_assert_int_eq(append(4, 1, 1, TERMS(4), 2), 0);
-    ck_assert_uint_eq(cluster_status(c, 1).last_index, 2);
+    ck_assert_uint_eq(cores_status(c, 1).last_index, 2);
     ck_assert_uint_eq(raft_term_at(core->raft, 2), 1);
-    ck_assert_uint_eq(cluster_status(c, 1).leader, 0);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 0);
+    ck_assert_uint_eq(cores_status(c, 1).leader, 0);
+    ck_assert_uint_eq(cores_status(c, 1).commit, 0);
     ck_assert_uint_eq(ack()->durable_index, 0);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -283,7 +283,7 @@ START_TEST(an_append_that_begins_below_the_base_is_taken_from_where_it_counts)
                                .commit = 10,
                                .runs = &run,
                                .run_count = 1};
-    c = cluster_open(3, 0, 1);
+    c = cores_open(3, 0, 1);
     struct raft_options options = c->options;
     options.self = 1;
     start.configuration = c->configuration;
@@ -303,7 +303,7 @@ START_TEST(an_append_that_begins_below_the_base_is_taken_from_where_it_counts)
     event.as.message.entry_count = 2;
     raft_step(r, &event, &result);
     ck_assert_int_eq(result.error, LOCKSTEP_EPROTO);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -313,12 +313,12 @@ START_TEST(
     open_with((raft_term[]){1}, 1, 1, 1);
     ck_assert_int_eq(heartbeat(5, 0, 0, 0, 1), 0);
     struct raft_event event = {.type = RAFT_EVENT_INSTALL, .as.install = {.index = 9, .term = 5}};
-    ck_assert_int_eq(cluster_step(core, &event, false), LOCKSTEP_EUNAVAILABLE);
-    ck_assert(!cluster_status(c, 1).installing);
+    ck_assert_int_eq(cores_step(core, &event, false), LOCKSTEP_EUNAVAILABLE);
+    ck_assert(!cores_status(c, 1).installing);
     flush();
-    ck_assert_int_eq(cluster_step(core, &event, false), 0);
-    ck_assert(cluster_status(c, 1).installing);
-    cluster_close(c);
+    ck_assert_int_eq(cores_step(core, &event, false), 0);
+    ck_assert(cores_status(c, 1).installing);
+    cores_close(c);
 }
 END_TEST
 

@@ -4,31 +4,31 @@
  * newest one of the log, is checked by the cluster itself at every step. */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
-#include "tests/unit/raft/cluster.h"
+#include "tests/unit/raft/cores.h"
 
 static const uint64_t MS = 1000000;
-static struct cluster *c;
-static struct cluster_core *lead;
+static struct cores *c;
+static struct cores_core *lead;
 
 static void open_started(uint32_t members, uint32_t waiting)
 {
-    c = cluster_open(members + waiting, 0, 11);
-    if (waiting > 0) cluster_leave_out(c, waiting);
-    cluster_start_all(c);
-    lead = cluster_core(c, 1);
+    c = cores_open(members + waiting, 0, 11);
+    if (waiting > 0) cores_leave_out(c, waiting);
+    cores_start_all(c);
+    lead = cores_core(c, 1);
 }
 
 static void open_led(uint32_t members, uint32_t waiting)
 {
     open_started(members, waiting);
-    cluster_elect(c, 1);
-    cluster_pass(c, 61 * MS, true);
+    cores_elect(c, 1);
+    cores_pass(c, 61 * MS, true);
 }
 
 static uint8_t role(raft_member at, raft_member of)
 {
     struct raft_configuration configuration;
-    raft_configuration_read(cluster_core(c, at)->raft, false, &configuration);
+    raft_configuration_read(cores_core(c, at)->raft, false, &configuration);
     for (uint32_t i = 0; i < configuration.count; i++)
         if (configuration.members[i].id == of) return configuration.members[i].role;
     return 0;
@@ -36,20 +36,20 @@ static uint8_t role(raft_member at, raft_member of)
 
 static bool is_committed(raft_member at)
 {
-    struct raft_status status = cluster_status(c, at);
+    struct raft_status status = cores_status(c, at);
     return status.configuration_index <= status.commit;
 }
 
 /* Nothing on its way, nothing waiting for a disk; and the heartbeats that define "caught up" have passed. */
 static void rest(void)
 {
-    cluster_settle(c);
-    cluster_pass(c, 180 * MS, true);
+    cores_settle(c);
+    cores_pass(c, 180 * MS, true);
 }
 
 static void add_learner(raft_member id)
 {
-    ck_assert_int_eq(cluster_change_role(lead, id, RAFT_LEARNER), RAFT_CHANGE_MAY);
+    ck_assert_int_eq(cores_change_role(lead, id, RAFT_LEARNER), RAFT_CHANGE_MAY);
     rest();
     ck_assert_uint_eq(role(id, id), RAFT_LEARNER);
 }
@@ -62,27 +62,27 @@ static void set_up(raft_member id, bool up)
 /* Complete one core's disk. */
 static void flush(raft_member id)
 {
-    while (cluster_core(c, id)->pending_count > 0) cluster_disk_done(cluster_core(c, id), false);
+    while (cores_core(c, id)->pending_count > 0) cores_disk_done(cores_core(c, id), false);
 }
 
 START_TEST(a_configuration_is_in_force_where_it_is_appended_and_not_when_committed) /* R6; T31: etcd 7625 */
 {
     open_led(3, 1);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
     ck_assert_uint_eq(role(1, 4), RAFT_LEARNER);
     ck_assert(!is_committed(1));
-    ck_assert_ptr_nonnull(cluster_sent(c, 1, 4, RAFT_APPEND)); /* at once */
-    cluster_deliver_to(c, 2);
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 4, RAFT_APPEND)); /* at once */
+    cores_deliver_to(c, 2);
     ck_assert_uint_eq(role(2, 4), RAFT_LEARNER); /* not even durable there */
     ck_assert_uint_eq(role(3, 4), 0);
     struct raft_configuration committed;
-    raft_configuration_read(cluster_core(c, 2)->raft, true, &committed);
+    raft_configuration_read(cores_core(c, 2)->raft, true, &committed);
     ck_assert_uint_eq(committed.count, 3);
-    cluster_settle(c);
+    cores_settle(c);
     ck_assert(is_committed(1));
     raft_configuration_read(lead->raft, true, &committed);
     ck_assert_uint_eq(committed.count, 4);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -90,11 +90,11 @@ START_TEST(the_effects_say_that_the_configuration_changed_once)
 {
     open_led(3, 1);
     ck_assert(!lead->effects->configuration_changed);
-    cluster_change_role(lead, 4, RAFT_LEARNER);
+    cores_change_role(lead, 4, RAFT_LEARNER);
     ck_assert(lead->effects->configuration_changed);
-    cluster_take(lead);
+    cores_take(lead);
     ck_assert(!lead->effects->configuration_changed);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -103,12 +103,12 @@ static void open_with_lost_change(void)
 {
     open_led(3, 1);
     set_up(1, false);
-    cluster_drop_all(c);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
+    cores_drop_all(c);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
     flush(1);
-    cluster_drop_all(c);
+    cores_drop_all(c);
     c->now_ns += 700 * MS;
-    cluster_elect(c, 2);
+    cores_elect(c, 2);
 }
 
 START_TEST(a_cut_brings_the_configuration_before_back) /* R6; T31, T32 */
@@ -116,10 +116,10 @@ START_TEST(a_cut_brings_the_configuration_before_back) /* R6; T31, T32 */
     open_with_lost_change();
     ck_assert_uint_eq(role(1, 4), RAFT_LEARNER);
     set_up(1, true);
-    cluster_pass(c, 400 * MS, true);
+    cores_pass(c, 400 * MS, true);
     ck_assert_uint_eq(role(1, 4), 0);
-    ck_assert_uint_eq(cluster_status(c, 1).configuration_index, 0);
-    cluster_close(c);
+    ck_assert_uint_eq(cores_status(c, 1).configuration_index, 0);
+    cores_close(c);
 }
 END_TEST
 
@@ -127,26 +127,26 @@ START_TEST(a_cut_goes_back_to_a_configuration_whose_block_is_compacted) /* T32: 
 {
     open_led(3, 2);
     add_learner(5);
-    raft_index before = cluster_status(c, 1).configuration_index;
-    cluster_propose(lead, 64, false);
-    cluster_settle(c);
+    raft_index before = cores_status(c, 1).configuration_index;
+    cores_propose(lead, 64, false);
+    cores_settle(c);
     set_up(1, false);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
     flush(1);
-    cluster_drop_all(c);
-    cluster_compact(lead, lead->commit);
+    cores_drop_all(c);
+    cores_compact(lead, lead->commit);
     ck_assert_uint_gt(lead->base, before);
-    cluster_crash(c, 1, 0); /* and it knows it again after a restart */
-    cluster_start(c, 1);
+    cores_crash(c, 1, 0); /* and it knows it again after a restart */
+    cores_start(c, 1);
     ck_assert_uint_eq(role(1, 4), RAFT_LEARNER);
     c->now_ns += 700 * MS;
-    cluster_elect(c, 2);
+    cores_elect(c, 2);
     set_up(1, true);
-    cluster_pass(c, 400 * MS, true);
+    cores_pass(c, 400 * MS, true);
     ck_assert_uint_eq(role(1, 4), 0);
     ck_assert_uint_eq(role(1, 5), RAFT_LEARNER);
-    ck_assert_uint_eq(cluster_status(c, 1).configuration_index, before);
-    cluster_close(c);
+    ck_assert_uint_eq(cores_status(c, 1).configuration_index, before);
+    cores_close(c);
 }
 END_TEST
 
@@ -155,19 +155,19 @@ START_TEST(a_new_leader_counts_by_the_configuration_that_it_found_uncommitted) /
     open_led(3, 2);
     add_learner(4);
     add_learner(5);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_MAY);
-    cluster_deliver_to(c, 2); /* 2 holds it, not committed */
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_MAY);
+    cores_deliver_to(c, 2); /* 2 holds it, not committed */
     flush(2);
     set_up(1, false);
-    cluster_drop_all(c);
+    cores_drop_all(c);
     c->now_ns += 700 * MS;
-    cluster_time(cluster_core(c, 2));
-    ck_assert_ptr_nonnull(cluster_sent(c, 2, 4, RAFT_PREVOTE)); /* 4 is a voter there already */
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_leader(c), 2);
+    cores_time(cores_core(c, 2));
+    ck_assert_ptr_nonnull(cores_sent(c, 2, 4, RAFT_PREVOTE)); /* 4 is a voter there already */
+    cores_settle(c);
+    ck_assert_uint_eq(cores_leader(c), 2);
     ck_assert(is_committed(2));
     ck_assert_uint_eq(role(2, 4), RAFT_VOTER); /* and the joint one is left (T36) */
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -176,32 +176,32 @@ START_TEST(no_change_before_a_block_of_the_own_term_is_committed) /* T30: the bu
     open_started(4, 1);
     c->propose_at_once = false;
     c->now_ns += 600 * MS;
-    cluster_time(lead);
-    cluster_settle(c);
+    cores_time(lead);
+    cores_settle(c);
     ck_assert(raft_is_leader(lead->raft));
-    ck_assert_int_eq(cluster_change_role(lead, 5, RAFT_LEARNER), RAFT_CHANGE_NOT_YET);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEAVING), RAFT_CHANGE_NOT_YET);
-    cluster_propose(lead, 64, false);
-    ck_assert_int_eq(cluster_change_role(lead, 5, RAFT_LEARNER), RAFT_CHANGE_NOT_YET);
-    cluster_settle(c);
-    cluster_pass(c, 61 * MS, true);
-    ck_assert_int_eq(cluster_change_role(lead, 5, RAFT_LEARNER), RAFT_CHANGE_MAY);
-    cluster_close(c);
+    ck_assert_int_eq(cores_change_role(lead, 5, RAFT_LEARNER), RAFT_CHANGE_NOT_YET);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEAVING), RAFT_CHANGE_NOT_YET);
+    cores_propose(lead, 64, false);
+    ck_assert_int_eq(cores_change_role(lead, 5, RAFT_LEARNER), RAFT_CHANGE_NOT_YET);
+    cores_settle(c);
+    cores_pass(c, 61 * MS, true);
+    ck_assert_int_eq(cores_change_role(lead, 5, RAFT_LEARNER), RAFT_CHANGE_MAY);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(one_change_at_a_time_also_of_priorities) /* T30; T31: NuRaft 651, two at once through a side door */
 {
     open_led(3, 2);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
-    ck_assert_int_eq(cluster_change_role(lead, 5, RAFT_LEARNER), RAFT_CHANGE_RUNS);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
+    ck_assert_int_eq(cores_change_role(lead, 5, RAFT_LEARNER), RAFT_CHANGE_RUNS);
     struct raft_configuration target;
     raft_configuration_read(lead->raft, false, &target);
     target.members[0].priority = 9;
-    ck_assert_int_eq(cluster_change(lead, &target, true), RAFT_CHANGE_RUNS); /* forced or not */
-    cluster_settle(c);
-    ck_assert_int_eq(cluster_change(lead, &target, false), RAFT_CHANGE_MAY);
-    cluster_close(c);
+    ck_assert_int_eq(cores_change(lead, &target, true), RAFT_CHANGE_RUNS); /* forced or not */
+    cores_settle(c);
+    ck_assert_int_eq(cores_change(lead, &target, false), RAFT_CHANGE_MAY);
+    cores_close(c);
 }
 END_TEST
 
@@ -211,24 +211,24 @@ START_TEST(
     open_led(4, 0);
     rest();
     set_up(1, false); /* 1 thinks that it leads */
-    ck_assert_int_eq(cluster_change_role(lead, 2, RAFT_LEAVING), RAFT_CHANGE_MAY);
+    ck_assert_int_eq(cores_change_role(lead, 2, RAFT_LEAVING), RAFT_CHANGE_MAY);
     flush(1);
-    cluster_drop_all(c);
+    cores_drop_all(c);
     c->now_ns += 700 * MS;
-    cluster_elect(c, 2);
-    cluster_pass(c, 100 * MS, true);
-    struct cluster_core *second = cluster_core(c, 2);
+    cores_elect(c, 2);
+    cores_pass(c, 100 * MS, true);
+    struct cores_core *second = cores_core(c, 2);
     set_up(1, true);
     set_up(2, false);
-    ck_assert_int_eq(cluster_change_role(second, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
+    ck_assert_int_eq(cores_change_role(second, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
     flush(2);
-    cluster_drop_all(c);
+    cores_drop_all(c);
     set_up(2, true); /* the cluster checks all from here on */
-    cluster_pass(c, 3000 * MS, true);
-    raft_member leader = cluster_leader(c);
+    cores_pass(c, 3000 * MS, true);
+    raft_member leader = cores_leader(c);
     ck_assert_uint_ne(leader, 0);
     ck_assert(is_committed(leader));
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -241,9 +241,9 @@ static void open_joint(void)
     c->leave_at_once = false;
     struct raft_configuration target = {.count = 3,
                                         .members = {{1, RAFT_VOTER, 0}, {4, RAFT_VOTER, 0}, {5, RAFT_VOTER, 0}}};
-    ck_assert_int_eq(cluster_change(lead, &target, false), RAFT_CHANGE_MAY);
+    ck_assert_int_eq(cores_change(lead, &target, false), RAFT_CHANGE_MAY);
     rest();
-    ck_assert(is_committed(1) && cluster_status(c, 1).joint);
+    ck_assert(is_committed(1) && cores_status(c, 1).joint);
 }
 
 START_TEST(while_joint_a_leader_that_misses_one_majority_steps_down) /* T17: leases count both */
@@ -252,9 +252,9 @@ START_TEST(while_joint_a_leader_that_misses_one_majority_steps_down) /* T17: lea
         open_joint();
         set_up(down, false);
         set_up(down + 1, false);
-        cluster_pass(c, 700 * MS, true);
+        cores_pass(c, 700 * MS, true);
         ck_assert(!raft_is_leader(lead->raft));
-        cluster_close(c);
+        cores_close(c);
     }
 }
 END_TEST
@@ -266,13 +266,13 @@ START_TEST(while_joint_a_read_needs_both_majorities) /* R5 */
         set_up(down, false);
         set_up(down + 1, false);
         uint64_t ticket;
-        ck_assert_int_eq(cluster_read(lead, &ticket), 0);
-        cluster_settle(c);
+        ck_assert_int_eq(cores_read(lead, &ticket), 0);
+        cores_settle(c);
         ck_assert_uint_lt(lead->reads_ready, ticket);
         set_up(down, true);
-        cluster_pass(c, 100 * MS, true);
+        cores_pass(c, 100 * MS, true);
         ck_assert_uint_ge(lead->reads_ready, ticket);
-        cluster_close(c);
+        cores_close(c);
     }
 }
 END_TEST
@@ -280,9 +280,9 @@ END_TEST
 START_TEST(who_was_no_member_is_a_learner_first) /* T36: the phantom voter */
 {
     open_led(3, 1);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_NO_LEARNER);
-    ck_assert_uint_eq(cluster_status(c, 1).configuration_index, 0);
-    cluster_close(c);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_NO_LEARNER);
+    ck_assert_uint_eq(cores_status(c, 1).configuration_index, 0);
+    cores_close(c);
 }
 END_TEST
 
@@ -290,29 +290,29 @@ START_TEST(who_lags_or_is_silent_is_not_promoted_unless_forced) /* T36; thesis 4
 {
     open_led(3, 1);
     set_up(4, false);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
     rest();
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_LAGS); /* it never spoke */
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_LAGS); /* it never spoke */
     set_up(4, true);
-    cluster_core(c, 4)->room_bytes = 0; /* it speaks and takes nothing */
-    cluster_pass(c, 200 * MS, true);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_LAGS);
-    cluster_core(c, 4)->room_bytes = UINT64_MAX;
-    cluster_pass(c, 700 * MS, true);
-    for (uint32_t i = 0; i < 20; i++) cluster_propose(lead, 64, false); /* what came just now may be missing */
+    cores_core(c, 4)->room_bytes = 0; /* it speaks and takes nothing */
+    cores_pass(c, 200 * MS, true);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_LAGS);
+    cores_core(c, 4)->room_bytes = UINT64_MAX;
+    cores_pass(c, 700 * MS, true);
+    for (uint32_t i = 0; i < 20; i++) cores_propose(lead, 64, false); /* what came just now may be missing */
     struct raft_configuration next, target;
     raft_member about;
     raft_configuration_read(lead->raft, false, &target);
     target.members[3].role = RAFT_VOTER;
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, false, &next, &about), RAFT_CHANGE_MAY);
-    cluster_settle(c);
-    cluster_pass(c, 200 * MS, true);
+    cores_settle(c);
+    cores_pass(c, 200 * MS, true);
     set_up(4, false); /* it holds everything, and is gone */
-    cluster_pass(c, 400 * MS, true);
+    cores_pass(c, 400 * MS, true);
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, false, &next, &about), RAFT_CHANGE_LAGS);
     ck_assert_uint_eq(about, 4);
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, true, &next, &about), RAFT_CHANGE_MAY);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -320,16 +320,16 @@ START_TEST(a_change_that_would_lose_the_quorum_is_refused_unless_forced)
 {
     open_led(3, 0);
     set_up(3, false);
-    cluster_pass(c, 400 * MS, true);
+    cores_pass(c, 400 * MS, true);
     struct raft_configuration target = {.count = 2, .members = {{1, RAFT_VOTER, 0}, {3, RAFT_VOTER, 0}}}, next;
     raft_member about = 0;
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, false, &next, &about), RAFT_CHANGE_LOSES_QUORUM);
     ck_assert_uint_eq(about, 3);
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, true, &next, &about), RAFT_CHANGE_MAY);
-    ck_assert_int_eq(cluster_change_role(lead, 3, RAFT_LEAVING), RAFT_CHANGE_MAY); /* the dead one may go */
-    cluster_settle(c);
-    ck_assert(is_committed(1) && !cluster_status(c, 1).joint);
-    cluster_close(c);
+    ck_assert_int_eq(cores_change_role(lead, 3, RAFT_LEAVING), RAFT_CHANGE_MAY); /* the dead one may go */
+    cores_settle(c);
+    ck_assert(is_committed(1) && !cores_status(c, 1).joint);
+    cores_close(c);
 }
 END_TEST
 
@@ -352,10 +352,10 @@ START_TEST(what_cannot_be_a_target_is_refused)
     }
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, true, &next, &about),
                      RAFT_CHANGE_INVALID); /* 2 and 3 need room */
-    ck_assert_int_eq(cluster_change_role(cluster_core(c, 2), 4, RAFT_LEARNER), RAFT_CHANGE_NOT_LEADER);
-    cluster_transfer(lead, 2);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_NOT_YET); /* T15 */
-    cluster_close(c);
+    ck_assert_int_eq(cores_change_role(cores_core(c, 2), 4, RAFT_LEARNER), RAFT_CHANGE_NOT_LEADER);
+    cores_transfer(lead, 2);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_NOT_YET); /* T15 */
+    cores_close(c);
 }
 END_TEST
 
@@ -365,23 +365,23 @@ START_TEST(a_smaller_quorum_commits_what_waited_for_the_larger) /* T28: NuRaft 4
     rest();
     c->leave_at_once = false;
     struct raft_configuration target = {.count = 1, .members = {{1, RAFT_VOTER, 0}}};
-    ck_assert_int_eq(cluster_change(lead, &target, false), RAFT_CHANGE_MAY);
-    cluster_settle(c);
+    ck_assert_int_eq(cores_change(lead, &target, false), RAFT_CHANGE_MAY);
+    cores_settle(c);
     set_up(2, false);
     set_up(3, false);
-    cluster_propose(lead, 64, false);
-    cluster_settle(c);
+    cores_propose(lead, 64, false);
+    cores_settle(c);
     raft_index waits = lead->last;
     ck_assert_uint_eq(lead->commit, waits - 1);
-    cluster_leave_joint(lead); /* in force at once, and nobody else is asked from here on */
+    cores_leave_joint(lead); /* in force at once, and nobody else is asked from here on */
     ck_assert_uint_eq(lead->commit, waits);
-    cluster_settle(c);
+    cores_settle(c);
     ck_assert_uint_eq(lead->commit, waits + 1); /* itself only when it is durable */
-    cluster_propose(lead, 64, false);
+    cores_propose(lead, 64, false);
     ck_assert_uint_eq(lead->commit, waits + 1);
     flush(1);
     ck_assert_uint_eq(lead->commit, waits + 2);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -391,16 +391,16 @@ START_TEST(a_smaller_quorum_answers_reads_that_waited_for_the_larger) /* T28, R5
     rest();
     c->leave_at_once = false;
     struct raft_configuration target = {.count = 1, .members = {{1, RAFT_VOTER, 0}}};
-    ck_assert_int_eq(cluster_change(lead, &target, false), RAFT_CHANGE_MAY);
-    cluster_settle(c);
+    ck_assert_int_eq(cores_change(lead, &target, false), RAFT_CHANGE_MAY);
+    cores_settle(c);
     set_up(2, false);
     set_up(3, false);
     uint64_t ticket;
-    ck_assert_int_eq(cluster_read(lead, &ticket), 0);
+    ck_assert_int_eq(cores_read(lead, &ticket), 0);
     ck_assert_uint_lt(lead->reads_ready, ticket);
-    cluster_leave_joint(lead);
+    cores_leave_joint(lead);
     ck_assert_uint_eq(lead->reads_ready, ticket);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -408,24 +408,24 @@ START_TEST(a_removed_leader_that_nobody_can_follow_stops_all_the_same) /* T35 */
 {
     open_led(2, 0);
     rest();
-    ck_assert_int_eq(cluster_change_role(lead, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
+    ck_assert_int_eq(cores_change_role(lead, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
     for (uint32_t i = 0; i < 100 && (role(1, 1) != 0 || !is_committed(1)); i++) {
         flush(1);
         flush(2);
-        cluster_deliver_to(c, 2);
+        cores_deliver_to(c, 2);
         flush(2);
-        cluster_deliver_to(c, 1);
+        cores_deliver_to(c, 1);
     }
     ck_assert(is_committed(1));
     ck_assert_uint_eq(role(1, 1), 0);
-    cluster_crash(c, 2, 0);
-    cluster_pass(c, 1 * MS, true);
-    ck_assert_int_eq(cluster_propose(lead, 64, false), LOCKSTEP_EUNAVAILABLE); /* it hands over (T15) */
-    cluster_pass(c, 400 * MS, true);
+    cores_crash(c, 2, 0);
+    cores_pass(c, 1 * MS, true);
+    ck_assert_int_eq(cores_propose(lead, 64, false), LOCKSTEP_EUNAVAILABLE); /* it hands over (T15) */
+    cores_pass(c, 400 * MS, true);
     ck_assert(!raft_is_leader(lead->raft));
-    cluster_pass(c, 3000 * MS, true);
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_FOLLOWER); /* and stays out */
-    cluster_close(c);
+    cores_pass(c, 3000 * MS, true);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER); /* and stays out */
+    cores_close(c);
 }
 END_TEST
 
@@ -434,18 +434,18 @@ START_TEST(a_removed_leader_whose_removal_is_not_committed_goes_on) /* T35: cano
     open_led(3, 0);
     rest();
     c->leave_at_once = false;
-    ck_assert_int_eq(cluster_change_role(lead, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
-    cluster_settle(c);
+    ck_assert_int_eq(cores_change_role(lead, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
+    cores_settle(c);
     set_up(3, false);
-    cluster_leave_joint(lead);
-    cluster_settle(c); /* of 2 and 3 one is not enough */
+    cores_leave_joint(lead);
+    cores_settle(c); /* of 2 and 3 one is not enough */
     ck_assert(!is_committed(1));
-    cluster_pass(c, 100 * MS, true);
-    ck_assert(cluster_status(c, 1).writable);
+    cores_pass(c, 100 * MS, true);
+    ck_assert(cores_status(c, 1).writable);
     set_up(3, true);
-    cluster_pass(c, 200 * MS, true);
+    cores_pass(c, 200 * MS, true);
     ck_assert(!raft_is_leader(lead->raft));
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -453,22 +453,22 @@ START_TEST(a_removed_leader_tries_to_hand_over_once) /* T35: and blocks the othe
 {
     open_led(3, 0);
     rest();
-    ck_assert_int_eq(cluster_change_role(lead, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
-    cluster_settle(c);
+    ck_assert_int_eq(cores_change_role(lead, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
+    cores_settle(c);
     uint64_t until = c->now_ns + 400 * MS;
     while (c->now_ns < until) {
-        cluster_pass(c, 10 * MS, false);
+        cores_pass(c, 10 * MS, false);
         for (uint32_t i = 0; i < c->message_count;) /* the others do all they should, but never hear TIMEOUT_NOW */
             if (c->messages[i]->message.type == RAFT_TIMEOUT_NOW)
-                cluster_drop(c, i);
+                cores_drop(c, i);
             else
                 i++;
-        cluster_settle(c);
+        cores_settle(c);
     }
     ck_assert(!raft_is_leader(lead->raft));
-    cluster_pass(c, 2000 * MS, true);
-    ck_assert_uint_ne(cluster_leader(c), 0);
-    cluster_close(c);
+    cores_pass(c, 2000 * MS, true);
+    ck_assert_uint_ne(cores_leader(c), 0);
+    cores_close(c);
 }
 END_TEST
 
@@ -476,16 +476,16 @@ START_TEST(a_leader_that_becomes_a_learner_stops_too) /* T35: etcd-io/raft 1ebcc
 {
     open_led(3, 0);
     rest();
-    ck_assert_int_eq(cluster_change_role(lead, 1, RAFT_LEARNER), RAFT_CHANGE_MAY);
-    cluster_settle(c);
-    cluster_pass(c, 400 * MS, true);
-    raft_member leader = cluster_leader(c);
+    ck_assert_int_eq(cores_change_role(lead, 1, RAFT_LEARNER), RAFT_CHANGE_MAY);
+    cores_settle(c);
+    cores_pass(c, 400 * MS, true);
+    raft_member leader = cores_leader(c);
     ck_assert(leader == 2 || leader == 3);
     ck_assert_uint_eq(role(leader, 1), RAFT_LEARNER);
-    cluster_propose(cluster_core(c, leader), 64, false);
-    cluster_settle(c);
-    ck_assert_uint_eq(lead->last, cluster_core(c, leader)->last);
-    cluster_close(c);
+    cores_propose(cores_core(c, leader), 64, false);
+    cores_settle(c);
+    ck_assert_uint_eq(lead->last, cores_core(c, leader)->last);
+    cores_close(c);
 }
 END_TEST
 
@@ -495,21 +495,21 @@ START_TEST(
     open_led(2, 0);
     rest();
     c->leave_at_once = false;
-    ck_assert_int_eq(cluster_change_role(lead, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
-    cluster_settle(c);
-    cluster_leave_joint(lead);
+    ck_assert_int_eq(cores_change_role(lead, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
+    cores_settle(c);
+    cores_leave_joint(lead);
     flush(1);
-    cluster_drop_all(c);
-    cluster_crash(c, 1, 0);
-    cluster_start(c, 1);
+    cores_drop_all(c);
+    cores_crash(c, 1, 0);
+    cores_start(c, 1);
     ck_assert_uint_eq(role(1, 1), 0);
     ck_assert(!is_committed(1));
-    cluster_pass(c, 3000 * MS, true);
-    ck_assert_uint_eq(cluster_leader(c), 2); /* 1 led, committed it, and handed over */
+    cores_pass(c, 3000 * MS, true);
+    ck_assert_uint_eq(cores_leader(c), 2); /* 1 led, committed it, and handed over */
     ck_assert_uint_eq(role(2, 1), 0);
     ck_assert(is_committed(2));
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_FOLLOWER);
-    cluster_close(c);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
+    cores_close(c);
 }
 END_TEST
 
@@ -517,18 +517,18 @@ START_TEST(who_knows_that_it_was_removed_never_campaigns) /* T12 */
 {
     open_led(3, 0);
     rest();
-    cluster_change_role(lead, 1, RAFT_LEAVING);
-    cluster_settle(c);
-    cluster_pass(c, 400 * MS, true);
+    cores_change_role(lead, 1, RAFT_LEAVING);
+    cores_settle(c);
+    cores_pass(c, 400 * MS, true);
     ck_assert(is_committed(1));
-    cluster_drop_all(c);
+    cores_drop_all(c);
     for (uint32_t i = 0; i < 20; i++) {
         c->now_ns += 600 * MS;
-        cluster_time(lead);
+        cores_time(lead);
     }
-    ck_assert_int_eq(cluster_status(c, 1).role, RAFT_FOLLOWER);
-    ck_assert_uint_eq(cluster_sent_count(c, 1, 2, RAFT_PREVOTE), 0);
-    cluster_close(c);
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
+    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_PREVOTE), 0);
+    cores_close(c);
 }
 END_TEST
 
@@ -536,21 +536,21 @@ START_TEST(nothing_from_a_removed_member_counts) /* T12, T25, R11 */
 {
     open_led(3, 0);
     rest();
-    cluster_change_role(lead, 3, RAFT_LEAVING);
-    cluster_settle(c);
+    cores_change_role(lead, 3, RAFT_LEAVING);
+    cores_settle(c);
     set_up(2, false);
-    cluster_propose(lead, 64, false);
+    cores_propose(lead, 64, false);
     flush(1);
-    cluster_drop_all(c);
+    cores_drop_all(c);
     raft_index last = lead->last;
     struct raft_message m = {.type = RAFT_ACK,
                              .from = 3,
                              .to = 1,
-                             .term = cluster_status(c, 1).term,
+                             .term = cores_status(c, 1).term,
                              .as.ack = {.durable_index = last, .validated_index = last, .round = 1}};
-    ck_assert_int_eq(cluster_inject(lead, &m, NULL, 0), 0);
+    ck_assert_int_eq(cores_inject(lead, &m, NULL, 0), 0);
     ck_assert_uint_lt(lead->commit, last);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -560,43 +560,43 @@ START_TEST(a_change_during_a_partition_loses_nothing) /* T37: redisraft 17, 28, 
     rest();
     set_up(4, false);
     set_up(5, false);
-    cluster_propose(lead, 64, false);
-    cluster_settle(c);
-    ck_assert_int_eq(cluster_change_role(lead, 5, RAFT_LEAVING), RAFT_CHANGE_MAY);
-    cluster_settle(c);
-    cluster_pass(c, 400 * MS, true);
+    cores_propose(lead, 64, false);
+    cores_settle(c);
+    ck_assert_int_eq(cores_change_role(lead, 5, RAFT_LEAVING), RAFT_CHANGE_MAY);
+    cores_settle(c);
+    cores_pass(c, 400 * MS, true);
     struct raft_configuration two = {.count = 2, .members = {{1, RAFT_VOTER, 0}, {4, RAFT_VOTER, 0}}};
-    ck_assert_int_eq(cluster_change(lead, &two, false), RAFT_CHANGE_LOSES_QUORUM);
-    cluster_propose(lead, 64, false);
-    cluster_settle(c);
+    ck_assert_int_eq(cores_change(lead, &two, false), RAFT_CHANGE_LOSES_QUORUM);
+    cores_propose(lead, 64, false);
+    cores_settle(c);
     raft_index last = lead->commit;
     ck_assert_uint_eq(last, lead->last);
     set_up(1, false);
     set_up(4, true);
     set_up(5, true); /* 2 3 4 and the removed 5 see each other */
     c->cut[0][3] = c->cut[3][0] = c->cut[0][4] = c->cut[4][0] = true;
-    cluster_pass(c, 4000 * MS, true);
-    raft_member leader = cluster_leader(c);
+    cores_pass(c, 4000 * MS, true);
+    raft_member leader = cores_leader(c);
     ck_assert(leader == 2 || leader == 3); /* 4 lacks what was committed */
-    ck_assert_uint_ge(cluster_core(c, leader)->commit, last);
-    cluster_close(c);
+    ck_assert_uint_ge(cores_core(c, leader)->commit, last);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(who_joins_behind_a_compacted_log_gets_a_snapshot)
 {
     open_led(3, 1);
-    for (uint32_t i = 0; i < 10; i++) cluster_propose(lead, 64, false);
-    cluster_settle(c);
-    cluster_compact(lead, lead->commit);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
-    cluster_pass(c, 3000 * MS, true);
-    ck_assert_uint_eq(cluster_core(c, 4)->installs, 1);
+    for (uint32_t i = 0; i < 10; i++) cores_propose(lead, 64, false);
+    cores_settle(c);
+    cores_compact(lead, lead->commit);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
+    cores_pass(c, 3000 * MS, true);
+    ck_assert_uint_eq(cores_core(c, 4)->installs, 1);
     ck_assert_uint_eq(role(4, 4), RAFT_LEARNER);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_MAY);
-    cluster_settle(c);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_MAY);
+    cores_settle(c);
     ck_assert_uint_eq(role(4, 4), RAFT_VOTER);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -605,41 +605,41 @@ START_TEST(a_load_that_was_asked_for_a_removed_member_is_dropped)
     open_led(3, 1);
     add_learner(4);
     set_up(4, false);
-    for (uint32_t i = 0; i < 5; i++) cluster_propose(lead, 64, false);
-    cluster_settle(c);
+    for (uint32_t i = 0; i < 5; i++) cores_propose(lead, 64, false);
+    cores_settle(c);
     lead->ring_first = lead->commit + 1;
     set_up(4, true);
     for (uint32_t i = 0; i < 100 && lead->loads[3].peer == 0; i++) {
         c->now_ns += 10 * MS;
-        cluster_time(lead);
-        cluster_deliver_to(c, 4);
+        cores_time(lead);
+        cores_deliver_to(c, 4);
         flush(4);
-        cluster_deliver_to(c, 1);
+        cores_deliver_to(c, 1);
     }
     ck_assert_uint_eq(lead->loads[3].peer, 4);
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEAVING), RAFT_CHANGE_MAY);
-    ck_assert(cluster_load_done(lead, true, false));
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_RUNS);
-    cluster_settle(c);
-    cluster_close(c);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEAVING), RAFT_CHANGE_MAY);
+    ck_assert(cores_load_done(lead, true, false));
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_RUNS);
+    cores_settle(c);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(a_configuration_passes_where_uncommitted_bytes_are_at_their_bound) /* R10: the reserve */
 {
-    c = cluster_open(4, 0, 11);
-    cluster_leave_out(c, 1);
+    c = cores_open(4, 0, 11);
+    cores_leave_out(c, 1);
     c->options.uncommitted_bytes_max = 1000;
-    cluster_start_all(c);
-    lead = cluster_core(c, 1);
-    cluster_elect(c, 1);
-    cluster_pass(c, 61 * MS, true);
-    while (cluster_propose(lead, 100, false) == 0) {
+    cores_start_all(c);
+    lead = cores_core(c, 1);
+    cores_elect(c, 1);
+    cores_pass(c, 61 * MS, true);
+    while (cores_propose(lead, 100, false) == 0) {
     }
-    ck_assert_int_eq(cluster_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
-    cluster_settle(c);
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
+    cores_settle(c);
     ck_assert(is_committed(1));
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
@@ -650,12 +650,12 @@ START_TEST(a_leader_that_skips_the_joint_configuration_is_reported) /* T34: hist
     struct raft_entry entry = {.index = 1, .term = 1, .bytes = 64, .configuration = &alone};
     struct raft_message m = {
         .type = RAFT_APPEND, .from = 3, .to = 1, .term = 1, .as.append = {.previous_index = 0, .last_index = 1}};
-    ck_assert_int_eq(cluster_inject(lead, &m, &entry, 1), LOCKSTEP_EPROTO);
+    ck_assert_int_eq(cores_inject(lead, &m, &entry, 1), LOCKSTEP_EPROTO);
     ck_assert_uint_eq(lead->last, 0);
     ck_assert_uint_eq(role(1, 2), RAFT_VOTER);
     alone.members[0].id = 0; /* no configuration at all */
-    ck_assert_int_eq(cluster_inject(lead, &m, &entry, 1), LOCKSTEP_EINVAL);
-    cluster_close(c);
+    ck_assert_int_eq(cores_inject(lead, &m, &entry, 1), LOCKSTEP_EINVAL);
+    cores_close(c);
 }
 END_TEST
 
@@ -668,17 +668,17 @@ START_TEST(a_cut_below_a_replaced_configuration_is_reported) /* it was committed
     struct raft_entry entries[] = {{1, 1, 64, &first}, {2, 1, 64, &second}};
     struct raft_message m = {
         .type = RAFT_APPEND, .from = 3, .to = 1, .term = 1, .as.append = {.previous_index = 0, .last_index = 2}};
-    ck_assert_int_eq(cluster_inject(lead, &m, entries, 2), 0);
+    ck_assert_int_eq(cores_inject(lead, &m, entries, 2), 0);
     flush(1);
     struct raft_entry other = {.index = 1, .term = 2, .bytes = 64};
     m.from = 2;
     m.term = 2;
     m.as.append.last_index = 1;
-    ck_assert_int_eq(cluster_inject(lead, &m, &other, 1), LOCKSTEP_EPROTO);
+    ck_assert_int_eq(cores_inject(lead, &m, &other, 1), LOCKSTEP_EPROTO);
     ck_assert_uint_eq(lead->last, 2);
     other.index = 2; /* the newest may go */
     m.as.append = (struct raft_append){.previous_index = 1, .previous_term = 1, .last_index = 2};
-    ck_assert_int_eq(cluster_inject(lead, &m, &other, 1), 0);
+    ck_assert_int_eq(cores_inject(lead, &m, &other, 1), 0);
     struct raft_configuration now;
     raft_configuration_read(lead->raft, false, &now);
     ck_assert_uint_eq(now.members[0].priority, 1);
@@ -689,19 +689,19 @@ START_TEST(a_cut_below_a_replaced_configuration_is_reported) /* it was committed
     other = (struct raft_entry){.index = 1, .term = 3, .bytes = 64}; /* and that one stays, also at a second cut */
     m.term = 3;
     m.as.append = (struct raft_append){.previous_index = 0, .last_index = 1};
-    ck_assert_int_eq(cluster_inject(lead, &m, &other, 1), LOCKSTEP_EPROTO);
-    cluster_close(c);
+    ck_assert_int_eq(cores_inject(lead, &m, &other, 1), LOCKSTEP_EPROTO);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(who_leaves_is_no_target_of_a_transfer) /* T15: a demoted target */
 {
     open_joint();
-    ck_assert_int_eq(cluster_transfer(lead, 2), LOCKSTEP_ENOTFOUND);
-    ck_assert_int_eq(cluster_transfer(lead, 4), 0);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_leader(c), 4);
-    cluster_close(c);
+    ck_assert_int_eq(cores_transfer(lead, 2), LOCKSTEP_ENOTFOUND);
+    ck_assert_int_eq(cores_transfer(lead, 4), 0);
+    cores_settle(c);
+    ck_assert_uint_eq(cores_leader(c), 4);
+    cores_close(c);
 }
 END_TEST
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_random.c - cores under random faults, then healed. cluster.c checks safety at every step; this file makes the
+/* test_random.c - cores under random faults, then healed. cores.c checks safety at every step; this file makes the
  * faults and asks for progress once they stop.
  * Time is virtual: the next thing due happens next. Messages are lost, doubled, delayed past each other; disks are
  * slow; cores crash with any part of their pending writes done, pause, and are cut off, also in one direction only;
@@ -20,7 +20,7 @@
 #include "base/random.h"
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
-#include "tests/unit/raft/cluster.h"
+#include "tests/unit/raft/cores.h"
 
 static const uint64_t MS = 1000000;
 
@@ -32,13 +32,13 @@ struct profile {
 };
 
 struct world {
-    struct cluster *c;
+    struct cores *c;
     struct random random;
     struct profile profile;
-    uint64_t paused_until_ns[CLUSTER_CORES_MAX];
-    uint64_t restart_at_ns[CLUSTER_CORES_MAX];
-    uint64_t load_at_ns[CLUSTER_CORES_MAX];
-    bool taken[CLUSTER_CORES_MAX]; /* false: steps were merged, a take is due */
+    uint64_t paused_until_ns[CORES_CORES_MAX];
+    uint64_t restart_at_ns[CORES_CORES_MAX];
+    uint64_t load_at_ns[CORES_CORES_MAX];
+    bool taken[CORES_CORES_MAX]; /* false: steps were merged, a take is due */
     uint64_t action_at_ns;
     bool healed;
     uint32_t change_percent; /* of actions with a leader */
@@ -72,7 +72,7 @@ static bool is_member(const struct raft_configuration *configuration, raft_membe
     return false;
 }
 
-static void watch(struct cluster_core *core, const struct raft_result *result, const struct raft_effects *effects)
+static void watch(struct cores_core *core, const struct raft_result *result, const struct raft_effects *effects)
 {
     (void)core;
     if (result->cut != 0) seen.cuts++;
@@ -97,14 +97,14 @@ static void watch(struct cluster_core *core, const struct raft_result *result, c
 /* Give what was just put on the network or on a disk its time. */
 static void schedule(struct world *w)
 {
-    struct cluster *c = w->c;
+    struct cores *c = w->c;
     for (uint32_t i = c->message_count; i > 0 && c->messages[i - 1]->deliver_at_ns == 0; i--) {
         uint64_t delay = 1 + draw(w, w->profile.delay_ns_max);
         if (chance(w, w->profile.slow_percent)) delay += draw(w, w->profile.slow_ns_max);
         c->messages[i - 1]->deliver_at_ns = c->now_ns + delay;
     }
     for (uint32_t i = 0; i < c->count; i++) {
-        struct cluster_core *core = &c->cores[i];
+        struct cores_core *core = &c->cores[i];
         for (uint32_t k = core->pending_count; k > 0 && core->pending[k - 1].done_at_ns == 0; k--)
             core->pending[k - 1].done_at_ns = c->now_ns + 1 + draw(w, w->profile.disk_ns_max);
         bool asked = false;
@@ -117,7 +117,7 @@ static void schedule(struct world *w)
     }
 }
 
-static bool merges(struct world *w, struct cluster_core *core)
+static bool merges(struct world *w, struct cores_core *core)
 {
     bool merge = chance(w, 30);
     w->taken[core->id - 1] = !merge;
@@ -126,11 +126,11 @@ static bool merges(struct world *w, struct cluster_core *core)
 
 static void deliver(struct world *w, uint32_t at)
 {
-    struct cluster *c = w->c;
-    struct cluster_message *m = c->messages[at];
-    struct cluster_core *core = cluster_core(c, m->message.to);
+    struct cores *c = w->c;
+    struct cores_message *m = c->messages[at];
+    struct cores_core *core = cores_core(c, m->message.to);
     if (chance(w, w->profile.loss_percent)) {
-        cluster_drop(c, at);
+        cores_drop(c, at);
         return;
     }
     bool keep = chance(w, w->profile.double_percent);
@@ -139,10 +139,10 @@ static void deliver(struct world *w, uint32_t at)
             .type = RAFT_EVENT_CONTACT,
             .as.contact = {.from = m->message.from, .term = m->message.term},
         };
-        cluster_step(core, &contact, false);
+        cores_step(core, &contact, false);
     }
     if (keep) m->deliver_at_ns = c->now_ns + 1 + draw(w, w->profile.slow_ns_max + 1);
-    int rc = core->up ? cluster_deliver(c, at, keep, merges(w, core)) : cluster_deliver(c, at, keep, false);
+    int rc = core->up ? cores_deliver(c, at, keep, merges(w, core)) : cores_deliver(c, at, keep, false);
     lk_assert(rc == 0); /* no core ever sends another what it would not take */
 }
 
@@ -160,31 +160,31 @@ static void cut_links(struct world *w)
 }
 
 /* A core sees the connection from another one end; it may live or not. */
-static void hang_up(struct world *w, struct cluster_core *core, raft_member from)
+static void hang_up(struct world *w, struct cores_core *core, raft_member from)
 {
     struct raft_event event = {.type = RAFT_EVENT_HANGUP, .as.hangup = {.from = from}};
     if (!core->up || core->id == from) return;
-    if (from == cluster_status(w->c, core->id).leader) seen.hangups++;
-    cluster_step(core, &event, merges(w, core));
+    if (from == cores_status(w->c, core->id).leader) seen.hangups++;
+    cores_step(core, &event, merges(w, core));
 }
 
 /* A message that no core sent, in another one's name: its term is as far ahead as is believed, or the highest there is. */
-static void forge_term(struct world *w, struct cluster_core *core)
+static void forge_term(struct world *w, struct cores_core *core)
 {
     raft_member from = 1 + draw(w, w->c->count);
     if (!core->up || core->id == from) return;
     raft_term near = raft_current_term(core->raft) + RAFT_TERM_RISE_MAX, highest = UINT64_MAX / 4;
     struct raft_message m = {.type = RAFT_ACK, .from = from, .to = core->id, .term = chance(w, 50) ? near : highest};
-    int rc = cluster_inject(core, &m, NULL, 0);
+    int rc = cores_inject(core, &m, NULL, 0);
     lk_assert(rc == (m.term == near ? 0 : LOCKSTEP_EINVAL));
     w->taken[core->id - 1] = true;
 }
 
 /* Some members, or cores that are none, get another role or priority, or leave; mostly one at a time. */
-static void change_members(struct world *w, struct cluster_core *lead)
+static void change_members(struct world *w, struct cores_core *lead)
 {
     struct raft_configuration target;
-    if (w->c->configuration_count + 2 >= CLUSTER_CONFIGURATIONS_MAX || lead->last >= CLUSTER_BLOCKS_MAX - 64) return;
+    if (w->c->configuration_count + 2 >= CORES_CONFIGURATIONS_MAX || lead->last >= CORES_BLOCKS_MAX - 64) return;
     raft_configuration_read(lead->raft, false, &target);
     if (raft_configuration_is_joint(&target)) raft_configuration_leave(&target, &target);
     for (uint64_t n = 1 + (chance(w, 30) ? draw(w, 4) : 0); n > 0; n--) {
@@ -206,27 +206,27 @@ static void change_members(struct world *w, struct cluster_core *lead)
         }
     }
     bool forced = chance(w, 30);
-    seen.changes[cluster_change(lead, &target, forced)]++;
+    seen.changes[cores_change(lead, &target, forced)]++;
     w->forced |= forced;
     w->taken[lead->id - 1] = true;
 }
 
 static void act(struct world *w)
 {
-    struct cluster *c = w->c;
-    struct cluster_core *core = &c->cores[draw(w, c->count)];
+    struct cores *c = w->c;
+    struct cores_core *core = &c->cores[draw(w, c->count)];
     uint32_t place = (uint32_t)core->id - 1;
-    raft_member leader = cluster_leader(c);
+    raft_member leader = cores_leader(c);
     w->action_at_ns = c->now_ns + 1 + draw(w, w->healed ? 200 * MS : 20 * MS);
 
     if (leader != 0 && chance(w, 80)) {
-        struct cluster_core *lead = cluster_core(c, chance(w, 90) ? leader : core->id);
-        if (lead->up && lead->last < CLUSTER_BLOCKS_MAX - 2048)
+        struct cores_core *lead = cores_core(c, chance(w, 90) ? leader : core->id);
+        if (lead->up && lead->last < CORES_BLOCKS_MAX - 2048)
             for (uint64_t n = draw(w, 20); n > 0 && raft_is_leader(lead->raft); n--)
-                cluster_propose(lead, 64 + (uint32_t)draw(w, chance(w, 10) ? 6000 : 400), merges(w, lead));
-        if (lead->up && chance(w, 40)) cluster_read(lead, NULL);
+                cores_propose(lead, 64 + (uint32_t)draw(w, chance(w, 10) ? 6000 : 400), merges(w, lead));
+        if (lead->up && chance(w, 40)) cores_read(lead, NULL);
         if (lead->up && !w->healed && chance(w, w->change_percent)) change_members(w, lead);
-        if (lead->up && !w->healed && chance(w, 2)) cluster_transfer(lead, draw(w, c->count + 1));
+        if (lead->up && !w->healed && chance(w, 2)) cores_transfer(lead, draw(w, c->count + 1));
     }
     if (w->healed) return;
     if (chance(w, w->profile.cut_percent)) cut_links(w);
@@ -237,14 +237,14 @@ static void act(struct world *w)
     if (core->up && !core->installing && chance(w, w->profile.compact_percent)) {
         raft_index most = core->commit < core->disk_last ? core->commit : core->disk_last;
         if (most > core->base) {
-            cluster_compact(core, most - draw(w, most - core->base) / 2);
+            cores_compact(core, most - draw(w, most - core->base) / 2);
             seen.compactions++;
         }
     }
     if (chance(w, w->profile.hangup_percent)) hang_up(w, core, 1 + draw(w, c->count));
     if (w->forges && chance(w, 1)) forge_term(w, core);
     if (core->up && chance(w, w->profile.crash_percent)) {
-        cluster_crash(c, core->id, (uint32_t)draw(w, core->pending_count + 1));
+        cores_crash(c, core->id, (uint32_t)draw(w, core->pending_count + 1));
         w->restart_at_ns[place] = c->now_ns + draw(w, 1000 * MS);
         w->taken[place] = true;
         seen.crashes++;
@@ -258,7 +258,7 @@ static bool end_turns(struct world *w)
 {
     bool any = false;
     for (uint32_t i = 0; i < w->c->count; i++) {
-        if (!w->taken[i]) cluster_take(&w->c->cores[i]);
+        if (!w->taken[i]) cores_take(&w->c->cores[i]);
         any |= !w->taken[i];
         w->taken[i] = true;
     }
@@ -269,12 +269,12 @@ static bool end_turns(struct world *w)
 /* The next thing that is due, of any kind; times of paused cores are moved to the end of their pause. */
 static void run_one(struct world *w)
 {
-    struct cluster *c = w->c;
+    struct cores *c = w->c;
     enum { ACT, TIME, DISK, LOAD, RESTART, MESSAGE } what = ACT;
     uint64_t due = w->action_at_ns;
     uint32_t which = 0;
     for (uint32_t i = 0; i < c->count; i++) {
-        struct cluster_core *core = &c->cores[i];
+        struct cores_core *core = &c->cores[i];
         uint64_t not_before = w->paused_until_ns[i];
 #define CONSIDER(kind, at_ns, place)                                                                                   \
     do {                                                                                                               \
@@ -296,19 +296,19 @@ static void run_one(struct world *w)
 #undef CONSIDER
     if (c->now_ns < due && end_turns(w)) return; /* what the takes bring may be due earlier */
     if (c->now_ns < due) c->now_ns = due;
-    struct cluster_core *core = &c->cores[what == MESSAGE ? 0 : which]; /* else it is the place of a message */
+    struct cores_core *core = &c->cores[what == MESSAGE ? 0 : which]; /* else it is the place of a message */
     switch (what) {
     case ACT: act(w); break;
-    case TIME: cluster_time(core); break;
-    case DISK: cluster_disk_done(core, merges(w, core)); break;
+    case TIME: cores_time(core); break;
+    case DISK: cores_disk_done(core, merges(w, core)); break;
     case LOAD:
         seen.loads++;
         w->load_at_ns[which] = 0;
-        cluster_load_done(core, chance(w, 80) || w->healed, false);
-        cluster_piece_done(core, chance(w, 80) || w->healed, merges(w, core));
-        cluster_install_step(core, merges(w, core));
+        cores_load_done(core, chance(w, 80) || w->healed, false);
+        cores_piece_done(core, chance(w, 80) || w->healed, merges(w, core));
+        cores_install_step(core, merges(w, core));
         break;
-    case RESTART: cluster_start(c, core->id); break;
+    case RESTART: cores_start(c, core->id); break;
     case MESSAGE: deliver(w, which); break;
     }
     schedule(w);
@@ -337,28 +337,28 @@ static void heal(struct world *w)
 }
 
 /* Somebody leads and takes proposals, within `ns`; a hand-over to a voter of higher priority may run for a moment. */
-static struct cluster_core *await_leader(struct world *w, uint64_t ns)
+static struct cores_core *await_leader(struct world *w, uint64_t ns)
 {
-    struct cluster *c = w->c;
+    struct cores *c = w->c;
     uint64_t until = c->now_ns + ns;
-    raft_member leader = cluster_leader(c);
-    while (c->now_ns < until && (leader == 0 || !cluster_status(c, leader).writable)) {
+    raft_member leader = cores_leader(c);
+    while (c->now_ns < until && (leader == 0 || !cores_status(c, leader).writable)) {
         run_until(w, c->now_ns + 20 * MS);
-        leader = cluster_leader(c);
+        leader = cores_leader(c);
     }
-    lk_assert(leader != 0 && cluster_status(c, leader).writable);
-    return cluster_core(c, leader);
+    lk_assert(leader != 0 && cores_status(c, leader).writable);
+    return cores_core(c, leader);
 }
 
 /* One proposal and one read; false if the leader handed over meanwhile. */
-static bool goes_on(struct world *w, struct cluster_core *lead)
+static bool goes_on(struct world *w, struct cores_core *lead)
 {
     uint64_t ticket;
-    lk_assert(cluster_propose(lead, 100, false) == 0);
-    lk_assert(cluster_read(lead, &ticket) == 0);
+    lk_assert(cores_propose(lead, 100, false) == 0);
+    lk_assert(cores_read(lead, &ticket) == 0);
     schedule(w);
     run_until(w, w->c->now_ns + 500 * MS);
-    if (!cluster_status(w->c, lead->id).writable) return false;
+    if (!cores_status(w->c, lead->id).writable) return false;
     lk_assert(lead->reads_ready == ticket);
     return true;
 }
@@ -377,19 +377,18 @@ static void await_blocks(struct world *w)
 
 static void check_progress(struct world *w)
 {
-    struct cluster *c = w->c;
+    struct cores *c = w->c;
     heal(w);
     /* a few timeouts for an election, then everybody catches up at one append a round trip at worst */
     run_until(w, c->now_ns + 6000 * MS);
     await_leader(w, w->forced ? 60000 * MS : 400 * MS);
     w->action_at_ns = UINT64_MAX / 2;
     await_blocks(w);
-    struct cluster_core *lead = await_leader(w, 400 * MS);
+    struct cores_core *lead = await_leader(w, 400 * MS);
     while (!goes_on(w, lead)) lead = await_leader(w, 1000 * MS);
     struct raft_configuration members;
     raft_configuration_read(lead->raft, true, &members);
-    lk_assert(cluster_status(c, lead->id).configuration_index <= lead->commit &&
-              !raft_configuration_is_joint(&members));
+    lk_assert(cores_status(c, lead->id).configuration_index <= lead->commit && !raft_configuration_is_joint(&members));
     for (uint32_t i = 0; i < c->count; i++) {
         if (!is_member(&members, i + 1)) continue;
         lk_assert(c->cores[i].last == lead->last);
@@ -406,7 +405,7 @@ static void run_seed(uint64_t seed, uint64_t steps)
     random_seed(&w.random, seed);
     uint32_t count = counts[draw(&w, sizeof counts / sizeof counts[0])];
     uint32_t learners = count > 2 && chance(&w, 20) ? 1 : 0;
-    uint32_t waiting = chance(&w, 60) ? (uint32_t)draw(&w, CLUSTER_CORES_MAX - count + 1) : 0; /* to become members */
+    uint32_t waiting = chance(&w, 60) ? (uint32_t)draw(&w, CORES_CORES_MAX - count + 1) : 0; /* to become members */
     w.change_percent = waiting > 0 || chance(&w, 20) ? 1 + (uint32_t)draw(&w, 15) : 0;
     count += waiting;
     bool calm = chance(&w, 25); /* few faults: long pipelines, many commits */
@@ -425,15 +424,15 @@ static void run_seed(uint64_t seed, uint64_t steps)
         .compact_percent = chance(&w, 50) ? (uint32_t)draw(&w, 20) : 0,
     };
     w.forges = seed % 4 == 0;
-    w.c = cluster_open(count, learners > 0 ? learners + waiting : 0, seed);
-    if (waiting > 0) cluster_leave_out(w.c, waiting);
+    w.c = cores_open(count, learners > 0 ? learners + waiting : 0, seed);
+    if (waiting > 0) cores_leave_out(w.c, waiting);
     w.c->watch = watch;
     if (chance(&w, 50)) w.c->options.uncommitted_bytes_max = 4000 + draw(&w, 30000);
     if (chance(&w, 50)) w.c->options.append_inflight_bytes_max = 1000 + draw(&w, 20000);
     if (chance(&w, 50)) w.c->options.lease_ns = w.c->options.election_timeout_ns_min; /* one clock: nothing drifts */
     for (uint32_t i = 0; i < count; i++) {
         w.taken[i] = true;
-        cluster_start(w.c, i + 1);
+        cores_start(w.c, i + 1);
     }
     for (uint64_t i = 0; i < steps; i++) run_one(&w);
     check_progress(&w);
@@ -442,10 +441,10 @@ static void run_seed(uint64_t seed, uint64_t steps)
     seen.refused_reads += w.c->reads_refused;
     for (uint32_t i = 0; i < count; i++) {
         seen.installs += w.c->cores[i].installs;
-        struct raft_status status = cluster_status(w.c, i + 1);
+        struct raft_status status = cores_status(w.c, i + 1);
         if (seen.inflight_max < status.appends_inflight_max) seen.inflight_max = status.appends_inflight_max;
     }
-    cluster_close(w.c);
+    cores_close(w.c);
 }
 
 static char running[64];

@@ -2,22 +2,22 @@
 /* test_replication.c - a leader's blocks reach the others and commit. Core 1 leads unless said otherwise. */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
-#include "tests/unit/raft/cluster.h"
+#include "tests/unit/raft/cores.h"
 
 static const uint64_t MS = 1000000;
-static struct cluster *c;
-static struct cluster_core *lead;
+static struct cores *c;
+static struct cores_core *lead;
 
 static void open_led(uint32_t count)
 {
-    c = cluster_open_led(count);
-    lead = cluster_core(c, 1);
+    c = cores_open_led(count);
+    lead = cores_core(c, 1);
 }
 
 static void propose(uint32_t count, uint32_t bytes)
 {
-    for (uint32_t i = 0; i < count; i++) ck_assert_int_eq(cluster_propose(lead, bytes, true), 0);
-    cluster_take(lead);
+    for (uint32_t i = 0; i < count; i++) ck_assert_int_eq(cores_propose(lead, bytes, true), 0);
+    cores_take(lead);
 }
 
 static int peer_of(const struct raft_status *status, raft_member id)
@@ -31,30 +31,30 @@ static void drop_to(raft_member to, enum raft_message_type type)
 {
     for (uint32_t i = 0; i < c->message_count;)
         if (c->messages[i]->message.to == to && c->messages[i]->message.type == type)
-            cluster_drop(c, i);
+            cores_drop(c, i);
         else
             i++;
 }
 
 START_TEST(nothing_but_heartbeats_leaves_before_the_terms_first_block) /* T24; one round trip saved */
 {
-    c = cluster_open(3, 0, 1);
+    c = cores_open(3, 0, 1);
     c->propose_at_once = false;
-    cluster_start_all(c);
+    cores_start_all(c);
     c->now_ns += 600 * MS;
-    cluster_time(cluster_core(c, 1));
-    while (cluster_status(c, 1).role != RAFT_LEADER) {
-        if (c->message_count > 0) cluster_deliver(c, 0, false, false);
+    cores_time(cores_core(c, 1));
+    while (cores_status(c, 1).role != RAFT_LEADER) {
+        if (c->message_count > 0) cores_deliver(c, 0, false, false);
         for (raft_member id = 1; id <= 3; id++)
-            if (cluster_core(c, id)->pending_count > 0) cluster_disk_done(cluster_core(c, id), false);
+            if (cores_core(c, id)->pending_count > 0) cores_disk_done(cores_core(c, id), false);
     }
-    ck_assert_ptr_nonnull(cluster_sent(c, 1, 2, RAFT_HEARTBEAT));
-    ck_assert_ptr_null(cluster_sent(c, 1, 2, RAFT_APPEND));
-    ck_assert(raft_may_propose(cluster_core(c, 1)->raft, 64));
-    cluster_propose(cluster_core(c, 1), 64, false);
-    ck_assert_ptr_nonnull(cluster_sent(c, 1, 2, RAFT_APPEND));
-    ck_assert_ptr_nonnull(cluster_sent(c, 1, 3, RAFT_APPEND));
-    cluster_close(c);
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 2, RAFT_HEARTBEAT));
+    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_APPEND));
+    ck_assert(raft_may_propose(cores_core(c, 1)->raft, 64));
+    cores_propose(cores_core(c, 1), 64, false);
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 2, RAFT_APPEND));
+    ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_APPEND));
+    cores_close(c);
 }
 END_TEST
 
@@ -63,13 +63,13 @@ START_TEST(a_leaders_own_block_counts_once_durable) /* T28 */
     open_led(3);
     propose(1, 100);
     drop_to(3, RAFT_APPEND);
-    cluster_deliver_to(c, 2);
-    cluster_disk_done(cluster_core(c, 2), false);
-    cluster_deliver_to(c, 1);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 1); /* one disk of three */
-    cluster_disk_done(lead, false);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 2);
-    cluster_close(c);
+    cores_deliver_to(c, 2);
+    cores_disk_done(cores_core(c, 2), false);
+    cores_deliver_to(c, 1);
+    ck_assert_uint_eq(cores_status(c, 1).commit, 1); /* one disk of three */
+    cores_disk_done(lead, false);
+    ck_assert_uint_eq(cores_status(c, 1).commit, 2);
+    cores_close(c);
 }
 END_TEST
 
@@ -77,11 +77,11 @@ START_TEST(appends_are_pipelined_and_carry_what_fits) /* thesis 10.2.1 */
 {
     open_led(3);
     propose(40, 1000); /* four fit into one append of 4,096 bytes */
-    ck_assert_uint_eq(cluster_sent_count(c, 1, 2, RAFT_APPEND), 10);
-    ck_assert_uint_eq(cluster_status(c, 1).appends_inflight_max, 10);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 41);
-    cluster_close(c);
+    ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_APPEND), 10);
+    ck_assert_uint_eq(cores_status(c, 1).appends_inflight_max, 10);
+    cores_settle(c);
+    ck_assert_uint_eq(cores_status(c, 1).commit, 41);
+    cores_close(c);
 }
 END_TEST
 
@@ -89,43 +89,43 @@ START_TEST(one_take_sends_a_bounded_number_of_appends)
 {
     open_led(3);
     propose(30, 3000);
-    ck_assert_uint_le(cluster_sent_count(c, 1, 2, RAFT_APPEND), RAFT_APPENDS_PER_PEER_MAX);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 31);
-    cluster_close(c);
+    ck_assert_uint_le(cores_sent_count(c, 1, 2, RAFT_APPEND), RAFT_APPENDS_PER_PEER_MAX);
+    cores_settle(c);
+    ck_assert_uint_eq(cores_status(c, 1).commit, 31);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(bytes_in_flight_are_bounded_per_peer_and_one_large_block_always_passes)
 {
-    c = cluster_open(3, 0, 3);
+    c = cores_open(3, 0, 3);
     c->options.append_inflight_bytes_max = 5000;
-    cluster_start_all(c);
-    cluster_elect(c, 1);
-    lead = cluster_core(c, 1);
+    cores_start_all(c);
+    cores_elect(c, 1);
+    lead = cores_core(c, 1);
     propose(10, 1500);
-    struct raft_status status = cluster_status(c, 1);
+    struct raft_status status = cores_status(c, 1);
     ck_assert_uint_le(status.peers[peer_of(&status, 2)].inflight_bytes, 5000);
     ck_assert_uint_ge(status.peers[peer_of(&status, 2)].inflight_bytes, 3500);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 11);
+    cores_settle(c);
+    ck_assert_uint_eq(cores_status(c, 1).commit, 11);
     propose(2, 9000);
-    status = cluster_status(c, 1);
+    status = cores_status(c, 1);
     ck_assert_uint_eq(status.peers[peer_of(&status, 2)].inflight_appends, 1);
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 13);
-    cluster_close(c);
+    cores_settle(c);
+    ck_assert_uint_eq(cores_status(c, 1).commit, 13);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_block) /* R10 */
 {
-    c = cluster_open(3, 0, 3);
+    c = cores_open(3, 0, 3);
     c->options.uncommitted_bytes_max = 1000;
-    cluster_start_all(c);
-    cluster_elect(c, 1);
-    lead = cluster_core(c, 1);
-    ck_assert_int_eq(cluster_propose(lead, 5000, false), 0); /* one block at all passes */
+    cores_start_all(c);
+    cores_elect(c, 1);
+    lead = cores_core(c, 1);
+    ck_assert_int_eq(cores_propose(lead, 5000, false), 0); /* one block at all passes */
     ck_assert(!raft_may_propose(lead->raft, 1));
     struct raft_event event = {
         .type = RAFT_EVENT_PROPOSE, .now_ns = c->now_ns, .as.propose = {.index = lead->last + 1, .bytes = 1}};
@@ -133,47 +133,47 @@ START_TEST(uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_block)
     raft_step(lead->raft, &event, &result);
     ck_assert_int_eq(result.error, LOCKSTEP_EFULL);
     for (uint32_t i = 0; i < c->message_count; i++)
-        if (c->messages[i]->message.to != 2) cluster_drop(c, i--);
-    cluster_deliver_to(c, 2);
-    cluster_crash(c, 2, 9); /* 2 has the block on disk, uncommitted, and will lead */
-    cluster_crash(c, 1, 9);
-    cluster_start(c, 2);
+        if (c->messages[i]->message.to != 2) cores_drop(c, i--);
+    cores_deliver_to(c, 2);
+    cores_crash(c, 2, 9); /* 2 has the block on disk, uncommitted, and will lead */
+    cores_crash(c, 1, 9);
+    cores_start(c, 2);
     c->now_ns += 600 * MS;
-    cluster_time(cluster_core(c, 2));
-    cluster_drop_all(c);
-    cluster_elect(c, 2);
-    ck_assert_uint_eq(cluster_status(c, 2).commit, 3);
-    ck_assert(raft_may_propose(cluster_core(c, 2)->raft, 900)); /* the sum came down with the commit */
-    cluster_close(c);
+    cores_time(cores_core(c, 2));
+    cores_drop_all(c);
+    cores_elect(c, 2);
+    ck_assert_uint_eq(cores_status(c, 2).commit, 3);
+    ck_assert(raft_may_propose(cores_core(c, 2)->raft, 900)); /* the sum came down with the commit */
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(a_new_leader_counts_what_it_inherited_as_uncommitted) /* R10 */
 {
-    c = cluster_open(3, 0, 1);
+    c = cores_open(3, 0, 1);
     c->options.uncommitted_bytes_max = 1000;
     raft_term terms[10];
     for (uint32_t i = 0; i < 10; i++) terms[i] = 1;
-    cluster_lay_log(c, 1, terms, 10, 1, (struct raft_hard_state){.term = 1}); /* 900 bytes not known committed */
-    c->committed[1] = cluster_core(c, 1)->disk[1];
+    cores_lay_log(c, 1, terms, 10, 1, (struct raft_hard_state){.term = 1}); /* 900 bytes not known committed */
+    c->committed[1] = cores_core(c, 1)->disk[1];
     c->committed_last = 1;
-    cluster_lay_log(c, 2, terms, 1, 1, (struct raft_hard_state){.term = 1});
-    cluster_start(c, 1);
-    cluster_start(c, 2);
+    cores_lay_log(c, 2, terms, 1, 1, (struct raft_hard_state){.term = 1});
+    cores_start(c, 1);
+    cores_start(c, 2);
     c->now_ns += 600 * MS;
-    cluster_time(cluster_core(c, 1));
-    while (cluster_status(c, 1).role != RAFT_LEADER) {
+    cores_time(cores_core(c, 1));
+    while (cores_status(c, 1).role != RAFT_LEADER) {
         for (raft_member id = 1; id <= 2; id++)
-            if (cluster_core(c, id)->pending_count > 0) cluster_disk_done(cluster_core(c, id), false);
-        if (c->message_count > 0) cluster_deliver(c, 0, false, false);
+            if (cores_core(c, id)->pending_count > 0) cores_disk_done(cores_core(c, id), false);
+        if (c->message_count > 0) cores_deliver(c, 0, false, false);
     }
-    ck_assert_uint_eq(cluster_status(c, 1).last_index, 11); /* its first block passed */
-    ck_assert(!raft_may_propose(cluster_core(c, 1)->raft, 100));
-    ck_assert(raft_may_propose(cluster_core(c, 1)->raft, 30));
-    cluster_settle(c);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 11);
-    ck_assert(raft_may_propose(cluster_core(c, 1)->raft, 1000));
-    cluster_close(c);
+    ck_assert_uint_eq(cores_status(c, 1).last_index, 11); /* its first block passed */
+    ck_assert(!raft_may_propose(cores_core(c, 1)->raft, 100));
+    ck_assert(raft_may_propose(cores_core(c, 1)->raft, 30));
+    cores_settle(c);
+    ck_assert_uint_eq(cores_status(c, 1).commit, 11);
+    ck_assert(raft_may_propose(cores_core(c, 1)->raft, 1000));
+    cores_close(c);
 }
 END_TEST
 
@@ -181,58 +181,58 @@ START_TEST(heartbeats_leave_on_time_whatever_is_stuck) /* T24: redpanda 20801 */
 {
     open_led(3);
     propose(30, 4000);
-    cluster_drop_all(c);
+    cores_drop_all(c);
     for (uint32_t i = 0; i < 4; i++) {
-        cluster_pass(c, 60 * MS, false);
-        ck_assert_uint_eq(cluster_sent_count(c, 1, 2, RAFT_HEARTBEAT), 1);
-        cluster_drop_all(c);
+        cores_pass(c, 60 * MS, false);
+        ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_HEARTBEAT), 1);
+        cores_drop_all(c);
     }
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(a_load_that_fails_is_asked_again_later)
 {
     open_led(3);
-    cluster_crash(c, 3, 0);
+    cores_crash(c, 3, 0);
     propose(20, 100);
-    cluster_settle(c);
+    cores_settle(c);
     lead->ring_first = 10;
-    cluster_start(c, 3);
-    while (!cluster_load_done(lead, false, false)) {
+    cores_start(c, 3);
+    while (!cores_load_done(lead, false, false)) {
         if (c->message_count > 0)
-            cluster_deliver(c, 0, false, false);
+            cores_deliver(c, 0, false, false);
         else
-            cluster_pass(c, 10 * MS, false);
+            cores_pass(c, 10 * MS, false);
     }
-    ck_assert(!cluster_load_done(lead, false, false)); /* not at once */
-    cluster_pass(c, 300 * MS, true);
-    ck_assert_uint_eq(cluster_status(c, 3).last_index, 21);
-    cluster_close(c);
+    ck_assert(!cores_load_done(lead, false, false)); /* not at once */
+    cores_pass(c, 300 * MS, true);
+    ck_assert_uint_eq(cores_status(c, 3).last_index, 21);
+    cores_close(c);
 }
 END_TEST
 
 START_TEST(a_load_that_outlives_the_leadership_is_dropped)
 {
     open_led(3);
-    cluster_crash(c, 3, 0);
+    cores_crash(c, 3, 0);
     propose(20, 100);
-    cluster_settle(c);
+    cores_settle(c);
     lead->ring_first = 10;
-    cluster_start(c, 3);
+    cores_start(c, 3);
     while (lead->loads[2].peer == 0) {
         if (c->message_count > 0)
-            cluster_deliver(c, 0, false, false);
+            cores_deliver(c, 0, false, false);
         else
-            cluster_pass(c, 10 * MS, false);
+            cores_pass(c, 10 * MS, false);
     }
     struct raft_message newer = {.type = RAFT_HEARTBEAT, .from = 2, .to = 1, .term = 9};
-    cluster_drop_all(c);
-    cluster_inject(lead, &newer, NULL, 0);
-    cluster_drop_all(c);
-    ck_assert(cluster_load_done(lead, true, false));
-    ck_assert_ptr_null(cluster_sent(c, 1, 3, RAFT_APPEND));
-    cluster_close(c);
+    cores_drop_all(c);
+    cores_inject(lead, &newer, NULL, 0);
+    cores_drop_all(c);
+    ck_assert(cores_load_done(lead, true, false));
+    ck_assert_ptr_null(cores_sent(c, 1, 3, RAFT_APPEND));
+    cores_close(c);
 }
 END_TEST
 
@@ -240,12 +240,12 @@ START_TEST(a_peer_that_needs_compacted_blocks_is_shown_as_unserved) /* T27, unti
 {
     static char memory[4 << 20] __attribute__((aligned(16)));
     static struct raft_effects fx;
-    c = cluster_open(3, 0, 1);
+    c = cores_open(3, 0, 1);
     struct raft_options options = c->options;
     options.self = 1;
-    options.blocks_context = cluster_core(c, 1);
-    cluster_core(c, 1)->last = 12;
-    for (raft_index i = 11; i <= 13; i++) cluster_core(c, 1)->log[i].bytes = 64;
+    options.blocks_context = cores_core(c, 1);
+    cores_core(c, 1)->last = 12;
+    for (raft_index i = 11; i <= 13; i++) cores_core(c, 1)->log[i].bytes = 64;
     struct raft_term_run run = {11, 1};
     struct raft_start start = {.hard_state = {.term = 1},
                                .base_index = 10,
@@ -271,7 +271,7 @@ START_TEST(a_peer_that_needs_compacted_blocks_is_shown_as_unserved) /* T27, unti
     raft_step(r, &event, &result);
     raft_take(r, 600 * MS, &fx);
     ck_assert_int_eq(fx.role, RAFT_LEADER);
-    cluster_core(c, 1)->last = 13;
+    cores_core(c, 1)->last = 13;
     raft_step(r, &(struct raft_event){.type = RAFT_EVENT_PROPOSE, .as.propose = {.index = 13, .bytes = 64}}, &result);
     raft_take(r, 600 * MS, &fx);
     m = (struct raft_message){.type = RAFT_ACK,
@@ -288,8 +288,8 @@ START_TEST(a_peer_that_needs_compacted_blocks_is_shown_as_unserved) /* T27, unti
     raft_status_read(r, &status);
     ck_assert_int_eq(status.peers[peer_of(&status, 3)].state, RAFT_PROGRESS_SNAPSHOT);
     ck_assert_int_eq(status.peers[peer_of(&status, 2)].state, RAFT_PROGRESS_PROBE);
-    cluster_core(c, 1)->last = 0;
-    cluster_close(c);
+    cores_core(c, 1)->last = 0;
+    cores_close(c);
 }
 END_TEST
 
@@ -297,21 +297,21 @@ START_TEST(acks_from_strangers_and_impossible_acks_commit_nothing) /* T12, T21, 
 {
     open_led(3);
     propose(1, 100);
-    cluster_disk_done(lead, false); /* one more would be a majority */
+    cores_disk_done(lead, false); /* one more would be a majority */
     struct raft_message m = {
         .type = RAFT_ACK, .from = 99, .to = 1, .term = 1, .as.ack = {2, 2, 0, 0, 0, 0, false, false}};
-    ck_assert_int_eq(cluster_inject(lead, &m, NULL, 0), 0);
+    ck_assert_int_eq(cores_inject(lead, &m, NULL, 0), 0);
     m.from = 2;
     m.as.ack.durable_index = m.as.ack.validated_index = 3; /* what was never sent */
-    ck_assert_int_eq(cluster_inject(lead, &m, NULL, 0), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(cores_inject(lead, &m, NULL, 0), LOCKSTEP_EINVAL);
     m.as.ack.validated_index = 1;
     m.as.ack.durable_index = 2;
-    ck_assert_int_eq(cluster_inject(lead, &m, NULL, 0), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(cores_inject(lead, &m, NULL, 0), LOCKSTEP_EINVAL);
     m.as.ack.validated_index = 2;
     m.as.ack.round = 1u << 30; /* a round that never left */
-    ck_assert_int_eq(cluster_inject(lead, &m, NULL, 0), LOCKSTEP_EINVAL);
-    ck_assert_uint_eq(cluster_status(c, 1).commit, 1);
-    cluster_close(c);
+    ck_assert_int_eq(cores_inject(lead, &m, NULL, 0), LOCKSTEP_EINVAL);
+    ck_assert_uint_eq(cores_status(c, 1).commit, 1);
+    cores_close(c);
 }
 END_TEST
 
@@ -322,13 +322,13 @@ START_TEST(replies_to_many_strangers_close_the_turn_before_they_overflow)
     for (raft_member from = 100; from < 200; from++) {
         m.from = from;
         struct raft_event event = {.type = RAFT_EVENT_MESSAGE, .now_ns = c->now_ns, .as.message = {.message = &m}};
-        cluster_step(lead, &event, true);
+        cores_step(lead, &event, true);
     }
-    cluster_take(lead);
+    cores_take(lead);
     uint32_t replies = 0;
-    for (raft_member from = 100; from < 200; from++) replies += cluster_sent_count(c, 1, from, RAFT_PREVOTE_REPLY);
+    for (raft_member from = 100; from < 200; from++) replies += cores_sent_count(c, 1, from, RAFT_PREVOTE_REPLY);
     ck_assert_uint_eq(replies, 100);
-    cluster_close(c);
+    cores_close(c);
 }
 END_TEST
 

@@ -19,14 +19,14 @@ test('statemachine_machines', executable('test_statemachine_machines', 'test_mac
     dependencies: [dep_statemachine, dep_direct, dep_threads, dep_unit]),
   args: [copies, machine_counter, machine_kv], suite: 'unit', env: test_env, timeout: 120)
 
-# world.c stands in for the log, so it is linked as an object, before any library.
+# runner_rig.c stands in for the log, so it is linked as an object, before any library.
 foreach name : ['runner', 'runner_sessions', 'runner_threads']
-  test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c', 'world.c',
+  test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c', 'runner_rig.c',
       dependencies: [dep_statemachine, dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
 
-test('statemachine_runner_snapshot', executable('test_statemachine_runner_snapshot', 'test_runner_snapshot.c', 'world.c',
+test('statemachine_runner_snapshot', executable('test_statemachine_runner_snapshot', 'test_runner_snapshot.c', 'runner_rig.c',
     dependencies: [dep_statemachine, dep_unit]),
   args: [copies, machine_kv], suite: 'unit', env: test_env, timeout: 120)
 

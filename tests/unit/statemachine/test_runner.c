@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_runner.c - the actor on one thread: what is applied, answered, hashed, and when it stops (M2, M4, M6, H1 to H4). */
 #include "tests/support/unit.h"
-#include "tests/unit/statemachine/world.h"
+#include "tests/unit/statemachine/runner_rig.h"
 
 #include <malloc.h>
 #include <stdio.h>
@@ -13,7 +13,7 @@
 
 enum { RING_BYTES = 1 << 20 };
 
-static struct world world;
+static struct runner_rig world;
 
 static void open_world(void)
 {

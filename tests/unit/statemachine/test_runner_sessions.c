@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_runner_sessions.c - what the actor does with sessions: what a machine sees of them, and what clients are told (M1). */
 #include "tests/support/unit.h"
-#include "tests/unit/statemachine/world.h"
+#include "tests/unit/statemachine/runner_rig.h"
 
 #include <string.h>
 
 #include "lockstep/errors.h"
 
-static struct world world;
+static struct runner_rig world;
 
 static void start(void)
 {

@@ -2,7 +2,7 @@
 /* test_runner_snapshot.c - the replicated state as bytes: when it is taken, what it holds, how it is put in place. The machine is
  * kv, through its plugin. Arguments: a folder for the copies, kv.so. */
 #include "tests/support/unit.h"
-#include "tests/unit/statemachine/world.h"
+#include "tests/unit/statemachine/runner_rig.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,7 +11,7 @@
 #include "lockstep/errors.h"
 
 static struct plugin kv_plugin;
-static struct world world, other;
+static struct runner_rig world, other;
 static unsigned control_wakes;
 
 struct bytes {
@@ -61,7 +61,7 @@ static void wake_snapshots(void *context)
     control_wakes++;
 }
 
-static void start(struct world *one, uint64_t after)
+static void start(struct runner_rig *one, uint64_t after)
 {
     world_open(one, 1 << 20);
     one->options.plugin = &kv_plugin;
@@ -72,14 +72,14 @@ static void start(struct world *one, uint64_t after)
     control_wakes = 0;
 }
 
-static void run(struct world *one)
+static void run(struct runner_rig *one)
 {
     world_commit(one);
     world_run(one);
 }
 
 /* Take what lies frozen. */
-static struct block_base take(struct world *one, struct bytes *to)
+static struct block_base take(struct runner_rig *one, struct bytes *to)
 {
     struct block_base base;
     bytes_start(to);
@@ -91,7 +91,7 @@ static struct block_base take(struct world *one, struct bytes *to)
     return base;
 }
 
-static void fill(struct world *one, int from, int to)
+static void fill(struct runner_rig *one, int from, int to)
 {
     char text[64];
     for (int i = from; i < to; i++) {

@@ -2,7 +2,7 @@
 /* test_runner_threads.c - loop and machine on two threads over the real ring, a third one reading status; a machine that
  * hangs while the ring moves on (M4). Meant for TSan too. */
 #include "tests/support/unit.h"
-#include "tests/unit/statemachine/world.h"
+#include "tests/unit/statemachine/runner_rig.h"
 
 #include <pthread.h>
 #include <sched.h>
@@ -14,7 +14,7 @@
 #include "base/random.h"
 #include "lockstep/errors.h"
 
-static struct world world;
+static struct runner_rig world;
 static _Atomic bool ending;
 
 /* The machine's thread as the server runs it: sleeps unless there is more to do or the bell rang. */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* world.h - a runner and what is around it: the real ring, a log that can be told to fail, a machine that does what its
+/* runner_rig.h - a runner and what is around it: the real ring, a log that can be told to fail, a machine that does what its
  * commands say, and doorbells that are counted.
  * Thread: the functions here are the loop's; runner_work() may run on another thread.
  *
@@ -10,8 +10,8 @@
  *     N NULL as a reply   q apply returns early   a answers too late      h waits for probe_release()
  * A query: count (commands applied) · echo:TEXT · r REJECT 7 · E returns -1 · 2 answers twice · F FATAL · n no answer
  * · L too long · b the longest reply */
-#ifndef LOCKSTEP_TESTS_UNIT_STATEMACHINE_WORLD_H
-#define LOCKSTEP_TESTS_UNIT_STATEMACHINE_WORLD_H
+#ifndef LOCKSTEP_TESTS_UNIT_STATEMACHINE_RUNNER_RIG_H
+#define LOCKSTEP_TESTS_UNIT_STATEMACHINE_RUNNER_RIG_H
 
 #include <semaphore.h>
 #include <stdatomic.h>
@@ -50,7 +50,7 @@ struct probe {
     void (*at_end)(void); /* called when next has returned NULL, if set */
 };
 
-struct world {
+struct runner_rig {
     struct storage storage;
     struct plugin plugin;
     struct runner_options options;
@@ -67,9 +67,9 @@ struct world {
 };
 
 /* Sets everything up but the runner; change world->options before world_start(). */
-void world_open(struct world *world, uint64_t ring_bytes);
-void world_start(struct world *world);
-void world_close(struct world *world);
+void world_open(struct runner_rig *world, uint64_t ring_bytes);
+void world_start(struct runner_rig *world);
+void world_close(struct runner_rig *world);
 
 /* The machine inside. */
 struct probe *world_probe(void);
@@ -77,26 +77,26 @@ void probe_release(void);       /* lets one h go on */
 void probe_await_hanging(void); /* until one h hangs */
 
 /* Write a block of up to `bytes`. False: the ring is full. */
-bool block_try_begin(struct world *world, uint32_t bytes);
-void block_begin(struct world *world);
-void block_add(struct world *world, const char *text);
-void block_add_bytes(struct world *world, const void *payload, uint32_t bytes);
-raft_index block_end(struct world *world, uint16_t type);
+bool block_try_begin(struct runner_rig *world, uint32_t bytes);
+void block_begin(struct runner_rig *world);
+void block_add(struct runner_rig *world, const char *text);
+void block_add_bytes(struct runner_rig *world, const void *payload, uint32_t bytes);
+raft_index block_end(struct runner_rig *world, uint16_t type);
 /* One block with these commands. */
 #define block(world, ...) block_of(world, (const char *const[]){__VA_ARGS__, NULL})
-raft_index block_of(struct world *world, const char *const *commands);
-raft_index block_empty(struct world *world, uint16_t type);
+raft_index block_of(struct runner_rig *world, const char *const *commands);
+raft_index block_empty(struct runner_rig *world, uint16_t type);
 /* A configuration of this cluster; 0: one of version 1, which does not say whose it is. */
-raft_index block_configuration(struct world *world, uint64_t cluster_id);
+raft_index block_configuration(struct runner_rig *world, uint64_t cluster_id);
 
 /* Blocks up to index go to the log, and the ring's head may pass them. */
-void world_store(struct world *world, raft_index index);
+void world_store(struct runner_rig *world, raft_index index);
 /* The ring gives up what is stored. */
-void world_flush_ring(struct world *world);
+void world_flush_ring(struct runner_rig *world);
 /* Write large blocks, and store them, for two laps of the ring: nothing is pinned. */
-void world_fill_ring(struct world *world);
-void world_commit(struct world *world);  /* all blocks */
-unsigned world_run(struct world *world); /* runner_work until it has nothing to do; returns how often */
-struct runner_status world_status(struct world *world);
+void world_fill_ring(struct runner_rig *world);
+void world_commit(struct runner_rig *world);  /* all blocks */
+unsigned world_run(struct runner_rig *world); /* runner_work until it has nothing to do; returns how often */
+struct runner_status world_status(struct runner_rig *world);
 
 #endif

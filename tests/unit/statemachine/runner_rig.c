@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* world.c - see world.h. */
-#include "tests/unit/statemachine/world.h"
+/* runner_rig.c - see world.h. */
+#include "tests/unit/statemachine/runner_rig.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -212,25 +212,25 @@ static struct lockstep_hash probe_hash(void *machine)
 
 static void wake_loop(void *context)
 {
-    struct world *world = context;
+    struct runner_rig *world = context;
     world->loop_wakes++;
 }
 
 static void wake_machine(void *context)
 {
-    struct world *world = context;
+    struct runner_rig *world = context;
     world->machine_wakes++;
     sem_post(&world->machine_bell);
 }
 
 static void log_line(void *context, const char *line)
 {
-    struct world *world = context;
+    struct runner_rig *world = context;
     size_t used = strlen(world->log);
     snprintf(world->log + used, sizeof world->log - used, "%s\n", line);
 }
 
-void world_open(struct world *world, uint64_t ring_bytes)
+void world_open(struct runner_rig *world, uint64_t ring_bytes)
 {
     memset(world, 0, sizeof *world);
     struct ring_options ring_options = {.bytes = ring_bytes, .block_bytes_max = (uint32_t)(ring_bytes / 4)};
@@ -271,13 +271,13 @@ void world_open(struct world *world, uint64_t ring_bytes)
     };
 }
 
-void world_start(struct world *world)
+void world_start(struct runner_rig *world)
 {
     int rc = runner_open(&world->options, &world->runner);
     lk_assert(rc == 0);
 }
 
-void world_close(struct world *world)
+void world_close(struct runner_rig *world)
 {
     runner_close(world->runner);
     lk_assert(world->storage.readers == 0);
@@ -287,7 +287,7 @@ void world_close(struct world *world)
     sem_destroy(&world->machine_bell);
 }
 
-bool block_try_begin(struct world *world, uint32_t bytes)
+bool block_try_begin(struct runner_rig *world, uint32_t bytes)
 {
     if (ring_claim(world->storage.ring, bytes, &world->claim) != 0) return false;
     world->claim_bytes = bytes;
@@ -303,13 +303,13 @@ bool block_try_begin(struct world *world, uint32_t bytes)
     return true;
 }
 
-void block_begin(struct world *world)
+void block_begin(struct runner_rig *world)
 {
     bool claimed = block_try_begin(world, 4096);
     lk_assert(claimed);
 }
 
-void block_add_bytes(struct world *world, const void *payload, uint32_t bytes)
+void block_add_bytes(struct runner_rig *world, const void *payload, uint32_t bytes)
 {
     struct command_header command = {
         .bytes = bytes, .kind = world->kind, .session = world->session, .seq = world->seq, .entity = world->entity};
@@ -318,12 +318,12 @@ void block_add_bytes(struct world *world, const void *payload, uint32_t bytes)
     world->open.count++;
 }
 
-void block_add(struct world *world, const char *text)
+void block_add(struct runner_rig *world, const char *text)
 {
     block_add_bytes(world, text, (uint32_t)strlen(text));
 }
 
-raft_index block_end(struct world *world, uint16_t type)
+raft_index block_end(struct runner_rig *world, uint16_t type)
 {
     world->open.type = type;
     block_seal(world->claim, &world->open);
@@ -332,20 +332,20 @@ raft_index block_end(struct world *world, uint16_t type)
     return world->open.index;
 }
 
-raft_index block_of(struct world *world, const char *const *commands)
+raft_index block_of(struct runner_rig *world, const char *const *commands)
 {
     block_begin(world);
     for (; *commands != NULL; commands++) block_add(world, *commands);
     return block_end(world, BLOCK_COMMANDS);
 }
 
-raft_index block_empty(struct world *world, uint16_t type)
+raft_index block_empty(struct runner_rig *world, uint16_t type)
 {
     block_begin(world);
     return block_end(world, type);
 }
 
-raft_index block_configuration(struct world *world, uint64_t cluster_id)
+raft_index block_configuration(struct runner_rig *world, uint64_t cluster_id)
 {
     struct configuration c = {.level = DURABILITY_LEVEL_FSYNC, .cluster_id = cluster_id, .member_count = 1};
     c.life = cluster_id != 0;
@@ -359,7 +359,7 @@ raft_index block_configuration(struct world *world, uint64_t cluster_id)
     return block_end(world, BLOCK_CONFIGURATION);
 }
 
-void world_store(struct world *world, raft_index index)
+void world_store(struct runner_rig *world, raft_index index)
 {
     struct storage *storage = &world->storage;
     ring_commit(storage->ring, index);
@@ -377,7 +377,7 @@ void world_store(struct world *world, raft_index index)
     ring_release(storage->ring, index);
 }
 
-void world_flush_ring(struct world *world)
+void world_flush_ring(struct runner_rig *world)
 {
     struct ring_status status;
     struct ring_slot slot;
@@ -386,7 +386,7 @@ void world_flush_ring(struct world *world)
     lk_assert(ring_find(world->storage.ring, 1, &slot) == LOCKSTEP_ENOTFOUND);
 }
 
-void world_fill_ring(struct world *world)
+void world_fill_ring(struct runner_rig *world)
 {
     static uint8_t payload[100000];
     struct ring_status status;
@@ -399,13 +399,13 @@ void world_fill_ring(struct world *world)
     }
 }
 
-void world_commit(struct world *world)
+void world_commit(struct runner_rig *world)
 {
     ring_commit(world->storage.ring, world->last.index);
     runner_commit(world->runner, world->last.index);
 }
 
-unsigned world_run(struct world *world)
+unsigned world_run(struct runner_rig *world)
 {
     unsigned steps = 1;
     while (runner_work(world->runner)) {
@@ -415,7 +415,7 @@ unsigned world_run(struct world *world)
     return steps;
 }
 
-struct runner_status world_status(struct world *world)
+struct runner_status world_status(struct runner_rig *world)
 {
     struct runner_status status;
     runner_status_read(world->runner, &status);

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cluster.h - a cluster of real `lockstep serve` processes on this host: created, started, watched, stopped. Used by
+/* local_cluster.h - a cluster of real `lockstep serve` processes on this host: created, started, watched, stopped. Used by
  * local, bench and demo. Thread: main. Owns: the child processes. The kernel kills them when this process dies,
  * however that happens. Each child has its own process group, so that Ctrl-C reaches this process alone. */
-#ifndef LOCKSTEP_CLI_CLUSTER_H
-#define LOCKSTEP_CLI_CLUSTER_H
+#ifndef LOCKSTEP_CLI_LOCAL_CLUSTER_H
+#define LOCKSTEP_CLI_LOCAL_CLUSTER_H
 
 #include <stdbool.h>
 #include <stddef.h>

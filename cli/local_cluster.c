@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cluster.c - see cluster.h. The configuration file is an ordinary one: `lockstep serve --config` with this file
+/* local_cluster.c - see cluster.h. The configuration file is an ordinary one: `lockstep serve --config` with this file
  * runs the same node. */
-#include "cli/cluster.h"
+#include "cli/local_cluster.h"
 
 #include <arpa/inet.h>
 #include <errno.h>
