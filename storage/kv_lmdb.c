@@ -401,21 +401,40 @@ static bool is_as_before(const struct kv_map *map)
     return true;
 }
 
-static int lmdb_commit(struct kv_txn *txn)
-{
-    const struct kv_map *map = txn->map;
-    cursor_drop(txn);
-    int rc = from_mdb(mdb_txn_commit(txn->txn));
-    txn_end(txn);
-    return rc == LOCKSTEP_ENOSPC && !is_as_before(map) ? LOCKSTEP_EIO : rc;
-}
-
 static void lmdb_abort(struct kv_txn *txn)
 {
     if (txn == NULL) return;
     cursor_drop(txn);
     mdb_txn_abort(txn->txn);
     txn_end(txn);
+}
+
+/* J8: a commit ends with the write of a meta page, and LMDB cannot go on if that write fails. If a copy of the file
+ * shares the page, the write needs new space. So first rewrite the page's first bytes unchanged: either the page gets
+ * its own space now, or the transaction fails while it can still be repeated. */
+static int meta_page_reserve(const struct kv_txn *txn)
+{
+    uint64_t same;
+    off_t offset = (off_t)(mdb_txn_id(txn->txn) % 2 * txn->map->page_bytes); /* the two meta pages take turns */
+    if (pread(txn->map->fd, &same, sizeof same, offset) != sizeof same) return LOCKSTEP_EIO;
+    return pwrite(txn->map->fd, &same, sizeof same, offset) < 0 ? from_mdb(errno) : 0;
+}
+
+static int lmdb_commit(struct kv_txn *txn)
+{
+    const struct kv_map *map = txn->map;
+    int rc = meta_page_reserve(txn);
+    if (rc != 0) {
+        lmdb_abort(txn);
+        return rc;
+    }
+    cursor_drop(txn);
+    errno = 0;
+    int error = mdb_txn_commit(txn->txn);
+    /* When the space ends in the middle of a write, the write is short. LMDB calls that EIO, but no system call failed. */
+    rc = error == EIO && errno == 0 ? LOCKSTEP_ENOSPC : from_mdb(error);
+    txn_end(txn);
+    return rc == LOCKSTEP_ENOSPC && !is_as_before(map) ? LOCKSTEP_EIO : rc;
 }
 
 static int used_bytes(struct kv_map *map, uint64_t *ret_used, uint64_t *ret_map_bytes)

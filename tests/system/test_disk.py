@@ -2,7 +2,9 @@
 """Full disks: small file systems of our own, in a mount namespace of our own, which goes with this process."""
 import ctypes
 import errno
+import fcntl
 import os
+import struct
 import subprocess
 import threading
 import time
@@ -12,6 +14,8 @@ from harness.case import Case, main, say
 from harness.cluster import until
 
 CLONE_NEWNS = 0x00020000
+FICLONERANGE = 0x4020940D
+PAGE = os.sysconf("SC_PAGE_SIZE")
 FULL = r"(?i)space|full|ENOSPC"
 
 
@@ -60,7 +64,7 @@ def says_full(node):
 class CopyingDisks(Case):
     """File systems that copy on write: there a write over old bytes may need new space."""
 
-    def goes_on(self, kind, share):
+    def node_on(self, kind):
         cluster = self.cluster(nodes=1, ring=8 << 20, journal=32 << 20)
         [node] = cluster.nodes
         image = cluster.directory / "disk"
@@ -71,6 +75,10 @@ class CopyingDisks(Case):
         mount("-o", "loop", str(image), str(node.data))
         self.addCleanup(subprocess.run, ["umount", "--lazy", str(node.data)], check=False)
         cluster.start().leader()
+        return cluster, node
+
+    def goes_on(self, kind, share):
+        cluster, node = self.node_on(kind)
         filler = node.data / "somebody-elses"
         with self.load(cluster, bytes_min=16 << 10, bytes_max=64 << 10, unary=16, streams=2, per_message=2) as load:
             load.wait_acknowledged(200, settings.patience(30))
@@ -99,6 +107,33 @@ class CopyingDisks(Case):
             (data / "copy").mkdir()
             subprocess.run(["cp", "--reflink=always", data / "journal", data / "data.mdb", data / "copy"], check=True)
         self.goes_on("xfs", share)
+
+    def goes_on_with_shared_pages(self, pages):
+        """A copy shares only these pages of data.mdb, as it does once the node has written the others again."""
+        cluster, node = self.node_on("xfs")
+
+        def all_is_stored():
+            status = cluster.check_alive() or node.status_now()
+            return status.stored_index == status.last_index
+
+        value = b"v" * 100_000
+        node.write(b"put before " + value)
+        until(all_is_stored, settings.patience(30), node.tail)
+        with open(node.data / "data.mdb", "rb") as original, open(node.data / "copy", "wb") as copy:
+            for page in pages:
+                fcntl.ioctl(copy, FICLONERANGE, struct.pack("qQQQ", original.fileno(), page * PAGE, PAGE, page * PAGE))
+        filler = node.data / "somebody-elses"
+        fill(filler)
+        node.write(b"put behind " + value)
+        until(lambda: cluster.check_alive() or says_full(node), settings.patience(60), node.tail)
+        filler.unlink()
+        until(all_is_stored, settings.patience(60), node.tail)
+
+    def test_on_xfs_when_only_the_meta_page_of_a_commit_finds_no_space(self):
+        self.goes_on_with_shared_pages([0, 1])
+
+    def test_on_xfs_when_the_space_ends_in_the_middle_of_a_write(self):
+        self.goes_on_with_shared_pages(range(50, 200, 10))
 
 
 class SmallDisks(Case):
