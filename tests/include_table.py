@@ -2,14 +2,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks the tree's order: who includes whom, where each library lives, and what may stand in a file.
 
-  T1  A file includes only what the table FOLDERS gives its folder, written from the tree's root.
-  T2  Each library has one home (HOMES); a header that is neither known there nor the system's is refused.
-  T3  The consensus core includes nothing that reaches outside itself; server/node/ neither loop nor threads.
-  T4  Each folder has a README.md.
-  T5  No file is longer than LINES_MAX, and text is clean: UTF-8, LF, no blanks at line ends, a licence line in sources.
-  T6  No file speaks of a machine's paths or of work left for later.
-  T7  No two files outside tests/ and examples/ define a function of the same name: a name in a backtrace leads to one place.
-  T8  The files and functions that docs/tour.md names are there.
+  1.  A file includes only what the table FOLDERS gives its folder, written from the tree's root.
+  2.  Each library has one home (HOMES); a header that is neither known there nor the system's is refused.
+  3.  The consensus core includes nothing that reaches outside itself; server/node/ neither loop nor threads.
+  4.  Each folder has a README.md.
+  5.  No file is longer than LINES_MAX, and text is clean: UTF-8, LF, no blanks at line ends, a licence line in sources.
+  6.  No file speaks of a machine's paths or of work left for later.
+  7.  No two files outside tests/ and examples/ define a function of the same name: a name in a backtrace leads to one place.
+  8.  The files and functions that docs/tour.md names are there.
+  9.  Comments outside tests/ and examples/ name their nouns: pronouns stay below PRONOUNS_MAX.
+  10. A numbered rule is worded once, as **R6 short-name**.
 
 Prints `file:line: what; what instead` for each violation and exits 1. First it shows itself that each rule still bites.
 """
@@ -87,7 +89,7 @@ def folder_of(path):
 
 
 def includes(path, text, known):
-    """T1 to T3: yields (line number, what)."""
+    """Checks 1 to 3: yields (line number, what)."""
     folder = folder_of(path)
     for number, line in enumerate(text.splitlines(), 1):
         match = INCLUDE.match(line)
@@ -123,7 +125,7 @@ def includes(path, text, known):
 
 
 def text_rules(path, data):
-    """T5, T6: yields (line number, what)."""
+    """Checks 5 and 6: yields (line number, what)."""
     try:
         text = data.decode("utf-8")
     except UnicodeDecodeError:
@@ -154,21 +156,26 @@ def text_rules(path, data):
 FUNCTION = re.compile(r"^(?!static const )[a-z][^;={}()#]*?\b(\w+)\([^;{]*\)\s*\{", re.MULTILINE)
 
 
-def same_names(files):
-    """T7: yields (path, line number, what)."""
-    places = {}
+def product_code(files):
+    """Yields (path, text) of the C files outside tests/ and examples/."""
     for path in sorted(files):
         if path.endswith((".c", ".h")) and not path.startswith(("tests/", "examples/")):
-            text = files[path].decode("utf-8", "replace")
-            for match in FUNCTION.finditer(text):
-                first = places.setdefault(match[1], path)
-                if first != path:
-                    number = text.count("\n", 0, match.start(1)) + 1
-                    yield path, number, f"{first} has a function {match[1]}(), too; name what this one works on"
+            yield path, files[path].decode("utf-8", "replace")
+
+
+def same_names(files):
+    """Check 7: yields (path, line number, what)."""
+    places = {}
+    for path, text in product_code(files):
+        for match in FUNCTION.finditer(text):
+            first = places.setdefault(match[1], path)
+            if first != path:
+                number = text.count("\n", 0, match.start(1)) + 1
+                yield path, number, f"{first} has a function {match[1]}(), too; name what this one works on"
 
 
 def tour(files):
-    """T8: yields (line number, what)."""
+    """Check 8: yields (line number, what)."""
     code = b"\n".join(files[path] for path in files if path.endswith((".c", ".h"))).decode("utf-8", "replace")
     for number, line in enumerate(files.get("docs/tour.md", b"").decode("utf-8", "replace").splitlines(), 1):
         for path in re.findall(r"`([\w./-]+/[\w.-]+\.\w+)`", line):
@@ -177,6 +184,38 @@ def tour(files):
         for name in re.findall(r"`(\w+)\(\)`", line):
             if not re.search(rf"\b{name}\(", code):
                 yield number, f"there is no function {name}(); name what took its place"
+
+
+# Per 1,000 words of comments.
+PRONOUNS_MAX = {("who", "whom", "whose", "whoever"): 1, ("what", "whatever"): 2, ("it", "its", "itself"): 14}
+
+
+def pronouns(files):
+    """Check 9: yields (the file with the most of them, what)."""
+    words = {}
+    for path, text in product_code(files):
+        comments = [re.findall(r"[a-z']+", comment.lower()) for comment in re.findall(r"/\*.*?\*/", text, re.DOTALL)]
+        words[path] = [word for comment in comments for word in comment]
+    total = sum(map(len, words.values()))
+    for kind, limit in PRONOUNS_MAX.items():
+        counts = {path: sum(word in kind for word in words[path]) for path in words}
+        rate = 1000 * sum(counts.values()) / total
+        if rate >= limit:
+            yield max(counts, key=counts.get), (f'the tree has {rate:.1f} "{kind[0]}" per 1,000 words of comments, most of them '
+                                                f"here; the limit is {limit}: name the noun")
+
+
+def rule_labels(files):
+    """Check 10: yields (path, line number, what)."""
+    places = {}
+    for path in sorted(path for path in files if path.endswith(".md")):
+        for number, line in enumerate(files[path].decode("utf-8", "replace").splitlines(), 1):
+            for label, name in re.findall(r"\*\*([A-Z]\d+)( [^*]+)?\*\*", line):
+                if not name:
+                    yield path, number, f"rule {label} has no short name; write **{label} short-name**"
+                elif label in places:
+                    yield path, number, f"{places[label]} words rule {label}, too; cite that rule, or take another label"
+                places[label] = path
 
 
 def check(files):
@@ -192,6 +231,8 @@ def check(files):
             found += [f"{path}:{number}: {what}" for number, what in includes(path, text, known)]
     found += [f"{path}:{number}: {what}" for path, number, what in same_names(files)]
     found += [f"docs/tour.md:{number}: {what}" for number, what in tour(files)]
+    found += [f"{path}:1: {what}" for path, what in pronouns(files)]
+    found += [f"{path}:{number}: {what}" for path, number, what in rule_labels(files)]
     present = {folder.split("/")[0] for folder in FOLDERS} & known
     for folder in sorted(present):
         if f"{folder}/README.md" not in files:
@@ -279,6 +320,9 @@ def self_test():
         found = check(encoded({**clean, path: spdx + line + "\n"}))
         assert found and all(expected in f for f in found), f"{path}: {line!r}: {found}"
     others = [
+        ({**clean, "base/a.c": spdx + "/* who asks waits */\n"}, '"who" per 1,000 words'),
+        ({**clean, "base/a.md": "**R1** text\n"}, "has no short name"),
+        ({**clean, "base/a.md": "**R1 one**\n", "raft/a.md": "**R1 other**\n"}, "base/a.md words rule R1, too"),
         ({**clean, "base/a.c": "int a;\n"}, "no licence line"),
         ({**clean, "base/a.md": "no end"}, "the last line has no end"),
         ({path: text for path, text in clean.items() if path != "raft/README.md"}, "raft/README.md:1: is missing"),

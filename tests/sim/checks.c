@@ -1,20 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* checks.c - what must hold after every step, however the faults fell.
- * C1  One leader a term.
- * C2  Log matching: a block is named by (index, term); one such name, one checksum, on every node, at any time. The
+ * A1  One leader a term.
+ * A2  Log matching: a block is named by (index, term); one such name, one checksum, on every node, at any time. The
  *     checksum covers the one before it, so equal ends are equal logs.
- * C3  What is committed is never another block, on any node, after any crash.
- * C4  Leader completeness: who leads a term has all that was committed in earlier terms.
- * C5  Commit never falls while a process lives.
- * C6  One vote a term, whatever was forgotten in between; the term that a member says never falls.
- * C7  What a node promised to be durable is there after any crash.
- * C8  Equal commands, replies and state at equal positions; a command stands once in the log.
- * C9  A committed block is durable on a majority.
- * C10 What comes out of shared memory was said: a block is one that its leader held, a round one that it asked for, an ack
+ * A3  What is committed is never another block, on any node, after any crash.
+ * A4  Leader completeness: who leads a term has all that was committed in earlier terms.
+ * A5  Commit never falls while a process lives.
+ * A6  One vote a term, whatever was forgotten in between; the term that a member says never falls.
+ * A7  What a node promised to be durable is there after any crash.
+ * A8  Equal commands, replies and state at equal positions; a command stands once in the log.
+ * A9  A committed block is durable on a majority.
+ * A10 What comes out of shared memory was said: a block is one that its leader held, a round one that it asked for, an ack
  *     one that the reader gave to this leader in this term.
- * C11 What an observer is shown are the committed blocks' commands, one behind the other, each once; of a node that has died
+ * A11 What an observer is shown are the committed blocks' commands, one behind the other, each once; of a node that has died
  *     also what it alone knew to be committed, if it is so.
- * C12 A cluster is founded once: whoever has a log has the one that was founded first.
+ * A12 A cluster is founded once: whoever has a log has the one that was founded first.
  * What is looked at is what is new since the last look, so that the cost is that of the change. Sees the inside of
  * nodes, and changes nothing there. */
 #include <stdlib.h>
@@ -185,7 +185,7 @@ static bool block_of(const struct member *m, raft_index index, raft_term *ret_te
     return true;
 }
 
-/* C2. True: this very chain was seen on this node before, and so was all below. */
+/* A2. True: this very chain was seen on this node before, and so was all below. */
 static bool note_block(struct member *m, raft_index index)
 {
     struct truth *truth = m->world->truth;
@@ -200,7 +200,7 @@ static bool note_block(struct member *m, raft_index index)
         const struct block_seen *seen = ITEM(truth->seen, at - 1, struct block_seen);
         if (seen->term != term) continue;
         if (seen->crc != crc)
-            world_violated(m->world, "C2: n%u holds block %llu of term %llu as %08x, somebody else as %08x", m->i + 1,
+            world_violated(m->world, "A2: n%u holds block %llu of term %llu as %08x, somebody else as %08x", m->i + 1,
                            (unsigned long long)index, (unsigned long long)term, crc, seen->crc);
         return false;
     }
@@ -225,7 +225,7 @@ static void note_log(struct member *m)
     m->seen.last = last;
 }
 
-/* C9. Whether node m holds the committed block `index` durably, as far as it says; one that is down, as far as it did. */
+/* A9. Whether node m holds the committed block `index` durably, as far as it says; one that is down, as far as it did. */
 static bool holds_durably(const struct member *m, raft_index index, uint32_t crc)
 {
     bool lives = m->host.node != NULL && m->host.node->raft != NULL;
@@ -251,7 +251,7 @@ static void note_commit(struct member *m, raft_index index)
     if (index <= truth->committed_last && *chain == committed->crc) return;
     if (!block_of(m, index, &term, &crc)) {
         if (index > truth->committed_last || index > base_of(m))
-            world_violated(world, "C3: n%u commits block %llu and does not hold it", m->i + 1,
+            world_violated(world, "A3: n%u commits block %llu and does not hold it", m->i + 1,
                            (unsigned long long)index);
         *chain = committed->crc; /* it is in the snapshot that was installed */
         return;
@@ -259,7 +259,7 @@ static void note_commit(struct member *m, raft_index index)
     if (index <= truth->committed_last) {
         if (committed->crc != crc || committed->term != term)
             world_violated(world,
-                           "C3: n%u commits block %llu of term %llu, %08x; it was committed with term %llu, %08x",
+                           "A3: n%u commits block %llu of term %llu, %08x; it was committed with term %llu, %08x",
                            m->i + 1, (unsigned long long)index, (unsigned long long)term, crc,
                            (unsigned long long)committed->term, committed->crc);
         return;
@@ -268,7 +268,7 @@ static void note_commit(struct member *m, raft_index index)
     truth->committed_last = index;
     uint32_t observed = *ITEM(truth->observed, index, uint32_t);
     if (observed != 0 && observed != crc)
-        world_violated(world, "C11: an observer was shown another block %llu, %08x, than is committed, %08x",
+        world_violated(world, "A11: an observer was shown another block %llu, %08x, than is committed, %08x",
                        (unsigned long long)index, observed, crc);
     *committed =
         (struct block_committed){.term = term, .leader_term = raft_current_term(m->host.node->raft), .crc = crc};
@@ -317,7 +317,7 @@ static void check_majority(struct member *m, raft_index index)
     raft_configuration_read(m->host.node->raft, true, &committed); /* a new one may have come behind it in this turn */
     if (!is_majority(world, &now, holds_durably, index, crc) &&
         !is_majority(world, &committed, holds_durably, index, crc))
-        world_violated(world, "C9: block %llu is committed on n%u, and is not durable on a majority",
+        world_violated(world, "A9: block %llu is committed on n%u, and is not durable on a majority",
                        (unsigned long long)index, m->i + 1);
 }
 
@@ -402,7 +402,7 @@ static void note_commits(struct member *m)
 {
     raft_index commit = raft_commit_index(m->host.node->raft);
     if (commit < m->seen.commit)
-        world_violated(m->world, "C5: n%u's commit falls from %llu to %llu", m->i + 1,
+        world_violated(m->world, "A5: n%u's commit falls from %llu to %llu", m->i + 1,
                        (unsigned long long)m->seen.commit, (unsigned long long)commit);
     if (commit == m->seen.commit) return;
     bool news = commit > m->world->truth->committed_last;
@@ -420,7 +420,7 @@ static void note_role(struct member *m)
     struct truth *truth = world->truth;
     raft_term term = raft_current_term(m->host.node->raft);
     if (term < m->seen.term)
-        world_violated(world, "C6: n%u's term falls from %llu to %llu", m->i + 1, (unsigned long long)m->seen.term,
+        world_violated(world, "A6: n%u's term falls from %llu to %llu", m->i + 1, (unsigned long long)m->seen.term,
                        (unsigned long long)term);
     m->seen.term = term;
     if (!raft_is_leader(m->host.node->raft) || m->seen.role_term == term) return;
@@ -428,7 +428,7 @@ static void note_role(struct member *m)
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ROLE, RAFT_LEADER, term);
     raft_member *leader = ITEM(truth->leaders, term, raft_member);
     if (*leader != 0 && *leader != m->id)
-        world_violated(world, "C1: n%u leads term %llu, as %016llx does", m->i + 1, (unsigned long long)term,
+        world_violated(world, "A1: n%u leads term %llu, as %016llx does", m->i + 1, (unsigned long long)term,
                        (unsigned long long)*leader);
     *leader = m->id;
     raft_index index = truth->committed_last;
@@ -442,7 +442,7 @@ static void note_role(struct member *m)
         holds =
             block_of(m, index, &held_term, &held) && held == ITEM(truth->committed, index, struct block_committed)->crc;
     if (!holds)
-        world_violated(world, "C4: n%u leads term %llu without the committed block %llu", m->i + 1,
+        world_violated(world, "A4: n%u leads term %llu without the committed block %llu", m->i + 1,
                        (unsigned long long)term, (unsigned long long)index);
 }
 
@@ -541,13 +541,13 @@ static void check_memory(struct member *m)
     trace_event(&world->trace, world->now_ns, m->i, TRACE_START, boot_counter(m->host.node->boot), status.term,
                 status.last_index, status.commit);
     if (status.term < truth->said[m->i])
-        world_violated(world, "C6: n%u starts in term %llu and has spoken in term %llu", m->i + 1,
+        world_violated(world, "A6: n%u starts in term %llu and has spoken in term %llu", m->i + 1,
                        (unsigned long long)status.term, (unsigned long long)truth->said[m->i]);
     raft_member *vote = ITEM(truth->votes[m->i], status.term, raft_member);
     if (*vote != 0 && *vote != status.vote)
-        world_violated(world, "C6: n%u has forgotten its vote of term %llu", m->i + 1, (unsigned long long)status.term);
+        world_violated(world, "A6: n%u has forgotten its vote of term %llu", m->i + 1, (unsigned long long)status.term);
     if (status.term == m->died_term && status.last_index < m->died_promised)
-        world_violated(world, "C7: n%u starts with block %llu as its last and had promised %llu", m->i + 1,
+        world_violated(world, "A7: n%u starts with block %llu as its last and had promised %llu", m->i + 1,
                        (unsigned long long)status.last_index, (unsigned long long)m->died_promised);
     raft_index index = committed_here(m);
     if (index <= status.base_index) index = 0; /* compacted */
@@ -555,7 +555,7 @@ static void check_memory(struct member *m)
     uint32_t crc;
     if (index > 0 && (status.last_index < index || !block_of(m, index, &term, &crc) ||
                       crc != ITEM(truth->committed, index, struct block_committed)->crc))
-        world_violated(world, "C7: n%u has lost the committed block %llu, which was durable there", m->i + 1,
+        world_violated(world, "A7: n%u has lost the committed block %llu, which was durable there", m->i + 1,
                        (unsigned long long)index);
 }
 
@@ -565,7 +565,7 @@ static void check_cluster(struct member *m)
     uint64_t id = m->host.node->identity.birth.cluster_id;
     if (truth->cluster_id == 0) truth->cluster_id = id;
     if (id != truth->cluster_id)
-        world_violated(m->world, "C12: n%u is in cluster %016llx, which was founded beside %016llx", m->i + 1,
+        world_violated(m->world, "A12: n%u is in cluster %016llx, which was founded beside %016llx", m->i + 1,
                        (unsigned long long)id, (unsigned long long)truth->cluster_id);
 }
 
@@ -589,7 +589,7 @@ void checks_started(struct member *m)
     if (m->id == 0) m->id = m->host.node->identity.member_id;
     if (m->id != m->host.node->identity.member_id) world_violated(world, "n%u has forgotten who it is", m->i + 1);
     if (m->host.node->raft == NULL && m->died_term != 0 && !node_repair_runs(m->host.node))
-        world_violated(world, "C7: n%u has forgotten its birth", m->i + 1);
+        world_violated(world, "A7: n%u has forgotten its birth", m->i + 1);
     checks_turned(m);
 }
 
@@ -599,7 +599,7 @@ static void note_vote(struct world *world, unsigned voter, raft_term term, raft_
 {
     raft_member *vote = ITEM(world->truth->votes[voter], term, raft_member);
     if (*vote != 0 && *vote != candidate)
-        world_violated(world, "C6: n%u votes twice in term %llu", voter + 1, (unsigned long long)term);
+        world_violated(world, "A6: n%u votes twice in term %llu", voter + 1, (unsigned long long)term);
     *vote = candidate;
 }
 
@@ -609,7 +609,7 @@ static void note_message(struct world *world, unsigned from, unsigned to, const 
     struct trace *trace = &world->trace;
     raft_term *said = &world->truth->said[from];
     if (message->term < *said)
-        world_violated(world, "C6: n%u says term %llu after term %llu", from + 1, (unsigned long long)message->term,
+        world_violated(world, "A6: n%u says term %llu after term %llu", from + 1, (unsigned long long)message->term,
                        (unsigned long long)*said);
     *said = message->term;
     leases_said(world, from, message);
@@ -694,19 +694,19 @@ void checks_said(struct member *m, const struct raft_message *message)
     raise(&said->round, message->as.ack.round);
 }
 
-/* C10. A block that the leader was seen to hold, whole. */
+/* A10. A block that the leader was seen to hold, whole. */
 static void check_pulled_block(struct member *m, const struct block_header *header, const uint8_t *block)
 {
     struct truth *truth = m->world->truth;
     if (block_body_check(block, header) != 0)
-        world_violated(m->world, "C10: n%u pulls block %llu, and its body is damaged", m->i + 1,
+        world_violated(m->world, "A10: n%u pulls block %llu, and its body is damaged", m->i + 1,
                        (unsigned long long)header->index);
     for (uint32_t at = *ITEM(truth->heads, header->index, uint32_t); at != 0;) {
         const struct block_seen *seen = ITEM(truth->seen, at - 1, struct block_seen);
         if (seen->term == header->term && seen->crc == header->header_crc) return;
         at = seen->next;
     }
-    world_violated(m->world, "C10: n%u pulls block %llu of term %llu, which nobody holds", m->i + 1,
+    world_violated(m->world, "A10: n%u pulls block %llu of term %llu, which nobody holds", m->i + 1,
                    (unsigned long long)header->index, (unsigned long long)header->term);
 }
 
@@ -719,19 +719,19 @@ static uint64_t check_pulled(struct member *m, const struct transport_message *m
         struct block_header header;
         int rc = block_header_read(message->body + at, message->body_bytes - at, &header);
         if (rc != 0 || header.bytes > message->body_bytes - at || header.index != index + 1)
-            world_violated(m->world, "C10: n%u pulls nonsense behind block %llu", m->i + 1, (unsigned long long)index);
+            world_violated(m->world, "A10: n%u pulls nonsense behind block %llu", m->i + 1, (unsigned long long)index);
         check_pulled_block(m, &header, message->body + at);
         hash = header.header_crc;
         index = header.index;
         at += header.bytes;
     }
     if (index != append->last_index || index == append->previous_index)
-        world_violated(m->world, "C10: n%u pulls blocks up to %llu, and is told %llu", m->i + 1,
+        world_violated(m->world, "A10: n%u pulls blocks up to %llu, and is told %llu", m->i + 1,
                        (unsigned long long)index, (unsigned long long)append->last_index);
     return hash;
 }
 
-/* C10. It was given to this leader in this term. What was said in an older one may come still, but is not known any more. */
+/* A10. It was given to this leader in this term. What was said in an older one may come still, but is not known any more. */
 static void check_page_ack(struct member *m, const struct raft_message *message)
 {
     const struct raft_ack *ack = &message->as.ack;
@@ -740,7 +740,7 @@ static void check_page_ack(struct member *m, const struct raft_message *message)
     if (newest == NULL || newest->term > message->term) return;
     if (newest->from == message->from && newest->to == message->to && newest->term == message->term) said = *newest;
     if (ack->durable_index > said.durable || ack->validated_index > said.validated || ack->round > said.round)
-        world_violated(m->world, "C10: n%u counts an ack of term %llu that was never given", m->i + 1,
+        world_violated(m->world, "A10: n%u counts an ack of term %llu that was never given", m->i + 1,
                        (unsigned long long)message->term);
 }
 
@@ -750,7 +750,7 @@ static void check_round(struct member *m, const struct member *from, const struc
     const struct asked *asked = &m->world->truth->asked[from->i];
     bool same = asked->from == message->from && asked->term == message->term;
     if (round > (same ? asked->round : 0))
-        world_violated(m->world, "C10: n%u hears of round %llu, which was never asked for", m->i + 1,
+        world_violated(m->world, "A10: n%u hears of round %llu, which was never asked for", m->i + 1,
                        (unsigned long long)round);
 }
 
@@ -764,16 +764,16 @@ void checks_shared(struct member *m, const struct transport_message *received)
     const struct member *from = member_of(world, message->from);
     unsigned i = from == NULL ? TRACE_WORLD : from->i;
     if (message->to != m->id || message->from != received->member_id)
-        world_violated(world, "C10: n%u finds a message in memory that is not for it", m->i + 1);
+        world_violated(world, "A10: n%u finds a message in memory that is not for it", m->i + 1);
     bool lives = from != NULL && from->host.node != NULL && from->host.node->raft != NULL;
     /* Its ring shows what it is now; that of a process that has died, also while the next one lives, what it was. */
     if (lives && message->type != RAFT_ACK && from->seen.role_term == message->term &&
         (!raft_is_leader(from->host.node->raft) || raft_current_term(from->host.node->raft) != message->term))
-        world_violated(world, "C10: n%u follows the ring of n%u, which does not lead in term %llu", m->i + 1, i + 1,
+        world_violated(world, "A10: n%u follows the ring of n%u, which does not lead in term %llu", m->i + 1, i + 1,
                        (unsigned long long)message->term);
     if (*ITEM(world->truth->leaders, message->term, raft_member) !=
         (message->type == RAFT_ACK ? message->to : message->from))
-        world_violated(world, "C10: n%u follows a ring, or counts acks, in term %llu, which another one leads",
+        world_violated(world, "A10: n%u follows a ring, or counts acks, in term %llu, which another one leads",
                        m->i + 1, (unsigned long long)message->term);
     /* A full block is sealed while a client asks, before the leader's turn. */
     if (lives) note_log(&world->members[i]);
@@ -793,7 +793,7 @@ void checks_shared(struct member *m, const struct transport_message *received)
                     ack->validated_index, ack->round);
         check_page_ack(m, message);
         break;
-    default: world_violated(world, "C10: a message of type %u comes from memory", message->type);
+    default: world_violated(world, "A10: a message of type %u comes from memory", message->type);
     }
 }
 
@@ -816,18 +816,18 @@ void checks_skipped(struct member *m, log_position last, log_position next)
 {
     struct truth *truth = m->world->truth;
     if (next <= last)
-        world_violated(m->world, "C8: n%u's machine is given position %llu behind %llu", m->i + 1,
+        world_violated(m->world, "A8: n%u's machine is given position %llu behind %llu", m->i + 1,
                        (unsigned long long)next, (unsigned long long)last);
     for (log_position position = last + 1; position < next && position <= truth->applied_last; position++)
         if (ITEM(truth->applied, position, struct command_applied)->there)
-            world_violated(m->world, "C8: n%u's machine is not given position %llu, which others applied", m->i + 1,
+            world_violated(m->world, "A8: n%u's machine is not given position %llu, which others applied", m->i + 1,
                            (unsigned long long)position);
 }
 
 void checks_attempt(struct world *world, uint64_t payload_hash, int change)
 {
     int64_t left = (int64_t)*map_find(&world->truth->attempts, payload_hash) + change;
-    if (left < 0) world_violated(world, "C8: a command is in the log that was said to be surely not appended");
+    if (left < 0) world_violated(world, "A8: a command is in the log that was said to be surely not appended");
     *map_find(&world->truth->attempts, payload_hash) = (uint64_t)left;
 }
 
@@ -854,14 +854,14 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
     struct command_applied *applied = ITEM(truth->applied, position, struct command_applied);
     if (position <= truth->applied_last) {
         if (!applied->there)
-            world_violated(world, "C8: n%u applies position %llu, which others did not", m->i + 1,
+            world_violated(world, "A8: n%u applies position %llu, which others did not", m->i + 1,
                            (unsigned long long)position);
         if (applied->command_hash != here.command_hash)
-            world_violated(world, "C8: n%u applies another command at position %llu than others did", m->i + 1,
+            world_violated(world, "A8: n%u applies another command at position %llu than others did", m->i + 1,
                            (unsigned long long)position);
         if (applied->reply_hash != here.reply_hash)
             world_violated(world,
-                           "C8: n%u's machine replies otherwise at position %llu (block %llu) than others did: is it "
+                           "A8: n%u's machine replies otherwise at position %llu (block %llu) than others did: is it "
                            "deterministic? Its reply has %zu bytes: %.*s",
                            m->i + 1, (unsigned long long)position, (unsigned long long)command->index, reply_bytes,
                            reply_bytes < 200 ? (int)reply_bytes : 200, reply != NULL ? (const char *)reply : "");
@@ -871,7 +871,7 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
     *applied = here;
     int64_t left = (int64_t)*map_find(&truth->attempts, payload_hash) - 1;
     if (left < 0)
-        world_violated(world, "C8: the command at position %llu was never asked for, or is in the log too often",
+        world_violated(world, "A8: the command at position %llu was never asked for, or is in the log too often",
                        (unsigned long long)position);
     *map_find(&truth->attempts, payload_hash) = (uint64_t)left;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_APPLY, position, command->index, here.reply_hash);
@@ -886,7 +886,7 @@ static void check_observed_command(struct world *world, const struct lockstep_ta
     uint64_t hash = checks_command_hash(record->session, record->seq, record->payload, record->payload_bytes);
     uint64_t head[6] = {record->index, record->term, record->time_ns, record->entity, record->session, record->seq};
     if (trace_hash(hash, head, sizeof head) != applied->command_hash)
-        world_violated(world, "C11: an observer is handed another command at position %llu than was applied",
+        world_violated(world, "A11: an observer is handed another command at position %llu than was applied",
                        (unsigned long long)record->position);
 }
 
@@ -899,12 +899,12 @@ void checks_observed(const struct member *m, struct world *world, const struct l
     if (index <= truth->committed_last) {
         const struct block_committed *committed = ITEM(truth->committed, index, struct block_committed);
         if (committed->crc != crc || committed->term != record->term)
-            world_violated(world, "C11: an observer is shown block %llu of term %llu, %08x; committed is %08x",
+            world_violated(world, "A11: an observer is shown block %llu of term %llu, %08x; committed is %08x",
                            (unsigned long long)index, (unsigned long long)record->term, crc, committed->crc);
         return;
     }
     if (m != NULL)
-        world_violated(world, "C11: an observer of n%u is shown block %llu, which is not committed", m->i + 1,
+        world_violated(world, "A11: an observer of n%u is shown block %llu, which is not committed", m->i + 1,
                        (unsigned long long)index);
     *ITEM(truth->observed, index, uint32_t) = crc;
     if (index > truth->observed_last) truth->observed_last = index;
@@ -915,14 +915,14 @@ void checks_observer_gone(const struct member *m, struct world *world, log_posit
     const struct command_applied *applied = ITEM(world->truth->applied, wanted, struct command_applied);
     bool kept = m != NULL && m->host.node->raft != NULL && applied->there && applied->index > base_of(m);
     if (oldest <= wanted || kept)
-        world_violated(world, "C11: an observer hears that position %llu is gone, and %llu the oldest one",
+        world_violated(world, "A11: an observer hears that position %llu is gone, and %llu the oldest one",
                        (unsigned long long)wanted, (unsigned long long)oldest);
 }
 
 void checks_observed_all(struct world *world)
 {
     if (world->truth->observed_last > world->truth->committed_last)
-        world_violated(world, "C11: an observer was shown block %llu, and %llu is the last one committed",
+        world_violated(world, "A11: an observer was shown block %llu, and %llu is the last one committed",
                        (unsigned long long)world->truth->observed_last,
                        (unsigned long long)world->truth->committed_last);
 }
@@ -941,7 +941,7 @@ void checks_state(struct member *m, log_position position, struct lockstep_hash 
         applied->state = hash;
     } else if (applied->state.low != hash.low || applied->state.high != hash.high) {
         world_violated(m->world,
-                       "C8: n%u's machine has another state behind position %llu than others had: is it "
+                       "A8: n%u's machine has another state behind position %llu than others had: is it "
                        "deterministic?",
                        m->i + 1, (unsigned long long)position);
     }
@@ -956,7 +956,7 @@ void checks_queried(struct member *m, log_position position, uint64_t query_hash
 {
     uint64_t *seen = map_find(&m->world->truth->queries, trace_hash(query_hash, &position, sizeof position));
     if (*seen != 0 && *seen != reply_hash)
-        world_violated(m->world, "C8: n%u's machine answers a query behind position %llu otherwise than others did",
+        world_violated(m->world, "A8: n%u's machine answers a query behind position %llu otherwise than others did",
                        m->i + 1, (unsigned long long)position);
     *seen = reply_hash;
 }

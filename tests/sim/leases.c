@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* leases.c - what reads by lease stand on.
- * C13 A member that has answered a leader's round elects nobody else as long as that leader may read by it: 0.9 election
+ * A13 A member that has answered a leader's round elects nobody else as long as that leader may read by it: 0.9 election
  *     timeouts from the round's begin on (R5). Only a candidate that the leader itself asked to take over is elected earlier. */
 #include "tests/sim/world.h"
 
@@ -30,7 +30,7 @@ static void elects(struct world *world, unsigned from, raft_member candidate)
 {
     const struct lease_promise *promise = &world->lease_promises[from];
     if (world->now_ns < promise->until_ns && candidate != promise->leader)
-        world_violated(world, "C13: n%u elects another leader %llu us too early: reads by lease may be old", from + 1,
+        world_violated(world, "A13: n%u elects another leader %llu us too early: reads by lease may be old", from + 1,
                        (unsigned long long)((promise->until_ns - world->now_ns) / SIM_US));
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* observers.c - processes of a host that follow what a node commits: what a tail reads with (client/tail_reader.h), over the
  * simulated door. They dial whom they find, stand still, are lapped, are killed and begin again behind the last command that
- * they kept, or elsewhere. What is handed out must be the committed commands, one behind the other, each once (C11). They keep the
+ * they kept, or elsewhere. What is handed out must be the committed commands, one behind the other, each once (A11). They keep the
  * cluster's id beside the position, and begin anew where the cluster began again.
  *
  *   LOOKING -> GREETING [dial] -> FOLLOWING [granted] -> LOOKING [ended]     killed: LOOKING, as another process */
@@ -88,7 +88,7 @@ static int granted(void *context, unsigned connection, const struct local_reply 
     close(grant->ring_fd);
     close(grant->page_fd);
     if (rc != 0 || reply->member_id != o->member || reply->cluster_id != o->cluster_id)
-        world_violated(o->world, "C11: an observer is granted what is not n%u's ring: error %d", o->node + 1, rc);
+        world_violated(o->world, "A11: an observer is granted what is not n%u's ring: error %d", o->node + 1, rc);
     o->state = FOLLOWING;
     o->next_id = o->cluster_id;
     return 0;
@@ -98,7 +98,7 @@ static int packet(void *context, unsigned connection, const uint8_t *bytes, size
 {
     struct observer *o = context;
     if (!o->asking || o->packet_bytes != 0)
-        world_violated(o->world, "C11: n%u tells an observer what it did not ask for", o->node + 1);
+        world_violated(o->world, "A11: n%u tells an observer what it did not ask for", o->node + 1);
     lk_assert(connection == o->connection && count <= sizeof o->packet);
     memcpy(o->packet, bytes, count);
     o->packet_bytes = count;
@@ -231,7 +231,7 @@ static void stopped(struct observer *o)
     struct world *world = o->world;
     log_position oldest = o->reader.oldest_position;
     if (o->reader.error != LOCKSTEP_EGONE)
-        world_violated(world, "C11: an observer of n%u cannot go on: error %d: %s", o->node + 1, o->reader.error,
+        world_violated(world, "A11: an observer of n%u cannot go on: error %d: %s", o->node + 1, o->reader.error,
                        o->reader.why);
     checks_observer_gone(is_alive(o) ? whom(o) : NULL, world, o->next, oldest);
     note(o, TRACE_OBSERVER_GONE, oldest);
@@ -246,7 +246,7 @@ static void hand_out(struct observer *o)
     o->handed[0] = 0;
     while (tail_reader_record(&o->reader, &record)) {
         if (o->next != 0 && record.position != o->next)
-            world_violated(world, "C11: an observer of n%u is handed position %llu instead of %llu", o->node + 1,
+            world_violated(world, "A11: an observer of n%u is handed position %llu instead of %llu", o->node + 1,
                            (unsigned long long)record.position, (unsigned long long)o->next);
         /* The ring of a process that died may show an older life still, of which the checks know nothing any more. */
         if (o->cluster_life == world->lives)

@@ -115,7 +115,7 @@ static void run_until_progress(struct world *world, const char *whose)
         world_violated(world, "L6: log time is still behind the leader's wall clock after %llu s",
                        (unsigned long long)(bound_ns(world) / SIM_S));
     if (!observers_level(world))
-        world_violated(world, "C11: an observer of %s is not level after %llu s though nothing is broken any more",
+        world_violated(world, "A11: an observer of %s is not level after %llu s though nothing is broken any more",
                        whose, (unsigned long long)(bound_ns(world) / SIM_S));
     if (!clients_idle(world) || !level(world))
         world_violated(world, "%s are not level after %llu s though nothing is broken any more", whose,
@@ -123,7 +123,7 @@ static void run_until_progress(struct world *world, const char *whose)
 }
 
 /* I2: one of the emptied nodes that hears of the living cluster is enough: one that is a member, because members are dialled.
- * C12 says whether they found another cluster. */
+ * A12 says whether they found another cluster. */
 static void run_set_up_anew(struct world *world)
 {
     struct sim_plan *plan = &world->plan;

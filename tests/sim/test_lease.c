@@ -2,7 +2,7 @@
 /* test_lease.c - test_lease MACHINE.so: the canary of reads by lease (R5).
  * Clocks that drift by more than the 5 % that leases bear make a leader that hears nobody any more answer with what it had:
  * some seed has to see that (L3, L4). Other seeds end before any read is old, because a voter has broken the promise that the
- * lease rests on (C13): they say nothing about reads, and are passed over. The very same seeds hold with clocks within the
+ * lease rests on (A13): they say nothing about reads, and are passed over. The very same seeds hold with clocks within the
  * bound, and with the wild clocks when reads ask for a round: so it is the lease that is seen, and its bound. */
 #include <stdio.h>
 #include <stdlib.h>
@@ -77,7 +77,7 @@ static bool is_stale_read(const char *said)
 
 static bool is_broken_promise(const char *said)
 {
-    return strstr(said, "C13: ") != NULL;
+    return strstr(said, "A13: ") != NULL;
 }
 
 int main(int argc, char **argv)

@@ -109,7 +109,7 @@ struct keeper {
     uint64_t number;  /* of that: answers about the one before mean nothing any more */
 };
 
-/* Leases (C13): when a leader's newest rounds began; and whom a voter has promised to elect nobody else, and until when. */
+/* Leases (A13): when a leader's newest rounds began; and whom a voter has promised to elect nobody else, and until when. */
 enum { SIM_LEASE_ROUNDS = 64 };
 struct lease_rounds {
     raft_member leader;
