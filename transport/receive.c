@@ -68,22 +68,13 @@ static int receive_check_fields(struct receive *receive)
     if (rc != 0) return rc;
     const struct peer_header *h = &receive->header;
     if (h->group != 0) return LOCKSTEP_EPROTO;
-    switch (h->type) {
-    case MESSAGE_RAFT:
-        rc = peer_message_read(at + PEER_HEADER_BYTES, h->fields_bytes, &receive->message);
-        if (rc != 0) return rc;
-        if (receive->message.type != RAFT_APPEND && receive->message.type != RAFT_INSTALL && peer_body_bytes(h) != 0)
-            return LOCKSTEP_EPROTO;
-        return 0;
-    case MESSAGE_BIRTH:
-    case MESSAGE_FORWARD:
-    case MESSAGE_FORWARD_REPLY:
-    case MESSAGE_BLOCK_GET:
-    case MESSAGE_BLOCK:
-    case MESSAGE_PIECE_GET:
-    case MESSAGE_PIECE: return h->fields_bytes == 0 ? 0 : LOCKSTEP_EPROTO;
-    default: return LOCKSTEP_EPROTO; /* a hello is only valid before the first message */
-    }
+    /* The types before MESSAGE_RAFT are the hellos, which are valid only as the first message. */
+    if (h->type < MESSAGE_RAFT || h->type >= MESSAGE_TYPES) return LOCKSTEP_EPROTO;
+    if (h->type != MESSAGE_RAFT) return h->fields_bytes == 0 ? 0 : LOCKSTEP_EPROTO;
+    rc = peer_message_read(at + PEER_HEADER_BYTES, h->fields_bytes, &receive->message);
+    if (rc != 0) return rc;
+    bool may_have_body = receive->message.type == RAFT_APPEND || receive->message.type == RAFT_INSTALL;
+    return may_have_body || peer_body_bytes(h) == 0 ? 0 : LOCKSTEP_EPROTO;
 }
 
 int receive_next(struct receive *receive, struct transport_message *ret)
