@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* admin.c - commands that make a single RPC and print its response: `lockstep leader transfer`. */
+/* admin.c - commands that make a single RPC and print its response. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* cli.h - shared by all commands of the program: the table of commands, their arguments, exit codes, errors. Each
- * command has a file that defines `const struct command command_NAME`; main.c lists them. Help, the check of
+ * command is a `const struct command` in a file of this folder; CLI_COMMANDS lists them. Help, the check of
  * arguments and the suggestion for a mistyped word are made from that table.
  * Thread: main. */
 #ifndef LOCKSTEP_CLI_CLI_H

@@ -211,7 +211,7 @@ int ring_reader_copy(const struct ring_reader *reader, const struct ring_view *v
 
 int ring_reader_page_make(int *ret_fd, const struct ring_reader_page **ret)
 {
-    int fd = ring_segment_make("lockstep-slot", RING_SEGMENT_PAGE_BYTES);
+    int fd = ring_segment_make("lockstep-page", RING_SEGMENT_PAGE_BYTES);
     if (fd < 0) return LOCKSTEP_ENOMEM;
     if (fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL) != 0) goto fail;
     void *at = mmap(NULL, RING_SEGMENT_PAGE_BYTES, PROT_READ, MAP_SHARED, fd, 0);

@@ -10,6 +10,7 @@
 
 #include "base/ids.h"
 
+/* These numbers are sent to peers, so a new type goes last. */
 enum raft_message_type {
     RAFT_PREVOTE = 1,
     RAFT_PREVOTE_REPLY,

@@ -163,7 +163,7 @@ static uint64_t begin_recover(void *context)
     return server->recover_id;
 }
 
-static uint64_t server_part_work(void *context, enum node_thread part)
+static uint64_t server_thread_work(void *context, enum node_thread part)
 {
     return node_work(context, part);
 }
@@ -330,7 +330,7 @@ static int parts_open(struct server *server, char *why, size_t why_room)
     if (rc == 0) rc = peer_port_open(server, why, why_room);
     if (rc != 0) return rc;
     node_attach(server->node, server->transport);
-    rc = threads_open(server_part_work, server->node, loop_threads(server->loop));
+    rc = threads_open(server_thread_work, server->node, loop_threads(server->loop));
     server->threads = *loop_threads(server->loop);
     if (rc != 0) (void)snprintf(why, why_room, "threads: the system refused to start another thread");
     if (rc == 0) front_attach(server->front, server->node);

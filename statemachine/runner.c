@@ -15,7 +15,7 @@
  *   - before a command if the longest possible reply would not fit into `answers` (H6). The loop wakes this thread when
  *     there is room again.
  * Rules, worded in README.md: H1 whole-blocks; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
- * no-allocation; H6 room-first; M1 applied-once (here: apply_in_host()). */
+ * no-allocation; H6 room-first; M1 applied-once (here: apply_in_runner()). */
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -358,7 +358,7 @@ static void open_session(struct runner *runner, struct reply *ret)
 
 /* M1: handle a command that is not for the machine: a session command, or a copy of an applied command. false = the
  * machine must apply it. */
-static bool apply_in_host(struct runner *runner)
+static bool apply_in_runner(struct runner *runner)
 {
     const struct lockstep_command *command = &runner->run.command;
     struct reply answer = {.index = command->index, .position = command->position};
@@ -405,7 +405,7 @@ static bool stage_command(struct runner *runner)
             .payload = view.payload,
             .payload_bytes = view.header.bytes,
         };
-    } while (apply_in_host(runner));
+    } while (apply_in_runner(runner));
     run->state = COMMAND_STAGED;
     return true;
 }

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runner.h - runs a machine: applies the committed commands, answers queries, takes and restores snapshots. In this
- * folder, a "runner" is this struct and never a computer.
+/* runner.h - runs a machine: applies the committed commands, answers queries, takes and restores snapshots.
  * Two threads use a runner. The loop reports the commit index, adds queries and collects answers. The machine's thread
  * calls runner_work(), which applies at most one batch, answers some queries, and returns without waiting.
  * Rules, worded in README.md: M1 applied-once; M2 never-skip; M4 bounded-mailbox; M6 comparable-hashes. */

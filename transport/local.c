@@ -230,7 +230,8 @@ static int link_judge(void *context, unsigned connection, const struct local_hel
     int page_fd;
     const struct ring_reader_page *page;
     if (ring_reader_page_make(&page_fd, &page) != 0) {
-        (void)snprintf(ret_reply->why, sizeof ret_reply->why, "this node has no memory or descriptor left for a page");
+        (void)snprintf(ret_reply->why, sizeof ret_reply->why,
+                       "this node has no memory or descriptor left for another reader");
         return LOCKSTEP_ENOMEM;
     }
     reader_end(local, reader); /* the newer connection belongs to the living process */

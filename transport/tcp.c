@@ -82,7 +82,7 @@ struct connection {
 
 struct peer {
     struct tcp *tcp;
-    unsigned peer;
+    unsigned number;
     char name[TRANSPORT_NAME_BYTES_MAX]; /* "" = the number is free */
     char address[TRANSPORT_ADDRESS_BYTES_MAX];
 
@@ -284,7 +284,7 @@ static void peer_retry_later(struct peer *peer)
 /* Whether this peer should be connected, now or after its back-off. */
 static bool peer_dialled(const struct tcp *tcp, const struct peer *peer)
 {
-    return peer->peer != tcp->self && peer->name[0] != 0 && peer->address[0] != 0 && !peer->is_resolving;
+    return peer->number != tcp->self && peer->name[0] != 0 && peer->address[0] != 0 && !peer->is_resolving;
 }
 
 /* Close the dialled connection. The caller has written the reason into the status. */
@@ -322,7 +322,7 @@ static void peer_connect(struct peer *peer, const struct sockaddr *address, sock
         peer_lost(peer);
         return;
     }
-    peer->out->peer = peer->peer;
+    peer->out->peer = peer->number;
     peer->out->deadline_ms = uv_now(peer->tcp->loop) + CONNECT_MS;
     tcp_timer_arm(peer->tcp);
 }
@@ -424,7 +424,7 @@ static void peer_greeted(struct peer *peer)
     struct peer_hello_reply reply = {0};
     const struct transport_owner *owner = &tcp->owner;
     char reason[TRANSPORT_REASON_BYTES_MAX] = "";
-    unsigned number = peer->peer;
+    unsigned number = peer->number;
     int rc = tcp_greeting_read(peer->out, MESSAGE_HELLO_REPLY, REPLY_MESSAGE_BYTES, &header);
     if (rc == 0) return;
     if (rc == 1) rc = peer_hello_reply_read(peer->out->greeting + PEER_HEADER_BYTES, header.fields_bytes, &reply);
@@ -811,7 +811,7 @@ static int peer_memory(struct peer *peer)
 {
     if (peer->queue != NULL) return 0;
     struct sendq *queue = NULL;
-    int rc = sendq_open(RING_PIN_PEER + peer->peer, peer->tcp->queued_bytes_max, &queue);
+    int rc = sendq_open(RING_PIN_PEER + peer->number, peer->tcp->queued_bytes_max, &queue);
     if (rc == 0) rc = receive_open(&peer->receive);
     if (rc != 0) {
         sendq_close(queue);
@@ -976,7 +976,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
         struct peer *peer = &tcp->peers[i];
         peer->tcp = tcp;
-        peer->peer = i;
+        peer->number = i;
         peer->backoff_ms = BACKOFF_MS_MIN;
         peer->retry_ms = uv_now(tcp->loop);
         if (i >= options->peer_count || options->peers[i].name[0] == 0) continue;

@@ -318,7 +318,7 @@ static size_t produce(struct connection *connection, uint8_t *to, size_t room)
     size_t used, n = http_answer(connection, connection->in + connection->in_first, in_count(connection), to, &used);
     if (n > 0) in_drop(connection, used);
     /* An incomplete request does not count as activity: a slow client gets silence_ns_max for the whole request. Nor
-     * do HTTP/2 messages, since a client could send PINGs for ever without a request. Calls count. */
+     * do HTTP/2 frames, since a client could send PINGs for ever without a request. Calls count. */
     if (in_count(connection) == 0) connection->active_ns = front_now_ns(connection->front);
     return n;
 }

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* service_admin.c - Status and TransferLeader. Thread: loop. Cold: protobuf-c makes and reads the messages. */
+/* service_admin.c - the small RPCs of the service Admin, such as Status. Thread: loop.
+ * They are called rarely, so protobuf-c encodes and decodes their messages. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>

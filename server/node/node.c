@@ -2,7 +2,7 @@
 /* node.c - a node is a list of parts. This file opens them, gives each its turn, asks them for the status, and closes
  * them.
  * Thread: loop, except node_work().
- * The order of parts[] is the order of a turn, so moving a row changes the node's behaviour. */
+ * The order of parts[] is the order of a turn and of the warnings in the status, so moving a row changes behaviour. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -67,7 +67,7 @@ static bool peer_is_free(const struct node *node, unsigned peer)
 }
 
 static void peers_assign(struct node *node, unsigned number, enum node_peer_kind kind, raft_member id, const char *name,
-                         const char *client, const char *peer)
+                         const char *client, const char *address)
 {
     struct node_member_options *options = &node->options.members[number];
     struct node_peer *s = &node->peers->table[number];
@@ -77,7 +77,7 @@ static void peers_assign(struct node *node, unsigned number, enum node_peer_kind
     s->id = id;
     snprintf(options->name, sizeof options->name, "%s", name);
     snprintf(options->client, sizeof options->client, "%s", client);
-    snprintf(options->peer, sizeof options->peer, "%s", peer);
+    snprintf(options->peer, sizeof options->peer, "%s", address);
 }
 
 static void peers_free(struct node *node, unsigned peer)
@@ -111,14 +111,14 @@ static unsigned guest_evict(struct node *node, bool for_guest)
 }
 
 unsigned node_peer_take(struct node *node, enum node_peer_kind kind, const char *name, const char *client,
-                        const char *peer)
+                        const char *address)
 {
     unsigned number = 0;
     while (number < RAFT_MEMBERS_MAX && !peer_is_free(node, number)) number++;
     if (number == RAFT_MEMBERS_MAX) number = guest_evict(node, kind == NODE_PEER_GUEST);
     if (number == RAFT_MEMBERS_MAX) return number;
-    peers_assign(node, number, kind, 0, name, client, peer);
-    if (node->transport != NULL && node->transport->ops->peer_set(node->transport, number, name, peer) != 0) {
+    peers_assign(node, number, kind, 0, name, client, address);
+    if (node->transport != NULL && node->transport->ops->peer_set(node->transport, number, name, address) != 0) {
         peers_free(node, number);
         return RAFT_MEMBERS_MAX;
     }
@@ -612,16 +612,15 @@ static void warn_of_differences(const struct node *node, struct node_status *ret
 }
 
 /* Add what only the leader knows about a peer. */
-static void peer_progress_status(struct node_status *ret, unsigned number, uint32_t peer)
+static void peer_progress_status(struct node_status *ret, unsigned number, uint32_t at)
 {
-    ret->members[number].match = ret->raft.peers[peer].match;
-    if (ret->raft.peers[peer].state != RAFT_PROGRESS_SNAPSHOT || ret->members[number].note[0] != 0) return;
+    ret->members[number].match = ret->raft.peers[at].match;
+    if (ret->raft.peers[at].state != RAFT_PROGRESS_SNAPSHOT || ret->members[number].note[0] != 0) return;
     snprintf(
         ret->members[number].note, sizeof ret->members[number].note,
         "is behind the log, which begins at block %llu: it is brought the snapshot of block %llu, %llu of %llu bytes",
-        (unsigned long long)ret->raft.base_index + 1, (unsigned long long)ret->raft.peers[peer].install_index,
-        (unsigned long long)ret->raft.peers[peer].install_offset,
-        (unsigned long long)ret->raft.peers[peer].install_bytes);
+        (unsigned long long)ret->raft.base_index + 1, (unsigned long long)ret->raft.peers[at].install_index,
+        (unsigned long long)ret->raft.peers[at].install_offset, (unsigned long long)ret->raft.peers[at].install_bytes);
 }
 
 static void peers_status(const struct node *node, struct node_status *ret)

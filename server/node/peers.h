@@ -45,10 +45,10 @@ struct node_peer {
 const struct node_peer *node_peer_at(const struct node *node, unsigned number);
 /* The number of this member; RAFT_MEMBERS_MAX = the member has none. */
 unsigned node_peer_of(const struct node *node, raft_member id);
-/* Take a free number for a node that is not a member. Returns RAFT_MEMBERS_MAX if there is none, or if `peer` is not
+/* Take a free number for a node that is not a member. Returns RAFT_MEMBERS_MAX if there is none, or if `address` is not
  * HOST:PORT. */
 unsigned node_peer_take(struct node *node, enum node_peer_kind kind, const char *name, const char *client,
-                        const char *peer);
+                        const char *address);
 void node_peer_release(struct node *node, unsigned number); /* does nothing unless the peer is JOINING */
 /* Whether the last accepted connection of this peer named the cluster's id. Only members are told that id. */
 bool node_peer_is_proven(const struct node *node, unsigned number);

@@ -60,22 +60,22 @@ static bool feed(const uint8_t *bytes, size_t count, size_t piece)
 }
 
 /* The next message from the bytes themselves: {type, fields, body} chosen by the first ones, checksums made good. */
-static size_t make_message(const uint8_t *bytes, size_t count, uint8_t received[1024])
+static size_t make_message(const uint8_t *bytes, size_t count, uint8_t encoded[1024])
 {
     size_t fields = count > 1 ? bytes[1] % 96 : 0, body = count > 2 ? bytes[2] : 0;
     size_t have = count > 3 ? count - 3 : 0;
-    memset(received, 0, 1024);
-    memcpy(received + PEER_HEADER_BYTES, bytes + (count - have), have < fields + body ? have : fields + body);
+    memset(encoded, 0, 1024);
+    memcpy(encoded + PEER_HEADER_BYTES, bytes + (count - have), have < fields + body ? have : fields + body);
     uint16_t type = bytes[0] % (MESSAGE_TYPES + 1);
     if (type == MESSAGE_RAFT && fields >= 8) { /* a length that fits the type, in one of two cases */
         static const uint8_t lengths[] = {32, 56, 40, 56, 40, 72, 64, 80, 32};
-        uint8_t *message = received + PEER_HEADER_BYTES;
+        uint8_t *message = encoded + PEER_HEADER_BYTES;
         message[0] %= sizeof lengths + 1;
         if (bytes[0] & 0x40) memset(message + 2, 0, 6);
         if (bytes[0] & 0x80 && message[0] < sizeof lengths) fields = lengths[message[0]];
     }
-    uint32_t crc = type == MESSAGE_RAFT ? 0 : crc32c(received + PEER_HEADER_BYTES + fields, body);
-    peer_header_seal(received, type, 0, fields, body, crc);
+    uint32_t crc = type == MESSAGE_RAFT ? 0 : crc32c(encoded + PEER_HEADER_BYTES + fields, body);
+    peer_header_seal(encoded, type, 0, fields, body, crc);
     return PEER_HEADER_BYTES + fields + body;
 }
 

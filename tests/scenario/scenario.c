@@ -77,7 +77,7 @@ static void say_message(const struct raft_message *m)
     if (!quiet) show_message(out, m);
 }
 
-static struct show_before shown[CORES_CORES_MAX + 1];
+static struct show_before shown[CORES_MAX + 1];
 
 static void show_core_step(struct cores_core *core, const struct raft_result *result, const struct raft_effects *fx)
 {

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The least HTTP/2 that it takes to misbehave: frames by hand over a plain socket."""
+"""The least HTTP/2 that it takes to misbehave: messages by hand over a plain socket."""
 import socket
 import struct
 import time

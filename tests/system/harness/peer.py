@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The least of the peer protocol that it takes to misbehave: frames by hand (proto/peer_header.h, transport/peer_message.h)."""
+"""The least of the peer protocol that it takes to misbehave: messages by hand (proto/peer_header.h, transport/peer_message.h)."""
 import socket
 import struct
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cores.c - see cluster.h. */
+/* cores.c - see cores.h. */
 #include "tests/unit/raft/cores.h"
 
 #include <stdlib.h>
@@ -42,7 +42,7 @@ static uint64_t pack(void *context, raft_index first, raft_index last, uint64_t 
 
 struct cores *cores_open(uint32_t count, uint32_t learners, uint64_t seed)
 {
-    lk_assert(count <= CORES_CORES_MAX && learners < count);
+    lk_assert(count <= CORES_MAX && learners < count);
     struct cores *c = allocate(1, sizeof *c);
     c->count = count;
     c->now_ns = 1000 * MS;

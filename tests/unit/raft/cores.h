@@ -20,7 +20,7 @@
 #include "raft/raft.h"
 
 enum {
-    CORES_CORES_MAX = 7,
+    CORES_MAX = 7,
     CORES_BLOCKS_MAX = 8192,
     CORES_MESSAGES_MAX = 4096,
     CORES_TERMS_MAX = 4096,
@@ -86,10 +86,10 @@ struct cores_core {
     struct raft_snapshot incoming; /* a snapshot of which pieces are durable here; index 0 = none */
     uint64_t incoming_offset;
     bool installing, piece_kept;
-    struct raft_piece pieces[CORES_CORES_MAX]; /* by peer; peer 0 = none asked */
-    uint64_t installs;                         /* ever made */
+    struct raft_piece pieces[CORES_MAX]; /* by peer; peer 0 = none asked */
+    uint64_t installs;                   /* ever made */
 
-    struct raft_load loads[CORES_CORES_MAX]; /* by peer; peer 0 = none asked */
+    struct raft_load loads[CORES_MAX]; /* by peer; peer 0 = none asked */
 
     uint64_t reads_at[CORES_READS_MAX]; /* by ticket % max: the commit that the read has to see, + 1 */
     uint64_t reads_ready, reads_failed;
@@ -101,8 +101,8 @@ struct cores_core {
 /* What happened in one term, over all lives. */
 struct cores_term {
     raft_term term;
-    raft_member leader;                 /* 0 = none */
-    raft_member votes[CORES_CORES_MAX]; /* [core - 1]; 0 = none */
+    raft_member leader;           /* 0 = none */
+    raft_member votes[CORES_MAX]; /* [core - 1]; 0 = none */
 };
 
 struct cores {
@@ -112,11 +112,11 @@ struct cores {
     struct raft_configuration configuration; /* of the birth; cores that are no members of it start without any */
     struct cores_configuration configurations[CORES_CONFIGURATIONS_MAX]; /* [1..configuration_count] */
     uint32_t configuration_count;
-    struct cores_core cores[CORES_CORES_MAX]; /* [id - 1] */
+    struct cores_core cores[CORES_MAX]; /* [id - 1] */
 
     struct cores_message *messages[CORES_MESSAGES_MAX]; /* on their way, oldest first; owned */
     uint32_t message_count;
-    bool cut[CORES_CORES_MAX][CORES_CORES_MAX]; /* [from - 1][to - 1]: what is sent there is lost */
+    bool cut[CORES_MAX][CORES_MAX]; /* [from - 1][to - 1]: what is sent there is lost */
 
     struct cores_block *committed; /* [1..committed_last], by whoever committed it first */
     raft_term *committed_in;       /* by a leader of which term */

@@ -35,10 +35,10 @@ struct world {
     struct cores *c;
     struct random random;
     struct profile profile;
-    uint64_t paused_until_ns[CORES_CORES_MAX];
-    uint64_t restart_at_ns[CORES_CORES_MAX];
-    uint64_t load_at_ns[CORES_CORES_MAX];
-    bool taken[CORES_CORES_MAX]; /* false: steps were merged, a take is due */
+    uint64_t paused_until_ns[CORES_MAX];
+    uint64_t restart_at_ns[CORES_MAX];
+    uint64_t load_at_ns[CORES_MAX];
+    bool taken[CORES_MAX]; /* false: steps were merged, a take is due */
     uint64_t action_at_ns;
     bool healed;
     uint32_t change_percent; /* of actions with a leader */
@@ -405,7 +405,7 @@ static void run_seed(uint64_t seed, uint64_t steps)
     random_seed(&w.random, seed);
     uint32_t count = counts[draw(&w, sizeof counts / sizeof counts[0])];
     uint32_t learners = count > 2 && chance(&w, 20) ? 1 : 0;
-    uint32_t waiting = chance(&w, 60) ? (uint32_t)draw(&w, CORES_CORES_MAX - count + 1) : 0; /* to become members */
+    uint32_t waiting = chance(&w, 60) ? (uint32_t)draw(&w, CORES_MAX - count + 1) : 0; /* to become members */
     w.change_percent = waiting > 0 || chance(&w, 20) ? 1 + (uint32_t)draw(&w, 15) : 0;
     count += waiting;
     bool calm = chance(&w, 25); /* few faults: long pipelines, many commits */

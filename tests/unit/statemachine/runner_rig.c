@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runner_rig.c - see world.h. */
+/* runner_rig.c - see runner_rig.h. */
 #include "tests/unit/statemachine/runner_rig.h"
 
 #include <stdio.h>
@@ -66,7 +66,7 @@ static struct probe probe;
 static sem_t probe_hangs, probe_goes_on;
 static char longest[LOCKSTEP_REPLY_BYTES_MAX + 1];
 
-struct probe *world_probe(void)
+struct probe *rig_probe(void)
 {
     return &probe;
 }
@@ -208,42 +208,42 @@ static struct lockstep_hash probe_hash(void *machine)
     return probe.hash;
 }
 
-/* --- the world --- */
+/* --- the rig --- */
 
 static void wake_loop(void *context)
 {
-    struct runner_rig *world = context;
-    world->loop_wakes++;
+    struct runner_rig *rig = context;
+    rig->loop_wakes++;
 }
 
 static void wake_machine(void *context)
 {
-    struct runner_rig *world = context;
-    world->machine_wakes++;
-    sem_post(&world->machine_bell);
+    struct runner_rig *rig = context;
+    rig->machine_wakes++;
+    sem_post(&rig->machine_bell);
 }
 
 static void log_line(void *context, const char *line)
 {
-    struct runner_rig *world = context;
-    size_t used = strlen(world->log);
-    snprintf(world->log + used, sizeof world->log - used, "%s\n", line);
+    struct runner_rig *rig = context;
+    size_t used = strlen(rig->log);
+    snprintf(rig->log + used, sizeof rig->log - used, "%s\n", line);
 }
 
-void world_open(struct runner_rig *world, uint64_t ring_bytes)
+void rig_open(struct runner_rig *rig, uint64_t ring_bytes)
 {
-    memset(world, 0, sizeof *world);
+    memset(rig, 0, sizeof *rig);
     struct ring_options ring_options = {.bytes = ring_bytes, .block_bytes_max = (uint32_t)(ring_bytes / 4)};
-    int rc = ring_open(&ring_options, &world->storage.ring);
+    int rc = ring_open(&ring_options, &rig->storage.ring);
     lk_assert(rc == 0);
-    world->last = (struct block_base){.next_position = 1};
+    rig->last = (struct block_base){.next_position = 1};
     sem_init(&probe_hangs, 0, 0);
     sem_init(&probe_goes_on, 0, 0);
-    sem_init(&world->machine_bell, 0, 0);
-    world->plugin = (struct plugin){
+    sem_init(&rig->machine_bell, 0, 0);
+    rig->plugin = (struct plugin){
         .machine =
             {
-                .size = sizeof world->plugin.machine,
+                .size = sizeof rig->plugin.machine,
                 .abi = LOCKSTEP_MACHINE_ABI,
                 .name = "probe",
                 .version = "1",
@@ -256,9 +256,9 @@ void world_open(struct runner_rig *world, uint64_t ring_bytes)
         .name = "probe",
         .version = "1",
     };
-    world->options = (struct runner_options){
-        .plugin = &world->plugin,
-        .storage = &world->storage,
+    rig->options = (struct runner_options){
+        .plugin = &rig->plugin,
+        .storage = &rig->storage,
         .start_index = 1,
         .replies_bytes = RUNNER_REPLIES_BYTES_MIN,
         .queries_bytes = 4096,
@@ -267,85 +267,85 @@ void world_open(struct runner_rig *world, uint64_t ring_bytes)
         .wake_loop = wake_loop,
         .wake_machine = wake_machine,
         .log = log_line,
-        .context = world,
+        .context = rig,
     };
 }
 
-void world_start(struct runner_rig *world)
+void rig_start(struct runner_rig *rig)
 {
-    int rc = runner_open(&world->options, &world->runner);
+    int rc = runner_open(&rig->options, &rig->runner);
     lk_assert(rc == 0);
 }
 
-void world_close(struct runner_rig *world)
+void rig_close(struct runner_rig *rig)
 {
-    runner_close(world->runner);
-    lk_assert(world->storage.readers == 0);
-    ring_close(world->storage.ring);
-    for (raft_index i = 1; i < WORLD_BLOCKS_MAX; i++)
-        if (world->storage.blocks[i] != NULL) free(world->storage.blocks[i] - 1);
-    sem_destroy(&world->machine_bell);
+    runner_close(rig->runner);
+    lk_assert(rig->storage.readers == 0);
+    ring_close(rig->storage.ring);
+    for (raft_index i = 1; i < RIG_BLOCKS_MAX; i++)
+        if (rig->storage.blocks[i] != NULL) free(rig->storage.blocks[i] - 1);
+    sem_destroy(&rig->machine_bell);
 }
 
-bool block_try_begin(struct runner_rig *world, uint32_t bytes)
+bool block_try_begin(struct runner_rig *rig, uint32_t bytes)
 {
-    if (ring_claim(world->storage.ring, bytes, &world->claim) != 0) return false;
-    world->claim_bytes = bytes;
-    world->open = (struct block_header){
+    if (ring_claim(rig->storage.ring, bytes, &rig->claim) != 0) return false;
+    rig->claim_bytes = bytes;
+    rig->open = (struct block_header){
         .bytes = BLOCK_HEADER_BYTES,
         .type = BLOCK_COMMANDS,
-        .index = world->last.index + 1,
+        .index = rig->last.index + 1,
         .term = 3,
-        .time_ns = 1000 * (world->last.index + 1),
-        .first_position = world->last.next_position,
-        .previous_crc = world->last.crc,
+        .time_ns = 1000 * (rig->last.index + 1),
+        .first_position = rig->last.next_position,
+        .previous_crc = rig->last.crc,
     };
     return true;
 }
 
-void block_begin(struct runner_rig *world)
+void block_begin(struct runner_rig *rig)
 {
-    bool claimed = block_try_begin(world, 4096);
+    bool claimed = block_try_begin(rig, 4096);
     lk_assert(claimed);
 }
 
-void block_add_bytes(struct runner_rig *world, const void *payload, uint32_t bytes)
+void block_add_bytes(struct runner_rig *rig, const void *payload, uint32_t bytes)
 {
     struct command_header command = {
-        .bytes = bytes, .kind = world->kind, .session = world->session, .seq = world->seq, .entity = world->entity};
-    lk_assert(world->open.bytes + command_bytes(bytes) <= world->claim_bytes);
-    world->open.bytes += (uint32_t)command_write(world->claim + world->open.bytes, &command, payload);
-    world->open.count++;
+        .bytes = bytes, .kind = rig->kind, .session = rig->session, .seq = rig->seq, .entity = rig->entity};
+    lk_assert(rig->open.bytes + command_bytes(bytes) <= rig->claim_bytes);
+    rig->open.bytes += (uint32_t)command_write(rig->claim + rig->open.bytes, &command, payload);
+    rig->open.count++;
 }
 
-void block_add(struct runner_rig *world, const char *text)
+void block_add(struct runner_rig *rig, const char *text)
 {
-    block_add_bytes(world, text, (uint32_t)strlen(text));
+    block_add_bytes(rig, text, (uint32_t)strlen(text));
 }
 
-raft_index block_end(struct runner_rig *world, uint16_t type)
+raft_index block_end(struct runner_rig *rig, uint16_t type)
 {
-    world->open.type = type;
-    block_seal(world->claim, &world->open);
-    ring_publish(world->storage.ring, &world->open);
-    world->last = block_base_after(&world->open);
-    return world->open.index;
+    rig->open.type = type;
+    block_seal(rig->claim, &rig->open);
+    ring_publish(rig->storage.ring, &rig->open);
+    rig->last = block_base_after(&rig->open);
+    return rig->open.index;
 }
 
-raft_index block_of(struct runner_rig *world, const char *const *commands)
+raft_index block_of(struct runner_rig *rig, const char *const *commands)
 {
-    block_begin(world);
-    for (; *commands != NULL; commands++) block_add(world, *commands);
-    return block_end(world, BLOCK_COMMANDS);
+    block_begin(rig);
+    for (; *commands != NULL; commands++) block_add(rig, *commands);
+    return block_end(rig, BLOCK_COMMANDS);
 }
 
-raft_index block_empty(struct runner_rig *world, uint16_t type)
+raft_index block_empty(struct runner_rig *rig, uint16_t type)
 {
-    block_begin(world);
-    return block_end(world, type);
+    block_begin(rig);
+    return block_end(rig, type);
 }
 
-raft_index block_configuration(struct runner_rig *world, uint64_t cluster_id)
+raft_index block_configuration(struct runner_rig *rig, uint64_t cluster_id)
 {
     struct configuration c = {.level = DURABILITY_LEVEL_FSYNC, .cluster_id = cluster_id, .member_count = 1};
     c.life = cluster_id != 0;
@@ -353,21 +353,21 @@ raft_index block_configuration(struct runner_rig *world, uint64_t cluster_id)
         .id = 1, .role = CONFIGURATION_VOTER, .name = "n1", .client = "h:1", .peer = "h:2"};
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
     uint32_t count = configuration_write(&c, bytes);
-    block_begin(world);
-    memcpy(world->claim + world->open.bytes, bytes, count);
-    world->open.bytes += count;
-    return block_end(world, BLOCK_CONFIGURATION);
+    block_begin(rig);
+    memcpy(rig->claim + rig->open.bytes, bytes, count);
+    rig->open.bytes += count;
+    return block_end(rig, BLOCK_CONFIGURATION);
 }
 
-void world_store(struct runner_rig *world, raft_index index)
+void rig_store(struct runner_rig *rig, raft_index index)
 {
-    struct storage *storage = &world->storage;
+    struct storage *storage = &rig->storage;
     ring_commit(storage->ring, index);
     for (raft_index i = atomic_load(&storage->stored) + 1; i <= index; i++) {
         struct ring_slot slot;
         int rc = ring_find(storage->ring, i, &slot);
         lk_assert(rc == 0);
-        lk_assert(i < WORLD_BLOCKS_MAX);
+        lk_assert(i < RIG_BLOCKS_MAX);
         uint8_t *copy = malloc(slot.bytes + 1);
         lk_assert(copy != NULL);
         storage->blocks[i] = copy + 1;
@@ -377,47 +377,47 @@ void world_store(struct runner_rig *world, raft_index index)
     ring_release(storage->ring, index);
 }
 
-void world_flush_ring(struct runner_rig *world)
+void rig_flush_ring(struct runner_rig *rig)
 {
     struct ring_status status;
     struct ring_slot slot;
-    ring_status_read(world->storage.ring, &status);
-    (void)ring_room(world->storage.ring, status.bytes);
-    lk_assert(ring_find(world->storage.ring, 1, &slot) == LOCKSTEP_ENOTFOUND);
+    ring_status_read(rig->storage.ring, &status);
+    (void)ring_room(rig->storage.ring, status.bytes);
+    lk_assert(ring_find(rig->storage.ring, 1, &slot) == LOCKSTEP_ENOTFOUND);
 }
 
-void world_fill_ring(struct runner_rig *world)
+void rig_fill_ring(struct runner_rig *rig)
 {
     static uint8_t payload[100000];
     struct ring_status status;
-    ring_status_read(world->storage.ring, &status);
+    ring_status_read(rig->storage.ring, &status);
     for (uint64_t bytes = 0; bytes < 2 * status.bytes; bytes += sizeof payload) {
-        bool claimed = block_try_begin(world, sizeof payload + 200);
+        bool claimed = block_try_begin(rig, sizeof payload + 200);
         lk_assert(claimed);
-        block_add_bytes(world, payload, sizeof payload);
-        world_store(world, block_end(world, BLOCK_COMMANDS));
+        block_add_bytes(rig, payload, sizeof payload);
+        rig_store(rig, block_end(rig, BLOCK_COMMANDS));
     }
 }
 
-void world_commit(struct runner_rig *world)
+void rig_commit(struct runner_rig *rig)
 {
-    ring_commit(world->storage.ring, world->last.index);
-    runner_commit(world->runner, world->last.index);
+    ring_commit(rig->storage.ring, rig->last.index);
+    runner_commit(rig->runner, rig->last.index);
 }
 
-unsigned world_run(struct runner_rig *world)
+unsigned rig_run(struct runner_rig *rig)
 {
     unsigned steps = 1;
-    while (runner_work(world->runner)) {
+    while (runner_work(rig->runner)) {
         steps++;
         lk_assert(steps < 100000);
     }
     return steps;
 }
 
-struct runner_status world_status(struct runner_rig *world)
+struct runner_status rig_status(struct runner_rig *rig)
 {
     struct runner_status status;
-    runner_status_read(world->runner, &status);
+    runner_status_read(rig->runner, &status);
     return status;
 }

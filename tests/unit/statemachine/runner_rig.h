@@ -21,12 +21,12 @@
 #include "statemachine/runner.h"
 #include "storage/ring.h"
 
-enum { WORLD_BLOCKS_MAX = 65536, PROBE_SEEN_MAX = 8192 };
+enum { RIG_BLOCKS_MAX = 65536, PROBE_SEEN_MAX = 8192 };
 
 /* What stands in for storage: blocks in malloc'ed copies, at odd addresses. */
 struct storage {
     struct ring *ring;
-    uint8_t *blocks[WORLD_BLOCKS_MAX]; /* by index */
+    uint8_t *blocks[RIG_BLOCKS_MAX]; /* by index */
     _Atomic raft_index stored;
     raft_index fail_index; /* this one cannot be read: */
     int fail_error;
@@ -66,37 +66,37 @@ struct runner_rig {
     char log[8192];     /* all lines */
 };
 
-/* Sets everything up but the runner; change world->options before world_start(). */
-void world_open(struct runner_rig *world, uint64_t ring_bytes);
-void world_start(struct runner_rig *world);
-void world_close(struct runner_rig *world);
+/* Sets everything up but the runner; change rig->options before rig_start(). */
+void rig_open(struct runner_rig *rig, uint64_t ring_bytes);
+void rig_start(struct runner_rig *rig);
+void rig_close(struct runner_rig *rig);
 
 /* The machine inside. */
-struct probe *world_probe(void);
+struct probe *rig_probe(void);
 void probe_release(void);       /* lets one h go on */
 void probe_await_hanging(void); /* until one h hangs */
 
 /* Write a block of up to `bytes`. False: the ring is full. */
-bool block_try_begin(struct runner_rig *world, uint32_t bytes);
-void block_begin(struct runner_rig *world);
-void block_add(struct runner_rig *world, const char *text);
-void block_add_bytes(struct runner_rig *world, const void *payload, uint32_t bytes);
-raft_index block_end(struct runner_rig *world, uint16_t type);
+bool block_try_begin(struct runner_rig *rig, uint32_t bytes);
+void block_begin(struct runner_rig *rig);
+void block_add(struct runner_rig *rig, const char *text);
+void block_add_bytes(struct runner_rig *rig, const void *payload, uint32_t bytes);
+raft_index block_end(struct runner_rig *rig, uint16_t type);
 /* One block with these commands. */
-#define block(world, ...) block_of(world, (const char *const[]){__VA_ARGS__, NULL})
-raft_index block_of(struct runner_rig *world, const char *const *commands);
-raft_index block_empty(struct runner_rig *world, uint16_t type);
+#define block(rig, ...) block_of(rig, (const char *const[]){__VA_ARGS__, NULL})
+raft_index block_of(struct runner_rig *rig, const char *const *commands);
+raft_index block_empty(struct runner_rig *rig, uint16_t type);
 /* A configuration of this cluster; 0: one of version 1, which does not say whose it is. */
-raft_index block_configuration(struct runner_rig *world, uint64_t cluster_id);
+raft_index block_configuration(struct runner_rig *rig, uint64_t cluster_id);
 
 /* Blocks up to index go to the log, and the ring's head may pass them. */
-void world_store(struct runner_rig *world, raft_index index);
+void rig_store(struct runner_rig *rig, raft_index index);
 /* The ring gives up what is stored. */
-void world_flush_ring(struct runner_rig *world);
+void rig_flush_ring(struct runner_rig *rig);
 /* Write large blocks, and store them, for two laps of the ring: nothing is pinned. */
-void world_fill_ring(struct runner_rig *world);
-void world_commit(struct runner_rig *world);  /* all blocks */
-unsigned world_run(struct runner_rig *world); /* runner_work until it has nothing to do; returns how often */
-struct runner_status world_status(struct runner_rig *world);
+void rig_fill_ring(struct runner_rig *rig);
+void rig_commit(struct runner_rig *rig);  /* all blocks */
+unsigned rig_run(struct runner_rig *rig); /* runner_work until it has nothing to do; returns how often */
+struct runner_status rig_status(struct runner_rig *rig);
 
 #endif

@@ -7,30 +7,30 @@
 
 #include "lockstep/errors.h"
 
-static struct runner_rig world;
+static struct runner_rig rig;
 
 static void start(void)
 {
-    world_open(&world, 1 << 20);
-    world_start(&world);
+    rig_open(&rig, 1 << 20);
+    rig_start(&rig);
 }
 
 static void run(void)
 {
-    world_commit(&world);
-    world_run(&world);
+    rig_commit(&rig);
+    rig_run(&rig);
 }
 
 /* A block with one command. Returns its position. */
 static log_position put(uint16_t kind, uint64_t session, uint64_t seq, const char *text)
 {
-    world.kind = kind;
-    world.session = session;
-    world.seq = seq;
-    log_position position = world.last.next_position;
-    block(&world, text);
-    world.kind = 0;
-    world.session = world.seq = 0;
+    rig.kind = kind;
+    rig.session = session;
+    rig.seq = seq;
+    log_position position = rig.last.next_position;
+    block(&rig, text);
+    rig.kind = 0;
+    rig.session = rig.seq = 0;
     return position;
 }
 
@@ -38,7 +38,7 @@ static struct runner_answer answer;
 
 static void expect(log_position position, int error, log_position first, const char *reply)
 {
-    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert(runner_answer_next(rig.runner, &answer));
     ck_assert_int_eq(answer.type, RUNNER_ANSWER_APPLIED);
     ck_assert_uint_eq(answer.position, position);
     ck_assert_int_eq(answer.reply.error, error);
@@ -51,7 +51,7 @@ static void expect(log_position position, int error, log_position first, const c
 /* The reply is the session's id. */
 static void expect_open(log_position position, uint64_t id)
 {
-    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert(runner_answer_next(rig.runner, &answer));
     ck_assert_uint_eq(answer.position, position);
     ck_assert_int_eq(answer.reply.error, 0);
     ck_assert_uint_eq(answer.reply.body_bytes, sizeof id);
@@ -61,7 +61,7 @@ static void expect_open(log_position position, uint64_t id)
 START_TEST(a_repeated_command_reaches_the_machine_once_and_is_answered_alike) /* T59 */
 {
     start();
-    runner_answer_from(world.runner, 1);
+    runner_answer_from(rig.runner, 1);
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     ck_assert_uint_eq(session, 1);
     put(0, session, 1, "eone");
@@ -71,10 +71,10 @@ START_TEST(a_repeated_command_reaches_the_machine_once_and_is_answered_alike) /*
     put(0, session, 2, "rtwo");
     put(0, session, 1, "eone");
     run();
-    ck_assert_uint_eq(world_probe()->applied, 3);
-    ck_assert_uint_eq(world_probe()->seen[0].session, session);
-    ck_assert_uint_eq(world_probe()->seen[0].seq, 1);
-    ck_assert_uint_eq(world_probe()->seen[2].position, 5);
+    ck_assert_uint_eq(rig_probe()->applied, 3);
+    ck_assert_uint_eq(rig_probe()->seen[0].session, session);
+    ck_assert_uint_eq(rig_probe()->seen[0].seq, 1);
+    ck_assert_uint_eq(rig_probe()->seen[2].position, 5);
     expect_open(1, session);
     expect(2, 0, 2, "one");
     expect(3, 0, 2, "one");
@@ -84,11 +84,11 @@ START_TEST(a_repeated_command_reaches_the_machine_once_and_is_answered_alike) /*
     expect(6, 0, 5, "two");
     ck_assert_int_eq(answer.reply.code, 7);
     expect(7, 0, 2, "one");
-    ck_assert_uint_eq(world_status(&world).commands, 7);
-    ck_assert_uint_eq(world_status(&world).repeated, 3);
-    ck_assert_uint_eq(world_status(&world).applied_index, 7);
-    ck_assert_uint_eq(world_status(&world).applied_position, 7);
-    world_close(&world);
+    ck_assert_uint_eq(rig_status(&rig).commands, 7);
+    ck_assert_uint_eq(rig_status(&rig).repeated, 3);
+    ck_assert_uint_eq(rig_status(&rig).applied_index, 7);
+    ck_assert_uint_eq(rig_status(&rig).applied_position, 7);
+    rig_close(&rig);
 }
 END_TEST
 
@@ -101,17 +101,17 @@ START_TEST(a_machine_is_not_called_for_what_is_not_its)
     put(0, 12345, 1, "e");
     put(COMMAND_SESSION_CLOSE, session, 0, "");
     run();
-    ck_assert_uint_eq(world_probe()->batches, 0);
-    ck_assert_uint_eq(world_status(&world).commands, 5);
-    ck_assert_uint_eq(runner_applied_index(world.runner), 5);
-    world_close(&world);
+    ck_assert_uint_eq(rig_probe()->batches, 0);
+    ck_assert_uint_eq(rig_status(&rig).commands, 5);
+    ck_assert_uint_eq(runner_applied_index(rig.runner), 5);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(refusals_of_sessions_are_told_and_are_no_ones_end)
 {
     start();
-    runner_answer_from(world.runner, 1);
+    runner_answer_from(rig.runner, 1);
     put(0, 99, 1, "e");
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     put(0, session, 0, "e");
@@ -133,48 +133,48 @@ START_TEST(refusals_of_sessions_are_told_and_are_no_ones_end)
     expect(8, LOCKSTEP_ENOTFOUND, 0, "");
     expect(9, LOCKSTEP_ENOTFOUND, 0, "");
     expect(10, 0, 10, "on");
-    ck_assert_uint_eq(world_probe()->applied, 2);
+    ck_assert_uint_eq(rig_probe()->applied, 2);
     for (unsigned i = 0; i < 16; i++) put(COMMAND_SESSION_OPEN, 0, 0, "");
     run();
     for (unsigned i = 11; i < 27; i++) expect_open(i, i);
-    ck_assert_uint_eq(world_status(&world).sessions, 16);
+    ck_assert_uint_eq(rig_status(&rig).sessions, 16);
     put(COMMAND_SESSION_OPEN, 0, 0, "");
     run();
     expect(27, LOCKSTEP_EFULL, 0, "");
-    world_close(&world);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(a_session_ends_at_the_first_block_that_is_late_also_an_empty_one) /* R9, T64 */
 {
     start();
-    runner_answer_from(world.runner, 1);
-    ck_assert_uint_eq(runner_session_due_ns(world.runner), UINT64_MAX);
+    runner_answer_from(rig.runner, 1);
+    ck_assert_uint_eq(runner_session_due_ns(rig.runner), UINT64_MAX);
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, ""); /* at 1000 ns; they live 100000 */
     run();
-    ck_assert_uint_eq(runner_session_due_ns(world.runner), 101000);
-    block_begin(&world);
-    world.open.time_ns = 500000;
-    block_end(&world, BLOCK_TERM);
+    ck_assert_uint_eq(runner_session_due_ns(rig.runner), 101000);
+    block_begin(&rig);
+    rig.open.time_ns = 500000;
+    block_end(&rig, BLOCK_TERM);
     run();
-    ck_assert_uint_eq(world_status(&world).sessions, 1);
-    ck_assert_uint_eq(runner_session_due_ns(world.runner), 600000);
-    block_begin(&world);
-    world.open.time_ns = 600000;
-    block_end(&world, BLOCK_COMMANDS);
+    ck_assert_uint_eq(rig_status(&rig).sessions, 1);
+    ck_assert_uint_eq(runner_session_due_ns(rig.runner), 600000);
+    block_begin(&rig);
+    rig.open.time_ns = 600000;
+    block_end(&rig, BLOCK_COMMANDS);
     run();
-    ck_assert_uint_eq(world_status(&world).sessions, 0);
-    ck_assert_uint_eq(runner_session_due_ns(world.runner), UINT64_MAX);
-    block_begin(&world);
-    world.session = session;
-    world.seq = 1;
-    block_add(&world, "e");
-    world.open.time_ns = 600000;
-    block_end(&world, BLOCK_COMMANDS);
+    ck_assert_uint_eq(rig_status(&rig).sessions, 0);
+    ck_assert_uint_eq(runner_session_due_ns(rig.runner), UINT64_MAX);
+    block_begin(&rig);
+    rig.session = session;
+    rig.seq = 1;
+    block_add(&rig, "e");
+    rig.open.time_ns = 600000;
+    block_end(&rig, BLOCK_COMMANDS);
     run();
     expect_open(1, session);
     expect(2, LOCKSTEP_ENOTFOUND, 0, "");
-    world_close(&world);
+    rig_close(&rig);
 }
 END_TEST
 
@@ -182,7 +182,7 @@ START_TEST(a_session_has_the_id_that_its_command_names) /* E1 */
 {
     const uint64_t id = session_id(0x123456789abcdef0, 1);
     start();
-    runner_answer_from(world.runner, 1);
+    runner_answer_from(rig.runner, 1);
     put(COMMAND_SESSION_OPEN, id, 0, "");
     put(0, id, 1, "eone");
     put(0, 1, 1, "eby position"); /* the id of no session */
@@ -194,53 +194,53 @@ START_TEST(a_session_has_the_id_that_its_command_names) /* E1 */
     expect(3, LOCKSTEP_ENOTFOUND, 0, "");
     expect(4, LOCKSTEP_EINVAL, 0, "");
     expect(5, LOCKSTEP_EINVAL, 0, "");
-    ck_assert_uint_eq(world_status(&world).sessions, 1);
-    world_close(&world);
+    ck_assert_uint_eq(rig_status(&rig).sessions, 1);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(all_sessions_end_where_the_cluster_begins_another_life) /* E7 */
 {
-    world_open(&world, 1 << 20);
-    world.options.cluster_id = 7;
-    world_start(&world);
-    runner_answer_from(world.runner, 1);
+    rig_open(&rig, 1 << 20);
+    rig.options.cluster_id = 7;
+    rig_start(&rig);
+    runner_answer_from(rig.runner, 1);
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     put(0, session, 1, "eone");
-    block_configuration(&world, 7); /* a change of members */
+    block_configuration(&rig, 7); /* a change of members */
     put(0, session, 2, "etwo");
     run();
-    ck_assert_uint_eq(world_status(&world).sessions, 1);
-    block_configuration(&world, 8);
+    ck_assert_uint_eq(rig_status(&rig).sessions, 1);
+    block_configuration(&rig, 8);
     run();
-    ck_assert_uint_eq(world_status(&world).sessions, 0);
+    ck_assert_uint_eq(rig_status(&rig).sessions, 0);
     put(0, session, 3, "ethree");
     put(0, session, 1, "eone");
     put(COMMAND_SESSION_KEEP, session, 0, "");
     run();
-    ck_assert_int_eq(runner_outcome(world.runner, 5, session, 1, world.last.index), 0);
-    world_run(&world);
+    ck_assert_int_eq(runner_outcome(rig.runner, 5, session, 1, rig.last.index), 0);
+    rig_run(&rig);
     expect_open(1, session);
-    ck_assert(runner_answer_next(world.runner, &answer));
-    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert(runner_answer_next(rig.runner, &answer));
+    ck_assert(runner_answer_next(rig.runner, &answer));
     ck_assert_int_eq(answer.reply.error, 0);
     for (log_position position = 4; position < 7; position++) expect(position, LOCKSTEP_ENOTFOUND, 0, "");
-    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert(runner_answer_next(rig.runner, &answer));
     ck_assert_int_eq(answer.type, RUNNER_ANSWER_OUTCOME);
     ck_assert_int_eq(answer.reply.error, LOCKSTEP_ENOTFOUND);
-    ck_assert_uint_eq(world_probe()->applied, 2);
-    world_close(&world);
+    ck_assert_uint_eq(rig_probe()->applied, 2);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(a_configuration_that_cannot_be_read_stops_the_machine)
 {
     start();
-    block_empty(&world, BLOCK_CONFIGURATION);
+    block_empty(&rig, BLOCK_CONFIGURATION);
     run();
-    ck_assert_int_eq(world_status(&world).error, LOCKSTEP_ECORRUPT);
-    ck_assert_uint_eq(world_status(&world).error_index, 1);
-    world_close(&world);
+    ck_assert_int_eq(rig_status(&rig).error, LOCKSTEP_ECORRUPT);
+    ck_assert_uint_eq(rig_status(&rig).error_index, 1);
+    rig_close(&rig);
 }
 END_TEST
 
@@ -250,12 +250,12 @@ START_TEST(what_became_of_a_command_can_be_asked)
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     put(0, session, 1, "rone");
     run();
-    ck_assert_int_eq(runner_outcome(world.runner, 5, session, 1, 2), 0);
-    ck_assert_int_eq(runner_outcome(world.runner, 6, session, 2, 3), 0); /* waits for block 3 */
-    ck_assert_int_eq(runner_outcome(world.runner, 7, session + 1, 1, 2), 0);
-    ck_assert_int_eq(runner_outcome(world.runner, 8, 0, 1, 2), LOCKSTEP_EINVAL);
-    world_run(&world);
-    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert_int_eq(runner_outcome(rig.runner, 5, session, 1, 2), 0);
+    ck_assert_int_eq(runner_outcome(rig.runner, 6, session, 2, 3), 0); /* waits for block 3 */
+    ck_assert_int_eq(runner_outcome(rig.runner, 7, session + 1, 1, 2), 0);
+    ck_assert_int_eq(runner_outcome(rig.runner, 8, 0, 1, 2), LOCKSTEP_EINVAL);
+    rig_run(&rig);
+    ck_assert(runner_answer_next(rig.runner, &answer));
     ck_assert_int_eq(answer.type, RUNNER_ANSWER_OUTCOME);
     ck_assert_uint_eq(answer.tag, 5);
     ck_assert_int_eq(answer.reply.error, 0);
@@ -264,17 +264,17 @@ START_TEST(what_became_of_a_command_can_be_asked)
     ck_assert_uint_eq(answer.reply.index, 2);
     ck_assert_uint_eq(answer.reply.body_bytes, 3);
     ck_assert_mem_eq(answer.reply.body, "one", 3);
-    ck_assert(!runner_answer_next(world.runner, &answer));
+    ck_assert(!runner_answer_next(rig.runner, &answer));
     put(0, 0, 0, "e");
     run();
-    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert(runner_answer_next(rig.runner, &answer));
     ck_assert_uint_eq(answer.tag, 6);
     ck_assert_int_eq(answer.reply.error, 0);
     ck_assert_uint_eq(answer.reply.position, 0); /* not known */
-    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert(runner_answer_next(rig.runner, &answer));
     ck_assert_uint_eq(answer.tag, 7);
     ck_assert_int_eq(answer.reply.error, LOCKSTEP_ENOTFOUND);
-    world_close(&world);
+    rig_close(&rig);
 }
 END_TEST
 
@@ -285,11 +285,11 @@ START_TEST(a_command_of_an_unknown_kind_is_never_passed_over) /* T61 */
     put(9, 0, 0, "e");
     put(0, 0, 0, "e");
     run();
-    struct runner_status status = world_status(&world);
+    struct runner_status status = rig_status(&rig);
     ck_assert_int_eq(status.error, LOCKSTEP_EVERSION);
     ck_assert_uint_eq(status.error_position, 2);
-    ck_assert_uint_eq(world_probe()->applied, 1);
-    world_close(&world);
+    ck_assert_uint_eq(rig_probe()->applied, 1);
+    rig_close(&rig);
 }
 END_TEST
 
@@ -301,8 +301,8 @@ static struct lockstep_hash reply_hash_of(uint64_t second_seq, uint64_t third_se
     put(0, session, second_seq, "e");
     put(0, session, third_seq, "e");
     run();
-    struct lockstep_hash hash = world_status(&world).reply_hash;
-    world_close(&world);
+    struct lockstep_hash hash = rig_status(&rig).reply_hash;
+    rig_close(&rig);
     return hash;
 }
 
@@ -320,25 +320,25 @@ END_TEST
 START_TEST(a_run_that_ends_inside_a_block_judges_no_command_twice)
 {
     start();
-    world.options.replies_bytes = RUNNER_REPLIES_BYTES_MIN;
-    runner_answer_from(world.runner, 1);
+    rig.options.replies_bytes = RUNNER_REPLIES_BYTES_MIN;
+    runner_answer_from(rig.runner, 1);
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
-    block_begin(&world);
-    world.session = session;
-    for (world.seq = 1; world.seq <= 8; world.seq++) block_add(&world, "b1000000"); /* fills the queue of answers */
-    block_end(&world, BLOCK_COMMANDS);
-    world_commit(&world);
+    block_begin(&rig);
+    rig.session = session;
+    for (rig.seq = 1; rig.seq <= 8; rig.seq++) block_add(&rig, "b1000000"); /* fills the queue of answers */
+    block_end(&rig, BLOCK_COMMANDS);
+    rig_commit(&rig);
     unsigned answers = 0;
     while (answers < 9) {
-        world_run(&world);
-        while (runner_answer_next(world.runner, &answer)) {
+        rig_run(&rig);
+        while (runner_answer_next(rig.runner, &answer)) {
             ck_assert_int_eq(answer.reply.error, 0);
             ck_assert_uint_eq(answer.reply.position, ++answers);
         }
     }
-    ck_assert_uint_eq(world_status(&world).repeated, 0);
-    ck_assert_uint_eq(world_probe()->applied, 8);
-    world_close(&world);
+    ck_assert_uint_eq(rig_status(&rig).repeated, 0);
+    ck_assert_uint_eq(rig_probe()->applied, 8);
+    rig_close(&rig);
 }
 END_TEST
 
@@ -359,5 +359,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("staterunner sessions", add);
+    return unit_main("runner sessions", add);
 }

@@ -11,7 +11,7 @@
 #include "lockstep/errors.h"
 
 static struct plugin kv_plugin;
-static struct runner_rig world, other;
+static struct runner_rig rig, other;
 static unsigned control_wakes;
 
 struct bytes {
@@ -63,19 +63,19 @@ static void wake_snapshots(void *context)
 
 static void start(struct runner_rig *one, uint64_t after)
 {
-    world_open(one, 1 << 20);
+    rig_open(one, 1 << 20);
     one->options.plugin = &kv_plugin;
     one->options.snapshot_after_bytes = after;
     one->options.wake_snapshots = wake_snapshots;
-    world_start(one);
+    rig_start(one);
     runner_snapshot_allow(one->runner, true);
     control_wakes = 0;
 }
 
 static void run(struct runner_rig *one)
 {
-    world_commit(one);
-    world_run(one);
+    rig_commit(one);
+    rig_run(one);
 }
 
 /* Take what lies frozen. */
@@ -86,7 +86,7 @@ static struct block_base take(struct runner_rig *one, struct bytes *to)
     ck_assert(runner_snapshot_ready(one->runner, &base));
     ck_assert_int_eq(runner_snapshot_write(one->runner, &to->writer), 0);
     runner_snapshot_done(one->runner);
-    world_run(one);
+    rig_run(one);
     ck_assert(!runner_snapshot_ready(one->runner, &base));
     return base;
 }
@@ -107,7 +107,7 @@ static bool hashes_equal(struct lockstep_hash a, struct lockstep_hash b)
 
 static void check_same(void)
 {
-    struct runner_status a = world_status(&world), b = world_status(&other);
+    struct runner_status a = rig_status(&rig), b = rig_status(&other);
     ck_assert_uint_eq(a.applied_index, b.applied_index);
     ck_assert_uint_eq(a.applied_position, b.applied_position);
     ck_assert_uint_eq(a.hash_index, b.hash_index);
@@ -115,27 +115,27 @@ static void check_same(void)
     ck_assert(hashes_equal(a.reply_hash, b.reply_hash));
 }
 
-/* The other world's log is this one's, as far as it goes. */
+/* The other rig's log is this one's, as far as it goes. */
 static void copy_log(raft_index from)
 {
-    for (raft_index i = from; i <= world.last.index; i++) {
+    for (raft_index i = from; i <= rig.last.index; i++) {
         struct ring_slot slot;
         struct block_header header;
         uint8_t *to;
-        ck_assert_int_eq(ring_find(world.storage.ring, i, &slot), 0);
+        ck_assert_int_eq(ring_find(rig.storage.ring, i, &slot), 0);
         ck_assert_int_eq(ring_claim(other.storage.ring, slot.bytes, &to), 0);
-        memcpy(to, ring_at(world.storage.ring, slot.pos), slot.bytes);
+        memcpy(to, ring_at(rig.storage.ring, slot.pos), slot.bytes);
         memcpy(&header, to, sizeof header);
         ring_publish(other.storage.ring, &header);
         other.last = block_base_after(&header);
     }
 }
 
-/* The other world begins behind that snapshot, which stands at base. */
+/* The other rig begins behind that snapshot, which stands at base. */
 static void start_other_from(struct bytes *snapshot, const struct block_base *base, uint64_t after)
 {
     const struct ring_options ring_options = {.bytes = 1 << 20, .block_bytes_max = 1 << 18};
-    world_open(&other, 1 << 20);
+    rig_open(&other, 1 << 20);
     other.options.plugin = &kv_plugin;
     other.options.snapshot_after_bytes = after;
     other.options.wake_snapshots = wake_snapshots;
@@ -145,201 +145,201 @@ static void start_other_from(struct bytes *snapshot, const struct block_base *ba
     ck_assert_int_eq(ring_open(&ring_options, &other.storage.ring), 0);
     ring_start(other.storage.ring, base);
     other.last = *base;
-    world_start(&other);
+    rig_start(&other);
 }
 
 START_TEST(a_snapshot_is_due_after_so_many_bytes_and_stands_at_a_blocks_end)
 {
     struct block_base base;
-    start(&world, 1500);
-    fill(&world, 0, 5);
-    run(&world);
-    ck_assert(!runner_snapshot_ready(world.runner, &base));
-    fill(&world, 5, 40);
-    run(&world);
-    base = take(&world, &first);
+    start(&rig, 1500);
+    fill(&rig, 0, 5);
+    run(&rig);
+    ck_assert(!runner_snapshot_ready(rig.runner, &base));
+    fill(&rig, 5, 40);
+    run(&rig);
+    base = take(&rig, &first);
     ck_assert_uint_eq(control_wakes, 1);
     ck_assert_uint_gt(base.index, 5);
     ck_assert_uint_lt(base.index, 20);
-    ck_assert_uint_eq(world_status(&world).applied_index, 40); /* it did not wait for the snapshot */
-    fill(&world, 40, 41);
-    run(&world);
-    ck_assert_uint_gt(take(&world, &first).index, base.index); /* the next one was due meanwhile */
-    world_close(&world);
+    ck_assert_uint_eq(rig_status(&rig).applied_index, 40); /* it did not wait for the snapshot */
+    fill(&rig, 40, 41);
+    run(&rig);
+    ck_assert_uint_gt(take(&rig, &first).index, base.index); /* the next one was due meanwhile */
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_size) /* thesis 5.1.2 */
 {
     struct block_base base;
-    start(&world, 100);
-    fill(&world, 0, 1);
-    run(&world);
-    take(&world, &first);
+    start(&rig, 100);
+    fill(&rig, 0, 1);
+    run(&rig);
+    take(&rig, &first);
     ck_assert_uint_gt(4 * first.count, 100);
-    ck_assert_uint_eq(runner_snapshot_interval(world.runner), 4 * first.count);
+    ck_assert_uint_eq(runner_snapshot_interval(rig.runner), 4 * first.count);
     struct ring_slot slot;
     uint64_t since = 0;
-    for (int i = 1; !runner_snapshot_ready(world.runner, &base); i++) {
+    for (int i = 1; !runner_snapshot_ready(rig.runner, &base); i++) {
         ck_assert_uint_lt(since, 4 * first.count);
-        fill(&world, i, i + 1);
-        ck_assert_int_eq(ring_find(world.storage.ring, world.last.index, &slot), 0);
+        fill(&rig, i, i + 1);
+        ck_assert_int_eq(ring_find(rig.storage.ring, rig.last.index, &slot), 0);
         since += slot.bytes;
-        run(&world);
+        run(&rig);
     }
     ck_assert_uint_ge(since, 4 * first.count);
-    base = take(&world, &second);
+    base = take(&rig, &second);
     start_other_from(&second, &base, 100); /* who starts from it waits as long */
     ck_assert_uint_eq(runner_snapshot_interval(other.runner), 4 * second.count);
-    ck_assert_uint_eq(runner_snapshot_interval(world.runner), 4 * second.count);
-    world_close(&other);
-    world_close(&world);
+    ck_assert_uint_eq(runner_snapshot_interval(rig.runner), 4 * second.count);
+    rig_close(&other);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(the_next_snapshot_does_not_wait_for_more_than_the_log_has_room_for)
 {
-    world_open(&world, 1 << 20);
-    world.options.plugin = &kv_plugin;
-    world.options.snapshot_after_bytes = 100;
-    world.options.log_bytes_max = 101;
-    world.options.wake_snapshots = wake_snapshots;
-    world_start(&world);
-    runner_snapshot_allow(world.runner, true);
-    fill(&world, 0, 1);
-    run(&world);
-    take(&world, &first);
+    rig_open(&rig, 1 << 20);
+    rig.options.plugin = &kv_plugin;
+    rig.options.snapshot_after_bytes = 100;
+    rig.options.log_bytes_max = 101;
+    rig.options.wake_snapshots = wake_snapshots;
+    rig_start(&rig);
+    runner_snapshot_allow(rig.runner, true);
+    fill(&rig, 0, 1);
+    run(&rig);
+    take(&rig, &first);
     ck_assert_uint_gt(4 * first.count, 101);
-    ck_assert_uint_eq(runner_snapshot_interval(world.runner), 101);
-    world_close(&world);
+    ck_assert_uint_eq(runner_snapshot_interval(rig.runner), 101);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(a_snapshot_is_due_at_the_first_block_that_is_so_much_log_time_behind_the_last_one) /* R9: log time */
 {
     struct block_base base;
-    world_open(&world, 1 << 20);
-    world.options.plugin = &kv_plugin;
-    world.options.snapshot_after_bytes = 1 << 20;
-    world.options.snapshot_age_ns = 5000; /* a block is 1,000 */
-    world.options.wake_snapshots = wake_snapshots;
-    world_start(&world);
-    runner_snapshot_allow(world.runner, true);
-    fill(&world, 0, 5);
-    run(&world);
-    ck_assert(!runner_snapshot_ready(world.runner, &base));
-    fill(&world, 5, 9);
-    run(&world);
-    base = take(&world, &first);
+    rig_open(&rig, 1 << 20);
+    rig.options.plugin = &kv_plugin;
+    rig.options.snapshot_after_bytes = 1 << 20;
+    rig.options.snapshot_age_ns = 5000; /* a block is 1,000 */
+    rig.options.wake_snapshots = wake_snapshots;
+    rig_start(&rig);
+    runner_snapshot_allow(rig.runner, true);
+    fill(&rig, 0, 5);
+    run(&rig);
+    ck_assert(!runner_snapshot_ready(rig.runner, &base));
+    fill(&rig, 5, 9);
+    run(&rig);
+    base = take(&rig, &first);
     ck_assert_uint_eq(base.index, 6); /* the first block's time counts as that of a snapshot */
-    fill(&world, 9, 10);
-    run(&world);
-    ck_assert(!runner_snapshot_ready(world.runner, &base));
-    fill(&world, 10, 20);
-    run(&world);
-    ck_assert_uint_eq(take(&world, &second).index, 11);
-    world_close(&world);
+    fill(&rig, 9, 10);
+    run(&rig);
+    ck_assert(!runner_snapshot_ready(rig.runner, &base));
+    fill(&rig, 10, 20);
+    run(&rig);
+    ck_assert_uint_eq(take(&rig, &second).index, 11);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(replicas_take_the_same_snapshots_at_the_same_blocks) /* T44 */
 {
-    start(&world, 3000);
+    start(&rig, 3000);
     start(&other, 3000);
-    fill(&world, 0, 30);
+    fill(&rig, 0, 30);
     copy_log(1);
     for (raft_index i = 1; i <= 30; i++) { /* block by block here, at once there */
-        runner_commit(world.runner, i);
-        world_run(&world);
+        runner_commit(rig.runner, i);
+        rig_run(&rig);
     }
     run(&other);
-    struct block_base base = take(&world, &first), same = take(&other, &second);
+    struct block_base base = take(&rig, &first), same = take(&other, &second);
     ck_assert_uint_eq(base.index, same.index);
     ck_assert_uint_eq(first.count, second.count);
     ck_assert_mem_eq(first.at, second.at, first.count);
-    world_close(&world);
-    world_close(&other);
+    rig_close(&rig);
+    rig_close(&other);
 }
 END_TEST
 
 START_TEST(nothing_is_taken_unless_it_is_allowed)
 {
     struct block_base base;
-    start(&world, 1);
-    runner_snapshot_allow(world.runner, false);
-    fill(&world, 0, 10);
-    run(&world);
-    ck_assert(!runner_snapshot_ready(world.runner, &base));
-    runner_snapshot_allow(world.runner, true);
-    fill(&world, 10, 11);
-    run(&world);
-    ck_assert_uint_eq(take(&world, &first).index, 11);
-    world_close(&world);
+    start(&rig, 1);
+    runner_snapshot_allow(rig.runner, false);
+    fill(&rig, 0, 10);
+    run(&rig);
+    ck_assert(!runner_snapshot_ready(rig.runner, &base));
+    runner_snapshot_allow(rig.runner, true);
+    fill(&rig, 10, 11);
+    run(&rig);
+    ck_assert_uint_eq(take(&rig, &first).index, 11);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(a_machine_without_snapshots_takes_none_and_says_so)
 {
     struct block_base base;
-    world_open(&world, 1 << 20);
-    world.options.snapshot_after_bytes = 1;
-    world_start(&world); /* the probe has none */
-    runner_snapshot_allow(world.runner, true);
-    block(&world, "e1");
-    run(&world);
-    ck_assert(!runner_snapshot_ready(world.runner, &base));
-    ck_assert(!world_status(&world).can_snapshot);
-    world_close(&world);
-    start(&world, 1);
-    ck_assert(world_status(&world).can_snapshot);
-    world_close(&world);
+    rig_open(&rig, 1 << 20);
+    rig.options.snapshot_after_bytes = 1;
+    rig_start(&rig); /* the probe has none */
+    runner_snapshot_allow(rig.runner, true);
+    block(&rig, "e1");
+    run(&rig);
+    ck_assert(!runner_snapshot_ready(rig.runner, &base));
+    ck_assert(!rig_status(&rig).can_snapshot);
+    rig_close(&rig);
+    start(&rig, 1);
+    ck_assert(rig_status(&rig).can_snapshot);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all) /* T48, T51 */
 {
-    start(&world, 3000);
-    fill(&world, 0, 60);
-    run(&world);
-    struct block_base base = take(&world, &first);
+    start(&rig, 3000);
+    fill(&rig, 0, 60);
+    run(&rig);
+    struct block_base base = take(&rig, &first);
     for (size_t piece = 1; piece < 5000; piece = piece * 7 + 1) {
         first.piece = piece;
         start_other_from(&first, &base, 3000);
-        ck_assert_uint_eq(world_status(&other).applied_index, base.index);
-        ck_assert_uint_eq(world_status(&other).applied_position, base.next_position - 1);
+        ck_assert_uint_eq(rig_status(&other).applied_index, base.index);
+        ck_assert_uint_eq(rig_status(&other).applied_position, base.next_position - 1);
         copy_log(base.index + 1);
         run(&other);
         check_same();
-        world_close(&other);
+        rig_close(&other);
     }
-    world_close(&world);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(a_repeated_command_is_known_after_a_restore) /* M1, T59 */
 {
     struct runner_answer answer;
-    start(&world, 1);
-    world.kind = COMMAND_SESSION_OPEN;
-    block(&world, "");
-    world.kind = 0;
-    world.session = 1;
-    world.seq = 5;
-    runner_snapshot_allow(world.runner, false);
-    block(&world, "incr n 3");
-    run(&world);
-    runner_snapshot_allow(world.runner, true);
-    block_empty(&world, BLOCK_TERM);
-    run(&world);
-    take(&world, &first);
+    start(&rig, 1);
+    rig.kind = COMMAND_SESSION_OPEN;
+    block(&rig, "");
+    rig.kind = 0;
+    rig.session = 1;
+    rig.seq = 5;
+    runner_snapshot_allow(rig.runner, false);
+    block(&rig, "incr n 3");
+    run(&rig);
+    runner_snapshot_allow(rig.runner, true);
+    block_empty(&rig, BLOCK_TERM);
+    run(&rig);
+    take(&rig, &first);
     struct runner_state *state;
     char why[256] = "";
-    ck_assert_msg(runner_state_read(world.runner, &first.reader, &state, why, sizeof why) == 0, "%s", why);
+    ck_assert_msg(runner_state_read(rig.runner, &first.reader, &state, why, sizeof why) == 0, "%s", why);
     ck_assert_uint_eq(runner_state_base(state).index, 3);
     start(&other, 0);
     ck_assert(runner_goes_on(other.runner));
     runner_halt(other.runner);
-    world_run(&other);
+    rig_run(&other);
     ck_assert(runner_halted(other.runner));
     ring_epoch_begin(other.storage.ring);
     struct block_base base = runner_state_base(state);
@@ -349,10 +349,10 @@ START_TEST(a_repeated_command_is_known_after_a_restore) /* M1, T59 */
     runner_replace(other.runner, state);
     ck_assert(
         !runner_goes_on(other.runner)); /* the machine is slow: the next install waits (tests/sim: seed 0x186ad) */
-    world_run(&other);
+    rig_run(&other);
     ck_assert(runner_goes_on(other.runner));
     ck_assert(!runner_halted(other.runner));
-    ck_assert_uint_eq(world_status(&other).applied_index, 3);
+    ck_assert_uint_eq(rig_status(&other).applied_index, 3);
     runner_answer_from(other.runner, 1);
     other.session = 1;
     other.seq = 5;
@@ -366,8 +366,8 @@ START_TEST(a_repeated_command_is_known_after_a_restore) /* M1, T59 */
     ck_assert_uint_eq(answer.reply.body[0], '3');
     ck_assert(runner_answer_next(other.runner, &answer));
     ck_assert_uint_eq(answer.reply.body[0], '3'); /* and not 6 */
-    world_close(&world);
-    world_close(&other);
+    rig_close(&rig);
+    rig_close(&other);
 }
 END_TEST
 
@@ -375,24 +375,24 @@ START_TEST(a_state_takes_the_machines_place_in_one_step_behind_a_halt) /* T40, T
 {
     struct runner_state *state;
     char why[256];
-    start(&world, 3000);
-    fill(&world, 0, 60);
-    run(&world);
-    struct block_base base = take(&world, &first);
+    start(&rig, 3000);
+    fill(&rig, 0, 60);
+    run(&rig);
+    struct block_base base = take(&rig, &first);
     start(&other, 0);
     block(&other, "put old state");
     run(&other);
-    ck_assert_int_eq(runner_state_read(world.runner, &first.reader, &state, why, sizeof why), 0);
+    ck_assert_int_eq(runner_state_read(rig.runner, &first.reader, &state, why, sizeof why), 0);
     first.read = 0;
-    runner_state_free(world.runner, state);
+    runner_state_free(rig.runner, state);
     ck_assert_int_eq(runner_state_read(other.runner, &first.reader, &state, why, sizeof why), 0);
     runner_halt(other.runner);
     block(&other, "put never applied");
     run(&other);
     ck_assert(runner_halted(other.runner));
-    ck_assert_uint_eq(world_status(&other).applied_index, 1);
+    ck_assert_uint_eq(rig_status(&other).applied_index, 1);
     ck_assert_int_eq(runner_query(other.runner, 1, 0, 1, (const uint8_t *)"get old", 7), 0); /* the old state answers */
-    world_run(&other);
+    rig_run(&other);
     struct runner_answer answer;
     ck_assert(runner_answer_next(other.runner, &answer));
     ck_assert_uint_eq(answer.reply.body_bytes, 5);
@@ -404,17 +404,17 @@ START_TEST(a_state_takes_the_machines_place_in_one_step_behind_a_halt) /* T40, T
     other.last = base;
     runner_replace(other.runner, state);
     runner_commit(other.runner, base.index);
-    world_run(&other);
-    ck_assert_uint_eq(world_status(&other).hash_index, base.index);
+    rig_run(&other);
+    ck_assert_uint_eq(rig_status(&other).hash_index, base.index);
     copy_log(base.index + 1);
     run(&other);
     check_same();
     ck_assert_int_eq(runner_query(other.runner, 2, 0, 1, (const uint8_t *)"get old", 7), 0);
-    world_run(&other);
+    rig_run(&other);
     ck_assert(runner_answer_next(other.runner, &answer));
     ck_assert_int_eq(answer.reply.code, 1); /* no such key */
-    world_close(&world);
-    world_close(&other);
+    rig_close(&rig);
+    rig_close(&other);
 }
 END_TEST
 
@@ -424,26 +424,26 @@ START_TEST(a_state_waits_until_the_old_machines_snapshot_is_let_go) /* T41 */
     struct block_base base;
     char why[256], large[2048] = "put large ";
     memset(large + strlen(large), 'x', sizeof large - strlen(large) - 1);
-    start(&world, 1);
-    fill(&world, 0, 1);
-    run(&world);
-    take(&world, &first);
-    block(&world, large, "append log .");
-    run(&world);
-    ck_assert(runner_snapshot_ready(world.runner, &base)); /* control is still to write it */
-    ck_assert_int_eq(runner_state_read(world.runner, &first.reader, &state, why, sizeof why), 0);
-    runner_halt(world.runner);
-    world_run(&world);
-    runner_replace(world.runner, state);
-    world_run(&world);
-    ck_assert(runner_halted(world.runner));
+    start(&rig, 1);
+    fill(&rig, 0, 1);
+    run(&rig);
+    take(&rig, &first);
+    block(&rig, large, "append log .");
+    run(&rig);
+    ck_assert(runner_snapshot_ready(rig.runner, &base)); /* control is still to write it */
+    ck_assert_int_eq(runner_state_read(rig.runner, &first.reader, &state, why, sizeof why), 0);
+    runner_halt(rig.runner);
+    rig_run(&rig);
+    runner_replace(rig.runner, state);
+    rig_run(&rig);
+    ck_assert(runner_halted(rig.runner));
     bytes_start(&second);
-    ck_assert_int_eq(runner_snapshot_write(world.runner, &second.writer), 0);
-    runner_snapshot_done(world.runner);
-    world_run(&world);
-    ck_assert(!runner_halted(world.runner));
-    ck_assert_uint_eq(world_status(&world).applied_index, 2); /* it went on behind block 1 */
-    world_close(&world);
+    ck_assert_int_eq(runner_snapshot_write(rig.runner, &second.writer), 0);
+    runner_snapshot_done(rig.runner);
+    rig_run(&rig);
+    ck_assert(!runner_halted(rig.runner));
+    ck_assert_uint_eq(rig_status(&rig).applied_index, 2); /* it went on behind block 1 */
+    rig_close(&rig);
 }
 END_TEST
 
@@ -451,48 +451,48 @@ START_TEST(the_newest_configuration_goes_along) /* R6 */
 {
     struct runner_state *state;
     char why[256];
-    start(&world, 1);
-    runner_snapshot_allow(world.runner, false);
-    block(&world, "put a b");
-    block_configuration(&world, 7);
-    run(&world);
-    runner_snapshot_allow(world.runner, true);
-    block(&world, "put a c");
-    run(&world);
-    take(&world, &first);
-    ck_assert_int_eq(runner_state_read(world.runner, &first.reader, &state, why, sizeof why), 0);
+    start(&rig, 1);
+    runner_snapshot_allow(rig.runner, false);
+    block(&rig, "put a b");
+    block_configuration(&rig, 7);
+    run(&rig);
+    runner_snapshot_allow(rig.runner, true);
+    block(&rig, "put a c");
+    run(&rig);
+    take(&rig, &first);
+    ck_assert_int_eq(runner_state_read(rig.runner, &first.reader, &state, why, sizeof why), 0);
     const struct runner_configuration *configuration = runner_state_configuration(state);
     ck_assert_uint_eq(configuration->index, 2);
     struct configuration members;
     ck_assert_int_eq(configuration_read(configuration->bytes, configuration->count, &members), 0);
     ck_assert_uint_eq(members.cluster_id, 7);
-    runner_state_free(world.runner, state);
-    world_close(&world);
+    runner_state_free(rig.runner, state);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(a_snapshot_says_in_which_life_it_was_taken) /* E7 */
 {
-    start(&world, 1);
-    runner_snapshot_allow(world.runner, false);
-    block_configuration(&world, 7);
-    world.kind = COMMAND_SESSION_OPEN;
-    block(&world, "");
-    world.kind = 0;
-    run(&world);
-    runner_snapshot_allow(world.runner, true);
-    block(&world, "put a b");
-    run(&world);
-    struct block_base base = take(&world, &first);
-    block_configuration(&world, 7); /* a change of members */
-    run(&world);
+    start(&rig, 1);
+    runner_snapshot_allow(rig.runner, false);
+    block_configuration(&rig, 7);
+    rig.kind = COMMAND_SESSION_OPEN;
+    block(&rig, "");
+    rig.kind = 0;
+    run(&rig);
+    runner_snapshot_allow(rig.runner, true);
+    block(&rig, "put a b");
+    run(&rig);
+    struct block_base base = take(&rig, &first);
+    block_configuration(&rig, 7); /* a change of members */
+    run(&rig);
     start_other_from(&first, &base, 0);
     copy_log(base.index + 1);
     run(&other);
-    ck_assert_uint_eq(world_status(&other).sessions, 1);
+    ck_assert_uint_eq(rig_status(&other).sessions, 1);
     check_same();
-    world_close(&other);
-    world_close(&world);
+    rig_close(&other);
+    rig_close(&rig);
 }
 END_TEST
 
@@ -500,52 +500,52 @@ START_TEST(damaged_foreign_and_newer_snapshots_are_refused)
 {
     struct runner_state *state;
     char why[256];
-    start(&world, 200);
-    fill(&world, 0, 4);
-    run(&world);
-    take(&world, &first);
+    start(&rig, 200);
+    fill(&rig, 0, 4);
+    run(&rig);
+    take(&rig, &first);
     for (size_t cut = 0; cut < first.count; cut++) {
         bytes_start(&second);
         memcpy(second.at, first.at, cut);
         second.count = cut;
-        ck_assert_int_ne(runner_state_read(world.runner, &second.reader, &state, why, sizeof why), 0);
+        ck_assert_int_ne(runner_state_read(rig.runner, &second.reader, &state, why, sizeof why), 0);
     }
     for (size_t at = 0; at < first.count; at++) {
         bytes_start(&second);
         memcpy(second.at, first.at, first.count);
         second.count = first.count;
         second.at[at] ^= (uint8_t)(1 << at % 8);
-        int rc = runner_state_read(world.runner, &second.reader, &state, why, sizeof why);
+        int rc = runner_state_read(rig.runner, &second.reader, &state, why, sizeof why);
         ck_assert_msg(rc != 0, "byte %zu of %zu", at, first.count);
     }
     bytes_start(&second);
     memcpy(second.at, first.at, first.count);
     second.count = first.count;
-    world_open(&other, 1 << 20);
-    world_start(&other); /* of the probe */
+    rig_open(&other, 1 << 20);
+    rig_start(&other); /* of the probe */
     ck_assert_int_eq(runner_state_read(other.runner, &second.reader, &state, why, sizeof why), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, "probe"));
-    world_close(&other);
-    world_close(&world);
+    rig_close(&other);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(a_writer_that_fails_ends_the_snapshot)
 {
     struct block_base base;
-    start(&world, 1);
-    fill(&world, 0, 1);
-    run(&world);
+    start(&rig, 1);
+    fill(&rig, 0, 1);
+    run(&rig);
     bytes_start(&first);
     first.fail_at = 200;
-    ck_assert(runner_snapshot_ready(world.runner, &base));
-    ck_assert_int_eq(runner_snapshot_write(world.runner, &first.writer), LOCKSTEP_ENOSPC);
-    runner_snapshot_done(world.runner);
-    world_run(&world);
-    fill(&world, 1, 2);
-    run(&world);
-    ck_assert_uint_eq(take(&world, &first).index, 2);
-    world_close(&world);
+    ck_assert(runner_snapshot_ready(rig.runner, &base));
+    ck_assert_int_eq(runner_snapshot_write(rig.runner, &first.writer), LOCKSTEP_ENOSPC);
+    runner_snapshot_done(rig.runner);
+    rig_run(&rig);
+    fill(&rig, 1, 2);
+    run(&rig);
+    ck_assert_uint_eq(take(&rig, &first).index, 2);
+    rig_close(&rig);
 }
 END_TEST
 

@@ -14,7 +14,7 @@
 #include "base/random.h"
 #include "lockstep/errors.h"
 
-static struct runner_rig world;
+static struct runner_rig rig;
 static _Atomic bool ending;
 
 /* The machine's thread as the server runs it: sleeps unless there is more to do or the bell rang. */
@@ -22,8 +22,8 @@ static void *run_machine(void *argument)
 {
     (void)argument;
     while (!atomic_load(&ending)) {
-        if (runner_work(world.runner)) continue;
-        sem_wait(&world.machine_bell); /* a lost wake-up hangs here, and the test times out */
+        if (runner_work(rig.runner)) continue;
+        sem_wait(&rig.machine_bell); /* a lost wake-up hangs here, and the test times out */
     }
     return NULL;
 }
@@ -39,7 +39,7 @@ static pthread_t start_machine(void)
 static void end_machine(pthread_t thread)
 {
     atomic_store(&ending, true);
-    sem_post(&world.machine_bell);
+    sem_post(&rig.machine_bell);
     pthread_join(thread, NULL);
 }
 
@@ -49,7 +49,7 @@ static void *run_observer(void *argument)
     _Atomic uint64_t *looks = argument;
     struct runner_status before = {.hash_index = 0};
     while (!atomic_load(&ending)) {
-        struct runner_status now = world_status(&world);
+        struct runner_status now = rig_status(&rig);
         lk_assert(now.hash_index >= before.hash_index);
         lk_assert(now.applied_index >= before.applied_index);
         lk_assert(now.applied_index >= now.hash_index);
@@ -69,9 +69,9 @@ static void *run_observer(void *argument)
 /* One block of the history: small replies, and now and then one so large that the answers' queue fills. */
 static void write_block(struct random *history, uint32_t room)
 {
-    while (!block_try_begin(&world, room)) {
+    while (!block_try_begin(&rig, room)) {
         /* The ring is full of what the machine has not applied, or the log has not stored. */
-        world_store(&world, world.last.index);
+        rig_store(&rig, rig.last.index);
         sched_yield();
     }
     uint64_t commands = 1 + random_below(history, 8);
@@ -82,9 +82,9 @@ static void write_block(struct random *history, uint32_t room)
         else
             snprintf(text, sizeof text, "%c%llu", random_below(history, 2) == 0 ? 'e' : 'r',
                      (unsigned long long)random_below(history, 1000));
-        block_add(&world, text);
+        block_add(&rig, text);
     }
-    block_end(&world, BLOCK_COMMANDS);
+    block_end(&rig, BLOCK_COMMANDS);
 }
 
 static uint64_t blocks_of_history;
@@ -93,15 +93,15 @@ static struct runner_status apply_inline(uint64_t seed)
 {
     struct random history;
     random_seed(&history, seed);
-    world_open(&world, 1 << 20);
-    world_start(&world);
+    rig_open(&rig, 1 << 20);
+    rig_start(&rig);
     for (uint64_t i = 0; i < blocks_of_history; i++) {
         write_block(&history, 4096);
-        world_commit(&world);
-        world_run(&world);
+        rig_commit(&rig);
+        rig_run(&rig);
     }
-    struct runner_status status = world_status(&world);
-    world_close(&world);
+    struct runner_status status = rig_status(&rig);
+    rig_close(&rig);
     return status;
 }
 
@@ -114,9 +114,9 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
     struct random history, way;
     random_seed(&history, seed);
     random_seed(&way, seed + 1);
-    world_open(&world, 1 << 17); /* small: the machine often finds that the ring has passed it */
-    world_start(&world);
-    runner_answer_from(world.runner, 1);
+    rig_open(&rig, 1 << 17); /* small: the machine often finds that the ring has passed it */
+    rig_start(&rig);
+    runner_answer_from(rig.runner, 1);
     pthread_t machine = start_machine(), observer;
     _Atomic uint64_t looks = 0;
     uint64_t queries_asked = 0, queries_answered = 0;
@@ -128,23 +128,23 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
         if (written < blocks_of_history) {
             write_block(&history, 4096);
             written++;
-            appended = world.last.next_position - 1;
-            if (random_below(&way, 3) == 0 || written == blocks_of_history) world_commit(&world);
+            appended = rig.last.next_position - 1;
+            if (random_below(&way, 3) == 0 || written == blocks_of_history) rig_commit(&rig);
             if (random_below(&way, 8) == 0) {
-                world_store(&world, world.last.index);
-                runner_commit(world.runner, world.last.index);
-                (void)ring_room(world.storage.ring, random_below(&way, 1 << 17));
+                rig_store(&rig, rig.last.index);
+                runner_commit(rig.runner, rig.last.index);
+                (void)ring_room(rig.storage.ring, random_below(&way, 1 << 17));
             }
             char query[24];
             snprintf(query, sizeof query, "echo:%llu", (unsigned long long)queries_asked);
-            raft_index min_index = random_below(&way, runner_applied_index(world.runner) + 1);
-            if (random_below(&way, 4) == 0 && runner_query(world.runner, queries_asked, 0, min_index,
+            raft_index min_index = random_below(&way, runner_applied_index(rig.runner) + 1);
+            if (random_below(&way, 4) == 0 && runner_query(rig.runner, queries_asked, 0, min_index,
                                                            (const uint8_t *)query, (uint32_t)strlen(query)) == 0)
                 queries_asked++;
             if (random_below(&way, 10) != 0) continue;
         }
         struct runner_answer answer;
-        while (runner_answer_next(world.runner, &answer)) {
+        while (runner_answer_next(rig.runner, &answer)) {
             ck_assert_int_eq(answer.reply.error, 0);
             if (answer.type == RUNNER_ANSWER_APPLIED) {
                 ck_assert_uint_eq(answer.position, answered + 1);
@@ -158,10 +158,10 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
             }
         }
     }
-    while (world_status(&world).hash_index < blocks_of_history) sched_yield(); /* answered is a little before hashed */
+    while (rig_status(&rig).hash_index < blocks_of_history) sched_yield(); /* answered is a little before hashed */
     end_machine(machine);
     pthread_join(observer, NULL);
-    struct runner_status status = world_status(&world);
+    struct runner_status status = rig_status(&rig);
     ck_assert_uint_eq(status.applied_index, blocks_of_history);
     ck_assert_uint_eq(status.hash_index, expected.hash_index);
     ck_assert_uint_eq(status.state_hash.low, expected.state_hash.low);
@@ -169,46 +169,46 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
     ck_assert_uint_eq(status.reply_hash.low, expected.reply_hash.low);
     ck_assert_uint_eq(status.reply_hash.high, expected.reply_hash.high);
     ck_assert_uint_gt(queries_answered, 0);
-    world_close(&world);
+    rig_close(&rig);
 }
 END_TEST
 
 START_TEST(a_machine_that_hangs_holds_one_batch_and_nobody_waits_for_it) /* M4 */
 {
     enum { RING_BYTES = 1 << 20, BATCH_BYTES = 4096 };
-    world_open(&world, RING_BYTES);
-    world.options.batch_bytes_max = BATCH_BYTES;
-    world_start(&world);
+    rig_open(&rig, RING_BYTES);
+    rig.options.batch_bytes_max = BATCH_BYTES;
+    rig_start(&rig);
     pthread_t machine = start_machine();
-    block(&world, "ebefore");
-    block(&world, "h");
-    world_commit(&world);
+    block(&rig, "ebefore");
+    block(&rig, "h");
+    rig_commit(&rig);
     probe_await_hanging();
 
     /* The loop goes on: status, queries, and blocks until the ring has nothing left but what is pinned. */
-    ck_assert_int_eq(runner_query(world.runner, 1, 0, 2, (const uint8_t *)"count", 5), 0);
+    ck_assert_int_eq(runner_query(rig.runner, 1, 0, 2, (const uint8_t *)"count", 5), 0);
     uint64_t bytes = 0;
-    while (world.last.index < WORLD_BLOCKS_MAX / 2 && block_try_begin(&world, 4096)) {
-        for (unsigned i = 0; i < 40; i++) block_add(&world, "ea filler, that is not so short as others");
-        bytes += world.open.bytes;
-        world_store(&world, block_end(&world, BLOCK_COMMANDS));
-        runner_commit(world.runner, world.last.index);
-        ck_assert_uint_le(runner_applied_index(world.runner), 1);
+    while (rig.last.index < RIG_BLOCKS_MAX / 2 && block_try_begin(&rig, 4096)) {
+        for (unsigned i = 0; i < 40; i++) block_add(&rig, "ea filler, that is not so short as others");
+        bytes += rig.open.bytes;
+        rig_store(&rig, block_end(&rig, BLOCK_COMMANDS));
+        runner_commit(rig.runner, rig.last.index);
+        ck_assert_uint_le(runner_applied_index(rig.runner), 1);
     }
     ck_assert_uint_ge(bytes, RING_BYTES - 2 * BATCH_BYTES);
 
     probe_release();
-    while (runner_applied_index(world.runner) < world.last.index) sched_yield();
-    ck_assert_uint_eq(world_status(&world).applied_position, world.last.next_position - 1);
+    while (runner_applied_index(rig.runner) < rig.last.index) sched_yield();
+    ck_assert_uint_eq(rig_status(&rig).applied_position, rig.last.next_position - 1);
     struct runner_answer answer;
-    ck_assert(runner_answer_next(world.runner, &answer));
+    ck_assert(runner_answer_next(rig.runner, &answer));
     ck_assert_uint_eq(answer.tag, 1);
     ck_assert_int_eq(answer.reply.error, 0);
-    ck_assert(!runner_answer_next(world.runner, &answer));
+    ck_assert(!runner_answer_next(rig.runner, &answer));
     end_machine(machine);
-    ck_assert_uint_eq(world_probe()->applied, world.last.next_position - 1);
-    world_fill_ring(&world); /* and the pin is gone */
-    world_close(&world);
+    ck_assert_uint_eq(rig_probe()->applied, rig.last.next_position - 1);
+    rig_fill_ring(&rig); /* and the pin is gone */
+    rig_close(&rig);
 }
 END_TEST
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_wire.c - the fields of peer messages: what is written is read, and nothing else is. */
+/* test_peer_message.c - the fields of peer messages: what is written is read, and nothing else is. */
 #include <string.h>
 
 #include "base/random.h"

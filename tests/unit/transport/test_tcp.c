@@ -669,11 +669,11 @@ START_TEST(second_connection_of_a_member_replaces_the_first)
     struct transport_peer_status status = end_status(&ends.end[1], 0);
     ck_assert(status.connected_in);
     ck_assert_uint_eq(hangups(&ends.end[1]), 0); /* it lives */
-    uint8_t received[128];
+    uint8_t encoded[128];
     struct raft_message message = {.type = RAFT_TIMEOUT_NOW, .from = 42, .to = end_member(1), .term = 8};
-    size_t fields = peer_message_write(&message, received + PEER_HEADER_BYTES);
-    peer_header_seal(received, MESSAGE_RAFT, 0, fields, 0, 0);
-    ck_assert_int_eq(send(second.fd, received, PEER_HEADER_BYTES + fields, 0), (ssize_t)(PEER_HEADER_BYTES + fields));
+    size_t fields = peer_message_write(&message, encoded + PEER_HEADER_BYTES);
+    peer_header_seal(encoded, MESSAGE_RAFT, 0, fields, 0, 0);
+    ck_assert_int_eq(send(second.fd, encoded, PEER_HEADER_BYTES + fields, 0), (ssize_t)(PEER_HEADER_BYTES + fields));
     ck_assert(arrive(&ends.end[1], 1));
     ck_assert_uint_eq(ends.end[1].messages[0].member_id, 42);
     close(first.fd);
@@ -684,16 +684,16 @@ END_TEST
 START_TEST(damaged_message_of_a_member_closes_its_connection_and_is_counted)
 {
     end_open(&ends.end[1]);
-    uint8_t received[128];
+    uint8_t encoded[128];
     struct raft_message message = {.type = RAFT_TIMEOUT_NOW, .from = 42, .to = end_member(1), .term = 8};
-    size_t fields = peer_message_write(&message, received + PEER_HEADER_BYTES);
+    size_t fields = peer_message_write(&message, encoded + PEER_HEADER_BYTES);
     size_t bytes = PEER_HEADER_BYTES + fields;
     for (unsigned bit = 0; bit < 8 * bytes; bit += 13) {
         struct stranger s = impostor();
         uint64_t before = refused();
-        peer_header_seal(received, MESSAGE_RAFT, 0, fields, 0, 0);
-        received[bit / 8] ^= (uint8_t)(1u << bit % 8);
-        ck_assert_int_eq(send(s.fd, received, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
+        peer_header_seal(encoded, MESSAGE_RAFT, 0, fields, 0, 0);
+        encoded[bit / 8] ^= (uint8_t)(1u << bit % 8);
+        ck_assert_int_eq(send(s.fd, encoded, bytes, MSG_NOSIGNAL), (ssize_t)bytes);
         /* A longer fields_bytes that is still in range waits for bytes that then fail the checksum. */
         uint8_t more[PEER_FIELDS_BYTES_MAX] = {0};
         (void)!send(s.fd, more, sizeof more, MSG_NOSIGNAL);
@@ -709,12 +709,12 @@ END_TEST
 START_TEST(hang_up_in_the_middle_of_a_message_is_noticed_and_an_unread_one_ends_with_the_next_connection)
 {
     end_open(&ends.end[1]);
-    uint8_t received[128];
+    uint8_t encoded[128];
     struct raft_message message = {.type = RAFT_TIMEOUT_NOW, .from = 42, .to = end_member(1), .term = 8};
-    size_t fields = peer_message_write(&message, received + PEER_HEADER_BYTES);
-    peer_header_seal(received, MESSAGE_RAFT, 0, fields, 0, 0);
+    size_t fields = peer_message_write(&message, encoded + PEER_HEADER_BYTES);
+    peer_header_seal(encoded, MESSAGE_RAFT, 0, fields, 0, 0);
     struct stranger first = impostor();
-    ck_assert_int_eq(send(first.fd, received, 40, 0), 40);
+    ck_assert_int_eq(send(first.fd, encoded, 40, 0), 40);
     close(first.fd);
     ck_assert(arrive(&ends.end[1], 1));
     ck_assert_uint_eq(ends.end[1].messages[0].type, MESSAGE_HANGUP);
