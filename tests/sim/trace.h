@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* trace.h - what happened in a simulated world: one hash over all of it, and the last events as lines for people.
- * An event is a kind and a few numbers, so that it costs nanoseconds: they become text only when somebody reads them.
- * Two runs are the same run if and only if their hashes agree (but for luck of 2^-64). */
+/* trace.h - the events of a simulated run: one hash over all events, and the last events as readable lines.
+ * An event is a kind and a few numbers, so recording it costs nanoseconds. It becomes text only when printed.
+ * Two runs are the same if and only if their hashes agree (except with a chance of 2^-64). */
 #ifndef LOCKSTEP_TESTS_SIM_TRACE_H
 #define LOCKSTEP_TESTS_SIM_TRACE_H
 
@@ -90,7 +90,7 @@ uint64_t trace_hash(uint64_t before, const void *bytes, size_t count);
 void trace_add(struct trace *trace, uint64_t now_ns, unsigned who, enum trace_kind kind, const uint64_t numbers[6]);
 #define trace_event(trace, now_ns, who, kind, ...) trace_add(trace, now_ns, who, kind, (const uint64_t[6]){__VA_ARGS__})
 
-/* The last events to a file descriptor. Allocates nothing: used when the program is dying. */
+/* Write the last events to a file descriptor. Allocates nothing, because the program may be crashing. */
 void trace_tail(const struct trace *trace, int fd);
 
 #endif

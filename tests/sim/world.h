@@ -1,22 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* world.h - a cluster of simulated hosts (tests/support/sim_host.h), with the faults and clients of a seed.
  *
- *   world.c    starts and ends nodes, and runs the step that is due next
- *   faults.c   what goes wrong, and when
- *   members.c  somebody who changes the members
- *   earlier.c  a member's directory, or a file of it, is put back as it was earlier
- *   life.c     a majority is lost for good, and a survivor goes on alone
- *   memory.c   nodes of one host, which share memory
- *   observers.c  other processes of a host, which follow what is committed
- *   clients.c  who asks for what, what they were told, and their histories
- *   keeper.c   a client that only keeps its session alive
- *   witness.c  stands between runner and machine, and sees every command and reply
- *   checks.c   what must hold after every step
- *   leases.c   what reads by lease stand on
- *   run.c      one seed: birth, safety phase, liveness phase, end
+ *   world.c      starts and ends nodes through sim_host.h, and runs the step that is due next
+ *   faults.c     chooses the faults and their times
+ *   rot.c        damages bytes of a member's files
+ *   members.c    an operator who changes the members
+ *   earlier.c    puts back an older copy of a member's directory, or of one file
+ *   life.c       a majority is lost for good, and a survivor goes on alone
+ *   memory.c     shared memory between the nodes of one host
+ *   observers.c  processes that follow a node's committed commands
+ *   clients.c    the clients' requests, answers and histories
+ *   keeper.c     a client that only keeps its session alive
+ *   witness.c    sits between runner and machine, and sees every command and reply
+ *   checks.c     the rules that must hold after every step
+ *   leases.c     checks the promises that reads by lease rely on
+ *   run.c        one seed: birth, safety phase, liveness phase, end
  *
- * No floating point, no address and no order of a hash table decides
- * anything, so that a seed is one run, byte for byte, on every host and compiler. */
+ * No floating point, address or hash table order decides anything. So a seed gives the same run, byte for byte, on
+ * every host and compiler. */
 #ifndef LOCKSTEP_TESTS_SIM_WORLD_H
 #define LOCKSTEP_TESTS_SIM_WORLD_H
 
@@ -37,13 +38,13 @@ struct truth;
 struct observers;
 struct workload;
 
-/* What this process's life so far has shown of a node; from zero at each start. */
+/* The state that the checks have seen of a node's current process; zeroed at each start. */
 struct seen {
     raft_term term, role_term; /* role_term: of the newest leadership noted */
     enum raft_role role;
     raft_index last, commit;
     uint32_t last_crc;
-    bool alive; /* its log is open */
+    bool alive; /* the node's log is open */
 };
 
 struct member {
@@ -54,19 +55,19 @@ struct member {
     const struct plugin *inner;
 
     /* Time. */
-    uint64_t restart_ns;    /* while it does not run */
-    int64_t log_late_ns;    /* how far the newest block that it appended as a leader was behind its wall clock */
-    uint64_t turn_stops_ns; /* the next turn is stopped for so long, behind its first look at the clock */
+    uint64_t restart_ns;    /* when the node starts again, while it is down */
+    int64_t log_late_ns;    /* how far the node's newest block as leader was behind its wall clock */
+    uint64_t turn_stops_ns; /* the next turn pauses this long after its first look at the clock */
 
     /* Faults that are under way. */
-    bool flush_fails;         /* was armed: it may end by itself */
-    uint64_t flush_failed_ns; /* a flush has failed: it has to end by itself soon; 0 = none */
-    uint64_t full_until_ns;   /* its disk; 0 = it is not */
-    uint64_t away_until_ns;   /* from its host's shared memory; 0 = it is not */
-    bool stopping;            /* was told to */
-    bool given_up;            /* in the liveness phase: not among those that must get on */
+    bool flush_fails;         /* a flush failure is armed, so the node may exit */
+    uint64_t flush_failed_ns; /* when a flush failed; the node must exit soon after. 0 = none failed */
+    uint64_t full_until_ns;   /* the disk is full until then; 0 = not full */
+    uint64_t away_until_ns;   /* the node is cut off from shared memory until then; 0 = not cut off */
+    bool stopping;            /* the node was told to stop */
+    bool given_up;            /* the node need not make progress in the liveness phase */
 
-    /* Calls of clients that travel to it; first in, first out. */
+    /* Clients' calls on their way to this node; first in, first out. */
     struct {
         uint32_t call;
         uint64_t due_ns;
@@ -74,15 +75,15 @@ struct member {
     uint32_t calls_head, calls_tail;
 
     struct seen seen;
-    /* What it held when it died last: it may not have forgotten. */
+    /* The node's state when it last died. The next start must still have this state. */
     raft_term died_term;
-    raft_index died_durable;                      /* durable here */
-    raft_index died_promised;                     /* and said so to the leader of died_term */
+    raft_index died_durable;                      /* the last durable index */
+    raft_index died_promised;                     /* the last index reported durable to the leader of died_term */
     struct raft_configuration died_configuration; /* the newest in its log, committed or not */
     uint64_t starts;
 
-    raft_member id;  /* of its directory, since it was opened first */
-    bool was_member; /* of the cluster, with this directory */
+    raft_member id;  /* the id that the directory has had since it was first opened */
+    bool was_member; /* the node has been a member with this directory */
 };
 
 /* A client: one operation at a time. */
@@ -92,13 +93,13 @@ struct client {
     uint64_t due_ns;
     uint32_t call; /* under way */
     uint32_t operation;
-    uint64_t give_up_ns; /* the operation */
-    bool has_sessions;   /* it works with sessions: what is unknown is asked for again */
+    uint64_t give_up_ns; /* when the client gives up the operation */
+    bool has_sessions;   /* the client uses sessions, and repeats a command whose outcome is unknown */
     uint64_t session, seq;
-    unsigned session_life; /* world.lives when it was opened */
+    unsigned session_life; /* world.lives when the session was opened */
     /* The newest block that this client was told of. */
     raft_index told_index;
-    uint64_t told_cluster_id; /* 0 = it was told of none */
+    uint64_t told_cluster_id; /* 0 = the client was told of no block */
     unsigned told_life;
 };
 
@@ -106,10 +107,11 @@ struct client {
 struct keeper {
     uint64_t due_ns;
     uint64_t session; /* 0 = none is open */
-    uint64_t number;  /* of that: answers about the one before mean nothing any more */
+    uint64_t number;  /* counts the keeper's sessions; answers about an earlier session are ignored */
 };
 
-/* Leases (A13): when a leader's newest rounds began; and whom a voter has promised to elect nobody else, and until when. */
+/* Leases (A13). lease_rounds records when a leader's newest rounds began. lease_promise records the leader to which a
+ * voter has promised to elect no other node, and until when. */
 enum { SIM_LEASE_ROUNDS = 64 };
 struct lease_rounds {
     raft_member leader;
@@ -121,17 +123,17 @@ struct lease_promise {
     uint64_t until_ns;
 };
 
-/* Damage of a member's files, as long as nobody knows how it ended. */
+/* Damage to a member's files whose outcome is not known yet. */
 struct rot {
     bool on;
-    bool runs;       /* the member did, and goes on */
-    uint64_t starts; /* of the member, until then */
+    bool runs;       /* the member was running when damaged, and keeps running */
+    uint64_t starts; /* member.starts at the time of the damage */
     unsigned i;
     unsigned where;
     uint64_t number, offset; /* which value or file, and where in it */
     uint32_t count;
     uint8_t was[512], is[512];
-    uint64_t undo_ns; /* nobody could help: a copy does */
+    uint64_t undo_ns; /* when the bytes come back from a copy, if no peer could repair them */
 };
 
 /* A member's data directory as it was earlier. */
@@ -141,28 +143,29 @@ struct earlier {
     unsigned i;
     raft_member id;
     unsigned lives;
-    uint64_t start;  /* the counter of the one that ran then */
+    uint64_t start;  /* the node's start counter when the copy was made */
     raft_index last; /* the log ended here, or before */
 };
 
-/* The one that will keep its directory when all others lose theirs. It does not run until it has begun a new life of the cluster. */
+/* The node that keeps its directory when all others lose theirs. The node stays down until it has begun a new life of
+ * the cluster. */
 struct survivor {
     struct member *m; /* NULL: there is none */
-    bool is_alone;    /* the others have lost theirs */
-    uint64_t due_ns;  /* that loss, then the next try */
+    bool is_alone;    /* the other nodes have lost their directories */
+    uint64_t due_ns;  /* the time of that loss, then of the next attempt to recover */
 };
 
-/* What went through shared memory. */
+/* Counts of the traffic through shared memory. */
 struct memory_counts {
     uint64_t blocks, beats, acks;
-    uint64_t lapped, falls;                    /* to TCP, of who read a ring in this term */
+    uint64_t lapped, falls;                    /* falls: a reader of a ring in this term fell back to TCP */
     uint64_t observed;                         /* commands handed to observers */
     uint64_t observers_lapped, observers_told; /* told: answers out of the log */
 };
 
 struct world {
     struct sim_plan plan;
-    struct random random; /* of everything but the nodes' own */
+    struct random random; /* for all choices except the nodes' own */
     uint64_t now_ns;
     struct trace trace;
     struct copies *copies;
@@ -185,24 +188,24 @@ struct world {
     uint32_t operation_count, operation_room;
     struct call *calls;
     uint32_t call_count, call_room;
-    log_position floor_position; /* of all that any client was told */
+    log_position floor_position; /* the highest position that any client was told */
     raft_index floor_index;
-    struct floor *floors; /* each floor_index there was, and since when */
+    struct floor *floors; /* every past floor_index, with the time when it was reached */
     uint32_t floor_count, floor_room;
     uint64_t applied_operations;
-    uint64_t newest_known_call_ns; /* when the operation that ended last, known, began */
+    uint64_t newest_known_call_ns; /* the start time of the last operation that ended with a known outcome */
 
     bool faults_on;
     struct rot rot;
     struct survivor survivor;
     struct earlier earlier;
-    unsigned lives;    /* new ones that have begun */
-    uint64_t repaired; /* blocks and snapshots that others gave */
-    uint64_t healed;   /* what a running node has replaced by itself */
+    unsigned lives;    /* new lives of the cluster that have begun */
+    uint64_t repaired; /* blocks and snapshots that peers supplied */
+    uint64_t healed;   /* blocks and snapshots that a running node replaced by itself */
     uint64_t put_back; /* earlier directories and files that were refused */
-    raft_member lost;  /* whose directory was taken away while it was a voter; 0 = nobody's */
+    raft_member lost;  /* the voter whose directory was taken away; 0 = none */
     unsigned lost_i;
-    unsigned changes; /* of members, asked for and not ended */
+    unsigned changes; /* changes of members that were requested and have not ended */
     uint64_t changes_until_ns;
     uint64_t fault_due_ns[FAULTS], faults_next_ns;
     struct {
@@ -214,32 +217,32 @@ struct world {
     uint64_t undecided; /* histories that were too hard to judge */
 };
 
-/* It must not be: prints seed, time, what, the last events and the command that replays it, and ends the process. */
+/* Report a broken rule and end the process. Prints seed, time, text, the last events and the replay command. */
 _Noreturn void world_violated(struct world *world, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* world.c */
 void world_open(struct world *world, const struct sim_plan *plan, struct copies *copies, struct workload *workload,
                 bool print);
 void world_close(struct world *world);
-/* Do what is due next, if it is due by `end_ns`; the clock goes there. False: nothing is, and it is end_ns now. */
+/* Advance the time to the next step and run it. If no step is due by `end_ns`, advance to end_ns and return false. */
 bool world_step(struct world *world, uint64_t end_ns);
 void world_start(struct world *world, unsigned i);
-/* Start a node on its directory as it is, let it greet all peers, and end it: nothing else is done, and nothing is checked.
- * Returns the error that it ended with, or 0. Not while it runs. */
+/* Start a stopped node on its directory as it is, let the node greet all peers, and end it. Nothing else runs, and
+ * nothing is checked. Returns the error that the node ended with, or 0. */
 int world_try(struct world *world, unsigned i, char why[NODE_WHY_BYTES_MAX]);
-/* Cancel the faults that were planned for its disk. */
+/* Cancel the faults that were planned for the member's disk. */
 void world_disarm(struct member *m);
-/* Its process is gone. power: of what was not flushed, the seed decides what is left; else all of it stays. */
+/* End the process of node i. With `power` the seed decides which unflushed writes survive; otherwise all do. */
 void world_crash(struct world *world, unsigned i, bool power, uint64_t restart_ns);
-/* Its host loses power, whether the node runs or not. */
+/* Cut the power of node i's host, whether the node runs or not. */
 void world_host_down(struct world *world, unsigned i, uint64_t restart_ns);
-/* The whole process does nothing for so long. */
+/* Pause all threads of node i for `ns`. */
 void world_pause(struct world *world, unsigned i, uint64_t ns);
-/* An empty directory takes the place of its old one. Not while it runs. */
+/* Give node i an empty directory. The node must not run. */
 void world_wipe(struct world *world, unsigned i);
-/* Whom this node believes to lead; SIM_NODES_MAX: nobody. */
+/* The node that this member takes for the leader; SIM_NODES_MAX = none. */
 unsigned world_leader(const struct member *m);
-/* How many times the plan's ring, journal and blocks a node has that starts now. */
+/* The factor on the plan's ring, journal and block sizes for a node that starts now. */
 static inline unsigned world_growth(const struct world *world)
 {
     return world->plan.grow_ns != 0 && world->now_ns >= world->plan.grow_ns ? 2 : 1;
@@ -252,18 +255,18 @@ static inline bool world_paused(const struct member *m)
 
 /* faults.c */
 void faults_begin(struct world *world);
-/* No more of them; what is broken is mended, but for the nodes that are given up. */
+/* Stop injecting faults, and mend everything except the nodes that are given up. */
 void faults_end(struct world *world);
 void faults_work(struct world *world);
 
 /* rot.c */
 void rot_happen(struct world *world, struct member *m,
-                uint64_t until_ns);                  /* mostly it dies before, and starts again then */
-bool rot_excuses(const struct member *m, int error); /* that it ends, or does not start */
+                uint64_t until_ns);                  /* usually the node dies first, and restarts at until_ns */
+bool rot_excuses(const struct member *m, int error); /* whether the damage explains this exit or failed start */
 void rot_undo(struct world *world);
-/* Whether this block of its log is damaged now, so that nothing can be read from it. */
+/* Whether this block of the member's log is damaged now and cannot be read. */
 bool rot_hides_block(const struct member *m, raft_index index);
-void rot_survived(struct member *m); /* it is alive */
+void rot_survived(struct member *m); /* the member's node is alive despite the damage */
 void rot_work(struct world *world);
 void rot_end(struct world *world);
 
@@ -274,15 +277,15 @@ void earlier_forget(struct world *world);
 /* life.c */
 void majority_lost(struct world *world, struct member *survivor);
 void life_work(struct world *world);
-void life_end(struct world *world); /* it begins now, if somebody waits for it */
+void life_end(struct world *world); /* if a survivor is waiting, begin the new life now */
 
 /* members.c */
 void members_operate(struct world *world);
-bool members_change_runs(struct world *world); /* one was asked for, and has not ended as far as anybody knows */
+bool members_change_runs(struct world *world); /* whether a requested change is not yet known to have ended */
 void members_changed(struct member *m, const struct node_change_result *result);
 
 /* memory.c */
-/* Over `beneath`, which is closed with it. */
+/* Put the shared-memory filter over the transport `beneath`. Closing the filter closes `beneath` too. */
 struct transport *memory_open(struct member *m, struct transport *beneath, const struct transport_owner *owner,
                               const struct transport_hello *hello);
 
@@ -291,7 +294,7 @@ void observers_open(struct world *world);
 void observers_close(struct world *world); /* before the links */
 uint64_t observers_next_ns(const struct world *world);
 void observers_work(struct world *world);
-/* Each that follows somebody who has to be level was handed all that is committed. */
+/* Whether every observer of a node that must catch up has received all committed commands. */
 bool observers_level(const struct world *world);
 
 /* clients.c */
@@ -299,18 +302,19 @@ void clients_open(struct world *world);
 void clients_close(struct world *world);
 uint64_t clients_next_ns(const struct world *world);
 void clients_work(struct world *world);
-/* The first call that travels to this node has come. */
+/* Deliver the oldest call that is on its way to this node. */
 void clients_arrive(struct world *world, struct member *m);
 void clients_node_died(struct world *world, struct member *m);
-/* The cluster has begun a new life, and clients live on. Of what they were told before, only that counts which is committed still. */
+/* The cluster has begun a new life, and the clients keep running. Their earlier answers count only for commands that
+ * are still committed. */
 void clients_new_life(struct world *world);
-/* Every second client that has sessions, those of one half (0 or 1), is replaced by a new process, which knows nothing. All others
- * stand still for a while. */
+/* Replace one half (0 or 1) of the clients that have sessions with new processes, which know nothing. All other clients
+ * pause for a while. */
 void clients_start_anew(struct world *world, unsigned half);
 struct node_owner clients_owner(struct member *m);
 /* Judge all histories. */
 void clients_judge(struct world *world);
-/* Operations that ended, known, since the beginning. */
+/* Whether no client has an operation under way. */
 bool clients_idle(const struct world *world);
 
 /* leases.c */
@@ -321,7 +325,7 @@ void leases_said(struct world *world, unsigned from, const struct raft_message *
 void keeper_open(struct world *world);
 uint64_t keeper_next_ns(const struct world *world);
 void keeper_work(struct world *world);
-void keeper_forget(struct world *world); /* it gives its session up, and opens another one */
+void keeper_forget(struct world *world); /* the keeper abandons its session and opens a new session */
 void keeper_answered(struct world *world, uint64_t tag, const struct reply *outcome);
 
 /* witness.c */
@@ -335,43 +339,45 @@ void checks_dies(struct member *m);
 void checks_turned(struct member *m);
 void checks_sent(struct world *world, unsigned from, unsigned to, const struct transport_send *send);
 void checks_wiped(struct member *m);
-/* The cluster goes on with what this node holds: what is committed and durable there stays, all else may have been lost. */
+/* The cluster goes on with this node's log. Blocks that are committed and durable there stay; others may be lost. */
 void checks_new_life(struct member *m);
-/* What a node says to a peer, whichever way it goes; and what comes out of shared memory: it must have been said. */
+/* checks_said() records a message that a node sends to a peer by any transport. checks_shared() checks that a message
+ * from shared memory was really sent. */
 void checks_said(struct member *m, const struct raft_message *message);
 void checks_shared(struct member *m, const struct transport_message *received);
-/* What node i is in the newest committed configuration: enum raft_member_role, 0 = no member. */
+/* The role of node i in the newest committed configuration: enum raft_member_role, 0 = no member. */
 uint8_t checks_role(const struct world *world, unsigned i);
 bool checks_joint(const struct world *world);
-/* Whether a configuration that counts for somebody names one that no node is any more. */
+/* Whether a configuration in use names a member id that no node has any more. */
 bool checks_strangers(const struct world *world);
-/* Whether this id is still in a configuration that somebody uses, or used when it died, or that is committed. */
+/* Whether this id is in a configuration in use: one that is committed, or that a node uses or used when it died. */
 bool checks_in_use(const struct world *world, raft_member id);
-/* Whether the nodes that are neither given up nor lost are a majority in all of those. */
+/* Whether the nodes that are neither given up nor lost are a majority in every configuration in use. */
 bool checks_majority_left(const struct world *world);
 raft_index checks_committed(const struct world *world);
-/* The name of a command in what follows: where there is a session, its (session, seq) is part of it. */
+/* The hash that identifies a command in the checks below. It includes (session, seq) if there is a session. */
 uint64_t checks_command_hash(uint64_t session, uint64_t seq, const void *payload, size_t payload_bytes);
 struct lockstep_tail_record;
-/* An observer is handed a command, of a block with this checksum; m: whom it follows, NULL where that process has ended. */
+/* An observer received a command from a block with this checksum. m is the node that the observer follows, or NULL if
+ * that node's process has ended. */
 void checks_observed(const struct member *m, struct world *world, const struct lockstep_tail_record *record,
                      uint32_t crc);
-/* It is told that a position is compacted away, and which is the oldest. */
+/* An observer was told that position `wanted` is compacted, and that the log begins at `oldest`. */
 void checks_observer_gone(const struct member *m, struct world *world, log_position wanted, log_position oldest);
-/* At the end: all that was shown is committed. */
+/* Check at the end that every command that an observer received is committed. */
 void checks_observed_all(struct world *world);
 log_position checks_applied_last(const struct world *world);
 /* A machine is given position `next` after `last`. */
 void checks_skipped(struct member *m, log_position last, log_position next);
-/* A machine applied a command: it must be the one that every other one applied there, with the same reply. */
+/* A machine applied a command. Every machine must apply the same command at that position, with the same reply. */
 void checks_applied(struct member *m, const struct lockstep_command *command, int outcome, int32_t code,
                     const void *reply, size_t reply_bytes);
 void checks_state(struct member *m, log_position position, struct lockstep_hash hash);
 void checks_snapshot(struct member *m, log_position position, int error);
 void checks_queried(struct member *m, log_position position, uint64_t query_hash, uint64_t reply_hash);
-/* A command may be in the log once more, or once less: it was handed in, or is surely not appended. */
+/* Change how often a command may be in the log: once more when submitted, once less when surely not appended. */
 void checks_attempt(struct world *world, uint64_t payload_hash, int change);
-/* What a client was told about a command. */
+/* Check the answer that a client got for a command. */
 void checks_told(struct world *world, log_position position, raft_index index, uint64_t payload_hash, int32_t code,
                  const void *reply, size_t reply_bytes);
 
@@ -382,7 +388,7 @@ struct run_result {
     struct memory_counts memory;
     raft_index committed;
 };
-/* The world that is running, for those who report its end. */
+/* The trace of the running world, for the code that reports a failure. */
 const struct trace *run_trace(void);
 void run_seed(const struct sim_plan *plan, struct copies *copies, struct workload *workload, bool print,
               struct run_result *ret);

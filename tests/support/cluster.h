@@ -16,28 +16,28 @@ enum { CLUSTER_NODES_MAX = 8 };
 
 struct cluster_options {
     unsigned nodes;
-    unsigned listed; /* in the file of all nodes, 0 = all; each one behind them has its own section in its own file */
+    unsigned listed; /* nodes in every configuration file, 0 = all; a further node is only in its own file */
     uint64_t seed;
     uint64_t ring_bytes;            /* 0 = 4 MiB */
     const uint64_t *rings;          /* bytes by node, read at each start; NULL = all have ring_bytes */
     uint64_t snapshot_after_bytes;  /* 0 = the log is kept */
-    uint64_t snapshot_look_ns;      /* the newest snapshot is looked through so often; 0 = as usual */
+    uint64_t snapshot_look_ns;      /* time between checks of the newest snapshot; 0 = the default */
     enum durability_level level;    /* 0 = fsync */
     unsigned lease_reads;           /* bit i: at node i */
     unsigned longer_timeouts;       /* bit i: node i has an election timeout of 500 ms, and not 300 */
-    uint32_t payload_bytes;         /* of a proposal; at least 8, its number */
-    struct session_limits sessions; /* 0 = the usual ones */
+    uint32_t payload_bytes;         /* of a proposal; at least 8, to hold the proposal's number */
+    struct session_limits sessions; /* 0 = the defaults */
 };
 
 enum cluster_proposal_state { PROPOSAL_WAITING = 1, PROPOSAL_APPLIED, PROPOSAL_UNKNOWN, PROPOSAL_NOT_APPENDED };
 
 struct cluster_proposal {
     uint8_t state;
-    uint8_t node; /* that was asked */
+    uint8_t node; /* the node that was asked */
     int error;
     log_position position;       /* with APPLIED */
-    struct node_command command; /* with APPLIED and COMMAND_SESSION_OPEN its session is the one that was opened */
-    uint32_t number;             /* of the command: the first proposal's that had it */
+    struct node_command command; /* with APPLIED and COMMAND_SESSION_OPEN, .session is the new session */
+    uint32_t number;             /* the number of the first proposal that carried this command */
 };
 
 struct cluster;
@@ -45,102 +45,105 @@ struct cluster;
 struct cluster *cluster_open(const struct cluster_options *options);
 void cluster_close(struct cluster *cluster);
 
-/* Start node i on its disk as it is. False: it refused; cluster_why says why. */
+/* Start node i on its disk as it is. Returns false if the node refused to start; cluster_why() gives the reason. */
 bool cluster_start(struct cluster *cluster, unsigned i);
 const char *cluster_why(const struct cluster *cluster);
-/* From its next start on the peer address of node i has this port, and not 2. Its own file says so; the files of the others do if
- * the port is listed, from their next start on. */
+/* Give node i this peer port in place of 2, from its next start on. The node's own configuration file names the port.
+ * With `listed`, the other nodes' files name it too, from their next start on. */
 void cluster_port(struct cluster *cluster, unsigned i, unsigned port, bool listed);
-/* Whether nodes are started with --bootstrap from now on. Else they are until somebody leads. */
+/* Set whether nodes start with --bootstrap from now on. By default they do until there is a leader. */
 void cluster_bootstrap(struct cluster *cluster, bool given);
-/* The machine is gone at this instant; of what was not flushed, the seed decides what is left. */
+/* Cut the power of node i's host now. The seed decides which unflushed writes survive. */
 void cluster_crash(struct cluster *cluster, unsigned i);
-/* Its process is killed: all that it wrote stays, flushed or not. */
+/* Kill the process of node i. All its writes survive, flushed or not. */
 void cluster_kill(struct cluster *cluster, unsigned i);
-/* Who its data directory says that it is. Not while it runs. */
+/* The identity in the data directory of node i. The node must not run. */
 struct identity cluster_identity(struct cluster *cluster, unsigned i);
-/* Its data directory is empty afterwards. Not while it runs. */
+/* Empty the data directory of node i. The node must not run. */
 void cluster_wipe(struct cluster *cluster, unsigned i);
-/* `recover`, while no node runs: its directory is that of the cluster's only member, in a new life, and what was acknowledged
- * before may be lost. Returns its error. */
+/* Run `recover` on node i; no node may run. Node i becomes the only member in a new life of the cluster, so
+ * acknowledged commands may be lost. Returns the error of `recover`. */
 int cluster_recover(struct cluster *cluster, unsigned i);
-/* Keep a copy of its data directory as it is now; it may run. The newest one counts. And put it in the directory's place; not
- * while it runs. */
+/* cluster_copy() copies the data directory of node i, which may be running. cluster_put_back() replaces the directory
+ * with the newest copy; the node must not run then. */
 void cluster_copy(struct cluster *cluster, unsigned i);
 void cluster_put_back(struct cluster *cluster, unsigned i);
 bool cluster_runs(const struct cluster *cluster, unsigned i);
-/* It runs no more until resumed; time goes on for the others. */
+/* Pause or resume node i. Time goes on for the other nodes. */
 void cluster_pause(struct cluster *cluster, unsigned i, bool paused);
 
 struct node *cluster_node(struct cluster *cluster, unsigned i);
 struct sim_net *cluster_net(struct cluster *cluster);
 struct random *cluster_random(struct cluster *cluster);
-/* Flip a bit in its stored copy of block `index`; reading it is what finds that. */
+/* Flip a bit in node i's stored copy of block `index`. The node notices only when it reads the block. */
 void cluster_damage(struct cluster *cluster, unsigned i, raft_index index);
-/* A file of its data directory, as it is now; valid until it changes. */
+/* The bytes of a file in the data directory of node i; valid until the file changes. */
 uint8_t *cluster_file(struct cluster *cluster, unsigned i, const char *name, uint64_t *ret_bytes);
-/* So many more readers of its log find memory. */
+/* Let node i open `count` more readers of its log. Further readers find no memory. */
 void cluster_readers_left(struct cluster *cluster, unsigned i, uint32_t count);
-/* From now on its clock gains so many millionths of the time that passes, or loses them. */
+/* From now on the clock of node i gains `ppm` millionths of the time that passes; negative = loses. */
 void cluster_clock_drift(struct cluster *cluster, unsigned i, int64_t ppm);
-/* From now on its process is stopped for so long in each turn, behind the first look at the clock. So what it finds may be
- * newer than that. */
+/* From now on, stop node i for `ns` in each turn, right after its first look at the clock. The turn may then find
+ * events that are newer than the time it read. */
 void cluster_turns_late(struct cluster *cluster, unsigned i, uint64_t ns);
-/* The right wall clock; and how far node i's is ahead of it from now on. */
+/* Read the true wall clock; set how far the wall clock of node i is ahead of the true time. */
 uint64_t cluster_wall_ns(const struct cluster *cluster);
 void cluster_wall_clock(struct cluster *cluster, unsigned i, int64_t offset_ns);
-/* Its log has no space to grow, or has. */
+/* Set whether the log of node i is out of space. */
 void cluster_log_full(struct cluster *cluster, unsigned i, bool full);
-/* Its files have no space to grow, or have. */
+/* Set whether the files of node i are out of space. */
 void cluster_files_full(struct cluster *cluster, unsigned i, bool full);
-/* From its next start on. */
+/* Set the election timeout of node i, from its next start on. */
 void cluster_election_timeout(struct cluster *cluster, unsigned i, uint64_t ns);
-/* Its flushes take this long. */
+/* Set how long the flushes of node i take. */
 void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns);
 
-/* Whoever writes its snapshots works so long between two looks at the clock; ends: its rests say that the process ends. */
+/* Make the snapshot writer of node i work for `ns` between two looks at the clock. With `ends`, each rest tells the
+ * writer that the process is ending. */
 void cluster_writer_works(struct cluster *cluster, unsigned i, uint64_t ns, bool ends);
-/* For how long they rested. */
+/* How long the snapshot writer of node i has rested. */
 uint64_t cluster_writer_rested_ns(const struct cluster *cluster, unsigned i);
 
-/* At the next command the machine hangs in the middle of apply; false: it goes on. A crash or the close ends it, too. */
+/* Make the machine of node i hang inside apply at the next command. hangs = false, a crash or cluster_close() releases
+ * the machine. */
 void cluster_machine_hang(struct cluster *cluster, unsigned i, bool hangs);
 
-/* Ask node i to hand leadership to the member of this name ("" = the best one); one at a time. Not 0: it refused.
- * The result is what it ended with; 1 until then. */
+/* Ask node i to hand leadership to the member `target` ("" = the best member), one transfer at a time. Returns 0, or
+ * the error of a refusal. cluster_transfer_result() is 1 until the transfer ends, then its result. */
 int cluster_transfer(struct cluster *cluster, unsigned i, const char *target);
 int cluster_transfer_result(const struct cluster *cluster);
 
-/* Ask node i to change the members. `number` < 0: it refused at once, with that error. */
+/* Ask node i to change the members. Returns the change's number, or a negative error if the node refused at once. */
 int cluster_change(struct cluster *cluster, unsigned i, const struct node_change_request *request);
-/* The same for node `member` (its name and addresses), within `ns`. */
+/* Like cluster_change(), with the name and addresses of node `member` and a time limit of `ns`. */
 int cluster_change_kind(struct cluster *cluster, unsigned i, enum node_change_kind kind, unsigned member, uint64_t ns);
 struct cluster_change {
     bool done;
-    unsigned node; /* that was asked */
+    unsigned node; /* the node that was asked */
     struct node_change_result result;
 };
 const struct cluster_change *cluster_change_result(const struct cluster *cluster, int number);
-/* Until it has ended; then its error, or ETIMEDOUT after `ns`. A negative number is its own error. */
+/* Run until the change ends. Returns its error, or ETIMEDOUT after `ns`. A negative `number` is returned as it is. */
 int cluster_change_wait(struct cluster *cluster, int number, uint64_t ns);
 
 /* Let simulated time pass. */
 void cluster_run(struct cluster *cluster, uint64_t ns);
-/* Until somebody leads and takes proposals; its number, or -1 after `ns`. */
+/* Run until a leader takes proposals. Returns the leader's number, or -1 after `ns`. */
 int cluster_run_until_writable(struct cluster *cluster, uint64_t ns);
-/* Until somebody leads and all running members have applied all of its log. */
+/* Run until there is a leader and all running members have applied its whole log. */
 bool cluster_run_until_level(struct cluster *cluster, uint64_t ns);
 
-/* Propose command number `proposals so far`, at node i. Returns the number; its state is tracked. */
+/* Propose a new command at node i and track its state. Returns the proposal's number, counted from 0. */
 uint32_t cluster_propose(struct cluster *cluster, unsigned i, bool may_forward);
-/* The same as the session's command seq; as an opening, keeping or closing; again, what proposal `number` had. */
+/* Variants of cluster_propose(): _in proposes command `seq` of a session; _kind opens, keeps alive or closes a session;
+ * _again repeats the command of proposal `number`. */
 uint32_t cluster_propose_in(struct cluster *cluster, unsigned i, bool may_forward, uint64_t session, uint64_t seq);
 uint32_t cluster_propose_kind(struct cluster *cluster, unsigned i, enum command_kind kind, uint64_t session);
 uint32_t cluster_propose_again(struct cluster *cluster, uint32_t number, unsigned i, bool may_forward);
 uint32_t cluster_proposal_count(const struct cluster *cluster);
 const struct cluster_proposal *cluster_proposal(const struct cluster *cluster, uint32_t number);
 
-/* A query at node i: answered with the number of commands that the machine has applied. */
+/* Query node i. The answer is the number of commands that the machine has applied. */
 uint32_t cluster_query(struct cluster *cluster, unsigned i, enum node_consistency consistency, bool may_forward);
 uint32_t cluster_query_with(struct cluster *cluster, unsigned i, const struct node_query *query, bool may_forward);
 struct cluster_query {
@@ -148,22 +151,24 @@ struct cluster_query {
     bool of_command; /* cluster_query_outcome() */
     int error;
     uint64_t applied_count;
-    raft_index index; /* applied when it ran */
-    uint32_t turn;    /* of its node, in which it was answered */
+    raft_index index; /* the applied index when the query ran */
+    uint32_t turn;    /* the node's turn in which the query was answered */
 };
-/* What became of the command that proposal `number` had? The answer is the query's error; applied_count its position. */
+/* Ask for the outcome of the command of proposal `number`. The query's error is the answer, and applied_count is the
+ * command's position. */
 uint32_t cluster_query_outcome(struct cluster *cluster, unsigned i, uint32_t number);
 const struct cluster_query *cluster_query_result(const struct cluster *cluster, uint32_t query);
 
-/* What replica i applied: the proposal's number at each position, from 1; CLUSTER_NOTHING where the machine saw none. */
+/* The proposal number that replica i applied at each position, from 1. CLUSTER_NOTHING = the machine saw no command at
+ * that position. */
 #define CLUSTER_NOTHING UINT32_MAX
 uint64_t cluster_applied_count(const struct cluster *cluster, unsigned i);
 uint32_t cluster_applied(const struct cluster *cluster, unsigned i, log_position position);
-/* The log time that its machine saw with the newest command. */
+/* The log time that the machine of node i saw with the newest command. */
 uint64_t cluster_log_time_ns(const struct cluster *cluster, unsigned i);
 
-/* Everything that must hold at any time: replicas agree on every position both have applied; every acknowledged
- * proposal stands at its position; no proposal stands twice; one leader a term. Aborts with the seed. */
+/* Check the invariants, and abort with the seed if one is broken. Replicas agree on every position that both have
+ * applied. Every acknowledged proposal is at its position. No proposal appears twice. A term has at most one leader. */
 void cluster_check(struct cluster *cluster);
 
 #endif

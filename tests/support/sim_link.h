@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* sim_link.h - the processes of a host behind transport/local_link.h: seeded lateness, refusals and hang-ups.
- * One thread. The memory that is handed over is real: all simulated processes live in this one, so what one writes the
- * others see at once; who works when is the world's affair. Everything else waits in the queue of who it is meant for until
- * its time has come and its process works. A bell is late, and never lost while its connection lives. No address and no
- * number of a descriptor decides anything. */
+/* sim_link.h - simulated links between the processes of a host, behind transport/local_link.h. The seed decides delays,
+ * refusals and hang-ups. One thread.
+ * The shared memory is real: all simulated processes live in one process and see each other's writes at once. The
+ * caller decides which process works when. Every other event waits in its receiver's queue until the event is due and
+ * the receiver works. A bell (a wake-up) is delayed, but never lost while its connection lives. No address or
+ * descriptor number decides anything. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_SIM_LINK_H
 #define LOCKSTEP_TESTS_SUPPORT_SIM_LINK_H
 
@@ -13,13 +14,13 @@
 #include "base/random.h"
 #include "transport/local_link.h"
 
-enum { SIM_LINK_HELLO_MS = 2000 /* a dialler waits so long for an answer */ };
+enum { SIM_LINK_HELLO_MS = 2000 /* how long a dialler waits for an answer */ };
 
 struct sim_links;
 
 struct sim_link_faults {
     uint64_t delay_ns_min, delay_ns_max; /* of a bell, a packet, a step of a handshake, the news of a hang-up */
-    uint32_t refused_per_1000;           /* nobody is found, or the name seems to be taken */
+    uint32_t refused_per_1000;           /* a dial finds no listener, or the name seems to be taken */
     uint32_t late_per_1000;              /* a step of a handshake takes up to three seconds */
     uint32_t hang_up_per_1000;           /* a connection ends between two steps of its handshake */
 };
@@ -28,21 +29,22 @@ struct sim_links *sim_links_open(struct random *random, const uint64_t *now_ns);
 void sim_links_close(struct sim_links *links); /* every end is closed */
 void sim_links_faults_set(struct sim_links *links, const struct sim_link_faults *faults);
 
-/* A process: number `end`, on this host; clock shows it its own time. ops->close ends it, as a kill does: the others hear of
- * it, late. */
+/* Open the link of process number `end` on `host`. `clock` gives the process's own time. ops->close ends the process
+ * like a kill: the other processes learn of it after a delay. */
 struct local_link *sim_link_open(struct sim_links *links, unsigned end, unsigned host,
                                  uint64_t (*clock)(const void *context), const void *context);
 
-/* The callbacks of what has come. In the process's turn, before it works. */
+/* Run the callbacks of the events that are due. Call in the process's turn, before its work. */
 void sim_link_work(struct sim_links *links, unsigned end);
-/* When the next of it comes; UINT64_MAX = nothing is on its way. */
+/* When the process's next event is due; UINT64_MAX = none is on its way. */
 uint64_t sim_link_first_ns(const struct sim_links *links, unsigned end);
 
-/* All connections between the two end, whatever step they are at: both hear of it. */
+/* End all connections between processes a and b, even during a handshake. Both processes are told. */
 void sim_link_hang_up(struct sim_links *links, unsigned a, unsigned b);
-/* Nobody finds it and it finds nobody any more, and its connections end; or again. Also while it does not run. */
+/* Set whether the process is cut off from the others of its host. If so, its connections end and dials fail in both
+ * directions. The process need not be running. */
 void sim_link_away(struct sim_links *links, unsigned end, bool away);
-/* Nothing more leaves it until it is opened again: it died in the middle of a turn. */
+/* Drop all that the process sends until its link is opened again, as if it had died in the middle of a turn. */
 void sim_link_mute(struct sim_links *links, unsigned end);
 
 #endif

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* store.h - one storage for tests, driven by hand: the loop's calls, and the two threads' work when the test says so.
- * Time is a number that the test moves. Asserts (check) on what must not fail. */
+/* store.h - one storage for tests, driven by hand. The test makes the loop's calls, runs the work of the two threads
+ * and moves the time. Calls that must not fail are asserted with `check`. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_STORE_H
 #define LOCKSTEP_TESTS_SUPPORT_STORE_H
 
@@ -22,17 +22,17 @@ struct store {
 
 /* Sensible options for a small store in `directory`; disk and kv are the caller's. */
 void store_options(struct store *store, const char *directory, const struct disk *disk, const struct kv *kv);
-/* storage_open with them. Returns its code; `why` is filled on error. */
+/* Call storage_open() with store->options. Returns its code; `why` is filled on error. */
 int store_open(struct store *store);
 void store_close(struct store *store);
 
-/* Publish one block behind the last, `payload_bytes` of one command. False: ring or journal is full. */
+/* Publish the next block, with one command of `payload_bytes`. Returns false if the ring or the journal is full. */
 bool store_append(struct store *store, raft_term term, uint32_t payload_bytes, uint64_t fill);
-/* Cut the ring at index, as a follower does that is contradicted. */
+/* Cut the ring at index, as a follower does when its log conflicts with the leader's. */
 void store_cut(struct store *store, raft_index index);
 /* Submit blocks first..the last one, and the hard state if with_hard_state. Returns the persist's seq. */
 uint64_t store_persist(struct store *store, raft_index first, bool with_hard_state);
-/* Run the journal's, or the log's work until it has none; time moves on as far as they ask, up to `ns`. */
+/* Run the journal thread's or the log thread's work until none is left. Time advances as the work asks, up to `ns`. */
 void store_run_journal(struct store *store, uint64_t ns);
 void store_run_log(struct store *store, uint64_t ns);
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* workers.h - the real threads of a storage's parts, and a bell for who plays the loop.
- * Each sleeps until it is woken, or until the time that its work asked for. One storage at a time. */
+/* workers.h - real threads for a storage's parts, and a wake-up for the test thread that acts as the loop. Each thread
+ * sleeps until it is woken, or until the time that its work asked for. One storage at a time. */
 #ifndef LOCKSTEP_TESTS_SUPPORT_WORKERS_H
 #define LOCKSTEP_TESTS_SUPPORT_WORKERS_H
 
@@ -8,14 +8,14 @@
 
 #include "storage/storage.h"
 
-/* Before the storage is opened. */
+/* Call before opening the storage. */
 void workers_prepare(void);
-/* The storage's option of that name; any thread. */
+/* The `wake` callback for the storage's options. Thread: any. */
 void workers_wake(void *context, enum storage_part part);
-/* Journal and log run from here on, until they are stopped. */
+/* Start the journal thread and the log thread. They run until workers_stop(). */
 void workers_start(struct storage *storage);
 void workers_stop(void);
-/* The loop's sleep: until it is woken, at most so long. */
+/* Sleep as the loop does: until a wake-up, and at most for `ns`. */
 void workers_sleep(uint64_t ns);
 /* CLOCK_MONOTONIC. */
 uint64_t workers_now_ns(void);

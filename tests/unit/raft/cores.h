@@ -1,19 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* cores.h - several cores with modelled logs, disks and a network, for the tests of raft/.
- * Thread: the test's. Owns: all cores, their volatile and durable logs, messages on their way.
+ * Thread: the test's. Owns: all cores, their volatile and durable logs, and the messages in flight.
  *
- * A core's block is (term, bytes, chain): chain names the block and all before it, so that equal chains at an index
- * mean equal logs up to there. A disk is the durable log and hard state, and a FIFO of persists not yet done.
- * cores_* calls step one core and check it; they check at every step, whoever drives:
- * A core's snapshot stands for its log up to an index: SNAPSHOT_PIECES pieces of one byte; its checksum names the chain.
- * cores_compact drops the blocks below; what is installed is what was committed.
- *   one leader a term; logs with the same (index, term) are the same; a leader holds all that was ever committed;
- *   a committed block never changes; a leader's commit is durable on a majority's disks; commit never falls within one
- *   life; no message leaves with a term that is not on disk (R1), no grant and no ack before what it promises is
- *   (R7, R2); one vote a term and voter, over all lives; a read's index covers what was committed when it came (R5).
- * R6: the configuration in force is that of the newest block that carries one, and commits are durable on its disks.
- * Each block names the configuration in force with it, by its number in a table of all that were ever proposed.
- * A broken one aborts through lk_assert, with the seed printed before by the test. */
+ * A block is (term, bytes, chain). The chain identifies the block and all blocks before it, so equal chains at an index
+ * mean equal logs up to that index. Each block also names the configuration in force, by its number in a table of all
+ * proposed configurations. A disk is the durable log, the hard state and a FIFO of pending persists. A snapshot stands
+ * for the log up to an index. It has CORES_SNAPSHOT_PIECES pieces of one byte, and its checksum names the chain.
+ * cores_compact() drops the blocks that the snapshot covers.
+ *
+ * Every step of a core checks these rules:
+ * - A term has at most one leader. A voter votes once a term, even across restarts.
+ * - Logs with the same (index, term) are equal up to that index.
+ * - A leader holds every committed block, and a committed block never changes.
+ * - A leader's commit is durable on a majority's disks. The commit index never falls while a core runs.
+ * - An installed snapshot holds only committed blocks.
+ * - No message leaves before its term is on disk (R1), and no grant or ack before its promise is (R7, R2).
+ * - A read's index covers all blocks that were committed when the read arrived (R5).
+ * - The newest configuration in the log is in force, and commits are durable on its members' disks (R6).
+ * A broken rule aborts through lk_assert. The test has printed its seed before. */
 #ifndef LOCKSTEP_TESTS_UNIT_RAFT_CORES_H
 #define LOCKSTEP_TESTS_UNIT_RAFT_CORES_H
 
@@ -33,11 +37,11 @@ enum {
 struct cores_block {
     raft_term term;
     uint32_t bytes;
-    uint32_t configuration; /* in force here; [.] of cluster.configurations, 0 = that of the birth */
+    uint32_t configuration; /* in force at this block: an index of cores.configurations, 0 = the birth's */
     uint64_t chain;
 };
 
-/* The block at index carries it, and it replaced [before]. */
+/* A configuration that the block at `index` carries. It replaced configuration number `before`. */
 struct cores_configuration {
     struct raft_configuration configuration;
     raft_index index;
@@ -72,7 +76,7 @@ struct cores_core {
 
     struct cores_block *log; /* volatile; [1..last] */
     raft_index last, commit;
-    raft_index ring_first; /* blocks before it have to be loaded */
+    raft_index ring_first; /* blocks before this index have to be loaded */
     uint64_t room_bytes;   /* of the ring, told with every message */
 
     struct cores_block *disk; /* durable; [1..disk_last] */
@@ -82,12 +86,12 @@ struct cores_core {
     uint32_t pending_count;
     uint64_t persists; /* ever handed out */
 
-    raft_index base, disk_base;    /* compacted up to here: the newest snapshot stands there */
+    raft_index base, disk_base;    /* the newest snapshot's index; the log is compacted up to here */
     struct raft_snapshot incoming; /* a snapshot of which pieces are durable here; index 0 = none */
     uint64_t incoming_offset;
     bool installing, piece_kept;
     struct raft_piece pieces[CORES_MAX]; /* by peer; peer 0 = none asked */
-    uint64_t installs;                   /* ever made */
+    uint64_t installs;                         /* ever made */
 
     struct raft_load loads[CORES_MAX]; /* by peer; peer 0 = none asked */
 
@@ -98,10 +102,10 @@ struct cores_core {
     struct raft_result last_result;
 };
 
-/* What happened in one term, over all lives. */
+/* The leader and the votes of one term, kept across restarts. */
 struct cores_term {
     raft_term term;
-    raft_member leader;           /* 0 = none */
+    raft_member leader;                 /* 0 = none */
     raft_member votes[CORES_MAX]; /* [core - 1]; 0 = none */
 };
 
@@ -109,17 +113,17 @@ struct cores {
     uint32_t count;
     uint64_t now_ns;
     struct raft_options options;             /* for every core; change before cores_start */
-    struct raft_configuration configuration; /* of the birth; cores that are no members of it start without any */
+    struct raft_configuration configuration; /* of the birth; cores outside it start with no configuration */
     struct cores_configuration configurations[CORES_CONFIGURATIONS_MAX]; /* [1..configuration_count] */
     uint32_t configuration_count;
     struct cores_core cores[CORES_MAX]; /* [id - 1] */
 
     struct cores_message *messages[CORES_MESSAGES_MAX]; /* on their way, oldest first; owned */
     uint32_t message_count;
-    bool cut[CORES_MAX][CORES_MAX]; /* [from - 1][to - 1]: what is sent there is lost */
+    bool cut[CORES_MAX][CORES_MAX]; /* [from - 1][to - 1]: messages on this link are lost */
 
-    struct cores_block *committed; /* [1..committed_last], by whoever committed it first */
-    raft_term *committed_in;       /* by a leader of which term */
+    struct cores_block *committed; /* [1..committed_last], each block as it was first committed */
+    raft_term *committed_in;       /* the term of the leader that committed each block */
     raft_index committed_last;
     struct cores_term terms[CORES_TERMS_MAX]; /* a hash table by term: forged messages make large ones (R12) */
     uint64_t contents;                        /* makes proposed blocks differ */
@@ -127,8 +131,8 @@ struct cores {
 
     uint64_t promise_ns;  /* of cores that start from now on */
     bool propose_at_once; /* a new leader proposes its term's first block */
-    bool leave_at_once;   /* a leader that is asked to leave a joint configuration does */
-    /* Told about everything visible; may be NULL. */
+    bool leave_at_once;   /* a leader leaves a joint configuration as soon as the effects ask */
+    /* Called with all results and effects; may be NULL. */
     void (*watch)(struct cores_core *core, const struct raft_result *result, const struct raft_effects *effects);
 };
 
@@ -140,9 +144,9 @@ void cores_leave_out(struct cores *c, uint32_t count);
 /* Give a core that is down a durable log of these terms, and a hard state. */
 void cores_lay_log(struct cores *c, raft_member id, const raft_term *terms, uint32_t count, raft_index commit,
                    struct raft_hard_state hard);
-/* Its block at index carries this; all cores that are given the same number hold the same block. */
+/* Make the core's block at `index` carry this configuration. Cores that get the same number hold the same block. */
 void cores_lay_configuration(struct cores *c, raft_member id, raft_index index, uint32_t configuration);
-/* A configuration for the table, carried by the block at index; its number. */
+/* Add a configuration, carried by the block at `index`, to the table. Returns the configuration's number. */
 uint32_t cores_configuration_add(struct cores *c, const struct raft_configuration *configuration, raft_index index,
                                  uint32_t before);
 const struct raft_configuration *cores_configuration(const struct cores *c, uint32_t number);
@@ -155,53 +159,53 @@ struct cores_core *cores_core(struct cores *c, raft_member id);
 struct raft_status cores_status(struct cores *c, raft_member id);
 raft_member cores_leader(struct cores *c); /* newest term's leader that is up, 0 = none */
 
-/* Each steps one event and, unless told to merge, takes and performs the effects. Returns result.error. */
+/* Each of these calls steps one event and, unless `merge` is set, performs the effects. Returns result.error. */
 int cores_step(struct cores_core *core, struct raft_event *event, bool merge);
 void cores_take(struct cores_core *core);
 int cores_time(struct cores_core *core);
 int cores_propose(struct cores_core *core, uint32_t bytes, bool merge);
-/* Plan the way to `target` and, if it may be, propose its first block. */
+/* Plan the change to `target`. If the change is allowed, propose its first block. */
 enum raft_change cores_change(struct cores_core *core, const struct raft_configuration *target, bool forced);
-/* Change one member: give it this role, RAFT_LEAVING = none, and keep all else. */
+/* Give one member this role (RAFT_LEAVING = remove the member), and keep the rest of the configuration. */
 enum raft_change cores_change_role(struct cores_core *core, raft_member id, enum raft_member_role role);
-/* Propose the configuration that leaves the joint one; the effects asked for it. */
+/* Propose the configuration that ends the joint configuration, after the effects asked for that. */
 void cores_leave_joint(struct cores_core *core);
 int cores_read(struct cores_core *core, uint64_t *ret_ticket);
 int cores_transfer(struct cores_core *core, raft_member target);
-/* The oldest pending persist is done. */
+/* Complete the oldest pending persist. */
 void cores_disk_done(struct cores_core *core, bool merge);
-/* The log has read what was asked for some peer, or could not; false if nothing was asked. */
+/* Complete a load of blocks for some peer; the load fails unless `readable`. Returns false if none was pending. */
 bool cores_load_done(struct cores_core *core, bool readable, bool merge);
-/* Blocks up to index, which is committed, are in a snapshot only. */
+/* Replace the blocks up to `index`, which must be committed, with a snapshot. */
 void cores_compact(struct cores_core *core, raft_index index);
-/* The piece that was asked for some peer has been read, or could not be; false if nothing was asked. */
+/* Complete the read of a piece for some peer; the read fails unless `readable`. Returns false if none was pending. */
 bool cores_piece_done(struct cores_core *core, bool readable, bool merge);
-/* A complete incoming snapshot goes one step on: INSTALL, then INSTALLED; false if there is none. */
+/* Advance a complete incoming snapshot by one step: INSTALL, then INSTALLED. Returns false if there is none. */
 bool cores_install_step(struct cores_core *core, bool merge);
-/* Deliver message `at` of c->messages and forget it, or keep it (a duplicate). Ignored if the target is down. Returns 0 also
- * where its term is too far above the target's: that is checked here (R12). */
+/* Deliver c->messages[at]; with `keep` a duplicate stays in flight. A target that is down gets nothing. If the
+ * message's term is too far above the target's, this call checks the refusal (R12) and returns 0. */
 int cores_deliver(struct cores *c, uint32_t at, bool keep, bool merge);
 void cores_drop(struct cores *c, uint32_t at);
 
-/* The newest message of this type on its way, NULL if there is none; count them; forget all that is on its way. */
+/* Messages in flight: find the newest of a type (NULL = none), count those of a type, or drop them all. */
 const struct raft_message *cores_sent(const struct cores *c, raft_member from, raft_member to,
                                       enum raft_message_type type);
 uint32_t cores_sent_count(const struct cores *c, raft_member from, raft_member to, enum raft_message_type type);
 void cores_drop_all(struct cores *c);
-/* Deliver, in order, all that is on its way to `to`. */
+/* Deliver all messages in flight to `to`, in order. */
 void cores_deliver_to(struct cores *c, raft_member to);
 
 /* Step a message that no core sent. */
 int cores_inject(struct cores_core *core, const struct raft_message *message, const struct raft_entry *entries,
                  uint32_t entry_count);
 
-/* Run until nothing is on its way: deliver in order, complete disks at once. No time passes. */
+/* Deliver messages in order and complete persists until nothing is pending. No time passes. */
 void cores_settle(struct cores *c);
-/* Let core `id` time out and win, everything settled; its term's first block committed. */
+/* Let core `id` time out and win, then settle. The first block of its term is committed afterwards. */
 void cores_elect(struct cores *c, raft_member id);
-/* A cluster of `count` voters that core 1 leads; a heartbeat has told all the commit. */
+/* Open a cluster of `count` voters that core 1 leads. A heartbeat has told every core the commit index. */
 struct cores *cores_open_led(uint32_t count);
-/* All cores start with block 1, of term 1, on their disks; core 1 wins term 2, whose first block it has not proposed yet. */
+/* Start all cores with block 1 of term 1 on disk. Core 1 wins term 2, but does not propose its first block yet. */
 void cores_lead_uncommitted(struct cores *c);
 /* Move time by ns; cores whose deadline passed are stepped in order; settle after each if `settle`. */
 void cores_pass(struct cores *c, uint64_t ns, bool settle);
