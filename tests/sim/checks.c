@@ -522,7 +522,7 @@ void checks_new_life(struct member *m)
     memset(truth->asked, 0, sizeof truth->asked);
     memset(m->world->lease_rounds, 0, sizeof m->world->lease_rounds);
     memset(m->world->lease_promises, 0, sizeof m->world->lease_promises);
-    m->world->transfer_term = 0;
+    memset(m->world->transfer_terms, 0, sizeof m->world->transfer_terms);
     truth->said[m->i] = 0;
     truth->configuration = (struct raft_configuration){.count = 1, .members = {{.id = m->id, .role = RAFT_VOTER}}};
     m->died_configuration = truth->configuration;

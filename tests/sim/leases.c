@@ -34,6 +34,13 @@ static void elects(struct world *world, unsigned from, raft_member candidate)
                        (unsigned long long)((promise->until_ns - world->now_ns) / SIM_US));
 }
 
+/* Whether a leader asked for the election of this term. A vote that waits for a slow disk may leave after the next
+ * transfer has begun. */
+static bool is_transfer(const struct world *world, raft_term term)
+{
+    return world->transfer_terms[term % SIM_TRANSFER_TERMS] == term;
+}
+
 void leases_said(struct world *world, unsigned from, const struct raft_message *message)
 {
     if (!world->plan.lease_reads) return;
@@ -43,12 +50,12 @@ void leases_said(struct world *world, unsigned from, const struct raft_message *
     case RAFT_ACK: note_answer(world, from, message); break;
     case RAFT_VOTE:
         if (message->as.vote.transfer)
-            world->transfer_term = message->term; /* in this term the leader before may be replaced at any time */
+            world->transfer_terms[message->term % SIM_TRANSFER_TERMS] = message->term;
         else
             elects(world, from, message->from);
         break;
     case RAFT_VOTE_REPLY:
-        if (message->as.vote_reply.granted && message->as.vote_reply.campaign_term != world->transfer_term)
+        if (message->as.vote_reply.granted && !is_transfer(world, message->as.vote_reply.campaign_term))
             elects(world, from, message->to);
         break;
     default: break;

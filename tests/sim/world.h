@@ -112,7 +112,7 @@ struct keeper {
 
 /* Leases (A13). lease_rounds records when a leader's newest rounds began. lease_promise records the leader to which a
  * voter has promised to elect no other node, and until when. */
-enum { SIM_LEASE_ROUNDS = 64 };
+enum { SIM_LEASE_ROUNDS = 64, SIM_TRANSFER_TERMS = 16 };
 struct lease_rounds {
     raft_member leader;
     raft_term term;
@@ -178,7 +178,8 @@ struct world {
     struct truth *truth;
     struct lease_rounds lease_rounds[SIM_NODES_MAX];
     struct lease_promise lease_promises[SIM_NODES_MAX];
-    raft_term transfer_term; /* the newest in which a candidate campaigns because its leader asked it to */
+    /* The recent terms in which a candidate campaigned at its leader's request, each at term % SIM_TRANSFER_TERMS. */
+    raft_term transfer_terms[SIM_TRANSFER_TERMS];
     struct workload *workload;
 
     struct keeper keeper;
