@@ -137,7 +137,12 @@ END_TEST
 
 START_TEST(what_is_above_the_log_is_in_the_ring)
 {
-    struct cluster *cluster = with_log(2, 50, 100, 0);
+    struct cluster *cluster = with_log(2, 49, 100, 0);
+    cluster_disk_delay(cluster, 0, 60 * SECOND);
+    for (unsigned k = 0; k < 2; k++) { /* command 50 is stored; command 51 waits in the ring for the slow disk */
+        cluster_propose(cluster, 0, false);
+        cluster_run(cluster, SECOND);
+    }
     struct storage_status status = storage_of(cluster);
     ck_assert_int_eq(ask_index(cluster, status.stored + 1, 0), LOCKSTEP_ENOTFOUND);
     ck_assert_uint_eq(observer.answer.index, status.stored);

@@ -686,6 +686,8 @@ START_TEST(flipped_bit_in_the_age_of_the_map_takes_nothing_back) /* J3, T54: the
             taken++;
         } else {
             ck_assert_int_eq(rc, LOCKSTEP_ECORRUPT);
+            ck_assert_msg(strstr(store.why, "different times") == NULL, "both meta pages must name this start: %s",
+                          store.why);
             ck_assert_int_eq(pwrite(fd, &age, 1, at), 1);
         }
         close(fd);
