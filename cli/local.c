@@ -16,11 +16,12 @@
 
 enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000 };
 
-enum { NODES, DIR, MACHINE, PORT, DURABILITY, NO_RESTART };
+enum { NODES, DIR, MACHINE, ACCEPT_MACHINE, PORT, DURABILITY, NO_RESTART };
 static const struct cli_flag flags[] = {
     [NODES] = {"nodes", "N", "how many, 1 to 16; 3 if not given"},
     [DIR] = {"dir", "DIR", "where data and logs live; ./lockstep-data if not given"},
     [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; kv if not given"},
+    [ACCEPT_MACHINE] = {"accept-machine", "SHA256", "let this changed machine file apply the existing log"},
     [PORT] = {"port", "BASE", "the first client port; 7401 if not given. Peers are 100 above"},
     [DURABILITY] = {"durability", "LEVEL", "fsync; os or memory: not flushed, so a host that goes down can lose it"},
     [NO_RESTART] = {"no-restart", NULL, "do not start a node again that died"},
@@ -175,6 +176,7 @@ static int local_run(struct cli *cli)
         .name = "local",
         .nodes = (uint32_t)nodes,
         .machine = cli->values[MACHINE],
+        .accept_machine = cli->values[ACCEPT_MACHINE],
         .durability = cli->values[DURABILITY],
         .port = (uint32_t)port,
     };

@@ -261,6 +261,7 @@ static int check_agrees(const struct local_cluster *cluster, const struct cluste
 int cluster_open(const struct cluster_options *options, struct local_cluster *ret, char why[CLUSTER_WHY_BYTES_MAX])
 {
     memset(ret, 0, sizeof *ret);
+    ret->accept_machine = options->accept_machine;
     bool made = mkdir(options->directory, 0777) == 0;
     if (!made && errno != EEXIST) {
         COMPLAIN("directory %s: %s; name another one with --dir", options->directory, strerror(errno));
@@ -326,8 +327,14 @@ static void become_node(const struct local_cluster *cluster, const struct cluste
     dup2(out, 2);
     if (in > 2) close(in);
     if (out > 2) close(out);
-    execl(program, "lockstep", "serve", "--config", cluster->config, "--node", node->name,
-          is_new(cluster) ? "--bootstrap" : (char *)NULL, (char *)NULL);
+    const char *words[10] = {"lockstep", "serve", "--config", cluster->config, "--node", node->name};
+    size_t count = 6;
+    if (is_new(cluster)) words[count++] = "--bootstrap";
+    if (cluster->accept_machine != NULL) {
+        words[count++] = "--accept-machine";
+        words[count++] = cluster->accept_machine;
+    }
+    execv(program, (char *const *)words);
     dprintf(2, "lockstep: %s: cannot be run: %s; was it replaced since 'local' began?\n", program, strerror(errno));
     _exit(127);
 }

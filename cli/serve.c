@@ -6,13 +6,14 @@
 #include "cli/cli.h"
 #include "server/server.h"
 
-enum { CONFIG, NODE, BOOTSTRAP, CLUSTER, MACHINE, DURABILITY };
+enum { CONFIG, NODE, BOOTSTRAP, CLUSTER, MACHINE, ACCEPT_MACHINE, DURABILITY };
 static const struct cli_flag flags[] = {
     [CONFIG] = {"config", "FILE", "the cluster's file, the same on every node; lockstep.toml if not given"},
     [NODE] = {"node", "NAME", "which [node.NAME] of the file this is; else LOCKSTEP_NODE"},
     [BOOTSTRAP] = {"bootstrap", NULL, "the cluster is new, and this node may found it; for its first start alone"},
     [CLUSTER] = {"cluster", "NAME", "as in the file"},
     [MACHINE] = {"machine", "NAME|FILE.so", "as in the file"},
+    [ACCEPT_MACHINE] = {"accept-machine", "SHA256", "let this changed machine file apply the existing log"},
     [DURABILITY] = {"durability", "LEVEL", "as in the file"},
     {NULL, NULL, NULL},
 };
@@ -34,6 +35,8 @@ static int serve_run(struct cli *cli)
     if (rc == LOCKSTEP_ENOMEM) return cli_fail(cli, EXIT_FAILED, "serve", "", "%s", why);
     if (rc != 0) return cli_fail(cli, EXIT_USAGE, "serve", "", "%s", why);
     options.node.bootstrap = cli->values[BOOTSTRAP] != NULL;
+    if (cli->values[ACCEPT_MACHINE] != NULL)
+        snprintf(options.accept_machine, sizeof options.accept_machine, "%s", cli->values[ACCEPT_MACHINE]);
     return server_run(&options);
 }
 

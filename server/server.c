@@ -221,7 +221,7 @@ static int server_plugin_load(struct server *server, char *why, size_t why_room)
 {
     const struct server_options *o = &server->options;
     const char *data = o->node.data_directory;
-    char path[4096], copies[4096 + 16];
+    char path[4096], copies[4096 + 16], store[4096 + 16];
     int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_room);
     if (rc != 0) return rc;
     rc = folder_make("data directory", data, why, why_room);
@@ -233,7 +233,9 @@ static int server_plugin_load(struct server *server, char *why, size_t why_room)
     if (rc == 0 && o->node.journal_directory[0] != 0) rc = owner_check(o->node.journal_directory, why, why_room);
     if (rc != 0) return rc;
     (void)snprintf(copies, sizeof copies, "%s/plugins", data);
-    return plugin_load(path, copies, NULL, &server->plugin, why, why_room);
+    (void)snprintf(store, sizeof store, "%s/data.mdb", data);
+    if (access(store, F_OK) != 0) return plugin_load(path, copies, NULL, &server->plugin, why, why_room);
+    return plugin_load_known(path, copies, o->accept_machine, &server->plugin, why, why_room);
 }
 
 static int client_port_open(struct server *server, char *why, size_t why_room)

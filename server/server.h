@@ -16,6 +16,7 @@ enum { SERVER_EXIT_OK = 0, SERVER_EXIT_FAILED = 1, SERVER_EXIT_USAGE = 2, SERVER
 struct server_options {
     struct node_options node; /* without plugin, disk and kv: server_run() fills them in */
     char machine[4096];       /* a name, or a path relative to base_directory */
+    char accept_machine[65];  /* U7: the SHA-256 of a new file that may apply the log; "" = none */
     char base_directory[4096];
     char listen_client[NODE_ADDRESS_BYTES_MAX];
     char listen_peer[NODE_ADDRESS_BYTES_MAX];

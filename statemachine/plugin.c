@@ -8,6 +8,7 @@
  * machine, a file that is not a plugin, missing members. */
 #include "statemachine/plugin.h"
 
+#include <dirent.h>
 #include <dlfcn.h>
 #include <elf.h>
 #include <errno.h>
@@ -33,6 +34,7 @@ enum {
     MACHINE_BYTES_MIN = offsetof(struct lockstep_machine, apply) + sizeof(void *),
     PLUGIN_FILE_BYTES_MAX = 1 << 30,
     HEX_BYTES = 64,
+    HEX_SHORT_BYTES = 12, /* so many digits of a SHA-256 name a file for people */
 };
 static_assert(offsetof(struct lockstep_machine, name) == 8, "size and abi come first, for ever");
 static_assert(sizeof(struct lockstep_machine) % sizeof(void *) == 0, "nothing but pointers behind them");
@@ -182,6 +184,42 @@ static int copy_to_memory(const struct content *content, const char *copy, char 
     return 0;
 }
 
+static void content_hash_text(const struct content *content, char ret[HEX_BYTES + 1])
+{
+    for (size_t i = 0; i < sizeof content->hash; i++) snprintf(ret + 2 * i, 3, "%02x", content->hash[i]);
+}
+
+/* U7: refuse a file of which the folder has no copy, if the folder has copies of other files. */
+static int plugin_guard(const char *path, const struct content *content, const char *directory, const char *accepted,
+                        char *why, size_t why_room)
+{
+    char hex[HEX_BYTES + 1], newest[NAME_MAX + 1] = "";
+    time_t newest_time = 0;
+    content_hash_text(content, hex);
+    bool allowed = strlen(accepted) >= HEX_SHORT_BYTES && strncmp(hex, accepted, strlen(accepted)) == 0;
+    DIR *folder = opendir(directory);
+    if (folder == NULL && errno == ENOENT) return 0;
+    if (folder == NULL)
+        return plugin_fail(code_of_errno(errno), why, why_room,
+                           "plugin folder %s: cannot be read: %s; check its permissions", directory, strerror(errno));
+    for (const struct dirent *entry; (entry = readdir(folder)) != NULL;) {
+        struct stat copy;
+        if (strspn(entry->d_name, "0123456789abcdef") != HEX_BYTES || strcmp(entry->d_name + HEX_BYTES, ".so") != 0)
+            continue;
+        if (strncmp(entry->d_name, hex, HEX_BYTES) == 0) allowed = true;
+        if (fstatat(dirfd(folder), entry->d_name, &copy, 0) != 0 || copy.st_mtime < newest_time) continue;
+        newest_time = copy.st_mtime;
+        snprintf(newest, sizeof newest, "%s", entry->d_name);
+    }
+    (void)closedir(folder);
+    if (allowed || newest[0] == 0) return 0;
+    return plugin_fail(LOCKSTEP_EVERSION, why, why_room,
+                       "machine %s: this node has never run this file, and would apply old commands by its rules. If "
+                       "the file gives every old command the same effect and reply, start with --accept-machine %.*s; "
+                       "otherwise go back to %s/%s",
+                       path, HEX_SHORT_BYTES, hex, directory, newest);
+}
+
 /* Make the private copy, unless it exists: a node must be able to start with a full disk. A copy that was left
  * incomplete by a crash has another hash and is replaced. */
 static int make_copy(const char *directory, const struct content *content, struct plugin *plugin, char *ret_path,
@@ -189,7 +227,7 @@ static int make_copy(const char *directory, const struct content *content, struc
 {
     lk_assert(room <= PATH_MAX);
     char hex[HEX_BYTES + 1];
-    for (size_t i = 0; i < sizeof content->hash; i++) snprintf(hex + 2 * i, 3, "%02x", content->hash[i]);
+    content_hash_text(content, hex);
     /* Without a slash in the path, dlopen() would search the system's folders. */
     int count = snprintf(ret_path, room, "%s%s/%s.so", directory[0] == '/' ? "" : "./", directory, hex);
     char unfinished[PATH_MAX + 16];
@@ -329,8 +367,9 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
     return 0;
 }
 
-int plugin_load(const char *path, const char *copy_directory, const char *expected_name, struct plugin *ret, char *why,
-                size_t why_room)
+/* accepted: as for plugin_load_known(); NULL = any file may be loaded. */
+static int plugin_open(const char *path, const char *copy_directory, const char *expected_name, const char *accepted,
+                       struct plugin *ret, char *why, size_t why_room)
 {
     struct content content;
     struct plugin plugin = {.name = ""};
@@ -342,7 +381,9 @@ int plugin_load(const char *path, const char *copy_directory, const char *expect
     int rc = plugin_read_file(path, &content, why, why_room);
     if (rc != 0) return rc;
     memcpy(plugin.content_hash, content.hash, sizeof plugin.content_hash);
-    rc = make_copy(copy_directory, &content, &plugin, copy, sizeof copy, why, why_room);
+    /* The guard comes first, because a copy says that the file has run. */
+    if (accepted != NULL) rc = plugin_guard(path, &content, copy_directory, accepted, why, why_room);
+    if (rc == 0) rc = make_copy(copy_directory, &content, &plugin, copy, sizeof copy, why, why_room);
     if (rc == 0 && is_on_noexec(copy)) rc = copy_to_memory(&content, copy, loaded, sizeof loaded, why, why_room);
     free(content.bytes);
     if (rc == 0) rc = load_copy(path, loaded[0] != 0 ? loaded : copy, expected_name, &plugin, why, why_room);
@@ -352,6 +393,18 @@ int plugin_load(const char *path, const char *copy_directory, const char *expect
     }
     *ret = plugin;
     return 0;
+}
+
+int plugin_load(const char *path, const char *copy_directory, const char *expected_name, struct plugin *ret, char *why,
+                size_t why_room)
+{
+    return plugin_open(path, copy_directory, expected_name, NULL, ret, why, why_room);
+}
+
+int plugin_load_known(const char *path, const char *copy_directory, const char *accepted, struct plugin *ret, char *why,
+                      size_t why_room)
+{
+    return plugin_open(path, copy_directory, NULL, accepted, ret, why, why_room);
 }
 
 /* --- finding the file --- */

@@ -31,6 +31,12 @@ struct plugin {
 int plugin_load(const char *path, const char *copy_directory, const char *expected_name, struct plugin *ret, char *why,
                 size_t why_room);
 
+/* U7: as plugin_load(), for a node that has a log. If copy_directory has copies, the file must be one of them.
+ * accepted  at least the first 12 digits of the SHA-256 of another file that the operator allows; "" = none
+ * Errors    EVERSION: the file is neither known nor accepted, and none of its code has run */
+int plugin_load_known(const char *path, const char *copy_directory, const char *accepted, struct plugin *ret, char *why,
+                      size_t why_room);
+
 /* Remove the files that this load wrote. The machine stays loaded. For a start that fails later. */
 void plugin_copy_undo(const struct plugin *plugin);
 

@@ -54,6 +54,7 @@ if protoc.found() and grpc_python_plugin.found()
       'copies': ['test_copies.py', [], 300],
       'meta': ['test_meta.py', [], 300],
       'kill_loop': ['test_kill.py', ['OneInALoop', 'ThreeInALoop'], 300],
+      'machine': ['test_machine.py', [], 300],
       'members': ['test_members.py', [], 300],
       'cli': ['test_cli.py', [], 300],
       'demo': ['test_demo.py', [], 300],

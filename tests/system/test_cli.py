@@ -2,6 +2,8 @@
 """The program's commands against real nodes: what they print, as text and as JSON, and how they exit."""
 import json
 import os
+import re
+import shutil
 import signal
 import subprocess
 import time
@@ -263,6 +265,19 @@ class Local(Case):
         self.assertEqual(run("query", "get a", "--to", to)[1], "1\n")
         local.terminate()
         self.assertEqual(local.wait(settings.patience(20)), 0)
+
+    def test_a_changed_machine_needs_the_word_of_the_operator(self):  # U7
+        port, machine = str(free_base()), os.path.join(self.directory, "machine.so")
+        shutil.copyfile(settings.BUILD / "kv.so", machine)
+        local, _ = self.start_local("--nodes", "1", "--machine", machine, port=port)
+        local.terminate()
+        self.assertEqual(local.wait(settings.patience(20)), 0)
+        with open(machine, "ab") as file:
+            file.write(b"changed")
+        code, _, err = run("local", "--dir", os.path.join(self.directory, "data"))
+        self.assertNotEqual(code, 0)
+        os.remove(os.path.join(self.directory, "local.out"))
+        self.start_local(*re.search(r"--accept-machine \w+", err)[0].split(), port=port)
 
     def test_a_dead_node_is_started_again_and_all_die_with_local(self):
         local, events = self.start_local(port=str(free_base()))

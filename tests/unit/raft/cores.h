@@ -91,7 +91,7 @@ struct cores_core {
     uint64_t incoming_offset;
     bool installing, piece_kept;
     struct raft_piece pieces[CORES_MAX]; /* by peer; peer 0 = none asked */
-    uint64_t installs;                         /* ever made */
+    uint64_t installs;                   /* ever made */
 
     struct raft_load loads[CORES_MAX]; /* by peer; peer 0 = none asked */
 
@@ -105,7 +105,7 @@ struct cores_core {
 /* The leader and the votes of one term, kept across restarts. */
 struct cores_term {
     raft_term term;
-    raft_member leader;                 /* 0 = none */
+    raft_member leader;           /* 0 = none */
     raft_member votes[CORES_MAX]; /* [core - 1]; 0 = none */
 };
 

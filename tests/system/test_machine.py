@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The days after the first: the author of examples/own-machine/bank.c changes the machine, or makes a mistake in it."""
+import hashlib
+import pathlib
+import subprocess
+
+from harness import settings
+from harness.case import Case, main, say
+
+LACK_OF_FUNDS = 'reject(replies, REJECT_LACK_OF_FUNDS, "lack of funds");'
+
+
+class Bank(Case):
+    def build(self, instead=LACK_OF_FUNDS):
+        """Builds bank.so with this code in place of the refusal of a transfer. Returns the file's SHA-256."""
+        source = (settings.SOURCE / "examples/own-machine/bank.c").read_text()
+        self.assertIn(LACK_OF_FUNDS, source)
+        self.machine = pathlib.Path(self.directory) / "bank.so"
+        subprocess.run(["cc", "-shared", "-fPIC", "-I", settings.SOURCE / "include", "-include", "stdlib.h", "-include", "unistd.h",
+                        "-x", "c", "-", "-o", self.machine], input=source.replace(LACK_OF_FUNDS, instead).encode(), check=True)
+        return hashlib.sha256(self.machine.read_bytes()).hexdigest()
+
+    def open_accounts(self, cluster):
+        leader = cluster.start().leader()
+        leader.write(b"open alice")
+        leader.write(b"open bob")
+        return leader
+
+    def test_a_log_is_not_applied_by_a_new_file_until_the_operator_accepts_that_file(self):  # U7
+        first = self.build()
+        cluster = self.cluster(nodes=1, machine=str(self.machine))
+        node = self.open_accounts(cluster)
+        self.assertEqual(node.write(b"transfer alice bob 500").reply, b"lack of funds")
+        cluster.stop()
+
+        second = self.build("set_balance(bank, to, amount); " + LACK_OF_FUNDS)
+        copy = node.data / "plugins" / f"{first}.so"
+        for words in ([], [], ["--accept-machine", first], ["--accept-machine", second[:4]]):
+            node.start(words)
+            self.assertEqual(node.wait_exit(), 2, node.tail())
+            self.assertIn(str(copy), node.tail(1))
+            self.assertIn(f"--accept-machine {second[:12]}", node.tail(1))
+        say(node.tail(1))
+
+        for words, balance in ((["--machine", copy], b"0"), (["--accept-machine", second[:12]], b"500"), ([], b"500")):
+            node.start(words)
+            self.assertEqual(cluster.leader().read(b"balance bob").reply, balance)
+            cluster.stop()
+
+
+if __name__ == "__main__":
+    main()
