@@ -69,7 +69,7 @@ static int receive_check_fields(struct receive *receive)
     const struct peer_header *h = &receive->header;
     if (h->group != 0) return LOCKSTEP_EPROTO;
     /* The types before MESSAGE_RAFT are the hellos, which are valid only as the first message. */
-    if (h->type < MESSAGE_RAFT || h->type >= MESSAGE_TYPES) return LOCKSTEP_EPROTO;
+    if (h->type < MESSAGE_RAFT || h->type == MESSAGE_HANGUP) return LOCKSTEP_EPROTO;
     if (h->type != MESSAGE_RAFT) return h->fields_bytes == 0 ? 0 : LOCKSTEP_EPROTO;
     rc = peer_message_read(at + PEER_HEADER_BYTES, h->fields_bytes, &receive->message);
     if (rc != 0) return rc;
@@ -96,7 +96,8 @@ int receive_next(struct receive *receive, struct transport_message *ret)
         int rc = peer_body_check(at, h);
         if (rc != 0) return rc;
     }
-    *ret = (struct transport_message){.type = (uint8_t)h->type, .partial = !whole};
+    *ret = (struct transport_message){.type = h->type < MESSAGE_TYPES ? (uint8_t)h->type : MESSAGE_UNKNOWN,
+                                      .partial = !whole};
     if (h->type == MESSAGE_RAFT) ret->raft = receive->message;
     if (whole) {
         ret->body = at + PEER_HEADER_BYTES + h->fields_bytes;

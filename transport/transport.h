@@ -30,6 +30,7 @@ enum { TRANSPORT_NAME_BYTES_MAX = 64, TRANSPORT_ADDRESS_BYTES_MAX = 272, TRANSPO
 enum { TRANSPORT_APPEND_BYTES_MAX = 1 << 20 }; /* most bytes of blocks in an APPEND; a single larger block is allowed */
 
 enum transport_message_type {
+    MESSAGE_UNKNOWN = 0,     /* never sent: a type of a newer version, which the node counts and ignores */
     MESSAGE_HELLO = 1,       /* the dialler's first message on every connection */
     MESSAGE_HELLO_REPLY = 2, /* the only message from acceptor to dialler: accepted, or refused with a reason */
     MESSAGE_RAFT = 3,        /* a raft_message; an APPEND has blocks as its body */
@@ -44,7 +45,7 @@ enum transport_message_type {
     /* Made by the transport, never sent: the peer closed the connection on which its messages came, or its process
      * died. All complete messages of that connection were handed out before. There is no MESSAGE_HANGUP if this node
      * closed the connection or if a newer connection of the peer replaced it. */
-    MESSAGE_HANGUP,
+    MESSAGE_HANGUP = 255,
 };
 
 /* How a node introduces itself. Nodes with a different cluster, protocol, format or machine refuse each other. */

@@ -239,7 +239,7 @@ static void messages_dispatch(struct node *node, const struct transport_message 
         if (node_is_alive(node)) messages_hangup(node, message);
         return;
     }
-    const struct message_handler *handler = &handlers[message->type < MESSAGE_TYPES ? message->type : 0];
+    const struct message_handler *handler = &handlers[message->type < MESSAGE_TYPES ? message->type : MESSAGE_UNKNOWN];
     bool may_speak = handler->from_stranger || node_peer_is_proven(node, message->peer);
     if (handler->handle == NULL || !may_speak)
         node->counters.frames_refused++;

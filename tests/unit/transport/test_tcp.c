@@ -681,6 +681,22 @@ START_TEST(second_connection_of_a_member_replaces_the_first)
 }
 END_TEST
 
+START_TEST(message_of_a_newer_version_leaves_the_connection_open)
+{
+    static const uint16_t types[] = {MESSAGE_TYPES, UINT16_MAX, 256 + MESSAGE_RAFT, MESSAGE_BIRTH};
+    end_open(&ends.end[1]);
+    struct stranger newer = impostor();
+    for (unsigned i = 0; i < 4; i++) {
+        uint8_t encoded[PEER_HEADER_BYTES];
+        peer_header_seal(encoded, types[i], 0, 0, 0, 0);
+        ck_assert_int_eq(send(newer.fd, encoded, sizeof encoded, MSG_NOSIGNAL), sizeof encoded);
+        ck_assert(arrive(&ends.end[1], i + 1));
+        ck_assert_uint_eq(ends.end[1].messages[i].type, i < 3 ? MESSAGE_UNKNOWN : MESSAGE_BIRTH);
+    }
+    close(newer.fd);
+}
+END_TEST
+
 START_TEST(damaged_message_of_a_member_closes_its_connection_and_is_counted)
 {
     end_open(&ends.end[1]);
@@ -845,6 +861,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_id);
     tcase_add_test(tests, crowd_of_strangers_does_not_keep_a_member_out);
     tcase_add_test(tests, second_connection_of_a_member_replaces_the_first);
+    tcase_add_test(tests, message_of_a_newer_version_leaves_the_connection_open);
     tcase_add_test(tests, damaged_message_of_a_member_closes_its_connection_and_is_counted);
     tcase_add_test(tests,
                    hang_up_in_the_middle_of_a_message_is_noticed_and_an_unread_one_ends_with_the_next_connection);
