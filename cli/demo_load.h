@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* demo_load.h - the load of the demo, and its record of every command sent with the answer that came, to compare
  * with the nodes' logs. Thread: main.
- * D1  Every command's bytes are unique and follow from its number, so that checking a log needs no copy of the sent
- *     commands.
- * D2  Each answered command is recorded with the log position that its answer named.
- * D3  Streams have sessions: commands that the killed leader left unanswered are sent again with the same session
- *     and seq. So a command may be in the log twice under the same session and seq. Only the first copy is applied,
- *     and the answer must name its position. */
+ * - Every command's bytes are unique and follow from its number, so that checking a log needs no copy of the sent
+ *   commands.
+ * - Each answered command is recorded with the log position that its answer named.
+ * - Streams have sessions: commands that the killed leader left unanswered are sent again with the same session
+ *   and seq. So a command may be in the log twice under the same session and seq. Only the first copy is applied,
+ *   and the answer must name its position. */
 #ifndef LOCKSTEP_CLI_DEMO_LOAD_H
 #define LOCKSTEP_CLI_DEMO_LOAD_H
 

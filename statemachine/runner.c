@@ -11,7 +11,7 @@
  * is copied. {next_index, next_offset, next_position} say where the next run begins; offsets are the same in ring
  * and log. A run ends
  *   - at the commit index, after batch_bytes_max, or where the ring has no further block;
- *   - after a block whose index is a multiple of HASH_EVERY (H3), or before a block of an unknown type;
+ *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before a block of an unknown type;
  *   - before a command if the longest possible reply would not fit into `answers` (H6). The loop wakes this thread when
  *     there is room again.
  * Rules, worded in README.md: H1 whole-blocks; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
@@ -50,35 +50,47 @@ static void machine_log(void *context, const char *line)
     runner->options.log(runner->options.context, line);
 }
 
-void runner_publish_hashes(struct runner *runner, raft_index index)
+static void hash_board_write(struct hash_board *board, struct runner_hashes hashes)
 {
-    struct lockstep_hash state = {0, 0};
-    if (runner->table->hash != NULL) state = runner->table->hash(runner->machine);
-    uint64_t number = atomic_load_explicit(&runner->hashes_published, memory_order_relaxed) + 1;
-    struct hash_slot *slot = &runner->hashes[number % HASH_SLOTS];
-    /* release, for each store: a reader that sees a new value here (acquire) also sees the hashes_published before it,
+    uint64_t number = atomic_load_explicit(&board->published, memory_order_relaxed) + 1;
+    struct hash_slot *slot = &board->slots[number % HASH_SLOTS];
+    /* release, for each store: a reader that sees a new value here (acquire) also sees the count before it,
      * and so notices that its slot was overwritten. */
-    atomic_store_explicit(&slot->index, index, memory_order_release);
-    atomic_store_explicit(&slot->state_low, state.low, memory_order_release);
-    atomic_store_explicit(&slot->state_high, state.high, memory_order_release);
-    atomic_store_explicit(&slot->reply_low, runner->reply_hash.low, memory_order_release);
-    atomic_store_explicit(&slot->reply_high, runner->reply_hash.high, memory_order_release);
-    atomic_store_explicit(&runner->hashes_published, number, memory_order_release);
+    atomic_store_explicit(&slot->index, hashes.index, memory_order_release);
+    atomic_store_explicit(&slot->state_low, hashes.state.low, memory_order_release);
+    atomic_store_explicit(&slot->state_high, hashes.state.high, memory_order_release);
+    atomic_store_explicit(&slot->reply_low, hashes.replies.low, memory_order_release);
+    atomic_store_explicit(&slot->reply_high, hashes.replies.high, memory_order_release);
+    atomic_store_explicit(&board->published, number, memory_order_release);
 }
 
-static void read_hashes(const struct runner *runner, struct runner_status *ret)
+static struct runner_hashes hash_board_read(const struct hash_board *board)
 {
+    struct runner_hashes hashes;
     uint64_t before, after;
     do {
-        before = atomic_load_explicit(&runner->hashes_published, memory_order_acquire);
-        const struct hash_slot *slot = &runner->hashes[before % HASH_SLOTS];
-        ret->hash_index = atomic_load_explicit(&slot->index, memory_order_acquire);
-        ret->state_hash.low = atomic_load_explicit(&slot->state_low, memory_order_acquire);
-        ret->state_hash.high = atomic_load_explicit(&slot->state_high, memory_order_acquire);
-        ret->reply_hash.low = atomic_load_explicit(&slot->reply_low, memory_order_acquire);
-        ret->reply_hash.high = atomic_load_explicit(&slot->reply_high, memory_order_acquire);
-        after = atomic_load_explicit(&runner->hashes_published, memory_order_acquire);
+        before = atomic_load_explicit(&board->published, memory_order_acquire);
+        const struct hash_slot *slot = &board->slots[before % HASH_SLOTS];
+        hashes.index = atomic_load_explicit(&slot->index, memory_order_acquire);
+        hashes.state.low = atomic_load_explicit(&slot->state_low, memory_order_acquire);
+        hashes.state.high = atomic_load_explicit(&slot->state_high, memory_order_acquire);
+        hashes.replies.low = atomic_load_explicit(&slot->reply_low, memory_order_acquire);
+        hashes.replies.high = atomic_load_explicit(&slot->reply_high, memory_order_acquire);
+        after = atomic_load_explicit(&board->published, memory_order_acquire);
     } while (after - before >= HASH_SLOTS - 1);
+    return hashes;
+}
+
+void runner_publish_hashes(struct runner *runner, raft_index index)
+{
+    struct runner_hashes hashes = {.index = index, .replies = runner->reply_hash};
+    if (runner->table->hash != NULL) hashes.state = runner->table->hash(runner->machine);
+    hash_board_write(&runner->hashes, hashes);
+}
+
+struct runner_hashes runner_checkpoint(const struct runner *runner)
+{
+    return hash_board_read(&runner->checkpoint);
 }
 
 /* M2: never call the machine again. The first error stays. */
@@ -194,7 +206,10 @@ static void leave_block(struct runner *runner)
     runner->next_offset = BLOCK_HEADER_BYTES;
     runner->next_position = run->header.first_position + run->header.count;
     run->in_block = false;
-    if (runner_snapshot_after(runner, &run->header, run->block)) run->limit = runner->next_index - 1;
+    run->at_checkpoint =
+        runner->base.index != 0 && run->header.time_ns / CHECKPOINT_NS != runner->base.time_ns / CHECKPOINT_NS;
+    if (runner_snapshot_after(runner, &run->header, run->block) || run->at_checkpoint)
+        run->limit = runner->next_index - 1;
 }
 
 /* Go to the next command of the run, which may be in a later block. false = the run has no more commands. */
@@ -446,7 +461,7 @@ static void apply_run(struct runner *runner, raft_index commit)
     /* relaxed: runner_answer_from() was called before the commit index rose */
     run->answer_from = atomic_load_explicit(&runner->answer_from, memory_order_relaxed);
     run->state = COMMAND_NONE;
-    run->ended = run->out_of_room = false;
+    run->ended = run->at_checkpoint = run->out_of_room = false;
     if (stage_command(runner)) {
         int rc = runner->table->apply(runner->machine, &run->face, &runner->replies);
         if (rc != 0) machine_failed(runner, "its apply returned an error");
@@ -459,9 +474,10 @@ static void apply_run(struct runner *runner, raft_index commit)
     raft_index applied = runner->next_index - 1;
     bool raised = applied != atomic_load_explicit(&runner->applied_index, memory_order_relaxed);
     runner_publish_applied(runner);
-    if (runner->stopped || !raised || (applied != commit && applied % HASH_EVERY != 0)) return;
+    if (runner->stopped || !raised || (applied != commit && applied % HASH_EVERY != 0 && !run->at_checkpoint)) return;
     lk_assert(runner->next_offset == BLOCK_HEADER_BYTES); /* run->limit ended the run at this index */
     runner_publish_hashes(runner, applied);
+    if (run->at_checkpoint) hash_board_write(&runner->checkpoint, hash_board_read(&runner->hashes));
 }
 
 static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
@@ -701,7 +717,10 @@ bool runner_answer_next(struct runner *runner, struct runner_answer *ret)
 
 void runner_status_read(const struct runner *runner, struct runner_status *ret)
 {
-    read_hashes(runner, ret);
+    struct runner_hashes hashes = hash_board_read(&runner->hashes);
+    ret->hash_index = hashes.index;
+    ret->state_hash = hashes.state;
+    ret->reply_hash = hashes.replies;
     ret->has_state_hash = runner->table->hash != NULL;
     ret->can_snapshot = runner->table->snapshot_begin != NULL && runner->table->restore != NULL;
     ret->applied_index = runner_applied_index(runner);

@@ -145,6 +145,14 @@ void runner_replace(struct runner *runner, struct runner_state *state);
 
 /* --- for any thread --- */
 
+/* M6: the hashes of a replica after the block `index`. */
+struct runner_hashes {
+    raft_index index;
+    struct lockstep_hash state, replies;
+};
+/* H3: the hashes at the newest checkpoint; index 0 = this runner has reached none yet. Any thread. */
+struct runner_hashes runner_checkpoint(const struct runner *runner);
+
 struct runner_status {
     raft_index applied_index;
     log_position applied_position;

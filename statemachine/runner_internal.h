@@ -15,6 +15,7 @@
 
 enum {
     HASH_EVERY = 1024,
+    CHECKPOINT_NS = 1000000000, /* H3: the first block in each such period of log time is a checkpoint */
     HASH_SLOTS = 4,
     QUERIES_A_STEP_MAX = 256,
     /* wake the loop after so many answers, so that the first answers of a slow batch need not wait for its end */
@@ -33,10 +34,13 @@ enum { ANSWER_BYTES_MAX = sizeof(struct runner_answer) + LOCKSTEP_REPLY_BYTES_MA
 
 static_assert(ANSWER_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= RUNNER_REPLIES_BYTES_MIN / 2, "one always fits");
 
-/* A published pair of hashes. The writer fills the next slot and then increments hashes_published. A reader therefore
+/* Hashes that any thread may read. The writer fills the next slot and then increments `published`. A reader therefore
  * has time for HASH_SLOTS - 1 publications before its slot is overwritten. */
-struct hash_slot {
-    _Atomic uint64_t index, state_low, state_high, reply_low, reply_high;
+struct hash_board {
+    struct hash_slot {
+        _Atomic uint64_t index, state_low, state_high, reply_low, reply_high;
+    } slots[HASH_SLOTS];
+    _Atomic uint64_t published; /* the newest hashes are in slot published % HASH_SLOTS */
 };
 
 /* The way of a command through the machine. */
@@ -63,9 +67,10 @@ struct run {
     /* The current command. */
     struct lockstep_command command;
     enum command_state state;
-    uint8_t *answer;  /* room for the answer in the queue `answers`; NULL = no answer is wanted */
-    bool ended;       /* batch->next has returned NULL */
-    bool out_of_room; /* the run ended because `answers` has no room */
+    uint8_t *answer;    /* room for the answer in the queue `answers`; NULL = no answer is wanted */
+    bool ended;         /* batch->next has returned NULL */
+    bool at_checkpoint; /* H3: the run ended behind a checkpoint */
+    bool out_of_room;   /* the run ended because `answers` has no room */
 };
 
 struct query_run {
@@ -151,8 +156,7 @@ struct runner {
     uint64_t snapshot_ns; /* log time of the last snapshot, or of the first block; 0 = there was neither */
     bool snapshot_due;
 
-    struct hash_slot hashes[HASH_SLOTS];
-    _Atomic uint64_t hashes_published; /* the newest pair is in slot hashes_published % HASH_SLOTS */
+    struct hash_board hashes, checkpoint;
 };
 
 /* runner.c */

@@ -41,7 +41,8 @@ enum transport_message_type {
     MESSAGE_BLOCK = 8,
     MESSAGE_PIECE_GET = 9, /* asks for a piece of a snapshot */
     MESSAGE_PIECE = 10,
-    MESSAGE_TYPES, /* number of the types above, which are the types sent between nodes */
+    MESSAGE_REPORT = 11, /* the hashes of the sender's machine */
+    MESSAGE_TYPES,       /* number of the types above, which are the types sent between nodes */
     /* Made by the transport, never sent: the peer closed the connection on which its messages came, or its process
      * died. All complete messages of that connection were handed out before. There is no MESSAGE_HANGUP if this node
      * closed the connection or if a newer connection of the peer replaced it. */

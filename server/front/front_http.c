@@ -37,6 +37,8 @@ static void node_metrics(struct front *front, struct buffer *to)
     gauge(to, "applied_index", "Last block that the machine has applied.", s->runner.applied_index);
     gauge(to, "applied_position", "Last command that the machine has applied.", s->runner.applied_position);
     gauge(to, "machine_stopped", "1 after the machine or its runner stopped for good.", s->runner.error != 0);
+    counter(to, "state_differs_total", "Alarms because another member's hashes differ from this node's.",
+            s->counters.state_differs);
     gauge(to, "journal_bytes", "Size of the journal.", s->storage.journal_bytes);
     gauge(to, "journal_used_bytes", "Bytes of the journal that cannot be reused yet.", s->storage.journal_used_bytes);
     counter(to, "commands_appended_total", "Commands that this node appended as leader.",

@@ -18,6 +18,7 @@
 #include "server/node/loads.h"
 #include "server/node/peers.h"
 #include "server/node/repair.h"
+#include "server/node/reports.h"
 
 enum {
     NODE_ENTRIES_MAX = 16384, /* blocks in one APPEND */
@@ -230,6 +231,7 @@ static const struct message_handler {
     [MESSAGE_BLOCK] = {.handle = node_repair_block_message, .before_alive = true},
     [MESSAGE_PIECE_GET] = {.handle = node_question_message},
     [MESSAGE_PIECE] = {.handle = node_repair_piece_message, .before_alive = true},
+    [MESSAGE_REPORT] = {.handle = node_report_message},
 };
 static_assert(sizeof handlers / sizeof handlers[0] == MESSAGE_TYPES, "every type of message needs a handler");
 

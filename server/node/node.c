@@ -58,6 +58,7 @@ static const struct node_part *const parts[] = {
     &node_forwards_part, /* give up requests that the leader did not answer */
     &node_promise_part,  /* end the previous process's lease promise */
     &node_holds_part,    /* free space in the ring */
+    &node_reports_part,  /* compare the machine's hashes with those of the other members */
     &node_machine_part,  /* react to a machine that cannot go on */
     &node_peers_part,    /* update the transport's connections */
 };

@@ -256,6 +256,7 @@ struct node_counters {
     uint64_t appends_sent, elections, rejected_full, frames_refused;
     uint64_t terms_refused;   /* R12: messages refused because their term was too far above this node's */
     uint64_t observer_blocks; /* blocks sent to observers from the log on the disk */
+    uint64_t state_differs;   /* D1: how often an alarm began because another member's hashes differ */
     uint32_t appends_inflight_max;
 };
 

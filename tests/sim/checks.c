@@ -580,6 +580,8 @@ void checks_turned(struct member *m)
     note_log(m);
     note_role(m);
     note_commits(m);
+    if (m->host.node->counters.state_differs != 0)
+        world_violated(m->world, "A8: n%u reports that replicas differ (D1)", m->i + 1);
     if (truth->turns++ % CORE_CHECK_EVERY == 0) raft_check(m->host.node->raft);
 }
 

@@ -38,6 +38,7 @@ struct member {
     uint64_t turn_late_ns;
     uint64_t clock_read_at_ns; /* a late turn begins no earlier, because a clock never goes back */
     uint32_t turns;
+    uint64_t hash_skew;
     uint64_t flush_ns;
     bool writes, writer_ends; /* a snapshot, at this moment */
     uint64_t writer_works_ns, writer_ns, writer_rested_ns;
@@ -186,7 +187,7 @@ static int machine_query(void *machine, uint64_t entity, const uint8_t *query, s
 static struct lockstep_hash machine_hash(void *machine)
 {
     struct replica *replica = machine;
-    struct lockstep_hash hash = {.low = replica->count};
+    struct lockstep_hash hash = {.low = replica->count + replica->member->hash_skew};
     if (replica->count > 0) hash.high = replica->numbers[replica->count - 1];
     return hash;
 }
@@ -671,6 +672,11 @@ void cluster_files_full(struct cluster *cluster, unsigned i, bool full)
 void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns)
 {
     cluster->members[i].flush_ns = ns;
+}
+
+void cluster_machine_skew(struct cluster *cluster, unsigned i, uint64_t skew)
+{
+    cluster->members[i].hash_skew = skew;
 }
 
 static void *hanging_work(void *argument)

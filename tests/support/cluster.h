@@ -107,6 +107,8 @@ uint64_t cluster_writer_rested_ns(const struct cluster *cluster, unsigned i);
 /* Make the machine of node i hang inside apply at the next command. hangs = false, a crash or cluster_close() releases
  * the machine. */
 void cluster_machine_hang(struct cluster *cluster, unsigned i, bool hangs);
+/* From now on the machine of node i adds this number to the hash of its state. */
+void cluster_machine_skew(struct cluster *cluster, unsigned i, uint64_t skew);
 
 /* Ask node i to hand leadership to the member `target` ("" = the best member), one transfer at a time. Returns 0, or
  * the error of a refusal. cluster_transfer_result() is 1 until the transfer ends, then its result. */

@@ -3,11 +3,19 @@
 import hashlib
 import pathlib
 import subprocess
+import time
+import urllib.request
 
 from harness import settings
 from harness.case import Case, main, say
+from harness.cluster import until
 
 LACK_OF_FUNDS = 'reject(replies, REJECT_LACK_OF_FUNDS, "lack of funds");'
+
+
+def metrics(node):
+    with urllib.request.urlopen(f"http://{node.client_endpoint}/metrics", timeout=settings.patience(10)) as answer:
+        return answer.read().decode()
 
 
 class Bank(Case):
@@ -46,6 +54,18 @@ class Bank(Case):
             node.start(words)
             self.assertEqual(cluster.leader().read(b"balance bob").reply, balance)
             cluster.stop()
+
+    def test_a_replica_that_depends_on_its_environment_is_named(self):  # D1, D2
+        self.build('if (getenv("GENEROUS")) set_balance(bank, to, amount); ' + LACK_OF_FUNDS)
+        cluster = self.cluster(machine=str(self.machine))
+        odd = cluster["n3"]
+        odd.environment["GENEROUS"] = "1"
+        self.open_accounts(cluster).write(b"transfer alice bob 500")
+        began = time.monotonic()
+        until(lambda: "in the minority" in odd.readyz()[1], settings.patience(30), odd.tail)
+        say(f"named after {time.monotonic() - began:.1f} s\n{odd.tail(4)}")
+        self.assertIn("\nlockstep_state_differs_total 1\n", metrics(odd))
+        until(lambda: "differ from those of n3" in str(cluster["n1"].status_now().warnings), settings.patience(30), cluster.tails)
 
 
 if __name__ == "__main__":
