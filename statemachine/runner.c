@@ -50,6 +50,18 @@ static void machine_log(void *context, const char *line)
     runner->options.log(runner->options.context, line);
 }
 
+void runner_call_begin(struct runner *runner, const char *function)
+{
+    count(&runner->call_number);
+    atomic_store_explicit(&runner->call_function, function, memory_order_relaxed);
+}
+
+void runner_call_end(struct runner *runner)
+{
+    atomic_store_explicit(&runner->call_function, NULL, memory_order_relaxed);
+    atomic_store_explicit(&runner->call_position, 0, memory_order_relaxed);
+}
+
 static void hash_board_write(struct hash_board *board, struct runner_hashes hashes)
 {
     uint64_t number = atomic_load_explicit(&board->published, memory_order_relaxed) + 1;
@@ -84,7 +96,9 @@ static struct runner_hashes hash_board_read(const struct hash_board *board)
 void runner_publish_hashes(struct runner *runner, raft_index index)
 {
     struct runner_hashes hashes = {.index = index, .replies = runner->reply_hash};
+    runner_call_begin(runner, "hash");
     if (runner->table->hash != NULL) hashes.state = runner->table->hash(runner->machine);
+    runner_call_end(runner);
     hash_board_write(&runner->hashes, hashes);
 }
 
@@ -436,6 +450,7 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
         return NULL;
     }
     run->state = COMMAND_TAKEN;
+    atomic_store_explicit(&runner->call_position, run->command.position, memory_order_relaxed);
     return &run->command;
 }
 
@@ -463,7 +478,9 @@ static void apply_run(struct runner *runner, raft_index commit)
     run->state = COMMAND_NONE;
     run->ended = run->at_checkpoint = run->out_of_room = false;
     if (stage_command(runner)) {
+        runner_call_begin(runner, "apply");
         int rc = runner->table->apply(runner->machine, &run->face, &runner->replies);
+        runner_call_end(runner);
         if (rc != 0) machine_failed(runner, "its apply returned an error");
         if (!runner->stopped) finish_command(runner);
         if (!runner->stopped && !run->ended) machine_failed(runner, "its apply returned before the end of the batch");
@@ -506,7 +523,9 @@ static void run_query(struct runner *runner, const struct query_record *record, 
     query->reply_bytes = 0;
     int error = LOCKSTEP_EINVAL;
     if (runner->table->query != NULL) {
+        runner_call_begin(runner, "query");
         int rc = runner->table->query(runner->machine, record->entity, bytes, (size_t)bytes_count, &query->face);
+        runner_call_end(runner);
         if (rc == 0 && query->answered && !query->failed) error = 0;
         count(&runner->queries_run);
     }
@@ -729,6 +748,9 @@ void runner_status_read(const struct runner *runner, struct runner_status *ret)
     ret->error_index = atomic_load_explicit(&runner->error_index, memory_order_relaxed);
     ret->error_position = atomic_load_explicit(&runner->error_position, memory_order_relaxed);
     ret->parked = is_parked(runner);
+    ret->call.function = atomic_load_explicit(&runner->call_function, memory_order_relaxed);
+    ret->call.number = atomic_load_explicit(&runner->call_number, memory_order_relaxed);
+    ret->call.position = atomic_load_explicit(&runner->call_position, memory_order_relaxed);
     ret->queries = atomic_load_explicit(&runner->queries_run, memory_order_relaxed);
     ret->commands = atomic_load_explicit(&runner->commands, memory_order_relaxed);
     ret->batches = atomic_load_explicit(&runner->batches, memory_order_relaxed);

@@ -153,6 +153,14 @@ struct runner_hashes {
 /* H3: the hashes at the newest checkpoint; index 0 = this runner has reached none yet. Any thread. */
 struct runner_hashes runner_checkpoint(const struct runner *runner);
 
+/* X9: the call into the machine that the machine's thread is making. The fields are read one by one, so they belong
+ * together only if two reads give the same values. */
+struct runner_call {
+    const char *function;  /* a static string, such as "apply"; NULL = the thread is not in the machine */
+    uint64_t number;       /* counts the calls */
+    log_position position; /* the command that apply() has taken; 0 = none */
+};
+
 struct runner_status {
     raft_index applied_index;
     log_position applied_position;
@@ -166,6 +174,7 @@ struct runner_status {
     log_position error_position;
     /* a block has a required type that this version does not know: the node votes, but applies no further blocks */
     bool parked;
+    struct runner_call call;
     uint64_t queries, commands, batches, log_reads;
     bool can_snapshot; /* the machine offers snapshots; otherwise the whole log is kept */
     uint64_t repeated; /* commands that were not applied again, because a copy had been applied before */

@@ -131,6 +131,9 @@ struct runner {
     _Atomic raft_index error_index;
     _Atomic log_position error_position;
     _Atomic bool parked;
+    _Atomic(const char *) call_function; /* these three: struct runner_call */
+    _Atomic uint64_t call_number;
+    _Atomic log_position call_position;
     _Atomic uint64_t queries_run, commands, batches, log_reads, repeated;
     _Atomic uint32_t session_count;
     _Atomic uint64_t session_due_ns;
@@ -162,6 +165,9 @@ struct runner {
 /* runner.c */
 void runner_log(struct runner *runner, const char *format, ...) __attribute__((format(printf, 2, 3)));
 void runner_publish_hashes(struct runner *runner, raft_index index);
+/* X9: the machine's thread enters this function of the machine, and has returned from it. */
+void runner_call_begin(struct runner *runner, const char *function);
+void runner_call_end(struct runner *runner);
 void runner_publish_applied(struct runner *runner);
 /* M2: never call the machine again. If the runner has stopped before, the first error stays. */
 void runner_stop(struct runner *runner, int error, raft_index index, log_position position);

@@ -127,14 +127,19 @@ static void freeze(struct runner *runner)
     runner->snapshot_due = false;
     runner->bytes_since = 0; /* if this fails, the next try is a whole interval later */
     runner->snapshot_ns = runner->base.time_ns;
-    if (runner->table->snapshot_begin(runner->machine, &runner->frozen_machine) != 0) {
+    runner_call_begin(runner, "snapshot_begin");
+    int rc = runner->table->snapshot_begin(runner->machine, &runner->frozen_machine);
+    runner_call_end(runner);
+    if (rc != 0) {
         runner_log(runner, "no snapshot at index %" PRIu64 ": %s cannot begin one", runner->base.index,
                    runner->options.plugin->name);
         return;
     }
     if (sessions_freeze(runner->sessions) != 0) {
         runner_log(runner, "no snapshot at index %" PRIu64 ": out of memory", runner->base.index);
+        runner_call_begin(runner, "snapshot_end");
         runner->table->snapshot_end(runner->machine, runner->frozen_machine);
+        runner_call_end(runner);
         return;
     }
     runner->frozen_is.base = runner->base;
@@ -143,7 +148,9 @@ static void freeze(struct runner *runner)
     runner->frozen_is.reply_hash = runner->reply_hash;
     runner->frozen_is.sessions_hash = sessions_hash(runner->sessions);
     runner->frozen_is.state_hash = (struct lockstep_hash){0, 0};
+    runner_call_begin(runner, "hash");
     if (runner->table->hash != NULL) runner->frozen_is.state_hash = runner->table->hash(runner->machine);
+    runner_call_end(runner);
     atomic_store_explicit(&runner->frozen, FROZEN_FREEZING, memory_order_relaxed);
 }
 
@@ -159,7 +166,9 @@ static void freeze_step(struct runner *runner)
 
 static void let_go(struct runner *runner)
 {
+    runner_call_begin(runner, "snapshot_end");
     runner->table->snapshot_end(runner->machine, runner->frozen_machine);
+    runner_call_end(runner);
     runner->frozen_machine = NULL;
     if (runner->frozen_is.bytes != 0) snapshot_bytes_set(runner, runner->frozen_is.bytes);
     atomic_store_explicit(&runner->frozen, FROZEN_NONE, memory_order_relaxed);

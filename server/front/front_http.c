@@ -37,6 +37,7 @@ static void node_metrics(struct front *front, struct buffer *to)
     gauge(to, "applied_index", "Last block that the machine has applied.", s->runner.applied_index);
     gauge(to, "applied_position", "Last command that the machine has applied.", s->runner.applied_position);
     gauge(to, "machine_stopped", "1 after the machine or its runner stopped for good.", s->runner.error != 0);
+    gauge(to, "machine_slow", "1 while a call into the machine has lasted 5 s or more.", s->machine_is_slow);
     counter(to, "state_differs_total", "Alarms because another member's hashes differ from this node's.",
             s->counters.state_differs);
     gauge(to, "journal_bytes", "Size of the journal.", s->storage.journal_bytes);

@@ -92,6 +92,7 @@ struct node {
     struct node_reports *reports;
     struct node_snapshots *snapshots;
     struct node_stop *stop;
+    struct node_watchdog *watchdog;
 };
 
 /* The functions that node.c calls for every part. Each may be NULL. */
@@ -115,7 +116,7 @@ extern const struct node_part node_answers_part, node_birth_part, node_blocks_pa
     node_forwards_part, node_hello_part, node_holds_part, node_install_part, node_joint_part, node_leadership_part,
     node_limits_part, node_loads_part, node_machine_part, node_messages_part, node_observers_part, node_peers_part,
     node_promise_part, node_proposals_part, node_read_round_part, node_reads_part, node_repair_part, node_reports_part,
-    node_snapshots_part, node_stop_part;
+    node_snapshots_part, node_stop_part, node_watchdog_part;
 
 static inline bool node_is_alive(const struct node *node)
 {

@@ -29,6 +29,7 @@ lib_node = static_library('node',
   'snapshots.c',
   'start.c',
   'stop.c',
+  'watchdog.c',
   include_directories: inc,
   dependencies: [dep_base, dep_raft, dep_proto, dep_storage, dep_statemachine])
 dep_node = declare_dependency(include_directories: inc, link_with: lib_node,

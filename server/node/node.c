@@ -43,6 +43,7 @@ static const struct node_part *const parts[] = {
 
     /* 2. Make requests to the core. */
     &node_stop_part,       /* hand leadership over before the node ends */
+    &node_watchdog_part,   /* hand leadership over if the machine hangs */
     &node_read_round_part, /* reads.c: confirm leadership for new queries */
     &node_joint_part,      /* change.c: end a joint configuration */
     &node_limits_part,     /* allow larger blocks */

@@ -267,6 +267,7 @@ struct node_status {
     bool born;
     bool ready;            /* /readyz: a leader is known, and this node has applied nearly all committed blocks */
     const char *not_ready; /* the reason if ready is false; owned by the node */
+    bool machine_is_slow;  /* X9: a call into the machine has lasted 5 s */
     struct raft_status raft;
     struct storage_status storage;
     struct runner_status runner;

@@ -6,7 +6,7 @@ import subprocess
 import time
 import urllib.request
 
-from harness import settings
+from harness import process, settings
 from harness.case import Case, main, say
 from harness.cluster import until
 
@@ -66,6 +66,25 @@ class Bank(Case):
         say(f"named after {time.monotonic() - began:.1f} s\n{odd.tail(4)}")
         self.assertIn("\nlockstep_state_differs_total 1\n", metrics(odd))
         until(lambda: "differ from those of n3" in str(cluster["n1"].status_now().warnings), settings.patience(30), cluster.tails)
+
+    def test_a_leader_whose_machine_hangs_says_so_and_its_client_is_answered_by_another(self):  # X9
+        self.build('while (access(getenv("HANGS_WHILE"), F_OK) == 0) usleep(10000); ' + LACK_OF_FUNDS)
+        cluster = self.cluster(machine=str(self.machine))
+        for node in cluster.nodes:
+            node.environment["HANGS_WHILE"] = str(cluster.directory / f"{node.name}.hangs")
+        slow = self.open_accounts(cluster)
+        trigger = pathlib.Path(slow.environment["HANGS_WHILE"])
+        trigger.touch()
+        began = time.monotonic()
+        code, out, errors = process.run([settings.PROGRAM, "propose", "transfer alice bob 500", "--timeout", "60s", "--to",
+                                         ",".join(node.client_endpoint for node in cluster.nodes)], seconds=90)
+        say(f"answered after {time.monotonic() - began:.1f} s\n{slow.tail(3)}")
+        self.assertEqual(code, 5, f"{out}{errors}")
+        self.assertIn("lack of funds", f"{out}{errors}")
+        until(lambda: "does not return from apply() at command" in slow.readyz()[1], settings.patience(30), slow.tail)
+        self.assertIn("\nlockstep_machine_slow 1\n", metrics(slow))
+        trigger.unlink()
+        until(lambda: slow.readyz()[0] == 200, settings.patience(30), slow.tail)
 
 
 if __name__ == "__main__":

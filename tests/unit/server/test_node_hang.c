@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_hang.c - whole nodes over simulated doors, with a machine that hangs: it stands in a thread of its own. */
+#include <string.h>
+
 #include "tests/unit/server/nodes.h"
 
 static unsigned count_applied(const struct cluster *cluster)
@@ -44,8 +46,51 @@ START_TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_st
 }
 END_TEST
 
+START_TEST(a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied_the_command) /* X9 */
+{
+    struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(0x4b)});
+    unsigned leader = leader_of(cluster), able = (leader + (unsigned)_i) % 3;
+    raft_term term = status_of(cluster, leader).raft.term;
+    for (unsigned i = 0; i < 3; i++) cluster_machine_hang(cluster, i, true);
+    cluster_propose(cluster, leader, false);
+    cluster_run(cluster, 4 * SECOND);
+    ck_assert(status_of(cluster, leader).ready);
+    cluster_run(cluster, 4 * SECOND);
+    for (unsigned i = 0; i < 3; i++) {
+        ck_assert(!status_of(cluster, i).ready);
+        ck_assert_ptr_nonnull(strstr(status_of(cluster, i).not_ready, "does not return from apply() at command 1;"));
+        ck_assert_uint_eq(status_of(cluster, i).raft.term, term);
+    }
+
+    cluster_machine_hang(cluster, able, false);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert_uint_eq(leader_of(cluster), able);
+    ck_assert(status_of(cluster, able).ready);
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(a_host_that_stood_still_does_not_blame_its_machine) /* X9 */
+{
+    struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 1, .seed = unit_seed(0x4c)});
+    cluster_machine_hang(cluster, leader_of(cluster), true);
+    cluster_propose(cluster, 0, false);
+    cluster_run(cluster, SECOND);
+    cluster_pause(cluster, 0, true);
+    cluster_run(cluster, 60 * SECOND);
+    cluster_pause(cluster, 0, false);
+    cluster_run(cluster, SECOND);
+    ck_assert(!status_of(cluster, 0).machine_is_slow);
+    cluster_run(cluster, 4 * SECOND);
+    ck_assert(status_of(cluster, 0).machine_is_slow);
+    cluster_close(cluster);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
+    tcase_add_loop_test(tests, a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied_the_command, 1, 3);
+    tcase_add_test(tests, a_host_that_stood_still_does_not_blame_its_machine);
     tcase_add_test(tests, a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stood);
 }
 
