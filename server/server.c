@@ -40,6 +40,7 @@ enum { STOP_MS = 8000, FILES_BESIDES_CONNECTIONS = 256 };
 struct server {
     struct server_options options; /* a copy, with plugin, disk and kv filled in */
     struct plugin plugin;
+    char plugin_copies[4096 + 16]; /* the folder of the plugin's private copy */
     struct diagnostics *log;
     struct loop *loop;
     struct front *front;
@@ -221,7 +222,7 @@ static int server_plugin_load(struct server *server, char *why, size_t why_room)
 {
     const struct server_options *o = &server->options;
     const char *data = o->node.data_directory;
-    char path[4096], copies[4096 + 16], store[4096 + 16];
+    char path[4096], store[4096 + 16];
     int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_room);
     if (rc != 0) return rc;
     rc = folder_make("data directory", data, why, why_room);
@@ -232,10 +233,10 @@ static int server_plugin_load(struct server *server, char *why, size_t why_room)
     if (rc == 0) rc = owner_check(data, why, why_room);
     if (rc == 0 && o->node.journal_directory[0] != 0) rc = owner_check(o->node.journal_directory, why, why_room);
     if (rc != 0) return rc;
-    (void)snprintf(copies, sizeof copies, "%s/plugins", data);
+    (void)snprintf(server->plugin_copies, sizeof server->plugin_copies, "%s/plugins", data);
     (void)snprintf(store, sizeof store, "%s/data.mdb", data);
-    if (access(store, F_OK) != 0) return plugin_load(path, copies, NULL, &server->plugin, why, why_room);
-    return plugin_load_known(path, copies, o->accept_machine, &server->plugin, why, why_room);
+    if (access(store, F_OK) != 0) return plugin_load(path, server->plugin_copies, NULL, &server->plugin, why, why_room);
+    return plugin_load_known(path, server->plugin_copies, o->accept_machine, &server->plugin, why, why_room);
 }
 
 static int client_port_open(struct server *server, char *why, size_t why_room)
@@ -439,6 +440,11 @@ int server_run(const struct server_options *options)
             plugin_copy_undo(&server->plugin); /* a refused directory stays as it was */
         return failed_to_start(server, server_exit_code(rc), why);
     }
+    rc = plugin_copy_keep(&server->plugin, server->plugin_copies);
+    if (rc != 0)
+        diagnostics_format(server->log, NODE_LOG_WARN, "server",
+                           "%s: cannot note which machine file runs: %s; the next start may take an earlier file",
+                           server->plugin_copies, lockstep_error_text(rc));
     diagnostics_format(
         server->log, NODE_LOG_INFO, "server", "started: cluster=%s client=%s peer=%s machine=%s/%s data=%s", o->cluster,
         options->listen_client, options->listen_peer, server->plugin.name, server->plugin.version, o->data_directory);

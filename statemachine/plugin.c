@@ -154,6 +154,7 @@ static int write_file(const char *path, const struct content *content)
     int fd = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0500);
     if (fd < 0) return code_of_errno(errno);
     int rc = write_content(fd, content);
+    if (rc == 0 && fsync(fd) != 0) rc = code_of_errno(errno); /* U7: the operator may have to go back to this copy */
     if (close(fd) != 0 && rc == 0) rc = code_of_errno(errno);
     return rc;
 }
@@ -184,9 +185,14 @@ static int copy_to_memory(const struct content *content, const char *copy, char 
     return 0;
 }
 
-static void content_hash_text(const struct content *content, char ret[HEX_BYTES + 1])
+static void content_hash_text(const uint8_t hash[HEX_BYTES / 2], char ret[HEX_BYTES + 1])
 {
-    for (size_t i = 0; i < sizeof content->hash; i++) snprintf(ret + 2 * i, 3, "%02x", content->hash[i]);
+    for (size_t i = 0; i < HEX_BYTES / 2; i++) snprintf(ret + 2 * i, 3, "%02x", hash[i]);
+}
+
+static bool is_copy_name(const char *name)
+{
+    return strspn(name, "0123456789abcdef") == HEX_BYTES && strcmp(name + HEX_BYTES, ".so") == 0;
 }
 
 /* U7: refuse a file of which the folder has no copy, if the folder has copies of other files. */
@@ -195,7 +201,7 @@ static int plugin_guard(const char *path, const struct content *content, const c
 {
     char hex[HEX_BYTES + 1], newest[NAME_MAX + 1] = "";
     time_t newest_time = 0;
-    content_hash_text(content, hex);
+    content_hash_text(content->hash, hex);
     bool allowed = strlen(accepted) >= HEX_SHORT_BYTES && strncmp(hex, accepted, strlen(accepted)) == 0;
     DIR *folder = opendir(directory);
     if (folder == NULL && errno == ENOENT) return 0;
@@ -204,8 +210,7 @@ static int plugin_guard(const char *path, const struct content *content, const c
                            "plugin folder %s: cannot be read: %s; check its permissions", directory, strerror(errno));
     for (const struct dirent *entry; (entry = readdir(folder)) != NULL;) {
         struct stat copy;
-        if (strspn(entry->d_name, "0123456789abcdef") != HEX_BYTES || strcmp(entry->d_name + HEX_BYTES, ".so") != 0)
-            continue;
+        if (!is_copy_name(entry->d_name)) continue;
         if (strncmp(entry->d_name, hex, HEX_BYTES) == 0) allowed = true;
         if (fstatat(dirfd(folder), entry->d_name, &copy, 0) != 0 || copy.st_mtime < newest_time) continue;
         newest_time = copy.st_mtime;
@@ -214,8 +219,8 @@ static int plugin_guard(const char *path, const struct content *content, const c
     (void)closedir(folder);
     if (allowed || newest[0] == 0) return 0;
     return plugin_fail(LOCKSTEP_EVERSION, why, why_room,
-                       "machine %s: this node has never run this file, and would apply old commands by its rules. If "
-                       "the file gives every old command the same effect and reply, start with --accept-machine %.*s; "
+                       "machine %s: this node last ran another file, and would apply old commands by the new rules. If "
+                       "every old command keeps its effect, reply and hash, start with --accept-machine %.*s; "
                        "otherwise go back to %s/%s",
                        path, HEX_SHORT_BYTES, hex, directory, newest);
 }
@@ -227,7 +232,7 @@ static int make_copy(const char *directory, const struct content *content, struc
 {
     lk_assert(room <= PATH_MAX);
     char hex[HEX_BYTES + 1];
-    content_hash_text(content, hex);
+    content_hash_text(content->hash, hex);
     /* Without a slash in the path, dlopen() would search the system's folders. */
     int count = snprintf(ret_path, room, "%s%s/%s.so", directory[0] == '/' ? "" : "./", directory, hex);
     char unfinished[PATH_MAX + 16];
@@ -252,6 +257,23 @@ static int make_copy(const char *directory, const struct content *content, struc
     if (plugin->folder_made) (void)rmdir(directory);
     return plugin_fail(rc, why, why_room, "plugin copy %s: cannot be written: %s; check the disk and its permissions",
                        ret_path, strerror(error));
+}
+
+int plugin_copy_keep(const struct plugin *plugin, const char *copy_directory)
+{
+    char hex[HEX_BYTES + 1], retired[NAME_MAX + 8];
+    content_hash_text(plugin->content_hash, hex);
+    DIR *folder = opendir(copy_directory);
+    if (folder == NULL) return code_of_errno(errno);
+    int rc = 0, fd = dirfd(folder);
+    for (const struct dirent *entry; (entry = readdir(folder)) != NULL;) {
+        if (!is_copy_name(entry->d_name) || strncmp(entry->d_name, hex, HEX_BYTES) == 0) continue;
+        snprintf(retired, sizeof retired, "%s.old", entry->d_name);
+        if (renameat(fd, entry->d_name, fd, retired) != 0) rc = code_of_errno(errno);
+    }
+    if (fsync(fd) != 0) rc = code_of_errno(errno);
+    (void)closedir(folder);
+    return rc;
 }
 
 void plugin_copy_undo(const struct plugin *plugin)

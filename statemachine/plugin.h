@@ -37,6 +37,10 @@ int plugin_load(const char *path, const char *copy_directory, const char *expect
 int plugin_load_known(const char *path, const char *copy_directory, const char *accepted, struct plugin *ret, char *why,
                       size_t why_room);
 
+/* U7: the node has started with this plugin. Rename the copies of all other files to SHA256.so.old, so that those files
+ * are no longer known, and flush the folder. Returns 0, or the error of the disk. */
+int plugin_copy_keep(const struct plugin *plugin, const char *copy_directory);
+
 /* Remove the files that this load wrote. The machine stays loaded. For a start that fails later. */
 void plugin_copy_undo(const struct plugin *plugin);
 

@@ -54,6 +54,8 @@ class Bank(Case):
             node.start(words)
             self.assertEqual(cluster.leader().read(b"balance bob").reply, balance)
             cluster.stop()
+        node.start(["--machine", f"{copy}.old"])  # going back would change the newer commands
+        self.assertEqual(node.wait_exit(), 2, node.tail())
 
     def test_a_replica_that_depends_on_its_environment_is_named(self):  # D1, D2
         self.build('if (getenv("GENEROUS")) set_balance(bank, to, amount); ' + LACK_OF_FUNDS)
