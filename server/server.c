@@ -343,7 +343,9 @@ static int parts_open(struct server *server, char *why, size_t why_room)
 /* Close everything but log and machine. Takes parts that were not opened. */
 static void parts_close(struct server *server)
 {
-    threads_close(server->threads);
+    if (!threads_close(server->threads))
+        end_failed(server, LOCKSTEP_ETIMEDOUT,
+                   "the machine does not return from a call; the next start applies the same commands again");
     if (server->loop != NULL) *loop_threads(server->loop) = NULL;
     if (server->transport != NULL) server->transport->ops->close(server->transport);
     front_close(server->front);

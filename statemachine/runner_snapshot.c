@@ -176,7 +176,9 @@ static void let_go(struct runner *runner)
 
 static void take_place(struct runner *runner, struct runner_state *state)
 {
+    runner_call_begin(runner, "close");
     runner->table->close(runner->machine);
+    runner_call_end(runner);
     sessions_close(runner->sessions);
     runner->machine = state->machine;
     runner->sessions = state->sessions;

@@ -6,6 +6,7 @@
 
 #include "server/node/proposals.h"
 #include "server/node/reads.h"
+#include "server/node/watchdog.h"
 
 enum {
     /* Answers of the machine handled in one turn; one answer is always handled. */
@@ -19,7 +20,7 @@ enum { MACHINE_BATCH_BYTES = 1 << 20 };
 
 struct node_machine {
     struct session_limits sessions; /* the limits that all members share */
-    bool is_parked;                 /* M5: the core was told not to lead */
+    bool stands_back;               /* the core was told not to lead */
 };
 
 static void runner_wake_loop(void *context)
@@ -83,9 +84,9 @@ const struct session_limits *node_sessions(const struct node *node)
     return node_is_alive(node) ? &node->machine->sessions : &node->options.sessions;
 }
 
-bool node_machine_is_parked(const struct node *node)
+bool node_machine_stands_back(const struct node *node)
 {
-    return node->machine->is_parked;
+    return node->machine->stands_back;
 }
 
 /* The machine can produce long replies faster than clients receive them. Replies beyond the limit wait for the next
@@ -104,14 +105,17 @@ static void answers_turn(struct node *node)
     if (bytes >= NODE_ANSWERS_BYTES_MAX) node_wake(node, NODE_LOOP);
 }
 
-/* M5: while the machine is parked, it does not apply committed commands, and no client would get an answer. So this
- * node must not lead. It still votes. */
-static void parked_turn(struct node *node, bool parked)
+/* A node whose machine applies nothing could answer no client, so the node must not lead. It still votes.
+ * M5: that holds while the machine is parked. X9: a slow machine only declines to take over from another leader, even
+ * with a higher priority. Without a leader the node campaigns as usual, because all machines may be slow. */
+static void machine_stand_back(struct node *node, bool parked)
 {
-    if (parked == node->machine->is_parked) return;
+    bool follows = node->leader != 0 && !raft_is_leader(node->raft);
+    bool stands_back = parked || (follows && node_machine_is_slow(node));
+    if (stands_back == node->machine->stands_back) return;
     struct raft_event event = {.type = RAFT_EVENT_STAND_BACK, .now_ns = node->now_ns};
     struct raft_result result;
-    node->machine->is_parked = event.as.stand_back.stands_back = parked;
+    node->machine->stands_back = event.as.stand_back.stands_back = stands_back;
     node_step(node, &event, &result);
     node_wake(node, NODE_LOOP); /* the next turn hands leadership over */
     node->changed = true;
@@ -121,7 +125,7 @@ static void machine_turn(struct node *node)
 {
     struct runner_status runner;
     runner_status_read(node->runner, &runner);
-    parked_turn(node, runner.parked);
+    machine_stand_back(node, runner.parked);
     if (runner.error == LOCKSTEP_ECORRUPT)
         node_fail(node, runner.error,
                   "%s: block %llu of the log is damaged, machine %s cannot go on behind it; start the node again: it "

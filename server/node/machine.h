@@ -11,7 +11,7 @@
  * Returns 0 or an error of runner_open(). */
 int node_runner_open(struct node *node, struct storage *storage, raft_index start_index,
                      struct lockstep_reader *restore, struct runner **ret);
-/* M5: whether the machine waits at a block of a type that this version does not know. */
-bool node_machine_is_parked(const struct node *node);
+/* Whether this node declines to lead because its machine is parked (M5) or slow (X9). */
+bool node_machine_stands_back(const struct node *node);
 
 #endif

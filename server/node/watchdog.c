@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* watchdog.c - X9: notices a call from which the machine does not return, and moves leadership if that helps.
  * Thread: loop. The call itself is never interrupted. */
+#include "server/node/watchdog.h"
+
 #include <inttypes.h>
 #include <stdio.h>
 
 #include "server/node/configurations.h"
-#include "server/node/core.h"
 #include "server/node/reports.h"
 
 #define WATCHDOG_SLOW_NS (5000 * NODE_MS)
@@ -79,9 +80,14 @@ static void watchdog_turn(struct node *node)
     watchdog_hand_over(node);
 }
 
+bool node_machine_is_slow(const struct node *node)
+{
+    return node->watchdog->why[0] != 0;
+}
+
 static void watchdog_status(const struct node *node, struct node_status *ret)
 {
-    ret->machine_is_slow = node->watchdog->why[0] != 0;
+    ret->machine_is_slow = node_machine_is_slow(node);
     if (!ret->machine_is_slow) return;
     ret->not_ready = node->watchdog->why;
     node_warn(ret, "%s", node->watchdog->why);

@@ -85,7 +85,10 @@ class Bank(Case):
         self.assertIn("lack of funds", f"{out}{errors}")
         until(lambda: "does not return from apply() at command" in slow.readyz()[1], settings.patience(30), slow.tail)
         self.assertIn("\nlockstep_machine_slow 1\n", metrics(slow))
+        self.assertEqual(slow.terminate(settings.patience(40)), 1, slow.tail())
+        self.assertIn("the machine does not return", slow.tail(1))
         trigger.unlink()
+        slow.start()
         until(lambda: slow.readyz()[0] == 200, settings.patience(30), slow.tail)
 
 
