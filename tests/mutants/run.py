@@ -275,7 +275,7 @@ def prepare(tree, build):
     copy_tree(tree)
     if (build / "build.ninja").exists():
         return True
-    code, said = run(["meson", "setup", "-Dtests=enabled", build, tree], 300)
+    code, said = run(["meson", "setup", "-Dtests=enabled", "-Ddebug=false", build, tree], 300)
     if code != 0:
         print(said)
     return code == 0

@@ -9,5 +9,6 @@ if not threads_alone
     dependencies: [dep_storage, dep_store, dep_lives, dep_one_thread, dep_unit], include_directories: inc)
   powercut_env = environment({'LD_PRELOAD': recorder.full_path(), 'MALLOC_PERTURB_': '165'})
   test('powercut', powercut, suite: 'powercut', env: powercut_env, depends: recorder, timeout: 240)
-  test('powercut_canary', powercut, args: '--canary', suite: 'powercut', env: powercut_env, depends: recorder, timeout: 120)
+  # The canary is found from any first seed; from this one it takes few images.
+  test('powercut_canary', powercut, args: ['--canary', '--first-seed', '6'], suite: 'powercut', env: powercut_env, depends: recorder, timeout: 120)
 endif

@@ -370,7 +370,7 @@ struct cluster *cluster_open(const struct cluster_options *options)
     lk_assert(cluster != NULL && options->nodes >= 1 && options->nodes <= CLUSTER_NODES_MAX);
     cluster->options = *options;
     if (cluster->options.listed == 0) cluster->options.listed = options->nodes;
-    if (cluster->options.ring_bytes == 0) cluster->options.ring_bytes = 4 << 20;
+    if (cluster->options.ring_bytes == 0) cluster->options.ring_bytes = 1 << 20;
     if (cluster->options.payload_bytes < 8) cluster->options.payload_bytes = 8;
     random_seed(&cluster->random, options->seed);
     cluster->now_ns = 1000 * CLUSTER_MS;

@@ -18,7 +18,7 @@ struct cluster_options {
     unsigned nodes;
     unsigned listed; /* nodes in every configuration file, 0 = all; a further node is only in its own file */
     uint64_t seed;
-    uint64_t ring_bytes;            /* 0 = 4 MiB */
+    uint64_t ring_bytes;            /* 0 = 1 MiB */
     const uint64_t *rings;          /* bytes by node, read at each start; NULL = all have ring_bytes */
     uint64_t snapshot_after_bytes;  /* 0 = the log is kept */
     uint64_t snapshot_look_ns;      /* time between checks of the newest snapshot; 0 = the default */
