@@ -138,8 +138,8 @@ static void reports_alarm(struct node *node)
     static const char *const advice[] = {
         [MAJORITY_NOWHERE] = "no majority agrees; check that the machine and its hash() are deterministic",
         [MAJORITY_HERE] = "a majority agrees with this node; check that the machine is deterministic",
-        [MAJORITY_ELSEWHERE] = "this node is in the minority and may answer wrongly; stop it, keep its directory as "
-                               "evidence, and run member replace with an empty directory",
+        [MAJORITY_ELSEWHERE] = ("this node is in the minority and may answer wrongly; stop it, keep its directory as "
+                                "evidence, and run member replace with an empty directory"),
     };
     struct node_reports *r = node->reports;
     char names[RAFT_MEMBERS_MAX * (IDENTITY_NAME_BYTES_MAX + 2)] = "";
