@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The program without a cluster: words that every program knows, and a start that comes to nothing."""
+"""Tests the program without a cluster: help, version, and starts that fail."""
 import json
 import os
 import pathlib
@@ -26,14 +26,14 @@ def run(*words):
 
 class Program(unittest.TestCase):
     def start_local(self, *words, environment=None):
-        """`lockstep local`, which ends with this test, and a function that gives the events that it has told so far."""
+        """Starts `lockstep local` for this test. Returns the process and a function that lists its events so far."""
         directory = tempfile.mkdtemp()
         self.addCleanup(shutil.rmtree, directory, ignore_errors=True)
         output = os.path.join(directory, "local.out")
         local = process.start([LOCKSTEP, "local", "--dir", os.path.join(directory, "data"), "--port", ports.free_base(), "-o",
                                "json", *words], output, {**os.environ, **(environment or {})})
 
-        def end():  # in order: its nodes end before it
+        def end():  # SIGINT lets `local` stop its nodes before exiting.
             if local.poll() is None:
                 local.send_signal(signal.SIGINT)
             try:
@@ -94,7 +94,7 @@ class Program(unittest.TestCase):
             self.assertEqual((done.returncode, done.stderr), (1, "lockstep: standard output: cannot be written\n"), words)
 
     def test_closed_standard_descriptors_are_taken_by_nothing_else(self):
-        """Not its log by a pipe that signals go through: SIGTERM is heard."""
+        """The signal pipe must not take stderr's descriptor and receive log lines: SIGTERM still stops the node."""
         with tempfile.TemporaryDirectory() as directory:
             client = f"127.0.0.1:{ports.free_port()}"
             config = os.path.join(directory, "lockstep.toml")
@@ -124,7 +124,7 @@ class Program(unittest.TestCase):
             os.kill(node["pid"], signal.SIGSTOP)
             self.addCleanup(os.kill, node["pid"], signal.SIGCONT)
             until(lambda: process.is_stopped(node["pid"]), 10, "the node stands still")
-            propose.stdin.write(b"put b 2\n")  # no more is read before it is sent
+            propose.stdin.write(b"put b 2\n")  # The program sends this line before reading more.
             err = propose.communicate(b"x" * (2 << 20), timeout=60)[1].decode()
         self.assertIn("line 3 is longer", err)
         self.assertIn("line 2: ", err)

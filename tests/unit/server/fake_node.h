@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fake_node.h - a node that the test plays: it takes what the front asks, and answers what and when the test says.
+/* fake_node.h - a fake node that records the front's requests. The test decides how and when they are answered.
  * Thread: the test's. */
 #ifndef LOCKSTEP_TESTS_UNIT_SERVER_FAKE_NODE_H
 #define LOCKSTEP_TESTS_UNIT_SERVER_FAKE_NODE_H
@@ -10,7 +10,7 @@ enum { FAKE_ASKED_MAX = 4096 };
 
 struct fake_asked {
     bool is_query, is_transfer, is_change;
-    bool cancelled; /* nothing is answered */
+    bool cancelled; /* the request gets no answer */
     struct node_change_request change;
     uint64_t tag;
     bool may_forward;
@@ -26,23 +26,23 @@ struct node {
     struct node_owner owner;
     struct node_status status;
     unsigned leader; /* slot */
-    int refuse;      /* what node_propose, node_query and node_transfer say; 0: they take it */
+    int refuse;      /* the result of node_propose, node_query and node_transfer; 0 = accepted */
     bool hands_over;
-    bool queries_run; /* they cannot be cancelled any more */
+    bool queries_run; /* queries can no longer be cancelled */
     uint32_t room;    /* proposals taken before EFULL; UINT32_MAX: all */
     uint32_t asked_count, answered_count;
     struct fake_asked asked[FAKE_ASKED_MAX];
-    uint64_t position;    /* of the last one applied */
-    const uint8_t *reply; /* NULL: the payload is the reply; else this is */
+    uint64_t position;    /* of the last applied command */
+    const uint8_t *reply; /* the reply to give; NULL = echo the payload */
     uint32_t reply_bytes;
     bool draining; /* inside fake_drain: the front must not ask for anything */
     bool auto_answer;
 };
 
 void fake_node_init(struct node *node);
-/* Answer the oldest unanswered ones; the reply is the payload. With error != 0 they fail with it. */
+/* Answer the `count` oldest open requests with their payloads, or fail them if `error` is not 0. */
 void fake_answer(struct node *node, uint32_t count, int error);
-/* One turn: with auto_answer, everything asked is answered. */
+/* Run one turn. With auto_answer, every request is answered. */
 void fake_drain(struct node *node);
 
 #endif

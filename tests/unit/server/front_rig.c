@@ -87,7 +87,7 @@ bool client_pump(struct client *client)
     for (size_t n; (n = grpc_client_send(client->grpc, bytes, sizeof bytes)) > 0; moved = true)
         for (size_t at = 0; at < n;) {
             ssize_t sent = send(client->fd, bytes + at, n - at, MSG_NOSIGNAL);
-            if (sent < 0) { /* closed, or full: these tests never fill it but on purpose */
+            if (sent < 0) { /* the socket is closed, or a test has filled it on purpose */
                 client->closed |= errno != EAGAIN;
                 return moved;
             }
@@ -108,7 +108,7 @@ void rig_turn(struct rig *rig)
     uv_run(&rig->loop, UV_RUN_NOWAIT);
 }
 
-/* On a busy host even loopback takes its time: quiet means that nothing came for a few short pauses. */
+/* Even loopback is slow on a busy host, so wait until nothing has arrived for a few short pauses. */
 void rig_settle(struct rig *rig)
 {
     for (int quiet = 0; quiet < 8; quiet++) {

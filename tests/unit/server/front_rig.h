@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* front_rig.h - a client front on a real loop and real sockets, with a played node behind it and clients before it, all
- * in one thread: rig_settle() lets everything happen that can happen now. */
+/* front_rig.h - a client front on a real loop and real sockets, between a fake node and test clients.
+ * Everything runs in one thread; rig_settle() runs all pending work. */
 #ifndef LOCKSTEP_TESTS_UNIT_SERVER_FRONT_RIG_H
 #define LOCKSTEP_TESTS_UNIT_SERVER_FRONT_RIG_H
 
@@ -41,31 +41,30 @@ struct rig {
     struct node node;
     struct pool pool;
     struct client clients[4];
-    unsigned recoveries; /* that were begun */
+    unsigned recoveries; /* how many recoveries were started */
 };
 
 void rig_init(struct rig *rig);
 void rig_open(struct rig *rig);
 void rig_close(struct rig *rig);
 void rig_turn(struct rig *rig);
-bool client_pump(struct client *client); /* send and take what there is, without a turn of the server */
+bool client_pump(struct client *client); /* Send and receive pending bytes without a turn of the server. */
 void rig_settle(struct rig *rig);
-/* Turns until so many milliseconds are over. */
+/* Run turns for `ms` milliseconds. */
 void rig_wait(struct rig *rig, unsigned ms);
 
 /* A connected socket, non-blocking. */
 int rig_connect(struct rig *rig);
-/* Connect a gRPC client. */
 struct client *client_open(struct rig *rig, unsigned index);
 void client_close(struct client *client);
 /* A call with one message; `more` leaves the request open. */
 struct grpc_client_call *client_call(struct client *client, unsigned index, const char *path, const void *bytes,
                                      size_t n, bool more);
-/* The same with metadata lockstep-forward: no, or a timeout. */
+/* Start a call with a timeout or with the metadata lockstep-forward: no. */
 struct grpc_client_call *client_call_with(struct client *client, unsigned index, const char *path, const void *bytes,
                                           size_t n, uint64_t timeout_ns, bool no_forward);
 
-/* Send a text, settle, return what came back; *ret_closed says whether the server closed. */
+/* Send the request, settle, and return the response. *ret_closed says whether the server closed the connection. */
 const char *rig_http(struct rig *rig, const char *request, bool *ret_closed);
 /* The value of a metric of /metrics. */
 long rig_metric(struct rig *rig, const char *name);

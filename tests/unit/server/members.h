@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* members.h - how tests of changes of members begin, and what they ask for. */
+/* members.h - set-up and helpers for tests of membership changes. */
 #ifndef LOCKSTEP_TESTS_UNIT_SERVER_MEMBERS_H
 #define LOCKSTEP_TESTS_UNIT_SERVER_MEMBERS_H
 
@@ -8,7 +8,7 @@
 
 #include "tests/unit/server/nodes.h"
 
-/* `listed` nodes are born together and lead; the others run and wait. */
+/* The first `listed` nodes found a cluster and elect a leader. The other nodes wait to be added. */
 static inline struct cluster *start_compacting(unsigned nodes, unsigned listed, uint64_t seed,
                                                uint64_t snapshot_after_bytes)
 {
@@ -35,7 +35,7 @@ static inline void propose_some(struct cluster *cluster, unsigned count)
     }
 }
 
-/* Ask whoever leads until it is done, as a client does that retries. */
+/* Ask the current leader for a change, and retry as a client would. */
 static inline int change(struct cluster *cluster, enum node_change_kind kind, unsigned member)
 {
     int rc = LOCKSTEP_EUNAVAILABLE;
@@ -47,10 +47,10 @@ static inline int change(struct cluster *cluster, enum node_change_kind kind, un
             break;
         cluster_run(cluster, 50 * CLUSTER_MS);
     }
-    return kind == NODE_CHANGE_REMOVE && rc == LOCKSTEP_ENOTFOUND ? 0 : rc; /* gone, by what was asked before */
+    return kind == NODE_CHANGE_REMOVE && rc == LOCKSTEP_ENOTFOUND ? 0 : rc; /* an earlier attempt succeeded */
 }
 
-/* What the leader's configuration says of node i; 0: it does not know it. */
+/* Returns the role of node i in the leader's configuration; 0 = not a member. */
 static inline uint8_t role_of(struct cluster *cluster, unsigned i)
 {
     unsigned leader = leader_of(cluster);

@@ -3,11 +3,11 @@ foreach name : ['options', 'threads']
   test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c', dependencies: [dep_server, dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
-# The whole node over simulated doors; dep_node has no libuv in it. A node reserves large queues and tables, most of which
+# Whole nodes on simulated I/O; dep_node does not link libuv. A node reserves large queues and tables, most of which
 # a test never touches: filling each with a pattern makes starts five times as slow. Simulated disks are large too, and
 # new for each cluster: in huge pages, where the kernel grants them, they cost half the time.
 node_env = environment({'CK_FORK': 'no', 'MALLOC_PERTURB_': '0', 'GLIBC_TUNABLES': 'glibc.malloc.hugetlb=1'})
-# A machine that hangs stands in a thread of its own; all else in a simulated cluster is one thread.
+# A hanging machine needs its own thread; the rest of a simulated cluster runs in one thread.
 test('server_node_hang', executable('test_server_node_hang', 'test_node_hang.c', dependencies: [dep_cluster, dep_unit]),
   suite: 'unit', env: node_env, timeout: 600)
 if not threads_alone

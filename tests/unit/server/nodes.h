@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* nodes.h - how tests of whole nodes (tests/support/cluster.h) begin, and what they ask of them. */
+/* nodes.h - set-up and helpers for tests of whole nodes (tests/support/cluster.h). */
 #ifndef LOCKSTEP_TESTS_UNIT_SERVER_NODES_H
 #define LOCKSTEP_TESTS_UNIT_SERVER_NODES_H
 
@@ -11,7 +11,7 @@
 
 #define SECOND (1000 * CLUSTER_MS)
 
-/* A cluster all of whose nodes run. It is founded now: they have listened (I2). */
+/* Start all nodes, and run through the time in which they listen before founding a cluster (I2). */
 static inline struct cluster *nodes_start(const struct cluster_options *options)
 {
     struct cluster *cluster = cluster_open(options);
@@ -20,7 +20,7 @@ static inline struct cluster *nodes_start(const struct cluster_options *options)
     return cluster;
 }
 
-/* Who leads and takes proposals; waited for. */
+/* Wait until a leader accepts proposals, and return that node. */
 static inline unsigned leader_of(struct cluster *cluster)
 {
     int leader = cluster_run_until_writable(cluster, 20 * SECOND);
@@ -35,7 +35,7 @@ static inline struct node_status status_of(struct cluster *cluster, unsigned i)
     return status;
 }
 
-/* One flipped bit in the middle of a snapshot that node i has, running or not. */
+/* Flip one bit in the middle of a snapshot of node i. The node need not be running. */
 static inline void damage_snapshot_of(struct cluster *cluster, unsigned i, raft_index index)
 {
     char name[32];
@@ -46,7 +46,7 @@ static inline void damage_snapshot_of(struct cluster *cluster, unsigned i, raft_
     file[bytes / 2] ^= 0x10;
 }
 
-/* In the newest one. Returns its block. */
+/* Damage the newest snapshot of node i. Returns the snapshot's index. */
 static inline raft_index damage_snapshot(struct cluster *cluster, unsigned i)
 {
     raft_index index = status_of(cluster, i).storage.snapshot;
@@ -54,7 +54,7 @@ static inline raft_index damage_snapshot(struct cluster *cluster, unsigned i)
     return index;
 }
 
-/* `count` commands, a few a millisecond. */
+/* Propose `count` commands, `at_a_time` per millisecond. */
 static inline void propose_many(struct cluster *cluster, unsigned node, unsigned count, unsigned at_a_time)
 {
     for (unsigned k = 0; k < count; k++) {

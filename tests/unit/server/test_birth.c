@@ -11,7 +11,7 @@ static struct cluster *start(unsigned nodes, uint64_t seed)
     return nodes_start(&(struct cluster_options){.nodes = nodes, .seed = unit_seed(seed)});
 }
 
-/* A cluster that was founded by the first `listed` nodes, as all files say, and has grown to `nodes`. */
+/* Found a cluster of the first `listed` nodes, which all configuration files name, and grow it to `nodes`. */
 static struct cluster *start_grown(unsigned nodes, unsigned listed, uint64_t seed)
 {
     struct cluster *cluster =
@@ -39,7 +39,7 @@ static void check_says(struct cluster *cluster, unsigned i, const char *words)
     ck_assert(!status.born);
     ck_assert_ptr_nonnull(status.not_ready);
     ck_assert_msg(strstr(status.not_ready, words) != NULL, "n%u: %s", i + 1, status.not_ready);
-    ck_assert_str_eq(status.warnings[0], status.not_ready); /* `status` shows it whole */
+    ck_assert_str_eq(status.warnings[0], status.not_ready); /* `status` shows the whole text */
 }
 
 static void check_not_admitted(struct cluster *cluster, unsigned i)
@@ -66,7 +66,7 @@ START_TEST(three_nodes_are_born_once_and_elect_a_leader) /* I2 */
 }
 END_TEST
 
-START_TEST(no_cluster_is_born_while_a_listed_node_is_missing) /* I2: all listed ones are asked */
+START_TEST(no_cluster_is_born_while_a_listed_node_is_missing) /* I2: all listed nodes are asked */
 {
     struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(2)});
     ck_assert(cluster_start(cluster, 0));
@@ -84,7 +84,7 @@ START_TEST(birth_survives_a_crash_of_any_node_at_any_moment) /* I2 */
         struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(100) + round});
         for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
         unsigned victim = (unsigned)(round % 3);
-        cluster_run(cluster, 2000 * CLUSTER_MS + round * 1000 * 20); /* the nodes have listened, and found it now */
+        cluster_run(cluster, 2000 * CLUSTER_MS + round * 1000 * 20); /* the birth begins about now */
         if (cluster_runs(cluster, victim)) cluster_crash(cluster, victim);
         cluster_run(cluster, 200 * CLUSTER_MS);
         ck_assert_msg(cluster_start(cluster, victim), "%s", cluster_why(cluster));
@@ -110,7 +110,7 @@ START_TEST(a_wiped_node_is_no_voter_and_is_told_so) /* I2, T52 */
     ck_assert(!status.born);
     ck_assert_ptr_nonnull(strstr(status.not_ready, "not admitted"));
     ck_assert_ptr_nonnull(strstr(status.not_ready, "lockstep member replace n"));
-    /* A new directory and one that knows everything are not a majority. */
+    /* An emptied node and one up-to-date member are not a majority. */
     cluster_crash(cluster, leader);
     ck_assert_int_eq(cluster_run_until_writable(cluster, 3 * SECOND), -1);
     cluster_close(cluster);
@@ -145,7 +145,7 @@ START_TEST(node_that_is_listed_alone_founds_a_cluster_by_the_operators_word_only
 }
 END_TEST
 
-/* Also with the word, which a service file may keep: the others speak to it before it founds anything. */
+/* This holds even if a service file keeps --bootstrap: the members contact the node before it founds a cluster. */
 START_TEST(emptied_first_node_of_a_cluster_that_grew_from_one_is_not_admitted)
 {
     for (int word = 0; word < 2; word++) {
@@ -186,7 +186,7 @@ END_TEST
 
 START_TEST(emptied_nodes_of_the_first_file_found_no_cluster_beside_the_one_that_outgrew_it)
 {
-    /* 3 of 7 are a minority: the others go on. 3 of 5 are a majority: nothing goes on, and nothing is founded. */
+    /* With 3 of 7 nodes emptied the cluster goes on. With 3 of 5 it stalls, and no new cluster is founded. */
     for (unsigned nodes = 5; nodes <= 7; nodes += 2) {
         struct cluster *cluster = start_grown(nodes, 3, 7 + nodes);
         for (unsigned i = 0; i < 3; i++) empty(cluster, i);
@@ -219,7 +219,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 0); /* meson's bound holds */
+    tcase_set_timeout(tests, 0); /* meson's timeout applies */
     tcase_add_test(tests, three_nodes_are_born_once_and_elect_a_leader);
     tcase_add_test(tests, no_cluster_is_born_while_a_listed_node_is_missing);
     tcase_add_test(tests, birth_survives_a_crash_of_any_node_at_any_moment);

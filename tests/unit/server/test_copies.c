@@ -24,7 +24,7 @@ static void propose_some(struct cluster *cluster, unsigned count)
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
 }
 
-/* It starts, hears from the others what it has promised since, and ends before it takes part. */
+/* Check that node i starts, learns from its peers that its directory is outdated, and exits before taking part. */
 static void check_ends(struct cluster *cluster, unsigned i, const char *words)
 {
     ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
@@ -42,11 +42,11 @@ START_TEST(copy_from_before_the_last_start_ends_at_each_start)
     cluster_crash(cluster, victim);
     cluster_copy(cluster, victim);
     ck_assert(cluster_start(cluster, victim));
-    ck_assert(cluster_run_until_level(cluster, 5 * SECOND)); /* nothing new: the log is the same, a vote might not be */
+    ck_assert(cluster_run_until_level(cluster, 5 * SECOND)); /* the log is the same, but a vote might differ */
     cluster_crash(cluster, victim);
     cluster_put_back(cluster, victim);
     check_ends(cluster, victim, "older copy");
-    for (unsigned i = 0; i < 3; i++) /* so that nobody remembers it but the directory */
+    for (unsigned i = 0; i < 3; i++) /* only the victim's directory keeps a record of the refusal */
         if (i != victim) cluster_crash(cluster, i);
     for (unsigned i = 0; i < 3; i++) ck_assert_int_eq(cluster_start(cluster, i), i != victim);
     ck_assert_ptr_nonnull(strstr(cluster_why(cluster), "older copy"));
@@ -67,8 +67,8 @@ START_TEST(copy_of_the_running_member_that_lacks_what_it_acked_ends)
         raft_index commit = raft_commit_index(raft);
         cluster_propose(cluster, leader, false);
         while (raft_commit_index(raft) == commit) cluster_run(cluster, CLUSTER_MS / 1000);
-        cluster_crash(cluster, victim);                /* its last message was that ack */
-        if (deposed) cluster_run(cluster, 2 * SECOND); /* its leader hears nobody, and leads no more */
+        cluster_crash(cluster, victim);                /* the ack was the victim's last message */
+        if (deposed) cluster_run(cluster, 2 * SECOND); /* the leader loses its quorum and steps down */
         ck_assert_int_eq(raft_is_leader(raft), !deposed);
         cluster_put_back(cluster, victim);
         check_ends(cluster, victim, "older copy");
@@ -106,11 +106,10 @@ START_TEST(member_goes_on_whoever_says_hello_in_its_name)
         ck_assert_msg(strstr(reason, others[i].reason) != NULL, "%s", reason);
     }
     propose_some(cluster, 5);
-    cluster_crash(cluster, member); /* and it comes back as the newest */
+    cluster_crash(cluster, member); /* the member must still be accepted after its restart */
     hello.boot = UINT64_MAX;
     unsigned number = RAFT_MEMBERS_MAX;
-    ck_assert_int_eq(owner.hello_check(owner.context, &number, &hello, reason),
-                     0); /* nobody runs there: it may be true */
+    ck_assert_int_eq(owner.hello_check(owner.context, &number, &hello, reason), 0); /* the member is down */
     ck_assert(cluster_start(cluster, member));
     propose_some(cluster, 5);
     ck_assert(cluster_runs(cluster, member));

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_front.c - the client port: what clients ask and what they are told, over real sockets, with a played node. */
+/* test_front.c - requests and responses on the client port, over real sockets, with a fake node. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
@@ -119,7 +119,7 @@ START_TEST(errors_are_told_by_status_and_trailers)
             ck_assert_uint_gt(strlen(seen(0)->message), 10);
         }
     }
-    rig.node.leader = RAFT_MEMBERS_MAX; /* nobody to send the client to */
+    rig.node.leader = RAFT_MEMBERS_MAX; /* no leader is known */
     rig.node.refuse = LOCKSTEP_ENOTLEADER;
     propose(0, "x");
     rig_settle(&rig);
@@ -261,10 +261,10 @@ START_TEST(malformed_and_missing_and_second_messages_are_refused)
     ck_assert_int_eq(seen(1)->status, GRPC_INVALID_ARGUMENT);
     ck_assert_int_eq(seen(2)->status, GRPC_INVALID_ARGUMENT);
     ck_assert_int_eq(seen(3)->status, GRPC_UNIMPLEMENTED);
-    ck_assert_str_eq(seen(1)->outcome, "not-appended"); /* none came */
+    ck_assert_str_eq(seen(1)->outcome, "not-appended"); /* no message came */
     ck_assert_str_eq(seen(2)->outcome, "");             /* the first of the two may be applied */
     ck_assert_str_eq(seen(3)->outcome, "not-appended");
-    if (rig.node.asked_count > 0) fake_answer(&rig.node, rig.node.asked_count, 0); /* nobody waits for it */
+    if (rig.node.asked_count > 0) fake_answer(&rig.node, rig.node.asked_count, 0); /* no call waits for this answer */
     rig_settle(&rig);
     rig_close(&rig);
 }
@@ -472,7 +472,7 @@ START_TEST(change_of_members_is_answered_when_it_has_ended)
         ck_assert_str_eq(seen(0)->message, "because of this and that");
     }
     unsigned so_far = rig.node.asked_count;
-    request.name = quote; /* outside data is checked before the node hears of it */
+    request.name = quote; /* input is checked before the node gets the request */
     change_member(&request);
     ck_assert_int_eq(seen(0)->status, GRPC_INVALID_ARGUMENT);
     request.name = name;
@@ -558,7 +558,7 @@ START_TEST(a_health_watcher_is_told_every_change_once)
     ck_assert_uint_eq(seen(0)->messages, 1);
     ck_assert_int_eq(seen(0)->last[1], 1);
     ck_assert_uint_eq(seen(1)->messages, 1);
-    ck_assert_int_eq(seen(1)->last[1], 3); /* unknown, and the call goes on */
+    ck_assert_int_eq(seen(1)->last[1], 3); /* SERVICE_UNKNOWN; the call stays open */
     rig.node.owner.changed(rig.node.owner.context);
     rig_settle(&rig);
     ck_assert_uint_eq(seen(0)->messages, 1);
@@ -568,7 +568,7 @@ START_TEST(a_health_watcher_is_told_every_change_once)
     ck_assert_uint_eq(seen(0)->messages, 2);
     ck_assert_int_eq(seen(0)->last[1], 2);
     ck_assert_uint_eq(seen(0)->ends, 0);
-    rig.node.status.raft.role = RAFT_LEADER; /* without a word from the node: found at the next tick */
+    rig.node.status.raft.role = RAFT_LEADER; /* no callback: the next tick finds the change */
     rig_wait(&rig, 120);
     ck_assert_uint_eq(seen(0)->messages, 3);
     ck_assert_int_eq(seen(0)->last[1], 1);
@@ -638,7 +638,7 @@ START_TEST(a_deadline_ends_the_wait_and_not_the_command)
     struct grpc_client_call *call =
         client_call_with(client, 0, LOCKSTEP "Propose", bytes, propose_bytes(bytes, "x"), 100000000, false);
     grpc_client_half_close(call);
-    client->calls[1] = (struct client_call){0}; /* and one whose message never comes */
+    client->calls[1] = (struct client_call){0}; /* this call's message never comes */
     ck_assert_int_eq(grpc_client_start(client->grpc, LOCKSTEP "Propose", 100000000, NULL, 0, &client->calls[1], &call),
                      0);
     client->calls[1].call = call;
@@ -647,7 +647,7 @@ START_TEST(a_deadline_ends_the_wait_and_not_the_command)
     ck_assert_str_eq(seen(0)->outcome, "");
     ck_assert_int_eq(seen(1)->status, GRPC_DEADLINE_EXCEEDED);
     ck_assert_str_eq(seen(1)->outcome, "not-appended");
-    fake_answer(&rig.node, 1, 0); /* the node comes to it all the same */
+    fake_answer(&rig.node, 1, 0); /* the node still applies the command */
     rig_settle(&rig);
     rig_close(&rig);
 }
@@ -670,7 +670,7 @@ START_TEST(a_unary_call_waits_ten_minutes_at_most)
 }
 END_TEST
 
-/* What is looked at in a tick is the list of its deadlines. */
+/* Each tick checks only the list of calls whose deadlines fall into that tick. */
 START_TEST(a_call_is_looked_at_when_its_deadline_is_due)
 {
     set_up();
@@ -688,7 +688,7 @@ START_TEST(a_call_is_looked_at_when_its_deadline_is_due)
         ck_assert_ptr_null(call->next);
         ticks++;
     }
-    ck_assert_uint_eq(ticks, 1); /* the stream has none */
+    ck_assert_uint_eq(ticks, 1); /* the stream has no deadline */
     rig_close(&rig);
 }
 END_TEST
@@ -905,11 +905,11 @@ START_TEST(silent_and_idle_connections_are_closed)
     rig_open(&rig);
     client = client_open(&rig, 0);
     client_open(&rig, 1);
-    client_call(&rig.clients[1], 0, LOCKSTEP "Propose", "", 0, false); /* it waits: not idle */
+    client_call(&rig.clients[1], 0, LOCKSTEP "Propose", "", 0, false); /* an open call is not idle */
     int silent = rig_connect(&rig), slow = rig_connect(&rig);
     char byte;
     static const uint8_t ping[17] = {[2] = 8, [3] = 6};
-    for (int i = 0; i < 24; i++) { /* a header line, letter by letter; and PINGs are no calls */
+    for (int i = 0; i < 24; i++) { /* neither a header sent byte by byte nor PINGs keep a connection open */
         send(client->fd, ping, sizeof ping, MSG_NOSIGNAL);
         send(slow, i == 0 ? "G" : "x", 1, MSG_NOSIGNAL);
         rig_wait(&rig, 100);
@@ -918,7 +918,7 @@ START_TEST(silent_and_idle_connections_are_closed)
     ck_assert_int_le(recv(slow, &byte, 1, 0), 0);
     ck_assert_int_lt(send(slow, "x", 1, MSG_NOSIGNAL), 1);
     ck_assert(client->closed);
-    ck_assert_uint_eq(client->drains, 1); /* it was told, and may open another one */
+    ck_assert_uint_eq(client->drains, 1); /* the client was notified and may reconnect */
     ck_assert(!rig.clients[1].closed);
     close(silent);
     close(slow);
@@ -937,7 +937,7 @@ START_TEST(a_deaf_client_is_closed_and_the_others_go_on)
     deaf->deaf = true;
     int small = 4096;
     setsockopt(deaf->fd, SOL_SOCKET, SO_RCVBUF, &small, sizeof small);
-    /* Descriptors of some KB are asked for again and again; the answers stay. */
+    /* The client keeps requesting descriptors of several KB and never reads the answers. */
     uint8_t bytes[64];
     size_t n = (size_t)(wire_put_bytes(bytes, 4, "lockstep.v1.Lockstep", 20) - bytes);
     for (unsigned i = 0; i < 500; i++) {
@@ -957,7 +957,7 @@ START_TEST(a_deaf_client_is_closed_and_the_others_go_on)
 }
 END_TEST
 
-/* Both ends of a thousand connections are in this process; 1024 descriptors are what a login gives. */
+/* Both ends of a thousand connections are in this process, and the usual limit is 1024 descriptors. */
 static void allow_many_descriptors(void)
 {
     struct rlimit files;
@@ -1010,7 +1010,7 @@ START_TEST(connections_take_turns_when_time_is_short)
     n = propose_bytes(bytes, "x");
     client_call(other, 0, LOCKSTEP "Propose", bytes, n, false);
     for (unsigned i = 0; i < 20; i++) rig_settle(&rig);
-    ck_assert_uint_eq(rig.node.asked_count, MESSAGES + 1); /* all of it is done in the end */
+    ck_assert_uint_eq(rig.node.asked_count, MESSAGES + 1); /* every command arrives in the end */
     unsigned place = 0;
     while (rig.node.asked[place].command.payload_bytes != 1) place++;
     ck_assert_uint_lt(place, MESSAGES / 2);
@@ -1036,7 +1036,7 @@ START_TEST(a_client_that_never_stops_keeps_nobody_else_from_being_read)
     client_call(other, 0, LOCKSTEP "Propose", one, one_bytes, false);
     bool is_read = false;
     for (unsigned k = 0; k < 50 && !is_read; k++) {
-        ck_assert_int_eq(grpc_client_message(stream, bytes, n), 0); /* its socket is never empty */
+        ck_assert_int_eq(grpc_client_message(stream, bytes, n), 0); /* this client's socket is never empty */
         client_pump(client);
         client_pump(other);
         rig_turn(&rig);

@@ -16,7 +16,7 @@ START_TEST(new_node_waits_and_tries_no_birth) /* I2 */
     struct node_status status = status_of(cluster, 3);
     ck_assert(!status.born);
     ck_assert_ptr_nonnull(strstr(status.not_ready, "lockstep member add n4 --client n4:1 --peer 3:2"));
-    ck_assert_str_eq(status.warnings[0], status.not_ready); /* `status` shows it */
+    ck_assert_str_eq(status.warnings[0], status.not_ready); /* `status` shows the hint */
     ck_assert_uint_eq(role_of(cluster, 3), 0);
     cluster_close(cluster);
 }
@@ -31,7 +31,7 @@ START_TEST(added_node_learns_catches_up_and_votes) /* T36: learner first */
     propose_some(cluster, 50);
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     ck_assert_uint_eq(cluster_applied_count(cluster, 3), cluster_applied_count(cluster, 0));
-    /* It counts: with two of the old ones gone, two of four are no majority; with one gone, three are. */
+    /* The new voter counts: three of four nodes are a majority, but two of four are not. */
     unsigned leader = leader_of(cluster), gone = (leader + 1) % 3;
     cluster_crash(cluster, gone);
     propose_some(cluster, 10);
@@ -65,7 +65,7 @@ START_TEST(learner_holds_the_log_and_counts_for_nothing)
     ck_assert_int_eq(cluster_run_until_writable(cluster, CLUSTER_MS), -1);
     cluster_crash(cluster, leader);
     cluster_run(cluster, 3 * SECOND);
-    ck_assert_uint_eq(status_of(cluster, 3).counters.elections, 0); /* T11: it never asks for votes */
+    ck_assert_uint_eq(status_of(cluster, 3).counters.elections, 0); /* T11: a learner never asks for votes */
     for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
     ck_assert_int_eq(change(cluster, NODE_CHANGE_PROMOTE, 3), 0);
     ck_assert_uint_eq(role_of(cluster, 3), CONFIGURATION_VOTER);
@@ -73,8 +73,7 @@ START_TEST(learner_holds_the_log_and_counts_for_nothing)
 }
 END_TEST
 
-START_TEST(
-    a_learner_that_goes_on_alone_leads_while_members_are_added) /* what admitted it was behind the end of its log */
+START_TEST(a_learner_that_goes_on_alone_leads_while_members_are_added) /* the learner's log ends before its admission */
 {
     struct cluster *cluster = start(4, 3, 3);
     propose_some(cluster, 200);
@@ -139,7 +138,7 @@ START_TEST(grows_from_three_to_five_and_shrinks_again)
         ck_assert_uint_eq(role_of(cluster, i), 0);
     }
     cluster_run(cluster, 3 * SECOND);
-    ck_assert(!cluster_runs(cluster, 0)); /* told, and ended */
+    ck_assert(!cluster_runs(cluster, 0)); /* the removed nodes were notified and exited */
     ck_assert(!cluster_runs(cluster, 1));
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     cluster_close(cluster);
@@ -211,7 +210,7 @@ START_TEST(removed_and_added_again_it_is_somebody_else) /* T25, T34, R11: ids ar
     ck_assert_int_eq(change(cluster, NODE_CHANGE_REMOVE, victim), 0);
     cluster_run(cluster, 3 * SECOND);
     ck_assert(!cluster_runs(cluster, victim));
-    ck_assert(cluster_start(cluster, victim)); /* with its old directory: it is not fresh */
+    ck_assert(cluster_start(cluster, victim)); /* the node still has its old directory */
     int number = cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_ADD, victim, 3 * SECOND);
     ck_assert_int_eq(cluster_change_wait(cluster, number, 5 * SECOND), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "empty"));
@@ -267,7 +266,7 @@ START_TEST(node_that_runs_with_the_directory_that_is_to_go_is_not_replaced)
     cluster_crash(cluster, still);
     cluster_wipe(cluster, still);
     ck_assert(cluster_start(cluster, still));
-    for (int again = 0; again < 2; again++) { /* it was done, and its first answer lost */
+    for (int again = 0; again < 2; again++) { /* repeat the request as if the first answer was lost */
         number = cluster_change(cluster, leader, &replace);
         ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), 0);
     }
@@ -277,7 +276,7 @@ START_TEST(node_that_runs_with_the_directory_that_is_to_go_is_not_replaced)
 }
 END_TEST
 
-/* The second half of the change never came to it, and the new node's log has it: the two need each other. */
+/* `other` misses the final configuration, which the new node has. The two nodes need each other for a majority. */
 START_TEST(replacement_is_answered_by_who_knows_the_joint_configuration_only) /* found by tests/sim: seed 0x312a3 */
 {
     struct cluster *cluster = start(3, 3, 30);
@@ -384,7 +383,7 @@ START_TEST(two_changes_at_once_are_one_after_the_other) /* T30 */
     ck_assert_int_eq(cluster_change_kind(cluster, leader, NODE_CHANGE_ADD, 4, 20 * SECOND), LOCKSTEP_EUNAVAILABLE);
     cluster_run(cluster, 2 * CLUSTER_MS);
     ck_assert_int_eq(cluster_change_kind(cluster, leader, NODE_CHANGE_REMOVE, 0, 20 * SECOND), LOCKSTEP_EUNAVAILABLE);
-    int again = cluster_change_kind(cluster, leader, NODE_CHANGE_ADD, 3, 20 * SECOND); /* the same: it hears the end */
+    int again = cluster_change_kind(cluster, leader, NODE_CHANGE_ADD, 3, 20 * SECOND); /* a repeat takes over */
     ck_assert_int_eq(cluster_change_wait(cluster, first, SECOND), LOCKSTEP_EUNAVAILABLE);
     ck_assert_int_eq(cluster_change_wait(cluster, again, 20 * SECOND), 0);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 4), 0);
@@ -445,7 +444,7 @@ START_TEST(change_in_a_partition_loses_nothing_that_was_acknowledged) /* T37 */
         (void)cluster_change_wait(cluster, number, 5 * SECOND);
         ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
         propose_some(cluster, 10);
-        ck_assert(cluster_run_until_level(cluster, 10 * SECOND)); /* every step compared replicas with what was acked */
+        ck_assert(cluster_run_until_level(cluster, 10 * SECOND)); /* every step checked the acknowledged commands */
         cluster_close(cluster);
     }
 }
@@ -469,8 +468,7 @@ START_TEST(members_and_addresses_come_from_the_log_after_a_restart) /* R6 */
 }
 END_TEST
 
-START_TEST(
-    node_that_slept_through_many_changes_finds_back) /* T35: an old configuration, other members, other leaders */
+START_TEST(node_that_slept_through_many_changes_finds_back) /* T35: members and leaders have changed meanwhile */
 {
     struct cluster *cluster = start(6, 3, 16);
     propose_some(cluster, 10);
@@ -479,7 +477,7 @@ START_TEST(
     for (unsigned i = 3; i < 6; i++) ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, i), 0);
     for (unsigned i = 0; i < 2; i++) ck_assert_int_eq(change(cluster, NODE_CHANGE_REMOVE, i), 0);
     cluster_run(cluster, 2 * SECOND);
-    ck_assert(!cluster_runs(cluster, 0)); /* nobody whom n3 knows is a member any more */
+    ck_assert(!cluster_runs(cluster, 0)); /* all peers that n3 knows have been removed */
     ck_assert(!cluster_runs(cluster, 1));
     ck_assert(cluster_start(cluster, 2));
     propose_some(cluster, 10);
@@ -534,7 +532,7 @@ START_TEST(newcomer_behind_a_compacted_log_gets_the_members_with_the_snapshot) /
 }
 END_TEST
 
-/* --- a stranger at the network, who says what it likes ------------------------------------------------------------- */
+/* --- a stranger on the network sends arbitrary messages --- */
 
 static void stranger_wake(void *context)
 {
@@ -570,7 +568,7 @@ START_TEST(birth_messages_of_any_bytes_change_nothing) /* I2: outside data is ch
     struct random *random = cluster_random(cluster);
     struct transport_hello hello;
     propose_some(cluster, 5);
-    /* The stranger speaks in n3's name, from a new directory: members let it in no more, n4, which waits, does. */
+    /* The stranger uses n3's name with a new directory. The members refuse the connection; the waiting n4 accepts. */
     cluster_crash(cluster, 2);
     node_transport_hello(cluster_node(cluster, 3), &hello);
     hello.member_id = 0x5717;
@@ -615,7 +613,7 @@ START_TEST(hello_of_nobody_and_of_too_many_takes_no_members_place)
         struct transport_owner owner = node_transport_owner(cluster_node(cluster, i));
         struct transport_hello hello;
         node_transport_hello(cluster_node(cluster, i), &hello);
-        hello.configuration_index = UINT64_MAX; /* whatever is known, it claims to know more */
+        hello.configuration_index = UINT64_MAX; /* claims a newer configuration than any member has */
         for (unsigned k = 0; k < 40; k++) {
             char reason[TRANSPORT_REASON_BYTES_MAX];
             unsigned peer = RAFT_MEMBERS_MAX;
@@ -623,11 +621,10 @@ START_TEST(hello_of_nobody_and_of_too_many_takes_no_members_place)
             snprintf(hello.name, sizeof hello.name, "x%u", k);
             if (k == 0) hello.name[0] = 0;
             int rc = owner.hello_check(owner.context, &peer, &hello, reason);
-            ck_assert_int_eq(rc,
-                             k == 0 ? LOCKSTEP_EINVAL : 0); /* none answers at its address: the next takes its place */
+            ck_assert_int_eq(rc, k == 0 ? LOCKSTEP_EINVAL : 0); /* each replaces an unreachable stranger */
         }
     }
-    ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0); /* who is admitted finds a place, at every member */
+    ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0); /* every member still has a peer number for n4 */
     propose_some(cluster, 10);
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     for (unsigned i = 0; i < 3; i++) {
@@ -660,13 +657,13 @@ START_TEST(a_stranger_is_told_nothing_and_gets_no_members_connection) /* I1 */
         raft_member member_id;
         int rc;
     } strangers[] = {
-        {"n2", 0, 77, LOCKSTEP_EEXIST},                      /* it knows names */
-        {"n9", 0, 77, LOCKSTEP_ENOTFOUND},                   /* it waits to be admitted */
-        {"n2", known.cluster_id + 1, 77, LOCKSTEP_EFOREIGN}, /* it guesses */
-        {"n2", 0, known.member_id, LOCKSTEP_EFOREIGN}, /* it asked for the member's id before there was a cluster */
-        {"n\"2", known.cluster_id, known.member_id, LOCKSTEP_EINVAL}, /* it wants to be seen in metrics */
+        {"n2", 0, 77, LOCKSTEP_EEXIST},                               /* knows a member's name */
+        {"n9", 0, 77, LOCKSTEP_ENOTFOUND},                            /* waits to be admitted */
+        {"n2", known.cluster_id + 1, 77, LOCKSTEP_EFOREIGN},          /* guesses the cluster id */
+        {"n2", 0, known.member_id, LOCKSTEP_EFOREIGN},                /* learned the member's id before the birth */
+        {"n\"2", known.cluster_id, known.member_id, LOCKSTEP_EINVAL}, /* tries to inject a quote into the metrics */
     };
-    for (int way = 0; way < 2; way++) { /* while n2 lives, and when it is gone */
+    for (int way = 0; way < 2; way++) { /* first with n2 running, then with n2 down */
         for (size_t k = 0; k < sizeof strangers / sizeof strangers[0]; k++) {
             hello = known;
             hello.cluster_id = strangers[k].cluster_id;
@@ -690,7 +687,7 @@ START_TEST(who_names_no_cluster_may_ask_for_its_record_and_nothing_else) /* I1 *
     struct cluster *cluster = start(3, 3, 43);
     struct transport_hello hello;
     node_transport_hello(cluster_node(cluster, 1), &hello);
-    hello.cluster_id = 0; /* its id is all that the stranger knows of n2; n1 has not met n2 since it started */
+    hello.cluster_id = 0; /* the stranger knows only n2's id; n1 has not met n2 since restarting */
     cluster_crash(cluster, 1);
     cluster_crash(cluster, 0);
     ck_assert(cluster_start(cluster, 0));
@@ -724,7 +721,7 @@ START_TEST(uncommitted_configuration_admits_nobody_and_is_undone_also_after_a_re
     for (unsigned k = 0; k < 100 && status_of(cluster, lonely).configuration_index == 0; k++)
         cluster_run(cluster, CLUSTER_MS);
     struct node_status status = status_of(cluster, lonely);
-    ck_assert_uint_gt(status.configuration_index, status.raft.commit); /* n4 stands in a log, and in no majority's */
+    ck_assert_uint_gt(status.configuration_index, status.raft.commit); /* the addition of n4 is not committed */
     cluster_run(cluster, SECOND);
     ck_assert(!status_of(cluster, 3).born);
     for (int way = 0; way < 2; way++) sim_net_cut(cluster_net(cluster), way ? lonely : 3, way ? 3 : lonely, true);
@@ -735,7 +732,7 @@ START_TEST(uncommitted_configuration_admits_nobody_and_is_undone_also_after_a_re
         for (unsigned j = 0; j < 4; j++) sim_net_cut(cluster_net(cluster), i, j, false);
     ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
     ck_assert_uint_eq(status_of(cluster, lonely).configuration_index, 0);
-    for (unsigned k = 0; k < 30 && leader_of(cluster) != lonely; k++) { /* and it can lead by what it went back to */
+    for (unsigned k = 0; k < 30 && leader_of(cluster) != lonely; k++) { /* `lonely` must be able to lead again */
         unsigned leader = leader_of(cluster);
         cluster_crash(cluster, leader);
         propose_some(cluster, 1);
@@ -758,7 +755,7 @@ START_TEST(learner_that_lost_its_directory_is_removed_by_its_id_and_replaced_aga
     cluster_wipe(cluster, victim);
     ck_assert(cluster_start(cluster, victim));
     int number = cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_REPLACE, victim, 3 * SECOND);
-    while (status_of(cluster, leader_of(cluster)).raft.peer_count < 3) /* until its successor is a learner */
+    while (status_of(cluster, leader_of(cluster)).raft.peer_count < 3) /* until the replacement is a learner */
         cluster_run(cluster, CLUSTER_MS);
     cluster_crash(cluster, victim);
     cluster_wipe(cluster, victim);
@@ -835,7 +832,7 @@ START_TEST(what_was_done_is_done_when_it_is_asked_for_again)
 }
 END_TEST
 
-/* Ask a node, whoever leads, for a change that may or may not make sense. */
+/* Ask the leader for a random change, which may be invalid. */
 static void ask_for_something(struct cluster *cluster, struct random *random)
 {
     struct node_change_request request = {.timeout_ns = random_between(random, 1, 5) * SECOND};
@@ -848,7 +845,7 @@ static void ask_for_something(struct cluster *cluster, struct random *random)
     if (random_chance(random, 1, 2)) memcpy(request.old_name, request.name, sizeof request.old_name);
     snprintf(request.client, sizeof request.client, "n%u:1", member + 1);
     snprintf(request.peer, sizeof request.peer, "%u:2", member);
-    for (unsigned i = 0; i < 6; i++) /* also one that leads no more and does not know it */
+    for (unsigned i = 0; i < 6; i++) /* includes a deposed leader that has not stepped down yet */
         if (cluster_runs(cluster, i) && status_of(cluster, i).raft.role == RAFT_LEADER)
             (void)cluster_change(cluster, i, &request);
 }
@@ -862,7 +859,7 @@ static void hurt_something(struct cluster *cluster, struct random *random, bool 
         break;
     case 1:
         if (cluster_runs(cluster, i)) break;
-        if (removed[i]) cluster_wipe(cluster, i); /* may be admitted again, as somebody else */
+        if (removed[i]) cluster_wipe(cluster, i); /* the node may be admitted again as a new member */
         removed[i] = false;
         (void)cluster_start(cluster, i);
         break;
@@ -870,13 +867,12 @@ static void hurt_something(struct cluster *cluster, struct random *random, bool 
     }
 }
 
-START_TEST(
-    any_changes_under_any_faults_lose_nothing_and_end) /* every step compares replicas with what was acknowledged */
+START_TEST(any_changes_under_any_faults_lose_nothing_and_end) /* every step checks the acknowledged commands */
 {
     unsigned changes = 0;
     for (unsigned round = 0; round < unit_rounds(10); round++) {
         struct cluster *cluster = start_compacting(6, 3, 0x400 + round, round % 2 == 0 ? COMPACT_AFTER_BYTES : 0);
-        bool removed[6] = {false}; /* told so, and ended */
+        bool removed[6] = {false}; /* the node learned of its removal and exited */
         struct random *random = cluster_random(cluster);
         sim_net_faults_set(cluster_net(cluster), &(struct sim_net_faults){.delay_ns_min = 20000,
                                                                           .delay_ns_max = 3 * CLUSTER_MS,
@@ -902,14 +898,14 @@ START_TEST(
             if (!cluster_runs(cluster, i)) ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
         }
         ck_assert_int_ge(cluster_run_until_writable(cluster, 20 * SECOND), 0);
-        cluster_run(cluster, 8 * SECOND); /* a change that runs ends, removed ones are told */
+        cluster_run(cluster, 8 * SECOND); /* a pending change ends, and removed nodes are notified */
         propose_some(cluster, 10);
         ck_assert(!status_of(cluster, leader_of(cluster)).joint);
         ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
         changes += status_of(cluster, leader_of(cluster)).configuration_index > 0;
         cluster_close(cluster);
     }
-    if (getenv("LOCKSTEP_SEED") == NULL) ck_assert_uint_gt(changes, 0); /* else they are all the same one */
+    if (getenv("LOCKSTEP_SEED") == NULL) ck_assert_uint_gt(changes, 0); /* with a fixed seed all rounds are the same */
 }
 END_TEST
 
@@ -948,7 +944,7 @@ START_TEST(a_term_that_is_too_far_ahead_is_refused_and_reported) /* R12 */
     ck_assert_uint_eq(leader_of(cluster), leader);
     ck_assert_ptr_nonnull(strstr(after.members[follower].note, "its term 4611686018427387903 is too far above"));
     ck_assert_str_eq(after.members[other].note, "");
-    cluster_crash(cluster, leader); /* whoever is elected is so a term later, and a restart brings nothing else back */
+    cluster_crash(cluster, leader); /* neither an election nor a restart brings the forged term back */
     (void)leader_of(cluster);
     ck_assert(cluster_start(cluster, leader));
     propose_some(cluster, 10);

@@ -26,7 +26,7 @@ START_TEST(member_at_another_address_is_out_until_it_is_moved)
     struct cluster *cluster = start(3, 3, 50);
     unsigned ports[3] = {2, 2, 2};
     char text[160];
-    for (unsigned round = 0; round < 6; round++) { /* whoever leads moves, and whoever follows; some of them twice */
+    for (unsigned round = 0; round < 6; round++) { /* leaders and followers move in turn, some of them twice */
         unsigned i = (leader_of(cluster) + round % 2) % 3, before = ports[i];
         ports[i] = before == 9 ? 8 : 9;
         restart_at(cluster, i, ports[i]);
@@ -79,7 +79,7 @@ START_TEST(member_is_moved_while_it_is_down_and_never_to_where_it_is_not)
     ck_assert_int_eq(cluster_change_wait(cluster, number, 10 * SECOND), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "has this name or address already"));
     snprintf(request.peer, sizeof request.peer, "%u:9", i);
-    number = cluster_change(cluster, leader, &request); /* it runs where it was */
+    number = cluster_change(cluster, leader, &request); /* the member still runs at its old address */
     ck_assert_int_eq(cluster_change_wait(cluster, number, 10 * SECOND), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "start it with that address in its configuration file"));
     propose_some(cluster, 5);
@@ -135,7 +135,7 @@ START_TEST(emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_it
         int number = cluster_change(cluster, leader, &where_it_was);
         cluster_run(cluster, SECOND);
         ck_assert_int_eq(cluster_change_kind(cluster, leader, NODE_CHANGE_REPLACE, 3, 20 * SECOND),
-                         LOCKSTEP_EUNAVAILABLE); /* it is not taken for the same change */
+                         LOCKSTEP_EUNAVAILABLE); /* another address makes this a different change */
         ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), LOCKSTEP_EUNAVAILABLE);
         ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "if it is elsewhere, give --client and --peer"));
         ck_assert_int_eq(change(cluster, NODE_CHANGE_REPLACE, 3), 0);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node.c - whole nodes over simulated doors: proposals, crashes, reads, forwarding, stopping. */
+/* test_node.c - whole nodes on simulated I/O: proposals, crashes, reads, forwarding, stopping. */
 #include <stdio.h>
 #include <string.h>
 
@@ -12,7 +12,7 @@ static struct cluster *start(unsigned nodes, uint64_t seed)
 
 static const char *member_name(struct cluster *cluster, unsigned i)
 {
-    return node_options_of(cluster_node(cluster, (i + 1) % 3))->members[i].name; /* any node's file says it */
+    return node_options_of(cluster_node(cluster, (i + 1) % 3))->members[i].name; /* every node's file has the name */
 }
 
 static unsigned count_state(const struct cluster *cluster, enum cluster_proposal_state state)
@@ -121,7 +121,7 @@ START_TEST(a_forward_is_settled_at_once_when_the_leader_hangs_up)
     cluster_run(cluster, CLUSTER_MS);
     ck_assert_int_eq(cluster_proposal(cluster, p)->state, PROPOSAL_UNKNOWN);
     ck_assert(cluster_query_result(cluster, q)->done);
-    ck_assert_int_eq(cluster_query_result(cluster, q)->error, LOCKSTEP_ECLOSED); /* it may be the reason */
+    ck_assert_int_eq(cluster_query_result(cluster, q)->error, LOCKSTEP_ECLOSED); /* the query may be the cause */
     cluster_close(cluster);
 }
 END_TEST
@@ -132,7 +132,7 @@ START_TEST(a_reply_meant_for_the_process_before_a_restart_reaches_nobody) /* T59
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3, third = (leader + 2) % 3;
     cluster_disk_delay(cluster, leader, 400 * CLUSTER_MS);
     cluster_disk_delay(cluster, third, 400 * CLUSTER_MS);
-    cluster_propose(cluster, leader, false); /* both disks are busy now: what comes next waits */
+    cluster_propose(cluster, leader, false); /* both disks are busy now, so the next command waits */
     cluster_run(cluster, 5 * CLUSTER_MS);
     cluster_propose(cluster, follower, true);
     cluster_run(cluster, 5 * CLUSTER_MS);
@@ -144,7 +144,7 @@ START_TEST(a_reply_meant_for_the_process_before_a_restart_reaches_nobody) /* T59
                        &(struct sim_net_faults){.delay_ns_min = 50 * CLUSTER_MS, .delay_ns_max = 50 * CLUSTER_MS});
     ck_assert_uint_eq(cluster_applied_count(cluster, leader), 1);
     for (unsigned k = 0; k < 1000 && cluster_applied_count(cluster, leader) == 1; k++) cluster_run(cluster, CLUSTER_MS);
-    uint32_t own = cluster_propose(cluster, follower, true); /* its request and the old reply pass each other */
+    uint32_t own = cluster_propose(cluster, follower, true); /* this request and the old reply cross */
     cluster_run(cluster, 2 * SECOND);                        /* the cluster compares each reply with its proposal */
     ck_assert_int_eq(cluster_proposal(cluster, own)->state, PROPOSAL_APPLIED);
     ck_assert_uint_eq(cluster_proposal(cluster, own)->position, 3);
@@ -152,7 +152,7 @@ START_TEST(a_reply_meant_for_the_process_before_a_restart_reaches_nobody) /* T59
 }
 END_TEST
 
-START_TEST(a_leader_whose_process_died_is_replaced_at_once) /* its connections end: nobody waits for a timeout */
+START_TEST(a_leader_whose_process_died_is_replaced_at_once) /* closed connections trigger the election */
 {
     for (uint64_t round = 0; round < unit_rounds(60); round++) {
         unsigned nodes = round % 3 == 2 ? 5 : 3;
@@ -169,7 +169,7 @@ START_TEST(a_leader_whose_process_died_is_replaced_at_once) /* its connections e
 }
 END_TEST
 
-START_TEST(a_leader_that_is_cut_off_hangs_up_on_nobody) /* nothing tells a cut from silence: a timeout has to */
+START_TEST(a_leader_that_is_cut_off_hangs_up_on_nobody) /* only a timeout can detect a cut */
 {
     struct cluster *cluster = start(3, 18);
     unsigned old = leader_of(cluster);
@@ -191,8 +191,8 @@ START_TEST(a_leader_that_one_follower_lost_leads_on) /* thesis 4.2.3; T5, T12 */
         node_status_read(cluster_node(cluster, leader), &before);
         sim_net_hang_up(cluster_net(cluster), leader, alone);
         cluster_run(cluster, CLUSTER_MS);
-        sim_net_cut(cluster_net(cluster), leader, alone, true); /* until it has dialled again */
-        for (int ms = 0; ms < 1000; ms++) { /* at once, or a timeout later where it was heard once more */
+        sim_net_cut(cluster_net(cluster), leader, alone, true); /* until the connection is back */
+        for (int ms = 0; ms < 1000; ms++) { /* at once, or a timeout later if the leader was heard once more */
             cluster_run(cluster, CLUSTER_MS);
             node_status_read(cluster_node(cluster, alone), &asking);
             if (asking.raft.role == RAFT_PRECANDIDATE) break;
@@ -230,7 +230,7 @@ START_TEST(a_node_that_missed_more_than_the_ring_holds_catches_up_from_the_log)
 }
 END_TEST
 
-/* Its uncommitted blocks are all that R10 allows, and a block of the smallest size is to replace them. */
+/* The old leader holds as many uncommitted bytes as R10 allows, and a block of the smallest size must replace them. */
 START_TEST(
     a_leader_that_was_cut_off_with_as_much_as_it_may_append_follows_again) /* R10; found by tests/sim: seed 0xf6be5 */
 {
@@ -244,7 +244,7 @@ START_TEST(
         cluster_run(cluster, CLUSTER_MS);
     } while (cluster_proposal(cluster, number)->state == PROPOSAL_WAITING);
     ck_assert_int_eq(cluster_proposal(cluster, number)->error, LOCKSTEP_EFULL);
-    /* A stream's command is tried again each turn until there is room: that is no refusal. */
+    /* A stream's command is retried each turn until there is room. The retries do not count as refusals. */
     static const uint8_t payload[1000];
     struct node_command command = {.payload = payload, .payload_bytes = sizeof payload, .waits = true};
     struct node_status status;
@@ -260,7 +260,7 @@ START_TEST(
 }
 END_TEST
 
-/* A first lack of memory is the start's error; what is up reads old blocks for a peer without asking for more. */
+/* A lack of memory fails the start. A running node reads old blocks for a peer without allocating more. */
 START_TEST(a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags)
 {
     struct cluster *cluster = nodes_start(
@@ -290,7 +290,7 @@ START_TEST(a_node_that_starts_has_all_that_it_needs_to_serve_a_peer_that_lags)
 }
 END_TEST
 
-START_TEST(a_leader_that_cannot_read_its_log_names_the_block_and_goes) /* J7: it does not lead with it */
+START_TEST(a_leader_that_cannot_read_its_log_names_the_block_and_goes) /* J7: no leading with a damaged log */
 {
     struct cluster *cluster = nodes_start(
         &(struct cluster_options){.nodes = 3, .seed = unit_seed(12), .ring_bytes = 1 << 20, .payload_bytes = 4000});
@@ -299,7 +299,7 @@ START_TEST(a_leader_that_cannot_read_its_log_names_the_block_and_goes) /* J7: it
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     struct node_status status;
     node_status_read(cluster_node(cluster, lagging), &status);
-    raft_index damaged = status.raft.last_index + 2; /* the second one that it will miss */
+    raft_index damaged = status.raft.last_index + 2; /* the second block that the lagging node will miss */
     cluster_crash(cluster, lagging);
     for (unsigned k = 0; k < 1500; k++) {
         cluster_propose(cluster, leader, false);
@@ -313,7 +313,7 @@ START_TEST(a_leader_that_cannot_read_its_log_names_the_block_and_goes) /* J7: it
     char name[32];
     snprintf(name, sizeof name, "block %llu of the log", (unsigned long long)damaged);
     ck_assert_msg(strstr(cluster_why(cluster), name) != NULL, "%s", cluster_why(cluster));
-    ck_assert(cluster_run_until_level(cluster, 20 * SECOND)); /* the other one has it */
+    ck_assert(cluster_run_until_level(cluster, 20 * SECOND)); /* the third node has the block */
     ck_assert_uint_eq(cluster_applied_count(cluster, lagging), 1504);
     cluster_close(cluster);
 }
@@ -352,7 +352,7 @@ START_TEST(a_linearizable_query_sees_what_was_acknowledged_before_it) /* R5 */
     cluster_run(cluster, 20 * CLUSTER_MS);
     unsigned acked = count_state(cluster, PROPOSAL_APPLIED);
     ck_assert_uint_eq(acked, 64);
-    for (unsigned i = 0; i < 3; i++) { /* followers forward it */
+    for (unsigned i = 0; i < 3; i++) { /* followers forward the query */
         uint32_t q = cluster_query(cluster, i, NODE_LINEARIZABLE, true);
         cluster_run(cluster, 20 * CLUSTER_MS);
         ck_assert(cluster_query_result(cluster, q)->done);
@@ -392,7 +392,7 @@ START_TEST(a_follower_read_sees_what_was_acknowledged_before_it) /* R5 */
         ck_assert_int_eq(cluster_query_result(cluster, q)->error, 0);
         ck_assert_uint_ge(cluster_query_result(cluster, q)->applied_count, cluster_proposal(cluster, p)->position);
     }
-    /* At the leader it is the same as LINEARIZABLE. */
+    /* At the leader, FOLLOWER is the same as LINEARIZABLE. */
     uint32_t q = cluster_query(cluster, leader, NODE_FOLLOWER, false);
     cluster_run(cluster, SECOND);
     ck_assert_int_eq(cluster_query_result(cluster, q)->error, 0);
@@ -455,7 +455,7 @@ START_TEST(a_follower_that_hears_nothing_answers_no_follower_read)
     cluster_run(cluster, 2 * SECOND);
     ck_assert(cluster_query_result(cluster, q)->done);
     ck_assert_int_eq(cluster_query_result(cluster, q)->error, LOCKSTEP_EUNAVAILABLE);
-    q = cluster_query(cluster, follower, NODE_FOLLOWER, false); /* it knows no leader now */
+    q = cluster_query(cluster, follower, NODE_FOLLOWER, false); /* the follower knows no leader now */
     ck_assert_int_eq(cluster_query_result(cluster, q)->error, LOCKSTEP_EUNAVAILABLE);
     q = cluster_query(cluster, follower, NODE_LOCAL, false);
     cluster_run(cluster, SECOND);
@@ -477,7 +477,7 @@ START_TEST(a_bounded_stale_read_is_answered_by_what_is_known_until_that_is_too_o
     ck_assert_int_eq(cluster_query_result(cluster, q)->error, 0);
     isolate(cluster, follower);
     cluster_run(cluster, 2 * SECOND);
-    q = cluster_query_with(cluster, follower, &stale, false); /* 3 s old: good for 5 */
+    q = cluster_query_with(cluster, follower, &stale, false); /* the read index is 3 s old; 5 s are allowed */
     cluster_run(cluster, CLUSTER_MS);
     ck_assert(cluster_query_result(cluster, q)->done);
     ck_assert_int_eq(cluster_query_result(cluster, q)->error, 0);
@@ -490,9 +490,9 @@ START_TEST(a_bounded_stale_read_is_answered_by_what_is_known_until_that_is_too_o
 }
 END_TEST
 
-/* 100 ms each way: the leader fixes the index after 100 ms, a majority confirms it after 300, and the follower has it after
- * 400. What is acknowledged between is not in it, and not older than it either: an age that counted from the answer would
- * show that command too late. */
+/* A message takes 100 ms. The leader picks the read index at 100 ms, a majority confirms at 300 ms, and the follower
+ * has the answer at 400 ms. The index does not cover a command acknowledged in between. If the age counted from the
+ * answer, reads could miss that command for longer than the bound. */
 START_TEST(the_age_of_what_is_known_counts_from_when_it_was_asked_for) /* R5 */
 {
     struct cluster *cluster = start(3, 35);
@@ -514,7 +514,7 @@ START_TEST(the_age_of_what_is_known_counts_from_when_it_was_asked_for) /* R5 */
     ck_assert_uint_gt(since_ack_ns, 20 * CLUSTER_MS);
     isolate(cluster, follower);
     cluster_run(cluster, 5 * SECOND + 10 * CLUSTER_MS - since_ack_ns);
-    ck_assert_uint_eq(cluster_applied_count(cluster, follower), 16); /* what was acknowledged 5 s ago is not here */
+    ck_assert_uint_eq(cluster_applied_count(cluster, follower), 16); /* the command acknowledged 5 s ago is missing */
     q = cluster_query_with(cluster, follower, &stale, false);
     cluster_run(cluster, 2 * SECOND);
     ck_assert(cluster_query_result(cluster, q)->done);
@@ -537,7 +537,7 @@ START_TEST(a_query_waits_for_its_min_index_until_its_deadline)
         uint32_t other = cluster_query(cluster, at, NODE_LOCAL, false);
         cluster_run(cluster, SECOND);
         ck_assert(!cluster_query_result(cluster, q)->done);
-        ck_assert_int_eq(cluster_query_result(cluster, other)->error, 0); /* it holds up nobody */
+        ck_assert_int_eq(cluster_query_result(cluster, other)->error, 0); /* the waiting query delays no other query */
         cluster_propose(cluster, leader, false);
         cluster_run(cluster, SECOND);
         ck_assert(cluster_query_result(cluster, q)->done);
@@ -618,7 +618,7 @@ END_TEST
 
 START_TEST(cancelled_queries_go_at_the_leader_that_has_them_too)
 {
-    enum { QUERIES = 1024 }; /* all that the leader takes */
+    enum { QUERIES = 1024 }; /* the leader's limit */
     struct cluster *cluster = start(3, 37);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
     uint32_t places[QUERIES], first = 0;
@@ -652,7 +652,7 @@ START_TEST(a_min_index_of_another_cluster_is_refused)
         enum node_consistency how = i == leader ? NODE_LINEARIZABLE : NODE_LOCAL;
         const struct node_query queries[] = {{.min_index = 1, .cluster_id = own, .consistency = how},
                                              {.min_index = 1, .cluster_id = own + 1, .consistency = how},
-                                             {.cluster_id = own + 1, .consistency = how}}; /* about no index */
+                                             {.cluster_id = own + 1, .consistency = how}}; /* no min_index */
         for (unsigned k = 0; k < 3; k++) {
             uint32_t q = cluster_query_with(cluster, i, &queries[k], false);
             cluster_run(cluster, SECOND);
@@ -727,12 +727,12 @@ START_TEST(a_stop_that_waits_for_its_disk_makes_no_turns_for_nothing)
     struct cluster *cluster = start(3, 38);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
     cluster_disk_delay(cluster, follower, 60 * SECOND);
-    for (unsigned k = 0; k < 4; k++) { /* the first one's flush is the last that returns */
+    for (unsigned k = 0; k < 4; k++) { /* only the first command's flush returns */
         cluster_propose(cluster, leader, false);
         cluster_run(cluster, 5 * CLUSTER_MS);
     }
     node_stop(cluster_node(cluster, follower));
-    cluster_run(cluster, 4500 * CLUSTER_MS); /* its first time is over, what it appended is not durable */
+    cluster_run(cluster, 4500 * CLUSTER_MS); /* the stop's first deadline is past; the log is not durable yet */
     ck_assert(!node_drained(cluster_node(cluster, follower)));
     ck_assert_uint_gt(node_deadline_ns(cluster_node(cluster, follower)) + SECOND,
                       node_deadline_ns(cluster_node(cluster, leader))); /* not in the past: all clocks are the same */
@@ -773,7 +773,7 @@ START_TEST(a_transfer_succeeds_when_whom_it_names_leads)
 {
     struct cluster *cluster = start(3, 36);
     unsigned leader = leader_of(cluster), target = (leader + 1) % 3;
-    for (unsigned i = 0; i < 2; i++) { /* by name; whoever is best */
+    for (unsigned i = 0; i < 2; i++) { /* first to a named member, then to the best candidate */
         ck_assert_int_eq(cluster_transfer(cluster, leader, i == 0 ? member_name(cluster, target) : ""), 0);
         for (unsigned ms = 0; ms < 5000 && cluster_transfer_result(cluster) == 1; ms++)
             cluster_run(cluster, CLUSTER_MS);
@@ -786,16 +786,16 @@ START_TEST(a_transfer_succeeds_when_whom_it_names_leads)
 }
 END_TEST
 
-/* The term moves on all the same, with somebody else as its leader. */
+/* The term still advances, but a third node becomes the leader. */
 START_TEST(a_transfer_fails_when_another_one_than_it_names_leads)
 {
     struct cluster *cluster = start(5, 37);
     unsigned leader = leader_of(cluster), target = (leader + 1) % 5;
     cluster_run(cluster, 100 * CLUSTER_MS);
     cluster_crash(cluster, target);
-    ck_assert_int_eq(cluster_transfer(cluster, leader, member_name(cluster, target)), 0); /* it was heard just now */
+    ck_assert_int_eq(cluster_transfer(cluster, leader, member_name(cluster, target)), 0); /* the target seems up */
     cluster_pause(cluster, leader, true);
-    cluster_run(cluster, 5 * SECOND); /* the others elect one of them */
+    cluster_run(cluster, 5 * SECOND); /* the other nodes elect a leader */
     cluster_pause(cluster, leader, false);
     cluster_run(cluster, SECOND);
     unsigned other = node_leader(cluster_node(cluster, leader));
@@ -808,7 +808,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 0); /* meson's bound holds */
+    tcase_set_timeout(tests, 0); /* meson's timeout applies */
     tcase_add_test(tests, blocks_grow_while_the_disk_is_busy);
     tcase_add_test(tests, a_lone_command_waits_for_nothing);
     tcase_add_test(tests, more_than_one_append_is_in_flight_over_a_slow_link);

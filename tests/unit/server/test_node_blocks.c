@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node_blocks.c - single blocks, asked for by their names: a member that speaks messages by hand asks whole nodes. */
+/* test_node_blocks.c - requests for single blocks. The test acts as a member and sends hand-made messages to nodes. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -7,7 +7,7 @@
 #include "server/node/loads.c" /* two tests look at the part's private state */
 #include "tests/unit/server/nodes.h"
 
-enum { ASKER = 2 }; /* whose place at the network the test takes */
+enum { ASKER = 2 }; /* the node that the test replaces on the network */
 
 struct name {
     uint32_t group, header_crc;
@@ -32,7 +32,7 @@ static struct ring *no_ring(void *context)
     return NULL;
 }
 
-/* Slots are the ends of the network here. */
+/* Accept any peer. A peer's number is its endpoint in the simulated network. */
 static int any_hello(void *context, unsigned *peer, const struct transport_hello *hello,
                      char reason[TRANSPORT_REASON_BYTES_MAX])
 {
@@ -49,7 +49,7 @@ static uint32_t crc_of(struct cluster *cluster, unsigned i, raft_index index)
     return slot.header_crc;
 }
 
-/* A cluster with a log, of which node ASKER has died: its place is taken by the test. */
+/* Start a cluster and fill the log. Then crash node ASKER and attach the test in its place. */
 static struct asker *ask_as_a_member(uint64_t seed, uint64_t snapshot_after_bytes)
 {
     struct cluster_options options = {
@@ -86,7 +86,7 @@ static void send_bytes(struct asker *a, unsigned node, const void *bytes, size_t
     ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
 }
 
-/* The next BLOCK that comes; what else comes is passed over. */
+/* Wait for the next BLOCK message, and skip all other messages. */
 static bool receive(struct asker *a, uint64_t ns)
 {
     for (uint64_t waited = 0; waited < ns; waited += CLUSTER_MS) {
@@ -102,7 +102,7 @@ static bool receive(struct asker *a, uint64_t ns)
     return false;
 }
 
-/* Ask for one block; its bytes, or none. */
+/* Ask for one block. Returns the block's size; 0 = missing. */
 static size_t ask(struct asker *a, unsigned node, raft_index index, uint32_t header_crc)
 {
     const struct name name = {.index = index, .header_crc = header_crc};
@@ -113,7 +113,7 @@ static size_t ask(struct asker *a, unsigned node, raft_index index, uint32_t hea
     return a->answer_bytes - sizeof name;
 }
 
-/* From the last block to the first, each named by the one behind it. Returns the first index that was not given. */
+/* Fetch blocks from `last` down, each by the checksum in its successor. Returns the first missing index, or 0. */
 static raft_index read_backwards(struct asker *a, unsigned node, raft_index last, uint32_t crc)
 {
     for (raft_index index = last; index > 0; index--) {
@@ -174,7 +174,7 @@ START_TEST(block_that_is_not_held_under_that_name_is_said_to_be_missing)
 }
 END_TEST
 
-/* An own block is passed over by index and term: what follows would not chain to it. */
+/* A follower skips a block if index and term match its own block. Here the next block would then break the chain. */
 START_TEST(leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_damage)
 {
     struct asker *a = ask_as_a_member(4, 0);
@@ -221,8 +221,8 @@ START_TEST(leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_
 }
 END_TEST
 
-/* A cluster of three. One node is down and needs what has left the leader's ring: old blocks, or with snapshot_after_bytes a
- * snapshot. Returns the leader's load for this node. */
+/* Start three nodes. One node is down and needs data that has left the leader's ring: old blocks, or a snapshot if
+ * snapshot_after_bytes is set. Returns the leader's load for this node. */
 static struct node_load *load_for_lagging_node(uint64_t seed, uint64_t snapshot_after_bytes,
                                                struct cluster **ret_cluster, unsigned *ret_lagging)
 {
@@ -258,7 +258,7 @@ START_TEST(load_begins_as_soon_as_the_core_asks_for_it)
 }
 END_TEST
 
-/* A piece of a snapshot was read there when leadership began anew: blocks were asked for, for nothing. */
+/* A snapshot piece is still being read when a new leadership begins, so the request for blocks is dropped. */
 START_TEST(load_that_found_another_one_running_is_asked_for_again)
 {
     struct cluster *cluster;
@@ -281,7 +281,7 @@ START_TEST(forwarded_request_that_says_more_than_is_known_here_is_refused)
 {
     struct asker *a = ask_as_a_member(6, 0);
     uint64_t refused = cluster_node(a->cluster, 0)->counters.frames_refused;
-    static const unsigned places[] = {9, 10, 14}; /* the reserved ones, and the flags of a command */
+    static const unsigned places[] = {9, 10, 14}; /* the reserved fields, and the flags of a command */
     for (unsigned i = 0; i < 3; i++) {
         uint8_t request[48] = {[0] = 1, [8] = 1};
         request[places[i]] = 1;
@@ -295,7 +295,7 @@ START_TEST(forwarded_request_that_says_more_than_is_known_here_is_refused)
 }
 END_TEST
 
-/* The test leads by hand, and commits a block of a kind that comes with a later version. */
+/* The test acts as the leader and commits a block of a type that only a later version knows. */
 START_TEST(node_with_a_block_of_an_unknown_type_votes_and_does_not_lead) /* M5 */
 {
     struct asker *a = ask_as_a_member(7, 0);
@@ -316,7 +316,7 @@ START_TEST(node_with_a_block_of_an_unknown_type_votes_and_does_not_lead) /* M5 *
                                   .first_position = own.next_position,
                                   .previous_crc = own.crc};
     block_seal(block, &header);
-    for (unsigned i = 0; i < 2; i++) { /* node 1 does not hear that it is committed */
+    for (unsigned i = 0; i < 2; i++) { /* only node 0 learns that the block is committed */
         struct node_status to;
         node_status_read(cluster_node(a->cluster, i), &to);
         const struct raft_message append = {.type = RAFT_APPEND,
@@ -337,7 +337,7 @@ START_TEST(node_with_a_block_of_an_unknown_type_votes_and_does_not_lead) /* M5 *
         node_status_read(cluster_node(a->cluster, 0), &status);
         if (ms > 100) ck_assert_int_ne(status.raft.role, RAFT_LEADER); /* before, the block was on its way */
         node_status_read(cluster_node(a->cluster, 1), &status);
-        led |= status.raft.role == RAFT_LEADER; /* by node 0's vote; then it meets the block, and stands back too */
+        led |= status.raft.role == RAFT_LEADER; /* node 1 wins node 0's vote, then steps down at the block */
     }
     ck_assert(led);
     ck_assert(status.runner.parked);
@@ -366,7 +366,7 @@ START_TEST(malformed_questions_are_counted_and_many_are_answered_one_by_one)
     ck_assert(!receive(a, SECOND));
     ck_assert_uint_eq(cluster_node(a->cluster, 0)->counters.frames_refused, refused + 6);
     cluster_crash(a->cluster, 0);
-    ck_assert(cluster_start(a->cluster, 0)); /* its ring is empty: what is asked for is read from the log */
+    ck_assert(cluster_start(a->cluster, 0)); /* the ring is empty now, so blocks are read from the log */
     cluster_run(a->cluster, SECOND);
     for (uint64_t index = 1; index <= 100; index++) {
         name = (struct name){.index = index};
@@ -374,7 +374,7 @@ START_TEST(malformed_questions_are_counted_and_many_are_answered_one_by_one)
     }
     unsigned answers = 0;
     while (receive(a, SECOND)) answers++;
-    ck_assert(answers >= 1 && answers <= 100); /* newer questions took older ones' places */
+    ck_assert(answers >= 1 && answers <= 100); /* newer requests replace older requests */
     ck_assert_uint_eq(ask(a, 0, 7, 1), 0);
     asker_close(a);
 }

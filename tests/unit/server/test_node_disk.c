@@ -25,7 +25,7 @@ static bool leads(struct cluster *cluster, unsigned i)
     return status.raft.role == RAFT_LEADER;
 }
 
-/* `count` commands at whoever leads; how many were applied. */
+/* Propose `count` commands at the leader. Returns how many were applied. */
 static unsigned propose(struct cluster *cluster, unsigned count)
 {
     unsigned leader = leader_of(cluster), applied = 0;
@@ -40,7 +40,7 @@ static unsigned propose(struct cluster *cluster, unsigned count)
     return applied;
 }
 
-/* One more flush returns; the one behind it takes so long. */
+/* Let one more flush return. The flush after that takes `ns`. */
 static void disk_stops(struct cluster *cluster, unsigned i, uint64_t ns)
 {
     cluster_disk_delay(cluster, i, ns);
@@ -55,7 +55,7 @@ START_TEST(leader_whose_flush_does_not_return_gives_leadership_up_and_comes_back
     unsigned old = leader_of(cluster);
     ck_assert_uint_eq(propose(cluster, 20), 20);
     disk_stops(cluster, old, 60 * SECOND);
-    uint32_t p = cluster_propose(cluster, old, false); /* the others commit it without this disk */
+    uint32_t p = cluster_propose(cluster, old, false); /* the followers commit without the leader's disk */
     cluster_run(cluster, SECOND);
     ck_assert_int_eq(cluster_proposal(cluster, p)->state, PROPOSAL_APPLIED);
     ck_assert(leads(cluster, old)); /* not yet */
@@ -73,7 +73,7 @@ START_TEST(leader_whose_flush_does_not_return_gives_leadership_up_and_comes_back
 }
 END_TEST
 
-START_TEST(leader_that_nobody_can_replace_stops_all_the_same) /* J8: what it led could end nowhere */
+START_TEST(leader_that_nobody_can_replace_stops_all_the_same) /* J8: no command could be committed */
 {
     struct cluster *cluster = start(1, 32);
     ck_assert_uint_eq(propose(cluster, 5), 5);
@@ -95,7 +95,7 @@ START_TEST(a_command_during_a_handover_is_refused_as_such_and_counts_as_none_tha
     unsigned leader = leader_of(cluster);
     struct node_status status;
     ck_assert_uint_eq(propose(cluster, 20), 20);
-    cluster_log_full(cluster, leader, true); /* J8: leadership is offered, nobody asked for it */
+    cluster_log_full(cluster, leader, true); /* J8: the leader starts a transfer without a request */
     for (unsigned k = 0; k < 100000; k++) {
         if (k % 1000 == 0) cluster_propose(cluster, leader, false);
         cluster_run(cluster, CLUSTER_MS / 20);
@@ -127,7 +127,7 @@ START_TEST(leader_with_a_full_disk_hands_over_to_who_has_room) /* J8, T55 */
     ck_assert_msg(strstr(not_ready(cluster, old), "full") != NULL, "%s", not_ready(cluster, old));
     cluster_log_full(cluster, other, false);
     cluster_run(cluster, 3 * SECOND);
-    ck_assert_uint_eq(propose(cluster, 1000), 1000); /* more than the full one can hold: two of three go on */
+    ck_assert_uint_eq(propose(cluster, 1000), 1000); /* too much for the full node: two of three go on */
     ck_assert(cluster_runs(cluster, old));
     cluster_log_full(cluster, old, false);
     ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
@@ -163,7 +163,7 @@ START_TEST(all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_ro
     ck_assert_uint_eq(propose(cluster, 20), 20);
     for (unsigned i = 0; i < 3; i++) cluster_log_full(cluster, i, true);
     unsigned applied = 0, refused = 0;
-    for (int i = 0; i < 100 && refused < 5; i++) { /* whoever leads: leadership is offered around */
+    for (int i = 0; i < 100 && refused < 5; i++) { /* the leader may change between rounds */
         unsigned more = propose(cluster, 20);
         refused = more == 0 ? refused + 1 : 0;
         applied += more;

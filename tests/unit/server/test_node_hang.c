@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node_hang.c - whole nodes over simulated doors, with a machine that hangs: it stands in a thread of its own. */
+/* test_node_hang.c - whole simulated nodes with a machine that hangs. That machine runs in its own thread. */
 #include <string.h>
 
 #include "tests/unit/server/nodes.h"
@@ -35,7 +35,7 @@ START_TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_st
         }
         cluster_run(cluster, SECOND);
         ck_assert_int_eq(cluster_run_until_writable(cluster, 0), (int)leader);
-        ck_assert_uint_eq(cluster_applied_count(cluster, victim), applied); /* it does hang */
+        ck_assert_uint_eq(cluster_applied_count(cluster, victim), applied); /* the machine really hangs */
         ck_assert_uint_eq(cluster_applied_count(cluster, (victim + 1) % 3), 1500);
         ck_assert_uint_eq(commit_of(cluster, victim), commit_of(cluster, (victim + 1) % 3));
         cluster_machine_hang(cluster, victim, false);

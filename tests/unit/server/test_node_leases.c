@@ -13,7 +13,7 @@ static struct cluster *start(uint64_t seed, unsigned nodes_with_leases)
     return nodes_start(&(struct cluster_options){.nodes = 3, .seed = seed, .lease_reads = nodes_with_leases});
 }
 
-/* The leader, after 16 commands that all have applied. */
+/* Propose 16 commands and wait until all nodes have applied them. Returns the leader. */
 static unsigned lead(struct cluster *cluster)
 {
     int leader = cluster_run_until_writable(cluster, 20 * SECOND);
@@ -85,9 +85,9 @@ static uint64_t newest_acknowledged(const struct cluster *cluster, uint32_t *see
     return newest;
 }
 
-/* The leader's clock and the voters' go wrong by so much, and the voters' turns take so long; the leader is cut off, whole,
- * while its voters hear the end of its connections and elect another one. It is asked all the time: returns how many of its
- * reads missed what the other one had acknowledged before. */
+/* Let the clocks drift by the given percentages and delay the voters' turns. Cut the leader off; the voters see its
+ * connections close and elect a new leader. Query the old leader all the time. Returns how many of these reads
+ * missed a command that the new leader had already acknowledged. */
 static unsigned count_stale_reads(uint64_t seed, int leader_percent, int voters_percent, uint64_t voters_late_ns)
 {
     struct cluster *cluster = start(seed, ALL);
@@ -114,7 +114,7 @@ static unsigned count_stale_reads(uint64_t seed, int leader_percent, int voters_
         const struct cluster_query *read = read_within_a_millisecond(cluster, old);
         if (read->done && read->error == 0 && read->applied_count < acknowledged) stale++;
     }
-    ck_assert_uint_gt(acknowledged, 16); /* the others did go on */
+    ck_assert_uint_gt(acknowledged, 16); /* the new leader did commit commands */
     cluster_close(cluster);
     return stale;
 }
@@ -126,7 +126,7 @@ START_TEST(a_leader_that_was_cut_off_reads_nothing_old_by_its_lease) /* T17 */
 }
 END_TEST
 
-/* R5: a promise counts from a look at the clock behind the leader's message. */
+/* R5: a promise counts from a clock reading taken after the leader's message arrived. */
 START_TEST(no_read_is_old_though_voters_are_stopped_in_the_middle_of_a_turn)
 {
     uint64_t seed = unit_seed(200);
@@ -139,7 +139,7 @@ START_TEST(no_read_is_old_while_clocks_drift_within_the_bound) /* T17: by 5 %, i
 {
     uint64_t seed = unit_seed(100);
     for (uint64_t k = 0; k < unit_rounds(4); k++) {
-        /* The first is the worst case: the lease is the longest, and the promise to it the shortest. */
+        /* The first case is the worst: the lease is longest and the voters' promise is shortest. */
         ck_assert_uint_eq(count_stale_reads(seed + k, -5, 5, 0), 0);
         ck_assert_uint_eq(count_stale_reads(~seed - k, 5, -5, 0), 0);
     }
@@ -147,7 +147,7 @@ START_TEST(no_read_is_old_while_clocks_drift_within_the_bound) /* T17: by 5 %, i
 END_TEST
 
 START_TEST(
-    old_reads_are_seen_here_when_clocks_drift_beyond_the_bound) /* the two tests above can see what they look for */
+    old_reads_are_seen_here_when_clocks_drift_beyond_the_bound) /* proves that the tests above can detect stale reads */
 {
     uint64_t seed = unit_seed(300);
     unsigned stale = 0;
@@ -156,7 +156,7 @@ START_TEST(
 }
 END_TEST
 
-/* A read by its lease after the two others, started anew with a shorter timeout, could elect one of them. */
+/* Both followers restart with a shorter timeout. They must not elect a leader while the old lease is valid. */
 START_TEST(a_lease_holds_though_its_voters_start_with_a_shorter_timeout)
 {
     struct cluster *cluster =
@@ -174,7 +174,7 @@ START_TEST(a_lease_holds_though_its_voters_start_with_a_shorter_timeout)
     for (unsigned ms = 0; ms < 10000; ms++) {
         cluster_run(cluster, CLUSTER_MS);
         for (unsigned k = 0; k < 2; k++) ck_assert_uint_ne(node_leader(cluster_node(cluster, others[k])), others[k]);
-        if (ms == 3000) { /* it does read by its lease */
+        if (ms == 3000) { /* the old leader still serves lease reads */
             const struct cluster_query *read = read_within_a_millisecond(cluster, old);
             ck_assert(read->done && read->error == 0);
         }
@@ -182,7 +182,7 @@ START_TEST(a_lease_holds_though_its_voters_start_with_a_shorter_timeout)
     cluster_crash(cluster, old);
     ck_assert_int_ge(cluster_run_until_writable(cluster, 5 * SECOND), 0);
     cluster_run(cluster, SECOND);
-    for (unsigned k = 0; k < 2; k++) { /* the long promise is over: from now on they wait for the short one alone */
+    for (unsigned k = 0; k < 2; k++) { /* the long promise has expired, so only the short promise applies */
         cluster_crash(cluster, others[k]);
         ck_assert_msg(cluster_start(cluster, others[k]), "%s", cluster_why(cluster));
     }

@@ -8,12 +8,12 @@
 #include "server/node/core.h"
 #include "tests/unit/server/nodes.h"
 
-/* A large command is as long as a quarter of a small ring, so that it does not fit there with its header. A small one opens a
- * session. */
+/* A large command is a quarter of a small ring, so with its header it exceeds that ring's limit.
+ * A small command opens a session. */
 enum { SMALL_RING = 256 << 10, LARGE_RING = 1 << 20, LARGE_BYTES = 64 << 10 };
 enum size { SMALL, LARGE };
 
-static uint64_t rings[CLUSTER_NODES_MAX]; /* from the next start of each node on */
+static uint64_t rings[CLUSTER_NODES_MAX]; /* each node's ring size at its next start */
 
 /* `large`: bit i is set where node i has a large ring. */
 static struct cluster *start(unsigned nodes, unsigned listed, unsigned large, uint64_t seed)
@@ -29,7 +29,7 @@ static struct cluster *start(unsigned nodes, unsigned listed, unsigned large, ui
     return cluster;
 }
 
-/* What becomes of such a command. */
+/* Propose a command of this size. Returns the proposal's error code. */
 static int propose(struct cluster *cluster, enum size size)
 {
     unsigned leader = leader_of(cluster);
@@ -41,7 +41,7 @@ static int propose(struct cluster *cluster, enum size size)
     return p->error;
 }
 
-/* Nothing is behind: what was taken is everywhere. */
+/* Check that a command of this size is accepted and reaches every node. */
 static void check_takes(struct cluster *cluster, enum size size)
 {
     ck_assert_int_eq(propose(cluster, size), 0);
@@ -78,14 +78,14 @@ START_TEST(cluster_is_born_with_what_its_smallest_ring_holds)
         check_takes(cluster, SMALL);
         char words[64];
         snprintf(words, sizeof words, "n%u has 256KiB, this node 1MiB", small + 1);
-        for (unsigned i = 0; i < 3; i++) { /* those that have more are told who has less */
+        for (unsigned i = 0; i < 3; i++) { /* nodes with a large ring warn about the node with the small ring */
             struct node_status status = status_of(cluster, i);
             ck_assert_uint_eq(status.warning_count, i != small);
             if (i != small) ck_assert_msg(strstr(status.warnings[0], words) != NULL, "%s", status.warnings[0]);
         }
         cluster_kill(cluster, small);
         cluster_run(cluster, SECOND);
-        ck_assert_int_eq(propose(cluster, LARGE), LOCKSTEP_ETOOBIG); /* it may come back as it was */
+        ck_assert_int_eq(propose(cluster, LARGE), LOCKSTEP_ETOOBIG); /* the node may return with its small ring */
         struct node_status status = status_of(cluster, leader_of(cluster));
         ck_assert_msg(strstr(status.warnings[0], "is not connected") != NULL, "%s", status.warnings[0]);
         cluster_close(cluster);
@@ -95,7 +95,7 @@ END_TEST
 
 START_TEST(node_whose_ring_became_too_small_does_not_start_and_changes_nothing)
 {
-    for (int grown = 0; grown < 2; grown++) { /* agreed at birth; or later, and it stands in the log alone */
+    for (int grown = 0; grown < 2; grown++) { /* the size is agreed at birth, or later and only in the log */
         struct cluster *cluster = start(3, 3, grown ? 0 : 7, 3);
         for (unsigned i = 0; grown && i < 3; i++) restart(cluster, i, LARGE_RING);
         check_takes(cluster, LARGE);
@@ -137,7 +137,7 @@ START_TEST(node_with_too_small_a_ring_is_not_admitted)
 }
 END_TEST
 
-/* The leader counted on a ring that is not there any more: as if the member had come back with a smaller one just then. */
+/* The leader relies on an outdated ring size, as if the member had just restarted with a smaller ring. */
 START_TEST(member_that_cannot_hold_what_was_agreed_ends_with_words)
 {
     struct cluster *cluster = start(3, 3, 0, 5);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node_observers.c - what whole nodes answer to questions for old blocks. Who asks is the test, where the transport
- * would bring an observer's question. */
+/* test_node_observers.c - how whole nodes answer requests for old blocks. The test injects each request at the point
+ * where the transport would deliver an observer's request. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -83,7 +83,7 @@ static int ask_index(struct cluster *cluster, raft_index index, uint32_t offset)
     return ask(cluster, &(struct local_ask){.index = index, .offset = offset});
 }
 
-/* The first block of the answer; whole. */
+/* Check that the answer's first block is intact, and return its header. */
 static struct block_header first_block(void)
 {
     struct block_header header;

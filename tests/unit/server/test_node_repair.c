@@ -32,7 +32,7 @@ START_TEST(damaged_block_of_the_log_comes_back_from_another_node) /* J7 */
     raft_index stored = status_of(cluster, hurt).storage.stored;
     cluster_crash(cluster, hurt);
     for (raft_index index = 3; index < stored; index += 5) cluster_damage(cluster, hurt, index);
-    cluster_damage(cluster, hurt, stored); /* the last one, by the state record's name */
+    cluster_damage(cluster, hurt, stored); /* the state record identifies the last block */
     propose(cluster, 20);
     ck_assert_msg(cluster_start(cluster, hurt), "%s", cluster_why(cluster));
     ck_assert(!status_of(cluster, hurt).ready);
@@ -48,7 +48,7 @@ START_TEST(damaged_block_of_the_log_comes_back_from_another_node) /* J7 */
 END_TEST
 
 START_TEST(
-    damaged_block_comes_back_in_a_later_life_of_the_cluster) /* whose id the log says, which cannot be read yet */
+    damaged_block_comes_back_in_a_later_life_of_the_cluster) /* the cluster id is in the log, which is unreadable */
 {
     struct cluster *cluster = start(unit_seed(43));
     propose(cluster, 50);
@@ -98,7 +98,7 @@ static struct cluster *start_with_snapshots(unsigned nodes, uint64_t seed)
         .nodes = nodes, .seed = unit_seed(seed), .snapshot_after_bytes = 20000, .payload_bytes = 100});
 }
 
-/* Until node i is alive, or time is up. */
+/* Run until node i works as a member again, or time is up. */
 static bool run_until_alive(struct cluster *cluster, unsigned i)
 {
     for (unsigned ms = 0; ms < 20000 && cluster_runs(cluster, i) && !status_of(cluster, i).born; ms++)
@@ -106,8 +106,7 @@ static bool run_until_alive(struct cluster *cluster, unsigned i)
     return cluster_runs(cluster, i) && status_of(cluster, i).born;
 }
 
-START_TEST(
-    damaged_snapshot_comes_back_from_another_node) /* J7: the others went on meanwhile, and have no blocks from then */
+START_TEST(damaged_snapshot_comes_back_from_another_node) /* J7: the peers have compacted their logs meanwhile */
 {
     struct cluster *cluster = start_with_snapshots(3, 43);
     unsigned leader = leader_of(cluster), hurt = (leader + 1) % 3;
@@ -121,7 +120,7 @@ START_TEST(
     ck_assert_ptr_nonnull(strstr(status_of(cluster, hurt).not_ready, "the snapshot in n"));
     ck_assert_ptr_nonnull(strstr(status_of(cluster, hurt).not_ready, "neither votes nor leads"));
     ck_assert(run_until_alive(cluster, hurt));
-    ck_assert_uint_eq(status_of(cluster, hurt).storage.installs, 0); /* it did not wait for its leader */
+    ck_assert_uint_eq(status_of(cluster, hurt).storage.installs, 0); /* the repair needed no install from the leader */
     propose_many(cluster, leader, 10, 4);
     ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
     ck_assert_uint_eq(cluster_applied_count(cluster, hurt), 1610);
@@ -133,7 +132,8 @@ START_TEST(
 }
 END_TEST
 
-/* The two that are hurt hold the newest block, and their logs begin behind the third one's snapshot: that one takes another. */
+/* The damaged nodes hold the newest block. Their logs begin after the third node's snapshot, so that node must take
+ * a new snapshot. */
 START_TEST(a_majority_with_damaged_snapshots_keeps_what_it_acknowledged) /* J7 */
 {
     for (uint64_t round = 0; round < unit_rounds(4); round++) {
@@ -231,7 +231,7 @@ START_TEST(repair_of_a_snapshot_survives_crashes_on_both_sides) /* J7, T40 */
 }
 END_TEST
 
-/* A place of what frames were written to, as far as the first pages that were never. */
+/* Damage a random place in the journal's frames, before the first page that was never written. */
 static void damage_journal(struct cluster *cluster, unsigned i, struct random *dice)
 {
     uint64_t bytes, end = FRAME_PAGE_BYTES;
@@ -275,7 +275,7 @@ START_TEST(damage_on_a_minority_is_repaired_or_named) /* J7 */
     }
     printf("%lu damages: %lu repaired by the others, %lu named\n", (unsigned long)rounds, (unsigned long)waited,
            (unsigned long)named);
-    if (rounds >= 60) ck_assert_uint_gt(waited, 0); /* a few may all be harmless */
+    if (rounds >= 60) ck_assert_uint_gt(waited, 0); /* in a short run all damage may be harmless */
 }
 END_TEST
 

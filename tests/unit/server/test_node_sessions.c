@@ -51,7 +51,7 @@ static struct runner_status runner_of(struct cluster *cluster, unsigned i)
     return status.runner;
 }
 
-/* Both ways. */
+/* Cut or restore the link in both directions. */
 static void cut(struct cluster *cluster, unsigned a, unsigned b, bool is_cut)
 {
     sim_net_cut(cluster_net(cluster), a, b, is_cut);
@@ -113,7 +113,7 @@ START_TEST(what_became_of_a_command_can_be_asked_of_any_node)
     unsigned leader = leader_of(cluster);
     uint32_t applied = cluster_propose_in(cluster, leader, false, session, 1);
     ended(cluster, applied);
-    uint32_t never = cluster_propose_in(cluster, (leader + 1) % 3, false, session, 2); /* it does not lead */
+    uint32_t never = cluster_propose_in(cluster, (leader + 1) % 3, false, session, 2); /* sent to a follower */
     ck_assert_int_eq(ended(cluster, never)->state, PROPOSAL_NOT_APPENDED);
     for (unsigned i = 0; i < 3; i++) {
         uint32_t asked = cluster_query_outcome(cluster, i, applied);
@@ -133,7 +133,7 @@ START_TEST(what_became_of_a_command_can_be_asked_of_any_node)
 }
 END_TEST
 
-START_TEST(an_idle_session_ends_though_nobody_proposes_anything) /* R9: log time has to be carried past it */
+START_TEST(an_idle_session_ends_though_nobody_proposes_anything) /* R9: a block must advance log time */
 {
     struct cluster *cluster = start(3, 4, 5 * SECOND);
     uint64_t kept = open_session(cluster), idle = open_session(cluster);
@@ -153,7 +153,7 @@ START_TEST(an_idle_session_ends_though_nobody_proposes_anything) /* R9: log time
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(runner_of(cluster, i).sessions, 0);
     node_status_read(cluster_node(cluster, leader_of(cluster)), &after);
-    ck_assert_uint_eq(after.raft.last_index, before.raft.last_index + 1); /* one block for it, and none afterwards */
+    ck_assert_uint_eq(after.raft.last_index, before.raft.last_index + 1); /* the expiry takes exactly one block */
     cluster_close(cluster);
 }
 END_TEST
@@ -165,7 +165,7 @@ START_TEST(a_new_leader_gives_every_session_its_whole_time) /* T64 */
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     unsigned leader = leader_of(cluster);
     for (unsigned i = 0; i < 3; i++) cluster_pause(cluster, i, true);
-    cluster_run(cluster, 3600 * SECOND); /* nobody leads, and nobody can keep anything alive */
+    cluster_run(cluster, 3600 * SECOND); /* there is no leader to take keep-alives */
     cluster_crash(cluster, leader);
     for (unsigned i = 0; i < 3; i++)
         if (i != leader) cluster_pause(cluster, i, false);
@@ -177,7 +177,7 @@ START_TEST(a_new_leader_gives_every_session_its_whole_time) /* T64 */
 }
 END_TEST
 
-/* Whether the session still takes its command `seq`, which is sent until somebody knows. */
+/* Returns whether the session still accepts command `seq`. The command is resent until its outcome is known. */
 static bool session_lives(struct cluster *cluster, uint64_t session, uint64_t seq)
 {
     uint32_t first = cluster_propose_in(cluster, leader_of(cluster), false, session, seq), last = first;
@@ -215,7 +215,7 @@ START_TEST(no_session_ends_while_all_nodes_stand_still) /* M8: also where the ol
 }
 END_TEST
 
-START_TEST(no_session_ends_while_the_disk_is_full) /* M8: its keep-alives are refused */
+START_TEST(no_session_ends_while_the_disk_is_full) /* M8: keep-alives are refused */
 {
     struct cluster_options options = {.nodes = 1,
                                       .seed = unit_seed(12),
@@ -245,7 +245,7 @@ START_TEST(no_session_ends_while_the_disk_is_full) /* M8: its keep-alives are re
 }
 END_TEST
 
-START_TEST(no_session_ends_while_leadership_is_handed_over_in_vain) /* M8: its keep-alives are refused */
+START_TEST(no_session_ends_while_leadership_is_handed_over_in_vain) /* M8: keep-alives are refused */
 {
     struct cluster *cluster = start(3, 13, 3 * SECOND);
     uint64_t session = open_session(cluster);
@@ -254,7 +254,7 @@ START_TEST(no_session_ends_while_leadership_is_handed_over_in_vain) /* M8: its k
     char name[8];
     snprintf(name, sizeof name, "n%u", target + 1);
     for (unsigned k = 0; k < 25; k++) {
-        while (cluster_transfer(cluster, leader, name) != 0) cluster_run(cluster, CLUSTER_MS); /* heard again first */
+        while (cluster_transfer(cluster, leader, name) != 0) cluster_run(cluster, CLUSTER_MS); /* await the target */
         sim_net_cut(cluster_net(cluster), leader, target, true);
         cluster_run(cluster, 10 * CLUSTER_MS);
         const struct cluster_proposal *p =
@@ -269,7 +269,7 @@ START_TEST(no_session_ends_while_leadership_is_handed_over_in_vain) /* M8: its k
 }
 END_TEST
 
-START_TEST(no_session_ends_while_its_leader_is_stopping) /* M8: its keep-alives are refused */
+START_TEST(no_session_ends_while_its_leader_is_stopping) /* M8: keep-alives are refused */
 {
     struct cluster *cluster = start(3, 16, SECOND);
     uint64_t session = open_session(cluster);
@@ -314,7 +314,7 @@ START_TEST(a_leader_with_a_wall_clock_years_ahead_ends_no_session) /* M8: log ti
     cluster_crash(cluster, wrong); /* the next leader's clock is right */
     ck_assert(session_lives(cluster, session, 2));
     ck_assert_int_lt(log_time_late_ms(cluster), -2 * year_ms);
-    cluster_run(cluster, 12 * SECOND); /* a tenth more than in time that is right */
+    cluster_run(cluster, 12 * SECOND); /* expiry takes a tenth longer while log time is ahead */
     ck_assert(!session_lives(cluster, session, 3));
     cluster_close(cluster);
 }
@@ -342,11 +342,11 @@ START_TEST(a_session_opened_by_a_leader_that_is_cut_off_never_was) /* T29 */
     for (unsigned i = 0; i < 3; i++)
         if (i != old) cut(cluster, old, i, true);
     uint32_t lost = cluster_propose_kind(cluster, old, COMMAND_SESSION_OPEN, 0);
-    cluster_run(cluster, 5 * SECOND); /* the others elect one of them */
+    cluster_run(cluster, 5 * SECOND); /* the other nodes elect a leader */
     ck_assert_int_eq(ended(cluster, lost)->state, PROPOSAL_UNKNOWN);
     unsigned leader = leader_of(cluster);
     ck_assert_uint_ne(leader, old);
-    uint64_t session = open_session(cluster); /* the same position as the lost one's */
+    uint64_t session = open_session(cluster); /* at the same position as the lost session */
     ck_assert_int_eq(ended(cluster, cluster_propose_in(cluster, leader, false, session, 1))->error, 0);
     for (unsigned i = 0; i < 3; i++)
         if (i != old) cut(cluster, old, i, false);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node_snapshot.c - whole nodes from a seed whose logs are compacted: a member that was away comes back by an install, while
- * commands go on; crashes, cuts and changes of leader in the middle of it. */
+/* test_node_snapshot.c - whole nodes with compacted logs, from a seed. A member that was down catches up by an install
+ * while commands go on. Crashes, cuts and leader changes interrupt the install. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -15,7 +15,7 @@ static struct cluster *start(unsigned nodes, uint64_t seed)
         .nodes = nodes, .seed = unit_seed(seed), .snapshot_after_bytes = AFTER_BYTES, .payload_bytes = 100});
 }
 
-/* Until i was given a snapshot, or time is up. */
+/* Run until node i has installed a snapshot, or time is up. */
 static bool run_until_installed(struct cluster *cluster, unsigned i, uint64_t ns)
 {
     for (uint64_t end = 0; end < ns; end += CLUSTER_MS) {
@@ -92,8 +92,8 @@ START_TEST(a_snapshots_writer_rests_as_long_as_it_works)
     uint64_t usual_ns = cluster_writer_rested_ns(cluster, leader);
     uint64_t long_ns = cluster_writer_rested_ns(cluster, (leader + 2) % 3), rest_max_ns = 100 * CLUSTER_MS;
     ck_assert_uint_eq(usual_ns % CLUSTER_MS, 0);
-    ck_assert_uint_ge(usual_ns / CLUSTER_MS, 10); /* head, heads of sections, runs: a rest each */
-    ck_assert_uint_eq(cluster_writer_rested_ns(cluster, (leader + 1) % 3), 0); /* done before one was due */
+    ck_assert_uint_ge(usual_ns / CLUSTER_MS, 10); /* one rest after the header, each section header and each run */
+    ck_assert_uint_eq(cluster_writer_rested_ns(cluster, (leader + 1) % 3), 0); /* finished before a rest was due */
     ck_assert_uint_eq(long_ns % rest_max_ns, 0);
     ck_assert_uint_ge(long_ns / rest_max_ns, 10);
     for (unsigned i = 0; i < 3; i++) ck_assert_uint_gt(status_of(cluster, i).storage.snapshot, 0);
@@ -121,8 +121,8 @@ START_TEST(a_node_that_ends_gives_its_snapshot_up_and_takes_one_when_it_runs_aga
 }
 END_TEST
 
-/* Run until the leader knows that this peer holds more than `held` bytes of the snapshot. Returns how many it holds; 0: it has
- * caught up first. */
+/* Run until the leader knows that this peer holds more than `held` bytes of the snapshot.
+ * Returns the bytes held, or 0 if the peer caught up first. */
 static uint64_t run_until_more_is_held(struct cluster *cluster, unsigned leader, unsigned peer, uint64_t held)
 {
     for (unsigned step = 0;
@@ -221,7 +221,7 @@ START_TEST(installs_survive_loss_cuts_and_crashes_on_every_side)
 }
 END_TEST
 
-/* Until another snapshot has replaced what was damaged at node i just now, and its status says so. */
+/* Run until a new snapshot has replaced the damaged data of node i, and check that the status reports the repair. */
 static void run_until_healed(struct cluster *cluster, unsigned i, const char *what)
 {
     struct node_status status = status_of(cluster, i);
@@ -232,7 +232,7 @@ static void run_until_healed(struct cluster *cluster, unsigned i, const char *wh
         status = status_of(cluster, i);
     }
     ck_assert_uint_eq(status.storage.snapshots, before + 1);
-    cluster_run(cluster, 10 * CLUSTER_MS); /* damaged blocks go in a transaction of their own */
+    cluster_run(cluster, 10 * CLUSTER_MS); /* damaged blocks are deleted in a separate transaction */
     status = status_of(cluster, i);
     ck_assert_uint_ge(status.warning_count, 1);
     ck_assert_msg(strstr(status.warnings[0], what) != NULL, "%s", status.warnings[0]);
@@ -253,7 +253,7 @@ START_TEST(a_leader_whose_snapshot_is_damaged_takes_a_new_one_and_leads_on) /* J
     ck_assert(cluster_start(cluster, away));
     run_until_healed(cluster, leader, "the snapshot of block");
     ck_assert_uint_ge(status_of(cluster, leader).storage.snapshot, damaged);
-    ck_assert(run_until_installed(cluster, away, 10 * SECOND)); /* with the new one */
+    ck_assert(run_until_installed(cluster, away, 10 * SECOND)); /* the new snapshot */
     ck_assert_uint_eq(leader_of(cluster), leader);
     check_level(cluster);
     cluster_crash(cluster, leader);
@@ -263,8 +263,7 @@ START_TEST(a_leader_whose_snapshot_is_damaged_takes_a_new_one_and_leads_on) /* J
 }
 END_TEST
 
-START_TEST(
-    a_damaged_snapshot_is_found_before_anybody_needs_it) /* also where no command came since: it has the same block */
+START_TEST(a_damaged_snapshot_is_found_before_anybody_needs_it) /* also if the new snapshot has the same index */
 {
     struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 1,
                                                                     .seed = unit_seed(0x71),

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_options.c - the configuration of a node: what it becomes, who wins, and every error with its place and its way
- * out. */
+/* test_options.c - a node's options: parsed values, precedence, and each error with its location and advice. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -164,7 +163,7 @@ START_TEST(flags_beat_environment_beats_file_beats_defaults)
     ck_assert_int_eq(read_text(text), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, "raft.lease_reads is \"yes\"; write true or false"));
     unsetenv("LOCKSTEP_RAFT_LEASE_READS");
-    setenv("LOCKSTEP_LIMITS_RING", "a lot", 1); /* wrong, and of no account */
+    setenv("LOCKSTEP_LIMITS_RING", "a lot", 1); /* invalid, but the flag overrides the value */
     ck_assert_int_eq(read_with(text, "n1", flags, 2), 0);
     ck_assert_uint_eq(options.node.ring_bytes, 8 << 20);
 }
@@ -349,7 +348,7 @@ START_TEST(a_setting_like_no_other_is_answered_by_all_there_are)
     ck_assert_int_eq(read_with(HEAD NODES, "n1", &unknown, 1), LOCKSTEP_EINVAL);
     ck_assert_ptr_eq(strstr(why, "--zzzzzzzzzz.qqqqqqqqqqqqq: there is no such setting; there is cluster, machine, "),
                      why);
-    ck_assert_ptr_nonnull(strstr(why, ", listen_peer")); /* the last one */
+    ck_assert_ptr_nonnull(strstr(why, ", listen_peer")); /* the last setting of the list */
 }
 END_TEST
 

@@ -34,14 +34,14 @@ static void propose_some(struct cluster *cluster, unsigned count)
     }
 }
 
-/* Its host goes down and starts anew, and so does the node. */
+/* Simulate a reboot of node i's host, and start the node again. */
 static void restart_host(struct cluster *cluster, unsigned i)
 {
     cluster_crash(cluster, i);
     ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
 }
 
-/* What the leader's committed configuration says of the process that node i is now; 0: nothing. */
+/* Returns the role of node i's current member id in the leader's committed configuration; 0 = none. */
 static uint8_t role_of(struct cluster *cluster, unsigned i)
 {
     int leader = cluster_run_until_writable(cluster, 0);
@@ -68,7 +68,7 @@ static unsigned members_of(struct cluster *cluster)
     return count;
 }
 
-/* All run as voters, and nobody else is a member. */
+/* Check that all nodes run as voters and that there are no other members. */
 static void check_whole(struct cluster *cluster, unsigned nodes)
 {
     for (unsigned i = 0; i < nodes; i++) ck_assert(wait_role(cluster, i, CONFIGURATION_VOTER));
@@ -111,7 +111,7 @@ START_TEST(restarted_node_takes_its_own_place_as_a_new_member)
     raft_member before = id_of(cluster, victim);
     restart_host(cluster, victim);
     ck_assert_uint_ne(id_of(cluster, victim), before);
-    ck_assert(!status_of(cluster, victim).born); /* it holds nothing: no vote, no block */
+    ck_assert(!status_of(cluster, victim).born); /* the new member has no vote and no block */
     check_whole(cluster, 3);
     ck_assert_uint_eq(cluster_applied_count(cluster, victim), 100);
     cluster_close(cluster);
@@ -144,7 +144,7 @@ START_TEST(a_minority_that_restarts_at_once_is_replaced_one_by_one)
 }
 END_TEST
 
-/* At any moment of its own replacement its host, or any process, may be started anew again, and the leader may change. */
+/* At any moment of a node's replacement, its host or any process may restart, and the leader may change. */
 START_TEST(any_restarts_lose_nothing_while_a_majority_lives)
 {
     uint64_t seed = unit_seed(4);
@@ -153,7 +153,7 @@ START_TEST(any_restarts_lose_nothing_while_a_majority_lives)
         if (round % 3 == 0) options.snapshot_after_bytes = 20000;
         struct cluster *cluster = start_with(options);
         struct random *random = cluster_random(cluster);
-        bool refused = false; /* the last transfer: no answer comes */
+        bool refused = false; /* the last transfer was refused, so no result will come */
         for (unsigned k = 0; k < 12; k++) {
             unsigned victim = (unsigned)random_below(random, options.nodes);
             for (uint64_t again = random_between(random, 1, 3); again > 0; again--) {
@@ -227,7 +227,7 @@ START_TEST(who_asks_for_the_replacement_that_runs_hears_its_end)
 }
 END_TEST
 
-/* Its directory still says that it is this member. */
+/* Check that the directory of node i still belongs to member `id`. */
 static void check_kept(struct cluster *cluster, unsigned i, raft_member id)
 {
     cluster_kill(cluster, i);
@@ -270,14 +270,14 @@ START_TEST(a_node_may_go_on_alone_only_while_it_hears_neither_a_leader_nor_a_maj
     ck_assert_int_eq(node_recover_check(cluster_node(cluster, leader), text, sizeof text), LOCKSTEP_EINVAL);
     ck_assert_int_eq(node_recover_check(cluster_node(cluster, other), text, sizeof text), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(text, "has a leader"));
-    cluster_crash(cluster, leader); /* the two that are left elect one, but have not yet */
+    cluster_crash(cluster, leader); /* the two other nodes can elect a leader, but have not yet */
     for (unsigned k = 0; k < 10000 && status_of(cluster, other).leader_peer < RAFT_MEMBERS_MAX; k++)
         cluster_run(cluster, CLUSTER_MS / 100);
     ck_assert_int_eq(node_recover_check(cluster_node(cluster, other), text, sizeof text), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(text, "a majority of the voters"));
     restart_host(cluster, third);
     ck_assert(cluster_start(cluster, leader));
-    cluster_run(cluster, 5 * SECOND); /* two that are connected, and are others */
+    cluster_run(cluster, 5 * SECOND); /* both peers are connected, but have new member ids */
     ck_assert_int_eq(node_recover_check(cluster_node(cluster, other), text, sizeof text), 0);
     ck_assert_int_eq(node_recover_check(cluster_node(cluster, third), text, sizeof text), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(text, "no member that runs"));
@@ -292,7 +292,7 @@ START_TEST(when_all_hosts_went_down_no_other_cluster_is_born_and_nothing_is_dele
     propose_some(cluster, 50);
     for (unsigned i = 0; i < 3; i++) before[i] = id_of(cluster, i);
     for (unsigned i = 0; i < 3; i++) cluster_crash(cluster, i);
-    cluster_wipe(cluster, 1); /* its directory was in memory */
+    cluster_wipe(cluster, 1); /* as if the directory was in memory */
     for (unsigned i = 0; i < 3; i++) ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
     cluster_run(cluster, 5 * SECOND);
     for (unsigned i = 0; i < 3; i++) ck_assert(!status_of(cluster, i).born);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_server.c - a node as a process: how it starts, how it says that it cannot, and how it ends, by exit code and
- * sentence. Each is a child process with real files and ports; the client front is left out. */
+/* test_server.c - a node as a process: start, failed start and stop, checked by exit code and message.
+ * Each node is a child process with real files and ports; the client front is left out. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -106,7 +106,7 @@ void front_close(struct front *front)
 
 static char folder[64];
 static struct server_options options;
-static rlim_t files_max; /* of the next process; 0 = as many as this one */
+static rlim_t files_max; /* the next child's limit of open files; 0 = inherited */
 
 static void set_up(void)
 {
@@ -141,7 +141,7 @@ static pid_t start(const char *name)
     snprintf(path, sizeof path, "%s/%s", folder, name);
     int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC, 0600);
     dup2(fd, STDERR_FILENO);
-    prctl(PR_SET_PDEATHSIG, SIGKILL); /* a test that fails leaves nobody behind */
+    prctl(PR_SET_PDEATHSIG, SIGKILL); /* a failed test leaves no process behind */
     setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
     if (files_max != 0) setrlimit(RLIMIT_NOFILE, &(struct rlimit){files_max, files_max});
     _exit(server_run(&options));
@@ -186,7 +186,7 @@ START_TEST(single_node_is_born_leads_and_exits_0_on_sigterm)
     wait_until_said("log", "leader=n1");
     kill(child, SIGTERM);
     ends_with(child, "log", 0, " info n1 server: stopped\n");
-    child = start("again"); /* and comes back to what it was */
+    child = start("again"); /* a restart finds the previous state */
     wait_until_said("again", "leader=n1");
     ck_assert_ptr_nonnull(strstr(said("again"), "start=2 term=1"));
     kill(child, SIGINT);
@@ -205,7 +205,7 @@ START_TEST(clients_get_the_files_that_the_node_does_not_need)
         files_max = cases[i].files;
         pid_t child = start("log");
         wait_until_said("log", cases[i].said);
-        wait_until_said("log", "leader=n1"); /* and it runs with them */
+        wait_until_said("log", "leader=n1"); /* the node works within the limit */
         kill(child, SIGTERM);
         ends_with(child, "log", 0, "too few files");
         tear_down();
@@ -269,7 +269,7 @@ START_TEST(directory_of_another_node_exits_1)
 }
 END_TEST
 
-START_TEST(damaged_identity_exits_7) /* both copies of it */
+START_TEST(damaged_identity_exits_7) /* both copies are damaged */
 {
     char path[128];
     pid_t child = start("log");

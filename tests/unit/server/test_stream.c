@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_stream.c - ProposeStream over real sockets, with a played node: order, back-pressure, what a stream's end says. */
+/* test_stream.c - ProposeStream over real sockets, with a fake node: order, back-pressure and the final status. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -127,7 +127,7 @@ START_TEST(an_empty_message_has_an_empty_answer)
 }
 END_TEST
 
-/* Full is no error of a stream: the commands wait, in order, and so does the client. */
+/* A full node does not fail a stream: the commands wait in order, and so does the client. */
 START_TEST(commands_wait_for_room_and_keep_their_order)
 {
     set_up();
@@ -140,7 +140,7 @@ START_TEST(commands_wait_for_room_and_keep_their_order)
     fake_answer(&rig.node, 4, 0);
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->messages, 0);
-    rig.node.room = 1; /* the counts begin anew: everything asked was answered */
+    rig.node.room = 1; /* the fake node's counts restart, because all requests were answered */
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, 1);
     ck_assert_uint_eq(rig.node.asked[0].command.seq, 5);
@@ -165,7 +165,7 @@ START_TEST(commands_wait_while_leadership_is_handed_over)
     send_commands(1, 3);
     rig_settle(&rig);
     ck_assert_uint_eq(seen()->ends, 0);
-    rig.node.refuse = 0; /* nobody took it */
+    rig.node.refuse = 0; /* the transfer failed */
     rig.node.hands_over = false;
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, 3);
@@ -176,7 +176,7 @@ START_TEST(commands_wait_while_leadership_is_handed_over)
     rig.node.hands_over = true;
     send_commands(4, 1);
     rig_settle(&rig);
-    rig.node.refuse = LOCKSTEP_ENOTLEADER; /* somebody did */
+    rig.node.refuse = LOCKSTEP_ENOTLEADER; /* the transfer succeeded */
     rig.node.hands_over = false;
     rig.node.leader = 1;
     rig_settle(&rig);
@@ -242,7 +242,7 @@ START_TEST(at_a_follower_a_stream_names_the_leader)
 }
 END_TEST
 
-/* What follows a forwarded command must not arrive before it, or without it. */
+/* A command must not overtake an earlier forwarded command, or arrive when that command was lost. */
 START_TEST(a_stream_that_may_be_forwarded_has_one_command_out_at_a_time)
 {
     const struct grpc_pair forward = {grpc_text("lockstep-forward"), grpc_text("yes")};
@@ -266,7 +266,7 @@ START_TEST(a_stream_that_may_be_forwarded_has_one_command_out_at_a_time)
 }
 END_TEST
 
-/* What was sealed is unknown, what was not is surely not appended; the stream ends behind both. */
+/* Sealed commands have an unknown outcome; the rest are not appended. The stream ends after reporting both kinds. */
 START_TEST(a_lost_leadership_ends_the_stream_behind_every_outcome)
 {
     set_up();
@@ -364,7 +364,7 @@ START_TEST(many_streams_of_one_connection_leave_room_for_others)
     client_call(other, 0, "/lockstep.v1.Lockstep/Propose", bytes, n, 0);
     rig_settle(&rig);
     ck_assert_uint_eq(rig.node.asked_count, 17);
-    /* A stream that is cancelled gives nothing back before its commands are answered. */
+    /* A cancelled stream keeps its share until its commands are answered. */
     grpc_client_cancel(calls[0]);
     client->calls[0].call = NULL;
     client_call(client, 4, "/lockstep.v1.Lockstep/Propose", bytes, n, 0);
@@ -374,7 +374,7 @@ START_TEST(many_streams_of_one_connection_leave_room_for_others)
         fake_answer(&rig.node, 1, 0);
         rig_settle(&rig);
     }
-    ck_assert_uint_eq(rig.node.position, 41); /* in the end all of them, and the other's */
+    ck_assert_uint_eq(rig.node.position, 41); /* 40 commands of the streams and one of the other client */
     for (unsigned i = 1; i < 4; i++) ck_assert_uint_eq(client->calls[i].messages, 1);
     ck_assert_uint_eq(other->calls[0].messages, 1);
     rig_close(&rig);
@@ -433,7 +433,7 @@ START_TEST(nothing_behind_a_refused_command_is_proposed)
     ck_assert_uint_eq(result_count(), 4);
     ck_assert_uint_eq(result_of(1).outcome, PROPOSE_APPLIED);
     ck_assert_uint_eq(result_of(2).outcome, PROPOSE_NOT_APPENDED);
-    ck_assert_uint_eq(result_of(2).status, GRPC_INVALID_ARGUMENT); /* as a call of its own would say */
+    ck_assert_uint_eq(result_of(2).status, GRPC_INVALID_ARGUMENT); /* the same status as for a single Propose */
     ck_assert_uint_eq(result_of(3).outcome, PROPOSE_NOT_APPENDED);
     ck_assert_int_eq(seen()->status, GRPC_INVALID_ARGUMENT);
     rig_close(&rig);
@@ -463,14 +463,14 @@ START_TEST(a_cancelled_stream_leaves_its_commands)
 {
     set_up();
     rig.node.room = 2;
-    send_commands(1, 3); /* one waits */
+    send_commands(1, 3); /* the third command waits */
     send_commands(4, 3);
     rig_settle(&rig);
     grpc_client_cancel(call);
     rig_settle(&rig);
     rig.node.room = UINT32_MAX;
     rig_settle(&rig);
-    ck_assert_uint_eq(rig.node.asked_count, 2); /* what waited is not proposed any more */
+    ck_assert_uint_eq(rig.node.asked_count, 2); /* the waiting commands are no longer proposed */
     fake_answer(&rig.node, 2, 0);
     rig_settle(&rig);
     ck_assert(front_drained(rig.front));
@@ -487,7 +487,6 @@ START_TEST(a_connection_that_closes_with_commands_out_leaves_nothing_behind)
 }
 END_TEST
 
-/* Many messages under way, answers in bursts: all come, in order. */
 START_TEST(a_busy_stream_stays_in_order)
 {
     static uint8_t bytes[MESSAGE_BYTES_MAX];

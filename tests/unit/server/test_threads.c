@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_threads.c - parking, the threads around the node's parts, the loop's turns, and the log: no wake-up is lost, and
- * nobody waits for somebody slow. */
+/* test_threads.c - parking, the threads around the node's parts, the loop's turns, and the diagnostics.
+ * No wake-up is lost, and no thread waits for a slow thread. */
 #include <fcntl.h>
 #include <pthread.h>
 #include <signal.h>
@@ -83,7 +83,7 @@ START_TEST(no_wake_up_is_lost_between_two_threads)
     for (uint64_t i = 1; i <= ping.rounds; i++) {
         atomic_store(&ping.asked, i);
         park_wake(&ping.there);
-        while (atomic_load(&ping.answered) < i) park_sleep(&ping.here, UINT64_MAX); /* lost: hangs, and times out */
+        while (atomic_load(&ping.answered) < i) park_sleep(&ping.here, UINT64_MAX); /* a lost wake-up hangs here */
     }
     pthread_join(thread, NULL);
 }
@@ -93,7 +93,7 @@ END_TEST
 
 struct parts {
     _Atomic uint64_t calls[NODE_THREADS];
-    _Atomic uint64_t again_ns; /* what the work returns */
+    _Atomic uint64_t again_ns; /* the work function's return value */
 };
 
 static uint64_t count_calls(void *context, enum node_thread part)
@@ -246,7 +246,7 @@ START_TEST(what_a_callback_asks_for_costs_one_turn)
     ck_assert_int_eq(uv_timer_start(&timer, send_request, 5, 5), 0);
     turns_run(&t);
     ck_assert_uint_eq(a.asked, 20);
-    ck_assert_uint_le(t.turns, 2 * a.asked + 2); /* one before the request came, one for it */
+    ck_assert_uint_le(t.turns, 2 * a.asked + 2); /* one turn before each request and one to serve it */
     uv_close((uv_handle_t *)&a.reader, NULL);
     uv_close((uv_handle_t *)&timer, NULL);
     loop_close(t.loop);
@@ -268,7 +268,7 @@ static void *knock(void *context)
     for (uint64_t i = 1; i <= k->rounds; i++) {
         atomic_fetch_add(&k->knocks, 1);
         k->env->wake(k->env->context, NODE_LOOP);
-        if (i % 64 == 0) sleep_ms(1); /* let it fall asleep now and then */
+        if (i % 64 == 0) sleep_ms(1); /* let the loop fall asleep now and then */
     }
     return NULL;
 }
@@ -277,7 +277,7 @@ static uint64_t hear(void *context)
 {
     struct knocker *k = context;
     k->seen = atomic_load(&k->knocks);
-    if (k->seen == k->rounds) loop_end(k->loop); /* a lost wake-up: it sleeps for ever, and the test times out */
+    if (k->seen == k->rounds) loop_end(k->loop); /* a lost wake-up makes the test time out */
     return UINT64_MAX;
 }
 
@@ -437,7 +437,7 @@ START_TEST(blocked_stderr_drops_lines_counts_them_and_stalls_nobody)
     for (unsigned i = 0; i < 5000; i++) diagnostics_format(log, NODE_LOG_INFO, "node", "line %u %0500d", i, 0);
     ck_assert_uint_lt(now_ns() - from, UINT64_C(2000000000));
 
-    /* Somebody reads again: what was kept comes, and the count. */
+    /* Once the pipe is read again, the buffered lines arrive with the count of dropped lines. */
     fcntl(ends[0], F_SETFL, O_NONBLOCK);
     size_t at = 0;
     for (unsigned i = 0; i < 2000 && strstr(text, "lines dropped: count=") == NULL; i++) {
@@ -468,7 +468,7 @@ START_TEST(closing_a_log_that_nobody_reads_does_not_hang)
     diagnostics_close(log);
     ck_assert_uint_lt(now_ns() - from, UINT64_C(3000000000));
     char sink[65536];
-    fcntl(ends[0], F_SETFL, O_NONBLOCK); /* let its thread end, so that nothing is leaked */
+    fcntl(ends[0], F_SETFL, O_NONBLOCK); /* let the writer thread end, so that nothing is leaked */
     for (unsigned i = 0; i < 200; i++) {
         (void)!read(ends[0], sink, sizeof sink);
         sleep_ms(1);

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runner_rig.h - a runner and what is around it: the real ring, a log that can be told to fail, a machine that does what its
- * commands say, and doorbells that are counted.
+/* runner_rig.h - a runner with the real ring, a log that can be made to fail, a machine that is controlled by its
+ * commands, and doorbells that are counted.
  * Thread: the functions here are the loop's; runner_work() may run on another thread.
  *
- * The probe machine. A command's first byte says what to do, the rest is its text:
+ * The probe machine. A command's first byte selects the action, and the rest is the text:
  *     e OK, the text      r REJECT 7, the text    n no answer             b OK, as many bytes as the text says
  *     F FATAL             P POISON                U an unknown outcome    E apply returns -3
  *     2 answers twice     c OK with a code        0 REJECT without one    L a reply that is too long
@@ -23,12 +23,12 @@
 
 enum { RIG_BLOCKS_MAX = 65536, PROBE_SEEN_MAX = 8192 };
 
-/* What stands in for storage: blocks in malloc'ed copies, at odd addresses. */
+/* A fake storage that keeps malloc'ed copies of blocks at odd addresses. */
 struct storage {
     struct ring *ring;
     uint8_t *blocks[RIG_BLOCKS_MAX]; /* by index */
     _Atomic raft_index stored;
-    raft_index fail_index; /* this one cannot be read: */
+    raft_index fail_index; /* reading this block fails with fail_error */
     int fail_error;
     unsigned readers;
 };
@@ -44,7 +44,7 @@ struct probe_seen {
 struct probe {
     uint64_t applied, batches;
     struct lockstep_hash hash;
-    struct probe_seen seen[PROBE_SEEN_MAX]; /* the first ones */
+    struct probe_seen seen[PROBE_SEEN_MAX]; /* the first commands applied */
     const struct lockstep_host *host;
     bool fails_at_once;   /* apply returns an error before it takes a command */
     void (*at_end)(void); /* called when next has returned NULL, if set */
@@ -71,10 +71,10 @@ void rig_open(struct runner_rig *rig, uint64_t ring_bytes);
 void rig_start(struct runner_rig *rig);
 void rig_close(struct runner_rig *rig);
 
-/* The machine inside. */
+/* Returns the state of the probe machine. */
 struct probe *rig_probe(void);
-void probe_release(void);       /* lets one h go on */
-void probe_await_hanging(void); /* until one h hangs */
+void probe_release(void);       /* Let one hanging h command continue. */
+void probe_await_hanging(void); /* Wait until an h command hangs. */
 
 /* Write a block of up to `bytes`. False: the ring is full. */
 bool block_try_begin(struct runner_rig *rig, uint32_t bytes);
@@ -86,17 +86,17 @@ raft_index block_end(struct runner_rig *rig, uint16_t type);
 #define block(rig, ...) block_of(rig, (const char *const[]){__VA_ARGS__, NULL})
 raft_index block_of(struct runner_rig *rig, const char *const *commands);
 raft_index block_empty(struct runner_rig *rig, uint16_t type);
-/* A configuration of this cluster; 0: one of version 1, which does not say whose it is. */
+/* Write a configuration block. With cluster_id 0 the configuration names no cluster. */
 raft_index block_configuration(struct runner_rig *rig, uint64_t cluster_id);
 
 /* Blocks up to index go to the log, and the ring's head may pass them. */
 void rig_store(struct runner_rig *rig, raft_index index);
-/* The ring gives up what is stored. */
+/* Drop the stored blocks from the ring. */
 void rig_flush_ring(struct runner_rig *rig);
-/* Write large blocks, and store them, for two laps of the ring: nothing is pinned. */
+/* Write and store large blocks for two laps of the ring. This proves that no block is pinned. */
 void rig_fill_ring(struct runner_rig *rig);
 void rig_commit(struct runner_rig *rig);  /* all blocks */
-unsigned rig_run(struct runner_rig *rig); /* runner_work until it has nothing to do; returns how often */
+unsigned rig_run(struct runner_rig *rig); /* Call runner_work() until idle. Returns the number of calls. */
 struct runner_status rig_status(struct runner_rig *rig);
 
 #endif

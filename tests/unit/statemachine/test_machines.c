@@ -284,7 +284,7 @@ START_TEST(kv_hash_depends_on_the_contents_and_not_on_how_they_came_about)
         snprintf(text, sizeof text, "put key%d value%d", i, i);
         direct_say(&machine, text);
     }
-    for (int i = 9999; i >= 0; i--) { /* the other way round, with detours, pieces and a larger table */
+    for (int i = 9999; i >= 0; i--) { /* in reverse order, with appends, extra keys and a larger table */
         snprintf(text, sizeof text, "put key%d val", i);
         direct_say(&other, text);
         snprintf(text, sizeof text, "append key%d ue%d", i, i);
@@ -361,7 +361,7 @@ START_TEST(kv_agrees_with_a_plain_list_over_random_commands)
     static char text[MODEL_VALUE_BYTES + 64], piece[MODEL_VALUE_BYTES];
     uint64_t rounds = unit_rounds(200000);
     for (uint64_t round = 0; round < rounds; round++) {
-        /* Waves: mostly puts, then mostly deletes, so that the table fills and empties while it moves. */
+        /* Phases of puts and of deletes alternate, so that the table fills and empties during a resize. */
         bool filling = round / 5000 % 2 == 0;
         uint64_t key = random_below(&random, MODEL_KEYS);
         struct model_entry *entry = &model[key];
@@ -394,7 +394,7 @@ START_TEST(kv_agrees_with_a_plain_list_over_random_commands)
             ck_assert_mem_eq(machine.reply, entry->value, entry->bytes);
         }
     }
-    /* A machine that was given the result alone has the same hash. */
+    /* A machine that is given only the final contents has the same hash. */
     direct_open(&other, &kv_plugin.machine);
     for (unsigned key = 0; key < MODEL_KEYS; key++) {
         if (!model[key].there) continue;
@@ -415,7 +415,7 @@ START_TEST(kv_keeps_every_key_while_its_table_grows)
     for (int i = 0; i < keys; i++) {
         snprintf(text, sizeof text, "put %d v%d", i, i);
         direct_say(&machine, text);
-        int back = i / 2; /* an older one, which may lie in either table */
+        int back = i / 2; /* an older key, which may be in either table */
         snprintf(text, sizeof text, "get %d", back);
         snprintf(expected, sizeof expected, "v%d", back);
         asked(text, 0, expected);
@@ -461,7 +461,7 @@ END_TEST
 
 /* --- snapshots --- */
 
-/* Every cut and every flipped byte: refused, or another state than it was; never more than that. */
+/* Check that every truncated snapshot is refused, and that a flipped byte is refused or gives a different hash. */
 static void check_damage(const struct plugin *plugin, const uint8_t *bytes, size_t count, struct lockstep_hash hash)
 {
     uint8_t *damaged = malloc(count + 1);
@@ -481,7 +481,7 @@ static void check_damage(const struct plugin *plugin, const uint8_t *bytes, size
     memcpy(damaged, bytes, count);
     damaged[count] = 0;
     direct_open(&other, &plugin->machine);
-    ck_assert_int_lt(direct_restore(&other, damaged, count + 1, 4096), 0); /* something behind the end */
+    ck_assert_int_lt(direct_restore(&other, damaged, count + 1, 4096), 0); /* a trailing byte */
     direct_close(&other);
     free(damaged);
 }
@@ -512,7 +512,7 @@ START_TEST(kv_snapshots_of_equal_states_are_equal_bytes_whatever_came_before) /*
         snprintf(text, sizeof text, "put key%d value %d", i, i);
         direct_say(&machine, text);
     }
-    for (int i = 5000; i-- > 0;) { /* the other way round, with more in between that goes again */
+    for (int i = 5000; i-- > 0;) { /* in reverse order, with extra keys that are deleted later */
         snprintf(text, sizeof text, "append key%d value", i);
         direct_say(&other, text);
         snprintf(text, sizeof text, "append key%d  %d", i, i);
@@ -562,9 +562,9 @@ START_TEST(kv_snapshot_shows_the_moment_it_began)
 }
 END_TEST
 
-/* A frozen state on its way out, in a thread of its own. */
+/* A frozen state that a separate thread writes out. */
 struct outgoing {
-    struct lockstep_writer face; /* first */
+    struct lockstep_writer face; /* must be the first member */
     void *frozen;
     uint8_t *bytes;
     size_t count, room;
@@ -628,12 +628,12 @@ START_TEST(kv_state_that_is_frozen_stays_while_another_thread_writes_it_and_ever
         ck_assert_int_eq(to.rc, 0);
         ck_assert_uint_eq(to.count, expected_count);
         ck_assert_mem_eq(to.bytes, expected, expected_count);
-        if (round % 3 == 2) /* the changes while it is frozen leave a state like any other */
+        if (round % 3 == 2) /* changes made during the freeze must leave a valid state */
             for (unsigned i = 0; i < keys; i++) change_anything(&random, keys);
         machine.table->snapshot_end(machine.machine, to.frozen);
         free(to.bytes);
         free(expected);
-        for (unsigned i = 0; i < keys; i++) change_anything(&random, keys); /* what was kept for it is used again */
+        for (unsigned i = 0; i < keys; i++) change_anything(&random, keys); /* reuses the snapshot's memory */
         expected = direct_snapshot(&machine, &expected_count);
         direct_open(&other, &kv_plugin.machine);
         ck_assert_int_eq(direct_restore(&other, expected, expected_count, 4096), 0);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_mailbox.c - records arrive once, whole and in order; full is an answer; a sleeper is woken (B1, B2). */
+/* test_mailbox.c - records arrive once, whole and in order; a full mailbox refuses; a producer is woken (B1, B2). */
 #include "statemachine/mailbox.h"
 
 #include "tests/support/unit.h"
@@ -10,7 +10,7 @@
 
 #include "base/random.h"
 
-/* A record of `bytes` bytes that tells its number in each of them. */
+/* Push a record of `bytes` bytes, each set to the low byte of `number`. */
 static bool push(struct mailbox *box, uint64_t claim, uint64_t bytes, uint64_t number)
 {
     uint8_t *to = mailbox_claim(box, claim);
@@ -48,11 +48,11 @@ START_TEST(records_come_out_whole_and_in_order_whatever_their_lengths)
             if (at == NULL) continue;
             ck_assert_uint_eq(bytes, lengths[popped % (1 << 16)]);
             check(at, bytes, popped++);
-            ck_assert(!mailbox_pop(&box)); /* nobody sleeps */
+            ck_assert(!mailbox_pop(&box)); /* the producer is not asleep */
         }
     }
     mailbox_close(&box);
-    mailbox_close(&box); /* zeroed by the first */
+    mailbox_close(&box); /* the first close zeroed the struct */
 }
 END_TEST
 
@@ -101,7 +101,7 @@ START_TEST(a_claim_that_is_not_published_is_never_seen)
     ck_assert(push(&box, 56, 56, 1));
     mailbox_peek(&box, &bytes);
     mailbox_pop(&box);
-    ck_assert_ptr_nonnull(mailbox_claim(&box, 56)); /* behind a gap of nothing */
+    ck_assert_ptr_nonnull(mailbox_claim(&box, 56)); /* fits without a gap */
     ck_assert_ptr_null(mailbox_peek(&box, &bytes));
     ck_assert(push(&box, 8, 8, 2));                 /* claims again */
     ck_assert_ptr_nonnull(mailbox_claim(&box, 56)); /* would leave a gap of 48 bytes */
@@ -134,7 +134,7 @@ START_TEST(who_waits_for_room_is_woken_once_when_half_is_free)
     ck_assert(mailbox_await_room(&box, 120)); /* there is room by now: do not sleep */
     ck_assert(push(&box, 24, 24, 1));
     mailbox_peek(&box, &bytes);
-    ck_assert(!mailbox_pop(&box)); /* and nobody sleeps */
+    ck_assert(!mailbox_pop(&box)); /* the producer is not asleep */
     mailbox_close(&box);
 }
 END_TEST

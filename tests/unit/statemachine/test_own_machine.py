@@ -59,7 +59,7 @@ const struct lockstep_machine lockstep_machine = {
 
 
 def build_line():
-    """The one line of the README that compiles."""
+    """Returns the README's only compiler command."""
     with open(os.path.join(EXAMPLE, "README.md"), encoding="utf-8") as readme:
         lines = re.findall(r"^cc .*$", readme.read(), re.MULTILINE)
     assert len(lines) == 1, lines
@@ -84,7 +84,7 @@ class OwnMachine(unittest.TestCase):
         self.addCleanup(shutil.rmtree, self.folder)
 
     def build_example(self, where, environment):
-        """Copies the project to `where`, runs the README's line there, and returns what the machine then says."""
+        """Copies the project to `where`, runs the README's command there, and returns the machine's answers."""
         shutil.copytree(EXAMPLE, where, ignore=shutil.ignore_patterns("*.so"), dirs_exist_ok=True)
         said = run(["sh", "-c", build_line()], cwd=where, env=environment)
         self.assertEqual(said, "")  # no warnings

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_plugin.c - plugins are found, copied, checked; every refusal says what and why (M7). Arguments: a folder for the
- * copies, the folder of the fixtures. */
+/* test_plugin.c - plugins are found, copied and checked; every refusal names the file and the reason (M7).
+ * Arguments: a folder for the copies, the folder of the fixtures. */
 #include "statemachine/plugin.h"
 
 #include "tests/support/unit.h"
@@ -91,11 +91,11 @@ START_TEST(a_start_that_is_refused_takes_its_copy_away_and_no_other)
     snprintf(own, sizeof own, "%s/own", copies);
     ck_assert_int_eq(plugin_load(fixture("good"), own, NULL, &plugin, why, sizeof why), 0);
     ck_assert_int_eq(plugin_load(fixture("good"), own, NULL, &again, why, sizeof why), 0);
-    plugin_copy_undo(&again); /* it was there */
+    plugin_copy_undo(&again); /* the copy existed before this load */
     ck_assert_int_eq(access(plugin.copy_made, R_OK), 0);
     plugin_copy_undo(&plugin);
     ck_assert_int_eq(access(own, F_OK), -1);
-    ck_assert_int_eq(plugin.machine.open(NULL, &machine), 0); /* what is loaded stays */
+    ck_assert_int_eq(plugin.machine.open(NULL, &machine), 0); /* the loaded plugin still works */
     plugin.machine.close(machine);
 }
 END_TEST
@@ -115,9 +115,9 @@ START_TEST(an_older_table_is_taken_and_what_it_lacks_is_null)
     struct plugin plugin;
     ck_assert_int_eq(plugin_load(fixture("older"), copies, NULL, &plugin, why, sizeof why), 0);
     ck_assert(plugin.machine.apply != NULL);
-    ck_assert(plugin.machine.query == NULL); /* it stands in the file, behind the size that the plugin says */
+    ck_assert(plugin.machine.query == NULL); /* the member is in the file, but beyond the declared size */
     ck_assert_int_eq(plugin_load(fixture("older_cut"), copies, NULL, &plugin, why, sizeof why), 0);
-    ck_assert(plugin.machine.query == NULL); /* half a member is none */
+    ck_assert(plugin.machine.query == NULL); /* a partial member counts as missing */
 }
 END_TEST
 

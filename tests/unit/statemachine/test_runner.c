@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_runner.c - the actor on one thread: what is applied, answered, hashed, and when it stops (M2, M4, M6, H1 to H4). */
+/* test_runner.c - the runner on one thread: applying, answering, hashing and stopping (M2, M4, M6, H1 to H4). */
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 
@@ -26,7 +26,6 @@ static void start_world(void)
     rig_start(&rig);
 }
 
-/* The next answer is this one. */
 static void expect_applied(log_position position, int32_t code, const char *reply)
 {
     struct runner_answer answer;
@@ -73,19 +72,19 @@ static bool hash_equal(struct lockstep_hash a, struct lockstep_hash b)
 START_TEST(committed_commands_are_applied_in_order_each_with_its_place)
 {
     start_world();
-    rig.seq = 22; /* of no session: nothing but a number */
+    rig.seq = 22; /* without a session, seq is only passed through */
     rig.entity = 33;
     block(&rig, "ea", "ebc");
     block(&rig, "e");
     raft_index last = block(&rig, "edef");
     ring_commit(rig.storage.ring, last);
-    runner_commit(rig.runner, 2); /* not all of it */
+    runner_commit(rig.runner, 2); /* two of the three blocks */
     ck_assert_uint_eq(rig.machine_wakes, 1);
     ck_assert_uint_eq(rig_run(&rig), 1);
     ck_assert_uint_eq(runner_applied_index(rig.runner), 2);
     ck_assert_uint_eq(rig_probe()->applied, 3);
     runner_commit(rig.runner, 3);
-    runner_commit(rig.runner, 2); /* an older one changes nothing */
+    runner_commit(rig.runner, 2); /* an older index changes nothing */
     runner_commit(rig.runner, 3);
     ck_assert_uint_eq(rig.machine_wakes, 2);
     rig_run(&rig);
@@ -187,7 +186,7 @@ START_TEST(an_unknown_block_parks_and_nothing_behind_it_is_applied) /* T61 */
     ck_assert_uint_eq(rig_probe()->applied, 1);
     ck_assert_ptr_nonnull(strstr(rig.log, "block 2 is of type 9"));
     expect_query(1, 0, 0, 1, "1");
-    expect_query(2, LOCKSTEP_EUNAVAILABLE, 0, 1, ""); /* it never comes: not left waiting */
+    expect_query(2, LOCKSTEP_EUNAVAILABLE, 0, 1, ""); /* block 2 will never be applied */
     expect_query(3, 0, 0, 1, "1");
     expect_no_answer();
     rig_run(&rig);
@@ -214,7 +213,7 @@ START_TEST(a_step_is_bounded_in_bytes_and_one_block_always_fits)
     open_world();
     rig.options.batch_bytes_max = 300;
     rig_start(&rig);
-    for (unsigned i = 0; i < 6; i++) block(&rig, "ea", "eb"); /* 64 + 2 * 40 = 144 bytes: two a run */
+    for (unsigned i = 0; i < 6; i++) block(&rig, "ea", "eb"); /* 64 + 2 * 40 = 144 bytes: two blocks per batch */
     rig_commit(&rig);
     ck_assert(runner_work(rig.runner));
     ck_assert_uint_eq(runner_applied_index(rig.runner), 2);
@@ -252,7 +251,7 @@ START_TEST(what_the_ring_has_passed_is_read_from_the_log_and_then_the_ring_again
         ck_assert_uint_eq(rig_probe()->seen[i].index, i / 2 + 1);
     }
     ck_assert_uint_eq(rig_status(&rig).log_reads, 5);
-    ck_assert_uint_eq(rig_status(&rig).batches, 5 + 1); /* one block of the log a run, then all of the ring */
+    ck_assert_uint_eq(rig_status(&rig).batches, 5 + 1); /* one batch per stored block, then one for the ring */
     ck_assert_uint_eq((uintptr_t)rig_probe()->seen[0].payload % 2, 1); /* from an odd address */
     rig_close(&rig);
 }
@@ -278,7 +277,7 @@ START_TEST(a_block_that_cannot_be_read_stops_the_machine_and_is_named)
         ck_assert_uint_gt(rig.loop_wakes, 0);
         rig.storage.fail_index = 0;
         rig_run(&rig);
-        ck_assert_uint_eq(runner_applied_index(rig.runner), 2); /* for good */
+        ck_assert_uint_eq(runner_applied_index(rig.runner), 2); /* the machine stays stopped */
         rig_close(&rig);
     }
 }
@@ -309,7 +308,7 @@ START_TEST(a_block_in_the_ring_that_is_not_what_its_slot_says_is_damage)
     uint8_t *bytes = (uint8_t *)(uintptr_t)ring_at(rig.storage.ring, slot.pos);
     ck_assert_int_eq(block_header_read(bytes, slot.bytes, &header), 0);
     header.term++;
-    block_seal(bytes, &header); /* a whole block, and another one */
+    block_seal(bytes, &header); /* the block is valid, but does not match its slot */
     rig_commit(&rig);
     rig_run(&rig);
     ck_assert_int_eq(rig_status(&rig).error, LOCKSTEP_ECORRUPT);
@@ -409,7 +408,7 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_a_block_and_the_loop_wak
 {
     start_world();
     runner_answer_from(rig.runner, 1);
-    /* A large answer each: three of four fit, for the fourth the longest might not. */
+    /* Each answer is large. The runner pauses when the queue has no room for a reply of the maximum size. */
     block_begin(&rig);
     for (unsigned i = 0; i < 9; i++) block_add(&rig, "b1000000");
     block_end(&rig, BLOCK_COMMANDS);
@@ -417,11 +416,11 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_a_block_and_the_loop_wak
     rig_commit(&rig);
     ck_assert_int_eq(ask(77, 1, "count"), 0);
     ck_assert_int_eq(ask(78, 0, "count"), 0);
-    ck_assert(!runner_work(rig.runner)); /* it sleeps, though there is work */
+    ck_assert(!runner_work(rig.runner)); /* the runner sleeps although work is left */
     uint64_t before = rig_probe()->applied;
     ck_assert_uint_gt(before, 0);
     ck_assert_uint_lt(before, 9);
-    ck_assert_uint_eq(runner_applied_index(rig.runner), 0); /* H1: half a block is none */
+    ck_assert_uint_eq(runner_applied_index(rig.runner), 0); /* H1: a partly applied block does not count */
     ck_assert(!runner_work(rig.runner));
     ck_assert_uint_eq(rig_probe()->applied, before);
     ck_assert_uint_eq(rig.loop_wakes, 1);
@@ -438,7 +437,7 @@ START_TEST(a_full_answer_queue_stops_the_machine_inside_a_block_and_the_loop_wak
             if (position > 9) break;
         }
         if (position > 9) break;
-        ck_assert_uint_gt(rig.machine_wakes, wakes); /* it was woken, and had to be */
+        ck_assert_uint_gt(rig.machine_wakes, wakes); /* taking the answers must wake the runner */
         wakes = rig.machine_wakes;
         (void)runner_work(rig.runner);
         ck_assert_uint_lt(rounds++, 20);
@@ -506,7 +505,7 @@ START_TEST(nothing_is_allocated_after_open) /* H5; the log of this test gives ou
     for (unsigned i = 0; i < 300; i++) block(&rig, "ea", "rb");
     rig_start(&rig);
     runner_answer_from(rig.runner, 1);
-    ck_assert(true); /* check keeps the file of the last assertion: the same one both times */
+    ck_assert(true); /* Check allocates the last assertion's file name; make that equal in both measurements */
     struct mallinfo2 before = mallinfo2();
     rig_commit(&rig);
     for (uint64_t i = 0; i < 20; i++) ck_assert_int_eq(ask(i, 600, "count"), 0);
@@ -656,7 +655,7 @@ START_TEST(queries_do_not_keep_commands_waiting)
     for (uint64_t i = 0; i < 2000; i++) ck_assert_int_eq(ask(i, 0, "count"), 0);
     block(&rig, "ea");
     rig_commit(&rig);
-    ck_assert(runner_work(rig.runner)); /* a bounded number a step */
+    ck_assert(runner_work(rig.runner)); /* a step runs a bounded number of queries */
     ck_assert_uint_eq(runner_applied_index(rig.runner), 1);
     ck_assert_uint_lt(rig_status(&rig).queries, 1000);
     rig_run(&rig);
@@ -702,7 +701,7 @@ START_TEST(fatal_and_each_breach_of_the_contract_stop_the_machine_for_good)
         ck_assert_ptr_nonnull(strstr(rig.log, "probe 1 stops at index 2, position 3"));
         ck_assert_uint_eq(rig_probe()->applied, 3);
         ck_assert_uint_eq(rig.loop_wakes, 1);
-        expect_applied(1, 0, "a"); /* what was applied before stays answered */
+        expect_applied(1, 0, "a"); /* earlier commands keep their answers */
         expect_applied(2, 0, "b");
         struct runner_answer answer;
         while (runner_answer_next(rig.runner, &answer) && answer.type == RUNNER_ANSWER_APPLIED)
@@ -803,7 +802,7 @@ END_TEST
 
 /* --- hashes --- */
 
-/* The same random history each time, applied in another way; ends at rest. Returns what status then says. */
+/* Apply the history from `seed` in batches and at times chosen by `way`. Returns the status once the runner is idle. */
 static struct runner_status apply_history(uint64_t seed, struct random *way, bool answered)
 {
     struct random history;
@@ -880,7 +879,7 @@ START_TEST(the_reply_hash_sees_bytes_codes_and_order)
     ck_assert(!hash_equal(hash, reply_hash_of("ea", "rb"))); /* another code, the same bytes */
     ck_assert(!hash_equal(hash, reply_hash_of("eab", "e")));
     ck_assert(!hash_equal(hash, reply_hash_of("ea", "ec")));
-    ck_assert(hash_equal(reply_hash_of("n", "ea"), reply_hash_of("e", "ea"))); /* no answer is OK and empty */
+    ck_assert(hash_equal(reply_hash_of("n", "ea"), reply_hash_of("e", "ea"))); /* no answer counts as an empty OK */
 }
 END_TEST
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_runner_sessions.c - what the actor does with sessions: what a machine sees of them, and what clients are told (M1). */
+/* test_runner_sessions.c - sessions in the runner: which commands reach the machine, and the answers (M1). */
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 
@@ -150,7 +150,7 @@ START_TEST(a_session_ends_at_the_first_block_that_is_late_also_an_empty_one) /* 
     start();
     runner_answer_from(rig.runner, 1);
     ck_assert_uint_eq(runner_session_due_ns(rig.runner), UINT64_MAX);
-    log_position session = put(COMMAND_SESSION_OPEN, 0, 0, ""); /* at 1000 ns; they live 100000 */
+    log_position session = put(COMMAND_SESSION_OPEN, 0, 0, ""); /* at 1000 ns; sessions last 100000 ns */
     run();
     ck_assert_uint_eq(runner_session_due_ns(rig.runner), 101000);
     block_begin(&rig);
@@ -311,7 +311,7 @@ START_TEST(the_reply_hash_covers_the_table) /* M6 */
     struct lockstep_hash hash = reply_hash_of(2, 3), same = reply_hash_of(2, 3), other = reply_hash_of(3, 2);
     ck_assert_uint_eq(hash.low, same.low);
     ck_assert_uint_eq(hash.high, same.high);
-    ck_assert_uint_ne(hash.low, other.low); /* the same positions, replies and set: but not on the way */
+    ck_assert_uint_ne(hash.low, other.low); /* positions, replies and seqs are equal, but the seqs' order differs */
     other = reply_hash_of(2, 4);
     ck_assert_uint_ne(hash.low, other.low);
 }

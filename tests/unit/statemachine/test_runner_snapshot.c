@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_runner_snapshot.c - the replicated state as bytes: when it is taken, what it holds, how it is put in place. The machine is
+/* test_runner_snapshot.c - when snapshots are taken, their contents, and how they are restored. The machine is
  * kv, through its plugin. Arguments: a folder for the copies, kv.so. */
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
@@ -19,7 +19,7 @@ struct bytes {
     struct lockstep_reader reader;
     uint8_t at[1 << 18];
     size_t count, read, piece;
-    size_t fail_at; /* writing beyond it fails */
+    size_t fail_at; /* writing beyond this offset fails */
 };
 
 static struct bytes first, second;
@@ -78,7 +78,7 @@ static void run(struct runner_rig *one)
     rig_run(one);
 }
 
-/* Take what lies frozen. */
+/* Write the frozen snapshot to `to`, and release the snapshot. */
 static struct block_base take(struct runner_rig *one, struct bytes *to)
 {
     struct block_base base;
@@ -115,7 +115,7 @@ static void check_same(void)
     ck_assert(hashes_equal(a.reply_hash, b.reply_hash));
 }
 
-/* The other rig's log is this one's, as far as it goes. */
+/* Copy the blocks from index `from` on, from `rig` to `other`. */
 static void copy_log(raft_index from)
 {
     for (raft_index i = from; i <= rig.last.index; i++) {
@@ -131,7 +131,7 @@ static void copy_log(raft_index from)
     }
 }
 
-/* The other rig begins behind that snapshot, which stands at base. */
+/* Start the rig `other` from a snapshot that was taken at `base`. */
 static void start_other_from(struct bytes *snapshot, const struct block_base *base, uint64_t after)
 {
     const struct ring_options ring_options = {.bytes = 1 << 20, .block_bytes_max = 1 << 18};
@@ -161,10 +161,10 @@ START_TEST(a_snapshot_is_due_after_so_many_bytes_and_stands_at_a_blocks_end)
     ck_assert_uint_eq(control_wakes, 1);
     ck_assert_uint_gt(base.index, 5);
     ck_assert_uint_lt(base.index, 20);
-    ck_assert_uint_eq(rig_status(&rig).applied_index, 40); /* it did not wait for the snapshot */
+    ck_assert_uint_eq(rig_status(&rig).applied_index, 40); /* the runner did not wait for the snapshot */
     fill(&rig, 40, 41);
     run(&rig);
-    ck_assert_uint_gt(take(&rig, &first).index, base.index); /* the next one was due meanwhile */
+    ck_assert_uint_gt(take(&rig, &first).index, base.index); /* the next snapshot became due meanwhile */
     rig_close(&rig);
 }
 END_TEST
@@ -189,7 +189,7 @@ START_TEST(the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_siz
     }
     ck_assert_uint_ge(since, 4 * first.count);
     base = take(&rig, &second);
-    start_other_from(&second, &base, 100); /* who starts from it waits as long */
+    start_other_from(&second, &base, 100); /* a restored runner has the same interval */
     ck_assert_uint_eq(runner_snapshot_interval(other.runner), 4 * second.count);
     ck_assert_uint_eq(runner_snapshot_interval(rig.runner), 4 * second.count);
     rig_close(&other);
@@ -221,7 +221,7 @@ START_TEST(a_snapshot_is_due_at_the_first_block_that_is_so_much_log_time_behind_
     rig_open(&rig, 1 << 20);
     rig.options.plugin = &kv_plugin;
     rig.options.snapshot_after_bytes = 1 << 20;
-    rig.options.snapshot_age_ns = 5000; /* a block is 1,000 */
+    rig.options.snapshot_age_ns = 5000; /* each block adds 1,000 ns */
     rig.options.wake_snapshots = wake_snapshots;
     rig_start(&rig);
     runner_snapshot_allow(rig.runner, true);
@@ -248,7 +248,7 @@ START_TEST(replicas_take_the_same_snapshots_at_the_same_blocks) /* T44 */
     start(&other, 3000);
     fill(&rig, 0, 30);
     copy_log(1);
-    for (raft_index i = 1; i <= 30; i++) { /* block by block here, at once there */
+    for (raft_index i = 1; i <= 30; i++) { /* `rig` applies block by block, `other` all at once */
         runner_commit(rig.runner, i);
         rig_run(&rig);
     }
@@ -283,7 +283,7 @@ START_TEST(a_machine_without_snapshots_takes_none_and_says_so)
     struct block_base base;
     rig_open(&rig, 1 << 20);
     rig.options.snapshot_after_bytes = 1;
-    rig_start(&rig); /* the probe has none */
+    rig_start(&rig); /* the probe machine has no snapshots */
     runner_snapshot_allow(rig.runner, true);
     block(&rig, "e1");
     run(&rig);
@@ -430,7 +430,7 @@ START_TEST(a_state_waits_until_the_old_machines_snapshot_is_let_go) /* T41 */
     take(&rig, &first);
     block(&rig, large, "append log .");
     run(&rig);
-    ck_assert(runner_snapshot_ready(rig.runner, &base)); /* control is still to write it */
+    ck_assert(runner_snapshot_ready(rig.runner, &base)); /* the control thread has not written the snapshot yet */
     ck_assert_int_eq(runner_state_read(rig.runner, &first.reader, &state, why, sizeof why), 0);
     runner_halt(rig.runner);
     rig_run(&rig);
@@ -442,7 +442,7 @@ START_TEST(a_state_waits_until_the_old_machines_snapshot_is_let_go) /* T41 */
     runner_snapshot_done(rig.runner);
     rig_run(&rig);
     ck_assert(!runner_halted(rig.runner));
-    ck_assert_uint_eq(rig_status(&rig).applied_index, 2); /* it went on behind block 1 */
+    ck_assert_uint_eq(rig_status(&rig).applied_index, 2); /* the runner continued after block 1 */
     rig_close(&rig);
 }
 END_TEST
@@ -522,7 +522,7 @@ START_TEST(damaged_foreign_and_newer_snapshots_are_refused)
     memcpy(second.at, first.at, first.count);
     second.count = first.count;
     rig_open(&other, 1 << 20);
-    rig_start(&other); /* of the probe */
+    rig_start(&other); /* runs the probe machine, not kv */
     ck_assert_int_eq(runner_state_read(other.runner, &second.reader, &state, why, sizeof why), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, "probe"));
     rig_close(&other);

@@ -111,7 +111,7 @@ static void end(pthread_t machine)
     store_close(&store);
 }
 
-/* One block of kv commands behind the last. False: there is no room. */
+/* Append one block of kv commands. Returns false if there is no room. */
 static bool append(struct random *random)
 {
     uint8_t *block;
@@ -158,15 +158,15 @@ START_TEST(a_machine_that_the_ring_laps_and_one_that_restarts_come_to_the_same_h
         store_run_journal(&store, 0);
         storage_commit(store.storage, ring_last(store.ring).index);
         store_run_log(&store, 20000000);
-        /* Late on purpose: what the machine is told of lies in LMDB alone (surely after the first half, which is larger
-         * than the ring), or in both, or not yet there. */
+        /* Commit late on purpose, so that the runner finds blocks only in LMDB (the first half is larger than the
+         * ring), in both LMDB and the ring, or only in the ring. */
         if (written > blocks / 2 && random_below(&random, 3) == 0) runner_commit(runner, ring_last(store.ring).index);
     }
     runner_commit(runner, blocks);
     struct runner_status before = await(blocks);
     ck_assert_uint_eq(before.applied_index, blocks);
     ck_assert_uint_gt(before.log_reads, 0);
-    ck_assert_uint_lt(before.log_reads, blocks); /* the others came from the ring */
+    ck_assert_uint_lt(before.log_reads, blocks); /* the other blocks came from the ring */
     end(machine);
 
     machine = start();

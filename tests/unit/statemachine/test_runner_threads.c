@@ -43,7 +43,7 @@ static void end_machine(pthread_t thread)
     pthread_join(thread, NULL);
 }
 
-/* Somebody who looks at status all the time: pairs are whole, and indexes never fall. */
+/* Read the status all the time. Check that the hashes match their index and that indexes never fall. */
 static void *run_observer(void *argument)
 {
     _Atomic uint64_t *looks = argument;
@@ -70,7 +70,7 @@ static void *run_observer(void *argument)
 static void write_block(struct random *history, uint32_t room)
 {
     while (!block_try_begin(&rig, room)) {
-        /* The ring is full of what the machine has not applied, or the log has not stored. */
+        /* The ring is full of blocks that are not yet applied or not yet stored. */
         rig_store(&rig, rig.last.index);
         sched_yield();
     }
@@ -158,7 +158,7 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
             }
         }
     }
-    while (rig_status(&rig).hash_index < blocks_of_history) sched_yield(); /* answered is a little before hashed */
+    while (rig_status(&rig).hash_index < blocks_of_history) sched_yield(); /* the hashes follow the answers */
     end_machine(machine);
     pthread_join(observer, NULL);
     struct runner_status status = rig_status(&rig);
@@ -185,7 +185,7 @@ START_TEST(a_machine_that_hangs_holds_one_batch_and_nobody_waits_for_it) /* M4 *
     rig_commit(&rig);
     probe_await_hanging();
 
-    /* The loop goes on: status, queries, and blocks until the ring has nothing left but what is pinned. */
+    /* The loop still reads the status, queues queries, and appends blocks until the ring reaches the pinned batch. */
     ck_assert_int_eq(runner_query(rig.runner, 1, 0, 2, (const uint8_t *)"count", 5), 0);
     uint64_t bytes = 0;
     while (rig.last.index < RIG_BLOCKS_MAX / 2 && block_try_begin(&rig, 4096)) {

@@ -38,7 +38,7 @@ static void tear_down(void)
     table = NULL;
 }
 
-/* The command (session, seq) stands in the log at `position`. True: it was applied, with this text as reply. */
+/* Judge the command (session, seq) at `position`. Returns true if the command is new; `text` becomes its reply. */
 static bool apply(uint64_t session, uint64_t seq, log_position position, const char *text)
 {
     if (!sessions_judge(table, session, seq, &answer)) return false;
@@ -100,7 +100,7 @@ START_TEST(below_the_window_nothing_is_known_and_everything_refused) /* M1: at o
     ck_assert_int_eq(sessions_begin(table, 7), 0);
     ck_assert(apply(7, 2, 20, "two"));
     ck_assert(apply(7, 9, 21, "nine"));
-    ck_assert_int_eq(refusal(7, 1), LOCKSTEP_EWINDOW); /* 9 - 8, and was not seen */
+    ck_assert_int_eq(refusal(7, 1), LOCKSTEP_EWINDOW); /* seq 1 = 9 - 8 is below the window, though never seen */
     ck_assert(!apply(7, 2, 22, ""));                   /* still inside */
     ck_assert_uint_eq(answer.position, 20);
     ck_assert(apply(7, 10, 23, "ten"));
@@ -162,13 +162,13 @@ START_TEST(sessions_end_by_log_time_alone_and_the_one_touched_longest_ago_first)
     ck_assert(apply(1, 1, 20, "a command touches"));
     sessions_block(table, false, 55 * SECOND);
     ck_assert_int_eq(sessions_keep(table, 2), 0);
-    ck_assert_uint_eq(sessions_due_ns(table), 90 * SECOND); /* 3 */
+    ck_assert_uint_eq(sessions_due_ns(table), 90 * SECOND); /* session 3 expires first */
     sessions_block(table, false, 90 * SECOND - 1);
     ck_assert_uint_eq(sessions_count(table), 3);
     sessions_block(table, false, 90 * SECOND);
     ck_assert_uint_eq(sessions_count(table), 2);
     ck_assert_int_eq(refusal(3, 1), LOCKSTEP_ENOTFOUND);
-    ck_assert_int_eq(refusal(1, 1), 0); /* a repetition touches, too */
+    ck_assert_int_eq(refusal(1, 1), 0); /* a repeat also touches the session */
     sessions_block(table, false, 115 * SECOND);
     ck_assert_int_eq(sessions_keep(table, 2), LOCKSTEP_ENOTFOUND);
     sessions_block(table, false, 150 * SECOND);
@@ -256,7 +256,7 @@ START_TEST(a_command_stays_applied_once_when_its_reply_is_kept_no_more) /* E3 */
     ck_assert(apply(2, 4, 34, text));
     ck_assert_int_eq(refusal(1, 1), LOCKSTEP_EREPLIED);
     ck_assert(apply(1, 2, 41, ""));
-    static char long_text[2100]; /* with its header over half of what is kept in all */
+    static char long_text[2100]; /* with its header, this reply exceeds half of the space for replies */
     memset(long_text, 'y', sizeof long_text - 1);
     ck_assert(apply(1, 3, 42, long_text));
     ck_assert_int_eq(refusal(1, 3), LOCKSTEP_EREPLIED);
@@ -333,7 +333,7 @@ static uint8_t *written(struct sessions *sessions, uint64_t *ret_bytes)
     return sessions_thaw(sessions, ret_bytes);
 }
 
-/* A second table, read from the first one's bytes, that gives the same bytes again. */
+/* Copy a table by writing and reading it. Check that the copy writes the same bytes. */
 static struct sessions *copy_of(struct sessions *sessions, const struct session_limits *limits)
 {
     uint64_t bytes, again_bytes;
@@ -360,11 +360,11 @@ START_TEST(an_empty_table_can_be_written_and_read)
     text[1000] = 0;
     for (uint64_t seq = 1; seq <= 30; seq++) ck_assert(apply(1, seq, 20 + seq, text)); /* the ring goes round */
     ck_assert_int_eq(sessions_end(table, 1), 0);
-    sessions_close(copy_of(table, &small)); /* no reply is left, but where the ring ends */
+    sessions_close(copy_of(table, &small)); /* no reply is left, but the ring's end offset is kept */
 }
 END_TEST
 
-/* Something happens to one of many sessions. */
+/* Run a random operation on a random session. */
 static void happen(struct random *random, log_position position)
 {
     static const uint8_t reply[1024];
@@ -429,7 +429,7 @@ START_TEST(a_step_of_a_frozen_state_writes_no_more_than_was_asked_for)
     ck_assert_uint_ge(steps, bytes / (2 * SESSIONS_STEP_BYTES_MIN)); /* a reply is not cut */
     ck_assert_uint_gt(steps, 4);
     ck_assert_int_eq(sessions_freeze(table), 0);
-    tear_down(); /* what is frozen goes along */
+    tear_down(); /* closing also frees the frozen state */
 }
 END_TEST
 
@@ -532,7 +532,7 @@ static void model_block(struct model *m, bool term, uint64_t now_ns, uint64_t id
     }
 }
 
-/* What the table must say to (id, seq): 1 = new. */
+/* Returns the table's expected verdict on (id, seq); 1 = new. */
 static int model_judge(const struct model *m, uint64_t id, uint64_t seq)
 {
     const struct model_session *s = &m->sessions[id];
@@ -557,7 +557,7 @@ static void model_see(struct model *m, uint64_t id, uint64_t seq, log_position p
     m->reply_end += room;
 }
 
-/* The bytes of the reply that stands at a position. */
+/* Returns byte i of the reply at `position`. */
 static uint8_t reply_byte(log_position position, uint64_t i)
 {
     return (uint8_t)(position * 31 + i);
@@ -613,7 +613,7 @@ START_TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothin
                 break;
             case 4: {
                 if (random_below(&random, 4) != 0) break;
-                struct sessions *copy = copy_of(table, &model.limits); /* go on with the copy: nobody may notice */
+                struct sessions *copy = copy_of(table, &model.limits); /* the copy must behave the same */
                 sessions_close(table);
                 table = copy;
                 break;

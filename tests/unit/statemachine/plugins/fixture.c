@@ -5,7 +5,7 @@
 
 #if defined(FIXTURE_FUNCTION)
 
-/* The right name on the wrong thing. */
+/* The symbol has the right name, but is a function instead of a table. */
 __attribute__((visibility("default"))) int lockstep_machine(void);
 int lockstep_machine(void)
 {
@@ -101,7 +101,7 @@ static int fixture_query(void *machine, uint64_t entity, const uint8_t *query, s
 
 #if defined(FIXTURE_NEWER)
 
-/* As a later header would declare it: one member more. */
+/* The table as a later header would declare it, with one more member. */
 struct newer_machine {
     struct lockstep_machine known;
     int (*added_later)(void *machine);

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# One plugin a fault; each is built from fixture.c.
+# There is one plugin per fault; each is built from fixture.c.
 fixture_64_characters = 'a234567890123456789012345678901234567890123456789012345678901234'
 fixtures = {
   'good': [],
