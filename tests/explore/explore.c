@@ -631,7 +631,7 @@ static void elect_first(void)
     lk_assert(local_view_of(start_state.members[0])->role == RAFT_LEADER && start_state.committed_last == 1);
 }
 
-/* Returns 2 for "terms=2" and "terms=". */
+/* Parses a word of the bounds: "terms=2" with the name "terms=" sets *ret to 2. */
 static bool is_number_of(const char *word, const char *name, uint64_t *ret)
 {
     size_t length = strlen(name);

@@ -606,8 +606,7 @@ static void crash(uint32_t persists_done)
     member_start();
 }
 
-/* The election timer ends. Without `lease`, the pre-vote succeeds at once: it protects only working leaders, no
- * rule. */
+/* The election timer ends. Without `lease`, the pre-vote succeeds at once: no safety rule needs pre-votes. */
 static void member_time_out(void)
 {
     struct raft_event event = {.type = RAFT_EVENT_TIME, .now_ns = raft->election_deadline_ns};

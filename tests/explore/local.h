@@ -115,7 +115,7 @@ const struct local_outcome *local_step(uint32_t state, struct local_event event)
 /* Whether the packet cannot change its receiver any more: an answer to a term that is durably over there. The
  * exploration leaves such dead packets out. */
 bool local_is_dead(uint32_t packet, const struct local_view *to);
-/* Checks this by delivering each dead packet to each state that was visited. Returns false if a packet changed a state.
+/* Checks local_is_dead() by delivering each dead packet to each visited state. Returns false if a packet changed a state.
  * ret_state, ret_packet  set if false: this state and packet */
 bool local_check_dead(uint32_t *ret_state, uint32_t *ret_packet);
 /* Computes a step again and prints everything visible to `out`. */

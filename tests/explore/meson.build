@@ -1,18 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 explore_exe = executable('explore', 'explore.c', 'local.c', 'intern.c', dependencies: [dep_raft, dep_show])
 test('explore_short', explore_exe, args: '--short', suite: 'explore', timeout: 120)
-# It finds what there is to find: a disk that forgets votes, a disk that forgets what was flushed.
+# The search must find planted bugs: a disk that loses votes, and a disk that loses flushed blocks.
 foreach plant : ['vote', 'flush']
   test('explore_finds_a_lost_' + plant, explore_exe, args: ['--short', '--plant', plant], suite: 'explore', timeout: 120)
 endforeach
-# Bounds too small for all of it are no success.
+# An incomplete exploration must fail.
 test('explore_not_to_its_end', explore_exe, args: ['--run', 'two-terms', '--states-max', '1000'], suite: 'explore', should_fail: true)
 
 # The ring's writer and readers: the real code, built so that its accesses to shared words are steps of the search.
 ring_exe = executable('ring', 'ring.c', 'steps.c', files('../../storage/ring.c', '../../proto/ring_reader.c', '../../proto/ring_segment.c'),
   c_args: '-DRING_STEPPED', dependencies: [dep_proto, dep_blocks, dep_one_thread])
 test('ring_short', ring_exe, args: '--short', suite: 'explore', timeout: 120)
-# It finds what there is to find: who sleeps without looking again, who looks for sleepers too early.
+# The search must find planted bugs: sleeping without a second look, and checking for sleepers too early.
 foreach plant : ['bell-before-publish', 'flag-after-look']
   test('ring_finds_' + plant, ring_exe, args: ['--short', '--run', 'sleep', '--plant', plant], suite: 'explore', should_fail: true, timeout: 60)
 endforeach

@@ -496,7 +496,7 @@ static const struct scenario scenarios[] = {
     {"sleep", "both sleep when idle", ring_lead, publish_and_wait_for_acks, follow_and_sleep, 1, 64, 1, {2, 3, 4}},
 };
 
-/* --- running them ------------------------------------------------------------------------------------------------- */
+/* --- running the cases -------------------------------------------------------------------------------------------- */
 
 static void node_reset(void)
 {

@@ -289,7 +289,7 @@ static uint32_t local_of_key(struct process *p, uint32_t parent, uint64_t key)
     return local_make(p, parent, key, true);
 }
 
-/* --- all of them -------------------------------------------------------------------------------------------------- */
+/* --- all processes together --------------------------------------------------------------------------------------- */
 
 /* Returns the process's next access, or NULL if a broken rule has ended the process. */
 static const struct access *next_access(unsigned i)

@@ -505,7 +505,7 @@ static char *transcript_read(const char *path)
     return text;
 }
 
-/* Runs the commands of a transcript. Returns the transcript with the output of now. */
+/* Runs the commands of a transcript. Returns the transcript with the current output. */
 static char *transcript_run(const char *path, const char *text)
 {
     char *now = NULL;

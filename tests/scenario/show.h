@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* show.h - prints everything visible of a core as lines of text, for transcripts and for the paths of the
- * exploration. */
+/* show.h - prints a core's visible behaviour as lines of text, for transcripts and the exploration's paths. */
 #ifndef LOCKSTEP_TESTS_SCENARIO_SHOW_H
 #define LOCKSTEP_TESTS_SCENARIO_SHOW_H
 

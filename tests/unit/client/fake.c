@@ -14,7 +14,7 @@
 
 struct fake fake;
 
-/* Outside a test check has nobody to report to. */
+/* Replaces ck_assert(), which works only inside a test. */
 static void must(bool condition)
 {
     if (condition) return;
@@ -171,7 +171,7 @@ void callbacks_were_right(void)
 {
     char what[sizeof broken];
     memcpy(what, broken, sizeof what);
-    broken[0] = 0; /* the next test begins anew */
+    broken[0] = 0; /* reset for the next test */
     ck_assert_msg(what[0] == 0, "%s", what);
 }
 

@@ -1,27 +1,27 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A cluster of nodes in one process that speaks lockstep.v1 with grpcio, an implementation that shares no code with ours,
-and misbehaves on request. The test of the C client talks to it.
+"""A fake cluster in one process, for the tests of the C client. The nodes misbehave on request. They serve lockstep.v1
+with grpcio, which shares no code with our implementation.
 
-    fake_cluster.py PROTO_DIR NODES         prints the ports, one line; ends when its standard input does
+    fake_cluster.py PROTO_DIR NODES         prints the ports on one line; exits when standard input ends
 
-Its owner orders and asks on its standard input, a line each, and is answered on standard output with one: not by the
-protocol, whose queries may be repeated, so that a late copy could undo a later order. The orders:
-    leader N · stop N · start N · drain N (as stop, when its calls have ended)
-    hint HOST:PORT (what followers name as the leader) · hint new (another one each time, where nobody listens)
-    sessions N (so many are allowed; -1: there is no such call) · refusals N (who asks for more gets no answer after so many)
-    expiry MS (of sessions) · cluster ID (in its status; 0: it waits for others) · hints: how many new ones were named
-    again (the cluster begins another life: it has another id and no session, and its positions begin again)
-    mortal: the port of one more node, whose connections end with the first call on them (seen mortal: how many did)
+The test writes one order per line to standard input and reads one line of answer from standard output. Orders do not
+use gRPC, because a late copy of a repeated query could undo a later order. The orders:
+    leader N · stop N · start N · drain N (stops the node after the running calls have ended)
+    hint HOST:PORT (followers name this address as the leader) · hint new (they name a new dead address each time)
+    sessions N (the limit; -1: OpenSession is unimplemented) · refusals N (OpenSession hangs after N refusals)
+    expiry MS (of sessions) · cluster ID (the id in the status; 0: not founded yet) · hints: counts the new addresses
+    again (the cluster begins another life with a new id and no sessions, and positions start again)
+    mortal: the port of an extra node that closes each connection at the first call (seen mortal: counts these calls)
     seen X, applied X: how often command X arrived, was applied · totals (of sessions)
 
-A command says what shall happen to it; its first word is one of
+The first word of a command selects the outcome:
     echo X           applied, the reply is X
     reject N         applied, refused by the machine with code N
     full N           RESOURCE_EXHAUSTED, surely not appended, N times; then applied
     later MS         RESOURCE_EXHAUSTED, surely not appended, try again in MS; the second copy is never answered
     unavailable N    UNAVAILABLE, surely not appended, N times; then applied
-    unsaid           UNAVAILABLE without the trailer: whether it was appended is not said
+    unsaid           UNAVAILABLE without the trailer: the outcome is unknown
     lost             appended, ABORTED: the outcome is unknown
     hang             appended, never answered
     invalid          INVALID_ARGUMENT, surely not appended
@@ -29,14 +29,14 @@ and in a session, where a command is applied once,
     lost1 X          applied; the first copy is answered ABORTED
     gone1 X          the first copy is not appended, and answered ABORTED
     hang1 X          applied; the first copy is never answered
-    expire X         the session has ended before it came
+    expire X         the session has ended before the command arrives
     expire1 X        applied; the first copy is answered ABORTED, and then the session ends
 and in a stream also
     end              the call ends as on a node that lost its leadership
-    end1 X           applied; the call ends so at the first copy
+    end1 X           applied; the first copy ends the call like `end`
     short            no result at all
-A query "reset X" fails once, "lost X" each time with ABORTED; any other is answered "linearizable" or "local", as it was asked. The health of "halves" is
-answered, in 4 KiB, and fails then, once.
+The query "reset X" fails once, and "lost X" always fails with ABORTED. Other queries return their consistency,
+"linearizable" or "local". The first health check of "halves" sends a 4 KiB answer and then fails.
 """
 import importlib
 import os
@@ -88,7 +88,7 @@ class Cluster:
             return f"127.0.1.{self.hints % 250 + 1}:1"
 
     def see(self, command):
-        """Returns how often it came before."""
+        """Returns how often the command arrived before."""
         with self.lock:
             before = self.seen.get(command, 0)
             self.seen[command] = before + 1
@@ -134,7 +134,7 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         self.server = grpc.server(futures.ThreadPoolExecutor(32), options=[("grpc.so_reuseport", 1)])
         rpc.add_LockstepServicer_to_server(self, self.server)
         rpc.add_AdminServicer_to_server(self, self.server)
-        check = grpc.unary_stream_rpc_method_handler(self.health)  # so that it may answer, and fail then
+        check = grpc.unary_stream_rpc_method_handler(self.health)  # a stream can answer and then fail
         self.server.add_generic_rpc_handlers(
             (grpc.method_handlers_generic_handler("grpc.health.v1.Health", {"Check": check}),))
         if self.server.add_insecure_port(self.address) != self.port:
@@ -153,7 +153,7 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         return self.cluster.leader == self.number
 
     def lead_or_refuse(self, context):
-        """True: this node leads. False: it forwards."""
+        """Returns True if this node leads, or False if this node forwards the call."""
         if self.leads():
             return True
         metadata = dict(context.invocation_metadata())
@@ -165,7 +165,7 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
     def Propose(self, request, context):
         word, _, rest = request.command.partition(b" ")
         led = self.lead_or_refuse(context)
-        with self.cluster.lock:  # a second copy finds all that the first one left
+        with self.cluster.lock:  # a second copy sees all effects of the first copy
             before = self.cluster.see(request.command)
             hangs = self.in_session(request, word, before, context)
         if word == b"full" and before < int(rest):
@@ -189,7 +189,7 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         return self.cluster.append(rest if led else b"forwarded " + rest, 0, request)
 
     def in_session(self, request, word, before, context):
-        """What is said of a session's command before it is applied. Returns whether nothing will be."""
+        """Checks a command's session and injects the session faults. Returns whether the call must hang."""
         cluster = self.cluster
         if not request.session:
             return False
@@ -326,7 +326,7 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         elif request == b"\x0a\x0flockstep.leader":
             yield b"\x08\x01" if self.leads() else b"\x08\x02"
         elif request.startswith(b"\x0a\x06halves"):
-            yield b"\x08\x01" + b"\x12\x80\x20" + bytes(4096)  # and a field of 4 KiB that nobody knows
+            yield b"\x08\x01" + b"\x12\x80\x20" + bytes(4096)  # with an unknown field of 4 KiB
             if self.cluster.see(request) == 0:
                 context.abort(grpc.StatusCode.UNAVAILABLE, "that was all")
         else:
@@ -339,7 +339,7 @@ def mortal():
     def serve():
         while True:
             connection = listener.accept()[0]
-            connection.sendall(b"\0\0\0\4\0\0\0\0\0")  # its settings
+            connection.sendall(b"\0\0\0\4\0\0\0\0\0")  # an empty SETTINGS frame
             with connection, connection.makefile("rb") as stream:
                 stream.read(24)
                 while head := stream.read(9):

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_client.c - the client library against a cluster of another implementation (fake_cluster.py, on grpcio), whose
- * nodes refuse, lose and hang on request, and against listeners that are no lockstep servers at all.
- * C1 to C4 are client.h's rules. */
+/* test_client.c - tests the client library against fake_cluster.py, which refuses, loses or delays calls on request,
+ * and against listeners that are not lockstep servers. C1 to C4 are client.h's rules. */
 #include <arpa/inet.h>
 #include <netinet/in.h>
 #include <poll.h>
@@ -50,7 +49,7 @@ START_TEST(proposal_sent_to_a_follower_goes_to_the_leader_it_names) /* C2; the l
 {
     struct lockstep_client *client = client_of_node(1);
     struct lockstep_result result = propose(client, "echo redirected", 0);
-    check_reply(result, "redirected"); /* by the leader itself, not forwarded */
+    check_reply(result, "redirected"); /* the reply was not forwarded */
     char leader[32];
     snprintf(leader, sizeof leader, "127.0.0.1:%d", fake.ports[0]);
     ck_assert_str_eq(result.endpoint, leader);
@@ -79,10 +78,10 @@ END_TEST
 
 START_TEST(proposal_ends_not_appended_when_the_deadline_comes_first) /* C1, C4 */
 {
-    struct lockstep_client *client = client_of_node(0); /* another one would say that it does not lead */
+    struct lockstep_client *client = client_of_node(0); /* any other node would answer "not the leader" */
     struct lockstep_result result;
     int tries = 0;
-    do { /* one that is answered later than at its deadline, or never sent, is no test of this */
+    do { /* try again if the proposal was answered after the deadline or never sent */
         uint64_t begin = now_ms();
         result = propose(client, "unavailable 100000", 300);
         ck_assert_uint_ge(now_ms() - begin, 290);
@@ -94,15 +93,15 @@ START_TEST(proposal_ends_not_appended_when_the_deadline_comes_first) /* C1, C4 *
 }
 END_TEST
 
-/* The server asks for a pause that ends 40 ms before the deadline. An attempt that began then would still be out at the
- * deadline, and what was surely not appended would have become unknown. */
+/* The server asks for a pause that ends 40 ms before the deadline. A new attempt would still be unanswered at the
+ * deadline, and would change the proposal's fate from "not appended" to "unknown". */
 START_TEST(no_attempt_begins_just_before_the_deadline) /* C1 */
 {
     struct lockstep_client *client = client_of(fake.all);
     struct lockstep_result result;
     uint64_t began;
     int tries = 0;
-    do { /* one that is refused after its deadline, or never sent, is no test of this */
+    do { /* try again if the proposal was refused after the deadline or never sent */
         char command[16];
         snprintf(command, sizeof command, "later %d", 1960 + tries); /* a second copy would never be answered */
         began = now_ms();
@@ -128,7 +127,7 @@ START_TEST(aborted_proposal_is_unknown_and_never_sent_again) /* C1, C2 */
 }
 END_TEST
 
-START_TEST(unavailable_without_the_trailer_is_unknown_and_never_sent_again) /* C1, C2: only the trailer says so */
+START_TEST(unavailable_without_the_trailer_is_unknown_and_never_sent_again) /* C1, C2 */
 {
     struct lockstep_client *client = client_of(fake.all);
     struct lockstep_result result = propose(client, "unsaid 1", 0);
@@ -206,7 +205,7 @@ START_TEST(many_proposals_run_at_once_and_each_ends_once)
         ck_assert_int_eq(lockstep_propose(client, &proposal, count_result, &count), 0);
     }
     ck_assert_uint_eq(lockstep_client_running(client), MANY);
-    ck_assert_int_eq(count.answered, 0); /* nothing is called back but out of poll */
+    ck_assert_int_eq(count.answered, 0); /* callbacks run only inside a poll */
     POLL_UNTIL(client, lockstep_client_running(client) == 0);
     ck_assert_int_eq(count.answered, MANY);
     lockstep_client_close(client);
@@ -215,7 +214,7 @@ END_TEST
 
 START_TEST(client_runs_in_a_foreign_loop_by_descriptor_and_timeout)
 {
-    struct lockstep_client *client = client_of_node(2); /* a redirect is on the way */
+    struct lockstep_client *client = client_of_node(2); /* this follower will redirect the client */
     struct count count = {0};
     struct lockstep_proposal proposal = {.command = "full 2", .command_bytes = 6};
     ck_assert_int_eq(lockstep_propose(client, &proposal, count_result, &count), 0);
@@ -225,14 +224,14 @@ START_TEST(client_runs_in_a_foreign_loop_by_descriptor_and_timeout)
         struct pollfd p = {.fd = lockstep_client_fd(client), .events = POLLIN};
         ck_assert_int_ge(poll(&p, 1, lockstep_client_timeout_ms(client)), 0);
         ck_assert_int_eq(lockstep_client_poll(client, 0), 0);
-        ck_assert_int_lt(polls++, 1000); /* it waits, it does not spin */
+        ck_assert_int_lt(polls++, 1000); /* the client does not busy-wait */
     }
     ck_assert_int_eq(count.answered, 1);
     lockstep_client_close(client);
 }
 END_TEST
 
-START_TEST(closing_ends_what_runs_with_its_fate) /* C1: sent is unknown, queued is not appended */
+START_TEST(closing_ends_what_runs_with_its_fate) /* C1: a sent call ends as unknown, a queued call as not appended */
 {
     struct lockstep_client *client = client_of(fake.all);
     struct count count = {0};
@@ -265,7 +264,7 @@ END_TEST
 
 /* --- failures of nodes --- */
 
-/* Two streams: when the one is lost, its owner closes the other. */
+/* When `stream` is lost, the callback closes `other`. */
 struct pair {
     struct lockstep_stream *stream, *other;
     int losses;
@@ -330,7 +329,7 @@ END_TEST
 
 START_TEST(follower_forwards_when_the_leader_it_names_cannot_be_reached)
 {
-    tell("hint 127.0.0.1:1"); /* refused */
+    tell("hint 127.0.0.1:1"); /* this port refuses connections */
     struct lockstep_client *client = client_of_node(1);
     struct lockstep_result result = propose(client, "echo far", 0);
     check_reply(result, "forwarded far");
@@ -339,7 +338,7 @@ START_TEST(follower_forwards_when_the_leader_it_names_cannot_be_reached)
 }
 END_TEST
 
-START_TEST(leader_hint_that_is_no_address_is_passed_over) /* what a server says is input */
+START_TEST(leader_hint_that_is_no_address_is_passed_over)
 {
     tell("hint nonsense");
     struct lockstep_client *client = client_of_node(1);
@@ -366,7 +365,7 @@ START_TEST(addresses_that_nobody_uses_make_room_for_those_that_are_learnt) /* C2
     struct count count = {0};
     char asked[LOCKSTEP_ENDPOINT_BYTES_MAX] = "none", hints[16], leader[32];
     const struct lockstep_proposal proposal = {.command = "later 60000", .command_bytes = 11, .deadline_ms = 3000};
-    ck_assert_int_eq(lockstep_propose(client, &proposal, keep_endpoint, asked), 0); /* sleeps; it had asked node 0 */
+    ck_assert_int_eq(lockstep_propose(client, &proposal, keep_endpoint, asked), 0); /* node 0 asks for a pause */
     POLL_UNTIL(client, seen("later 60000") == 1);
     tell("hint new");
     tell("leader 2");
@@ -379,7 +378,7 @@ START_TEST(addresses_that_nobody_uses_make_room_for_those_that_are_learnt) /* C2
     tell("hint ");
     POLL_UNTIL(client, lockstep_client_running(client) == 0);
     ck_assert_int_eq(count.answered, 40);
-    struct lockstep_stream *stream = stream_of(client, NULL, 0); /* asks for the leader by itself */
+    struct lockstep_stream *stream = stream_of(client, NULL, 0); /* the stream looks up the leader */
     POLL_UNTIL(client, lockstep_stream_room(stream) > 0);
     snprintf(leader, sizeof leader, "127.0.0.1:%d", fake.ports[2]);
     ck_assert_str_eq(lockstep_stream_endpoint(stream), leader);
@@ -406,7 +405,7 @@ START_TEST(a_node_that_goes_away_is_named_while_its_last_calls_run) /* C4 */
 }
 END_TEST
 
-/* A listener; returns its port. */
+/* Opens a listening socket and returns the port. */
 static int listen_on(int *ret_fd)
 {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
@@ -436,7 +435,7 @@ START_TEST(refused_connections_are_named_one_by_one_in_under_a_second) /* C4 */
 }
 END_TEST
 
-/* 255.255.255.255 takes no connection, and the system says so in connect() itself: nothing is ever watched. */
+/* connect() to 255.255.255.255 fails at once, so the client never polls a socket. */
 static void connect_to_everybody(void)
 {
     struct lockstep_client *client = client_of("255.255.255.255:7401");
@@ -563,7 +562,7 @@ START_TEST(linearizable_query_goes_to_the_leader_and_local_one_to_any_node)
 }
 END_TEST
 
-START_TEST(query_is_repeated_even_when_the_server_does_not_say_why) /* C2: it appends nothing */
+START_TEST(query_is_repeated_even_when_the_server_does_not_say_why) /* C2: a query appends nothing */
 {
     struct lockstep_client *client = client_of(fake.all);
     check_reply(query(client, "reset 1", LOCKSTEP_LOCAL), "local");
@@ -583,7 +582,7 @@ START_TEST(query_that_ends_its_node_is_sent_to_one_more_alone)
     ck_assert_ptr_nonnull(strstr(result.text, "look at the nodes' logs"));
     ck_assert_int_eq(seen("mortal"), 2);
     lockstep_client_close(client);
-    client = client_of(fake.all); /* nodes that forward it, and live */
+    client = client_of(fake.all); /* these nodes forward the query and stay up */
     ck_assert_int_eq(query(client, "lost leader", LOCKSTEP_LINEARIZABLE).error, LOCKSTEP_ECLOSED);
     ck_assert_int_eq(seen("lost leader"), 2);
     lockstep_client_close(client);
@@ -616,12 +615,12 @@ START_TEST(status_is_read_whole)
     ck_assert_uint_eq(status.counters.frames_refused, 12);
     ck_assert_uint_eq(status.warning_count, 2);
     ck_assert_str_eq(status.warnings[0], "n2: another address");
-    ck_assert_uint_eq(strlen(status.warnings[1]), LOCKSTEP_TEXT_BYTES_MAX - 1); /* cut, not overrun */
+    ck_assert_uint_eq(strlen(status.warnings[1]), LOCKSTEP_TEXT_BYTES_MAX - 1); /* the text is truncated */
     lockstep_client_close(client);
 }
 END_TEST
 
-/* Whether a tail, once it says `text`, goes on looking. */
+/* Waits until the tail reports `text`. Returns whether the tail still retries then. */
 static bool tail_goes_on(struct lockstep_tail *tail, const char *text)
 {
     struct lockstep_tail_record record;
@@ -633,7 +632,7 @@ static bool tail_goes_on(struct lockstep_tail *tail, const char *text)
 
 static bool tail_is_patient_anew(void)
 {
-    static const uint32_t patience_ms = 2000; /* of a tail that never found its node */
+    static const uint32_t patience_ms = 2000; /* how long a tail looks for a node that it has never found */
     char endpoint[32], why[256];
     snprintf(endpoint, sizeof endpoint, "127.0.0.1:%d", fake.ports[1]);
     const struct lockstep_tail_options options = {.size = sizeof options, .endpoint = endpoint, .deadline_ms = 60000};
@@ -652,7 +651,7 @@ static bool tail_is_patient_anew(void)
 
 START_TEST(tail_is_patient_anew_with_a_node_that_was_not_ready_meanwhile)
 {
-    bool is = false; /* on a machine that stalls, patience may end at any time; one try of ten suffices */
+    bool is = false; /* a stalled host can make the tail time out, so one success in ten is enough */
     for (int i = 0; i < 10 && !is; i++) is = tail_is_patient_anew();
     ck_assert(is);
 }
@@ -685,13 +684,13 @@ START_TEST(health_says_serving_not_serving_or_unknown_service)
 }
 END_TEST
 
-START_TEST(an_answer_whose_call_fails_after_all_is_dropped_and_asked_for_again) /* C2; what a server says is input */
+START_TEST(an_answer_whose_call_fails_after_all_is_dropped_and_asked_for_again) /* C2 */
 {
     struct lockstep_client *client = client_of_node(0);
     struct lockstep_result result;
     ck_assert_int_eq(lockstep_health_wait(client, "halves", 0, &result), 0);
     ck_assert_int_eq(result.code, 1);
-    lockstep_client_close(client); /* finds that all memory came back */
+    lockstep_client_close(client); /* asserts that all memory was returned */
 }
 END_TEST
 
@@ -822,7 +821,7 @@ START_TEST(stream_that_ends_leaves_its_messages_unknown_and_goes_to_the_new_lead
     struct stream_test t;
     stream_test_open(&t, 0, 0);
     until_room(&t, 4);
-    send_one(&t, 0, "echo before"); /* the node has taken the call: else it would refuse it, as a follower */
+    send_one(&t, 0, "echo before"); /* node 0 must accept the call before becoming a follower */
     until_room(&t, 4);
     tell("leader 2");
     send_one(&t, 1, "end stream");
@@ -851,7 +850,7 @@ START_TEST(stream_message_without_an_answer_is_unknown_at_the_deadline)
     POLL_UNTIL(t.client, t.losses > 0);
     ck_assert_int_eq(t.last_error, LOCKSTEP_ETIMEDOUT);
     ck_assert_int_eq(t.count.unknown, 1);
-    until_room(&t, 4); /* opens again */
+    until_room(&t, 4); /* the stream opens again */
     stream_test_close(&t);
 }
 END_TEST
@@ -876,7 +875,7 @@ START_TEST(stream_survives_the_death_of_its_node)
     until_room(&t, 4);
     send_one(&t, 0, "echo before");
     until_room(&t, 4);
-    /* The client was opened for node 0 alone; a redirect to node 1 teaches it another address first. */
+    /* The client knows only node 0. A redirect to node 1 first gives the client a second address. */
     tell("leader 1");
     send_one(&t, 1, "end death");
     until_room(&t, 4);
@@ -909,13 +908,13 @@ START_TEST(closing_a_stream_ends_its_messages)
 }
 END_TEST
 
-/* --- what a callback may close --- */
+/* --- closing streams in a callback --- */
 
 START_TEST(a_stream_that_looks_for_its_leader_may_be_closed_when_another_one_finds_nobody)
 {
     struct lockstep_client *client = client_of("127.0.0.1:1");
     struct pair pair = {0};
-    pair.other = stream_of(client, NULL, 0); /* both ask for the leader, and end together: nobody is there */
+    pair.other = stream_of(client, NULL, 0); /* both streams look for the leader and fail together */
     pair.stream = stream_of(client, &pair, 0);
     POLL_UNTIL(client, pair.losses >= 2);
     lockstep_client_close(client);
@@ -938,7 +937,7 @@ START_TEST(a_stream_may_be_closed_when_another_one_has_no_answer_in_time)
 }
 END_TEST
 
-/* The end of an idle connection is read when somebody wants to use it: here that somebody is closed by it. */
+/* The end of an idle connection is noticed at the next use. Here the callback closes the stream that noticed. */
 START_TEST(a_stream_that_waits_for_a_connection_may_be_closed_when_another_one_loses_its_own)
 {
     struct lockstep_client *client = client_of(fake.all);
@@ -946,7 +945,7 @@ START_TEST(a_stream_that_waits_for_a_connection_may_be_closed_when_another_one_l
     tell("leader 1");
     check_reply(propose(client, "echo there", 0), "there");
     tell("leader 0");
-    check_reply(propose(client, "echo back", 0), "back"); /* connected to both, this one is asked first */
+    check_reply(propose(client, "echo back", 0), "back"); /* the client now knows nodes 0 and 1, and asks 0 first */
     pair.stream = stream_of(client, &pair, 0);
     POLL_UNTIL(client, lockstep_stream_room(pair.stream) > 0);
     tell("leader 1");

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_client_sessions.c - sessions of the client library against a cluster of another implementation: what is unknown is
- * sent again with the same number, and applied once (M1; C2, C3, C5 are client.h's rules). The cluster's window is 8. */
+/* test_client_sessions.c - tests the client's sessions against fake_cluster.py, which has a window of 8. A command of
+ * unknown fate is sent again with the same seq and applied once (M1). C2, C3 and C5 are client.h's rules. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -37,7 +37,7 @@ START_TEST(a_session_is_opened_for_the_first_proposal_and_serves_all)
 {
     int before, after, kept, closed;
     sessions_are(&before, &kept, &closed);
-    check_reply(query(client, "hello", LOCKSTEP_LOCAL), "local"); /* needs none */
+    check_reply(query(client, "hello", LOCKSTEP_LOCAL), "local"); /* a query needs no session */
     sessions_are(&after, &kept, &closed);
     ck_assert_int_eq(after, before);
     for (uint64_t i = 1; i <= 20; i++) { /* more than the window */
@@ -62,7 +62,7 @@ START_TEST(what_is_unknown_is_sent_again_and_applied_once) /* C2, T59 */
 }
 END_TEST
 
-START_TEST(a_node_that_hangs_is_left_for_another_try) /* a proposal does not wait for its deadline there */
+START_TEST(a_node_that_hangs_is_left_for_another_try) /* before the proposal's deadline */
 {
     as_it_ships(client);
     uint64_t begin_ms = now_ms();
@@ -86,7 +86,7 @@ START_TEST(unknown_is_left_for_the_deadline) /* C2 */
     struct lockstep_result what;
     lockstep_outcome_wait(client, result.session, result.seq, 0, &what);
     ck_assert_int_eq(what.error, 0);
-    ck_assert_int_eq(what.fate, LOCKSTEP_UNKNOWN); /* it was not applied */
+    ck_assert_int_eq(what.fate, LOCKSTEP_UNKNOWN); /* the command was not applied */
     struct lockstep_result known = propose(client, "echo b", 0);
     uint64_t position = known.position;
     lockstep_outcome_wait(client, known.session, known.seq, 0, &what);
@@ -142,7 +142,7 @@ START_TEST(a_session_that_ended_is_replaced_for_what_surely_was_not_applied) /* 
 {
     struct lockstep_result first = propose(client, "echo a", 0), second;
     uint64_t session = first.session;
-    second = propose(client, "expire x", 0); /* it ended before this came */
+    second = propose(client, "expire x", 0); /* the session ends before this command arrives */
     check_reply(second, "x");
     ck_assert_uint_ne(second.session, session);
     ck_assert_uint_eq(second.seq, 1);
@@ -151,7 +151,7 @@ START_TEST(a_session_that_ended_is_replaced_for_what_surely_was_not_applied) /* 
 }
 END_TEST
 
-START_TEST(a_session_that_ended_is_told_to_what_may_have_been_applied) /* C5: never silently a new one */
+START_TEST(a_session_that_ended_is_told_to_what_may_have_been_applied) /* C5: the session is not replaced silently */
 {
     struct lockstep_result result = propose(client, "expire1 x", 0);
     ck_assert_int_eq(result.error, LOCKSTEP_ENOTFOUND);
@@ -161,7 +161,7 @@ START_TEST(a_session_that_ended_is_told_to_what_may_have_been_applied) /* C5: ne
 }
 END_TEST
 
-START_TEST(an_idle_session_is_kept) /* at a third of its 600 ms */
+START_TEST(an_idle_session_is_kept) /* a keep-alive is sent after a third of the 600 ms expiry */
 {
     int opened, before, after, closed;
     tell("expiry 600");
@@ -175,12 +175,12 @@ START_TEST(an_idle_session_is_kept) /* at a third of its 600 ms */
         for (uint64_t end_ms = now_ms() + 300; now_ms() < end_ms;) lockstep_client_poll(client, 50);
         sessions_are(&opened, &after, &closed);
     } while (after < before + 3);
-    ck_assert_uint_eq(lockstep_client_running(client), 0); /* what it does by itself does not count */
+    ck_assert_uint_eq(lockstep_client_running(client), 0); /* keep-alives do not count */
     ck_assert_uint_eq(propose(client, "echo b", 0).session, session);
 }
 END_TEST
 
-/* Not before it has once been refused, which may take a machine that stalls longer than the deadline. */
+/* Tries up to ten times, because on a stalled host the deadline may pass before the first refusal arrives. */
 static int ends_with_full_once_in_ten(void)
 {
     struct lockstep_result result = {0};
@@ -200,10 +200,10 @@ START_TEST(no_more_sessions_is_waited_for_and_told_at_the_deadline)
 }
 END_TEST
 
-START_TEST(no_more_sessions_is_told_even_while_it_is_asked_again) /* not that this question has no answer yet */
+START_TEST(no_more_sessions_is_told_even_while_it_is_asked_again) /* the error is not a timeout */
 {
     tell("sessions 0");
-    tell("refusals 1"); /* of this client: what it asks then is not answered */
+    tell("refusals 1"); /* after one refusal, requests for a session get no answer */
     ck_assert_int_eq(ends_with_full_once_in_ten(), LOCKSTEP_EFULL);
 }
 END_TEST
@@ -326,7 +326,7 @@ START_TEST(a_stream_survives_the_death_of_its_node_with_every_command_applied_on
     stream_open(&t, 0);
     int dead = -1;
     for (uint64_t tag = 0; tag < 60; tag++) {
-        if (tag % 20 == 10) { /* the leader dies, and another one takes over */
+        if (tag % 20 == 10) { /* the leader stops, and the next node takes over */
             int leader = (int)(tag / 20) % NODES;
             tell("leader %d", (leader + 1) % NODES);
             tell("stop %d", leader);
@@ -355,7 +355,7 @@ START_TEST(a_streams_message_that_is_late_is_unknown_and_the_others_go_on)
     struct stream_test t;
     as_it_ships(client);
     stream_open(&t, 1200);
-    send_two(&t, 0, "hang", "echo l1"); /* every copy of it hangs */
+    send_two(&t, 0, "hang", "echo l1"); /* every copy of this message hangs */
     POLL_UNTIL(client, t.next_tag == 1);
     ck_assert_int_eq(t.unknown, 2);
     for (uint64_t tag = 1; tag < 10 && t.applied == 0; tag++) {
@@ -379,7 +379,7 @@ START_TEST(a_stream_whose_session_ended_says_so_and_goes_on_in_another) /* C5 */
     send_two(&t, 1, "echo e3", "echo e4");
     POLL_UNTIL(client, t.next_tag == 2);
     ck_assert_int_eq(t.applied, 3);
-    ck_assert_uint_eq(t.last_seq, 2); /* of the new one */
+    ck_assert_uint_eq(t.last_seq, 2); /* counted in the new session */
     lockstep_stream_close(t.stream);
 }
 END_TEST

@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""A user's program: compiled and linked against what is installed, with the flags of pkg-config and nothing else.
+"""Builds a user's program against the installed library, using only the flags from pkg-config.
 
 Arguments: the build folder, the command meson.
 """

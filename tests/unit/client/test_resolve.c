@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_resolve.c - names that take long to resolve, or for ever, hold nobody up. getaddrinfo is wrapped: a name that ends in
- * .hangs waits for the test, then is 127.0.0.1. */
+/* test_resolve.c - a slow or hanging name lookup does not block the client. getaddrinfo is wrapped: the lookup of a
+ * name that ends in .hangs waits for the test and then returns 127.0.0.1. */
 #include <netdb.h>
 #include <semaphore.h>
 #include <stdatomic.h>

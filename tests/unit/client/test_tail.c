@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_tail.c - a tail against a node that is this test: a real ring, a socket, and a log that answers as it likes.
- * Both run in one thread, in turns: what the tail sees is what the test did. Processes: tests/system/test_tail.py. */
+/* test_tail.c - tests a tail against a fake node with a real ring, a socket and a scripted log. Tail and node take
+ * turns in one thread. tests/system/test_tail.py tests real processes. */
 #include <fcntl.h>
 #include <signal.h>
 #include <stdio.h>
@@ -28,7 +28,7 @@ enum { RING_BYTES = 65536, BLOCKS_MAX = 4096, COMMANDS = 3, PAYLOAD = 40 };
 
 static uint64_t cluster_id;
 static const raft_member member_id = 0x3e;
-#define NOWHERE "127.0.0.1:1" /* the client port: not asked where the member is known, and not the environment's */
+#define NOWHERE "127.0.0.1:1" /* overrides the environment's endpoint; unused if the member is known */
 
 static struct {
     struct ring *ring;
@@ -37,12 +37,12 @@ static struct {
     int page_fd;
     int fake_fd; /* handed out instead of the ring's; -1 = none */
     const struct ring_reader_page *page;
-    uint8_t *blocks[BLOCKS_MAX]; /* by index: what was appended */
+    uint8_t *blocks[BLOCKS_MAX]; /* copies of the appended blocks, by index */
     struct block_header headers[BLOCKS_MAX];
-    raft_index compacted, stored; /* the log has what lies between */
+    raft_index compacted, stored; /* the log holds the blocks compacted + 1 to stored */
     int refuses;                  /* an error to answer hellos with */
-    struct local_reply says;      /* who it is */
-    bool answers;                 /* questions, as a node does */
+    struct local_reply says;      /* the identity in the node's reply */
+    bool answers;                 /* whether the node answers questions */
     unsigned asked;               /* questions so far */
 } node;
 
@@ -104,7 +104,7 @@ static void teardown(void)
     for (int i = 0; i < BLOCKS_MAX; i++) free(node.blocks[i]);
 }
 
-/* A block with `commands` commands behind the last one; the first payload word of command n of the log is n. */
+/* Appends a block with `commands` commands. The first payload word of each command is the command's position. */
 static raft_index append_sized(raft_term term, uint32_t commands, uint32_t payload)
 {
     struct block_base base = ring_last(node.ring);
@@ -138,7 +138,7 @@ static void store(raft_index index)
     node.stored = index;
 }
 
-/* So many that the ring has passed what it held before. */
+/* Appends blocks until all earlier blocks in the ring are overwritten. */
 static void lap(void)
 {
     for (uint64_t bytes = 0; bytes <= 2 * RING_BYTES; bytes += blocks_bytes(COMMANDS, PAYLOAD)) {
@@ -186,7 +186,7 @@ static bool ask_take(struct local_ask *ret)
     return true;
 }
 
-/* As the real one: whole blocks, or a part of one. */
+/* Answers like a real node, with whole blocks or with a part of one block. */
 static void answer(const struct local_ask *ask)
 {
     static uint8_t bytes[LOCAL_ANSWER_BYTES_MAX];
@@ -246,7 +246,7 @@ static void tail_from(uint64_t position)
     ck_assert_msg(tail_open_member(&options, cluster_id, member_id, &tail, why, sizeof why) == 0, "%s", why);
 }
 
-/* The next record, while the node has its turns; its error if there is none in a while. */
+/* Runs node and tail in turns until the next record arrives. Returns the tail's error if no record arrives. */
 static int next(struct lockstep_tail_record *ret)
 {
     int rc = LOCKSTEP_EUNAVAILABLE;
@@ -266,7 +266,7 @@ static void settle(void)
     }
 }
 
-/* Exactly the commands from `first` to the last of block `last`, one after the other, and none behind. */
+/* Checks that the tail returns exactly the commands from position `first` to the end of block `last`, in order. */
 static void expect(log_position first, raft_index last)
 {
     struct lockstep_tail_record record;
@@ -297,7 +297,7 @@ static void expect_end(int error)
     struct lockstep_tail_record record;
     ck_assert_int_eq(next(&record), error);
     ck_assert_str_ne(lockstep_tail_text(tail), "");
-    ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), error); /* final */
+    ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), error); /* the error is permanent */
 }
 
 static struct lockstep_tail_status status(void)
@@ -307,7 +307,7 @@ static struct lockstep_tail_status status(void)
     return s;
 }
 
-/* --- out of the ring --------------------------------------------------------------------------------------------------- */
+/* --- reading from the ring ---------------------------------------------------------------------------------------- */
 
 START_TEST(what_is_committed_is_handed_out_once_in_order_and_nothing_above_it) /* S3 */
 {
@@ -375,7 +375,7 @@ START_TEST(blocks_that_were_cut_are_never_seen_and_epochs_cost_nothing) /* S2, S
             first = block_base_after(&node.headers[kept]).next_position;
         }
         ring_epoch_begin(node.ring);
-        if (term % 3 == 0) settle(); /* it is just being changed */
+        if (term % 3 == 0) settle(); /* the tail looks while the epoch is odd */
         ring_cut(node.ring, kept + 1);
         ring_epoch_end(node.ring, term + 1, term % 2 == 0);
     }
@@ -401,7 +401,7 @@ START_TEST(who_sleeps_says_so_and_looks_once_more) /* S7 */
     }
     const uint8_t bell = LOCAL_BELL;
     int soon = -1;
-    for (int i = 0; i < 10000 && soon == -1; i++) { /* one bell a millisecond; on a slow host that is over already */
+    for (int i = 0; i < 10000 && soon == -1; i++) { /* a bell starts a 1 ms pause; a slow host may miss it */
         ck_assert_int_eq(fds_send(node.connection, &bell, 1, NULL, 0), 0);
         ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), LOCKSTEP_EUNAVAILABLE);
         soon = lockstep_tail_timeout_ms(tail);
@@ -417,7 +417,7 @@ START_TEST(it_tells_how_far_it_is)
     for (int i = 0; i < 10; i++) append();
     commit(10);
     tail_from(LOCKSTEP_TAIL_NOW);
-    settle(); /* there is nothing to read, so nothing behind it */
+    settle(); /* there is nothing to read, so the tail reports no lag */
     ring_status_read(node.ring, &ring);
     ck_assert_uint_eq(ring_word_load(&node.page->position), ring.tail);
     append(), append();
@@ -431,7 +431,7 @@ START_TEST(it_tells_how_far_it_is)
 }
 END_TEST
 
-/* --- out of the log ------------------------------------------------------------------------------------------------------ */
+/* --- reading from the log ----------------------------------------------------------------------------------------- */
 
 START_TEST(lapped_it_goes_on_from_the_log_and_then_from_the_ring) /* S1 */
 {
@@ -440,7 +440,7 @@ START_TEST(lapped_it_goes_on_from_the_log_and_then_from_the_ring) /* S1 */
     for (int i = 0; i < 10; i++) append();
     commit(10);
     ck_assert_int_eq(next(&record), 0);
-    ck_assert_uint_eq(record.position, 1); /* and the others of what was copied are in its hands */
+    ck_assert_uint_eq(record.position, 1); /* the tail has already copied later records */
     lap();
     raft_index last = ring_last(node.ring).index;
     expect(2, last);
@@ -457,7 +457,7 @@ START_TEST(lapped_it_goes_on_from_the_log_and_then_from_the_ring) /* S1 */
     lap();
     expect(block_base_after(&node.headers[last + 10]).next_position, ring_last(node.ring).index);
     ck_assert_uint_gt(status().lapped, 1);
-    ck_assert_uint_eq(ring_word_load(&node.page->lapped), 1); /* the node has counted the first */
+    ck_assert_uint_eq(ring_word_load(&node.page->lapped), 1); /* the new page counts only the new lap */
 }
 END_TEST
 
@@ -502,7 +502,7 @@ START_TEST(a_position_that_is_compacted_is_refused_with_the_oldest_one)
 }
 END_TEST
 
-START_TEST(a_log_that_is_empty_begins_in_the_ring) /* a snapshot took its place */
+START_TEST(a_log_that_is_empty_begins_in_the_ring) /* a snapshot replaced the log */
 {
     node_down();
     node.compacted = node.stored = 50;
@@ -529,7 +529,7 @@ START_TEST(an_observer_that_slept_while_the_log_was_compacted_is_told_so)
 }
 END_TEST
 
-START_TEST(compacted_blocks_without_commands_that_are_wanted_lose_nothing) /* the simulator found it */
+START_TEST(compacted_blocks_without_commands_that_are_wanted_lose_nothing) /* found by the simulator */
 {
     tail_from(1);
     append();
@@ -551,7 +551,7 @@ START_TEST(what_is_compacted_below_the_position_that_is_waited_for_loses_nothing
     tail_from(2 + 10 * COMMANDS);
     settle();
     lap();
-    node.compacted = 10; /* block 11 holds it */
+    node.compacted = 10; /* the wanted position is in block 11 */
     expect(2 + 10 * COMMANDS, ring_last(node.ring).index);
 }
 END_TEST
@@ -571,7 +571,7 @@ START_TEST(what_is_compacted_of_blocks_that_are_passed_over_loses_nothing)
 }
 END_TEST
 
-/* --- again --------------------------------------------------------------------------------------------------------------- */
+/* --- reconnecting ------------------------------------------------------------------------------------------------- */
 
 START_TEST(after_a_restart_it_goes_on_behind_what_it_handed_out)
 {
@@ -586,7 +586,7 @@ START_TEST(after_a_restart_it_goes_on_behind_what_it_handed_out)
     }
     struct block_base base = block_base_after(&node.headers[6]);
     node_down();
-    node_up(&base); /* with less than was committed: the others have it, and it comes again */
+    node_up(&base); /* the node restarts without some committed blocks and receives them again */
     commit(6);
     expect(5, 10);
     for (int i = 7; i <= 12; i++) append();
@@ -623,7 +623,7 @@ START_TEST(another_log_under_the_same_name_is_noticed)
 }
 END_TEST
 
-/* --- refusals, and nodes that are none (S5) ---------------------------------------------------------------------------------- */
+/* --- refusals and faulty nodes (S5) ------------------------------------------------------------------------------- */
 
 START_TEST(a_node_with_all_observers_that_it_takes_is_named)
 {
@@ -641,7 +641,7 @@ START_TEST(another_version_is_named)
 }
 END_TEST
 
-/* What it hands over is its own, of this start, and it is who was asked for. */
+/* The ring must belong to the answering node and its current boot, and that node must be the wanted member. */
 START_TEST(a_ring_of_somebody_else_is_not_followed)
 {
     for (int kind = 0; kind < 6; kind++) {
@@ -656,7 +656,7 @@ START_TEST(a_ring_of_somebody_else_is_not_followed)
         if (kind == 1 || kind == 5) options.member_id++;
         if (kind == 2) options.boot++;
         if (kind == 3) options.group++;
-        if (kind == 4) node.says.cluster_id++; /* so they agree with each other, and not with whom it looked for */
+        if (kind == 4) node.says.cluster_id++; /* ring and reply agree, but do not name the wanted node */
         if (kind == 5) node.says.member_id++;
         ck_assert_int_eq(ring_open(&options, &other), 0);
         ring_start(other, &(struct block_base){.next_position = 1});
@@ -680,7 +680,7 @@ START_TEST(a_node_that_is_not_on_this_host_is_named_with_what_to_do)
     char why[256];
     uint64_t from_ns;
     int rc;
-    do { /* who stands still for longer than it waits for a node that answers hears that end instead */
+    do { /* try again if the host stalled so long that the tail reported the node as unreachable */
         from_ns = client_now_ns();
         ck_assert_int_eq(tail_open_member(&options, cluster_id, member_id + 1, &tail, why, sizeof why), 0);
         rc = lockstep_tail_next(tail, &record, -1);
@@ -723,7 +723,7 @@ START_TEST(a_position_above_the_first_needs_the_id_of_its_cluster)
 }
 END_TEST
 
-/* From now on the process may open no more descriptors. ret  the limit that it had, to be set again. */
+/* Prevents the process from opening more descriptors. Returns the old limit, which the caller restores. */
 static struct rlimit descriptors_end(void)
 {
     struct rlimit before, low;
@@ -737,7 +737,7 @@ static struct rlimit descriptors_end(void)
 START_TEST(descriptors_of_ones_own_that_are_used_up_are_named_and_no_fault_of_the_node)
 {
     struct lockstep_tail_record record;
-    for (int greeted = 0; greeted < 2; greeted++) { /* for its socket; then for what the node hands over */
+    for (int greeted = 0; greeted < 2; greeted++) { /* 0: no room for the socket; 1: none for the node's fds */
         tail_from(1);
         if (greeted) {
             ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), LOCKSTEP_EUNAVAILABLE);
@@ -783,7 +783,7 @@ START_TEST(a_log_that_tells_damaged_blocks_is_not_believed)
 }
 END_TEST
 
-/* The tail's question, which the node does not answer. */
+/* Returns the tail's next question and leaves the question unanswered. */
 static struct local_ask next_question(void)
 {
     struct lockstep_tail_record record;
@@ -809,13 +809,13 @@ START_TEST(a_block_that_ends_behind_what_was_told_is_not_looked_for_there)
     lap();
     const uint32_t first_bytes = node.headers[1].bytes;
     tail_from(1);
-    struct local_ask question = next_question(); /* a part of a block in which a whole one lies */
+    struct local_ask question = next_question(); /* answer with a partial block that contains all of block 2 */
     blocks_make(bytes, &base, 1, 1, ROOM, 0, &large);
     memcpy(bytes + first_bytes, node.blocks[2], node.headers[2].bytes);
     send_answer((struct local_answer){.number = question.number, .index = 1}, bytes, ROOM);
     ck_assert_uint_eq(next_question().offset, ROOM);
     hang_up();
-    question = next_question(); /* the header alone of what lies there still */
+    question = next_question(); /* send only block 2's header; the tail's buffer still holds the old body */
     ck_assert_uint_eq(question.offset, 0);
     memcpy(bytes, node.blocks[1], first_bytes);
     send_answer((struct local_answer){.number = question.number, .index = 1}, bytes, first_bytes + BLOCK_HEADER_BYTES);
@@ -871,7 +871,7 @@ START_TEST(a_signal_ends_the_waiting_so_that_its_owner_may_end)
 {
     struct lockstep_tail_record record;
     const struct sigaction interrupts = {.sa_handler = on_alarm};
-    /* again and again: the first may come before the waiting */
+    /* The timer repeats, because the first signal may arrive before the tail waits. */
     const struct itimerval often = {.it_interval = {.tv_usec = 10000}, .it_value = {.tv_usec = 10000}}, never = {0};
     struct sigaction before;
     tail_from(1);
@@ -909,7 +909,7 @@ START_TEST(packets_that_nobody_asked_for_end_it_and_bells_without_end_the_connec
 }
 END_TEST
 
-/* The ring's memory once more, in memory that the test may write to. */
+/* Returns a writable copy of the ring's memory. */
 static uint64_t *garbage_make(size_t *ret_words)
 {
     off_t bytes = lseek(ring_fd(node.ring), 0, SEEK_END);
@@ -932,7 +932,7 @@ static void garbage_drop(uint64_t *garbage, size_t words)
     node.fake_fd = -1;
 }
 
-START_TEST(the_first_block_has_to_be_the_one_that_was_looked_for) /* S5: it chains to none that could tell */
+START_TEST(the_first_block_has_to_be_the_one_that_was_looked_for) /* S5: there is no chain to check yet */
 {
     enum { MAP = RING_SEGMENT_PAGE_BYTES / 8, MAP_SLOT = sizeof(struct ring_map_slot) / 8, POS = 2 };
     size_t words;
@@ -942,14 +942,14 @@ START_TEST(the_first_block_has_to_be_the_one_that_was_looked_for) /* S5: it chai
     tail_from(LOCKSTEP_TAIL_NOW);
     settle();
     ck_assert(status().attached);
-    garbage[MAP + 8 * MAP_SLOT + POS] = garbage[MAP + 9 * MAP_SLOT + POS]; /* whole, committed, and another one */
+    garbage[MAP + 8 * MAP_SLOT + POS] = garbage[MAP + 9 * MAP_SLOT + POS]; /* a valid but wrong block */
     garbage[offsetof(struct ring_segment, commit) / 8] = 9;
     expect_end(LOCKSTEP_ECORRUPT);
     garbage_drop(garbage, words);
 }
 END_TEST
 
-/* Words that no node writes. Whatever is handed out is what was appended, from the first on. */
+/* The ring gets random words. The tail may return only appended commands, in order from the first. */
 START_TEST(a_ring_of_garbage_leads_nowhere)
 {
     enum { BLOCKS = 20, WORDS_OF_HEADER = 17, WORDS_OF_MAP = 4 * (BLOCKS + 2) };
@@ -961,7 +961,7 @@ START_TEST(a_ring_of_garbage_leads_nowhere)
         size_t words;
         uint64_t *garbage = garbage_make(&words);
         tail_from(1);
-        for (int i = 0; i < 3; i++) { /* attached, and perhaps not further */
+        for (int i = 0; i < 3; i++) { /* just enough turns to attach */
             node_turn();
             ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), LOCKSTEP_EUNAVAILABLE);
         }

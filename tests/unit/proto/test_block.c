@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_block.c - the block format: what is written is read back, and nothing damaged passes for good. */
+/* test_block.c - tests the block format: blocks are read back as written, and damaged blocks are refused. */
 #include <string.h>
 
 #include "base/crc32c.h"
@@ -26,7 +26,7 @@ static int check(void)
     return rc != 0 ? rc : block_body_check(block, &read);
 }
 
-/* The header was changed by hand: make its checksums right again, so that only the meaning is wrong. */
+/* Recomputes the checksums after a test changed the header, so that only the changed field is wrong. */
 static void reseal(void)
 {
     block_seal(block, &header);
@@ -147,7 +147,7 @@ START_TEST(commands_must_fill_the_body_exactly)
     header.count = 1; /* a command is left over */
     reseal();
     ck_assert_int_eq(check(), LOCKSTEP_ECORRUPT);
-    header.count = 3; /* one is missing */
+    header.count = 3; /* a command is missing */
     reseal();
     ck_assert_int_eq(check(), LOCKSTEP_ECORRUPT);
     header.count = UINT32_MAX; /* T53: a corrupt header's huge count */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_grpc.c - the two gRPC codecs against each other: what a good client and a good server do. */
+/* test_grpc.c - tests the gRPC client codec and server codec against each other, with valid traffic. */
 #include "tests/unit/proto/grpc_pair.h"
 
 #include <stdlib.h>
@@ -81,7 +81,7 @@ START_TEST(thousands_of_calls_leave_no_memory_behind)
         pair.opened = 0;
         ck_assert(pair_run(&pair));
         if (round == 5) held = pair.pool.bytes;
-        if (round > 5) ck_assert_uint_eq(pair.pool.bytes, held); /* the free lists feed themselves */
+        if (round > 5) ck_assert_uint_eq(pair.pool.bytes, held); /* all memory comes from the free lists */
     }
     pair_close(&pair);
 }
@@ -99,7 +99,7 @@ START_TEST(metadata_and_deadline_arrive)
     ck_assert_str_eq(pair.at_server[0].forward, "no");
     ck_assert_uint_eq(pair.at_server[0].timeout_ns, 1500000000);
     pair_close(&pair);
-    ck_assert_uint_eq(pair.at_server[0].cancels, 1); /* the connection died under it */
+    ck_assert_uint_eq(pair.at_server[0].cancels, 1); /* closing the connection cancels the call */
     ck_assert_int_eq(pair.at_client[0].status, GRPC_UNAVAILABLE);
     ck_assert(!pair.at_client[0].from_server);
     ck_assert(!pair.at_client[0].untouched);
@@ -239,7 +239,7 @@ START_TEST(a_server_is_full_and_then_writable_again)
     struct grpc_call *served = pair.at_server[0].served;
     uint8_t *bytes = pattern(10000, 3);
     unsigned sent = 0;
-    for (;;) { /* the client gives no credit, so that what is sent stops and then the queue fills */
+    for (;;) { /* the client gives no credit, so sending stops and the queue fills */
         int rc = grpc_call_reply(served, bytes, 10000);
         if (rc == LOCKSTEP_EFULL) break;
         ck_assert_int_eq(rc, 0);
@@ -288,7 +288,7 @@ START_TEST(a_cancelled_call_is_cancelled_at_the_server)
     ck_assert_uint_eq(pair.at_server[0].cancels, 1);
     ck_assert_uint_eq(pair.at_client[0].ends, 0);
     ck_assert_uint_eq(grpc_conn_call_count(pair.server), 0);
-    call = pair_start(&pair, 1, "/stream"); /* and one that never leaves */
+    call = pair_start(&pair, 1, "/stream"); /* this call is cancelled before being sent */
     pair.at_client[1].started = NULL;
     grpc_client_cancel(call);
     ck_assert(pair_run(&pair));
@@ -334,7 +334,7 @@ START_TEST(a_draining_server_finishes_what_it_has)
 }
 END_TEST
 
-/* A call that a GOAWAY overtakes was surely not looked at: the client may send it again. */
+/* The server has not processed a call that crosses a GOAWAY, so the client may repeat the call. */
 START_TEST(a_call_behind_a_goaway_is_untouched)
 {
     set_up();
@@ -390,7 +390,7 @@ START_TEST(an_answer_over_the_clients_limit_ends_its_call_alone)
 }
 END_TEST
 
-/* The sum behind GRPC_CONN_BYTES and GRPC_CALL_BYTES: all calls at once, each with metadata, replies and trailers. */
+/* Checks GRPC_CONN_BYTES and GRPC_CALL_BYTES: all calls run at once, each with metadata, replies and trailers. */
 START_TEST(a_good_client_never_comes_to_the_protocols_bound)
 {
     enum { CALLS = 500 };
@@ -430,7 +430,7 @@ START_TEST(a_claim_is_filled_in_place)
     ck_assert(pair_run(&pair));
     struct grpc_call *served = pair.at_server[0].served;
     uint8_t *to;
-    ck_assert_int_eq(grpc_call_claim(served, 1000, &to), 0); /* forgotten */
+    ck_assert_int_eq(grpc_call_claim(served, 1000, &to), 0); /* this claim is abandoned */
     ck_assert_int_eq(grpc_call_claim(served, 100, &to), 0);
     memcpy(to, "abc", 3);
     grpc_call_commit(served, 3);

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_grpc_hostile.c - the server's codec against hand-made frames: what is refused, how, and that memory stays
- * bounded. Sources: RFC 9113; the gRPC project's PROTOCOL-HTTP2 document; CVE-2023-44487 (rapid reset), CVE-2024-28182
- * (CONTINUATION flood). */
+/* test_grpc_hostile.c - the server's codec refuses bad hand-made frames, and memory stays bounded. Sources: RFC 9113;
+ * gRPC's PROTOCOL-HTTP2; CVE-2023-44487 (rapid reset); CVE-2024-28182 (CONTINUATION flood). */
 #include <stdlib.h>
 #include <string.h>
 
@@ -71,7 +70,7 @@ static int feed(void)
     return rc;
 }
 
-/* All that the server has to say, as one run of bytes. */
+/* The server's output, as collected by listen_to_server(). */
 static uint8_t said[1 << 20];
 static size_t said_bytes;
 
@@ -81,7 +80,7 @@ static void listen_to_server(void)
     for (size_t n; (n = grpc_conn_send(pair.server, said + said_bytes, sizeof said - said_bytes)) > 0;) said_bytes += n;
 }
 
-/* The nth frame (from 0) of a type in what the server said. */
+/* Returns the nth frame (from 0) of this type in the server's output. */
 static const uint8_t *frame_said(int type, unsigned nth, size_t *ret_bytes)
 {
     for (size_t at = 0; at + 9 <= said_bytes;) {
@@ -107,8 +106,8 @@ static void set_up(void)
     pair_open_raw(&pair);
 }
 
-/* A client codec that is fed what the server said after hand-made frames would lose track of HPACK; so what the server
- * answers is read by a client codec that made the same request itself. */
+/* A real client codec sends the request headers and reads the answer. After hand-made headers, a client codec would
+ * lose track of the HPACK state. */
 static const struct pair_call *status_of(struct request r, const void *data, size_t n)
 {
     pair_init(&pair);
@@ -169,7 +168,7 @@ START_TEST(another_content_type_is_415)
         const uint8_t *headers = frame_said(HEADERS, 0, &n);
         ck_assert_ptr_nonnull(headers);
         ck_assert_int_eq(headers[4], END_STREAM | END_HEADERS);
-        ck_assert_ptr_nonnull(frame_said(RST_STREAM, 0, &n)); /* the request goes on: told to stop */
+        ck_assert_ptr_nonnull(frame_said(RST_STREAM, 0, &n)); /* the server stops the unfinished request */
         pair_close(&pair);
     }
     static const char *const taken[] = {"application/grpc", "application/grpc+proto", "application/grpc;charset=utf-8"};
@@ -206,7 +205,7 @@ START_TEST(a_message_over_the_limit_is_refused_by_its_length)
     ck_assert_int_eq(call->status, GRPC_RESOURCE_EXHAUSTED);
     ck_assert(call->from_server);
     ck_assert_uint_eq(pair.at_server[0].cancels, 1);
-    ck_assert_uint_lt(pair.pool.bytes, 1 << 20); /* nothing was allocated for it */
+    ck_assert_uint_lt(pair.pool.bytes, 1 << 20); /* nothing was allocated for the message */
     pair_close(&pair);
     call = status_of((struct request){0}, "\0\0\x40\0\1", 5); /* one byte over 4 MiB */
     ck_assert_int_eq(call->status, GRPC_RESOURCE_EXHAUSTED);
@@ -297,7 +296,7 @@ START_TEST(a_header_list_over_8_KiB_is_refused)
 END_TEST
 
 /* CVE-2024-28182: nghttp2's limit is a few CONTINUATION frames. */
-/* The first request puts a header of 2 KiB into the table; each that follows names it again and again, by one byte each. */
+/* The first request adds a 2 KiB header to the HPACK table. Each reference to that header takes one byte. */
 static int name_a_long_header(uint32_t stream, size_t times)
 {
     static const char literal[] = "\x40\5x-big\x7f\x81\x0f"; /* 127 + 1 + 15 * 128 bytes of value follow */
@@ -346,7 +345,7 @@ START_TEST(a_message_that_never_ends_ends_its_call)
     listen_to_server();
     ck_assert_uint_eq(grpc_conn_call_count(pair.server), 2);
     grpc_conn_second(pair.server);
-    ck_assert_uint_eq(grpc_conn_call_count(pair.server), 1); /* the other one may wait for ever */
+    ck_assert_uint_eq(grpc_conn_call_count(pair.server), 1); /* the call with a complete message stays */
     listen_to_server();
     size_t n;
     ck_assert_ptr_nonnull(frame_said(HEADERS, 0, &n));
@@ -384,7 +383,7 @@ START_TEST(a_rapid_reset_ends_the_connection)
         pair_drop(&pair);
     }
     ck_assert_uint_lt(resets, 1000);
-    ck_assert_uint_gt(resets, 300); /* a good client whose deadlines all pass stays */
+    ck_assert_uint_gt(resets, 300); /* a good client may reset all calls at their deadlines */
     pair_close(&pair);
 }
 END_TEST
@@ -402,7 +401,7 @@ START_TEST(more_calls_than_allowed_are_refused)
 }
 END_TEST
 
-/* A client that sends and never reads: replies, settings and ping acks all stay. */
+/* The client sends and never reads, so replies, settings and ping acks pile up in the server. */
 START_TEST(a_deaf_client_is_bounded)
 {
     pair_init(&pair);
@@ -437,14 +436,14 @@ START_TEST(a_deaf_client_is_bounded)
 }
 END_TEST
 
-/* Partial messages of many calls: the call that would pass the budget is refused, the connection lives. */
+/* Many calls send partial messages. A call that would exceed the budget is refused; the connection stays open. */
 START_TEST(unfinished_messages_are_bounded_by_the_budget)
 {
     pair_init(&pair);
     pair.server_limits.messages_bytes_max = 2 << 20;
     out_bytes = 0;
     pair_open_raw(&pair);
-    static uint8_t part[16000] = {0, 0, 0x3f, 0, 0}; /* of a message of 4 MB */
+    static uint8_t part[16000] = {0, 0, 0x3f, 0, 0}; /* the start of a 4 MB message */
     for (uint32_t i = 0; i < 200; i++) {
         request(2 * i + 1, 0, (struct request){0});
         frame(DATA, 0, 2 * i + 1, part, sizeof part);
@@ -484,7 +483,7 @@ START_TEST(a_good_request_is_taken_at_every_byte_border_and_cut_off_anywhere)
 }
 END_TEST
 
-/* Every byte of a good conversation, changed: nothing crashes, memory comes back. */
+/* Changes random bytes of a valid conversation. The codec must not crash or leak memory. */
 START_TEST(changed_bytes_never_break_the_codec)
 {
     struct random random;

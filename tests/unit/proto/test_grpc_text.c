@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_grpc_text.c - the text forms of gRPC, and the pool that its codecs live on. */
+/* test_grpc_text.c - tests the text forms of gRPC and the codecs' memory pool. */
 #include <string.h>
 
 #include "lockstep/errors.h"
@@ -53,7 +53,7 @@ START_TEST(timeouts_are_digits_and_a_unit)
     ck_assert_uint_eq(timeout("99999999n"), 99999999);
     ck_assert_uint_eq(timeout("2M"), 120000000000);
     ck_assert_uint_eq(timeout("1H"), 3600000000000);
-    ck_assert_uint_eq(timeout("99999999H"), UINT64_MAX); /* more than 64 bits of ns: as good as none */
+    ck_assert_uint_eq(timeout("99999999H"), UINT64_MAX); /* an overflow of 64 bits means no timeout */
     static const char *const refused[] = {"", "1", "S", "123456789S", "-1S", " 1S", "1s", "1.5S", "0x1S"};
     for (size_t i = 0; i < sizeof refused / sizeof refused[0]; i++) ck_assert_uint_eq(timeout(refused[i]), 77);
 }
@@ -110,7 +110,7 @@ START_TEST(a_budget_and_a_pool_are_hard_bounds)
     pool_give(&one, a);
     pool_give(&two, b);
     ck_assert_uint_eq(one.bytes, 0);
-    /* What lies on free lists makes room for another size. */
+    /* Pieces on the free lists are released to make room for another size. */
     void *c = pool_take(&two, 8000);
     ck_assert_ptr_nonnull(c);
     pool_give(&two, c);

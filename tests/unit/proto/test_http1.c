@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_http1.c - what the HTTP/1.1 parser takes, and what it refuses with which status. Source: RFC 9112. */
+/* test_http1.c - tests which requests the HTTP/1.1 parser accepts, and each refusal's status. Source: RFC 9112. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -83,7 +83,7 @@ static const struct {
     {"GET / HTTP/1.1\r\n" HOST "X\r\n\r\n", 400},
     {"GET / HTTP/1.1\r\n" HOST "X: \x01\r\n\r\n", 400},
     {"GET / HTTP/1.1\r\n\r\n", 400},              /* no Host */
-    {"GET / HTTP/1.1\r\n" HOST HOST "\r\n", 400}, /* two */
+    {"GET / HTTP/1.1\r\n" HOST HOST "\r\n", 400}, /* two Host headers */
     {"GET  / HTTP/1.1\r\n" HOST "\r\n", 400},
     {"GET / HTTP/1.1 \r\n" HOST "\r\n", 400},
     {"GET /\r\n" HOST "\r\n", 400},

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_local_dial.c - who dials a node of this host: what counts as its answer, and that nothing else leaves a descriptor
- * open here. */
+/* test_local_dial.c - tests dialling a node on this host: only valid replies count, and no descriptor leaks. */
 #include <errno.h>
 #include <string.h>
 #include <sys/resource.h>
@@ -58,7 +57,7 @@ START_TEST(a_grant_is_a_reply_with_both_descriptors)
     ck_assert_uint_eq(reply.member_id, granted.member_id);
     ck_assert_uint_eq(reply.boot, granted.boot);
     ck_assert_uint_eq(reply.group, granted.group);
-    ck_assert_int_eq(greeted(&reply), LOCKSTEP_EUNAVAILABLE); /* once */
+    ck_assert_int_eq(greeted(&reply), LOCKSTEP_EUNAVAILABLE); /* the reply is returned only once */
 }
 END_TEST
 
@@ -86,7 +85,7 @@ START_TEST(a_reply_with_other_descriptors_than_its_own_is_none) /* S5 */
 }
 END_TEST
 
-START_TEST(a_packet_that_is_no_reply_is_refused) /* S5; bytes, and a version to come */
+START_TEST(a_packet_that_is_no_reply_is_refused) /* S5: a wrong byte, a future version, a short packet */
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
     struct local_reply reply;
@@ -97,7 +96,7 @@ START_TEST(a_packet_that_is_no_reply_is_refused) /* S5; bytes, and a version to 
         if (i == 1) memcpy(packet + sizeof version, &version, sizeof version);
         ck_assert_int_eq(fds_send(node, packet, i == 2 ? 20 : sizeof packet, NULL, 0), 0);
         ck_assert_int_eq(greeted(&reply), i == 1 ? LOCKSTEP_EVERSION : LOCKSTEP_EPROTO);
-        ck_assert_int_gt(recv(dialler, packet, sizeof packet, MSG_DONTWAIT), 0); /* its owner closes the socket */
+        ck_assert_int_gt(recv(dialler, packet, sizeof packet, MSG_DONTWAIT), 0); /* the packet is still queued */
     }
 }
 END_TEST

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_ring_reader.c - another process's ring: what may be mapped, what a reader sees of it, and that nothing its writer
- * does makes it read elsewhere (S1, S2, S3, S5, S7). What happens between two accesses is `./dev ring`'s affair. */
+/* test_ring_reader.c - tests mapping and reading another process's ring. No writer can cause a read outside the ring
+ * (S1, S2, S3, S5, S7). `./dev ring` tests the interleavings of single accesses. */
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -70,7 +70,7 @@ static int copy(const struct ring_view *view, raft_index first, size_t room, str
     return ring_reader_copy(reader, view, first, view->last_index, buffer, room, ret);
 }
 
-/* What was copied are the blocks first.. of this ring, whole. */
+/* Checks that the buffer holds complete blocks, from index `first` on. */
 static void expect_blocks(raft_index first, const struct ring_blocks *blocks)
 {
     size_t at = 0;
@@ -84,7 +84,7 @@ static void expect_blocks(raft_index first, const struct ring_blocks *blocks)
     ck_assert_uint_eq(at, blocks->bytes);
 }
 
-/* --- what is seen ------------------------------------------------------------------------------------------------- */
+/* --- views and copies --------------------------------------------------------------------------------------------- */
 
 START_TEST(reader_knows_whose_ring_it_is)
 {
@@ -138,7 +138,7 @@ START_TEST(copy_takes_what_fits_and_ends_at_a_gap)
     ck_assert_uint_eq(blocks.last, 2);
     expect_blocks(1, &blocks);
     ck_assert_int_eq(copy(&view, 2, sizeof buffer, &blocks), 0);
-    ck_assert_uint_eq(blocks.last, 3); /* dead bytes behind it */
+    ck_assert_uint_eq(blocks.last, 3); /* dead bytes follow block 3 */
     ck_assert_int_eq(copy(&view, 4, sizeof buffer, &blocks), 0);
     ck_assert_uint_eq(blocks.last, 5);
     ck_assert_int_eq(ring_reader_copy(reader, &view, 4, 4, buffer, sizeof buffer, &blocks), 0);
@@ -169,7 +169,7 @@ START_TEST(heartbeats_are_seen_and_their_rounds_end_with_the_term)
     struct ring_view view = look();
     ck_assert_uint_eq(view.beat, before.beat + 1);
     ck_assert_uint_eq(view.round, 17);
-    ring_epoch_begin(ring); /* a cut, say */
+    ring_epoch_begin(ring); /* as for a cut */
     ring_epoch_end(ring, view.term, view.leads);
     ck_assert_uint_eq(look().round, 17);
     ring_epoch_begin(ring);
@@ -188,7 +188,7 @@ START_TEST(lapped_reader_is_told_so) /* S1 */
     struct ring_blocks blocks;
     struct ring_slot slot;
     ck_assert_int_eq(copy(&view, 1, 1024, &blocks), 0);
-    append_many(2, 1024); /* over blocks 1 and 2 */
+    append_many(2, 1024); /* overwrites blocks 1 and 2 */
     ck_assert_int_eq(copy(&view, 2, 1024, &blocks), LOCKSTEP_ELAPPED);
     ck_assert_int_eq(ring_reader_find(reader, &view, 2, &slot), LOCKSTEP_ELAPPED);
     ck_assert_int_eq(copy(&view, 3, 1024, &blocks), 0);
@@ -258,7 +258,7 @@ START_TEST(epoch_that_stays_odd_holds_nobody) /* S4 */
     append_many(1, 1024);
     struct ring_view view = look(), other;
     struct ring_blocks blocks;
-    ring_epoch_begin(ring); /* and its writer is stopped here */
+    ring_epoch_begin(ring); /* the writer stops here */
     ck_assert_int_eq(ring_reader_look(reader, &other), LOCKSTEP_EUNAVAILABLE);
     ck_assert_int_eq(copy(&view, 1, 1024, &blocks), LOCKSTEP_EUNAVAILABLE);
     ck_assert(ring_reader_moved(reader, &view));
@@ -267,7 +267,7 @@ START_TEST(epoch_that_stays_odd_holds_nobody) /* S4 */
 }
 END_TEST
 
-/* --- what may be mapped ------------------------------------------------------------------------------------------- */
+/* --- mapping ------------------------------------------------------------------------------------------------------ */
 
 START_TEST(nobody_who_is_handed_the_ring_can_write_to_it_or_take_its_memory)
 {
@@ -291,11 +291,11 @@ START_TEST(nobody_who_is_handed_the_ring_can_write_to_it_or_take_its_memory)
         ck_assert_int_lt(pwrite(again, "x", 1, 0), 0);
         close(again);
     }
-    append_many(1, 1024); /* its writer can */
+    append_many(1, 1024); /* the ring's owner can still write */
 }
 END_TEST
 
-/* A segment of a hostile writer: its own descriptor, mapped for writing before it was sealed. */
+/* A hostile writer's segment, which was mapped for writing before being sealed. */
 struct hostile {
     int fd;
     struct ring_segment *segment;
@@ -390,7 +390,7 @@ START_TEST(segment_that_contradicts_itself_is_not_mapped) /* S5 */
         header = good;
         header.bytes = sizes[i];
         ck_assert_int_eq(open_with(&header, bytes, SEALS), LOCKSTEP_EINVAL);
-        header.slot_count = ring_segment_slots(sizes[i]); /* consistent with itself, not with the file */
+        header.slot_count = ring_segment_slots(sizes[i]); /* the header is consistent but does not fit the file */
         header.bytes_at = ring_segment_bytes_at(header.slot_count);
         ck_assert_int_eq(open_with(&header, bytes, SEALS), LOCKSTEP_EINVAL);
         header = good;
@@ -406,8 +406,7 @@ START_TEST(segment_that_contradicts_itself_is_not_mapped) /* S5 */
 }
 END_TEST
 
-START_TEST(
-    ring_larger_than_its_slots_can_be_counted_is_not_mapped) /* S5: of 1 TiB, of holes, they were 0: a division */
+START_TEST(ring_larger_than_its_slots_can_be_counted_is_not_mapped) /* S5: 1 TiB caused a division by 0 */
 {
     struct ring_segment header = good_header();
     struct ring_reader *other = NULL;
@@ -470,14 +469,14 @@ START_TEST(numbers_that_cannot_be_are_refused) /* S5 */
         ck_assert_int_eq(ring_reader_find(other, &view, 1, &found), LOCKSTEP_ECORRUPT);
         ck_assert_int_eq(ring_reader_copy(other, &view, 1, 1, buffer, sizeof buffer, &blocks), LOCKSTEP_ECORRUPT);
     }
-    atomic_store(&h.segment->epoch, 4); /* it may be a change that was seen half */
+    atomic_store(&h.segment->epoch, 4); /* in a new epoch, bad numbers may come from a half-seen change */
     ck_assert_int_eq(ring_reader_find(other, &view, 1, &found), LOCKSTEP_EUNAVAILABLE);
     ring_reader_close(other);
     hostile_end(&h);
 }
 END_TEST
 
-START_TEST(last_index_that_comes_after_its_tail_is_seen) /* `./dev ring` found it: a reader slept on a block */
+START_TEST(last_index_that_comes_after_its_tail_is_seen) /* found by `./dev ring`: a reader missed a block */
 {
     const struct ring_segment header = good_header();
     struct hostile h = hostile_make(&header, header.bytes_at + header.bytes, SEALS);
@@ -504,7 +503,7 @@ START_TEST(longest_copy_stays_within_the_ring_and_the_buffer) /* S5 */
     ck_assert_int_eq(ring_reader_open(h.fd, &other), 0);
     atomic_store(&h.segment->last_index, UINT64_MAX);
     atomic_store(&h.segment->tail, 100 * BYTES);
-    /* Blocks without an end, from the last place of the ring on. */
+    /* Every slot names a block, and the first block starts at the ring's last word. */
     const ring_pos first = BYTES - 8;
     for (uint64_t i = 0; i < header.slot_count; i++) {
         atomic_store(&h.slots[i].index, i == 0 ? header.slot_count : i);

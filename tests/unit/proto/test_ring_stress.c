@@ -1,11 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_ring_stress.c - a node that writes, laps, cuts and changes its term as fast as it can, and readers of its ring, on
- * processors as they are: threads that sleep and wake each other, and processes that are killed at any instruction.
- * What a reader gets is checked against itself: blocks are whole, those of one epoch are one chain, and what was committed
- * once stays; the node looks up each block that an ack speaks of. `./dev ring` goes through all orders of a few steps, this
- * through some orders of many. And a hostile node writes nonsense while it is read.
- * Under ThreadSanitizer it watches everything else: node and reader have mappings of their own, so that it does not know
- * that their words are the same. */
+/* test_ring_stress.c - a node writes, laps, cuts and changes terms at full speed while readers follow the ring. They
+ * run as threads that sleep and wake each other, or as processes that are killed at any instruction.
+ * Readers check that blocks are whole, that the blocks of an epoch form one chain, and that committed blocks stay. The
+ * node looks up each acknowledged block. In one test, a hostile node writes garbage during the reads.
+ * `./dev ring` tries all orders of a few steps; this file tries some orders of many steps.
+ * ThreadSanitizer sees no races on the ring's words, because node and readers use separate mappings. */
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -29,10 +28,10 @@
 
 enum { BYTES = RING_BYTES_MIN, BLOCK_MAX = 8192, READERS = 3, PROOFS = 256, KEPT = 1024 };
 
-/* What a reader tells with its ack, in its page behind the slot: which block it means. For this test alone. */
+/* A reader's page, extended for this test with the checksums of the acknowledged blocks. */
 struct page {
     struct ring_reader_page slot;
-    ring_word proofs[PROOFS]; /* header_crc of the block with this index, modulo */
+    ring_word proofs[PROOFS]; /* each block's header_crc, by index % PROOFS */
 };
 static_assert(sizeof(struct page) <= RING_SEGMENT_PAGE_BYTES, "in the slot's page");
 
@@ -46,7 +45,7 @@ static struct ring *ring;
 static struct shared *shared;
 static const struct page *pages_seen[READERS];
 static struct page *pages[READERS];
-static int bells[1 + READERS][2]; /* of the node, of the readers: [0] is the sleeper's end */
+static int bells[1 + READERS][2]; /* the node's sockets, then the readers'; [0] is the sleeper's end */
 
 static bool broken(const char *what)
 {
@@ -57,7 +56,7 @@ static bool broken(const char *what)
 
 static void bell_ring(unsigned of)
 {
-    (void)send(bells[of][1], "", 1, MSG_DONTWAIT | MSG_NOSIGNAL); /* EAGAIN: bells enough */
+    (void)send(bells[of][1], "", 1, MSG_DONTWAIT | MSG_NOSIGNAL); /* EAGAIN: a wake-up is already pending */
 }
 
 static void bell_wait(unsigned of)
@@ -118,20 +117,20 @@ static bool follower_ack(struct follower *f, const struct ring_view *view, raft_
     return true;
 }
 
-/* One look, and what there is to copy. False: something is broken. */
+/* Looks at the ring once and copies new blocks. Returns false if a rule is broken. */
 static bool follower_turn(struct follower *f, struct ring_view *view, bool *ret_idle)
 {
     *ret_idle = true;
     int rc = ring_reader_look(f->reader, view);
     if (rc == LOCKSTEP_EUNAVAILABLE) {
-        view->epoch = 0; /* moved, whatever it is now */
+        view->epoch = 0; /* any later epoch counts as a change */
         return true;
     }
     if (rc != 0) return broken("S5: an honest node's view is called corrupt");
     if (view->epoch != f->epoch) {
         f->epoch = view->epoch;
         f->behind.index = 0;
-        if (f->next > view->last_index) f->next = view->last_index; /* the last one once more, under this epoch */
+        if (f->next > view->last_index) f->next = view->last_index; /* read the last block again in this epoch */
         if (f->next == 0) f->next = 1;
     }
     if (f->next > view->last_index) return true;
@@ -148,7 +147,7 @@ static bool follower_turn(struct follower *f, struct ring_view *view, bool *ret_
     case LOCKSTEP_ELAPPED:
         atomic_fetch_add(&shared->lapped, 1);
         f->behind.index = 0;
-        *ret_idle = f->next == view->last_index; /* all that was above it has been cut */
+        *ret_idle = f->next == view->last_index; /* all later blocks have been cut */
         f->next = view->last_index - random_below(&f->random, view->last_index - f->next + 1);
         return true;
     case LOCKSTEP_EUNAVAILABLE: return true;
@@ -240,14 +239,14 @@ static void node_step(struct node *n)
         node_change(n, random_chance(&n->random, 1, 2), random_between(&n->random, n->commit + 1, last));
     } else if (roll < 98 && last > n->commit) {
         ring_epoch_begin(ring);
-        (void)ring_republish(ring, n->commit + 1); /* EFULL: not now */
+        (void)ring_republish(ring, n->commit + 1); /* LOCKSTEP_EFULL is harmless here */
         ring_epoch_end(ring, n->term, true);
     } else {
         node_change(n, random_chance(&n->random, 1, 2), 0);
     }
 }
 
-/* Whether this reader has all, under this epoch; what it says is looked up. */
+/* Whether reader i has acknowledged all blocks under this epoch. Checks the ack against the ring. */
 static bool node_count(unsigned i)
 {
     struct ring_ack ack;
@@ -257,7 +256,7 @@ static bool node_count(unsigned i)
     if (ack.durable > last || ack.durable > ack.validated) broken("S2: an ack of what is not there");
     if (ack.durable != last || last == 0) return false;
     if (ring_find(ring, last, &slot) != 0) return false;
-    /* A reader that goes on may be at an index 256 higher only when there is one. */
+    /* The reader cannot have overwritten this proof, because block last + PROOFS does not exist yet. */
     if (ring_word_load(&pages_seen[i]->proofs[last % PROOFS]) != slot.header_crc) broken("S2: an ack of another block");
     atomic_fetch_add(&shared->acked, 1);
     return true;
@@ -271,7 +270,7 @@ static bool node_all_have_it(void)
     return true;
 }
 
-/* S7: it waits, asleep, until all have it: a bell that nobody rings is a test that does not end. */
+/* S7: the node sleeps until all readers have acknowledged a new block. A missed wake-up makes the test hang. */
 static void node_wait(struct node *n)
 {
     node_change(n, true, 0);
@@ -284,7 +283,7 @@ static void node_wait(struct node *n)
     }
 }
 
-/* --- both --------------------------------------------------------------------------------------------------------- */
+/* --- node and readers together ------------------------------------------------------------------------------------ */
 
 static void open_all(void)
 {
@@ -380,7 +379,7 @@ struct scribbler {
     uint64_t seed;
 };
 
-/* Numbers that lead far, and numbers that are nonsense, wherever a reader looks. */
+/* Writes plausible and random numbers into the words that a reader loads. */
 static void *scribble(void *argument)
 {
     const struct scribbler *s = argument;
@@ -438,7 +437,7 @@ START_TEST(numbers_that_change_under_the_check_lead_nowhere) /* S5 */
         struct ring_blocks blocks;
         size_t room = 64 + random_below(&random, 8192);
         if (ring_reader_look(reader, &view) != 0) continue;
-        uint8_t *to = malloc(room); /* of this size: AddressSanitizer sees a write behind it */
+        uint8_t *to = malloc(room); /* the exact size, so that AddressSanitizer sees an overrun */
         ck_assert_ptr_nonnull(to);
         raft_index first = random_below(&random, 64);
         if (ring_reader_copy(reader, &view, first, UINT64_MAX, to, room, &blocks) == 0) {
@@ -466,7 +465,7 @@ END_TEST
 #define ONE_PROCESS 1
 #endif
 
-#ifndef ONE_PROCESS /* ThreadSanitizer follows no process into another */
+#ifndef ONE_PROCESS /* ThreadSanitizer does not work across processes */
 
 static pid_t node_fork(uint64_t seed, uint64_t steps)
 {
@@ -503,8 +502,8 @@ static void expect_end(pid_t pid, bool killed)
     if (!by_us && !(WIFEXITED(status) && WEXITSTATUS(status) == 0)) ck_abort_msg("ended with status 0x%x", status);
 }
 
-/* One node and its readers; one of them is killed at some moment. The others come to their end: a node goes through all its
- * steps, a reader of a node that stopped anywhere, in an odd epoch too, still answers when it is told to stop. */
+/* Runs a node and readers, and kills one process at a random moment. A surviving node must finish all steps. Surviving
+ * readers must stop on request, even if the node died in an odd epoch. */
 static void episode(struct random *random, uint64_t seed)
 {
     pid_t pids[1 + READERS];

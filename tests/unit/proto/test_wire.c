@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_wire.c - protobuf's wire format and the hot messages; protobuf-c is the judge of both directions. */
+/* test_wire.c - checks the reading and writing of protobuf's wire format and the hot messages against protobuf-c. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -245,7 +245,7 @@ START_TEST(unknown_fields_are_skipped)
 }
 END_TEST
 
-/* protobuf-c allocates some 60 bytes for each byte of this. */
+/* protobuf-c allocates about 60 bytes for each byte of this test's message. */
 START_TEST(a_decode_stops_at_its_byte_budget)
 {
     uint8_t *bytes = malloc(20000);
@@ -267,7 +267,7 @@ START_TEST(random_bytes_are_read_or_refused)
         uint8_t bytes[64];
         size_t n = random_below(&random, sizeof bytes);
         random_fill(&random, bytes, n);
-        uint8_t *exact = malloc(n + 1); /* so that a read behind it is seen */
+        uint8_t *exact = malloc(n + 1); /* so that a sanitizer sees a read past the end */
         ck_assert_ptr_nonnull(exact);
         memcpy(exact + 1, bytes, n);
         struct propose_request request;

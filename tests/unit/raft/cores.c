@@ -97,7 +97,7 @@ uint32_t cores_configuration_add(struct cores *c, const struct raft_configuratio
     return c->configuration_count;
 }
 
-/* What the block at index carries; NULL = nothing. */
+/* Returns the configuration that the block at `index` carries, or NULL. */
 static const struct raft_configuration *carried(const struct cores *c, const struct cores_block *block,
                                                 raft_index index)
 {
@@ -268,25 +268,25 @@ void cores_crash(struct cores *c, raft_member id, uint32_t persists_done)
     memset(core->log, 0xa5, CORES_BLOCKS_MAX * sizeof core->log[0]);
 }
 
-/* ---- what must hold, at every step ---- */
+/* ---- rules that are checked at every step ---- */
 
 static bool same_block(const struct cores_block *a, const struct cores_block *b)
 {
     return a->term == b->term && a->chain == b->chain && a->bytes == b->bytes && a->configuration == b->configuration;
 }
 
-/* R6: the newest configuration of the log is in force, committed or not. */
+/* R6: checks which configuration is in force. */
 static void check_configuration(const struct cores_core *core)
 {
     struct raft_configuration effective;
     raft_configuration_read(core->raft, false, &effective);
     uint32_t number = core->log[core->last].configuration;
     bool of_birth = number != 0 || is_of_birth(core->cluster, core->id);
-    if (!of_birth && effective.count == 0) return; /* it joins, and no block and no snapshot has told it */
+    if (!of_birth && effective.count == 0) return; /* a joining core has not received a configuration yet */
     lk_assert(raft_configuration_is_same(&effective, cores_configuration(core->cluster, number)));
 }
 
-/* Whether more than half of the voters, of the old ones or of the new ones, have this block on disk. */
+/* Whether a majority of the old voters (with of_new: of the new voters) has this block on disk. */
 static bool half_holds(const struct cores_core *leader, const struct raft_configuration *configuration, bool of_new,
                        raft_index index)
 {
@@ -335,7 +335,7 @@ static void check_promise(const struct cores_core *core, const struct raft_messa
     }
 }
 
-/* leads: now, or until an event since the last take ended that. */
+/* leads  the core is the leader, or was the leader until an event after the last take */
 static void check_commit(struct cores_core *core, raft_index commit, bool leads)
 {
     struct cores *c = core->cluster;
@@ -343,14 +343,14 @@ static void check_commit(struct cores_core *core, raft_index commit, bool leads)
     lk_assert(commit <= core->last);
     for (raft_index i = core->commit + 1; i <= commit; i++) {
         if (i <= c->committed_last)
-            lk_assert(same_block(&core->log[i], &c->committed[i])); /* committed is final */
+            lk_assert(same_block(&core->log[i], &c->committed[i])); /* a committed block never changes */
         else {
             c->committed[i] = core->log[i];
-            c->committed_in[i] = core->log[commit].term; /* R4: the leader's own */
+            c->committed_in[i] = core->log[commit].term; /* R4: this is the leader's term */
         }
     }
     if (commit > c->committed_last) {
-        lk_assert(leads); /* nobody knows before a leader does */
+        lk_assert(leads); /* a leader is the first to know of a commit */
         c->committed_last = commit;
         const struct raft_configuration *now = cores_configuration(c, core->log[core->last].configuration);
         lk_assert(half_holds(core, now, false, commit) && half_holds(core, now, true, commit));
@@ -364,7 +364,7 @@ static void check_leader(const struct cores_core *core, raft_term term)
     raft_member *leader = &term_of(c, term)->leader;
     lk_assert(*leader == 0 || *leader == core->id);
     *leader = core->id;
-    /* leader completeness, for what leaders of earlier terms committed: later ones may be ahead of an old leader */
+    /* Leader completeness covers only commits of earlier terms: a later leader may be ahead of this leader. */
     raft_index i = c->committed_last;
     while (i > 0 && c->committed_in[i] >= term) i--;
     lk_assert(core->last >= i);
@@ -402,7 +402,7 @@ static void check_reads(struct cores_core *core, const struct raft_effects *fx)
     core->reads_failed = fx->reads_failed;
 }
 
-/* ---- performing ---- */
+/* ---- performing effects ---- */
 
 static void put_on_network(struct cores_core *core, const struct raft_send *send)
 {
@@ -461,7 +461,7 @@ void cores_take(struct cores_core *core)
     if (fx->persist_seq != 0) put_on_disk(core, fx);
     for (uint32_t i = 0; i < fx->load_count; i++) {
         struct raft_load *load = &core->loads[fx->loads[i].peer - 1];
-        lk_assert(load->peer == 0 || c->configuration_count > 0); /* one a peer; who came back is asked for anew */
+        lk_assert(load->peer == 0 || c->configuration_count > 0); /* one load per peer, unless re-added */
         *load = fx->loads[i];
         lk_assert(load->first <= load->last && load->last <= core->commit);
     }
@@ -489,11 +489,11 @@ static struct raft_snapshot snapshot_at(const struct cores_core *core, raft_inde
                                   .bytes = CORES_SNAPSHOT_PIECES};
 }
 
-/* A piece comes and is durable at once; one that is not the next is answered with what is held. */
+/* Makes a snapshot piece durable at once. A piece that is out of order is answered with the current offset. */
 static void keep_piece(struct cores_core *core, const struct raft_message *m)
 {
     const struct raft_install *in = &m->as.install;
-    lk_assert(in->snapshot.index > core->commit); /* T38: what is committed is never replaced */
+    lk_assert(in->snapshot.index > core->commit); /* T38: committed blocks are never replaced */
     lk_assert(in->snapshot.index > core->last || core->log[in->snapshot.index].term != in->snapshot.term);
     if (core->installing) return;
     if (core->incoming.index != in->snapshot.index || core->incoming.checksum != in->snapshot.checksum) {
@@ -541,7 +541,7 @@ int cores_time(struct cores_core *core)
 {
     struct raft_event event = {.type = RAFT_EVENT_TIME};
     int rc = cores_step(core, &event, false);
-    lk_assert(core->deadline_ns > core->cluster->now_ns); /* else its caller would spin */
+    lk_assert(core->deadline_ns > core->cluster->now_ns); /* otherwise the core's caller would spin */
     return rc;
 }
 
@@ -594,7 +594,7 @@ enum raft_change cores_change(struct cores_core *core, const struct raft_configu
 {
     struct raft_configuration next;
     raft_member about;
-    cores_take(core); /* what is committed until now is counted by the configuration until now */
+    cores_take(core); /* check the commits so far against the old configuration */
     enum raft_change may = raft_change_plan(core->raft, target, forced, &next, &about);
     if (may == RAFT_CHANGE_MAY) propose_configuration(core, &next);
     return may;
@@ -721,7 +721,7 @@ bool cores_install_step(struct cores_core *core, bool merge)
     memcpy(&core->disk[1], &c->committed[1], index * sizeof core->disk[0]);
     core->last = core->disk_last = core->commit = core->disk_commit = core->base = core->disk_base = index;
     core->ring_first = index + 1;
-    for (uint32_t i = 0; i < core->pending_count; i++) /* blocks ahead of it in the journal are dead */
+    for (uint32_t i = 0; i < core->pending_count; i++) /* the snapshot makes pending blocks obsolete */
         core->pending[i].first = 0;
     core->incoming = (struct raft_snapshot){0};
     core->incoming_offset = 0;
@@ -851,7 +851,7 @@ static bool settle_once(struct cores *c)
 void cores_settle(struct cores *c)
 {
     uint32_t steps = 0;
-    while (settle_once(c)) lk_assert(++steps < 100000); /* it ends, or something echoes for ever */
+    while (settle_once(c)) lk_assert(++steps < 100000); /* catches an endless exchange of messages */
 }
 
 void cores_elect(struct cores *c, raft_member id)

@@ -77,21 +77,21 @@ struct cores_core {
     struct cores_block *log; /* volatile; [1..last] */
     raft_index last, commit;
     raft_index ring_first; /* blocks before this index have to be loaded */
-    uint64_t room_bytes;   /* of the ring, told with every message */
+    uint64_t room_bytes;   /* free room in the ring, passed with every message */
 
     struct cores_block *disk; /* durable; [1..disk_last] */
     raft_index disk_last, disk_commit;
     struct raft_hard_state disk_hard;
     struct cores_persist pending[RAFT_PERSISTS_MAX];
     uint32_t pending_count;
-    uint64_t persists; /* ever handed out */
+    uint64_t persists; /* the total number of persists */
 
     raft_index base, disk_base;    /* the newest snapshot's index; the log is compacted up to here */
     struct raft_snapshot incoming; /* a snapshot of which pieces are durable here; index 0 = none */
     uint64_t incoming_offset;
     bool installing, piece_kept;
     struct raft_piece pieces[CORES_MAX]; /* by peer; peer 0 = none asked */
-    uint64_t installs;                   /* ever made */
+    uint64_t installs;                   /* the total number of installs */
 
     struct raft_load loads[CORES_MAX]; /* by peer; peer 0 = none asked */
 

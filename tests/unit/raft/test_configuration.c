@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_configuration.c - what configurations say, which may follow which, and what majorities of them have in common. */
+/* test_configuration.c - tests valid configurations, allowed changes and the overlap of majorities. */
 #include "base/random.h"
 #include "raft/quorum.h"
 #include "tests/support/unit.h"
@@ -19,7 +19,7 @@ START_TEST(only_what_can_be_a_configuration_is_valid)
 {
     struct raft_configuration c = OF(RAFT_VOTER, RAFT_LEARNER);
     ck_assert(raft_configuration_is_valid(&c));
-    c.members[1].id = 10; /* twice */
+    c.members[1].id = 10; /* a duplicate id */
     ck_assert(!raft_configuration_is_valid(&c));
     c.members[1].id = 0;
     ck_assert(!raft_configuration_is_valid(&c));
@@ -29,16 +29,16 @@ START_TEST(only_what_can_be_a_configuration_is_valid)
     ck_assert(!raft_configuration_is_valid(&c));
     c = OF(RAFT_LEARNER, RAFT_LEARNER); /* nobody votes */
     ck_assert(!raft_configuration_is_valid(&c));
-    c = OF(RAFT_LEARNER, RAFT_LEAVING); /* nobody after */
+    c = OF(RAFT_LEARNER, RAFT_LEAVING); /* no voter after the change */
     ck_assert(!raft_configuration_is_valid(&c));
-    c = OF(RAFT_LEARNER, RAFT_INCOMING); /* nobody before */
+    c = OF(RAFT_LEARNER, RAFT_INCOMING); /* no voter before the change */
     ck_assert(!raft_configuration_is_valid(&c));
     c = OF(RAFT_INCOMING, RAFT_OUTGOING);
     ck_assert(raft_configuration_is_valid(&c));
     c = (struct raft_configuration){0};
     ck_assert(!raft_configuration_is_valid(&c));
     c = OF(RAFT_VOTER);
-    c.count = RAFT_MEMBERS_MAX + 1; /* of outside data */
+    c.count = RAFT_MEMBERS_MAX + 1; /* untrusted input may have any count */
     ck_assert(!raft_configuration_is_valid(&c));
 }
 END_TEST
@@ -56,7 +56,7 @@ START_TEST(a_joint_configuration_leads_to_its_new_voters) /* paper, section 6 */
     ck_assert_uint_eq(left.members[raft_configuration_find(&left, 13)].role, RAFT_VOTER);
     ck_assert_uint_eq(left.members[raft_configuration_find(&left, 13)].priority, 7);
     ck_assert(raft_configuration_may_follow(&joint, &left));
-    left.members[0].priority = 1; /* not what was agreed */
+    left.members[0].priority = 1; /* differs from the joint configuration */
     ck_assert(!raft_configuration_may_follow(&joint, &left));
     ck_assert(!raft_configuration_may_follow(&joint, &joint));
 }
@@ -86,7 +86,7 @@ static bool follows(struct raft_configuration before, struct raft_configuration 
     return raft_configuration_may_follow(&before, &next);
 }
 
-START_TEST(without_a_joint_configuration_voters_stay) /* T30: not even one may come or go */
+START_TEST(without_a_joint_configuration_voters_stay) /* T30: not even a single voter may change */
 {
     struct raft_configuration before = OF(RAFT_VOTER, RAFT_VOTER, RAFT_LEARNER);
     struct raft_configuration learners = OF(RAFT_VOTER, RAFT_VOTER, RAFT_LEARNER, RAFT_LEARNER);
@@ -99,12 +99,12 @@ START_TEST(without_a_joint_configuration_voters_stay) /* T30: not even one may c
     ck_assert(!follows(before, OF(RAFT_VOTER)));
     ck_assert(follows(before, OF(RAFT_VOTER, RAFT_OUTGOING, RAFT_INCOMING)));
     ck_assert(follows(before, OF(RAFT_VOTER, RAFT_LEAVING)));
-    ck_assert(!follows(before, OF(RAFT_VOTER, RAFT_INCOMING))); /* 11 was one of the old */
+    ck_assert(!follows(before, OF(RAFT_VOTER, RAFT_INCOMING))); /* member 11 was already a voter */
     ck_assert(!follows(before, OF(RAFT_VOTER, RAFT_VOTER, RAFT_LEAVING)));
 }
 END_TEST
 
-/* Whether the members of `set` are majorities of the configuration's halves, counted anew. */
+/* Whether `set` holds a majority of the old and of the new voters, counted independently of the core. */
 static bool is_quorum(const struct raft_configuration *c, uint32_t set)
 {
     uint32_t old_all = 0, old_in = 0, new_all = 0, new_in = 0;
@@ -130,8 +130,7 @@ static struct raft_configuration draw_configuration(struct random *random, uint3
     return c;
 }
 
-START_TEST(
-    majorities_of_configurations_that_may_follow_each_other_meet) /* paper, section 6: the whole safety argument */
+START_TEST(majorities_of_configurations_that_may_follow_each_other_meet) /* paper, section 6 */
 {
     struct random random;
     random_seed(&random, unit_seed(0x10e));

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_election.c - who may lead, and what a vote waits for. Core 1 is usually the one looked at; the others either run
- * or only speak through messages made here. */
+/* test_election.c - tests elections and the durability of votes. Most tests observe core 1. The other cores either run
+ * too, or the test injects their messages. */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
 #include "tests/unit/raft/cores.h"
 
 static const uint64_t MS = 1000000;
-static struct cores *c; /* of the running test */
+static struct cores *c;
 
 static void open_started(uint32_t count, uint32_t started)
 {
@@ -172,7 +172,7 @@ START_TEST(blocks_in_flight_to_the_disk_count_in_the_vote_check) /* R7 */
     struct raft_message append = {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 1, .as.append = {.last_index = 2}};
     struct raft_entry entries[] = {{1, 1, 100, NULL}, {2, 1, 100, NULL}};
     ck_assert_int_eq(cores_inject(cores_core(c, 1), &append, entries, 2), 0);
-    c->now_ns += 700 * MS; /* its leader is gone; nothing was flushed */
+    c->now_ns += 700 * MS; /* the leader is silent; nothing was flushed */
     inject(vote(3, 2, 1, 1));
     flush();
     ck_assert(!granted(3));
@@ -180,7 +180,7 @@ START_TEST(blocks_in_flight_to_the_disk_count_in_the_vote_check) /* R7 */
 }
 END_TEST
 
-START_TEST(a_pre_vote_changes_nothing_where_it_is_asked) /* T6; T4: nor does granting one count as contact */
+START_TEST(a_pre_vote_changes_nothing_where_it_is_asked) /* T6; T4: a granted pre-vote is no contact */
 {
     open_started(3, 1);
     uint64_t deadline = cores_core(c, 1)->deadline_ns;
@@ -239,12 +239,12 @@ START_TEST(who_was_hung_up_on_by_its_leader_refuses_no_longer_and_asks_soon) /* 
     hang_up(1, 3);
     inject(prevote(2, 1, 9, 1));
     ck_assert(prevote_granted(2));
-    ck_assert_uint_eq(cores_status(c, 1).leader, 3); /* it may be heard again */
+    ck_assert_uint_eq(cores_status(c, 1).leader, 3); /* the leader may be heard again */
     ck_assert_uint_le(cores_core(c, 1)->deadline_ns, c->now_ns + 30 * MS);
     c->now_ns = cores_core(c, 1)->deadline_ns;
     cores_time(cores_core(c, 1));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_PRECANDIDATE);
-    ck_assert_uint_eq(cores_status(c, 1).term, 1); /* it only asks */
+    ck_assert_uint_eq(cores_status(c, 1).term, 1); /* a pre-vote does not raise the term */
     ck_assert_ptr_nonnull(cores_sent(c, 1, 2, RAFT_PREVOTE));
     ck_assert_ptr_nonnull(cores_sent(c, 1, 3, RAFT_PREVOTE));
     cores_close(c);
@@ -273,10 +273,10 @@ START_TEST(when_the_first_follower_in_turn_cannot_win_the_next_one_does)
 {
     open_started(5, 5);
     cores_elect(c, 5);
-    cores_crash(c, 1, 0); /* is first after 5 */
+    cores_crash(c, 1, 0); /* core 1 would campaign first after core 5 */
     cores_propose(cores_core(c, 5), 100, false);
     cores_settle(c);
-    cores_start(c, 1); /* hears nobody: it has no leader, and an older log */
+    cores_start(c, 1); /* core 1 knows no leader and has an older log */
     cores_crash(c, 5, 0);
     for (raft_member id = 1; id <= 4; id++) hang_up(id, 5);
     cores_pass(c, 25 * MS, true);
@@ -299,7 +299,7 @@ START_TEST(a_hang_up_makes_no_learner_and_no_leader_campaign) /* T11 */
 }
 END_TEST
 
-START_TEST(a_leader_that_asks_for_a_pre_vote_leads_no_more) /* T4: its own followers would refuse it */
+START_TEST(a_leader_that_asks_for_a_pre_vote_leads_no_more) /* T4: otherwise the followers would refuse */
 {
     open_started(3, 1);
     inject(heartbeat(2, 1));
@@ -338,12 +338,12 @@ START_TEST(answers_from_outside_the_configuration_do_not_count) /* T12, I1 */
 }
 END_TEST
 
-START_TEST(nobody_leads_before_its_own_vote_is_durable) /* R7; fuzz_raft found it */
+START_TEST(nobody_leads_before_its_own_vote_is_durable) /* R7; found by fuzz_raft */
 {
     open_started(3, 1);
     time_out();
     inject(answer(RAFT_PREVOTE_REPLY, 2, 0, 1, true));
-    inject(answer(RAFT_VOTE_REPLY, 2, 1, 1, true)); /* to a question that was not asked yet */
+    inject(answer(RAFT_VOTE_REPLY, 2, 1, 1, true)); /* the vote request has not been sent yet */
     inject(answer(RAFT_VOTE_REPLY, 3, 1, 1, true));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_CANDIDATE);
     flush();
@@ -395,7 +395,7 @@ START_TEST(unanswered_requests_are_repeated_and_refused_votes_are_not)
 }
 END_TEST
 
-START_TEST(a_refused_pre_vote_is_asked_for_again_soon) /* the asked one may have missed its leader a little later */
+START_TEST(a_refused_pre_vote_is_asked_for_again_soon) /* the peer may notice the leader's loss later */
 {
     open_started(3, 1);
     time_out();
@@ -421,7 +421,7 @@ START_TEST(a_candidate_whose_vote_times_out_asks_again_before_the_next_term) /* 
 }
 END_TEST
 
-START_TEST(a_leader_of_the_past_hears_of_the_newer_term) /* T3: or it and the stray would wait for ever */
+START_TEST(a_leader_of_the_past_hears_of_the_newer_term) /* T3: otherwise both cores would wait forever */
 {
     c = cores_open(3, 0, 1);
     cores_lay_log(c, 1, NULL, 0, 0, (struct raft_hard_state){.term = 9});
@@ -557,17 +557,17 @@ START_TEST(who_abstains_stops_leading_and_the_others_elect_another) /* J7, J8 */
     struct cores_core *core = cores_core(c, 1);
     abstain(core, true);
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
-    ck_assert_uint_eq(cores_status(c, 1).term, 1); /* no new term for it */
+    ck_assert_uint_eq(cores_status(c, 1).term, 1); /* stepping down does not raise the term */
     cores_pass(c, 5000 * MS, true);
     ck_assert_uint_ne(cores_leader(c), 0);
     ck_assert_uint_ne(cores_leader(c), 1);
     raft_index last = cores_status(c, cores_leader(c)).last_index;
     ck_assert_int_eq(cores_propose(cores_core(c, cores_leader(c)), 100, false), 0);
     cores_settle(c);
-    ck_assert_uint_eq(cores_status(c, 1).durable_index, last + 1); /* it follows */
+    ck_assert_uint_eq(cores_status(c, 1).durable_index, last + 1); /* core 1 still accepts blocks */
     cores_crash(c, cores_leader(c), 0);
     cores_pass(c, 5000 * MS, true);
-    ck_assert_uint_eq(cores_leader(c), 0); /* the third has no majority without its vote */
+    ck_assert_uint_eq(cores_leader(c), 0); /* the remaining core needs core 1's vote */
     abstain(core, false);
     cores_pass(c, 5000 * MS, true);
     ck_assert_uint_ne(cores_leader(c), 0);
@@ -587,7 +587,7 @@ START_TEST(who_abstains_grants_nothing_not_even_what_is_on_its_way_to_the_disk) 
     cores_disk_done(cores_core(c, 1), false);
     ck_assert(!granted(2));
     abstain(cores_core(c, 1), false);
-    inject(vote(2, 6, 99, 5)); /* asked again, by whom it had not refused in that term */
+    inject(vote(2, 6, 99, 5)); /* core 1 has not voted in term 6, so the repeated request succeeds */
     while (cores_core(c, 1)->pending_count > 0) cores_disk_done(cores_core(c, 1), false);
     ck_assert(granted(2));
     cores_close(c);
@@ -669,7 +669,7 @@ START_TEST(cores_cut_off_in_one_direction_do_not_disturb_the_others) /* T5: the 
     open_started(5, 5);
     cores_elect(c, 1);
     raft_term term = cores_status(c, 1).term;
-    /* 5 hears nobody, the others hear 5 */
+    /* Core 5 receives nothing, but can still send. */
     for (uint32_t i = 0; i < 400; i++) {
         cores_pass(c, 10 * MS, false);
         for (uint32_t k = 0; k < c->message_count;)

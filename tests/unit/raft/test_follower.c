@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_follower.c - what a follower makes of a leader's messages. Core 1 follows; its leaders are made up here.
+/* test_follower.c - tests a follower, core 1, with injected messages of leaders.
  * Blocks are 100 bytes. The core's own checks run after every step. */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
@@ -19,7 +19,7 @@ static void open_with(const raft_term *terms, uint32_t count, raft_index commit,
     cores_start(c, 1);
 }
 
-/* Leader 2 of `term`: blocks of these terms behind (previous, previous_term), commit. */
+/* Injects an append from leader 2 of `term`, with blocks of these terms after (previous, previous_term). */
 static int append(raft_term term, raft_index previous, raft_term previous_term, const raft_term *terms, uint32_t count,
                   raft_index commit)
 {
@@ -77,14 +77,14 @@ START_TEST(an_ack_is_held_until_the_term_and_the_block_are_durable) /* R7 */
     ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_ACK), 1);
     cores_drop_all(c);
     ck_assert_int_eq(append(2, 3, 2, TERMS(2), 0), 0);
-    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_ACK)); /* one ack for one append: the flush brings it */
+    ck_assert_ptr_null(cores_sent(c, 1, 2, RAFT_ACK)); /* the only ack is sent after the flush */
     cores_disk_done(core, false);
     ck_assert_uint_eq(ack()->durable_index, 4);
     cores_close(c);
 }
 END_TEST
 
-START_TEST(an_ack_says_nothing_of_blocks_that_this_leader_did_not_show) /* R2: v; T19, T21, ra 508 */
+START_TEST(an_ack_says_nothing_of_blocks_that_this_leader_did_not_show) /* R2; T19, T21, ra 508 */
 {
     open_with(TERMS(1, 1, 1, 1, 1), 0, 1);
     ck_assert_int_eq(append(2, 1, 1, TERMS(1), 0), 0);
@@ -129,7 +129,7 @@ START_TEST(a_heartbeat_with_a_match_validates_and_commits_without_blocks) /* R2,
     c->committed_last = 2;
     ck_assert_int_eq(heartbeat(1, 2, 1, 3, 1), 0);
     ck_assert_uint_eq(cores_status(c, 1).validated_index, 2);
-    ck_assert_uint_eq(cores_status(c, 1).commit, 2); /* not 3, though it is here */
+    ck_assert_uint_eq(cores_status(c, 1).commit, 2); /* block 3 is in the log but not validated */
     cores_close(c);
 }
 END_TEST
@@ -162,8 +162,7 @@ END_TEST
 START_TEST(a_mismatch_is_refused_with_the_last_term_that_may_agree) /* thesis 3.5; T27 */
 {
     open_with(TERMS(1, 1, 4, 4, 4), 0, 6);
-    ck_assert_int_eq(append(6, 5, 3, TERMS(6), 0),
-                     0); /* the leader's block 5 is of term 3: ours of term 4 are not its */
+    ck_assert_int_eq(append(6, 5, 3, TERMS(6), 0), 0); /* the leader's block 5 has term 3, so term 4 cannot match */
     ck_assert(ack()->rejected);
     ck_assert_uint_eq(ack()->hint_index, 2);
     ck_assert_uint_eq(ack()->hint_term, 1);
@@ -172,7 +171,7 @@ START_TEST(a_mismatch_is_refused_with_the_last_term_that_may_agree) /* thesis 3.
 }
 END_TEST
 
-START_TEST(a_refusal_stands_when_its_gap_is_filled_in_the_same_turn) /* what it refused is still missing */
+START_TEST(a_refusal_stands_when_its_gap_is_filled_in_the_same_turn) /* the refused block is still missing */
 {
     open_with(TERMS(1), 0, 2);
     heartbeat(2, 0, 0, 0, 1);
@@ -182,7 +181,7 @@ START_TEST(a_refusal_stands_when_its_gap_is_filled_in_the_same_turn) /* what it 
     struct raft_event event = {
         .type = RAFT_EVENT_MESSAGE, .now_ns = c->now_ns, .as.message = {&late, &third, 1, UINT64_MAX}};
     struct raft_result result;
-    raft_step(core->raft, &event, &result); /* not taken yet */
+    raft_step(core->raft, &event, &result); /* the effects are not taken yet */
     ck_assert_uint_eq(result.accept_first, 0);
     append(2, 1, 1, TERMS(2), 0);
     ck_assert_uint_eq(cores_sent_count(c, 1, 2, RAFT_ACK), 1);
@@ -198,7 +197,7 @@ START_TEST(a_late_write_of_cut_blocks_is_not_acked) /* T22: etcd raft, append ra
     open_with(TERMS(1), 0, 1);
     append(1, 1, 1, TERMS(1, 1), 0); /* persist 1: blocks 2, 3 of term 1 */
     append(2, 1, 1, TERMS(2, 2), 0); /* persist 2: cut, other blocks 2, 3, and term 2 */
-    cores_disk_done(core, false);    /* the old one is done */
+    cores_disk_done(core, false);    /* persist 1 completes */
     ck_assert_uint_eq(cores_status(c, 1).durable_index, 1);
     const struct raft_message *m = cores_sent(c, 1, 2, RAFT_ACK);
     ck_assert(m == NULL || m->as.ack.durable_index <= 1);
@@ -230,7 +229,7 @@ START_TEST(a_leader_that_contradicts_itself_is_reported) /* T14 */
 }
 END_TEST
 
-START_TEST(a_leader_that_knows_of_acked_blocks_that_are_gone_is_believed) /* T14: our disk forgot a promise */
+START_TEST(a_leader_that_knows_of_acked_blocks_that_are_gone_is_believed) /* T14: our disk lost acked blocks */
 {
     open_with(TERMS(1, 1), 0, 1);
     ck_assert_int_eq(heartbeat(1, 5, 1, 0, 1), LOCKSTEP_EPROTO);
@@ -243,7 +242,7 @@ START_TEST(malformed_appends_are_refused_whole)
 {
     open_with(TERMS(1), 0, 1);
     ck_assert_int_eq(append(3, 1, 1, TERMS(3, 2), 0), LOCKSTEP_EINVAL); /* terms fall */
-    ck_assert_int_eq(append(3, 1, 1, TERMS(4), 0), LOCKSTEP_EINVAL);    /* a term to come */
+    ck_assert_int_eq(append(3, 1, 1, TERMS(4), 0), LOCKSTEP_EINVAL);    /* a term above the message's */
     ck_assert_int_eq(append(3, 0, 0, TERMS(0), 0), LOCKSTEP_EINVAL);
     ck_assert_int_eq(append(3, 1, 3, TERMS(2), 0), LOCKSTEP_EINVAL);
     struct raft_message m = {.type = RAFT_APPEND, .from = 2, .to = 1, .term = 3, .as.append = {1, 1, 2, 0, 0}};
@@ -307,8 +306,7 @@ START_TEST(an_append_that_begins_below_the_base_is_taken_from_where_it_counts)
 }
 END_TEST
 
-START_TEST(
-    a_snapshot_takes_the_logs_place_only_when_its_term_is_durable) /* R1: what is on the disk is of no later term */
+START_TEST(a_snapshot_takes_the_logs_place_only_when_its_term_is_durable) /* R1 */
 {
     open_with((raft_term[]){1}, 1, 1, 1);
     ck_assert_int_eq(heartbeat(5, 0, 0, 0, 1), 0);

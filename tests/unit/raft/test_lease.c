@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_lease.c - reads by lease: when they need no round, and what keeps another leader away meanwhile. Core 1 leads. The
- * lease is 270 ms of an election timeout of 300. That an answered read covers all that was committed when it came is checked
- * by the cluster itself, also at random (test_random). */
+/* test_lease.c - tests when a lease read needs no round, and that no other leader is elected during a lease. Core 1
+ * leads. The lease is 270 ms and the election timeout is 300 ms. cores.c checks every answered read (R5). */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
 #include "tests/unit/raft/cores.h"
@@ -16,7 +15,7 @@ static void open_led_beating(uint32_t count, uint32_t learners, uint64_t heartbe
     c->options.lease_ns = 270 * MS;
     c->options.heartbeat_ns = heartbeat_ns;
     cores_start_all(c);
-    c->now_ns += 600 * MS; /* who starts grants nothing before */
+    c->now_ns += 600 * MS; /* a core grants no vote for this long after starting */
     cores_elect(c, 1);
     lead = cores_core(c, 1);
     cores_pass(c, 61 * MS, true);
@@ -46,7 +45,7 @@ START_TEST(a_lease_counts_from_the_begin_of_the_round_and_ends)
     uint64_t begun_ns = c->now_ns;
     c->now_ns += 100 * MS;
     cores_deliver_to(c, 2);
-    cores_deliver_to(c, 1); /* and is answered late */
+    cores_deliver_to(c, 1); /* the round is answered late */
     isolate(1, true);
     c->now_ns = begun_ns + 200 * MS;
     ck_assert(is_read_at_once());
@@ -94,7 +93,7 @@ END_TEST
 START_TEST(a_lease_in_a_joint_configuration_needs_both_majorities) /* T17 */
 {
     open_led(5, 2);
-    /* 1, 2, 3 -> 1, 4, 5: joint until it is committed by both. */
+    /* The voters change from 1, 2, 3 to 1, 4, 5. The test stays in the joint configuration. */
     struct raft_configuration target = c->configuration;
     for (uint32_t i = 0; i < 5; i++) target.members[i].role = i == 0 || i >= 3 ? RAFT_VOTER : RAFT_LEARNER;
     c->leave_at_once = false;
@@ -104,7 +103,7 @@ START_TEST(a_lease_in_a_joint_configuration_needs_both_majorities) /* T17 */
     ck_assert(is_read_at_once());
     isolate(4, true);
     isolate(5, true);
-    cores_pass(c, 275 * MS, true); /* the old majority answers, the new one does not */
+    cores_pass(c, 275 * MS, true); /* only the old majority answers */
     ck_assert(!is_read_at_once());
     cores_close(c);
 }
@@ -127,7 +126,7 @@ START_TEST(no_lease_read_once_a_successor_was_asked_for_in_this_term) /* T16 */
     ck_assert(is_read_at_once());
     ck_assert_int_eq(cores_transfer(lead, 2), 0);
     ck_assert(!is_read_at_once());
-    cores_drop_all(c); /* nobody ever hears of it */
+    cores_drop_all(c); /* the transfer request is lost */
     cores_pass(c, 400 * MS, true);
     ck_assert(!cores_status(c, 1).transferring);
     ck_assert(raft_is_leader(lead->raft));
@@ -154,7 +153,7 @@ END_TEST
 START_TEST(a_hangup_makes_no_candidate_of_who_has_promised)
 {
     open_led(3, 0);
-    c->cut[0][2] = c->cut[2][0] = true; /* 3 hears nothing and would vote for anybody: 2 alone gives the lease */
+    c->cut[0][2] = c->cut[2][0] = true; /* core 3 is cut off, so the lease depends on core 2 alone */
     cores_pass(c, 700 * MS, true);
     ck_assert(is_read_at_once());
     isolate(1, true);
@@ -169,19 +168,19 @@ START_TEST(a_hangup_makes_no_candidate_of_who_has_promised)
 }
 END_TEST
 
-START_TEST(who_hears_a_leader_votes_for_nobody_else_in_its_time) /* the promise that a lease stands on */
+START_TEST(who_hears_a_leader_votes_for_nobody_else_in_its_time) /* leases depend on this promise */
 {
     open_led(3, 0);
     cores_pass(c, 61 * MS, true);
     isolate(1, true);
-    /* Not even when the leader seems to be gone, ... */
+    /* The promise holds when the connection to the leader ends. */
     struct raft_event hangup = {.type = RAFT_EVENT_HANGUP, .as.hangup.from = 1};
     cores_step(cores_core(c, 2), &hangup, false);
     cores_step(cores_core(c, 3), &hangup, false);
     cores_pass(c, 200 * MS, true);
     ck_assert_uint_eq(cores_leader(c), 1);
     ck_assert(is_read_at_once());
-    /* ... or the term has grown past it. */
+    /* The promise also holds when the voter's term rises above the leader's. */
     const struct raft_message reply = {
         .type = RAFT_VOTE_REPLY, .from = 3, .to = 2, .term = 9, .as.vote_reply.campaign_term = 9};
     const struct raft_message vote = {.type = RAFT_VOTE,
@@ -200,7 +199,7 @@ START_TEST(who_hears_a_leader_votes_for_nobody_else_in_its_time) /* the promise 
 }
 END_TEST
 
-START_TEST(who_starts_grants_nothing_for_a_longest_election_timeout) /* it may have promised before */
+START_TEST(who_starts_grants_nothing_for_a_longest_election_timeout) /* an earlier promise may still hold */
 {
     open_led(3, 0);
     cores_crash(c, 2, RAFT_PERSISTS_MAX);
@@ -225,7 +224,7 @@ START_TEST(who_starts_grants_nothing_for_a_longest_election_timeout) /* it may h
 }
 END_TEST
 
-/* B and C start anew with a shorter timeout: what they told A before lasts as long as it did. */
+/* Cores 2 and 3 restart with a shorter timeout. Their earlier promises to core 1 keep the original length. */
 START_TEST(who_starts_keeps_the_promise_of_the_process_before_it_whatever_the_setting_is_now)
 {
     for (int leases = 0; leases < 2; leases++) {

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_membership.c - members that come and go. Core 1 leads unless said otherwise; cores behind the members of the birth
- * run and wait to be added. That commits are durable on majorities of the configuration in force, and that it is the
- * newest one of the log, is checked by the cluster itself at every step. */
+/* test_membership.c - tests changes of members. Core 1 leads unless said otherwise. Cores outside the birth's
+ * configuration run and wait to be added. cores.c checks R6 and the durability of commits at every step. */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
 #include "tests/unit/raft/cores.h"
@@ -40,7 +39,7 @@ static bool is_committed(raft_member at)
     return status.configuration_index <= status.commit;
 }
 
-/* Nothing on its way, nothing waiting for a disk; and the heartbeats that define "caught up" have passed. */
+/* Settles the cluster, then lets enough heartbeats pass for members to count as caught up. */
 static void rest(void)
 {
     cores_settle(c);
@@ -59,7 +58,7 @@ static void set_up(raft_member id, bool up)
     for (uint32_t i = 0; i < c->count; i++) c->cut[i][id - 1] = c->cut[id - 1][i] = !up;
 }
 
-/* Complete one core's disk. */
+/* Completes all pending persists of one core. */
 static void flush(raft_member id)
 {
     while (cores_core(c, id)->pending_count > 0) cores_disk_done(cores_core(c, id), false);
@@ -73,7 +72,7 @@ START_TEST(a_configuration_is_in_force_where_it_is_appended_and_not_when_committ
     ck_assert(!is_committed(1));
     ck_assert_ptr_nonnull(cores_sent(c, 1, 4, RAFT_APPEND)); /* at once */
     cores_deliver_to(c, 2);
-    ck_assert_uint_eq(role(2, 4), RAFT_LEARNER); /* not even durable there */
+    ck_assert_uint_eq(role(2, 4), RAFT_LEARNER); /* the block is not yet durable on core 2 */
     ck_assert_uint_eq(role(3, 4), 0);
     struct raft_configuration committed;
     raft_configuration_read(cores_core(c, 2)->raft, true, &committed);
@@ -98,7 +97,7 @@ START_TEST(the_effects_say_that_the_configuration_changed_once)
 }
 END_TEST
 
-/* Core 1 leads alone: it has proposed to add learner 4, and nobody heard of it; then core 2 leads and the others follow. */
+/* Core 1 is cut off and proposes to add learner 4. Then the other cores elect core 2. */
 static void open_with_lost_change(void)
 {
     open_led(3, 1);
@@ -136,7 +135,7 @@ START_TEST(a_cut_goes_back_to_a_configuration_whose_block_is_compacted) /* T32: 
     cores_drop_all(c);
     cores_compact(lead, lead->commit);
     ck_assert_uint_gt(lead->base, before);
-    cores_crash(c, 1, 0); /* and it knows it again after a restart */
+    cores_crash(c, 1, 0); /* the configuration survives a restart */
     cores_start(c, 1);
     ck_assert_uint_eq(role(1, 4), RAFT_LEARNER);
     c->now_ns += 700 * MS;
@@ -156,17 +155,17 @@ START_TEST(a_new_leader_counts_by_the_configuration_that_it_found_uncommitted) /
     add_learner(4);
     add_learner(5);
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_MAY);
-    cores_deliver_to(c, 2); /* 2 holds it, not committed */
+    cores_deliver_to(c, 2); /* core 2 holds the uncommitted change */
     flush(2);
     set_up(1, false);
     cores_drop_all(c);
     c->now_ns += 700 * MS;
     cores_time(cores_core(c, 2));
-    ck_assert_ptr_nonnull(cores_sent(c, 2, 4, RAFT_PREVOTE)); /* 4 is a voter there already */
+    ck_assert_ptr_nonnull(cores_sent(c, 2, 4, RAFT_PREVOTE)); /* core 2 already counts core 4 as a voter */
     cores_settle(c);
     ck_assert_uint_eq(cores_leader(c), 2);
     ck_assert(is_committed(2));
-    ck_assert_uint_eq(role(2, 4), RAFT_VOTER); /* and the joint one is left (T36) */
+    ck_assert_uint_eq(role(2, 4), RAFT_VOTER); /* T36: the joint configuration has ended */
     cores_close(c);
 }
 END_TEST
@@ -190,7 +189,7 @@ START_TEST(no_change_before_a_block_of_the_own_term_is_committed) /* T30: the bu
 }
 END_TEST
 
-START_TEST(one_change_at_a_time_also_of_priorities) /* T30; T31: NuRaft 651, two at once through a side door */
+START_TEST(one_change_at_a_time_also_of_priorities) /* T30; T31: NuRaft 651 allowed two changes at once */
 {
     open_led(3, 2);
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
@@ -205,12 +204,11 @@ START_TEST(one_change_at_a_time_also_of_priorities) /* T30; T31: NuRaft 651, two
 }
 END_TEST
 
-START_TEST(
-    removals_at_two_leaders_at_once_never_make_two_majorities) /* T30: hydro 3192, Remove(1) and Remove(2) of 4 */
+START_TEST(removals_at_two_leaders_at_once_never_make_two_majorities) /* T30: hydro 3192 */
 {
     open_led(4, 0);
     rest();
-    set_up(1, false); /* 1 thinks that it leads */
+    set_up(1, false); /* core 1 is cut off but still has the leader's role */
     ck_assert_int_eq(cores_change_role(lead, 2, RAFT_LEAVING), RAFT_CHANGE_MAY);
     flush(1);
     cores_drop_all(c);
@@ -223,7 +221,7 @@ START_TEST(
     ck_assert_int_eq(cores_change_role(second, 1, RAFT_LEAVING), RAFT_CHANGE_MAY);
     flush(2);
     cores_drop_all(c);
-    set_up(2, true); /* the cluster checks all from here on */
+    set_up(2, true); /* cores.c checks safety at every step */
     cores_pass(c, 3000 * MS, true);
     raft_member leader = cores_leader(c);
     ck_assert_uint_ne(leader, 0);
@@ -232,7 +230,7 @@ START_TEST(
 }
 END_TEST
 
-/* Core 1 leads a joint configuration, committed and left by nobody: old voters 1 2 3, new ones 1 4 5. */
+/* Core 1 leads and stays in a committed joint configuration. The old voters are 1 2 3, the new voters 1 4 5. */
 static void open_joint(void)
 {
     open_led(3, 2);
@@ -246,7 +244,7 @@ static void open_joint(void)
     ck_assert(is_committed(1) && cores_status(c, 1).joint);
 }
 
-START_TEST(while_joint_a_leader_that_misses_one_majority_steps_down) /* T17: leases count both */
+START_TEST(while_joint_a_leader_that_misses_one_majority_steps_down) /* T17: leases need both majorities */
 {
     for (raft_member down = 2; down <= 4; down += 2) {
         open_joint();
@@ -292,14 +290,14 @@ START_TEST(who_lags_or_is_silent_is_not_promoted_unless_forced) /* T36; thesis 4
     set_up(4, false);
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_MAY);
     rest();
-    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_LAGS); /* it never spoke */
+    ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_LAGS); /* core 4 has never answered */
     set_up(4, true);
-    cores_core(c, 4)->room_bytes = 0; /* it speaks and takes nothing */
+    cores_core(c, 4)->room_bytes = 0; /* core 4 answers but accepts no blocks */
     cores_pass(c, 200 * MS, true);
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_VOTER), RAFT_CHANGE_LAGS);
     cores_core(c, 4)->room_bytes = UINT64_MAX;
     cores_pass(c, 700 * MS, true);
-    for (uint32_t i = 0; i < 20; i++) cores_propose(lead, 64, false); /* what came just now may be missing */
+    for (uint32_t i = 0; i < 20; i++) cores_propose(lead, 64, false); /* a learner may lack the newest blocks */
     struct raft_configuration next, target;
     raft_member about;
     raft_configuration_read(lead->raft, false, &target);
@@ -307,7 +305,7 @@ START_TEST(who_lags_or_is_silent_is_not_promoted_unless_forced) /* T36; thesis 4
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, false, &next, &about), RAFT_CHANGE_MAY);
     cores_settle(c);
     cores_pass(c, 200 * MS, true);
-    set_up(4, false); /* it holds everything, and is gone */
+    set_up(4, false); /* core 4 has all blocks but is cut off */
     cores_pass(c, 400 * MS, true);
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, false, &next, &about), RAFT_CHANGE_LAGS);
     ck_assert_uint_eq(about, 4);
@@ -326,7 +324,7 @@ START_TEST(a_change_that_would_lose_the_quorum_is_refused_unless_forced)
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, false, &next, &about), RAFT_CHANGE_LOSES_QUORUM);
     ck_assert_uint_eq(about, 3);
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, true, &next, &about), RAFT_CHANGE_MAY);
-    ck_assert_int_eq(cores_change_role(lead, 3, RAFT_LEAVING), RAFT_CHANGE_MAY); /* the dead one may go */
+    ck_assert_int_eq(cores_change_role(lead, 3, RAFT_LEAVING), RAFT_CHANGE_MAY); /* the silent voter can be removed */
     cores_settle(c);
     ck_assert(is_committed(1) && !cores_status(c, 1).joint);
     cores_close(c);
@@ -351,7 +349,7 @@ START_TEST(what_cannot_be_a_target_is_refused)
         target.members[i].role = RAFT_LEARNER;
     }
     ck_assert_int_eq(raft_change_plan(lead->raft, &target, true, &next, &about),
-                     RAFT_CHANGE_INVALID); /* 2 and 3 need room */
+                     RAFT_CHANGE_INVALID); /* the joint configuration has no room for members 2 and 3 */
     ck_assert_int_eq(cores_change_role(cores_core(c, 2), 4, RAFT_LEARNER), RAFT_CHANGE_NOT_LEADER);
     cores_transfer(lead, 2);
     ck_assert_int_eq(cores_change_role(lead, 4, RAFT_LEARNER), RAFT_CHANGE_NOT_YET); /* T15 */
@@ -373,10 +371,10 @@ START_TEST(a_smaller_quorum_commits_what_waited_for_the_larger) /* T28: NuRaft 4
     cores_settle(c);
     raft_index waits = lead->last;
     ck_assert_uint_eq(lead->commit, waits - 1);
-    cores_leave_joint(lead); /* in force at once, and nobody else is asked from here on */
+    cores_leave_joint(lead); /* R6: from now on, core 1 alone is a majority */
     ck_assert_uint_eq(lead->commit, waits);
     cores_settle(c);
-    ck_assert_uint_eq(lead->commit, waits + 1); /* itself only when it is durable */
+    ck_assert_uint_eq(lead->commit, waits + 1); /* the configuration's block commits once durable */
     cores_propose(lead, 64, false);
     ck_assert_uint_eq(lead->commit, waits + 1);
     flush(1);
@@ -420,11 +418,11 @@ START_TEST(a_removed_leader_that_nobody_can_follow_stops_all_the_same) /* T35 */
     ck_assert_uint_eq(role(1, 1), 0);
     cores_crash(c, 2, 0);
     cores_pass(c, 1 * MS, true);
-    ck_assert_int_eq(cores_propose(lead, 64, false), LOCKSTEP_EUNAVAILABLE); /* it hands over (T15) */
+    ck_assert_int_eq(cores_propose(lead, 64, false), LOCKSTEP_EUNAVAILABLE); /* T15: a transfer is running */
     cores_pass(c, 400 * MS, true);
     ck_assert(!raft_is_leader(lead->raft));
     cores_pass(c, 3000 * MS, true);
-    ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER); /* and stays out */
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER); /* core 1 does not campaign again */
     cores_close(c);
 }
 END_TEST
@@ -438,7 +436,7 @@ START_TEST(a_removed_leader_whose_removal_is_not_committed_goes_on) /* T35: cano
     cores_settle(c);
     set_up(3, false);
     cores_leave_joint(lead);
-    cores_settle(c); /* of 2 and 3 one is not enough */
+    cores_settle(c); /* the commit needs both core 2 and core 3 */
     ck_assert(!is_committed(1));
     cores_pass(c, 100 * MS, true);
     ck_assert(cores_status(c, 1).writable);
@@ -449,7 +447,7 @@ START_TEST(a_removed_leader_whose_removal_is_not_committed_goes_on) /* T35: cano
 }
 END_TEST
 
-START_TEST(a_removed_leader_tries_to_hand_over_once) /* T35: and blocks the others no longer */
+START_TEST(a_removed_leader_tries_to_hand_over_once) /* T35: then the other cores can elect a leader */
 {
     open_led(3, 0);
     rest();
@@ -458,7 +456,7 @@ START_TEST(a_removed_leader_tries_to_hand_over_once) /* T35: and blocks the othe
     uint64_t until = c->now_ns + 400 * MS;
     while (c->now_ns < until) {
         cores_pass(c, 10 * MS, false);
-        for (uint32_t i = 0; i < c->message_count;) /* the others do all they should, but never hear TIMEOUT_NOW */
+        for (uint32_t i = 0; i < c->message_count;) /* only TIMEOUT_NOW messages are lost */
             if (c->messages[i]->message.type == RAFT_TIMEOUT_NOW)
                 cores_drop(c, i);
             else
@@ -489,8 +487,7 @@ START_TEST(a_leader_that_becomes_a_learner_stops_too) /* T35: etcd-io/raft 1ebcc
 }
 END_TEST
 
-START_TEST(
-    who_leaves_may_be_the_only_one_that_can_lead) /* thesis 4.2.2: it holds the block, and the rest need its vote */
+START_TEST(who_leaves_may_be_the_only_one_that_can_lead) /* thesis 4.2.2: only core 1 holds the block */
 {
     open_led(2, 0);
     rest();
@@ -505,7 +502,7 @@ START_TEST(
     ck_assert_uint_eq(role(1, 1), 0);
     ck_assert(!is_committed(1));
     cores_pass(c, 3000 * MS, true);
-    ck_assert_uint_eq(cores_leader(c), 2); /* 1 led, committed it, and handed over */
+    ck_assert_uint_eq(cores_leader(c), 2); /* core 1 led, committed the change and handed over */
     ck_assert_uint_eq(role(2, 1), 0);
     ck_assert(is_committed(2));
     ck_assert_int_eq(cores_status(c, 1).role, RAFT_FOLLOWER);
@@ -577,7 +574,7 @@ START_TEST(a_change_during_a_partition_loses_nothing) /* T37: redisraft 17, 28, 
     c->cut[0][3] = c->cut[3][0] = c->cut[0][4] = c->cut[4][0] = true;
     cores_pass(c, 4000 * MS, true);
     raft_member leader = cores_leader(c);
-    ck_assert(leader == 2 || leader == 3); /* 4 lacks what was committed */
+    ck_assert(leader == 2 || leader == 3); /* core 4 lacks committed blocks */
     ck_assert_uint_ge(cores_core(c, leader)->commit, last);
     cores_close(c);
 }
@@ -653,13 +650,13 @@ START_TEST(a_leader_that_skips_the_joint_configuration_is_reported) /* T34: hist
     ck_assert_int_eq(cores_inject(lead, &m, &entry, 1), LOCKSTEP_EPROTO);
     ck_assert_uint_eq(lead->last, 0);
     ck_assert_uint_eq(role(1, 2), RAFT_VOTER);
-    alone.members[0].id = 0; /* no configuration at all */
+    alone.members[0].id = 0; /* an invalid configuration */
     ck_assert_int_eq(cores_inject(lead, &m, &entry, 1), LOCKSTEP_EINVAL);
     cores_close(c);
 }
 END_TEST
 
-START_TEST(a_cut_below_a_replaced_configuration_is_reported) /* it was committed, known here or not (T30, T14) */
+START_TEST(a_cut_below_a_replaced_configuration_is_reported) /* T30, T14: such a configuration is committed */
 {
     open_started(3, 0);
     struct raft_configuration first = c->configuration, second = c->configuration;
@@ -676,17 +673,17 @@ START_TEST(a_cut_below_a_replaced_configuration_is_reported) /* it was committed
     m.as.append.last_index = 1;
     ck_assert_int_eq(cores_inject(lead, &m, &other, 1), LOCKSTEP_EPROTO);
     ck_assert_uint_eq(lead->last, 2);
-    other.index = 2; /* the newest may go */
+    other.index = 2; /* the newest configuration may be cut */
     m.as.append = (struct raft_append){.previous_index = 1, .previous_term = 1, .last_index = 2};
     ck_assert_int_eq(cores_inject(lead, &m, &other, 1), 0);
     struct raft_configuration now;
     raft_configuration_read(lead->raft, false, &now);
     ck_assert_uint_eq(now.members[0].priority, 1);
-    raft_configuration_read(lead->raft, true, &now); /* it was replaced once, so it is the committed one */
+    raft_configuration_read(lead->raft, true, &now); /* a configuration that was once replaced is committed */
     ck_assert_uint_eq(now.count, 3);
     ck_assert_uint_eq(now.members[0].priority, 1);
     flush(1);
-    other = (struct raft_entry){.index = 1, .term = 3, .bytes = 64}; /* and that one stays, also at a second cut */
+    other = (struct raft_entry){.index = 1, .term = 3, .bytes = 64}; /* a second cut must not remove block 1 */
     m.term = 3;
     m.as.append = (struct raft_append){.previous_index = 0, .last_index = 1};
     ck_assert_int_eq(cores_inject(lead, &m, &other, 1), LOCKSTEP_EPROTO);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_parts.c - the parts that know nothing of each other: term runs, persists, quorums, one peer's progress. */
+/* test_parts.c - tests the core's independent parts: term runs, persists, quorums and one peer's progress. */
 #include <stdlib.h>
 
 #include "raft/log.h"
@@ -279,7 +279,7 @@ START_TEST(a_probe_is_one_block_and_waits_for_its_answer)
     ck_assert_uint_eq(peer.next, 7);
     ack(0, 7, 0);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
-    ck_assert_uint_eq(peer.next, 8); /* held there: go on, though nothing is durable yet */
+    ck_assert_uint_eq(peer.next, 8); /* the peer holds block 7, so sending continues before the flush */
     ck_assert_uint_eq(peer.match, 0);
 }
 END_TEST
@@ -348,7 +348,7 @@ START_TEST(a_refusal_answers_only_the_probe_that_is_out)
     raft_progress_sent(&peer, 6, 50);
     refuse(8, 3, 1); /* the first refusal again */
     ck_assert_uint_eq(peer.next, 6);
-    refuse(3, 1, 1); /* one from long ago */
+    refuse(3, 1, 1); /* a much older refusal */
     ck_assert_uint_eq(peer.next, 6);
     ck_assert(peer.probe_sent);
 }
@@ -358,7 +358,7 @@ START_TEST(a_refusal_skips_the_terms_that_cannot_match) /* thesis 3.5; T27 */
 {
     open_peer(10);
     raft_progress_sent(&peer, 10, 50);
-    refuse(9, 8, 1); /* its block 8 is of term 1: ours of term 2 begin at 7 */
+    refuse(9, 8, 1); /* the peer's block 8 has term 1; our term 2 begins at block 7 */
     ck_assert_uint_eq(peer.next, 7);
 }
 END_TEST
@@ -370,7 +370,7 @@ START_TEST(a_lost_append_is_found_by_two_heartbeat_rounds) /* T24: one round of 
     raft_progress_sent(&peer, 4, 50);
     raft_progress_heartbeat(&peer, 7);
     ack(0, 0, 7);
-    ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE); /* the heartbeat may have overtaken it */
+    ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE); /* the heartbeat may have overtaken the append */
     ack(0, 0, 8);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_PROBE);
     ck_assert_uint_eq(peer.next, 1);
@@ -408,7 +408,7 @@ START_TEST(an_answer_to_a_heartbeat_does_not_send_a_probe_twice)
 {
     open_peer(7);
     raft_progress_sent(&peer, 7, 50);
-    ack(6, 6, 1); /* the probe will fit, and is still on its way */
+    ack(6, 6, 1); /* the probe will match but has not arrived yet */
     ck_assert(!raft_progress_may_send(&peer, 1100));
     ack(6, 7, 1);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);
@@ -433,7 +433,7 @@ START_TEST(blocks_that_a_restart_forgot_are_sent_again)
     open_peer(1);
     ack(0, 0, 0);
     raft_progress_sent(&peer, 4, 50);
-    ack(2, 4, 1); /* it holds 4, two of them durably, and crashes */
+    ack(2, 4, 1); /* the peer holds 4 blocks, 2 of them durably, and then crashes */
     raft_progress_heartbeat(&peer, 5);
     ack(2, 2, 6);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_PROBE);
@@ -469,14 +469,14 @@ START_TEST(a_full_peer_is_probed_with_back_off_until_it_takes_a_block) /* R10 */
         ck_assert(peer.pause_until_ns - now >= pause);
         pause = peer.pause_until_ns - now;
         ck_assert_uint_le(pause, options.election_timeout_ns_min);
-        raft_progress_ack(&peer, &full, ten, &options, now + 1); /* of an append sent before: no longer pause */
+        raft_progress_ack(&peer, &full, ten, &options, now + 1); /* a late refusal does not extend the pause */
         ck_assert_uint_eq(peer.pause_until_ns, now + pause);
         now = peer.pause_until_ns;
         ck_assert(raft_progress_may_send(&peer, now));
         raft_progress_sent(&peer, 3, 10);
     }
     ck_assert_uint_eq(pause, options.election_timeout_ns_min);
-    ack(2, 2, 9); /* an answer to a heartbeat: it is still full */
+    ack(2, 2, 9); /* the peer answers a heartbeat and is still full */
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_PROBE);
     ack(2, 3, 9);
     ck_assert_int_eq(peer.state, RAFT_PROGRESS_REPLICATE);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_priority.c - who should rather lead: a hint that costs at most one election timeout, and never a leader. */
+/* test_priority.c - priorities are hints: they delay an election by at most one timeout and never prevent it. */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
 #include "tests/unit/raft/cores.h"
@@ -7,7 +7,7 @@
 static const uint64_t MS = 1000000;
 static struct cores *c;
 
-/* `count` cores, core 1 with this priority, 2 with that, ...; the rest with 0. */
+/* Starts `count` cores. Cores 1 and 2 have the priorities `first` and `second`; all other cores have 0. */
 static void open_started(uint32_t count, uint8_t first, uint8_t second)
 {
     c = cores_open(count, 0, 5);
@@ -45,7 +45,7 @@ START_TEST(a_dead_preferred_member_costs_one_timeout_at_most)
     open_started(5, 9, 3);
     cores_crash(c, 1, 0);
     cores_crash(c, 2, 0);
-    cores_pass(c, 1000 * MS, true); /* 3 T, and a little for the vote */
+    cores_pass(c, 1000 * MS, true); /* three election timeouts, and some time for the vote */
     ck_assert_uint_ge(cores_leader(c), 3);
     cores_close(c);
 }
@@ -91,12 +91,12 @@ START_TEST(a_leader_hands_over_to_a_voter_of_higher_priority_after_a_while)
     open_started(3, 0, 5);
     cores_elect(c, 1);
     cores_pass(c, 2900 * MS, true);
-    ck_assert_uint_eq(cores_leader(c), 1); /* not before 10 T */
+    ck_assert_uint_eq(cores_leader(c), 1); /* no transfer before ten election timeouts */
     cores_pass(c, 300 * MS, true);
     ck_assert_uint_eq(cores_leader(c), 2);
     raft_term term = cores_status(c, 2).term;
     cores_pass(c, 20000 * MS, true);
-    ck_assert_uint_eq(cores_leader(c), 2); /* and it stays there */
+    ck_assert_uint_eq(cores_leader(c), 2);
     ck_assert_uint_eq(cores_status(c, 2).term, term);
     cores_close(c);
 }
@@ -124,7 +124,7 @@ START_TEST(a_preferred_member_that_lags_is_not_handed_to)
     cores_elect(c, 1);
     cores_core(c, 2)->room_bytes = 0;
     for (uint32_t i = 0; i < 100; i++) {
-        ck_assert_int_eq(cores_propose(cores_core(c, 1), 64, false), 0); /* never refused for a hand-over */
+        ck_assert_int_eq(cores_propose(cores_core(c, 1), 64, false), 0); /* no transfer blocks proposals */
         cores_pass(c, 100 * MS, true);
     }
     ck_assert_uint_eq(cores_leader(c), 1);
@@ -144,7 +144,7 @@ START_TEST(hand_overs_that_fail_are_tried_ever_more_rarely)
     bool before = false;
     for (uint64_t ms = 0; ms < 100000; ms += 20) {
         cores_pass(c, 20 * MS, false);
-        for (uint32_t i = 0; i < c->message_count;) /* core 2 does all it should, but never hears TIMEOUT_NOW */
+        for (uint32_t i = 0; i < c->message_count;) /* only TIMEOUT_NOW messages are lost */
             if (c->messages[i]->message.type == RAFT_TIMEOUT_NOW)
                 cores_drop(c, i);
             else

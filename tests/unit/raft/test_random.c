@@ -1,14 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_random.c - cores under random faults, then healed. cores.c checks safety at every step; this file makes the
- * faults and asks for progress once they stop.
- * Time is virtual: the next thing due happens next. Messages are lost, doubled, delayed past each other; disks are
- * slow; cores crash with any part of their pending writes done, pause, and are cut off, also in one direction only;
- * connections end, with and without a crash behind it;
- * members come as learners, are promoted, demoted, replaced and removed, several at once, leaders too, get and lose
- * priority, and who was removed goes on asking for votes or comes back;
- * rings are full or have lost old blocks; logs are compacted, so that peers need snapshots; reads and transfers run
- * throughout; in every fourth seed somebody forges messages with terms that are far ahead. All drawn from one seed.
- * LOCKSTEP_SEED=N runs that seed alone; LOCKSTEP_SEEDS=N runs N seeds from the usual first one. */
+/* test_random.c - runs cores under random faults and checks progress after the faults stop. cores.c checks safety at
+ * every step. Time is virtual, and reads and transfers run throughout. One seed decides all faults:
+ * - Messages are lost, duplicated and reordered. Connections end, with or without a crash. Disks are slow.
+ * - Cores pause, crash after any part of their pending writes, or are cut off in one or both directions.
+ * - Members join as learners and are promoted, demoted, replaced and removed, also leaders and several at once.
+ * - Priorities change. Removed members keep asking for votes or come back.
+ * - Rings are full or have lost old blocks. Logs are compacted, so that peers need snapshots.
+ * - In every fourth seed, forged messages carry terms that are far ahead.
+ * LOCKSTEP_SEED=N runs that seed alone; LOCKSTEP_SEEDS=N runs N seeds from the usual first seed. */
 #include <inttypes.h>
 #include <signal.h>
 #include <stdio.h>
@@ -42,11 +41,11 @@ struct world {
     uint64_t action_at_ns;
     bool healed;
     uint32_t change_percent; /* of actions with a leader */
-    bool forges;             /* terms */
-    bool forced;             /* a voter may have been taken that lacks thousands of blocks: all wait for it */
+    bool forges;             /* this run forges messages with high terms */
+    bool forced;             /* a forced change may have added a voter that lags far and delays commits */
 };
 
-/* What all seeds together have seen: a fault that never happened tests nothing. */
+/* Event counts over all seeds, to check that each kind of fault really happened. */
 static struct {
     uint64_t steps, elections, commits, cuts, loads, crashes, reads, refused_reads, transfers_won, transfers_lost;
     uint64_t full, inflight_max, hangups, compactions, installs;
@@ -94,7 +93,7 @@ static void watch(struct cores_core *core, const struct raft_result *result, con
     }
 }
 
-/* Give what was just put on the network or on a disk its time. */
+/* Draws a completion time for each new message and disk operation. */
 static void schedule(struct world *w)
 {
     struct cores *c = w->c;
@@ -134,7 +133,7 @@ static void deliver(struct world *w, uint32_t at)
         return;
     }
     bool keep = chance(w, w->profile.double_percent);
-    if (m->entry_count > 0 && core->up && chance(w, 5)) { /* its header is here, its body is still coming */
+    if (m->entry_count > 0 && core->up && chance(w, 5)) { /* the append's header arrives before the body */
         struct raft_event contact = {
             .type = RAFT_EVENT_CONTACT,
             .as.contact = {.from = m->message.from, .term = m->message.term},
@@ -143,7 +142,7 @@ static void deliver(struct world *w, uint32_t at)
     }
     if (keep) m->deliver_at_ns = c->now_ns + 1 + draw(w, w->profile.slow_ns_max + 1);
     int rc = core->up ? cores_deliver(c, at, keep, merges(w, core)) : cores_deliver(c, at, keep, false);
-    lk_assert(rc == 0); /* no core ever sends another what it would not take */
+    lk_assert(rc == 0); /* a core never sends an invalid message */
 }
 
 static void cut_links(struct world *w)
@@ -155,11 +154,11 @@ static void cut_links(struct world *w)
         for (uint32_t k = 0; k < w->c->count; k++) {
             if (kind == 1) w->c->cut[i][k] = (i == draw(w, w->c->count)) != (k == draw(w, w->c->count));
             if (kind == 2) w->c->cut[i][k] = (i % 2) != (k % 2);
-            if (kind == 3) w->c->cut[i][k] = chance(w, 30); /* one direction alone is usual */
+            if (kind == 3) w->c->cut[i][k] = chance(w, 30); /* this often cuts only one direction */
         }
 }
 
-/* A core sees the connection from another one end; it may live or not. */
+/* Tells the core that the connection from core `from` has ended. Core `from` may still be running. */
 static void hang_up(struct world *w, struct cores_core *core, raft_member from)
 {
     struct raft_event event = {.type = RAFT_EVENT_HANGUP, .as.hangup = {.from = from}};
@@ -168,7 +167,7 @@ static void hang_up(struct world *w, struct cores_core *core, raft_member from)
     cores_step(core, &event, merges(w, core));
 }
 
-/* A message that no core sent, in another one's name: its term is as far ahead as is believed, or the highest there is. */
+/* Injects a forged message with the highest term that the core accepts (R12), or with the highest valid term. */
 static void forge_term(struct world *w, struct cores_core *core)
 {
     raft_member from = 1 + draw(w, w->c->count);
@@ -180,7 +179,7 @@ static void forge_term(struct world *w, struct cores_core *core)
     w->taken[core->id - 1] = true;
 }
 
-/* Some members, or cores that are none, get another role or priority, or leave; mostly one at a time. */
+/* Adds or removes members, or changes their roles or priorities. Most changes affect a single member. */
 static void change_members(struct world *w, struct cores_core *lead)
 {
     struct raft_configuration target;
@@ -253,7 +252,7 @@ static void act(struct world *w)
     }
 }
 
-/* Take what merged steps have left; false if nothing was left. */
+/* Takes the pending effects of merged steps. Returns false if there were none. */
 static bool end_turns(struct world *w)
 {
     bool any = false;
@@ -266,7 +265,7 @@ static bool end_turns(struct world *w)
     return any;
 }
 
-/* The next thing that is due, of any kind; times of paused cores are moved to the end of their pause. */
+/* Runs the next event that is due. The events of a paused core wait until the pause ends. */
 static void run_one(struct world *w)
 {
     struct cores *c = w->c;
@@ -294,9 +293,9 @@ static void run_one(struct world *w)
         CONSIDER(MESSAGE, c->messages[i]->deliver_at_ns, i);
     }
 #undef CONSIDER
-    if (c->now_ns < due && end_turns(w)) return; /* what the takes bring may be due earlier */
+    if (c->now_ns < due && end_turns(w)) return; /* the effects may add an earlier event */
     if (c->now_ns < due) c->now_ns = due;
-    struct cores_core *core = &c->cores[what == MESSAGE ? 0 : which]; /* else it is the place of a message */
+    struct cores_core *core = &c->cores[what == MESSAGE ? 0 : which]; /* for MESSAGE, `which` indexes messages */
     switch (what) {
     case ACT: act(w); break;
     case TIME: cores_time(core); break;
@@ -336,7 +335,7 @@ static void heal(struct world *w)
     }
 }
 
-/* Somebody leads and takes proposals, within `ns`; a hand-over to a voter of higher priority may run for a moment. */
+/* Waits up to `ns` for a leader that accepts proposals. A transfer to a higher priority may cause a short wait. */
 static struct cores_core *await_leader(struct world *w, uint64_t ns)
 {
     struct cores *c = w->c;
@@ -350,7 +349,7 @@ static struct cores_core *await_leader(struct world *w, uint64_t ns)
     return cores_core(c, leader);
 }
 
-/* One proposal and one read; false if the leader handed over meanwhile. */
+/* Makes one proposal and one read. Returns false if the leader handed over meanwhile. */
 static bool goes_on(struct world *w, struct cores_core *lead)
 {
     uint64_t ticket;
@@ -363,7 +362,7 @@ static bool goes_on(struct world *w, struct cores_core *lead)
     return true;
 }
 
-/* Nothing new comes in. Members that lack blocks may lack thousands: wait for them as long as they get on. */
+/* Waits until the logs stop growing. No new blocks are proposed, but a member may lag by thousands of blocks. */
 static void await_blocks(struct world *w)
 {
     uint64_t before, held = 0;
@@ -379,7 +378,7 @@ static void check_progress(struct world *w)
 {
     struct cores *c = w->c;
     heal(w);
-    /* a few timeouts for an election, then everybody catches up at one append a round trip at worst */
+    /* An election takes a few timeouts. Then members catch up, at worst by one append per round trip. */
     run_until(w, c->now_ns + 6000 * MS);
     await_leader(w, w->forced ? 60000 * MS : 400 * MS);
     w->action_at_ns = UINT64_MAX / 2;
@@ -449,7 +448,7 @@ static void run_seed(uint64_t seed, uint64_t steps)
 
 static char running[64];
 
-/* An assertion in a core or in the cluster aborts: say which seed it was. */
+/* Prints the seed when an assertion fails in a core or in cores.c. */
 static void say_seed(int signal)
 {
     (void)signal;

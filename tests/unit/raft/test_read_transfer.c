@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_read_transfer.c - linearizable reads without a block, and handing leadership over. Core 1 leads unless said otherwise.
- * That an answered read covers all that was committed when it came is checked by the cluster itself. */
+/* test_read_transfer.c - tests linearizable reads and leadership transfers. Core 1 leads unless said otherwise. cores.c
+ * checks every answered read (R5). */
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
 #include "tests/unit/raft/cores.h"
@@ -61,7 +61,7 @@ START_TEST(no_read_before_a_block_of_the_own_term_is_committed) /* R5; T46 */
     uint64_t ticket;
     ck_assert_int_eq(cores_read(lead, &ticket), 0);
     cores_pass(c, 200 * MS, true);
-    ck_assert_uint_lt(lead->reads_ready, ticket); /* all answered every heartbeat */
+    ck_assert_uint_lt(lead->reads_ready, ticket); /* although every heartbeat was answered */
     cores_propose(lead, 64, false);
     cores_settle(c);
     ck_assert_uint_eq(lead->reads_ready, ticket);
@@ -70,7 +70,7 @@ START_TEST(no_read_before_a_block_of_the_own_term_is_committed) /* R5; T46 */
 }
 END_TEST
 
-START_TEST(a_read_takes_the_commit_of_when_its_round_left) /* and does not wait for what came later */
+START_TEST(a_read_takes_the_commit_of_when_its_round_left) /* the read does not wait for later blocks */
 {
     open_led(3);
     uint64_t ticket;
@@ -102,7 +102,7 @@ END_TEST
 START_TEST(a_deposed_leader_answers_no_read) /* T26, T47 */
 {
     open_led(3);
-    /* 2 and 3 go on without 1, which does not know yet */
+    /* Cores 2 and 3 elect a new leader while core 1 receives nothing. */
     c->now_ns += 299 * MS;
     cores_drop_all(c);
     cores_core(c, 1)->deadline_ns = UINT64_MAX;
@@ -116,7 +116,7 @@ START_TEST(a_deposed_leader_answers_no_read) /* T26, T47 */
             if (cores_core(c, id)->pending_count > 0) cores_disk_done(cores_core(c, id), false);
         if (c->message_count > 0) cores_deliver(c, 0, false, false);
     }
-    ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER); /* it thinks */
+    ck_assert_int_eq(cores_status(c, 1).role, RAFT_LEADER); /* core 1 has not seen the new term */
     uint64_t ticket;
     ck_assert_int_eq(cores_read(lead, &ticket), 0);
     cores_settle(c);
@@ -153,8 +153,7 @@ START_TEST(the_ids_of_rounds_grow_also_from_term_to_term) /* R5, T47 */
 }
 END_TEST
 
-START_TEST(
-    leadership_goes_to_the_target_at_once_though_all_hear_the_old_leader) /* thesis 3.10; T15: leases, pre-vote */
+START_TEST(leadership_goes_to_the_target_at_once_though_all_hear_the_old_leader) /* thesis 3.10; T15 */
 {
     open_led(3);
     raft_term term = cores_status(c, 1).term;
@@ -213,7 +212,7 @@ START_TEST(leadership_is_not_handed_on_before_its_first_block_is_committed)
 {
     open_leading_uncommitted();
     ck_assert_int_eq(cores_transfer(lead, 2), LOCKSTEP_EUNAVAILABLE);
-    ck_assert_int_eq(cores_propose(lead, 64, false), 0); /* and this is not refused */
+    ck_assert_int_eq(cores_propose(lead, 64, false), 0); /* the term's first block is still accepted */
     ck_assert_int_eq(cores_transfer(lead, 2), LOCKSTEP_EUNAVAILABLE);
     cores_settle(c);
     ck_assert_int_eq(cores_transfer(lead, 2), 0);
@@ -225,13 +224,13 @@ START_TEST(a_dead_target_wedges_nothing) /* T16 */
 {
     open_led(3);
     cores_crash(c, 3, 0);
-    ck_assert_int_eq(cores_transfer(lead, 3), 0); /* heard until just now */
+    ck_assert_int_eq(cores_transfer(lead, 3), 0); /* core 3 was heard recently */
     ck_assert(!raft_may_propose(lead->raft, 1));
     for (uint32_t i = 0; i < 35; i++) cores_pass(c, 10 * MS, true); /* one election timeout and a little */
     ck_assert_uint_eq(cores_leader(c), 1);
     ck_assert(raft_may_propose(lead->raft, 1));
-    ck_assert_int_eq(cores_transfer(lead, 3), LOCKSTEP_EUNAVAILABLE); /* known to be silent by now */
-    ck_assert_int_eq(cores_transfer(lead, 0), 0);                     /* somebody else */
+    ck_assert_int_eq(cores_transfer(lead, 3), LOCKSTEP_EUNAVAILABLE); /* core 3 now counts as silent */
+    ck_assert_int_eq(cores_transfer(lead, 0), 0);                     /* the leader picks another target */
     cores_settle(c);
     ck_assert_uint_eq(cores_leader(c), 2);
     cores_close(c);
@@ -271,7 +270,7 @@ END_TEST
 
 START_TEST(a_transfer_to_anybody_finds_nobody_where_no_other_one_votes)
 {
-    c = cores_open(2, 1, 1); /* and a learner */
+    c = cores_open(2, 1, 1); /* one voter and one learner */
     cores_start_all(c);
     cores_elect(c, 1);
     ck_assert_int_eq(cores_transfer(cores_core(c, 1), 0), LOCKSTEP_ENOTFOUND);

@@ -125,7 +125,7 @@ START_TEST(uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_block)
     cores_start_all(c);
     cores_elect(c, 1);
     lead = cores_core(c, 1);
-    ck_assert_int_eq(cores_propose(lead, 5000, false), 0); /* one block at all passes */
+    ck_assert_int_eq(cores_propose(lead, 5000, false), 0); /* a single block may exceed the limit */
     ck_assert(!raft_may_propose(lead->raft, 1));
     struct raft_event event = {
         .type = RAFT_EVENT_PROPOSE, .now_ns = c->now_ns, .as.propose = {.index = lead->last + 1, .bytes = 1}};
@@ -143,7 +143,7 @@ START_TEST(uncommitted_bytes_are_bounded_but_a_term_always_gets_its_first_block)
     cores_drop_all(c);
     cores_elect(c, 2);
     ck_assert_uint_eq(cores_status(c, 2).commit, 3);
-    ck_assert(raft_may_propose(cores_core(c, 2)->raft, 900)); /* the sum came down with the commit */
+    ck_assert(raft_may_propose(cores_core(c, 2)->raft, 900)); /* the commit reduced the uncommitted bytes */
     cores_close(c);
 }
 END_TEST
@@ -167,7 +167,7 @@ START_TEST(a_new_leader_counts_what_it_inherited_as_uncommitted) /* R10 */
             if (cores_core(c, id)->pending_count > 0) cores_disk_done(cores_core(c, id), false);
         if (c->message_count > 0) cores_deliver(c, 0, false, false);
     }
-    ck_assert_uint_eq(cores_status(c, 1).last_index, 11); /* its first block passed */
+    ck_assert_uint_eq(cores_status(c, 1).last_index, 11); /* the term's first block was accepted */
     ck_assert(!raft_may_propose(cores_core(c, 1)->raft, 100));
     ck_assert(raft_may_propose(cores_core(c, 1)->raft, 30));
     cores_settle(c);
@@ -205,7 +205,7 @@ START_TEST(a_load_that_fails_is_asked_again_later)
         else
             cores_pass(c, 10 * MS, false);
     }
-    ck_assert(!cores_load_done(lead, false, false)); /* not at once */
+    ck_assert(!cores_load_done(lead, false, false)); /* the load is not retried at once */
     cores_pass(c, 300 * MS, true);
     ck_assert_uint_eq(cores_status(c, 3).last_index, 21);
     cores_close(c);
@@ -297,18 +297,18 @@ START_TEST(acks_from_strangers_and_impossible_acks_commit_nothing) /* T12, T21, 
 {
     open_led(3);
     propose(1, 100);
-    cores_disk_done(lead, false); /* one more would be a majority */
+    cores_disk_done(lead, false); /* one more ack would make a majority */
     struct raft_message m = {
         .type = RAFT_ACK, .from = 99, .to = 1, .term = 1, .as.ack = {2, 2, 0, 0, 0, 0, false, false}};
     ck_assert_int_eq(cores_inject(lead, &m, NULL, 0), 0);
     m.from = 2;
-    m.as.ack.durable_index = m.as.ack.validated_index = 3; /* what was never sent */
+    m.as.ack.durable_index = m.as.ack.validated_index = 3; /* block 3 was never sent */
     ck_assert_int_eq(cores_inject(lead, &m, NULL, 0), LOCKSTEP_EINVAL);
     m.as.ack.validated_index = 1;
     m.as.ack.durable_index = 2;
     ck_assert_int_eq(cores_inject(lead, &m, NULL, 0), LOCKSTEP_EINVAL);
     m.as.ack.validated_index = 2;
-    m.as.ack.round = 1u << 30; /* a round that never left */
+    m.as.ack.round = 1u << 30; /* this round was never started */
     ck_assert_int_eq(cores_inject(lead, &m, NULL, 0), LOCKSTEP_EINVAL);
     ck_assert_uint_eq(cores_status(c, 1).commit, 1);
     cores_close(c);
