@@ -1,22 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* checks.c - what must hold after every step, however the faults fell.
- * A1  One leader a term.
- * A2  Log matching: a block is named by (index, term); one such name, one checksum, on every node, at any time. The
- *     checksum covers the one before it, so equal ends are equal logs.
- * A3  What is committed is never another block, on any node, after any crash.
- * A4  Leader completeness: who leads a term has all that was committed in earlier terms.
- * A5  Commit never falls while a process lives.
- * A6  One vote a term, whatever was forgotten in between; the term that a member says never falls.
- * A7  What a node promised to be durable is there after any crash.
- * A8  Equal commands, replies and state at equal positions; a command stands once in the log.
- * A9  A committed block is durable on a majority.
- * A10 What comes out of shared memory was said: a block is one that its leader held, a round one that it asked for, an ack
- *     one that the reader gave to this leader in this term.
- * A11 What an observer is shown are the committed blocks' commands, one behind the other, each once; of a node that has died
- *     also what it alone knew to be committed, if it is so.
- * A12 A cluster is founded once: whoever has a log has the one that was founded first.
- * What is looked at is what is new since the last look, so that the cost is that of the change. Sees the inside of
- * nodes, and changes nothing there. */
+/* checks.c - the rules that must hold after every step, under any faults. README.md words them in full.
+ *   A1        one leader a term
+ *   A2 to A5  logs match, and committed blocks stay committed
+ *   A6, A7    votes, terms and durable blocks survive crashes
+ *   A8        replicas are equal
+ *   A9        a majority holds each committed block
+ *   A10, A11  shared memory shows only real messages, and observers get only committed commands
+ *   A12       a cluster is founded once
+ * Each check examines only the changes since the previous check, so the cost is proportional to those changes. The
+ * checks read the internal state of nodes, but never change that state. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -37,13 +29,13 @@ struct block_seen {
 };
 
 struct block_committed {
-    raft_term term;        /* the block's */
-    raft_term leader_term; /* in which it was seen committed first */
+    raft_term term;        /* the block's own term */
+    raft_term leader_term; /* the term in which the block was first seen committed */
     uint32_t crc;
 };
 
 struct command_applied {
-    uint64_t command_hash; /* all of it: index, term, time, payload */
+    uint64_t command_hash; /* of the whole command: index, term, time, payload */
     uint64_t payload_hash;
     uint64_t reply_hash;
     raft_index index;
@@ -51,7 +43,7 @@ struct command_applied {
     bool there, has_state;
 };
 
-/* The most that a node said to another one in a term; and the newest round that a leader asked anybody for. */
+/* said: the highest values that a node acked to a peer in a term. asked: the newest round that a leader started. */
 struct said {
     raft_member from, to;
     raft_term term;
@@ -64,13 +56,13 @@ struct asked {
     uint64_t round;
 };
 
-/* A growing array of zeros. */
+/* A growing array. New items are zero. */
 struct array {
     void *items;
     uint64_t room;
 };
 
-/* Number to number; linear probing, key 0 is none. */
+/* A map from number to number, with linear probing. Key 0 marks an empty entry. */
 struct pair {
     uint64_t key, value;
 };
@@ -85,21 +77,21 @@ struct truth {
     uint32_t seen_count;
     struct array committed; /* struct block_committed by index */
     raft_index committed_last;
-    struct array observed; /* uint32_t crc by index: of blocks that nobody else knew to be committed then; 0 = none */
+    struct array observed; /* uint32_t crc by index: blocks observed before their commit was seen; 0 = none */
     raft_index observed_last;
     struct array applied; /* struct command_applied by position */
     log_position applied_last;
-    struct array leaders;                           /* raft_member by term: who leads */
+    struct array leaders;                           /* raft_member by term: the leader */
     struct array votes[SIM_NODES_MAX];              /* raft_member by term */
     raft_term said[SIM_NODES_MAX];                  /* highest term in any message */
     struct said told[SIM_NODES_MAX][SIM_NODES_MAX]; /* acks: from, to */
     struct asked asked[SIM_NODES_MAX];
-    struct array chain[SIM_NODES_MAX];       /* uint32_t crc by index: as this node was seen to hold it, in this life */
-    struct raft_configuration configuration; /* the newest committed one; empty before the first birth */
+    struct array chain[SIM_NODES_MAX];       /* uint32_t crc by index: the blocks seen on this node, in this life */
+    struct raft_configuration configuration; /* the newest that is committed; empty before the first birth */
     raft_index chain_last[SIM_NODES_MAX];
-    struct map attempts; /* payload hash -> how often it may be in the log, minus how often it is */
+    struct map attempts; /* payload hash -> allowed copies in the log, minus actual copies */
     struct map queries;  /* (position, query) -> reply hash */
-    uint64_t cluster_id; /* of the birth record that was complete first; 0 = none was */
+    uint64_t cluster_id; /* from the first complete birth record; 0 = none yet */
     uint64_t turns;
 };
 
@@ -167,7 +159,7 @@ raft_index checks_committed(const struct world *world)
 
 /* --- blocks --------------------------------------------------------------------------------------------------- */
 
-/* Block `index` as node m holds it, in the ring or in LMDB. False: it does not (any more). */
+/* Look up block `index` in node m's ring or LMDB. Returns false if the node does not hold the block. */
 static bool block_of(const struct member *m, raft_index index, raft_term *ret_term, uint32_t *ret_crc)
 {
     struct ring_slot slot;
@@ -185,7 +177,7 @@ static bool block_of(const struct member *m, raft_index index, raft_term *ret_te
     return true;
 }
 
-/* A2. True: this very chain was seen on this node before, and so was all below. */
+/* Check A2 for one block. Returns true if lower blocks need no check: this block is gone or was seen here before. */
 static bool note_block(struct member *m, raft_index index)
 {
     struct truth *truth = m->world->truth;
@@ -215,7 +207,7 @@ static void note_log(struct member *m)
     raft_index last = raft_last_index(m->host.node->raft);
     for (raft_index index = last; index > 0 && !note_block(m, index); index--) {
     }
-    /* What it held above is gone: should it come back, then on another chain. */
+    /* The blocks above `last` are gone. Forget them, so that new blocks at those indexes are checked again. */
     raft_index *chain_last = &m->world->truth->chain_last[m->i];
     for (; *chain_last > last; (*chain_last)--) *ITEM(m->world->truth->chain[m->i], *chain_last, uint32_t) = 0;
     *chain_last = last;
@@ -225,7 +217,7 @@ static void note_log(struct member *m)
     m->seen.last = last;
 }
 
-/* A9. Whether node m holds the committed block `index` durably, as far as it says; one that is down, as far as it did. */
+/* A9: whether node m reports the committed block `index` as durable. If the node is down, its last report counts. */
 static bool holds_durably(const struct member *m, raft_index index, uint32_t crc)
 {
     bool lives = m->host.node != NULL && m->host.node->raft != NULL;
@@ -253,7 +245,7 @@ static void note_commit(struct member *m, raft_index index)
         if (index > truth->committed_last || index > base_of(m))
             world_violated(world, "A3: n%u commits block %llu and does not hold it", m->i + 1,
                            (unsigned long long)index);
-        *chain = committed->crc; /* it is in the snapshot that was installed */
+        *chain = committed->crc; /* the installed snapshot covers the block */
         return;
     }
     if (index <= truth->committed_last) {
@@ -281,10 +273,10 @@ static const struct member *member_of(const struct world *world, raft_member id)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++)
         if (world->members[i].id == id) return &world->members[i];
-    return NULL; /* its directory is gone */
+    return NULL; /* the member's directory is gone */
 }
 
-/* Whether the members for whom `has` says yes are a majority: of the old and of the new voters, where it is joint. */
+/* Whether `has` is true for a majority of the voters: of both the old and the new voters in a joint configuration. */
 static bool is_majority(const struct world *world, const struct raft_configuration *c,
                         bool (*has)(const struct member *m, raft_index index, uint32_t crc), raft_index index,
                         uint32_t crc)
@@ -292,7 +284,7 @@ static bool is_majority(const struct world *world, const struct raft_configurati
     unsigned before = 0, after = 0, before_has = 0, after_has = 0;
     for (uint32_t i = 0; i < c->count; i++) {
         const struct member *m = member_of(world, c->members[i].id);
-        /* Who lost its directory did hold the block, as far as anybody can tell: what it said came before. */
+        /* A member that lost its directory counts as holding the block, because it may have acked before the loss. */
         bool gone = c->members[i].id == world->lost || (world->plan.level == DURABILITY_LEVEL_MEMORY && m == NULL);
         bool lost = has == holds_durably && gone;
         bool yes = lost || (m != NULL && has(m, index, crc));
@@ -311,10 +303,10 @@ static void check_majority(struct member *m, raft_index index)
 {
     struct world *world = m->world;
     struct raft_configuration now, committed;
-    if (!raft_is_leader(m->host.node->raft)) return; /* it was told so; what it was told by is gone */
+    if (!raft_is_leader(m->host.node->raft)) return; /* only a leader commits by counting acks */
     uint32_t crc = ITEM(world->truth->committed, index, struct block_committed)->crc;
     raft_configuration_read(m->host.node->raft, false, &now);
-    raft_configuration_read(m->host.node->raft, true, &committed); /* a new one may have come behind it in this turn */
+    raft_configuration_read(m->host.node->raft, true, &committed); /* `now` may be newer than the commit */
     if (!is_majority(world, &now, holds_durably, index, crc) &&
         !is_majority(world, &committed, holds_durably, index, crc))
         world_violated(world, "A9: block %llu is committed on n%u, and is not durable on a majority",
@@ -343,7 +335,7 @@ bool checks_joint(const struct world *world)
     return raft_configuration_is_joint(&world->truth->configuration);
 }
 
-/* All configurations that count for somebody, or may again: the committed one first. False: there are no more. */
+/* Iterate over the configurations that are or may again be in use, the committed first. Returns false at the end. */
 static bool configuration_next(const struct world *world, unsigned *at, struct raft_configuration *ret)
 {
     while (*at <= world->plan.nodes) {
@@ -356,7 +348,7 @@ static bool configuration_next(const struct world *world, unsigned *at, struct r
         if (checks_role(world, i - 1) == 0) continue;
         if (m->host.node != NULL && m->host.node->raft != NULL)
             raft_configuration_read(m->host.node->raft, false, ret);
-        else if (m->died_configuration.count != 0) /* it may come back with it */
+        else if (m->died_configuration.count != 0) /* the node may restart with this configuration */
             *ret = m->died_configuration;
         else
             continue;
@@ -450,15 +442,15 @@ static void note_role(struct member *m)
 
 void checks_dies(struct member *m)
 {
-    if (node_birth_is_again(m->host.node)) checks_wiped(m); /* its new id stood in memory alone: restarts.c */
+    if (node_birth_is_again(m->host.node)) checks_wiped(m); /* the new id was only in memory; see restarts.c */
     if (m->host.node->raft == NULL) return;
     struct raft_status status;
     raft_status_read(m->host.node->raft, &status);
-    note_log(m); /* chain[] keeps what it holds */
+    note_log(m); /* record the node's last blocks in chain[] */
     m->died_term = status.term;
     m->died_durable = status.durable_index;
     raft_configuration_read(m->host.node->raft, false, &m->died_configuration);
-    /* A leader has promised to itself, a follower what its leader validated. */
+    /* A leader has promised all durable blocks. A follower has promised only those that the leader validated. */
     m->died_promised = status.durable_index;
     if (status.role != RAFT_LEADER && status.validated_index < m->died_promised)
         m->died_promised = status.validated_index;
@@ -493,7 +485,7 @@ void checks_wiped(struct member *m)
     m->was_member = false;
 }
 
-/* What nobody holds any more is forgotten: terms, indexes and positions behind what is kept begin again. */
+/* Forget all blocks after those that the survivor keeps. Their terms, indexes and positions will be used again. */
 void checks_new_life(struct member *m)
 {
     struct truth *truth = m->world->truth;
@@ -508,7 +500,7 @@ void checks_new_life(struct member *m)
     for (; truth->applied_last > 0; truth->applied_last--) {
         struct command_applied *applied = ITEM(truth->applied, truth->applied_last, struct command_applied);
         if (applied->there && applied->index <= kept) break;
-        if (applied->there) ++*map_find(&truth->attempts, applied->payload_hash); /* it may be in the log still */
+        if (applied->there) ++*map_find(&truth->attempts, applied->payload_hash); /* may still be in the log */
         *applied = (struct command_applied){0};
     }
     struct array *forgotten[] = {&truth->leaders, &truth->votes[m->i]};
@@ -531,7 +523,7 @@ void checks_new_life(struct member *m)
     m->died_durable = kept;
 }
 
-/* Its log is open: at its start, at its birth, or when the others have given back what was damaged. */
+/* Check A6 and A7 when the node's log opens: at a start, at birth, or after peers have repaired damage. */
 static void check_memory(struct member *m)
 {
     struct world *world = m->world;
@@ -572,7 +564,7 @@ static void check_cluster(struct member *m)
 void checks_turned(struct member *m)
 {
     struct truth *truth = m->world->truth;
-    if (m->host.node->raft == NULL) return; /* not born, or its log is not open */
+    if (m->host.node->raft == NULL) return; /* the node is not born, or the log is not open */
     if (!m->seen.alive) check_cluster(m);
     if (!m->seen.alive) check_memory(m);
     m->seen.alive = true;
@@ -666,7 +658,7 @@ void checks_sent(struct world *world, unsigned from, unsigned to, const struct t
 static struct said *said_between(struct world *world, raft_member from, raft_member to)
 {
     const struct member *a = member_of(world, from), *b = member_of(world, to);
-    return a == NULL || b == NULL ? NULL : &world->truth->told[a->i][b->i]; /* NULL: a directory that is gone */
+    return a == NULL || b == NULL ? NULL : &world->truth->told[a->i][b->i]; /* NULL: a member's directory is gone */
 }
 
 static void raise(uint64_t *mark, uint64_t to)
@@ -696,7 +688,7 @@ void checks_said(struct member *m, const struct raft_message *message)
     raise(&said->round, message->as.ack.round);
 }
 
-/* A10. A block that the leader was seen to hold, whole. */
+/* A10: a pulled block must be whole, and must have been seen in a node's log. */
 static void check_pulled_block(struct member *m, const struct block_header *header, const uint8_t *block)
 {
     struct truth *truth = m->world->truth;
@@ -733,7 +725,8 @@ static uint64_t check_pulled(struct member *m, const struct transport_message *m
     return hash;
 }
 
-/* A10. It was given to this leader in this term. What was said in an older one may come still, but is not known any more. */
+/* A10: the ack must have been given to this leader in this term. An ack from an older term may still arrive, but the
+ * record of that term is gone, so the ack is not checked. */
 static void check_page_ack(struct member *m, const struct raft_message *message)
 {
     const struct raft_ack *ack = &message->as.ack;
@@ -748,7 +741,7 @@ static void check_page_ack(struct member *m, const struct raft_message *message)
 
 static void check_round(struct member *m, const struct member *from, const struct raft_message *message, uint64_t round)
 {
-    if (from == NULL) return; /* its directory is gone */
+    if (from == NULL) return; /* the sender's directory is gone */
     const struct asked *asked = &m->world->truth->asked[from->i];
     bool same = asked->from == message->from && asked->term == message->term;
     if (round > (same ? asked->round : 0))
@@ -768,7 +761,8 @@ void checks_shared(struct member *m, const struct transport_message *received)
     if (message->to != m->id || message->from != received->member_id)
         world_violated(world, "A10: n%u finds a message in memory that is not for it", m->i + 1);
     bool lives = from != NULL && from->host.node != NULL && from->host.node->raft != NULL;
-    /* Its ring shows what it is now; that of a process that has died, also while the next one lives, what it was. */
+    /* A running process's ring shows the current role. A dead process's ring keeps the old role, even after a
+     * restart. */
     if (lives && message->type != RAFT_ACK && from->seen.role_term == message->term &&
         (!raft_is_leader(from->host.node->raft) || raft_current_term(from->host.node->raft) != message->term))
         world_violated(world, "A10: n%u follows the ring of n%u, which does not lead in term %llu", m->i + 1, i + 1,
@@ -777,7 +771,7 @@ void checks_shared(struct member *m, const struct transport_message *received)
         (message->type == RAFT_ACK ? message->to : message->from))
         world_violated(world, "A10: n%u follows a ring, or counts acks, in term %llu, which another one leads",
                        m->i + 1, (unsigned long long)message->term);
-    /* A full block is sealed while a client asks, before the leader's turn. */
+    /* A client's request can seal a full block before the leader's turn, so record the leader's log now. */
     if (lives) note_log(&world->members[i]);
     switch (message->type) {
     case RAFT_APPEND:
@@ -813,7 +807,7 @@ uint64_t checks_command_hash(uint64_t session, uint64_t seq, const void *payload
     return trace_hash(trace_hash(0, head, sizeof head), payload, payload_bytes);
 }
 
-/* Some positions are no commands of the machine (sessions), or were dropped as repetitions: on every node the same. */
+/* A machine is not given session commands or repeats. Every node must skip the same positions. */
 void checks_skipped(struct member *m, log_position last, log_position next)
 {
     struct truth *truth = m->world->truth;
@@ -884,7 +878,7 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
 static void check_observed_command(struct world *world, const struct lockstep_tail_record *record)
 {
     const struct command_applied *applied = ITEM(world->truth->applied, record->position, struct command_applied);
-    if (!applied->there) return; /* not yet, or not the machine's */
+    if (!applied->there) return; /* not applied yet, or not a command for the machine */
     uint64_t hash = checks_command_hash(record->session, record->seq, record->payload, record->payload_bytes);
     uint64_t head[6] = {record->index, record->term, record->time_ns, record->entity, record->session, record->seq};
     if (trace_hash(hash, head, sizeof head) != applied->command_hash)

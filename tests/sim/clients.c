@@ -1,16 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* clients.c - who asks for what, what they were told, and whether that could be.
- * An operation is what a client wants; a call is one try of it at one node. A call that was surely not appended is
- * tried again elsewhere. One whose outcome is unknown ends the operation as unknown, unless the client has a session:
- * then it asks again with the same seq, wherever, until it knows.
- * L1  Every call that a node took is answered once, or the node dies.
- * L2  What a client is told stands in the log at that position, with that reply. No session serves in another life of the cluster
- *     than its own.
- * L3  It stands behind everything that any client was told before the call began: real-time order, for any machine. So
- *     does the answer of a read at LINEARIZABLE and FOLLOWER; at BOUNDED_STALE it is behind all that was told so long
- *     before; and at any level behind the min_index that it asked for. A min_index of an older life is refused, and no other.
- * L4  With kv, each key's history is linearizable (linearizable.h), whatever positions the nodes claim. A BOUNDED_STALE
- *     read stands in it as one that began so much earlier; a LOCAL one, which promises nothing, does not. */
+/* clients.c - the clients' requests, the answers, and the checks of those answers.
+ * An operation is a client's request; a call is one attempt at one node. A call that was surely not appended is retried
+ * elsewhere. A call with an unknown outcome ends the operation as unknown, unless the client has a session. Such a
+ * client repeats the same seq, at any node, until the outcome is known.
+ * README.md words the rules that are checked here:
+ *   L1  each call is answered once, unless the node dies
+ *   L2  answers agree with the log
+ *   L3  answers respect real-time order and min_index, with any machine
+ *   L4  with kv, histories are linearizable (linearizable.h) */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -26,17 +23,17 @@ enum { CALL_TRAVELS = 1, CALL_WAITS, CALL_ENDED };
 
 struct call {
     uint8_t state, client, node;
-    bool outcome; /* it only asks what became of the command */
+    bool outcome; /* the call only asks for the command's outcome */
     uint32_t operation;
     uint64_t timeout_ns;
     uint64_t arrived_ns;
     unsigned life;          /* world.lives when the call was answered */
     uint64_t told_id;       /* the cluster's id when the call was answered */
-    raft_index min_index;   /* asked for */
+    raft_index min_index;   /* sent with the query */
     uint64_t cluster_id;    /* sent beside min_index; 0 = none */
     unsigned min_life;      /* world.lives when the client was told of min_index */
     raft_index floor_index; /* promised by a read's level */
-    /* How it ended. */
+    /* The call's result. */
     int error;
     int32_t code;
     raft_index index;
@@ -47,16 +44,16 @@ struct call {
 
 struct operation {
     struct workload_operation what;
-    uint16_t kind; /* enum command_kind; other than 0: about the session itself */
-    unsigned life; /* world.lives when it began */
+    uint16_t kind; /* enum command_kind; not 0 = a session command */
+    unsigned life; /* world.lives when the operation began */
     uint64_t session, seq;
     unsigned session_life; /* world.lives when the session was opened */
     uint64_t command_hash; /* as checks.c sees the command */
     uint32_t calls;
     uint32_t travelling; /* calls on their way to a node */
-    uint32_t possible;   /* calls that may have brought it into the log */
+    uint32_t possible;   /* calls that may have put the command into the log */
     uint64_t called_ns;
-    log_position floor_position; /* known to somebody when it began */
+    log_position floor_position; /* world.floor_position when the operation began */
     raft_index floor_index;
 };
 
@@ -91,7 +88,7 @@ static raft_index floor_at(const struct world *world, uint64_t at_ns)
     return i > 0 ? world->floors[i - 1].index : 0;
 }
 
-/* What was told until then, this read sees. The node counts the staleness by its own clock, which may be slow. */
+/* The read must see every block that a client was told of by this time. Allows for a slow clock on the node. */
 static uint64_t oldest_ns(const struct world *world, const struct call *c)
 {
     uint64_t ns = world->operations[c->operation].what.max_staleness_ns;
@@ -155,7 +152,7 @@ static void back_off(struct world *world, struct client *client, bool elsewhere)
     if (elsewhere) client->node = (unsigned)random_below(&world->random, world->plan.nodes);
 }
 
-/* One try, at the node that the client believes in. */
+/* Make one attempt at the node that the client has chosen. */
 static void call(struct world *world, struct client *client)
 {
     struct operation *operation = &world->operations[client->operation];
@@ -175,7 +172,7 @@ static void call(struct world *world, struct client *client)
         c->min_life = client->told_life;
     }
     c->outcome = operation->seq != 0 && operation->calls++ > 0 && random_chance(&world->random, 1, 4);
-    if (m->host.node == NULL || m->calls_tail - m->calls_head == SIM_CALLS_WAITING_MAX) { /* nobody listens */
+    if (m->host.node == NULL || m->calls_tail - m->calls_head == SIM_CALLS_WAITING_MAX) { /* down or overloaded */
         c->state = CALL_ENDED;
         back_off(world, client, true);
         return;
@@ -226,13 +223,13 @@ static void payload_free(struct operation *operation)
     operation->what.payload = NULL;
 }
 
-/* No try of it did anything, and none is on its way. */
+/* Whether no call of the operation had an effect, and no call is still travelling. */
 static bool is_surely_none(const struct operation *operation)
 {
     return operation->possible == 0 && operation->travelling == 0;
 }
 
-/* It ends: its effect is known, or unknown, or surely none. */
+/* End the client's operation. The effect is known, unknown, or surely none. */
 static void end(struct world *world, struct client *client, bool known, bool none)
 {
     struct operation *operation = &world->operations[client->operation];
@@ -264,7 +261,7 @@ static void end(struct world *world, struct client *client, bool known, bool non
         if (c->life == world->lives && c->position > world->floor_position) world->floor_position = c->position;
         if (c->life == world->lives) told(world, c->index);
         world->applied_operations++;
-        /* The other reads may be answered by a node alone: they show no progress. */
+        /* A node may answer LOCAL and BOUNDED_STALE reads alone, so those reads show no progress. */
         if (operation->what.consistency == NODE_LINEARIZABLE || operation->what.consistency == NODE_FOLLOWER)
             world->newest_known_call_ns = operation->called_ns;
     }
@@ -278,7 +275,7 @@ static void hear(struct world *world, struct client *client)
     const struct operation *operation = &world->operations[c->operation];
     bool late = world->now_ns >= client->give_up_ns;
     bool again = operation->what.query || operation->seq != 0;
-    /* No room for one more session: that, too, was found by applying it. */
+    /* A session that was refused for lack of room shows progress too, because the command was applied. */
     if (c->error == LOCKSTEP_EFULL && c->position != 0) world->newest_known_call_ns = operation->called_ns;
     if (c->error == 0) {
         end(world, client, true, false);
@@ -286,7 +283,7 @@ static void hear(struct world *world, struct client *client)
         client->told_cluster_id = client->told_index = 0;
         end(world, client, false, true);
     } else if (c->error == LOCKSTEP_ENOTFOUND || c->error == LOCKSTEP_EWINDOW || c->error == LOCKSTEP_EREPLIED) {
-        /* The session is gone, or the reply is: whether an earlier try was applied nobody says any more. */
+        /* The session or the reply is gone, so the client cannot learn whether an earlier call was applied. */
         if (c->error == LOCKSTEP_ENOTFOUND) client->session = 0;
         end(world, client, false, false);
     } else if (late || (c->error == LOCKSTEP_EUNKNOWN && !again)) {
@@ -300,7 +297,7 @@ static void hear(struct world *world, struct client *client)
     }
 }
 
-/* No answer in time: a command may be appended still. */
+/* The call timed out. A command may still be appended later. */
 static void no_answer(struct world *world, struct client *client)
 {
     struct operation *operation = &world->operations[client->operation];
@@ -354,12 +351,12 @@ static void answered(struct world *world, uint32_t number, int error, int32_t co
     c->reply_bytes = reply_bytes < sizeof c->reply ? reply_bytes : (uint32_t)sizeof c->reply;
     if (c->reply_bytes > 0) memcpy(c->reply, reply, c->reply_bytes);
     struct client *client = &world->clients[c->client];
-    if (client->state != CLIENT_WAITS || client->call != number) return; /* it has given up */
+    if (client->state != CLIENT_WAITS || client->call != number) return; /* the client gave up this call */
     client->state = CLIENT_HEARS;
     client->due_ns = travel(world);
 }
 
-/* One more call may bring the command into the log, or one surely does not. However many do: it may stand there once. */
+/* Count the calls that may put the command into the log. However many there are, the command may appear only once. */
 static void perhaps(struct world *world, struct operation *operation)
 {
     if (operation->possible++ == 0 && operation->kind == COMMAND_MACHINE)
@@ -375,10 +372,10 @@ static void surely_not(struct world *world, struct operation *operation)
 
 static bool leaves(const struct member *m)
 {
-    return sim_disk_powered(m->host.disk); /* the power went in the middle of this turn: nobody hears this any more */
+    return sim_disk_powered(m->host.disk); /* after a power cut in this turn, no answer leaves the node */
 }
 
-/* L2. */
+/* L2: a session works only in the life of the cluster in which it was opened. */
 static void check_session(struct world *world, const struct operation *operation, uint64_t call)
 {
     if (operation->session != 0 && operation->session_life != world->lives)
@@ -440,7 +437,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
             checks_told(world, answer->position, answer->index, operation->command_hash, answer->code, answer->body,
                         answer->body_bytes);
         if (known) check_session(world, operation, tag);
-        /* Not known to the session yet: a try may still be on its way. */
+        /* If the session does not know the command yet, a call may still be travelling. */
         answered(world, (uint32_t)tag, answer->error == 0 && !known ? LOCKSTEP_EUNAVAILABLE : answer->error,
                  answer->code, answer->index, answer->position, answer->body, (uint32_t)answer->body_bytes);
         return;
@@ -527,7 +524,7 @@ void clients_arrive(struct world *world, struct member *m)
     }
     sim_host_wake(&m->host, NODE_LOOP);
     const struct client *client = &world->clients[c->client];
-    /* Its client has turned to something else, and no other try needs it. */
+    /* Free the payload if the client has ended the operation and no other call is travelling. */
     bool ended = client->state == CLIENT_RESTS || client->operation != c->operation;
     if (ended && operation->travelling == 0) payload_free(&world->operations[c->operation]);
     if (rc == 0) return;
@@ -590,7 +587,7 @@ static int by_key(const void *left, const void *right)
 {
     const struct operation *a = *(struct operation *const *)left, *b = *(struct operation *const *)right;
     if (a->what.key != b->what.key) return a->what.key < b->what.key ? -1 : 1;
-    return a < b ? -1 : a > b; /* both in one array: the order of their beginning */
+    return a < b ? -1 : a > b; /* both are in one array, in the order in which they began */
 }
 
 static void judge_key(struct world *world, struct operation **list, uint32_t count)

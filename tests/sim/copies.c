@@ -30,7 +30,7 @@ struct copies {
     struct copy list[];
 };
 
-/* Byte by byte and unseen by sanitizers: what lies between a module's variables belongs to them. */
+/* Hide the copying from sanitizers, because they forbid access to the gaps between a module's variables. */
 #if defined(__clang__)
 #define UNSEEN __attribute__((no_sanitize("address", "thread", "undefined"), noinline))
 #else
@@ -47,7 +47,7 @@ struct search {
     struct copy *copy;
 };
 
-/* The writable segments of the object with this path, without what the loader made read-only after relocation. */
+/* Record the writable segments of the object with this path, except the part that is read-only after relocation. */
 static int note_segments(struct dl_phdr_info *info, size_t size, void *context)
 {
     struct search *search = context;

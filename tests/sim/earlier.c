@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* earlier.c - a member's data directory, or one file of it, is put back as it was earlier (I1, I3).
- * A copy is kept while the member runs. Later its process dies, and a node is started on the copy: outside of what is checked, and
- * without a turn of its own. Each must be refused:
- *   one file      by the start, if another start has come to its end since. Not so a journal with a damaged frame: the newest one
- *                 may be that, so an earlier journal cannot be told from a damaged one
- *   all files     by what a peer answers to its hello, if one that it reaches has met a newer start, or has got an ack of a block
- *                 that the copy lacks. Where no such peer is reached, nobody can know, and nothing is asked.
- * Then the newest files take their places again, and the member goes on. */
+/* earlier.c - puts back an older copy of a member's data directory, or of one file (I1, I3).
+ * The copy is made while the member runs. Later the process dies, and a node starts on the copy. That node gets no
+ * turn, and the usual checks do not see it. The copy must be refused:
+ *   one file    by the start, if another start has completed since the copy. A journal with a damaged frame is
+ *               exempt: that frame may be the newest, so an older journal looks the same as a damaged journal.
+ *   all files   by a peer's answer to the hello, if the peer has seen a newer start or an ack of a block that
+ *               the copy lacks. If the node reaches no such peer, the copy cannot be detected and need not be.
+ * Then the newest files are put back, and the member goes on. */
 #include <stdio.h>
 
 #include "base/ids.h"
@@ -42,7 +42,7 @@ void earlier_forget(struct world *world)
     world->earlier = (struct earlier){0};
 }
 
-/* Mostly the member is started again at once: then another start is the newest one. */
+/* Copy the member's directory. Usually restart the member too, so that the copy is not from the newest start. */
 static void keep(struct world *world, struct member *m)
 {
     bool complete = false;
@@ -56,7 +56,7 @@ static void keep(struct world *world, struct member *m)
     if (random_chance(&world->random, 2, 3)) world_crash(world, m->i, false, restart_soon_ns(world));
 }
 
-/* what  the place of a file in files[]; ALL_FILES */
+/* Put back the file with the given index in files[], or all files for ALL_FILES. */
 static void put(struct member *m, const struct sim_disk *disk, const struct sim_kv *kv, unsigned what)
 {
     char path[32];
@@ -100,7 +100,7 @@ static void one_file(struct world *world, struct member *m, unsigned what)
     world->put_back++;
 }
 
-/* How often this member has said hello to node i, if that one knows of something that the copy lacks; else 0. */
+/* How often the copied member has greeted node i. Returns 0 unless node i knows of state that the copy lacks. */
 static uint64_t hellos(const struct world *world, unsigned i)
 {
     const struct earlier *earlier = &world->earlier;
@@ -134,7 +134,7 @@ void earlier_happen(struct world *world, struct member *m)
 {
     struct earlier *earlier = &world->earlier;
     if (earlier->disk != NULL && (world->members[earlier->i].id != earlier->id || earlier->lives != world->lives))
-        earlier_forget(world); /* its member is gone */
+        earlier_forget(world); /* the copied member is gone */
     if (earlier->disk != NULL) m = &world->members[earlier->i];
     if (m == world->survivor.m || m->full_until_ns != 0 || (world->rot.on && world->rot.i == m->i)) return;
     if (checks_role(world, m->i) == 0) return;
@@ -142,7 +142,7 @@ void earlier_happen(struct world *world, struct member *m)
         keep(world, m);
         return;
     }
-    bool power = random_chance(&world->random, 1, 2); /* apart: compilers differ in the order of arguments */
+    bool power = random_chance(&world->random, 1, 2); /* drawn first: compilers differ in argument order */
     if (m->host.node != NULL) world_crash(world, m->i, power, restart_soon_ns(world));
     uint64_t restart_ns = m->restart_ns;
     struct sim_disk *disk = sim_disk_copy(m->host.disk);

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* faults.c - what goes wrong, and when: each kind comes again after a time that the seed draws around its mean. */
+/* faults.c - chooses the faults and their times. Each kind recurs after a random time around the plan's mean. */
 #include "base/assert.h"
 #include "tests/sim/world.h"
 
 enum { LOG_ROOM_TO_START = 1 << 20 };
 
-/* Longer than a session lives without being touched. */
+/* An outage lasts longer than an unused session lives. */
 static uint64_t length_of_outage(struct world *world)
 {
     uint64_t expiry_ns = world->plan.sessions.expiry_ns;
@@ -23,7 +23,7 @@ static void schedule(struct world *world, unsigned kind)
     world->fault_due_ns[kind] = mean == 0 ? SIM_NEVER : world->now_ns + random_between(&world->random, 1, 2 * mean);
 }
 
-/* The earliest of all times, for those who ask at every step. */
+/* Cache the earliest time at which a fault begins or ends, because every step needs that time. */
 static void look(struct world *world)
 {
     uint64_t next = SIM_NEVER;
@@ -79,7 +79,7 @@ static void heal(struct world *world, unsigned from, unsigned to)
     sim_net_cut(world->net, from, to, false);
 }
 
-/* ways  1: it is not heard, 2: it hears nothing, 3: both */
+/* ways  1: node i cannot send, 2: node i cannot receive, 3: both */
 static void isolate(struct world *world, unsigned i, unsigned ways, uint64_t until_ns)
 {
     for (unsigned k = 0; k < world->plan.nodes; k++) {
@@ -140,7 +140,7 @@ static void flush_fails_soon(struct world *world, struct member *m)
     sim_disk_fail_flush_after(m->host.disk, flushes);
 }
 
-/* What a start and the log's own book-keeping need is left, or nothing at all. */
+/* Fill the disk. The log keeps room for a start and for book-keeping. Half of the time, other files get no room. */
 static void disk_full(struct world *world, struct member *m, uint64_t until_ns)
 {
     bool log_alone = random_chance(&world->random, 1, 2);
@@ -209,17 +209,17 @@ static void happen(struct world *world, enum plan_fault kind)
 {
     unsigned i = (unsigned)random_below(&world->random, world->plan.nodes);
     struct member *m = &world->members[i];
-    /* Half of the time whoever leads is meant: that is where most is at stake. */
+    /* Half of the faults aim at the leader, because a fault matters most there. */
     if (random_chance(&world->random, 1, 2) && m->host.node != NULL) {
         unsigned leader = world_leader(m);
         if (leader < world->plan.nodes) m = &world->members[i = leader];
     }
-    if (m == world->survivor.m) return; /* life.c decides what happens to it */
+    if (m == world->survivor.m) return; /* life.c controls the survivor */
     unsigned other = (unsigned)random_below(&world->random, world->plan.nodes);
     uint64_t until_ns = world->now_ns + length(world);
     bool runs = m->host.node != NULL;
     switch (kind) {
-    case FAULT_POWER_CUT: power_cut_soon(world, m); break; /* also while it starts */
+    case FAULT_POWER_CUT: power_cut_soon(world, m); break; /* also during a start */
     case FAULT_KILL:
         if (runs) world_crash(world, i, false, until_ns);
         break;
@@ -245,7 +245,7 @@ static void happen(struct world *world, enum plan_fault kind)
     case FAULT_PAUSE:
         if (!world->plan.laps)
             pause_node(world, i, length(world));
-        else if (!anybody_stands_still(world)) /* else nothing goes on, and nobody is lapped */
+        else if (!anybody_stands_still(world)) /* a second pause could stop progress, and so prevent a lap */
             pause_node(world, other, length(world));
         break;
     case FAULT_TURN: stop_turns(world, i, length(world)); break;
@@ -299,7 +299,7 @@ void faults_work(struct world *world)
     look(world);
 }
 
-/* What a node that is given up does from now on. */
+/* Choose a lasting fault for a node that is given up. */
 static void give_up(struct world *world, struct member *m)
 {
     m->given_up = true;
@@ -310,7 +310,7 @@ static void give_up(struct world *world, struct member *m)
         m->restart_ns = SIM_NEVER;
         break;
     case 1: pause_node(world, m->i, 1000 * SIM_S); break;
-    default: /* also from its host: else it could lead those whom it reaches there, and nobody would make up for the rest */
+    default: /* cut shared memory too, or the node could go on leading its host's nodes and leave the rest behind */
         isolate(world, m->i, 1 + (unsigned)random_below(&world->random, 3), SIM_NEVER - 1);
         if (world->plan.shares_memory) memory_away(world, m, SIM_NEVER - 1);
     }
@@ -341,7 +341,7 @@ void faults_end(struct world *world)
         world->links, &(struct sim_link_faults){.delay_ns_min = plan->bell_ns_min, .delay_ns_max = plan->bell_ns_max});
     bool all_born = true;
     rot_end(world);
-    if (world->survivor.m != NULL) mend(world, world->survivor.m); /* its recovery needs space */
+    if (world->survivor.m != NULL) mend(world, world->survivor.m); /* `recover` needs space */
     life_end(world);
     for (unsigned from = 0; from < plan->nodes; from++) {
         mend(world, &world->members[from]);
@@ -350,7 +350,7 @@ void faults_end(struct world *world)
         for (unsigned to = 0; to < plan->nodes; to++)
             if (world->cuts[from][to].until_ns != 0) heal(world, from, to);
     }
-    /* A leader that was asked for a change begins it with those that it heard a heartbeat ago: it could not know. */
+    /* Give up no node during a change of members: the leader relies on the members that answered a heartbeat ago. */
     bool may_lose = first && all_born && !members_change_runs(world);
     unsigned lost = may_lose ? (unsigned)random_below(&world->random, (plan->listed + 1) / 2) : 0;
     for (unsigned k = 0; k < lost; k++) {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* keeper.c - a client that does nothing but keep its session alive. It asks every node that believes to lead, eight times in
- * the time that a session lives without being touched. A request to a process that stands still waits in its socket.
- * L5  Its session never ends, however long an outage is: time in which nobody could keep it alive does not count (M8). */
+/* keeper.c - a client that only keeps its session alive. Eight times in a session's lifetime, the keeper asks every
+ * node that acts as leader. A request to a paused process waits in the socket.
+ * L5: the session survives every outage, because the time of an outage does not count (M8). */
 #include <string.h>
 
 #include "tests/sim/world.h"
@@ -31,7 +31,7 @@ void keeper_work(struct world *world)
         keeper_forget(world);
         return;
     }
-    /* A session that a slow machine opens late may have ended when its client hears of it: only a prompt answer counts. */
+    /* Accept only a prompt answer to an open. A slow machine's answer may arrive after the session has expired. */
     if (keeper->session == 0) keeper->number++;
     struct node_command command = {.kind = keeper->session == 0 ? COMMAND_SESSION_OPEN : COMMAND_SESSION_KEEP,
                                    .session = keeper->session};

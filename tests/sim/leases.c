@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* leases.c - what reads by lease stand on.
- * A13 A member that has answered a leader's round elects nobody else as long as that leader may read by it: 0.9 election
- *     timeouts from the round's begin on (R5). Only a candidate that the leader itself asked to take over is elected earlier. */
+/* leases.c - checks the promises that reads by lease rely on.
+ * A13: a member that answered a round elects no other node, except in a transfer. The promise lasts for 0.9 election
+ * timeouts from the start of the round (R5). */
 #include "tests/sim/world.h"
 
 static void note_round(struct world *world, unsigned from, const struct raft_message *message, uint64_t round)

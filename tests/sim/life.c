@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* life.c - a majority is lost for good, and a survivor begins a new life of the cluster (storage/life.h).
- *   majority_lost   the survivor stops, and the others go on without it for a while: it will have less than they had
- *   life_work       then all others lose their directories; then `recover`, whose power goes at any operation of the disk, again
- *                   until it is done
- *   then            the survivor starts, and the others, with empty directories, are admitted by members.c
- * A try that is cut short has begun the new life as a whole, or has changed nothing. Clients and observers live on. Half of the
- * clients that have sessions are started anew when the survivor stops, the other half when the new life begins: so both lives open
- * sessions at the same positions. */
+ *   majority_lost   the survivor stops, and falls behind while the other nodes go on
+ *   life_work       the other nodes lose their directories. The survivor runs `recover` until an attempt succeeds;
+ *                   the power may fail at any disk operation
+ *   then            the survivor starts, and members.c admits the emptied nodes
+ * An interrupted attempt has either begun the new life completely or changed nothing.
+ * Clients and observers keep running. Half of the clients with sessions restart when the survivor stops, and the rest
+ * when the new life begins. So both lives open sessions at the same positions. */
 #include <stdio.h>
 #include <string.h>
 
@@ -17,7 +17,7 @@
 
 enum { OPERATIONS_MAX = 40 };
 
-/* What a directory says of itself, as `lockstep log inspect` would show it. */
+/* Read the state of the member's directory, as `lockstep log inspect` would show it. */
 static void directory_look(struct member *m, struct inspect_view *ret)
 {
     char directory[8], why[1024];
@@ -26,7 +26,7 @@ static void directory_look(struct member *m, struct inspect_view *ret)
     snprintf(directory, sizeof directory, "n%u", m->i + 1);
     const struct inspect_options options = {
         .directory = directory, .disk = sim_disk(m->host.disk), .kv = sim_kv(m->host.kv)};
-    sim_disk_full_at(m->host.disk, SIM_DISK_FULL_NOWHERE); /* who finds no space looks again */
+    sim_disk_full_at(m->host.disk, SIM_DISK_FULL_NOWHERE); /* an operator would retry after ENOSPC */
     int rc = inspect_open(&options, &inspection, why, sizeof why);
     if (rc != 0) world_violated(m->world, "n%u cannot be looked at: error %d: %s", m->i + 1, rc, why);
     const struct inspect_finding *findings = inspect_findings(inspection, &count);
@@ -44,7 +44,7 @@ static int recover(struct member *m)
     struct epoch_result result;
     snprintf(name, sizeof name, "n%u", m->i + 1);
     snprintf(client, sizeof client, "n%u:1", m->i + 1);
-    snprintf(peer, sizeof peer, "%u:2", m->i); /* sim_net's */
+    snprintf(peer, sizeof peer, "%u:2", m->i); /* sim_net's address format */
     const struct epoch_options options = {.storage = {.directory = name,
                                                       .ring_bytes = world_growth(m->world) * plan->ring_bytes,
                                                       .journal_bytes = world_growth(m->world) * plan->journal_bytes,
@@ -60,13 +60,13 @@ static int recover(struct member *m)
                                           .cluster_id = random_u64(&m->world->random),
                                           .random_id = random_u64(&m->world->random)};
     int rc = epoch_recover(&options, &result, why, sizeof why);
-    bool full = rc == LOCKSTEP_ENOSPC && m->full_until_ns != 0; /* its operator frees space, and tries again */
+    bool full = rc == LOCKSTEP_ENOSPC && m->full_until_ns != 0; /* the operator frees space and tries again */
     if (rc != 0 && !full && sim_disk_powered(m->host.disk))
         world_violated(m->world, "n%u cannot go on alone: error %d: %s", m->i + 1, rc, why);
     return rc;
 }
 
-/* One try. True: the new life has begun. */
+/* Make one attempt to recover. Returns true if the new life has begun. */
 static bool life_begins(struct member *m)
 {
     static struct inspect_view before, after;
@@ -97,11 +97,11 @@ static bool life_begins(struct member *m)
 void majority_lost(struct world *world, struct member *m)
 {
     struct survivor *survivor = &world->survivor;
-    /* The survivor is a listed node: without it, the emptied others would found a cluster of their own. */
+    /* The survivor must be a listed node. Otherwise the emptied nodes would found a cluster of their own. */
     if (survivor->m != NULL || m->i >= world->plan.listed || !m->was_member || m->id == 0) return;
     if (world->rot.on || m->full_until_ns != 0) return;
     if (m->host.node != NULL) world_crash(world, m->i, random_chance(&world->random, 1, 2), SIM_NEVER);
-    if (m->died_term == 0) return; /* it never came so far */
+    if (m->died_term == 0) return; /* the node never reached a term */
     m->restart_ns = SIM_NEVER;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_MAJORITY_LOST, m->died_term, m->died_durable);
     *survivor = (struct survivor){.m = m, .due_ns = world->now_ns + random_below(&world->random, 10 * SIM_S)};

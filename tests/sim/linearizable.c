@@ -13,16 +13,16 @@ struct state {
     int64_t number;
 };
 
-/* A call or a return, in a list by time. The list shrinks where an operation is taken as done, and is mended when the
- * search comes back. */
+/* A call or a return, in a list ordered by time. The search removes an operation's moments when it places the
+ * operation, and puts them back when it backtracks. */
 struct moment {
     struct moment *before, *after;
-    struct moment *end; /* of a call: its return; of a return: NULL */
+    struct moment *end; /* for a call, the matching return; for a return, NULL */
     uint32_t operation;
     uint64_t at_ns;
 };
 
-/* A set of operations that are done, and the state behind them: tried already. */
+/* A combination that the search has already tried: a set of placed operations, and the state after them. */
 struct tried {
     uint64_t done[SET_WORDS];
     struct state state;
@@ -42,7 +42,7 @@ struct search {
     uint64_t table_room, table_used; /* room is a power of two */
 };
 
-/* What the operation does to the state. False: it cannot have seen this state. */
+/* Apply the operation to the state. Returns false if the operation's result does not fit this state. */
 static bool apply(const struct linearizable_operation *op, struct state *state)
 {
     switch ((enum linearizable_kind)op->kind) {
@@ -101,7 +101,7 @@ static void table_grow(struct search *s)
     free(old);
 }
 
-/* Note it. False: it was tried before. */
+/* Record the current combination as tried. Returns false if it was tried before. */
 static bool note(struct search *s, const struct state *state)
 {
     if (2 * s->table_used >= s->table_room) table_grow(s);
@@ -136,7 +136,7 @@ static int by_time(const void *left, const void *right)
     return a->operation < b->operation ? -1 : a->operation > b->operation;
 }
 
-/* Where nobody knows the outcome, there is no return: the search ends when every known operation is done. */
+/* An operation with an unknown outcome has no return. The search ends when every known operation is placed. */
 static void list_build(struct search *s, uint32_t *ret_known)
 {
     static struct moment a_return; /* marks calls while the list is being sorted */
@@ -167,7 +167,7 @@ static void list_build(struct search *s, uint32_t *ret_known)
     free(calls);
     for (uint32_t i = 0; i < used; i++)
         if (s->moments[i].end == &a_return) s->moments[i].end = NULL;
-    /* From here on a return is a moment of a known operation at its returned_ns behind its call: see is_return(). */
+    /* From here on `end` is NULL for a return, and also for the call of an unknown operation. */
 }
 
 enum linearizable_verdict linearizable(const struct linearizable_operation *operations, uint32_t count,
@@ -207,8 +207,8 @@ enum linearizable_verdict linearizable(const struct linearizable_operation *oper
             at = at->after;
             continue;
         }
-        /* A known operation returned and cannot be placed here: take back the last one placed, and try it later. With a
-         * read that fitted no more is possible later than now: what was placed before it is the choice. */
+        /* A known operation returned and cannot be placed here. Undo the last placed operation and try it later.
+         * Placing a read later allows no new order, so undo reads until another kind of operation is undone. */
         bool is_choice = false;
         while (!is_choice && depth > 0) {
             struct moment *call = s.stack[--depth].call;

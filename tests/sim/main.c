@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* main.c - the program lockstep-sim: runs a machine on whole simulated clusters, seed after seed.
- * Seeds run in worker processes: whatever ends one, an assertion of the node included, is that seed's failure, and the
- * others go on. Before the first seed a canary runs: nodes whose disks lie. If that is not found, nothing else means
- * anything. */
+ * Seeds run in worker processes. If a worker dies, even by a node's assertion, that seed fails and other workers go on.
+ * A canary runs first, on disks that ignore flushes. If the checks miss that fault, their results mean nothing. */
 #include <errno.h>
 #include <getopt.h>
 #include <inttypes.h>
@@ -32,13 +31,13 @@ struct options {
 
 /* Shared with the workers. */
 struct shared {
-    _Atomic uint64_t next; /* seed, counted from the first */
+    _Atomic uint64_t next; /* the next seed, counted from the first */
     _Atomic uint64_t done, failed, undecided, repaired, healed, put_back, operations, committed, starts, steps, lives;
     _Atomic uint64_t simulated_us, cpu_us, recovery_us_max;
     _Atomic uint64_t sharing; /* seeds in which nodes share memory */
     _Atomic uint64_t pulled, beats, page_acks, lapped, falls;
     _Atomic uint64_t observing, observed, observers_told, observers_lapped;
-    _Atomic uint64_t hash; /* sum over seeds: their order means nothing */
+    _Atomic uint64_t hash; /* a sum over the seeds, so their order does not matter */
     _Atomic uint64_t running[JOBS_MAX];
 };
 
@@ -76,7 +75,7 @@ static uint64_t now_us(clockid_t clock)
 
 /* --- one seed, in a worker ------------------------------------------------------------------------------------ */
 
-/* The program is dying: say of which seed. */
+/* On a fatal signal, print the last events and the seed. */
 static void died(int number)
 {
     char text[4096];
@@ -171,7 +170,7 @@ static _Noreturn void work(unsigned job)
 
 /* --- the canary ----------------------------------------------------------------------------------------------- */
 
-/* Disks whose flushes do nothing, and power that goes often: somebody must notice. */
+/* Flushes do nothing and the power fails often, so a check must fail. */
 static void canary_plan(struct sim_plan *plan, uint64_t seed)
 {
     plan_of_seed(plan, seed);
@@ -182,7 +181,7 @@ static void canary_plan(struct sim_plan *plan, uint64_t seed)
     plan->fault_ns[FAULT_ALL_DOWN] = 5 * SIM_S;
 }
 
-/* The number of the canary's seed that was found, 0 = none was. */
+/* Returns the first canary seed that failed a check; 0 = none failed. */
 static uint64_t canary(void)
 {
     for (uint64_t seed = 1; seed <= CANARY_SEEDS; seed++) {
@@ -263,7 +262,7 @@ static void summary(uint64_t real_us)
            (uint64_t)shared->observers_told);
 }
 
-/* A path that nobody takes any more is one that nothing can be said of. */
+/* Whether enough seeds had shared memory or observers, but no traffic took that path. The path is then untested. */
 static bool memory_is_idle(void)
 {
     bool idle = (shared->sharing >= SHARING_SEEDS_MIN && (shared->pulled == 0 || shared->page_acks == 0)) ||
@@ -318,7 +317,7 @@ static bool read_options(int argc, char **argv)
         case 'k': options.keep_going = true; break;
         case 'T':
             options.trace = true;
-            setvbuf(stdout, NULL, _IOLBF, 0); /* the end of it is what matters, however the end comes */
+            setvbuf(stdout, NULL, _IOLBF, 0); /* keep the last lines even after a crash */
             break;
         case 'v': options.verbose = true; break;
         case 'h': usage(stdout); exit(0);
@@ -350,7 +349,7 @@ int main(int argc, char **argv)
         fprintf(stderr, "lockstep-sim: %s\n", why);
         return 2;
     }
-    /* Worlds come and go: what one gave back, the next one takes, without asking the kernel for fresh pages. */
+    /* Keep freed memory, so that the next world needs no fresh pages from the kernel. */
     mallopt(M_MMAP_THRESHOLD, 1 << 30);
     mallopt(M_TRIM_THRESHOLD, 1 << 30);
     shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);

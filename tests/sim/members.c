@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* members.c - somebody who changes the members: adds, promotes, moves, removes and replaces them, at any time, and sometimes
- * because a directory is gone for good. What Raft cannot bear is not done: of the voters of any configuration in use at
- * most one has lost its directory, and until that one is replaced nobody else is taken away: a leader refuses to lose the
- * quorum, but it cannot know that somebody whom it heard a moment ago will never come back. */
+/* members.c - an operator that adds, promotes, moves, removes and replaces members at any time, sometimes because a
+ * directory is gone for good.
+ * The operator stays within Raft's limits. In any configuration in use, at most one voter has lost its directory. No
+ * other member is taken away until that voter is replaced. A leader refuses a change that loses the quorum, but cannot
+ * know that a member that answered a moment ago will never return. */
 #include <stdio.h>
 
 #include "tests/sim/world.h"
@@ -19,10 +20,10 @@ static void ask(struct world *world, enum node_change_kind kind, unsigned i)
     if (kind == NODE_CHANGE_REPLACE) snprintf(request.old_name, sizeof request.old_name, "n%u", i + 1);
     if (kind == NODE_CHANGE_ADD) {
         snprintf(request.client, sizeof request.client, "n%u:1", i + 1);
-        snprintf(request.peer, sizeof request.peer, "%u:2", i); /* sim_net's */
+        snprintf(request.peer, sizeof request.peer, "%u:2", i); /* sim_net's address format */
         request.learner = random_chance(&world->random, 1, 4);
     }
-    if (kind == NODE_CHANGE_MOVE) /* for clients: no part of the simulation goes there */
+    if (kind == NODE_CHANGE_MOVE) /* move the client address, which the simulation never dials */
         snprintf(request.client, sizeof request.client, "n%u:%u", i + 1,
                  (unsigned)random_between(&world->random, 1, 9));
     request.force = kind == NODE_CHANGE_REMOVE && random_chance(&world->random, 1, 3);
@@ -39,7 +40,7 @@ static void ask(struct world *world, enum node_change_kind kind, unsigned i)
     trace_event(&world->trace, world->now_ns, m->i, TRACE_MEMBERS, kind, i, (uint64_t)(int64_t)rc, request.force);
 }
 
-/* What it holds is gone. At level memory a host that goes down does that, though the files are still there. */
+/* Make node i lose its data. At level memory a power cut has that effect, although the files remain. */
 static void take_directory(struct world *world, unsigned i)
 {
     uint64_t restart_ns = world->now_ns + random_between(&world->random, SIM_MS, 2 * SIM_S);
@@ -52,7 +53,7 @@ static void take_directory(struct world *world, unsigned i)
     world->members[i].restart_ns = restart_ns;
 }
 
-/* Its host goes down once more, in the middle of an operation of its disk: also while the old files are removed. */
+/* Cut the host's power again during a disk operation, possibly while the old files are being removed. */
 static void power_cut_soon_again(struct world *world, struct member *m)
 {
     uint64_t operations = random_below(&world->random, 30);
@@ -64,13 +65,13 @@ static void lost_is_replaced(struct world *world)
 {
     struct member *m = &world->members[world->lost_i];
     world->lost = 0;
-    if (world->plan.level == DURABILITY_LEVEL_MEMORY) /* what was armed there */
+    if (world->plan.level == DURABILITY_LEVEL_MEMORY) /* cancel the planned power cut */
         sim_disk_power_cut_after(m->host.disk, UINT64_MAX - sim_disk_operations(m->host.disk));
 }
 
 bool members_change_runs(struct world *world)
 {
-    if (world->now_ns >= world->changes_until_ns) world->changes = 0; /* who asked has died, or the leader has */
+    if (world->now_ns >= world->changes_until_ns) world->changes = 0; /* the asked node or the leader has died */
     return world->changes > 0;
 }
 
@@ -82,8 +83,8 @@ void members_operate(struct world *world)
     if (world->lost != 0 && !(memory ? checks_strangers(world) : checks_in_use(world, world->lost)))
         lost_is_replaced(world);
     uint8_t role = checks_role(world, i);
-    if (m->id == 0 || world->survivor.m != NULL) return;    /* its directory is empty still; nobody leads */
-    if (memory && world->lost != 0 && i == world->lost_i) { /* the leader replaces it by itself */
+    if (m->id == 0 || world->survivor.m != NULL) return;    /* the directory is still empty, or no node leads */
+    if (memory && world->lost != 0 && i == world->lost_i) { /* the leader replaces the node unasked */
         if (random_chance(&world->random, 1, 2))
             take_directory(world, i);
         else
@@ -91,7 +92,7 @@ void members_operate(struct world *world)
         return;
     }
     if (role == 0 && m->was_member) {
-        take_directory(world, i); /* removed, and of no more use */
+        take_directory(world, i); /* a removed member's directory is of no more use */
     } else if (role == 0 && world->lost != 0 && i == world->lost_i) {
         ask(world, NODE_CHANGE_REPLACE, i);
     } else if (role == 0) {
@@ -99,7 +100,7 @@ void members_operate(struct world *world)
     } else if (role == RAFT_LEARNER && !random_chance(&world->random, 1, 4)) {
         ask(world, NODE_CHANGE_PROMOTE, i);
     } else if (role == RAFT_VOTER && world->lost == 0 && random_chance(&world->random, 1, 2)) {
-        m->given_up = true; /* as if */
+        m->given_up = true; /* only for the check below */
         bool may = checks_majority_left(world);
         m->given_up = false;
         if (!may || members_change_runs(world)) return;

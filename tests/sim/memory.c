@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* memory.c - nodes of one host share memory: the real filter (transport/local.c) over the simulated network and the
- * simulated door to the host's processes; and between it and the node somebody who looks at what passes.
+/* memory.c - nodes of one host share memory. The real filter (transport/local.c) runs over the simulated network and
+ * local links. A watch between the filter and the node passes the messages to the checks.
  *
  *   node <-- watch, here <-- transport/local.c <-- sim_net
- *                                    ^-- sim_link, and the rings of the others
+ *                                    ^-- sim_link, and the rings of the other nodes
  *
- * A process that ends leaves its ring to its readers as it was: they keep it mapped until they hear of the hang-up. */
+ * A dead process's ring stays unchanged. The readers keep the ring mapped until they learn of the hang-up. */
 #include <stdlib.h>
 
 #include "base/assert.h"
@@ -14,10 +14,10 @@
 #include "transport/local.h"
 
 struct watch {
-    struct transport base; /* first: ops find the watch by it */
+    struct transport base; /* first, so that the ops can cast to the watch */
     struct transport *inner;
     struct member *m;
-    /* By slot: the term in which it read that one's ring, until it falls to TCP; and how often it was lapped before. */
+    /* By peer: the term in which this node read the peer's ring, until a fall to TCP; and the laps counted so far. */
     raft_term pulled_in[RAFT_MEMBERS_MAX];
     uint64_t lapped[RAFT_MEMBERS_MAX];
 };

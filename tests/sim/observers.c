@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* observers.c - processes of a host that follow what a node commits: what a tail reads with (client/tail_reader.h), over the
- * simulated door. They dial whom they find, stand still, are lapped, are killed and begin again behind the last command that
- * they kept, or elsewhere. What is handed out must be the committed commands, one behind the other, each once (A11). They keep the
- * cluster's id beside the position, and begin anew where the cluster began again.
+/* observers.c - processes that follow a node's committed commands, with client/tail_reader.h over simulated links.
+ * Observers dial any node of their host, pause, are lapped and are killed. The next process continues after the last
+ * saved command, or elsewhere. A11: observers get the committed commands in order, each once. They save the cluster's
+ * id with the position, and start over when the cluster begins a new life.
  *
  *   LOOKING -> GREETING [dial] -> FOLLOWING [granted] -> LOOKING [ended]     killed: LOOKING, as another process */
 #include <stdlib.h>
@@ -26,18 +26,18 @@ struct observer {
     uint64_t slow_ns_max; /* between two looks */
     struct local_link *link;
     unsigned connection;
-    unsigned node; /* whom it dialled; */
-    uint64_t life; /* the starts of that one then */
+    unsigned node; /* the dialled node */
+    uint64_t life; /* that node's member.starts at the dial */
     uint64_t cluster_id;
-    unsigned cluster_life; /* world.lives when it dialled */
+    unsigned cluster_life; /* world.lives at the dial */
     raft_member member;
     struct tail_reader reader;
-    uint64_t lapped; /* of the reader, counted */
+    uint64_t lapped; /* the reader's laps that are already counted */
     bool asking;
-    size_t packet_bytes;    /* the answer; 0 = it has not come */
-    log_position next;      /* that must come; 0 = whichever comes first */
+    size_t packet_bytes;    /* size of the answer; 0 = no answer yet */
+    log_position next;      /* the position that must come next; 0 = any */
     uint64_t next_id;       /* the id of the cluster to which `next` belongs; 0 = any */
-    log_position handed[2]; /* in this step: the first, the last; 0 = none */
+    log_position handed[2]; /* the first and last position handed out in this step; 0 = none */
     uint8_t packet[LOCAL_ANSWER_BYTES_MAX];
 };
 
@@ -55,7 +55,7 @@ static struct member *whom(const struct observer *o)
     return &o->world->members[o->node];
 }
 
-/* Whether the process that it dialled still runs. */
+/* Whether the dialled process still runs. */
 static bool is_alive(const struct observer *o)
 {
     return whom(o)->host.node != NULL && whom(o)->starts == o->life;
@@ -66,18 +66,18 @@ static void note(struct observer *o, enum trace_kind what, uint64_t number)
     trace_event(&o->world->trace, o->world->now_ns, o->node, what, o->k, number);
 }
 
-/* --- what the door tells ---------------------------------------------------------------------------------------------- */
+/* --- callbacks of the local link ---------------------------------------------------------------------------------- */
 
 static void woken(void *context)
 {
-    (void)context; /* its step follows */
+    (void)context; /* the observer's step follows anyway */
 }
 
 static int judge(void *context, unsigned connection, const struct local_hello *hello, struct local_reply *ret_reply,
                  struct local_grant *ret_grant)
 {
     (void)context, (void)connection, (void)hello, (void)ret_reply, (void)ret_grant;
-    lk_unreachable(); /* it does not listen */
+    lk_unreachable(); /* an observer does not listen */
 }
 
 static int granted(void *context, unsigned connection, const struct local_reply *reply, const struct local_grant *grant)
@@ -129,7 +129,7 @@ static uint64_t clock_of(const void *context)
 
 /* --- a process -------------------------------------------------------------------------------------------------------- */
 
-/* A new process. from = 0: it begins with what is committed next. cluster_id = 0: it follows any cluster. */
+/* Start a new process. from = 0: begin with the next committed command. cluster_id = 0: follow any cluster. */
 static void begin(struct observer *o, log_position from, uint64_t cluster_id)
 {
     struct world *world = o->world;
@@ -151,7 +151,7 @@ static void end(struct observer *o)
     tail_reader_close(&o->reader);
 }
 
-/* Killed; the next process goes on behind what this one kept, which may be less than it had, or begins anew. */
+/* Kill the observer. The next process continues from the saved position, which may lag, or begins elsewhere. */
 static void die(struct observer *o)
 {
     struct random *random = &o->world->random;
@@ -162,7 +162,7 @@ static void die(struct observer *o)
     switch (random_below(random, 8)) {
     case 0: from = LOCKSTEP_TAIL_NOW, cluster_id = 0; break;
     case 1: from = 1, cluster_id = 0; break;
-    case 2: from = 1 + random_below(random, applied + 4), cluster_id = 0; break; /* perhaps one that is not there yet */
+    case 2: from = 1 + random_below(random, applied + 4), cluster_id = 0; break; /* may be a future position */
     case 3: from -= random_below(random, from < 16 ? from + 1 : 16); break;
     default: break;
     }
@@ -177,7 +177,7 @@ static void stand_still(struct observer *o)
     o->stands_until_ns = o->due_ns = o->world->now_ns + ns;
 }
 
-/* False: the connection goes on. */
+/* Sometimes inject a fault. Returns true if the observer was killed or paused. */
 static bool something_happens(struct observer *o)
 {
     struct world *world = o->world;
@@ -193,7 +193,7 @@ static bool may_be_found(const struct observer *o, const struct member *m)
 {
     if (m->i >= o->world->plan.nodes || o->world->plan.host[m->i] != o->host) return false;
     if (m->host.node == NULL || !m->host.node->alive) return false;
-    /* When nothing is broken any more it is not led to those that are given up. */
+    /* After the faults end, an observer dials only members that are not given up. */
     return o->world->faults_on || (!m->given_up && checks_role(o->world, m->i) != 0);
 }
 
@@ -209,7 +209,7 @@ static void dial(struct observer *o)
         o->life = m->starts;
         o->cluster_id = node_cluster_id(m->host.node);
         o->cluster_life = world->lives;
-        if (o->next_id != 0 && o->next_id != o->cluster_id) { /* a tail ends here, and its owner begins anew */
+        if (o->next_id != 0 && o->next_id != o->cluster_id) { /* a real tail ends here and is restarted */
             note(o, TRACE_OBSERVER_AGAIN, o->next);
             end(o);
             begin(o, 1, 0);
@@ -236,7 +236,7 @@ static void stopped(struct observer *o)
     checks_observer_gone(is_alive(o) ? whom(o) : NULL, world, o->next, oldest);
     note(o, TRACE_OBSERVER_GONE, oldest);
     end(o);
-    begin(o, oldest, o->next_id); /* as one does that has loaded a snapshot */
+    begin(o, oldest, o->next_id); /* like an observer that has loaded a snapshot */
 }
 
 static void hand_out(struct observer *o)
@@ -248,7 +248,7 @@ static void hand_out(struct observer *o)
         if (o->next != 0 && record.position != o->next)
             world_violated(world, "A11: an observer of n%u is handed position %llu instead of %llu", o->node + 1,
                            (unsigned long long)record.position, (unsigned long long)o->next);
-        /* The ring of a process that died may show an older life still, of which the checks know nothing any more. */
+        /* A dead process's ring may still show an older life, which the checks have forgotten. */
         if (o->cluster_life == world->lives)
             checks_observed(is_alive(o) ? whom(o) : NULL, world, &record, o->reader.base.crc);
         if (o->handed[0] == 0) o->handed[0] = record.position;
@@ -263,7 +263,7 @@ static void hand_out(struct observer *o)
     o->lapped = o->reader.lapped_count;
 }
 
-/* One look; what it brought is handed out. */
+/* Poll the reader once, and hand out the new commands. */
 static void follow(struct observer *o)
 {
     struct world *world = o->world;
@@ -277,7 +277,7 @@ static void follow(struct observer *o)
         move = tail_reader_told(&o->reader, o->packet, o->packet_bytes, &question);
         o->packet_bytes = 0;
         world->memory.observers_told++;
-    } else { /* a bell */
+    } else { /* a bell came before the answer */
         o->due_ns = SIM_NEVER;
         return;
     }
@@ -291,10 +291,10 @@ static void follow(struct observer *o)
         uint8_t bytes[LOCAL_ASK_BYTES];
         local_ask_write(&question, bytes);
         o->asking = true;
-        (void)o->link->ops->send(o->link, o->connection, bytes, sizeof bytes); /* else its end is on the way */
+        (void)o->link->ops->send(o->link, o->connection, bytes, sizeof bytes); /* on failure, a hang-up follows */
         o->due_ns = SIM_NEVER;
     }
-    if (move == TAIL_NOTHING && tail_reader_sleep(&o->reader)) o->due_ns = SIM_NEVER; /* S7: until it is rung */
+    if (move == TAIL_NOTHING && tail_reader_sleep(&o->reader)) o->due_ns = SIM_NEVER; /* S7: sleep until a bell */
 }
 
 static void step(struct observer *o)
@@ -305,14 +305,14 @@ static void step(struct observer *o)
     if (something_happens(o)) return;
     switch (o->state) {
     case LOOKING:
-        if (o->due_ns == SIM_NEVER) dial(o); /* else it was hung up just now */
+        if (o->due_ns == SIM_NEVER) dial(o); /* otherwise the connection has just ended */
         break;
     case GREETING: o->due_ns = SIM_NEVER; break;
     case FOLLOWING: follow(o); break;
     }
 }
 
-/* --- the world's ------------------------------------------------------------------------------------------------------ */
+/* --- calls from the world ----------------------------------------------------------------------------------------- */
 
 void observers_open(struct world *world)
 {
@@ -366,7 +366,7 @@ static bool is_level(const struct observer *o)
     }
     for (unsigned i = 0; i < o->world->plan.nodes; i++)
         if (may_be_found(o, &o->world->members[i])) return false;
-    return true; /* there is nobody whom it could follow */
+    return true; /* the observer has no node to follow */
 }
 
 bool observers_level(const struct world *world)

@@ -6,7 +6,7 @@
 
 static const struct {
     const char *name;
-    uint32_t in_of_100; /* seeds that have it */
+    uint32_t in_of_100; /* percentage of seeds with this fault */
     uint32_t mean_ms_min, mean_ms_max;
 } faults[FAULTS] = {
     [FAULT_POWER_CUT] = {"power", 60, 800, 10000},  [FAULT_KILL] = {"kill", 50, 800, 10000},
@@ -88,7 +88,7 @@ static void plan_faults(struct sim_plan *plan, struct random *r)
 static void plan_clients(struct sim_plan *plan, struct random *r)
 {
     plan->clients = (unsigned)spread(r, 1, 24);
-    bool busy = random_chance(r, 1, 10); /* few simulated seconds, but full ones */
+    bool busy = random_chance(r, 1, 10); /* a short run under heavy load */
     plan->think_ns_max = busy ? spread(r, 1 * SIM_MS, 20 * SIM_MS) : spread(r, 200 * SIM_MS, 5 * SIM_S);
     if (busy) plan->safety_ns /= 4;
     if (random_chance(r, 1, 4)) plan->large_per_1000 = (uint32_t)spread(r, 1, 400);
@@ -102,9 +102,9 @@ static void plan_clients(struct sim_plan *plan, struct random *r)
     plan->client_timeout_ns = spread(r, 200 * SIM_MS, 10 * SIM_S);
 }
 
-/* Level memory: processes are killed and stopped as at every level. But a host that goes down takes what its node held with it,
- * and so may a failed flush: at most a minority may lose it before it is replaced. members.c sees to that. All hosts go down
- * at the end (run.c). */
+/* At level memory, processes are killed and stopped as at every level. But a power cut loses the node's data, and a
+ * failed flush may too. Only a minority may be lost before being replaced, so members.c controls those losses. All
+ * hosts go down at the end (run.c). */
 static void plan_level(struct sim_plan *plan, struct random *r)
 {
     static const enum plan_fault takes_promises[] = {FAULT_POWER_CUT, FAULT_ALL_DOWN, FAULT_FLUSH};
@@ -115,7 +115,7 @@ static void plan_level(struct sim_plan *plan, struct random *r)
     if (plan->fault_ns[FAULT_MEMBERS] == 0) plan->fault_ns[FAULT_MEMBERS] = random_between(r, 300, 3000) * SIM_MS;
 }
 
-/* Who stands still while others fill a whole ring is lapped, if its leader stays. */
+/* Make laps likely: a paused follower is lapped if the same leader fills a whole ring meanwhile. */
 static void plan_laps(struct sim_plan *plan, struct random *r)
 {
     plan->laps = true;
@@ -134,7 +134,7 @@ static void plan_laps(struct sim_plan *plan, struct random *r)
     if (plan->fault_length_ns_max < 4 * SIM_S) plan->fault_length_ns_max = 4 * SIM_S;
 }
 
-/* A third of the seeds has no shared memory: what goes by TCP stays as well tried as it was. */
+/* A third of the seeds have no shared memory, so that the TCP path stays well tested. */
 static void plan_hosts(struct sim_plan *plan, struct random *r)
 {
     uint64_t pick = random_below(r, 100);
@@ -167,24 +167,24 @@ static void plan_growth(struct sim_plan *plan, struct random *r)
     if (small && plan->fault_ns[FAULT_MEMBERS] != 0 && plan->nodes > 2 && plan->level == DURABILITY_LEVEL_FSYNC) {
         plan->listed = listed;
         plan->fault_ns[FAULT_MEMBERS] = members_ns;
-        plan->fault_ns[FAULT_ROT] = 0; /* while it has one member, nobody can give back what is damaged */
+        plan->fault_ns[FAULT_ROT] = 0; /* a single member has no peer to repair damage */
     }
     plan->hears = (unsigned)random_below(r, plan->listed);
 }
 
-/* Level memory has directories that end with their processes. */
+/* Plan no new life at level memory, where a directory is not durable. */
 static void plan_lives(struct sim_plan *plan, struct random *r)
 {
     if (plan->level != DURABILITY_LEVEL_FSYNC || plan->laps) return;
     plan_fault(plan, r, FAULT_MAJORITY);
-    uint64_t members_ns = random_between(r, 300, 3000) * SIM_MS; /* somebody has to admit the others */
+    uint64_t members_ns = random_between(r, 300, 3000) * SIM_MS; /* an operator must admit the emptied nodes */
     if (plan->fault_ns[FAULT_MAJORITY] == 0) return;
     if (plan->fault_ns[FAULT_MEMBERS] == 0) plan->fault_ns[FAULT_MEMBERS] = members_ns;
-    if (plan->sessions_per_100 == 0) plan->sessions_per_100 = 50; /* that live on */
+    if (plan->sessions_per_100 == 0) plan->sessions_per_100 = 50; /* clients carry sessions into the new life */
 }
 
-/* Outages that are longer than a session lives, so sessions live short. A third of them meet a cluster of one node: its leader
- * outlives them, where several nodes elect another one. */
+/* Plan outages that outlast a session, and shorten the sessions to fit. A third of these clusters have one node, which
+ * stays leader through the outage; several nodes would elect a new leader. */
 static void plan_outages(struct sim_plan *plan, struct random *r)
 {
     plan->has_keeper = random_chance(r, 1, 2);
@@ -198,7 +198,7 @@ static void plan_outages(struct sim_plan *plan, struct random *r)
     plan->nodes = plan->listed = 1;
     plan->hears = plan->observers = 0;
     plan->shares_memory = false;
-    plan->fault_ns[FAULT_ROT] = 0; /* nobody else could give back what is damaged */
+    plan->fault_ns[FAULT_ROT] = 0; /* there is no peer to repair damage */
 }
 
 void plan_of_seed(struct sim_plan *plan, uint64_t seed)
@@ -212,18 +212,18 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan_faults(plan, &r);
     plan_clients(plan, &r);
     plan_level(plan, &r);
-    /* The others give back what is damaged. Without flushes a damaged frame may count as one that was never whole. */
+    /* Rot needs peers to repair the damage, and flushes: without them a damaged frame may look like a torn frame. */
     if (plan->listed >= 3 && plan->level == DURABILITY_LEVEL_FSYNC) plan_fault(plan, &r, FAULT_ROT);
-    random_seed(&r, ~seed); /* chosen apart, so that all else stays what it was for a seed */
+    random_seed(&r, ~seed); /* a separate stream keeps the seed's other choices unchanged */
     if (random_chance(&r, 1, 3)) plan->snapshot_age_ns = spread(&r, 1 * SIM_S, 20 * SIM_S);
     plan_hosts(plan, &r);
     plan_growth(plan, &r);
     plan_lives(plan, &r);
     plan->snapshot_look_ns = spread(&r, 100 * SIM_MS, 5 * SIM_S);
-    /* Snapshots rot where there are some. */
+    /* Take snapshots often, so that there are snapshots to damage. */
     if (plan->fault_ns[FAULT_ROT] != 0 && random_chance(&r, 2, 3)) plan->snapshot_after_bytes = spread(&r, 4096, 16384);
-    random_seed(
-        &r, seed ^ UINT64_C(0x736c656570)); /* a stream of its own, too, so that the plans above stay what they are */
+    random_seed(&r,
+                seed ^ UINT64_C(0x736c656570)); /* another separate stream, which keeps the choices above unchanged */
     plan_outages(plan, &r);
     if (plan->level == DURABILITY_LEVEL_FSYNC && !plan->laps) plan_fault(plan, &r, FAULT_EARLIER);
     if (random_chance(&r, 1, 4) && !plan->laps) plan->grow_ns = random_between(&r, 1, plan->safety_ns);

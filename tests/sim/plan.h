@@ -54,7 +54,7 @@ struct sim_plan {
     unsigned listed; /* the nodes that found the cluster; the others may be added */
     uint64_t ring_bytes, journal_bytes;
     uint64_t grow_ns; /* nodes that start from then on have twice the ring, journal and blocks (R10); 0 = none has */
-    uint64_t snapshot_after_bytes; /* 0 = none is taken */
+    uint64_t snapshot_after_bytes; /* 0 = no snapshot is taken */
     uint64_t snapshot_age_ns;      /* 0 = by bytes alone */
     uint64_t snapshot_look_ns;     /* between two checks of the newest snapshot */
     uint32_t piece_bytes;
@@ -63,7 +63,7 @@ struct sim_plan {
     uint64_t delay_ns_min, delay_ns_max;
     uint32_t loss_per_1000, duplicate_per_1000;
     uint64_t work_ns_min[NODE_THREADS], work_ns_max[NODE_THREADS]; /* from a wake-up to the work's end */
-    uint64_t fault_ns[FAULTS];                                     /* enum plan_fault: mean time between two */
+    uint64_t fault_ns[FAULTS];                                     /* by enum plan_fault: mean time between faults */
     uint64_t fault_length_ns_max;                                  /* of pauses, cuts, slowness; and until a restart */
     uint32_t drift_ppm_max;                                        /* of a node's clock; leases allow 5 % */
     bool lease_reads;

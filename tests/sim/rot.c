@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* rot.c - bytes of a member's files change (J7, T54): of one member at a time, so of a minority.
- * Mostly it does not run. Its next start finds everything, asks the others for what is missing, or refuses. Where nobody else can
- * help, somebody brings the bytes back from a copy.
- * Snapshots and blocks of the log change while it runs, too: it goes on, and replaces what it has found damaged. A damaged snapshot
- * is no reason to end or to refuse a start, unless the member is alone.
- * The journal's newest frames are left alone: what no later frame knows to have been flushed is a torn tail (J2), and a
- * power cut may take the newest one away. */
+/* rot.c - damages bytes of a member's files (J7, T54). Only one member at a time is damaged, so only a minority.
+ * Usually the member is down. The next start finds all data, fetches missing data from peers, or refuses. If no peer
+ * can help, the simulator restores the bytes from a copy. Snapshots and log blocks also rot while the member runs; the
+ * member goes on and replaces those that it finds damaged. A damaged snapshot is no reason to exit or to refuse a
+ * start, unless the member is alone.
+ * The journal's newest frames never rot. Damage counts as a torn tail unless a later frame records the damaged frame as
+ * flushed (J2), and a power cut may remove the newest frame. */
 #include <stdio.h>
 #include <string.h>
 
@@ -22,7 +22,7 @@ enum { ROT_JOURNAL = 1, ROT_BLOCK, ROT_STATE, ROT_SMALL_FILE, ROT_SNAPSHOT };
 
 static const char *const small_files[] = {"boot", "identity"};
 
-/* Where its bytes lie now; NULL: there is no such place any more. */
+/* The current bytes of the file or value that world->rot names; NULL = gone. */
 static uint8_t *place(struct world *world, size_t *ret_bytes)
 {
     const struct rot *rot = &world->rot;
@@ -66,12 +66,12 @@ static raft_index newest_snapshot(const struct member *m)
     return newest;
 }
 
-/* A frame that a later one of its boot knows to be flushed, and still will if a power cut takes the newest one. */
+/* Pick a frame that a later frame of the same boot records as flushed, even if a power cut removes the newest. */
 static bool pick_frame(struct world *world, const uint8_t *journal, size_t bytes, size_t *ret_at, size_t *ret_bytes)
 {
     struct frame_header newest = {0}, frame;
     uint64_t count = 0;
-    bool late = random_chance(&world->random, 1, 2); /* those hold what lies nowhere else */
+    bool late = random_chance(&world->random, 1, 2); /* late frames hold data that is stored nowhere else */
     for (size_t at = FRAME_PAGE_BYTES; at < bytes; at += FRAME_PAGE_BYTES) {
         if (frame_header_read(journal + at, bytes - at, &frame) != 0) continue;
         if (frame.boot > newest.boot || (frame.boot == newest.boot && frame.seq > newest.seq)) newest = frame;
@@ -80,7 +80,7 @@ static bool pick_frame(struct world *world, const uint8_t *journal, size_t bytes
         if (frame_header_read(journal + at, bytes - at, &frame) != 0) continue;
         if (frame.boot != newest.boot || frame.seq >= newest.flushed_seq) continue;
         bool last = late && frame.seq + 1 == newest.flushed_seq;
-        if (!random_chance(&world->random, 1, ++count) && !last) continue; /* each as likely as the others */
+        if (!random_chance(&world->random, 1, ++count) && !last) continue; /* a uniform choice */
         *ret_at = at;
         *ret_bytes = (size_t)frame_bytes(&frame);
         if (last) break;
@@ -88,7 +88,7 @@ static bool pick_frame(struct world *world, const uint8_t *journal, size_t bytes
     return count > 0;
 }
 
-/* Which bytes: rot's place, offset and count. False: there is nothing to damage. */
+/* Choose the place, offset and count of the damage. Returns false if there is nothing to damage. */
 static bool choose(struct world *world, struct member *m)
 {
     struct rot *rot = &world->rot;
@@ -160,7 +160,7 @@ void rot_undo(struct world *world)
 {
     struct rot *rot = &world->rot;
     size_t all = 0;
-    /* What was given by others, or is written anew, stays. */
+    /* Keep bytes that were repaired or rewritten since the damage. */
     if (is_there(world)) memcpy(place(world, &all) + rot->offset, rot->was, rot->count);
     trace_event(&world->trace, world->now_ns, rot->i, TRACE_ROT_UNDONE, rot->where);
     rot->on = false;
@@ -170,7 +170,7 @@ void rot_survived(struct member *m)
 {
     struct world *world = m->world;
     if (!world->rot.on || world->rot.i != m->i) return;
-    if (world->rot.runs && world->rot.starts == m->starts) return; /* it may not have seen it yet */
+    if (world->rot.runs && world->rot.starts == m->starts) return; /* the damage may still be unnoticed */
     world->rot.on = false;
     world->repaired += node_repair_count(m->host.node);
 }
@@ -181,7 +181,7 @@ void rot_work(struct world *world)
     if (!rot->on || rot->undo_ns > world->now_ns) return;
     struct member *m = &world->members[rot->i];
     rot->undo_ns = world->now_ns + SIM_S;
-    if (m->host.node == NULL) return; /* it has not seen it yet */
+    if (m->host.node == NULL) return; /* the node has not seen the damage yet */
     if (rot->runs && rot->starts == m->starts && !is_there(world)) {
         rot->on = false;
         world->healed++;

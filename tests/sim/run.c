@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* run.c - one seed from birth to judgement.
+/* run.c - runs one seed through all phases.
  *   birth      the nodes become a cluster; without faults, in most seeds
- *   safety     faults as the plan says; nothing that must hold may break, however little gets on
- *   liveness   the faults stop for a majority: it has to take and apply new commands within a bound
- *   end        they stop for all: everybody has to catch up; then the histories are judged
- *   anew       where the cluster has outgrown its first file: all nodes of that file are emptied and start with it again
+ *   safety     the planned faults happen; every rule must hold, but no progress is required
+ *   liveness   the faults stop for a majority, which must take and apply new commands within a bound
+ *   end        the faults stop for all nodes, which must catch up; then the histories are judged
+ *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it
  *   outage     at level memory, in half of the seeds instead: all hosts go down, and nothing may be deleted */
 #include <string.h>
 
 #include "tests/sim/world.h"
 
-static struct world world_now; /* one at a time; large */
+static struct world world_now; /* static, because a world is large and only one exists at a time */
 
 const struct trace *run_trace(void)
 {
@@ -36,8 +36,8 @@ static bool any_given_up(const struct world *world)
     return false;
 }
 
-/* L6 (M8): log time that an outage has left behind has caught up with the leader's wall clock, but for a second. A member that
- * stands still for good may still believe that it leads. */
+/* L6 (M8): whether log time has caught up to within a second of the leader's wall clock. Members that are given up are
+ * skipped, because a paused member may still have the role of leader. */
 static bool log_is_on_time(const struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++) {
@@ -48,7 +48,7 @@ static bool log_is_on_time(const struct world *world)
     return true;
 }
 
-/* Everybody who has to has applied all that is committed. */
+/* Whether every member that is not given up has applied all committed blocks. */
 static bool level(struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++) {
@@ -59,7 +59,7 @@ static bool level(struct world *world)
         node_status_read(m->host.node, &status);
         if (!status.born || status.runner.applied_index != checks_committed(world)) return false;
     }
-    /* Level memory: each node that lost what it held has been replaced. */
+    /* At level memory, every lost node must also have been replaced. */
     return world->plan.level != DURABILITY_LEVEL_MEMORY || any_given_up(world) || !checks_strangers(world);
 }
 
@@ -94,7 +94,7 @@ static void run_safety(struct world *world)
     }
 }
 
-/* Whether a command that was asked for since then was applied, and everybody who has to knows. */
+/* Run until a new command is applied and the members that are not given up have caught up. */
 static void run_until_progress(struct world *world, const char *whose)
 {
     uint64_t begin_ns = world->now_ns, end_ns = begin_ns + bound_ns(world);
@@ -122,8 +122,8 @@ static void run_until_progress(struct world *world, const char *whose)
                        (unsigned long long)(bound_ns(world) / SIM_S));
 }
 
-/* I2: one of the emptied nodes that hears of the living cluster is enough: one that is a member, because members are dialled.
- * A12 says whether they found another cluster. */
+/* I2: no second cluster is founded if one emptied node hears of the existing cluster. That node must be a member,
+ * because only members are dialled. A12 detects a second cluster. */
 static void run_set_up_anew(struct world *world)
 {
     struct sim_plan *plan = &world->plan;
@@ -133,13 +133,13 @@ static void run_set_up_anew(struct world *world)
         others += world->members[i].host.node != NULL && checks_role(world, i) != 0;
     if (hears == plan->listed || others == 0) return;
     phase(world, "anew", 4);
-    plan->hears = SIM_NODES_MAX; /* the network alone says who hears what */
+    plan->hears = SIM_NODES_MAX; /* hellos now arrive only through the network */
     plan->keeps_word = random_chance(&world->random, 1, 2);
     for (unsigned i = 0; i < plan->listed; i++) {
         if (world->members[i].host.node != NULL) world_crash(world, i, false, SIM_NEVER);
         world->members[i].restart_ns = SIM_NEVER;
     }
-    uint64_t end_ns = world->now_ns + SIM_S; /* what they said last arrives */
+    uint64_t end_ns = world->now_ns + SIM_S; /* let the nodes' last messages arrive */
     while (world_step(world, end_ns)) {
     }
     for (unsigned i = 0; i < plan->listed; i++) {
@@ -153,9 +153,9 @@ static void run_set_up_anew(struct world *world)
     }
 }
 
-/* Level memory: all hosts go down at once, so nobody can know what was acknowledged last. No cluster goes on, none is born
- * beside the old one, and no start changes anything of what is left. False: nothing was done, because none of the nodes that
- * could found a cluster is a member, which keeps the others from it. */
+/* At level memory, take all hosts down at once, so that no node knows the last acknowledged command. Then no cluster
+ * may go on or be born, and no start may change a member's files. Does nothing and returns false if no listed node is a
+ * member, because only such a member keeps the listed nodes from founding a cluster. */
 static bool run_outage(struct world *world)
 {
     struct sim_plan *plan = &world->plan;
@@ -167,7 +167,7 @@ static bool run_outage(struct world *world)
     }
     if (!any) return false;
     phase(world, "outage", 5);
-    plan->hears = SIM_NODES_MAX; /* there is nobody to hear */
+    plan->hears = SIM_NODES_MAX; /* no running cluster is left to send a hello */
     for (unsigned i = 0; i < plan->nodes; i++) {
         world_host_down(world, i, world->now_ns + random_between(&world->random, SIM_MS, SIM_S));
         writes[i] = sim_disk_writes(world->members[i].host.disk);

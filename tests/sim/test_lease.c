@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_lease.c - test_lease MACHINE.so: the canary of reads by lease (R5).
- * Clocks that drift by more than the 5 % that leases bear make a leader that hears nobody any more answer with what it had:
- * some seed has to see that (L3, L4). Other seeds end before any read is old, because a voter has broken the promise that the
- * lease rests on (A13): they say nothing about reads, and are passed over. The very same seeds hold with clocks within the
- * bound, and with the wild clocks when reads ask for a round: so it is the lease that is seen, and its bound. */
+ * If clocks drift by more than the 5 % that leases tolerate, an isolated leader answers with stale state. Some seed
+ * must detect that (L3, L4). Seeds in which a voter breaks the lease promise first (A13) say nothing about reads, and
+ * are skipped. The detecting seeds must pass with drift within the bound, and also with large drift when reads use a
+ * round. This shows that the failure comes from leases with too much drift. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,7 +18,7 @@ enum { SEEDS = 150, SEEDS_TO_HOLD = 4, BEARABLE_PPM = 49000, WILD_PPM = 700000 }
 static struct copies *copies;
 static struct workload *workload;
 
-/* Leaders are cut off, and what there is is read and written all the time. */
+/* Plan a run in which leaders are cut off while clients read and write all the time. */
 static void plan_make(struct sim_plan *plan, uint64_t seed, uint32_t drift_ppm, bool leases)
 {
     plan_of_seed(plan, seed);
@@ -26,11 +26,11 @@ static void plan_make(struct sim_plan *plan, uint64_t seed, uint32_t drift_ppm, 
     plan->nodes = plan->listed = 3;
     plan->fault_ns[FAULT_ISOLATE] = 2 * SIM_S;
     plan->fault_ns[FAULT_SPLIT] = 2 * SIM_S;
-    plan->fault_ns[FAULT_TRANSFER] = 5 * SIM_S; /* a node with a slow clock wins no election by itself */
+    plan->fault_ns[FAULT_TRANSFER] = 5 * SIM_S; /* a node with a slow clock wins no election without help */
     plan->fault_length_ns_max = 4 * SIM_S;
     plan->faults_from_birth = false;
     plan->safety_ns = 40 * SIM_S;
-    plan->election_timeout_ns = 1 * SIM_S; /* long beside what clients do */
+    plan->election_timeout_ns = 1 * SIM_S; /* long compared with a client's operation */
     plan->heartbeat_ns = 200 * SIM_MS;
     plan->delay_ns_max = plan->delay_ns_min + 200 * SIM_US;
     plan->clients = 10;
@@ -40,11 +40,11 @@ static void plan_make(struct sim_plan *plan, uint64_t seed, uint32_t drift_ppm, 
     plan->forward_per_1000 = 0;
     plan->lease_reads = leases;
     plan->drift_ppm_max = drift_ppm;
-    plan->shares_memory = false; /* else who is cut off hears its host still */
+    plan->shares_memory = false; /* otherwise an isolated node still hears peers on the same host */
     plan->observers = 0;
 }
 
-/* Whether the seed ends well; if not, what it said. */
+/* Whether the seed passes. On failure, `said` holds the error output. */
 static bool holds(uint64_t seed, uint32_t drift_ppm, bool leases, char *said, size_t room)
 {
     int ends[2];

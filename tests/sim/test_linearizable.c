@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Histories that could have happened are accepted, histories that could not are refused: a checker that says yes to
- * everything is worse than none. */
+/* The checker must accept possible histories and refuse impossible histories. A checker that accepts everything would
+ * hide bugs. */
 #include "base/random.h"
 #include "tests/sim/linearizable.h"
 #include "tests/support/unit.h"
@@ -128,7 +128,7 @@ START_TEST(an_unknown_outcome_may_have_been_at_any_time_or_never)
 {
     YES(put(1, 1, NEVER), get_nothing(2, 3));
     YES(put(1, 1, NEVER), get(1, 2, 3));
-    YES(put(1, 1, NEVER), get_nothing(2, 3), get(1, 4, 5)); /* it was late */
+    YES(put(1, 1, NEVER), get_nothing(2, 3), get(1, 4, 5)); /* the put took effect late */
     YES(add(1, 0, 1, NEVER), add(1, 2, 2, 3));
     YES(add(1, 0, 1, NEVER), add(1, 1, 2, 3), add(1, 3, 4, 5));
     YES(del(false, 1, NEVER), put(1, 2, 3), get_nothing(4, 5));
@@ -160,7 +160,7 @@ END_TEST
 
 enum { WITNESSES = 24 };
 
-/* A history that did happen: each operation took effect at its own instant, in the order of the array. */
+/* Make a valid history: the operations take effect at distinct instants, in the order of the array. */
 static void happened(struct random *r, struct linearizable_operation history[WITNESSES])
 {
     bool there = false;

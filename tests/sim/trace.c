@@ -6,7 +6,7 @@
 #include <string.h>
 #include <unistd.h>
 
-/* Which numbers of an event are shown, and how they are called. "#": a checksum. */
+/* The name of each kind of event, and the labels of the numbers that are shown. "#" marks a checksum. */
 static const struct {
     const char *name;
     const char *labels[6];
@@ -81,7 +81,7 @@ uint64_t trace_hash(uint64_t before, const void *bytes, size_t count)
     const uint8_t *at = bytes;
     uint64_t hash = mix(before, count), word;
     for (; count >= sizeof word; count -= sizeof word, at += sizeof word) {
-        memcpy(&word, at, sizeof word); /* lockstep's hosts are little-endian, as its formats are */
+        memcpy(&word, at, sizeof word); /* lockstep's hosts and formats are little-endian */
         hash = mix(hash, word);
     }
     word = 0;

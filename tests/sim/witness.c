@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* witness.c - stands between runner and machine. It hands everything through, and tells checks.c what it saw: each command
- * with its reply, the state's hash at the end of each batch and behind each snapshot, each query. */
+/* witness.c - sits between runner and machine, and passes every call through. The witness reports to checks.c each
+ * command and reply, each query, and the state's hash after each batch and each snapshot. */
 #include <stdlib.h>
 #include <string.h>
 

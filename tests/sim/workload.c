@@ -12,7 +12,7 @@
 enum {
     LINE_BYTES_MAX = 65536,
     KEYS_AT_A_TIME = 4,
-    BYTES_MAX = 64, /* of random ones */
+    BYTES_MAX = 64, /* of a random payload */
 };
 
 struct lines {
@@ -104,7 +104,7 @@ static void payload_set(struct workload_operation *op, const void *bytes, size_t
 
 /* --- kv ------------------------------------------------------------------------------------------------------- */
 
-/* A value that somebody may have put there: they are the numbers of operations. */
+/* A value that a recent put may have stored. Values are the numbers of operations. */
 static int64_t some_value(struct random *r, uint32_t number)
 {
     uint64_t back = random_below(r, 12);

@@ -23,7 +23,7 @@ _Noreturn void world_violated(struct world *world, const char *format, ...)
     abort();
 }
 
-/* --- what the doors tell -------------------------------------------------------------------------------------- */
+/* --- callbacks of the disk and the network -------------------------------------------------------------------- */
 
 static void disk_operation(void *context, enum sim_disk_operation_kind kind, uint64_t offset, uint64_t bytes)
 {
@@ -39,7 +39,7 @@ static void disk_operation(void *context, enum sim_disk_operation_kind kind, uin
     }
 }
 
-/* In the middle of whatever the node is doing: from here on nothing of it leaves. */
+/* The power fails in the middle of the node's work. Drop everything that the node sends from now on. */
 static void disk_power_cut(void *context)
 {
     struct member *m = context;
@@ -152,13 +152,13 @@ static bool was_removed(const struct member *m)
     return m->was_member && checks_role(m->world, m->i) == 0;
 }
 
-/* At level memory its node has lost what it held, and comes back as another member. */
+/* At level memory the node has lost all data, and comes back as another member. */
 static void host_went_down(struct member *m)
 {
     if (m->world->plan.level == DURABILITY_LEVEL_MEMORY) checks_wiped(m);
 }
 
-/* The process could not start, or died while it started. */
+/* The process could not start, or died while starting. */
 static void start_failed(struct member *m, int error, const char *why)
 {
     struct world *world = m->world;
@@ -187,8 +187,8 @@ static struct member *speaker(struct world *world)
     return NULL;
 }
 
-/* I2 holds as long as one of the listed nodes hears of the living cluster before it founds one: this is the one, and here it
- * does. What the others hear is left to the faults. */
+/* Deliver a member's hello directly to the node plan.hears. I2 needs one listed node to hear of the existing cluster
+ * before founding another. Hellos to the other nodes are subject to faults. */
 static void member_dials(const struct member *from, const struct transport_owner *to)
 {
     char reason[TRANSPORT_REASON_BYTES_MAX];
@@ -227,7 +227,7 @@ void world_start(struct world *world, unsigned i)
     lk_assert(m->host.node == NULL);
     bool hears = i == world->plan.hears && !m->was_member && checks_committed(world) > 0;
     const struct member *from = speaker(world);
-    if (hears && from == NULL) { /* whoever sets it up anew waits until the cluster is there */
+    if (hears && from == NULL) { /* the operator waits for a running member before starting this node */
         m->restart_ns = world->now_ns + random_between(&world->random, SIM_MS, SIM_S);
         return;
     }
@@ -282,7 +282,7 @@ void world_crash(struct world *world, unsigned i, bool power, uint64_t restart_n
     m->flush_failed_ns = 0;
     m->restart_ns = restart_ns;
     if (power) host_went_down(m);
-    if (power && random_chance(&world->random, 1, 2)) { /* the host started anew, and with it its clock */
+    if (power && random_chance(&world->random, 1, 2)) { /* the reboot restarts the host's clock */
         m->host.clock_at_ns = world->now_ns;
         m->host.clock_ns = random_between(&world->random, 1 * SIM_S, 100 * SIM_S);
     }
@@ -333,7 +333,7 @@ static uint64_t restart_soon(struct world *world)
     return world->now_ns + random_between(&world->random, SIM_MS, world->plan.fault_length_ns_max);
 }
 
-/* The process ended by itself: it must have had a reason. */
+/* The process exited without being killed. A fault, a stop or a removal must explain the exit. */
 static void ended(struct member *m, int error, const char *why)
 {
     struct world *world = m->world;
@@ -366,12 +366,12 @@ static void loop_turn(struct member *m)
         ended(m, error, why);
         return;
     }
-    /* R8: a failed flush ends the process, and it takes no long thought. */
+    /* R8: the process must exit soon after a failed flush. */
     if (m->flush_failed_ns != 0 && world->now_ns > m->flush_failed_ns + SIM_S)
         world_violated(world, "n%u goes on after a failed flush", m->i + 1);
 }
 
-/* The process is stopped behind its first look at the clock. What comes until it goes on belongs to the same turn. */
+/* Pause the process after its first look at the clock. Events that arrive during the pause belong to the same turn. */
 static void turn_stop(struct member *m)
 {
     struct world *world = m->world;

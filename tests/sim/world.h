@@ -89,9 +89,9 @@ struct member {
 /* A client: one operation at a time. */
 struct client {
     uint8_t state;
-    unsigned node; /* asked last */
+    unsigned node; /* the node that was asked last */
     uint64_t due_ns;
-    uint32_t call; /* under way */
+    uint32_t call; /* the call under way */
     uint32_t operation;
     uint64_t give_up_ns; /* when the client gives up the operation */
     bool has_sessions;   /* the client uses sessions, and repeats a command whose outcome is unknown */

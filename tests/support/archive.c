@@ -1,5 +1,4 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* archive.c - see archive.h. */
 #include "tests/support/archive.h"
 
 #include <check.h>

@@ -1,5 +1,4 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* blocks.c - see blocks.h. */
 #include "tests/support/blocks.h"
 
 #include <string.h>

@@ -17,13 +17,13 @@
 
 enum { BUSY_STEPS_MAX = 100000, WAKE_NS_MAX = 2000, CHANGES_MAX = 256 };
 
-/* A replica's memory: which proposal stands at which position. */
+/* A replica's state: the number of the proposal at each position. */
 struct replica {
     struct member *member;
     uint32_t *numbers;
     uint64_t count, room;
     uint64_t time_ns; /* log time of the newest command */
-    bool closed;      /* it may still be looked at */
+    bool closed;      /* tests may still read a closed replica */
 };
 
 struct member {
@@ -32,20 +32,19 @@ struct member {
     struct sim_disk *copied_disk; /* cluster_copy() */
     struct sim_kv *copied_kv;
     bool paused;
-    unsigned port;                /* of its peer address, from the next start on */
-    bool port_listed;             /* in all files; else the others have SIM_PEER_PORT there */
+    unsigned port;                /* of the peer address, from the next start on */
+    bool port_listed;             /* all files name the port; otherwise peers' files have SIM_PEER_PORT */
     uint64_t election_timeout_ns; /* from the next start on; 0 = as the options say */
     uint64_t turn_late_ns;
     uint64_t clock_read_at_ns; /* a late turn begins no earlier, because a clock never goes back */
     uint32_t turns;
     uint64_t hash_skew;
     uint64_t flush_ns;
-    bool writes, writer_ends; /* a snapshot, at this moment */
+    bool writes, writer_ends; /* writes: a snapshot is being written now */
     uint64_t writer_works_ns, writer_ns, writer_rested_ns;
-    struct replica *replica; /* the node's; the one before it, until that is closed */
-    struct replica
-        *newest; /* opened last: a snapshot is read into one of its own, which takes the other's place or goes */
-    /* A machine that hangs stands in a thread of its own, in the middle of apply; nothing runs beside it. */
+    struct replica *replica; /* the node's replica; a newer replica takes over only when this one is closed */
+    struct replica *newest;  /* opened last; a snapshot is read into a new replica, which takes over or is dropped */
+    /* A hanging machine waits inside apply, in a separate thread. Only one thread runs at any time. */
     bool hang_wanted, hangs;
     pthread_t hung_thread;
     sem_t hung_stopped, hung_goes_on;
@@ -67,10 +66,10 @@ struct cluster {
     uint32_t query_count, query_room;
     struct cluster_change changes[CHANGES_MAX];
     uint32_t change_count;
-    int transfer_result;      /* 1: it runs */
+    int transfer_result;      /* 1 = the transfer is under way */
     uint64_t *leader_of_term; /* by term: member id, 0 = not seen */
     uint64_t terms_room, cluster_id;
-    bool bootstrap; /* nodes are started with the operator's word, as long as there is no cluster */
+    bool bootstrap; /* nodes start with --bootstrap; by default until there is a cluster */
     char why[NODE_WHY_BYTES_MAX];
 };
 
@@ -81,7 +80,7 @@ static _Noreturn void violated(const struct cluster *cluster, const char *what)
     abort();
 }
 
-/* An assertion in the code under test knows no seed: this prints it. */
+/* The SIGABRT handler prints the seed, because assertions in the code under test do not. */
 static uint64_t running_seed;
 
 static void print_seed(int number)
@@ -115,7 +114,7 @@ static int machine_open(const struct lockstep_host *host, void **ret_machine)
     return 0;
 }
 
-/* What member i applied; nothing before it ever ran. */
+/* The replica of member i; empty if the member has never run. */
 static const struct replica *replica_of(const struct cluster *cluster, unsigned i)
 {
     static const struct replica none;
@@ -126,7 +125,7 @@ static void machine_close(void *machine)
 {
     struct replica *replica = machine;
     struct member *m = replica->member;
-    if (replica != m->replica) { /* a snapshot's that was given up */
+    if (replica != m->replica) { /* the restore of a snapshot was abandoned */
         m->newest = m->replica;
         replica_free(replica);
     } else if (m->newest != replica) {
@@ -165,7 +164,7 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
         memcpy(&number, command->payload, sizeof number);
         while (replica->count + 1 < command->position) remember(replica, CLUSTER_NOTHING);
         remember(replica, (uint32_t)number);
-        lk_assert(command->time_ns >= replica->time_ns); /* machine.h: it never falls */
+        lk_assert(command->time_ns >= replica->time_ns); /* machine.h: log time never falls */
         replica->time_ns = command->time_ns;
         replies->answer(replies, LOCKSTEP_OK, 0, &number, sizeof number);
     }
@@ -255,7 +254,7 @@ void cluster_turns_late(struct cluster *cluster, unsigned i, uint64_t ns)
     cluster->members[i].turn_late_ns = ns;
 }
 
-/* --- the doors ------------------------------------------------------------------------------------------------ */
+/* --- the node's callbacks ------------------------------------------------------------------------------------- */
 
 /* The host's clock, except that the writer of a snapshot sees the time that its work takes. */
 static uint64_t env_now(void *context)
@@ -317,7 +316,7 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
     switch (outcome->error) {
     case 0: p->state = PROPOSAL_APPLIED; break;
     case LOCKSTEP_EUNKNOWN:
-    case LOCKSTEP_ENOTFOUND: /* of a session: an earlier copy may have been applied, or is this one's first */
+    case LOCKSTEP_ENOTFOUND: /* session errors: an earlier copy of the command may have been applied */
     case LOCKSTEP_EWINDOW:
     case LOCKSTEP_EREPLIED: p->state = PROPOSAL_UNKNOWN; break;
     default: p->state = PROPOSAL_NOT_APPENDED; break;
@@ -551,7 +550,7 @@ void cluster_wipe(struct cluster *cluster, unsigned i)
     sim_host_wipe(&cluster->members[i].host);
 }
 
-/* Another cluster, or another life of it, has terms of its own. */
+/* Forget the recorded leaders, because a new cluster or a new life reuses terms. */
 static void leaders_forget(struct cluster *cluster)
 {
     if (cluster->terms_room > 0)
@@ -659,7 +658,7 @@ void cluster_readers_left(struct cluster *cluster, unsigned i, uint32_t count)
 
 void cluster_log_full(struct cluster *cluster, unsigned i, bool full)
 {
-    enum { ROOM_TO_START = 1 << 20 }; /* no less than a start asks for; what is kept back is more */
+    enum { ROOM_TO_START = 1 << 20 }; /* enough for a start, but less than the log's reserve */
     sim_kv_capacity(cluster->members[i].host.kv,
                     full ? sim_kv_bytes(cluster->members[i].host.kv) + ROOM_TO_START : UINT64_MAX);
 }
@@ -687,7 +686,7 @@ static void *hanging_work(void *argument)
     return NULL;
 }
 
-/* A step that hangs in apply, or ends without one. */
+/* Run one step of the machine in a separate thread. Returns when the step hangs in apply or ends. */
 static void machine_work_or_hang(struct member *m)
 {
     int rc = pthread_create(&m->hung_thread, NULL, hanging_work, m);
@@ -737,7 +736,7 @@ static void member_work(struct member *m, enum node_thread thread)
     else
         sim_host_work(&m->host, thread);
     m->writes = false;
-    /* A flush takes its time; the writes that are submitted meanwhile share the next flush. */
+    /* A flush takes time; the writes that are submitted meanwhile share the next flush. */
     if (thread == NODE_JOURNAL) sim_host_block(&m->host, NODE_JOURNAL, m->flush_ns);
 }
 
@@ -1000,7 +999,7 @@ uint32_t cluster_applied(const struct cluster *cluster, unsigned i, log_position
     return replica_of(cluster, i)->numbers[position - 1];
 }
 
-/* --- what must hold ------------------------------------------------------------------------------------------- */
+/* --- invariants ----------------------------------------------------------------------------------------------- */
 
 static void check_leaders(struct cluster *cluster)
 {
@@ -1042,7 +1041,7 @@ void cluster_check(struct cluster *cluster)
             memcmp(replica->numbers, longest->numbers, replica->count * sizeof *replica->numbers) != 0)
             violated(cluster, "two replicas applied different commands at one position");
     }
-    /* By command, for it may have been proposed more than once: was it applied, and may it have been? */
+    /* By command, since proposals can repeat a command: whether it was applied, and whether that was allowed. */
     uint8_t *seen = calloc(cluster->proposal_count + 1, 1), *may = calloc(cluster->proposal_count + 1, 1);
     lk_assert(seen != NULL && may != NULL);
     for (uint32_t i = 0; i < cluster->proposal_count; i++)
@@ -1058,7 +1057,7 @@ void cluster_check(struct cluster *cluster)
     for (uint32_t i = 0; i < cluster->proposal_count; i++) {
         const struct cluster_proposal *p = &cluster->proposals[i];
         if (p->state != PROPOSAL_APPLIED || p->command.kind != COMMAND_MACHINE) continue;
-        /* A replica that restarted may not have replayed it yet: what the longest has not reached is looked at later. */
+        /* Restarted replicas may still be replaying. A position beyond the longest replica is checked later. */
         if (p->position <= longest->count && longest->numbers[p->position - 1] != p->number)
             violated(cluster, "an acknowledged command is not at its position");
     }

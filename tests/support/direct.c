@@ -1,5 +1,4 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* direct.c - see direct.h. */
 #include "tests/support/direct.h"
 
 #include <stdio.h>
@@ -52,7 +51,7 @@ void direct_close(struct direct *direct)
     direct->table->close(direct->machine);
 }
 
-/* A copy whose first byte has an odd address and behind whose last byte the buffer ends. *ret_buffer is for free(). */
+/* Copy the bytes to an odd address at the very end of a new buffer. The caller frees *ret_buffer. */
 static uint8_t *odd_copy(const void *bytes, size_t count, void **ret_buffer)
 {
     uint8_t *buffer = malloc(count + 1);
@@ -88,7 +87,7 @@ void direct_apply(struct direct *direct, const void *payload, size_t bytes)
     int rc = direct->table->apply(direct->machine, &direct->batch, &direct->replies);
     free(buffer);
     lk_assert(rc == 0);
-    lk_assert(direct->taken == 2); /* until NULL */
+    lk_assert(direct->taken == 2); /* the machine called next() until NULL */
     lk_assert(direct->answered == 1);
 }
 

@@ -1,5 +1,4 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* lives.c - see lives.h. */
 #include "tests/support/lives.h"
 
 #include <stdio.h>
@@ -11,7 +10,7 @@
 #include "lockstep/errors.h"
 #include "storage/snapshot_file.h"
 
-/* A sentence instead of an expression: tests run this in processes of their own. */
+/* Like an assertion, but prints a sentence, because tests run this code in separate processes. */
 #define require(condition, ...)                                                                                        \
     do {                                                                                                               \
         if (condition) break;                                                                                          \
@@ -40,7 +39,7 @@ static bool same_hard_state(const struct lives_view *a, const struct lives_view 
     return a->hard_state.term == b->hard_state.term && a->hard_state.vote == b->hard_state.vote;
 }
 
-/* Compared from the base on: what is compacted shows no more. */
+/* Compare the views from the found base on, because compacted blocks are no longer visible. */
 static bool shows(const struct lives_view *found, const struct lives_view *expected)
 {
     if (found->last != expected->last || found->base > found->last || found->base < expected->base) return false;
@@ -49,14 +48,14 @@ static bool shows(const struct lives_view *found, const struct lives_view *expec
                   (found->last - found->base + 1) * sizeof found->crcs[0]) == 0;
 }
 
-/* Whether what was found may be the state after so many steps. */
+/* Whether `found` may be the state after `count` steps. */
 static bool prefix_matches(const struct lives_promise *p, const struct lives_view *found,
                            const struct lives_view *expected, uint32_t count)
 {
     bool with_old_log = !p->install.done || count > p->install.steps_before;
     if (with_old_log && shows(found, expected)) return true;
     if (!p->install.asked || (p->install.done && with_old_log)) return false;
-    raft_index index = p->install.base.index; /* it stands in LMDB, whatever the journal had of the old log */
+    raft_index index = p->install.base.index; /* the install is in LMDB, and overrides the journal's old log */
     return found->base == index && found->last == index && found->crcs[index] == p->install.base.crc &&
            same_hard_state(found, expected);
 }
@@ -177,7 +176,7 @@ static void check_snapshot(const struct store *store, struct storage_reader *rea
     require(is->base.index <= store->recovered.stored, "a snapshot of a block that is not stored");
     content(is->base.crc, expected);
     if (is->checksum !=
-        crc32c(expected, content_bytes(is->base.crc))) { /* taken here, so compressed; a leader's are not */
+        crc32c(expected, content_bytes(is->base.crc))) { /* own snapshots are compressed; the leader's are not */
         check_taken(store, reader, expected);
         return;
     }
@@ -196,7 +195,7 @@ static void check_snapshot(const struct store *store, struct storage_reader *rea
     }
 }
 
-/* No file of a snapshot but the one that counts, and what a leader brings (J4). */
+/* J4: the only snapshot files are the current snapshot and a leader's incoming snapshot. */
 static void check_file(void *context, const char *name)
 {
     const struct store *store = context;
@@ -226,7 +225,7 @@ static void check_runs(const struct storage_recovered *r)
                 "terms do not ascend");
 }
 
-/* LMDB's part through the reader, the rest from the ring. */
+/* Blocks in LMDB are read through the reader, and the other blocks from the ring. */
 void lives_read(struct lives *l, struct lives_view *view)
 {
     struct store *store = l->store;
@@ -268,7 +267,7 @@ void lives_read(struct lives *l, struct lives_view *view)
     check_runs(recovered);
 }
 
-/* --- what a node does -------------------------------------------------------------------------------------------- */
+/* --- the actions of a node --------------------------------------------------------------------------------------- */
 
 void lives_note_acked(struct lives *l)
 {
@@ -333,7 +332,7 @@ static void do_vote(struct lives *l)
     lives_persist(l, 0, true);
 }
 
-/* A new leader contradicts what is not committed. */
+/* A new leader overwrites uncommitted blocks. */
 static void do_cut(struct lives *l)
 {
     struct store *store = l->store;
@@ -354,7 +353,7 @@ static void do_commit(struct lives *l)
     raft_index last = ring_last(l->store->ring).index;
     if (last <= l->promise->commit) return;
     raft_index commit =
-        random_between(l->dice, l->promise->commit, last); /* also what is not durable here: two others have it */
+        random_between(l->dice, l->promise->commit, last); /* need not be durable here: two peers hold the block */
     take(l, &(struct lives_note){.type = LIVES_COMMIT, .commit = commit});
     storage_commit(l->store->storage, commit);
 }
@@ -392,8 +391,8 @@ static void do_snapshot(struct lives *l)
     l->counts.snapshots++;
 }
 
-/* Which snapshot the leader brings in this life: one of a log that this one contradicts or does not reach, or the one of an
- * earlier life, which goes on. */
+/* Choose the leader's snapshot for this life. Either the local log conflicts with the snapshot or ends before it, or
+ * the snapshot's transfer began in an earlier life and resumes. */
 static void choose_offer(struct lives *l)
 {
     uint8_t bytes[LIVES_CONTENT_BYTES_MAX];
@@ -417,7 +416,7 @@ static void choose_offer(struct lives *l)
     }
 }
 
-/* A leader brings a snapshot: the next piece, or what follows. */
+/* Receive the next piece of the leader's snapshot, or take the next step of the install. */
 static void do_install(struct lives *l)
 {
     static const struct storage_install_configuration none;
@@ -440,7 +439,7 @@ static void do_install(struct lives *l)
         require(rc == 0, "a piece was refused: %s", lockstep_error_text(rc));
         return;
     }
-    /* The term is durable before (the core sees to that); blocks, and votes, may be anywhere. */
+    /* The core makes the term durable before an install. Blocks and votes need not be durable. */
     if (l->store->hard_state.term != l->durable_term) return;
     take(l, &(struct lives_note){.type = LIVES_INSTALL_ASKED, .install = l->offered.base});
     storage_install(storage, &none);
@@ -478,9 +477,9 @@ static void choose_mood(struct lives *l)
     } moods[] = {
         {2, 2, 2, 1, 2, 2, 1, 4, 1, 0, 900},   /* a bit of everything */
         {1, 1, 0, 1, 1, 4, 1, 12, 0, 0, 6000}, /* nothing is committed: the ring fills */
-        {8, 1, 0, 1, 2, 8, 1, 2, 0, 1, 6000},  /* terms and votes over blocks that stay: Q cannot move, packs */
-        {1, 4, 4, 0, 4, 1, 0, 8, 2, 0, 300},   /* much in one frame: cuts behind what they cut */
-        {1, 1, 6, 0, 6, 6, 1, 12, 2, 0, 9000}, /* load: laps */
+        {8, 1, 0, 1, 2, 8, 1, 2, 0, 1, 6000},  /* terms and votes, no commits: Q cannot move, so the journal packs */
+        {1, 4, 4, 0, 4, 1, 0, 8, 2, 0, 300},   /* large frames: a cut shares a frame with the blocks that it removes */
+        {1, 1, 6, 0, 6, 6, 1, 12, 2, 0, 9000}, /* heavy load, which causes laps */
         {2, 2, 1, 0, 4, 3, 1, 3, 1, 8, 900},   /* a leader brings a snapshot */
     };
     uint64_t face = random_below(l->dice, sizeof moods / sizeof moods[0]);
@@ -542,7 +541,7 @@ void lives_end(struct lives *l)
 {
     struct storage_status status;
     storage_status_read(l->store->storage, &status);
-    l->counts.frames += status.frames; /* of a page at least */
+    l->counts.frames += status.frames; /* each frame takes at least a page */
     l->counts.packs += status.packs;
     l->counts.refusals += !storage_persist_fits(l->store->storage, 16384);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* one_thread.c - linked into programs that are said to have one thread: it stands before libc's pthread_create, for libraries
- * too, and lets none begin. Why: TSan is spared these programs. */
+/* one_thread.c - linked into programs that are declared to have one thread, and so are not run under TSan. Replaces
+ * libc's pthread_create, for libraries too, and aborts if a second thread would start. */
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -11,26 +11,26 @@
 
 enum { SECTOR_BYTES = 512, PATH_BYTES = 4096 };
 
-/* What a sector is, besides the same as on the medium. */
+/* How a cached sector relates to the medium. */
 enum sector_state {
     SECTOR_CLEAN = 0,
     SECTOR_DIRTY = 1, /* written since the last flush */
-    SECTOR_STALE = 2, /* its flush failed: the cache shows what the medium does not hold, and no flush will write it */
+    SECTOR_STALE = 2, /* a flush failed: the cache differs from the medium, and no flush will write the sector */
 };
 
-/* A file's content, whatever its names are. */
+/* A file's content, independent of the file's names. */
 struct inode {
-    struct inode *next; /* all of a disk, for the end */
+    struct inode *next; /* lists all inodes of the disk, for freeing */
     uint8_t *now, *medium;
     uint8_t *dirty; /* one byte a sector: enum sector_state */
-    uint64_t room;  /* of now, medium; zero behind the sizes */
+    uint64_t room;  /* capacity of `now` and `medium`; bytes past the sizes are zero */
     uint64_t bytes, medium_bytes;
     uint64_t dirty_from, dirty_to; /* sectors outside are clean */
     uint64_t reserved;             /* bytes of the disk that are this file's, written or not */
     bool locked;
 };
 
-/* A directory entry, or what became of it: inode NULL = removed. Changes lie in a list until flushed. */
+/* A directory entry, or a change of an entry: inode NULL = removed. Changes stay in a list until flushed. */
 struct name {
     char path[PATH_BYTES];
     struct inode *inode;
@@ -54,8 +54,8 @@ struct sim_disk {
     struct inode *inodes;
     struct names now, medium, changes; /* medium + changes, in order = now */
     bool powered;
-    uint64_t power_cuts; /* that were followed by a start of the host */
-    bool killed;         /* no power cut: what is cached stays */
+    uint64_t power_cuts; /* counts the cuts after which the host started again */
+    bool killed;         /* only the process died, so cached writes stay */
     bool lies, cannot_reserve;
     enum sim_disk_full_at full_at;
     uint64_t operations, flush_operations, cut_at, flushes, fail_flush_at, capacity;
@@ -122,7 +122,7 @@ bool sim_disk_operation(struct sim_disk *sim, bool *ret_happened)
     return false;
 }
 
-/* After the last operation that may have happened. */
+/* Finish a changing operation. Unless `alive`, cut the power and return EIO. */
 static int operation_end(struct sim_disk *sim, bool alive)
 {
     if (alive) return 0;
@@ -225,7 +225,7 @@ static uint64_t used_bytes(const struct sim_disk *sim)
     return used;
 }
 
-/* Whether the file may be so long. */
+/* Whether the disk has room for the file to grow to `end` bytes. */
 static bool may_take(const struct disk_file *file, uint64_t end)
 {
     const struct sim_disk *sim = file->sim;
@@ -271,7 +271,7 @@ static void inode_flush(struct inode *inode)
     inode->medium_bytes = inode->bytes;
 }
 
-/* As Linux does it: some pages reached the medium, the others count as clean and are never written again. */
+/* As on Linux, some pages reach the medium. The other pages count as clean and are never written again. */
 static void inode_flush_failed(struct sim_disk *sim, struct inode *inode)
 {
     for (uint64_t sector = inode->dirty_from; sector < inode->dirty_to; sector++) {
@@ -285,7 +285,7 @@ static void inode_flush_failed(struct sim_disk *sim, struct inode *inode)
     }
 }
 
-/* ENOSPC, this once? */
+/* Whether this operation must fail with ENOSPC. The fault happens only once. */
 static bool is_full_at(struct sim_disk *sim, enum sim_disk_full_at at)
 {
     if (!sim->powered || sim->full_at != at) return false;
@@ -297,7 +297,7 @@ static int disk_flush(struct disk_file *file, bool metadata)
 {
     struct sim_disk *sim = file->sim;
     bool happened;
-    (void)metadata; /* a changed size is data that reading needs: fdatasync writes it too */
+    (void)metadata; /* fdatasync also writes a changed size, because reads need the size */
     if (is_full_at(sim, SIM_DISK_FULL_AT_FLUSH)) {
         inode_flush_failed(sim, file->inode);
         return LOCKSTEP_ENOSPC;
@@ -314,7 +314,7 @@ static int disk_flush(struct disk_file *file, bool metadata)
     return operation_end(sim, alive);
 }
 
-/* Clean pages alone are dropped: what is dirty stays, what a failed flush left comes from the medium again. */
+/* Drop only clean pages. Dirty sectors stay; sectors that a failed flush left are read from the medium again. */
 static int disk_drop_cache(struct disk_file *file)
 {
     struct inode *inode = file->inode;
@@ -346,7 +346,7 @@ static int disk_rename(void *context, const char *from, const char *to)
     bool alive = sim_disk_operation(sim, &happened);
     if (happened) {
         struct inode *inode = name->inode;
-        /* One change on the medium: never neither name, never half. */
+        /* Record the new name first, so that the file has at least one name after any power cut. */
         name_change(sim, to, inode, false);
         names_set(&sim->now, from, NULL, false);
         names_add(&sim->changes, from, NULL, false);
@@ -491,14 +491,14 @@ void sim_disk_power_cut(struct sim_disk *sim)
     if (!sim->powered) return;
     sim->powered = false;
     for (struct inode *inode = sim->inodes; inode != NULL; inode = inode->next) {
-        /* A third of the cuts keeps all, a third nothing, a third some: files differ. */
+        /* For each file, a power cut keeps all, some or none of the unflushed sectors, with equal chances. */
         uint64_t mood = random_below(&sim->random, 3);
         for (uint64_t sector = inode->dirty_from; sector < inode->dirty_to; sector++) {
             if (inode->dirty[sector] == SECTOR_CLEAN) continue;
             bool reached = mood == 0 || (mood == 1 && random_chance(&sim->random, 1, 2));
             if (reached && inode->dirty[sector] == SECTOR_DIRTY)
                 memcpy(inode->medium + sector * SECTOR_BYTES, inode->now + sector * SECTOR_BYTES, SECTOR_BYTES);
-            else /* memory follows the medium now, so that coming back copies nothing that is the same */
+            else /* reset the cached sector now, so that power-on need not copy unchanged sectors */
                 memcpy(inode->now + sector * SECTOR_BYTES, inode->medium + sector * SECTOR_BYTES, SECTOR_BYTES);
             inode->dirty[sector] = SECTOR_CLEAN;
         }
@@ -601,7 +601,7 @@ uint8_t *sim_disk_bytes(struct sim_disk *sim, const char *path, uint64_t *ret_by
     return name->inode->now;
 }
 
-/* A file or directory as it is on the disk `from`, durably. */
+/* Copy the file or directory `from` of another disk to this disk, durably. */
 static void put_name(struct sim_disk *sim, const struct name *from)
 {
     struct inode *inode = NULL;
@@ -625,7 +625,7 @@ void sim_disk_put_back(struct sim_disk *sim, const struct sim_disk *copy, const 
     if (path == NULL) {
         inodes_free(sim);
         sim->now.count = sim->medium.count = 0;
-    } else { /* the names that are there stay */
+    } else { /* keep the existing names */
         for (size_t i = 0; i < sim->changes.count; i++) {
             const struct name *change = &sim->changes.list[i];
             names_set(&sim->medium, change->path, change->inode, change->directory);

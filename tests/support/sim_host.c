@@ -32,11 +32,11 @@ static uint64_t clock_when(const struct sim_host *host, uint64_t ns)
     if (wait > 1000000 * SECOND) return SIM_NEVER;
     uint64_t ticks = (uint64_t)(1000000 + host->drift_ppm);
     uint64_t since = wait / ticks * 1000000 + wait % ticks * 1000000 / ticks;
-    /* Rounded: a late turn is harmless, an early one would come again and again. */
+    /* Round up: a late turn is harmless, but an early turn would repeat again and again. */
     return host->clock_at_ns + since + US;
 }
 
-/* A turn that was stopped had looked at the clock before. */
+/* The first look at the clock in a paused turn sees the time before the pause. */
 static uint64_t host_env_now(void *context)
 {
     struct sim_host *host = context;

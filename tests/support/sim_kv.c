@@ -37,7 +37,7 @@ struct kv_map {
 
 struct kv_txn {
     struct kv_map *map;
-    struct version *version; /* a write transaction's own copy; NULL: put to sleep */
+    struct version *version; /* a write transaction has a private copy; NULL = the transaction sleeps */
     bool write;
 };
 
@@ -83,7 +83,7 @@ static struct version *version_copy(const struct version *from)
     return to;
 }
 
-/* The place of key, or where it would stand. */
+/* The index of `key`, or the index at which the key would be inserted. */
 static size_t pair_place(const struct version *version, uint32_t table, uint64_t key)
 {
     size_t low = 0, high = version->tables[table].count;
@@ -305,7 +305,7 @@ static uint64_t value_bytes(const struct kv_map *map)
     return version_bytes(map->sim->committed);
 }
 
-/* The map's bytes lie on no simulated disk; what it may take is set by sim_kv_capacity(). */
+/* The map is not stored on the simulated disk. Only sim_kv_capacity() limits the map's size. */
 static int kv_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
 {
     (void)left_bytes;
@@ -410,7 +410,7 @@ void sim_kv_put_back(struct sim_kv *sim, const struct sim_kv *copy)
     lk_assert(!sim->writing);
     sim->committed = version_copy(copy->committed);
     for (uint32_t t = 0; t < TABLES_MAX; t++) {
-        for (size_t i = 0; i < sim->committed->tables[t].count; i++) { /* bytes of its own: they may be damaged */
+        for (size_t i = 0; i < sim->committed->tables[t].count; i++) { /* copy the values: tests may damage them */
             struct value **value = &sim->committed->tables[t].pairs[i].value, *shared = *value;
             *value = malloc(sizeof *shared + shared->bytes + 1);
             lk_assert(*value != NULL);

@@ -18,12 +18,12 @@ enum news_kind { NEWS_HELLO, NEWS_GRANTED, NEWS_REFUSED, NEWS_NO_ANSWER, NEWS_BE
 struct side {
     struct end *end;
     unsigned number;
-    bool there;         /* its owner has it, or will be told of its end */
-    bool granted;       /* judged and found good; told so */
-    bool bell;          /* is on its way */
-    bool end_announced; /* its end is on its way */
-    uint64_t last_ns;   /* what comes next comes not before this */
-    uint32_t packets;   /* on their way */
+    bool there;         /* the owner holds this side, or will be told that the connection ended */
+    bool granted;       /* the hello was accepted, and this side knows that */
+    bool bell;          /* a bell is in flight */
+    bool end_announced; /* NEWS_ENDED is in flight */
+    uint64_t last_ns;   /* the next event is due no earlier than this */
+    uint32_t packets;   /* the number of packets in flight */
 };
 enum { DIALLED, LISTENED };
 
@@ -31,10 +31,10 @@ struct wire {
     struct wire *next;
     struct local_hello hello;
     struct side sides[2];
-    uint32_t news; /* that wait for either side */
+    uint32_t news; /* the number of events that wait for either side */
 };
 
-/* What comes to a side. */
+/* An event for one side of a connection. */
 struct news {
     struct news *next; /* by due time, then by sending */
     uint64_t due_ns;
@@ -48,14 +48,14 @@ struct news {
 };
 
 struct end {
-    struct local_link link; /* first: ops find the end by it */
+    struct local_link link; /* first, so that the ops can cast to the end */
     struct sim_links *links;
     bool open, mute, away, working;
     unsigned host;
     uint64_t (*clock)(const void *context);
     const void *clock_context;
     struct local_link_owner owner;
-    uint64_t cluster_id; /* 0 = it does not listen */
+    uint64_t cluster_id; /* 0 = the process does not listen */
     raft_member member_id;
     struct side *numbers[LOCAL_CONNECTIONS_MAX];
     struct news *inbox;
@@ -117,7 +117,7 @@ static void news_queue(struct news *news)
     *at = news;
 }
 
-/* What is sent on a connection comes in the order of sending. */
+/* The events of a connection arrive in the order of sending. */
 static void news_send(struct news *news)
 {
     struct side *side = &news->wire->sides[news->to];
@@ -148,7 +148,7 @@ static void wires_sweep(struct sim_links *links)
     }
 }
 
-/* What is on its way to it comes to nobody. */
+/* Drop all events that are in flight to this side. */
 static void side_deaf(struct side *side, struct wire *wire)
 {
     for (struct news **at = &side->end->inbox; *at != NULL;) {
@@ -169,7 +169,7 @@ static void side_gone(struct side *side)
     side->end->numbers[side->number] = NULL;
 }
 
-/* The side hears that its connection has ended, behind what is on its way to it. */
+/* Tell the side that the connection has ended, after the events that are already in flight. */
 static void side_end(struct wire *wire, unsigned which, const char *why)
 {
     struct side *side = &wire->sides[which];
@@ -191,7 +191,7 @@ static bool side_open(struct side *side)
     return true;
 }
 
-/* A hello that nobody has read yet: its reader is gone, and the dialler hears of it. */
+/* Drop the unread hellos of a listener that is gone, and tell each dialler. */
 static void hellos_lost(struct end *end)
 {
     for (struct news **at = &end->inbox; *at != NULL;) {
@@ -267,7 +267,7 @@ static void grant_came(struct news *news)
     struct end *end = side->end;
     struct sim_links *links = end->links;
     const struct local_grant grant = news->grant;
-    news->grant = (struct local_grant){.ring_fd = -1, .page_fd = -1}; /* the owner's */
+    news->grant = (struct local_grant){.ring_fd = -1, .page_fd = -1}; /* the owner takes the descriptors */
     side->granted = true;
     if (end->owner.granted(end->owner.context, side->number, &news->reply, &grant) != 0) {
         end->refused++;
@@ -413,7 +413,7 @@ static int op_dial(struct local_link *link, const struct local_hello *hello, uns
     news_send(news_new(wire, LISTENED, NEWS_HELLO, NULL, 0));
     struct news *patience = news_new(wire, DIALLED, NEWS_NO_ANSWER, NULL, 0);
     patience->due_ns = *links->now_ns + (uint64_t)SIM_LINK_HELLO_MS * MS;
-    news_queue(patience); /* not in the order of the connection: nobody sends it */
+    news_queue(patience); /* a local timeout, so not ordered with the connection's events */
     *ret_connection = wire->sides[DIALLED].number;
     return 0;
 }
@@ -424,8 +424,7 @@ static bool op_bell(struct local_link *link, unsigned connection)
     struct side *side = side_of(end_of(link), connection);
     struct wire *wire = wire_of(side, &which);
     struct side *to = &wire->sides[1 - which];
-    if (side->end->mute || !to->there || to->end_announced || to->bell)
-        return true; /* one that is on its way is enough */
+    if (side->end->mute || !to->there || to->end_announced || to->bell) return true; /* one bell in flight is enough */
     to->bell = true;
     news_send(news_new(wire, 1 - which, NEWS_BELL, NULL, 0));
     return true;
@@ -463,7 +462,7 @@ static void op_end(struct local_link *link, unsigned connection)
 
 static uint64_t op_now_ns(struct local_link *link)
 {
-    const struct end *end = (struct end *)link; /* callbacks may ask, too */
+    const struct end *end = (struct end *)link; /* not end_of(): callbacks may read the clock too */
     return end->clock(end->clock_context);
 }
 

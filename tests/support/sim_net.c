@@ -12,8 +12,8 @@ struct packet {
     struct packet *next; /* by due time, then by sending */
     uint64_t due_ns;
     unsigned from;
-    unsigned peer;       /* of the sender at the receiver */
-    uint32_t generation; /* of that number: a message for another peer than has it now is lost with its connection */
+    unsigned peer;       /* the sender's peer number at the receiver */
+    uint32_t generation; /* of that number; the message is lost if the number has gone to another peer */
     raft_member from_id;
     uint8_t type;
     struct raft_message message;
@@ -22,7 +22,7 @@ struct packet {
 };
 
 struct end {
-    struct transport transport; /* first: ops find the end by it */
+    struct transport transport; /* first, so that the ops can cast to the end */
     struct sim_net *net;
     unsigned peer;
     bool attached, mute;
@@ -33,9 +33,9 @@ struct end {
     unsigned end_of[RAFT_MEMBERS_MAX]; /* by peer number; RAFT_MEMBERS_MAX = nobody, or not dialled */
     uint32_t generation[RAFT_MEMBERS_MAX];
     char peers[RAFT_MEMBERS_MAX][TRANSPORT_NAME_BYTES_MAX + TRANSPORT_ADDRESS_BYTES_MAX];
-    int refused[RAFT_MEMBERS_MAX]; /* [peer]: our hello, with this code; refuses: we refused theirs */
+    int refused[RAFT_MEMBERS_MAX]; /* by peer: the error for our hello; refuses: our error for the peer's hello */
     int refuses[RAFT_MEMBERS_MAX];
-    raft_member accepted[RAFT_MEMBERS_MAX]; /* [peer]: who answered the last hello; 0 = nobody, or it is gone */
+    raft_member accepted[RAFT_MEMBERS_MAX]; /* by peer: the member that answered the last hello; 0 = none, or gone */
     char reason[RAFT_MEMBERS_MAX][TRANSPORT_REASON_BYTES_MAX];
 };
 
@@ -45,7 +45,7 @@ struct sim_net {
     struct sim_net_faults faults;
     struct sim_net_watch watch;
     struct end ends[RAFT_MEMBERS_MAX];
-    bool judging; /* a hello: who is asked about it may ask for a peer's status */
+    bool judging; /* a hello is being checked; the callback may ask for a peer's status */
     bool cut[RAFT_MEMBERS_MAX][RAFT_MEMBERS_MAX];
 };
 
@@ -96,7 +96,7 @@ void sim_net_cut(struct sim_net *net, unsigned from, unsigned to, bool cut)
     }
 }
 
-/* On its way: the packet is the network's from here on. */
+/* Queue the packet with a random delay. The network owns the packet from now on. */
 static void deliver(struct sim_net *net, struct end *to, struct packet *packet)
 {
     packet->due_ns = *net->now_ns + random_between(net->random, net->faults.delay_ns_min, net->faults.delay_ns_max);
@@ -124,7 +124,7 @@ void sim_net_watch_set(struct sim_net *net, const struct sim_net_watch *watch)
     net->watch = *watch;
 }
 
-/* A message without a body, as on from's connection to `to`; NULL where `to` does not listen, or `from` is no peer of it. */
+/* Make a message without a body from `from` to `to`. Returns NULL if `to` is not attached or has no such peer. */
 static struct packet *packet_between(const struct sim_net *net, unsigned from, unsigned to, uint8_t type)
 {
     const struct end *end = &net->ends[to];
@@ -163,7 +163,7 @@ void sim_net_hang_up(struct sim_net *net, unsigned from, unsigned to)
     *behind = packet;
 }
 
-/* Whether somebody listens at the address of this peer: at that port, too, which the peer's hello names. */
+/* Whether a node listens at this peer's address. The port must also match the port in that node's hello. */
 static bool listens(const struct end *end, unsigned peer)
 {
     const struct end *to = &end->net->ends[end->end_of[peer]];
@@ -171,8 +171,8 @@ static bool listens(const struct end *end, unsigned peer)
     return to->attached && to != end && (dialled == NULL || strcmp(dialled + 1, to->hello.address) == 0);
 }
 
-/* Both say who they are, and each accepts the other; *ret_peer is the dialler's at the other end. Those who did so before their
- * link was cut stay connected. */
+/* Exchange hellos, and return whether both ends accept. *ret_peer is the dialler's number at the dialled end. Ends that
+ * exchanged hellos before their link was cut stay connected. */
 static bool hello_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
 {
     if (end->end_of[peer] == RAFT_MEMBERS_MAX) return false;
@@ -322,7 +322,7 @@ static void net_peer_status(struct transport *t, unsigned peer, struct transport
     struct end *end = (struct end *)t;
     unsigned there;
     *ret = (struct transport_peer_status){0};
-    /* Whoever asks while a hello is judged is told what was known before: a status asks nobody. */
+    /* While a hello is being checked, report the earlier state and start no further hello. */
     ret->connected_out = end->net->judging ? end->accepted[peer] != 0 : hello_accepted(end, peer, &there);
     ret->connected_in = ret->connected_out;
     if (ret->connected_out) ret->member_id = end->accepted[peer];

@@ -1,5 +1,4 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* store.c - see store.h. */
 #include "tests/support/store.h"
 
 #include <check.h>

@@ -1,5 +1,4 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* unit.c - see unit.h. */
 #include "tests/support/unit.h"
 
 #include <arpa/inet.h>
@@ -47,8 +46,8 @@ uint64_t unit_rounds(uint64_t usual)
     return usual;
 }
 
-/* A socket that has this port, or -1: somebody else has. As the server's: connections that the kernel has not forgotten yet
- * (TIME_WAIT) are no hindrance. */
+/* Returns a socket bound to this port, or -1 if the port is taken. As in the server, connections in TIME_WAIT do not
+ * prevent the bind. */
 static int port_bind(int port)
 {
     struct sockaddr_in at = {
@@ -70,7 +69,7 @@ static bool port_reserve(int port)
     ck_assert_int_ge(mark, 0);
     bool ours = probe >= 0 && bind(mark, (struct sockaddr *)&name, name_bytes) == 0;
     if (probe >= 0) close(probe);
-    if (!ours) close(mark); /* else it stays open: it is the mark */
+    if (!ours) close(mark); /* otherwise the open socket marks the port as taken */
     return ours;
 }
 

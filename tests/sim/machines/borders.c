@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A machine with a mistake: where a batch begins means something to it, and replicas cut batches differently. */
+/* A machine with a mistake: it depends on batch boundaries, which differ between replicas. */
 #include <stdlib.h>
 
 #include "lockstep/machine.h"

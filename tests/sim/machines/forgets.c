@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A machine with a mistake: part of its state is static, so no snapshot carries it, and a start forgets it. */
+/* A machine with a mistake: some state is static, so that state is missing from snapshots and lost at a start. */
 #include <stdlib.h>
 
 #include "lockstep/machine.h"
