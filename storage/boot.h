@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* boot.h - the file `boot`: it lists the starts of this directory, and says which data.mdb and journal belong to them.
- * J3  A start is stored here before it writes anything else.
- * I3  data.mdb and the journal must be of the same moment as this file: data.mdb names the start in `boot` or in
- *     `stored`, and every frame in the journal is of a start that this file knows.
+ * J3: a start writes this file first.
+ * I3: data.mdb must name the start in `boot` or `stored`, and each frame a start that this file knows.
  * Thread: the opener's, or the inspector's. */
 #ifndef LOCKSTEP_STORAGE_BOOT_H
 #define LOCKSTEP_STORAGE_BOOT_H

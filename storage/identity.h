@@ -1,10 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* identity.h - the identity of a data directory: its lock, its member id, its birth record.
- * I1  The member id is 64 random bits. The directory stores it durably before the node sends it to anyone.
- * I2  Birth happens once. IDENTITY_FRESH = no birth record. A pending record is stored durably before the node
- *     acknowledges it; a complete record is never replaced. A node that has heard from a living cluster never founds
- *     one, even after a restart.
- * I3  Refused, with a clear error and without any change: a directory in use, of another cluster, or of a newer format.
+ * I1: the member id, 64 random bits, is durable before use.
+ * I2: the birth record is missing (IDENTITY_FRESH), then pending, then complete and final.
+ * I3: opening refuses a locked, foreign or newer directory.
  * Files: `lock`, `identity` (a checksummed record, stored twice, replaced by rename + directory flush). Thread: loop,
  * at start. */
 #ifndef LOCKSTEP_STORAGE_IDENTITY_H

@@ -5,13 +5,10 @@
  *   page 0   {magic u32, crc u32, version u32, zero u32, journal_id u64, zero}; written once, by rename
  *   page 1.. frames; if less than frame_bytes_max is left before the end, the next lap begins at page 1
  *
- * J1  Each flush writes a frame, on fresh pages. A frame that was acknowledged is not overwritten before it is
- *     reclaimed.
- * J2  A frame follows the previous frame only if seq, lap, boot, id and previous_crc all fit.
- * R8  After the first error from here, this process writes nothing more.
- * J8  ENOSPC is not such an error. A copy-on-write file system needs space for each write; the same frame is written
- * again later. The file is filled with zeros in steps ahead of the first lap, because flushing a growing file costs
- * almost twice as much. */
+ * J1, J2: each frame takes fresh pages, chains to the previous frame, and once acknowledged stays until reclaimed.
+ * R8, J8: every error is final except ENOSPC, after which the same frame is written again later.
+ * The file is filled with zeros in steps ahead of the first lap, because flushing a growing file costs almost twice
+ * as much. */
 #ifndef LOCKSTEP_STORAGE_JOURNAL_H
 #define LOCKSTEP_STORAGE_JOURNAL_H
 

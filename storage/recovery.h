@@ -2,12 +2,8 @@
 /* recovery.h - reads the journal at a start: the live blocks that are not in data.mdb yet, the hard state, the commit
  * index.
  * Thread: the opener's. Reads only; storage_open() then makes the result durable (J3).
- * J2  A bad frame s is a torn tail, unless a later frame of the same boot or data.mdb knows a flushed_seq >= s. Then
- *     the frame is damaged, and the blocks that data.mdb lacks are missing. J7: the damaged frame's group entry, or its
- *     repetition in the next frame, names the last missing block. Patches supply the missing blocks.
- * J4  Frames after Q are replayed in order. Each block first cuts the tail at its index, even at or below the last
- *     block in data.mdb. The higher term wins; within a term, a vote wins over no vote. The remaining blocks must chain
- *     to data.mdb. */
+ * J2: flushed_seq tells a damaged frame from a torn tail. J7: patches supply the missing blocks.
+ * J4: the frames after Q are replayed in order. The higher term wins; within a term, a vote wins over no vote. */
 #ifndef LOCKSTEP_STORAGE_RECOVERY_H
 #define LOCKSTEP_STORAGE_RECOVERY_H
 

@@ -11,10 +11,8 @@
  * Positions only grow; a position modulo the ring's size is the place in memory. A block is contiguous in memory. Cut
  * blocks leave dead bytes until the head passes them; no position is used twice.
  * Bytes below the head are reused only where no pin holds them (checked at claim). The writer never waits for a reader.
- * M4  The machine pins one batch with a fixed end. The tail skips that batch, so a machine that hangs costs only those
- *     bytes.
- * S2  The epoch is odd while the term, the role or a cut changes. The epoch changes before anything of a new term is
- *     written to the ring.
+ * M4  The tail skips the machine's pinned batch, which has a fixed end.
+ * S2  The epoch changes before anything of a new term is written to the ring.
  * S5  Data from another process is never trusted. Within this process, a pin keeps the bytes valid. */
 #ifndef LOCKSTEP_STORAGE_RING_H
 #define LOCKSTEP_STORAGE_RING_H

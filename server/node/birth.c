@@ -1,17 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* birth.c - founds a cluster, once, and brings a node without a cluster into an existing one.
  * Thread: loop. Owns: the identity until it is complete.
- * I2  A node is fresh while it has no complete birth record. A fresh node neither votes nor campaigns.
- *     The first node in the configuration file founds the cluster, when every listed node has answered that it has no
- *     cluster and has heard of none. The first node makes a birth record, or goes on with its pending record if all ids
- *     in that record still match. Each node stores the record durably as pending and then acknowledges it. When all
- *     have acknowledged the record, it is complete and never replaced. Every member gives its complete record to nodes
- *     that ask, but only to ids that the record or a committed configuration names.
- *     The listed nodes may be a few members of a cluster that has grown since, and all their directories may have been
- *     emptied. So a fresh node only listens at first. The members of an existing cluster dial it, and after such a
- *     hello its directory never founds a cluster.
- *     A node that is listed alone cannot ask anybody. It founds a cluster only with `serve --bootstrap`, and also
- *     listens first.
+ * I2 (README.md) says when the first listed node may found the cluster. That node makes a birth record, or goes on
+ * with its pending record if all ids in that record still match. A node is fresh while it has no complete record.
  *
  *   fresh --store--> pending --all acknowledged / complete record seen--> complete
  *

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cut.c - crash images of a process that was recorded from its first start on:
+/* cut.c - makes crash images of a process that was recorded from its first start.
  *   cut TRACE FOLDER COUNT SEED [flushes-lie]
  *   cut TRACE FOLDER @TIME SEED
- * COUNT points, spread over the recording by the seed, in order. For each the image is FOLDER/NUMBER; then one line
- * `NUMBER TIME` goes to stdout, TIME being CLOCK_MONOTONIC in ns of the last call before the cut, and a line on stdin is waited
- * for: the caller looks at the image, and removes it. @TIME: one image, FOLDER/0, of what had happened by then. flushes-lie: of a disk whose flushes do nothing, on which whoever judges
- * the images has to find something. Thread: one. Exit: 0; 1 with a line on stderr. */
+ * The seed spreads COUNT points over the recording. For each point in order, cut makes FOLDER/NUMBER, prints `NUMBER
+ * TIME`, and waits for a line on stdin while the caller checks and removes the image. TIME is CLOCK_MONOTONIC in ns of
+ * the last call before the cut. @TIME makes one image, FOLDER/0, of that moment. With flushes-lie, flushes do nothing,
+ * so the caller's checks must fail. Thread: one. Exit: 0, or 1 with a line on stderr. */
 #include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -36,7 +36,7 @@ static int image(const struct medium *medium, const char *folder, uint64_t numbe
     return fgets(line, sizeof line, stdin) != NULL ? 0 : fail("stdin", "ended early");
 }
 
-/* A recording, and where to go on with it. */
+/* A recording and the offset of the next record. */
 struct replay {
     const uint8_t *bytes;
     size_t count, at;

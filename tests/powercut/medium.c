@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* medium.c - see medium.h. The trace is our own recorder's: what does not fit is a bug, and asserted. */
+/* medium.c - see medium.h. Our own recorder writes the trace, so an inconsistent record is a bug and is asserted. */
 #include "tests/powercut/medium.h"
 
 #include <dirent.h>
@@ -15,7 +15,7 @@
 
 enum { SECTOR_BYTES = 512, NAME_BYTES = 256, PATH_BYTES = 1024, IMAGE_FILES_MAX = 256 };
 
-/* What a write made of one sector. */
+/* The content of one sector after a write. */
 struct version {
     uint64_t sector, record;
     uint8_t bytes[SECTOR_BYTES];
@@ -28,15 +28,15 @@ struct size_change {
 struct file {
     struct file *next;
     uint64_t inode;
-    uint8_t *cached, *flushed; /* zero behind the sizes */
+    uint8_t *cached, *flushed; /* zero beyond cached_bytes and flushed_bytes */
     uint64_t room, cached_bytes, flushed_bytes;
-    struct version *versions; /* since their flush, in order */
+    struct version *versions; /* not flushed yet, in order */
     size_t version_count, version_room;
     struct size_change *sizes;
     size_t size_count, size_room;
 };
 
-/* A directory entry; a change of it when inode 0 says that it is gone. */
+/* A directory entry, or a change of an entry. In a change, inode 0 removes the entry. */
 struct name {
     uint64_t parent, inode, record;
     bool is_directory;
@@ -50,9 +50,9 @@ struct names {
 
 struct medium {
     enum medium_lie lie;
-    uint64_t root, record, begin; /* record: number of the next; begin: number of this process's first */
+    uint64_t root, record, begin; /* record numbers: `record` is the next, `begin` the first of this process */
     struct file *files;
-    struct names cached, flushed, changes; /* flushed, then changes in order, are cached */
+    struct names cached, flushed, changes; /* cached = flushed with the changes applied in order */
 };
 
 static void *grown(void *list, size_t count, size_t *room, size_t item_bytes)
@@ -86,7 +86,7 @@ static void file_reserve(struct file *file, uint64_t bytes)
     file->room = room;
 }
 
-/* A new, empty one, also where a number is used again. */
+/* Make an empty file, even if the inode number was used before. */
 static struct file *file_make(struct medium *m, uint64_t inode)
 {
     struct file *file = file_find(m, inode);
@@ -107,7 +107,7 @@ static struct file *file_make(struct medium *m, uint64_t inode)
     return file;
 }
 
-/* Sectors first..end of the cache are versions of their own now. */
+/* Store a new version of each cached sector that overlaps the bytes from..to. */
 static void file_note(struct file *file, uint64_t record, uint64_t from, uint64_t to)
 {
     if (from == to) return;
@@ -142,8 +142,8 @@ static void file_write(struct file *file, uint64_t record, uint64_t offset, cons
     file_note(file, record, offset, offset + count);
 }
 
-/* What stood there before record number `covers`, in the sectors of from..to, is on the medium. The size that these sectors
- * need is, too. */
+/* Make the sectors of the bytes from..to durable as they were before record number `covers`. The file size that these
+ * sectors need becomes durable, too. */
 static void file_flush(struct file *file, uint64_t covers, uint64_t from, uint64_t to)
 {
     size_t kept = 0;
@@ -192,7 +192,7 @@ static void names_apply(struct names *names, const struct name *change)
         memmove(there, there + 1, (size_t)(names->list + --names->count - there) * sizeof *there);
 }
 
-/* The directory that a path lies in, and its last name. */
+/* Return the inode of the path's directory, and the path's last component. */
 static uint64_t parent_of(const struct medium *m, const char *path, const char **ret_name)
 {
     uint64_t parent = m->root;
@@ -229,7 +229,7 @@ static void rename_paths(struct medium *m, const char *from, const char *to)
     uint64_t parent = parent_of(m, from, &name);
     const struct name *moved = names_find(&m->cached, parent, name);
     lk_assert(moved != NULL);
-    lk_assert(parent_of(m, to, &name) == parent); /* between directories the order of two changes would be a guess */
+    lk_assert(parent_of(m, to, &name) == parent); /* across directories, the order of the changes is unknown */
     change_name(m, to, moved->inode, moved->is_directory);
     change_name(m, from, 0, false);
 }
@@ -400,7 +400,7 @@ bool medium_compare(const struct medium *m, const char *directory, char *why, si
 
 /* --- images ------------------------------------------------------------------------------------------------------- */
 
-/* How much of what was not flushed reached the medium. */
+/* How many of the unflushed changes reached the medium. */
 enum luck { LUCK_ALL, LUCK_NONE, LUCK_HALF, LUCK_MOST, LUCK_FEW, LUCK_FIRST_PART, LUCKS };
 
 static bool reached(struct random *dice, enum luck luck, size_t i, size_t first_part)
@@ -460,7 +460,7 @@ static enum luck choose_luck(struct random *dice, enum luck common)
     return common != LUCKS ? common : (enum luck)random_below(dice, LUCKS);
 }
 
-/* Of each directory's changes a first part. */
+/* Keep a prefix of each directory's unflushed changes. */
 static void image_names(const struct medium *m, struct random *dice, enum luck common, struct names *names)
 {
     for (size_t i = 0; i < m->flushed.count; i++) names_push(names, &m->flushed.list[i]);
@@ -488,7 +488,7 @@ struct image {
     struct {
         uint64_t inode;
         char path[PATH_BYTES];
-    } files[IMAGE_FILES_MAX]; /* those that have a name already */
+    } files[IMAGE_FILES_MAX]; /* files that already have a name in the image */
     size_t file_count;
 };
 
@@ -526,7 +526,7 @@ void medium_image(const struct medium *medium, uint64_t seed, const char *direct
     lk_assert(image != NULL);
     image->medium = medium;
     random_seed(&image->dice, seed);
-    /* Half of the images treat all files alike, above all: nothing that was not flushed is there. */
+    /* Half of the images treat all files alike, mainly to reach the case that all unflushed data is lost. */
     image->common = random_chance(&image->dice, 1, 2) ? LUCKS : (enum luck)random_below(&image->dice, LUCKS);
     image_names(medium, &image->dice, image->common, &image->names);
     image_directory(image, medium->root, directory);

@@ -1,15 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* medium.h - what is on the disk under a directory, and what is only in the cache: a trace replayed, record by record.
+/* medium.h - replays a trace, and tracks which data of a directory is on the disk and which is only in the cache.
  *
- * From it crash images are made: what a machine might find after its power went at that very moment. Promised is what a
- * flush covered, and nothing else:
- *   content  each 512-byte sector holds what it held at its last flush, or what any later write made of it, by itself: writes
- *            are dropped, kept, reordered and torn
- *   size     the one at the last flush, or any later one
- *   names    a directory's entries at its last flush, and then a first part of what was done to them since; a flush of a
- *            file says nothing of its name. Half-way through a rename a file has both names
- *   O_DSYNC  the sectors of that write, at that moment; not what else the file has in the cache
- * A write below a sector's size is a new version of the whole sector, as the cache has it. One thread. */
+ * A crash image is a state that a host may find after a power cut at this moment. Only flushed data is guaranteed:
+ *   content  Each 512-byte sector independently holds the bytes of its last flush or of any later write. So writes
+ *            are dropped, kept, reordered and torn.
+ *   size     A file has the size of its last flush, or any later size.
+ *   names    A directory has the entries of its last flush and a prefix of the later changes. A flush of a file does
+ *            not cover the file's name. Half-way through a rename, a file has both names.
+ *   O_DSYNC  Such a write flushes only the sectors that it touches, as they are at that moment.
+ * A write of less than a sector makes a new version of the whole cached sector. Thread: one. */
 #ifndef LOCKSTEP_TESTS_POWERCUT_MEDIUM_H
 #define LOCKSTEP_TESTS_POWERCUT_MEDIUM_H
 
@@ -21,18 +20,18 @@
 
 struct medium;
 
-/* Which flushes lie, for the test of this test: they are taken for flushes by the program and do nothing. */
+/* Which flushes report success but do nothing. Used to show that the checks can fail. */
 enum medium_lie { MEDIUM_HONEST, MEDIUM_FLUSHES_LIE, MEDIUM_DSYNC_LIES };
 
-/* An empty directory of this inode. */
+/* Start with an empty directory that has the inode `root`. */
 struct medium *medium_new(uint64_t root, enum medium_lie lie);
-/* The directory as it is: all of it on the medium. */
+/* Start with an existing directory; all contents count as flushed. */
 struct medium *medium_open(const char *directory, enum medium_lie lie);
 void medium_close(struct medium *medium); /* takes NULL */
 void medium_take(struct medium *medium, const struct trace_record *record);
-/* Whether a directory is what all the records say; else `why` names a file: it was changed behind the recorder's back. */
+/* Whether the directory matches the records. If not, `why` names a file with an unrecorded change. */
 bool medium_compare(const struct medium *medium, const char *directory, char *why, size_t why_room);
-/* One crash image, by the seed, into a directory that is empty. */
+/* Write the crash image that the seed selects into an empty directory. */
 void medium_image(const struct medium *medium, uint64_t seed, const char *directory);
 
 #endif

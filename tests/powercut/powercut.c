@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* powercut.c - the real storage on real files loses its power at every point of what it does, recovery included.
+/* powercut.c - cuts the power after every file call of the real storage, recovery included.
  *
  *   world ── life ── life ── ...      a process that works on the directory and is killed, its calls recorded
  *             │ point, point, ...     after each recorded call: one crash image, opened by the real recovery, twice
- *             │  └─ point, ...        of some of these openings the calls are recorded too, and cut again; and again
+ *             │  └─ point, ...        some of these openings are recorded and cut too, up to DEPTH_MAX cuts in a row
  *             ▼
- *            the next life goes on from what the cache holds (kill -9), or from a crash image (power cut)
+ *            the next life goes on from the cache's contents (kill -9), or from a crash image (power cut)
  *
- * What a node does and what may be found: tests/support/lives.h. What an image may look like: medium.h. World 0 is J3's: a
- * process is killed between a write and its flush, the next one shows what the cache holds, and then the power goes.
- * Thread: one; every opening is a process of its own, so that whatever happens to it is told and the next one begins clean.
- * An image is named WORLD/LIFE/POINT[/POINT...]: numbers decide all of its choices, so that its name replays it. */
+ * tests/support/lives.h describes the actions and checks, medium.h the images. World 0 tests J3: a process is killed
+ * between a write and its flush, the next process shows the cached data, and then the power is cut.
+ * Thread: one. Each opening is a separate process, so any failure is reported and the next opening starts clean.
+ * An image is named WORLD/LIFE/POINT[/POINT...]. These numbers decide all choices, so the name replays the image. */
 #include <errno.h>
 #include <fcntl.h>
 #include <ftw.h>
@@ -35,17 +35,17 @@
 
 enum {
     DEPTH_MAX = 3, /* of power cuts in a row, all but the first during recovery */
-    LIVES_MAX = 8, /* a world's */
+    LIVES_MAX = 8, /* per world */
     NAME_MAX_ = 4 + DEPTH_MAX,
     PATH_BYTES = 512,
     CHILD_SECONDS_MAX = 120,
     FIRST_START_CALLS = 40,
-    FREE_BYTES_MIN = 128 << 20, /* a handful of small directories lie there at a time */
-    RECORDED_ONE_IN = 80,       /* openings; they make as many calls. Half as many further down */
+    FREE_BYTES_MIN = 128 << 20, /* room for the few small directories that exist at a time */
+    RECORDED_ONE_IN = 80,       /* an opening makes about 80 calls; the chance halves at the next depth */
     NOTE_IDENTITY = 100,
 };
 
-/* What else is promised: who the directory is. */
+/* The directory's identity is promised, too. */
 struct identity_note {
     uint32_t type, state;
     raft_member member;
@@ -65,11 +65,11 @@ struct image_name {
 static struct {
     uint64_t images_wanted, world_first, every;
     enum medium_lie lie;
-    struct image_name replay; /* count 0: all */
-    bool quiet;               /* failures are what is wanted */
+    struct image_name replay; /* count 0 = all images */
+    bool quiet;               /* failures are expected */
     char base[PATH_BYTES / 4];
     uint64_t images, images_in_recovery, lives, failures;
-    uint64_t acknowledged, installs, bases_moved; /* what the lives reached */
+    uint64_t acknowledged, installs, bases_moved; /* totals over all lives */
 } run = {.world_first = 1};
 
 static struct store store;
@@ -116,7 +116,7 @@ static struct birth_record birth_of(raft_member member)
                                                                 .peer = "127.0.0.1:2"}}}};
 }
 
-/* The directory as a node opens it: the lock, who it is, its storage. A new one is born first. */
+/* Open lock, identity and storage as a node does. A new directory first gets a birth record. */
 static struct identity_directory *open_node(const char *root, uint64_t seed, struct promised *promised, bool recorded)
 {
     static char directory[PATH_BYTES];
@@ -151,8 +151,8 @@ static void close_node(struct identity_directory *held)
     identity_close(held);
 }
 
-/* A life: until it is killed, or its turns are over. A world's first one is killed while it starts, at another call in each
- * world. */
+/* Run a life until the process is killed or the turns are over. A world's first life is killed during the start, at a
+ * different call in each world. */
 static void live(const char *root, uint64_t world, uint64_t life, uint64_t seed, struct promised *promised)
 {
     struct random dice;
@@ -172,7 +172,7 @@ static void live(const char *root, uint64_t world, uint64_t life, uint64_t seed,
     close_node(held);
 }
 
-/* J3's first life is killed between a frame's write and its flush; its second one only shows what it found. */
+/* J3: the first life is killed between a frame's write and flush. The second life only shows the recovered state. */
 static void live_j3(const char *root, uint64_t life, struct promised *promised)
 {
     struct random dice;
@@ -195,7 +195,7 @@ static void live_j3(const char *root, uint64_t life, struct promised *promised)
     close_node(held);
 }
 
-/* What recovery makes of an image, and of what recovery made of it. */
+/* Recover the image, then recover the result of that recovery. */
 static void examine_here(const char *root, uint64_t seed, struct promised *promised, bool recorded)
 {
     struct random dice;
@@ -229,7 +229,7 @@ static void new_directory(char to[PATH_BYTES], const char *name, int number)
     exit(2);
 }
 
-/* LMDB's lock file after a power cut: of any content. */
+/* After a power cut, LMDB's lock file may have any content. */
 static void scatter_garbage(const char *root, uint64_t seed)
 {
     char path[PATH_BYTES + 32];
@@ -305,7 +305,7 @@ static void failed(const struct image_name *name, const char *what)
     printf("\n");
 }
 
-/* The child's end. False: something was wrong, and is told. */
+/* Wait for the child. If the child failed, report the failure and return false. */
 static bool wait_for(pid_t child, bool may_be_killed, const struct image_name *name)
 {
     char what[64];
@@ -337,7 +337,7 @@ static pid_t fork_child(void)
 static void explore(const struct trace *trace, struct medium *medium, struct promised *promised,
                     const struct image_name *name, int depth);
 
-/* One image of the medium as it is now, opened; of some, the opening is recorded, and cut at every point as well. */
+/* Make and open one image of the medium. Some openings are recorded and cut at every point, too. */
 static void examine(const struct medium *medium, const struct promised *promised, const struct image_name *name,
                     int depth)
 {
@@ -396,7 +396,7 @@ static void take_note(struct promised *promised, const struct trace_record *reco
     if (!lives_promise_take(&promised->lives, &note, why, sizeof why)) failed(name, why);
 }
 
-/* Replay a recording, with an image at every point of it. Medium and promise are then those of its end. */
+/* Replay a recording to the end, updating `medium` and `promised`, and examine an image at every point. */
 static void explore(const struct trace *trace, struct medium *medium, struct promised *promised,
                     const struct image_name *name, int depth)
 {
@@ -419,7 +419,7 @@ static void explore(const struct trace *trace, struct medium *medium, struct pro
 
 /* --- worlds ------------------------------------------------------------------------------------------------------- */
 
-/* One life in `root`, recorded, then cut at every point. */
+/* Record one life in `root`, then cut the recording at every point. */
 static void run_life(const char *root, struct medium *medium, struct promised *promised, const struct image_name *name)
 {
     char why[PATH_BYTES];
@@ -459,7 +459,7 @@ static void run_world(uint64_t world)
         if (run.replay.count != 0 && (uint64_t)life > run.replay.numbers[1]) break;
         run_life(root, medium, promised, &now);
         if (world == 0 || life == 0 || seed_of(&now, 5) % 3 == 0)
-            continue; /* kill -9: the cache stays, and what it owes the disk */
+            continue; /* kill -9: the cache keeps all unflushed data */
         place = 1 - place;
         new_directory(root, "live", place);
         medium_image(medium, seed_of(&now, 6), root);
@@ -489,7 +489,7 @@ static int canary(void)
         const char *what;
     } lies[] = {{MEDIUM_FLUSHES_LIE, "flushes"}, {MEDIUM_DSYNC_LIES, "O_DSYNC writes"}};
     run.quiet = true;
-    run.images_wanted = 2000; /* it ends with the first that is found */
+    run.images_wanted = 2000; /* the run ends at the first failure */
     for (size_t i = 0; i < sizeof lies / sizeof lies[0]; i++) {
         run.lie = lies[i].lie;
         run.images = run.failures = 0;
@@ -550,7 +550,7 @@ static bool parse(int count, char **words, bool *ret_canary)
     return true;
 }
 
-/* A short run looks at every seventh point, so that it sees more than one or two worlds. */
+/* A short run checks only every seventh point, to reach more than one or two worlds. */
 static void choose_length(void)
 {
     uint64_t usual = getenv("LOCKSTEP_FULL") != NULL ? 10000 : getenv("LOCKSTEP_SHORT") != NULL ? 60 : 250;
@@ -558,7 +558,7 @@ static void choose_length(void)
     if (run.every == 0) run.every = run.images_wanted < 2000 ? 7 : 1;
 }
 
-/* In memory where there is some: what is flushed here is thrown away a moment later. */
+/* Prefer a file system in memory, because the flushed files are removed a moment later. */
 static bool make_base(void)
 {
     const char *folders[] = {getenv("LOCKSTEP_POWERCUT_DIR"), "/dev/shm", "/tmp"};

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* recorder.c - below the program, above the kernel: every call that changes a file of one directory is performed and put
- * down (trace.h). Preloaded, so that what libraries do is seen as well: LMDB writes its data with pwrite and writev, and
- * its meta pages through a second descriptor that is opened O_DSYNC.
- * Thread: any. A mutex makes the order of the records that of the effects; flushes run outside of it, and say what they
- * cover.
- * What it cannot see it refuses, loudly: shared writable maps, links, appending. What it does not know of (stdio, new
- * calls) shows when the files are compared with the records (medium_compare). Files whose name ends in "-lock" are left
- * out: LMDB keeps them in a map, for living processes only, and crash images hold garbage in their place. */
-#undef _FILE_OFFSET_BITS /* it would turn `open` into `open64`: both names are defined here, and are one on 64 bits */
+/* recorder.c - performs and records (trace.h) every call that changes a file below one directory. The recorder is
+ * preloaded, so it sees the calls of libraries, too: LMDB writes data with pwrite and writev, and meta pages through a
+ * second descriptor with O_DSYNC.
+ * Thread: any. A mutex keeps the records in the order of the effects. Flushes run outside the mutex, and note which
+ * records they cover.
+ * The recorder aborts on calls that it cannot record: shared writable maps, links, appending. medium_compare() finds
+ * changes by unknown calls (stdio, new calls). Names that end in "-lock" are skipped: LMDB maps these files for running
+ * processes only, and crash images hold garbage in their place. */
+#undef _FILE_OFFSET_BITS /* would turn `open` into `open64`; both are defined here, and are equal on 64 bits */
 #include "tests/powercut/recorder.h"
 
 #include <errno.h>
@@ -32,7 +32,7 @@
 
 enum { DESCRIPTORS_MAX = 1024, PATH_BYTES = 512, PARTS_MAX = 1024 };
 
-/* What a descriptor is open on. */
+/* The file or directory that a descriptor refers to. */
 struct watched {
     bool is, is_directory, dsync;
     uint64_t inode;
@@ -43,7 +43,7 @@ static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static char directory[PATH_BYTES]; /* "" = nothing is recorded */
 static int trace_descriptor = -1;
 static uint64_t records, operations, kill_before = UINT64_MAX;
-static const char *kill_while; /* a path; NULL */
+static const char *kill_while; /* a path, or NULL */
 static struct watched descriptors[DESCRIPTORS_MAX];
 
 __attribute__((noreturn)) static void refuse(const char *call, const char *path)
@@ -60,7 +60,7 @@ static bool is_scratch(const char *path)
     return bytes >= 5 && strcmp(path + bytes - 5, "-lock") == 0;
 }
 
-/* Whether a path is watched; then its place below the directory, "." for itself. */
+/* Whether a path is watched. If so, `to` gets the path relative to the directory; "." is the directory. */
 static bool below(const char *path, char to[PATH_BYTES])
 {
     char whole[2 * PATH_MAX];
@@ -72,7 +72,7 @@ static bool below(const char *path, char to[PATH_BYTES])
         if (syscall(SYS_getcwd, here, sizeof here) < 0) refuse("getcwd", path);
         snprintf(whole, sizeof whole, "%s/%s", here, path);
     }
-    if (strstr(whole, "..") != NULL) { /* as it is without */
+    if (strstr(whole, "..") != NULL) {
         char real[PATH_MAX];
         if (realpath(whole, real) == NULL) return false;
         memcpy(whole, real, sizeof real);
@@ -115,7 +115,7 @@ static void put_path(enum trace_type type, uint64_t inode, const char *path)
     put(&record, &(struct iovec){.iov_base = (void *)(uintptr_t)path, .iov_len = record.bytes}, 1);
 }
 
-/* Before each operation; the caller holds the mutex. */
+/* Call before each operation, with the mutex held. */
 static void begin_operation(void)
 {
     bool now = kill_while != NULL && syscall(SYS_faccessat, AT_FDCWD, kill_while, F_OK) == 0;
@@ -304,7 +304,7 @@ int link(const char *from, const char *to)
 
 /* --- content ------------------------------------------------------------------------------------------------------ */
 
-/* offset -1: where the descriptor stands. */
+/* An offset of -1 means the descriptor's current position. */
 static ssize_t write_parts(int descriptor, const struct iovec *parts, int count, off_t offset)
 {
     struct watched *w = watched(descriptor);
@@ -321,7 +321,7 @@ static ssize_t write_parts(int descriptor, const struct iovec *parts, int count,
         struct trace_record record = {
             .type = TRACE_WRITE, .bytes = (uint32_t)n, .inode = w->inode, .offset = (uint64_t)offset};
         put(&record, parts, count);
-        if (w->dsync) { /* two operations: it may be in the cache alone; once it returns it is flushed, and nothing else */
+        if (w->dsync) { /* a second operation flushes only this range; until then the write may be only cached */
             begin_operation();
             record = (struct trace_record){.type = TRACE_FLUSH_RANGE,
                                            .inode = w->inode,
@@ -362,7 +362,7 @@ ssize_t writev(int descriptor, const struct iovec *parts, int count)
     return write_parts(descriptor, parts, count, -1);
 }
 
-/* The size is about to be `bytes`, by the system call that the caller makes. */
+/* Make the system call `number`, which changes the file's size to `bytes`, and record the new size. */
 static int resize(const struct watched *w, uint64_t bytes, long number, long a, long b, long c, long d)
 {
     lock();
@@ -395,7 +395,7 @@ int fallocate(int descriptor, int mode, off_t offset, off_t bytes)
     const struct watched *w = watched(descriptor);
     struct stat status;
     if (w == NULL) return (int)syscall(SYS_fallocate, descriptor, mode, offset, bytes);
-    if ((mode & ~FALLOC_FL_UNSHARE_RANGE) == FALLOC_FL_KEEP_SIZE) /* space of its own: neither size nor content */
+    if ((mode & ~FALLOC_FL_UNSHARE_RANGE) == FALLOC_FL_KEEP_SIZE) /* changes neither size nor content */
         return (int)syscall(SYS_fallocate, descriptor, mode, offset, bytes);
     if (mode != 0) refuse("fallocate with a mode", w->path);
     if (fstat(descriptor, &status) != 0) return -1;
@@ -450,7 +450,7 @@ static int flush(long number, int descriptor)
     struct trace_record record = {
         .type = w->is_directory ? TRACE_FLUSH_NAMES : TRACE_FLUSH, .inode = w->inode, .covers = records};
     unlock();
-    int rc = (int)syscall(number, descriptor); /* others go on writing: not a byte of that counts as flushed */
+    int rc = (int)syscall(number, descriptor); /* concurrent writes do not count as flushed */
     if (rc != 0) return rc;
     pthread_mutex_lock(&mutex);
     put(&record, NULL, 0);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* recorder.h - how a program speaks to the recorder that is preloaded into it (LD_PRELOAD). Weak: NULL where it is not.
- * A program that knows nothing of it is recorded too, by its environment: RECORDER_DIRECTORY, RECORDER_TRACE (appended to), and
- * RECORDER_KILL_WHILE, a path: while it exists, the next operation is a SIGKILL instead. A kill from outside could hit
- * between a call and its record. */
+/* recorder.h - a program's interface to the preloaded recorder (LD_PRELOAD). Without a recorder the weak symbols are
+ * NULL. An unmodified program is recorded through the environment: RECORDER_DIRECTORY, RECORDER_TRACE (appended to) and
+ * RECORDER_KILL_WHILE, a path. While that path exists, a SIGKILL replaces the next operation. A kill from outside could
+ * come between a call and its record. */
 #ifndef LOCKSTEP_TESTS_POWERCUT_RECORDER_H
 #define LOCKSTEP_TESTS_POWERCUT_RECORDER_H
 
@@ -12,10 +12,10 @@
 #pragma weak recorder_note
 #pragma weak recorder_kill_after
 
-/* From now on, what happens below `directory` (absolute, there) is appended to the descriptor `trace`. Once a process. */
+/* Append all later changes below `directory` (absolute, existing) to the descriptor `trace`. Call once per process. */
 void recorder_start(const char *directory, int trace);
 void recorder_note(const void *bytes, uint32_t count);
-/* SIGKILL to this process in place of the n-th operation from now; 0 = of the next one. */
+/* Allow `count` more operations, then send SIGKILL to this process in place of the next operation. */
 void recorder_kill_after(uint64_t count);
 
 #endif

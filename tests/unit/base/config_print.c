@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* config_print.c - reads samples from standard input, each as a decimal byte count on a line and then the bytes; prints
- * for each one line of JSON: {"tree": ...} or {"error": "..."}. The other half of config_against_tomllib.py. */
+/* config_print.c - the helper of config_against_tomllib.py. Reads samples from stdin: a line with a decimal byte count,
+ * then the bytes. Prints one line of JSON per sample: {"tree": ...} or {"error": "..."}. */
 #include "base/config.h"
 
 #include <inttypes.h>

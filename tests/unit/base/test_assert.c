@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_assert.c - lk_assert is on in this build, whatever its flags, and names the place and the condition. */
+/* test_assert.c - lk_assert is on in this build, with any flags, and names the place and the condition. */
 #include "base/assert.h"
 #include "tests/support/unit.h"
 

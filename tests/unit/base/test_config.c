@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_config.c - the tree and its places (README.md G1 to G3). What is accepted and what is not: see
- * config_against_tomllib.py. */
+/* test_config.c - the parsed tree and the source position of each value (README.md G1 to G3). config_against_tomllib.py
+ * tests which texts are accepted. */
 #include "base/config.h"
 
 #include "lockstep/errors.h"
@@ -70,8 +70,8 @@ START_TEST(every_value_knows_its_line_and_column)
     check_place(sizes->as.children.first->place, 2, 10);
     check_place(sizes->as.children.last->place, 2, 21);
     const struct config_value *node = config_find(root, "node");
-    check_place(node->key_place, 3, 2); /* where it was first named */
-    check_place(node->place, 6, 1);     /* its own header */
+    check_place(node->key_place, 3, 2); /* the first mention of the table */
+    check_place(node->place, 6, 1);     /* the table's own header */
     check_place(config_find(node, "n2")->place, 3, 1);
     check_place(config_find(config_find(node, "n2"), "client")->key_place, 4, 3);
     check_place(config_find(node, "größe")->place, 7, 11); /* characters, not bytes */
@@ -132,7 +132,7 @@ START_TEST(text_beyond_the_limit_is_refused_before_it_is_looked_at) /* G3 */
 }
 END_TEST
 
-/* The densest texts: were the sum of what the tree needs too small, an assertion would end the test. */
+/* If the parser reserved too little memory for the tree, an assertion would end the test. */
 START_TEST(densest_texts_fit_the_memory_that_was_set_aside) /* G3 */
 {
     static const struct {
@@ -146,7 +146,7 @@ START_TEST(densest_texts_fit_the_memory_that_was_set_aside) /* G3 */
         for (int times = 1; times <= dense[i].times; times = times < 100 ? times + 1 : times * 3) {
             size_t bytes = (size_t)sprintf(text, "%s", dense[i].begin);
             for (int t = 0; t < times; t++) bytes += (size_t)sprintf(text + bytes, "%s", dense[i].repeat);
-            text[bytes - 1] = ']'; /* over the last comma or dot */
+            text[bytes - 1] = ']'; /* replaces the last comma or dot */
             struct config *config = NULL;
             struct config_error error;
             if (config_parse("dense", text, bytes, &config, &error) == 0) config_close(config);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_fds.c - packets and descriptors over a Unix socket: what was sent arrives, what nobody asked for is closed. */
+/* test_fds.c - packets and descriptors arrive over a Unix socket; unexpected descriptors are closed. */
 #include <fcntl.h>
 #include <string.h>
 #include <sys/resource.h>
@@ -154,7 +154,7 @@ START_TEST(an_empty_packet_counts_as_an_end)
 }
 END_TEST
 
-START_TEST(the_other_side_is_of_our_user_or_it_is_not) /* whoever may not change users has only his own to look at */
+START_TEST(the_other_side_is_of_our_user_or_it_is_not) /* only root can test with a second user */
 {
     int others[2];
     uid_t us = geteuid(), other = us == 0 ? 65534 : us;

@@ -37,7 +37,7 @@ START_TEST(arena_refuses_what_exceeds_its_limit_and_gives_all_again_after_a_rese
         ck_assert_ptr_nonnull(arena_allocate(&arena, 33));    /* takes 48 */
         ck_assert_ptr_null(arena_allocate(&arena, 17));
         ck_assert_ptr_nonnull(arena_allocate(&arena, 16));
-        ck_assert_ptr_null(arena_allocate(&arena, 0)); /* full is full */
+        ck_assert_ptr_null(arena_allocate(&arena, 0)); /* a full arena refuses even 0 bytes */
         arena_reset(&arena);
     }
     arena_close(&arena);
@@ -80,7 +80,7 @@ START_TEST(buffer_bytes_leave_in_the_order_in_which_they_came)
         bool fits = held + count <= 5000;
         if (random_chance(&r, 1, 2)) {
             ck_assert_int_eq(buffer_append(&buffer, piece, count), fits);
-        } else { /* in place, and fewer written than claimed */
+        } else { /* write in place, possibly fewer bytes than claimed */
             uint8_t *at = buffer_claim(&buffer, count);
             ck_assert_int_eq(at != NULL, fits);
             if (fits) {

@@ -105,7 +105,7 @@ static int by_value(const void *a, const void *b)
     return x < y ? -1 : x > y;
 }
 
-/* The histogram's answer against the sorted values': never below, at most 1/128 above. */
+/* Each quantile of the histogram is at least the exact value, and at most 1/128 above. */
 static void check_quantiles(const struct histogram *h, uint64_t *values, size_t count)
 {
     static const uint64_t fractions[][2] = {{0, 1}, {1, 2}, {9, 10}, {99, 100}, {999, 1000}, {9999, 10000}, {1, 1}};
@@ -135,7 +135,7 @@ START_TEST(histogram_quantiles_are_within_one_percent_of_the_exact_ones)
         histogram_clear(&whole);
         uint64_t sum = 0;
         for (size_t i = 0; i < count; i++) {
-            values[i] = random_u64(&r) >> random_between(&r, 0, 63); /* all magnitudes alike */
+            values[i] = random_u64(&r) >> random_between(&r, 0, 63); /* all magnitudes are equally likely */
             histogram_record(&whole, values[i]);
             sum += values[i];
         }
@@ -172,7 +172,7 @@ START_TEST(merged_histograms_answer_as_one)
     histogram_merge(&whole, &half);
     check_quantiles(&whole, values, 1000);
     histogram_clear(&half);
-    histogram_merge(&whole, &half); /* an empty one changes nothing */
+    histogram_merge(&whole, &half); /* an empty histogram changes nothing */
     check_quantiles(&whole, values, 1000);
 }
 END_TEST
@@ -200,7 +200,7 @@ START_TEST(sizes_and_durations_are_read_as_written)
     for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
         ck_assert(text_parse_bytes(sizes[i].text, &value));
         ck_assert_uint_eq(value, sizes[i].value);
-        ck_assert(text_parse_bytes(text_write_bytes(value).text, &value)); /* and back */
+        ck_assert(text_parse_bytes(text_write_bytes(value).text, &value)); /* round trip */
         ck_assert_uint_eq(value, sizes[i].value);
     }
     ck_assert_str_eq(text_write_bytes(64 << 20).text, "64MiB");

@@ -36,7 +36,7 @@ START_TEST(spsc_gives_back_in_order_what_was_pushed_and_refuses_when_full)
         ck_assert_uint_eq(spsc_count(&queue), 0);
     }
     spsc_close(&queue);
-    spsc_close(&queue); /* zeroed by the first */
+    spsc_close(&queue); /* the first close zeroed the queue */
 }
 END_TEST
 
@@ -84,7 +84,7 @@ START_TEST(records_of_any_size_come_back_whole)
 }
 END_TEST
 
-/* Two ends of one queue under a scheduler that may have a single core: whoever finds nothing to do yields. */
+/* The host may have a single core, so producer and consumer yield when they have nothing to do. */
 struct spsc_run {
     struct spsc queue;
     uint64_t count;
@@ -98,7 +98,7 @@ static void *spsc_produce(void *argument)
         if (room == 0) sched_yield();
         for (; room > 0 && i < run->count; room--, i++) {
             struct record record = make(0, i);
-            if (!spsc_try_push(&run->queue, &record)) abort(); /* Q3: the room was ours */
+            if (!spsc_try_push(&run->queue, &record)) abort(); /* Q3: spsc_room() promised this room */
         }
     }
     return NULL;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_compress.c - a stream smaller and back: the same bytes however they are cut, and never long at once. */
+/* test_compress.c - a compressed stream expands to the same bytes for any part sizes; each call does bounded work. */
 #include <stdint.h>
 #include <string.h>
 
@@ -11,7 +11,7 @@ enum { BYTES = 300000, ROOM = BYTES + 4096 };
 
 static uint8_t content[BYTES], small[ROOM], again[ROOM], back[BYTES];
 
-/* Half of it noise, half of it text that shrinks. */
+/* Fill half of `content` with noise and half with compressible text. */
 static void fill(uint64_t seed)
 {
     struct random random;
@@ -21,7 +21,7 @@ static void fill(uint64_t seed)
         if (i / 40000 % 2 == 1) content[i] = (uint8_t) "lockstep"[i % 8];
 }
 
-/* Compress all of it, given in parts of at most `most_in` and taken in parts of at most `most_out`. How many bytes. */
+/* Compress `content` in input parts up to `most_in` and output parts up to `most_out`. Returns the compressed size. */
 static size_t compress_in_parts(struct random *random, size_t most_in, size_t most_out, uint8_t to[ROOM])
 {
     struct compress *stream;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_configuration.c - configurations as bytes, and what recovery hands out of them: all that a truncation can go back
- * to (R6, T31, T32). */
+/* test_configuration.c - the encoding of configurations. Recovery returns every configuration to which a truncation can
+ * go back (R6, T31, T32). */
 #include <stdio.h>
 #include <string.h>
 
@@ -65,11 +65,11 @@ START_TEST(configuration_comes_back_from_its_bytes)
     c.cluster_id = 0xfeed;
     c.life = 3;
     c.member_count = 5;
-    member_set(&c, 2, 3, CONFIGURATION_LEAVING);   /* leaves */
-    member_set(&c, 3, 40, CONFIGURATION_INCOMING); /* takes its place */
+    member_set(&c, 2, 3, CONFIGURATION_LEAVING);
+    member_set(&c, 3, 40, CONFIGURATION_INCOMING); /* replaces member 3 */
     member_set(&c, 4, 50, CONFIGURATION_LEARNER);
     uint32_t count = configuration_write(&c, bytes);
-    ck_assert_uint_eq(count % 8, 0); /* a block's body */
+    ck_assert_uint_eq(count % 8, 0); /* aligned as a block's body must be */
     ck_assert_int_eq(configuration_read(bytes, count, &back), 0);
     ck_assert(configuration_is_joint(&back));
     ck_assert_uint_eq(back.member_count, 5);
@@ -134,10 +134,10 @@ START_TEST(what_no_group_could_work_with_is_refused)
     c.level = 4;
     ck_assert(!configuration_valid(&c));
     c = three(1);
-    c.life = 1; /* of no cluster */
+    c.life = 1; /* a life without a cluster id */
     ck_assert(!configuration_valid(&c));
     c = three(1);
-    c.cluster_id = 1; /* in no life */
+    c.cluster_id = 1; /* a cluster id without a life */
     ck_assert(!configuration_valid(&c));
     c = three(1); /* nobody would vote */
     for (uint32_t i = 0; i < 3; i++) c.members[i].role = CONFIGURATION_LEARNER;
@@ -147,7 +147,7 @@ START_TEST(what_no_group_could_work_with_is_refused)
     for (uint32_t i = 0; i < 3; i++) c.members[i].role = CONFIGURATION_INCOMING;
     ck_assert(!configuration_valid(&c));
     c = three(1);
-    memset(c.members[1].peer, 'x', sizeof c.members[1].peer); /* without an end */
+    memset(c.members[1].peer, 'x', sizeof c.members[1].peer); /* no final zero byte */
     ck_assert(!configuration_valid(&c));
 }
 END_TEST
@@ -199,7 +199,7 @@ START_TEST(right_checksum_over_wrong_fields_is_refused)
 }
 END_TEST
 
-/* Bytes of version 1: without the cluster's id and the life. Backups hold them. */
+/* Version 1 has no cluster id and no life. Backups still hold this version. */
 START_TEST(configuration_of_version_1_is_read)
 {
     struct configuration c = three(1), back;
@@ -216,7 +216,7 @@ START_TEST(configuration_of_version_1_is_read)
 }
 END_TEST
 
-/* --- what recovery hands out ------------------------------------------------------------------------------------ */
+/* --- recovery ----------------------------------------------------------------------------------------------------- */
 
 static void append_configuration(raft_term term, const struct configuration *c)
 {
@@ -253,7 +253,7 @@ START_TEST(configurations_of_the_live_tail_are_handed_out) /* R6, T31 */
 {
     struct configuration a = three(10), b = three(20);
     ck_assert_int_eq(store_open(&store), 0);
-    ck_assert_uint_eq(store.recovered.configuration_count, 0); /* the birth record has it */
+    ck_assert_uint_eq(store.recovered.configuration_count, 0); /* only the birth record's configuration exists */
     store_append(&store, 1, 100, 1);
     append_configuration(1, &a);
     store_append(&store, 1, 100, 1);
@@ -286,8 +286,7 @@ START_TEST(truncated_configuration_does_not_come_back) /* T31 */
 }
 END_TEST
 
-START_TEST(
-    stored_configuration_stays_below_the_live_ones) /* T32: an uncommitted one goes back to one in the map alone */
+START_TEST(stored_configuration_stays_below_the_live_ones) /* T32: a cut can go back to a configuration in data.mdb */
 {
     struct configuration a = three(10), b = three(20), c = three(30);
     ck_assert_int_eq(store_open(&store), 0);
@@ -303,14 +302,14 @@ START_TEST(
     reopen();
     ck_assert_uint_eq(store.recovered.stored, 3);
     ck_assert_uint_eq(store.recovered.configuration_count, 2);
-    ck_assert_uint_eq(store.recovered.configurations[0].index, 2); /* b; a is final history */
+    ck_assert_uint_eq(store.recovered.configurations[0].index, 2); /* b; no cut can go back to a */
     ck_assert(same(&store.recovered.configurations[0].configuration, &b));
     ck_assert_uint_eq(store.recovered.configurations[1].index, 4);
     ck_assert(same(&store.recovered.configurations[1].configuration, &c));
 }
 END_TEST
 
-START_TEST(damaged_row_is_found_and_named) /* the map finds no damage by itself */
+START_TEST(damaged_row_is_found_and_named) /* the map does not detect damage */
 {
     struct configuration a = three(10);
     ck_assert_int_eq(store_open(&store), 0);

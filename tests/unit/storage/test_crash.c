@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_crash.c - ring, journal and log over a disk that loses power at any operation, for ever opened again.
- * What a node does meanwhile, and what may be found, stands in tests/support/lives.h. Crashes hit recovery itself, again and
- * again (J3). */
+/* test_crash.c - reopens ring, journal and log many times on a disk that loses power at any operation, also during
+ * recovery (J3). tests/support/lives.h describes the actions and the checks. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -19,7 +18,7 @@ static struct lives_promise promise;
 static struct lives lives = {.store = &store, .dice = &dice, .promise = &promise};
 static uint64_t crashes, recovery_crashes, bases_moved, laps;
 
-/* Open until it succeeds; the power may go again in the middle. Then compare with what was promised. */
+/* Retry the open, which a power cut may interrupt, until success. Then compare the state with the promises. */
 static void open_and_check(void)
 {
     raft_index base = promise.opened.base;
@@ -37,12 +36,12 @@ static void open_and_check(void)
     if (promise.opened.base > base) bases_moved++;
 }
 
-/* One process's life, until the power goes, or it is killed: then what the page cache holds survives. */
+/* Run one process until a power cut or a kill. The page cache survives a kill. */
 static void live(void)
 {
     bool power = random_chance(&dice, 3, 4);
     uint64_t turns = random_between(&dice, 5, 300);
-    sim_kv_capacity(kv, random_chance(&dice, 1, 8) ? 0 : UINT64_MAX); /* or: no space for the log */
+    sim_kv_capacity(kv, random_chance(&dice, 1, 8) ? 0 : UINT64_MAX); /* 0 = no space for the log */
     if (power) sim_disk_power_cut_after(disk, random_below(&dice, random_chance(&dice, 1, 2) ? 40 : 400));
     for (uint64_t i = 0; i < turns && lives_goes_on(&lives); i++) {
         lives_turn(&lives);
@@ -79,7 +78,7 @@ static void world_close(void)
 START_TEST(every_crash_leaves_a_prefix_with_all_that_was_acknowledged) /* J1 to J5, T49, T50, T52, T53 */
 {
     uint64_t seed = unit_seed(0x5eed41), worlds = unit_rounds(60);
-    if (worlds > 1 && worlds < 20) worlds = 20; /* fewer see too little of what is counted below */
+    if (worlds > 1 && worlds < 20) worlds = 20; /* fewer worlds may miss the cases counted below */
     for (uint64_t world = 0; world < worlds; world++) {
         if (worlds > 1) printf("world seed 0x%lx\n", (unsigned long)(seed + world));
         uint64_t frames_before = lives.counts.frames;
@@ -104,7 +103,7 @@ START_TEST(every_crash_leaves_a_prefix_with_all_that_was_acknowledged) /* J1 to 
     ck_assert_uint_gt(lives.counts.refusals, 0);
     ck_assert_uint_gt(bases_moved, 0);
     ck_assert_uint_gt(lives.counts.installs, 0);
-    ck_assert(lives.counts.resumed > 0 || worlds < 60); /* a leader seldom offers the same one again */
+    ck_assert(lives.counts.resumed > 0 || worlds < 60); /* the same snapshot is seldom offered again */
 }
 END_TEST
 

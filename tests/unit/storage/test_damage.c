@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_damage.c - damage on the disk: found, named, never served as good; and told from a torn tail (J2, T53, T54). */
+/* test_damage.c - disk damage is found, named, never served, and distinguished from a torn tail (J2, T53, T54). */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -64,7 +64,7 @@ static uint8_t *journal_bytes(uint64_t *ret_bytes)
     return bytes;
 }
 
-/* The n-th frame from the file's beginning (0 = the first one of the first boot). */
+/* The offset of the n-th frame in the file (0 = the first frame of the first boot). */
 static uint64_t frame_at(int n, struct frame_header *ret)
 {
     uint64_t bytes, at = FRAME_PAGE_BYTES;
@@ -98,7 +98,7 @@ START_TEST(last_frame_that_nobody_saw_flushed_is_a_torn_tail) /* J2 */
     append_durable(2, 1, 100);
     append_durable(1, 1, 100);
     store_close(&store);
-    flip(frame_at(2, &header) + 300, 1); /* in a block; no marker behind it */
+    flip(frame_at(2, &header) + 300, 1); /* in a block; no marker follows the frame */
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 2);
 }
@@ -147,7 +147,7 @@ START_TEST(frames_of_a_start_are_damage_since_the_log_knows_they_were_flushed) /
 }
 END_TEST
 
-START_TEST(frame_with_a_lost_header_is_named_by_the_next_one) /* J1: repeats */
+START_TEST(frame_with_a_lost_header_is_named_by_the_next_one) /* J1: the next frame repeats the group entry */
 {
     struct frame_header header;
     open_store();
@@ -167,11 +167,11 @@ START_TEST(one_damaged_frame_loses_no_vote) /* J1 */
     append_durable(1, 1, 100);
     storage_commit(store.storage, 1);
     store_run_log(&store, 1000000000);
-    term_durable(5, 77); /* its frame will be lost */
+    term_durable(5, 77); /* this frame will be damaged */
     store_run_journal(&store, 5000000);
     store_close(&store);
     flip(frame_at(2, &header) + 100, 3);
-    open_store(); /* the marker repeats what it said */
+    open_store(); /* the marker repeats the hard state */
     ck_assert_uint_eq(store.recovered.hard_state.term, 5);
     ck_assert_uint_eq(store.recovered.hard_state.vote, 77);
     ck_assert_uint_eq(store.recovered.last.index, 1);
@@ -198,7 +198,7 @@ START_TEST(damage_in_a_block_that_the_log_holds_is_passed) /* J2: except for blo
 {
     struct frame_header header;
     open_store();
-    append_durable(4, 1, 100); /* one frame: 1 to 4; Q cannot pass it before all are stored */
+    append_durable(4, 1, 100); /* blocks 1 to 4 in one frame; Q passes the frame only when all are stored */
     storage_commit(store.storage, 3);
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(storage_stored(store.storage), 3);
@@ -377,13 +377,13 @@ START_TEST(no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it)
         setup();
     }
     printf("refused %" PRIu64 ", repaired %" PRIu64 ", harmless %" PRIu64 "\n", refused, repaired, harmless);
-    ck_assert_uint_eq(refused, 0); /* one frame loses no vote, and its blocks can be named */
+    ck_assert_uint_eq(refused, 0); /* one damaged frame loses no vote, and the lost blocks can be named */
     ck_assert_uint_gt(repaired, 0);
     ck_assert_uint_gt(harmless, 0); /* a marker, and the frame without content */
 }
 END_TEST
 
-START_TEST(a_start_that_misses_blocks_names_the_one_before_it) /* I1: else the next start looks like that of a copy */
+START_TEST(a_start_that_misses_blocks_names_the_one_before_it) /* I1: else the directory would look like a copy */
 {
     struct frame_header header;
     open_store();
@@ -401,8 +401,8 @@ START_TEST(a_start_that_misses_blocks_names_the_one_before_it) /* I1: else the n
 }
 END_TEST
 
-/* Blocks, votes, cuts, commits, packs at random; all of it flushed, and known to be. False: a cut found no room for what
- * was to follow it, and no node does that. */
+/* Append, vote, cut, commit and pack at random; then flush everything and write a marker. Returns false if the journal
+ * is full, or if a cut found no room for new blocks: no node makes such a cut. */
 static bool random_history(struct random *dice)
 {
     raft_index commit = 0;
@@ -424,7 +424,7 @@ static bool random_history(struct random *dice)
         if (any) archive_ring(&store, first);
         if (any || term || vote) store_persist(&store, any ? first : 0, term || vote);
         if (!any && first <= last) return false;
-        if (random_chance(dice, 1, 3)) continue; /* one frame with the next turn's */
+        if (random_chance(dice, 1, 3)) continue; /* share a frame with the next turn */
         store_run_journal(&store, random_chance(dice, 1, 3) ? 5000000 : 0);
         last = ring_last(store.ring).index;
         if (last > commit && random_chance(dice, 1, 3)) commit += 1 + random_below(dice, last - commit);
@@ -435,7 +435,7 @@ static bool random_history(struct random *dice)
     return storage_persisted(store.storage) == store.seq; /* the journal may be full */
 }
 
-/* One place of the journal, or one block of the log. */
+/* Damage one place in the journal, or one block of the log. */
 static void random_damage(struct random *dice, uint64_t journal_end)
 {
     size_t count = 0;
@@ -486,7 +486,7 @@ START_TEST(damage_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
             ck_assert_uint_eq(store.recovered.hard_state.vote, hard_state.vote);
             repaired += asked != 0;
             harmless += asked == 0;
-            store_close(&store); /* and nothing is missing any more */
+            store_close(&store); /* the next start misses nothing */
             ck_assert_int_eq(archive_open(&store, &asked), 0);
             ck_assert_uint_eq(asked, 0);
             ck_assert_uint_eq(store.recovered.last.crc, last.crc);
@@ -499,7 +499,7 @@ START_TEST(damage_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
 }
 END_TEST
 
-/* Hard states over live blocks, until the log thread asks for those once more. */
+/* Write hard states after the live blocks until the log thread asks for a pack. */
 static void fill_until_pack_is_wanted(void)
 {
     struct storage_status status;
@@ -512,12 +512,12 @@ static void fill_until_pack_is_wanted(void)
     } while (status.journal_used_bytes < status.journal_bytes / 2 + 2 * FRAME_PAGE_BYTES &&
              storage_persisted(store.storage) == store.seq);
     while (storage_log_work(store.storage, store.now_ns) == 0) {
-    } /* Q first passes what it can */
+    } /* Q first advances as far as possible */
 }
 
-START_TEST(half_a_pack_takes_nothing_away) /* J5, J4: a block that is held already cuts nothing, also in the log */
+START_TEST(half_a_pack_takes_nothing_away) /* J5, J4: a copy of a held or stored block cuts nothing */
 {
-    for (uint64_t operations = 0; operations < 10; operations++) { /* the pack's frames, and what is queued before it */
+    for (uint64_t operations = 0; operations < 10; operations++) { /* covers the pack and earlier queued frames */
         open_store();
         store.hard_state.term = 1;
         append_durable(3, 1, 3000);
@@ -528,7 +528,7 @@ START_TEST(half_a_pack_takes_nothing_away) /* J5, J4: a block that is held alrea
         }
         storage_commit(store.storage, 3);
         store_run_log(&store, 1000000000);
-        ck_assert_uint_eq(storage_stored(store.storage), 3); /* meanwhile */
+        ck_assert_uint_eq(storage_stored(store.storage), 3); /* before the pack is written */
         sim_disk_power_cut_after(disk, operations);
         store_run_journal(&store, 0);
         store_close(&store);
@@ -595,7 +595,7 @@ START_TEST(failed_flush_is_final) /* R8, T52 */
     ck_assert_int_eq(storage_failed(store.storage, &why), LOCKSTEP_EIO);
     ck_assert_ptr_nonnull(strstr(why, "journal"));
     ck_assert_uint_lt(storage_persisted(store.storage), seq);
-    sim_disk_fail_flush_after(disk, UINT64_MAX); /* the disk seems well again: nothing is retried */
+    sim_disk_fail_flush_after(disk, UINT64_MAX); /* the disk works again, but nothing is retried */
     store_run_journal(&store, 10000000);
     ck_assert_uint_lt(storage_persisted(store.storage), seq);
 }
@@ -609,7 +609,7 @@ START_TEST(space_of_the_journal_is_taken_at_the_start) /* J8, T55 */
     ck_assert_msg(strstr(store.why, "a journal of 4194304 bytes") != NULL, "%s", store.why);
     sim_disk_capacity(disk, UINT64_MAX);
     open_store();
-    sim_disk_capacity(disk, 0); /* others fill the disk: promises go on, lap after lap */
+    sim_disk_capacity(disk, 0); /* other programs fill the disk; the journal still works for many laps */
     for (int i = 0; i < 5000; i++) {
         store.hard_state.term++;
         uint64_t seq = store_persist(&store, 0, true);
@@ -629,8 +629,7 @@ static bool journal_is_full(void)
     return status.journal_full;
 }
 
-START_TEST(
-    journal_without_space_waits_and_goes_on) /* J8, T55: where a file system takes no space ahead of what is written */
+START_TEST(journal_without_space_waits_and_goes_on) /* J8, T55: on a file system that cannot reserve space */
 {
     store.options.journal_bytes = 16 << 20;
     sim_disk_cannot_reserve(disk);
@@ -644,7 +643,7 @@ START_TEST(
         ck_assert(journal_is_full() || storage_persisted(store.storage) == seq);
     }
     ck_assert_uint_lt(storage_persisted(store.storage), seq);
-    store_run_journal(&store, 5000000000); /* looks again, and finds none */
+    store_run_journal(&store, 5000000000); /* the retry finds no space */
     ck_assert(journal_is_full());
     sim_disk_capacity(disk, UINT64_MAX);
     store_run_journal(&store, 1000000000);

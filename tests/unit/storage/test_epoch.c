@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_epoch.c - backups, and clusters that begin again, on the real disk and LMDB: what was committed is there, configurations
- * lead from the old members to one by legal steps, a damaged backup makes nothing, and a directory in use stays as it was. */
+/* test_epoch.c - backup, restore and recover on the real disk and LMDB. Committed blocks survive, legal steps lead from
+ * the old members to a single member, a damaged backup creates nothing, and a directory in use stays unchanged. */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -71,14 +71,14 @@ static void check(struct builder *builder, int rc)
     ck_assert_msg(rc == 0, "%s", builder_why(builder));
 }
 
-/* A snapshot's bytes: any, as long as they are the same again. */
+/* Make arbitrary but repeatable bytes for a snapshot. */
 static void state_make(uint8_t *to, size_t count)
 {
     for (size_t i = 0; i < count; i++) to[i] = (uint8_t)(i * 7 + i / 256);
 }
 
-/* The directory of n1 with blocks up to BLOCKS, that of index `changed_at` a configuration; behind a snapshot, if so, which may stand
- * for that one. */
+/* Make the directory of n1 with blocks up to BLOCKS; block `changed_at` is a configuration. With `snapshot`, the log
+ * begins after a snapshot, which may cover that configuration. */
 static void old_directory_at(const char *directory, bool snapshot, const struct configuration *configuration,
                              raft_index changed_at)
 {
@@ -173,14 +173,13 @@ static struct epoch_options epoch_of(const char *directory)
                                   .random_id = 0xabc};
 }
 
-/* Block `index` of both is the same. */
 static void check_same(struct inspection *one, struct inspection *other, raft_index index)
 {
     struct block_header h, o;
     const uint8_t *block;
     ck_assert_int_eq(inspect_block(one, index, &block, &h, NULL, NULL), 0);
     ck_assert_int_eq(inspect_block(other, index, &block, &o, NULL, NULL), 0);
-    ck_assert_uint_eq(h.header_crc, o.header_crc); /* which names it, and all before it */
+    ck_assert_uint_eq(h.header_crc, o.header_crc); /* the crc identifies this block and all earlier blocks */
 }
 
 static struct configuration configuration_in(struct inspection *inspection, raft_index index)
@@ -226,13 +225,13 @@ START_TEST(a_restored_directory_holds_all_that_was_committed_and_is_another_clus
         ck_assert_uint_eq(v->table.snapshot.base.index, snapshot != 0 ? SNAPSHOT_AT : 0);
         ck_assert_uint_eq(v->last, BLOCKS + 2);
         ck_assert_uint_eq(v->commit, BLOCKS + 2);
-        ck_assert_uint_eq(v->identity.birth.cluster_id, 42); /* as it was born */
+        ck_assert_uint_eq(v->identity.birth.cluster_id, 42); /* the birth record keeps the old id */
         ck_assert_str_eq(v->identity.birth.cluster, "again");
         ck_assert_uint_eq(v->identity.member_id, 0xabc);
         ck_assert_int_eq(v->identity.state, IDENTITY_COMPLETE);
         ck_assert_uint_eq(v->identity.joined.index, BLOCKS + 2);
-        ck_assert_uint_eq(v->hard_state.term, 5); /* behind the last block's */
-        /* By legal steps (R6): a joint configuration with the old voters, then the new one alone. */
+        ck_assert_uint_eq(v->hard_state.term, 5); /* higher than the last block's term */
+        /* R6: first a joint configuration with the old voters, then the new voter alone. */
         struct configuration joint = configuration_in(after, BLOCKS + 1), alone = configuration_in(after, BLOCKS + 2);
         ck_assert_uint_eq(joint.member_count, 4);
         ck_assert_int_eq(configuration_find(&joint, 0xabc)->role, CONFIGURATION_INCOMING);
@@ -348,7 +347,7 @@ START_TEST(a_survivor_goes_on_alone_with_all_that_it_has)
     ck_assert_uint_eq(result.last.index, BLOCKS + 2);
     struct inspection *inspection = look(old);
     const struct inspect_view *v = inspect_view(inspection);
-    ck_assert_uint_eq(v->identity.birth.cluster_id, 42); /* as it was born */
+    ck_assert_uint_eq(v->identity.birth.cluster_id, 42); /* the birth record keeps the old id */
     ck_assert_uint_eq(v->configuration.configuration.cluster_id, 4711);
     ck_assert_uint_eq(v->identity.member_id, SELF);
     ck_assert_uint_eq(v->commit, BLOCKS + 2);
@@ -507,7 +506,7 @@ START_TEST(a_damaged_backup_makes_no_directory)
 }
 END_TEST
 
-START_TEST(a_backup_that_cannot_get_its_name_leaves_nothing) /* so that the next one can */
+START_TEST(a_backup_that_cannot_get_its_name_leaves_nothing) /* so that the next backup can succeed */
 {
     char old[128];
     const enum sim_disk_full_at full[] = {SIM_DISK_FULL_AT_RENAME, SIM_DISK_FULL_AT_NAMES, SIM_DISK_FULL_NOWHERE};

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_full.c - a full disk under data.mdb, the real one (J8): no file of this process may grow beyond RLIMIT_FSIZE. */
+/* test_full.c - the real data.mdb on a full disk (J8). RLIMIT_FSIZE keeps the files of this process from growing. */
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -67,7 +67,7 @@ static void run(void)
     store_run_log(&store, 200000000);
 }
 
-/* One more committed block. False: ring or journal is full. */
+/* Append and commit one block. Returns false if the ring or the journal is full. */
 static bool append(uint32_t payload_bytes)
 {
     if (!store_append(&store, 1, payload_bytes, 7)) return false;
@@ -98,7 +98,7 @@ START_TEST(promises_go_on_while_the_log_has_no_space) /* J8, T55 */
     ck_assert(log_stalled());
     raft_index stored = storage_stored(store.storage);
     ck_assert_uint_lt(stored, ring_last(store.ring).index);
-    for (int i = 0; i < 300; i++) { /* votes: more than a lap of the journal has pages for */
+    for (int i = 0; i < 300; i++) { /* more votes than one lap of the journal holds */
         store.hard_state.term++;
         uint64_t seq = store_persist(&store, 0, true);
         for (int turn = 0; turn < 4 && storage_persisted(store.storage) != seq; turn++) {
@@ -106,11 +106,11 @@ START_TEST(promises_go_on_while_the_log_has_no_space) /* J8, T55 */
             store_run_log(&store, 0);
         }
         ck_assert_uint_eq(storage_persisted(store.storage), seq);
-        ck_assert(log_stalled()); /* a transaction that moves Q alone proves no space */
+        ck_assert(log_stalled()); /* a transaction that only moves Q does not end the stall */
     }
     raft_index last = ring_last(store.ring).index;
     raft_term term = store.hard_state.term;
-    store_close(&store); /* and a start does not need space either */
+    store_close(&store); /* a start needs no space either */
     ck_assert_int_eq(store_open(&store), 0);
     ck_assert_uint_eq(store.recovered.last.index, last);
     ck_assert_uint_eq(store.recovered.hard_state.term, term);
@@ -133,7 +133,7 @@ START_TEST(what_compaction_gives_back_is_used_before_the_file_grows) /* J8: a di
         ck_assert(append(bytes));
         taken += bytes;
     }
-    snapshot(); /* of all of it: the file is mostly free pages now */
+    snapshot(); /* covers the whole log, so most pages of the file are free now */
     struct storage_status status;
     storage_status_read(store.storage, &status);
     ck_assert_uint_eq(status.base, ring_last(store.ring).index);
@@ -141,7 +141,7 @@ START_TEST(what_compaction_gives_back_is_used_before_the_file_grows) /* J8: a di
     disk_limit(size);
     raft_index before = storage_stored(store.storage);
     for (uint32_t bytes = some_bytes(); !log_stalled() && append(bytes); bytes = some_bytes()) again += bytes;
-    while (append(some_bytes())) continue; /* and then it refuses */
+    while (append(some_bytes())) continue; /* until an append is refused */
     ck_assert(log_stalled());
     printf("24 MiB compacted, a file of %lu MiB that may not grow: %lu MiB more in %lu blocks\n",
            (unsigned long)(size >> 20), (unsigned long)(again >> 20),
@@ -156,7 +156,7 @@ START_TEST(what_compaction_gives_back_is_used_before_the_file_grows) /* J8: a di
 END_TEST
 
 START_TEST(
-    snapshot_of_a_block_that_the_log_has_no_space_for_takes_its_place) /* J8: else nothing would ever give space back */
+    snapshot_of_a_block_that_the_log_has_no_space_for_takes_its_place) /* J8: else no space would ever be freed */
 {
     disk_limit(24 << 20);
     while (append(some_bytes())) continue;
@@ -169,7 +169,7 @@ START_TEST(
     ck_assert_uint_eq(status.snapshot, last.index);
     ck_assert_uint_eq(status.base, last.index);
     ck_assert_uint_eq(storage_stored(store.storage), last.index);
-    for (int i = 0; i < 100; i++) ck_assert(append(5000)); /* in what the log gave back */
+    for (int i = 0; i < 100; i++) ck_assert(append(5000)); /* into the space that the log freed */
     ck_assert(!log_stalled());
     raft_index end = ring_last(store.ring).index;
     ck_assert_uint_eq(storage_stored(store.storage), end);
@@ -187,17 +187,17 @@ START_TEST(small_transactions_go_on_at_once_where_a_large_one_has_no_space) /* J
     store.options.ring_bytes = 8 << 20;
     store.options.journal_bytes = 32 << 20;
     ck_assert_int_eq(store_open(&store), 0);
-    disk_limit(32 << 20); /* the journal is there, and data.mdb may be as large */
+    disk_limit(32 << 20); /* the journal's size; data.mdb may grow as large */
     while (!log_stalled()) ck_assert(append(some_bytes()));
     snapshot();
     for (int i = 0; i < 3; i++) run();
     disk_limit(log_file_bytes() + (2 << 20));
     raft_index first = ring_last(store.ring).index + 1;
-    for (int i = 0; i < 60; i++) ck_assert(store_append(&store, 1, 100000, 7)); /* more than one transaction takes */
+    for (int i = 0; i < 60; i++) ck_assert(store_append(&store, 1, 100000, 7)); /* too much for one transaction */
     store_persist(&store, first, false);
     store_run_journal(&store, 0);
     storage_commit(store.storage, ring_last(store.ring).index);
-    store_run_log(&store, 900000000); /* space is looked for once a second */
+    store_run_log(&store, 900000000); /* less than the second that a stalled log waits */
     ck_assert_uint_eq(storage_stored(store.storage), ring_last(store.ring).index);
 }
 END_TEST

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_identity.c - who a data directory is (I1 to I3): born once, locked, and refused by name when it is not ours. */
+/* test_identity.c - a data directory has one birth and a lock; a foreign directory is refused (I1 to I3). */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -63,7 +63,7 @@ static struct birth_record birth(void)
     return record;
 }
 
-enum { FILE_BYTES = 2 * RECORD_FILE_PAGE_BYTES }; /* of a short record, twice */
+enum { FILE_BYTES = 2 * RECORD_FILE_PAGE_BYTES }; /* two copies of a short record */
 
 static size_t read_file(uint8_t to[FILE_BYTES])
 {
@@ -93,7 +93,7 @@ START_TEST(new_directory_is_fresh_and_keeps_its_member_id) /* I1 */
 }
 END_TEST
 
-/* The real disk, and which directories were flushed. */
+/* The directories that were flushed on the real disk. */
 static char flushed[1024];
 
 static int watch_flush_directory(void *context, const char *name)
@@ -105,17 +105,17 @@ static int watch_flush_directory(void *context, const char *name)
 
 START_TEST(names_are_flushed_before_anybody_hears_of_them) /* I1, J3; ./dev powercut found both */
 {
-    static struct disk disk; /* outlives the test: teardown closes through it */
+    static struct disk disk; /* static, because teardown still uses the disk */
     char expected[400];
     disk = *disk_posix();
     disk.flush_directory = watch_flush_directory;
     flushed[0] = '\0';
     ck_assert_int_eq(identity_open(&disk, path, "n1", 0xabcdef, &directory, &identity, why, sizeof why), 0);
-    snprintf(expected, sizeof expected, "%s/..;%s;", path, path); /* its own name, above it; then the file's */
+    snprintf(expected, sizeof expected, "%s/..;%s;", path, path); /* the directory's name, then the file's name */
     ck_assert_str_eq(flushed, expected);
     identity_close(directory);
     directory = NULL;
-    flushed[0] = '\0'; /* the one before may have been killed between its rename and its flush */
+    flushed[0] = '\0'; /* the previous process may have been killed between rename and flush */
     ck_assert_int_eq(identity_open(&disk, path, "n1", 0xabcdef, &directory, &identity, why, sizeof why), 0);
     snprintf(expected, sizeof expected, "%s;", path);
     ck_assert_str_eq(flushed, expected);
@@ -130,7 +130,7 @@ START_TEST(birth_is_pending_then_complete_and_survives) /* I2 */
     ck_assert_int_eq(identity_store(directory, &identity), 0);
     reopen();
     ck_assert_int_eq(identity.state, IDENTITY_PENDING);
-    identity.birth.cluster_id = 43; /* a newer pending one replaces it */
+    identity.birth.cluster_id = 43; /* a newer pending record replaces the older record */
     ck_assert_int_eq(identity_store(directory, &identity), 0);
     identity.state = IDENTITY_COMPLETE;
     ck_assert_int_eq(identity_store(directory, &identity), 0);
@@ -188,7 +188,7 @@ START_TEST(one_damaged_copy_is_made_good_and_two_are_refused_untouched) /* I3 */
             ck_assert_uint_eq(read_file(after), bytes);
             ck_assert_mem_eq(after, good, bytes);
         }
-        bad[bit / 8] ^= flipped; /* now in both */
+        bad[bit / 8] ^= flipped; /* now both copies are damaged */
         write_file(bad, bytes);
         ck_assert_int_eq(open_as("n1"), LOCKSTEP_ECORRUPT);
         ck_assert_ptr_null(directory);
@@ -235,7 +235,7 @@ START_TEST(other_formats_are_refused_by_version_with_the_way_over) /* I3 */
         memcpy(bytes + 8, &others[i].format, 4);
         crc = crc32c(bytes + 8, count - 8);
         memcpy(bytes + 4, &crc, 4);
-        write_file(bytes, count); /* once, as older versions have it */
+        write_file(bytes, count); /* older versions store a single copy */
         ck_assert_int_eq(open_as("n1"), LOCKSTEP_EVERSION);
         ck_assert_ptr_nonnull(strstr(why, others[i].version));
         ck_assert_ptr_nonnull(strstr(why, others[i].advice));

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_inspect.c - a directory looked at from outside, on the real disk and LMDB: all that counts is shown, damage is named by
- * file, place and block, a newer format with both numbers, and nothing is ever written. */
+/* test_inspect.c - inspects a directory on the real disk and LMDB. An inspection shows the valid state, names damage by
+ * file, offset and block, reports a newer format with both version numbers, and never writes. */
 #include <dirent.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -58,7 +58,7 @@ static void born(void)
     identity_close(own);
 }
 
-/* A node with BLOCKS blocks, STORED of them in data.mdb, block 20 a configuration, that ended without a clean stop. */
+/* Make a directory without a clean stop: BLOCKS blocks, STORED of them in data.mdb; block 20 is a configuration. */
 static void setup(void)
 {
     struct store store;
@@ -96,7 +96,7 @@ static void setup(void)
         storage_commit(store.storage, i);
         store_run_log(&store, 1000000000);
     }
-    store_run_journal(&store, 2000000); /* a marker: all of it was flushed */
+    store_run_journal(&store, 2000000); /* a marker records that all frames were flushed */
     ck_assert_uint_eq(storage_stored(store.storage), STORED);
     store_close(&store);
 }
@@ -117,7 +117,7 @@ static void check_whole(void)
     ck_assert_msg(count == 0, "%s: %s", findings[0].file, findings[0].text);
 }
 
-/* The finding about this file whose text has these words. */
+/* Return the finding about `file` that contains `words`. */
 static const struct inspect_finding *found(const char *file, const char *words)
 {
     size_t count;
@@ -139,7 +139,7 @@ static void flip(const char *name, uint64_t offset)
     close(fd);
 }
 
-/* Put a format number at `at` of a record that begins at `from`, and make its checksum right again. */
+/* Write a format number at offset `at` of the record that begins at `from`, and correct the checksum. */
 static void patch_file(const char *name, uint64_t from, uint64_t bytes, uint64_t at, uint32_t format,
                        size_t format_bytes)
 {
@@ -154,7 +154,7 @@ static void patch_file(const char *name, uint64_t from, uint64_t bytes, uint64_t
     close(fd);
 }
 
-/* The same of a value in data.mdb; crc_bytes: what its checksum covers, 0 = all of it. */
+/* Like patch_file(), for a value in data.mdb. The checksum covers crc_bytes; 0 = the whole value. */
 static void patch_value(uint32_t table, uint64_t key, size_t at, uint32_t format, size_t format_bytes, size_t crc_bytes)
 {
     const struct kv *kv = kv_lmdb();
@@ -176,7 +176,7 @@ static void patch_value(uint32_t table, uint64_t key, size_t at, uint32_t format
     kv->close(map);
 }
 
-/* Names, sizes and times of all files. */
+/* A checksum of the names, sizes and times of all files. */
 static uint32_t fingerprint(void)
 {
     uint32_t sum = 0;
@@ -188,7 +188,7 @@ static uint32_t fingerprint(void)
         uint32_t one = crc32c(entry->d_name, strlen(entry->d_name));
         const uint64_t numbers[] = {(uint64_t)s.st_size, (uint64_t)s.st_mtim.tv_sec, (uint64_t)s.st_mtim.tv_nsec,
                                     (uint64_t)s.st_ctim.tv_nsec, (uint64_t)s.st_ino};
-        sum += crc32c_extend(one, numbers, sizeof numbers); /* in any order */
+        sum += crc32c_extend(one, numbers, sizeof numbers); /* independent of the order */
     }
     closedir(list);
     return sum;
@@ -220,7 +220,7 @@ START_TEST(a_whole_directory_is_shown_as_the_next_start_finds_it)
         int fd = open(path_of(file), O_RDONLY);
         ck_assert_int_eq(pread(fd, there, sizeof there, (off_t)offset), sizeof there);
         close(fd);
-        ck_assert_mem_eq(there, block, sizeof there); /* it lies where it is said to lie */
+        ck_assert_mem_eq(there, block, sizeof there); /* the reported offset is correct */
     }
     inspect_close(inspection);
     inspection = NULL;
@@ -252,7 +252,7 @@ START_TEST(a_directory_in_use_is_refused_by_its_lock)
     ck_assert_int_eq(inspect_open(&options, &inspection, why, sizeof why), LOCKSTEP_ELOCKED);
     ck_assert_ptr_nonnull(strstr(why, "'lock'"));
     identity_close(own);
-    look(); /* and its own lock goes with it */
+    look(); /* closing an inspection releases the lock, too */
     inspect_close(inspection);
     look();
 }
@@ -365,9 +365,9 @@ START_TEST(damage_to_both_copies_of_small_files_is_named_and_the_log_is_still_re
 }
 END_TEST
 
-/* --- formats: an unknown one is refused with both numbers ------------------------------------------------------------- */
+/* --- unknown formats ---------------------------------------------------------------------------------------------- */
 
-/* A start refuses with both numbers and changes nothing; a look names the file. */
+/* A start fails with both version numbers and changes nothing. An inspection names the file. */
 static void check_refused(const char *file, unsigned format, unsigned known)
 {
     char both[96];

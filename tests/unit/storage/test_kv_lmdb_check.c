@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_kv_lmdb_check.c - a data.mdb whose pages are damaged is named before LMDB follows them; a whole one never is. */
+/* test_kv_lmdb_check.c - damaged pages of data.mdb are reported before LMDB uses them; an intact file passes. */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,7 +19,7 @@ static uint8_t value_bytes[VALUE_BYTES_MAX];
 
 static void setup(void)
 {
-    /* In memory where there is such a folder: thousands of commits, and no power is cut. */
+    /* Prefer a folder in memory: the test commits thousands of times and cuts no power. */
     snprintf(directory, sizeof directory, "%s/lockstep-check-XXXXXX",
              access("/dev/shm", W_OK) == 0 ? "/dev/shm" : "/tmp");
     ck_assert_ptr_nonnull(mkdtemp(directory));
@@ -37,7 +37,7 @@ static int open_map(struct kv_map **ret)
     return kv_lmdb()->open(NULL, directory, KV_CREATE, MAP_BYTES, TABLES, ret, why, sizeof why);
 }
 
-/* One transaction: keys put, written over and erased; sizes on both sides of what a leaf takes. */
+/* Put, overwrite and erase keys in one transaction. Some values fit a leaf page, and some are larger. */
 static void random_transaction(struct kv_map *map, struct random *dice, uint64_t keys, uint32_t bytes_max,
                                unsigned count)
 {
@@ -98,10 +98,10 @@ END_TEST
 /* --- damage --- */
 
 static uint8_t whole[FILE_BYTES_MAX];
-static size_t whole_bytes; /* as far as something was written */
+static size_t whole_bytes; /* the length of the written part */
 static int fd;
 
-/* A small one that has everything: a branch, leaves, a large value, names, free pages of some transactions. */
+/* Make a small map with a branch, leaves, a large value, names, and free pages of several transactions. */
 static void small_map(void)
 {
     struct random dice;
@@ -134,7 +134,6 @@ struct content {
     uint64_t keys, sum;
 };
 
-/* Everything there is to read, from its beginning to its end. */
 static struct content read_all(struct kv_map *map)
 {
     const struct kv *kv = kv_lmdb();
@@ -160,7 +159,7 @@ static struct content read_all(struct kv_map *map)
     return content;
 }
 
-/* What is damaged is named, or is taken, read, written to, and whole again afterwards. True: it was taken. */
+/* Open a damaged map. Returns false if the damage is reported; else the map must survive reads and writes. */
 static bool open_damaged(struct content *ret)
 {
     struct kv_map *map = NULL;
@@ -193,7 +192,7 @@ START_TEST(no_flipped_bit_sends_a_reader_or_a_writer_astray) /* T54 */
         uint8_t byte = (uint8_t)(whole[bit / 8] ^ (1u << bit % 8));
         ck_assert_int_eq(pwrite(fd, &byte, 1, (off_t)(bit / 8)), 1);
         if (open_damaged(&now)) {
-            /* as many as there are, in order; what a key or a value says is its reader's to check */
+            /* Count and order of the keys are intact. The map's user checks the contents of keys and values. */
             ck_assert_msg(now.keys == good.keys, "bit %lu of page %lu", (unsigned long)(bit % (PAGE * 8)),
                           (unsigned long)(bit / (PAGE * 8)));
             in_content += now.sum != good.sum;
@@ -226,19 +225,19 @@ START_TEST(no_damage_sends_a_reader_or_a_writer_astray) /* T54 */
         for (uint64_t n = 1 + random_below(&dice, 3); n > 0; n--) {
             uint64_t page = random_below(&dice, whole_bytes / PAGE), other = random_below(&dice, whole_bytes / PAGE);
             switch (random_below(&dice, 4)) {
-            case 0: /* some bytes, of what leads elsewhere */
+            case 0: /* some bytes of a page's header or pointers */
                 ck_assert_int_gt(
                     pwrite(fd, noise, 1 + random_below(&dice, 16), (off_t)(page * PAGE + random_below(&dice, 200))), 0);
                 break;
             case 1: /* a sector */
                 ck_assert_int_eq(pwrite(fd, noise, 512, (off_t)(page * PAGE + 512 * random_below(&dice, 8))), 512);
                 break;
-            case 2: /* a page that went to another place; its number is put right, as one of another time would have it */
+            case 2: /* a misplaced page with the right page number, as a stale page would have */
                 memcpy(noise, whole + other * PAGE, PAGE);
                 memcpy(noise, &page, sizeof page);
                 ck_assert_int_eq(pwrite(fd, noise, PAGE, (off_t)(page * PAGE)), PAGE);
                 break;
-            default: /* the end is gone */
+            default: /* a truncated file */
                 ck_assert_int_eq(ftruncate(fd, (off_t)(page * PAGE + random_below(&dice, PAGE))), 0);
             }
         }

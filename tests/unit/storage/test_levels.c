@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_levels.c - levels os and memory: nothing is flushed before it counts. A killed process loses nothing. After a host went
- * down without a clean stop the directory counts as wiped, and the storage says so. At level memory the node then gets another
+/* test_levels.c - at the levels os and memory, data counts without a flush. A killed process loses nothing. After a
+ * host crash without a clean stop, the storage reports the directory as wiped. At level memory the node then gets a new
  * identity in the same directory, and the old member's files are removed. */
 #include <string.h>
 
@@ -29,7 +29,7 @@ static void open_store(void)
     ck_assert_msg(rc == 0, "%s", store.why);
 }
 
-/* A new directory at one of the two levels: what a loop test does first. */
+/* Open a new directory at level os (0) or memory (1). Loop tests call this function first. */
 static void begin(int i)
 {
     static const enum durability_level levels[] = {DURABILITY_LEVEL_OS, DURABILITY_LEVEL_MEMORY};
@@ -44,7 +44,7 @@ static void teardown(void)
     sim_disk_close(disk);
 }
 
-/* Ten blocks that were reported as persisted. */
+/* Append ten blocks and check that they are reported as persisted. */
 static void append_ten(void)
 {
     raft_index first = ring_last(store.ring).index + 1;
@@ -104,7 +104,7 @@ START_TEST(a_host_that_went_down_without_a_clean_stop_is_a_wiped_directory)
     ck_assert(store.recovered.counts_as_wiped);
     ck_assert_ptr_nonnull(strstr(store.why, "counts as wiped"));
     ck_assert_ptr_nonnull(strstr(store.why, "member replace"));
-    ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT); /* and stays one */
+    ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT); /* the directory still counts as wiped */
 }
 END_TEST
 
@@ -151,7 +151,7 @@ START_TEST(a_directory_whose_last_flush_failed_counts_as_wiped)
 {
     begin(_i);
     append_ten();
-    sim_disk_full_at(disk, SIM_DISK_FULL_AT_FLUSH); /* this one alone, and part of the frames is lost */
+    sim_disk_full_at(disk, SIM_DISK_FULL_AT_FLUSH); /* only this flush fails, and some frames are lost */
     store_close(&store);
     ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT);
     ck_assert(store.recovered.counts_as_wiped);
@@ -161,7 +161,7 @@ END_TEST
 START_TEST(the_longest_promise_is_remembered_until_it_is_over) /* R5 */
 {
     static const uint64_t promises[] = {5, 9, 3, 0};
-    static const uint64_t longest[] = {5, 9, 9, 3}; /* before the last start it was over */
+    static const uint64_t longest[] = {5, 9, 9, 3}; /* the promise of 9 ends before the last start */
     begin(0);
     for (unsigned i = 0; i < 4; i++) {
         store_close(&store);
@@ -183,18 +183,18 @@ START_TEST(a_first_start_starts_over_though_the_power_went_at_any_time)
         rc = store_open(&store) != 0;
         if (rc != 0) {
             sim_disk_power_on(disk);
-            int again = store_open(&store); /* its very last write says that promises may follow */
+            int again = store_open(&store); /* the last write of a start records that promises may follow */
             ck_assert_msg(again == 0 || store.recovered.counts_as_wiped, "%s", store.why);
             wiped += again != 0;
         }
         teardown();
         setup();
     }
-    ck_assert_uint_le(wiped, 3); /* the last write, its rename, and the flush of its name */
+    ck_assert_uint_le(wiped, 3); /* the last write, the rename, and the directory flush */
 }
 END_TEST
 
-/* Who the directory says that it is. Its lock is released by the caller. */
+/* Read the directory's identity. The caller releases the lock. */
 static struct identity_directory *open_identity(struct identity *ret)
 {
     struct identity_directory *directory;
@@ -203,7 +203,7 @@ static struct identity_directory *open_identity(struct identity *ret)
     return directory;
 }
 
-/* The power goes at that operation; UINT64_MAX: it does not. */
+/* The power is cut at `operation`; UINT64_MAX = never. */
 static int remove_old_files(uint64_t operation)
 {
     struct identity identity;
@@ -236,7 +236,7 @@ START_TEST(the_files_of_a_replaced_member_are_removed_though_the_power_goes_at_a
         if (rc == 0) sim_disk_power_cut(disk);
         sim_disk_power_on(disk);
         ck_assert_int_eq(remove_old_files(UINT64_MAX), 0);
-        store.options.member_id = 0x99; /* its first start */
+        store.options.member_id = 0x99; /* the new member's first start */
         open_store();
         ck_assert_uint_eq(store.recovered.last.index, 0);
         ck_assert_uint_eq(boot_counter(store.recovered.boot), 1);

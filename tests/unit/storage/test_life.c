@@ -9,7 +9,7 @@
 #include "tests/support/sim_kv.h"
 #include "tests/support/unit.h"
 
-enum { SELF = 0x1234 /* store_options() says so */, SECOND = 2, THIRD = 3, NEW_CLUSTER = 4711 };
+enum { SELF = 0x1234 /* the member id of store_options() */, SECOND = 2, THIRD = 3, NEW_CLUSTER = 4711 };
 
 static struct sim_disk *disk;
 static struct sim_kv *kv;
@@ -66,7 +66,7 @@ static void open_or_fail(void)
     ck_assert_msg(rc == 0, "%s", store.why);
 }
 
-/* --- its configurations --------------------------------------------------------------------------------------------- */
+/* --- the configurations of a new life ----------------------------------------------------------------------------- */
 
 START_TEST(voters_leave_through_a_joint_configuration) /* R6 */
 {
@@ -103,10 +103,10 @@ START_TEST(a_life_is_newer_than_all_that_the_member_knows_of)
     newest.life = 3;
     ck_assert_uint_eq(life_steps(&life, &newest, steps), 2);
     ck_assert_uint_eq(steps[1].life, 4);
-    life.life_before = 7; /* it was admitted in that life, and its log has not come so far */
+    life.life_before = 7; /* the member was admitted in life 7, but its log ends earlier */
     ck_assert_uint_eq(life_steps(&life, &newest, steps), 2);
     ck_assert_uint_eq(steps[1].life, 8);
-    newest.life = life.life_before = 0; /* of a backup without lives: that was its first */
+    newest.life = life.life_before = 0; /* a backup without a life number is of life 1 */
     newest.cluster_id = 0;
     ck_assert_uint_eq(life_steps(&life, &newest, steps), 2);
     ck_assert_uint_eq(steps[1].life, 2);
@@ -120,12 +120,12 @@ START_TEST(sixteen_voters_leave_no_room_for_another_one)
     newest.member_count = RAFT_MEMBERS_MAX;
     for (uint32_t i = 0; i < RAFT_MEMBERS_MAX; i++) newest.members[i] = member(i + 1, CONFIGURATION_VOTER);
     ck_assert_uint_eq(life_steps(&life, &newest, steps), 0);
-    life.member.id = 1; /* one of them */
+    life.member.id = 1; /* one of the old members */
     ck_assert_uint_eq(life_steps(&life, &newest, steps), 2);
 }
 END_TEST
 
-/* --- its start -------------------------------------------------------------------------------------------------------- */
+/* --- the start of a new life -------------------------------------------------------------------------------------- */
 
 START_TEST(a_high_term_of_the_old_life_does_not_outlive_it)
 {
@@ -146,7 +146,7 @@ START_TEST(a_high_term_of_the_old_life_does_not_outlive_it)
         ck_assert_uint_eq(store.recovered.last.index, 12);
         ck_assert_uint_eq(store.recovered.last.term, 8);
         ck_assert_uint_eq(store.recovered.commit, 12);
-        if (start == 1) { /* and not by way of data.mdb either */
+        if (start == 1) { /* the old term does not return through data.mdb either */
             store_run_log(&store, UINT64_C(1000000000));
             ck_assert_uint_eq(storage_stored(store.storage), 12);
         }
@@ -170,7 +170,7 @@ START_TEST(a_new_life_finds_room_behind_a_full_ring)
     store.options.new_life = &life;
     open_or_fail();
     ck_assert_uint_eq(store.recovered.last.index, last + 2);
-    store_close(&store); /* and its next start finds room for all of it */
+    store_close(&store); /* the next start has room for all blocks */
     store.options.new_life = NULL;
     open_or_fail();
     ck_assert_uint_eq(store.recovered.last.index, last + 2);
@@ -178,7 +178,7 @@ START_TEST(a_new_life_finds_room_behind_a_full_ring)
 }
 END_TEST
 
-/* A process of the old life, until it is killed or the power goes. */
+/* Run a process of the old life up to a kill or a power cut. */
 static void live(void)
 {
     uint64_t turns = random_between(&dice, 5, 300);
@@ -198,7 +198,7 @@ static void die(bool power)
     sim_disk_power_on(disk);
 }
 
-/* What an ordinary start finds, all of it checked. */
+/* Start the storage, then read and check the whole recovered state. */
 static void look(struct lives_view *view)
 {
     open_or_fail();
@@ -242,7 +242,7 @@ START_TEST(the_power_goes_while_a_life_begins_and_it_has_begun_or_not)
         look(&after);
         check_same_log(&before, &after, before.last);
         if (after.last == before.last) {
-            ck_assert_int_ne(rc, 0); /* what was reported stays */
+            ck_assert_int_ne(rc, 0); /* a new life that was reported as begun must survive */
             ck_assert_uint_eq(after.hard_state.term, before.hard_state.term);
             ck_assert_uint_eq(after.hard_state.vote, before.hard_state.vote);
             not_begun++;
@@ -276,12 +276,12 @@ START_TEST(after_a_power_cut_at_level_os_a_life_begins_with_what_is_left)
         live();
         raft_index stored = storage_stored(store.storage), last = ring_last(store.ring).index;
         die(true);
-        ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT); /* as a member it would have lost its memory */
+        ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT); /* a member may have lost promises */
         ck_assert_ptr_nonnull(strstr(store.why, "lockstep recover"));
         store.options.new_life = &life;
         look(&after);
         ck_assert_uint_ge(after.last, stored + 2);                      /* data.mdb is flushed at every level */
-        for (raft_index i = after.base + 1; i + 2 <= after.last; i++) { /* each was submitted once */
+        for (raft_index i = after.base + 1; i + 2 <= after.last; i++) { /* each block was really submitted */
             uint32_t k = 0;
             while (k < promise.step_count && (promise.steps[k].index != i || promise.steps[k].crc != after.crcs[i]))
                 k++;
@@ -290,7 +290,7 @@ START_TEST(after_a_power_cut_at_level_os_a_life_begins_with_what_is_left)
         if (after.last < last + 2) lost++;
         die(false);
         store.options.new_life = NULL;
-        look(&after); /* the new life is whole, and a killed process loses nothing of it */
+        look(&after); /* the whole new life survives a kill */
         ck_assert_uint_eq(after.commit, after.last);
         world_close();
     }
@@ -299,7 +299,7 @@ START_TEST(after_a_power_cut_at_level_os_a_life_begins_with_what_is_left)
 }
 END_TEST
 
-/* The process that was to begin it ended, and its host lives on: that must not make a member of what is left. */
+/* The process that begins the new life fails while the host stays up. The remaining files must not open as a member. */
 START_TEST(after_a_power_cut_at_level_os_no_member_comes_of_a_life_that_did_not_begin)
 {
     const struct life life = next_life();

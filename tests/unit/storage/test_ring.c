@@ -32,7 +32,7 @@ static void teardown(void)
     ring = NULL;
 }
 
-/* One block of header + one command, `bytes` altogether. 0 or EFULL. */
+/* Append a block with one command and a total size of `bytes`. Returns 0 or EFULL. */
 static int append(raft_term term, uint32_t bytes)
 {
     uint8_t *at = NULL;
@@ -164,7 +164,7 @@ START_TEST(range_of_blocks_is_packed_within_the_budget)
     raft_index last = 0;
     ck_assert_uint_eq(ring_pack(ring, 2, 8, 3000, &last), 2048);
     ck_assert_uint_eq(last, 3);
-    ck_assert_uint_eq(ring_pack(ring, 2, 8, 1, &last), 1024); /* one block always */
+    ck_assert_uint_eq(ring_pack(ring, 2, 8, 1, &last), 1024); /* always at least one block */
     ck_assert_uint_eq(last, 2);
     ck_assert_uint_eq(ring_pack(ring, 2, 100, UINT64_MAX, &last), 7 * 1024);
     ck_assert_uint_eq(last, 8);
@@ -200,7 +200,7 @@ START_TEST(cut_blocks_are_gone_and_their_place_is_not_used_twice)
     ck_assert_int_eq(ring_find(ring, 3, &after), 0);
     ck_assert_uint_gt(after.pos, before.pos);
     ck_assert_uint_eq(after.term, 2);
-    ck_assert_int_eq(memcmp(&header, ring_at(ring, before.pos), sizeof header), 0); /* a late send still reads it */
+    ck_assert_int_eq(memcmp(&header, ring_at(ring, before.pos), sizeof header), 0); /* intact for a late send */
 }
 END_TEST
 
@@ -217,7 +217,7 @@ START_TEST(everything_uncommitted_may_be_cut_even_if_older_blocks_left_the_ring)
     struct ring_status status;
     ring_status_read(ring, &status);
     ck_assert_uint_eq(status.live_bytes, 1024);
-    ck_assert_uint_eq(status.dead_bytes, 0); /* nothing live before them: the head has passed */
+    ck_assert_uint_eq(status.dead_bytes, 0); /* no live block precedes the cut bytes, so the head passed them */
 }
 END_TEST
 
@@ -278,7 +278,7 @@ START_TEST(batch_grows_until_the_head_has_passed_what_is_behind_it)
     append_and_store(64, 1024);
     struct ring_slot first = slot_of(1), second = slot_of(2);
     ck_assert_int_eq(ring_pin_batch(ring, first.pos, first.pos + first.bytes), 0);
-    append_and_store(1, 1024); /* over block 1 to where block 2 was */
+    append_and_store(1, 1024); /* skips block 1 and overwrites block 2 */
     ck_assert_int_eq(ring_pin_batch(ring, first.pos, second.pos + second.bytes), LOCKSTEP_ELAPPED);
     append_and_store(64, 1024);
     ck_assert(block_is_whole(&first));
@@ -299,7 +299,7 @@ START_TEST(room_that_was_promised_is_there_for_blocks_of_any_size_around_a_batch
     raft_index before = 0;
     for (uint64_t round = 0; round < unit_rounds(2000); round++) {
         raft_index low = ring_first_index(ring), last = ring_last(ring).index;
-        if (low <= before) low = before + 1; /* batches go up */
+        if (low <= before) low = before + 1; /* batches only move forward */
         if (low > last) {
             append_and_store(1, 1024);
             continue;
@@ -356,7 +356,7 @@ START_TEST(pinned_bytes_are_not_reused)
     ck_assert_int_eq(ring_find(ring, 2, &slot), 0);
     ck_assert_int_eq(ring_pin(ring, RING_PIN_LOG, slot.pos), 0);
     ck_assert_int_eq(append(1, 1024), 0);              /* in the place of block 1 */
-    ck_assert_int_eq(append(1, 1024), LOCKSTEP_EFULL); /* would be block 2's */
+    ck_assert_int_eq(append(1, 1024), LOCKSTEP_EFULL); /* would overwrite block 2 */
     ck_assert(block_is_whole(&slot));
     ring_unpin(ring, RING_PIN_LOG);
     ck_assert_int_eq(append(1, 1024), 0);
@@ -372,8 +372,8 @@ START_TEST(pin_below_the_head_is_refused_and_the_old_one_stays)
     ck_assert_int_eq(ring_pin(ring, RING_PIN_PEER, 2048), 0);
     ck_assert_int_eq(ring_pin(ring, RING_PIN_PEER, 0), LOCKSTEP_ELAPPED);
     ck_assert_int_eq(append(1, 1024), 0);
-    ck_assert_int_eq(append(1, 1024), LOCKSTEP_EFULL);        /* still held at 2048, though the head may go on */
-    ck_assert_int_eq(ring_pin(ring, RING_PIN_PEER, 3072), 0); /* up: always */
+    ck_assert_int_eq(append(1, 1024), LOCKSTEP_EFULL);        /* the head may advance, but the pin stays at 2048 */
+    ck_assert_int_eq(ring_pin(ring, RING_PIN_PEER, 3072), 0); /* a pin can always move forward */
     ck_assert_int_eq(append(1, 1024), 0);
 }
 END_TEST
@@ -405,7 +405,7 @@ END_TEST
 
 START_TEST(live_blocks_move_behind_dead_bytes) /* R10 */
 {
-    append_many(8, 1024); /* 1..8, never committed: hold the head */
+    append_many(8, 1024); /* blocks 1..8 are never committed, so the head cannot advance */
     for (int i = 0; i < 100; i++) {
         int rc = append(1, 4096);
         if (rc == LOCKSTEP_EFULL) {
@@ -459,11 +459,11 @@ static _Atomic bool writer_done;
 
 struct reader {
     pthread_t thread;
-    unsigned owner; /* the machine goes up block by block, in batches; others look anywhere */
+    unsigned owner; /* the machine reads batches in order; other readers pick random blocks */
     uint64_t seed, read, lapped, torn;
 };
 
-/* The oldest block of the batch is looked at again at the end, whatever the writer did meanwhile. */
+/* Checks each batch's oldest block again at the end: the writer must not have changed that block. */
 static void *machine_main(void *argument)
 {
     struct reader *reader = argument;
@@ -523,7 +523,7 @@ static void on_signal(int number)
     (void)number;
 }
 
-START_TEST(memory_is_reserved_though_signals_come) /* older kernels take a reservation back that one interrupts */
+START_TEST(memory_is_reserved_though_signals_come) /* older kernels undo an interrupted reservation */
 {
     const struct ring_options large = {.bytes = 64 << 20, .block_bytes_max = 4 << 20};
     const struct sigaction handled = {.sa_handler = on_signal};
@@ -557,7 +557,7 @@ START_TEST(readers_on_other_threads_see_whole_blocks_or_none)
     }
     for (uint64_t i = 0; i < rounds; i++) {
         uint32_t bytes = (uint32_t)random_between(&random, 12, 500) * 8;
-        if (append(1, bytes) != 0) full++; /* a pin in the way, nothing waits for it */
+        if (append(1, bytes) != 0) full++; /* a pin is in the way; the writer does not wait */
         raft_index last = ring_last(ring).index;
         if (random_chance(&random, 1, 8) && last > atomic_load(&shared_commit) + 1) {
             cut(last); /* uncommitted */

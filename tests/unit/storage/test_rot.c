@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_rot.c - the files of a small storage, one flipped bit after the other, on the real doors: nothing is served that was
- * not written, nothing that was promised is missing; what is damaged comes back from others or is named (T54, J7).
- * LOCKSTEP_FULL=1: every single bit. */
+/* test_rot.c - flips bit after bit in the files of a small storage, on the real disk and LMDB. Only written data is
+ * served, and no promise is lost. Damage is repaired from other nodes or reported (T54, J7).
+ * LOCKSTEP_FULL=1 flips every bit. */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -22,7 +22,7 @@ static uint32_t crcs[LAST + 1]; /* of the blocks, by index */
 
 static void setup(void)
 {
-    /* In memory where there is such a folder: thousands of starts, and no power is cut. */
+    /* Prefer a folder in memory: the test starts thousands of times and cuts no power. */
     snprintf(directory, sizeof directory, "%s/lockstep-rot-XXXXXX",
              access("/dev/shm", W_OK) == 0 ? "/dev/shm" : "/tmp");
     ck_assert_ptr_nonnull(mkdtemp(directory));
@@ -46,7 +46,7 @@ static void append(int count, raft_term term, uint32_t payload_bytes)
     store_run_journal(&store, 5000000);
 }
 
-/* Two starts, two terms, a tail that was cut; large and small blocks in the log, some in the journal alone. */
+/* Make two starts, two terms and a cut tail. The log has large and small blocks; some are only in the journal. */
 static void make(void)
 {
     ck_assert_msg(store_open(&store) == 0, "%s", store.why);
@@ -69,16 +69,16 @@ static void make(void)
     store_close(&store);
 }
 
-/* A file as it was; only its beginning was ever written to, or will be. */
+/* A saved copy of a file. Only the beginning of the file is ever written. */
 struct file {
     const char *name;
-    bool twice; /* it holds its record twice */
+    bool twice; /* the file holds two copies of a record */
     off_t size;
     size_t used;
-    uint8_t *bytes; /* CHANGED_BYTES_MAX more than used; zeros */
+    uint8_t *bytes; /* at least CHANGED_BYTES_MAX zeros follow the used bytes */
 };
 
-/* By its name each time: a start replaces `boot`. */
+/* Open by name each time, because a start replaces `boot`. */
 static int file_open(const struct file *file)
 {
     char path[128];
@@ -112,7 +112,7 @@ static void file_restore(const struct file *file)
     close(fd);
 }
 
-/* Everything that was promised: as it was. */
+/* Check that all promised data is unchanged. */
 static void check_content(void)
 {
     struct storage_reader *reader = NULL;
@@ -136,7 +136,7 @@ static void check_content(void)
     storage_reader_close(reader);
 }
 
-/* Flip, start, judge, and put everything back. */
+/* For each chosen bit: flip the bit, start the storage, check the result, and restore the files. */
 static void flip_bits(struct file *file, const struct file *files, size_t file_count, uint64_t first, uint64_t step)
 {
     uint64_t named = 0, repaired = 0, harmless = 0;

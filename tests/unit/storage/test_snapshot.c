@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_snapshot.c - snapshots beside the log on the real disk and LMDB: what counts when, what stays in front of one, what
- * comes of a leader's. Crashes at every instruction are test_crash.c's. */
+/* test_snapshot.c - snapshots on the real disk and LMDB: when a snapshot is in force, which older blocks stay, and how
+ * a leader's snapshot is installed. test_crash.c tests crashes at every operation. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -59,7 +59,7 @@ static void teardown(void)
     unit_folder_remove(directory);
 }
 
-/* `count` more blocks of 400 bytes or so, committed and stored. */
+/* Append, commit and store `count` blocks of about 400 bytes. */
 static void log_grow(int count, raft_term term)
 {
     if (store.hard_state.term < term) {
@@ -84,7 +84,7 @@ static void take(const struct block_base *base, size_t bytes)
     store_run_log(&store, 1000000000);
 }
 
-/* The names of all files of snapshots, sorted, with a blank behind each. */
+/* The names of all snapshot files. files_in() sorts them and puts a blank after each name. */
 struct names {
     char list[16][64];
     size_t count;
@@ -147,7 +147,7 @@ static void check_content(enum storage_which which, size_t bytes)
     ck_assert_uint_eq(at, bytes);
 }
 
-/* What was written here, out of the pieces that it was compressed into. */
+/* Expand the newest snapshot and compare the result with the bytes that were written. */
 static void check_taken(size_t bytes)
 {
     static uint8_t to[sizeof content + 1];
@@ -199,7 +199,7 @@ START_TEST(blocks_older_than_the_snapshot_by_so_much_go_however_few_they_are) /*
 {
     close_store();
     store.options.keep_bytes = 1 << 20;
-    store.options.keep_ns = 10; /* a block is 1 */
+    store.options.keep_ns = 10; /* each block adds 1 ns */
     open_store();
     log_grow(30, 1);
     struct block_base base = ring_last(store.ring);
@@ -212,7 +212,7 @@ START_TEST(blocks_older_than_the_snapshot_by_so_much_go_however_few_they_are) /*
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(status().base, 20);
     close_store();
-    store.options.keep_ns = 3; /* asked for at a start: blocks go at once */
+    store.options.keep_ns = 3; /* a start with a lower limit compacts at once */
     open_store();
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(status().base, 27);
@@ -304,11 +304,11 @@ START_TEST(pieces_of_a_leaders_snapshot_outlive_a_restart) /* T40 */
 {
     log_grow(3, 1);
     struct storage_snapshot is = offered(10000, 40);
-    ck_assert_int_eq(offer(&is, 4096, 4096), LOCKSTEP_EEXIST); /* not the next one */
+    ck_assert_int_eq(offer(&is, 4096, 4096), LOCKSTEP_EEXIST); /* not the next piece */
     ck_assert_int_eq(offer(&is, 0, 4096), 0);
-    ck_assert_int_eq(offer(&is, 4096, 4096), LOCKSTEP_EFULL); /* one at a time */
+    ck_assert_int_eq(offer(&is, 4096, 4096), LOCKSTEP_EFULL); /* one piece at a time */
     ck_assert_uint_eq(held().offset, 4096);
-    ck_assert_int_eq(offer(&is, 4096, 4000), LOCKSTEP_EINVAL); /* all but the last have one length */
+    ck_assert_int_eq(offer(&is, 4096, 4000), LOCKSTEP_EINVAL); /* only the last piece may be shorter */
     ck_assert_int_eq(offer(&is, 4096, 4096), 0);
     ck_assert_uint_eq(held().offset, 8192);
     ck_assert(!held().complete);
@@ -318,13 +318,12 @@ START_TEST(pieces_of_a_leaders_snapshot_outlive_a_restart) /* T40 */
     ck_assert_int_eq(offer(&is, 8192, 10000 - 8192), 0);
     ck_assert(held().complete);
     check_content(STORAGE_SNAPSHOT_INCOMING, 10000);
-    ck_assert_uint_eq(status().snapshot, 0); /* the log is what it was */
+    ck_assert_uint_eq(status().snapshot, 0); /* the log is unchanged */
     ck_assert_int_eq(read_block(3), 0);
 }
 END_TEST
 
-START_TEST(
-    half_a_piece_is_asked_for_again) /* T40, T42: a crash in the middle of a write, or behind one that was not flushed */
+START_TEST(half_a_piece_is_asked_for_again) /* T40, T42: a crash during a write, or after an unflushed write */
 {
     struct storage_snapshot is = offered(10000, 40);
     char path[512];
@@ -342,7 +341,7 @@ START_TEST(
     ck_assert_int_eq(offer(&is, 8192, 10000 - 8192), 0);
     ck_assert(held().complete);
     close_store();
-    ck_assert_int_eq(truncate(path, 100), 0); /* not even a head */
+    ck_assert_int_eq(truncate(path, 100), 0); /* shorter than the file's head */
     open_store();
     ck_assert_uint_eq(held().offset, 0);
     ck_assert_str_eq(files(), "");
@@ -359,7 +358,7 @@ static void write_file(const char *name, const void *bytes, size_t count)
     ck_assert_int_eq(fclose(file), 0);
 }
 
-START_TEST(what_a_crash_left_goes_at_the_next_start) /* J4, T43: what the state record does not name does not count */
+START_TEST(what_a_crash_left_goes_at_the_next_start) /* J4, T43: only the state record's snapshot counts */
 {
     log_grow(30, 1);
     struct block_base base = ring_last(store.ring);
@@ -368,7 +367,7 @@ START_TEST(what_a_crash_left_goes_at_the_next_start) /* J4, T43: what the state 
     write_file(SNAPSHOT_NAME_TAKEN, content, 5000);
     write_file("snapshot-7", content, 5000);
     write_file("snapshot-99", content, 5000);
-    write_file("snapshot-of-the-harbour", content, 5000); /* somebody else's */
+    write_file("snapshot-of-the-harbour", content, 5000); /* not a file of the storage */
     ck_assert_str_eq(files(), "snapshot-30 snapshot-7 snapshot-99 snapshot-of-the-harbour snapshot.taken ");
     open_store();
     ck_assert_str_eq(files(), "snapshot-30 snapshot-of-the-harbour ");
@@ -376,7 +375,7 @@ START_TEST(what_a_crash_left_goes_at_the_next_start) /* J4, T43: what the state 
 }
 END_TEST
 
-START_TEST(a_snapshot_of_another_format_is_refused_with_both_numbers) /* and untouched */
+START_TEST(a_snapshot_of_another_format_is_refused_with_both_numbers) /* the file stays unchanged */
 {
     log_grow(30, 1);
     struct block_base base = ring_last(store.ring);
@@ -416,7 +415,7 @@ START_TEST(a_snapshot_of_another_format_is_refused_with_both_numbers) /* and unt
 }
 END_TEST
 
-START_TEST(a_snapshot_that_is_gone_is_named) /* T43: the log in front of it is gone, too */
+START_TEST(a_snapshot_that_is_gone_is_named) /* T43: the older blocks are gone, too */
 {
     char path[512];
     log_grow(30, 1);
@@ -462,7 +461,7 @@ START_TEST(a_damaged_snapshot_stands_for_nothing_until_another_one_does) /* J7 *
     ck_assert_uint_gt(at, 0);
     ck_assert_uint_eq(status().damaged_snapshot, 30);
     ck_assert_int_eq(storage_piece_read(reader, STORAGE_SNAPSHOT_NEWEST, 0, &is, piece, &count), LOCKSTEP_ECORRUPT);
-    store.storage->compact_due = true; /* as if it had not come to its end */
+    store.storage->compact_due = true; /* as if the compaction were unfinished */
     store.storage->compact_bytes_due = 100000;
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(status().base, compacted);
@@ -471,7 +470,7 @@ START_TEST(a_damaged_snapshot_stands_for_nothing_until_another_one_does) /* J7 *
     ck_assert_uint_eq(status().snapshot, 30);
     ck_assert_str_eq(files(), "snapshot-30 ");
     check_taken(50000);
-    take(&base, 9000); /* nothing is damaged any more: it is one too many */
+    take(&base, 9000); /* nothing is damaged now, so this duplicate is dropped */
     check_taken(50000);
     reopen();
     check_taken(50000);
@@ -554,7 +553,7 @@ START_TEST(an_install_leaves_an_empty_log_that_goes_on_behind_it) /* J4, T38, T4
     ck_assert_int_eq(store.storage->kv->begin_read(store.storage->map, &txn), 0);
     ck_assert_int_eq(store.storage->kv->first(txn, TABLE_BLOCKS, &key), 0);
     store.storage->kv->abort(txn);
-    ck_assert_uint_eq(key, 41); /* what lay below is erased */
+    ck_assert_uint_eq(key, 41); /* the older blocks are erased */
 }
 END_TEST
 
@@ -642,7 +641,7 @@ START_TEST(figures_of_taking_and_installing) /* printed, not asserted */
 }
 END_TEST
 
-/* A store of its own on a simulated disk; its block is in the journal. */
+/* Open a separate storage on a simulated disk, with one block in the journal. */
 static void open_with_a_block(struct store *small, struct sim_disk *disk, struct sim_kv *kv, uint32_t piece_bytes)
 {
     store_options(small, "d", sim_disk(disk), sim_kv(kv));
@@ -656,7 +655,7 @@ static void open_with_a_block(struct store *small, struct sim_disk *disk, struct
     store_run_journal(small, 0);
 }
 
-/* What is written between two flushes is what a commit's flush may have to wait for. */
+/* Counts the bytes written between two flushes. A commit's flush may have to wait for these bytes. */
 struct between {
     uint64_t unflushed, most;
 };
@@ -689,7 +688,7 @@ START_TEST(no_more_than_a_piece_is_written_between_two_flushes)
     ck_assert_uint_ge(between.most, piece_bytes);
     ck_assert_uint_le(between.most, piece_bytes + SNAPSHOT_FILE_HEAD_BYTES); /* the last piece, and the head */
     between.most = 0;
-    /* A leader's. */
+    /* The same limit holds for a leader's snapshot. */
     struct storage_snapshot is = {.base = {.index = 9, .term = 1, .crc = 5, .next_position = 9, .time_ns = 99999},
                                   .bytes = sizeof noise,
                                   .checksum = crc32c(noise, sizeof noise)};
@@ -718,7 +717,7 @@ START_TEST(no_space_ends_the_snapshot_and_nothing_else) /* J8, T43, T55 */
     struct block_base base = ring_last(small.ring);
     sim_disk_capacity(disk, 0);
     ck_assert_int_eq(storage_snapshot_begin(small.storage, &base), 0);
-    (void)storage_snapshot_write(small.storage, content, 20000); /* it may all be in the compressor still */
+    (void)storage_snapshot_write(small.storage, content, 20000); /* the compressor may still buffer all bytes */
     ck_assert_int_eq(storage_snapshot_end(small.storage, true), LOCKSTEP_ENOSPC);
     store_run_log(&small, 0);
     storage_status_read(small.storage, &s);
@@ -727,7 +726,7 @@ START_TEST(no_space_ends_the_snapshot_and_nothing_else) /* J8, T43, T55 */
     ck_assert_int_eq(storage_failed(small.storage, NULL), 0);
     struct storage_snapshot is = offered(10000, 40);
     struct storage_incoming comes;
-    /* A leader's: as if the piece had not come. */
+    /* A piece of a leader's snapshot is dropped. */
     ck_assert_int_eq(storage_install_piece(small.storage, &is, 0, content, 4096), 0);
     store_run_log(&small, 0);
     ck_assert(storage_incoming(small.storage, &comes) && comes.offset == 0);
@@ -752,7 +751,7 @@ START_TEST(no_space_ends_the_snapshot_and_nothing_else) /* J8, T43, T55 */
 }
 END_TEST
 
-/* A store of its own on a simulated disk, with one stored block. */
+/* A separate storage on a simulated disk, with one stored block. */
 struct simulated {
     struct sim_disk *disk;
     struct sim_kv *kv;
@@ -783,7 +782,7 @@ static void simulated_close(struct simulated *on)
     sim_disk_close(on->disk);
 }
 
-/* What is held once the piece at `offset` was looked at. */
+/* Offer the piece at `offset`, and return the resulting state of the incoming snapshot. */
 static struct storage_incoming simulated_piece(struct simulated *on, const struct storage_snapshot *is, uint64_t offset)
 {
     size_t count = is->bytes - offset < 4096 ? is->bytes - offset : 4096;
@@ -809,10 +808,9 @@ static void simulated_check(struct simulated *on, const struct storage_snapshot 
     storage_reader_close(its);
 }
 
-START_TEST(
-    no_space_at_a_flush_throws_a_leaders_snapshot_away) /* R8: a second flush would not write what the first lost */
+START_TEST(no_space_at_a_flush_throws_a_leaders_snapshot_away) /* R8: a second flush would not write the lost data */
 {
-    for (uint64_t fails_at = 3; fails_at < 6; fails_at += 2) { /* the one every 4 pieces, the one at the end */
+    for (uint64_t fails_at = 3; fails_at < 6; fails_at += 2) { /* the flush after piece 4, and the final flush */
         struct simulated on;
         struct storage_snapshot is = offered(5 * 4096 + 100, 40);
         simulated_open(&on);
@@ -829,8 +827,8 @@ START_TEST(
 }
 END_TEST
 
-/* A directory with a damaged snapshot of block 30, a log from 25 or so on, and blocks up to 40 that are durable and not known to be
- * committed. Opened so that another snapshot can take its place. */
+/* Make a directory with a damaged snapshot of block 30, a log from about 25, and durable blocks up to 40 that are not
+ * known to be committed. Open the directory so that another snapshot can replace the damaged snapshot. */
 static struct builder *open_damaged(struct simulated *on, struct block_base bases[41])
 {
     struct storage_status s;
@@ -873,9 +871,9 @@ START_TEST(another_snapshot_takes_a_damaged_ones_place_and_no_promise_is_lost) /
 {
     static const struct {
         const char *what;
-        raft_index index; /* of the one that is given */
+        raft_index index; /* of the replacement snapshot */
         raft_term term;
-        bool other; /* than the log's block */
+        bool other; /* the snapshot's block differs from the log's block */
         int rc;
         raft_index last;
     } cases[] = {
@@ -924,7 +922,7 @@ static int read_but_no_piece(struct disk_file *file, void *to, size_t bytes, uin
     return whole_disk->pread(file, to, bytes, offset, ret_bytes);
 }
 
-START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_damaged) /* R8 is about writes, J7 about what is read */
+START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_damaged) /* R8 covers writes, J7 covers reads */
 {
     struct simulated on;
     struct storage_reader *its;
@@ -965,7 +963,7 @@ START_TEST(a_snapshot_that_the_disk_does_not_give_counts_as_damaged) /* R8 is ab
 }
 END_TEST
 
-START_TEST(damaged_blocks_go_once_a_snapshot_stands_for_them) /* J7: also those that would stay in front of it */
+START_TEST(damaged_blocks_go_once_a_snapshot_stands_for_them) /* J7: even blocks that the log would keep */
 {
     struct simulated on;
     struct storage_reader *its;
@@ -985,7 +983,7 @@ START_TEST(damaged_blocks_go_once_a_snapshot_stands_for_them) /* J7: also those 
     static const struct {
         raft_index index;
         size_t offset;
-    } damages[] = {{5, 20}, {6, 20}, {9, 100}, {16, 20}}; /* headers, and one body; nobody has read the last one yet */
+    } damages[] = {{5, 20}, {6, 20}, {9, 100}, {16, 20}}; /* three headers and a body; block 16 is read later */
     for (unsigned i = 0; i < 4; i++) {
         size_t bytes;
         uint8_t *at = sim_kv_value(on.kv, TABLE_BLOCKS, damages[i].index, &bytes);
@@ -1008,7 +1006,7 @@ START_TEST(damaged_blocks_go_once_a_snapshot_stands_for_them) /* J7: also those 
     ck_assert_int_eq(storage_read(its, 16, &block, &header), LOCKSTEP_ECORRUPT);
     store_run_log(&on.store, 1000000000);
     storage_status_read(on.store.storage, &s);
-    ck_assert_uint_eq(s.base, 17); /* whose header says where 16 ended */
+    ck_assert_uint_eq(s.base, 17); /* the header of block 17 says where block 16 ended */
     uint64_t left = 0;
     for (raft_index index = 18; index <= 20; index++) {
         ck_assert_int_eq(storage_read(its, index, &block, &header), 0);
@@ -1086,7 +1084,7 @@ START_TEST(a_snapshot_that_finds_no_space_for_its_name_is_told) /* J8 */
 }
 END_TEST
 
-START_TEST(pieces_that_are_whole_and_do_not_expand_are_damage) /* T42: what a peer says is checked, then used */
+START_TEST(pieces_that_are_whole_and_do_not_expand_are_damage) /* T42: a peer's data is checked before use */
 {
     struct storage_content *from;
     uint8_t to[4096];

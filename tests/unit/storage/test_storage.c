@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_storage.c - ring, journal and LMDB together, on the real disk: what was persisted comes back, what was committed
- * moves, and a directory that is not ours is refused and named. */
+/* test_storage.c - ring, journal and LMDB together on the real disk. Persisted blocks survive a restart, committed
+ * blocks move to LMDB, and a foreign directory is refused and named. */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -96,7 +96,7 @@ START_TEST(blocks_and_hard_state_come_back)
     ck_assert_uint_eq(store.recovered.run_count, 1);
     ck_assert_uint_eq(store.recovered.runs[0].term, 3);
     ck_assert_uint_eq(ring_first_index(store.ring), 1);
-    append_durable(3, 4, 500); /* and the log goes on behind it */
+    append_durable(3, 4, 500); /* the recovered log continues */
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, 8);
     ck_assert_uint_eq(store.recovered.run_count, 2);
@@ -144,7 +144,7 @@ START_TEST(committed_blocks_move_to_the_log_and_stay_readable)
     ck_assert_uint_eq(store.recovered.stored, 4);
     ck_assert_uint_ge(store.recovered.commit, 4);
     ck_assert_uint_eq(store.recovered.last.index, 6);
-    ck_assert_uint_eq(ring_first_index(store.ring), 5); /* only what LMDB does not have */
+    ck_assert_uint_eq(ring_first_index(store.ring), 5); /* only the blocks that LMDB lacks */
 }
 END_TEST
 
@@ -153,7 +153,7 @@ START_TEST(block_that_is_not_durable_here_does_not_move)
     open_store();
     append(3, 1, 700);
     store_persist(&store, 1, false);
-    storage_commit(store.storage, 3); /* two others have it */
+    storage_commit(store.storage, 3); /* two other nodes have the blocks */
     store_run_log(&store, 1000000000);
     ck_assert_uint_eq(storage_stored(store.storage), 0);
     store_run_journal(&store, 0);
@@ -214,7 +214,7 @@ START_TEST(truncated_blocks_do_not_come_back_from_the_frame_that_cut_them) /* T5
 }
 END_TEST
 
-START_TEST(cut_frames_are_reclaimed) /* J4: every block in the log or dead */
+START_TEST(cut_frames_are_reclaimed) /* J4: every block is stored or dead */
 {
     open_store();
     append_durable(7, 1, 300);
@@ -228,7 +228,7 @@ START_TEST(cut_frames_are_reclaimed) /* J4: every block in the log or dead */
 }
 END_TEST
 
-START_TEST(full_journal_refuses_blocks_and_keeps_room_for_what_it_took) /* J5: one small block a frame fills it first */
+START_TEST(full_journal_refuses_blocks_and_keeps_room_for_what_it_took) /* J5: each small block takes a frame */
 {
     open_store();
     raft_index count = 0;
@@ -242,7 +242,7 @@ START_TEST(full_journal_refuses_blocks_and_keeps_room_for_what_it_took) /* J5: o
     ck_assert_uint_lt(ring.live_bytes, ring.bytes / 4); /* the journal refused, not the ring */
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, count);
-    append_durable(4, 1, 100); /* packed, they take little */
+    append_durable(4, 1, 100); /* the start packed the blocks, so there is room again */
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, count + 4);
 }
@@ -268,7 +268,7 @@ START_TEST(hard_states_wait_rather_than_overwrite) /* J5: the log thread does no
 }
 END_TEST
 
-/* The real disk, but it notes what came before the first read of the journal. */
+/* Wraps the real disk and counts the calls before the first read of the journal. */
 static struct disk noting_disk;
 static struct {
     int flushes, drops, reads;
@@ -297,11 +297,11 @@ static int noting_pread(struct disk_file *file, void *to, size_t bytes, uint64_t
 static int noting_open(void *context, const char *path, int flags, struct disk_file **ret)
 {
     int rc = disk_posix()->open(context, path, flags, ret);
-    if (rc == 0 && (flags & ~DISK_LOCK) == 0) memset(&noted, 0, sizeof noted); /* a file to read starts anew */
+    if (rc == 0 && (flags & ~DISK_LOCK) == 0) memset(&noted, 0, sizeof noted); /* count anew for each file read */
     return rc;
 }
 
-START_TEST(nothing_is_read_before_it_was_flushed_and_dropped_from_the_cache) /* J3: the page cache lies */
+START_TEST(nothing_is_read_before_it_was_flushed_and_dropped_from_the_cache) /* J3: cached does not mean durable */
 {
     open_store();
     append_durable(2, 1, 100);
@@ -355,7 +355,7 @@ END_TEST
 START_TEST(live_blocks_are_written_again_when_they_hold_the_journal) /* J5 */
 {
     open_store();
-    append_durable(2, 1, 3000); /* never committed: Q cannot pass them by itself */
+    append_durable(2, 1, 3000); /* never committed: Q cannot pass these blocks without a pack */
     for (uint64_t term = 2; term < 500; term++) {
         store.hard_state.term = term;
         store_persist(&store, 0, true);
@@ -394,7 +394,7 @@ START_TEST(refused_block_wakes_the_log_thread_until_there_is_room) /* J5; found 
         store_run_journal(&store, 0);
         (void)storage_persist_fits(store.storage, 3000);
     }
-    ck_assert(!log_woken); /* nor does it go round for ever */
+    ck_assert(!log_woken); /* the wake-ups come to an end */
     append_durable(1, store.hard_state.term, 3000);
 }
 END_TEST
@@ -433,7 +433,7 @@ START_TEST(marker_follows_after_an_idle_moment) /* J2 */
     store_run_journal(&store, 2000000);
     store_run_journal(&store, 100000000);
     storage_status_read(store.storage, &after);
-    ck_assert_uint_eq(after.frames - before.frames, 2); /* one, not one each ms */
+    ck_assert_uint_eq(after.frames - before.frames, 2); /* a single marker, not one per ms */
 }
 END_TEST
 
@@ -450,7 +450,7 @@ START_TEST(ring_made_smaller_than_the_live_tail_holds_it_all_the_same) /* J5 */
     storage_commit(store.storage, 30);
     store_run_log(&store, UINT64_C(1000000000));
     store_close(&store);
-    open_store(); /* now as it was asked for */
+    open_store(); /* now the ring has the requested size */
     struct ring_status ring;
     ring_status_read(store.ring, &ring);
     ck_assert_uint_eq(ring.bytes, 65536);
@@ -478,7 +478,7 @@ START_TEST(journal_may_grow_between_starts)
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, 43);
     append_durable(3, 1, 3000);
-    store.options.journal_bytes = 4 * 65536; /* and stays as large as it is */
+    store.options.journal_bytes = 4 * 65536; /* the journal does not shrink */
     reopen();
     ck_assert_uint_eq(store.recovered.last.index, 46);
     struct storage_status status;
@@ -551,7 +551,7 @@ START_TEST(
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 2);
     store_close(&store);
-    /* A journal that somebody has in the folder that is named for this one's. */
+    /* The configured journal folder already holds the journal of another directory. */
     snprintf(elsewhere, sizeof elsewhere, "%s/of-another", directory);
     snprintf(command, sizeof command, "mkdir %s && mv %s/journal %s/ && rm %s/boot %s/data.mdb", elsewhere, directory,
              elsewhere, directory, directory);
@@ -627,7 +627,7 @@ START_TEST(truncated_map_is_named_not_a_signal)
 }
 END_TEST
 
-START_TEST(damaged_block_in_the_map_is_found_and_named) /* libraries find no damage: every block is checked when read */
+START_TEST(damaged_block_in_the_map_is_found_and_named) /* LMDB finds no damage, so each read checks the block */
 {
     open_store();
     append_durable(3, 1, 3000);
@@ -639,7 +639,7 @@ START_TEST(damaged_block_in_the_map_is_found_and_named) /* libraries find no dam
     static uint8_t bytes[1 << 22];
     ssize_t count = pread(fd, bytes, sizeof bytes, 0);
     int flipped = 0;
-    for (ssize_t at = 0; at + 64 < count; at++) { /* block 2's body, wherever it lies */
+    for (ssize_t at = 0; at + 64 < count; at++) { /* search for the body of block 2 */
         struct block_header header;
         if (block_header_read(bytes + at, (size_t)(count - at), &header) != 0 || header.index != 2) continue;
         uint8_t flip = bytes[at + 1000] ^ 4;
@@ -661,7 +661,7 @@ END_TEST
 
 START_TEST(flipped_bit_in_the_age_of_the_map_takes_nothing_back) /* J3, T54: the older meta page counts then */
 {
-    enum { PAGE_BYTES = 4096, AGE_AT = 144, BIT = 2 /* any other one is found by itself */ };
+    enum { PAGE_BYTES = 4096, AGE_AT = 144, BIT = 2 /* a flip of any other bit is detected anyway */ };
     char path[128];
     snprintf(path, sizeof path, "%s/data.mdb", directory);
     int taken = 0;

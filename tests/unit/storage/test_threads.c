@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_threads.c - the storage as it runs: loop, journal thread, log thread and a reader, on the real disk. Made for
- * ThreadSanitizer; elsewhere it shows that nothing hangs and that every committed block can be read all the time. */
+/* test_threads.c - runs loop, journal thread, log thread and a reader on the real disk, mainly for ThreadSanitizer. In
+ * other builds the test shows that nothing hangs and that every committed block is always readable. */
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -16,11 +16,11 @@
 #include "tests/support/workers.h"
 
 static struct store store;
-static _Atomic bool done; /* the machine ends */
+static _Atomic bool done; /* tells the machine's thread to end */
 static _Atomic uint64_t commit;
 
-/* A machine: every committed block in order, from the ring, or from LMDB when the ring has passed it.
- * (check's assertions belong to the main thread.) */
+/* Read every committed block in order, as a machine does: from the ring, or from LMDB if the block has left the ring.
+ * Only the main thread may use check's assertions. */
 static void *machine_main(void *argument)
 {
     uint64_t *from_log = argument;

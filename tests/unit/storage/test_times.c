@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_times.c - files of one directory that are from different times, and journals that other directories made: a start and a
- * look refuse them by name, and write nothing (I3, J3). On the real doors. */
+/* test_times.c - a start and an inspection refuse files from different times and journals of other directories. They
+ * name the problem and write nothing (I3, J3). Uses the real disk and LMDB. */
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -99,7 +99,7 @@ static void open_store(void)
     ck_assert_msg(store_open(&store) == 0, "%s", store.why);
 }
 
-/* Blocks that are durable, and stored in data.mdb if `commit`. */
+/* Append durable blocks. With `commit`, also store them in data.mdb. */
 static void append(int count, bool commit)
 {
     raft_index first = ring_last(store.ring).index + 1;
@@ -159,7 +159,7 @@ START_TEST(files_of_different_starts_are_refused_in_every_combination)
     make_identity();
     for (int m = 0; m < MOMENTS; m++) {
         open_store();
-        if (m != 2) append(3, m % 2 == 0); /* and one that only starts */
+        if (m != 2) append(3, m % 2 == 0); /* one start appends nothing */
         store_close(&store);
         keep(&moments[m]);
     }
@@ -211,7 +211,7 @@ START_TEST(a_data_mdb_from_earlier_in_the_same_start_loses_nothing_or_is_refused
     keep(&moments[2]);
     put(&moments[2], &moments[0], &moments[2]);
     check_refused("data.mdb as it was a lap of the journal ago");
-    put(&moments[1], &moments[0], &moments[1]); /* what it lacks is in the journal */
+    put(&moments[1], &moments[0], &moments[1]); /* the journal has the blocks that data.mdb lacks */
     ck_assert(looks_whole());
     open_store();
     ck_assert_uint_eq(store.recovered.last.index, 6);
@@ -219,7 +219,7 @@ START_TEST(a_data_mdb_from_earlier_in_the_same_start_loses_nothing_or_is_refused
 }
 END_TEST
 
-START_TEST(one_damaged_frame_is_not_taken_for_an_older_journal) /* the newest, which says nothing that data.mdb lacks */
+START_TEST(one_damaged_frame_is_not_taken_for_an_older_journal) /* the newest frame; data.mdb has the same data */
 {
     struct moment moment;
     make_identity();
@@ -259,9 +259,9 @@ START_TEST(directory_that_is_known_to_be_an_older_copy_refuses_every_start)
 }
 END_TEST
 
-/* --- journals of others --------------------------------------------------------------------------------------------------- */
+/* --- journals of other directories -------------------------------------------------------------------------------- */
 
-/* The first start of a node with this folder for its journal. */
+/* Run a node's first start, with the journal in the folder `journal`. */
 static int start_elsewhere(const char *data, const char *journal, uint64_t random_id)
 {
     store_options(&store, data, disk_posix(), kv_lmdb());
@@ -283,7 +283,7 @@ START_TEST(the_second_try_of_a_first_start_leaves_the_journal_of_another_node_al
     ck_assert_int_eq(start_elsewhere(directory, others, 0x111), 0);
     struct content before = file_content(others, "journal");
     for (int attempt = 0; attempt < 3; attempt++) {
-        /* The first attempt finds no such folder, after it has begun: then it is told the wrong one. */
+        /* The first attempt fails midway on a missing folder. Later attempts get another node's folder. */
         int rc = start_elsewhere(data, attempt == 0 ? own : others, 0x222 + (uint64_t)attempt);
         ck_assert_int_ne(rc, 0);
         if (attempt == 0) continue;
@@ -318,7 +318,7 @@ START_TEST(a_directory_knows_its_starts_and_no_others)
     for (uint64_t i = 0; i < 3 * BOOT_EARLIER_MAX; i++) {
         bool remembered = i + 1 + BOOT_EARLIER_MAX >= 3 * BOOT_EARLIER_MAX;
         ck_assert(boot_knows(&boot, starts[i]));
-        ck_assert_int_eq(boot_knows(&boot, starts[i] ^ 1), !remembered); /* too old: it counts as known */
+        ck_assert_int_eq(boot_knows(&boot, starts[i] ^ 1), !remembered); /* a very old start counts as known */
     }
     ck_assert(!boot_knows(&boot, newest + one));
 }

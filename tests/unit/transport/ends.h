@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ends.h - nodes' ends of the peer transport on one loop, over loopback, each with a real ring, for the tests of tcp and
- * of the filter in front of it. What arrives is copied and kept, in order. Thread: the test's main thread. */
+/* ends.h - several nodes' ends of the peer transport, for the tests of tcp and the fault filter. They use one loop,
+ * loopback, and a real ring each. Received messages are copied and kept in order. Thread: the test's main thread. */
 #ifndef LOCKSTEP_TESTS_UNIT_TRANSPORT_ENDS_H
 #define LOCKSTEP_TESTS_UNIT_TRANSPORT_ENDS_H
 
@@ -29,9 +29,9 @@ struct end {
     raft_index last_index;
     uint32_t last_crc;
     log_position next_position;
-    const char *refuse; /* every hello, with this reason */
-    bool takes_fresh;   /* accept also who names no cluster */
-    bool deaf;          /* messages stay where they are */
+    const char *refuse; /* if set, refuse every hello with this reason */
+    bool takes_fresh;   /* also accept a hello that names no cluster */
+    bool deaf;          /* take no messages from the transport */
     unsigned wakes;
     struct ends_message messages[ENDS_FRAMES_MAX];
     unsigned message_count;
@@ -45,33 +45,33 @@ struct ends {
     struct end end[ENDS_MAX];
 };
 
-/* Ports are picked, nothing is open yet. */
+/* Pick the ports. No transport is opened yet. */
 void ends_open(struct ends *ends, unsigned count);
 void ends_close(struct ends *ends);
-/* The transport of one end. */
+/* Open or close the transport of one end. */
 void end_open(struct end *end);
 void end_close(struct end *end);
 struct tcp_options end_options(struct end *end);
 
-/* Turns of the loop, messages taken in and flushed, until condition(context) or for at most 5 s. ret  the condition. */
+/* Run the loop, taking and flushing messages, until the condition holds. Returns false after 60 s. */
 bool ends_run(struct ends *ends, bool (*condition)(struct ends *ends, const void *context), const void *context);
-/* For this long, and for a number of turns: also where the process stood still. What is waited for has a condition. */
+/* Run for `ms` and for a minimum of turns, in case the process was paused. To wait for an event, use ends_run(). */
 void ends_run_ms(struct ends *ends, unsigned ms);
-bool ends_connected(struct ends *ends, const void *unused); /* all of them, both ways */
+bool ends_connected(struct ends *ends, const void *unused); /* all ends, in both directions */
 void ends_connect(struct ends *ends);                       /* open all, run until connected */
 
 struct transport_peer_status end_status(struct end *end, unsigned peer);
 unsigned end_whole_messages(const struct end *end); /* not partial */
-void end_forget(struct end *end);                   /* messages so far */
+void end_forget(struct end *end);                   /* drop the messages received so far */
 
-/* Publish one block with a payload of so many bytes at the end's ring. EFULL as ring_claim. */
+/* Publish one block in the end's ring. Returns EFULL like ring_claim(). */
 int end_publish(struct end *end, uint32_t payload_bytes);
 /* Send blocks first..last of the end's ring as one APPEND. */
 int end_append(struct end *end, unsigned to, raft_index first, raft_index last);
 int end_send(struct end *end, unsigned to, const struct raft_message *message);
 int end_send_body(struct end *end, unsigned to, uint8_t type, const void *body, size_t bytes);
 
-/* A stranger's blocking socket to an end's listener; reads and writes give up after 3 s. */
+/* Connect a plain blocking socket to an end's listener. Reads and writes time out after 3 s. */
 int end_dial_raw(const struct end *end);
 
 raft_member end_member(unsigned peer);

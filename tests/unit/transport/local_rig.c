@@ -20,11 +20,11 @@ raft_member rig_member(unsigned node)
     return 0x1000 + node;
 }
 
-/* --- the transport beneath ---------------------------------------------------------------------------------------- */
+/* --- the inner transport ------------------------------------------------------------------------------------------ */
 
 static struct rig_node *node_of_inner(struct transport *t)
 {
-    return (struct rig_node *)t; /* its first member */
+    return (struct rig_node *)t; /* `inner` is the first member */
 }
 
 static int inner_send(struct transport *t, const struct transport_send *send)
@@ -75,7 +75,7 @@ static int inner_peer_set(struct transport *t, unsigned peer, const char *name, 
     struct rig_node *node = node_of_inner(t);
     (void)address;
     if (name[0] == '!') return LOCKSTEP_EINVAL;
-    if (name[0] == '=') return 0; /* the same as before */
+    if (name[0] == '=') return 0; /* the peer is unchanged */
     node->status[peer] = (struct transport_peer_status){0};
     return 0;
 }
@@ -384,7 +384,7 @@ void rig_turn(unsigned number)
 
 void rig_settle(void)
 {
-    for (unsigned round = 0; round < 6; round++) { /* longer than LOCAL_RETRY_MS: who came first found nobody */
+    for (unsigned round = 0; round < 6; round++) { /* longer than LOCAL_RETRY_MS: early dials find no listener */
         rig_now_ns += LOCAL_RETRY_MS / 4 * UINT64_C(1000000);
         for (unsigned i = 0; i < RIG_NODES; i++)
             if (rig[i].transport != NULL) rig_turn(i);
@@ -392,17 +392,17 @@ void rig_settle(void)
     }
 }
 
-/* --- what the nodes do ------------------------------------------------------------------------------------------------- */
+/* --- actions of the nodes ----------------------------------------------------------------------------------------- */
 
 void rig_role(unsigned node, raft_term term, bool leads)
 {
     ring_epoch_begin(rig[node].ring);
     ring_epoch_end(rig[node].ring, term, leads);
     if (!leads) return;
-    unsigned sent = rig[node].sent_count; /* a new leader says so at once */
+    unsigned sent = rig[node].sent_count; /* a new leader sends heartbeats at once */
     for (unsigned i = 0; i < RIG_NODES; i++)
         if (i != node) ck_assert_int_eq(rig_heartbeat(node, i, term, 0), 0);
-    ck_assert_uint_eq(rig[node].sent_count, sent + RIG_NODES - 1); /* to nobody through memory yet */
+    ck_assert_uint_eq(rig[node].sent_count, sent + RIG_NODES - 1); /* none goes through shared memory yet */
     rig[node].sent_count = sent;
 }
 

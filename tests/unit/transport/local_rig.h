@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* local_rig.h - nodes' ends of the filter for peers of one host: real rings and real shared memory, but a transport beneath
- * that only notes what it is given, and a link between the nodes that only does what the test says.
+/* local_rig.h - several nodes' ends of the filter for peers on one host. Rings and shared memory are real. The inner
+ * transport only records messages, and the test controls the link between the nodes.
  * Thread: the test's main thread. */
 #ifndef LOCKSTEP_TESTS_UNIT_TRANSPORT_LOCAL_RIG_H
 #define LOCKSTEP_TESTS_UNIT_TRANSPORT_LOCAL_RIG_H
@@ -11,19 +11,19 @@
 enum { RIG_NODES = 3, RIG_FRAMES_MAX = 512, RIG_CLUSTER = 7, RIG_BLOCK_BYTES_MAX = 128 << 10 };
 
 struct rig_message {
-    unsigned peer; /* who sent it, or to whom */
+    unsigned peer; /* the sender or the receiver */
     uint8_t type;
     struct raft_message message;
     uint8_t *body; /* received blocks */
     size_t body_bytes;
-    uint64_t ring_bytes, blocks_bytes; /* sent */
+    uint64_t ring_bytes, blocks_bytes; /* of a sent message */
 };
 
 struct rig_connection {
     bool used, granted;
     unsigned node, connection; /* the other end */
-    struct local_hello hello;  /* dialled and not judged yet: !granted */
-    unsigned bells;            /* rung here */
+    struct local_hello hello;  /* awaits a decision while !granted */
+    unsigned bells;            /* bells received at this end */
 };
 
 struct rig_node {
@@ -32,15 +32,15 @@ struct rig_node {
     unsigned peer;
     struct transport *transport; /* NULL: closed */
     struct ring *ring;
-    struct ring *ring_shown; /* what the owner says it is: NULL before birth */
+    struct ring *ring_shown; /* the ring that the owner reports; NULL before birth */
     raft_index last_index;
     uint32_t last_crc;
     log_position next_position;
 
-    struct transport_peer_status status[RIG_NODES]; /* of the transport beneath */
-    struct rig_message sent[RIG_FRAMES_MAX];        /* through the transport beneath */
+    struct transport_peer_status status[RIG_NODES]; /* of the inner transport */
+    struct rig_message sent[RIG_FRAMES_MAX];        /* through the inner transport */
     unsigned sent_count;
-    struct transport_message come[16]; /* lie there, to be handed out */
+    struct transport_message come[16]; /* waiting in the inner transport */
     unsigned come_count, inner_consumed, inner_flushes;
 
     struct rig_message got[RIG_FRAMES_MAX]; /* handed to the node */
@@ -50,7 +50,7 @@ struct rig_node {
     struct rig_connection connections[LOCAL_CONNECTIONS_MAX];
     bool listening, listen_refused;
     bool send_refused;  /* packets find no room */
-    bool bells_refused; /* the system has no memory for them */
+    bool bells_refused; /* bells fail for lack of system memory */
     unsigned packets;
     unsigned listens, dials, ends, wakes, reports;
     char report[512];
@@ -59,29 +59,29 @@ struct rig_node {
 extern struct rig_node rig[RIG_NODES];
 extern uint64_t rig_now_ns;
 extern uint64_t rig_spin_ns;           /* of nodes that are opened from now on */
-extern void (*rig_clock_looked)(void); /* whenever somebody looks at the clock; NULL = nothing happens */
+extern void (*rig_clock_looked)(void); /* called at each read of the clock, unless NULL */
 
-/* All nodes know each other through the transport beneath; nobody leads. */
+/* Open all nodes, connected through the inner transport. No node leads. */
 void rig_open(void);
 void rig_close(void);
 raft_member rig_member(unsigned node);
 void rig_node_close(unsigned node); /* hangs up */
 
-/* The messages that there are for this node, taken, and its turn's end. */
+/* Take all waiting messages of this node, then end the turn. */
 void rig_turn(unsigned node);
-/* Dialled connections are judged and granted or refused. */
+/* Grant or refuse the dialled connections. */
 void rig_link_turn(void);
-/* Turns of all and of the link, until there is nothing new. */
+/* Run enough turns of all nodes and the link for the connections to settle. */
 void rig_settle(void);
 void rig_hang_up(unsigned node, unsigned connection);
 /* The connection that `node` dialled to `to`; LOCAL_CONNECTIONS_MAX: none. */
 unsigned rig_dialled(unsigned node, unsigned to);
 
-/* Its node becomes leader, or follower, of this term. */
+/* Make the node leader or follower of this term. */
 void rig_role(unsigned node, raft_term term, bool leads);
-/* One block with this payload, term as the ring's, at the end of the node's ring. */
+/* Append one block to the node's ring. `term` should be the ring's term. */
 void rig_publish(unsigned node, raft_term term, uint32_t payload_bytes);
-/* What its core says. */
+/* Send messages as the node's core would. */
 void rig_ack(unsigned node, unsigned to, raft_term term, raft_index validated, raft_index durable, uint64_t round);
 int rig_send(unsigned node, unsigned to, const struct raft_message *message, uint64_t ring_bytes,
              uint64_t blocks_bytes);
@@ -89,11 +89,11 @@ int rig_append(unsigned node, unsigned to, raft_term term, raft_index first);
 int rig_heartbeat(unsigned node, unsigned to, raft_term term, uint64_t round);
 
 struct transport_peer_status rig_status(unsigned node, unsigned peer);
-void rig_forget(void); /* what was sent, handed out and rung so far */
+void rig_forget(void); /* forget all messages and bells so far */
 unsigned rig_count(const struct rig_message *messages, unsigned count, uint8_t raft_type);
 const struct rig_message *rig_last(const struct rig_message *messages, unsigned count, uint8_t raft_type); /* or NULL */
 
-/* Node 0 leads in term 1, has `blocks` blocks, and nodes 1 and 2 pull from it, all read. */
+/* Make node 0 lead term 1 with `blocks` blocks. Nodes 1 and 2 pull from node 0 and have read all blocks. */
 void rig_follow(unsigned blocks);
 
 #endif

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_fault.c - the filter between a node and its peers does what its rules say, and nothing without them. */
+/* test_fault.c - the fault filter between a node and its peers applies the given rules and no other faults. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -112,7 +112,7 @@ START_TEST(delay_out_holds_messages_in_order_for_its_time)
     beat(0, 1, 100);
     beat(1, 0, 1);
     ck_assert(arrive(0, 1));
-    ck_assert_uint_eq(end_whole_messages(&ends.end[1]), 0); /* nobody else waits */
+    ck_assert_uint_eq(end_whole_messages(&ends.end[1]), 0); /* only the outgoing messages are delayed */
     ck_assert(arrive(1, 100));
     ck_assert_uint_ge(uv_hrtime() - from_ns, UINT64_C(990000000));
     in_order(1, 100);
@@ -139,7 +139,7 @@ START_TEST(delayed_blocks_are_the_bytes_of_when_they_were_sent)
     ck_assert_int_eq(end_append(&ends.end[0], 1, 1, 1), 0);
     ring_commit(ring, 1);
     ring_release(ring, 1);
-    for (unsigned i = 0; i < 12; i++) { /* over the place where it lay */
+    for (unsigned i = 0; i < 12; i++) { /* overwrite block 1 in the ring */
         ck_assert_int_eq(end_publish(&ends.end[0], 100000), 0);
         ring_commit(ring, ends.end[0].last_index);
         ring_release(ring, ends.end[0].last_index);
@@ -279,7 +279,7 @@ START_TEST(file_of_rules_is_read_again_when_it_changes)
     ck_assert_ptr_nonnull(mkdtemp(folder));
     snprintf(path, sizeof path, "%s/rules", folder);
     snprintf(rules, sizeof rules, "@%s", path);
-    connect_with(rules); /* not there: no faults */
+    connect_with(rules); /* a missing file means no faults */
     beat(0, 1, 1);
     ck_assert(arrive(1, 1));
 
@@ -289,7 +289,7 @@ START_TEST(file_of_rules_is_read_again_when_it_changes)
     ends_run_ms(&ends, 30);
     ck_assert_uint_eq(end_whole_messages(&ends.end[1]), 1);
 
-    write_file(path, "peer=n9, cut\n"); /* wrong: said, and changes nothing */
+    write_file(path, "peer=n9, cut\n"); /* an invalid rule is reported and changes nothing */
     ck_assert(ends_run(&ends, was_reported, "peer=n9"));
     beat(0, 1, 1);
     ends_run_ms(&ends, 30);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_local.c - followers that read the leader's ring: what Raft sees is what it would see on a wire, or is lost, late or
- * twice, as there; rules S1 to S7. */
+/* test_local.c - followers that read the leader's ring (S1 to S7). Raft sees the same messages as over a network; here,
+ * too, a message may be lost, late or repeated. */
 #include <errno.h>
 #include <stdio.h>
 #include <string.h>
@@ -17,7 +17,7 @@ static const uint64_t MS = UINT64_C(1000000);
 #define GOT(node)  rig[node].got, rig[node].got_count
 #define SENT(node) rig[node].sent, rig[node].sent_count
 
-/* --- who finds whom ------------------------------------------------------------------------------------------------- */
+/* --- finding peers ------------------------------------------------------------------------------------------------ */
 
 START_TEST(peers_that_the_transport_beneath_knows_find_each_other)
 {
@@ -32,13 +32,13 @@ END_TEST
 
 START_TEST(who_is_not_connected_beneath_is_neither_dialled_nor_granted)
 {
-    rig[1].status[0].connected_in = false;  /* node 0 is no peer of node 1's yet */
-    rig[0].status[2].connected_out = false; /* and node 2 none of node 0's */
+    rig[1].status[0].connected_in = false;  /* node 1 has no connection from node 0 yet */
+    rig[0].status[2].connected_out = false; /* node 0 has no connection to node 2 */
     rig_settle();
     ck_assert_uint_eq(rig_dialled(0, 1), LOCAL_CONNECTIONS_MAX);
     ck_assert_uint_eq(rig_dialled(0, 2), LOCAL_CONNECTIONS_MAX);
     ck_assert_uint_ne(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX);
-    ck_assert_uint_eq(rig[0].reports, 1); /* said once, tried each second */
+    ck_assert_uint_eq(rig[0].reports, 1); /* reported once, retried each second */
     rig[1].status[0].connected_in = true;
     rig[0].status[2].connected_out = true;
     rig_now_ns += LOCAL_RETRY_MS * MS;
@@ -50,8 +50,8 @@ END_TEST
 
 START_TEST(another_member_id_or_start_than_beneath_is_refused)
 {
-    rig[1].status[0].boot = 99;                  /* it knows a later start of node 0 */
-    rig[1].status[2].member_id = rig_member(77); /* and somebody else in node 2's slot */
+    rig[1].status[0].boot = 99;                  /* node 1 knows a later start of node 0 */
+    rig[1].status[2].member_id = rig_member(77); /* and another member under node 2's number */
     rig_settle();
     ck_assert_uint_eq(rig_dialled(0, 1), LOCAL_CONNECTIONS_MAX);
     ck_assert_uint_eq(rig_dialled(2, 1), LOCAL_CONNECTIONS_MAX);
@@ -96,7 +96,7 @@ START_TEST(before_birth_nobody_is_found_and_nothing_is_touched)
     rig_settle();
     ck_assert_uint_eq(rig[0].listens + rig[0].dials, 0);
     ck_assert_uint_gt(rig[0].inner_flushes, 0);
-    for (unsigned i = 0; i < RIG_NODES; i++) { /* born */
+    for (unsigned i = 0; i < RIG_NODES; i++) { /* the cluster is founded */
         const struct transport_hello hello = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(i), .boot = 10 + i};
         rig[i].ring_shown = rig[i].ring;
         rig[i].transport->ops->hello_set(rig[i].transport, &hello);
@@ -114,7 +114,7 @@ START_TEST(a_name_that_is_taken_is_said_once_and_tried_again)
     ck_assert_uint_eq(rig[0].reports, 1);
     ck_assert_ptr_nonnull(strstr(rig[0].report, "has this node's local name"));
     ck_assert_uint_eq(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX);
-    ck_assert_uint_ne(rig_dialled(0, 1), LOCAL_CONNECTIONS_MAX); /* it finds the others */
+    ck_assert_uint_ne(rig_dialled(0, 1), LOCAL_CONNECTIONS_MAX); /* node 0 can still dial */
     rig[0].listen_refused = false;
     rig_now_ns += LOCAL_RETRY_MS * MS;
     rig_settle();
@@ -122,7 +122,7 @@ START_TEST(a_name_that_is_taken_is_said_once_and_tried_again)
 }
 END_TEST
 
-/* Level memory: the same node under another member id; a slot that goes to another peer; a peer that is removed. */
+/* This happens when a node gets a new member id at level memory, a number is reused, or a peer is removed. */
 START_TEST(a_number_that_goes_to_another_member_loses_its_connections)
 {
     rig_follow(3);
@@ -137,7 +137,7 @@ START_TEST(a_number_that_goes_to_another_member_loses_its_connections)
     ck_assert_uint_eq(rig_dialled(1, 0), LOCAL_CONNECTIONS_MAX);
     ck_assert(!rig_status(1, 0).shared_memory);
     ck_assert_uint_eq(rig_dialled(0, 1), LOCAL_CONNECTIONS_MAX);
-    ck_assert(rig_status(0, 2).shared_memory); /* others do not notice */
+    ck_assert(rig_status(0, 2).shared_memory); /* other peers are not affected */
 }
 END_TEST
 
@@ -189,9 +189,9 @@ START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_behind)
     rig_role(0, 5, true);
     for (unsigned i = 0; i < 4; i++) rig_publish(0, 5, 100);
     rig_turn(1);
-    ck_assert_uint_eq(rig[1].got_count, 0); /* nothing is pulled before it */
+    ck_assert_uint_eq(rig[1].got_count, 0); /* nothing is pulled before the ack */
     rig_ack(1, 0, 5, 2, 1, 3);
-    ck_assert_uint_eq(rig[1].sent_count, 0); /* it stands in the slot */
+    ck_assert_uint_eq(rig[1].sent_count, 0); /* the ack is in shared memory */
     rig_turn(1);
     ck_assert_uint_eq(rig[1].got_count, 1);
     const struct rig_message *f = &rig[1].got[0];
@@ -208,7 +208,7 @@ START_TEST(a_pull_begins_with_an_ack_that_matches_and_brings_what_lies_behind)
     ck_assert_uint_eq(f->body_bytes, 2 * third.bytes);
     ck_assert_mem_eq(f->body, ring_at(rig[0].ring, third.pos), f->body_bytes);
     rig_turn(1);
-    ck_assert_uint_eq(rig[1].got_count, 1); /* once */
+    ck_assert_uint_eq(rig[1].got_count, 1); /* the blocks are delivered only once */
 
     rig_turn(0);
     const struct rig_message *ack = rig_last(GOT(0), RAFT_ACK);
@@ -231,7 +231,7 @@ START_TEST(acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath)
     for (unsigned i = 0; i < 4; i++) rig_publish(0, 5, 100);
     rig_ack(1, 0, 4, 2, 1, 3); /* another term */
     rig_ack(1, 0, 6, 2, 1, 3);
-    rig_ack(1, 0, 5, 5, 1, 3); /* more than it has */
+    rig_ack(1, 0, 5, 5, 1, 3); /* more blocks than the leader has */
     rig_ack(1, 0, 5, 0, 0, 3); /* nothing matches yet */
     rig_ack(1, 2, 5, 2, 1, 3); /* node 2 does not lead */
     struct raft_message m = {.type = RAFT_ACK, .from = rig_member(1), .to = rig_member(0), .term = 5};
@@ -239,7 +239,7 @@ START_TEST(acks_that_do_not_match_a_leading_ring_go_by_the_transport_beneath)
     ck_assert_int_eq(rig_send(1, 0, &m, 0, 0), 0);
     m.as.ack = (struct raft_ack){.validated_index = 2, .rejected = true, .rejected_index = 3};
     ck_assert_int_eq(rig_send(1, 0, &m, 0, 0), 0);
-    rig_role(0, 5, false); /* it stepped down */
+    rig_role(0, 5, false); /* node 0 steps down */
     rig_ack(1, 0, 5, 2, 1, 3);
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 8);
     rig_turn(1);
@@ -255,7 +255,7 @@ START_TEST(the_leader_sends_nothing_that_its_reader_finds_in_memory)
     ck_assert_int_eq(rig_append(0, 1, 1, 4), 0);
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 9), 0);
     ck_assert_uint_eq(rig[0].sent_count, 0);
-    /* but what it does not find there */
+    /* Messages that the follower cannot read from the ring are still sent. */
     struct raft_message m = {.type = RAFT_APPEND, .from = rig_member(0), .to = rig_member(1), .term = 1};
     ck_assert_int_eq(rig_send(0, 1, &m, 0, 64), 0); /* old blocks, from the log */
     m.type = RAFT_INSTALL;
@@ -355,7 +355,7 @@ START_TEST(large_blocks_come_one_by_one_and_small_ones_together)
 }
 END_TEST
 
-START_TEST(a_ring_that_moves_without_end_keeps_nobody_from_another_one) /* an old leader's, or of who means ill */
+START_TEST(a_ring_that_moves_without_end_keeps_nobody_from_another_one) /* an old leader's or a hostile ring */
 {
     rig_follow(1);
     rig_role(2, 2, true);
@@ -371,11 +371,11 @@ START_TEST(a_ring_that_moves_without_end_keeps_nobody_from_another_one) /* an ol
     }
     t->ops->flush(t);
     ck_assert_uint_eq(of_the_new_leader, 1);
-    ck_assert_uint_lt(messages, 16); /* nor the node from its turn's end */
+    ck_assert_uint_lt(messages, 16); /* the node's turn still ends */
 }
 END_TEST
 
-/* Every block once, in order, with the right one before it, over many laps. */
+/* Every block arrives once, in order, and with the right predecessor. */
 START_TEST(blocks_arrive_byte_for_byte_over_many_laps)
 {
     struct random r;
@@ -425,7 +425,7 @@ START_TEST(lag_is_what_the_reader_has_not_read)
 }
 END_TEST
 
-/* --- back to the transport beneath, and forth again ------------------------------------------------------------------ */
+/* --- falling back to the inner transport, and returning ----------------------------------------------------------- */
 
 static bool goes_beneath(unsigned node, unsigned to, raft_term term)
 {
@@ -459,7 +459,7 @@ START_TEST(an_ack_that_refuses_goes_beneath_and_so_does_what_follows_until_one_t
 }
 END_TEST
 
-/* Damage, or anything else that the node does not take and says nothing of: it must not be taken for delivered. */
+/* A block that the node drops silently, for example because of damage, must not count as delivered. */
 START_TEST(blocks_that_the_node_did_not_take_are_the_transports_beneath_again)
 {
     rig_follow(3);
@@ -468,8 +468,8 @@ START_TEST(blocks_that_the_node_did_not_take_are_the_transports_beneath_again)
     rig_ack(1, 0, 1, 3, 3, 7);
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 1);
     ck_assert(goes_beneath(0, 1, 1));
-    /* but in the turn that hands it out an ack may have left before it was judged */
-    rig_ack(1, 0, 1, 3, 3, 8); /* begins anew */
+    /* But in the turn that delivers a block, an ack may leave before the node has checked that block. */
+    rig_ack(1, 0, 1, 3, 3, 8); /* the pull begins again */
     struct transport_message message;
     ck_assert(rig[1].transport->ops->next(rig[1].transport, &message));
     rig[1].transport->ops->consume(rig[1].transport);
@@ -482,7 +482,7 @@ END_TEST
 START_TEST(a_lapped_reader_goes_on_beneath_and_is_counted)
 {
     rig_follow(3);
-    for (unsigned i = 0; i < 40; i++) { /* more than the ring holds, and node 1 does not look */
+    for (unsigned i = 0; i < 40; i++) { /* more than the ring holds, while node 1 does not read */
         rig_publish(0, 1, 60000);
         ring_commit(rig[0].ring, rig[0].last_index);
         ring_release(rig[0].ring, rig[0].last_index);
@@ -498,15 +498,15 @@ START_TEST(a_lapped_reader_goes_on_beneath_and_is_counted)
     rig_turn(1);
     ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND), 1);
     ck_assert(!goes_beneath(0, 1, 1));
-    ck_assert_uint_eq(rig_status(0, 1).lapped, 1); /* as its reader says */
+    ck_assert_uint_eq(rig_status(0, 1).lapped, 1); /* as the follower reported */
 }
 END_TEST
 
-/* S2: nothing of an epoch that is over counts, also where the same node leads again. */
+/* S2: no ack of a past epoch counts, even if the same node leads again. */
 START_TEST(a_leader_that_steps_down_and_leads_again_takes_no_old_ack)
 {
     rig_follow(3);
-    rig_ack(1, 0, 1, 3, 3, 4); /* stands in the slot; the leader has not looked */
+    rig_ack(1, 0, 1, 3, 3, 4); /* in shared memory; the leader has not read the ack yet */
     rig_role(0, 2, false);
     rig_turn(0);
     ck_assert_uint_eq(rig_count(GOT(0), RAFT_ACK), 0);
@@ -516,7 +516,7 @@ START_TEST(a_leader_that_steps_down_and_leads_again_takes_no_old_ack)
     ck_assert(goes_beneath(0, 1, 3));
     rig_turn(1);
     ck_assert(!rig_status(1, 0).shared_memory);
-    rig_ack(1, 0, 1, 3, 3, 4); /* of the old term: beneath */
+    rig_ack(1, 0, 1, 3, 3, 4); /* an ack of the old term uses the inner transport */
     ck_assert_uint_eq(rig_count(SENT(1), RAFT_ACK), 1);
     rig_publish(0, 3, 8);
     rig_ack(1, 0, 3, 3, 3, 5);
@@ -570,7 +570,7 @@ START_TEST(hang_up_of_a_reader_gives_its_leader_the_transport_beneath_back)
 }
 END_TEST
 
-/* A hint of its leader's death must not be undone by what still lies in the dead one's memory. */
+/* A hang-up suggests that the leader died. Blocks left in that leader's ring must not undo this hint. */
 START_TEST(nothing_is_pulled_behind_a_hang_up_beneath)
 {
     rig_follow(3);
@@ -618,7 +618,7 @@ static unsigned bells_at(unsigned node)
 START_TEST(who_sleeps_is_rung_once_and_who_is_awake_is_not)
 {
     rig_follow(3);
-    for (unsigned i = 0; i < 3; i++) { /* node 1 sleeps since its last turn */
+    for (unsigned i = 0; i < 3; i++) { /* node 1 is asleep */
         rig_publish(0, 1, 8);
         rig_turn(0);
     }
@@ -633,12 +633,12 @@ START_TEST(who_sleeps_is_rung_once_and_who_is_awake_is_not)
     rig_turn(1);
     rig_publish(0, 1, 8);
     rig_turn(0);
-    ck_assert_uint_eq(bells_at(1), 2); /* it slept anew */
+    ck_assert_uint_eq(bells_at(1), 2); /* node 1 was asleep again */
     ck_assert_uint_eq(bells_at(0), 0);
 }
 END_TEST
 
-START_TEST(a_beat_wakes_who_sleeps) /* else it would believe that nobody leads any more */
+START_TEST(a_beat_wakes_who_sleeps) /* else the follower would assume that there is no leader */
 {
     rig_follow(3);
     ck_assert_int_eq(rig_heartbeat(0, 1, 1, 5), 0);
@@ -679,7 +679,7 @@ START_TEST(an_ack_rings_the_leader_if_it_sleeps)
     ck_assert_uint_eq(bells_at(0), 1);
     rig_ack(1, 0, 1, 3, 2, 0);
     rig_turn(1);
-    ck_assert_uint_eq(bells_at(0), 1); /* that one is on its way */
+    ck_assert_uint_eq(bells_at(0), 1); /* the first bell is still pending */
     rig_turn(0);
     rig_turn(1);
     ck_assert_uint_eq(bells_at(0), 1); /* there is nothing new */
@@ -713,22 +713,22 @@ START_TEST(a_follower_rings_nobody_when_its_own_ring_moves)
 }
 END_TEST
 
-/* S7: between the last look and the sleep nothing gets lost. */
+/* S7: no wake-up is lost between the last check and the sleep. */
 START_TEST(what_comes_between_the_look_and_the_sleep_wakes)
 {
     struct transport_message message;
     rig_follow(3);
-    ck_assert(!rig[1].transport->ops->next(rig[1].transport, &message)); /* it has looked */
+    ck_assert(!rig[1].transport->ops->next(rig[1].transport, &message)); /* node 1 has checked */
     rig_publish(0, 1, 8);
     rig_turn(0);
-    ck_assert_uint_eq(bells_at(1), 0); /* it is awake: it looks again */
+    ck_assert_uint_eq(bells_at(1), 0); /* node 1 is awake and will check again */
     ck_assert_uint_eq(rig[1].wakes, 0);
     rig[1].transport->ops->flush(rig[1].transport);
     ck_assert_uint_eq(rig[1].wakes, 1);
 
     rig_turn(1);
     rig_forget();
-    ck_assert(!rig[0].transport->ops->next(rig[0].transport, &message)); /* and the leader likewise */
+    ck_assert(!rig[0].transport->ops->next(rig[0].transport, &message)); /* the same holds for the leader */
     rig_ack(1, 0, 1, 4, 4, 0);
     rig_turn(1);
     ck_assert_uint_eq(bells_at(0), 0);
@@ -737,7 +737,7 @@ START_TEST(what_comes_between_the_look_and_the_sleep_wakes)
 }
 END_TEST
 
-/* Without room in the core the node leaves messages lying and comes back by itself: it must not turn in circles until then. */
+/* When the core has no room, the node leaves messages unread and returns later. A wake-up would cause a busy loop. */
 START_TEST(a_node_that_leaves_messages_lying_is_not_woken_for_them)
 {
     rig_follow(3);
@@ -746,7 +746,7 @@ START_TEST(a_node_that_leaves_messages_lying_is_not_woken_for_them)
     ck_assert_uint_eq(rig[1].wakes, 0);
     struct transport_message message;
     rig_publish(0, 1, 8);
-    ck_assert(rig[1].transport->ops->next(rig[1].transport, &message)); /* one that asks for one message */
+    ck_assert(rig[1].transport->ops->next(rig[1].transport, &message)); /* a turn that asks for one message */
     rig[1].transport->ops->consume(rig[1].transport);
     rig_publish(0, 1, 8);
     rig[1].transport->ops->flush(rig[1].transport);
@@ -761,7 +761,7 @@ static unsigned looks;
 static void clock_ticks(void)
 {
     rig_now_ns += 1000;
-    if (++looks == 5) { /* while node 1 looks at the memory and does not sleep yet */
+    if (++looks == 5) { /* while node 1 spins before sleeping */
         rig_publish(0, 1, 8);
         rig[0].transport->ops->flush(rig[0].transport);
     }
@@ -781,11 +781,11 @@ START_TEST(who_spins_sees_what_comes_without_a_bell_and_sleeps_when_nothing_does
     rig_turn(1);
     ck_assert_uint_eq(rig[1].wakes, 1);
     ck_assert_uint_eq(bells_at(1), 0);
-    rig_turn(1); /* takes it, spins, and nothing comes */
+    rig_turn(1); /* takes the block, then spins in vain */
     ck_assert_uint_eq(rig_count(GOT(1), RAFT_APPEND), 1);
     ck_assert_uint_eq(rig[1].wakes, 1);
     ck_assert_uint_gt(looks, 20);
-    ck_assert_uint_lt(rig_now_ns - begin, 200000); /* and it has an end */
+    ck_assert_uint_lt(rig_now_ns - begin, 200000); /* the spinning ends */
     rig_clock_looked = NULL;
     rig_publish(0, 1, 8);
     rig[0].transport->ops->flush(rig[0].transport);
@@ -795,7 +795,7 @@ END_TEST
 
 /* --- garbage (S5) --------------------------------------------------------------------------------------------------------- */
 
-/* A follower of node 0 that is no node: with a page in which it may write anything. ret  its connection at node 0. */
+/* Connect a fake follower to node 0. The test may write anything to the page. Returns the connection at node 0. */
 static unsigned stranger(unsigned connection, struct ring_reader_page **ret_page)
 {
     const struct local_hello hello = {.kind = LOCAL_FOLLOWER,
@@ -823,7 +823,7 @@ START_TEST(a_page_full_of_garbage_makes_acks_for_the_core_to_refuse_and_nothing_
     rig_turn(0);
     rig_forget();
     unsigned connection = stranger(50, &page);
-    rig[0].connections[connection].used = true; /* the stranger is on no rig: bells go into the void */
+    rig[0].connections[connection].used = true; /* the fake follower is no rig node; nobody reads its bells */
     rig[0].connections[connection].granted = true;
     rig[0].connections[connection].node = 2;
     uint64_t rounds = unit_rounds(20000);
@@ -848,7 +848,7 @@ END_TEST
 
 START_TEST(a_grant_that_is_no_ring_or_another_ones_is_refused_and_its_descriptors_are_closed)
 {
-    rig[0].listen_refused = true; /* nobody there but who is handed in here */
+    rig[0].listen_refused = true; /* node 0 accepts only connections that the test passes in */
     rig[0].status[2].connected_out = false;
     rig_settle();
     unsigned dialled = rig_dialled(1, 2);
@@ -919,7 +919,7 @@ START_TEST(observers_are_bounded_and_take_no_followers_place)
 }
 END_TEST
 
-/* A connection with a hello that was accepted, without a process at its end. */
+/* Add an accepted observer connection that has no process behind it. */
 static void observer_come(unsigned connection)
 {
     const struct local_hello hello = {.kind = LOCAL_OBSERVER, .cluster_id = RIG_CLUSTER, .wanted_id = rig_member(0)};
@@ -956,16 +956,16 @@ START_TEST(observers_are_counted_with_what_they_say_of_themselves)
     ck_assert_uint_eq(observers().lag_bytes, ring.tail); /* neither has read anything */
     ring_word_store(&pages[0]->position, ring.tail - 8);
     ring_word_store(&pages[1]->position, ring.tail - 64);
-    ck_assert_uint_eq(observers().lag_bytes, 64); /* the last one's */
+    ck_assert_uint_eq(observers().lag_bytes, 64); /* the slowest observer's lag */
     ring_word_store(&pages[1]->position, UINT64_MAX);
     ck_assert_uint_eq(observers().lag_bytes, 8);
     ring_word_store(&pages[0]->lapped, 3);
     ring_word_store(&pages[1]->lapped, 4);
     ck_assert_uint_eq(observers().lapped, 7);
-    ck_assert_uint_eq(rig_status(0, 1).lapped, 0); /* no member's */
+    ck_assert_uint_eq(rig_status(0, 1).lapped, 0); /* not counted for a member */
     rig[0].link_owner.ended(rig[0].link_owner.context, 31, "");
     ck_assert_uint_eq(observers().count, 1);
-    ck_assert_uint_eq(observers().lapped, 7); /* for good */
+    ck_assert_uint_eq(observers().lapped, 7); /* the count outlives the observer */
     rig[0].link_owner.ended(rig[0].link_owner.context, 30, "");
     ck_assert_uint_eq(observers().count, 0);
     ck_assert_uint_eq(observers().lag_bytes, 0);
@@ -997,26 +997,26 @@ START_TEST(observers_have_one_question_each_and_turns) /* S6 */
     observer_come(31);
     ck_assert_int_eq(observer_asks(30, 5), 0);
     ck_assert_uint_eq(asked(&first), 5);
-    ck_assert_uint_eq(asked(&second), 0); /* it is being answered */
+    ck_assert_uint_eq(asked(&second), 0); /* the first question is still open */
     ck_assert_int_eq(observer_asks(30, 6), LOCKSTEP_EPROTO);
     rig[0].transport->ops->answer(rig[0].transport, first, "answer", 6);
     ck_assert_uint_eq(rig[0].packets, 1);
     ck_assert_int_eq(observer_asks(30, 7), 0);
     ck_assert_int_eq(observer_asks(31, 8), 0);
-    ck_assert_uint_eq(asked(&second), 8); /* the other one's turn */
+    ck_assert_uint_eq(asked(&second), 8); /* observer 31 has the next turn */
     ck_assert_uint_eq(asked(&third), 7);
     ck_assert(first != second && second != third && first != third);
     rig[0].link_owner.ended(rig[0].link_owner.context, 31, "");
     rig[0].connections[31].used = false;
     rig[0].transport->ops->answer(rig[0].transport, second, "answer", 6);
-    ck_assert_uint_eq(rig[0].packets, 1); /* to nobody */
+    ck_assert_uint_eq(rig[0].packets, 1); /* the answer to the closed connection is dropped */
     rig[0].send_refused = true;
     rig[0].transport->ops->answer(rig[0].transport, third, "answer", 6);
-    ck_assert(rig[0].connections[30].used); /* in a turn alone is anything ended */
+    ck_assert(rig[0].connections[30].used); /* connections are closed only during a turn */
     rig_turn(0);
-    ck_assert(!rig[0].connections[30].used); /* who takes no answer */
+    ck_assert(!rig[0].connections[30].used); /* an observer that takes no answer is disconnected */
     observer_come(30);
-    ck_assert_int_eq(observer_asks(30, 9), 0); /* and its place is free, and nothing of it left */
+    ck_assert_int_eq(observer_asks(30, 9), 0); /* the place is free again, without old state */
     ck_assert_uint_eq(asked(&first), 9);
     rig[0].link_owner.ended(rig[0].link_owner.context, 30, "");
     rig[0].connections[30].used = false;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_local_unix.c - the door to processes of this host: who does not say what it should costs nothing. What everybody else
- * gets is tests/conformance/link.c. */
+/* test_local_unix.c - the link to processes on this host: a process that breaks the protocol does no harm.
+ * tests/conformance/link.c tests processes that follow the protocol. */
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -17,11 +17,11 @@
 #include "tests/support/unit.h"
 #include "transport/local_unix.h"
 
-/* One node's side: what it was told, in order of kind. */
+/* One node's side of the link, with a count for each kind of callback. */
 struct side {
     struct local_link *link;
     unsigned wakes, judged, granted, ended, packets;
-    unsigned connection; /* the newest one judged or granted */
+    unsigned connection; /* the connection that was last judged or granted */
     struct local_grant grant;
     char why[LOCAL_WHY_BYTES_MAX];
 };
@@ -29,7 +29,7 @@ struct side {
 static uv_loop_t loop;
 static uv_timer_t ticker;
 static struct side sides[2];
-static int memory[2]; /* what is granted */
+static int memory[2]; /* the descriptors to grant */
 static uint64_t cluster;
 
 static void nothing(uv_timer_t *timer)
@@ -123,7 +123,7 @@ static void tear_down(void)
     ck_assert_int_eq(uv_loop_close(&loop), 0);
 }
 
-/* Turns of the loop until *count has reached at least `enough`. */
+/* Run the loop until *count is at least `enough`. */
 static bool run_until(const unsigned *count, unsigned enough)
 {
     uint64_t end_ns = uv_hrtime() + UINT64_C(60000000000);
@@ -159,7 +159,7 @@ static void listen_as_2(void)
     ck_assert_int_eq(sides[1].link->ops->listen(sides[1].link, cluster, 2), 0);
 }
 
-/* A process that knows the name, on a blocking socket. */
+/* Connect a plain blocking socket to the node's local name. */
 static int dial_raw(void)
 {
     struct sockaddr_un address;
@@ -169,7 +169,7 @@ static int dial_raw(void)
     return fd;
 }
 
-/* The same, accepted: a follower with its grant in fds. */
+/* Like dial_raw(), then get accepted as a follower. `fds` receives the granted descriptors. */
 static int dial_raw_granted(int fds[LOCAL_FDS])
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
@@ -188,7 +188,7 @@ static void grant_close(const int fds[LOCAL_FDS])
     for (unsigned i = 0; i < LOCAL_FDS; i++) close(fds[i]);
 }
 
-/* Somebody who listens under side 1's name and is no node. ret  the accepted connection, its hello read. */
+/* Accept a connection on a fake listener with side 1's name, and read the hello. Returns the connection. */
 static int answer_raw(int listener)
 {
     uint8_t packet[LOCAL_REPLY_BYTES];
@@ -217,7 +217,7 @@ START_TEST(garbage_as_hello_is_turned_away_and_the_owner_never_hears_of_it)
     packets[0][0] ^= 1;                    /* magic */
     packets[1][4] ^= 0x40;                 /* version */
     packets[2][8] = 77;                    /* kind */
-    packets[3][LOCAL_HELLO_BYTES - 1] = 1; /* what is zero */
+    packets[3][LOCAL_HELLO_BYTES - 1] = 1; /* a byte that must be zero */
     for (unsigned i = 0; i < 6; i++) {
         uint8_t reply[LOCAL_REPLY_BYTES];
         struct local_reply answer;
@@ -261,14 +261,14 @@ START_TEST(who_says_nothing_is_turned_away_after_a_while)
 }
 END_TEST
 
-/* Both sides are this process. */
+/* Both sides run in this process, so the sleep pauses both. */
 START_TEST(who_stood_still_itself_waits_anew)
 {
     const struct local_hello h = hello();
     unsigned connection;
     listen_as_2();
     int fd = dial_raw();
-    run_turns(3); /* accepted, and waited for */
+    run_turns(3); /* side 1 accepts and waits for the hello */
     ck_assert_int_eq(sides[0].link->ops->dial(sides[0].link, &h, &connection), 0);
     uint8_t packet[LOCAL_HELLO_BYTES];
     local_hello_write(&h, packet);
@@ -307,7 +307,7 @@ START_TEST(where_no_descriptor_is_free_the_listener_rests_and_goes_on)
     low = before;
     low.rlim_cur = (rlim_t)unit_next_descriptor();
     ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &low), 0);
-    /* It waits in the listener, and the loop would sleep all the same. */
+    /* The loop must be able to sleep although a connection waits in the listener. */
     struct pollfd waits = {.fd = uv_backend_fd(&loop), .events = POLLIN};
     uint64_t end_ns = uv_hrtime() + UINT64_C(60000000000);
     bool rests = false;
@@ -334,7 +334,7 @@ START_TEST(a_flood_of_bells_ends_the_connection_and_a_few_do_not)
     run_turns(3);
     ck_assert_uint_eq(sides[1].ended, 0);
     uint64_t end_ns = uv_hrtime() + UINT64_C(60000000000);
-    while (sides[1].ended == 0 && uv_hrtime() < end_ns) { /* as many as it takes: a slow machine reads few at once */
+    while (sides[1].ended == 0 && uv_hrtime() < end_ns) { /* repeat: a slow host reads few bells at once */
         while (fds_send(fd, &bell, 1, NULL, 0) == 0) {
         }
         run_turns(1);
@@ -346,7 +346,7 @@ START_TEST(a_flood_of_bells_ends_the_connection_and_a_few_do_not)
 }
 END_TEST
 
-/* S6: why a bell is no eventfd. Whatever it does to its own end, no call of ours waits. */
+/* S6: a peer cannot make our calls block by changing its own end. This is why a bell is not an eventfd. */
 START_TEST(a_peer_that_never_reads_its_bells_makes_nobody_wait)
 {
     int grant[LOCAL_FDS];

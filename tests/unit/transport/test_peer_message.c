@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_peer_message.c - the fields of peer messages: what is written is read, and nothing else is. */
+/* test_peer_message.c - the fields of peer messages are read back as written; invalid bytes are refused. */
 #include <string.h>
 
 #include "base/random.h"
@@ -177,7 +177,7 @@ START_TEST(reply_that_contradicts_itself_is_refused) /* accepted with an error, 
 }
 END_TEST
 
-START_TEST(names_that_do_not_end_or_hold_control_characters_are_refused) /* they go into logs and on terminals */
+START_TEST(names_that_do_not_end_or_hold_control_characters_are_refused) /* names appear in log lines */
 {
     struct transport_hello read, hello = {.name = "n1"};
     uint8_t bytes[PEER_HELLO_BYTES];

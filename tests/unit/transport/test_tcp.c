@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_tcp.c - peers over loopback: what is sent arrives, whole and in order; what is hostile is bounded and counted. */
+/* test_tcp.c - peers over loopback: messages arrive whole and in order; hostile input is bounded and counted. */
 #include "tests/unit/transport/ends.h"
 
 #include <arpa/inet.h>
@@ -155,8 +155,8 @@ static bool is_queued(struct ends *unused, const void *context)
     return t->ops->queued_bytes(t, 1) > 0;
 }
 
-/* Nobody takes messages at the other end: its buffer fills, then the socket, then our queue, then EFULL. The bytes that
- * wait stay pinned in the ring: it refuses claims rather than change them. */
+/* The peer takes no messages. The peer's buffer, the socket and our queue fill in turn; then a send returns EFULL. The
+ * queued bytes stay pinned, so the ring refuses claims that would overwrite them. */
 START_TEST(queue_of_a_deaf_peer_is_bounded_and_pins_the_ring)
 {
     ends.queued_bytes_max = 512 << 10;
@@ -171,14 +171,14 @@ START_TEST(queue_of_a_deaf_peer_is_bounded_and_pins_the_ring)
         ends_run_ms(&ends, 0);
         uv_run(&ends.loop, UV_RUN_NOWAIT);
     }
-    /* No turn from here on: where the kernel was only slow to move bytes, the socket would take what waits. */
+    /* Run no turn now: if the kernel was only slow to move bytes, the socket would take the queued bytes. */
     ck_assert_int_eq(rc, LOCKSTEP_EFULL);
     ck_assert_uint_eq(end_status(from, 1).messages_dropped, 1);
     ck_assert(is_queued(&ends, NULL));
     ck_assert_uint_le(from->transport->ops->queued_bytes(from->transport, 1), ends.queued_bytes_max);
 
     ring_commit(from->ring, 1);
-    ring_release(from->ring, 1); /* the head may pass it; the pin holds it */
+    ring_release(from->ring, 1); /* the head may pass block 1, but the pin protects the bytes */
     int full = 0;
     for (unsigned i = 0; i < 20 && full == 0; i++) {
         full = end_publish(from, 100 << 10);
@@ -272,7 +272,7 @@ START_TEST(restarted_peer_is_dialled_again_and_the_queue_starts_empty)
 }
 END_TEST
 
-/* A process that is stopped, or hangs: its kernel goes on acknowledging until its buffer is full, then nothing moves. */
+/* The kernel of a stopped or hanging process acknowledges bytes until the buffer is full; then nothing moves. */
 START_TEST(peer_that_stops_reading_is_given_up_within_seconds)
 {
     int listener = unit_listen(ends.end[1].port);
@@ -287,7 +287,7 @@ START_TEST(peer_that_stops_reading_is_given_up_within_seconds)
     struct peer_hello_reply reply = {.accepted = true, .hello = {.cluster_id = 7, .name = "n2"}};
     peer_hello_reply_write(&reply, message + PEER_HEADER_BYTES);
     peer_header_seal(message, MESSAGE_HELLO_REPLY, 0, PEER_HELLO_REPLY_BYTES, 0, 0);
-    for (uint8_t byte; recv(fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) != 1;) ends_run_ms(&ends, 1); /* its hello */
+    for (uint8_t byte; recv(fd, &byte, 1, MSG_PEEK | MSG_DONTWAIT) != 1;) ends_run_ms(&ends, 1); /* n1's hello */
     ck_assert_int_eq(send(fd, message, sizeof message, MSG_NOSIGNAL), (ssize_t)sizeof message);
     ck_assert(ends_run(&ends, is_connected_out, NULL));
 
@@ -331,7 +331,7 @@ static unsigned hangups(const struct end *end)
     return count;
 }
 
-START_TEST(hang_up_of_a_peer_is_handed_out_once_behind_its_last_message) /* its process died */
+START_TEST(hang_up_of_a_peer_is_handed_out_once_behind_its_last_message) /* the peer's process died */
 {
     ends_connect(&ends);
     ends.end[1].deaf = true;
@@ -392,7 +392,7 @@ START_TEST(address_where_another_node_answers_is_named)
     snprintf(third, sizeof third, "%s", options.peers[1].address);
     options.peer_count = 3;
     options.peers[2].name = "n3";
-    options.peers[2].address = third; /* where n2 is */
+    options.peers[2].address = third; /* the address of n2 */
     ck_assert_int_eq(tcp_open(&options, &ends.end[0].transport, why, sizeof why), 0);
     end_open(&ends.end[1]);
     ck_assert(ends_run(&ends, ends_connected, NULL));
@@ -483,7 +483,7 @@ END_TEST
 
 /* --- strangers --- */
 
-/* Run the loop until the other side has closed this socket; ret  whether it did within patience. */
+/* A raw socket and the bytes received so far. is_closed() tells whether the node has closed the connection. */
 struct stranger {
     int fd;
     uint8_t got[2048];
@@ -512,7 +512,7 @@ static void closed_after(const void *bytes, size_t count)
     ck_assert(ends_run(&ends, is_closed, &s));
     ck_assert_uint_eq(refused(), before + 1);
     close(s.fd);
-    ck_assert(ends_connected(&ends, NULL)); /* nobody else notices */
+    ck_assert(ends_connected(&ends, NULL)); /* the real peers stay connected */
 }
 
 static size_t hello_message(uint8_t *message, const char *name)
@@ -573,7 +573,7 @@ START_TEST(hello_in_small_pieces_is_read)
     size_t bytes = hello_message(message, "nobody");
     struct stranger s = {.fd = end_dial_raw(&ends.end[1])};
     for (size_t i = 0, piece; i < bytes; i += piece) {
-        piece = i < PEER_HEADER_BYTES + 16 ? 1 : 32; /* it has two seconds to say who it is */
+        piece = i < PEER_HEADER_BYTES + 16 ? 1 : 32; /* the hello must arrive within two seconds */
         if (piece > bytes - i) piece = bytes - i;
         ck_assert_int_eq(send(s.fd, message + i, piece, MSG_NOSIGNAL), (ssize_t)piece);
         ends_run_ms(&ends, 1);
@@ -617,7 +617,7 @@ START_TEST(who_is_refused_hears_why_and_who_names_no_cluster_does_not_learn_its_
     ck_assert(!reply.accepted);
     ck_assert_str_eq(reply.reason, "not one of us");
     ck_assert_mem_eq(&reply.hello, &nothing, sizeof nothing);
-    hello.cluster_id = 0; /* it waits to be admitted */
+    hello.cluster_id = 0; /* a node that waits to be admitted */
     reply = answer_to(&hello);
     ck_assert(reply.accepted);
     ck_assert_str_eq(reply.hello.name, "n2");
@@ -646,7 +646,7 @@ START_TEST(crowd_of_strangers_does_not_keep_a_member_out)
 }
 END_TEST
 
-/* A stranger that greets as n1 and then says `bytes`. */
+/* Connect a raw socket that says hello as n1, and read the reply. */
 static struct stranger impostor(void)
 {
     uint8_t message[2048];
@@ -668,7 +668,7 @@ START_TEST(second_connection_of_a_member_replaces_the_first)
     ck_assert(ends_run(&ends, is_closed, &first));
     struct transport_peer_status status = end_status(&ends.end[1], 0);
     ck_assert(status.connected_in);
-    ck_assert_uint_eq(hangups(&ends.end[1]), 0); /* it lives */
+    ck_assert_uint_eq(hangups(&ends.end[1]), 0); /* the peer is still alive */
     uint8_t encoded[128];
     struct raft_message message = {.type = RAFT_TIMEOUT_NOW, .from = 42, .to = end_member(1), .term = 8};
     size_t fields = peer_message_write(&message, encoded + PEER_HEADER_BYTES);
@@ -748,7 +748,7 @@ START_TEST(hang_up_in_the_middle_of_a_message_is_noticed_and_an_unread_one_ends_
 }
 END_TEST
 
-START_TEST(a_hang_up_sent_as_a_message_is_refused) /* it is made here, never received */
+START_TEST(a_hang_up_sent_as_a_message_is_refused) /* only the local transport creates hang-ups */
 {
     end_open(&ends.end[1]);
     struct stranger s = impostor();
