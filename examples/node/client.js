@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // A small client of a lockstep cluster on grpc-js: propose and query, redirects followed, every command applied once.
-// The client opens a session and numbers its commands. What fails with an unknown outcome is sent again with the same
-// number, to whichever node leads then; the cluster applies it once, and answers as it did the first time. So
-// OutcomeUnknown is left for what has no answer when the time is over. Only the trailer `lockstep-outcome: not-appended`
-// says that a copy surely stands in no log. Many commands may run at a time; their order is not kept.
+// The client opens a session and numbers the commands. A command with an unknown outcome is resent with the same number
+// to the current leader; the cluster applies the command once and repeats the first answer. So OutcomeUnknown is left
+// for commands that have no answer at the timeout. Only the trailer `lockstep-outcome: not-appended` proves that an
+// attempt is in no log. Many commands may run at a time; their order is not kept.
 'use strict';
 
 const fs = require('fs');
@@ -11,7 +11,7 @@ const path = require('path');
 const grpc = require('@grpc/grpc-js');
 const loader = require('@grpc/proto-loader');
 
-// The proto files: beside this file in a copy, else those of lockstep's tree.
+// The proto files are beside this file if the example was copied, and otherwise in lockstep's tree.
 const proto = ['proto', '../../proto'].map((folder) => path.join(__dirname, folder)).find(fs.existsSync);
 if (proto === undefined) {
   console.error(`lockstep's proto files are missing: copy the folder proto/ of its tree to ${__dirname}`);
@@ -25,14 +25,14 @@ const definition = loader.loadSync('lockstep/v1/lockstep.proto', {
 });
 const v1 = grpc.loadPackageDefinition(definition).lockstep.v1;
 
-const ATTEMPT = 2000; // milliseconds after which a node that does not answer is left for another
+const ATTEMPT = 2000; // milliseconds to wait for an answer before trying another node
 const FINAL = [grpc.status.INVALID_ARGUMENT, grpc.status.UNIMPLEMENTED, grpc.status.OUT_OF_RANGE,
-  grpc.status.ALREADY_EXISTS, grpc.status.NOT_FOUND]; // it would be refused again
+  grpc.status.ALREADY_EXISTS, grpc.status.NOT_FOUND]; // a retry would be refused too
 
-class NotApplied extends Error {} // surely, and it could not be in time; a query: it was not answered
-class OutcomeUnknown extends Error {} // it may have been applied, or be later: no answer in time, or its session ended
-class ReplyGone extends Error {} // it was applied, once, but so long ago that its reply is kept no more
-class Refused extends Error { // by the machine, with a code of its own
+class NotApplied extends Error {} // the command was surely not applied, or the query was not answered
+class OutcomeUnknown extends Error {} // timeout or end of session: the command may be applied, now or later
+class ReplyGone extends Error {} // the command was applied once, but the cluster no longer keeps the reply
+class Refused extends Error { // the machine refused the request with its own code
   constructor(code, reply) {
     super(`refused with code ${code}: ${reply}`);
     this.code = code;
@@ -49,12 +49,12 @@ class Client {
     this.timeout = timeout;
     this.current = endpoints[0];
     this.stubs = new Map();
-    this.named = null; // the leader, as a node named it last
-    this.forwards = false; // it cannot be reached from here: the node that can be reached passes requests on
+    this.named = null; // the leader that a node named most recently
+    this.forwards = false; // true if the leader is unreachable, so another node must forward requests
     this.session = null; // a promise of {id, window, next, running, waiting, timer}
   }
 
-  // Have a command applied, once. Resolves to {reply, index, position, durability}.
+  // Apply a command exactly once. Resolves to {reply, index, position, durability}.
   async propose(command) {
     const end = Date.now() + this.timeout;
     for (;;) {
@@ -70,7 +70,7 @@ class Client {
         if (error.code === grpc.status.ALREADY_EXISTS) throw new ReplyGone(attempts.why);
         if (error.code === grpc.status.NOT_FOUND) {
           this.ended(session);
-          if (!attempts.unsure) continue; // surely not applied in the session that ended: a new one, and a new number
+          if (!attempts.unsure) continue; // the command was surely not applied: retry in a new session
         }
         throw attempts.unsure ? new OutcomeUnknown(attempts.why) : new NotApplied(attempts.why);
       } finally {
@@ -80,14 +80,15 @@ class Client {
     }
   }
 
-  // Read the machine's state: linearizable, or as any node may answer it: 'CONSISTENCY_FOLLOWER' (linearizable, too),
-  // 'CONSISTENCY_BOUNDED_STALE' with maxStalenessMs, 'CONSISTENCY_LOCAL'. after: an earlier answer; the read sees at least what
-  // that one did, also on a node that lags. If the cluster began again since, it may lack what was written before: NotApplied.
+  // Read the machine's state, linearizably by default. Any node answers 'CONSISTENCY_FOLLOWER' (also linearizable),
+  // 'CONSISTENCY_BOUNDED_STALE' with maxStalenessMs, and 'CONSISTENCY_LOCAL'. after: an earlier answer; the read sees a
+  // state at least as new, even on a node that lags. Throws NotApplied if the cluster was recovered or restored since
+  // that answer, because earlier writes may be missing.
   async query(text, consistency = 'CONSISTENCY_LINEARIZABLE', maxStalenessMs = 0, after = {}) {
     const attempts = { unsure: false, why: 'no endpoint answers' };
     try {
       const request = { query: Buffer.from(text), consistency, maxStalenessMs,
-        minIndex: after.index, clusterId: after.clusterId }; // an index means nothing without its cluster
+        minIndex: after.index, clusterId: after.clusterId }; // an index is valid in one cluster only
       return this.answer(await this.run('Query', request, Date.now() + this.timeout, attempts));
     } catch (error) {
       throw error instanceof Refused ? error : new NotApplied(attempts.why);
@@ -98,7 +99,7 @@ class Client {
     const session = await Promise.resolve(this.session).catch(() => null);
     if (session) {
       this.ended(session);
-      await this.run('CloseSession', { session: session.id }, Date.now() + 1000, {}).catch(() => {}); // else it just ends
+      await this.run('CloseSession', { session: session.id }, Date.now() + 1000, {}).catch(() => {}); // or it expires
     }
     for (const stub of this.stubs.values()) stub.close();
   }
@@ -108,7 +109,7 @@ class Client {
     return response;
   }
 
-  // The next number. Seq s is not given before all at or below s - window are answered.
+  // Returns the session and the next seq. Seq s waits until all commands at or below s - window are answered.
   async number(end) {
     for (;;) {
       if (this.session === null) this.session = this.open(end);
@@ -120,7 +121,7 @@ class Client {
         if (this.session === opening) this.session = null;
         throw new NotApplied(error.message);
       }
-      const [lowest] = session.running; // they are added in order
+      const [lowest] = session.running; // seqs are added in ascending order
       if (lowest === undefined || session.next - lowest < session.window) {
         const seq = session.next++;
         session.running.add(seq);
@@ -130,7 +131,7 @@ class Client {
     }
   }
 
-  // A session that was opened twice harms nobody: the one that nobody knows ends by itself.
+  // Open a session. A retry may open two, which is harmless: the unused session expires.
   async open(end) {
     const attempts = { unsure: false, why: 'no endpoint answers' };
     const opened = await this.run('OpenSession', {}, end, attempts).catch(() => {
@@ -141,7 +142,7 @@ class Client {
     session.timer = setInterval(() => {
       if (Date.now() < session.used + third) return;
       this.run('KeepAlive', { session: session.id }, Date.now() + third, {})
-        .then(() => { session.used = Date.now(); }, () => {}); // the next propose finds out
+        .then(() => { session.used = Date.now(); }, () => {}); // the next propose notices the failure
     }, third / 4);
     session.timer.unref();
     return session;
@@ -154,23 +155,23 @@ class Client {
     this.session = null;
   }
 
-  // A stub whose channel is ready: what fails before that was never sent.
+  // Resolves to a stub with a ready channel, or to null. After a failure here, the request was surely not sent.
   connected(endpoint, ms) {
     if (!this.stubs.has(endpoint))
       this.stubs.set(endpoint, new v1.Lockstep(endpoint, grpc.credentials.createInsecure(),
-        { 'grpc.enable_retries': 0 })); // what is sent again, and when, is decided here
+        { 'grpc.enable_retries': 0 })); // this client does its own retries
     const stub = this.stubs.get(endpoint);
     return new Promise((resolve) => stub.waitForReady(Date.now() + ms, (error) => resolve(error ? null : stub)));
   }
 
-  // Ask another node next, if `from` is still the one that is asked: the leader, if it was named.
+  // Switch to the named leader, or else to the next node. Does nothing if `from` is no longer the current node.
   pass(from, leader) {
     if (this.current !== from) return;
     if (leader && leader !== from) this.current = this.named = leader;
     else this.current = this.endpoints[(this.endpoints.indexOf(from) + 1) % this.endpoints.length];
   }
 
-  // The same request until it is answered. Nothing here may be wrong to send twice: commands are numbered.
+  // Send the request until it is answered. Every request must be safe to repeat, so commands are numbered.
   async run(method, request, end, attempts) {
     let pause = 10;
     while (Date.now() < end) {
@@ -201,10 +202,10 @@ class Client {
         throw error;
       }
       if (error.code === grpc.status.RESOURCE_EXHAUSTED) {
-        if (!trailer('lockstep-retry-after-ms')) throw error; // too large
+        if (!trailer('lockstep-retry-after-ms')) throw error; // the request is too large
         await sleep(Number(trailer('lockstep-retry-after-ms')));
       } else {
-        this.forwards = false; // another one may lead now
+        this.forwards = false; // the leader may have changed
         this.pass(endpoint, trailer('lockstep-leader'));
       }
       await sleep(pause);

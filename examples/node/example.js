@@ -6,12 +6,12 @@ const { Client, NotApplied, Refused } = require('./client');
 
 const endpoints = process.argv[2] || process.env.LOCKSTEP_ENDPOINTS || '127.0.0.1:7401';
 
-// Count one visit. Resolves to the answer; null: that failed, and was said.
+// Count one visit. Resolves to the answer, or prints an error and resolves to null.
 async function count(client) {
   try {
     return await client.propose('incr visits 1');
   } catch (error) {
-    // No answer in 10 s, however often it was sent: the one case that needs thought. Reading tells: did the count rise?
+    // The outcome is unknown if no retry was answered within 10 s. Then read the count to see whether it rose.
     const known = error instanceof NotApplied || error instanceof Refused;
     console.error(`${known ? 'surely not counted' : 'it may have been counted'}: ${error.message}`);
     process.exitCode = known ? 1 : 6;

@@ -1,20 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* bank.c - a machine of your own: accounts that never go below zero. Take it as a beginning.
+/* bank.c - a machine of your own: accounts that never go below zero. Use this file as a template.
  *
- *   open ACCOUNT               a new account with nothing in it      reply: empty
+ *   open ACCOUNT               a new, empty account                  reply: empty
  *   deposit ACCOUNT N          money from outside                    reply: the new balance
  *   transfer FROM TO N         all of N, or nothing                  reply: the new balance of FROM
  *   balance ACCOUNT            also as a query                       reply: the balance
  *
  * ACCOUNT is 1 to 31 letters, digits, '-' or '_'. N is 1 to 1,000,000,000,000.
  *
- * What every machine has to get right, and where you see it here:
+ * Every machine must follow these rules:
  *   - apply() decides by the command and the state alone: no clock, no randomness, no addresses
  *   - a refusal is LOCKSTEP_REJECT with a code and a text, and changes nothing
  *   - running out of memory is LOCKSTEP_FATAL: this replica stops, the others go on; it is never a REJECT, because the
  *     others may have memory left
- *   - the payload has no alignment and does not end with a zero: its length says where it ends
- *   - hash() covers the whole state and is cheap: it is kept up to date by each change */
+ *   - the payload has no alignment and does not end with a zero: use the given length
+ *   - hash() covers the whole state and is cheap: each change updates the hash */
 #include <lockstep/machine.h>
 
 #include <inttypes.h>
@@ -40,7 +40,7 @@ struct account {
     int64_t balance;
 };
 
-/* Accounts, sorted by name: an order that is the same everywhere. */
+/* Accounts are sorted by name, so that every replica has the same order. */
 struct bank {
     struct account *accounts;
     size_t count, room;
@@ -83,7 +83,7 @@ static void set_balance(struct bank *bank, struct account *account, int64_t bala
     hash_add(bank, account);
 }
 
-/* Where the name stands, or would stand. */
+/* Returns the array position at which the name is, or would be inserted. */
 static size_t position_of(const struct bank *bank, const char *name)
 {
     size_t low = 0, high = bank->count;
@@ -103,7 +103,7 @@ static struct account *find(const struct bank *bank, const char *name)
     return at < bank->count && strcmp(bank->accounts[at].name, name) == 0 ? &bank->accounts[at] : NULL;
 }
 
-/* False: out of memory. */
+/* Returns false if memory runs out. */
 static bool add_account(struct bank *bank, const char *name)
 {
     if (bank->count == bank->room) {
@@ -128,7 +128,7 @@ struct text {
     const uint8_t *at, *end;
 };
 
-/* The next word, as a string. False: there is none, or it is longer than a name may be. */
+/* Reads the next word as a string. Returns false if the word is missing or longer than NAME_BYTES_MAX. */
 static bool read_word(struct text *text, char ret[NAME_BYTES_MAX + 1])
 {
     size_t count = 0;

@@ -15,7 +15,7 @@ def count():
     try:
         return client.propose(b"incr visits 1")
     except OutcomeUnknown as unknown:
-        # No answer in 10 s, however often it was sent: the one case that needs thought. Reading tells: did the count rise?
+        # The outcome is unknown if no retry was answered within 10 s. Then read the count to see whether it rose.
         print(f"it may have been counted: {unknown}", file=sys.stderr)
         sys.exit(6)
     except (Error, Refused) as error:

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """A small client of a lockstep cluster on grpcio: propose and query, redirects followed, every command applied once.
 
-Copy it into your project; it needs python3-grpcio and python3-protobuf (Debian), and the stubs (see stubs.py).
-The client opens a session and numbers its commands. What fails with an unknown outcome is sent again with the same number,
-to whichever node leads then; the cluster applies it once, and answers as it did the first time. So OutcomeUnknown is left
-for what has no answer when the time is over. Only the trailer `lockstep-outcome: not-appended` says that a copy surely
-stands in no log. One thread uses a client at a time; a thread of its own keeps the session alive."""
+Copy this file into your project. You need python3-grpcio, python3-protobuf (Debian) and the stubs (see stubs.py).
+
+The client opens a session and numbers the commands. A command with an unknown outcome is resent with the same number to
+the current leader; the cluster applies the command once and repeats the first answer. So OutcomeUnknown is left for
+commands that have no answer at the timeout. Only the trailer `lockstep-outcome: not-appended` proves that an attempt is
+in no log. Use a client from one thread at a time. A background thread keeps the session alive."""
 import threading
 import time
 
@@ -15,15 +16,15 @@ import stubs
 
 pb, rpc = stubs.load()
 
-OPTIONS = [("grpc.enable_retries", 0)]  # what is sent again, and when, is decided here
+OPTIONS = [("grpc.enable_retries", 0)]  # this client does its own retries
 NO_FORWARD = [("lockstep-forward", "no")]  # a follower names the leader instead
-ATTEMPT = 2.0  # seconds after which a node that does not answer is left for another
+ATTEMPT = 2.0  # seconds to wait for an answer before trying another node
 FINAL = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.OUT_OF_RANGE,
-         grpc.StatusCode.ALREADY_EXISTS, grpc.StatusCode.NOT_FOUND)  # it would be refused again
+         grpc.StatusCode.ALREADY_EXISTS, grpc.StatusCode.NOT_FOUND)  # a retry would be refused too
 
 
 class Error(Exception):
-    """The command was surely not applied, and could not be in time. A query: it was not answered."""
+    """The command was surely not applied, or the query was not answered."""
 
 
 class OutcomeUnknown(Exception):
@@ -31,11 +32,11 @@ class OutcomeUnknown(Exception):
 
 
 class ReplyGone(Exception):
-    """The command was applied, once, but so long ago that the cluster keeps its reply no more."""
+    """The command was applied once, but the cluster no longer keeps the reply."""
 
 
 class Refused(Exception):
-    """The machine applied the command by refusing it, with a code of its own."""
+    """The machine refused the request with its own code."""
 
     def __init__(self, code, reply):
         super().__init__(f"refused with code {code}: {reply.decode(errors='replace')}")
@@ -43,11 +44,11 @@ class Refused(Exception):
 
 
 class Attempts:
-    """What is known after the attempts so far."""
+    """The result of the attempts to send one request so far."""
 
     def __init__(self):
-        self.unsure = False  # one of them may have been appended
-        self.lost = 0  # so many nodes went away while they had the request
+        self.unsure = False  # an attempt may have been appended
+        self.lost = 0  # how many nodes were lost while they had the request
         self.why = "no endpoint answers"
 
 
@@ -59,20 +60,20 @@ class Client:
         self.current = self.endpoints[0]
         self.channels = {}
         self.session = None  # an OpenSessionResponse
-        self.named = None  # the leader, as a node named it last
-        self.forwards = False  # it cannot be reached from here: the node that can be reached passes requests on
+        self.named = None  # the leader that a node named most recently
+        self.forwards = False  # true if the leader is unreachable, so another node must forward requests
         self.seq = 0
-        self.used = 0.0  # when the cluster heard of the session last
+        self.used = 0.0  # when the cluster last heard of the session
         self.closed = threading.Event()
 
     def propose(self, command):
-        """Have a command (bytes) applied, once. Returns a ProposeResponse. Raises Refused, Error, OutcomeUnknown, ReplyGone."""
+        """Apply a command (bytes) once. Returns a ProposeResponse. Raises Refused, Error, OutcomeUnknown, ReplyGone."""
         end = time.monotonic() + self.timeout
         while True:
             if self.session is None:
                 self._open(end)
             self.seq += 1
-            # At most one command runs at a time, so all below this one are answered: the session's window is never full.
+            # Only one command runs at a time, so the session's window is never full.
             request = pb.ProposeRequest(command=command, session=self.session.session, seq=self.seq)
             attempts = Attempts()
             try:
@@ -85,20 +86,20 @@ class Client:
                 if error.code() == grpc.StatusCode.NOT_FOUND:
                     self.session = None
                     if not attempts.unsure:
-                        continue  # surely not applied in the session that has ended: a new one, and a new number
+                        continue  # the command was surely not applied: retry in a new session
                 raise (OutcomeUnknown if attempts.unsure else Error)(attempts.why) from error
 
     def query(self, text, consistency=pb.CONSISTENCY_LINEARIZABLE, max_staleness_ms=0, after=None):
-        """Read the machine's state. Returns a QueryResponse. CONSISTENCY_FOLLOWER, _BOUNDED_STALE and _LOCAL are answered
-        by any node. after: an earlier response; the read sees at least what that one did, also on a node that lags.
-        Raises Refused, Error; Error also if the cluster began again since `after`: it may lack what was written before."""
+        """Read the machine's state. Returns a QueryResponse. Any node answers CONSISTENCY_FOLLOWER, _BOUNDED_STALE and
+        _LOCAL. after: an earlier response; the read sees a state at least as new, even on a node that lags. Raises
+        Refused or Error; Error also after a recover or restore since `after`, which may have lost writes."""
         attempts = Attempts()
         try:
             request = pb.QueryRequest(query=text, consistency=consistency, max_staleness_ms=max_staleness_ms)
-            if after is not None:  # an index means nothing without its cluster
+            if after is not None:  # an index is valid in one cluster only
                 request.min_index, request.cluster_id = after.index, after.cluster_id
             return self._answer(self._run("Query", request, time.monotonic() + self.timeout, attempts))
-        except (grpc.RpcError, OutcomeUnknown) as error:  # it changed nothing, whatever became of it
+        except (grpc.RpcError, OutcomeUnknown) as error:  # a query never changes the state
             raise Error(attempts.why) from error
 
     def close(self):
@@ -108,8 +109,8 @@ class Client:
                 self._run("CloseSession", pb.CloseSessionRequest(session=self.session.session), time.monotonic() + 1.0,
                           Attempts())
             except (grpc.RpcError, Error, OutcomeUnknown):
-                pass  # it ends by itself
-        time.sleep(0.25)  # grpcio's watcher of a channel complains about one that is closed within 0.2 s
+                pass  # the session will expire
+        time.sleep(0.25)  # grpcio's channel watcher complains if the channel is closed within 0.2 s
         for channel in list(self.channels.values()):
             channel.close()
 
@@ -120,7 +121,7 @@ class Client:
         return response
 
     def _open(self, end):
-        """A session that was opened twice harms nobody: the one that nobody knows ends by itself."""
+        """Open a session. A retry may open two, which is harmless: the unused session expires."""
         attempts = Attempts()
         try:
             self.session = self._run("OpenSession", pb.OpenSessionRequest(), end, attempts)
@@ -141,10 +142,10 @@ class Client:
                 self._run("KeepAlive", pb.KeepAliveRequest(session=session.session), time.monotonic() + third, Attempts())
                 self.used = time.monotonic()
             except (grpc.RpcError, Error, OutcomeUnknown):
-                pass  # the next propose finds out
+                pass  # the next propose notices the failure
 
     def _connected(self, endpoint, seconds):
-        """A channel that is ready: what fails before that was never sent."""
+        """Return a ready channel, or None. After a failure here, the request was surely not sent."""
         if endpoint not in self.channels:
             self.channels[endpoint] = grpc.insecure_channel(endpoint, options=OPTIONS)
         ready = grpc.channel_ready_future(self.channels[endpoint])
@@ -152,12 +153,12 @@ class Client:
             ready.result(timeout=seconds)
             return self.channels[endpoint]
         except grpc.FutureTimeoutError:
-            return None  # the channel goes on dialling, for the next time
+            return None  # the channel keeps dialling for the next attempt
         finally:
             ready.cancel()
 
     def _pass(self, leader):
-        """Ask another node next: the leader, if it was named."""
+        """Switch to the named leader, or else to the next node."""
         if leader:
             self.current = self.named = leader
         elif self.current in self.endpoints:
@@ -166,7 +167,7 @@ class Client:
             self.current = self.endpoints[0]
 
     def _run(self, method, request, end, attempts):
-        """The same request until it is answered. Nothing here may be wrong to send twice: commands are numbered."""
+        """Send the request until it is answered. Every request must be safe to repeat, so commands are numbered."""
         pause = 0.01
         while (left := end - time.monotonic()) > 0:
             endpoint = self.current
@@ -193,10 +194,10 @@ class Client:
                 leader = trailers.get("lockstep-leader")
                 if error.code() == grpc.StatusCode.RESOURCE_EXHAUSTED:
                     if "lockstep-retry-after-ms" not in trailers:
-                        raise  # too large
+                        raise  # the request is too large
                     time.sleep(int(trailers["lockstep-retry-after-ms"]) / 1000)
                 else:
-                    self.forwards = False  # another one may lead now
+                    self.forwards = False  # the leader may have changed
                     self._pass(leader if leader != endpoint else None)
             time.sleep(pause)
             pause = min(pause * 2, 0.16)

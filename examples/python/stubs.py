@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The stubs of lockstep.v1, generated when they are first wanted, into a directory that goes with the process.
+"""Generates the stubs of lockstep.v1 on demand, in a temporary directory.
 
-A project would generate them once, when it is built:
+A project would generate them once, at build time:
     protoc -I proto --python_out=OUT --grpc_out=OUT --plugin=protoc-gen-grpc=/usr/bin/grpc_python_plugin \\
         lockstep/v1/lockstep.proto
 """
@@ -15,7 +15,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 
 
 def proto():
-    """The folder of the proto files: beside this file in a copy, else that of lockstep's tree."""
+    """Return the folder of the proto files: beside this file if the example was copied, else in lockstep's tree."""
     for folder in (HERE / "proto", HERE / "../../proto"):
         if folder.is_dir():
             return folder
@@ -23,7 +23,7 @@ def proto():
 
 
 def load():
-    """The two modules: messages, services."""
+    """Return two modules: the messages and the services."""
     out = tempfile.TemporaryDirectory()
     subprocess.run(["protoc", f"-I{proto()}", f"--python_out={out.name}", f"--grpc_out={out.name}",
                     "--plugin=protoc-gen-grpc=/usr/bin/grpc_python_plugin", "lockstep/v1/lockstep.proto"], check=True)

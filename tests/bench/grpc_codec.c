@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* grpc_codec.c - what the server's side of gRPC costs, without sockets: unary calls, and streams with many commands a
- * message. A client codec makes the requests and takes the answers; only the server's time counts.
+/* grpc_codec.c - measures the server side of gRPC without sockets, for unary calls and for streams with many commands
+ * per message. A client codec makes the requests and reads the answers; only the server's time counts.
  * Usage: bench_grpc_codec [CALLS_IN_FLIGHT] */
 #include <stdint.h>
 #include <stdio.h>
@@ -105,7 +105,7 @@ static void ended(void *owner, struct grpc_client_call *call, const struct grpc_
 
 static uint8_t buffer[BUFFER_BYTES];
 
-/* One turn: everything from the client, everything back. ret  the server's CPU time */
+/* Passes all pending bytes between client and server. Returns the server's CPU time. */
 static uint64_t turn(void)
 {
     uint64_t spent_ns = 0;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* kv.c - how fast kv applies: one thread, no host, batches of 1,000 commands laid out beforehand.
- * bench_kv [KEYS [VALUE_BYTES]], a million keys of 64 bytes if not given. Prints million commands a second of processor time. */
+ * bench_kv [KEYS [VALUE_BYTES]]; the defaults are a million and 64. Prints millions of commands per CPU second. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>

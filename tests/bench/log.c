@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* log.c - one node's storage under a long load: commands of 160 B to 1 MiB, a snapshot every 64 MiB, so that the log's prefix
- * goes all the time. Is commit time flat, is data.mdb bounded by what is live, what does the log thread cost a persist?
- * Usage: bench_log [DIRECTORY] [COMMANDS]. 1 million commands if not said (some 450 MB are written twice). The directory is
- * made and removed. */
+/* log.c - one node's storage under a long load: commands of 160 B to 1 MiB, and a snapshot every 64 MiB that compacts
+ * the log. Shows whether commit time stays flat, whether the live data bounds data.mdb, and how much the log thread
+ * slows a persist. Usage: bench_log [DIRECTORY] [COMMANDS]. The default is 1 million commands (about 450 MB, written
+ * twice). The directory is made and removed. */
 #include <inttypes.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -21,7 +21,7 @@
 
 enum { DEPTH = 16, ROWS = 10, ROUNDS = 5, SNAPSHOT_EVERY = 64 << 20, PHASE_BYTES = 24 << 20, PHASE_PAYLOAD = 16 << 10 };
 
-/* Of 1,000 blocks so many have so many commands of so many bytes: 467 bytes a command. */
+/* The mix of blocks. A command has 467 bytes on average. */
 static const struct {
     uint32_t of_1000, commands, payload_bytes;
 } kinds[] = {{900, 64, 160}, {70, 16, 4096}, {25, 4, 65536}, {5, 1, 1 << 20}};
@@ -32,7 +32,7 @@ static struct random dice;
 static uint64_t seq, commands_done, since_snapshot;
 static char directory[256];
 
-/* The log thread's commits. Two histograms: the one is filled while the other is read. */
+/* The log thread's commit times. One histogram is filled while the other is read. */
 static struct histogram commits[2];
 static _Atomic unsigned commits_now;
 static const struct kv *lmdb;
@@ -61,7 +61,7 @@ static void snapshot_take(void)
 {
     static const uint8_t state[64 << 10];
     struct block_base base = ring_last(storage_ring(storage));
-    if (storage_snapshot_begin(storage, &base) != 0) return; /* the one before does not count yet */
+    if (storage_snapshot_begin(storage, &base) != 0) return; /* the previous snapshot is still pending */
     int rc = storage_snapshot_write(storage, state, sizeof state);
     int error = storage_snapshot_end(storage, rc == 0);
     if (rc != 0 || error != 0) die("snapshot", "failed");
@@ -83,7 +83,7 @@ static bool submit(uint32_t commands, uint32_t payload_bytes)
     return true;
 }
 
-/* Blocks until so many commands, or so many bytes of blocks of one size, are durable. commit: at once; else not at all. */
+/* Appends until `commands` commands, or `bytes` bytes of equal-sized blocks, are durable. Commits only if `commit`. */
 static void load(uint64_t commands, uint64_t bytes, bool commit)
 {
     uint64_t sent_ns[DEPTH], acked = seq, kind = sizeof kinds / sizeof kinds[0];
@@ -98,7 +98,7 @@ static void load(uint64_t commands, uint64_t bytes, bool commit)
                 payload_bytes = kinds[kind].payload_bytes;
             }
             uint64_t now_ns = workers_now_ns();
-            if (!submit(count, payload_bytes)) break; /* the log is behind: the same block again, later */
+            if (!submit(count, payload_bytes)) break; /* the store is behind: retry this block later */
             sent_ns[seq % DEPTH] = now_ns;
             kind = sizeof kinds / sizeof kinds[0];
             commands_done += count;
@@ -146,7 +146,7 @@ static void bench_mixed(uint64_t commands)
         histogram_clear(&persists);
         load(commands / ROWS, 0, true);
         atomic_fetch_add(&commits_now, 1);
-        wait_stored(); /* so no commit is on its way into what is read */
+        wait_stored(); /* so that no commit updates the histogram that is read below */
         storage_status_read(storage, &status);
         double seconds = (double)(workers_now_ns() - from_ns) / 1e9;
         printf("%12" PRIu64 " %9.0f %12.0f %12.0f %12.0f %12.0f %9.0f %9.0f\n", commands_done,
@@ -164,7 +164,7 @@ static int by_size(const void *a, const void *b)
     return x < y ? -1 : x > y;
 }
 
-/* The same blocks while the log thread has nothing to do, and while it stores them; in turns. */
+/* Persists the same blocks alternately with an idle log thread and with a log thread that stores them. */
 static void bench_log_thread(void)
 {
     double p50[2][ROUNDS], p99[2][ROUNDS];

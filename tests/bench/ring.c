@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ring.c - a hop between two processes of one host: the ring and its reader beside a Unix socket and TCP on loopback, each
- * spinning and each asleep until it is woken.
- * Latency: one block with one command of 64 bytes goes over, an ack comes back, one at a time; a hop is half of that. The
- * ring's ack is its reader's slot, the sockets' one of 64 bytes. Asleep: poll(), then what it says; the ring's bell is one
- * byte on a socket, rung only for who sleeps.
- * Throughput: blocks of 1 and of 64 commands are made in place, sealed, sent, received, and their headers checked. The ring's
- * writer is held back as TCP's is, or it would lap the reader.
- * Usage: bench_ring [ROUNDS]. The paths take turns; of each figure the best round counts, since others share the machine.
+/* ring.c - measures a hop between two processes of one host through the ring, a Unix socket and TCP on loopback. Each
+ * path runs once with spinning and once with sleeping in poll().
+ * Latency: a block with one command of 64 bytes is sent and acknowledged, one at a time; a hop is half a round trip.
+ * The ring's reader acknowledges in its page; a socket's ack has 64 bytes. The ring's bell is one byte on a socket,
+ * sent only to a sleeping process.
+ * Throughput: blocks of 1 and of 64 commands are made in place, sealed, sent and received, and their headers checked.
+ * The ring's writer is held back like a TCP sender, so that the reader is never lapped.
+ * Usage: bench_ring [ROUNDS]. The paths take turns. The best round counts for each figure, because the host is shared.
  * Prints a table in Markdown. */
 #include <errno.h>
 #include <inttypes.h>
@@ -59,7 +59,7 @@ struct figures {
     double by_one, by_sixty_four; /* commands/s */
 };
 
-/* What parent and child tell each other about the measurement itself. */
+/* Parent and child coordinate the measurement through this struct. */
 struct shared {
     _Atomic bool stop;
     _Atomic uint64_t received; /* commands */
@@ -120,7 +120,7 @@ static void send_all(int fd, const uint8_t *bytes, size_t count)
     }
 }
 
-/* What is there, at least one byte; 0: stopped meanwhile. */
+/* Waits for at least one byte and returns the number received, or 0 if the run was stopped. */
 static size_t receive_some(int fd, uint8_t *to, size_t room)
 {
     while (!atomic_load_explicit(&shared->stop, memory_order_relaxed)) {
@@ -272,7 +272,7 @@ static void processor_take(int which)
     cpu_set_t set;
     CPU_ZERO(&set);
     CPU_SET((unsigned)which, &set);
-    (void)sched_setaffinity(0, sizeof set, &set); /* where there is only one, so be it */
+    (void)sched_setaffinity(0, sizeof set, &set); /* may fail on a host with one processor */
 }
 
 static pid_t receiver_start(bool acks)
@@ -386,7 +386,7 @@ static void flood(uint32_t commands, double *best)
     do {
         for (int i = 0; i < 64; i++) {
             if (path->medium == RING) {
-                uint64_t end = last.index * block_bytes(commands); /* no gaps here: positions are what was sent */
+                uint64_t end = last.index * block_bytes(commands); /* without gaps, position = bytes sent */
                 while (end - ring_word_load(&slot_seen->position) > RING_BYTES / 2) relax();
             }
             block_send(commands);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* storage.c - what a promise costs on this disk: fdatasync alone, and persists through the journal thread with 1 and 64
+/* storage.c - times durable writes on this disk: fdatasync alone, and persists through the journal thread with 1 and 64
  * in flight. Usage: bench_storage [DIRECTORY] [SECONDS]. The directory is made and removed. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -30,7 +30,7 @@ static void print_latency(const char *name, uint64_t count, double seconds)
            (double)latency.max_ns / 1e3);
 }
 
-/* A zero-filled file, one page and one flush after the other: what the journal cannot beat. */
+/* Writes and flushes one page at a time in a zero-filled file. The journal cannot be faster than this. */
 static void bench_flush(const char *directory)
 {
     char path[512];
@@ -54,7 +54,7 @@ static void bench_flush(const char *directory)
     unlink(path);
 }
 
-/* One block a persist, `depth` of them in flight, each committed as soon as it is durable. */
+/* Keeps `depth` persists of one block each in flight, and commits each block as soon as it is durable. */
 static void bench_persists(uint32_t depth, uint64_t seconds, uint64_t *seq)
 {
     struct ring *ring = storage_ring(storage);

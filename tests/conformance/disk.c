@@ -83,7 +83,7 @@ START_TEST(what_is_written_is_read_and_gaps_are_zero)
     write_text("there", 20);
     ck_assert_int_eq(disk->size(file, &size), 0);
     ck_assert_uint_eq(size, 25);
-    ck_assert_uint_eq(read_some(bytes, sizeof bytes, 0), 25); /* short at the end */
+    ck_assert_uint_eq(read_some(bytes, sizeof bytes, 0), 25); /* a short read at the end of the file */
     ck_assert_mem_eq(bytes, "hello\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0there", 25);
     ck_assert_uint_eq(read_some(bytes, 3, 21), 3);
     ck_assert_mem_eq(bytes, "her", 3);

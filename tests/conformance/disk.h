@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* disk.h - what every storage/disk.h has to do, as one suite; run against the real disk and the simulated one. */
+/* disk.h - the suite that every implementation of storage/disk.h must pass, real or simulated. */
 #ifndef LOCKSTEP_TESTS_CONFORMANCE_DISK_H
 #define LOCKSTEP_TESTS_CONFORMANCE_DISK_H
 
@@ -7,7 +7,7 @@
 
 #include "storage/disk.h"
 
-/* Given by each runner: a fresh, empty directory on the disk, before each test; and its end. */
+/* Each test program defines these. begin provides an empty directory before each test; end cleans up. */
 const struct disk *conformance_disk_begin(char directory[256]);
 void conformance_disk_end(void);
 

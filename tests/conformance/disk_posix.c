@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* disk_posix.c - the disk suite against the real one. */
+/* disk_posix.c - the disk suite against the real disk. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/resource.h>
@@ -23,7 +23,7 @@ void conformance_disk_end(void)
     unit_folder_remove(at);
 }
 
-/* What is over passes; an error of the disk would end the node. */
+/* A shortage of descriptors is temporary, whereas a disk error would stop the node. */
 START_TEST(want_of_descriptors_is_no_error_of_the_disk)
 {
     char path[256 + 8], directory[256];

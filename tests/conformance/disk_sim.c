@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* disk_sim.c - the disk suite against the simulated one; and what only that one can do: lose power. */
+/* disk_sim.c - the disk suite against the simulated disk, and tests of simulated power cuts. */
 #include <stdio.h>
 #include <string.h>
 
@@ -25,7 +25,7 @@ void conformance_disk_end(void)
     sim = NULL;
 }
 
-/* Two sectors: the first flushed, the second not. What does the medium hold after a power cut? */
+/* Overwrites two flushed sectors and cuts the power before the next flush. `after` gets one byte of each. */
 static void write_and_cut(uint64_t seed, char after[2])
 {
     char bytes[1024];

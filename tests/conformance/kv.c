@@ -76,7 +76,7 @@ START_TEST(committed_values_survive_and_aborted_ones_do_not)
     put(1, 7, "seven");
     ck_assert_int_eq(kv->begin_write(map, &txn), 0);
     ck_assert_int_eq(kv->put(txn, 1, 8, "eight", 5), 0);
-    expect(txn, 1, 8, "eight"); /* its own writes are seen */
+    expect(txn, 1, 8, "eight"); /* a transaction sees its own writes */
     kv->abort(txn);
     kv->close(map);
     map = NULL;
@@ -84,7 +84,7 @@ START_TEST(committed_values_survive_and_aborted_ones_do_not)
     ck_assert_int_eq(kv->begin_read(map, &txn), 0);
     expect(txn, 1, 7, "seven");
     expect(txn, 1, 8, NULL);
-    expect(txn, 0, 7, NULL); /* tables are apart */
+    expect(txn, 0, 7, NULL); /* tables are independent */
     kv->abort(txn);
 }
 END_TEST
@@ -167,7 +167,6 @@ START_TEST(growing_ahead_changes_nothing_that_is_read)
 }
 END_TEST
 
-/* Random work against a plain array. Values up to a few pages, since those lie elsewhere in LMDB. */
 START_TEST(removed_map_is_gone_and_may_be_made_anew)
 {
     struct kv_txn *txn = NULL;
@@ -177,7 +176,7 @@ START_TEST(removed_map_is_gone_and_may_be_made_anew)
     kv->close(map);
     map = NULL;
     ck_assert_int_eq(kv->remove(kv->context, directory), 0);
-    ck_assert_int_eq(kv->remove(kv->context, directory), 0); /* there is none any more */
+    ck_assert_int_eq(kv->remove(kv->context, directory), 0); /* the map is already gone */
     ck_assert_int_eq(kv->open(kv->context, directory, KV_WRITE, MAP_BYTES, TABLES, &map, why, sizeof why),
                      LOCKSTEP_ENOTFOUND);
     map = NULL;
@@ -188,6 +187,7 @@ START_TEST(removed_map_is_gone_and_may_be_made_anew)
 }
 END_TEST
 
+/* Compares random operations with a plain array. Values span up to a few pages, which LMDB stores separately. */
 START_TEST(long_random_work_ends_as_it_should)
 {
     enum { KEYS = 64, VALUE_MAX = 20000 };

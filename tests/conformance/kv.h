@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* kv.h - what every storage/kv.h has to do, as one suite; run against LMDB and the simulated map. */
+/* kv.h - the suite that every implementation of storage/kv.h must pass: LMDB and the simulated map. */
 #ifndef LOCKSTEP_TESTS_CONFORMANCE_KV_H
 #define LOCKSTEP_TESTS_CONFORMANCE_KV_H
 
@@ -7,7 +7,7 @@
 
 #include "storage/kv.h"
 
-/* Given by each runner: a map that does not exist yet, before each test; and its end, after it was closed. */
+/* Each test program defines these. begin provides a place for a new map; end cleans up after the map is closed. */
 const struct kv *conformance_kv_begin(char directory[256]);
 void conformance_kv_end(void);
 

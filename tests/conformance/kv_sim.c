@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* kv_sim.c - the map suite against the simulated one. */
+/* kv_sim.c - the map suite against the simulated map. */
 #include <stdio.h>
 
 #include "tests/conformance/kv.h"

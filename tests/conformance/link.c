@@ -9,24 +9,24 @@
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
 
-/* One process: what it was told. */
+/* One process, and the callbacks that it has received. */
 struct side {
     struct local_link *link;
-    int refuse; /* every hello, with this error */
-    int disown; /* every grant */
+    int refuse; /* if not 0, refuse every hello with this error */
+    int disown; /* if not 0, reject every grant with this error */
     unsigned wakes, judged, granted, ended, packets;
-    unsigned connection; /* the newest one judged or granted */
+    unsigned connection; /* the newest connection judged or granted */
     struct local_hello hello;
     struct local_reply reply;
     struct local_grant grant;
     char why[LOCAL_WHY_BYTES_MAX];
     uint8_t packet[64];
     size_t packet_bytes;
-    bool in_call; /* into the link: nothing may be told now */
+    bool in_call; /* a call into the link is running, so no callback is allowed */
 };
 
 static struct side sides[2];
-static int memory[2]; /* what is granted: ring, slot */
+static int memory[2]; /* the granted descriptors: ring and reader page */
 static uint64_t cluster;
 
 static void told(const struct side *side)
@@ -167,7 +167,7 @@ static void end(struct side *side, unsigned connection)
     side->in_call = false;
 }
 
-/* Side 0 dials side 1, and both know each other. */
+/* Side 0 dials side 1 and waits for the grant. */
 static void connect_sides(void)
 {
     unsigned connection;
@@ -243,7 +243,7 @@ START_TEST(a_refusal_is_told_with_its_reason_and_is_no_connection)
     ck_assert_uint_eq(sides[1].ended, 0);
     sides[1].refuse = 0;
     ck_assert_int_eq(dial(&again), 0);
-    ck_assert_uint_eq(again, connection); /* its number is free */
+    ck_assert_uint_eq(again, connection); /* the refused connection's number is reused */
     ck_assert(turn_until(&sides[0].granted, 1));
 }
 END_TEST
@@ -254,8 +254,8 @@ START_TEST(nobody_there_is_known_at_once)
     ck_assert_int_eq(dial(&connection), LOCKSTEP_EUNREACHABLE);
     ck_assert_int_eq(listen_as(&sides[1], 3), 0);
     ck_assert_int_eq(dial(&connection), LOCKSTEP_EUNREACHABLE);
-    ck_assert_int_eq(listen_as(&sides[1], 2), 0);                         /* instead */
-    ck_assert_int_eq(sides[1].link->ops->listen(sides[1].link, 0, 0), 0); /* under none any more */
+    ck_assert_int_eq(listen_as(&sides[1], 2), 0);                         /* replaces the previous name */
+    ck_assert_int_eq(sides[1].link->ops->listen(sides[1].link, 0, 0), 0); /* stops listening */
     ck_assert_int_eq(dial(&connection), LOCKSTEP_EUNREACHABLE);
 }
 END_TEST
@@ -312,7 +312,7 @@ START_TEST(a_dialler_that_gives_up_is_no_connection_for_the_other_side)
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);
     ck_assert_int_eq(dial(&connection), 0);
     end(&sides[0], connection);
-    turns(20); /* it may be judged, and then it ends */
+    turns(20); /* if the hello is still judged, the connection ends afterwards */
     while (sides[1].ended < sides[1].judged && conformance_link_turn()) {
     }
     ck_assert_uint_eq(sides[1].ended, sides[1].judged);
@@ -341,7 +341,7 @@ START_TEST(packets_of_observers_are_handed_on_and_answered)
     ck_assert_int_eq(sides[1].link->ops->send(sides[1].link, sides[1].connection, large, sizeof large), 0);
     ck_assert(turn_until(&sides[0].packets, 1));
     ck_assert_uint_eq(sides[0].packet_bytes, sizeof large);
-    /* who does not read is told apart from who reads */
+    /* Sending to a peer that does not read eventually fails. */
     int rc = 0;
     for (unsigned i = 0; i < 1000 && rc == 0; i++)
         rc = sides[1].link->ops->send(sides[1].link, sides[1].connection, large, sizeof large);
@@ -359,7 +359,7 @@ START_TEST(a_packet_that_its_owner_refuses_ends_the_connection)
 }
 END_TEST
 
-/* Numbers are used again at once. */
+/* Connection numbers are reused at once. */
 START_TEST(connections_that_come_and_go_leave_nothing_behind)
 {
     ck_assert_int_eq(listen_as(&sides[1], 2), 0);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* link.h - what every transport/local_link.h has to do, as one suite; run against Unix sockets and the simulated one. */
+/* link.h - the suite that every implementation of transport/local_link.h must pass: Unix sockets and simulation. */
 #ifndef LOCKSTEP_TESTS_CONFORMANCE_LINK_H
 #define LOCKSTEP_TESTS_CONFORMANCE_LINK_H
 
@@ -8,12 +8,12 @@
 
 #include "transport/local_link.h"
 
-/* Given by each runner. Two processes of one host, before each test, and their end: those that are closed are NULL. */
+/* Each test program defines these. begin opens the links of two processes on one host; end skips NULL links. */
 void conformance_link_begin(struct local_link *ret_links[2]);
 void conformance_link_end(struct local_link *links[2]);
 /* A cluster id that nobody on this host uses. */
 uint64_t conformance_link_cluster(void);
-/* Both go on for a while. False: that was long enough for anything to happen. */
+/* Runs both links for a moment. Returns false once the test's time limit is reached. */
 bool conformance_link_turn(void);
 
 void conformance_link_add(TCase *tests);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* link_sim.c - the suite against the simulated host; and what only that one can do: be late, refuse and break. */
+/* link_sim.c - the link suite against the simulated host, and tests of simulated delays, refusals and breaks. */
 #include <string.h>
 #include <sys/mman.h>
 #include <unistd.h>
@@ -184,7 +184,7 @@ START_TEST(a_bell_waits_for_a_process_that_stands_still)
     ck_assert_uint_eq(seen[1].wakes, before);
     ck_assert_uint_le(sim_link_first_ns(links_now, 1), now_ns);
     sim_link_work(links_now, 1);
-    ck_assert_uint_eq(seen[1].wakes, before + 1); /* five are one */
+    ck_assert_uint_eq(seen[1].wakes, before + 1); /* five bells cause one wake-up */
     ck_assert_uint_eq(sim_link_first_ns(links_now, 1), UINT64_MAX);
     faults_end();
 }
@@ -217,7 +217,7 @@ START_TEST(who_lives_on_another_host_is_not_found)
     faults_begin(1, &(struct sim_link_faults){0});
     struct local_link *third = sim_link_open(links_now, 2, 8, clock_of, NULL);
     ck_assert_int_eq(third->ops->dial(third, &hello, &connection), LOCKSTEP_EUNREACHABLE);
-    ck_assert_int_eq(third->ops->listen(third, 5, 2), 0); /* names are a host's */
+    ck_assert_int_eq(third->ops->listen(third, 5, 2), 0); /* each host has separate names */
     third->ops->close(third);
     faults_end();
 }

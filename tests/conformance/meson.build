@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# One suite a door, run against the real part and the simulated one.
+# Each interface has one suite, which runs against the real and the simulated implementation.
 foreach door : ['disk', 'kv']
   suite = static_library('conformance_' + door, door + '.c', dependencies: [dep_storage, dep_unit],
     include_directories: inc)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* driver.c - runs a fuzz target as a normal test, without libFuzzer: the files of its corpus, all their beginnings,
+/* driver.c - runs a fuzz target as a normal test, without libFuzzer: the corpus files, all their prefixes,
  * mutations of them and random bytes, from a seed. Argument: the corpus folder, which may be missing.
- * LOCKSTEP_SEED changes the mutations. With LOCKSTEP_FUZZ_FILE set, runs that file alone: to look at a finding. */
+ * LOCKSTEP_SEED changes the mutations. With LOCKSTEP_FUZZ_FILE set, runs that file alone, to examine a finding. */
 #include "base/random.h"
 
 #include <dirent.h>
@@ -22,7 +22,7 @@ struct input {
 static struct input inputs[INPUTS_MAX];
 static size_t input_count;
 
-/* Each run gets memory of exactly its size, so that AddressSanitizer sees a read behind it. */
+/* Each input is copied to a buffer of the exact size, so that AddressSanitizer sees a read past the end. */
 static void run(const uint8_t *bytes, size_t count)
 {
     uint8_t *copy = malloc(count > 0 ? count : 1);
@@ -47,7 +47,7 @@ static void load(const char *path)
 
 static int by_name(const struct dirent **a, const struct dirent **b)
 {
-    return strcmp((*a)->d_name, (*b)->d_name); /* not the locale's order: the same everywhere */
+    return strcmp((*a)->d_name, (*b)->d_name); /* the order must not depend on the locale */
 }
 
 static void load_folder(const char *folder)
@@ -65,7 +65,7 @@ static void load_folder(const char *folder)
     free(entries);
 }
 
-/* One change: a bit, a byte, a cut, a piece doubled, a piece of another input, a number at its edge. */
+/* Makes one change: a bit, a byte, a cut, a doubled piece, a piece of another input, or a boundary value. */
 static size_t mutate(struct random *r, uint8_t *bytes, size_t count)
 {
     size_t at = random_between(r, 0, count), length = random_between(r, 0, count - at);

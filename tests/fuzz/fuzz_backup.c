@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_backup.c - a backup from anywhere: as it is, and as a list of bytes to change in a whole one; then with the checksums of
- * its head and its parts made right, so that what stands behind them is judged too. What is handed out is whole by itself. */
+/* fuzz_backup.c - reads the input as a backup, and as a list of bytes to change in a valid backup. The checksums of
+ * head and parts are also corrected, to reach the later checks. Every part that is returned must be valid. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -103,7 +103,7 @@ static uint8_t *part(uint8_t *at, uint32_t kind, const void *bytes, uint32_t cou
     return at + PART_BYTES + count;
 }
 
-/* A whole one, but for magic, numbers and checksums: birth, two blocks, the end. */
+/* Builds a backup (birth, two blocks, end) that is valid except for magic, numbers and checksums. */
 static size_t whole(uint8_t *to)
 {
     struct birth_record birth = {.cluster_id = 1, .time_ns = 5, .cluster = "c", .machine = "m"};
@@ -149,6 +149,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         changed[at % changed_count] ^= bytes[i + 2];
     }
     int rc = look_sealed(changed, changed_count);
-    lk_assert(rc == 0 || count >= 3); /* unchanged, it is whole */
+    lk_assert(rc == 0 || count >= 3); /* an unchanged backup is valid */
     return 0;
 }

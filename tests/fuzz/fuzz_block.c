@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_block.c - a block from a stranger: as it is, and with its checksums made right, so that what lies behind them is
- * reached. What passes the checks is walked to its last byte, under the sanitizers. */
+/* fuzz_block.c - reads the input as a block, first unchanged and then with corrected checksums, to reach the later
+ * checks. An accepted block is walked to the last byte, under the sanitizers. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -32,7 +32,7 @@ static void look(const uint8_t *bytes, size_t count)
     if (block_body_check(bytes, &header) == 0) walk(bytes, &header);
 }
 
-/* Commands that run over the end are made shorter, so that several in a row are reached; their count is made right. */
+/* Shortens commands that overrun the block, so that several in a row are reached, and corrects their count. */
 static void fold_commands(uint8_t *block, struct block_header *header)
 {
     uint32_t at = BLOCK_HEADER_BYTES;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_config.c - any bytes as a configuration file: a tree whose places lie in the text, or a one-line error. */
+/* fuzz_config.c - any configuration file must give a tree with positions inside the text, or a one-line error. */
 #include "base/assert.h"
 #include "base/config.h"
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_configuration.c - a configuration and a birth record from a stranger: as they are, and with magic, length and
- * checksums made right, so that what lies behind them is reached. What is accepted keeps the rules and has one form. */
+/* fuzz_configuration.c - reads the input as a configuration and a birth record, unchanged and then with corrected
+ * magic, length and checksums. An accepted record must keep the rules and have only one encoding. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -36,7 +36,7 @@ static size_t head_bytes_of(uint32_t version)
     return version == 1 ? 48 : 64;
 }
 
-/* A configuration's head of this version at the beginning of `at`. */
+/* Writes a configuration head of the given version at `at`. */
 static void mend(uint8_t *at, size_t count, uint32_t version, size_t members)
 {
     const size_t head_bytes = head_bytes_of(version);
@@ -46,7 +46,7 @@ static void mend(uint8_t *at, size_t count, uint32_t version, size_t members)
     little_put32(at + 24, 1 + (at[24] & 1));
     little_put32(at + 28, (uint32_t)members);
     if (version > 1) {
-        at[48] |= 1; /* an id that is not 0, and a life */
+        at[48] |= 1; /* the id and the life must not be 0 */
         at[56] |= 1;
         little_put32(at + 60, 0);
     }
@@ -67,7 +67,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
     look(bytes, count);
     if (count < 8) return 0;
-    /* Few inputs are as long as a member: what came is repeated. */
+    /* Few inputs are as long as a member record, so the input is repeated. */
     uint32_t version = 1 + bytes[1] % 2;
     size_t members = 1 + bytes[0] % 3, whole = 160 + head_bytes_of(version) + members * 624;
     uint8_t *made = malloc(whole);

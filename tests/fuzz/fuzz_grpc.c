@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_grpc.c - any bytes at the gRPC server's and client's codecs. The first byte chooses: raw bytes behind the preface;
- * frames that the rest of the input only fills in, which come further; or bytes at the client with a call under way.
- * A service echoes what it gets. Every piece of memory must have come back at the end. */
+/* fuzz_grpc.c - feeds the gRPC codecs. The first byte chooses the mode: raw bytes after the preface; frames filled in
+ * from the input, which reach deeper code; or bytes for the client during a call. The service echoes each request. All
+ * memory must be released at the end. */
 #include <string.h>
 
 #include "base/assert.h"

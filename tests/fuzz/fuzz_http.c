@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_http.c - any bytes as HTTP/1.1 requests: the parser stays inside them, and what it takes it takes whole. */
+/* fuzz_http.c - reads the input as HTTP/1.1. The parser must stay in bounds and consume only whole requests. */
 #include <string.h>
 
 #include "base/assert.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_journal_frame.c - a frame from a damaged disk: as it is, and with its header's checksum and its first block's made
- * right. What is accepted is written back and has to give the same bytes. */
+/* fuzz_journal_frame.c - reads the input as a frame, unchanged and then with corrected checksums for the header and the
+ * first block. Writing an accepted frame back must give the same bytes. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -40,7 +40,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     uint8_t *sealed = malloc(count);
     if (sealed == NULL) return 0;
     memcpy(sealed, bytes, count);
-    /* The fields that decide how the rest is read are the input's, folded into range. */
+    /* The fields that decide how the rest is read come from the input, folded into range. */
     const uint32_t magic = FRAME_MAGIC;
     const uint16_t version = FRAME_VERSION, type = (uint16_t)(1 + bytes[10] % 3);
     sealed[14] &= 1;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_kv_text.c - any bytes as kv's text: each line a command, applied by two machines, which agree; what is rejected
- * changes nothing. And any bytes, quoted, come back as they were. The contract of answers is checked by direct.c. */
+/* fuzz_kv_text.c - two kv machines apply each input line as a command and must agree. A rejected command must change
+ * nothing, and any quoted bytes must be read back unchanged. direct.c checks the contract of answers. */
 #include "base/assert.h"
 #include "tests/support/direct.h"
 
@@ -9,7 +9,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-/* Opening a machine costs more than a command: they live for a number of inputs, and die so that leaks are seen. */
+/* Opening a machine is expensive, so the machines serve many inputs. They are then closed to expose leaks. */
 enum { INPUTS_A_LIFE = 512 };
 
 static struct direct one, other;
@@ -32,11 +32,11 @@ static void apply_line(const uint8_t *line, size_t count)
     lk_assert(memcmp(one.reply, other.reply, one.reply_bytes) == 0);
     struct lockstep_hash behind = direct_hash(&one);
     lk_assert(hashes_equal(behind, direct_hash(&other)));
-    direct_query(&one, line, count); /* as a query the same bytes change nothing, whatever they say */
+    direct_query(&one, line, count); /* a query must never change the state */
     lk_assert(hashes_equal(behind, direct_hash(&one)));
 }
 
-/* Write bytes as a quoted word. Returns its length. */
+/* Writes bytes as a quoted word and returns the word's length. */
 static size_t quote(char *to, const uint8_t *bytes, size_t count)
 {
     static const char hex[] = "0123456789abcdef";
@@ -57,7 +57,7 @@ static size_t quote(char *to, const uint8_t *bytes, size_t count)
     return at;
 }
 
-/* In both machines, so that they stay alike. */
+/* The put goes to both machines, so that their states stay equal. */
 static void put_and_get(const uint8_t *bytes, size_t count)
 {
     size_t key_bytes = count < 1024 ? count : 1024;

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_observer.c - what processes of this host may say to a node: hellos, questions and what is neither, and anything in the
- * slots that they write. All that the node does with it is real: the packets' readers, transport/local.c, observers.c
- * and a log that holds compacted, small and large blocks. Here are the door (transport/local_link.h) and a count of what is
- * owed: each question that was taken is answered exactly once, to who asked it, with what the log holds. */
+/* fuzz_observer.c - sends a node hellos, questions and garbage from local processes, and writes any bytes to their
+ * reader pages. The node's side is real: the packet parsers, transport/local.c, observers.c and a log with compacted,
+ * small and large blocks. This file provides a fake link (transport/local_link.h), called the door. Each accepted
+ * question must be answered exactly once, on the right connection, with the log's contents. */
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -19,23 +19,23 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
 enum {
     BLOCKS_MAX = 512,
-    PAYLOAD_BYTES = 30000, /* three of them are more than a packet */
+    PAYLOAD_BYTES = 30000, /* three payloads exceed a packet */
     COMMANDS = 60,
     STEPS_MAX = 64,
-    SEARCH_STEPS_MAX = 32, /* of the control thread for one question: halves of BLOCKS_MAX, some at a time */
+    SEARCH_STEPS_MAX = 32, /* control thread steps per question, for a binary search over BLOCKS_MAX */
 };
 
-/* An observer, as the door knows it. */
+/* The fake link's record of an observer. */
 struct visitor {
     bool there, owed;
     struct local_ask ask;
-    struct ring_reader_page *page; /* as its process has it: for writing */
+    struct ring_reader_page *page; /* the observer's writable mapping */
 };
 
 static struct cluster *cluster;
 static struct node *node;
 static raft_index base, stored;
-static uint8_t *blocks[BLOCKS_MAX]; /* of the log, base + 1 to stored, by index */
+static uint8_t *blocks[BLOCKS_MAX]; /* the log's blocks base + 1 to stored, by index */
 static struct block_header headers[BLOCKS_MAX];
 
 static struct local_link door;
@@ -56,7 +56,7 @@ static unsigned observers(void)
     return count;
 }
 
-/* --- what the node tells --------------------------------------------------------------------------------------------- */
+/* --- the node's answers  --------------------------------------------------------------------------------------------- */
 
 static void check_error(const struct local_ask *ask, const struct local_answer *answer)
 {
@@ -74,7 +74,7 @@ static void check_error(const struct local_ask *ask, const struct local_answer *
         lk_assert(ask->index > base && ask->index <= stored);
         lk_assert(ask->offset >= headers[ask->index].bytes);
         break;
-    default: lk_unreachable(); /* nothing fails here */
+    default: lk_unreachable(); /* this target injects no failures */
     }
 }
 
@@ -93,10 +93,10 @@ static void check_blocks(const struct local_ask *ask, const struct local_answer 
     uint32_t from = answer->offset;
     for (; count > 0; index++, from = 0) {
         lk_assert(index <= stored);
-        lk_assert(answer->offset == 0 || index == answer->index); /* behind a part comes nothing else */
+        lk_assert(answer->offset == 0 || index == answer->index); /* no block follows a partial block */
         lk_assert(from < headers[index].bytes);
         size_t piece = headers[index].bytes - from;
-        if (piece > count) { /* a part: the only block */
+        if (piece > count) { /* a partial block is alone in the answer */
             lk_assert(index == answer->index);
             piece = count;
         }
@@ -113,7 +113,7 @@ static int door_send(struct local_link *link, unsigned connection, const void *b
     struct visitor *visitor = &visitors[connection];
     struct local_answer answer;
     lk_assert(visitor->there && visitor->owed);
-    lk_assert(local_answer_read(bytes, count, &answer) == 0); /* a tail takes it */
+    lk_assert(local_answer_read(bytes, count, &answer) == 0); /* a tail can parse this */
     lk_assert(answer.number == visitor->ask.number);
     visitor->owed = false;
     if (answer.error != 0)
@@ -123,7 +123,7 @@ static int door_send(struct local_link *link, unsigned connection, const void *b
     return 0;
 }
 
-/* --- the door -------------------------------------------------------------------------------------------------------- */
+/* --- the fake link --------------------------------------------------------------------------------------------------- */
 
 static void door_attach(struct local_link *link, const struct local_link_owner *given)
 {
@@ -143,7 +143,7 @@ static int door_dial(struct local_link *link, const struct local_hello *hello, u
     (void)link;
     (void)hello;
     (void)ret_connection;
-    lk_unreachable(); /* it has no peers */
+    lk_unreachable(); /* the node has no peers */
 }
 
 static bool door_bell(struct local_link *link, unsigned connection)
@@ -157,7 +157,7 @@ static void door_end(struct local_link *link, unsigned connection)
 {
     (void)link;
     (void)connection;
-    lk_unreachable(); /* who breaks the protocol is ended by the door itself */
+    lk_unreachable(); /* only the link ends a connection that breaks the protocol */
 }
 
 static uint64_t door_now_ns(struct local_link *link)
@@ -201,7 +201,7 @@ static void hang_up(unsigned connection)
     owner.ended(owner.context, connection, "it closed the connection");
 }
 
-/* --- the node, once ---------------------------------------------------------------------------------------------------- */
+/* --- one-time set-up --------------------------------------------------------------------------------------------------- */
 
 static void nothing(void *context)
 {
@@ -247,25 +247,25 @@ static void start(void)
     cluster = cluster_open(&options);
     lk_assert(cluster_start(cluster, 0));
     lk_assert(cluster_run_until_writable(cluster, 10000 * CLUSTER_MS) == 0);
-    for (unsigned i = 0; i < COMMANDS; i++) { /* blocks of one to three */
+    for (unsigned i = 0; i < COMMANDS; i++) { /* one to three commands per block */
         cluster_propose(cluster, 0, false);
         if (i % 6 != 0 && i % 6 != 1 && i % 6 != 3) cluster_run(cluster, CLUSTER_MS);
     }
     lk_assert(cluster_run_until_level(cluster, 10000 * CLUSTER_MS));
-    cluster_run(cluster, 1000 * CLUSTER_MS); /* stored, compacted */
+    cluster_run(cluster, 1000 * CLUSTER_MS); /* time to store and compact the blocks */
     node = cluster_node(cluster, 0);
     log_copy();
     door.ops = &door_ops;
     struct local_options local = {
         .owner = {.wake = nothing, .ring = the_ring}, .inner = node->transport, .link = &door, .report = report};
     node_transport_hello(node, &local.hello);
-    lk_assert(local_open(&local, &node->transport) == 0); /* closed with the node: with the process */
-    node->transport->ops->flush(node->transport);         /* it looks at its ring, and listens */
+    lk_assert(local_open(&local, &node->transport) == 0); /* stays open until the process exits */
+    node->transport->ops->flush(node->transport);         /* makes the transport find the ring and listen */
 }
 
-/* --- what comes -------------------------------------------------------------------------------------------------------- */
+/* --- fuzzed events ----------------------------------------------------------------------------------------------------- */
 
-/* One time in four as it should be; else with some bytes of the input in it, longer, or cut. Returns its length. */
+/* Three times in four, changes some bytes of the packet and perhaps the length. Returns the new length. */
 static size_t spoil(struct input *input, uint8_t *packet, size_t whole)
 {
     uint8_t how = input_byte(input);
@@ -288,7 +288,7 @@ static void hello(struct input *input)
     unsigned connection = 0, before = observers();
     local_hello_write(&good, packet);
     size_t count = spoil(input, packet, LOCAL_HELLO_BYTES);
-    if (local_hello_read(packet, count, &said) != 0) return; /* the door turns it away */
+    if (local_hello_read(packet, count, &said) != 0) return; /* the link would reject this hello */
     lk_assert(count == LOCAL_HELLO_BYTES);
     local_hello_write(&said, again);
     lk_assert(memcmp(packet, again, sizeof again) == 0);
@@ -304,13 +304,13 @@ static void hello(struct input *input)
     uint8_t told[LOCAL_REPLY_BYTES];
     struct local_reply read;
     local_reply_write(&reply, told);
-    lk_assert(local_reply_read(told, sizeof told, &read) == 0 && read.error == rc); /* a tail takes it */
+    lk_assert(local_reply_read(told, sizeof told, &read) == 0 && read.error == rc); /* a tail can parse this */
     if (rc != 0) return;
     visitors[connection].there = true;
     lk_assert(ring_reader_page_map(grant.page_fd, &visitors[connection].page) == 0);
 }
 
-/* One of those that are there; NULL: nobody is. */
+/* Picks a connected observer. Returns NULL if there is none. */
 static struct visitor *somebody(struct input *input)
 {
     unsigned count = observers(), which = input_byte(input);
@@ -342,7 +342,7 @@ static void ask(struct input *input)
         local_ask_write(&said, again);
         lk_assert(memcmp(packet, again, sizeof again) == 0);
     }
-    if (visitor->owed) rc = LOCKSTEP_EPROTO; /* one at a time */
+    if (visitor->owed) rc = LOCKSTEP_EPROTO; /* only one question may be open */
     unsigned connection = (unsigned)(visitor - visitors);
     lk_assert(owner.packet(owner.context, connection, packet, count) == rc);
     if (rc != 0) {
@@ -389,7 +389,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     if (cluster == NULL) start();
     for (unsigned step = 0; step < STEPS_MAX && input.left > 0; step++) {
         uint8_t what = input_byte(&input);
-        if (step == 0) what = 0; /* nothing else has a sense */
+        if (step == 0) what = 0; /* every other event needs an observer */
         switch (what % 16) {
         case 0:
         case 1:
@@ -397,7 +397,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         case 3: write_slot(&input); break;
         case 4:
             visitor = somebody(&input);
-            if (visitor != NULL) hang_up((unsigned)(visitor - visitors)); /* also while it is owed an answer */
+            if (visitor != NULL) hang_up((unsigned)(visitor - visitors)); /* even with an open question */
             break;
         case 5:
         case 6:
@@ -411,7 +411,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     lk_assert(!anybody_owed());
     for (unsigned i = 0; i < LOCAL_CONNECTIONS_MAX; i++)
         if (visitors[i].there) hang_up(i);
-    turn(); /* what was asked by who is gone */
+    turn(); /* finishes the questions of observers that have left */
     for (unsigned i = 0; i < SEARCH_STEPS_MAX && node->observers->state != NODE_LOAD_IDLE; i++) turn();
     lk_assert(node->observers->state == NODE_LOAD_IDLE);
     return 0;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_peer_header.c - any bytes from a peer: messages that lie within what came and say what their bytes say, or framing
- * is lost. Twice: as they are, and cut into messages with good checksums, since else nothing gets behind those. */
+/* fuzz_peer_header.c - bytes from a peer must give messages that match the input and stay in bounds, or a framing
+ * error. The input is fed twice: unchanged, and cut into messages with good checksums to reach later checks. */
 #include <string.h>
 
 #include "base/assert.h"
@@ -11,7 +11,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-static struct receive receive; /* one for all runs: it maps memory */
+static struct receive receive; /* shared by all runs to avoid mapping memory each time */
 
 static void check(const struct transport_message *message)
 {
@@ -33,7 +33,7 @@ static void check(const struct transport_message *message)
     }
 }
 
-/* Feed in pieces, as a socket would; ret  false: framing was lost. */
+/* Feeds the bytes in pieces, as a socket would. Returns false if framing was lost. */
 static bool feed(const uint8_t *bytes, size_t count, size_t piece)
 {
     while (count > 0) {
@@ -59,7 +59,7 @@ static bool feed(const uint8_t *bytes, size_t count, size_t piece)
     return true;
 }
 
-/* The next message from the bytes themselves: {type, fields, body} chosen by the first ones, checksums made good. */
+/* Builds a message with good checksums. The first three bytes choose the type and the sizes of fields and body. */
 static size_t make_message(const uint8_t *bytes, size_t count, uint8_t encoded[1024])
 {
     size_t fields = count > 1 ? bytes[1] % 96 : 0, body = count > 2 ? bytes[2] : 0;

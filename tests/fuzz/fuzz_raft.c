@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_raft.c - any sequence of messages and events at one core: whatever peers say, no assertion of the core may
- * answer it; blocks carry configurations, sane or not, and snapshots are offered, taken and compacted to. What the caller
- * promises the core is kept: it checks configurations, plans changes, answers what it is asked. Numbers are drawn small, so that terms and indexes meet. EPROTO ends a run, as it ends a process. */
+/* fuzz_raft.c - feeds one core any sequence of messages and events; no message may trigger an assertion. Blocks carry
+ * valid and invalid configurations; snapshots are offered, installed and used for compaction. The target keeps the
+ * caller's contract: it checks configurations, plans changes and answers the core's requests. Numbers are small, so
+ * that terms and indexes coincide. EPROTO ends a run, as it would end a process. */
 #include <string.h>
 
 #include "base/assert.h"
@@ -28,14 +29,14 @@ static uint64_t draw(uint64_t below)
     return at < end ? *at++ % below : 0;
 }
 
-/* Mostly small; now and then as large as it gets. */
+/* Draws a number that is usually small and sometimes near UINT64_MAX. */
 static uint64_t number(void)
 {
     uint64_t n = draw(256);
     return n < 240 ? n % 12 : n < 248 ? 100 + n : UINT64_MAX - (n % 4);
 }
 
-/* Some members with any roles: mostly a configuration, not always one that may follow. */
+/* Draws members with any roles. The result is usually valid, but not always a legal next configuration. */
 static void draw_configuration(struct raft_configuration *ret)
 {
     ret->count = 1 + (uint32_t)draw(6);
@@ -46,7 +47,7 @@ static void draw_configuration(struct raft_configuration *ret)
     }
 }
 
-/* As the one in force, or what it leads to, with another learner or priority. */
+/* Draws a variation of the current configuration, or of the configuration that ends the joint phase. */
 static void draw_next_configuration(const struct raft *r, struct raft_configuration *ret)
 {
     raft_configuration_read(r, false, ret);
@@ -139,14 +140,14 @@ static void take(struct raft *r, uint64_t now_ns)
     if (effects.piece_count > 0) piece = effects.pieces[0];
 }
 
-/* A leader changes members, or goes on with a change; false if it may not. */
+/* Makes a leader start or continue a membership change. Returns false if that is not allowed now. */
 static bool draw_change(struct raft *r, uint64_t now_ns, struct raft_event *event)
 {
     static struct raft_configuration next;
     struct raft_configuration target;
     raft_member about;
     if (raft_must_take(r)) return false;
-    take(r, now_ns); /* what it asks for now */
+    take(r, now_ns); /* fetches the core's current effects */
     if (effects.leave_joint) {
         raft_configuration_read(r, false, &target);
         raft_configuration_leave(&target, &next);
@@ -165,7 +166,7 @@ static bool draw_change(struct raft *r, uint64_t now_ns, struct raft_event *even
     return true;
 }
 
-/* The log is compacted, a snapshot goes out or comes in; false if nothing of that is to be said now. */
+/* Draws an event that compacts the log, or sends or receives a snapshot. Returns false if none is allowed now. */
 static bool draw_snapshot(struct raft *r, struct raft_event *event)
 {
     struct raft_status status;
@@ -254,7 +255,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
             (struct raft_configuration){.count = 3, .members = {{1, RAFT_VOTER, 0}, {2, RAFT_VOTER, 0}, {3, third, 0}}};
     }
     start.configuration_index = draw(last + 1);
-    if (start.configuration_index > commit) { /* the one before it: itself with another priority will do */
+    if (start.configuration_index > commit) { /* the previous configuration differs in one priority */
         start.configuration_before = start.configuration;
         start.configuration_before.members[0].priority++;
         if (raft_configuration_is_joint(&start.configuration)) start.configuration_before.count = 0;
@@ -295,7 +296,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
             break;
         case 7:
             if (load.peer == 0) {
-                if (ring_first <= raft_commit_index(r)) ring_first += draw(3); /* blocks went to the log */
+                if (ring_first <= raft_commit_index(r)) ring_first += draw(3); /* blocks moved to the store */
                 if (ring_first > raft_commit_index(r) + 1) ring_first = raft_commit_index(r) + 1;
                 continue;
             }

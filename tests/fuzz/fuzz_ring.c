@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_ring.c - a segment from a hostile process, through all that a reader does with one: first what it says of itself, as
- * a descriptor of its own; then words, index map and bytes of one that was opened. */
+/* fuzz_ring.c - runs every reader operation on a hostile segment. First a new segment with a fuzzed header is opened;
+ * then the words, index map and bytes of an already open segment are fuzzed. */
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
@@ -16,7 +16,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 enum { RING_BYTES = RING_BYTES_MIN, SLOTS = RING_BYTES / RING_BYTES_PER_SLOT };
 enum { SEALS = F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_FUTURE_WRITE };
 
-static struct ring_segment *segment; /* mapped for writing before it was sealed */
+static struct ring_segment *segment; /* mapped for writing before sealing */
 static struct ring_reader *reader;
 
 static struct ring_segment good_header(void)
@@ -57,7 +57,7 @@ static void open_once(void)
     close(fd);
 }
 
-/* What it says of itself: most of it as it should be. */
+/* Opens a segment with a valid header that the input has partly overwritten. */
 static void open_strange(const uint8_t *bytes, size_t count)
 {
     struct ring_segment header = good_header();
@@ -72,7 +72,7 @@ static void open_strange(const uint8_t *bytes, size_t count)
     close(fd);
 }
 
-/* Numbers of the input, without end: the input once more, when it is used up. */
+/* An endless source of numbers that cycles through the input. */
 struct numbers {
     const uint8_t *bytes;
     size_t count, at;
@@ -85,7 +85,7 @@ static uint64_t number(struct numbers *n)
     return value;
 }
 
-/* Any number; or, three times in four, one that leads further: small and a multiple of 8. */
+/* Three times in four returns a small multiple of 8, which passes more checks; otherwise any number. */
 static uint64_t likely(struct numbers *n, uint64_t below)
 {
     uint64_t value = number(n);
@@ -119,7 +119,7 @@ static void read_all(struct numbers *n)
     if (ring_reader_look(reader, &view) != 0) return;
     for (raft_index first = 0; first <= SLOTS + 1; first += 1 + number(n) % 64) {
         size_t room = (size_t)(number(n) % ((uint64_t)2 * RING_BYTES));
-        uint8_t *to = malloc(room + 1); /* of this size: AddressSanitizer sees a write behind it */
+        uint8_t *to = malloc(room + 1); /* a tight buffer, so that AddressSanitizer sees an overrun */
         struct ring_blocks blocks;
         struct ring_slot slot;
         lk_assert(to != NULL);

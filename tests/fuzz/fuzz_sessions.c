@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_sessions.c - a table of sessions written and read again (sessions_read). The first half of the input is what
- * happens to a table; its state comes back from its bytes as it was. The second half damages those bytes: what is read
- * then is refused, or a table that works. */
+/* fuzz_sessions.c - writes a session table and reads it back (sessions_read). The first half of the input drives the
+ * table, which must survive the round trip unchanged. The second half damages the written bytes; reading them must then
+ * fail or give a working table. */
 #include "statemachine/sessions.h"
 
 #include <stdlib.h>

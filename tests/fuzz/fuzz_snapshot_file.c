@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_snapshot_file.c - the bytes of a snapshot's file, and of the stream in its pieces: refused, or read within bounds.
- * Checksums are put right first, since nothing behind a wrong one is looked at. Input: piece_bytes and bytes of the head (8
- * bytes, of which few bits count), then what the pieces hold. */
+/* fuzz_snapshot_file.c - a snapshot file and the stream in its pieces must be refused or read within bounds. Checksums
+ * are corrected first, because reading stops at a wrong checksum. Input: piece_bytes and bytes of the head (8 bytes, of
+ * which few bits count), then the contents of the pieces. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -32,7 +32,7 @@ static void expand(const uint8_t *bytes, size_t count)
     expand_close(stream);
 }
 
-/* The stream of these bytes gives them back; damaged by the first few, it is refused or gives others. */
+/* Compressing and expanding must restore the bytes. A damaged stream may be refused or give other bytes. */
 static void there_and_back(const uint8_t *bytes, size_t count)
 {
     static uint8_t made[1 << 17], again[1 << 17];

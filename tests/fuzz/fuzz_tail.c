@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_tail.c - what a node, or what claims to be one, may say to a tail (client/tail.c): replies with and without memory,
- * answers out of a log, bells, hang-ups, and anything else in their places; over a real socket, with a real ring. The tail
- * is the real one; its clock is the input's, so that a run is the same each time.
- * Whatever comes, what is handed out are commands one behind the other. As long as no block was forged, checksums and all,
- * they are those of the log, and committed. */
+/* fuzz_tail.c - plays a possibly hostile node against the real tail (client/tail.c), over a real socket and ring. The
+ * node sends replies with and without memory, answers from a log, bells, hang-ups and garbage. The input drives the
+ * tail's clock, so runs are repeatable.
+ * The tail must always return commands at consecutive positions. Unless a block was forged with valid checksums, these
+ * must be committed commands of the log. */
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,35 +22,35 @@
 #include "tests/support/blocks.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
-uint64_t __wrap_client_now_ns(void); /* the linker puts it in the place of client_now_ns() */
+uint64_t __wrap_client_now_ns(void); /* the linker substitutes this for client_now_ns() */
 
 enum {
     RING_BYTES = RING_BYTES_MIN,
-    BLOCKS = 48, /* together more than the ring takes */
+    BLOCKS = 48, /* more than the ring holds */
     BLOCK_BYTES = 4096,
     STEPS_MAX = 200,
-    CALLS_MAX = 32, /* of the tail between two steps: of a block with fewer commands */
+    CALLS_MAX = 32, /* calls of the tail between two steps; a block has fewer commands */
     MEMBER = 0x3e,
 };
 #define MS UINT64_C(1000000)
 
-/* The log that is told of: once. */
+/* The node's log and socket, set up once. */
 static uint64_t cluster_id;
 static int listener = -1;
 static uint8_t blocks[BLOCKS + 1][BLOCK_BYTES]; /* by index */
 static struct block_header headers[BLOCKS + 1];
 
-/* A run. */
+/* The state of one run. */
 static uint64_t now_ns, boot;
 static struct lockstep_tail *tail;
 static struct ring *ring;
 static int connection = -1;
 static bool granted, owed, damaged;
 static struct local_ask question;
-static raft_index stored, committed, ever_committed; /* the last one: a node that starts again has its log alone */
-static bool forged;            /* a block that is none of the log's, and whose checksums say that it is good */
-static uint64_t from_position; /* of the tail */
-static uint64_t last_position; /* handed out; 0 = nothing */
+static raft_index stored, committed, ever_committed; /* a restart resets committed, but not ever_committed */
+static bool forged;                                  /* a block was altered and given valid checksums */
+static uint64_t from_position;                       /* the position at which the tail starts */
+static uint64_t last_position;                       /* the last position that the tail returned; 0 = none */
 
 uint64_t __wrap_client_now_ns(void)
 {
@@ -68,7 +68,7 @@ static void start(void)
         lk_assert(blocks_bytes(commands, payload) <= BLOCK_BYTES);
         blocks_make(blocks[i], &base, 1 + i / 20, commands, payload, i, &headers[i]);
     }
-    /* abstract names are everybody's on this host: not from a seed */
+    /* The whole host shares abstract socket names, so the id must not come from a seed. */
     lk_assert(getrandom(&cluster_id, sizeof cluster_id, 0) == (ssize_t)sizeof cluster_id);
     socklen_t bytes = local_address(cluster_id, MEMBER, &address);
     listener = socket(AF_UNIX, SOCK_SEQPACKET | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
@@ -84,7 +84,7 @@ static void ring_up(void)
                                          .member_id = MEMBER,
                                          .boot = ++boot};
     const struct block_base base = stored == 0 ? (struct block_base){.next_position = 1}
-                                               : block_base_after(&headers[stored]); /* it has started again */
+                                               : block_base_after(&headers[stored]); /* the node has restarted */
     ring_close(ring);
     damaged = false;
     lk_assert(ring_open(&options, &ring) == 0);
@@ -109,7 +109,7 @@ static void say(const void *bytes, size_t count, const int *fds, unsigned fd_cou
     if (connection >= 0 && count > 0) (void)fds_send(connection, bytes, count, fds, fd_count);
 }
 
-/* Some bytes of a good packet changed, or its end. */
+/* Changes some bytes of a good packet, and sometimes the length. */
 static size_t spoil(struct input *input, uint8_t *packet, size_t whole, size_t room)
 {
     uint8_t how = input_byte(input);
@@ -144,7 +144,7 @@ static void reply(struct input *input, bool good)
     lk_assert(ring_reader_page_make(&page_fd, &page) == 0);
     int fds[FDS_MAX] = {ring_fd(ring), page_fd, page_fd, listener};
     unsigned fd_count = r.error == 0 ? LOCAL_FDS : 0;
-    if (how % 8 == 2) fds[0] = page_fd; /* sealed memory, and no ring */
+    if (how % 8 == 2) fds[0] = page_fd; /* sealed memory that is not a ring */
     if (how % 8 == 3) fds[1] = listener;
     if (how % 8 == 4) fd_count = input_byte(input) % (FDS_MAX + 1);
     say(packet, count, fds, fd_count);
@@ -176,7 +176,7 @@ static void store(void)
     ring_release(ring, stored);
 }
 
-/* Another leader: what is not committed goes, and comes again. (A ring that lies reads its own bytes when it cuts.) */
+/* A change of leader cuts uncommitted blocks. A damaged ring is not cut, because cutting reads the ring's bytes. */
 static void change_epoch(struct input *input)
 {
     raft_index last = ring_last(ring).index;
@@ -185,7 +185,7 @@ static void change_epoch(struct input *input)
     ring_epoch_end(ring, 1 + input_byte(input), false);
 }
 
-/* In a block that readers see: what is written there does not match its checksum any more. */
+/* Flips a bit in a published block, so that the checksum no longer matches. */
 static void damage(struct input *input)
 {
     struct ring_slot at;
@@ -206,7 +206,7 @@ static raft_index asked_index(void)
     return index;
 }
 
-/* As a node answers, but in parts of any size; `to` has room for LOCAL_ANSWER_BYTES_MAX. */
+/* Builds an answer as a node would, but in parts of any size. `to` has room for LOCAL_ANSWER_BYTES_MAX. */
 static size_t answer_make(struct input *input, uint8_t *to)
 {
     struct local_answer a = {.number = question.number, .offset = question.offset, .index = asked_index()};
@@ -234,7 +234,7 @@ static size_t answer_make(struct input *input, uint8_t *to)
     return LOCAL_ANSWER_BYTES + count;
 }
 
-/* The body says something else, or the header; and the checksums agree. */
+/* Alters the block's body or header, and corrects the checksums. */
 static void forge(struct input *input, uint8_t *block, size_t count)
 {
     struct block_header header;
@@ -268,7 +268,7 @@ static void answer(struct input *input)
     owed = false;
 }
 
-/* What the tail says is always what a node understands. */
+/* Every packet from the tail must be valid for a node. */
 static void listen_to_it(void)
 {
     uint8_t packet[128];
@@ -286,12 +286,12 @@ static void listen_to_it(void)
     if (got == LOCKSTEP_ECLOSED) hang_up();
 }
 
-/* --- what the tail hands out ------------------------------------------------------------------------------------------- */
+/* --- the tail's records ---------------------------------------------------------------------------------------------- */
 
 static void check(const struct lockstep_tail_record *record)
 {
     static uint8_t copy[BLOCK_BYTES_MAX];
-    memcpy(copy, record->payload, record->payload_bytes); /* it is there, all of it */
+    memcpy(copy, record->payload, record->payload_bytes); /* the whole payload must be readable */
     uint64_t next = last_position != 0 ? last_position + 1 : from_position;
     lk_assert(record->position == next || next == LOCKSTEP_TAIL_NOW);
     last_position = record->position;
@@ -308,7 +308,7 @@ static void check(const struct lockstep_tail_record *record)
     lk_assert(memcmp(record->payload, view.payload, view.header.bytes) == 0);
 }
 
-/* False: it has ended. */
+/* Returns false if the tail has ended. */
 static bool follow(void)
 {
     struct lockstep_tail_record record;
@@ -353,7 +353,7 @@ static void step(struct input *input)
         ring_up();
         break;
     case 14: (void)lockstep_tail_timeout_ms(tail); break;
-    default: /* many at once */
+    default: /* many blocks at once */
         for (unsigned i = input_byte(input) % BLOCKS; i > 0; i--) {
             append();
             commit(1);
@@ -385,7 +385,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     lockstep_tail_close(tail);
     tail = NULL;
     hang_up();
-    accept_next(); /* so that nobody waits there for the next run */
+    accept_next(); /* leaves no pending connection for the next run */
     hang_up();
     ring_close(ring);
     ring = NULL;

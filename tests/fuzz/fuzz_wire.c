@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* fuzz_wire.c - any bytes as each of the hot messages: what is read comes out the same when it is written and read
- * again. */
+/* fuzz_wire.c - parses the input as each hot-path message. A parsed message must survive a round trip unchanged. */
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* input.h - a fuzzer's input, taken byte by byte by targets that let it decide what happens next. Thread: the target's. */
+/* input.h - reads a fuzzer's input byte by byte, so that a target can choose the next step. Thread: the target's. */
 #ifndef LOCKSTEP_TESTS_FUZZ_INPUT_H
 #define LOCKSTEP_TESTS_FUZZ_INPUT_H
 
@@ -11,7 +11,7 @@ struct input {
     size_t left;
 };
 
-/* 0 behind its end. */
+/* Returns 0 after the end of the input. */
 static inline uint8_t input_byte(struct input *input)
 {
     if (input->left == 0) return 0;

@@ -1,20 +1,20 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: Apache-2.0
-"""Small deliberate bugs, and what finds each.
+"""Plants small deliberate bugs and reports which test finds each.
 
-  run.py              every mutant: apply to a copy of the tree, build, look for it; exit 1 if one survives
-  run.py NAME...      these
-  run.py --few        the five that ./dev test runs, and a change that is no bug: the run with it has to fail
-  run.py --check      only whether every one still applies to the tree as it is
-  run.py --by LIST    look with these, in this order, instead of what the patch names
-  run.py --seeds N    so many seeds at most (60)
-  run.py --transcripts   which of tests/scenario differ under each mutant of raft/; 1 if one differs under none
-  run.py --record     write what was found into the table of README.md; with --by sim, into its column of seeds
+  run.py              every mutant: apply to a copy of the tree, build, run the finders; exit 1 if one survives
+  run.py NAME...      only the named mutants
+  run.py --few        the five that ./dev test runs, and a harmless change that must survive
+  run.py --check      only check that every patch still applies
+  run.py --by LIST    use these finders, in this order, instead of those that the patch names
+  run.py --seeds N    try at most N seeds (60)
+  run.py --transcripts   which of tests/scenario differ under each mutant of raft/; exit 1 if a transcript never does
+  run.py --record     write the results into the table of README.md; with --by sim, into the column of seeds
 
-First the tree as it is goes through every finder that will be asked: one that finds something there says nothing.
+Each finder first runs on the unchanged tree, because a finder that fails there proves nothing.
 
-A mutant is a patch, NAME.patch, with three lines before it: `What:` it does wrong, `Rule:` it breaks, `By:` who finds it
-(a name or more of FINDERS, the quickest first; explore:NAME is one of its bounds,
+A mutant is a patch, NAME.patch, with three header lines: `What:` the bug, `Rule:` the broken rule, `By:` the finders
+(one or more of FINDERS, the quickest first; explore:NAME is one set of the explorer's bounds,
 unit:PROGRAM a unit test, transcript:NAME one of tests/scenario). The copy and its build stay in build/mutants.
 """
 import argparse
@@ -36,7 +36,7 @@ NOT_COPIED = {".git", "build", "install", "node_modules", "__pycache__"}
 
 
 class Finder:
-    """How a mutant is looked for: what to build, and a run that says after how many seeds something was found."""
+    """A way to detect a mutant: the targets to build, and a function that runs them and reports the finding."""
 
     def __init__(self, targets, find):
         self.targets = targets
@@ -44,7 +44,7 @@ class Finder:
 
 
 def run(command, seconds, environment=None):
-    """(exit code, all that it said); a hang is an exit too."""
+    """Return (exit code, output). A timeout gives exit code 124."""
     try:
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=seconds, check=False,
                               env={**os.environ, "CK_FORK": "no", **(environment or {})})
@@ -73,7 +73,7 @@ def find_by_ring(build, seeds, case):
 
 
 def find_by_simulation(build, seeds, _):
-    # one job: seeds in their order, so that the first that fails is the first that there is
+    # One job runs the seeds in order, so the reported seed is the lowest that fails.
     code, said = run([build / "tests/sim/lockstep-sim", "--machine", build / "kv.so", "--seeds", str(seeds), "--jobs", "1"],
                      1800)
     failed = re.search(r"seed 0x([0-9a-f]+) failed", said)
@@ -111,7 +111,7 @@ def find_by_transcript(build, seeds, name):
 
 def find_by_power_cuts(build, seeds, _):
     memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
-    with tempfile.TemporaryDirectory(prefix="lockstep-mutants-", dir=memory) as folder:  # what is found is left there
+    with tempfile.TemporaryDirectory(prefix="lockstep-mutants-", dir=memory) as folder:  # receives failing images
         environment = {"LD_PRELOAD": str(build / "tests/powercut/recorder.so"), "LOCKSTEP_POWERCUT_DIR": folder}
         code, said = run([build / "tests/powercut/powercut", "--images", "3000", "--every", "5"], 900, environment)
     failed = re.search(r"--replay (\S+)", said)
@@ -141,7 +141,7 @@ class Mutant:
         self.files = re.findall(r"^\+\+\+ b/(.*)$", text, re.M)
 
     def faults(self):
-        """What is wrong with the patch itself."""
+        """Yield the errors in the patch's header lines."""
         for field in ("What", "Rule", "By"):
             if field not in self.fields:
                 yield f"{self.path.name}: no line `{field}:`"
@@ -150,7 +150,7 @@ class Mutant:
                 yield f"{self.path.name}: there is no finder {finder}"
 
     def apply(self, tree, *options):
-        # a copy in build/ lies inside a work tree, and git would leave out what that ignores
+        # A copy in build/ is inside a work tree, and git would skip the files that this work tree ignores.
         environment = {**os.environ, "GIT_CEILING_DIRECTORIES": str(pathlib.Path(tree).parent)}
         done = subprocess.run(["git", "apply", *options, str(self.path)], cwd=tree, env=environment, check=False,
                               stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
@@ -166,7 +166,7 @@ def read_mutants(names):
 
 
 class Table:
-    """The rows of README.md: what was found, when last recorded."""
+    """The recorded results in the table of README.md."""
 
     HEAD = ["mutant", "what it does wrong", "rule", "found by", "of the simulator's seeds the first", "at"]
     ROW = re.compile(r"^\| `([a-z0-9-]+)` \|(.*)\|$", re.M)
@@ -206,7 +206,7 @@ def check(mutants):
 
 
 def copy_tree(tree):
-    """The tree as it is, in build/mutants; files that did not change keep their times, so that little is built."""
+    """Copy the tree to build/mutants. Unchanged files keep their times, so that little is rebuilt."""
     kept = set()
     for folder, below, names in os.walk(ROOT):
         below[:] = [name for name in below if name not in NOT_COPIED]
@@ -229,7 +229,7 @@ def build_targets(build, targets):
 
 
 def look_for(mutant, finders, tree, build, seeds):
-    """(what found it, or None; why not)"""
+    """Return (the finding or None, the reason if nothing was found)."""
     applies, said = mutant.apply(tree)
     if not applies:
         return None, f"does not apply: {said}"
@@ -250,13 +250,13 @@ def look_for(mutant, finders, tree, build, seeds):
 
 
 def commit():
-    """The tree's, marked where it has changed since."""
+    """Return the tree's commit, with a + if there are uncommitted changes."""
     said = subprocess.run(["git", "describe", "--always", "--dirty=+"], cwd=ROOT, check=False, stdout=subprocess.PIPE)
     return said.stdout.decode().strip() or "?"
 
 
 def innocent(mutants, by, build, seeds):
-    """Whether the tree as it is passes what will judge the mutants; else all of them would be found."""
+    """Return whether the unchanged tree passes the finders. Otherwise every mutant would count as found."""
     for finder in sorted({finder for mutant in mutants for finder in by or mutant.by}):
         name, _, part = finder.partition(":")
         code, said = build_targets(build, FINDERS[name].targets or [part])
@@ -271,7 +271,7 @@ def innocent(mutants, by, build, seeds):
 
 
 def prepare(tree, build):
-    """The copy, ready to be built. False: it is not."""
+    """Copy the tree and configure the build. Return False on failure."""
     copy_tree(tree)
     if (build / "build.ninja").exists():
         return True
@@ -310,7 +310,7 @@ def hunt(mutants, by, seeds, record):
 
 
 def transcripts(mutants):
-    """A transcript that no bug changes shows nothing."""
+    """Check that some mutant changes each transcript; a transcript that never changes tests nothing."""
     tree, build = ROOT / "build/mutants/tree", ROOT / "build/mutants/build"
     names = sorted(path.stem for path in (HERE.parent / "scenario").glob("*.txt"))
     shows = {name: [] for name in names}

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* bad_disk.c - preloaded into a node (LD_PRELOAD): its disk is slow, hangs or fails, while files of these names exist.
- *   BAD_DISK_FLUSH_US   every fdatasync takes so many microseconds longer, always
+/* bad_disk.c - preloaded into a node (LD_PRELOAD) to make the disk slow, hang or fail. Environment variables:
+ *   BAD_DISK_FLUSH_US   every fdatasync takes this many microseconds longer, always
  *   BAD_DISK_HANG       path: no fdatasync returns while this file exists
- *   BAD_DISK_FAIL       path: fdatasync fails with EIO
- *   BAD_DISK_FAIL_WRITE path: a write at an offset does, unless through a descriptor that was opened O_DSYNC */
+ *   BAD_DISK_FAIL       path: fdatasync fails with EIO while this file exists
+ *   BAD_DISK_FAIL_WRITE path: writes at an offset fail likewise, except on a descriptor that was opened O_DSYNC */
 #undef _FILE_OFFSET_BITS /* both names of each call are wanted, with and without 64 */
 #include <errno.h>
 #include <fcntl.h>

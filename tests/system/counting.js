@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Counts with the client of examples/node until its standard input ends: node counting.js CLIENT.js ENDPOINTS WORKERS
-// Each worker has a counter of its own. Prints one line of JSON: what every increment was answered, by worker.
+// Counts with the client of examples/node until standard input ends: node counting.js CLIENT.js ENDPOINTS WORKERS
+// Each worker has a separate counter. Prints one line of JSON: the reply to every increment, by worker.
 'use strict';
 
 const { Client } = require(process.argv[2]);

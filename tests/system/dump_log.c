@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* dump_log.c - write out every command that a stopped node's data directory holds: dump_log DIRECTORY NODE FILE RING JOURNAL
  * For each command in the order of the log: index u64, position u64, payload bytes u32, 0 u32, payload. Little-endian.
- * The directory is opened as the node itself opens it, lock and recovery included; what lies behind the commit of the
- * node is written out too: whoever compares knows up to which index nodes have to agree.
+ * The directory is opened as a node would, with lock and recovery. Uncommitted commands are written out too; the caller
+ * knows up to which index the nodes have to agree.
  * Thread: one. Exit: 0; 1 with a line on stderr. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -38,7 +38,7 @@ static bool dump_block(FILE *file, const uint8_t *block, const struct block_head
     return true;
 }
 
-/* Blocks up to `stored` are read from LMDB, those above it from the ring, where recovery has put them. */
+/* Blocks up to `stored` are read from LMDB, later blocks from the ring, where recovery has put them. */
 static int dump(struct storage *storage, const struct storage_recovered *recovered, FILE *file)
 {
     struct storage_reader *reader;

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* failing_meta.c - a disk that fails LMDB's meta pages, and nothing else. LMDB writes them through a second descriptor, opened
- * O_DSYNC: each such write is a write and a flush, which a failing fdatasync does not reach. Preloaded into a node
- * (LD_PRELOAD): while the file FAIL_META_WHILE exists, such writes end with FAIL_META, an errno as a number.
- * open, pwrite: LMDB's names for them; the program's own are open64 and pwrite64. */
+/* failing_meta.c - fails only the writes of LMDB's meta pages. LMDB writes them through a second descriptor, opened
+ * O_DSYNC, so a failing fdatasync does not affect them. Preloaded into a node (LD_PRELOAD): while the file
+ * FAIL_META_WHILE exists, these writes fail with the errno number in FAIL_META.
+ * LMDB calls open and pwrite; the rest of the program calls open64 and pwrite64. */
 #undef _FILE_OFFSET_BITS
 #include <errno.h>
 #include <fcntl.h>

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Makes the Python stubs in the build folder: make_stubs.py PROTOC PLUGIN SOURCE OUT STAMP
 
-Beside lockstep's own: health and reflection, from Debian's grpc-proto. Their folder is named so that they become the
+Also makes the health and reflection stubs from Debian's grpc-proto. Their folder is named so that they become the
 packages `health` and `reflection`: a package `grpc` would hide grpcio.
 """
 import pathlib

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-# Real processes, real disks, grpcio as client. One test a file; each says its seed. They run beside each other: ports are reserved, and what is measured is printed, never asserted.
+# These tests use real processes, real disks and grpcio. Each test prints the seed. The tests run in parallel, so ports
+# are reserved, and measurements are printed, never asserted.
 protoc = find_program('protoc', required: get_option('tests'))
 grpc_python_plugin = find_program('grpc_python_plugin', required: get_option('tests'))
 
@@ -21,7 +22,7 @@ if protoc.found() and grpc_python_plugin.found()
     'PYTHONDONTWRITEBYTECODE': '1',
   })
 
-  # name: file, its classes (none: all), seconds that only a hang reaches
+  # name: file, test classes (empty = all), timeout in seconds that only a hang reaches
   system_tests = {
     'verifier': ['test_verifier.py', [], 30],
     'kill_3': ['test_kill.py', ['KillsOfThree'], 300],
@@ -32,7 +33,7 @@ if protoc.found() and grpc_python_plugin.found()
     'restart': ['test_restart.py', [], 300],
     'shared_memory': ['test_shared_memory.py', ['OfOneHost'], 300],
   }
-  if get_option('b_sanitize') == 'none' # the rest would take instrumented programs too long
+  if get_option('b_sanitize') == 'none' # the remaining tests are too slow with sanitizers
     system_tests += {
       'harness': ['test_harness.py', [], 200],
       'kill_5': ['test_kill.py', ['KillsOfFive', 'TwoOfFive'], 400],
@@ -68,7 +69,7 @@ if protoc.found() and grpc_python_plugin.found()
       'journal_dir': ['test_journal_dir.py', [], 300],
     }
   endif
-  # the same without shared memory
+  # These tests run a second time without shared memory.
   system_tests_by_tcp = {
     'kill_3_by_tcp': system_tests['kill_3'],
     'restart_by_tcp': system_tests['restart'],
@@ -87,6 +88,6 @@ if protoc.found() and grpc_python_plugin.found()
     test('system_' + name, python3, args: [files(test[0]), test[1]],
       suite: 'system', env: system_env,
       depends: [system_stubs, dump_log, bad_disk, failing_meta, recorder, cut, lockstep_exe],
-      timeout: test[2], priority: 1) # the long ones first: at the end none runs alone
+      timeout: test[2], priority: 1) # start long tests first, so that none runs alone at the end
   endforeach
 endif

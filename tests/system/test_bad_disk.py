@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Disks that hang or fail under a real node: bad_disk.so is preloaded and does what files tell it to."""
+"""Disks that hang or fail under a real node: bad_disk.so is preloaded and controlled through files."""
 import time
 
 from harness import settings
@@ -47,10 +47,10 @@ class BadDisks(Case):
         self.judge(cluster, load)
 
     def ends(self, fault, text):
-        """One follower and then the leader: each ends with the sentence, the others go on, and it starts again."""
+        """Fail a follower's disk, then the leader's. Each node exits with `text` and restarts; the others go on."""
         cluster = self.make()
         cluster.leader()
-        cluster.check_alive = lambda: None  # the one may end
+        cluster.check_alive = lambda: None  # the faulty node is expected to exit
         with self.load(cluster) as load:
             for leads in (False, True):
                 leader = cluster.leader()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a cluster comes to be, once, whatever happens to its processes meanwhile; and processes that die while they start."""
+"""A cluster is founded exactly once, even if processes die during the birth. Also kills processes while they start."""
 import shutil
 import time
 
@@ -60,7 +60,7 @@ class Births(Clusters):
         self.assert_one_cluster(cluster)
 
     def test_a_node_that_was_emptied_before_the_birth_was_complete_everywhere_takes_part(self):
-        """Nobody has promised anything yet."""
+        """This is safe because no node has promised anything yet."""
         cluster = self.cluster(nodes=3)
         for node in cluster.nodes[:2]:
             node.start()
@@ -73,10 +73,10 @@ class Births(Clusters):
 
 
 class Founded(Clusters):
-    """A cluster is founded once: whatever an emptied node's file lists, it makes no second one beside the living one."""
+    """An emptied node never founds a second cluster beside the running one, regardless of its configuration file."""
 
     def assert_waits(self, node, *words):
-        """It takes no command, and says what to do in its log, its status and /readyz."""
+        """The node refuses commands, and gives the operator instructions in log lines, status and /readyz."""
         def said():
             code, text = node.readyz()
             known = code == 503 and all(word in text for word in words) and text.strip()
@@ -88,7 +88,7 @@ class Founded(Clusters):
             node.client.propose(b"put account 100")
 
     def grow(self, cluster, *names):
-        """The files of those that are there stay as they were."""
+        """Add members without changing the configuration files of the existing nodes."""
         for name in names:
             node = cluster.newcomer(name)
             node.start()
@@ -107,12 +107,12 @@ class Founded(Clusters):
         node.start(bootstrap=True)
         cluster.leader().write(b"put greeting hello")
         self.assertEqual(node.terminate(), 0)
-        node.start(bootstrap=True)  # nothing changes, but it says that the word is dangerous there
+        node.start(bootstrap=True)  # has no effect, but the node warns about the flag
         self.assertEqual(cluster.leader().read(b"get greeting").reply, b"hello")
         self.assertIn("--bootstrap changes nothing", node.output.read_text())
 
     def test_the_emptied_first_node_of_a_cluster_that_grew_is_not_admitted(self):
-        """Also with the word, which a service file may keep."""
+        """This holds even with --bootstrap, which may be left in a service file."""
         cluster = self.cluster(nodes=1).start()
         cluster.leader().write(b"put greeting hello")
         self.grow(cluster, "n2", "n3")
@@ -148,7 +148,7 @@ class Founded(Clusters):
 
 class Starts(Case):
     def test_processes_that_die_while_they_start_lose_nothing(self):
-        """Under load: a node is killed, and killed again while it recovers, several times over."""
+        """Under load, a node is killed, and then killed several more times during recovery."""
         cluster = self.cluster(nodes=3).start()
         cluster.leader()
         with self.load(cluster) as load:

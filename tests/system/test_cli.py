@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The program's commands against real nodes: what they print, as text and as JSON, and how they exit."""
+"""Runs the program's commands against real nodes, and checks text output, JSON output and exit codes."""
 import json
 import os
 import re
@@ -67,7 +67,7 @@ class WithoutCluster(Case):
             self.assertIn(wanted, err)
 
     def test_nobody_there_is_said_for_each_endpoint_at_once(self):
-        """Long before its time is over, which is more than run() gives it."""
+        """The command must not wait for --timeout, which is longer than the limit of run()."""
         begin = time.monotonic()
         for words in (["status"], ["propose", "put a 1"], ["query", "get a"], ["leader", "transfer"]):
             code, out, err = run(*words, "-o", "json", "--timeout", "1000s", "--to", f"127.0.0.1:1,{NO_NAME}:2")
@@ -123,7 +123,7 @@ class WithCluster(ToAll, SharedCase):
         for value in ("light blue", 'say "hi"', "a\\ b", "two\nlines", "", "-1"):
             self.assertEqual(self.run_to("propose", "put", "my key", value)[:2], (0, "ok\n"), value)
             self.assertEqual(self.run_to("query", "get", "my key")[:2], (0, value + "\n"), value)
-        self.assertEqual(self.run_to("propose", 'put whole a "b')[0], 0)  # a single word is sent as it is
+        self.assertEqual(self.run_to("propose", 'put whole a "b')[0], 0)  # a single word is sent unchanged
         self.assertEqual(self.run_to("query", "get whole")[:2], (0, 'a "b\n'))
 
     def test_every_node_answers_reads_as_fresh_as_they_are_asked_for(self):
@@ -207,7 +207,7 @@ class WithTrouble(ToAll, Case):
         self.assertIn("no leader", err)
 
     def test_an_unknown_outcome_exits_6_and_names_the_line(self):
-        """The leader takes the second line and hangs: whether it will be applied nobody can know."""
+        """The leader hangs when the second line is sent, so the client cannot know that line's outcome."""
         status = lines(self.run_to("status", "-o", "json")[1])[0]
         leader = self.nodes[status["leader"]]
         with subprocess.Popen([LOCKSTEP, "propose", "-", "--timeout", "5s", "--to", leader.client_endpoint],

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node's data directory is put back as it was earlier. The other nodes know what it has promised since: it ends with exit
-code 7 before it takes part, and is replaced as it says."""
+"""A node's data directory is replaced by an older copy. The peers know of the node's later promises, so the node exits
+with code 7 before taking part. The test then replaces the node as the error message advises."""
 import shutil
 
 from harness import settings
@@ -20,8 +20,8 @@ class Copies(Case):
         copy.rename(node.data)
 
     def ends_and_is_replaced(self, cluster, node):
-        for attempt in range(3):  # each start raises the copy's counter, also above the one that the others have seen
-            if attempt == 1:  # they have forgotten what they knew of it: the directory itself has to know
+        for attempt in range(3):  # each start raises the copy's counter, even above the value that the peers saw
+            if attempt == 1:  # restarted peers forget the node's past, so the directory must record the refusal
                 for other in cluster.nodes:
                     if other is not node:
                         other.terminate()
@@ -59,7 +59,7 @@ class Copies(Case):
         node.pause()
         shutil.copytree(node.data, copy)
         node.resume()
-        other.pause()  # so it is this node's acknowledgement that counts
+        other.pause()  # so that the commit needs the acknowledgement of `node`
         leader.write(b"put account 100")
         other.resume()
         node.kill()

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Damaged files of one of three real nodes: a start repairs them from the others or says what is wrong; nothing damaged is
-served as good. LOCKSTEP_FULL=1: a thousand damages."""
+"""Damages the files of one of three nodes. A start must repair the damage from the peers or report it, and never serve
+damaged data. LOCKSTEP_FULL=1 runs a thousand cases."""
 import shutil
 
 from harness import settings
@@ -14,7 +14,7 @@ FILES = ("journal", "data.mdb", "identity", "boot")
 
 class Damage(Case):
     def begin(self, commands):
-        """A cluster with some load behind it, one node killed, and a copy of that node's directory."""
+        """Run some load on a cluster, kill one node, and copy that node's directory."""
         cluster = self.cluster(nodes=3, ring=8 << 20, journal=32 << 20)
         cluster.start()
         cluster.leader()
@@ -29,7 +29,7 @@ class Damage(Case):
         return cluster, load, node, copy
 
     def damage(self, node):
-        """One bit, one sector or one page of one file, where something was written."""
+        """Damage one bit, sector or page in the written part of one file."""
         name = self.random.choices(FILES, weights=(60, 60, 2, 2))[0]
         path = node.data / name
         content = bytearray(path.read_bytes())
@@ -45,7 +45,7 @@ class Damage(Case):
         return f"{kind} of {name} at {at}"
 
     def settle(self, cluster, node):
-        """Until it has caught up with the others, or has ended. Returns its exit code, or None."""
+        """Wait until the node has caught up or exited. Returns the exit code, or None."""
         def settled():
             if not node.running():
                 return True
@@ -66,13 +66,13 @@ class Damage(Case):
             if code is not None:
                 self.assertEqual(code, 7, f"{what}\n{text}")
                 self.assertIn(str(node.data), text.strip().splitlines()[-1], what)
-                self.assertNotIn(" alive: ", text, what)  # it promised nothing: the copy may take its place
+                self.assertNotIn(" alive: ", text, what)  # the node promised nothing, so the copy may be put back
                 seen["named"] += 1
                 say(f"{what}: {text.strip().splitlines()[-1][:200]}")
                 shutil.rmtree(node.data)
                 shutil.copytree(copy, node.data)
                 continue
-            self.assertNotIn("member replace", text, what)  # nobody has to do anything
+            self.assertNotIn("member replace", text, what)  # the repair needs no operator
             cluster.wait_hashes()
             node.kill()
             seen["repaired" if "repair: done" in text else "as if nothing was"] += 1

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The demo shows only what is true, and the bench measures what it says."""
+"""Checks the claims of the demo and the reports of the bench."""
 import json
 import os
 
 from harness import process, settings
 from harness.case import Case, main
 
-# In its long form more than the 64 MiB of blocks behind which a node of another configuration compacts its log.
+# At full length this exceeds the 64 MiB of blocks after which a node with other settings would compact the log.
 COMMANDS = str(settings.by_length(20000, 100000, 1600000))
 
 
@@ -29,7 +29,7 @@ class Demo(Case):
         self.assertEqual(code, 0, err)
 
     def test_a_false_line_is_noticed(self):
-        """The demo's memory of one acknowledged command is made wrong: the logs, read afterwards, must not bear it out."""
+        """Falsify the demo's record of one acknowledged command. The demo's check of the logs must then fail."""
         code, out, err = run("demo", "--commands", "20000", "--dir", self.directory, LOCKSTEP_DEMO_BREAK="record")
         self.assertEqual(code, 1)
         self.assertRegex(err, r"line \d+ does not hold: the log of n1: 'put d\d-\d+ [0-9a-f]+' was acknowledged at position")
@@ -41,7 +41,7 @@ class Bench(Case):
     def test_both_modes_report_the_same_fields(self):
         for mode in (["--inflight", "32", "--connections", "3"], ["--stream", "--connections", "2", "--inflight", "4"]):
             code, out, err = run("bench", *mode, "--duration", "1s", "--warmup", "500ms", "--dir", self.directory, "-o",
-                                 "json", LOCKSTEP_RAFT_ELECTION_TIMEOUT="3s")  # who leads stays
+                                 "json", LOCKSTEP_RAFT_ELECTION_TIMEOUT="3s")  # keeps the leader steady
             self.assertEqual(code, 0, err)
             report = json.loads(out)
             self.assertGreater(report["commands_per_second"], 0)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Full disks: small file systems of our own, in a mount namespace of our own, which goes with this process."""
+"""Full disks, on small file systems in a private mount namespace that ends with this process."""
 import ctypes
 import errno
 import fcntl
@@ -46,7 +46,7 @@ class NoExec(Case):
 
 
 def fill(path):
-    """Somebody else's file takes all that is free."""
+    """Fill all free space with an unrelated file."""
     with open(path, "wb", buffering=0) as file:
         for size in (1 << 20, 4096):
             try:
@@ -62,7 +62,7 @@ def says_full(node):
 
 
 class CopyingDisks(Case):
-    """File systems that copy on write: there a write over old bytes may need new space."""
+    """On copy-on-write file systems, overwriting old bytes may need new space."""
 
     def node_on(self, kind):
         cluster = self.cluster(nodes=1, ring=8 << 20, journal=32 << 20)
@@ -109,7 +109,7 @@ class CopyingDisks(Case):
         self.goes_on("xfs", share)
 
     def goes_on_with_shared_pages(self, pages):
-        """A copy shares only these pages of data.mdb, as it does once the node has written the others again."""
+        """A copy shares only these pages of data.mdb, as if the node had rewritten all other pages."""
         cluster, node = self.node_on("xfs")
 
         def all_is_stored():
@@ -162,7 +162,7 @@ class SmallDisks(Case):
         until(lambda: away.readyz()[0] == 200, settings.patience(30), lambda: f"{away.readyz()}\n{away.tail()}")
 
     def test_a_log_that_finds_no_space_gets_a_snapshot_and_goes_on(self):
-        """The disk has no room for the log that a snapshot is due for. 3 times what fits is written, to few keys."""
+        """The disk fills up before a snapshot is due. The test writes three times the free space to a few keys."""
         cluster = self.cluster(nodes=1, ring=8 << 20, journal=32 << 20, sections={"storage": {"snapshot_after": "64MiB"}})
         [node] = cluster.nodes
         node.data.mkdir()
@@ -194,7 +194,7 @@ class FullDisks(Case):
         return cluster.start()
 
     def fill(self, cluster, load, small, seconds):
-        """Until a majority of the small disks' nodes say that they are full: nothing fills the others after that."""
+        """Wait until most nodes with a small disk report a full disk. After that, no writes fill the rest."""
         def full():
             cluster.check_alive()
             return sum(says_full(node) for node in small) > len(small) // 2
@@ -204,7 +204,7 @@ class FullDisks(Case):
         mount("-o", "remount,size=1g", str(node.data))
 
     def come_back(self, cluster, node):
-        """It runs on, says what is wrong, and goes on by itself when its disk is larger."""
+        """The node must still be running, and must resume without help once the disk is enlarged."""
         cluster.check_alive()
         say(f"{node.name} runs on: {node.status() and node.status().role}")
         self.grow(node)

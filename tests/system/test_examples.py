@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The clients of examples/ against a real cluster: a follower is asked first, and a dead endpoint stands in the list.
-And against a node that is not ours, for what no healthy cluster does: it counts, and reads fail."""
+"""Runs the clients of examples/ against a real cluster, with only followers and a dead endpoint in their list. Also
+runs them against a fake node that counts commands but fails reads, which no healthy cluster does."""
 import re
 import shutil
 from concurrent import futures
@@ -39,7 +39,7 @@ class Examples(Case):
 
 
     def check_copy(self, folder, command):
-        """As the READMEs say: a copy elsewhere, and the proto files in it."""
+        """Follow the READMEs: copy the example elsewhere, and add the proto files to the copy."""
         copy = self.nodes.directory / "copy"
         shutil.copytree(folder, copy)
         _, _, err = process.run([*command, "127.0.0.1:1"], seconds=settings.patience(30), directory=copy)
@@ -55,7 +55,7 @@ class Examples(Case):
 
 
 class BehindAForwardedPort(Case):
-    """One follower can be reached, and the addresses that the cluster names lead nowhere from here."""
+    """The client can reach one follower, but none of the addresses that the cluster advertises."""
 
     def setUp(self):
         super().setUp()
@@ -93,7 +93,7 @@ class BehindAForwardedPort(Case):
 
 
 class Counter(rpc.LockstepServicer):
-    """Applies whatever comes, and fails reads as it is told."""
+    """A fake node that applies every command, and fails reads with `status` if set."""
     status = None
 
     def __init__(self):
@@ -162,8 +162,8 @@ class Reads(Case):
         code, out, err = self.run_in(language, inline, read)
         self.assertEqual((code, out), (0, "read 0\n"), err)
         self.assertEqual(set(self.counter.staleness), {700})
-        self.assertEqual(set(self.counter.floors), {(0, 0), (7, 1 << 63)})  # an index goes with its cluster
-        self.counter.status = grpc.StatusCode.UNAVAILABLE  # as when the query ends the node that has it: no third node gets it
+        self.assertEqual(set(self.counter.floors), {(0, 0), (7, 1 << 63)})  # an index is valid in one cluster only
+        self.counter.status = grpc.StatusCode.UNAVAILABLE  # as if the query crashed nodes: no third node is tried
         self.counter.staleness.clear()
         code, out, err = self.run_in(language, inline, read)
         self.assertEqual((code, out), (0, f"{failure}: two nodes were lost while they had this query: it may be what ends them\n"), err)

@@ -17,7 +17,7 @@ def lockstep(*arguments):
 
 class ExitCodes(Case):
     def test_a_name_that_does_not_resolve_is_exit_4_even_if_it_is_the_only_one(self):
-        """It fails before any socket exists: nothing would ever wake a client that then waits."""
+        """Resolution fails before any socket exists, so no event would wake a client that then waits."""
         for command in (["status"], ["propose", "put a b"], ["query", "get a"], ["leader", "transfer"]):
             code, _, err = lockstep(*command, "--to", f"{NO_NAME}:7401")
             self.assertEqual(code, 4, err)
@@ -29,11 +29,11 @@ class ExitCodes(Case):
         leader.write(b"put before x")
         for node in cluster.followers(leader):
             node.pause()
-        # The leader still leads: it appends, and nobody acknowledges.
+        # The leader still appends, but no follower acknowledges.
         code, out, err = lockstep("propose", "--to", leader.client_endpoint, "--timeout", "1s", "--no-session", "put", "a", "b")
         self.assertEqual(code, 6, out + err)
         self.assertIn("may have been applied", err)
-        # With a session nothing was sent yet: there is no session before it is committed.
+        # With a session the command is never sent, because opening the session needs a commit.
         code, out, err = lockstep("propose", "--to", leader.client_endpoint, "--timeout", "1s", "put", "a", "b")
         self.assertEqual(code, 3, out + err)
         until(lambda: leader.status_now().role != "leader", settings.patience(20), "the leader gives up")
@@ -51,7 +51,7 @@ class ExitCodes(Case):
         self.assertEqual(cluster.leader().write(b"put after x").code, 0)
 
     def test_a_file_of_another_user_is_named_with_its_owner(self):
-        """As after a start as root, and then as the service's user. Here root lacks its right to pass over permissions."""
+        """Models a start as root and then as the service's user. Here root loses the right to bypass permissions."""
         cluster = self.cluster(nodes=1).start()
         cluster.leader()
         node = cluster.nodes[0]
@@ -65,7 +65,7 @@ class ExitCodes(Case):
                       node.output.read_text())
 
     def test_a_refused_line_is_exit_5_as_a_refused_command_is(self):
-        """A result in a stream says why, as the status of a call of its own does."""
+        """A result in a stream gives the reason for a refusal, as the status of a unary call does."""
         cluster = self.cluster(nodes=1, sections={"limits": {"command": "1KiB"}}).start()
         to = cluster.leader().client_endpoint
         long = "put a " + 2000 * "x"

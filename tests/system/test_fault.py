@@ -10,7 +10,7 @@ from harness.cluster import STEADY
 
 class Faults(Case):
     def make(self, rules, **options):
-        """Every node reads its rules from a file of its own, which may change while it runs."""
+        """Every node reads fault rules from a separate file, which may change at run time."""
         cluster = self.cluster(nodes=3, **options)
         for node in cluster.nodes:
             node.environment["LOCKSTEP_FAULTS"] = f"@{cluster.directory / (node.name + '.faults')}"
@@ -40,7 +40,7 @@ class Faults(Case):
         self.judge(cluster, load)
 
     def test_under_load_there_are_fewer_flushes_than_blocks(self):
-        """Flushes that take 4 ms more than they do here: while one runs, blocks gather for the next."""
+        """Each flush is slowed by 4 ms, so that blocks gather for the next flush."""
         cluster = self.cluster(nodes=3, sections=STEADY)
         for node in cluster.nodes:
             node.environment.update(LD_PRELOAD=str(settings.BAD_DISK), BAD_DISK_FLUSH_US="4000")
@@ -73,7 +73,7 @@ class Faults(Case):
         self.judge(cluster, load)
 
     def test_links_cut_and_healed_again_and_again(self):
-        """A random link of a random node, one way or both, every few hundred milliseconds."""
+        """Cuts a random link in one or both directions every few hundred milliseconds."""
         cluster = self.make("")
         cluster.leader()
         with self.load(cluster) as load:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""grpcio as a client: what each call answers, with which status and which trailers; health, reflection, HTTP/1.1."""
+"""Checks the answer, status and trailers of each call with grpcio. Also covers health, reflection and HTTP/1.1."""
 import http.client
 import shutil
 import threading
@@ -24,7 +24,7 @@ SERVICE_UNKNOWN = health_pb2.HealthCheckResponse.SERVICE_UNKNOWN
 
 
 class Conformance(SharedCase):
-    """All against one cluster; a test that moves leadership leaves a leader behind."""
+    """All tests share one cluster. A test that moves leadership must leave the cluster with a leader."""
 
     def assert_fails(self, code, call, *arguments, **named):
         with self.assertRaises(grpc.RpcError) as caught:
@@ -135,7 +135,7 @@ class Conformance(SharedCase):
         self.assertEqual({r.response.durability for r in results}, {pb.DURABILITY_FSYNC})
 
     def test_a_stream_ends_at_the_first_command_that_is_not_appended(self):
-        """A refusal by the machine is an answer like any other; behind what was not appended nothing is."""
+        """A refusal by the machine is a normal answer and does not end the stream."""
         large = b"put grpc.x " + b"x" * (1 << 20)
         call = self.leader.client.lockstep.ProposeStream(
             iter([self.message(b"put grpc.one x", b"del grpc.absent", large, b"put grpc.two x"),
@@ -180,7 +180,7 @@ class Conformance(SharedCase):
                 self.assertGreaterEqual(answer.index, index)
 
     def test_a_local_query_is_answered_by_the_node_itself_never_below_min_index(self):
-        """A follower that has not heard of the index yet waits for it."""
+        """A follower waits until it has reached the index."""
         for number in range(20):
             index = self.leader.client.propose(b"put grpc.local %d" % number).index
             answer = self.follower.client.query(b"get grpc.local", consistency=pb.CONSISTENCY_LOCAL, min_index=index,
@@ -242,7 +242,7 @@ class Conformance(SharedCase):
         self.assertEqual(api.trailers(error).get("lockstep-leader"), self.leader.client_endpoint)
         self.assert_fails(grpc.StatusCode.ALREADY_EXISTS, self.leader.client.transfer, self.leader.name)
 
-    # ---- gRPC itself ----
+    # ---- the gRPC protocol ----
 
     def test_an_unknown_method_or_service_is_unimplemented(self):
         channel = self.channel().channel
@@ -388,7 +388,7 @@ class Conformance(SharedCase):
         self.assertEqual(self.curl(self.leader, "/livez", "--head")[0], 200)
 
     def check_metrics(self, text):
-        """The exposition format's rules that matter; promtool judges too where it is installed."""
+        """Check the main rules of the exposition format. Also run promtool, if installed."""
         types = {}
         for line in text.splitlines():
             if line.startswith("# TYPE "):
@@ -453,7 +453,7 @@ class WithoutQuorum(Case):
         with self.assertRaises(grpc.RpcError) as caught:
             leader.client.propose(b"put k later")
         self.assertEqual(api.fate(caught.exception), api.NOT_APPENDED)
-        # What does not need a quorum works.
+        # Requests that need no quorum still work.
         self.assertEqual(leader.client.query(b"get k", consistency=pb.CONSISTENCY_LOCAL).reply, b"v")
         connection = http.client.HTTPConnection(leader.host, leader.client_port, timeout=api.CALL_SECONDS)
         self.addCleanup(connection.close)
@@ -484,7 +484,7 @@ class WithoutQuorum(Case):
             return None
 
     def test_a_full_node_says_when_to_come_back(self):
-        """The followers stand still: what is appended stays uncommitted, up to a bound; the rest is refused."""
+        """With the followers paused, the leader appends uncommitted commands up to a limit and refuses the rest."""
         cluster = self.cluster(nodes=3, sections=STEADY, ring=8 << 20).start()
         leader = cluster.leader()
         leader.write(b"put k v")

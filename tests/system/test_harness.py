@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the tests stand on: a load ends, whatever happens to it, and says what; a leader that is deposed is an error that says
-how long the host stood still."""
+"""Tests of the harness: a failing load always ends and reports the cause, and the error for a deposed leader says how
+long the host stalled."""
 import asyncio
 import gc
 import os
@@ -15,11 +15,11 @@ from harness.cluster import STEADY_SECONDS, Office
 from harness.load import Load
 from harness.waiting import Stillness
 
-MANY = 1000  # commands; events of gRPC that its poller tells asyncio's loop of: many more than fit between them
+MANY = 1000  # commands; far more events than the socket between gRPC's poller and asyncio's loop holds
 
 
 class Broken(Load):
-    """One of its workers fails when all the others wait for answers."""
+    """A load in which one worker fails while all other workers wait for answers."""
     trouble = AssertionError("a worker's trouble")
 
     async def _writer(self, worker):
@@ -35,7 +35,7 @@ class Cancelled(Broken):
 class LoadEnds(Case):
     def setUp(self):
         super().setUp()
-        listener = socket.create_server(("127.0.0.1", 0), backlog=16)  # connected, and silent
+        listener = socket.create_server(("127.0.0.1", 0), backlog=16)  # clients connect but get no answer
         self.addCleanup(listener.close)
         self.endpoint = "127.0.0.1:%d" % listener.getsockname()[1]
 
@@ -51,7 +51,7 @@ class LoadEnds(Case):
                 said.append(trouble)
             said[0].__traceback__ = None
             del load
-            gc.collect()  # gRPC's last channel goes
+            gc.collect()  # releases gRPC's last channel
             gone.set()
         threading.Thread(target=use, daemon=True).start()
         self.assertTrue(gone.wait(settings.patience(60)), f"it is given up; said until now: {said}")
@@ -66,7 +66,7 @@ class LoadEnds(Case):
 
 class Offices(Case):
     def office(self, still):
-        """Of a leader of term 1, and its status; the host stood still for so many seconds."""
+        """Return an Office and the status of a fake leader in term 1, on a host that stalled for `still` seconds."""
         status = types.SimpleNamespace(role="leader", term=1)
         leader = types.SimpleNamespace(name="n1", status_now=lambda: status, cluster=types.SimpleNamespace(tails=str))
         office = Office(leader)

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Hostile clients and peers. While each of them does its worst, other clients' commands all succeed: that is the rule
-that every test here asserts at its end, together with a bound on the memory of every node."""
+"""Hostile clients and peers. The tests assert that all commands of other clients succeed during an attack, and that
+every node's memory stays bounded."""
 import resource
 import socket
 import struct
@@ -16,7 +16,7 @@ from harness.case import SharedCase, main, say
 from harness.cluster import Office, until
 from harness.http2 import Connection
 
-MEMORY_BYTES = 96 << 20  # what all the mischief of one test may add to a node
+MEMORY_BYTES = 96 << 20  # how much one test's attacks may add to a node's memory
 
 VICTIM = """
 import sys, threading
@@ -38,7 +38,7 @@ class Hostile(SharedCase):
         self.others = self.load(self.nodes, unary=8, streams=1, messages=2, per_message=4, readers=1,
                                 deadline=settings.patience(20)).__enter__()
         self.addCleanup(self.others.stop)
-        self.others.wait_found(settings.patience(30))  # while it looks for the leader, a command may fail; none behind that
+        self.others.wait_found(settings.patience(30))  # commands may fail only until the leader is found
         self.others.wait_acknowledged(100, settings.patience(30))
         self.memory = {n.name: n.resident_bytes() for n in self.nodes.nodes}
         self.office = Office(self.leader)
@@ -84,7 +84,7 @@ class Hostile(SharedCase):
         self.assert_nobody_noticed()
 
     def test_garbage(self):
-        """Random bytes, and random bytes behind a beginning that looks right."""
+        """Sends random bytes, alone and after a valid prefix."""
         beginnings = [b"", http2.PREFACE, http2.PREFACE + http2.frame(http2.SETTINGS, 0, 0), b"GET /livez HTTP/1.1\r\n",
                       b"POST / HTTP/1.1\r\nContent-Length: 99999999999999999999\r\n\r\n",
                       http2.PREFACE + http2.frame(http2.SETTINGS, 0, 0) + b"\0\xff\xff"]
@@ -197,7 +197,7 @@ class Hostile(SharedCase):
         self.assert_nobody_noticed()
 
     def test_a_client_that_never_reads(self):
-        """It asks and asks, its windows are wide open, and it reads nothing."""
+        """The client keeps sending requests, with the flow control windows wide open."""
         deaf = []
         for node in self.nodes.nodes:
             connection = self.connect(node)
@@ -221,7 +221,7 @@ class Hostile(SharedCase):
         self.assert_nobody_noticed()
 
     def test_a_stream_that_is_never_read(self):
-        """Commands without end, answers that nobody takes: flow control stops it, nothing grows."""
+        """Flow control must stop the endless stream of commands before memory grows."""
         sent = 0
 
         def messages():
@@ -233,7 +233,7 @@ class Hostile(SharedCase):
         with Client(self.leader.client_endpoint) as client:
             call = client.lockstep.ProposeStream(messages())
             seen = 0
-            while sent > seen:  # until it stands still for a second
+            while sent > seen:  # until nothing is sent for a second
                 seen = sent
                 time.sleep(1)
             say(f"{sent} bytes until flow control stopped it")
@@ -269,7 +269,7 @@ class Hostile(SharedCase):
         self.assert_nobody_noticed()
 
     def test_slow_loris(self):
-        """Byte by byte. Nobody waits for them for ever."""
+        """The node must eventually close connections that send one byte at a time."""
         slow = []
         for beginning in (b"GET /livez HTTP/1.1\r\nHost: ", http2.PREFACE[:5], b"P"):
             for _ in range(20):
@@ -312,7 +312,7 @@ class Hostile(SharedCase):
         self.assert_nobody_noticed()
 
     def test_small_requests_that_ask_for_much_work(self):
-        """Nobody else is refused or kept waiting for them."""
+        """These requests must not cause refusals or delays for other clients."""
         def greedy(make, count, until=lambda data: False):
             with self.connect() as connection:
                 connection.greet(http2.setting(4, 0x7fffffff))
@@ -325,7 +325,7 @@ class Hostile(SharedCase):
                 http2.frame(http2.DATA, http2.END_STREAM, stream, data)
 
         def pinged(make, count):
-            """All that was sent has been worked off when a ping behind it is answered."""
+            """Send the requests and then a ping. The ping's answer shows that the node has processed them."""
             def with_ping(stream):
                 return make(stream) + (http2.frame(http2.PING, 0, 0, b"the end!") if stream == 2 * count - 1 else b"")
             greedy(with_ping, count, lambda data: b"the end!" in data)
@@ -337,7 +337,7 @@ class Hostile(SharedCase):
             client.query(b"get x", consistency=pb.CONSISTENCY_LOCAL)
 
         head = http2.request(b"/x")
-        long_header = b"\x40\5x-big\x7f\xbd\x1d" + b"v" * 3900  # goes into the table, and is named by one byte each time
+        long_header = b"\x40\5x-big\x7f\xbd\x1d" + b"v" * 3900  # enters the HPACK table; one byte then repeats it
         again = (head + long_header + b"\xbe" * 11000)[:16384]
         greedy(lambda stream: http2.frame(http2.HEADERS, http2.END_HEADERS | http2.END_STREAM, stream, again), 40)
 
@@ -345,7 +345,7 @@ class Hostile(SharedCase):
         pinged(call(b"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", symbol * 1000), 40)
         with self.connect() as connection:
             connection.send(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 2000)
-            time.sleep(1)  # it reads nothing
+            time.sleep(1)  # the client reads nothing
         self.assert_nobody_noticed()
 
     # ---- the peer port ----
@@ -377,7 +377,7 @@ class Hostile(SharedCase):
 
 
 class ForgedPeers(SharedCase):
-    """Somebody who speaks the peers' protocol, with the right version and configuration file."""
+    """The attacker speaks the peer protocol, with the right version and configuration file."""
 
     def setUp(self):
         super().setUp()
@@ -412,7 +412,7 @@ class ForgedPeers(SharedCase):
         self.office.check_kept()
 
     def test_a_member_that_names_the_highest_term_ends_no_elections(self):
-        """It knows all ids, and claims to be a member that is down, at its last start ever."""
+        """The attacker knows all ids, and poses as a stopped member with the highest possible start counter."""
         to = self.leader.status_now().member_id
         connection, accepted, reason, _ = self.greet(member_id=self.member_id, name=self.follower.name, boot=(1 << 64) - 1)
         self.assertTrue(accepted, reason)
@@ -425,7 +425,7 @@ class ForgedPeers(SharedCase):
             return [member.note for member in self.leader.status_now().members if member.name == self.follower.name]
         until(lambda: "is too far above" in notes()[0], settings.patience(20), lambda: f"the leader says so: {notes()}")
         self.office.check_kept()
-        # The true member is let in, whatever was claimed in its name; others are elected; no restart brings the term back.
+        # The true member is still admitted, elections still work, and no restart brings the forged term back.
         self.follower.start()
         self.nodes.wait_equal()
         self.nodes.hand_over(self.follower)

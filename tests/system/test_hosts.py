@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the host does to a node: no descriptors left, a standard error that nobody reads, peers that are not of this
-cluster."""
+"""Trouble on a node's host: no descriptors left, a standard error that nobody reads, and peers of another cluster."""
 import os
 import shutil
 import time
@@ -59,7 +58,7 @@ class Hosts(Case):
             say(f"{len(greedy)} connections, {len(os.listdir(f'/proc/{leader.pid}/fd'))} descriptors, CPU {used:.0%}")
             for connection in greedy:
                 connection.close()
-            # A follower that starts again still finds a way in.
+            # A restarted follower can still connect.
             follower = cluster.followers(leader)[0]
             follower.kill()
             follower.start()
@@ -102,11 +101,11 @@ class Hosts(Case):
         self.wait_log(cluster["n1"], 'hello refused: n3 belongs to cluster "elsewhere"')
 
     def wait_log(self, node, words):
-        """What a peer said of itself stands in the log alone: a refusal tells the peer nothing about the node."""
+        """A peer's claims appear only in the log lines; a refusal tells the peer nothing about the node."""
         until(lambda: words in node.output.read_text(), settings.patience(20), node.tail)
 
     def wait_note(self, node, word):
-        """Its status, once it says the word of another one."""
+        """Return the node's status once the note on some member contains `word`."""
         def said():
             status = node.status_now()
             return any(word in m.note for m in status.members) and status

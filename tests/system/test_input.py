@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bad input to `lockstep serve`: what it says, how it exits, and that it leaves everything as it was."""
+"""Bad input to `lockstep serve`: checks the message, the exit code, and that no file changes."""
 import hashlib
 import pathlib
 import re
@@ -28,7 +28,7 @@ map = "16GiB"
 
 
 def picture(directory):
-    """Every file below it with its content."""
+    """Map every path under the directory to a hash of the content."""
     return {str(p.relative_to(directory)): hashlib.sha256(p.read_bytes()).hexdigest() if p.is_file() else None
             for p in sorted(pathlib.Path(directory).rglob("*"))}
 
@@ -39,7 +39,7 @@ class BadConfiguration(Case):
         self.file = pathlib.Path(self.directory) / "lockstep.toml"
 
     def refuses(self, text, pattern, *arguments, environment=None, place=None, file=None):
-        """Exit 2, one line `lockstep: file:line:column: what; what instead`, nothing created."""
+        """Expect exit 2, one line `lockstep: file:line:column: problem; remedy`, and no new files."""
         if text is not None:
             self.file.write_bytes(text if isinstance(text, bytes) else text.encode())
         before = picture(self.directory)
@@ -118,7 +118,7 @@ class BadConfiguration(Case):
 
 
 class BadPlugins(Case):
-    """Each is named with what is wrong; exit 2."""
+    """The error names the plugin and the problem, and the exit code is 2."""
 
     def refuses(self, machine, pattern):
         file = pathlib.Path(self.directory) / "lockstep.toml"
@@ -171,7 +171,7 @@ class BadPlugins(Case):
 
 
 class BadDirectories(Case):
-    """A directory that is not this node's own is named, refused, untouched."""
+    """A node refuses a directory that is not its own, names the directory, and changes nothing there."""
 
     def make(self, nodes=1, name="system", directory=None):
         """A cluster that has been born, has a few commands, and was stopped."""
@@ -240,8 +240,8 @@ class BadDirectories(Case):
 
     @staticmethod
     def rewrite_identity(node, number):
-        """Another format number (bytes 8 to 11) in both copies, and the checksum (bytes 4 to 7, of the rest of the record, whose
-        size is in bytes 12 to 15) right again."""
+        """Set the format number (bytes 8 to 11) in both copies, and correct the checksum (bytes 4 to 7). The checksum
+        covers the rest of the record; bytes 12 to 15 hold the record's size."""
         data = (node.data / "identity").read_bytes()
         copy = bytearray(data[:len(data) // 2])
         copy[8:12] = struct.pack("<I", number)
@@ -249,7 +249,7 @@ class BadDirectories(Case):
         (node.data / "identity").write_bytes(copy + copy)
 
     def test_damaged_files(self):
-        """Every byte of the identity, in both copies; data.mdb. Damage is named and the exit code is 7."""
+        """Damages data.mdb, and random bytes in both copies of the identity. The node reports this and exits 7."""
         cluster = self.make()
         [node] = cluster.nodes
         saved = node.data.with_name("saved")

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""storage.journal_dir: the journals lie on another disk, in a folder of each node's own. A folder that is missing, or another
-node's, is named and refused, and nothing is changed; a journal that is lost takes its node with it, and that is replaced."""
+"""storage.journal_dir: each node's journal is in a separate folder on another disk. A missing or foreign folder is
+named and refused, and nothing is changed. A node that has lost its journal must be replaced."""
 import hashlib
 import shutil
 
@@ -22,7 +22,7 @@ class JournalDir(Case):
         return cluster
 
     def ask(self, cluster, what):
-        """Of whoever leads, again if it does not any more: each of these may be asked twice."""
+        """Send a request to the current leader, retrying on errors. The request must be safe to repeat."""
         def asked():
             try:
                 return what(cluster.leader().client)
@@ -36,7 +36,7 @@ class JournalDir(Case):
             self.assertEqual(answer.reply, b"value%d" % number)
 
     def contents(self, node):
-        """Of its two folders, but for the files that lock them."""
+        """Hash the files in the node's data and journal folders, except the lock files."""
         return {str(path): hashlib.sha256(path.read_bytes()).hexdigest() if path.is_file() else None
                 for folder in (node.data, self.journals / node.name) for path in sorted(folder.rglob("*"))
                 if not path.name.endswith("lock")}
@@ -70,7 +70,7 @@ class JournalDir(Case):
         own.rename(self.journals / "kept")
         self.refused(one, 7, str(own), "mount its disk, or name the right journal_dir")
         self.assertFalse(own.exists())
-        self.journals.rename(cluster.directory / "unmounted")  # no disk at all
+        self.journals.rename(cluster.directory / "unmounted")  # as if the disk were not mounted
         one.output.write_bytes(b"")
         one.start()
         self.assertEqual(one.wait_exit(), 1, one.tail())
@@ -111,10 +111,10 @@ class JournalDir(Case):
         lost.kill()
         shutil.rmtree(self.journals / lost.name)
         self.refused(lost, 7, "if it is lost, so is what was promised", "member replace")
-        shutil.rmtree(lost.data)  # what it was told to do
+        shutil.rmtree(lost.data)  # as the error message advises
         (self.journals / lost.name).mkdir()
         left = self.journals / lost.name / "journal"
-        shutil.copy(self.journals / cluster.leader().name / "journal", left)  # it turned up again: no log belongs to it
+        shutil.copy(self.journals / cluster.leader().name / "journal", left)  # a stray journal without a store
         before = left.read_bytes()
         lost.start()
         self.assertEqual(lost.wait_exit(), 1, lost.tail())

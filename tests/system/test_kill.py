@@ -42,7 +42,7 @@ class Kills:
         load.wait_in_flight(64, settings.patience(30))
         killed = time.monotonic()
         victim.kill()
-        dead = time.monotonic()  # what was sent before may have been answered by the victim
+        dead = time.monotonic()  # the victim may have answered commands sent before now
         seconds = load.wait_writable(dead, settings.patience(30)) + dead - killed
         load.wait_acknowledged(200, settings.patience(30))
         victim.start()
@@ -87,7 +87,7 @@ class TwoOfFive(Case):
 
 
 class KillLoop:
-    """Any node, at any moment, again and again, also while it starts. A small journal: laps and packs."""
+    """Kills random nodes at random moments, also during a start. A small journal forces laps and packs."""
     nodes = 1
 
     def test_what_was_acknowledged_outlives_a_loop_of_kills(self):
@@ -98,7 +98,7 @@ class KillLoop:
         with self.load(cluster, unary=16, streams=2, bytes_max=8192) as load:
             for number in range(KILLS):
                 victim = self.random.choice(cluster.nodes)
-                if self.random.random() < 0.25:  # soon after its start
+                if self.random.random() < 0.25:  # kill soon after the last start
                     time.sleep(self.random.uniform(0, 0.1))
                     in_start += 1
                 else:
@@ -111,7 +111,7 @@ class KillLoop:
 
 
 class OneInALoop(KillLoop, Case):
-    """Nobody else could give back what this one loses."""
+    """A single node has no peer that could restore lost data."""
     nodes = 1
 
 

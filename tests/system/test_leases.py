@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""raft.lease_reads: a leader answers reads by its lease, also for a while when it is cut off or has stood still. Readers ask it
-all the time, while the others have another leader that takes writes: V6 finds what is stale."""
+"""raft.lease_reads: a leader answers reads under a lease, for a while even when cut off or after a pause. Readers keep
+asking the old leader while a new leader takes writes. V6 detects stale reads."""
 import time
 
 import grpc
@@ -55,7 +55,7 @@ class Leases(Case):
             self.go_on_and_judge(load)
 
     def test_a_leader_that_stood_still_answers_no_stale_read(self):
-        """What was asked before it stopped and while it stood is there when it wakes up: its clock has gone on."""
+        """Reads wait in the paused leader's sockets. On resuming, the leader must see that the lease has expired."""
         self.start()
         with self.load(self.nodes, readers=READERS) as load:
             for _ in range(ROUNDS):
@@ -68,7 +68,7 @@ class Leases(Case):
                 with grpc.insecure_channel(leader.client_endpoint) as channel:
                     stub, began = rpc.LockstepStub(channel), time.monotonic()
                     asked = [stub.Query.future(pb.QueryRequest(query=b"get " + REGISTER), timeout=30) for _ in range(64)]
-                    time.sleep(0.1)  # they lie in its socket
+                    time.sleep(0.1)  # lets the requests reach the paused leader's sockets
                     leader.resume()
                     for future in asked:
                         if future.exception() is None:

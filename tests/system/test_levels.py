@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Durability levels under fsync: nothing is flushed before it is acknowledged. Processes may die as they like. A host that goes
-down without a clean stop takes its node with it: at level os an operator replaces the node, at level memory the leader does. The
-host's start is another boot id, in a mount namespace of its own."""
+"""The durability levels below fsync acknowledge without a flush. Killed processes lose nothing, but a host that goes
+down without a clean stop loses the node. At level os an operator replaces the node; at level memory the leader does. A
+reboot is simulated by a new boot id in a private mount namespace."""
 import json
 import shutil
 import time
@@ -28,7 +28,7 @@ class Level(Case):
 
 
 class WithoutFlushes:
-    """What holds at both levels."""
+    """Tests for both levels, os and memory."""
 
     def test_killed_processes_lose_nothing(self):
         cluster = self.make()
@@ -36,7 +36,7 @@ class WithoutFlushes:
             for _ in range(KILLS):
                 load.wait_in_flight(64, settings.patience(30))
                 time.sleep(self.random.uniform(0, 0.2))
-                for node in cluster.nodes:  # all of them, so that nobody has it in a process's memory
+                for node in cluster.nodes:  # kill all nodes, so that no data survives in a process's memory
                     node.kill()
                 cluster.start()
                 cluster.leader()
@@ -77,7 +77,7 @@ class LevelOs(WithoutFlushes, Level):
             code, _, errors = process.run([settings.PROGRAM, "log", "verify", down.data], prefix=down.prefix)
             self.assertEqual(code, 7)
             self.assertIn("counts as wiped", errors)
-            shutil.rmtree(down.data)  # what it was told to do
+            shutil.rmtree(down.data)  # as the error message advises
             down.start()
             code, out, errors = cluster.member("replace", down.name)
             self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")
@@ -85,7 +85,7 @@ class LevelOs(WithoutFlushes, Level):
         cluster.wait_equal(settings.patience(60))
 
     def lose_the_newest_frames(self, node, count):
-        """They were written, and the host went down before they were flushed."""
+        """Zero the newest frames, as if the host went down before they were flushed."""
         code, out, errors = process.run([settings.PROGRAM, "log", "inspect", node.data, "--frames", "-o", "json"])
         self.assertEqual(code, 0, errors)
         frames = [f for f in map(json.loads, out.splitlines()) if "frame" in f]
@@ -96,7 +96,7 @@ class LevelOs(WithoutFlushes, Level):
         return len(frames)
 
     def end_of_log(self, node, expected=0):
-        """What the directory to go on with is chosen by."""
+        """Return the last term and index, by which an operator chooses the directory to recover from."""
         code, out, errors = process.run([settings.PROGRAM, "log", "inspect", node.data, "-o", "json"], prefix=node.prefix)
         self.assertEqual(code, expected, errors)
         summary = json.loads(out.splitlines()[0])
@@ -107,7 +107,7 @@ class LevelOs(WithoutFlushes, Level):
         with self.load(cluster) as load:
             load.wait_acknowledged(500, settings.patience(30))
             cluster.leader().write(b"put last 1")
-            for node in cluster.nodes:  # before the newest blocks are anywhere but in the journals
+            for node in cluster.nodes:  # while the newest blocks are only in the journals
                 node.kill()
         best = max(cluster.nodes, key=self.end_of_log)
         others = [node for node in cluster.nodes if node is not best]
@@ -123,7 +123,7 @@ class LevelOs(WithoutFlushes, Level):
         self.assertGreater(len(set(shown.values())), 1, shown)
         recover = [settings.PROGRAM, "recover", "--config", cluster.config, "--node", best.name]
         code, out, errors = process.run(recover, prefix=best.prefix)
-        self.assertEqual(code, 5, errors)  # nobody confirmed it
+        self.assertEqual(code, 5, errors)  # the confirmation is missing
         self.assertIn("This host went down", out)
         code, out, errors = process.run([*recover, "--confirm", cluster.name], prefix=best.prefix)
         self.assertEqual(code, 0, errors)
@@ -154,21 +154,21 @@ class LevelMemory(WithoutFlushes, Level):
     level = "memory"
 
     def member_ids(self, cluster):
-        """Of the voters, by name, if there is nobody else."""
+        """Return the voters' ids by name, or None if the configuration is joint or has other members."""
         status = cluster.leader().status_now()
         if status.joint or any(m.role != "voter" for m in status.members):
             return None
         return {m.name: m.id for m in status.members}
 
     def wait_whole(self, cluster):
-        """Each process that runs now is a voter, and nobody else is a member. Returns their ids by name."""
+        """Wait until the running nodes are all voters and the only members. Returns their ids by name."""
         def whole():
             now = {n.name: s.member_id for n in cluster.nodes if (s := n.status()) is not None}
             return len(now) == len(cluster.nodes) and self.member_ids(cluster) == now and now
         return until(whole, settings.patience(60), lambda: f"the members are those that run\n{cluster.tails()}")
 
     def files(self, node):
-        """What stands in its data directory, but for what every start writes."""
+        """List the node's data directory, except the files that every start writes."""
         return sorted((p.name, p.stat().st_mtime_ns, p.stat().st_size) for p in node.data.iterdir()
                       if p.name not in ("lock", "data.mdb-lock", "plugins"))
 
@@ -181,7 +181,7 @@ class LevelMemory(WithoutFlushes, Level):
                 before = self.wait_whole(cluster)
                 victim.kill()
                 if self.random.random() < 0.3:
-                    shutil.rmtree(victim.data)  # it was in memory
+                    shutil.rmtree(victim.data)  # as if the directory had been in memory
                 else:
                     victim.restart_host()
                 victim.start()
@@ -213,7 +213,7 @@ class LevelMemory(WithoutFlushes, Level):
             node.kill()
             node.restart_host()
             before[node.name] = self.files(node)
-        for _ in range(2):  # each start finds what the one before it found
+        for _ in range(2):  # the second start must find the same state as the first
             for node in down:
                 node.start()
             for node in down:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Limits are raised by a rolling restart: what one of the rings cannot hold is refused with words, and nothing stops (R10)."""
+"""A rolling restart raises the limits. R10: a command too large for any one ring is refused, and nothing stops."""
 import grpc
 
 from harness.case import Case, main
@@ -12,12 +12,12 @@ LARGE = b"put large " + b"x" * 2_500_000
 
 class Limits(Case):
     def set(self, cluster, limits):
-        """For the next starts."""
+        """Set the limits for nodes that start from now on."""
         cluster.sections["limits"] = dict(limits)
         cluster.write_config()
 
     def taken(self, cluster, command):
-        """Whatever kv says of it: values of this size are too long for it."""
+        """Return whether the cluster accepted the command. kv's reply is ignored: kv rejects values this long."""
         try:
             cluster.leader().write(command)
             return True
@@ -47,7 +47,7 @@ class Limits(Case):
         cluster.wait_equal()
         self.assertEqual([w for node in cluster.nodes for w in node.status_now().warnings], [])
 
-        # The way back is refused, and changes nothing.
+        # Lowering the limits again is refused, and changes nothing.
         self.set(cluster, OLD)
         self.assertEqual(first.terminate(), 0)
         first.start()

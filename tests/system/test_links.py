@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Cut links: namespaces and DROP rules. Clients reach every node all the time, also those that are cut off, which is
-harder: an isolated leader is asked for reads and offered commands while the others have another one."""
+"""Cuts links with namespaces and DROP rules. Clients can always reach every node, which is the harder case: an isolated
+leader gets reads and commands while the other nodes have a new leader."""
 import time
 
 from harness import network, settings
@@ -35,12 +35,12 @@ class Links(Case):
         self.judge(self.nodes, load)
 
     def wait_role(self, node, is_expected, what):
-        """Clients reach it, though the others may not."""
+        """This works for an isolated node too, because clients can still reach the node."""
         until(lambda: (s := node.status()) is not None and is_expected(s.role), settings.patience(20),
               lambda: f"{node.name} {what}\n{self.nodes.tails()}")
 
     def gives_up(self, leader):
-        """Check-quorum: it does not go on believing that it leads."""
+        """Wait until check-quorum makes the leader step down."""
         self.wait_role(leader, lambda role: role != "leader", "gives up leading")
 
 
@@ -59,7 +59,7 @@ class LeaderGoes(Links):
             self.heal_and_judge(load)
 
     def test_a_leader_that_hears_nobody_is_replaced(self):
-        """One way: its messages leave, nothing comes back."""
+        """Only the packets to the leader are dropped."""
         with self.load(self.nodes) as load:
             load.wait_in_flight(64, settings.patience(30))
             leader = self.nodes.leader()
@@ -72,7 +72,7 @@ class LeaderGoes(Links):
             self.heal_and_judge(load)
 
     def test_a_leader_that_nobody_hears_is_replaced(self):
-        """One way: it hears everything, nothing of it arrives."""
+        """Only the packets from the leader are dropped."""
         with self.load(self.nodes) as load:
             load.wait_in_flight(64, settings.patience(30))
             leader = self.nodes.leader()
@@ -99,7 +99,7 @@ class LeaderGoes(Links):
             new = self.nodes.leader(among=majority)
             load.wait_acknowledged(300, settings.patience(30))
             self.assertIn(new, majority)
-            for node in (leader, friend):  # what the others had said before the cut has been heard
+            for node in (leader, friend):  # after this, all messages sent before the cut have arrived
                 self.gives_up(node)
             commit = max(n.status_now().commit_index for n in (leader, friend))
             time.sleep(0.5)
@@ -128,12 +128,12 @@ class LeaderGoes(Links):
 
 
 class LeaderStays(Links):
-    """Who is cut off asks for votes in vain (pre-vote), and deposes nobody when it comes back."""
+    """A follower that is cut off fails the pre-vote, and so does not depose the leader on returning."""
     sections = STEADY
 
     def lead_on_without(self, load, leader, follower, cut):
-        """cut it off until its time to hear of a leader is over."""
-        office = Office(leader)  # who was away does not depose it
+        """Cut the follower off until its election timeout expires, then heal the links."""
+        office = Office(leader)
         cut()
         self.wait_role(follower, lambda role: role == "candidate", "asks for votes")
         load.wait_writable(time.monotonic(), settings.patience(30))
@@ -164,9 +164,9 @@ class LeaderStays(Links):
 
 class NoSharedMemory(Links):
     def test_nodes_that_do_not_see_each_others_local_sockets_follow_by_tcp(self):
-        """As in containers: a node's socket has its name in its own network namespace alone."""
+        """As in containers, a node's socket name is visible only in that node's network namespace."""
         self.assertEqual(self.nodes.leader().write(b"put a 1").code, 0)
-        time.sleep(2)  # longer than between two attempts to find each other
+        time.sleep(2)  # longer than the interval between attempts to connect locally
         leader = self.nodes.leader()
         self.assertEqual({m.name: m.path for m in leader.status_now().members if m.name != leader.name},
                          {n.name: "tcp" for n in self.nodes.followers(leader)})

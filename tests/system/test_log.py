@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node's log tells about the others: who is lost, who is back, and why leadership moved."""
+"""A node's log lines must say which peer is lost, which is back, and why leadership moved."""
 from harness import settings
 from harness.case import Case, main
 from harness.cluster import until
@@ -16,7 +16,7 @@ class Log(Case):
         cluster = self.cluster(nodes=3).start()
         follower = cluster.followers(cluster.leader())[0]
         follower.kill()
-        leader = cluster.leader()  # whoever leads by now
+        leader = cluster.leader()  # the leader may have changed
         self.says(leader, f"member {follower.name} is lost: cannot connect to {follower.peer_endpoint}: ")
         follower.start()
         self.says(leader, f"member {follower.name} is back: after_ms=")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The days after the first: the author of examples/own-machine/bank.c changes the machine, or makes a mistake in it."""
+"""The author of examples/own-machine/bank.c changes a machine that is in use, or introduces a bug."""
 import hashlib
 import pathlib
 import subprocess

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Members are added, removed and replaced by the command line while clients write and read: what was acknowledged stays.
+"""Members are added, removed and replaced by the command line under load. No acknowledged command may be lost.
 
 The programs and disks are real; how long a change takes is printed, not asserted.
 """
@@ -38,7 +38,7 @@ class Members(Case):
         cluster.nodes.append(node)
 
     def remove(self, cluster, node, *flags):
-        """It is told, and ends by itself with 0."""
+        """Remove the member. A running node must learn of the removal and exit with 0."""
         self.change(cluster, "remove", node.name, *flags)
         cluster.nodes.remove(node)
         if node.popen is not None:
@@ -65,7 +65,7 @@ class GrowAndShrink(Members):
                 load.wait_writable(time.monotonic(), settings.patience(30))
                 load.wait_acknowledged(200, settings.patience(60))
             self.assertEqual(self.roles(cluster), {f"n{i + 1}": "voter" for i in range(5)})
-            self.remove(cluster, cluster.leader())  # T35: the leader goes by itself
+            self.remove(cluster, cluster.leader())  # T35: the leader removes itself
             load.wait_writable(time.monotonic(), settings.patience(30))
             self.remove(cluster, self.random.choice(cluster.followers(cluster.leader())))
             load.wait_writable(time.monotonic(), settings.patience(30))
@@ -113,7 +113,7 @@ class Replace(Members):
         cluster = self.cluster(nodes=3).start()
         cluster.leader()
         lost = cluster.followers(cluster.leader())[0]
-        code, _, errors = cluster.member("replace", lost.name)  # it is there, with its directory
+        code, _, errors = cluster.member("replace", lost.name)  # the node still runs with the old directory
         self.assertEqual(code, 5, errors)
         self.assertIn("give it an empty directory", errors)
         lost.kill()
@@ -127,8 +127,8 @@ class Replace(Members):
         self.assertEqual(set(self.roles(cluster)), {n.name for n in cluster.nodes})
 
     def test_a_replacement_that_was_begun_does_not_shut_the_old_directory_out(self):
-        """The successor was a learner when it was lost, and the old disk turned up again: that one is a voter still, and
-        two nodes of three are a majority."""
+        """The replacement node is lost while still a learner, and the old disk comes back. The old member is still a
+        voter, so two of three nodes form a majority."""
         cluster = self.cluster(nodes=3).start()
         leader = cluster.leader()
         back, other = cluster.followers(leader)
@@ -172,7 +172,7 @@ class Replace(Members):
 
 
 class Move(Members):
-    """A node comes back at other ports. The files of the others name the old ones still."""
+    """A node restarts at new ports, while the peers' configuration files still name the old ports."""
 
     def move(self, cluster, node):
         node.kill()
@@ -180,7 +180,7 @@ class Move(Members):
         node.start()
         command = f"lockstep member move {node.name} --client {node.client_endpoint} --peer {node.peer_endpoint}"
         leader = cluster.leader()
-        for who in (node, leader):  # both say it, in their logs and in their status
+        for who in (node, leader):  # both nodes suggest the command in their log lines and status
             until(lambda: command in who.output.read_text(), settings.patience(20), who.tail)
             self.assertTrue(any(command in warning for warning in who.status_now().warnings))
         self.assertIn(command, node.readyz()[1])
@@ -216,7 +216,7 @@ class Move(Members):
         node.start()
         command = f"lockstep member replace n4 --client {node.client_endpoint} --peer {node.peer_endpoint}"
         until(lambda: command in node.output.read_text(), settings.patience(20), node.tail)
-        code, _, errors = cluster.member("replace", "n4", timeout=5)  # where it was
+        code, _, errors = cluster.member("replace", "n4", timeout=5)  # tries the old address
         self.assertEqual(code, 3)
         self.assertIn("if it is elsewhere, give --client and --peer", errors)
         self.change(cluster, *command.split()[2:])
@@ -238,7 +238,7 @@ class KillInTheMiddle(Members):
                               ("remove", "n4")):
                     load.wait_acknowledged(300, settings.patience(60))
                     leader = cluster.leader()
-                    if leader is fourth:  # its own removal has a test of its own
+                    if leader is fourth:  # another test covers the removal of a leader
                         leader = cluster["n1"]
                         cluster.hand_over(leader)
                     answer = []
@@ -265,7 +265,7 @@ class KillInTheMiddle(Members):
 
 class Refusals(Members):
     def test_what_cannot_be_done_is_refused_with_the_reason(self):
-        seconds = 1.5  # a leader waits twice as long to hear of somebody, before it refuses what that one is needed for
+        seconds = 1.5  # a leader waits twice this long to hear from a needed member before refusing a change
         cluster = self.cluster(nodes=3, sections={"raft": {"election_timeout": f"{seconds * 1e3:.0f}ms"}}).start()
         leader = cluster.leader()
         follower, dead = cluster.followers(leader)
@@ -301,7 +301,7 @@ class Refusals(Members):
         self.assertEqual((answer["member"], answer["exit"]), (dead.name, 0))
         cluster.nodes.remove(dead)
 
-        dead.start()  # T12: it disturbs nobody, is told, and ends
+        dead.start()  # T12: the removed node disturbs nobody, learns of the removal, and exits
         self.assertEqual(dead.wait_exit(30), 0)
         dead.start()
         refused(5, ("add", dead.name, "--client", dead.client_endpoint, "--peer", dead.peer_endpoint), "empty")

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A disk that fails the flushed write of LMDB's meta page, which no failing fdatasync reaches (failing_meta.c): the node ends
-with a clear message, the others go on, and nothing acknowledged is lost."""
+"""The write of LMDB's meta page fails (failing_meta.c); a failing fdatasync cannot cause this. The node must exit with
+a clear message, the other nodes go on, and nothing acknowledged is lost."""
 import errno
 import os
 import random

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The commands for a stopped node's directory, on directories that real nodes have written under load: they show what is
-there, name what is damaged, and leave every byte as it was."""
+"""Runs the offline commands on directories that real nodes wrote under load. The commands must show the contents,
+report damage, and change no byte."""
 import json
 import os
 import shutil
@@ -21,13 +21,13 @@ def lockstep(*words, stdin=b""):
 
 
 def as_json(*words):
-    """Exit code, and the objects that it printed, one a line."""
+    """Return the exit code, the printed JSON objects (one per line) and standard error."""
     code, out, errors = lockstep(*words, "-o", "json")
     return code, [json.loads(line) for line in out.splitlines()], errors
 
 
 def fingerprint(directory):
-    """Everything that a write would change, access times apart."""
+    """Return the file metadata that a write would change, without access times."""
     seen = {}
     for folder, _, names in os.walk(directory):
         for name in [".", *names]:
@@ -44,7 +44,7 @@ class Offline(Case):
         self.assertEqual(code, 0, errors)
 
     def killed_cluster(self, **options):
-        """Three nodes that were killed, all at once, right behind their last answer."""
+        """Three nodes that were killed, all at once, right after their last answer."""
         cluster = self.cluster(nodes=3, **options).start()
         cluster.leader()
         self.put(cluster, 0, PUTS // 2)
@@ -72,14 +72,14 @@ class Log(Offline):
             blocks = [o for o in objects if "index" in o]
             self.assertEqual([b["index"] for b in blocks], list(range(1, summary["last"] + 1)))
             payloads = [c["payload"] for b in blocks for c in b.get("commands_in", []) if c["kind"] == "machine"]
-            payloads = list(dict.fromkeys(payloads))  # one that was sent again may stand there twice, and counts once
+            payloads = list(dict.fromkeys(payloads))  # a resent command may be in the log twice
             self.assertEqual(payloads, [f"put key{n} value-{n}" for n in range(len(payloads))])
             complete += len(payloads) == PUTS
             say(f"{node.name}: {summary['last']} blocks, {summary['last'] - summary['stored']} in the journal alone, "
                 f"{sum('frame' in o for o in objects)} frames to replay")
             self.assertEqual(fingerprint(node.data), before)
         self.assertGreaterEqual(complete, 2, "what was acknowledged stands in the logs of a majority")
-        # and the nodes find what was shown
+        # The nodes can start from the inspected directories.
         cluster.start()
         cluster.leader()
         self.put(cluster, PUTS, 10)
@@ -114,7 +114,7 @@ class Log(Offline):
         code, out, errors = lockstep("log", "verify", data)
         self.assertEqual(code, 7, out)
         self.assertIn(f"data.mdb at byte {block['offset']}: block {block['index']} is damaged", errors)
-        self.assertIn("member replace", errors)  # and what to do
+        self.assertIn("member replace", errors)  # the error names the remedy
         code, objects, _ = as_json("log", "verify", data)
         self.assertEqual(code, 7)
         finding = objects[0]["findings"][0]
@@ -122,8 +122,7 @@ class Log(Offline):
                          ("data.mdb", block["offset"], block["index"], "ECORRUPT"))
 
     def test_flipped_bits_anywhere_end_in_an_answer(self):
-        """A hostile or rotten file: never a crash, never a hang, and what is damaged is not called whole unless the bit
-        lies where nothing is."""
+        """A hostile or corrupt file must never cause a crash or hang. Only flips in unused bytes may go unreported."""
         cluster = self.killed_cluster()
         whole, copy = cluster["n2"].data, cluster["n2"].data.with_name("copy")
         seen = {0: 0, 7: 0, 1: 0}
@@ -131,7 +130,7 @@ class Log(Offline):
             shutil.copytree(whole, copy)
             name = self.random.choice(["data.mdb", "data.mdb", "journal", "identity", "boot"])
             path = copy / name
-            size = min(path.stat().st_size, 300000)  # behind that are zeros
+            size = min(path.stat().st_size, 300000)  # the rest of the file is zeros
             with open(path, "r+b") as file:
                 for _ in range(self.random.choice([1, 1, 8, 64])):
                     at = self.random.randrange(size)
@@ -150,11 +149,10 @@ class Log(Offline):
 
 
 class Epochs(Offline):
-    """A cluster that begins again, from a backup or from what one node has: another cluster, to which the old members'
-    directories are strangers."""
+    """A restore or recover makes a new cluster, which refuses the directories of the old members."""
 
     def check_snapshot(self, data):
-        """It is listed and whole; a damaged copy of it is named with its place."""
+        """The snapshot must be listed and valid. For a damaged copy, the error must name the place."""
         code, objects, _ = as_json("snapshot", "list", data)
         listed = objects[0]["snapshots"]
         self.assertEqual((code, [s["state"] for s in listed]), (0, ["counts"]))
@@ -177,7 +175,7 @@ class Epochs(Offline):
         shutil.rmtree(copy)
 
     def keys_of(self, node):
-        """The keys whose commands stand in the log of a stopped node; its log is whole."""
+        """Return the keys written in a stopped node's log, which must not be compacted."""
         _, objects, _ = as_json("log", "inspect", node.data, "--commands")
         commands = [c["payload"] for o in objects for c in o.get("commands_in", []) if c["kind"] == "machine"]
         return {int(c.split()[1][3:]) for c in commands}
@@ -191,12 +189,12 @@ class Epochs(Offline):
                      and s, settings.patience(30), lambda: f"{node.name} leads\n{node.tail()}")
 
     def is_stranger(self, node):
-        """Whether another node has told it that its cluster is not theirs."""
+        """Return whether a peer has refused the node for belonging to another cluster."""
         status = node.status()
         return status is not None and any("belongs to cluster" in m.note for m in status.members)
 
     def check_refused(self, node, old):
-        """The old member's directory is that of another cluster, and both say so."""
+        """The old member must be refused, because its directory belongs to another cluster."""
         old.start()
         until(lambda: self.is_stranger(old), settings.patience(30), lambda: f"a refusal\n{node.tail()}\n{old.tail()}")
         self.assertEqual(node.status_now().role, "leader")
@@ -204,7 +202,7 @@ class Epochs(Offline):
         old.terminate()
 
     def grow(self, cluster, node, others):
-        """The others join, empty."""
+        """Add the other nodes with empty directories."""
         for other in others:
             shutil.rmtree(other.data)
             other.start()
@@ -221,7 +219,7 @@ class Epochs(Offline):
         one, two, three = cluster.nodes
         until(lambda: (s := three.status()) and s.snapshot_index > 0, settings.patience(30), "a snapshot")
         self.assertEqual(three.terminate(), 0)
-        self.put(cluster, PUTS, 100)  # behind the backup, while the others go on
+        self.put(cluster, PUTS, 100)  # these commands are not in the backup
         backup = cluster.directory / "backup"
         self.check_snapshot(three.data)
         before = fingerprint(three.data)
@@ -298,7 +296,7 @@ class Epochs(Offline):
         self.assertEqual(code, 0, errors)
         plan, done = objects
         self.assertEqual((plan["step"], plan["left_behind"], done["step"]), ("plan", ["n1", "n3"], "done"))
-        self.assertEqual(done["last"], plan["last"] + 2)  # a joint configuration, and its end
+        self.assertEqual(done["last"], plan["last"] + 2)  # two blocks enter and leave a joint configuration
         self.assertGreater(done["term"], plan["last_term"])
         self.assertNotEqual(done["cluster_id"], plan["cluster_id"])
         self.assertEqual(lockstep("log", "verify", two.data)[0], 0)

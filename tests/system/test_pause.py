@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""SIGSTOP: a process that stands still, is deposed, and wakes up believing that nothing happened."""
+"""SIGSTOP: a process is paused, is deposed, and resumes with outdated state."""
 import threading
 import time
 
@@ -37,12 +37,12 @@ class Pauses(Case):
     def test_a_stopped_follower_changes_nothing_and_catches_up(self):
         cluster = self.cluster(nodes=3, sections=STEADY).start()
         leader = cluster.leader()
-        office = Office(leader)  # pre-vote, check-quorum: who was away disturbs nobody
+        office = Office(leader)  # with pre-vote and check-quorum, a returning follower causes no election
         with self.load(cluster) as load:
             load.wait_in_flight(64, settings.patience(30))
             follower = self.random.choice(cluster.followers(leader))
             follower.pause()
-            time.sleep(STEADY_SECONDS * 2)  # so that it wakes up behind its time to hear of a leader
+            time.sleep(STEADY_SECONDS * 2)  # lets the follower's election timeout expire
             load.wait_acknowledged(500, settings.patience(30))
             follower.resume()
             load.wait_acknowledged(500, settings.patience(30))
@@ -67,20 +67,20 @@ class Pauses(Case):
         self.judge(cluster, load)
 
     def test_a_session_outlives_a_time_in_which_all_nodes_are_stopped(self):
-        """As on a host that sleeps: for longer than a session lives. The leader goes on in its term (M8)."""
+        """Models a host that sleeps longer than the session expiry. The leader continues in the same term (M8)."""
         cluster = self.cluster(nodes=1, sections={"limits": {"session_expiry": "3s"}}).start()
         node = cluster.leader()
         stub = node.client.lockstep
         session = api.again(lambda: stub.OpenSession(pb.OpenSessionRequest(), timeout=20)).session
         node.pause()
         request = pb.ProposeRequest(command=b"incr n 1", session=session, seq=1)
-        call = stub.Propose.future(request, timeout=settings.patience(30))  # it lies in the stopped process's socket
+        call = stub.Propose.future(request, timeout=settings.patience(30))  # waits in the paused node's socket
         time.sleep(5)
         node.resume()
         self.assertEqual(call.result().reply, b"1")
 
     def test_a_deposed_leader_that_wakes_up_shows_no_stale_read_and_acknowledges_nothing_of_its_own(self):
-        """The old leader is stopped with commands and reads already in its sockets; the others go on without it."""
+        """Commands and reads wait in the paused leader's sockets while the other nodes go on."""
         cluster = self.cluster(nodes=3).start()
         old = cluster.leader()
         late = Command(b"put late 1", time.monotonic())
@@ -100,7 +100,7 @@ class Pauses(Case):
                                ("write", lambda: client.propose(late.payload, timeout=10, forward=False))):
                 threads.append(threading.Thread(target=ask, args=(name, call)))
                 threads[-1].start()
-            time.sleep(0.5)  # they lie in the stopped process's sockets
+            time.sleep(0.5)  # lets the requests reach the paused leader's sockets
             old.resume()
             for thread in threads:
                 thread.join(30)

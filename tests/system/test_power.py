@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real nodes under load lose their power. Their calls are recorded below them (tests/powercut), and crash images are made from the
-recordings: of one node, killed and started meanwhile, read offline as it would open them; and of all three at one instant,
-from which the cluster then starts. Every command that a client had an answer to at that moment is there, where the answer
-said (J3 too: what a killed process had only in the cache is nothing that the next one may answer for)."""
+"""Power cuts of real nodes under load. Crash images are made from recordings of the nodes' calls (tests/powercut).
+Images of a single node, which is also killed and restarted, are read offline. Images of three nodes at one instant are
+used to start the cluster. Every command acknowledged before the cut must be at the acknowledged position. This also
+checks J3: a restarted node must not vouch for data that the killed process left only in the cache."""
 import copy
 import os
 import pathlib
@@ -24,7 +24,7 @@ WHOLE_LOG = 1 << 62
 
 
 def recorded(node):
-    """From its first start on. Returns the trace, and the path that kills it between two of its calls while it exists."""
+    """Record the node from the first start. Returns the trace, and a path to create for a kill between two calls."""
     trace, kill = (node.cluster.directory / f"{node.name}.{what}" for what in ("trace", "kill"))
     node.environment.update(LD_PRELOAD=str(settings.RECORDER), RECORDER_DIRECTORY=str(node.cluster.directory),
                             RECORDER_TRACE=str(trace), RECORDER_KILL_WHILE=str(kill))
@@ -32,7 +32,7 @@ def recorded(node):
 
 
 def known_by(commands, moment):
-    """The commands as clients knew them then: what was answered later may be there or not."""
+    """Return the commands as clients knew them at `moment`: later acknowledgements count as unknown."""
     then = []
     for command in commands:
         if command.outcome == APPLIED and command.ended > moment:
@@ -85,7 +85,7 @@ class PowerCuts(Case):
             cluster.close()
 
     def put_image(self, node, trace, moment):
-        """In place of its data directory, what the disk held at that moment."""
+        """Replace the node's data directory with the crash image of that moment."""
         folder = node.cluster.directory / f"{node.name}.image"
         folder.mkdir()
         code, _, errors = process.run([settings.CUT, trace, folder, f"@{moment}", self.seed()], stdin=b"\n",
@@ -96,7 +96,7 @@ class PowerCuts(Case):
         node.environment.clear()
 
     def look_at_images(self, node, commands, trace, *lie):
-        """How many of them had something to hold."""
+        """Check the crash images. Return how many had to contain acknowledged commands."""
         memory = pathlib.Path("/dev/shm")
         if not os.access(memory, os.W_OK) or shutil.disk_usage(memory).free < 1 << 30:
             memory = self.directory
@@ -115,7 +115,7 @@ class PowerCuts(Case):
         return born
 
     def judge_image(self, node, image, commands, cut_at):
-        """How many commands were acknowledged before the cut."""
+        """Check one image. Return how many commands were acknowledged before the cut."""
         then = known_by(commands, cut_at)
         acknowledged = sum(command.outcome == APPLIED for command in then)
         dump = node.cluster.directory / "image.dump"

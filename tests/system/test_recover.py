@@ -29,7 +29,7 @@ class RecoverOnline(Case):
                            seconds=settings.patience(90))
 
     def typed(self, node, name, after, *flags):
-        """The same by somebody at a terminal, who reads the plan for so many seconds."""
+        """Run recover --online on a terminal, and type `name` after `after` seconds."""
         terminal, its_end = os.openpty()
         command = [settings.PROGRAM, "recover", "--online", "--to", node.client_endpoint, *flags]
         popen = subprocess.Popen(process.dies_with_us(command), stdin=its_end, stdout=subprocess.PIPE,
@@ -50,14 +50,14 @@ class RecoverOnline(Case):
         until(lambda: (s := keep.status()) is not None and not s.leader, settings.patience(30), keep.tail)
 
     def recovered(self, cluster, keep):
-        """Told to, it does it; the process stays. What its output said, line by line."""
+        """Recover `keep` without a restart of the process. Return the two output objects, plan and done."""
         before, pid = keep.status_now(), keep.pid
         code, out, errors = self.recover(keep, "--confirm", cluster.name, "-o", "json")
         self.assertEqual(code, 0, f"{out}{errors}\n{keep.tail()}")
         plan, done = map(json.loads, out.splitlines())
         self.assertEqual((plan["step"], done["step"], keep.pid), ("plan", "done", pid))
         self.assertEqual(plan["last"], before.last_index)
-        after = keep.status_now()  # its connections were closed
+        after = keep.status_now()  # the recovery closed the node's connections
         self.assertEqual(f"{after.cluster_id:016x}", done["cluster_id"])
         self.assertNotEqual(after.cluster_id, before.cluster_id)
         self.assertEqual((after.role, after.member_id), ("leader", before.member_id))
@@ -70,7 +70,7 @@ class RecoverOnline(Case):
             self.assertEqual(node.read(b"get key%d" % number).reply, b"value%d" % number)
 
     def admit(self, cluster, done):
-        """What it said is next."""
+        """Run the `member add` commands that the recovery suggested."""
         self.assertEqual(len(done["next"]), 2)
         for line in done["next"]:
             words = line.split()
@@ -94,13 +94,13 @@ class RecoverOnline(Case):
               settings.patience(30), cluster.tails)
         plan, done = self.recovered(cluster, keep)
         self.assertEqual(sorted(plan["left_behind"]), sorted(n.name for n in others))
-        for node in others:  # what they hold is of the cluster before: the operator empties them
+        for node in others:  # these nodes hold the old cluster's data, so the operator empties them
             until(lambda: b"the cluster began again without it" in node.output.read_bytes(), settings.patience(20), node.tail)
             node.kill()
             shutil.rmtree(node.data)
             node.start()
         self.admit(cluster, done)
-        # And it is a cluster like any other.
+        # The recovered cluster survives a restart.
         keep.kill()
         keep.start()
         cluster.leader()
@@ -115,7 +115,7 @@ class RecoverOnline(Case):
         before = keep.status_now().cluster_id
         code, out = self.typed(keep, "another", 0)
         self.assertEqual((code, keep.status_now().cluster_id), (5, before), out)
-        after, flags = settings.by_length((0, ()), (0, ()), (11, ("--timeout", "10s")))  # nobody is hurried
+        after, flags = settings.by_length((0, ()), (0, ()), (11, ("--timeout", "10s")))  # the prompt has no timeout
         code, out = self.typed(keep, cluster.name, after, *flags)
         self.assertEqual(code, 0, f"{out}\n{keep.tail()}")
         self.assertIn("what may be lost", out)
@@ -127,7 +127,7 @@ class RecoverOnline(Case):
         until(lambda: (s := keep.status()) is not None and s.role == "leader", settings.patience(20), keep.tail)
         self.values(keep)
         self.assertEqual(keep.read(b"get alone").reply, b"1")
-        others[0].start()  # with its directory of the cluster before: it is refused
+        others[0].start()  # is refused, because the directory belongs to the old cluster
         until(lambda: b"belongs to cluster" in keep.output.read_bytes(), settings.patience(20), keep.tail)
         self.assertEqual(keep.status_now().role, "leader")
 
@@ -141,7 +141,7 @@ class RecoverOnline(Case):
         self.assertIn("nothing was changed: ", errors)
         self.assertRegex(errors, "has a leader|connected to a majority")
         self.lose(others, keep)
-        code, out, errors = self.recover(keep)  # nobody is there to type it
+        code, out, errors = self.recover(keep)  # the confirmation is missing
         self.assertEqual(code, 5, errors)
         self.assertIn("what may be lost", out)
         self.assertIn("nobody confirmed it", errors)

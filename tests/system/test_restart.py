@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""All nodes at once: killed under load, stopped on purpose, started again."""
+"""Kills all nodes at once under load, or stops them cleanly, and starts them again."""
 import signal
 import time
 

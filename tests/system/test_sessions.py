@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Exactly once, with the clients that a user would take: increments, sent again across leaders that are killed, stopped and
-started, count exactly as often as they were acknowledged (M1; T59, T60). Each worker has a counter of its own, so the
-reply to its n-th increment has to be n: one that was lost or applied twice would show at once.
+"""Checks exactly-once with the clients that users get. Increments are resent while leaders are killed, paused and
+restarted, and each acknowledged increment must count once (M1; T59, T60). Each worker has a separate counter, so the
+reply to the n-th increment must be n. A lost or repeated increment shows at once.
 """
 import json
 import os
@@ -23,7 +23,7 @@ EXAMPLES = settings.SOURCE / "examples"
 
 class Wire(Case):
     def test_what_a_client_of_its_own_sees(self):
-        """The calls of lockstep.proto, by hand: each answer and each refusal."""
+        """Makes the session calls of lockstep.proto directly, and checks each answer and refusal."""
         cluster = self.cluster(sections={**STEADY, "limits": {"session_expiry": "10s"}}).start()
         leader = cluster.settled()
         follower = cluster.followers(leader)[0]
@@ -73,7 +73,7 @@ class Installed(Case):
     SESSIONS = 6
 
     def apply(self, session, seq, number):
-        """Sent again until it is answered, wherever it goes."""
+        """Resend an increment to random nodes until one answers."""
         request = pb.ProposeRequest(command=b"incr n%d 1" % number, session=session, seq=seq)
         end = time.monotonic() + settings.patience(30)
         while True:
@@ -85,7 +85,7 @@ class Installed(Case):
                 time.sleep(0.02)
 
     def test_answers_outlive_an_install(self):
-        """A node that was brought a snapshot leads, and every command that was answered before is answered alike (T59)."""
+        """A node that installed a snapshot becomes leader, and gives repeated commands their first answers (T59)."""
         self.nodes = self.cluster(sections={"storage": {"snapshot_after": "8KiB"}}).start()
         self.nodes.leader()
         stub = self.nodes.leader().client.lockstep
@@ -96,10 +96,10 @@ class Installed(Case):
         for number in range(ROUNDS):
             leader = self.nodes.leader()
             victim = self.random.choice(self.nodes.followers(leader))
-            behind = victim.status_now().last_index + 10  # and what may still come to it
+            behind = victim.status_now().last_index + 10  # allows for blocks that are still on the way
             victim.kill()
             end = time.monotonic() + settings.patience(60)
-            while any(node.status_now().base_index <= behind for node in self.nodes.running()):  # the log that it needs
+            while any(node.status_now().base_index <= behind for node in self.nodes.running()):  # until compacted
                 self.assertLess(time.monotonic(), end, "no snapshot is taken")
                 i = self.random.randrange(self.SESSIONS)
                 seqs[i] += 1
@@ -110,7 +110,7 @@ class Installed(Case):
             until(lambda: b"installed: index=" in victim.output.read_bytes(), settings.patience(30), victim.tail)
             self.nodes.wait_equal()
             self.nodes.hand_over(victim)
-            within = [(i, seq) for i, seq in sorted(answers) if seq > seqs[i] - 1000]  # of the session's window
+            within = [(i, seq) for i, seq in sorted(answers) if seq > seqs[i] - 1000]  # inside the session's window
             repeated = self.random.sample(within, min(60, len(within)))
             for i, seq in repeated:
                 self.assertEqual(self.apply(sessions[i], seq, i), answers[i, seq])
@@ -137,7 +137,7 @@ class Sessions(Case):
             leader = self.nodes.leader()
             time.sleep(self.random.uniform(0, 0.1))
             if number % 3 == 2:
-                leader.pause()  # a hung one: its connections stay
+                leader.pause()  # a hung leader keeps the connections open
                 self.await_more(progress, 20)
                 leader.resume()
             else:
@@ -176,7 +176,7 @@ class Sessions(Case):
             try:
                 while not stopped.is_set():
                     counted[name].append(int(client.propose(f"incr {name} 1".encode()).reply))
-            except Exception as error:  # any at all is a failure of this test
+            except Exception as error:  # any exception fails the test
                 errors.append(f"{name}: {error!r}")
             finally:
                 client.close()
@@ -215,7 +215,7 @@ class Sessions(Case):
         self.judge_counters({f"node{i}": worker["replies"] for i, worker in enumerate(workers)})
 
     def test_a_stream_of_the_program(self):
-        """`lockstep propose -`: the C client's stream, in order, across the same deaths."""
+        """`lockstep propose -`: the C client's stream keeps the order while leaders fail."""
         output = os.path.join(self.directory, "propose.out")
         with open(output, "wb") as out, subprocess.Popen(
                 [settings.PROGRAM, "propose", "-", "--timeout", "60s", "--to", ",".join(self.nodes.endpoints())],
@@ -242,7 +242,7 @@ class Sessions(Case):
 
 
 class Lives(Case):
-    """A cluster begins again while its clients live on, and new clients open sessions at the same positions as theirs."""
+    """A cluster begins a new life while old clients still run. New sessions open at the old sessions' positions."""
     OTHERS = 8
 
     def setUp(self):
@@ -294,8 +294,8 @@ class Lives(Case):
             client.propose(b"put payment 100")
             self.assertEqual(leader.read(b"get payment").reply, b"100")
         except lockstep_client.OutcomeUnknown:
-            pass  # a copy was lost with the cluster of before
-        stream.communicate(b"put payment 200\n", settings.patience(90))  # it may have ended: nobody was there for a while
+            pass  # an attempt was lost with the old cluster
+        stream.communicate(b"put payment 200\n", settings.patience(90))  # may have exited during the outage
         with open(errors, encoding="utf-8") as file:
             self.assertEqual(stream.returncode == 0, leader.read(b"get payment").reply == b"200", file.read())
 
@@ -304,7 +304,7 @@ class Lives(Case):
         one = cluster.leader()
         backup = cluster.directory / "a.backup"
 
-        def begin_again():  # the backup knows the sessions: they end all the same
+        def begin_again():  # the sessions end even though the backup contains them
             self.assertEqual(one.terminate(), 0)
             self.lockstep("backup", "create", one.data, "--to", backup)
             one.start()

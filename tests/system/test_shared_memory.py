@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Nodes of one host follow through shared memory by themselves, and by TCP where they cannot; what dies, stops or lies there
-costs the others a reconnect."""
+"""Nodes on one host use shared memory automatically, and fall back to TCP. A process that dies, pauses or writes
+garbage costs the other nodes only a reconnect."""
 import os
 import re
 import socket
@@ -23,15 +23,15 @@ def address(cluster_id, member_id):
 
 
 class SharedMemory(Case):
-    """What both have."""
+    """Helpers for the test classes below."""
 
     def paths(self, node):
-        """How this node and the others replicate, by name; None while it gives no answer."""
+        """Return the replication path to each peer by name, or None if the node does not answer."""
         status = node.status()
         return status and {m.name: m.path for m in status.members if m.name != node.name}
 
     def wait_paths(self, cluster, expected):
-        """The leader says so of each of the others."""
+        """Wait until the leader reports the expected path for each peer."""
         def so():
             leader = cluster.leader()
             paths = self.paths(leader)
@@ -69,7 +69,7 @@ class OfOneHost(SharedMemory):
         self.judge(cluster, load)
 
     def test_a_process_that_takes_a_followers_place_and_writes_garbage_costs_reconnects(self):
-        """S4, S5. It has our user, a member's name and start, and writes where it may: all of its slot, and on its socket."""
+        """S4, S5. The attacker has our user and a member's id and start, and writes to the reader page and socket."""
         cluster = self.cluster(nodes=3, sections=STEADY).start()
         self.wait_shared(cluster)
         leader = cluster.settled()
@@ -105,7 +105,7 @@ class OfOneHost(SharedMemory):
                             for fd in fds:
                                 os.close(fd)
                     except OSError:
-                        pass  # it was thrown out: another attempt
+                        pass  # the node closed the connection; try again
                     except AssertionError as error:
                         errors.append(error)
                         return
@@ -132,7 +132,7 @@ class OfOneHost(SharedMemory):
 
 class WhereNot(SharedMemory):
     def shown(self, node):
-        """What `lockstep status` shows for PATH, by name, if that node is asked."""
+        """Return the PATH column of `lockstep status` at this node, by member name."""
         _, out, _ = process.run([settings.PROGRAM, "status", "--to", node.client_endpoint], seconds=settings.patience(30))
         return dict(re.findall(r"^[* ] +(n\d) .* (memory|tcp|-) +\S+@\d+ +\S+@\d+$", out, re.M))
 

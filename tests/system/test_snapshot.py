@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real processes whose logs are compacted: a node that was away for longer than the log reaches comes back by an install, also
-when it, or the leader, is killed in the middle of it again and again."""
+"""A node that needs compacted blocks catches up by an install, even if that node or the leader is killed repeatedly
+during the install."""
 import random
 import shutil
 import threading
@@ -62,7 +62,7 @@ class Snapshots(Case):
         statuses = self.check_equal(cluster)
         self.check_keys(cluster, KEYS + 500)
         self.assertEqual(len({s.applied_position for s in statuses.values()}), 1)
-        # and it starts from what it was given
+        # The node can restart from the installed snapshot.
         cluster.stop()
         cluster.start()
         cluster.leader()
@@ -71,7 +71,7 @@ class Snapshots(Case):
         self.assertGreater(away.status_now().base_index, 0)
 
     def damage_snapshot(self, node):
-        """One flipped bit in the middle of its newest snapshot."""
+        """Flip one bit in the middle of the node's newest snapshot."""
         path = max(node.data.glob("snapshot-*"), key=lambda file: int(file.name.split("-")[1]))
         with open(path, "r+b") as file:
             middle = path.stat().st_size // 2
@@ -90,7 +90,7 @@ class Snapshots(Case):
               lambda: f"logs without their beginnings\n{cluster.tails()}")
         lost.kill()
         shutil.rmtree(lost.data)
-        for node in (leader, other):  # whoever leads has to give the new member the state
+        for node in (leader, other):  # either node may lead and have to send a snapshot to the new member
             self.damage_snapshot(node)
         lost.start()
         code, _, errors = cluster.member("replace", lost.name)
@@ -137,7 +137,7 @@ class Snapshots(Case):
             self.put(cluster, 0, 1000)  # more than the log keeps
             away.start()
             time.sleep(dice.uniform(0.05, 0.6))
-            if number % 3 == 2:  # the one that sends goes; the other two elect
+            if number % 3 == 2:  # kill the snapshot's sender; the other two nodes elect a leader
                 leader = cluster.leader()
                 if leader is not away:
                     leader.kill()

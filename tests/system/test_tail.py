@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Observers: processes of the host that follow what a node commits, out of its memory. They see each command once, and the
-node does not notice whether they live, stand still, die or rave."""
+"""Observers are local processes that read committed commands from a node's memory. They see each command once. An
+observer that pauses, dies or misbehaves does not affect the node."""
 import base64
 import json
 import mmap
@@ -37,12 +37,12 @@ class Tail:
                                           stdout=out, stderr=errors)
 
     def records(self):
-        """Those that are whole."""
+        """Return the records that are completely written."""
         whole = self.output.read_bytes().rpartition(b"\n")[0]
         return [json.loads(line) for line in whole.splitlines()]
 
     def last(self):
-        """The position of the newest one; 0 = none."""
+        """The position of the newest record; 0 = none."""
         with open(self.output, "rb") as file:
             file.seek(max(0, self.output.stat().st_size - (2 << 20)))
             lines = file.read().rpartition(b"\n")[0].splitlines()
@@ -73,7 +73,7 @@ class TailCase(Case):
         return tail
 
     def run_tail(self, node, *arguments, seconds=60):
-        """Exit code, standard output, standard error of one that ends."""
+        """Run a tail to the end. Return exit code, standard output and standard error."""
         return process.run([settings.PROGRAM, "tail", "--to", node.client_endpoint, *PATIENT, *arguments],
                            seconds=settings.patience(seconds))
 
@@ -204,7 +204,7 @@ class NoEffect(TailCase):
         leader = cluster.settled()
         office = Office(leader)
         with self.load(cluster, unary=8, streams=1, readers=0) as load:
-            for number in range(3 * EAGER):  # killed at whatever they do
+            for number in range(3 * EAGER):  # kill tails at arbitrary moments
                 tails = [self.tail(leader, f"killed{n}", "--from", "1") for n in range(4)]
                 for tail in tails:
                     time.sleep(self.random.uniform(0, 0.1))
@@ -288,17 +288,17 @@ class NoEffect(TailCase):
             try:
                 s.send(question)
             except BlockingIOError:
-                pass  # one a turn is taken
+                pass  # the node takes one question per turn
             except ConnectionError:
                 return True
             return False
         end = time.monotonic() + settings.patience(20)
-        while not is_closed():  # its answers are not read: they fill the socket
+        while not is_closed():  # the unread answers fill the socket
             self.assertLess(time.monotonic(), end, "a flood ends the connection")
 
     def deaf(self, status):
-        """Says that it sleeps, each moment anew, asks, and reads neither bells nor answers. What it cannot do is cost more
-        than its connection."""
+        """An observer keeps claiming to sleep and sends questions, but reads neither bells nor answers. At worst the
+        observer may lose its own connection."""
         s, ring, slot = self.greet(status)
         with self.assertRaises((PermissionError, OSError, ValueError)):
             mmap.mmap(ring.fileno(), 4096, access=mmap.ACCESS_WRITE)
@@ -329,7 +329,7 @@ class Ends(TailCase):
                                    stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self.addCleanup(program.kill)
         self.assertIn(b"session open", program.stdout.readline())
-        program.stdout.close()  # and nothing is committed any more
+        program.stdout.close()  # no further commit wakes the tail
         self.assertEqual(program.wait(settings.patience(20)), 0)
         with program.stderr:
             self.check_got_over(program.stderr.read().decode())
@@ -348,10 +348,10 @@ class Ends(TailCase):
         for number in (signal.SIGINT, signal.SIGTERM):
             program, reader = self.piped(node, "-o", "json")
             signalled = time.monotonic()
-            program.send_signal(number)  # it has not written all: that is more than a pipe holds
+            program.send_signal(number)  # the tail still has output to write, because the pipe is full
             lines = reader.read()
             self.assertEqual(program.wait(settings.patience(20)), 0, number)
-            if time.monotonic() < signalled + 1:  # else nobody may have read for that second in which it waits
+            if time.monotonic() < signalled + 1:  # the tail waits only one second for a reader
                 self.assertEqual(lines[-1:], b"\n")
             lines = lines[:lines.rfind(b"\n") + 1]
             records = [json.loads(line) for line in lines.splitlines()]
@@ -382,7 +382,7 @@ class Ends(TailCase):
         self.assertNotIn(None, lines, out)
         self.assertEqual([int(line[1]) for line in lines], list(range(1, last + 1)))
         self.assertEqual({line[3] for line in lines if line[2] == "session open"}, {"0"})
-        shown = dict.fromkeys((line[3], line[4]) for line in lines if line[2] == "machine")  # what was sent again stands twice
+        shown = dict.fromkeys((line[3], line[4]) for line in lines if line[2] == "machine")  # no repeats
         self.assertEqual(list(shown), [("35", "put k \\x1b[1m\\xc2\\x9b1m\xe9\t\\x0a9 machine index=9"), ("7", "put k \\xff")])
 
     def test_a_disk_that_takes_no_more_ends_it_and_is_no_success(self):
@@ -397,14 +397,14 @@ class Ends(TailCase):
             self.assertIn(b"standard output: cannot be written", done.stderr)
 
     def make_full(self):
-        """A node with more in its log than a pipe holds."""
+        """Return a node with a log that is larger than a pipe's buffer."""
         cluster = self.make(nodes=1)
         node = cluster.leader()
         self.put(cluster, 1000, size=1000)
         return node
 
     def piped(self, node, *arguments):
-        """A program whose standard output is a full pipe, and that pipe's other end."""
+        """Start a tail and wait until the output pipe is full. Return the process and the pipe's read end."""
         read_end, write_end = os.pipe()
         reader = self.enterContext(open(read_end, "rb"))
         errors = node.cluster.directory / "tail-piped.errors"
@@ -418,7 +418,7 @@ class Ends(TailCase):
         return program, reader
 
     def check_got_over(self, errors):
-        """It said nothing but what it waited for: hosts stand still."""
+        """Allow only "still trying" lines, which a stalled host can cause."""
         for line in errors.splitlines():
             self.assertTrue(line.startswith("lockstep: tail: still trying: "), errors)
 
@@ -433,7 +433,7 @@ class Ends(TailCase):
         node.start()
         self.assertEqual(tail.popen.wait(settings.patience(60)), 5, tail.errors.read_text())
         self.assertIn("the cluster began again", tail.errors.read_text())
-        # Nor is a position that somebody kept, with the id that was shown beside it.
+        # A saved position with the old cluster id is refused too.
         kept = ("--from", "6", "--cluster-id", tail.records()[0]["cluster_id"])
         code, _, errors = self.run_tail(node, *kept)
         self.assertEqual(code, 5, errors)

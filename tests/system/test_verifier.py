@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The verdict itself: a good history passes, and each planted fault is found and named by its rule."""
+"""Tests the verdict: a good history passes, and each planted fault is reported with the right rule."""
 import unittest
 
 from harness.api import NOT_APPENDED, UNKNOWN
@@ -13,7 +13,7 @@ class Response:
 
 class Verifier(unittest.TestCase):
     def setUp(self):
-        """Three commands acknowledged, one of unknown outcome that was applied, one surely not; two reads."""
+        """Three commands are acknowledged, one is unknown but applied, one is not appended. There are two reads."""
         payloads = [b"put register 1", b"incr total 5", b"append log0 abc", b"put register 2"]
         replies = [b"", b"5", b"3", b""]
         indexes = [2, 2, 3, 4]

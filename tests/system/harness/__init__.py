@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the system tests share: clusters of real processes, load whose every outcome is recorded, and the verdict."""
+"""Shared code of the system tests: clusters of real processes, a load that records every outcome, and the verdict."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""grpcio as a client of lockstep: the stubs, channels without retries, and what an answer says of a command's fate."""
+"""grpcio as a client of lockstep: the stubs, channels without retries, and the outcome of a command."""
 import socket
 import time
 from unittest import mock
@@ -13,8 +13,8 @@ from lockstep.v1 import lockstep_pb2_grpc as rpc
 
 APPLIED, NOT_APPENDED, UNKNOWN = "applied", "not-appended", "unknown"
 
-# gRPC's own retries would hide what we count. A node that comes back is dialled again at once. A dial itself has the 20 s that
-# it has by default: min_reconnect_backoff_ms, in spite of its name, would be its deadline.
+# gRPC's retries are off because they would hide the outcomes that we count. A restarted node is redialled at once.
+# min_reconnect_backoff_ms stays at the default of 20 s: despite the name, that option is the deadline of a dial.
 OPTIONS = (
     ("grpc.enable_retries", 0),
     ("grpc.enable_http_proxy", 0),
@@ -25,13 +25,13 @@ OPTIONS = (
     ("grpc.use_local_subchannel_pool", 1),  # else two channels to one address share its connection
 )
 NO_FORWARD = (("lockstep-forward", "no"),)
-CALL_SECONDS = settings.patience(10)  # the deadline of a call that shall have an answer: only a hang reaches it
+CALL_SECONDS = settings.patience(10)  # the deadline of a call that must be answered; detects only a hang
 
 
 def aio_channels(endpoints):
-    """Channels whose end nothing holds up. gRPC's poller tells asyncio's loop of each event by a byte, and waits while some
-    280 of them lie unread: if the loop has ended by then it waits for ever, and so does who gives up the last channel
-    (grpc/grpc#40989). So no byte is waited for: one that lies there already wakes the loop as well."""
+    """Return channels that cannot hang on closing. gRPC's poller sends asyncio's loop a byte per event, and blocks when
+    about 280 are unread. If the loop has ended, the poller and the release of the last channel block for ever
+    (grpc/grpc#40989). So the sockets are made non-blocking; an unread byte wakes the loop anyway."""
     made = socket.socketpair
 
     def pair(*arguments):
@@ -53,7 +53,7 @@ def trailers(error):
 
 
 def fate(error):
-    """Of a command whose call failed: only the trailer says that it surely was not appended."""
+    """Return the outcome of a failed call. Only the trailer proves that the command was not appended."""
     return NOT_APPENDED if trailers(error).get("lockstep-outcome") == "not-appended" else UNKNOWN
 
 
@@ -64,7 +64,7 @@ PASSING = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.ABORTED, grpc.StatusCode
 
 
 def again(call, seconds=30, codes=PASSING):
-    """Call it until it is answered, bounded, over changes of the leader and full rings: what it asks for may happen twice."""
+    """Retry the call across leader changes and full rings, within a time limit. The request may take effect twice."""
     end = time.monotonic() + settings.patience(seconds)
     while True:
         try:
@@ -76,7 +76,7 @@ def again(call, seconds=30, codes=PASSING):
 
 
 class Client:
-    """The blocking one, to one endpoint."""
+    """A blocking client of one endpoint."""
 
     def __init__(self, endpoint, options=()):
         self.endpoint = endpoint
@@ -94,7 +94,7 @@ class Client:
         self.close()
 
     def status(self, timeout=CALL_SECONDS):
-        """wait_for_ready: a blocking grpcio drives a connection only while a call waits for it."""
+        """Uses wait_for_ready, because blocking grpcio drives a connection only while a call is waiting."""
         return self.admin.Status(pb.StatusRequest(), timeout=timeout, wait_for_ready=True)
 
     def propose(self, command, timeout=CALL_SECONDS, forward=True, **fields):
@@ -106,6 +106,6 @@ class Client:
                                    metadata=() if forward else NO_FORWARD)
 
     def transfer(self, target="", timeout=CALL_SECONDS):
-        """A leader that is not established yet, or has just not heard of the target, says UNAVAILABLE: try again."""
+        """Retries on UNAVAILABLE: the leader is not established yet, or has not heard from the target lately."""
         return again(lambda: self.admin.TransferLeader(pb.TransferLeaderRequest(target=target), timeout=timeout),
                      codes=(grpc.StatusCode.UNAVAILABLE,))

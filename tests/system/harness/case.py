@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The base of the system tests: a directory that goes, processes that end, the seed, and the tails of logs on failure."""
+"""The base of the system tests: cleans up directories and processes, prints the seed, and shows logs on failure."""
 import faulthandler
 import os
 import random
@@ -21,7 +21,7 @@ def say(text):
 
 class Case(unittest.TestCase):
     def run(self, result=None):
-        """A test that hangs, whatever in, says where each of its threads stands, and ends."""
+        """If the test hangs, print the stack of every thread and exit."""
         if not settings.FULL:
             faulthandler.dump_traceback_later(settings.HANG_SECONDS, exit=True)
         self._result = result if result is not None else self.defaultTestResult()
@@ -42,7 +42,7 @@ class Case(unittest.TestCase):
         self.addCleanup(shutil.rmtree, self.directory, ignore_errors=True)
 
     def cluster(self, **options):
-        """A cluster whose processes end with this test. Not started."""
+        """Return a cluster that is not yet started. The processes end with this test."""
         cluster = Cluster(options.pop("directory", self.directory), **options)
         self.addCleanup(self._close, cluster)
         return cluster
@@ -59,7 +59,7 @@ class Case(unittest.TestCase):
         return self.random.getrandbits(32)
 
     def judge(self, cluster, load):
-        """After the load has stopped: all nodes become equal, stop cleanly, and their logs bear out what clients saw."""
+        """After the load has stopped: let the nodes become equal, stop them, and check their logs against the load."""
         statuses = cluster.wait_equal()
         cluster.wait_hashes()
         cluster.stop()
@@ -69,8 +69,8 @@ class Case(unittest.TestCase):
 
 
 class SharedCase(Case):
-    """All tests of the class use one cluster of three, whose leader stays. Each finds it known to every node; none leaves a
-    node down."""
+    """All tests of the class share a cluster of three with a steady leader. Every node knows the leader when a test
+    starts. No test may leave a node down."""
     shared = None
 
     def setUp(self):
@@ -89,7 +89,7 @@ class SharedCase(Case):
 
 
 def main():
-    """The process ends with its tests: threads that are not ours hold up nothing. Where meson ends it, it says where it stood."""
+    """Run the tests and exit without waiting for library threads. On meson's SIGTERM, print the stacks."""
     faulthandler.register(signal.SIGTERM, all_threads=True, chain=True)
     result = unittest.main(verbosity=2, exit=False).result
     sys.stdout.flush()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A cluster of real processes in one directory: started, killed, stopped for a while, asked, and read when stopped."""
+"""A cluster of real processes in one directory: start, kill, pause and query nodes, and read their logs offline."""
 import pathlib
 import signal
 import time
@@ -15,7 +15,7 @@ from harness.history import parse_dump
 from harness.ports import free_port
 from harness.waiting import Stillness, until
 
-# For what is said of a leader that stays: it stays though the host stands still for seconds.
+# With these timeouts the leader stays even if the host stalls for seconds.
 STEADY_SECONDS = 8 if settings.SLOW else 3
 STEADY = {"raft": {"election_timeout": f"{STEADY_SECONDS}s", "heartbeat": "60ms"}}
 
@@ -27,7 +27,7 @@ class Node:
         self.data = cluster.directory / name
         self.output = cluster.directory / f"{name}.log"
         self.environment = {}
-        self.config = cluster.config  # a node that joins later has its own
+        self.config = cluster.config  # a node that joins later has a separate file
         self.popen = None
         self._client = None
 
@@ -36,7 +36,7 @@ class Node:
         self.client_endpoint, self.peer_endpoint = (f"{self.host}:{port}" for port in ports)
 
     def move(self):
-        """From its next start on it is at other ports, which its own file says and no other one."""
+        """Give the node new ports from the next start on. Only this node's configuration file names them."""
         before = self.client_endpoint, self.peer_endpoint
         self._listen((free_port(), free_port()))
         text = self.config.read_text()
@@ -49,10 +49,10 @@ class Node:
             self._client.close()
             self._client = None
 
-    # ---- life and death ----
+    # ---- starting and stopping ----
 
     def start(self, arguments=(), bootstrap=None):
-        """bootstrap: whether it is given --bootstrap; None: as long as no node of the cluster has a log."""
+        """bootstrap: whether to pass --bootstrap; None = only if no node of the cluster has a log."""
         assert self.popen is None, f"{self.name} runs already"
         word = ["--bootstrap"] if (not self.cluster.has_log() if bootstrap is None else bootstrap) else []
         command = [settings.PROGRAM, "serve", "--config", self.config, "--node", self.name, *word, *arguments]
@@ -66,7 +66,7 @@ class Node:
         return self.popen is not None and self.popen.poll() is None
 
     def kill(self):
-        """kill -9. Checks that it was alive until now: a node that ended by itself is a bug, not a fault of ours."""
+        """kill -9. Checks that the node was still running, because an unexpected exit is a bug."""
         assert self.running(), f"{self.name} ended by itself with {self.popen and self.popen.poll()}\n{self.tail()}"
         self.popen.send_signal(signal.SIGKILL)
         self.popen.wait(settings.patience(15))
@@ -84,7 +84,7 @@ class Node:
         return code
 
     def restart_host(self):
-        """Its host went down and started anew, as far as the next process can tell: it finds another boot id there."""
+        """Simulate a reboot of the host: the node's next process sees a different boot id."""
         assert self.popen is None, f"{self.name} runs still"
         boot_id = self.cluster.directory / f"boot-{uuid.uuid4()}"
         boot_id.write_text(f"{uuid.uuid4()}\n")
@@ -92,7 +92,7 @@ class Node:
                         f'mount --bind "{boot_id}" /proc/sys/kernel/random/boot_id && exec "$@"', "sh")
 
     def pause(self):
-        """SIGSTOP; returns when every thread stands still."""
+        """Send SIGSTOP and wait until every thread has stopped."""
         self.popen.send_signal(signal.SIGSTOP)
         until(lambda: process.is_stopped(self.pid), settings.patience(15), f"{self.name} stands still")
 
@@ -109,7 +109,7 @@ class Node:
         return self._client
 
     def status(self, timeout=1.0):
-        """Its status, or None if it gives no answer now."""
+        """Return the node's status, or None if there is no answer now."""
         if not self.running():
             return None
         try:
@@ -118,7 +118,7 @@ class Node:
             return None
 
     def status_now(self, seconds=20):
-        """Its status, however long the answer takes."""
+        """Return the node's status; retry until the node answers."""
         return until(self.status, settings.patience(seconds), lambda: f"{self.name} says its status\n{self.tail()}")
 
     def readyz(self):
@@ -132,11 +132,11 @@ class Node:
             return 0, str(error)
 
     def write(self, command, **fields):
-        """The answer to a command that may be applied twice, as a put may: proposed again while nobody leads."""
+        """Propose a command, retrying while there is no leader. The command must be safe to apply twice."""
         return again(lambda: self.client.propose(command, **fields))
 
     def read(self, query, **fields):
-        """The answer to a query, asked again while there is no leader."""
+        """Run a query, retrying while there is no leader."""
         return again(lambda: self.client.query(query, **fields))
 
     def resident_bytes(self):
@@ -150,7 +150,7 @@ class Node:
         return f"---- {self.name}: the last of {self.output.name}\n" + "\n".join(text)
 
     def dump(self):
-        """Its log, offline: the node is stopped."""
+        """Read the log of the stopped node."""
         assert not self.running()
         output = self.cluster.directory / f"{self.name}.dump"
         code, _, errors = process.run([settings.DUMP_LOG, self.data, self.name, output, self.cluster.ring, self.cluster.journal],
@@ -169,8 +169,8 @@ class Node:
 
 
 class Office:
-    """That a leader of a STEADY cluster stays one, whatever is done to it from here on. Only a host that stands still for
-    STEADY_SECONDS deposes it too: for how long it did is said, so that people see which of both it was."""
+    """Checks that the leader of a STEADY cluster keeps leading from now on. A host stall of STEADY_SECONDS also deposes
+    the leader, so a failure reports the longest stall."""
 
     def __init__(self, leader):
         self.leader, self.term = leader, leader.status_now().term
@@ -185,7 +185,7 @@ class Office:
 
 class Cluster:
     """nodes: how many. sections: {"limits": {"ring": "8MiB"}, ...} over the defaults below.
-    network: a harness.network.Network that gives every node an address of its own."""
+    network: a harness.network.Network that gives every node a separate address."""
 
     def __init__(self, directory, nodes=3, machine="kv", name="system", sections=None, network=None, ring=16 << 20,
                  journal=64 << 20):
@@ -202,7 +202,7 @@ class Cluster:
         self.sections = {
             "raft": {"election_timeout": "1000ms", "heartbeat": "200ms"} if settings.SLOW else {},
             "limits": {"ring": f"{self.ring}B"},
-            # Whole logs are what judge() looks at; test_snapshot.py has them compacted.
+            # judge() needs whole logs; test_snapshot.py turns compaction on.
             "storage": {"journal": f"{self.journal}B", "map": "16GiB", "snapshot_after": "1TiB"},
         }
         if settings.SHARED_MEMORY:
@@ -226,8 +226,8 @@ class Cluster:
         return next(n for n in self.nodes if n.name == name)
 
     def newcomer(self, name):
-        """A node that is no member yet: its own file is the cluster's with its own section behind it. Whoever admits it puts it
-        among the nodes."""
+        """Return a node that is not a member yet. The node's configuration file is the cluster's plus one section.
+        After admitting the node, the caller adds it to self.nodes."""
         node = Node(self, name)
         node.config = self.directory / f"{name}.toml"
         section = (f'[node.{name}]\nclient = "{node.client_endpoint}"\npeer = "{node.peer_endpoint}"\n'
@@ -238,7 +238,7 @@ class Cluster:
         return node
 
     def has_log(self):
-        """A node of it has a log: there is a cluster, and --bootstrap is not for emptied nodes."""
+        """Return whether any node has a log. If so, the cluster exists, and emptied nodes get no --bootstrap."""
         return any((n.data / "data.mdb").exists() for n in self.nodes)
 
     def endpoints(self):
@@ -264,7 +264,7 @@ class Cluster:
                 raise AssertionError(f"{node.name} ended by itself with {node.popen.poll()}\n{node.tail()}")
 
     def leader(self, seconds=20, among=None):
-        """The node that leads in the highest term, known to a majority of those that run."""
+        """Return the leader of the highest term, once a majority of the nodes know that leader."""
         def find():
             self.check_alive()
             seen = [(n, s) for n in (among or self.running()) if (s := n.status(0.5)) is not None]
@@ -277,7 +277,7 @@ class Cluster:
         return until(find, settings.patience(seconds), lambda: f"a leader\n{self.tails()}")
 
     def settled(self, seconds=20):
-        """The leader, once every node that runs names it: each of them forwards to it now, and says where it is."""
+        """Return the leader, once every running node knows the leader and so can forward and redirect."""
         def find():
             self.check_alive()
             seen = [(n, n.status()) for n in self.running()]
@@ -290,13 +290,13 @@ class Cluster:
         return [n for n in self.running() if n is not leader]
 
     def hand_over(self, node, seconds=30):
-        """Until it leads: whoever leads is asked to hand over to it."""
+        """Request leadership transfers until `node` leads."""
         def leads():
             leader = self.leader()
             if leader is not node:
                 try:
                     leader.client.transfer(node.name)
-                except grpc.RpcError:  # it leads no more, or could not: seen by who leads next
+                except grpc.RpcError:  # the next attempt checks which node leads
                     pass
             return leader is node
         until(leads, settings.patience(seconds), lambda: f"{node.name} leads\n{self.tails()}")
@@ -309,8 +309,8 @@ class Cluster:
                            seconds=seconds + 20)
 
     def wait_equal(self, seconds=30):
-        """Every node has applied the same, which is all that the leader has. Returns the statuses by name.
-        Nobody proposes meanwhile."""
+        """Wait until every node has applied the leader's whole log. Returns the statuses by name. No client may propose
+        meanwhile."""
         def equal():
             self.check_alive()
             seen = {n.name: n.status() for n in self.nodes}
@@ -329,7 +329,7 @@ class Cluster:
         return until(equal, settings.patience(seconds), shown)
 
     def wait_hashes(self, seconds=15):
-        """State and reply hashes are equal at an equal index. Nobody proposes meanwhile."""
+        """Check that state and reply hashes are equal at an equal index. No client may propose meanwhile."""
         def equal():
             seen = [n.status() for n in self.nodes]
             if any(s is None for s in seen) or len({s.hash_index for s in seen}) != 1:
@@ -345,14 +345,14 @@ class Cluster:
     # ---- ending ----
 
     def stop(self):
-        """SIGTERM to all, one after the other; every exit code is 0."""
+        """Send SIGTERM to each node in turn. Every exit code must be 0."""
         for node in self.nodes:
             if node.running():
                 code = node.terminate()
                 assert code == 0, f"{node.name} answered SIGTERM with exit {code}\n{node.tail()}"
 
     def close(self):
-        """Kill what runs. Raises if a node ended by itself or a sanitizer or an assertion spoke."""
+        """Kill all nodes. Raises if a node exited unexpectedly or printed a sanitizer or assertion report."""
         trouble = [f"{n.name} ended by itself with {n.popen.poll()}\n{n.tail()}" for n in self.nodes
                    if n.popen is not None and n.popen.poll() is not None]
         for node in self.nodes:

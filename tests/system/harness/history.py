@@ -1,16 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What clients saw, and whether the nodes' logs bear it out.
+"""Records the answers that clients saw, and checks them against the nodes' logs.
 
-Every command's payload is unique, so a command in a log is known by its bytes. Given the logs of stopped nodes (LOG
-below, read by dump_log) and the index up to which every node had applied, judge() holds that
-
-  V1  all logs are the same, command by command, up to that index; positions have no gap and no repetition
-  V2  every acknowledged command stands there once, at the index and position that its answer named
-  V3  a command of unknown outcome stands there at most once, a surely not appended one never
-  V4  nothing stands there that no client sent
-  V5  every reply is the one that the machine gives when it is run over the log (kv, restated in Machine)
-  V6  a linearizable read shows the state of an index that holds every write acknowledged before the read began, and
-      that no earlier finished read has passed
+Every payload is unique, so the bytes identify a command. judge() takes the logs of stopped nodes (read by dump_log) and
+the index that every node had applied. Up to that index it checks the rules of tests/system/README.md: V1 equal-logs, V2
+acknowledged-once, V3 unknown-at-most-once, V4 nothing-invented, V5 true-replies (against Machine, a model of kv) and V6
+fresh-reads.
 """
 import struct
 
@@ -23,7 +17,7 @@ class Command:
 
     def __init__(self, payload, began, worker=None):
         self.payload = payload
-        self.worker = worker  # of the load, whose it is
+        self.worker = worker  # the load worker that sent the command
         self.began = began
         self.ended = None
         self.outcome = UNKNOWN  # until an answer says more
@@ -77,7 +71,7 @@ def parse_dump(data):
 
 
 class Machine:
-    """What of kv the load uses, restated: put, append, incr on bare words, nothing refused."""
+    """A model of the kv commands that the load uses: put, append and incr on bare words, without refusals."""
 
     def __init__(self):
         self.values = {}
@@ -105,7 +99,7 @@ def shown(payload):
 
 
 def judge(commands, reads, logs, applied_index):
-    """logs: {node: [Logged]}. Raises Violation, naming rule, node and command. Returns a line for people."""
+    """logs: {node: [Logged]}. Raises Violation, naming rule, node and command. Returns a summary line."""
     logs = {name: [c for c in log if c.index <= applied_index] for name, log in logs.items()}
     reference = max(logs, key=lambda name: len(logs[name]))
     log = logs[reference]
@@ -175,7 +169,7 @@ def _replies(commands, log):
 
 
 def _reads(commands, reads, log):
-    """Two sweeps over time. Each event is seen when it ended; a read must cover what had ended when it began."""
+    """Check V6 in two sweeps. A read must cover every write and read that ended before the read began."""
     writes = [(command.ended, command.index) for command in commands
               if command.outcome == APPLIED and command.payload.startswith(b"put " + REGISTER + b" ")]
     known = sorted(writes + [(read.ended, read.index) for read in reads])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The least HTTP/2 that it takes to misbehave: messages by hand over a plain socket."""
+"""Hand-made HTTP/2 frames over a plain socket, just enough to break the protocol."""
 import socket
 import struct
 import time
@@ -10,13 +10,13 @@ END_STREAM, ACK, END_HEADERS = 1, 1, 4
 
 
 def frame(kind, flags, stream, payload=b"", length=None):
-    """length: lies about the payload's."""
+    """length: a false payload length to put in the header."""
     length = len(payload) if length is None else length
     return struct.pack(">I", length)[1:] + bytes([kind, flags]) + struct.pack(">I", stream) + payload
 
 
 def field(name, value):
-    """HPACK, literal without indexing, no Huffman code; both shorter than 127 bytes."""
+    """HPACK, literal without indexing, no Huffman code; name and value are shorter than 127 bytes."""
     return b"\0" + bytes([len(name)]) + name + bytes([len(value)]) + value
 
 
@@ -40,7 +40,7 @@ def message(data, length=None, flag=0):
 
 
 def frames(data):
-    """The complete ones: (kind, stream)."""
+    """Return (kind, stream) for each complete frame."""
     found = []
     while len(data) >= 9 and len(data) >= (end := 9 + int.from_bytes(data[:3], "big")):
         found.append((data[3], int.from_bytes(data[5:9], "big") & 0x7fffffff))
@@ -57,7 +57,7 @@ class Connection:
         self.send(PREFACE + frame(SETTINGS, 0, 0, settings))
 
     def send(self, data):
-        """False: the other side has closed."""
+        """Return False if the server has closed the connection or the send timed out."""
         try:
             self.socket.sendall(data)
             return True
@@ -65,7 +65,7 @@ class Connection:
             return False
 
     def read_until_close(self, seconds, enough=lambda data: False):
-        """What arrives until the other side closes, there is enough of it, or the time is over: (data, closed)."""
+        """Read until the server closes, enough(data) is true, or the time is over. Return (data, closed)."""
         end, data = time.monotonic() + seconds, b""
         while not enough(data) and (left := end - time.monotonic()) > 0:
             self.socket.settimeout(left)

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Load from asynchronous grpcio clients in a thread of its own; the fate of every command is recorded exactly.
+"""Load from asynchronous grpcio clients in a separate thread. The outcome of every command is recorded exactly.
 
-Workers come in kinds: unary (one command in flight each), streams (several messages in flight each, several commands a
-message) and readers (linearizable queries for the register, which one more worker writes). Each begins at another node,
-follows lockstep-leader and goes on to the next node after any failure. One more unary worker stays with each node, whatever
-it answers: a stopped leader that holds all the others' commands is not the end of the load. No command is ever sent twice:
-a failed one keeps its outcome and the next one is another command.
+There are three kinds of worker: unary (one command in flight), streams (several messages in flight, each with several
+commands) and readers (linearizable queries for the register, which one more worker writes). Workers start at different
+nodes. After a failure a worker follows lockstep-leader or tries the next node. One more unary worker is pinned to each
+node, so the load continues when a paused leader holds all other workers' commands. No command is ever sent twice: after
+a failure the worker records the outcome and sends a new command.
 """
 import asyncio
 import collections
@@ -22,12 +22,12 @@ from harness.api import APPLIED, NOT_APPENDED, pb, rpc
 from harness.history import REGISTER, Command, Read
 from harness.waiting import until
 
-COMMAND_SECONDS = 5.0  # deadline of a unary command; half of what a stream's answer may take
-PAUSE_SECONDS = 0.005  # after a failure, so that a cluster without leader is not asked in a circle
+COMMAND_SECONDS = 5.0  # deadline of a unary command; a stream's answer may take twice as long
+PAUSE_SECONDS = 0.005  # after a failure, to avoid a busy loop while there is no leader
 
 
 class Load:
-    """with Load(cluster.endpoints(), seed) as load: ...; load.commands and load.reads belong to the caller after it."""
+    """with Load(cluster.endpoints(), seed) as load: ...; afterwards the caller owns load.commands and load.reads."""
 
     def __init__(self, endpoints, seed, unary=24, streams=4, messages=3, per_message=8, readers=3, bytes_min=0,
                  bytes_max=512, forward=True, tag=b"", deadline=COMMAND_SECONDS):
@@ -35,7 +35,7 @@ class Load:
         self.seed = seed
         self.shape = (unary, streams, messages, per_message, readers)
         self.bytes = (bytes_min, bytes_max)
-        self.tag = tag  # tells this load's commands from another one's on the same cluster
+        self.tag = tag  # distinguishes the commands of several loads on one cluster
         self.forward = forward
         self.deadline = deadline
         self.commands, self.reads = [], []
@@ -43,9 +43,9 @@ class Load:
         self.in_flight_max = 0
         self.acknowledged = 0
         self.last_trouble = ""
-        self._workers = unary + streams + len(self.endpoints) + (readers > 0)  # those that propose
+        self._workers = unary + streams + len(self.endpoints) + (readers > 0)  # workers that propose
         self._found = set()  # workers that have had an acknowledgement
-        self._newest_began = 0.0  # of all commands that were acknowledged: when the one sent last was sent
+        self._newest_began = 0.0  # the latest send time of any acknowledged command
         self._stopping = False
         self._trouble = None
         self._thread = threading.Thread(target=self._run, name="load", daemon=True)
@@ -60,7 +60,7 @@ class Load:
         self.stop()
 
     def stop(self, seconds=60):
-        """Send no more, wait for what is in flight, bounded."""
+        """Stop sending, and wait a limited time for the commands in flight."""
         self._stopping = True
         seconds = settings.patience(seconds)
         self._thread.join(seconds)
@@ -78,12 +78,12 @@ class Load:
                                    f"{self.last_trouble}", pause=0.002)
 
     def wait_in_flight(self, count=64, seconds=30):
-        """So many commands are in flight at this moment, and acknowledgements come in."""
+        """Wait until `count` commands are in flight and acknowledgements are arriving."""
         before = self.acknowledged
         self.wait(lambda: self.in_flight >= count and self.acknowledged > before, seconds, f"{count} commands in flight")
 
     def wait_found(self, seconds=30):
-        """Every worker has found the leader: it has had an acknowledgement."""
+        """Wait until every proposing worker has had an acknowledgement, and so has found the leader."""
         self.wait(lambda: len(self._found) == self._workers, seconds, f"{self._workers} workers find the leader")
 
     def wait_acknowledged(self, more, seconds=30):
@@ -91,7 +91,7 @@ class Load:
         self.wait(lambda: self.acknowledged >= goal, seconds, f"{more} acknowledgements")
 
     def wait_writable(self, since, seconds=30):
-        """Until a command that was sent after `since` is acknowledged. Returns the seconds that it took."""
+        """Wait until a command sent after `since` is acknowledged. Returns the seconds from `since` until then."""
         self.wait(lambda: self._newest_began > since, seconds, "a command sent after the fault is acknowledged")
         return min(c.ended for c in list(self.commands) if c.outcome == APPLIED and c.began > since) - since
 
@@ -100,7 +100,7 @@ class Load:
     def _run(self):
         try:
             asyncio.run(self._main())
-        except BaseException as trouble:  # shown to the caller by wait() and stop(); asyncio's own are no Exceptions
+        except BaseException as trouble:  # wait() and stop() raise this; asyncio's CancelledError is no Exception
             self._trouble = trouble
 
     async def _main(self):
@@ -119,7 +119,7 @@ class Load:
                 await channel.close()
 
     def _command(self, worker, number, rng):
-        """The next command of a worker: its payload is found nowhere else."""
+        """Make the worker's next command, with a unique payload."""
         verb = rng.randrange(4)
         if verb == 0:
             payload = b"incr total%s%d %d" % (self.tag, worker, number + 1)
@@ -151,7 +151,7 @@ class Load:
         self.last_trouble = why
 
     def _next(self, at, trailers):
-        """Where to go after a failure: to the leader that the node names, else to the next node."""
+        """Choose the node to try after a failure: the named leader, or else the next node."""
         leader = trailers.get("lockstep-leader")
         return self.endpoints.index(leader) if leader in self.endpoints else (at + 1) % len(self.endpoints)
 
@@ -189,7 +189,7 @@ class Load:
             await asyncio.sleep(0.001)
 
     async def _reader(self, worker):
-        """Goes round: each read asks another node, followers too, so that a stale one is noticed."""
+        """Read from each node in turn, followers too, so that a stale node is noticed."""
         at = worker
         while not self._stopping:
             at = (at + 1) % len(self.endpoints)
@@ -230,7 +230,7 @@ class Load:
             except (grpc.aio.AioRpcError, asyncio.TimeoutError) as e:
                 error = e
             writer.cancel()
-            await asyncio.gather(writer, return_exceptions=True)  # what went wrong there, the reader has seen
+            await asyncio.gather(writer, return_exceptions=True)  # the reader has already seen any error
             at = await self._stream_ended(call, at, waiting, error)
 
     def _answered(self, batch, answer):
@@ -246,7 +246,7 @@ class Load:
                 self._failed(command, outcome, f"stream: {result.error}")
 
     async def _stream_ended(self, call, at, waiting, error):
-        """What was not answered is unknown, unless the trailer says that nothing of the stream's rest was appended."""
+        """Mark unanswered commands as unknown, unless the trailer says that none of them was appended."""
         try:
             if isinstance(error, asyncio.TimeoutError):
                 call.cancel()

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Links that can be cut: a network namespace for each node, veth pairs into a bridge, DROP rules.
 
-The test's own process moves into a namespace that it makes (enter, before any thread exists); the bridge lies there,
-with the clients' address. Each node's namespace is held by a process of ours, so that the kernel takes all of them
-away with us, whatever happens. Nothing outside is touched.
+The test process moves into a new namespace (enter, before any thread exists), which holds the bridge and the clients'
+address. A child process holds each node's namespace, so the kernel removes all namespaces however the test ends.
+Nothing outside is touched.
 
   [clients 10.77.0.254 - bridge] -- veth -- [n1 10.77.0.1]
                                  -- veth -- [n2 10.77.0.2] ...
-A cut n1 -> n2 is a rule in n2 that drops what comes from n1: packets, so TCP's acknowledgements too.
+A cut n1 -> n2 is a rule in n2 that drops all packets from n1, including TCP's acknowledgements.
 """
 import ctypes
 import os
@@ -31,7 +31,7 @@ def _command(*words):
 
 
 def enter():
-    """Move this process into a namespace of its own. Once, while it has one thread."""
+    """Move this process into a new namespace. Call once, before starting any thread."""
     assert threading.active_count() == 1
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.unshare(CLONE_NEWNET) != 0:
@@ -41,11 +41,11 @@ def enter():
 
 
 class Network:
-    """Made after enter(). names: the nodes'."""
+    """Create only after enter(). names: the names of the nodes."""
     made = 0
 
     def __init__(self, names):
-        Network.made += 1  # a namespace, and its link in ours, goes some time after its last process
+        Network.made += 1  # keeps link names unique: an old namespace's link disappears only after a delay
         self.names = list(names)
         self._holders = {}
         try:
@@ -64,7 +64,7 @@ class Network:
             self._holders[name] = holder
             holder.stdin.write(b"ready\n")
             holder.stdin.flush()
-            holder.stdout.readline()  # cat answers: it lives in its namespace
+            holder.stdout.readline()  # once cat answers, the namespace exists
             link = f"to-{name}-{Network.made}"
             _command("ip", "link", "add", link, "type", "veth", "peer", "name", "eth0", "netns", str(holder.pid))
             _command("ip", "link", "set", link, "master", "bridge", "up")
@@ -76,7 +76,7 @@ class Network:
         return PREFIX + str(self.names.index(name) + 1)
 
     def prefix(self, name):
-        """What stands before a command that shall run there; it execs."""
+        """Return the prefix that execs a command in the node's namespace."""
         return ["nsenter", f"--net=/proc/{self._holders[name].pid}/ns/net", "--"]
 
     def _inside(self, name, *words):
@@ -91,7 +91,7 @@ class Network:
         self.cut(other, one)
 
     def isolate(self, name):
-        """From every other node; clients still reach it."""
+        """Cut the node off from every other node, but not from clients."""
         for other in self.names:
             if other != name:
                 self.cut_both(name, other)

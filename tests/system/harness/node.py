@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client of examples/node, with what it needs."""
+"""Installs the client of examples/node and its dependencies."""
 import fcntl
 import shutil
 import subprocess
@@ -9,7 +9,7 @@ from harness import process, settings
 
 
 def example():
-    """Its directory: a copy beside the build, so that the tree stays as it is; installed once for all tests and runs."""
+    """Return the client's directory: a copy in the build folder, installed once for all tests and runs."""
     root = settings.BUILD / "tests" / "system" / "node"
     root.mkdir(parents=True, exist_ok=True)
     tree = root / "examples" / "node"
@@ -24,7 +24,7 @@ def example():
 
 
 def install(tree):
-    """The one thing in all tests that needs a network beyond loopback: npm's registry, once a build folder."""
+    """Install from npm's registry, once per build folder. No other test step needs a network beyond loopback."""
     for last in (False, True):
         try:
             code, _, err = process.run(["npm", "ci", "--no-audit", "--no-fund", "--ignore-scripts"], seconds=120,

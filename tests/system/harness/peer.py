@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The least of the peer protocol that it takes to misbehave: messages by hand (proto/peer_header.h, transport/peer_message.h)."""
+"""Hand-made peer messages, just enough to break the protocol (proto/peer_header.h, transport/peer_message.h)."""
 import socket
 import struct
 
@@ -14,7 +14,7 @@ FIELDS = ("protocol format feature_level level cluster_id member_id boot configu
           "machine machine_version address client").split()
 HELLO_FORM = struct.Struct("<IIIIQQQQQQ64s64s64s64s272s272s")
 HEADER_BYTES, REASON_BYTES = 32, 256
-HELLO_AT = 40  # in a reply, behind {accepted, code, known start, known index, its term, who knows them}
+HELLO_AT = 40  # offset in a reply, after {accepted, code, known start, index and term, the member that knows them}
 REPLY_BYTES = HEADER_BYTES + HELLO_AT + HELLO_FORM.size + REASON_BYTES
 
 
@@ -57,7 +57,7 @@ def receive(connection, count):
 
 
 def greet(node, hello, seconds):
-    """(the connection, accepted, the reason of a refusal, the hello of the node)"""
+    """Return (connection, accepted, reason for a refusal, the node's hello)."""
     connection = socket.create_connection((node.host, node.peer_port), seconds)
     connection.sendall(frame(HELLO, hello_write(hello)))
     reply = receive(connection, REPLY_BYTES)[HEADER_BYTES:]
@@ -67,7 +67,7 @@ def greet(node, hello, seconds):
 
 
 def overhear(host, port, seconds):
-    """Listen where a node that is gone listened, until a member dials it: the member's hello."""
+    """Listen at a stopped node's address, and return the hello of the first member that dials."""
     with socket.create_server((host, port)) as listener:
         listener.settimeout(seconds)
         connection = listener.accept()[0]

@@ -1,20 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ports for tests that run beside each other, each for one test alone."""
+"""Reserves ports, so that tests running in parallel never share a port."""
 import itertools
 import os
 import socket
 
-FIRST, COUNT = 20000, 9000  # below the range from which the kernel takes ports by itself
+FIRST, COUNT = 20000, 9000  # below the kernel's range of ephemeral ports
 _marks = []
 _ports = itertools.count(os.getpid() * 37)
 
 
 def reserve(port):
-    """Whether nobody listens there; then it is ours until this process ends, also while our node is down: a name in the
-    abstract namespace says so to other tests."""
+    """Reserve the port until this process ends; return False if the port is taken. An abstract socket name shows the
+    reservation to other tests, even while our node is down."""
     mark = socket.socket(socket.AF_UNIX)
     with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as the server does: TIME_WAIT is no hindrance
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignore TIME_WAIT, as the server does
         try:
             mark.bind(f"\0lockstep-test-port-{port}")
             probe.bind(("127.0.0.1", port))
@@ -26,7 +26,7 @@ def reserve(port):
 
 
 def free_port(others=()):
-    """A port, and those so far above it."""
+    """Reserve and return a port. Also reserve the ports at the offsets in `others`."""
     for _ in range(COUNT):
         port = FIRST + next(_ports) % COUNT
         if all(reserve(port + other) for other in (0, *others)):

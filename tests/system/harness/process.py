@@ -5,13 +5,13 @@ import pathlib
 import signal
 import subprocess
 
-# Lines that instrumented programs and lk_assert write; none may stand in any output of ours.
+# Sanitizers and lk_assert write these texts. No output may contain them.
 REPORTS = (b"ERROR: AddressSanitizer", b"ERROR: LeakSanitizer", b"WARNING: ThreadSanitizer", b"runtime error:",
            b"assertion failed", b"lk_assert")
 
 
 def clean_environment(extra=None):
-    """The test's own environment without what would configure a node or a client by accident."""
+    """The test's own environment without the variables that would configure a node or a client by accident."""
     environment = {k: v for k, v in os.environ.items() if not k.startswith("LOCKSTEP_")}
     environment.update(extra or {})
     return environment
@@ -23,27 +23,27 @@ def dies_with_us(command):
 
 
 def start(command, output, environment=None, directory=None, prefix=()):
-    """Start it in the background. output: file that gets both stdout and stderr, appended."""
+    """Start the command in the background. output: file that gets both stdout and stderr, appended."""
     with open(output, "ab") as file:
         return subprocess.Popen([*map(str, prefix), *dies_with_us(command)], stdin=subprocess.DEVNULL, stdout=file,
                                 stderr=subprocess.STDOUT, env=clean_environment(environment), cwd=directory)
 
 
 def start_on(command, descriptor, environment=None):
-    """The same with a descriptor of the caller's as standard error; the command is complete."""
+    """Start the command in the background, without a wrapper, with `descriptor` as standard error."""
     return subprocess.Popen([*map(str, command)], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL,
                             stderr=descriptor, env=clean_environment(environment))
 
 
 def run(command, seconds=30, environment=None, directory=None, prefix=(), stdin=b""):
-    """Run it to its end, bounded. Returns (exit code, stdout, stderr), both as text."""
+    """Run the command with a time limit. Returns (exit code, stdout text, stderr text)."""
     done = subprocess.run([*map(str, prefix), *dies_with_us(command)], input=stdin, capture_output=True,
                           timeout=seconds, env=clean_environment(environment), cwd=directory, check=False)
     return done.returncode, done.stdout.decode("utf-8", "replace"), done.stderr.decode("utf-8", "replace")
 
 
 def end(popen, seconds=30):
-    """Kill it if it lives, by pid, and reap it."""
+    """Kill the process by pid, if still running, and wait for the exit."""
     if popen.poll() is None:
         popen.send_signal(signal.SIGCONT)
         popen.kill()
@@ -63,7 +63,7 @@ def cpu_seconds(pid):
 
 
 def states(pid):
-    """Of every thread, a letter as in /proc; empty when it is gone."""
+    """Return each thread's state letter from /proc, or an empty string if the process is gone."""
     found = ""
     try:
         for task in pathlib.Path(f"/proc/{pid}/task").iterdir():

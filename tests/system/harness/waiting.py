@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Waiting for what shall come, never for a time in which it should have come."""
+"""Tests wait for a condition, never for a fixed time."""
 import threading
 import time
 
 
 def until(condition, seconds, what, pause=0.01):
-    """Ask again and again until it is true; returns what it returned. what: a text, or a function that makes one."""
+    """Poll until condition() gives a true value, and return that value. what: a text, or a function making one."""
     end = time.monotonic() + seconds
     while True:
-        last = time.monotonic() > end  # asked once more after the end: this process may have stood still itself
+        last = time.monotonic() > end  # poll once more after the deadline, in case this process stalled
         answer = condition()
         if answer:
             return answer
@@ -18,7 +18,7 @@ def until(condition, seconds, what, pause=0.01):
 
 
 class Stillness:
-    """How long this process, and so the host, stood still at most, from here to the end()."""
+    """Measures the longest stall of this process, and so of the host, from now until end()."""
 
     def __init__(self):
         self._most = 0.0
