@@ -10,7 +10,7 @@
   6.  No file speaks of a machine's paths or of work left for later.
   7.  No two files outside tests/ and examples/ define a function of the same name: a name in a backtrace leads to one place.
   8.  The files and functions that docs/tour.md names are there.
-  9.  Comments outside tests/ and examples/ name their nouns: pronouns stay below PRONOUNS_MAX.
+  9.  Comments name their nouns: pronouns stay below PRONOUNS_MAX.
   10. A numbered rule is worded once, as **R6 short-name**.
 
 Prints `file:line: what; what instead` for each violation and exits 1. First it shows itself that each rule still bites.
@@ -192,16 +192,23 @@ PRONOUNS_MAX = {("who", "whom", "whose", "whoever"): 1, ("what", "whatever"): 2,
 
 def pronouns(files):
     """Check 9: yields (the file with the most of them, what)."""
+    product = dict(product_code(files))
+    yield from pronouns_in(product, "the product has")
+    yield from pronouns_in({path: data.decode("utf-8", "replace") for path, data in files.items()
+                            if path.endswith((".c", ".h")) and path not in product}, "tests and examples have")
+
+
+def pronouns_in(texts, subject):
     words = {}
-    for path, text in product_code(files):
+    for path, text in texts.items():
         comments = [re.findall(r"[a-z']+", comment.lower()) for comment in re.findall(r"/\*.*?\*/", text, re.DOTALL)]
         words[path] = [word for comment in comments for word in comment]
     total = sum(map(len, words.values()))
     for kind, limit in PRONOUNS_MAX.items():
         counts = {path: sum(word in kind for word in words[path]) for path in words}
-        rate = 1000 * sum(counts.values()) / total
+        rate = 1000 * sum(counts.values()) / max(total, 1)
         if rate >= limit:
-            yield max(counts, key=counts.get), (f'the tree has {rate:.1f} "{kind[0]}" per 1,000 words of comments, most of them '
+            yield max(counts, key=counts.get), (f'{subject} {rate:.1f} "{kind[0]}" per 1,000 words of comments, most of them '
                                                 f"here; the limit is {limit}: name the noun")
 
 
