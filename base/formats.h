@@ -14,11 +14,11 @@ enum {
     FORMAT(JOURNAL, 1, 1),       /* storage/journal.h */
     FORMAT(FRAME, 1, 1),         /* storage/frame.h */
     FORMAT(SNAPSHOT_FILE, 1, 1), /* storage/snapshot_file.h */
-    FORMAT(BACKUP, 1, 1),        /* storage/backup.h */
+    FORMAT(BACKUP, 2, 1),        /* storage/backup.h */
 
     /* Records that are stored in files and also sent to peers. */
     FORMAT(BLOCK, 1, 1),          /* proto/block.h */
-    FORMAT(CONFIGURATION, 2, 1),  /* storage/configuration.c */
+    FORMAT(CONFIGURATION, 3, 1),  /* storage/configuration.c */
     FORMAT(BIRTH, 1, 1),          /* storage/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */
     FORMAT(SESSIONS, 1, 1),       /* statemachine/sessions.c */
@@ -30,6 +30,11 @@ enum {
     FORMAT(RING_SEGMENT, 2, 2),  /* proto/ring_segment.h */
 };
 #undef FORMAT
+
+/* U9: the format level says which versions the members of a cluster write. This build reads both levels.
+ *   1  CONFIGURATION 2, BACKUP 1
+ *   2  CONFIGURATION 3, which has the machine's versions and the skipped commands; BACKUP 2, with their files */
+enum { FORMAT_LEVEL_MIN = 1, FORMAT_LEVEL = 2 };
 
 /* Whether this build reads this version of the format `name`. */
 #define FORMAT_IS_READ(name, version) ((version) >= name##_VERSION_MIN && (version) <= name##_VERSION)

@@ -43,10 +43,9 @@ uint64_t random_below(struct random *r, uint64_t limit)
 {
     lk_assert(limit > 0);
     /* Draw again if the number is among the lowest 2^64 mod limit numbers, so that every remainder
-     * is equally likely. */
-    uint64_t uneven = (UINT64_MAX % limit + 1) % limit;
+     * is equally likely. The first comparison nearly always saves two divisions. */
     uint64_t number = random_u64(r);
-    while (number < uneven) number = random_u64(r);
+    while (number < limit && number < (UINT64_MAX % limit + 1) % limit) number = random_u64(r);
     return number % limit;
 }
 

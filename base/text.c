@@ -3,6 +3,7 @@
 #include "base/text.h"
 
 #include <inttypes.h>
+#include <stdarg.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <string.h>
@@ -138,4 +139,22 @@ const char *text_nearest(const char *word, const char *const *words, size_t coun
         nearest = words[i];
     }
     return nearest;
+}
+
+void text_printable(char *to, size_t room, const void *bytes, size_t count)
+{
+    if (count >= room) count = room - 1;
+    memmove(to, bytes, count);
+    to[count] = 0;
+    for (size_t i = 0; i < count; i++)
+        if (to[i] < ' ' || to[i] > '~') to[i] = '?';
+}
+
+void text_append(char *text, size_t room, const char *format, ...)
+{
+    size_t used = strlen(text);
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(text + used, room - used, format, arguments);
+    va_end(arguments);
 }

@@ -29,6 +29,12 @@ bool text_parse_duration(const char *text, uint64_t *ret_ns);
 /* Whether the text may name a cluster or a node. Such a name needs no quotes in files, metric labels and log lines. */
 bool text_is_name(const char *text);
 
+/* Copy `count` untrusted bytes as a text for people: cut to `room` with the final 0, and '?' for each byte that is not
+ * printable ASCII. */
+void text_printable(char *to, size_t room, const void *bytes, size_t count);
+/* Add to the end of a text; the part without room is cut off. */
+void text_append(char *text, size_t room, const char *format, ...) __attribute__((format(printf, 3, 4)));
+
 /* The word of the list that is most similar to `word`, or NULL if no word is similar enough. The difference counts
  * letters that are inserted, left out, changed or swapped with their neighbour. A word of up to 5 letters may have 1
  * difference; a longer word, 1 for every 3 letters. Words over 63 bytes are skipped. */

@@ -1,65 +1,78 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* admin.c - commands that make a single RPC and print its response. */
+/* admin.c - see admin.h; and the commands that make a single RPC and print its response. */
+#include "cli/admin.h"
+
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "cli/cli.h"
 #include "cli/output.h"
 #include "client/call.h"
-#include "proto/lockstep.pb-c.h"
 
-/* Print a decoded response, as JSON if cli->json is set. */
-typedef void admin_print(const struct cli *cli, const void *response);
-
-struct admin_call {
-    const struct cli *cli;
+struct admin_question {
     const ProtobufCMessageDescriptor *response_type;
-    admin_print *print;
-    int exit_code;
+    ProtobufCMessage *response;
+    struct admin_failure *failure;
 };
 
-static int admin_fail(const struct cli *cli, int error)
+static void admin_failure_set(struct admin_failure *failure, int error, const char *text)
 {
-    return cli_fail(cli, EXIT_FAILED, cli->command->name, "", "%s", lockstep_error_text(error));
+    failure->error = error;
+    snprintf(failure->text, sizeof failure->text, "%s", text != NULL ? text : lockstep_error_text(error));
 }
 
-static void admin_call_ended(void *context, const struct lockstep_result *result)
+static void admin_question_ended(void *context, const struct lockstep_result *result)
 {
-    struct admin_call *call = context;
+    struct admin_question *question = context;
     if (result->error != 0) {
-        call->exit_code = cli_fail_result(call->cli, call->cli->command->name, result);
+        admin_failure_set(question->failure, result->error, result->text);
         return;
     }
-    ProtobufCMessage *response =
-        protobuf_c_message_unpack(call->response_type, NULL, result->reply_bytes, result->reply);
-    if (response == NULL) {
-        call->exit_code = admin_fail(call->cli, LOCKSTEP_EPROTO);
-        return;
-    }
-    call->print(call->cli, response);
-    protobuf_c_message_free_unpacked(response, NULL);
+    question->response = protobuf_c_message_unpack(question->response_type, NULL, result->reply_bytes, result->reply);
+    if (question->response == NULL) admin_failure_set(question->failure, LOCKSTEP_EPROTO, NULL);
 }
 
-/* Send the request to the cluster of --to, wait, and print the response or the error. Returns the exit code. */
-static int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request,
-                      const ProtobufCMessageDescriptor *response_type, admin_print *print)
+void *admin_ask(const struct cli *cli, struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
+                const ProtobufCMessageDescriptor *response_type, struct admin_failure *ret_failure)
 {
-    struct admin_call call = {.cli = cli, .response_type = response_type, .print = print};
-    struct lockstep_client *client;
-    call.exit_code = cli_connect(cli, &client);
-    if (call.exit_code != EXIT_OK) return call.exit_code;
+    struct admin_question question = {.response_type = response_type, .failure = ret_failure};
     uint8_t *bytes = malloc(protobuf_c_message_get_packed_size(request) + 1); /* a message may be empty */
     int rc = LOCKSTEP_ENOMEM;
     if (bytes != NULL)
-        rc = client_call(client, rpc, bytes, protobuf_c_message_pack(request, bytes), admin_call_ended, &call);
+        rc = client_call(client, rpc, bytes, protobuf_c_message_pack(request, bytes), admin_question_ended, &question);
     free(bytes);
     if (rc == 0)
         cli_wait(cli, client);
     else
-        call.exit_code = admin_fail(cli, rc);
+        admin_failure_set(ret_failure, rc, NULL);
+    return question.response;
+}
+
+void admin_free(void *response)
+{
+    if (response != NULL) protobuf_c_message_free_unpacked(response, NULL);
+}
+
+int admin_fail(const struct cli *cli, const struct admin_failure *failure)
+{
+    const struct lockstep_result result = {
+        .error = failure->error, .fate = LOCKSTEP_NOT_APPENDED, .text = failure->text};
+    return cli_fail_result(cli, cli->command->name, &result);
+}
+
+int admin_call(const struct cli *cli, enum rpc rpc, const ProtobufCMessage *request,
+               const ProtobufCMessageDescriptor *response_type, admin_print *print)
+{
+    struct lockstep_client *client;
+    struct admin_failure failure;
+    int code = cli_connect(cli, &client);
+    if (code != EXIT_OK) return code;
+    void *response = admin_ask(cli, client, rpc, request, response_type, &failure);
     lockstep_client_close(client);
-    return call.exit_code;
+    if (response == NULL) return admin_fail(cli, &failure);
+    print(cli, response);
+    admin_free(response);
+    return EXIT_OK;
 }
 
 /* --- leader transfer --- */

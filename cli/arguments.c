@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
+#include <unistd.h>
 
 #include "base/text.h"
 #include "cli/cli.h"
@@ -78,6 +79,8 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
     const char *advice = "";
     if (code == EXIT_UNREACHABLE) advice = "is it running? --to HOST:PORT or LOCKSTEP_ENDPOINTS says where";
     if (code == EXIT_NOT_READY) advice = "nothing was changed; 'lockstep status' says what is missing";
+    if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EBARRED || result->error == LOCKSTEP_EMACHINE)
+        advice = "repair the machine before you send it again";
     if (code == EXIT_UNKNOWN) advice = "it may have been applied: look before you send it again";
     return error_print(cli, code, cli_error_name(result->error), what, advice, result->text);
 }
@@ -141,6 +144,26 @@ int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_
     snprintf(what, sizeof what, "--%s", cli->command->flags[flag].name);
     return cli_fail(cli, EXIT_USAGE, what, "give " TEXT_DURATION_FORM, "'%.60s' is no duration from %s to %s", text,
                     show_duration(min_ns), show_duration(max_ns));
+}
+
+int cli_confirm(const struct cli *cli, int flag, const char *cluster)
+{
+    const char *given = cli->values[flag];
+    char line[LOCKSTEP_NAME_BYTES_MAX + 2];
+    if (given == NULL && (cli->json || !isatty(STDIN_FILENO)))
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name,
+                        "if the plan is right, give --confirm with the cluster's name",
+                        "nothing was changed: nobody confirmed it");
+    if (given == NULL) {
+        printf("to go on, type the cluster's name: ");
+        fflush(stdout);
+        if (fgets(line, sizeof line, stdin) == NULL) line[0] = 0;
+        line[strcspn(line, "\r\n")] = 0;
+        given = line;
+    }
+    if (strcmp(given, cluster) == 0) return EXIT_OK;
+    return cli_fail(cli, EXIT_REFUSED, cli->command->name, "", "nothing was changed: the cluster's name is not '%s'",
+                    given);
 }
 
 /* Write a word in quotes, in the syntax of the machine kv. ret  the end of the written text */

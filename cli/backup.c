@@ -38,6 +38,7 @@ static void backup_summary_show(const struct cli *cli, struct json *json, const 
         json_number(json, "last_time_ns", s->base.time_ns);
         json_number(json, "blocks", s->blocks);
         json_number(json, "bytes", s->bytes);
+        offline_machine(json, members, &s->versions);
         json_array(json, "members");
         for (uint32_t i = 0; i < members->member_count; i++) json_text(json, NULL, members->members[i].name);
         json_end(json);
@@ -52,6 +53,7 @@ static void backup_summary_show(const struct cli *cli, struct json *json, const 
                head->snapshot.base.index, show_bytes(head->snapshot.bytes), s->blocks);
     else
         printf("          the whole log, %" PRIu64 " blocks\n", s->blocks);
+    offline_machine(NULL, members, &s->versions);
     printf("members  ");
     for (uint32_t i = 0; i < members->member_count; i++) printf(" %s", members->members[i].name);
     printf("\nsize      %s\n", show_bytes(s->bytes));
@@ -172,8 +174,8 @@ const struct command command_backup_create = {
     .words_max = 1,
     .text = "put what a stopped node holds as committed into one file",
     .details =
-        "Snapshot and blocks, checked as they are read, with checksums of their own. The others go on meanwhile: stop "
-        "a\nfollower. The file appears when it is complete and durable.\n" OFFLINE_DETAILS "\n"
+        "Snapshot, blocks and the machine's files, checked as they are read, with checksums of their own. The others\n"
+        "go on meanwhile: stop a follower. The file appears when it is complete and durable.\n" OFFLINE_DETAILS "\n"
         "  lockstep backup create data/n3 --to /backup/demo-2026-11-21\n",
     .flags = create_flags,
     .run = create_run,

@@ -423,7 +423,7 @@ static int bench_run(struct cli *cli)
     static const int own_only[] = {LOCAL, DIR, MACHINE, DURABILITY};
     for (size_t i = 0; cli->to != NULL && i < sizeof own_only / sizeof own_only[0]; i++)
         if (cli->values[own_only[i]] != NULL)
-            return cli_fail(cli, EXIT_USAGE, "bench", "leave one of them away",
+            return cli_fail(cli, EXIT_USAGE, "bench", "omit one of them",
                             "--to names a cluster, and --%s is for one that bench makes", flags[own_only[i]].name);
     cluster_catch_signals();
     if (cli->to != NULL) return run_against(cli, cli->to, NULL, &report);

@@ -23,7 +23,7 @@ enum {
     EXIT_DIVERGED = 7,    /* damaged data, or nodes with different states */
 };
 
-enum { CLI_FLAGS_MAX = 16, CLI_OVERRIDES_MAX = 64 };
+enum { CLI_COMMANDS_MAX = 64, CLI_FLAGS_MAX = 16, CLI_OVERRIDES_MAX = 64 };
 
 struct cli_flag {
     const char *name;  /* without the dashes; NULL ends a list of flags */
@@ -59,6 +59,7 @@ struct command {
     const char *details;          /* NULL, or paragraphs for `help NAME`, ending in a newline */
     bool talks;                   /* takes --to and --timeout */
     bool overrides;               /* takes --TABLE.KEY VALUE */
+    const char *timeout;          /* the default of --timeout, for help; NULL = 10s */
     const struct cli_flag *flags; /* NULL = none */
     int (*run)(struct cli *cli);  /* returns the exit code */
 };
@@ -72,12 +73,19 @@ struct command {
     X(command_propose)                                                                                                 \
     X(command_query)                                                                                                   \
     X(command_tail)                                                                                                    \
+    X(command_machine_try)                                                                                             \
+    X(command_machine_upgrade)                                                                                         \
+    X(command_machine_store)                                                                                           \
+    X(command_machine_versions)                                                                                        \
+    X(command_machine_skipped)                                                                                         \
+    X(command_machine_skip)                                                                                            \
     X(command_leader_transfer)                                                                                         \
     X(command_member_add)                                                                                              \
     X(command_member_promote)                                                                                          \
     X(command_member_remove)                                                                                           \
     X(command_member_replace)                                                                                          \
     X(command_member_move)                                                                                             \
+    X(command_cluster_raise)                                                                                           \
     X(command_serve)                                                                                                   \
     X(command_log_inspect)                                                                                             \
     X(command_log_verify)                                                                                              \
@@ -125,6 +133,10 @@ int cli_duration(const struct cli *cli, int flag, uint64_t min_ns, uint64_t max_
  * and each that is empty or contains a blank or a quote is quoted: the machine sees the same words as the shell.
  * From malloc; the caller frees the text. */
 char *cli_join_words(const struct cli *cli);
+
+/* Let the user confirm a risky step with the cluster's name: as the value of this flag, or typed at a terminal.
+ * ret  EXIT_OK, or EXIT_REFUSED after writing the error */
+int cli_confirm(const struct cli *cli, int flag, const char *cluster);
 
 /* The index of the name nearest to a mistyped word, or -1 if none is near enough. */
 int cli_nearest(const char *word, const char *const *names, int count);

@@ -10,15 +10,24 @@
 #error "the build says which version this is"
 #endif
 
-static const struct cli_flag talking_flags[] = {
-    {"to", "HOST:PORT,...", "members to ask; else LOCKSTEP_ENDPOINTS, else 127.0.0.1:7401"},
-    {"timeout", "TIME", "give up after this long, such as 500ms; 10s"},
-    {NULL, NULL, NULL},
-};
 static const struct cli_flag common_flags[] = {
     {"output", "json|table", "or -o: for programs, or for people (the default)"},
     {NULL, NULL, NULL},
 };
+
+/* The list is valid until the next call. */
+static const struct cli_flag *talking_flags(const struct command *command)
+{
+    static char timeout[128];
+    static const struct cli_flag flags[] = {
+        {"to", "HOST:PORT,...", "members to ask; else LOCKSTEP_ENDPOINTS, else 127.0.0.1:7401"},
+        {"timeout", "TIME", timeout},
+        {NULL, NULL, NULL},
+    };
+    snprintf(timeout, sizeof timeout, "give up after this long, such as 500ms; else %s",
+             command->timeout != NULL ? command->timeout : "10s");
+    return flags;
+}
 
 static void print_flags(const struct cli_flag *flags)
 {
@@ -52,7 +61,7 @@ static void command_json(struct json *json, const struct command *command)
     json_text(json, "text", command->text);
     json_array(json, "flags");
     flags_json(json, command->flags);
-    if (command->talks) flags_json(json, talking_flags);
+    if (command->talks) flags_json(json, talking_flags(command));
     flags_json(json, common_flags);
     json_end(json);
     json_end(json);
@@ -99,7 +108,7 @@ void cli_help(const struct cli *cli, const struct command *command)
     print_flags(command->flags);
     if (command->overrides)
         printf("  %-24s %s\n", "--TABLE.KEY VALUE", "a setting that overrides the file, such as --limits.ring 32MiB");
-    if (command->talks) print_flags(talking_flags);
+    if (command->talks) print_flags(talking_flags(command));
     print_flags(common_flags);
     if (command->details != NULL) printf("\n%s", command->details);
 }
@@ -139,7 +148,7 @@ static int help_run(struct cli *cli)
     char name[128];
     snprintf(name, sizeof name, "%.60s%s%.60s", cli->words[0], cli->word_count > 1 ? " " : "",
              cli->word_count > 1 ? cli->words[1] : "");
-    const char *names[32];
+    const char *names[CLI_COMMANDS_MAX];
     int count = 0;
     for (; cli_commands[count] != NULL; count++) {
         names[count] = cli_commands[count]->name;

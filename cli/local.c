@@ -10,18 +10,19 @@
 #include <sys/signalfd.h>
 #include <unistd.h>
 
-#include "cli/cli.h"
+#include "cli/admin.h"
 #include "cli/local_cluster.h"
 #include "cli/output.h"
 
-enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000 };
+enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_ASK_MS = 2000 };
 
 enum { NODES, DIR, MACHINE, ACCEPT_MACHINE, PORT, DURABILITY, NO_RESTART };
 static const struct cli_flag flags[] = {
     [NODES] = {"nodes", "N", "how many, 1 to 16; 3 if not given"},
     [DIR] = {"dir", "DIR", "where data and logs live; ./lockstep-data if not given"},
     [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; kv if not given"},
-    [ACCEPT_MACHINE] = {"accept-machine", "SHA256", "let this changed machine file apply the existing log"},
+    [ACCEPT_MACHINE] = {"accept-machine", "SHA256",
+                        "this repaired file stands in for the active version, also for old commands"},
     [PORT] = {"port", "BASE", "the first client port; 7401 if not given. Peers are 100 above"},
     [DURABILITY] = {"durability", "LEVEL", "fsync; os or memory: not flushed, so a host that goes down can lose it"},
     [NO_RESTART] = {"no-restart", NULL, "do not start a node again that died"},
@@ -56,6 +57,30 @@ static int local_start_node(const struct cli *cli, struct local_cluster *cluster
     else
         printf("  %-4s %-16s pid %-8d log %s\n", node->name, node->client, (int)node->pid, node->log);
     return EXIT_OK;
+}
+
+/* Print a line if the configured file is not the active version. */
+static void print_inactive_file(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader)
+{
+    struct lockstep_client_options options = {
+        .size = sizeof options, .endpoints = cluster->nodes[leader].client, .deadline_ms = LOCAL_ASK_MS};
+    struct lockstep_client *client;
+    struct admin_failure failure;
+    if (lockstep_client_open(&options, &client, NULL, 0) != 0) return;
+    Lockstep__V1__DescribeMachineRequest request = LOCKSTEP__V1__DESCRIBE_MACHINE_REQUEST__INIT;
+    Lockstep__V1__DescribeMachineResponse *d =
+        admin_ask(cli, client, RPC_DESCRIBE_MACHINE, &request.base,
+                  &lockstep__v1__describe_machine_response__descriptor, &failure);
+    lockstep_client_close(client);
+    for (size_t i = 0; d != NULL && i < d->n_members; i++) {
+        ProtobufCBinaryData file = d->members[i]->configured_sha256;
+        if (strcmp(d->members[i]->name, d->name) != 0 || file.len == 0 || file.len != d->active_sha256.len) continue;
+        if (memcmp(file.data, d->active_sha256.data, file.len) == 0) continue;
+        printf("%s is not the active version, %s %s is; %s\n", cluster->machine, d->machine, d->active_version,
+               d->members[i]->offers ? "an upgrade to the file begins now, and 'lockstep status' says if it fails"
+                                     : "'lockstep machine upgrade' switches to the file");
+    }
+    admin_free(d);
 }
 
 static void print_ready(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader, uint64_t took_ns)
@@ -161,7 +186,9 @@ static int run_cluster(const struct cli *cli, struct local_cluster *cluster, int
     if (rc == LOCKSTEP_ETIMEDOUT && cluster_interrupted()) return EXIT_OK;
     if (rc == LOCKSTEP_EIO) return cli_fail(cli, local_exit_code(cluster), "local", "", "%s", why);
     if (rc != 0) return cli_fail(cli, EXIT_NOT_READY, "local", "", "%s", why);
-    print_ready(cli, cluster, leader, cli_now_ns() - began_ns);
+    uint64_t took_ns = cli_now_ns() - began_ns;
+    if (cluster->was_there && cluster->accept_machine == NULL && !cli->json) print_inactive_file(cli, cluster, leader);
+    print_ready(cli, cluster, leader, took_ns);
     return local_watch(cli, cluster, signals);
 }
 
@@ -212,6 +239,7 @@ const struct command command_local = {
     .details =
         "Goes on with the data of an existing directory. A node that dies is started again after 2 s; all die with\n"
         "this process. The directory's lockstep.toml is an ordinary one.\n"
+        "Started again with a rebuilt machine file, the cluster upgrades by itself; old commands keep their effects.\n"
         "Exit: 2 where a port is in use, or the directory has another cluster than the flags say.\n",
     .flags = flags,
     .run = local_run,

@@ -4,6 +4,7 @@
 #include "cli/local_cluster.h"
 
 #include <arpa/inet.h>
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <ftw.h>
@@ -237,14 +238,14 @@ static int check_agrees(const struct local_cluster *cluster, const struct cluste
                         char why[CLUSTER_WHY_BYTES_MAX])
 {
     if (options->nodes != 0 && options->nodes != cluster->count) {
-        COMPLAIN("%s has %" PRIu32 " nodes, --nodes says %" PRIu32 "; leave the flag away, or give another directory",
+        COMPLAIN("%s has %" PRIu32 " nodes, --nodes says %" PRIu32 "; omit the flag, or give another directory",
                  cluster->directory, cluster->count, options->nodes);
         return LOCKSTEP_EINVAL;
     }
     char first[32];
     snprintf(first, sizeof first, "127.0.0.1:%" PRIu32, options->port);
     if (options->port != 0 && strcmp(first, cluster->nodes[0].client) != 0) {
-        COMPLAIN("%s begins at %s, --port says %" PRIu32 "; leave the flag away, or give another directory",
+        COMPLAIN("%s begins at %s, --port says %" PRIu32 "; omit the flag, or give another directory",
                  cluster->directory, cluster->nodes[0].client, options->port);
         return LOCKSTEP_EINVAL;
     }
@@ -253,7 +254,8 @@ static int check_agrees(const struct local_cluster *cluster, const struct cluste
     int rc = set_machine(&asked, options->machine, why);
     if (rc != 0) return rc;
     if (strcmp(asked.machine, cluster->machine) == 0) return 0;
-    COMPLAIN("%s runs the machine %.200s, --machine says %.200s; leave the flag away, or give another directory",
+    COMPLAIN("%s runs the machine %.200s, --machine says %.200s; omit the flag and change the version with "
+             "'lockstep machine upgrade', or give another directory",
              cluster->directory, cluster->machine, asked.machine);
     return LOCKSTEP_EINVAL;
 }
@@ -502,46 +504,59 @@ int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, ui
 
 /* --- processor time and memory --- */
 
-/* User and system time of a process, in clock ticks, from /proc/PID/stat. */
-static uint64_t cpu_ticks(pid_t pid)
+struct process_use {
+    pid_t pid, parent;
+    uint64_t ticks, pages; /* user and system time; resident memory */
+};
+
+/* Read /proc/NAME/stat. false = there is no such process. */
+static bool process_use_read(const char *name, struct process_use *ret)
 {
-    char path[64], text[1024];
-    snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
+    char path[300], text[1024];
+    snprintf(path, sizeof path, "/proc/%s/stat", name);
     FILE *file = fopen(path, "re");
-    if (file == NULL) return 0;
+    if (file == NULL) return false;
     size_t bytes = fread(text, 1, sizeof text - 1, file);
     fclose(file);
     text[bytes] = 0;
     const char *at = strrchr(text, ')'); /* the process name may contain any character */
-    uint64_t user = 0, system = 0;
-    if (at == NULL ||
-        sscanf(at + 1, " %*c %*d %*d %*d %*d %*d %*u %*u %*u %*u %*u %" SCNu64 " %" SCNu64, &user, &system) != 2)
-        return 0;
-    return user + system;
+    uint64_t system = 0;
+    if (at == NULL || sscanf(at + 1,
+                             " %*c %d %*d %*d %*d %*d %*u %*u %*u %*u %*u %" SCNu64 " %" SCNu64
+                             " %*d %*d %*d %*d %*d %*d %*u %*u %" SCNu64,
+                             &ret->parent, &ret->ticks, &system, &ret->pages) != 4)
+        return false;
+    ret->pid = (pid_t)strtol(text, NULL, 10);
+    ret->ticks += system;
+    return true;
+}
+
+/* The sum over the nodes and their machines' processes. Shared pages count once for each process. */
+static struct process_use cluster_use(const struct local_cluster *cluster)
+{
+    struct process_use sum = {0}, use;
+    DIR *all = opendir("/proc");
+    if (all == NULL) return sum;
+    for (const struct dirent *entry; (entry = readdir(all)) != NULL;) {
+        if (!process_use_read(entry->d_name, &use)) continue;
+        for (const struct cluster_node *node = cluster->nodes; node < cluster->nodes + cluster->count; node++) {
+            if (node->pid == 0 || (node->pid != use.pid && node->pid != use.parent)) continue;
+            sum.ticks += use.ticks;
+            sum.pages += use.pages;
+        }
+    }
+    closedir(all);
+    return sum;
 }
 
 uint64_t cluster_cpu_ns(const struct local_cluster *cluster)
 {
-    uint64_t ticks = 0;
-    for (uint32_t i = 0; i < cluster->count; i++)
-        if (cluster->nodes[i].pid != 0) ticks += cpu_ticks(cluster->nodes[i].pid);
-    return ticks * (1000000000u / (uint64_t)sysconf(_SC_CLK_TCK));
+    return cluster_use(cluster).ticks * (1000000000u / (uint64_t)sysconf(_SC_CLK_TCK));
 }
 
 uint64_t cluster_resident_bytes(const struct local_cluster *cluster)
 {
-    uint64_t bytes = 0;
-    for (uint32_t i = 0; i < cluster->count; i++) {
-        if (cluster->nodes[i].pid == 0) continue;
-        char path[64];
-        snprintf(path, sizeof path, "/proc/%d/statm", (int)cluster->nodes[i].pid);
-        FILE *file = fopen(path, "re");
-        uint64_t pages = 0;
-        if (file == NULL) continue;
-        if (fscanf(file, "%*u %" SCNu64, &pages) == 1) bytes += pages * (uint64_t)sysconf(_SC_PAGESIZE);
-        fclose(file);
-    }
-    return bytes;
+    return cluster_use(cluster).pages * (uint64_t)sysconf(_SC_PAGESIZE);
 }
 
 /* --- temporary directories --- */

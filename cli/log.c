@@ -52,6 +52,7 @@ static void summary_json(struct json *json, struct inspection *inspection, const
         json_number(json, "journal_to", v->journal_end_seq);
     }
     if (v->configuration.configuration.member_count == 0) return;
+    if (v->has_table) offline_machine(json, &v->committed.configuration, &v->versions);
     json_number(json, "configuration", v->configuration.index);
     json_array(json, "members");
     for (uint32_t i = 0; i < v->configuration.configuration.member_count; i++) {
@@ -139,6 +140,7 @@ static void log_summary_show(struct inspection *inspection, const char *director
     }
     if (v->has_boot) printf("starts    %" PRIu64 "\n", boot_counter(v->boot.boot));
     if (v->has_table) log_show(v);
+    if (v->committed.configuration.member_count > 0) offline_machine(NULL, &v->committed.configuration, &v->versions);
     members_show(v);
 }
 
@@ -174,6 +176,38 @@ static void commands_show(const struct cli *cli, struct json *json, const uint8_
     if (cli->json) json_end(json);
 }
 
+/* Show the decision that this block makes, if any. */
+static void decision_show(const struct cli *cli, struct json *json, const uint8_t *block,
+                          const struct block_header *header)
+{
+    static const char *const kinds[] = {
+        [DECISION_VERSION] = "version", [DECISION_RETURN] = "return", [DECISION_SKIP] = "skip"};
+    struct configuration configuration;
+    const struct machine_record *record = &configuration.machine;
+    if (header->type != BLOCK_CONFIGURATION ||
+        configuration_read(block + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES, &configuration) != 0 ||
+        record->newest.index != header->index)
+        return;
+    bool skips = record->newest.kind == DECISION_SKIP;
+    if (cli->json) {
+        json_object(json, "decision");
+        json_text(json, "kind", kinds[record->newest.kind]);
+        json_number(json, "position", skips ? record->skipped[0].position : record->active_from);
+        if (skips)
+            json_text(json, "reason", fault_text(record->skipped[0].fault).text);
+        else
+            offline_version_json(json, "version", &record->active);
+        json_end(json);
+    } else if (skips) {
+        printf("%19sdecision: command %" PRIu64 " is skipped: %s\n", "", record->skipped[0].position,
+               fault_text(record->skipped[0].fault).text);
+    } else {
+        printf("%19sdecision: %sversion %s (%.12s) from position %" PRIu64 " on\n", "",
+               record->newest.kind == DECISION_RETURN ? "back to " : "", record->active.text,
+               version_hex(&record->active.id).text, record->active_from);
+    }
+}
+
 /* ret  EXIT_OK, EXIT_DIVERGED */
 static int block_show(const struct cli *cli, struct inspection *inspection, raft_index index, bool commands)
 {
@@ -198,6 +232,7 @@ static int block_show(const struct cli *cli, struct inspection *inspection, raft
             json_number(&json, "first_position", header.first_position);
             json_number(&json, "time_ns", header.time_ns);
             json_bool(&json, "committed", index <= inspect_view(inspection)->commit);
+            decision_show(cli, &json, block, &header);
             if (commands && header.type == BLOCK_COMMANDS) commands_show(cli, &json, block, &header);
         }
         json_end(&json);
@@ -210,6 +245,7 @@ static int block_show(const struct cli *cli, struct inspection *inspection, raft
                header.term, offline_block_type_name(header.type), header.count, header.first_position, header.bytes,
                offline_time(header.time_ns), place,
                index > inspect_view(inspection)->commit ? "  not known committed" : "");
+        decision_show(cli, &json, block, &header);
         if (commands && header.type == BLOCK_COMMANDS) commands_show(cli, &json, block, &header);
     }
     return offline_exit_of(rc);
@@ -315,6 +351,7 @@ static int log_verify_run(struct cli *cli)
         inspect_close(inspection);
         return offline_fail(cli, rc, "out of memory; free some");
     }
+    inspect_verify_versions(inspection);
     const struct inspect_view *v = inspect_view(inspection);
     struct json json = json_to(stdout);
     if (cli->json) {
@@ -371,7 +408,7 @@ const struct command command_log_verify = {
     .words = "DIR",
     .words_min = 1,
     .words_max = 1,
-    .text = "check every block, term, configuration and snapshot in it",
+    .text = "check every block, term, configuration, snapshot and version in it",
     .details = OFFLINE_DETAILS "\n"
                                "  lockstep log verify /var/lib/lockstep\n"
                                "  lockstep log verify data/n1 --journal /fast/n1 -o json\n",

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* main.c - the program `lockstep`: finds the command, reads its arguments, runs it.
  * Thread: main. Help, the check of arguments and suggestions all come from the table of commands. */
+#include <assert.h>
 #include <fcntl.h>
 #include <signal.h>
 #include <stdio.h>
@@ -10,10 +11,12 @@
 
 #include "base/text.h"
 #include "cli/cli.h"
+#include "server/machine_process.h"
 
 #define COMMAND(name) &name,
 const struct command *const cli_commands[] = {CLI_COMMANDS(COMMAND) NULL};
 #undef COMMAND
+static_assert(sizeof cli_commands / sizeof cli_commands[0] <= CLI_COMMANDS_MAX, "all names fit into a list");
 
 /* Whether argv begins with the command's name. ret_words  the number of words in the name */
 static bool is_named(const struct command *command, char **argv, int argc, int *ret_words)
@@ -34,19 +37,20 @@ static bool is_named(const struct command *command, char **argv, int argc, int *
 /* A wrong word gets an error of a single line, not the whole help. */
 static int no_such_command(const struct cli *cli, char **argv, int argc)
 {
-    const char *names[32];
+    const char *names[CLI_COMMANDS_MAX];
     char given[128];
     int count = 0, noun = -1;
     bool asks_help = argc > 1 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0);
     if (asks_help && cli_help_group(cli, argv[0])) return EXIT_OK;
+    if (argc == 1 && cli_help_group(cli, argv[0])) return EXIT_USAGE;
     for (; cli_commands[count] != NULL; count++) {
         names[count] = cli_commands[count]->name;
         size_t bytes = strlen(argv[0]);
         if (noun < 0 && strncmp(names[count], argv[0], bytes) == 0 && names[count][bytes] == ' ') noun = count;
     }
-    if (noun >= 0) { /* the first word of a command, such as "member", with a wrong or missing second word */
-        snprintf(given, sizeof given, "%.60s%s%.60s", argv[0], argc > 1 ? " " : "", argc > 1 ? argv[1] : "");
-        int nearest = argc > 1 ? cli_nearest(given, names, count) : noun;
+    if (noun >= 0) { /* the first word of a command, such as "member", with a wrong second word */
+        snprintf(given, sizeof given, "%.60s %.60s", argv[0], argv[1]);
+        int nearest = cli_nearest(given, names, count);
         return cli_fail(cli, EXIT_USAGE, given, "", "there is no such command; did you mean '%s'?",
                         names[nearest >= 0 ? nearest : noun]);
     }
@@ -227,6 +231,7 @@ static bool standard_descriptors_hold(void)
 
 int main(int argc, char **argv)
 {
+    machine_process_main(argc, argv);
     if (!standard_descriptors_hold()) {
         fputs(
             "lockstep: a standard descriptor is closed, and /dev/null cannot be opened in its place; open all three\n",

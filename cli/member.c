@@ -250,6 +250,7 @@ const struct command command_member_add = {
         "The leader dials it, and appends nothing unless cluster, versions, machine and durability "
         "agree.\n" DETAILS_ENDS,
     .talks = true,
+    .timeout = "60s",
     .flags = add_flags,
     .run = add_run,
 };
@@ -262,6 +263,7 @@ const struct command command_member_promote = {
     .text = "let a learner vote, when it has caught up",
     .details = DETAILS_ENDS,
     .talks = true,
+    .timeout = "60s",
     .run = promote_run,
 };
 
@@ -275,6 +277,7 @@ const struct command command_member_remove = {
         "NAME or the id that 'lockstep status -o json' shows. A voter that is not heard is removed with --force only,\n"
         "and nothing is removed that would lose the quorum. Its directory is of no more use afterwards.\n" DETAILS_ENDS,
     .talks = true,
+    .timeout = "60s",
     .flags = remove_flags,
     .run = remove_run,
 };
@@ -290,6 +293,7 @@ const struct command command_member_replace = {
         "It learns and catches up; then it takes the old one's place in one step, so that no quorum "
         "shrinks.\n" DETAILS_ENDS,
     .talks = true,
+    .timeout = "60s",
     .flags = replace_flags,
     .run = replace_run,
 };
@@ -307,6 +311,7 @@ const struct command command_member_move = {
         "Move one member after the other, or write the new addresses into all files first: without a majority nothing\n"
         "can be changed.\n" DETAILS_ENDS,
     .talks = true,
+    .timeout = "60s",
     .flags = move_flags,
     .run = move_run,
 };

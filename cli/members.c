@@ -50,6 +50,17 @@ static bool differ(const uint8_t *a, uint32_t a_bytes, const uint8_t *b, uint32_
     return a_bytes != b_bytes || memcmp(a, b, a_bytes) != 0;
 }
 
+/* D1: only hashes of the same index and version can be compared. A machine that does not run has index 0. An older
+ * build names no file, so the version's text must suffice there. */
+static bool hashes_are_comparable(const struct lockstep_status *a, const struct lockstep_status *b)
+{
+    static const uint8_t none[sizeof a->machine_sha256];
+    if (a->hash_index != b->hash_index || a->hash_index == 0) return false;
+    if (memcmp(a->machine_sha256, none, sizeof none) == 0 || memcmp(b->machine_sha256, none, sizeof none) == 0)
+        return strcmp(a->machine_version, b->machine_version) == 0;
+    return memcmp(a->machine_sha256, b->machine_sha256, sizeof none) == 0;
+}
+
 static void set_aside_if_foreign(struct member_view *m, uint64_t cluster_id)
 {
     if (!m->reachable || m->status.cluster_id == cluster_id || m->status.cluster_id == 0 || cluster_id == 0) return;
@@ -71,7 +82,7 @@ void members_judge(struct members *members, const struct lockstep_status *from)
         for (uint32_t j = i + 1; j < members->count; j++) {
             const struct lockstep_status *a = &members->members[i].status, *b = &members->members[j].status;
             if (!members->members[i].reachable || !members->members[j].reachable) continue;
-            if (a->hash_index != b->hash_index || a->hash_index == 0) continue;
+            if (!hashes_are_comparable(a, b)) continue;
             const char *what = NULL;
             if (differ(a->reply_hash, a->reply_hash_bytes, b->reply_hash, b->reply_hash_bytes)) what = "replies";
             if (differ(a->state_hash, a->state_hash_bytes, b->state_hash, b->state_hash_bytes)) what = "states";

@@ -102,6 +102,40 @@ int offline_findings(const struct cli *cli, const struct inspection *inspection,
     return code;
 }
 
+void offline_version_json(struct json *json, const char *key, const struct machine_version *version)
+{
+    json_object(json, key);
+    json_text(json, "text", version->text);
+    json_text(json, "sha256", version_hex(&version->id).text);
+    json_end(json);
+}
+
+void offline_machine(struct json *json, const struct configuration *committed, const struct version_needs *needs)
+{
+    const struct machine_record *record = &committed->machine;
+    if (json != NULL) json_number(json, "format_level", configuration_format_level(committed));
+    if (!committed->has_machine) {
+        if (json == NULL) printf("version   not recorded at format level 1\n");
+    } else if (json != NULL) {
+        offline_version_json(json, "version", &record->active);
+        json_number(json, "version_from", record->active_from);
+        json_number(json, "skipped", record->skipped_count);
+        json_array(json, "versions_needed");
+        for (unsigned i = 0; i < needs->count; i++) offline_version_json(json, NULL, &needs->of[i].version);
+        json_end(json);
+    } else {
+        printf("version   %s (%.12s), from position %" PRIu64 " on\n", record->active.text,
+               version_hex(&record->active.id).text, record->active_from);
+        for (const struct version_need *need = needs->of; need < needs->of + needs->count; need++)
+            if (!version_same(&need->version.id, &record->active.id))
+                printf("          %s (%.12s), for earlier commands\n", need->version.text,
+                       version_hex(&need->version.id).text);
+        if (record->skipped_count > 0)
+            printf("skipped   %" PRIu64 " command%s, the last at position %" PRIu64 "\n", record->skipped_count,
+                   record->skipped_count == 1 ? "" : "s", record->skipped[0].position);
+    }
+}
+
 int offline_epoch(const struct cli *cli, const char *config, const char *node, struct server_options *server,
                   struct epoch_options *ret)
 {

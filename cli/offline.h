@@ -40,6 +40,12 @@ int offline_epoch(const struct cli *cli, const char *config, const char *node, s
 void offline_epoch_next(const struct cli *cli, struct json *json, const struct server_options *server,
                         const char *config);
 
+/* Print the format level, the active version, the count of skipped commands, and the versions whose files are needed.
+ * json  NULL = print for people */
+void offline_machine(struct json *json, const struct configuration *committed, const struct version_needs *needs);
+/* Write a version as an object with its text and its SHA-256. */
+void offline_version_json(struct json *json, const char *key, const struct machine_version *version);
+
 /* Names for numbers in files. */
 const char *offline_level_name(uint32_t level);
 const char *offline_role_name(uint8_t role);

@@ -2,7 +2,8 @@
 /* propose.c - `lockstep propose`: sends the command given as arguments, or each line of standard input on a stream.
  * Thread: main. In a session, commands with an unknown outcome are sent again and applied once; with --no-session,
  * no command is sent twice. Lines of standard input are applied in order. After the first line that was not applied,
- * no more lines are sent, and its number is printed so that the user can go on from there. */
+ * no more lines are sent, and its number is printed so that the user can go on from there. A line that breaks the
+ * machine fails alone, like a line that the machine refuses. */
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -24,7 +25,7 @@ static const struct cli_flag flags[] = {
 
 static void propose_print_json(const struct lockstep_result *result, uint64_t line)
 {
-    static const char *const fates[] = {"", "applied", "not-appended", "unknown"};
+    static const char *const fates[] = {"", "applied", "not-appended", "unknown", "skipped"};
     static const char *const levels[] = {"unspecified", "fsync", "os", "memory"};
     struct json json = json_to(stdout);
     json_object(&json, NULL);
@@ -40,6 +41,7 @@ static void propose_print_json(const struct lockstep_result *result, uint64_t li
     } else {
         json_text(&json, "error", cli_error_name(result->error));
         json_text(&json, "text", result->text);
+        if (result->fate == LOCKSTEP_SKIPPED) json_number(&json, "position", result->position);
     }
     json_text(&json, "endpoint", result->endpoint);
     if (result->error != 0 || line == 0) json_number(&json, "exit", (uint64_t)cli_exit_of(result));
@@ -118,6 +120,11 @@ static void line_ended(struct lines *lines, const struct lockstep_result *result
 {
     uint64_t line = ++lines->answered;
     if (lines->cli->json) propose_print_json(result, line);
+    if (result->fate == LOCKSTEP_SKIPPED || (result->error == LOCKSTEP_EBARRED && result->fate != LOCKSTEP_UNKNOWN)) {
+        if (lines->exit_code == EXIT_OK) lines->exit_code = EXIT_REFUSED;
+        if (!lines->cli->json) printf("not applied: %s\n", result->text);
+        return;
+    }
     if (result->error != 0) {
         /* The first line that was not applied decides the exit code; later lines were sent before its answer came. */
         int code = cli_exit_of(result);
@@ -317,7 +324,8 @@ const struct command command_propose = {
         "- reads commands from standard input, one a line, and streams them: they are applied in that order. At\n"
         "the first line that is not applied nothing more is sent, and its number is said.\n"
         "A command whose outcome is unknown is sent again until --timeout, and applied once (a session).\n"
-        "Exit: 5 where the machine refuses, 6 where the outcome is unknown even then.\n",
+        "A command that breaks the machine is skipped and not sent again; the lines behind it go on.\n"
+        "Exit: 5 where the machine refuses or the command is skipped, 6 where the outcome is unknown even then.\n",
     .talks = true,
     .flags = flags,
     .run = propose_run,

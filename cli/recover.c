@@ -84,20 +84,7 @@ static void recover_plan_json(struct json *json, const struct plan *plan)
 
 int recover_confirm(const struct cli *cli, const char *cluster)
 {
-    const char *given = cli->values[CONFIRM];
-    char line[IDENTITY_NAME_BYTES_MAX + 2];
-    if (given == NULL && (cli->json || !isatty(STDIN_FILENO)))
-        return cli_fail(cli, EXIT_REFUSED, "recover", "if the plan is right, give --confirm with the cluster's name",
-                        "nothing was changed: nobody confirmed it");
-    if (given == NULL) {
-        printf("to go on, type the cluster's name: ");
-        fflush(stdout);
-        if (fgets(line, sizeof line, stdin) == NULL) line[0] = 0;
-        line[strcspn(line, "\r\n")] = 0;
-        given = line;
-    }
-    if (strcmp(given, cluster) == 0) return EXIT_OK;
-    return cli_fail(cli, EXIT_REFUSED, "recover", "", "nothing was changed: the cluster's name is not '%s'", given);
+    return cli_confirm(cli, CONFIRM, cluster);
 }
 
 /* Read the directory. Refuses a directory that cannot be read completely. */
@@ -201,6 +188,7 @@ const struct command command_recover = {
         "  lockstep recover --config lockstep.toml --node n2 --confirm demo -o json\n"
         "  lockstep recover --online --to 10.0.0.2:7401\n",
     .talks = true,
+    .timeout = "60s",
     .flags = flags,
     .run = recover_run,
 };

@@ -13,7 +13,8 @@ static const struct cli_flag flags[] = {
     [BOOTSTRAP] = {"bootstrap", NULL, "the cluster is new, and this node may found it; for its first start alone"},
     [CLUSTER] = {"cluster", "NAME", "as in the file"},
     [MACHINE] = {"machine", "NAME|FILE.so", "as in the file"},
-    [ACCEPT_MACHINE] = {"accept-machine", "SHA256", "let this changed machine file apply the existing log"},
+    [ACCEPT_MACHINE] = {"accept-machine", "SHA256",
+                        "this repaired file stands in for the active version, also for old commands"},
     [DURABILITY] = {"durability", "LEVEL", "as in the file"},
     {NULL, NULL, NULL},
 };
@@ -49,6 +50,9 @@ const struct command command_serve = {
         "Settings: flags beat the environment (LOCKSTEP_LIMITS_RING=32MiB), which beats the file.\n"
         "A cluster is founded once, when all nodes of the file run. Where the file lists one node, --bootstrap on its\n"
         "first start says that the cluster is new. Not for service files: an emptied node has to be admitted.\n"
+        "A changed machine file is only offered: the upgrade begins when all members offer it. At format level 1 it "
+        "is\n"
+        "refused. Use --accept-machine only for a file that gives every old command the same effect, reply and hash.\n"
         "Exit: 2 where flags, file or machine are wrong: nothing was created; 7 where data are damaged.\n",
     .overrides = true,
     .flags = flags,

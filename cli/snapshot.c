@@ -7,8 +7,9 @@
 #include "cli/offline.h"
 #include "storage/snapshot_file.h"
 
+/* version  the version of the machine that wrote the snapshot; NULL = not known */
 static void show(const struct cli *cli, struct json *json, enum storage_which which, const struct storage_snapshot *is,
-                 uint64_t held)
+                 uint64_t held, const struct machine_version *version)
 {
     char file[SNAPSHOT_NAME_BYTES] = SNAPSHOT_NAME_INCOMING;
     const char *state = which == STORAGE_SNAPSHOT_NEWEST ? "counts" : held == is->bytes ? "arrived" : "arriving";
@@ -24,12 +25,14 @@ static void show(const struct cli *cli, struct json *json, enum storage_which wh
         json_number(json, "held_bytes", held);
         json_number(json, "checksum", is->checksum);
         json_text(json, "state", state);
+        if (version != NULL) offline_version_json(json, "version", version);
         json_end(json);
         return;
     }
     printf("%-29s %10" PRIu64 " %6" PRIu64 "  %-24s  %10s  %08" PRIx32 "  %s", file, is->base.index, is->base.term,
            offline_time(is->base.time_ns), show_bytes(is->bytes), is->checksum, state);
     if (held != is->bytes) printf(", %s of it", show_bytes(held));
+    if (version != NULL) printf(", written by version %s (%.12s)", version->text, version_hex(&version->id).text);
     printf("\n");
 }
 
@@ -55,7 +58,10 @@ static int snapshots_run(struct cli *cli, bool check)
         if (count++ == 0 && !cli->json)
             printf("%-29s %10s %6s  %-24s  %10s  %-8s  %s\n", "FILE", "BLOCK", "TERM", "TIME", "SIZE", "CHECKSUM",
                    "STATE");
-        show(cli, &json, both[i], &is, held);
+        struct storage_configuration there;
+        inspect_configuration(inspection, is.base.index, &there);
+        bool has_version = both[i] == STORAGE_SNAPSHOT_NEWEST && there.configuration.has_machine;
+        show(cli, &json, both[i], &is, held, has_version ? &there.configuration.machine.active : NULL);
     }
     if (cli->json) json_end(&json);
     if (check) inspect_verify_snapshot(inspection);

@@ -111,6 +111,7 @@ static void member_json(struct json *json, const struct members *members, const 
     json_hash(json, "reply_hash", s->reply_hash, s->reply_hash_bytes);
     json_number(json, "hash_index", s->hash_index);
     json_text(json, "version", s->version);
+    json_text(json, "machine_version", s->machine_version);
     json_array(json, "peers"); /* as this node sees them */
     for (uint32_t i = 0; i < s->member_count; i++) {
         const struct lockstep_member *peer = &s->members[i];
@@ -263,6 +264,8 @@ static void status_print_people(const struct lockstep_status *from, const struct
         else if (!m->reachable)
             printf("%s: %s\n", m->listed.name, m->trouble);
         if (m->listed.note[0] != 0 && m->reachable) printf("%s: %s\n", m->listed.name, m->listed.note);
+        if (m->reachable && strcmp(m->status.machine_version, from->machine_version) != 0)
+            printf("%s: runs %s %s\n", m->listed.name, m->status.machine, m->status.machine_version);
         const struct lockstep_member *f = following(members, m);
         if (f->lag_bytes > 0 || f->lapped > 0)
             printf("%s: %" PRIu64 " bytes behind in shared memory, lapped %" PRIu64 " times\n", m->listed.name,
@@ -303,8 +306,9 @@ static int status_run(struct cli *cli)
     status_print_people(&from, &members);
     fflush(stdout);
     if (rc == EXIT_DIVERGED)
-        return cli_fail(cli, EXIT_DIVERGED, "status", "stop the cluster and keep the data directories", "%s",
-                        members.diverged);
+        return cli_fail(cli, EXIT_DIVERGED, "status",
+                        "a replica in the minority repairs itself; if this lasts, the machine is not deterministic",
+                        "%s", members.diverged);
     if (rc == EXIT_NOT_READY)
         return cli_fail(cli, EXIT_NOT_READY, "status", "the lines above say what the nodes wait for",
                         "there is no leader");
@@ -317,7 +321,8 @@ const struct command command_status = {
     .text = "every member, side by side; who leads, how many may be lost",
     .details =
         "Asks one node for the members, then each of them. * marks the leader. A hash is shown with the index it is\n"
-        "of: equal indexes must show equal hashes. Exit: 3 without a leader, 7 where hashes differ.\n",
+        "of: equal indexes and versions must show equal hashes. Exit: 3 without a leader, 7 where hashes differ.\n",
     .talks = true,
+    .timeout = "2s",
     .run = status_run,
 };

@@ -220,6 +220,7 @@ const struct command command_tail = {
         "3 fewer than --count came within --timeout; 4 the node is not there or not on this host; 5 the position is\n"
         "compacted away, or belongs to another cluster_id: the message says where to begin.\n",
     .talks = true,
+    .timeout = "no limit",
     .flags = flags,
     .run = tail_run,
 };

@@ -262,6 +262,7 @@ void endpoint_close(struct endpoint *endpoint);
 struct attempt {
     int error;
     bool not_appended; /* the server's trailer says that nothing was appended */
+    uint64_t position; /* with ESKIPPED */
     uint32_t retry_after_ms;
     struct grpc_text leader; /* the leader's address from the trailer; empty = none */
     char text[LOCKSTEP_TEXT_BYTES_MAX];
@@ -336,7 +337,8 @@ size_t message_name_write(uint8_t *to, const char *name);
 
 /* Decode an answer into *ret, which then points into the input. LOCKSTEP_EPROTO: the bytes are not such a message. */
 int message_proposal_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
-int message_outcome_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
+/* text  LOCKSTEP_TEXT_BYTES_MAX bytes for the reason of a skip */
+int message_outcome_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, char *text);
 int message_query_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
 int message_status_read(const uint8_t *bytes, size_t n, struct lockstep_status *ret);
 size_t message_member_change_bytes(const struct lockstep_member_change *change);
@@ -347,10 +349,15 @@ size_t message_recover_bytes(const char *cluster, uint64_t cluster_id, uint64_t 
 size_t message_recover_write(uint8_t *to, const char *cluster, uint64_t cluster_id, uint64_t member_id);
 int message_recover_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
 int message_health_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
+struct result_texts {
+    unsigned count;
+    char texts[16][LOCKSTEP_TEXT_BYTES_MAX];
+};
 /* Decode the results of a stream message. LOCKSTEP_EPROTO: the bytes are not such a message, or not
  * exactly `count` results.
- * text  LOCKSTEP_TEXT_BYTES_MAX bytes; the results of failed commands point into them */
-int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, uint32_t count, char *text);
+ * texts  the results of failed commands point into this struct */
+int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, uint32_t count,
+                         struct result_texts *texts);
 /* Copy at most room - 1 bytes and add a final zero byte. */
 void message_text(char *to, size_t room, const uint8_t *bytes, size_t n);
 

@@ -105,6 +105,8 @@ static int refusal_of(const struct propose_result *result)
 {
     int error = attempt_error((enum grpc_status)result->status);
     if (result->outcome == PROPOSE_REPLY_DROPPED) return LOCKSTEP_EREPLIED;
+    if (result->outcome == PROPOSE_SKIPPED) return LOCKSTEP_ESKIPPED;
+    if (result->barred) return LOCKSTEP_EBARRED;
     if (result->outcome == PROPOSE_NOT_APPENDED) return error != 0 ? error : LOCKSTEP_EUNAVAILABLE;
     return error == LOCKSTEP_ENOTFOUND || error == LOCKSTEP_EWINDOW ? error : LOCKSTEP_EUNKNOWN;
 }
@@ -115,16 +117,30 @@ static enum lockstep_fate fate_of(const struct propose_result *result)
     case PROPOSE_APPLIED:
     case PROPOSE_REPLY_DROPPED: return LOCKSTEP_APPLIED;
     case PROPOSE_NOT_APPENDED: return LOCKSTEP_NOT_APPENDED;
+    case PROPOSE_SKIPPED: return LOCKSTEP_SKIPPED;
     default: return LOCKSTEP_UNKNOWN;
     }
 }
 
-int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, uint32_t count, char *text)
+/* The text of a failed command. Commands with the same text share an entry; if no entry is left, the error's general
+ * text serves. */
+static const char *result_text(struct result_texts *texts, const struct propose_result *result)
+{
+    char text[LOCKSTEP_TEXT_BYTES_MAX];
+    message_text(text, sizeof text, (const uint8_t *)result->error, result->error_bytes);
+    for (unsigned i = 0; i < texts->count; i++)
+        if (strcmp(texts->texts[i], text) == 0) return texts->texts[i];
+    if (texts->count == sizeof texts->texts / sizeof texts->texts[0]) return lockstep_error_text(refusal_of(result));
+    return strcpy(texts->texts[texts->count++], text);
+}
+
+int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, uint32_t count,
+                         struct result_texts *texts)
 {
     struct wire wire = wire_of(bytes, n);
     struct propose_result result;
     uint32_t at = 0;
-    text[0] = 0;
+    texts->count = 0;
     int rc;
     while ((rc = propose_stream_response_next(&wire, &result)) == 1) {
         if (at == count) return LOCKSTEP_EPROTO;
@@ -137,24 +153,28 @@ int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result 
             r->text = "applied; the reply is left out: the answer to the whole message would be over 4 MiB";
             continue;
         }
-        /* All failed commands of a message have the same cause, so they share the first text. */
-        if (text[0] == 0)
-            message_text(text, LOCKSTEP_TEXT_BYTES_MAX, (const uint8_t *)result.error, result.error_bytes);
         *r = (struct lockstep_result){
             .error = refusal_of(&result),
             .fate = fate_of(&result),
-            .text = text,
+            .position = result.response.reply.position,
+            .text = result_text(texts, &result),
         };
     }
     return rc == 0 && at == count ? 0 : LOCKSTEP_EPROTO;
 }
 
-int message_outcome_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret)
+int message_outcome_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, char *text)
 {
     struct propose_result result;
     if (propose_result_read(bytes, n, &result) != 0) return LOCKSTEP_EPROTO;
     if (result.outcome == PROPOSE_APPLIED) {
         applied(&result.response, ret);
+    } else if (result.outcome == PROPOSE_SKIPPED) {
+        message_text(text, LOCKSTEP_TEXT_BYTES_MAX, (const uint8_t *)result.error, result.error_bytes);
+        ret->error = LOCKSTEP_ESKIPPED;
+        ret->fate = LOCKSTEP_SKIPPED;
+        ret->position = result.response.reply.position;
+        ret->text = text;
     } else {
         ret->fate = fate_of(&result);
         ret->error = result.outcome == PROPOSE_REPLY_DROPPED ? LOCKSTEP_EREPLIED : 0;
@@ -354,6 +374,10 @@ int message_status_read(const uint8_t *bytes, size_t n, struct lockstep_status *
         case 34: ret->observers = (uint32_t)field_number(&field); break;
         case 35: ret->observer_lag_bytes = field_number(&field); break;
         case 36: ret->observer_lapped = field_number(&field); break;
+        case 37:
+            if (field.type == WIRE_BYTES && field.count == sizeof ret->machine_sha256)
+                memcpy(ret->machine_sha256, field.bytes, field.count);
+            break;
         default: break;
         }
     }

@@ -437,11 +437,12 @@ void operation_turn(struct lockstep_client *client, uint64_t now_ns)
     }
 }
 
-static uint32_t trailer_number(struct grpc_text text)
+/* Digits are ignored once the value has reached `enough`. */
+static uint64_t trailer_number(struct grpc_text text, uint64_t enough)
 {
-    uint32_t value = 0;
-    for (size_t i = 0; i < text.bytes && text.at[i] >= '0' && text.at[i] <= '9' && value < 100000; i++)
-        value = value * 10 + (uint32_t)(text.at[i] - '0');
+    uint64_t value = 0;
+    for (size_t i = 0; i < text.bytes && text.at[i] >= '0' && text.at[i] <= '9' && value < enough; i++)
+        value = value * 10 + (uint64_t)(text.at[i] - '0');
     return value;
 }
 
@@ -456,6 +457,7 @@ int attempt_error(enum grpc_status status)
     case GRPC_ABORTED:
     case GRPC_CANCELLED: return LOCKSTEP_EUNKNOWN;
     case GRPC_UNIMPLEMENTED:
+    case GRPC_PERMISSION_DENIED:
     case GRPC_INVALID_ARGUMENT: return LOCKSTEP_EINVAL;
     case GRPC_OUT_OF_RANGE: return LOCKSTEP_EWINDOW;
     case GRPC_NOT_FOUND: return LOCKSTEP_ENOTFOUND;
@@ -468,15 +470,20 @@ int attempt_error(enum grpc_status status)
 void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
 {
     *ret = (struct attempt){0};
-    bool retry_after = false;
+    bool retry_after = false, skipped = false, by_machine = false;
     for (size_t i = 0; i < result->pair_count; i++) {
         const struct grpc_pair *pair = &result->pairs[i];
         if (grpc_text_equals(pair->name, "lockstep-outcome")) {
             ret->not_appended = grpc_text_equals(pair->value, "not-appended");
+            skipped = grpc_text_equals(pair->value, "skipped");
+        } else if (grpc_text_equals(pair->name, "lockstep-position")) {
+            ret->position = trailer_number(pair->value, UINT64_MAX / 10);
+        } else if (grpc_text_equals(pair->name, "lockstep-cause")) {
+            by_machine = grpc_text_equals(pair->value, "machine");
         } else if (grpc_text_equals(pair->name, "lockstep-leader")) {
             ret->leader = pair->value;
         } else if (grpc_text_equals(pair->name, "lockstep-retry-after-ms")) {
-            ret->retry_after_ms = trailer_number(pair->value);
+            ret->retry_after_ms = (uint32_t)trailer_number(pair->value, 100000);
             retry_after = true;
         }
     }
@@ -484,6 +491,9 @@ void attempt_read(const struct grpc_client_result *result, struct attempt *ret)
     bool not_leader = ret->leader.bytes > 0 || ret->not_appended;
     if (result->status == GRPC_FAILED_PRECONDITION && !not_leader) ret->error = LOCKSTEP_EINVAL;
     if (result->status == GRPC_RESOURCE_EXHAUSTED && !retry_after) ret->error = LOCKSTEP_ETOOBIG;
+    if (result->status == GRPC_ABORTED && skipped) ret->error = LOCKSTEP_ESKIPPED;
+    if (result->status == GRPC_INVALID_ARGUMENT && by_machine) ret->error = LOCKSTEP_EBARRED;
+    if (result->status == GRPC_INTERNAL && by_machine) ret->error = LOCKSTEP_EMACHINE;
     if (ret->error == 0) return;
     if (result->message.bytes > 0)
         snprintf(ret->text, sizeof ret->text, "%.*s", (int)result->message.bytes, result->message.at);
@@ -522,10 +532,12 @@ static void number_again(struct operation *operation, const struct attempt *fail
     wait_for_session(client, operation);
 }
 
-static void end_replied(struct operation *operation, const struct attempt *failed)
+/* End a command whose fate is certain, whatever earlier attempts did, but which has no reply. */
+static void end_settled(struct operation *operation, const struct attempt *failed, int error, enum lockstep_fate fate)
 {
-    struct lockstep_result result = {.error = LOCKSTEP_EREPLIED,
-                                     .fate = LOCKSTEP_APPLIED,
+    struct lockstep_result result = {.error = error,
+                                     .fate = fate,
+                                     .position = failed->position,
                                      .session = operation->session,
                                      .seq = operation->seq,
                                      .endpoint = operation->at->address,
@@ -594,7 +606,11 @@ static void attempt_failed(struct operation *operation, const struct attempt *fa
 {
     bool of_session = is_of_session(operation, from_server);
     if (of_session && failed->error == LOCKSTEP_EEXIST) {
-        end_replied(operation, failed);
+        end_settled(operation, failed, LOCKSTEP_EREPLIED, LOCKSTEP_APPLIED);
+        return;
+    }
+    if (appends(operation) && failed->error == LOCKSTEP_ESKIPPED) {
+        end_settled(operation, failed, LOCKSTEP_ESKIPPED, LOCKSTEP_SKIPPED);
         return;
     }
     if (of_session && failed->error == LOCKSTEP_ENOTFOUND) {
@@ -629,7 +645,7 @@ void operation_answer(struct operation *operation, const uint8_t *bytes, size_t 
 }
 
 static int read_answer(const struct operation *operation, struct lockstep_result *result,
-                       struct lockstep_status *status)
+                       struct lockstep_status *status, char *text)
 {
     const uint8_t *bytes = operation->answer;
     size_t n = operation->answer_bytes;
@@ -646,7 +662,7 @@ static int read_answer(const struct operation *operation, struct lockstep_result
     case RPC_HEALTH_CHECK: return message_health_read(bytes, n, result);
     case RPC_CHANGE_MEMBER: return message_member_change_read(bytes, n, result);
     case RPC_RECOVER: return message_recover_read(bytes, n, result);
-    case RPC_OUTCOME: return message_outcome_read(bytes, n, result);
+    case RPC_OUTCOME: return message_outcome_read(bytes, n, result, text);
     default: lk_unreachable(); /* the other RPCs are started as raw operations */
     }
 }
@@ -657,6 +673,9 @@ void operation_call_end(struct operation *operation, const struct grpc_client_re
     operation->call = NULL; /* the codec frees the call when this function returns */
     struct attempt attempt;
     attempt_read(call_result, &attempt);
+    if (call_result->status == GRPC_UNIMPLEMENTED)
+        snprintf(attempt.text, sizeof attempt.text,
+                 "%.100s may run an older build of lockstep: it does not know this call", operation->at->address);
     bool lost = !call_result->from_server && !call_result->untouched;
     /* a node that forwarded the request lost the connection to the leader */
     lost |= call_result->status == GRPC_ABORTED;
@@ -673,7 +692,8 @@ void operation_call_end(struct operation *operation, const struct grpc_client_re
     }
     struct lockstep_result result = {.fate = LOCKSTEP_APPLIED, .endpoint = operation->at->address, .text = ""};
     struct lockstep_status status;
-    int rc = operation->answered && !operation->broken ? read_answer(operation, &result, &status) : LOCKSTEP_EPROTO;
+    int rc = operation->answered && !operation->broken ? read_answer(operation, &result, &status, attempt.text)
+                                                       : LOCKSTEP_EPROTO;
     if (rc != 0) {
         end_failed(operation, LOCKSTEP_EPROTO, true, "the answer is not a valid lockstep.v1 message");
         return;

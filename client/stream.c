@@ -351,23 +351,27 @@ void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t 
     lk_assert(stream->state == STREAM_OPEN);
     struct stream_message message = {0};
     if (stream->sent_count > 0) message = *message_at(stream, 0);
-    char text[LOCKSTEP_TEXT_BYTES_MAX];
-    if (stream->sent_count == 0 || message_results_read(bytes, n, stream->results, message.count, text) != 0) {
+    struct result_texts texts;
+    if (stream->sent_count == 0 || message_results_read(bytes, n, stream->results, message.count, &texts) != 0) {
         grpc_client_cancel(stream->call);
         lose(stream, LOCKSTEP_EPROTO, LOCKSTEP_UNKNOWN, "the answer is not a valid lockstep.v1 message", false);
         return;
     }
     stream->quiet_ms = stream->client->quiet_ms;
-    bool open = false, gone = false;
+    const struct lockstep_result *open = NULL;
+    bool gone = false;
     for (uint32_t i = 0; i < message.count; i++) {
         stream->results[i].endpoint = stream->at->address;
-        open = open || is_open(&stream->results[i]);
+        /* C1: the cluster may have applied an earlier copy, before it barred these bytes. */
+        if (stream->results[i].error == LOCKSTEP_EBARRED && message.attempts > 1)
+            stream->results[i].fate = LOCKSTEP_UNKNOWN;
+        if (open == NULL && is_open(&stream->results[i])) open = &stream->results[i];
         gone = gone || stream->results[i].error == LOCKSTEP_ENOTFOUND;
     }
-    if (stream->in_session && open) {
+    if (stream->in_session && open != NULL) {
         grpc_client_cancel(stream->call);
         endpoint_pass(stream->at, (struct grpc_text){NULL, 0});
-        lose(stream, LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, text, false);
+        lose(stream, LOCKSTEP_EUNKNOWN, LOCKSTEP_UNKNOWN, open->text, false);
         return;
     }
     if (stream->in_session && gone)

@@ -146,6 +146,7 @@ int propose_result_read(const uint8_t *bytes, size_t count, struct propose_resul
             ret->error_bytes = field.count;
             break;
         case FIELD(4, WIRE_VARINT): ret->status = (uint32_t)field.value; break;
+        case FIELD(5, WIRE_VARINT): ret->barred = field.value != 0; break;
         default: break;
         }
     }
@@ -163,9 +164,9 @@ int propose_stream_response_next(struct wire *wire, struct propose_result *ret)
 
 size_t propose_result_bytes(const struct propose_result *result)
 {
-    size_t bytes =
-        wire_uint_bytes(result->outcome) + wire_bytes_bytes(result->error_bytes) + wire_uint_bytes(result->status);
-    if (result->outcome != PROPOSE_APPLIED) return bytes;
+    size_t bytes = wire_uint_bytes(result->outcome) + wire_bytes_bytes(result->error_bytes) +
+                   wire_uint_bytes(result->status) + wire_uint_bytes(result->barred);
+    if (result->outcome != PROPOSE_APPLIED && result->outcome != PROPOSE_SKIPPED) return bytes;
     size_t response = propose_response_bytes(&result->response);
     return bytes + wire_head_bytes(response) + response;
 }
@@ -179,12 +180,13 @@ size_t propose_stream_response_item_bytes(const struct propose_result *result)
 uint8_t *propose_result_put(uint8_t *to, const struct propose_result *result)
 {
     to = wire_put_uint(to, 1, result->outcome);
-    if (result->outcome == PROPOSE_APPLIED) {
+    if (result->outcome == PROPOSE_APPLIED || result->outcome == PROPOSE_SKIPPED) {
         to = wire_put_head(to, 2, propose_response_bytes(&result->response));
         to = propose_response_put(to, &result->response);
     }
     to = wire_put_bytes(to, 3, result->error, result->error_bytes);
-    return wire_put_uint(to, 4, result->status);
+    to = wire_put_uint(to, 4, result->status);
+    return wire_put_uint(to, 5, result->barred);
 }
 
 uint8_t *propose_stream_response_item_put(uint8_t *to, const struct propose_result *result)

@@ -7,6 +7,7 @@
 #ifndef LOCKSTEP_PROTO_MESSAGES_H
 #define LOCKSTEP_PROTO_MESSAGES_H
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -47,13 +48,15 @@ enum propose_outcome {
     PROPOSE_NOT_APPENDED = 2,
     PROPOSE_UNKNOWN = 3,
     PROPOSE_REPLY_DROPPED = 4,
+    PROPOSE_SKIPPED = 5,
 };
 struct propose_result {
     uint32_t outcome;                 /* enum propose_outcome */
-    struct propose_response response; /* for PROPOSE_APPLIED */
+    struct propose_response response; /* for PROPOSE_APPLIED and PROPOSE_SKIPPED */
     const char *error;                /* for other outcomes; not terminated */
     size_t error_bytes;
     uint32_t status; /* gRPC status of the error; 0 if the server does not send it */
+    bool barred;
 };
 int propose_result_read(const uint8_t *bytes, size_t count, struct propose_result *ret);
 size_t propose_result_bytes(const struct propose_result *result);

@@ -30,6 +30,8 @@ enum rpc_flag {
     X(RPC_TRANSFER, method_transfer, "/lockstep.v1.Admin/TransferLeader", RPC_AT_MOST_ONCE)                            \
     X(RPC_CHANGE_MEMBER, method_change_member, "/lockstep.v1.Admin/ChangeMember", 0)                                   \
     X(RPC_RECOVER, method_recover, "/lockstep.v1.Admin/Recover", RPC_AT_MOST_ONCE)                                     \
+    X(RPC_CHANGE_MACHINE, method_change_machine, "/lockstep.v1.Admin/ChangeMachine", RPC_IDEMPOTENT)                   \
+    X(RPC_DESCRIBE_MACHINE, method_describe_machine, "/lockstep.v1.Admin/DescribeMachine", RPC_IDEMPOTENT)             \
     X(RPC_HEALTH_CHECK, method_health_check, "/grpc.health.v1.Health/Check", RPC_IDEMPOTENT)                           \
     X(RPC_HEALTH_WATCH, method_health_watch, "/grpc.health.v1.Health/Watch", RPC_STREAMING)                            \
     X(RPC_REFLECTION, method_reflection, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", RPC_STREAMING)   \

@@ -17,6 +17,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
+#include "server/processes.h"
 
 enum { SLEEP_MS_MAX = 3600 * 1000 };
 
@@ -30,6 +31,7 @@ struct loop {
     struct loop_owner owner;
     struct node_env env;
     struct threads *threads;
+    struct processes *processes;
     struct diagnostics *log;
     unsigned stops;
     _Atomic bool asleep, woken;
@@ -93,6 +95,13 @@ static void env_log(void *context, enum node_log_level level, const char *part, 
     diagnostics_line(loop->log, level, part, text);
 }
 
+static int env_process_start(void *context, const char *directory, const struct runner_setup *setup,
+                             struct node_process **ret)
+{
+    struct loop *loop = context;
+    return processes_start(loop->processes, directory, setup, ret);
+}
+
 /* --- the round --- */
 
 static void nothing(uv_timer_t *timer)
@@ -109,12 +118,13 @@ static void before_sleep(uv_prepare_t *prepare)
 {
     struct loop *loop = prepare->data;
     (void)atomic_exchange(&loop->woken, false); /* this turn sees all that was queued before the wake-up */
+    processes_awake(loop->processes);
     uint64_t deadline = loop->owner.turn(loop->owner.context);
     uint64_t now = env_now_ns(loop), ms = 0;
     if (deadline > now) ms = (deadline - now + 999999) / 1000000;
     if (ms > SLEEP_MS_MAX) ms = SLEEP_MS_MAX;
     atomic_store(&loop->asleep, true);
-    if (atomic_load(&loop->woken)) ms = 0;
+    if (atomic_load(&loop->woken) || !processes_let_sleep(loop->processes)) ms = 0;
     uv_update_time(&loop->uv); /* without this, libuv would subtract the turn's duration from the sleep */
     (void)uv_timer_start(&loop->timer, nothing, ms, 0);
 }
@@ -163,9 +173,14 @@ int loop_open(struct diagnostics *log, struct loop **ret)
         .wake = env_wake,
         .pause = env_pause,
         .log = env_log,
+        .process_start = env_process_start,
     };
-    *ret = loop;
-    return 0;
+    int rc = processes_open(&loop->uv, &loop->processes);
+    if (rc == 0)
+        *ret = loop;
+    else
+        loop_close(loop);
+    return rc;
 }
 
 uv_loop_t *loop_uv(struct loop *loop)
@@ -206,6 +221,7 @@ void loop_end(struct loop *loop)
 void loop_close(struct loop *loop)
 {
     if (loop == NULL) return;
+    processes_close(loop->processes);
     uv_close((uv_handle_t *)&loop->prepare, NULL);
     uv_close((uv_handle_t *)&loop->check, NULL);
     uv_close((uv_handle_t *)&loop->timer, NULL);

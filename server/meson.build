@@ -6,9 +6,12 @@ subdir('front')
 lib_server = static_library('server',
   'diagnostics.c',
   'loop.c',
+  'machine_process.c',
   'options.c',
   'park.c',
+  'processes.c',
   'server.c',
+  'strikes.c',
   'threads.c',
   include_directories: inc,
   dependencies: [dep_node, dep_front, dep_uv])

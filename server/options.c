@@ -28,7 +28,8 @@ enum kind {
     KIND_DURATION,
     KIND_COUNT,
     KIND_SWITCH,
-    KIND_AUTO
+    KIND_AUTO,
+    KIND_ON_FAULT,
 };
 
 /* A setting: TABLE.KEY, or KEY before the first table. */
@@ -68,8 +69,12 @@ enum {
     JOURNAL_DIR,
     SNAPSHOT_AFTER,
     SNAPSHOT_AGE,
+    FORMAT,
     SHARED_MEMORY,
     SPIN,
+    PATIENCE,
+    MEMORY,
+    ON_FAULT,
     DATA,
     LISTEN_CLIENT,
     LISTEN_PEER,
@@ -102,8 +107,12 @@ static const struct setting settings[SETTINGS] = {
                         "64MiB"},
     [SNAPSHOT_AGE] = {"storage.snapshot_age", KIND_DURATION, PLACE(node.snapshot_age_ns), 1000 * MS,
                       UINT64_C(365) * 86400000 * MS, "24h"},
+    [FORMAT] = {"storage.format_level", KIND_COUNT, PLACE(node.format_level), FORMAT_LEVEL_MIN, FORMAT_LEVEL, "2"},
     [SHARED_MEMORY] = {"transport.shared_memory", KIND_AUTO, PLACE(shared_memory), 0, 1, "auto"},
     [SPIN] = {"transport.spin", KIND_DURATION, PLACE(spin_ns), 0, MS, "0us"},
+    [PATIENCE] = {"runner.patience", KIND_DURATION, PLACE(node.patience_ns), 1000 * MS, 86400000 * MS, "30s"},
+    [MEMORY] = {"runner.memory", KIND_BYTES, PLACE(node.memory_bytes), 16 * MIB, 64 * TIB, "64TiB"},
+    [ON_FAULT] = {"runner.on_fault", KIND_ON_FAULT, PLACE(node.stops_on_fault), 0, 1, "skip"},
     [DATA] = {"data", KIND_TEXT, PLACE(node.data_directory), 0, 0, NULL},
     [LISTEN_CLIENT] = {"listen_client", KIND_ADDRESS, PLACE(listen_client), 0, 0, NULL},
     [LISTEN_PEER] = {"listen_peer", KIND_ADDRESS, PLACE(listen_peer), 0, 0, NULL},
@@ -264,11 +273,13 @@ static int switch_store(struct reader *reader, const struct source *source, cons
     return complain(reader, source, "%s is \"%s\"; write true or false", key, text);
 }
 
-static int auto_store(struct reader *reader, const struct source *source, const char *key, const char *text, bool *to)
+/* A choice between two words. */
+static int choice_store(struct reader *reader, const struct source *source, const char *key, const char *text,
+                        const char *yes, const char *no, bool *to)
 {
-    *to = strcmp(text, "auto") == 0;
-    if (*to || strcmp(text, "off") == 0) return 0;
-    return complain(reader, source, "%s is \"%s\"; write \"auto\" or \"off\"", key, text);
+    *to = strcmp(text, yes) == 0;
+    if (*to || strcmp(text, no) == 0) return 0;
+    return complain(reader, source, "%s is \"%s\"; write \"%s\" or \"%s\"", key, text, yes, no);
 }
 
 static int setting_apply(struct reader *reader, unsigned number, const char *text, struct source source)
@@ -291,7 +302,8 @@ static int setting_apply(struct reader *reader, unsigned number, const char *tex
         rc = text_store(reader, &source, setting->key, text, to, setting->room);
         break;
     case KIND_LEVEL: rc = level_store(reader, &source, text, to); break;
-    case KIND_AUTO: rc = auto_store(reader, &source, setting->key, text, to); break;
+    case KIND_AUTO: rc = choice_store(reader, &source, setting->key, text, "auto", "off", to); break;
+    case KIND_ON_FAULT: rc = choice_store(reader, &source, setting->key, text, "stop", "skip", to); break;
     case KIND_SWITCH: rc = switch_store(reader, &source, setting->key, text, to); break;
     default: rc = number_store(reader, &source, setting, text, to); break;
     }
@@ -303,7 +315,7 @@ static int setting_apply(struct reader *reader, unsigned number, const char *tex
 
 /* `did you mean "x"?`, or the list of valid words. */
 struct hint {
-    char text[440]; /* large enough for all settings, and small enough for an error's text */
+    char text[520]; /* large enough for all settings, and small enough for an error's text */
 };
 
 static const char hint_more[] = ", ...";
@@ -436,7 +448,7 @@ static int options_node_read(struct reader *reader, const struct config_value *t
 
 static int file_read(struct reader *reader)
 {
-    static const char *const tables[] = {"node", "raft", "limits", "storage", "transport"};
+    static const char *const tables[] = {"node", "raft", "limits", "storage", "transport", "runner"};
     const size_t table_count = sizeof tables / sizeof *tables;
     const struct config_value *root = config_root(reader->config);
     for (const struct config_value *value = root->as.children.first; value != NULL; value = value->next) {

@@ -26,7 +26,7 @@ void park_sleep(struct park *park, uint64_t ns)
         struct timespec time = {.tv_sec = (time_t)(ns / 1000000000), .tv_nsec = (long)(ns % 1000000000)};
         /* Returns at once if the state is not ASLEEP any more. An early return is harmless: the caller looks for
          * work and sleeps again. */
-        (void)syscall(SYS_futex, &park->state, FUTEX_WAIT_PRIVATE, ASLEEP, ns == UINT64_MAX ? NULL : &time, NULL, 0);
+        (void)syscall(SYS_futex, &park->state, FUTEX_WAIT, ASLEEP, ns == UINT64_MAX ? NULL : &time, NULL, 0);
     }
     (void)atomic_exchange_explicit(&park->state, AWAKE, memory_order_acq_rel);
 }
@@ -34,7 +34,7 @@ void park_sleep(struct park *park, uint64_t ns)
 void park_wake(struct park *park)
 {
     if (atomic_exchange_explicit(&park->state, WOKEN, memory_order_acq_rel) == ASLEEP)
-        (void)syscall(SYS_futex, &park->state, FUTEX_WAKE_PRIVATE, 1, NULL, NULL, 0);
+        (void)syscall(SYS_futex, &park->state, FUTEX_WAKE, 1, NULL, NULL, 0);
 }
 
 int park_thread_start(pthread_t *ret, const char *name, void *(*body)(void *context), void *context)

@@ -4,7 +4,7 @@
  * costs an atomic exchange and no system call.
  *   park_sleep()  AWAKE -> ASLEEP, then WOKEN -> AWAKE when it returns
  *   park_wake()   ASLEEP -> WOKEN, or AWAKE -> WOKEN
- * Thread: the owner sleeps, any thread wakes. Source: futex(2). */
+ * Thread: the owner sleeps, any thread or process wakes. Source: futex(2). */
 #ifndef LOCKSTEP_SERVER_PARK_H
 #define LOCKSTEP_SERVER_PARK_H
 

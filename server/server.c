@@ -2,14 +2,14 @@
 /* server.c - a node as a process: opens all that a node needs, gives it turns, and closes everything again.
  * Thread: the loop's, which is the process's first.
  *
- *   log -> machine -> loop -> client port -> node -> peer port (-> fault filter | shared memory) -> threads -> turns
+ *   machine's file -> log -> loop -> client port -> node -> peer port (-> fault filter | shared memory) -> threads -> turns
  *
  * Start: on an error, a line on stderr, `lockstep: what: why; what to do`, and everything opened is closed again.
  * Stop (SIGTERM, SIGINT): the node hands leadership over and finishes the appended commands, and the front answers
  * them. Then everything is closed in reverse order and the process exits with 0. A second signal, or STOP_MS, ends
  * the waiting. Recover (a client's call): stop as above. Then the storage begins a new life of the cluster with this
  * node alone (epoch.h), and everything is opened again in the same process. If the new life cannot begin, the node
- * opens with its directory as it was. Failure of a running node (R8, damage, FATAL): the reason goes to the log and
+ * opens with its directory as it was. Failure of a running node (R8, damage): the reason goes to the log and
  * the process ends at once, without closing. Closing could hang, since a thread may be in a flush that never
  * returns; and nothing was promised that is not durable. */
 #include "server/server.h"
@@ -29,6 +29,7 @@
 #include "lockstep/errors.h"
 #include "server/front/front.h"
 #include "server/loop.h"
+#include "server/strikes.h"
 #include "transport/fault.h"
 #include "transport/local.h"
 #include "transport/local_unix.h"
@@ -36,11 +37,12 @@
 
 /* A node has some 200 files open if all 16 nodes of the cluster and their observers run on the same host. */
 enum { STOP_MS = 8000, FILES_BESIDES_CONNECTIONS = 256 };
+enum { ACCEPT_DIGITS_MIN = 12 };
 
 struct server {
     struct server_options options; /* a copy, with plugin, disk and kv filled in */
-    struct plugin plugin;
-    char plugin_copies[4096 + 16]; /* the folder of the plugin's private copy */
+    struct plugin_file plugin;
+    struct strikes strikes;
     struct diagnostics *log;
     struct loop *loop;
     struct front *front;
@@ -103,7 +105,7 @@ _Noreturn static void end_failed(struct server *server, int error, const char *w
 {
     diagnostics_format(server->log, NODE_LOG_ERROR, "server", "the node ends: %s", why);
     diagnostics_close(server->log);
-    /* In a running node EINVAL is no usage error: the machine reported FATAL. */
+    /* In a running node EINVAL is no usage error. */
     _exit(error == LOCKSTEP_ECORRUPT ? SERVER_EXIT_DAMAGED : SERVER_EXIT_FAILED);
 }
 
@@ -125,7 +127,10 @@ static uint64_t server_turn(void *context)
     front_flush(server->front);
     int failed = node_failed(server->node, &why);
     if (failed != 0) end_failed(server, failed, why);
+    const struct node_env *env = loop_env(server->loop);
     uint64_t deadline = node_deadline_ns(server->node);
+    uint64_t look_ns = strikes_look(&server->strikes, server->node, env->now_ns(env->context));
+    if (look_ns < deadline) deadline = look_ns;
     if (!server->stopping && node_removed(server->node)) {
         diagnostics_line(server->log, NODE_LOG_WARN, "server",
                          "this node was removed from its cluster and has nothing to do any "
@@ -135,7 +140,6 @@ static uint64_t server_turn(void *context)
     if (!server->stopping && server->recover_id != 0)
         stop_begin(server, "recovering: appended commands finish, then the node goes on alone as a new cluster");
     if (!server->stopping) return deadline;
-    const struct node_env *env = loop_env(server->loop);
     bool late = env->now_ns(env->context) >= server->stop_deadline_ns;
     if (late)
         diagnostics_line(server->log, NODE_LOG_WARN, "server", "not everything finished in time: stopping anyway");
@@ -218,12 +222,13 @@ static int owner_check(const char *directory, char *why, size_t why_room)
     return 0;
 }
 
-static int server_plugin_load(struct server *server, char *why, size_t why_room)
+static int server_files_prepare(struct server *server, char *why, size_t why_room)
 {
     const struct server_options *o = &server->options;
     const char *data = o->node.data_directory;
-    char path[4096], store[4096 + 16];
+    char path[4096];
     int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_room);
+    if (rc == 0) rc = plugin_describe(path, &server->plugin, why, why_room);
     if (rc != 0) return rc;
     rc = folder_make("data directory", data, why, why_room);
     if (rc == 0 && o->node.journal_directory[0] != 0) {
@@ -232,11 +237,7 @@ static int server_plugin_load(struct server *server, char *why, size_t why_room)
     }
     if (rc == 0) rc = owner_check(data, why, why_room);
     if (rc == 0 && o->node.journal_directory[0] != 0) rc = owner_check(o->node.journal_directory, why, why_room);
-    if (rc != 0) return rc;
-    (void)snprintf(server->plugin_copies, sizeof server->plugin_copies, "%s/plugins", data);
-    (void)snprintf(store, sizeof store, "%s/data.mdb", data);
-    if (access(store, F_OK) != 0) return plugin_load(path, server->plugin_copies, NULL, &server->plugin, why, why_room);
-    return plugin_load_known(path, server->plugin_copies, o->accept_machine, &server->plugin, why, why_room);
+    return rc;
 }
 
 static int client_port_open(struct server *server, char *why, size_t why_room)
@@ -261,6 +262,11 @@ static int server_node_start(struct server *server, char *why, size_t why_room)
 {
     struct node_options *o = &server->options.node;
     o->plugin = &server->plugin;
+    const char *accepted = server->options.accept_machine;
+    o->accepts_plugin = strlen(accepted) >= ACCEPT_DIGITS_MIN &&
+                        strncmp(accepted, version_hex(&server->plugin.file.id).text, strlen(accepted)) == 0;
+    o->files_travel = tcp_address_is_loopback(server->options.listen_peer);
+    o->machine_delay_ns = strikes_open(&server->strikes, o->data_directory);
     o->disk = disk_posix();
     o->kv = kv_lmdb();
     const struct node_owner owner = front_node_owner(server->front);
@@ -340,12 +346,10 @@ static int parts_open(struct server *server, char *why, size_t why_room)
     return rc;
 }
 
-/* Close everything but log and machine. Takes parts that were not opened. */
+/* Close everything but the log. Takes parts that were not opened. */
 static void parts_close(struct server *server)
 {
-    if (!threads_close(server->threads))
-        end_failed(server, LOCKSTEP_ETIMEDOUT,
-                   "the machine does not return from a call; the next start applies the same commands again");
+    threads_close(server->threads);
     if (server->loop != NULL) *loop_threads(server->loop) = NULL;
     if (server->transport != NULL) server->transport->ops->close(server->transport);
     front_close(server->front);
@@ -366,6 +370,7 @@ static int failed_to_start(struct server *server, int code, const char *why)
     if (server->journal_folder_made) (void)rmdir(server->options.node.journal_directory);
     diagnostics_close(server->log);
     (void)fprintf(stderr, "lockstep: %s\n", why);
+    free(server->plugin.file.bytes);
     free(server);
     return code;
 }
@@ -423,7 +428,11 @@ int server_run(const struct server_options *options)
     const char *debug = getenv("LOCKSTEP_DEBUG");
     server->options.connections_max = process_prepare(options->connections_max);
 
-    int rc = diagnostics_open(o->members[o->self].name, STDERR_FILENO, debug != NULL && *debug != 0, &server->log);
+    int rc = server_files_prepare(server, why, sizeof why);
+    if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM)
+        return failed_to_start(server, SERVER_EXIT_FAILED, why);
+    if (rc != 0) return failed_to_start(server, SERVER_EXIT_USAGE, why); /* a wrong configuration or machine */
+    rc = diagnostics_open(o->members[o->self].name, STDERR_FILENO, debug != NULL && *debug != 0, &server->log);
     if (rc != 0) return failed_to_start(server, server_exit_code(rc), why);
     if (server->options.connections_max < options->connections_max)
         diagnostics_format(
@@ -432,21 +441,8 @@ int server_run(const struct server_options *options)
             "LimitNOFILE= of "
             "systemd) or lower limits.connections",
             server->options.connections_max, options->connections_max);
-    rc = server_plugin_load(server, why, sizeof why);
-    if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM)
-        return failed_to_start(server, SERVER_EXIT_FAILED, why);
-    if (rc != 0) return failed_to_start(server, SERVER_EXIT_USAGE, why); /* a wrong configuration or machine */
     rc = parts_open(server, why, sizeof why);
-    if (rc != 0) {
-        if (server->threads == NULL && server->transport == NULL)
-            plugin_copy_undo(&server->plugin); /* a refused directory stays as it was */
-        return failed_to_start(server, server_exit_code(rc), why);
-    }
-    rc = plugin_copy_keep(&server->plugin, server->plugin_copies);
-    if (rc != 0)
-        diagnostics_format(server->log, NODE_LOG_WARN, "server",
-                           "%s: cannot note which machine file runs: %s; the next start may take an earlier file",
-                           server->plugin_copies, lockstep_error_text(rc));
+    if (rc != 0) return failed_to_start(server, server_exit_code(rc), why);
     diagnostics_format(
         server->log, NODE_LOG_INFO, "server", "started: cluster=%s client=%s peer=%s machine=%s/%s data=%s", o->cluster,
         options->listen_client, options->listen_peer, server->plugin.name, server->plugin.version, o->data_directory);
@@ -458,9 +454,11 @@ int server_run(const struct server_options *options)
         rc = server_recover(server, why, sizeof why);
         if (rc != 0) end_failed(server, rc, why);
     }
+    strikes_clear(&server->strikes);
     diagnostics_line(server->log, NODE_LOG_INFO, "server", "stopped");
     parts_close(server);
     diagnostics_close(server->log);
+    free(server->plugin.file.bytes);
     free(server);
     return SERVER_EXIT_OK;
 }

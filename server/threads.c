@@ -51,7 +51,7 @@ int threads_open(threads_work *work, void *context, struct threads **ret)
 {
     static const char *const names[NODE_THREADS] = {[NODE_JOURNAL] = "ls-journal",
                                                     [NODE_LOG] = "ls-log-lmdb",
-                                                    [NODE_MACHINE] = "ls-machine",
+                                                    [NODE_MACHINE] = "ls-feed",
                                                     [NODE_CONTROL] = "ls-control",
                                                     [NODE_SNAPSHOTS] = "ls-snapshots"};
     struct threads *threads = calloc(1, sizeof *threads);
@@ -75,30 +75,17 @@ int threads_open(threads_work *work, void *context, struct threads **ret)
     return 0;
 }
 
-/* Wait 5 s for the thread to end. Tries are counted, so that a host that stands still uses up only one of them. */
-static bool thread_join_soon(pthread_t id)
+void threads_close(struct threads *threads)
 {
-    for (unsigned ms = 0; ms < 5000; ms++) {
-        if (pthread_tryjoin_np(id, NULL) == 0) return true;
-        (void)usleep(1000);
-    }
-    return false;
-}
-
-bool threads_close(struct threads *threads)
-{
-    if (threads == NULL) return true;
+    if (threads == NULL) return;
     /* release: pairs with the acquire load in threads_end(). */
     atomic_store_explicit(&threads->ending, true, memory_order_release);
     for (unsigned part = NODE_LOOP + 1; part < threads->started; part++) park_wake(&threads->thread[part].park);
     for (unsigned part = NODE_LOOP + 1; part < threads->started; part++) {
-        if (part == NODE_MACHINE) continue;
         int rc = pthread_join(threads->thread[part].id, NULL);
         lk_assert(rc == 0);
     }
-    if (threads->started > NODE_MACHINE && !thread_join_soon(threads->thread[NODE_MACHINE].id)) return false;
     free(threads);
-    return true;
 }
 
 void threads_wake(struct threads *threads, enum node_thread part)

@@ -17,9 +17,8 @@ typedef uint64_t threads_work(void *context, enum node_thread part);
 
 /* Start all threads. Each calls work once before its first sleep. Allocates. ENOMEM. */
 int threads_open(threads_work *work, void *context, struct threads **ret);
-/* Let each thread finish its current call, and join the threads. Takes NULL.
- * Returns false if the user's machine does not return within 5 s. The process must then end without closing the node. */
-bool threads_close(struct threads *threads);
+/* Let each thread finish its current call, and join the threads. Takes NULL. */
+void threads_close(struct threads *threads);
 
 /* Whether threads_close() has begun and waits for the current calls. Thread: the part's threads. */
 bool threads_end(const struct threads *threads);

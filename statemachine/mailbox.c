@@ -2,31 +2,12 @@
 /* mailbox.c - see mailbox.h. */
 #include "statemachine/mailbox.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/assert.h"
 
-/* In place of a record's length, this value means: continue at the beginning of the memory. */
+/* In place of a record's header, this value means: continue at the beginning of the memory. */
 static const uint64_t GAP = UINT64_MAX;
-
-bool mailbox_open(struct mailbox *box, uint64_t capacity)
-{
-    lk_assert(capacity >= 64);
-    lk_assert((capacity & (capacity - 1)) == 0);
-    memset(box, 0, sizeof *box);
-    /* the system provides each page on first use, and most of a large mailbox is never used */
-    box->bytes = malloc(capacity);
-    if (box->bytes == NULL) return false;
-    box->capacity = capacity;
-    return true;
-}
-
-void mailbox_close(struct mailbox *box)
-{
-    free(box->bytes);
-    memset(box, 0, sizeof *box);
-}
 
 /* How much memory a record of `bytes` needs. */
 static uint64_t record_bytes(uint64_t bytes)
@@ -34,92 +15,99 @@ static uint64_t record_bytes(uint64_t bytes)
     return MAILBOX_RECORD_HEADER_BYTES + ((bytes + 7) & ~UINT64_C(7));
 }
 
-static uint8_t *place(const struct mailbox *box, uint64_t position)
+/* The header is atomic so that the consumer loads it exactly once, and uses the length that it has checked (B3). */
+static _Atomic uint64_t *record_header(const struct mailbox *box, uint64_t position)
 {
-    return box->bytes + (position & (box->capacity - 1));
+    return (_Atomic uint64_t *)(void *)(box->bytes + (position & (box->capacity - 1)));
 }
 
-/* The unused bytes at the end of the memory if a record of `bytes` does not fit there. */
-static uint64_t gap_before(const struct mailbox *box, uint64_t position, uint64_t bytes)
+static uint64_t mailbox_to_end(const struct mailbox *box, uint64_t position)
 {
-    uint64_t to_end = box->capacity - (position & (box->capacity - 1));
-    return to_end < record_bytes(bytes) ? to_end : 0;
+    return box->capacity - (position & (box->capacity - 1));
+}
+
+/* Whether the consumer has freed the memory up to the position `end`. */
+static bool mailbox_is_free(struct mailbox *box, uint64_t end)
+{
+    if (end - box->seen <= box->capacity) return true;
+    /* acquire: pairs with the store in mailbox_release(). The consumer has read the bytes before we overwrite them. */
+    box->seen = atomic_load_explicit(&box->counters->head, memory_order_acquire);
+    if (end - box->seen <= box->capacity) return true;
+    /* Ask to be woken when half of the queue is free, not after every record. */
+    uint64_t half = box->position + box->capacity / 2;
+    /* B2: the producer sets `wanted` and then reads head; the consumer moves head and then reads `wanted`. All four are
+     * seq_cst, so at least one side sees the other's store. */
+    atomic_store(&box->counters->wanted, (end > half ? end : half) - box->capacity);
+    box->seen = atomic_load(&box->counters->head);
+    return end - box->seen <= box->capacity;
+}
+
+static bool mailbox_wraps_early(struct mailbox *box, uint64_t bytes)
+{
+    uint64_t offset = box->position & (box->capacity - 1), needed = box->warm_bytes + record_bytes(bytes);
+    if (box->warm_bytes == 0 || offset < needed) return false;
+    box->seen = atomic_load_explicit(&box->counters->head, memory_order_acquire); /* as in mailbox_is_free() */
+    return box->position - box->seen <= offset - needed;
 }
 
 uint8_t *mailbox_claim(struct mailbox *box, uint64_t bytes)
 {
     lk_assert(bytes <= mailbox_record_bytes_max(box->capacity));
-    uint64_t tail = atomic_load_explicit(&box->tail, memory_order_relaxed); /* relaxed: only this thread writes tail */
-    uint64_t gap = gap_before(box, tail, bytes);
-    uint64_t end = tail + gap + record_bytes(bytes);
-    if (end - box->head_seen > box->capacity) {
-        /* acquire: pairs with the store in mailbox_pop(). The consumer has read the bytes before we overwrite them. */
-        box->head_seen = atomic_load_explicit(&box->head, memory_order_acquire);
-        if (end - box->head_seen > box->capacity) return NULL;
-    }
-    box->claimed = bytes;
-    box->gap = gap;
-    return place(box, tail + gap) + MAILBOX_RECORD_HEADER_BYTES;
+    uint64_t to_end = mailbox_to_end(box, box->position);
+    box->open = box->position + (to_end < record_bytes(bytes) || mailbox_wraps_early(box, bytes) ? to_end : 0);
+    if (!mailbox_is_free(box, box->open + record_bytes(bytes))) return NULL;
+    return (uint8_t *)(record_header(box, box->open) + 1);
 }
 
-void mailbox_publish(struct mailbox *box, uint64_t bytes)
+void mailbox_publish(struct mailbox *box, uint32_t type, uint64_t bytes)
 {
-    lk_assert(bytes <= box->claimed);
-    uint64_t tail = atomic_load_explicit(&box->tail, memory_order_relaxed); /* relaxed: only this thread writes tail */
-    if (box->gap > 0) memcpy(place(box, tail), &GAP, sizeof GAP);
-    tail += box->gap;
-    box->claimed = box->gap = 0;
-    memcpy(place(box, tail), &bytes, sizeof bytes);
-    /* release: pairs with the acquire in mailbox_peek(). Gap and record must be visible before the new tail. A
-     * single store publishes both, so a gap is never the last thing in the queue: if nothing is left after a pop,
-     * the whole queue is free. */
-    atomic_store_explicit(&box->tail, tail + record_bytes(bytes), memory_order_release);
+    lk_assert(box->open >= box->position);
+    lk_assert(record_bytes(bytes) <= mailbox_to_end(box, box->open));
+    if (box->open != box->position) atomic_store_explicit(record_header(box, box->position), GAP, memory_order_relaxed);
+    atomic_store_explicit(record_header(box, box->open), (uint64_t)type << 32 | bytes, memory_order_relaxed);
+    box->position = box->open + record_bytes(bytes);
+    /* release: pairs with the acquire in mailbox_peek(). A single store publishes gap and record, so a gap is never
+     * the last thing in the queue. */
+    atomic_store_explicit(&box->counters->tail, box->position, memory_order_release);
 }
 
-bool mailbox_await_room(struct mailbox *box, uint64_t bytes)
+bool mailbox_put(struct mailbox *box, uint32_t type, const void *bytes, uint64_t count)
 {
-    uint64_t tail = atomic_load_explicit(&box->tail, memory_order_relaxed); /* relaxed: only this thread writes tail */
-    uint64_t wanted = gap_before(box, tail, bytes) + record_bytes(bytes);
-    /* Both seq_cst. The producer sets `wanted` and then reads head; the consumer moves head and then reads `wanted`.
-     * All four happen in a single total order, so at least one side sees the other's store. */
-    atomic_store(&box->wanted, wanted);
-    box->head_seen = atomic_load(&box->head);
-    if (box->capacity - (tail - box->head_seen) < wanted) return false;
-    atomic_store(&box->wanted, 0);
+    uint8_t *room = mailbox_claim(box, count);
+    if (room == NULL) return false;
+    if (count > 0) memcpy(room, bytes, count);
+    mailbox_publish(box, type, count);
     return true;
 }
 
-const uint8_t *mailbox_peek(struct mailbox *box, uint64_t *ret_bytes)
+bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret)
 {
-    uint64_t head = atomic_load_explicit(&box->head, memory_order_relaxed); /* relaxed: only this thread writes head */
-    for (;;) {
-        if (head == box->tail_seen) {
-            /* acquire: pairs with the release in mailbox_publish() */
-            box->tail_seen = atomic_load_explicit(&box->tail, memory_order_acquire);
-            if (head == box->tail_seen) return NULL;
-        }
-        memcpy(ret_bytes, place(box, head), sizeof *ret_bytes);
-        if (*ret_bytes != GAP) return place(box, head) + MAILBOX_RECORD_HEADER_BYTES;
-        head += box->capacity - (head & (box->capacity - 1));
-        /* release: the gap's mark was read before its place may be overwritten */
-        atomic_store_explicit(&box->head, head, memory_order_release);
-    }
+    uint64_t at = box->position;
+    /* acquire: pairs with the release in mailbox_publish() */
+    if (at == box->seen) box->seen = atomic_load_explicit(&box->counters->tail, memory_order_acquire);
+    if (at == box->seen || box->broken) return false;
+    if (atomic_load_explicit(record_header(box, at), memory_order_relaxed) == GAP) at += mailbox_to_end(box, at);
+    uint64_t header = atomic_load_explicit(record_header(box, at), memory_order_relaxed);
+    *ret = (struct mailbox_record){.type = (uint32_t)(header >> 32),
+                                   .count = (uint32_t)header,
+                                   .bytes = (const uint8_t *)(record_header(box, at) + 1)};
+    box->open = at + record_bytes(ret->count);
+    box->broken = box->seen - box->position > box->capacity || box->open > box->seen ||
+                  record_bytes(ret->count) > mailbox_to_end(box, at);
+    return !box->broken;
 }
 
-bool mailbox_pop(struct mailbox *box)
+void mailbox_pass(struct mailbox *box)
 {
-    uint64_t head = atomic_load_explicit(&box->head, memory_order_relaxed); /* relaxed: only this thread writes head */
-    lk_assert(head != box->tail_seen);
-    uint64_t bytes;
-    memcpy(&bytes, place(box, head), sizeof bytes);
-    head += record_bytes(bytes);
-    atomic_store(&box->head, head); /* seq_cst, before `wanted` is read: see mailbox_await_room() */
-    uint64_t wanted = atomic_load(&box->wanted);
-    if (wanted == 0) return false;
-    /* Wake the producer only when half of the queue is free, not after every record. An empty queue
-     * always has enough room. */
-    uint64_t free_bytes = box->capacity - (atomic_load_explicit(&box->tail, memory_order_acquire) - head);
-    if (free_bytes < wanted || free_bytes < box->capacity / 2) return false;
-    atomic_store(&box->wanted, 0);
+    lk_assert(box->open > box->position);
+    box->position = box->open;
+}
+
+bool mailbox_release(struct mailbox *box)
+{
+    atomic_store(&box->counters->head, box->position); /* seq_cst, before `wanted` is read: see mailbox_is_free() */
+    uint64_t wanted = atomic_load(&box->counters->wanted);
+    if (wanted == 0 || box->position < wanted) return false;
+    atomic_store(&box->counters->wanted, 0);
     return true;
 }

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* mailbox.h - a bounded queue for records of any length, between two threads.
- * Thread: one producer, one consumer. Owns: the queue's memory, allocated at open.
+/* mailbox.h - a bounded queue for records of any length, in memory that two processes may share.
+ * Thread: one producer, one consumer. Each has a struct mailbox of its own for the same memory.
  *
  *      head                       tail
- *   |   |  record | record | record | free   | gap |       a record: {bytes u64, bytes, padding to 8}, contiguous
+ *   |   |  record | record | record | free   | gap |     a record: {bytes u32, type u32, bytes, padding to 8}
  *
- * Rules, worded in README.md: B1 each record once and in order; B2 no lost wake-up.
- * base/queue.h has records of a fixed size, which do not suit queries and replies of 0 bytes to 1 MiB.
+ * Rules, worded in README.md: B1 each record once and in order; B2 no lost wake-up; B3 garbage stays in bounds.
+ * base/queue.h has records of a fixed size, which do not suit blocks and replies.
  * Source: Lamport's ring with cached counters; the flag of a sleeping producer is like io_uring's NEED_WAKEUP. */
 #ifndef LOCKSTEP_STATEMACHINE_MAILBOX_H
 #define LOCKSTEP_STATEMACHINE_MAILBOX_H
@@ -16,18 +16,32 @@
 #include <stddef.h>
 #include <stdint.h>
 
-struct mailbox {
-    uint8_t *bytes;
-    uint64_t capacity; /* a power of two */
-    uint8_t gap_before_producer[64];
+/* The shared words of a mailbox. All zero = empty. */
+struct mailbox_counters {
     _Atomic uint64_t tail;
-    _Atomic uint64_t wanted; /* how many free bytes the sleeping producer waits for; 0 = it does not sleep */
-    uint64_t head_seen;      /* the producer's copy of head */
-    uint64_t claimed, gap;   /* of the open claim: its size, and the unused bytes before it at the queue's end */
-    uint8_t gap_before_consumer[64];
+    _Atomic uint64_t wanted; /* the head for which the producer waits; 0 = the producer does not wait */
+    uint8_t gap_before_head[48];
     _Atomic uint64_t head;
-    uint64_t tail_seen; /* the consumer's copy of tail */
-    uint8_t gap_behind[64];
+    uint8_t gap_behind[56];
+};
+
+/* One side's view. Set the first three or four fields and zero the rest. A copy of a consumer's view reads the same records. */
+struct mailbox {
+    struct mailbox_counters *counters;
+    uint8_t *bytes;    /* aligned to 8 bytes */
+    uint64_t capacity; /* a power of two, at least 64 */
+    /* The producer returns to the beginning of the memory as soon as so many bytes are free there. While the consumer
+ * keeps up, the queue then stays in the processor's cache. 0 = the producer always uses the whole memory. */
+    uint64_t warm_bytes;
+    uint64_t position; /* the producer's tail, or the consumer's next record */
+    uint64_t seen;     /* the other side's counter, as loaded last */
+    uint64_t open; /* the producer: the position of the claimed record; the consumer: the end of the peeked record */
+    bool broken;   /* the consumer has found garbage, and reads no further */
+};
+
+struct mailbox_record {
+    uint32_t type, count;
+    const uint8_t *bytes;
 };
 
 enum { MAILBOX_RECORD_HEADER_BYTES = 8 };
@@ -39,27 +53,23 @@ static inline uint64_t mailbox_record_bytes_max(uint64_t capacity)
     return capacity / 2 - MAILBOX_RECORD_HEADER_BYTES;
 }
 
-/* capacity  in bytes; a power of two, at least 64
- * ret       false: no memory
- * Allocates. Call this before the threads start. */
-bool mailbox_open(struct mailbox *box, uint64_t capacity);
-void mailbox_close(struct mailbox *box); /* also takes a zeroed mailbox */
-
 /* --- for the producer --- */
 
-/* Get room for a record of up to `bytes` (at most mailbox_record_bytes_max), aligned to 8 bytes. NULL = there is no
- * room now. The consumer does not see the record before mailbox_publish(). A second claim replaces the first. */
+/* Get room for a record of up to `bytes` (at most mailbox_record_bytes_max), aligned to 8 bytes. A second claim
+ * replaces the first. NULL = there is no room now; the consumer will be told to wake the producer. */
 uint8_t *mailbox_claim(struct mailbox *box, uint64_t bytes);
 /* Publish the claimed record. `bytes` may be smaller than the claim. */
-void mailbox_publish(struct mailbox *box, uint64_t bytes);
-/* Call this before the producer sleeps until a record of `bytes` fits. true = there is room now: do not sleep. */
-bool mailbox_await_room(struct mailbox *box, uint64_t bytes);
+void mailbox_publish(struct mailbox *box, uint32_t type, uint64_t bytes);
+/* Claim, copy and publish. false = no room, as for mailbox_claim(). */
+bool mailbox_put(struct mailbox *box, uint32_t type, const void *bytes, uint64_t count);
 
 /* --- for the consumer --- */
 
-/* The oldest record, or NULL. It stays valid until mailbox_pop(). */
-const uint8_t *mailbox_peek(struct mailbox *box, uint64_t *ret_bytes);
-/* Remove the record that mailbox_peek() returned. true = the producer sleeps and now has room: wake it. */
-bool mailbox_pop(struct mailbox *box);
+/* Look at the next record. false = there is none, or the mailbox is broken. */
+bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret);
+/* Move behind the peeked record. Its bytes stay valid until mailbox_release(). */
+void mailbox_pass(struct mailbox *box);
+/* Give the passed records' room back. true = the producer waits and now has room: wake the producer. */
+bool mailbox_release(struct mailbox *box);
 
 #endif

@@ -9,10 +9,10 @@ import('pkgconfig').generate(
   extra_cflags: ['-fvisibility=hidden', '-ffp-contract=off'],
   variables: ['machinesdir=${libdir}/lockstep/machines'])
 
-lib_statemachine = static_library('statemachine', 'runner.c', 'runner_snapshot.c', 'mailbox.c', 'plugin.c', 'sessions.c',
+lib_statemachine = static_library('statemachine', 'runner.c', 'runner_snapshot.c', 'channel.c', 'mailbox.c', 'plugin.c', 'sessions.c',
   c_args: '-DLOCKSTEP_MACHINES_DIRECTORY="' + machines_directory + '"',
-  dependencies: [dep_storage, dep_xxhash, dep_crypto, dep_dl], include_directories: inc)
+  dependencies: [dep_storage, dep_xxhash, dep_threads, dep_dl], include_directories: inc)
 dep_statemachine = declare_dependency(include_directories: inc, link_with: lib_statemachine,
-  dependencies: [dep_base, dep_proto, dep_storage, dep_xxhash, dep_crypto, dep_dl])
+  dependencies: [dep_base, dep_proto, dep_storage, dep_xxhash, dep_threads, dep_dl])
 
 subdir('machines')

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* plugin.c - see plugin.h. The only file that uses dlfcn.h.
- * Thread: the one that starts the node, before other threads exist.
+ * Thread: any, but only one.
  * Rule M7 (private-copy) is worded in README.md. dlopen's flags: RTLD_NOW finds a missing function now, and not in
  * apply. RTLD_LOCAL lets two machines use the same names. A plugin is never dlclosed, because its threads or exit
  * handlers would then crash.
@@ -8,12 +8,13 @@
  * machine, a file that is not a plugin, missing members. */
 #include "statemachine/plugin.h"
 
-#include <dirent.h>
 #include <dlfcn.h>
 #include <elf.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <link.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -21,10 +22,8 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
-#include <sys/statvfs.h>
+#include <sys/wait.h>
 #include <unistd.h>
-
-#include <openssl/evp.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
@@ -32,9 +31,7 @@
 enum {
     /* The members up to apply, which every plugin of ABI 1 must have. */
     MACHINE_BYTES_MIN = offsetof(struct lockstep_machine, apply) + sizeof(void *),
-    PLUGIN_FILE_BYTES_MAX = 1 << 30,
-    HEX_BYTES = 64,
-    HEX_SHORT_BYTES = 12, /* so many digits of a SHA-256 name a file for people */
+    DESCRIBE_SECONDS_MAX = 30,
 };
 static_assert(offsetof(struct lockstep_machine, name) == 8, "size and abi come first, for ever");
 static_assert(sizeof(struct lockstep_machine) % sizeof(void *) == 0, "nothing but pointers behind them");
@@ -63,15 +60,7 @@ static int code_of_errno(int error)
     }
 }
 
-struct content {
-    uint8_t *bytes;
-    size_t count;
-    uint8_t hash[32];
-};
-
-/* Read the whole file, so that the hash and the copy have the same content even if the file changes meanwhile.
- * The caller frees ret->bytes. */
-static int plugin_read_file(const char *path, struct content *ret, char *why, size_t why_room)
+int plugin_read(const char *path, struct version_file *ret, char *why, size_t why_room)
 {
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
@@ -85,7 +74,7 @@ static int plugin_read_file(const char *path, struct content *ret, char *why, si
                          "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
         goto out;
     }
-    if (!S_ISREG(about.st_mode) || about.st_size <= 0 || about.st_size > PLUGIN_FILE_BYTES_MAX) {
+    if (!S_ISREG(about.st_mode) || about.st_size <= 0 || about.st_size > VERSION_FILE_BYTES_MAX) {
         rc = plugin_fail(LOCKSTEP_EINVAL, why, why_room,
                          "plugin %s: not a shared object: %s; name the .so file that `cc -shared -fPIC` made", path,
                          S_ISDIR(about.st_mode)    ? "it is a directory"
@@ -113,10 +102,7 @@ static int plugin_read_file(const char *path, struct content *ret, char *why, si
         if (got == 0) break; /* the file has become shorter; dlopen() will report a problem */
         count += (size_t)got;
     }
-    if (EVP_Digest(bytes, count, ret->hash, NULL, EVP_sha256(), NULL) != 1) {
-        rc = plugin_fail(LOCKSTEP_EIO, why, why_room, "plugin %s: libcrypto cannot compute SHA-256", path);
-        goto out;
-    }
+    ret->id = version_id_of(bytes, count);
     ret->bytes = bytes;
     ret->count = count;
     bytes = NULL;
@@ -126,18 +112,7 @@ out:
     return rc;
 }
 
-/* Whether the file exists and has this content. */
-static bool holds_content(const char *path, const struct content *content)
-{
-    struct content found;
-    char unused[1];
-    if (plugin_read_file(path, &found, unused, sizeof unused) != 0) return false;
-    bool same = memcmp(found.hash, content->hash, sizeof found.hash) == 0;
-    free(found.bytes);
-    return same;
-}
-
-static int write_content(int fd, const struct content *content)
+static int write_content(int fd, const struct version_file *content)
 {
     for (size_t done = 0; done < content->count;) {
         ssize_t put = write(fd, content->bytes + done, content->count - done);
@@ -148,142 +123,26 @@ static int write_content(int fd, const struct content *content)
     return 0;
 }
 
-static int write_file(const char *path, const struct content *content)
+/* The first library that the plugin needs and that might change under the same SHA-256. */
+static const char *find_foreign_library(void *handle)
 {
-    unlink(path); /* left by a process with the same id that was killed while writing */
-    int fd = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0500);
-    if (fd < 0) return code_of_errno(errno);
-    int rc = write_content(fd, content);
-    if (rc == 0 && fsync(fd) != 0) rc = code_of_errno(errno); /* U7: the operator may have to go back to this copy */
-    if (close(fd) != 0 && rc == 0) rc = code_of_errno(errno);
-    return rc;
-}
-
-static bool is_on_noexec(const char *path)
-{
-    struct statvfs about;
-    return statvfs(path, &about) == 0 && (about.f_flag & ST_NOEXEC) != 0;
-}
-
-/* Copy the plugin to a file in memory. Its descriptor stays open until the process ends, because dlopen() would take a
- * second plugin with the same path for the first. */
-static int copy_to_memory(const struct content *content, const char *copy, char *ret_path, size_t room, char *why,
-                          size_t why_room)
-{
-    int fd = memfd_create("lockstep-machine", MFD_CLOEXEC);
-    int rc = fd >= 0 ? write_content(fd, content) : code_of_errno(errno);
-    if (rc != 0) {
-        int error = errno;
-        if (fd >= 0) (void)close(fd);
-        return plugin_fail(
-            rc, why, why_room,
-            "plugin copy %s: its file system is mounted noexec, and a copy in memory failed: %s; mount it without "
-            "noexec",
-            copy, strerror(error));
+    static const char *const usual[] = {"libc.so",       "libm.so",  "libstdc++.so", "libgcc_s.so",
+                                        "libpthread.so", "libdl.so", "ld-linux"};
+    struct link_map *map = NULL;
+    uintptr_t strings = 0;
+    if (dlinfo(handle, RTLD_DI_LINKMAP, &map) != 0) return NULL;
+    for (const ElfW(Dyn) *entry = map->l_ld; entry->d_tag != DT_NULL; entry++)
+        if (entry->d_tag == DT_STRTAB) strings = entry->d_un.d_ptr;
+    if (strings < map->l_addr) strings += map->l_addr; /* the loader does not relocate a read-only dynamic section */
+    for (const ElfW(Dyn) *entry = map->l_ld; entry->d_tag != DT_NULL; entry++) {
+        if (entry->d_tag != DT_NEEDED) continue;
+        const char *name = (const char *)(strings + entry->d_un.d_val);
+        bool is_usual = false;
+        for (size_t i = 0; i < sizeof usual / sizeof usual[0]; i++)
+            is_usual |= strncmp(name, usual[i], strlen(usual[i])) == 0;
+        if (!is_usual) return name;
     }
-    snprintf(ret_path, room, "/proc/self/fd/%d", fd);
-    return 0;
-}
-
-static void content_hash_text(const uint8_t hash[HEX_BYTES / 2], char ret[HEX_BYTES + 1])
-{
-    for (size_t i = 0; i < HEX_BYTES / 2; i++) snprintf(ret + 2 * i, 3, "%02x", hash[i]);
-}
-
-static bool is_copy_name(const char *name)
-{
-    return strspn(name, "0123456789abcdef") == HEX_BYTES && strcmp(name + HEX_BYTES, ".so") == 0;
-}
-
-/* U7: refuse a file of which the folder has no copy, if the folder has copies of other files. */
-static int plugin_guard(const char *path, const struct content *content, const char *directory, const char *accepted,
-                        char *why, size_t why_room)
-{
-    char hex[HEX_BYTES + 1], newest[NAME_MAX + 1] = "";
-    time_t newest_time = 0;
-    content_hash_text(content->hash, hex);
-    bool allowed = strlen(accepted) >= HEX_SHORT_BYTES && strncmp(hex, accepted, strlen(accepted)) == 0;
-    DIR *folder = opendir(directory);
-    if (folder == NULL && errno == ENOENT) return 0;
-    if (folder == NULL)
-        return plugin_fail(code_of_errno(errno), why, why_room,
-                           "plugin folder %s: cannot be read: %s; check its permissions", directory, strerror(errno));
-    for (const struct dirent *entry; (entry = readdir(folder)) != NULL;) {
-        struct stat copy;
-        if (!is_copy_name(entry->d_name)) continue;
-        if (strncmp(entry->d_name, hex, HEX_BYTES) == 0) allowed = true;
-        if (fstatat(dirfd(folder), entry->d_name, &copy, 0) != 0 || copy.st_mtime < newest_time) continue;
-        newest_time = copy.st_mtime;
-        snprintf(newest, sizeof newest, "%s", entry->d_name);
-    }
-    (void)closedir(folder);
-    if (allowed || newest[0] == 0) return 0;
-    return plugin_fail(LOCKSTEP_EVERSION, why, why_room,
-                       "machine %s: this node last ran another file, and would apply old commands by the new rules. If "
-                       "every old command keeps its effect, reply and hash, start with --accept-machine %.*s; "
-                       "otherwise go back to %s/%s",
-                       path, HEX_SHORT_BYTES, hex, directory, newest);
-}
-
-/* Make the private copy, unless it exists: a node must be able to start with a full disk. A copy that was left
- * incomplete by a crash has another hash and is replaced. */
-static int make_copy(const char *directory, const struct content *content, struct plugin *plugin, char *ret_path,
-                     size_t room, char *why, size_t why_room)
-{
-    lk_assert(room <= PATH_MAX);
-    char hex[HEX_BYTES + 1];
-    content_hash_text(content->hash, hex);
-    /* Without a slash in the path, dlopen() would search the system's folders. */
-    int count = snprintf(ret_path, room, "%s%s/%s.so", directory[0] == '/' ? "" : "./", directory, hex);
-    char unfinished[PATH_MAX + 16];
-    if (count < 0 || (size_t)count >= room)
-        return plugin_fail(LOCKSTEP_EINVAL, why, why_room,
-                           "plugin folder %s: the path is too long; choose a shorter one", directory);
-    plugin->folder_made = mkdir(directory, 0700) == 0;
-    if (!plugin->folder_made && errno != EEXIST)
-        return plugin_fail(code_of_errno(errno), why, why_room,
-                           "plugin folder %s: cannot be made: %s; check the folder above it and its permissions",
-                           directory, strerror(errno));
-    if (holds_content(ret_path, content)) return 0;
-    snprintf(unfinished, sizeof unfinished, "%s.%ld", ret_path, (long)getpid());
-    int rc = write_file(unfinished, content);
-    if (rc == 0 && rename(unfinished, ret_path) != 0) rc = code_of_errno(errno);
-    if (rc == 0) {
-        snprintf(plugin->copy_made, sizeof plugin->copy_made, "%s", ret_path);
-        return 0;
-    }
-    int error = errno;
-    unlink(unfinished);
-    if (plugin->folder_made) (void)rmdir(directory);
-    return plugin_fail(rc, why, why_room, "plugin copy %s: cannot be written: %s; check the disk and its permissions",
-                       ret_path, strerror(error));
-}
-
-int plugin_copy_keep(const struct plugin *plugin, const char *copy_directory)
-{
-    char hex[HEX_BYTES + 1], retired[NAME_MAX + 8];
-    content_hash_text(plugin->content_hash, hex);
-    DIR *folder = opendir(copy_directory);
-    if (folder == NULL) return code_of_errno(errno);
-    int rc = 0, fd = dirfd(folder);
-    for (const struct dirent *entry; (entry = readdir(folder)) != NULL;) {
-        if (!is_copy_name(entry->d_name) || strncmp(entry->d_name, hex, HEX_BYTES) == 0) continue;
-        snprintf(retired, sizeof retired, "%s.old", entry->d_name);
-        if (renameat(fd, entry->d_name, fd, retired) != 0) rc = code_of_errno(errno);
-    }
-    if (fsync(fd) != 0) rc = code_of_errno(errno);
-    (void)closedir(folder);
-    return rc;
-}
-
-void plugin_copy_undo(const struct plugin *plugin)
-{
-    if (plugin->copy_made[0] == 0) return;
-    (void)unlink(plugin->copy_made);
-    char folder[sizeof plugin->copy_made];
-    snprintf(folder, sizeof folder, "%.*s", (int)(strrchr(plugin->copy_made, '/') - plugin->copy_made),
-             plugin->copy_made);
-    if (plugin->folder_made) (void)rmdir(folder);
+    return NULL;
 }
 
 /* Find the exported table. *ret_bytes is its size in the plugin's symbol table. */
@@ -355,6 +214,14 @@ static int read_table(const char *path, const void *table, size_t table_bytes, s
     return 0;
 }
 
+/* The text of dlerror() without the copy's path, which means nothing to the user. */
+static const char *load_error(const char *copy)
+{
+    const char *text = dlerror();
+    size_t bytes = strlen(copy);
+    return strncmp(text, copy, bytes) == 0 && strncmp(text + bytes, ": ", 2) == 0 ? text + bytes + 2 : text;
+}
+
 /* Load the copy and check its table. */
 static int load_copy(const char *path, const char *copy, const char *expected_name, struct plugin *plugin, char *why,
                      size_t why_room)
@@ -362,8 +229,8 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
     void *handle = dlopen(copy, RTLD_NOW | RTLD_LOCAL);
     if (handle == NULL)
         return plugin_fail(LOCKSTEP_EINVAL, why, why_room,
-                           "plugin %s: cannot be loaded: %s; build it with `cc -shared -fPIC`, for this machine", path,
-                           dlerror());
+                           "plugin %s: cannot be loaded: %s; build it with `cc -shared -fPIC`, for this computer", path,
+                           load_error(copy));
     size_t table_bytes = 0;
     const void *table = find_table(handle, &table_bytes);
     if (table == NULL)
@@ -384,49 +251,83 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
             "plugin %s: contains the machine `%s` version %s, but `%s` is expected; name the right file, or make "
             "both names the same",
             path, plugin->machine.name, plugin->machine.version, expected_name);
-    snprintf(plugin->name, sizeof plugin->name, "%s", plugin->machine.name);
-    snprintf(plugin->version, sizeof plugin->version, "%s", plugin->machine.version);
+    plugin->foreign_library = find_foreign_library(handle);
     return 0;
 }
 
-/* accepted: as for plugin_load_known(); NULL = any file may be loaded. */
-static int plugin_open(const char *path, const char *copy_directory, const char *expected_name, const char *accepted,
-                       struct plugin *ret, char *why, size_t why_room)
+/* M7. The descriptor stays open, because dlopen() would take a second plugin with the same path for the first. */
+int plugin_load(const struct version_file *file, const char *path, const char *expected_name, struct plugin *ret,
+                char *why, size_t why_room)
 {
-    struct content content;
-    struct plugin plugin = {.name = ""};
-    char copy[PATH_MAX], loaded[32] = ""; /* loaded: path of the copy in memory, if one was needed */
-    if (strlen(path) >= sizeof plugin.path)
-        return plugin_fail(LOCKSTEP_EINVAL, why, why_room,
-                           "plugin: the path is longer than %zu bytes; choose a shorter one", sizeof plugin.path - 1);
-    snprintf(plugin.path, sizeof plugin.path, "%s", path);
-    int rc = plugin_read_file(path, &content, why, why_room);
-    if (rc != 0) return rc;
-    memcpy(plugin.content_hash, content.hash, sizeof plugin.content_hash);
-    /* The guard comes first, because a copy says that the file has run. */
-    if (accepted != NULL) rc = plugin_guard(path, &content, copy_directory, accepted, why, why_room);
-    if (rc == 0) rc = make_copy(copy_directory, &content, &plugin, copy, sizeof copy, why, why_room);
-    if (rc == 0 && is_on_noexec(copy)) rc = copy_to_memory(&content, copy, loaded, sizeof loaded, why, why_room);
-    free(content.bytes);
-    if (rc == 0) rc = load_copy(path, loaded[0] != 0 ? loaded : copy, expected_name, &plugin, why, why_room);
+    struct plugin plugin;
+    char copy[64];
+    int fd = memfd_create("lockstep-machine", MFD_CLOEXEC);
+    int rc = fd >= 0 ? write_content(fd, file) : code_of_errno(errno);
     if (rc != 0) {
-        plugin_copy_undo(&plugin);
+        (void)plugin_fail(rc, why, why_room, "plugin %s: cannot be copied to memory: %s; free some", path,
+                          strerror(errno));
+        if (fd >= 0) (void)close(fd);
         return rc;
     }
-    *ret = plugin;
-    return 0;
+    /* A debugger finds the file by this path only if the path names the process by its number. */
+    char self[32] = "";
+    if (readlink("/proc/self", self, sizeof self - 1) <= 0) strcpy(self, "self");
+    snprintf(copy, sizeof copy, "/proc/%s/fd/%d", self, fd);
+    rc = load_copy(path, copy, expected_name, &plugin, why, why_room);
+    if (rc == 0) *ret = plugin;
+    return rc;
 }
 
-int plugin_load(const char *path, const char *copy_directory, const char *expected_name, struct plugin *ret, char *why,
-                size_t why_room)
+/* The memory in which the copy of the process leaves its result. */
+struct description {
+    bool done;
+    int error;
+    struct plugin_file about;
+    char why[1024];
+};
+
+_Noreturn static void describe_and_exit(const struct version_file *file, const char *path, struct description *ret)
 {
-    return plugin_open(path, copy_directory, expected_name, NULL, ret, why, why_room);
+    struct plugin plugin = {.foreign_library = NULL};
+    (void)alarm(DESCRIBE_SECONDS_MAX);
+    ret->error = plugin_load(file, path, NULL, &plugin, ret->why, sizeof ret->why);
+    if (ret->error == 0) {
+        snprintf(ret->about.name, sizeof ret->about.name, "%s", plugin.machine.name);
+        snprintf(ret->about.version, sizeof ret->about.version, "%s", plugin.machine.version);
+        ret->about.can_snapshot = plugin.machine.snapshot_begin != NULL;
+    }
+    ret->done = true;
+    _exit(0);
 }
 
-int plugin_load_known(const char *path, const char *copy_directory, const char *accepted, struct plugin *ret, char *why,
-                      size_t why_room)
+int plugin_describe(const char *path, struct plugin_file *ret, char *why, size_t why_room)
 {
-    return plugin_open(path, copy_directory, NULL, accepted, ret, why, why_room);
+    struct version_file file;
+    int rc = plugin_read(path, &file, why, why_room);
+    if (rc != 0) return rc;
+    struct description *shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    pid_t pid = shared != MAP_FAILED ? fork() : -1;
+    if (pid == 0) describe_and_exit(&file, path, shared);
+    while (pid > 0 && waitpid(pid, NULL, 0) < 0 && errno == EINTR) continue;
+    if (pid < 0)
+        rc = plugin_fail(LOCKSTEP_ENOMEM, why, why_room,
+                         "plugin %s: no process can be started to check it: %s; raise the limits of this user", path,
+                         strerror(errno));
+    else if (!shared->done)
+        rc = plugin_fail(LOCKSTEP_EINVAL, why, why_room,
+                         "plugin %s: it crashes, exits or hangs while it is loaded; check that the file is complete, "
+                         "and look at its constructors",
+                         path);
+    else if (shared->error != 0)
+        rc = plugin_fail(shared->error, why, why_room, "%s", shared->why);
+    if (rc == 0) {
+        *ret = shared->about;
+        ret->file = file;
+    } else {
+        free(file.bytes);
+    }
+    if (shared != MAP_FAILED) (void)munmap(shared, sizeof *shared);
+    return rc;
 }
 
 /* --- finding the file --- */

@@ -1,19 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* runner.c - see runner.h.
- * Thread: see runner.h. Owns: the machine, both queues, the reader of the log, the ring's pin RING_PIN_MACHINE.
+ * Thread: the machine's. Owns: the machine and its sessions.
  *
- *   loop    runner_commit ---- commit (atomic) -----------> runner_work   machine's thread
- *           runner_query  ---- queries (mailbox) ---------> runner_work -> query -> answers
- *           runner_answer_next <- answers (mailbox) ------- runner_work -> apply -> answers, reply hash
- *
- * A run is the work of one runner_work(): consecutive committed blocks in the ring, protected by a pin, or a single
- * block from the stored log. To the machine, a run is a batch. The machine reads the commands in place; nothing
- * is copied. {next_index, next_offset, next_position} say where the next run begins; offsets are the same in ring
- * and log. A run ends
- *   - at the commit index, after batch_bytes_max, or where the ring has no further block;
+ * A run is the work of one runner_work(): consecutive blocks of the inbox. To the machine, a run is a batch. A run ends
+ *   - where the inbox has no further block, after RUN_BLOCK_BYTES, or at the end that the node has set;
  *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before a block of an unknown type;
- *   - before a command if the longest possible reply would not fit into `answers` (H6). The loop wakes this thread when
- *     there is room again.
+ *   - before a command if the longest possible reply would not fit into `answers` (H6). The node wakes this thread when
+ *     there is room again;
+ *   - before and after a command that is suspected of a fault (X3).
  * Rules, worded in README.md: H1 whole-blocks; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
  * no-allocation; H6 room-first; M1 applied-once (here: apply_in_runner()). */
 #include <inttypes.h>
@@ -28,185 +22,113 @@
 
 /* --- published values --- */
 
-/* Increment a counter that only this thread writes. */
-static void count(_Atomic uint64_t *counter)
+/* release: pairs with the loads in channel_status_read() */
+static void board_set(_Atomic uint64_t *word, uint64_t value)
 {
-    atomic_store_explicit(counter, atomic_load_explicit(counter, memory_order_relaxed) + 1, memory_order_relaxed);
+    atomic_store_explicit(word, value, memory_order_release);
+}
+
+/* Increment a counter that only this thread writes. */
+static void board_count(_Atomic uint64_t *counter)
+{
+    board_set(counter, atomic_load_explicit(counter, memory_order_relaxed) + 1);
+}
+
+static void board_flag(struct runner *runner, unsigned flags)
+{
+    runner->board->flags |= flags;
+    runner->unannounced++;
+}
+
+/* A line without room is dropped, so that a talkative machine never waits for the node's log. */
+static void machine_log(void *context, const char *line)
+{
+    struct runner *runner = context;
+    pthread_mutex_lock(&runner->lines_lock);
+    (void)mailbox_put(&runner->channel.lines, RECORD_LINE, line, strnlen(line, CHANNEL_TEXT_BYTES_MAX - 1));
+    pthread_mutex_unlock(&runner->lines_lock);
+    runner->env.wake_node(runner->env.context);
 }
 
 void runner_log(struct runner *runner, const char *format, ...)
 {
-    char line[512];
+    char line[CHANNEL_TEXT_BYTES_MAX];
     va_list arguments;
     va_start(arguments, format);
     vsnprintf(line, sizeof line, format, arguments);
     va_end(arguments);
-    runner->options.log(runner->options.context, line);
+    machine_log(runner, line);
 }
 
-static void machine_log(void *context, const char *line)
+void runner_enter(struct runner *runner, enum machine_call call)
 {
-    struct runner *runner = context;
-    runner->options.log(runner->options.context, line);
+    board_count(&runner->board->call_number);
+    board_set(&runner->board->call, call);
 }
 
-void runner_call_begin(struct runner *runner, const char *function)
+struct lockstep_hash runner_state_hash(struct runner *runner)
 {
-    count(&runner->call_number);
-    atomic_store_explicit(&runner->call_function, function, memory_order_relaxed);
+    if (runner->table.hash == NULL) return (struct lockstep_hash){0, 0};
+    runner_enter(runner, CALL_HASH);
+    struct lockstep_hash hash = runner->table.hash(runner->machine);
+    runner_enter(runner, CALL_NONE);
+    return hash;
 }
 
-void runner_call_end(struct runner *runner)
+static void runner_publish_hashes(struct runner *runner)
 {
-    atomic_store_explicit(&runner->call_function, NULL, memory_order_relaxed);
-    atomic_store_explicit(&runner->call_position, 0, memory_order_relaxed);
+    struct runner_hashes hashes = {runner->base.index, runner_state_hash(runner), runner->reply_hash};
+    hash_board_write(&runner->board->hashes, hashes);
+    if (runner->run.at_checkpoint) hash_board_write(&runner->board->checkpoint, hashes);
 }
 
-static void hash_board_write(struct hash_board *board, struct runner_hashes hashes)
+static void runner_publish_applied(struct runner *runner)
 {
-    uint64_t number = atomic_load_explicit(&board->published, memory_order_relaxed) + 1;
-    struct hash_slot *slot = &board->slots[number % HASH_SLOTS];
-    /* release, for each store: a reader that sees a new value here (acquire) also sees the count before it,
-     * and so notices that its slot was overwritten. */
-    atomic_store_explicit(&slot->index, hashes.index, memory_order_release);
-    atomic_store_explicit(&slot->state_low, hashes.state.low, memory_order_release);
-    atomic_store_explicit(&slot->state_high, hashes.state.high, memory_order_release);
-    atomic_store_explicit(&slot->reply_low, hashes.replies.low, memory_order_release);
-    atomic_store_explicit(&slot->reply_high, hashes.replies.high, memory_order_release);
-    atomic_store_explicit(&board->published, number, memory_order_release);
+    board_set(&runner->board->session_count, sessions_count(runner->sessions));
+    board_set(&runner->board->session_due_ns, sessions_due_ns(runner->sessions));
+    board_set(&runner->board->applied_index, runner->base.index);
 }
 
-static struct runner_hashes hash_board_read(const struct hash_board *board)
-{
-    struct runner_hashes hashes;
-    uint64_t before, after;
-    do {
-        before = atomic_load_explicit(&board->published, memory_order_acquire);
-        const struct hash_slot *slot = &board->slots[before % HASH_SLOTS];
-        hashes.index = atomic_load_explicit(&slot->index, memory_order_acquire);
-        hashes.state.low = atomic_load_explicit(&slot->state_low, memory_order_acquire);
-        hashes.state.high = atomic_load_explicit(&slot->state_high, memory_order_acquire);
-        hashes.replies.low = atomic_load_explicit(&slot->reply_low, memory_order_acquire);
-        hashes.replies.high = atomic_load_explicit(&slot->reply_high, memory_order_acquire);
-        after = atomic_load_explicit(&board->published, memory_order_acquire);
-    } while (after - before >= HASH_SLOTS - 1);
-    return hashes;
-}
-
-void runner_publish_hashes(struct runner *runner, raft_index index)
-{
-    struct runner_hashes hashes = {.index = index, .replies = runner->reply_hash};
-    runner_call_begin(runner, "hash");
-    if (runner->table->hash != NULL) hashes.state = runner->table->hash(runner->machine);
-    runner_call_end(runner);
-    hash_board_write(&runner->hashes, hashes);
-}
-
-struct runner_hashes runner_checkpoint(const struct runner *runner)
-{
-    return hash_board_read(&runner->checkpoint);
-}
-
-/* M2: never call the machine again. The first error stays. */
-void runner_stop(struct runner *runner, int error, raft_index index, log_position position)
+void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why)
 {
     if (runner->stopped) return;
     runner->stopped = true;
-    atomic_store_explicit(&runner->error_index, index, memory_order_relaxed);
-    atomic_store_explicit(&runner->error_position, position, memory_order_relaxed);
-    atomic_store_explicit(&runner->error, error, memory_order_release);
+    channel_fail(runner->board, cause, detail, why);
+    runner->env.wake_node(runner->env.context);
 }
 
-/* --- finding blocks --- */
+/* --- blocks --- */
 
-/* Take block `index` from the ring. The pin keeps the run's blocks in place; for each further block it is extended.
- * Errors  ENOTFOUND: the ring does not have the block, or the run would get too long; ECORRUPT */
-static int block_from_ring(struct runner *runner, raft_index index)
-{
-    struct run *run = &runner->run;
-    struct ring_slot slot;
-    if (ring_find(runner->ring, index, &slot) != 0) return LOCKSTEP_ENOTFOUND;
-    if (run->pinned && slot.bytes > run->bytes_left) return LOCKSTEP_ENOTFOUND;
-    ring_pos pin = run->pinned ? run->pin : slot.pos;
-    if (ring_pin_batch(runner->ring, pin, slot.pos + slot.bytes) != 0) return LOCKSTEP_ENOTFOUND;
-    run->pinned = true;
-    run->pin = pin;
-    const uint8_t *at = ring_at(runner->ring, slot.pos);
-    struct block_header header;
-    if (block_header_read(at, slot.bytes, &header) != 0) return LOCKSTEP_ECORRUPT;
-    /* The slot was read before the pin was set, so the block may have been replaced meanwhile: compare the two. */
-    if (header.index != index || header.header_crc != slot.header_crc || header.bytes != slot.bytes)
-        return LOCKSTEP_ECORRUPT;
-    run->block = at;
-    run->header = header;
-    return 0;
-}
-
-static int block_from_log(struct runner *runner, raft_index index)
-{
-    struct run *run = &runner->run;
-    int rc = storage_read(runner->reader, index, &run->block, &run->header);
-    if (rc != 0) return rc;
-    run->from_log = true;
-    count(&runner->log_reads);
-    return 0;
-}
-
-/* Find the first block of a run in the ring, or else in the stored log. The ring drops a block only after the log has
- * stored it, so a single look at each is enough. */
-static int first_block(struct runner *runner)
-{
-    int rc = block_from_ring(runner, runner->next_index);
-    if (rc == LOCKSTEP_ENOTFOUND) rc = block_from_log(runner, runner->next_index);
-    return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc; /* a committed block must be in ring or log */
-}
-
-static void release_blocks(struct runner *runner)
-{
-    struct run *run = &runner->run;
-    if (run->pinned) ring_unpin(runner->ring, RING_PIN_MACHINE);
-    if (run->from_log) storage_read_end(runner->reader);
-    run->pinned = run->from_log = run->in_block = false;
-}
-
-/* Begin block next_index. false = the run ends before this block. */
+/* Begin the next block of the inbox. false = the run ends before this block. */
 static bool enter_block(struct runner *runner)
 {
     struct run *run = &runner->run;
-    bool first = !run->pinned && !run->from_log;
-    if (run->from_log) return false; /* reading another block would end the view of this one */
-    int rc = first ? first_block(runner) : block_from_ring(runner, runner->next_index);
-    if (rc == LOCKSTEP_ENOTFOUND) return false;
     const struct block_header *header = &run->header;
-    bool in_order = runner->next_position == 0 || runner->next_offset != BLOCK_HEADER_BYTES ||
-                    header->first_position == runner->next_position;
-    if (rc == 0 && !in_order) rc = LOCKSTEP_ECORRUPT;
-    if (rc != 0) {
-        runner_log(runner, "block %" PRIu64 " cannot be applied: %s", runner->next_index, lockstep_error_text(rc));
-        runner_stop(runner, rc, runner->next_index, 0);
+    struct mailbox_record record;
+    if (!mailbox_peek(&runner->channel.inbox, &record)) return false;
+    if (block_header_read(record.bytes, record.count, &run->header) != 0 || header->index != runner->base.index + 1) {
+        runner_stop(runner, CAUSE_GARBAGE, 0, "");
         return false;
     }
-    run->bytes_left -= header->bytes < run->bytes_left ? header->bytes : run->bytes_left;
+    run->block = record.bytes;
+    run->bytes += header->bytes;
+    run->answer_from = runner->board->answer_from;
+    run->end_position = runner->board->end_index == header->index ? runner->board->end_position : UINT64_MAX;
+    runner->at_end = run->end_position == 0;
+    if (runner->at_end) return false;
 
-    switch (header->type) {
-    case BLOCK_COMMANDS:
+    run->cursor = (struct block_cursor){NULL, NULL, header->first_position};
+    if (header->type == BLOCK_COMMANDS) {
+        struct command_view applied;
         run->cursor = block_cursor(run->block, header);
-        if (runner->next_offset != BLOCK_HEADER_BYTES) {
-            run->cursor.at = run->block + runner->next_offset;
-            run->cursor.position = runner->next_position;
-        }
-        break;
-    case BLOCK_TERM:
-    case BLOCK_CONFIGURATION: run->cursor = (struct block_cursor){NULL, NULL, header->first_position}; break;
-    default:
-        if ((header->type & BLOCK_TYPE_IGNORABLE) == 0) {
-            runner_log(runner, "block %" PRIu64 " is of type %u, which this version does not know: nothing is applied",
-                       runner->next_index, header->type);
-            atomic_store_explicit(&runner->parked, true, memory_order_relaxed);
-            return false;
-        }
-        run->cursor = (struct block_cursor){NULL, NULL, header->first_position};
-        break;
+        while (run->cursor.position < runner->setup.first_position && block_cursor_next(&run->cursor, &applied))
+            continue;
+    } else if (header->type != BLOCK_TERM && header->type != BLOCK_CONFIGURATION &&
+               (header->type & BLOCK_TYPE_IGNORABLE) == 0) {
+        runner_log(runner, "block %" PRIu64 " is of type %u, which this version does not know: nothing is applied",
+                   header->index, header->type);
+        runner->parked = true;
+        return false;
     }
     sessions_block(runner->sessions, header->type == BLOCK_TERM, header->time_ns);
     run->in_block = true;
@@ -216,14 +138,12 @@ static bool enter_block(struct runner *runner)
 static void leave_block(struct runner *runner)
 {
     struct run *run = &runner->run;
-    runner->next_index++;
-    runner->next_offset = BLOCK_HEADER_BYTES;
-    runner->next_position = run->header.first_position + run->header.count;
+    mailbox_pass(&runner->channel.inbox);
     run->in_block = false;
     run->at_checkpoint =
         runner->base.index != 0 && run->header.time_ns / CHECKPOINT_NS != runner->base.time_ns / CHECKPOINT_NS;
-    if (runner_snapshot_after(runner, &run->header, run->block) || run->at_checkpoint)
-        run->limit = runner->next_index - 1;
+    run->complete = runner_snapshot_after(runner, &run->header, run->block) || run->at_checkpoint ||
+                    run->header.index % HASH_EVERY == 0 || run->bytes >= RUN_BLOCK_BYTES;
 }
 
 /* Go to the next command of the run, which may be in a later block. false = the run has no more commands. */
@@ -235,7 +155,7 @@ static bool seek_command(struct runner *runner)
             if (run->cursor.at < run->cursor.end) return true;
             leave_block(runner);
         }
-        if (runner->next_index > run->limit || !enter_block(runner)) return false;
+        if (run->complete || !enter_block(runner)) return false;
     }
 }
 
@@ -245,22 +165,16 @@ static bool reserve_command(struct runner *runner)
     struct run *run = &runner->run;
     run->answer = NULL;
     if (!seek_command(runner)) return false;
+    runner->at_end = run->cursor.position == run->end_position;
+    if (runner->at_end) return false;
+    if (run->cursor.position == runner->setup.suspects_first && runner->board->call == CALL_APPLY) return false;
     if (run->cursor.position < run->answer_from) return true;
-    run->answer = mailbox_claim(&runner->answers, ANSWER_BYTES_MAX);
+    run->answer = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
     run->out_of_room = run->answer == NULL;
     return !run->out_of_room;
 }
 
 /* --- apply, and the functions that the machine calls --- */
-
-/* Stop the machine: it broke the contract, or said that it cannot continue. */
-static void machine_failed(struct runner *runner, const char *what)
-{
-    const struct lockstep_command *command = &runner->run.command;
-    runner_log(runner, "%s %s stops at index %" PRIu64 ", position %" PRIu64 ": %s", runner->options.plugin->name,
-               runner->options.plugin->version, command->index, command->position, what);
-    runner_stop(runner, LOCKSTEP_EINVAL, command->index, command->position);
-}
 
 /* M6, H2: add a reply to the reply hash. */
 static void fold_reply(struct runner *runner, int32_t code, const void *bytes, size_t bytes_count)
@@ -288,31 +202,47 @@ static void fold_reply(struct runner *runner, int32_t code, const void *bytes, s
 static void announce(struct runner *runner)
 {
     runner->unannounced = 0;
-    runner->options.wake_loop(runner->options.context);
+    runner->env.wake_node(runner->env.context);
 }
 
-static void push_answer(struct runner *runner, uint8_t *room, const struct runner_answer *record)
+static void push_answer(struct runner *runner, enum record_type type, size_t bytes)
 {
-    memcpy(room, record, sizeof *record);
-    mailbox_publish(&runner->answers, sizeof *record + record->reply.body_bytes);
-    if (++runner->unannounced == ANSWERS_A_WAKE) announce(runner);
+    mailbox_publish(&runner->channel.answers, type, bytes);
+    if (++runner->unannounced >= ANSWERS_A_WAKE) announce(runner);
 }
 
-/* Answer the current command. */
+/* Write an answer into its room in `answers`, and return its size. command: NULL for a query. */
+static size_t answer_write(const struct runner *runner, uint8_t *room, const struct reply *reply,
+                           const struct lockstep_command *command)
+{
+    struct answer_record record = {.copy_position = command != NULL ? command->position : 0,
+                                   .index = reply->index,
+                                   .position = reply->position,
+                                   .code = reply->code,
+                                   .error = (int16_t)reply->error};
+    uint8_t *body = room + sizeof record;
+    if (reply->body_bytes > 0 && reply->body != body) memcpy(body, reply->body, reply->body_bytes);
+    if (command != NULL && runner->setup.is_trial) {
+        record.echo_bytes = (uint16_t)(command->payload_bytes < CHANNEL_ECHO_BYTES_MAX ? command->payload_bytes
+                                                                                       : CHANNEL_ECHO_BYTES_MAX);
+        memcpy(body + reply->body_bytes, command->payload, record.echo_bytes);
+    }
+    memcpy(room, &record, sizeof record);
+    return sizeof record + reply->body_bytes + record.echo_bytes;
+}
+
+/* Answer the current command. The node sees the answer after pass_command(). */
 static void answer_command(struct runner *runner, const struct reply *answer)
 {
     struct run *run = &runner->run;
     fold_reply(runner, answer->error != 0 ? answer->error : answer->code, answer->body, answer->body_bytes);
-    if (run->answer == NULL) return;
-    if (answer->body_bytes > 0) memcpy(run->answer + sizeof(struct runner_answer), answer->body, answer->body_bytes);
-    struct runner_answer record = {.type = RUNNER_ANSWER_APPLIED, .position = run->command.position, .reply = *answer};
-    push_answer(runner, run->answer, &record);
+    if (run->answer != NULL) run->answer_bytes = answer_write(runner, run->answer, answer, &run->command);
 }
 
 /* Why the machine must not give this answer; NULL = the answer is allowed. */
 static const char *answer_fault(enum lockstep_outcome outcome, int32_t code, const void *bytes, size_t bytes_count)
 {
-    if (bytes_count > LOCKSTEP_REPLY_BYTES_MAX) return "its reply is longer than LOCKSTEP_REPLY_BYTES_MAX";
+    if (bytes_count > LOCKSTEP_REPLY_BYTES_MAX) return "the limit is 1 MiB";
     if (bytes == NULL && bytes_count > 0) return "its reply is NULL, but has a length";
     if (outcome == LOCKSTEP_OK && code != 0) return "it answered OK with a code";
     if (outcome == LOCKSTEP_REJECT && code <= 0) return "it answered REJECT without a code above 0";
@@ -331,15 +261,13 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
     else if (run->state != COMMAND_TAKEN)
         fault = "it answered no command";
     if (fault != NULL) {
-        machine_failed(runner, fault);
+        runner_stop(runner, bytes_count > LOCKSTEP_REPLY_BYTES_MAX ? CAUSE_LONG_REPLY : CAUSE_BAD_ANSWER, 0, fault);
         return;
     }
-    if (outcome != LOCKSTEP_OK && outcome != LOCKSTEP_REJECT) { /* M2: POISON counts as FATAL */
-        char what[256];
-        int text_bytes = bytes_count < 128 ? (int)bytes_count : 128;
-        snprintf(what, sizeof what, "outcome %d, code %d: %.*s", (int)outcome, code, text_bytes,
-                 bytes_count > 0 ? (const char *)bytes : "");
-        machine_failed(runner, what);
+    if (outcome != LOCKSTEP_OK && outcome != LOCKSTEP_REJECT) {
+        char why[128];
+        snprintf(why, sizeof why, "%.*s", (int)bytes_count, bytes_count > 0 ? (const char *)bytes : "");
+        runner_stop(runner, outcome == LOCKSTEP_POISON ? CAUSE_POISON : CAUSE_FATAL, code, why);
         return;
     }
     run->state = COMMAND_ANSWERED;
@@ -354,13 +282,13 @@ static void apply_answer(struct lockstep_replies *replies, enum lockstep_outcome
     answer_command(runner, &answer);
 }
 
-/* The current command is finished: move on to the next. */
+/* H7: the current command is finished, so its answer may be seen. */
 static void pass_command(struct runner *runner)
 {
     struct run *run = &runner->run;
-    runner->next_offset = (uint32_t)(run->cursor.at - run->block);
-    runner->next_position = run->cursor.position;
-    count(&runner->commands);
+    board_set(&runner->board->applied_position, run->command.position);
+    board_count(&runner->board->commands);
+    if (run->answer != NULL) push_answer(runner, RECORD_APPLIED, run->answer_bytes);
 }
 
 /* The machine has finished the command that it took, by asking for the next or by returning. */
@@ -385,17 +313,47 @@ static void open_session(struct runner *runner, struct reply *ret)
     ret->body_bytes = sizeof command->session;
 }
 
-/* M1: handle a command that is not for the machine: a session command, or a copy of an applied command. false = the
- * machine must apply it. */
+/* X7: a skipped command counts as seen. The reply is the fault. */
+static void skip_command(struct runner *runner, struct reply *ret)
+{
+    const struct lockstep_command *command = &runner->run.command;
+    *ret = (struct reply){.error = LOCKSTEP_ESKIPPED,
+                          .index = command->index,
+                          .position = command->position,
+                          .body = (const uint8_t *)&command->entity,
+                          .body_bytes = sizeof(struct machine_fault)};
+    if (command->session != 0) sessions_answered(runner->sessions, command->session, command->seq, ret);
+}
+
+/* X7: when the sessions have dropped a reply, they only know that its command was seen. The log's record still knows
+ * whether the command was skipped. */
+static void recall_skipped(const struct runner *runner, uint64_t session, uint64_t seq, struct reply *answer)
+{
+    for (unsigned i = 0; answer->error == LOCKSTEP_EREPLIED && i < machine_record_skipped(&runner->record); i++) {
+        const struct skipped_command *skipped = &runner->record.skipped[i];
+        if (skipped->mark.session != session || skipped->mark.seq != seq) continue;
+        *answer = (struct reply){.error = LOCKSTEP_ESKIPPED,
+                                 .position = skipped->position,
+                                 .body = (const uint8_t *)&skipped->fault,
+                                 .body_bytes = sizeof skipped->fault};
+    }
+}
+
+/* M1: handle a command that is not for the machine: a session command, a copy of an applied command, or a skipped
+ * command. false = the machine must apply it. */
 static bool apply_in_runner(struct runner *runner)
 {
     const struct lockstep_command *command = &runner->run.command;
     struct reply answer = {.index = command->index, .position = command->position};
     switch (command->kind) {
     case COMMAND_MACHINE:
-        if (command->session == 0) return false;
-        if (sessions_judge(runner->sessions, command->session, command->seq, &answer)) return false;
-        if (answer.error == 0 || answer.error == LOCKSTEP_EREPLIED) count(&runner->repeated);
+    case COMMAND_SKIPPED:
+        if (command->session == 0 || sessions_judge(runner->sessions, command->session, command->seq, &answer)) {
+            if (command->kind == COMMAND_MACHINE) return false;
+            skip_command(runner, &answer);
+        }
+        recall_skipped(runner, command->session, command->seq, &answer);
+        if (answer.error == 0 || answer.error == LOCKSTEP_EREPLIED) board_count(&runner->board->repeated);
         break;
     case COMMAND_SESSION_OPEN: open_session(runner, &answer); break;
     case COMMAND_SESSION_KEEP: answer.error = sessions_keep(runner->sessions, command->session); break;
@@ -403,12 +361,28 @@ static bool apply_in_runner(struct runner *runner)
     default: /* T61: never skip an unknown kind */
         runner_log(runner, "position %" PRIu64 " is of kind %" PRIu32 ", which this version does not know",
                    command->position, command->kind);
-        runner_stop(runner, LOCKSTEP_EVERSION, command->index, command->position);
+        runner_stop(runner, CAUSE_LOG, LOCKSTEP_EVERSION, "");
         return true;
     }
+    if (runner->setup.is_trial) runner->run.answer = NULL; /* a trial compares only the machine's own answers */
     answer_command(runner, &answer);
     pass_command(runner);
     return true;
+}
+
+static bool is_suspect(const struct runner *runner)
+{
+    log_position position = runner->run.command.position;
+    return position >= runner->setup.suspects_first && position <= runner->setup.suspects_last;
+}
+
+static void suspect_publish(struct runner *runner)
+{
+    const struct lockstep_command *command = &runner->run.command;
+    board_set(&runner->board->suspect_session, command->session);
+    board_set(&runner->board->suspect_seq, command->seq);
+    board_set(&runner->board->suspect_hash,
+              channel_request_hash(command->entity, command->payload, command->payload_bytes));
 }
 
 /* Find the next command for the machine. Commands that the runner handles itself are finished on the way. false = the run
@@ -436,6 +410,9 @@ static bool stage_command(struct runner *runner)
         };
     } while (apply_in_runner(runner));
     run->state = COMMAND_STAGED;
+    if (is_suspect(runner)) suspect_publish(runner);
+    board_set(&runner->board->call_index, run->command.index);
+    board_set(&runner->board->call_position, run->command.position);
     return true;
 }
 
@@ -444,57 +421,49 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
     struct run *run = (struct run *)(void *)batch;
     struct runner *runner = run->runner;
     if (runner->stopped || run->ended) return NULL;
-    finish_command(runner);
-    if (run->state != COMMAND_STAGED && !stage_command(runner)) {
-        run->ended = true;
-        return NULL;
+    if (run->state != COMMAND_STAGED) {
+        run->ended = is_suspect(runner); /* a suspect is finished only when apply() has returned */
+        if (run->ended) return NULL;
+        finish_command(runner);
+        run->ended = !stage_command(runner);
+        if (run->ended) return NULL;
     }
     run->state = COMMAND_TAKEN;
-    atomic_store_explicit(&runner->call_position, run->command.position, memory_order_relaxed);
     return &run->command;
 }
 
 /* --- one step --- */
 
-void runner_publish_applied(struct runner *runner)
+static bool has_blocks(struct runner *runner)
 {
-    if (runner->next_position > 0)
-        atomic_store_explicit(&runner->applied_position, runner->next_position - 1, memory_order_relaxed);
-    atomic_store_explicit(&runner->session_count, sessions_count(runner->sessions), memory_order_relaxed);
-    atomic_store_explicit(&runner->session_due_ns, sessions_due_ns(runner->sessions), memory_order_relaxed);
-    /* release: pairs with the acquire in runner_applied_index() */
-    atomic_store_explicit(&runner->applied_index, runner->next_index - 1, memory_order_release);
+    struct mailbox_record record;
+    return !runner->stopped && !runner->parked && !runner->at_end && mailbox_peek(&runner->channel.inbox, &record);
 }
 
 /* Apply one run. */
-static void apply_run(struct runner *runner, raft_index commit)
+static void apply_run(struct runner *runner)
 {
     struct run *run = &runner->run;
-    raft_index hash_due = (runner->next_index + HASH_EVERY - 1) / HASH_EVERY * HASH_EVERY;
-    run->limit = commit < hash_due ? commit : hash_due;
-    run->bytes_left = runner->options.batch_bytes_max;
-    /* relaxed: runner_answer_from() was called before the commit index rose */
-    run->answer_from = atomic_load_explicit(&runner->answer_from, memory_order_relaxed);
-    run->state = COMMAND_NONE;
-    run->ended = run->at_checkpoint = run->out_of_room = false;
+    raft_index before = runner->base.index;
+    run->bytes = 0;
+    run->complete = run->ended = run->at_checkpoint = run->out_of_room = false;
     if (stage_command(runner)) {
-        runner_call_begin(runner, "apply");
-        int rc = runner->table->apply(runner->machine, &run->face, &runner->replies);
-        runner_call_end(runner);
-        if (rc != 0) machine_failed(runner, "its apply returned an error");
+        board_set(&runner->board->batch_position, run->command.position);
+        runner_enter(runner, CALL_APPLY);
+        int rc = runner->table.apply(runner->machine, &run->face, &runner->replies);
+        if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, "");
+        if (!run->ended) runner_stop(runner, CAUSE_EARLY_RETURN, 0, "");
+        runner_enter(runner, CALL_NONE);
         if (!runner->stopped) finish_command(runner);
-        if (!runner->stopped && !run->ended) machine_failed(runner, "its apply returned before the end of the batch");
-        count(&runner->batches);
+        board_count(&runner->board->batches);
     }
-    release_blocks(runner);
-
-    raft_index applied = runner->next_index - 1;
-    bool raised = applied != atomic_load_explicit(&runner->applied_index, memory_order_relaxed);
+    if (runner->stopped) return;
+    if (mailbox_release(&runner->channel.inbox) || runner->setup.is_trial) runner->unannounced++;
     runner_publish_applied(runner);
-    if (runner->stopped || !raised || (applied != commit && applied % HASH_EVERY != 0 && !run->at_checkpoint)) return;
-    lk_assert(runner->next_offset == BLOCK_HEADER_BYTES); /* run->limit ended the run at this index */
-    runner_publish_hashes(runner, applied);
-    if (run->at_checkpoint) hash_board_write(&runner->checkpoint, hash_board_read(&runner->hashes));
+    bool hash_due = run->at_checkpoint || runner->base.index % HASH_EVERY == 0 || !has_blocks(runner);
+    if (hash_due && runner->base.index != before && !run->in_block) runner_publish_hashes(runner);
+    if (runner->parked) board_flag(runner, RUNNER_PARKED);
+    if (runner->at_end) board_flag(runner, RUNNER_AT_END);
 }
 
 static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
@@ -509,159 +478,131 @@ static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome
     query->answered = true;
     query->code = code;
     query->reply_bytes = bytes_count;
-    if (bytes_count > 0) memcpy(query->answer + sizeof(struct runner_answer), bytes, bytes_count);
+    if (bytes_count > 0) memcpy(query->answer + sizeof(struct answer_record), bytes, bytes_count);
 }
 
 /* Run a query. The machine's reply is written directly to its place in the queue. */
-static void run_query(struct runner *runner, const struct query_record *record, const uint8_t *bytes,
-                      uint64_t bytes_count, uint8_t *room)
+static void run_query(struct runner *runner, uint64_t entity, const uint8_t *bytes, size_t count, uint8_t *room,
+                      struct reply *ret)
 {
     struct query_run *query = &runner->query;
-    query->answer = room;
-    query->answered = query->failed = false;
-    query->code = 0;
-    query->reply_bytes = 0;
-    int error = LOCKSTEP_EINVAL;
-    if (runner->table->query != NULL) {
-        runner_call_begin(runner, "query");
-        int rc = runner->table->query(runner->machine, record->entity, bytes, (size_t)bytes_count, &query->face);
-        runner_call_end(runner);
-        if (rc == 0 && query->answered && !query->failed) error = 0;
-        count(&runner->queries_run);
-    }
-    struct runner_answer answer = {
-        .type = RUNNER_ANSWER_QUERY,
-        .tag = record->tag,
-        .reply = {.error = error,
-                  .code = error == 0 ? query->code : 0,
-                  .index = runner->next_index - 1,
-                  .body_bytes = error == 0 ? query->reply_bytes : 0},
-    };
-    push_answer(runner, room, &answer);
+    *query = (struct query_run){.face = {.size = sizeof query->face, .answer = query_answer}, .answer = room};
+    ret->error = LOCKSTEP_EINVAL;
+    if (runner->table.query == NULL) return;
+    runner_enter(runner, CALL_QUERY);
+    int rc = runner->table.query(runner->machine, entity, bytes, count, &query->face);
+    runner_enter(runner, CALL_NONE);
+    board_count(&runner->board->queries_run);
+    if (rc != 0 || !query->answered || query->failed) return;
+    ret->error = 0;
+    ret->code = query->code;
+    ret->body = room + sizeof(struct answer_record);
+    ret->body_bytes = query->reply_bytes;
 }
 
 /* Answer a question about a session's command. */
-static void run_outcome(struct runner *runner, const struct query_record *record, uint8_t *room)
+static void run_outcome(struct runner *runner, const struct query_record *query, struct reply *ret)
 {
-    struct reply found = {0};
-    (void)sessions_find(runner->sessions, record->session, record->seq, &found);
-    if (found.body_bytes > 0) memcpy(room + sizeof(struct runner_answer), found.body, found.body_bytes);
-    struct runner_answer answer = {.type = RUNNER_ANSWER_OUTCOME, .tag = record->tag, .reply = found};
-    count(&runner->queries_run);
-    push_answer(runner, room, &answer);
+    *ret = (struct reply){0};
+    (void)sessions_find(runner->sessions, query->session, query->seq, ret);
+    recall_skipped(runner, query->session, query->seq, ret);
+    board_count(&runner->board->queries_run);
 }
 
-static bool is_parked(const struct runner *runner)
+/* H1: whether the state contains some commands of a block, but not all. */
+static bool is_within_block(const struct runner *runner)
 {
-    return atomic_load_explicit(&runner->parked, memory_order_relaxed);
+    const struct run *run = &runner->run;
+    if (run->in_block) return run->cursor.position != run->header.first_position;
+    return runner->setup.first_position > runner->base.next_position;
 }
 
-enum query_step { QUERY_NONE, QUERY_WAITS, QUERY_NO_ROOM, QUERY_DONE };
-
-/* Answer the oldest query, if min_index has been applied. */
-static enum query_step step_query(struct runner *runner)
+/* Answer the oldest query. false = there is none, or the query has to wait. */
+static bool step_query(struct runner *runner)
 {
-    uint64_t bytes;
-    const uint8_t *at = mailbox_peek(&runner->queries, &bytes);
-    if (at == NULL) return QUERY_NONE;
-    struct query_record record;
-    memcpy(&record, at, sizeof record);
-    bool reached = record.min_index < runner->next_index;
-    bool ended = runner->stopped || (is_parked(runner) && !reached); /* the state will not reach min_index */
-    if (!ended && (!reached || runner->next_offset != BLOCK_HEADER_BYTES)) return QUERY_WAITS;
-    uint8_t *room = mailbox_claim(&runner->answers, ANSWER_BYTES_MAX);
-    if (room == NULL) return QUERY_NO_ROOM;
-    if (ended) {
-        struct runner_answer answer = {
-            .type = record.session != 0 ? RUNNER_ANSWER_OUTCOME : RUNNER_ANSWER_QUERY,
-            .reply.error = LOCKSTEP_EUNAVAILABLE,
-            .tag = record.tag,
-            .reply.index = runner->next_index - 1,
-        };
-        push_answer(runner, room, &answer);
-    } else if (record.session != 0) {
-        run_outcome(runner, &record, room);
-    } else {
-        run_query(runner, &record, at + sizeof record, bytes - sizeof record, room);
+    struct mailbox_record record;
+    struct query_record query;
+    if (!mailbox_peek(&runner->channel.queries, &record)) return false;
+    memcpy(&query, record.bytes, sizeof query);
+    bool reached = query.min_index <= runner->base.index;
+    if (is_within_block(runner) || (!reached && !runner->parked)) return false;
+    uint8_t *room = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
+    if (room == NULL) return false;
+    struct reply reply = {.index = runner->base.index};
+    if (!reached)
+        reply.error = LOCKSTEP_EUNAVAILABLE;
+    else if (query.session != 0)
+        run_outcome(runner, &query, &reply);
+    else
+        run_query(runner, query.entity, record.bytes + sizeof query, record.count - sizeof query, room, &reply);
+    mailbox_pass(&runner->channel.queries);
+    (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
+    push_answer(runner, RECORD_QUERIED, answer_write(runner, room, &reply, NULL));
+    return true;
+}
+
+/* X2: open the machine, and restore the snapshot as soon as the node has sent enough of it. */
+static void runner_start(struct runner *runner)
+{
+    if (!runner->opened) {
+        runner_enter(runner, CALL_OPEN);
+        int rc = runner->table.open(&runner->services, &runner->machine);
+        if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, "");
+        runner->opened = rc == 0;
+        runner_enter(runner, CALL_NONE);
     }
-    (void)mailbox_pop(&runner->queries); /* the result is not needed: the loop never sleeps for room in `queries` */
-    return QUERY_DONE;
+    if (runner->stopped || (runner->setup.restores && !runner->board->state_ready)) return;
+    runner_restore(runner);
+    if (runner->stopped) return;
+    log_position next = is_within_block(runner) ? runner->setup.first_position : runner->base.next_position;
+    if (runner->base.index != 0) board_set(&runner->board->applied_position, next - 1);
+    runner_publish_applied(runner);
+    if (!is_within_block(runner)) runner_publish_hashes(runner);
+    snprintf(runner->board->version, sizeof runner->board->version, "%s", runner->table.version);
+    runner->started = true;
+    board_flag(runner, RUNNER_STARTED | (runner->table.hash != NULL ? RUNNER_HAS_HASH : 0u) |
+                           (runner->table.snapshot_begin != NULL ? RUNNER_CAN_SNAPSHOT : 0u));
+    announce(runner);
 }
 
 bool runner_work(struct runner *runner)
 {
-    bool had_stopped = runner->stopped, was_parked = is_parked(runner), no_room = false;
-    /* acquire: pairs with the release in runner_commit(). The committed blocks and answer_from are visible now. */
-    raft_index commit = atomic_load_explicit(&runner->commit, memory_order_acquire);
-    bool halted = runner_is_halted(runner);
-    if (!halted && !runner->stopped && !was_parked && runner->next_index <= commit) {
-        apply_run(runner, commit);
-        no_room = runner->run.out_of_room;
-    }
+    if (!runner->started && !runner->stopped) runner_start(runner);
+    if (runner->started && has_blocks(runner)) apply_run(runner);
+    if (runner->channel.inbox.broken || runner->channel.queries.broken) runner_stop(runner, CAUSE_GARBAGE, 0, "");
+    if (!runner->started || runner->stopped) return false;
     bool more = runner_snapshot_step(runner);
-    enum query_step query = QUERY_DONE;
-    for (unsigned i = 0; i < QUERIES_A_STEP_MAX && query == QUERY_DONE; i++) query = step_query(runner);
-    if (query == QUERY_NO_ROOM) no_room = true;
-
-    if (runner->unannounced > 0 || runner->stopped != had_stopped || is_parked(runner) != was_parked) announce(runner);
-    if (query == QUERY_DONE || more) return true;
-    if (no_room) return mailbox_await_room(&runner->answers, ANSWER_BYTES_MAX);
-    commit = atomic_load_explicit(&runner->commit, memory_order_relaxed);
-    return !halted && !runner->stopped && !is_parked(runner) && runner->next_index <= commit;
+    unsigned queries = 0;
+    while (queries < QUERIES_A_STEP_MAX && step_query(runner)) queries++;
+    if (runner->unannounced > 0) announce(runner);
+    more |= runner->channel.queries.broken; /* the next step reports the fault */
+    return more || queries == QUERIES_A_STEP_MAX || (!runner->run.out_of_room && has_blocks(runner));
 }
 
 /* --- open and close --- */
 
-static bool is_power_of_two(uint64_t number)
+int runner_open(void *memory, const struct lockstep_machine *table, const struct runner_env *env, struct runner **ret)
 {
-    return number != 0 && (number & (number - 1)) == 0;
-}
-
-int runner_open(const struct runner_options *options, struct runner **ret)
-{
-    if (!is_power_of_two(options->replies_bytes) || options->replies_bytes < RUNNER_REPLIES_BYTES_MIN ||
-        !is_power_of_two(options->queries_bytes) || options->queries_bytes < 4096 || options->start_index == 0)
-        return LOCKSTEP_EINVAL;
     struct runner *runner = calloc(1, sizeof *runner);
     if (runner == NULL) return LOCKSTEP_ENOMEM;
-    runner->options = *options;
-    runner->table = &options->plugin->machine;
-    runner->ring = storage_ring(options->storage);
-    runner->next_index = options->start_index;
-    runner->next_offset = BLOCK_HEADER_BYTES;
-    runner->cluster_id = options->cluster_id;
-    runner->run.face.size = sizeof runner->run.face;
-    runner->run.face.next = apply_next;
+    runner->board = memory;
+    runner->setup = runner->board->setup;
+    runner->channel = channel_at(memory, &runner->setup);
+    runner->env = *env;
+    runner->table = *table;
+    if (runner->setup.without_hash) runner->table.hash = NULL;
+    pthread_mutex_init(&runner->lines_lock, NULL);
+    runner->cluster_id = runner->setup.cluster_id;
+    runner->run.face = (struct lockstep_batch){.size = sizeof runner->run.face, .next = apply_next};
     runner->run.runner = runner;
     runner->replies = (struct lockstep_replies){.size = sizeof runner->replies, .answer = apply_answer};
-    runner->query.face = (struct lockstep_replies){.size = sizeof runner->query.face, .answer = query_answer};
-    atomic_init(&runner->answer_from, UINT64_MAX);
-    atomic_init(&runner->commit, options->start_index - 1);
-    atomic_init(&runner->applied_index, options->start_index - 1);
     runner->services = (struct lockstep_host){
         .size = sizeof runner->services, .abi = LOCKSTEP_MACHINE_ABI, .context = runner, .log = machine_log};
-
-    atomic_init(&runner->session_due_ns, UINT64_MAX);
-
-    int rc = sessions_open(&options->sessions, &runner->sessions);
-    if (rc != 0) goto fail;
-    rc = LOCKSTEP_ENOMEM;
-    if (!mailbox_open(&runner->queries, options->queries_bytes)) goto fail;
-    if (!mailbox_open(&runner->answers, options->replies_bytes)) goto fail;
-    rc = storage_reader_open(options->storage, &runner->reader);
-    if (rc != 0) goto fail;
-    if (runner->table->open(&runner->services, &runner->machine) != 0) {
-        runner->machine = NULL; /* the machine's open failed, so there is nothing to close */
-        rc = LOCKSTEP_EINVAL;
-        goto fail;
-    }
-    rc = runner_snapshot_open(runner);
-    if (rc != 0) goto fail;
-    runner_publish_hashes(runner, runner->next_index - 1);
-    *ret = runner;
-    return 0;
-fail:
-    runner_close(runner);
+    int rc = sessions_open(&runner->setup.sessions, &runner->sessions);
+    if (rc == 0)
+        *ret = runner;
+    else
+        runner_close(runner);
     return rc;
 }
 
@@ -669,103 +610,8 @@ void runner_close(struct runner *runner)
 {
     if (runner == NULL) return;
     runner_snapshot_close(runner);
-    if (runner->machine != NULL) runner->table->close(runner->machine);
-    storage_reader_close(runner->reader);
-    mailbox_close(&runner->answers);
-    mailbox_close(&runner->queries);
+    if (runner->opened) runner->table.close(runner->machine);
     sessions_close(runner->sessions);
+    pthread_mutex_destroy(&runner->lines_lock);
     free(runner);
-}
-
-/* --- for the loop --- */
-
-void runner_commit(struct runner *runner, raft_index commit)
-{
-    /* relaxed: only this thread writes commit */
-    if (commit <= atomic_load_explicit(&runner->commit, memory_order_relaxed)) return;
-    /* release: pairs with the acquire in runner_work() */
-    atomic_store_explicit(&runner->commit, commit, memory_order_release);
-    runner->options.wake_machine(runner->options.context);
-}
-
-void runner_answer_from(struct runner *runner, log_position first)
-{
-    /* relaxed: the store to `commit` that follows is a release */
-    atomic_store_explicit(&runner->answer_from, first, memory_order_relaxed);
-}
-
-static int push_query(struct runner *runner, const struct query_record *record, const uint8_t *query, uint32_t bytes)
-{
-    if (sizeof *record + bytes > mailbox_record_bytes_max(runner->options.queries_bytes)) return LOCKSTEP_ETOOBIG;
-    uint8_t *room = mailbox_claim(&runner->queries, sizeof *record + bytes);
-    if (room == NULL) return LOCKSTEP_EFULL;
-    memcpy(room, record, sizeof *record);
-    if (bytes > 0) memcpy(room + sizeof *record, query, bytes);
-    mailbox_publish(&runner->queries, sizeof *record + bytes);
-    runner->options.wake_machine(runner->options.context);
-    return 0;
-}
-
-int runner_query(struct runner *runner, uint64_t tag, uint64_t entity, raft_index min_index, const uint8_t *query,
-                 uint32_t bytes)
-{
-    struct query_record record = {.tag = tag, .entity = entity, .min_index = min_index};
-    return push_query(runner, &record, query, bytes);
-}
-
-int runner_outcome(struct runner *runner, uint64_t tag, uint64_t session, uint64_t seq, raft_index min_index)
-{
-    struct query_record record = {.tag = tag, .min_index = min_index, .session = session, .seq = seq};
-    if (session == 0) return LOCKSTEP_EINVAL;
-    return push_query(runner, &record, NULL, 0);
-}
-
-bool runner_answer_next(struct runner *runner, struct runner_answer *ret)
-{
-    if (runner->answer_held && mailbox_pop(&runner->answers)) runner->options.wake_machine(runner->options.context);
-    uint64_t bytes;
-    const uint8_t *at = mailbox_peek(&runner->answers, &bytes);
-    runner->answer_held = at != NULL;
-    if (at == NULL) return false;
-    memcpy(ret, at, sizeof *ret);
-    ret->reply.body = at + sizeof *ret;
-    return true;
-}
-
-/* --- for any thread --- */
-
-void runner_status_read(const struct runner *runner, struct runner_status *ret)
-{
-    struct runner_hashes hashes = hash_board_read(&runner->hashes);
-    ret->hash_index = hashes.index;
-    ret->state_hash = hashes.state;
-    ret->reply_hash = hashes.replies;
-    ret->has_state_hash = runner->table->hash != NULL;
-    ret->can_snapshot = runner->table->snapshot_begin != NULL && runner->table->restore != NULL;
-    ret->applied_index = runner_applied_index(runner);
-    ret->applied_position = atomic_load_explicit(&runner->applied_position, memory_order_relaxed);
-    ret->error = atomic_load_explicit(&runner->error, memory_order_acquire);
-    ret->error_index = atomic_load_explicit(&runner->error_index, memory_order_relaxed);
-    ret->error_position = atomic_load_explicit(&runner->error_position, memory_order_relaxed);
-    ret->parked = is_parked(runner);
-    ret->call.function = atomic_load_explicit(&runner->call_function, memory_order_relaxed);
-    ret->call.number = atomic_load_explicit(&runner->call_number, memory_order_relaxed);
-    ret->call.position = atomic_load_explicit(&runner->call_position, memory_order_relaxed);
-    ret->queries = atomic_load_explicit(&runner->queries_run, memory_order_relaxed);
-    ret->commands = atomic_load_explicit(&runner->commands, memory_order_relaxed);
-    ret->batches = atomic_load_explicit(&runner->batches, memory_order_relaxed);
-    ret->log_reads = atomic_load_explicit(&runner->log_reads, memory_order_relaxed);
-    ret->repeated = atomic_load_explicit(&runner->repeated, memory_order_relaxed);
-    ret->sessions = atomic_load_explicit(&runner->session_count, memory_order_relaxed);
-    ret->session_due_ns = atomic_load_explicit(&runner->session_due_ns, memory_order_relaxed);
-}
-
-raft_index runner_applied_index(const struct runner *runner)
-{
-    return atomic_load_explicit(&runner->applied_index, memory_order_acquire);
-}
-
-uint64_t runner_session_due_ns(const struct runner *runner)
-{
-    return atomic_load_explicit(&runner->session_due_ns, memory_order_relaxed);
 }

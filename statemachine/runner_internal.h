@@ -1,47 +1,29 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* runner_internal.h - the private parts of a runner. Only the files runner*.c include this header.
- *   runner.c            applies blocks, answers queries, publishes hashes; the functions for the loop
- *   runner_snapshot.c   freezes, writes, reads and replaces the state */
+ *   runner.c            applies blocks, answers queries, publishes hashes
+ *   runner_snapshot.c   freezes, writes and restores the state */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
 
 #include <assert.h>
+#include <pthread.h>
 #include <stdatomic.h>
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
 #include "statemachine/runner.h"
-#include "statemachine/mailbox.h"
 
 enum {
     HASH_EVERY = 1024,
     CHECKPOINT_NS = 1000000000, /* H3: the first block in each such period of log time is a checkpoint */
-    HASH_SLOTS = 4,
+    RUN_BLOCK_BYTES = 1 << 20,  /* a run takes no further block after so many bytes */
     QUERIES_A_STEP_MAX = 256,
     /* wake the loop after so many answers, so that the first answers of a slow batch need not wait for its end */
     ANSWERS_A_WAKE = 256,
 };
 
-/* The header of a record in a queue. The bytes of the query or the reply follow. */
-struct query_record {
-    uint64_t tag, entity;
-    raft_index min_index;
-    uint64_t session, seq; /* set when the record asks for the outcome of a session's command */
-};
-
-/* A record in the queue `answers` is a struct runner_answer, followed by the body of its reply. */
-enum { ANSWER_BYTES_MAX = sizeof(struct runner_answer) + LOCKSTEP_REPLY_BYTES_MAX };
-
+enum { ANSWER_BYTES_MAX = sizeof(struct answer_record) + LOCKSTEP_REPLY_BYTES_MAX + CHANNEL_ECHO_BYTES_MAX };
 static_assert(ANSWER_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= RUNNER_REPLIES_BYTES_MIN / 2, "one always fits");
-
-/* Hashes that any thread may read. The writer fills the next slot and then increments `published`. A reader therefore
- * has time for HASH_SLOTS - 1 publications before its slot is overwritten. */
-struct hash_board {
-    struct hash_slot {
-        _Atomic uint64_t index, state_low, state_high, reply_low, reply_high;
-    } slots[HASH_SLOTS];
-    _Atomic uint64_t published; /* the newest hashes are in slot published % HASH_SLOTS */
-};
 
 /* The way of a command through the machine. */
 enum command_state {
@@ -54,20 +36,19 @@ enum command_state {
 struct run {
     struct lockstep_batch face; /* must be first: the machine gets a pointer to this member */
     struct runner *runner;
-    raft_index limit; /* the last block that this run may apply */
-    uint64_t bytes_left;
-    log_position answer_from;
-    bool pinned, from_log;
-    ring_pos pin;
-    /* The current block. */
+    uint64_t bytes; /* of the blocks that this run has entered */
+    bool complete;  /* the run takes no further block */
+    /* The current block, which the next run continues if this run ends within it. */
     bool in_block;
+    log_position answer_from, end_position;
     const uint8_t *block;
     struct block_header header;
     struct block_cursor cursor;
     /* The current command. */
     struct lockstep_command command;
     enum command_state state;
-    uint8_t *answer;    /* room for the answer in the queue `answers`; NULL = no answer is wanted */
+    uint8_t *answer; /* room for the answer in the queue `answers`; NULL = no answer is wanted */
+    size_t answer_bytes;
     bool ended;         /* batch->next has returned NULL */
     bool at_checkpoint; /* H3: the run ended behind a checkpoint */
     bool out_of_room;   /* the run ended because `answers` has no room */
@@ -81,106 +62,72 @@ struct query_run {
     size_t reply_bytes;
 };
 
-/* A complete state that was read from a snapshot. */
-struct runner_state {
-    void *machine;
-    struct sessions *sessions;
-    struct block_base base; /* the last block that was applied */
-    struct lockstep_hash reply_hash;
-    struct runner_configuration configuration;
-    uint64_t cluster_id; /* the cluster id of the configuration in force */
-    uint64_t bytes;      /* size of the snapshot */
-};
-
 /* NONE -> FREEZING (machine's thread: copy the sessions, in steps) -> READY (snapshot writer: write the state) ->
  * WRITTEN -> NONE (machine's thread: release the frozen state) */
 enum frozen { FROZEN_NONE, FROZEN_FREEZING, FROZEN_READY, FROZEN_WRITTEN };
 
 struct runner {
-    struct runner_options options;
-    const struct lockstep_machine *table;
-    void *machine;
+    struct runner_setup setup;
+    struct runner_env env;
+    struct channel channel;
+    struct channel_board *board;
+    struct lockstep_machine table;
     struct lockstep_host services;
-    struct ring *ring;
-    struct storage_reader *reader;
-    struct mailbox queries, answers;
-
-    /* Written by the loop, read by the machine's thread. */
-    _Atomic raft_index commit;
-    _Atomic log_position answer_from;
-    /* Only for the loop. */
-    bool answer_held; /* runner_answer_next() has returned the oldest answer, which must still be removed */
+    pthread_mutex_t lines_lock; /* both threads write log lines */
+    void *machine;
 
     /* Only for the machine's thread. */
-    raft_index next_index;
-    uint32_t next_offset;       /* the next command's offset in block next_index; BLOCK_HEADER_BYTES = the beginning */
-    log_position next_position; /* 0 = unknown before the first block */
-    bool stopped;
+    bool opened, started, stopped, parked, at_end;
     struct run run;
     struct lockstep_replies replies; /* given to the machine's apply */
     struct query_run query;
+    uint32_t unannounced; /* news since the node was last woken */
+
+    /* The replicated state besides the machine. */
+    struct block_base base; /* the last block that was applied; index 0 = none */
+    uint32_t base_crc;
     struct lockstep_hash reply_hash;
     struct sessions *sessions;
-    uint32_t unannounced; /* answers since the loop was last woken */
-
-    /* Written by the machine's thread, read by any thread. */
-    _Atomic raft_index applied_index;
-    _Atomic log_position applied_position;
-    /* release: pairs with the acquire in runner_status_read(). Written after error_index and error_position */
-    _Atomic int error;
-    _Atomic raft_index error_index;
-    _Atomic log_position error_position;
-    _Atomic bool parked;
-    _Atomic(const char *) call_function; /* these three: struct runner_call */
-    _Atomic uint64_t call_number;
-    _Atomic log_position call_position;
-    _Atomic uint64_t queries_run, commands, batches, log_reads, repeated;
-    _Atomic uint32_t session_count;
-    _Atomic uint64_t session_due_ns;
-    /* Snapshots. In state READY the frozen state belongs to the snapshot writer, otherwise to the machine's thread. */
-    _Atomic int frozen;   /* enum frozen; release and acquire hand the members below over */
-    void *frozen_machine; /* from the machine's snapshot_begin */
-    uint8_t *frozen_sessions;
-    uint64_t frozen_sessions_bytes;
-    struct {
-        struct block_base base;
-        struct lockstep_hash state_hash, sessions_hash, reply_hash;
-        struct runner_configuration configuration;
-        uint64_t bytes; /* size of the snapshot; runner_snapshot_write() sets it at the end */
-    } frozen_is;
-    _Atomic uint64_t snapshot_interval; /* the next snapshot is due after so many bytes of blocks */
-    _Atomic bool snapshot_allowed, snapshot_wanted, halt, halted;
-    _Atomic(struct runner_state *) replacement; /* from the loop to the machine's thread */
-    /* Only for the machine's thread. */
-    struct block_base base; /* the last block that was applied; index 0 = none */
     struct runner_configuration configuration;
-    uint64_t cluster_id;  /* the cluster id of the configuration in force (E7) */
+    uint64_t cluster_id;          /* of that configuration (E7) */
+    struct machine_record record; /* of that configuration (X7) */
+
+    /* N1: when the next snapshot is due. */
     uint64_t bytes_since; /* bytes of blocks that were applied since the last snapshot */
     uint64_t snapshot_ns; /* log time of the last snapshot, or of the first block; 0 = there was neither */
     bool snapshot_due;
 
-    struct hash_board hashes, checkpoint;
+    /* In state READY the frozen state belongs to the snapshot writer, otherwise to the machine's thread. */
+    _Atomic int frozen; /* enum frozen; release and acquire hand the members below over */
+    bool machine_is_frozen;
+    void *frozen_machine;     /* from the machine's snapshot_begin */
+    uint8_t *frozen_sessions; /* NULL in state READY: the snapshot could not be taken */
+    uint64_t frozen_sessions_bytes;
+    struct {
+        struct state_begin begin;
+        struct lockstep_hash state_hash, sessions_hash, reply_hash;
+        struct runner_configuration configuration;
+        uint64_t bytes; /* size of the snapshot; runner_write() sets it at the end */
+    } frozen_is;
 };
 
 /* runner.c */
 void runner_log(struct runner *runner, const char *format, ...) __attribute__((format(printf, 2, 3)));
-void runner_publish_hashes(struct runner *runner, raft_index index);
-/* X9: the machine's thread enters this function of the machine, and has returned from it. */
-void runner_call_begin(struct runner *runner, const char *function);
-void runner_call_end(struct runner *runner);
-void runner_publish_applied(struct runner *runner);
-/* M2: never call the machine again. If the runner has stopped before, the first error stays. */
-void runner_stop(struct runner *runner, int error, raft_index index, log_position position);
+/* X9: the machine's thread enters this function of the machine. CALL_NONE: the thread has returned. */
+void runner_enter(struct runner *runner, enum machine_call call);
+/* The machine's hash; zero if the machine has none. */
+struct lockstep_hash runner_state_hash(struct runner *runner);
+/* H4: never call the machine again. If the runner has stopped before, the first fault stays. */
+void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why);
 
 /* runner_snapshot.c; for the machine's thread */
+/* Restore the snapshot in the inbox, if the setup announces one. A failure stops the runner. */
+void runner_restore(struct runner *runner);
 /* A block was applied. true = a snapshot is due, so the run must end here. */
 bool runner_snapshot_after(struct runner *runner, const struct block_header *header, const uint8_t *block);
-/* Call this after a run, at the end of a block. It freezes the state if a snapshot is due, releases a state that was
- * written, or installs a new state. true = there is more to do at once. */
+/* Call this between runs. It freezes the state if a snapshot is due or wanted, or releases a state that was written.
+ * true = there is more to do at once. */
 bool runner_snapshot_step(struct runner *runner);
-bool runner_is_halted(struct runner *runner);
-/* The snapshot part of runner_open() and runner_close(). */
-int runner_snapshot_open(struct runner *runner);
 void runner_snapshot_close(struct runner *runner);
 
 #endif

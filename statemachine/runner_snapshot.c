@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runner_snapshot.c - takes snapshots of the replicated state, reads them, and installs them.
- * Thread: see runner.h. Owns: the frozen state, and the new state until it is installed.
+/* runner_snapshot.c - takes snapshots of the replicated state, and restores them.
+ * Thread: see runner.h. Owns: the frozen state.
  *
  *   a snapshot   head (168 bytes), then sections: {kind u32, zero u32}, then runs {bytes u32, bytes}; a run of 0
  *   bytes ends the section
@@ -11,7 +11,7 @@
  *               56 state hash  72 sessions' hash  88 reply hash: two u64 each   104 machine's name, ended with zeros
  *
  * Sections consist of runs, because the size of the machine's state is not known in advance.
- * Rules, worded in README.md: N1 when-due; N2 content; N3 replaced-at-once; N4 checked-input. */
+ * Rules, worded in README.md: N1 when-due; N2 content; N4 checked-input. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -55,35 +55,34 @@ static uint32_t configuration_crc(const struct runner_configuration *configurati
                          configuration->count);
 }
 
-static bool can_snapshot(const struct runner *runner)
-{
-    return runner->table->snapshot_begin != NULL && runner->table->snapshot_write != NULL &&
-           runner->table->snapshot_end != NULL && runner->table->restore != NULL;
-}
-
 /* Choose when the next snapshot is due, given the size of the newest. */
 static void snapshot_bytes_set(struct runner *runner, uint64_t bytes)
 {
     uint64_t interval = LOG_PER_SNAPSHOT * bytes;
-    uint64_t most = runner->options.log_bytes_max;
-    if (interval < runner->options.snapshot_after_bytes) interval = runner->options.snapshot_after_bytes;
+    uint64_t most = runner->setup.log_bytes_max;
+    if (interval < runner->setup.snapshot_after_bytes) interval = runner->setup.snapshot_after_bytes;
     if (most != 0 && interval > most) interval = most;
-    /* relaxed: this value only decides when, not what */
-    atomic_store_explicit(&runner->snapshot_interval, interval, memory_order_relaxed);
+    runner->board->snapshot_interval = interval;
+}
+
+static void base_set(struct runner *runner, struct block_base base)
+{
+    runner->base = base;
+    runner->base_crc = channel_base_crc(&base);
 }
 
 /* --- taking a snapshot: the machine's thread --------------------------------------------------------------------- */
 
 /* E7: if the configuration has a new cluster id, another life begins, and all sessions end. */
-static int apply_configuration(struct runner *runner, const struct block_header *header, const uint8_t *body)
+static int apply_configuration(struct runner *runner, raft_index index, const uint8_t *body, uint32_t count)
 {
     struct configuration configuration;
-    uint32_t count = header->bytes - BLOCK_HEADER_BYTES;
     int rc = configuration_read(body, count, &configuration);
     if (rc != 0) return rc;
     if (configuration.cluster_id != runner->cluster_id) sessions_end_all(runner->sessions);
     runner->cluster_id = configuration.cluster_id;
-    runner->configuration.index = header->index;
+    runner->record = configuration.machine;
+    runner->configuration.index = index;
     runner->configuration.count = count;
     memcpy(runner->configuration.bytes, body, count);
     return 0;
@@ -91,67 +90,68 @@ static int apply_configuration(struct runner *runner, const struct block_header 
 
 bool runner_snapshot_after(struct runner *runner, const struct block_header *header, const uint8_t *block)
 {
-    runner->base = block_base_after(header);
+    base_set(runner, block_base_after(header));
     int rc = 0;
-    if (header->type == BLOCK_CONFIGURATION) rc = apply_configuration(runner, header, block + BLOCK_HEADER_BYTES);
+    if (header->type == BLOCK_CONFIGURATION)
+        rc = apply_configuration(runner, header->index, block + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES);
     if (rc != 0) {
-        runner_log(runner, "the configuration in block %" PRIu64 " cannot be read: %s", header->index,
-                   lockstep_error_text(rc));
-        runner_stop(runner, rc, header->index, 0);
+        runner_stop(runner, CAUSE_LOG, rc, "its configuration cannot be read");
         return true;
     }
     runner->bytes_since += header->bytes;
     if (runner->snapshot_ns == 0) runner->snapshot_ns = header->time_ns;
-    bool is_old = runner->options.snapshot_age_ns != 0 &&
-                  header->time_ns - runner->snapshot_ns >= runner->options.snapshot_age_ns;
-    /* relaxed: these values only decide when, not what */
-    runner->snapshot_due = runner->options.snapshot_after_bytes != 0 &&
-                           (is_old || runner->bytes_since >= runner_snapshot_interval(runner)) &&
-                           can_snapshot(runner) &&
-                           atomic_load_explicit(&runner->snapshot_allowed, memory_order_relaxed) &&
-                           atomic_load_explicit(&runner->frozen, memory_order_relaxed) == FROZEN_NONE;
+    bool is_old =
+        runner->setup.snapshot_age_ns != 0 && header->time_ns - runner->snapshot_ns >= runner->setup.snapshot_age_ns;
+    runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 &&
+                           (is_old || runner->bytes_since >= runner->board->snapshot_interval) &&
+                           runner->table.snapshot_begin != NULL && runner->board->snapshot_allowed &&
+                           runner->frozen == FROZEN_NONE;
     return runner->snapshot_due;
 }
 
-/* Whether runner_snapshot_want() was called and the machine is at the end of a block. */
-static bool is_wanted(const struct runner *runner)
+/* The purpose of the snapshot to take now. Only a successor can continue within a block. */
+static enum state_purpose purpose_take(struct runner *runner)
 {
-    return atomic_load_explicit(&runner->snapshot_wanted, memory_order_relaxed) && runner->base.index != 0 &&
-           runner->next_offset == BLOCK_HEADER_BYTES &&
-           atomic_load_explicit(&runner->frozen, memory_order_relaxed) == FROZEN_NONE;
+    uint32_t wanted = runner->board->snapshot_wanted;
+    bool possible = wanted == STATE_FOR_SUCCESSOR || (!runner->run.in_block && runner->base.index != 0 &&
+                                                      runner->setup.first_position <= runner->base.next_position);
+    if (wanted != STATE_UNWANTED && possible &&
+        atomic_compare_exchange_strong(&runner->board->snapshot_wanted, &wanted, STATE_UNWANTED))
+        return (enum state_purpose)wanted;
+    return runner->snapshot_due ? STATE_FOR_STORAGE : STATE_UNWANTED;
 }
 
-static void freeze(struct runner *runner)
+static void frozen_hand_over(struct runner *runner)
 {
-    atomic_store_explicit(&runner->snapshot_wanted, false, memory_order_relaxed);
+    /* release: pairs with the acquire in runner_write() */
+    atomic_store_explicit(&runner->frozen, FROZEN_READY, memory_order_release);
+    runner->env.wake(runner->env.context, RUNNER_WRITER);
+}
+
+static void freeze(struct runner *runner, enum state_purpose purpose)
+{
     runner->snapshot_due = false;
-    runner->bytes_since = 0; /* if this fails, the next try is a whole interval later */
-    runner->snapshot_ns = runner->base.time_ns;
-    runner_call_begin(runner, "snapshot_begin");
-    int rc = runner->table->snapshot_begin(runner->machine, &runner->frozen_machine);
-    runner_call_end(runner);
-    if (rc != 0) {
-        runner_log(runner, "no snapshot at index %" PRIu64 ": %s cannot begin one", runner->base.index,
-                   runner->options.plugin->name);
-        return;
+    if (purpose == STATE_FOR_STORAGE) { /* if this snapshot fails, the next try is a whole interval later */
+        runner->bytes_since = 0;
+        runner->snapshot_ns = runner->base.time_ns;
     }
-    if (sessions_freeze(runner->sessions) != 0) {
-        runner_log(runner, "no snapshot at index %" PRIu64 ": out of memory", runner->base.index);
-        runner_call_begin(runner, "snapshot_end");
-        runner->table->snapshot_end(runner->machine, runner->frozen_machine);
-        runner_call_end(runner);
-        return;
-    }
-    runner->frozen_is.base = runner->base;
+    runner->frozen_is.begin = (struct state_begin){runner->base, runner->base_crc, purpose};
     runner->frozen_is.bytes = 0;
     runner->frozen_is.configuration = runner->configuration;
     runner->frozen_is.reply_hash = runner->reply_hash;
     runner->frozen_is.sessions_hash = sessions_hash(runner->sessions);
-    runner->frozen_is.state_hash = (struct lockstep_hash){0, 0};
-    runner_call_begin(runner, "hash");
-    if (runner->table->hash != NULL) runner->frozen_is.state_hash = runner->table->hash(runner->machine);
-    runner_call_end(runner);
-    atomic_store_explicit(&runner->frozen, FROZEN_FREEZING, memory_order_relaxed);
+    runner->frozen_is.state_hash = runner_state_hash(runner);
+    runner_enter(runner, CALL_SNAPSHOT);
+    runner->machine_is_frozen = runner->table.snapshot_begin != NULL &&
+                                runner->table.snapshot_begin(runner->machine, &runner->frozen_machine) == 0;
+    runner_enter(runner, CALL_NONE);
+    if (runner->machine_is_frozen && sessions_freeze(runner->sessions) == 0) {
+        runner->frozen = FROZEN_FREEZING;
+        return;
+    }
+    runner_log(runner, "no snapshot at index %" PRIu64 ": %s", runner->base.index,
+               runner->machine_is_frozen ? "out of memory" : "the machine cannot begin one");
+    frozen_hand_over(runner); /* the writer tells the node */
 }
 
 /* Copy a part of the sessions, between two runs. */
@@ -159,92 +159,62 @@ static void freeze_step(struct runner *runner)
 {
     if (!sessions_freeze_step(runner->sessions, FREEZE_STEP_BYTES)) return;
     runner->frozen_sessions = sessions_thaw(runner->sessions, &runner->frozen_sessions_bytes);
-    /* release: pairs with the acquire in runner_snapshot_ready() */
-    atomic_store_explicit(&runner->frozen, FROZEN_READY, memory_order_release);
-    runner->options.wake_snapshots(runner->options.context);
+    frozen_hand_over(runner);
 }
 
 static void let_go(struct runner *runner)
 {
-    runner_call_begin(runner, "snapshot_end");
-    runner->table->snapshot_end(runner->machine, runner->frozen_machine);
-    runner_call_end(runner);
-    runner->frozen_machine = NULL;
+    bool was_frozen = runner->machine_is_frozen;
+    runner->machine_is_frozen = false;
+    runner_enter(runner, CALL_SNAPSHOT);
+    if (was_frozen) runner->table.snapshot_end(runner->machine, runner->frozen_machine);
+    runner_enter(runner, CALL_NONE);
     if (runner->frozen_is.bytes != 0) snapshot_bytes_set(runner, runner->frozen_is.bytes);
-    atomic_store_explicit(&runner->frozen, FROZEN_NONE, memory_order_relaxed);
-}
-
-static void take_place(struct runner *runner, struct runner_state *state)
-{
-    runner_call_begin(runner, "close");
-    runner->table->close(runner->machine);
-    runner_call_end(runner);
-    sessions_close(runner->sessions);
-    runner->machine = state->machine;
-    runner->sessions = state->sessions;
-    runner->base = state->base;
-    runner->configuration = state->configuration;
-    runner->cluster_id = state->cluster_id;
-    runner->reply_hash = state->reply_hash;
-    runner->next_index = state->base.index + 1;
-    runner->next_offset = BLOCK_HEADER_BYTES;
-    runner->next_position = state->base.next_position;
-    runner->bytes_since = 0;
-    runner->snapshot_ns = runner->base.time_ns;
-    snapshot_bytes_set(runner, state->bytes);
-    free(state);
+    runner->frozen = FROZEN_NONE;
 }
 
 bool runner_snapshot_step(struct runner *runner)
 {
-    if ((runner->snapshot_due || is_wanted(runner)) && !runner->stopped) freeze(runner);
-    if (atomic_load_explicit(&runner->frozen, memory_order_relaxed) == FROZEN_FREEZING) {
-        freeze_step(runner);
-        return true;
-    }
-    /* acquire: pairs with the release in runner_snapshot_done(). The writer no longer uses the frozen state. */
+    /* acquire: pairs with the release in runner_write(). The writer no longer uses the frozen state. */
     if (atomic_load_explicit(&runner->frozen, memory_order_acquire) == FROZEN_WRITTEN) let_go(runner);
-    if (atomic_load_explicit(&runner->frozen, memory_order_relaxed) != FROZEN_NONE) return false;
-    /* acquire: pairs with the release in runner_replace(). A frozen state belongs to the old machine, so it was
-     * released before (T41). */
-    struct runner_state *state = atomic_exchange_explicit(&runner->replacement, NULL, memory_order_acquire);
-    if (state == NULL) return false;
-    take_place(runner, state);
-    atomic_store_explicit(&runner->parked, false, memory_order_relaxed); /* the new state includes the unknown block */
-    runner_publish_applied(runner);
-    runner_publish_hashes(runner, runner->base.index);
-    atomic_store_explicit(&runner->halted, false, memory_order_relaxed);
-    atomic_store_explicit(&runner->halt, false, memory_order_release);
-    runner->options.wake_loop(runner->options.context);
+    enum state_purpose purpose = runner->frozen == FROZEN_NONE ? purpose_take(runner) : STATE_UNWANTED;
+    if (purpose != STATE_UNWANTED) freeze(runner, purpose);
+    if (runner->frozen != FROZEN_FREEZING) return false;
+    freeze_step(runner);
     return true;
 }
 
-bool runner_is_halted(struct runner *runner)
+void runner_snapshot_close(struct runner *runner)
 {
-    if (!atomic_load_explicit(&runner->halt, memory_order_acquire)) return false;
-    if (atomic_load_explicit(&runner->halted, memory_order_relaxed)) return true;
-    /* release: pairs with the acquire in runner_halted(). This thread holds no block and looks for none. */
-    atomic_store_explicit(&runner->halted, true, memory_order_release);
-    runner->options.wake_loop(runner->options.context);
-    return true;
+    let_go(runner);
+    free(runner->frozen_sessions); /* not NULL if the snapshot was never written */
 }
 
-/* --- writing a snapshot: the snapshot writer ---------------------------------------------------------------------- */
+/* --- writing a snapshot: the writer's thread ---------------------------------------------------------------------- */
 
 /* Collects small writes of the machine into runs. */
 struct sink {
     struct lockstep_writer face; /* must be first: the machine gets a pointer to this member */
-    struct lockstep_writer *to;
-    int error;
+    struct runner *runner;
     uint64_t written;
     uint32_t held;
     uint8_t bytes[RUN_BYTES_MAX];
 };
+static_assert((int)RUN_BYTES_MAX <= (int)CHANNEL_STATE_BYTES_MAX, "a run fits into a record");
+
+static void state_put(struct runner *runner, enum record_type type, const void *bytes, size_t count)
+{
+    runner->board->writer_steps++; /* X9: the time that the node takes is not the machine's */
+    while (!mailbox_put(&runner->channel.state, type, bytes, count))
+        runner->env.wait(runner->env.context, RUNNER_WRITER);
+    runner->board->writer_steps++;
+    runner->env.wake_node(runner->env.context);
+}
 
 static void sink_out(struct sink *sink, const void *bytes, size_t count)
 {
     sink->written += count;
-    if (sink->error == 0) sink->error = sink->to->write(sink->to, bytes, count);
+    state_put(sink->runner, RECORD_STATE, bytes, count);
 }
 
 static void sink_run(struct sink *sink)
@@ -259,7 +229,7 @@ static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t 
 {
     struct sink *sink = (struct sink *)(void *)writer;
     const uint8_t *from = bytes;
-    while (count > 0 && sink->error == 0) {
+    while (count > 0) {
         size_t room = sizeof sink->bytes - sink->held, now = count < room ? count : room;
         memcpy(sink->bytes + sink->held, from, now);
         sink->held += (uint32_t)now;
@@ -267,7 +237,7 @@ static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t 
         count -= now;
         if (sink->held == sizeof sink->bytes) sink_run(sink);
     }
-    return sink->error;
+    return 0;
 }
 
 static void section_begin(struct sink *sink, enum section kind)
@@ -283,21 +253,15 @@ static void section_end(struct sink *sink)
     sink_out(sink, &none, sizeof none);
 }
 
-bool runner_snapshot_ready(struct runner *runner, struct block_base *ret)
+/* Returns the result of the machine's snapshot_write. */
+static int state_write(struct runner *runner, struct sink *sink)
 {
-    if (atomic_load_explicit(&runner->frozen, memory_order_acquire) != FROZEN_READY) return false;
-    *ret = runner->frozen_is.base;
-    return true;
-}
-
-int runner_snapshot_write(struct runner *runner, struct lockstep_writer *writer)
-{
-    const struct block_base *base = &runner->frozen_is.base;
+    const struct block_base *base = &runner->frozen_is.begin.base;
     const struct runner_configuration *configuration = &runner->frozen_is.configuration;
     struct head head = {
         .magic = MAGIC,
         .version = SNAPSHOT_STATE_VERSION,
-        .flags = runner->table->hash != NULL ? FLAG_HASH : 0,
+        .flags = runner->table.hash != NULL ? FLAG_HASH : 0,
         .index = base->index,
         .term = base->term,
         .next_position = base->next_position,
@@ -309,15 +273,8 @@ int runner_snapshot_write(struct runner *runner, struct lockstep_writer *writer)
         .sessions_hash = runner->frozen_is.sessions_hash,
         .reply_hash = runner->frozen_is.reply_hash,
     };
-    snprintf(head.machine, sizeof head.machine, "%s", runner->options.plugin->name);
+    snprintf(head.machine, sizeof head.machine, "%s", runner->table.name);
     head.crc = state_head_crc(&head);
-    struct sink *sink = malloc(sizeof *sink);
-    if (sink == NULL) return LOCKSTEP_ENOMEM;
-    sink->face = (struct lockstep_writer){.size = sizeof sink->face, .write = sink_write};
-    sink->to = writer;
-    sink->error = 0;
-    sink->written = 0;
-    sink->held = 0;
     sink_out(sink, &head, sizeof head);
     section_begin(sink, SECTION_CONFIGURATION);
     sink_write(&sink->face, &configuration->index, sizeof configuration->index);
@@ -327,46 +284,76 @@ int runner_snapshot_write(struct runner *runner, struct lockstep_writer *writer)
     sink_write(&sink->face, runner->frozen_sessions, runner->frozen_sessions_bytes);
     section_end(sink);
     section_begin(sink, SECTION_MACHINE);
-    int rc = sink->error;
-    if (rc == 0) rc = runner->table->snapshot_write(runner->machine, runner->frozen_machine, &sink->face);
+    int rc = runner->table.snapshot_write(runner->machine, runner->frozen_machine, &sink->face);
+    if (rc != 0) return rc;
     section_end(sink);
     section_begin(sink, SECTION_END);
-    if (rc == 0) rc = sink->error;
-    if (rc == 0) runner->frozen_is.bytes = sink->written;
-    free(sink);
-    return rc;
+    runner->frozen_is.bytes = sink->written;
+    return 0;
 }
 
-void runner_snapshot_done(struct runner *runner)
+void runner_write(struct runner *runner)
 {
+    /* acquire: pairs with the release in frozen_hand_over() */
+    if (atomic_load_explicit(&runner->frozen, memory_order_acquire) != FROZEN_READY) return;
+    struct sink sink = {.face = {.size = sizeof sink.face, .write = sink_write}, .runner = runner};
+    runner->board->writer_steps++;
+    state_put(runner, RECORD_STATE_BEGIN, &runner->frozen_is.begin, sizeof runner->frozen_is.begin);
+    bool whole = runner->frozen_sessions != NULL && state_write(runner, &sink) == 0;
+    state_put(runner, whole ? RECORD_STATE_END : RECORD_STATE_ABORT, NULL, 0);
+    runner->board->writer_steps++;
     free(runner->frozen_sessions);
     runner->frozen_sessions = NULL;
     atomic_store_explicit(&runner->frozen, FROZEN_WRITTEN, memory_order_release);
-    runner->options.wake_machine(runner->options.context);
+    runner->env.wake(runner->env.context, RUNNER_MACHINE);
 }
 
-/* --- reading a snapshot: any thread ------------------------------------------------------------------------------- */
+/* --- reading a snapshot ------------------------------------------------------------------------------------------- */
 
 struct source {
     struct lockstep_reader face; /* must be first: the machine gets a pointer to this member */
-    struct lockstep_reader *from;
+    struct runner *runner;       /* more bytes come from this runner's inbox; NULL = no more bytes come */
+    const uint8_t *at;
+    size_t left;
     int error;
     uint64_t taken;
     uint32_t run_left;
     bool ended; /* the run of 0 bytes was read */
 };
 
+/* Take the next record of the inbox, and wait for it if necessary. false = the snapshot has no more bytes. */
+static bool source_refill(struct source *source)
+{
+    struct runner *runner = source->runner;
+    struct mailbox_record record = {.type = RECORD_STATE_END};
+    if (runner == NULL) return false;
+    struct mailbox *inbox = &runner->channel.inbox;
+    if (mailbox_release(inbox)) runner->env.wake_node(runner->env.context);
+    runner_enter(runner, CALL_NONE); /* X9: the time that the node takes is not the machine's */
+    while (!mailbox_peek(inbox, &record) && !inbox->broken) runner->env.wait(runner->env.context, RUNNER_MACHINE);
+    runner_enter(runner, CALL_RESTORE);
+    if (inbox->broken) return false;
+    mailbox_pass(inbox);
+    source->at = record.bytes;
+    source->left = record.count;
+    return record.type == RECORD_STATE;
+}
+
 /* Read exactly `count` bytes. false = source->error has the reason. */
 static bool source_take(struct source *source, void *to, size_t count)
 {
-    uint8_t *at = to;
-    while (count > 0 && source->error == 0) {
-        size_t got = 0;
-        source->error = source->from->read(source->from, at, count, &got);
-        if (source->error == 0 && (got == 0 || got > count)) source->error = LOCKSTEP_ECORRUPT;
-        at += got;
-        count -= got;
-        source->taken += got;
+    for (uint8_t *at = to; count > 0 && source->error == 0;) {
+        if (source->left == 0 && !source_refill(source)) {
+            source->error = LOCKSTEP_ECORRUPT;
+            break;
+        }
+        size_t step = count < source->left ? count : source->left;
+        memcpy(at, source->at, step);
+        at += step;
+        count -= step;
+        source->at += step;
+        source->left -= step;
+        source->taken += step;
     }
     return source->error == 0;
 }
@@ -461,11 +448,14 @@ static bool read_sessions(struct source *source, struct sessions *sessions, uint
     return source->error == 0;
 }
 
-static bool read_machine(struct runner *runner, struct source *source, void *machine)
+static bool read_machine(struct runner *runner, struct source *source)
 {
     if (!section_open(source, SECTION_MACHINE)) return false;
-    int rc = runner->table->restore(machine, &source->face);
-    if (source->error == 0 && rc != 0) source->error = LOCKSTEP_ECORRUPT;
+    int rc = runner->table.restore(runner->machine, &source->face);
+    if (source->error == 0 && rc != 0) {
+        runner_stop(runner, CAUSE_RETURNED, rc, "");
+        source->error = LOCKSTEP_ECORRUPT;
+    }
     return section_close(source);
 }
 
@@ -475,165 +465,77 @@ static bool hashes_equal(struct lockstep_hash a, struct lockstep_hash b)
 }
 
 /* Read and check the head. */
-static int read_state_head(struct runner *runner, struct source *source, struct head *head)
+static int read_state_head(struct source *source, const char *machine, struct head *head)
 {
     if (!source_take(source, head, sizeof *head)) return source->error;
     if (head->magic != MAGIC || head->crc != state_head_crc(head)) return LOCKSTEP_ECORRUPT;
     if (!FORMAT_IS_READ(SNAPSHOT_STATE, head->version) || (head->flags & ~(uint32_t)FLAG_HASH) != 0)
         return LOCKSTEP_EVERSION;
     if (head->machine[sizeof head->machine - 1] != 0 || head->index == 0) return LOCKSTEP_ECORRUPT;
-    return strcmp(head->machine, runner->options.plugin->name) == 0 ? 0 : LOCKSTEP_EFOREIGN;
+    return strcmp(head->machine, machine) == 0 ? 0 : LOCKSTEP_EFOREIGN;
 }
 
-static int read_state(struct runner *runner, struct source *source, struct runner_state *state, const char **ret_what)
+static struct block_base state_head_base(const struct head *head)
 {
+    return (struct block_base){head->index, head->term, head->block_crc, head->next_position, head->time_ns};
+}
+
+int runner_snapshot_peek(const uint8_t *bytes, size_t count, const char *machine, struct block_base *ret_base,
+                         struct runner_configuration *ret_configuration)
+{
+    struct source source = {.at = bytes, .left = count};
+    struct configuration checked;
     struct head head;
-    *ret_what = "its head";
-    int rc = read_state_head(runner, source, &head);
+    int rc = read_state_head(&source, machine, &head);
     if (rc != 0) return rc;
-    state->base = (struct block_base){.index = head.index,
-                                      .term = head.term,
-                                      .crc = head.block_crc,
-                                      .next_position = head.next_position,
-                                      .time_ns = head.time_ns};
-    state->reply_hash = head.reply_hash;
-    *ret_what = "its configuration";
-    if (!read_configuration(source, &state->configuration)) return source->error;
-    state->cluster_id = runner->options.cluster_id;
-    if (state->configuration.index != 0) {
-        struct configuration configuration;
-        rc = configuration_read(state->configuration.bytes, state->configuration.count, &configuration);
-        if (rc != 0) return rc;
-        state->cluster_id = configuration.cluster_id;
-    }
-    uint32_t crc = configuration_crc(&state->configuration);
-    *ret_what = "its sessions";
-    rc = sessions_open(&runner->options.sessions, &state->sessions);
+    *ret_base = state_head_base(&head);
+    if (!read_configuration(&source, ret_configuration)) return source.error;
+    if (ret_configuration->index > head.index) return LOCKSTEP_ECORRUPT;
+    return ret_configuration->index != 0
+               ? configuration_read(ret_configuration->bytes, ret_configuration->count, &checked)
+               : 0;
+}
+
+static int read_state(struct runner *runner, struct source *source, const char **ret_why)
+{
+    struct runner_configuration configuration;
+    struct head head;
+    *ret_why = "the machine has no restore";
+    if (runner->table.restore == NULL) return LOCKSTEP_EINVAL;
+    *ret_why = "in its head";
+    int rc = read_state_head(source, runner->table.name, &head);
     if (rc != 0) return rc;
-    if (!read_sessions(source, state->sessions, crc, head.parts_crc)) return source->error;
-    if (!hashes_equal(sessions_hash(state->sessions), head.sessions_hash)) return LOCKSTEP_ECORRUPT;
-    *ret_what = "the machine's state";
-    if (runner->table->open(&runner->services, &state->machine) != 0) {
-        state->machine = NULL;
-        return LOCKSTEP_ENOMEM;
-    }
-    if (!read_machine(runner, source, state->machine)) return source->error;
-    if (runner->table->hash != NULL && (head.flags & FLAG_HASH) != 0 &&
-        !hashes_equal(runner->table->hash(state->machine), head.state_hash))
-        return LOCKSTEP_ECORRUPT;
-    *ret_what = "its end";
+    base_set(runner, state_head_base(&head));
+    runner->snapshot_ns = head.time_ns;
+    runner->reply_hash = head.reply_hash;
+    *ret_why = "in its configuration";
+    if (!read_configuration(source, &configuration)) return source->error;
+    if (configuration.index != 0)
+        rc = apply_configuration(runner, configuration.index, configuration.bytes, configuration.count);
+    if (rc != 0) return rc;
+    *ret_why = "in its sessions";
+    if (!read_sessions(source, runner->sessions, configuration_crc(&configuration), head.parts_crc))
+        return source->error;
+    if (!hashes_equal(sessions_hash(runner->sessions), head.sessions_hash)) return LOCKSTEP_ECORRUPT;
+    *ret_why = "restore() must read exactly the bytes that snapshot_write() wrote";
+    if (!read_machine(runner, source)) return source->error;
+    *ret_why = "at its end";
     if (!section_open(source, SECTION_END)) return source->error;
-    state->bytes = source->taken;
-    return 0;
+    if (source->left != 0 || source_refill(source)) return LOCKSTEP_ECORRUPT;
+    *ret_why = "the restored state has another hash() than the state that was written";
+    bool comparable = runner->table.hash != NULL && (head.flags & FLAG_HASH) != 0 && !runner->setup.converts;
+    return comparable && !hashes_equal(runner_state_hash(runner), head.state_hash) ? LOCKSTEP_ECORRUPT : 0;
 }
 
-int runner_state_read(struct runner *runner, struct lockstep_reader *reader, struct runner_state **ret, char *why,
-                      size_t why_room)
+void runner_restore(struct runner *runner)
 {
-    struct source source = {.face = {.size = sizeof source.face, .read = source_read}, .from = reader};
-    const char *what = "it";
-    if (runner->table->restore == NULL) {
-        snprintf(why, why_room, "machine %s has no restore", runner->options.plugin->name);
-        return LOCKSTEP_EINVAL;
-    }
-    struct runner_state *state = calloc(1, sizeof *state);
-    int rc = state != NULL ? read_state(runner, &source, state, &what) : LOCKSTEP_ENOMEM;
-    if (rc == 0) {
-        *ret = state;
-        return 0;
-    }
-    snprintf(why, why_room, "a snapshot for machine %s %s cannot be read: %s: %s", runner->options.plugin->name,
-             runner->options.plugin->version, what, lockstep_error_text(rc));
-    runner_state_free(runner, state);
-    return rc;
-}
-
-void runner_state_free(struct runner *runner, struct runner_state *state)
-{
-    if (state == NULL) return;
-    if (state->machine != NULL) runner->table->close(state->machine);
-    sessions_close(state->sessions);
-    free(state);
-}
-
-struct block_base runner_state_base(const struct runner_state *state)
-{
-    return state->base;
-}
-
-const struct runner_configuration *runner_state_configuration(const struct runner_state *state)
-{
-    return &state->configuration;
-}
-
-uint64_t runner_snapshot_interval(const struct runner *runner)
-{
-    return atomic_load_explicit(&runner->snapshot_interval, memory_order_relaxed);
-}
-
-/* --- for the loop ------------------------------------------------------------------------------------------------- */
-
-void runner_snapshot_allow(struct runner *runner, bool allow)
-{
-    atomic_store_explicit(&runner->snapshot_allowed, allow, memory_order_relaxed);
-}
-
-bool runner_snapshot_want(struct runner *runner)
-{
-    if (runner->options.snapshot_after_bytes == 0 || !can_snapshot(runner)) return false;
-    /* a snapshot is being taken already */
-    if (atomic_load_explicit(&runner->frozen, memory_order_relaxed) != FROZEN_NONE) return true;
-    if (!atomic_exchange_explicit(&runner->snapshot_wanted, true, memory_order_relaxed))
-        runner->options.wake_machine(runner->options.context);
-    return true;
-}
-
-void runner_halt(struct runner *runner)
-{
-    atomic_store_explicit(&runner->halt, true, memory_order_release);
-    runner->options.wake_machine(runner->options.context);
-}
-
-bool runner_halted(const struct runner *runner)
-{
-    return atomic_load_explicit(&runner->halted, memory_order_acquire);
-}
-
-bool runner_goes_on(const struct runner *runner)
-{
-    return !atomic_load_explicit(&runner->halt, memory_order_acquire);
-}
-
-void runner_replace(struct runner *runner, struct runner_state *state)
-{
-    lk_assert(runner_halted(runner));
-    struct runner_state *before = atomic_exchange_explicit(&runner->replacement, state, memory_order_release);
-    lk_assert(before == NULL);
-    runner->options.wake_machine(runner->options.context);
-}
-
-/* --- open and close ----------------------------------------------------------------------------------------------- */
-
-int runner_snapshot_open(struct runner *runner)
-{
-    snapshot_bytes_set(runner, 0);
-    if (runner->options.restore == NULL) return 0;
-    struct runner_state *state = NULL;
-    char why[256];
-    int rc = runner_state_read(runner, runner->options.restore, &state, why, sizeof why);
-    if (rc != 0) {
-        runner_log(runner, "%s", why);
-        return rc;
-    }
-    take_place(runner, state);
-    atomic_store_explicit(&runner->commit, runner->base.index, memory_order_relaxed);
-    runner_publish_applied(runner);
-    return 0;
-}
-
-void runner_snapshot_close(struct runner *runner)
-{
-    runner_state_free(runner, atomic_load_explicit(&runner->replacement, memory_order_relaxed));
-    if (atomic_load_explicit(&runner->frozen, memory_order_relaxed) != FROZEN_NONE) let_go(runner);
-    free(runner->frozen_sessions); /* not NULL if the snapshot was never written */
+    struct source source = {
+        .face = {.size = sizeof source.face, .read = source_read, .version = runner->setup.written_by},
+        .runner = runner};
+    const char *why = "";
+    int rc = runner->setup.restores ? read_state(runner, &source, &why) : 0;
+    if (rc != 0) runner_stop(runner, CAUSE_STATE, rc, why);
+    runner_enter(runner, CALL_NONE);
+    (void)mailbox_release(&runner->channel.inbox); /* the end of the start wakes the node anyway */
+    snapshot_bytes_set(runner, source.taken);
 }

@@ -60,7 +60,7 @@ struct kept_reply {
     log_position position;
     uint64_t older; /* in the ring: offset of the next older reply in the bucket. In a snapshot: offset of this reply */
     uint32_t bytes;
-    int32_t code;
+    int32_t code; /* or LOCKSTEP_ESKIPPED */
 };
 static_assert(sizeof(struct kept_reply) == 48, "no padding is written");
 
@@ -510,7 +510,8 @@ static bool reply_find(const struct sessions *s, uint64_t session, uint64_t seq,
         memcpy(&reply, at(s, offset), sizeof reply);
         if (reply.session != session || reply.seq != seq) continue;
         *ret = (struct reply){
-            .code = reply.code,
+            .error = reply.code < 0 ? reply.code : 0,
+            .code = reply.code < 0 ? 0 : reply.code,
             .index = reply.index,
             .position = reply.position,
             .body = at(s, offset) + sizeof reply,
@@ -567,14 +568,14 @@ bool sessions_judge(struct sessions *sessions, uint64_t session, uint64_t seq, s
 
 void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer)
 {
-    lk_assert(answer->error == 0);
+    lk_assert(answer->error == 0 || answer->error == LOCKSTEP_ESKIPPED);
     struct kept_reply header = {
         .session = session,
         .seq = seq,
         .index = answer->index,
         .position = answer->position,
         .bytes = (uint32_t)answer->body_bytes,
-        .code = answer->code,
+        .code = answer->error != 0 ? answer->error : answer->code,
     };
     if (is_kept(sessions, header.bytes)) reply_put(sessions, &header, answer->body);
 }

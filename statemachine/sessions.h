@@ -48,6 +48,7 @@ static inline struct session_limits session_limits_usual(void)
  * ENOTFOUND  there is no such session
  * EWINDOW    seq is below the window (E2)
  * EREPLIED   the command was applied, but its reply is gone (E3)
+ * ESKIPPED   the command was skipped (X7)
  * EINVAL     seq is 0 */
 
 struct sessions;
@@ -80,8 +81,8 @@ void sessions_end_all(struct sessions *sessions); /* for E7 */
 /* Decide whether to apply (session, seq) now. true = apply the command: it counts as seen, and sessions_answered() must
  * follow. false = do not apply it: *ret is the answer. Touches the session. O(1) */
 bool sessions_judge(struct sessions *sessions, uint64_t session, uint64_t seq, struct reply *ret);
-/* Keep the machine's answer to the command that sessions_judge() has just accepted. answer->error must be 0.
- * The reply is copied. */
+/* Keep the machine's answer to the command that sessions_judge() has just accepted. answer->error must be 0
+ * or ESKIPPED. The reply is copied. */
 void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer);
 
 /* Find the answer to (session, seq), without changing anything. true = the command was seen, or can no longer be

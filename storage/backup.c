@@ -19,10 +19,11 @@ enum {
     HEAD_MAGIC = 0x4b42534c, /* "LSBK" */
     PART_MAGIC = 0x5042534c, /* "LSBP" */
     CRC_FROM = 8,
+    FILE_PIECE_BYTES = 1 << 20,
     FLUSH_BYTES = 4 << 20, /* flush this often, so that other writers on this disk wait for few bytes */
 };
 
-enum part_kind { PART_PIECE = 1, PART_BLOCK = 2, PART_END = 3 };
+enum part_kind { PART_PIECE = 1, PART_BLOCK = 2, PART_END = 3, PART_FILE_PIECE = 4, PART_FILE_END = 5 };
 
 struct head_bytes {
     uint32_t magic, crc, version, bytes;
@@ -92,7 +93,7 @@ static int backup_write_head(struct writing *w, const struct backup_head *head)
 {
     uint8_t bytes[HEAD_BYTES_MAX];
     struct head_bytes h = {.magic = HEAD_MAGIC,
-                           .version = BACKUP_VERSION,
+                           .version = head->version,
                            .made_ns = head->made_ns,
                            .member_id = head->member_id,
                            .snapshot_base = base_to_bytes(&head->snapshot.base),
@@ -130,6 +131,15 @@ static int backup_write_piece(void *context, const uint8_t *bytes, size_t count)
     return write_part(context, PART_PIECE, bytes, count);
 }
 
+static int backup_write_file(struct writing *w, const struct version_file *file)
+{
+    int rc = 0;
+    for (size_t at = 0; rc == 0 && at < file->count; at += FILE_PIECE_BYTES)
+        rc = write_part(w, PART_FILE_PIECE, file->bytes + at,
+                        file->count - at < FILE_PIECE_BYTES ? file->count - at : FILE_PIECE_BYTES);
+    return rc == 0 ? write_part(w, PART_FILE_END, &file->id, sizeof file->id) : rc;
+}
+
 static int backup_write_all(struct writing *w, struct inspection *inspection, struct backup_summary *summary, char *why,
                             size_t why_room)
 {
@@ -165,6 +175,20 @@ static int backup_write_all(struct writing *w, struct inspection *inspection, st
         summary->base = block_base_after(&header);
         summary->blocks++;
     }
+    for (unsigned i = 0; rc == 0 && i < summary->versions.count; i++) {
+        const struct machine_version *version = &summary->versions.of[i].version;
+        struct version_file file;
+        rc = inspect_version(inspection, &version->id, &file);
+        if (rc != 0) {
+            snprintf(why, why_room,
+                     "the log needs version %s of the machine, and " VERSION_FOLDER
+                     "/%s.so %s; copy that file into the data directory, or make the backup from another node",
+                     version->text, version_hex(&version->id).text, version_file_problem(rc));
+            return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc;
+        }
+        rc = backup_write_file(w, &file);
+        free(file.bytes);
+    }
     const struct end_bytes end = {.blocks = summary->blocks, .base = base_to_bytes(&summary->base)};
     if (rc == 0) rc = write_part(w, PART_END, &end, sizeof end);
     if (rc == 0) rc = w->disk->flush(w->file, true);
@@ -187,12 +211,20 @@ int backup_create(struct inspection *inspection, const struct disk *disk, const 
         snprintf(why, why_room, "the node was never part of a cluster; there is nothing to back up");
         return LOCKSTEP_EINVAL;
     }
+    if (v->versions.outdated != 0) {
+        snprintf(why, why_room,
+                 "the decision of block %" PRIu64
+                 " has changed a command in this node's snapshot; make the backup from another node",
+                 v->versions.outdated);
+        return LOCKSTEP_ECORRUPT;
+    }
     struct backup_summary summary = {.head = {.made_ns = now_ns,
-                                              .version = BACKUP_VERSION,
+                                              .version = v->versions.count > 0 ? BACKUP_VERSION : 1,
                                               .member_id = v->identity.member_id,
                                               .birth = v->identity.birth,
                                               .last = v->commit},
-                                     .configuration = v->committed};
+                                     .configuration = v->committed,
+                                     .versions = v->versions};
     memcpy(summary.head.node, v->identity.name, sizeof summary.head.node);
     uint64_t held;
     inspect_snapshot(inspection, STORAGE_SNAPSHOT_NEWEST, &summary.head.snapshot, &held);
@@ -258,7 +290,9 @@ struct reading {
     struct backup_summary summary;
     uint64_t offset, number, snapshot_bytes;
     uint32_t snapshot_checksum;
-    bool ended;
+    struct version_file file;         /* the pieces of the next file */
+    bool has_file[VERSION_FILES_MAX]; /* for each entry of summary.versions */
+    bool blocks_ended, ended;
     uint8_t *buffer; /* the part that was read last */
     size_t room;
     char *why;
@@ -357,6 +391,8 @@ static int backup_read_head(struct reading *r)
     r->summary.configuration = head->configuration;
     if (head->configuration.index > head->snapshot.base.index) return backup_damaged(r, "its head is damaged");
     if (head->configuration.index == 0) r->summary.configuration.configuration = head->birth.configuration;
+    r->summary.versions.base = head->snapshot.base.index;
+    version_needs_follow(&r->summary.versions, &r->summary.configuration);
     r->summary.base = head->snapshot.base;
     if (r->summary.base.index == 0) r->summary.base = birth_record_base(&head->birth);
     if (r->sink != NULL && r->sink->head != NULL) {
@@ -390,6 +426,7 @@ static int backup_take_block(struct reading *r, uint32_t count)
     struct block_header header;
     if (r->snapshot_bytes != r->summary.head.snapshot.bytes)
         return backup_damaged(r, "the end of the snapshot is missing");
+    if (r->blocks_ended) return backup_damaged(r, "a block follows a machine's file");
     int rc = block_header_read(r->buffer, count, &header);
     if (rc == LOCKSTEP_EVERSION)
         return backup_refuse(
@@ -406,6 +443,7 @@ static int backup_take_block(struct reading *r, uint32_t count)
                                 &r->summary.configuration.configuration);
         if (rc != 0) return backup_damaged(r, "a configuration is damaged");
         r->summary.configuration.index = header.index;
+        version_needs_follow(&r->summary.versions, &r->summary.configuration);
     }
     r->summary.base = block_base_after(&header);
     r->summary.blocks++;
@@ -414,15 +452,45 @@ static int backup_take_block(struct reading *r, uint32_t count)
     return rc == 0 ? 0 : backup_sink_refused(r, rc);
 }
 
+static int backup_take_file_piece(struct reading *r, uint32_t count)
+{
+    if (r->summary.head.version == 1 || count == 0 || count > VERSION_FILE_BYTES_MAX - r->file.count)
+        return backup_damaged(r, "a piece of a machine's file where none can be");
+    uint8_t *more = realloc(r->file.bytes, r->file.count + count);
+    if (more == NULL) return backup_refuse(r, LOCKSTEP_ENOMEM, "out of memory; free some");
+    memcpy(more + r->file.count, r->buffer, count);
+    r->file.bytes = more;
+    r->file.count += count;
+    r->blocks_ended = true;
+    return 0;
+}
+
+static int backup_take_file_end(struct reading *r, uint32_t count)
+{
+    struct version_file *file = &r->file;
+    if (file->count == 0 || count != sizeof file->id) return backup_damaged(r, "a machine's file is damaged");
+    file->id = version_id_of(file->bytes, file->count);
+    if (memcmp(&file->id, r->buffer, count) != 0) return backup_damaged(r, "a machine's file is damaged");
+    for (unsigned i = 0; i < r->summary.versions.count; i++)
+        r->has_file[i] |= version_same(&r->summary.versions.of[i].version.id, &file->id);
+    int rc = r->sink != NULL && r->sink->file != NULL ? r->sink->file(r->sink->context, file) : 0;
+    file->count = 0;
+    return rc == 0 ? 0 : backup_sink_refused(r, rc);
+}
+
 static int take_end(struct reading *r, uint32_t count)
 {
     struct end_bytes end;
-    if (count != sizeof end) return backup_damaged(r, "its end is damaged");
+    if (count != sizeof end || r->file.count != 0) return backup_damaged(r, "its end is damaged");
     memcpy(&end, r->buffer, sizeof end);
     struct block_base base = base_from_bytes(&end.base);
     if (end.zero != 0 || end.blocks != r->summary.blocks || !base_same(&base, &r->summary.base) ||
         base.index != r->summary.head.last || r->snapshot_bytes != r->summary.head.snapshot.bytes)
         return backup_damaged(r, "it is not all that its head names");
+    for (unsigned i = 0; i < r->summary.versions.count; i++)
+        if (!r->has_file[i])
+            return backup_refuse(r, LOCKSTEP_ECORRUPT, "version %.12s of the machine is missing; take another backup",
+                                 version_hex(&r->summary.versions.of[i].version.id).text);
     r->ended = true;
     return 0;
 }
@@ -441,6 +509,8 @@ static int read_part(struct reading *r)
     switch (part.kind) {
     case PART_PIECE: rc = backup_take_piece(r, part.bytes); break;
     case PART_BLOCK: rc = backup_take_block(r, part.bytes); break;
+    case PART_FILE_PIECE: rc = backup_take_file_piece(r, part.bytes); break;
+    case PART_FILE_END: rc = backup_take_file_end(r, part.bytes); break;
     case PART_END: rc = take_end(r, part.bytes); break;
     default: rc = backup_damaged(r, "a part of an unknown kind");
     }
@@ -461,6 +531,7 @@ int backup_read(const struct backup_source *source, const struct backup_sink *si
     if (rc == 0) rc = source->read(source->context, &more, 1, r.offset, &count);
     if (rc == 0 && count != 0) rc = backup_damaged(&r, "there is more behind its end");
     free(r.buffer);
+    free(r.file.bytes);
     r.summary.bytes = r.offset;
     *ret = r.summary;
     *ret_offset = r.offset;

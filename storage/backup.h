@@ -1,16 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* backup.h - a cluster's committed state in one file: the birth record, the newest snapshot, and the blocks after the
- * snapshot.
+/* backup.h - a cluster's committed state in one file: the birth record, the newest snapshot, the blocks after the
+ * snapshot, and the files of the machine's versions that apply those blocks (U2).
  *
  *   head    0 magic u32  4 crc u32 (bytes 8..)  8 version u32  12 bytes u32  16 made_ns u64  24 member_id u64
  *          32 node[64]  96 snapshot: base (40 bytes), bytes u64, checksum u32, zero u32   152 last u64
  *         160 configuration_index u64
  *         168 birth_bytes u32  172 configuration_bytes u32   176 the birth record, the configuration
  *   part    0 magic u32  4 crc u32 (bytes 8.., with the content)  8 kind u32  12 bytes u32  16 number u64, from 1
- *          24 the content: a piece of the snapshot | a block | the end
+ *          24 the content: a piece of the snapshot | a block | a piece of a file | that file's SHA-256 | the end
  *   end     0 blocks u64   8 the base after the last block (40 bytes)
  *   base    0 index u64  8 term u64  16 next_position u64  24 time_ns u64  32 crc u32  36 zero u32
- * The order is: the head, the snapshot's pieces, the blocks, the end. Nothing follows the end.
+ * The order is: the head, the snapshot's pieces, the blocks, the files, the end. Nothing follows the end.
+ * Version 1 has no files. A log of format level 1 is written in that version, so that older builds read it (U9).
  * Magic, crc and version of the head keep their places in every later version.
  * A backup holds committed blocks only. An uncommitted block may never become part of the log.
  * Thread: the caller's. Allocates. The reader treats the file as untrusted input. */
@@ -44,10 +45,11 @@ struct backup_summary {
     uint64_t blocks, bytes;                     /* number of blocks; size of the file */
     struct block_base base;                     /* after the last block */
     struct storage_configuration configuration; /* in force after the last block; index 0 = the birth record's */
+    struct version_needs versions;
 };
 
 /* Write the directory's committed state to a new file: first as PATH.new, then flushed and renamed.
- * Refuses a directory with findings (inspect.h). ret: a summary of the backup.
+ * Refuses a directory with findings (inspect.h), or without a needed file. ret: a summary of the backup.
  * EEXIST, ECORRUPT, EINVAL (the node was never part of a cluster), EIO, ENOSPC, ENOMEM. why: a sentence for the
  * user. */
 int backup_create(struct inspection *inspection, const struct disk *disk, const char *path, uint64_t now_ns,
@@ -61,6 +63,7 @@ struct backup_sink {
     int (*piece)(void *context, const uint8_t *bytes, size_t count);
     int (*snapshot_end)(void *context);
     int (*block)(void *context, const uint8_t *block, const struct block_header *header);
+    int (*file)(void *context, const struct version_file *file);
 };
 
 /* Reads the bytes of a backup. A read past the end is short and sets *ret_count. */

@@ -6,6 +6,7 @@
  *               32 session_window u32  36 sessions_max u32   40 session_replies_bytes u32   44 session_expiry_ms u32
  *               48 cluster_id u64   56 life u32   60 zero u32   64 members
  *               Version 1 has no bytes 48 to 63: its members begin at 48. Old backups hold such configurations.
+ *               Version 3 ends with a struct machine_record (decision.h). Format level 1 writes version 2.
  * member         0 id u64   8 role u8   9 priority u8  10 zero[6]
  *               16 name[64]   80 client[272]  352 peer[272]: texts end with a 0 and are padded with zeros */
 #include "storage/configuration.h"
@@ -38,7 +39,9 @@ struct member_bytes {
 };
 static_assert(sizeof(struct head_bytes) == 64, "as documented");
 static_assert(sizeof(struct member_bytes) == 624, "as documented");
-static_assert(sizeof(struct head_bytes) + RAFT_MEMBERS_MAX * sizeof(struct member_bytes) == CONFIGURATION_BYTES_MAX,
+static_assert(sizeof(struct head_bytes) + RAFT_MEMBERS_MAX * sizeof(struct member_bytes) +
+                      sizeof(struct machine_record) ==
+                  CONFIGURATION_BYTES_MAX,
               "the header promises room for every configuration");
 
 /* Whether the text is printable, not empty, and ends with a 0 within its room. */
@@ -64,6 +67,7 @@ bool configuration_valid(const struct configuration *c)
     if (c->member_count == 0 || c->member_count > RAFT_MEMBERS_MAX) return false;
     if (c->level < DURABILITY_LEVEL_FSYNC || c->level > DURABILITY_LEVEL_MEMORY) return false;
     if ((c->cluster_id == 0) != (c->life == 0)) return false;
+    if (c->has_machine && !machine_record_valid(&c->machine)) return false;
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i];
         if (!member_valid(m)) return false;
@@ -100,7 +104,7 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
     lk_assert(configuration_valid(c));
     struct head_bytes head = {
         .magic = MAGIC,
-        .version = CONFIGURATION_VERSION,
+        .version = c->has_machine ? CONFIGURATION_VERSION : 2,
         .bytes = (uint32_t)(sizeof head + c->member_count * sizeof(struct member_bytes)),
         .uncommitted_bytes_max = c->uncommitted_bytes_max,
         .level = c->level,
@@ -119,6 +123,10 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         memcpy(bytes.client, m->client, strlen(m->client));
         memcpy(bytes.peer, m->peer, strlen(m->peer));
         memcpy(to + sizeof head + i * sizeof bytes, &bytes, sizeof bytes);
+    }
+    if (c->has_machine) {
+        memcpy(to + head.bytes, &c->machine, machine_record_bytes(&c->machine));
+        head.bytes += machine_record_bytes(&c->machine);
     }
     memcpy(to, &head, sizeof head);
     head.crc = crc32c(to + CRC_FROM, head.bytes - CRC_FROM);
@@ -164,7 +172,8 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
     if (head.version > CONFIGURATION_VERSION) return LOCKSTEP_EVERSION;
     if (head.version < CONFIGURATION_VERSION_MIN || head.member_count > RAFT_MEMBERS_MAX) return LOCKSTEP_ECORRUPT;
     const size_t head_bytes = head.version == 1 ? HEAD_BYTES_VERSION_1 : sizeof head;
-    if (bytes != head_bytes + head.member_count * sizeof(struct member_bytes)) return LOCKSTEP_ECORRUPT;
+    const size_t members_end = head_bytes + head.member_count * sizeof(struct member_bytes);
+    if (bytes < members_end || bytes - members_end > sizeof ret->machine) return LOCKSTEP_ECORRUPT;
     memcpy(&head, at, head_bytes);
     if (head.zero != 0) return LOCKSTEP_ECORRUPT;
     struct configuration c = {
@@ -177,7 +186,10 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
         .cluster_id = head.cluster_id,
         .life = head.life,
         .member_count = head.member_count,
+        .has_machine = head.version >= 3,
     };
+    memcpy(&c.machine, at + members_end, bytes - members_end);
+    if (bytes - members_end != (c.has_machine ? machine_record_bytes(&c.machine) : 0)) return LOCKSTEP_ECORRUPT;
     for (uint32_t i = 0; i < head.member_count; i++)
         if (!member_read(at + head_bytes + i * sizeof(struct member_bytes), &c.members[i])) return LOCKSTEP_ECORRUPT;
     if (!configuration_valid(&c)) return LOCKSTEP_ECORRUPT;

@@ -15,6 +15,7 @@
 
 #include "base/formats.h"
 #include "base/ids.h"
+#include "storage/decision.h"
 
 enum {
     CONFIGURATION_NAME_BYTES_MAX = 64, /* with the final 0 */
@@ -55,7 +56,15 @@ struct configuration {
     uint32_t life;
     uint32_t member_count;
     struct configuration_member members[RAFT_MEMBERS_MAX];
+    bool has_machine; /* true from format level 2 on; otherwise `machine` is all zero */
+    struct machine_record machine;
 };
+
+/* U9: the format level that this configuration puts into force. */
+static inline uint32_t configuration_format_level(const struct configuration *configuration)
+{
+    return configuration->has_machine ? 2 : 1;
+}
 
 /* The configuration of the block at this index. */
 struct storage_configuration {
@@ -80,12 +89,12 @@ const struct configuration_member *configuration_find(const struct configuration
 
 enum {
     CONFIGURATION_BYTES_MIN = 48 + 16 + 64 + 272 + 272, /* version 1, with one member */
-    CONFIGURATION_BYTES_MAX = 64 + RAFT_MEMBERS_MAX * (16 + 64 + 272 + 272),
+    CONFIGURATION_BYTES_MAX = 64 + RAFT_MEMBERS_MAX * (16 + 64 + 272 + 272) + sizeof(struct machine_record),
 };
 /* Write as bytes: little-endian, versioned, checksummed, a multiple of 8 long. Asserts that the configuration is
  * valid. */
 uint32_t configuration_write(const struct configuration *configuration, uint8_t to[CONFIGURATION_BYTES_MAX]);
-/* Reads versions 1 and 2. ECORRUPT: damaged, or not a valid configuration; EVERSION: a newer version. */
+/* Reads versions 1 to 3. ECORRUPT: damaged, or not a valid configuration; EVERSION: a newer version. */
 int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *ret);
 /* The version number, after configuration_read() has returned EVERSION. */
 uint32_t configuration_version(const uint8_t *at);

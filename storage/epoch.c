@@ -104,6 +104,18 @@ static int epoch_take_block(void *context, const uint8_t *block, const struct bl
     return took(r, builder_block(r->builder, block, header));
 }
 
+static int epoch_take_file(void *context, const struct version_file *file)
+{
+    struct restoring *r = context;
+    const struct storage_options *storage = &r->options->storage;
+    int rc = version_file_store(storage->disk, storage->directory, file);
+    if (rc != 0)
+        snprintf(r->why, r->why_room,
+                 "data directory %s: version %.12s of the machine cannot be stored: %s; check the disk",
+                 storage->directory, version_hex(&file->id).text, lockstep_error_text(rc));
+    return rc;
+}
+
 /* On a new host, the node's folder for the journal may be missing. The disk itself must be mounted: see
  * server_run(). */
 static int journal_directory_make(const struct storage_options *storage, char *why, size_t why_room)
@@ -126,7 +138,8 @@ int epoch_restore(const struct epoch_options *options, const char *backup, struc
                                      .head = take_head,
                                      .piece = epoch_take_piece,
                                      .snapshot_end = take_snapshot_end,
-                                     .block = epoch_take_block};
+                                     .block = epoch_take_block,
+                                     .file = epoch_take_file};
     char reason[512] = "";
     uint64_t offset;
     lk_assert(options->random_id != 0 && options->cluster_id != 0);

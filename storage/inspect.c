@@ -236,6 +236,20 @@ static void look_at_journal(struct inspection *i)
     v->journal_end_seq = i->recovery.end.seq;
 }
 
+/* Follow the decisions in data.mdb from the snapshot on. */
+static void look_at_versions(struct inspection *i)
+{
+    struct version_needs *needs = &i->view.versions;
+    struct storage_configuration next;
+    needs->base = i->view.table.snapshot.base.index;
+    inspect_configuration(i, needs->base, &next);
+    version_needs_follow(needs, &next);
+    while (i->options.kv->seek(i->txn, TABLE_CONFIGURATIONS, next.index + 1, &next.index) == 0 &&
+           next.index <= i->view.stored)
+        if (table_configuration_read(i->options.kv, i->txn, next.index, &next.configuration) == 0)
+            version_needs_follow(needs, &next);
+}
+
 /* Find the newest readable configuration: in the journal's tail, else in data.mdb, else in the birth record. */
 static void look_at_configuration(struct inspection *i)
 {
@@ -260,6 +274,7 @@ static void look_at_configuration(struct inspection *i)
                          configuration_version(value), CONFIGURATION_VERSION);
     }
     v->committed = *to; /* data.mdb holds only committed blocks */
+    look_at_versions(i);
     for (index = v->stored + 1; index <= v->last; index++) {
         const uint8_t *block;
         struct block_header header;
@@ -267,7 +282,9 @@ static void look_at_configuration(struct inspection *i)
         read.index = index;
         if (configuration_read(block + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES, &read.configuration) == 0)
             *to = read;
-        if (index <= v->commit) v->committed = *to;
+        if (index > v->commit) continue;
+        v->committed = *to;
+        version_needs_follow(&v->versions, to);
     }
 }
 
@@ -511,6 +528,25 @@ void inspect_verify_snapshot(struct inspection *i)
     found(i, rc, i->snapshot_name, at, is.base.index,
           "the state behind block %" PRIu64 " is damaged at its byte %" PRIu64 "; %s", is.base.index, offset,
           ADVICE_LOST);
+}
+
+int inspect_version(struct inspection *i, const struct version_id *id, struct version_file *ret)
+{
+    return version_file_read(i->options.disk, i->options.directory, id, ret);
+}
+
+void inspect_verify_versions(struct inspection *i)
+{
+    for (unsigned k = 0; k < i->view.versions.count; k++) {
+        const struct machine_version *version = &i->view.versions.of[k].version;
+        struct version_file file = {.bytes = NULL};
+        int rc = inspect_version(i, &version->id, &file);
+        free(file.bytes);
+        if (rc == 0) continue;
+        found(i, rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_ECORRUPT : rc, VERSION_FOLDER, UINT64_MAX, 0,
+              "%s.so %s, and the log needs this version (%s) of the machine; copy the file from another node",
+              version_hex(&version->id).text, version_file_problem(rc), version->text);
+    }
 }
 
 int inspect_verify(struct inspection *i)

@@ -20,6 +20,7 @@
 #include "storage/kv.h"
 #include "storage/snapshot.h"
 #include "storage/table.h"
+#include "storage/version_file.h"
 
 struct inspection;
 
@@ -58,6 +59,7 @@ struct inspect_view {
     uint64_t tail_bytes;                        /* of blocks that only the journal holds */
     struct storage_configuration configuration; /* the newest, committed or not; index 0 = the birth record's */
     struct storage_configuration committed;     /* the newest that is known to be committed */
+    struct version_needs versions;              /* for the committed blocks behind the snapshot */
 };
 
 /* ELOCKED, ENOTFOUND (no data directory), EINVAL, ENOMEM; why: a sentence for the user. */
@@ -73,6 +75,10 @@ const struct inspect_finding *inspect_findings(const struct inspection *inspecti
 int inspect_verify(struct inspection *inspection);
 /* Check only the snapshot. */
 void inspect_verify_snapshot(struct inspection *inspection);
+/* Check the files of view->versions. inspect_verify() leaves them out, because a node starts without them (U5). */
+void inspect_verify_versions(struct inspection *inspection);
+/* Read and check a version's file, as version_file_read() does. */
+int inspect_version(struct inspection *inspection, const struct version_id *id, struct version_file *ret);
 
 /* Read and check a block; valid until the next call. ret_file, ret_offset: where the block was found; may be NULL.
  * ENOTFOUND: not in first..last; ECORRUPT: damaged or missing; EVERSION; EIO. */

@@ -9,15 +9,6 @@
  * found free therefore stay free, whichever pins follow, and the writer loads the pins again only when those bytes are
  * used up.
  *
- * The machine's batch (M4) is a pin with an end. When the tail reaches these bytes again, the next block is written
- * after them:
- *
- *      tail                 held                                limit
- *       |  free: if it fits  |  the batch, from an earlier lap   |  free  |
- *       +-- dead if the block does not fit ----------------------+
- *
- * The gap needs no padding frame: readers find blocks by index, and cut blocks leave such gaps, too.
- *
  * Readers in other processes hold no pin. They copy a block and then check the head again; ring_copy() explains why
  * that is enough.
  *
@@ -59,13 +50,10 @@ struct ring {
     uint64_t live_bytes;        /* of blocks above released */
     uint64_t uncommitted_bytes; /* of blocks above commit */
     uint64_t claimed_bytes;     /* 0 = no open claim */
-    ring_pos claimed_pos;
-    ring_pos cut_end; /* all bytes of cut blocks lie below this position */
-    /* Free bytes after the tail when the pins were last read: up to limit, except held..held_end. */
-    ring_pos limit, held, held_end;
+    ring_pos cut_end;           /* all bytes of cut blocks lie below this position */
+    ring_pos limit;             /* the end of the free bytes after the tail, when the pins were last read */
 
     _Atomic uint64_t pins[RING_PINS];
-    _Atomic uint64_t batch_end; /* end of the machine's pin */
 };
 
 static struct ring_map_slot *ring_slot_of(const struct ring *ring, raft_index index)
@@ -148,22 +136,11 @@ static void look_at_pins(struct ring *ring)
 {
     ring_pos lowest = ring->head;
     for (unsigned i = 0; i < RING_PINS; i++) {
-        if (i == RING_PIN_MACHINE) continue;
         /* seq_cst: pairs with the store in ring_pin(); see the head of this file. */
         ring_pos pin = atomic_load(&ring->pins[i]);
         if (pin < lowest) lowest = pin;
     }
     ring->limit = lowest + ring->bytes;
-    ring->held = ring->held_end = PIN_NONE;
-    ring_pos batch = atomic_load(&ring->pins[RING_PIN_MACHINE]);
-    if (batch == PIN_NONE) return;
-    /* seq_cst, and after the pin: ring_pin_batch() stores the end before the pin, so this end is not too low. */
-    ring_pos batch_end = atomic_load(&ring->batch_end);
-    lk_assert(batch_end <= ring->tail);
-    /* The positions at which the tail will reach the batch's memory next. */
-    uint64_t laps = ((ring->tail - batch_end) / ring->bytes + 1) * ring->bytes;
-    ring->held = batch + laps;
-    ring->held_end = batch_end + laps;
 }
 
 void ring_start(struct ring *ring, const struct block_base *base)
@@ -182,8 +159,7 @@ void ring_start(struct ring *ring, const struct block_base *base)
 
 /* R10: while bytes of cut blocks lie between uncommitted blocks, keep room to publish the uncommitted blocks again.
  * Without that room, blocks that cannot be stored yet would hold the dead bytes forever. Without dead bytes no reserve
- * is needed: R10 limits uncommitted blocks to a quarter of the ring, so a later cut still finds enough room. Gaps at
- * the machine's batch do not count: they are at most a batch and a block. */
+ * is needed: R10 limits uncommitted blocks to a quarter of the ring, so a later cut still finds enough room. */
 static uint64_t reserve_bytes(const struct ring *ring)
 {
     if (ring->commit == ring->last.index) return 0;
@@ -214,43 +190,22 @@ static bool slots_full(const struct ring *ring)
     return ring->last.index + 1 - ring->first >= ring->slot_count;
 }
 
-/* How many bytes certainly fit after the tail, in blocks of any size. If the machine's batch lies in between, the last
- * block before the batch may not fit and leave a gap. */
+/* How many bytes certainly fit after the tail. */
 static uint64_t free_bytes(const struct ring *ring)
 {
-    ring_pos tail = ring->tail, limit = ring->limit;
-    if (limit <= tail) return 0;
-    if (ring->held >= limit || ring->held_end <= tail) return limit - tail;
-    uint64_t before = ring->held > tail ? ring->held - tail : 0;
-    uint64_t behind = limit > ring->held_end ? limit - ring->held_end : 0;
-    uint64_t most = before > behind ? before : behind, less = before + behind - most;
-    return less > ring->block_bytes_max ? before + behind - ring->block_bytes_max : most;
-}
-
-/* The position of the next block of `bytes`: at the tail, or after the machine's batch. */
-static ring_pos next_pos(const struct ring *ring, uint64_t bytes)
-{
-    bool meets = ring->held_end > ring->tail && ring->held < ring->tail + bytes;
-    return meets ? ring->held_end : ring->tail;
+    return ring->limit > ring->tail ? ring->limit - ring->tail : 0;
 }
 
 /* Move the head until `bytes` and a slot are free for the next block, or until the head can go no further. */
 static void ring_make_room(struct ring *ring, uint64_t bytes)
 {
-    uint64_t room = free_bytes(ring), span = bytes; /* needed between the tail and the head's next lap */
-    if (room >= bytes && !slots_full(ring)) return;
-    for (;;) {
-        ring->head = first_held_pos(ring);
-        while (ring->first <= ring->released && (ring->tail + span - ring->head > ring->bytes || slots_full(ring))) {
-            ring_drop_first(ring);
-        }
-        ring_word_store(&ring->segment->head, ring->head); /* seq_cst, before the pins are loaded */
-        look_at_pins(ring);
-        room = free_bytes(ring);
-        bool pins_are_lower = ring->limit < ring->head + ring->bytes;
-        if (room >= bytes || ring->first > ring->released || pins_are_lower) return;
-        span = ring->limit - ring->tail + (bytes - room); /* the machine's batch takes part of the span */
+    if (free_bytes(ring) >= bytes && !slots_full(ring)) return;
+    ring->head = first_held_pos(ring);
+    while (ring->first <= ring->released && (ring->tail + bytes - ring->head > ring->bytes || slots_full(ring))) {
+        ring_drop_first(ring);
     }
+    ring_word_store(&ring->segment->head, ring->head); /* seq_cst, before the pins are loaded */
+    look_at_pins(ring);
 }
 
 void ring_cluster_set(struct ring *ring, uint64_t cluster_id)
@@ -269,21 +224,19 @@ int ring_claim(struct ring *ring, uint32_t bytes, uint8_t **ret)
     ring_make_room(ring, need);
     if (free_bytes(ring) < need || slots_full(ring)) return LOCKSTEP_EFULL;
     ring->claimed_bytes = claim;
-    ring->claimed_pos = next_pos(ring, claim);
-    lk_assert(ring->claimed_pos + claim <= ring->limit);
-    *ret = ring->bytes_at + ring->claimed_pos % ring->bytes;
+    *ret = ring->bytes_at + ring->tail % ring->bytes;
     return 0;
 }
 
-/* The block's bytes are at pos, at or after the tail. Set its slot and move the tail. */
-static void publish_at(struct ring *ring, ring_pos pos, const struct block_header *header)
+/* The block's bytes are at the tail. Set its slot and move the tail. */
+static void publish_at_tail(struct ring *ring, const struct block_header *header)
 {
     struct ring_slot slot = {.index = header->index,
                              .term = header->term,
-                             .pos = pos,
+                             .pos = ring->tail,
                              .bytes = header->bytes,
                              .header_crc = header->header_crc};
-    ring->tail = pos + header->bytes;
+    ring->tail += header->bytes;
     ring->last = block_base_after(header);
     ring->held_bytes += header->bytes;
     ring->live_bytes += header->bytes;
@@ -300,9 +253,9 @@ void ring_publish(struct ring *ring, const struct block_header *header)
     lk_assert(header->bytes <= ring->claimed_bytes);
     lk_assert(header->bytes % 8 == 0);
     lk_assert(block_chain_check(&ring->last, header) == 0);
-    lk_assert(memcmp(ring->bytes_at + ring->claimed_pos % ring->bytes, header, sizeof *header) == 0);
+    lk_assert(memcmp(ring->bytes_at + ring->tail % ring->bytes, header, sizeof *header) == 0);
     ring->claimed_bytes = 0;
-    publish_at(ring, ring->claimed_pos, header);
+    publish_at_tail(ring, header);
 }
 
 void ring_abandon(struct ring *ring)
@@ -389,13 +342,13 @@ int ring_republish(struct ring *ring, raft_index first)
     for (raft_index i = first; i <= last; i++) {
         struct ring_slot slot = held_slot(ring, i);
         struct block_header header;
-        ring_pos pos = next_pos(ring, slot.bytes);
+        ring_pos pos = ring->tail;
         ring_write(ring->bytes_at + pos % ring->bytes, ring_at(ring, slot.pos), slot.bytes);
         memcpy(&header, ring_at(ring, pos), sizeof header);
         ring->held_bytes -= slot.bytes;
         ring->live_bytes -= slot.bytes;
         ring->uncommitted_bytes -= slot.bytes;
-        publish_at(ring, pos, &header);
+        publish_at_tail(ring, &header);
     }
     return 0;
 }
@@ -501,7 +454,7 @@ const uint8_t *ring_at(const struct ring *ring, ring_pos pos)
 
 int ring_pin(struct ring *ring, unsigned owner, ring_pos pos)
 {
-    lk_assert(owner < RING_PINS && owner != RING_PIN_MACHINE);
+    lk_assert(owner < RING_PINS);
     lk_assert(pos != PIN_NONE);
     ring_pos before = atomic_load_explicit(&ring->pins[owner], memory_order_relaxed);
     /* seq_cst: this store comes before the load of the head; see the head of this file. The store is also a release,
@@ -511,26 +464,6 @@ int ring_pin(struct ring *ring, unsigned owner, ring_pos pos)
     if (before <= pos) return 0; /* the old pin already held these bytes */
     if (ring_word_load(&ring->segment->head) <= pos) return 0;
     atomic_store(&ring->pins[owner], before);
-    return LOCKSTEP_ELAPPED;
-}
-
-int ring_pin_batch(struct ring *ring, ring_pos pos, ring_pos end)
-{
-    ring_pos before = atomic_load_explicit(&ring->pins[RING_PIN_MACHINE], memory_order_relaxed);
-    ring_pos end_before = atomic_load_explicit(&ring->batch_end, memory_order_relaxed);
-    lk_assert(before == PIN_NONE || before == pos);
-    lk_assert(end_before <= end && pos < end);
-    ring_pos new_from = before == PIN_NONE ? pos : end_before;
-    /* Store the end first: a writer that sees this pin then sees an end that covers the batch. All seq_cst, as in
-     * ring_pin(). */
-    atomic_store(&ring->batch_end, end);
-    if (before == PIN_NONE) atomic_store(&ring->pins[RING_PIN_MACHINE], pos);
-    if (ring_word_load(&ring->segment->head) <= new_from) return 0;
-    if (before == PIN_NONE) {
-        ring_unpin(ring, RING_PIN_MACHINE);
-    } else {
-        atomic_store(&ring->batch_end, end_before);
-    }
     return LOCKSTEP_ELAPPED;
 }
 

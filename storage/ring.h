@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* ring.h - the newest part of the log, in memory. Each block is written once; senders, disk and machine read those
+/* ring.h - the newest part of the log, in memory. Each block is written once; senders and the disk read those
  * bytes in place.
  * Thread: the loop is the only writer (claim, publish, cut, release). Any thread reads under a pin.
  * Owns: a sealed memfd, reserved at start. Other processes of the host may map and read this memory:
@@ -11,7 +11,6 @@
  * Positions only grow; a position modulo the ring's size is the place in memory. A block is contiguous in memory. Cut
  * blocks leave dead bytes until the head passes them; no position is used twice.
  * Bytes below the head are reused only where no pin holds them (checked at claim). The writer never waits for a reader.
- * M4  The tail skips the machine's pinned batch, which has a fixed end.
  * S2  The epoch changes before anything of a new term is written to the ring.
  * S5  Data from another process is never trusted. Within this process, a pin keeps the bytes valid. */
 #ifndef LOCKSTEP_STORAGE_RING_H
@@ -44,7 +43,6 @@ struct ring_options {
 /* The users that can pin bytes in the ring. */
 enum ring_pin_owner {
     RING_PIN_JOURNAL, /* blocks that are submitted but not flushed */
-    RING_PIN_MACHINE, /* the batch that the machine applies: ring_pin_batch */
     RING_PIN_LOG,     /* blocks of the current LMDB transaction */
     RING_PIN_PEER,    /* + peer number: a send in progress */
     RING_PINS = RING_PIN_PEER + RAFT_MEMBERS_MAX,
@@ -63,7 +61,6 @@ void ring_start(struct ring *ring, const struct block_base *base);
 /* Claim room for a block of at most `bytes` (with its header) at the tail. Readers do not see the block until
  * ring_publish().
  * ret  8-byte aligned, contiguous memory, owned by the ring. Only one claim may be open.
- * If only the machine's batch is in the way, the tail skips those bytes and leaves a gap, as cut blocks do.
  * EFULL: bytes that are still needed are in the way, or the index map is full. Loop. Never blocks, never allocates. */
 int ring_claim(struct ring *ring, uint32_t bytes, uint8_t **ret);
 /* Publish the claimed block as index last + 1. The block is sealed and whole: header->bytes <= claimed bytes. Loop. */
@@ -115,16 +112,12 @@ uint64_t ring_pack(const struct ring *ring, raft_index first, raft_index last, u
 /* The bytes at a position. Contiguous for a whole block, and for a whole range from ring_pack(). */
 const uint8_t *ring_at(const struct ring *ring, ring_pos pos);
 
-/* Hold all bytes from pos on. Each owner has a single pin; a second call moves that pin. Not for RING_PIN_MACHINE.
+/* Hold all bytes from pos on. Each owner has a single pin; a second call moves that pin.
  * Moving a pin up always succeeds, even when the head has passed: pinned bytes stay readable wherever the head is.
  * ELAPPED: pos is below both the head and the present pin; a present pin stays. Any thread, but only one thread for
  * each owner. */
 int ring_pin(struct ring *ring, unsigned owner, ring_pos pos);
 void ring_unpin(struct ring *ring, unsigned owner);
-/* The machine's pin: hold pos..end, one or more whole blocks. Another call with the same pos and a higher end extends
- * the pin. After ring_unpin() the next batch must lie higher. ELAPPED: the head has passed the new part; the old part
- * stays pinned. Machine's thread. */
-int ring_pin_batch(struct ring *ring, ring_pos pos, ring_pos end);
 
 /* The lowest position that this owner holds; UINT64_MAX = no pin. Any thread. */
 ring_pos ring_pinned(const struct ring *ring, unsigned owner);

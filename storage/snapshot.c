@@ -158,6 +158,11 @@ bool storage_snapshot_busy(const struct storage *s)
     return atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_NONE;
 }
 
+void storage_keep_set(struct storage *s, uint64_t keep_bytes)
+{
+    s->keep_bytes = keep_bytes;
+}
+
 /* --- installing: loop -------------------------------------------------------------------------------------------- */
 
 static bool command_runs(const struct storage *s)
@@ -320,7 +325,8 @@ static int fill_snapshot(struct storage *s, struct kv_txn *txn, struct table_sta
 static void compact_begin(struct storage *s)
 {
     const struct table_state *table = &s->table;
-    s->compact_bytes_due = table->blocks_bytes > s->keep_bytes ? table->blocks_bytes - s->keep_bytes : 0;
+    uint64_t keep_bytes = s->keep_bytes;
+    s->compact_bytes_due = table->blocks_bytes > keep_bytes ? table->blocks_bytes - keep_bytes : 0;
     s->compact_due = table->base.index < table->snapshot.base.index && (s->compact_bytes_due > 0 || s->keep_ns != 0);
 }
 

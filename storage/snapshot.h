@@ -45,6 +45,9 @@ int storage_snapshot_end(struct storage *storage, bool keep);
 /* Whether a snapshot is being taken, or is finished and not in force yet. Any thread. */
 bool storage_snapshot_busy(const struct storage *storage);
 
+/* Change the option keep_bytes, from the next snapshot on. Any thread. */
+void storage_keep_set(struct storage *storage, uint64_t keep_bytes);
+
 /* --- reading --- */
 
 enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING };
@@ -62,12 +65,12 @@ int storage_piece_read(struct storage_reader *reader, enum storage_which which, 
 /* Drop the newest snapshot from the page cache, so that the next reads come from the disk. Any thread. */
 void storage_snapshot_uncache(struct storage_reader *reader);
 
-/* Read the data that the state machine wrote, from its beginning. One at a time for each reader. Allocates about 2 MiB.
- * ENOMEM */
+/* Read the data that the state machine wrote, from its beginning. Allocates about 2 MiB. ENOMEM */
 struct storage_content;
 int storage_content_open(struct storage_reader *reader, enum storage_which which, struct storage_content **ret);
 void storage_content_close(struct storage_content *content); /* takes NULL */
-/* *ret_count = 0: the end. Errors as for storage_piece_read(); ECORRUPT also if whole pieces do not expand; EGONE:
+/* Fills `to`, except at the end.
+ * Errors as for storage_piece_read(); ECORRUPT also if whole pieces do not expand; EGONE:
  * another snapshot has replaced this one. */
 int storage_content_read(struct storage_content *content, void *to, size_t room, size_t *ret_count);
 

@@ -63,9 +63,10 @@ int storage_content_read(struct storage_content *content, void *to, size_t room,
 {
     struct compress_out out = {.bytes = to, .room = room};
     *ret_count = 0;
-    while (!content->ended && out.done == 0 && room > 0) {
+    while (!content->ended && out.done < room) {
+        size_t before = out.done;
         int rc = expand_work(content->stream, &content->in, &out, &content->ended);
-        if (rc == 0 && !content->ended && out.done == 0) rc = content_next_piece(content);
+        if (rc == 0 && !content->ended && out.done == before) rc = content_next_piece(content);
         if (rc != 0) return rc;
     }
     if (content->ended && (content->in.done < content->in.count || content->next != content->is.bytes))

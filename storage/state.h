@@ -102,9 +102,9 @@ struct storage {
     char directory[STORAGE_PATH_BYTES_MAX];
     uint64_t ring_bytes;
     uint32_t group;
-    uint32_t piece_bytes; /* of snapshots that this node takes */
-    uint64_t keep_bytes;  /* of blocks to keep before a snapshot */
-    uint64_t keep_ns;     /* but none that is older than the snapshot by more log time; 0 = no limit */
+    uint32_t piece_bytes;        /* of snapshots that this node takes */
+    _Atomic uint64_t keep_bytes; /* of blocks to keep before a snapshot */
+    uint64_t keep_ns;            /* but none that is older than the snapshot by more log time; 0 = no limit */
     void (*wake)(void *context, enum storage_part part);
     void *wake_context;
     struct storage_term_run *runs; /* from recovery, for the caller; until close */

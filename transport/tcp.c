@@ -163,6 +163,16 @@ bool tcp_address_is_any(const char *address)
     return inet_pton(AF_INET6, host, &six) == 1 && IN6_IS_ADDR_UNSPECIFIED(&six);
 }
 
+bool tcp_address_is_loopback(const char *address)
+{
+    char host[256], port[8];
+    struct in_addr four;
+    struct in6_addr six;
+    if (!tcp_address_split(address, host, port)) return false;
+    if (inet_aton(host, &four) != 0) return ntohl(four.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
+    return strcmp(host, "localhost") == 0 || (inet_pton(AF_INET6, host, &six) == 1 && IN6_IS_ADDR_LOOPBACK(&six));
+}
+
 static void socket_tune(int fd)
 {
     /* Not checked: a failure costs latency or delays the detection of a dead host, but never correctness. */
@@ -449,6 +459,7 @@ static void peer_greeted(struct peer *peer)
     } else {
         peer->out->state = CONNECTION_OUT;
         peer->status.connected_out = true;
+        if (owner->connected != NULL) owner->connected(owner->context, number);
         peer->status.member_id = reply.hello.member_id;
         peer->status.boot = reply.hello.boot;
         peer->status.refused = 0;
@@ -603,6 +614,7 @@ static void tcp_stranger_hello(struct connection *c)
     peer->hung_up = false;
     receive_reset(&peer->receive);
     peer->status.connected_in = true;
+    if (tcp->owner.connected != NULL) tcp->owner.connected(tcp->owner.context, number);
     peer->status.member_id = hello.member_id;
     peer->status.boot = hello.boot;
     peer->status.received_bytes += HELLO_MESSAGE_BYTES;

@@ -36,5 +36,7 @@ bool tcp_address_split(const char *address, char host[256], char port[8]);
 /* Whether HOST is 0.0.0.0 or ::, in any spelling. A node can listen on such an address, but peers cannot use it to
  * connect. */
 bool tcp_address_is_any(const char *address);
+/* Whether only this computer can reach the address: localhost, 127.x.x.x or [::1]. */
+bool tcp_address_is_loopback(const char *address);
 
 #endif

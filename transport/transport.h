@@ -41,8 +41,10 @@ enum transport_message_type {
     MESSAGE_BLOCK = 8,
     MESSAGE_PIECE_GET = 9, /* asks for a piece of a snapshot */
     MESSAGE_PIECE = 10,
-    MESSAGE_REPORT = 11, /* the hashes of the sender's machine */
-    MESSAGE_TYPES,       /* number of the types above, which are the types sent between nodes */
+    MESSAGE_REPORT = 11,   /* the hashes and the condition of the sender's machine */
+    MESSAGE_FILE_GET = 12, /* asks for a piece of a version's file */
+    MESSAGE_FILE = 13,
+    MESSAGE_TYPES, /* number of the types above, which are the types sent between nodes */
     /* Made by the transport, never sent: the peer closed the connection on which its messages came, or its process
      * died. All complete messages of that connection were handed out before. There is no MESSAGE_HANGUP if this node
      * closed the connection or if a newer connection of the peer replaced it. */
@@ -197,6 +199,8 @@ struct transport_owner {
      * 0: accepted. Otherwise the error code and the reason are sent to the dialler, which shows them in its status. */
     int (*hello_check)(void *context, unsigned *peer, const struct transport_hello *hello,
                        char reason[TRANSPORT_REASON_BYTES_MAX]);
+    /* A connection with this peer has opened, in either direction, and has not carried a message yet. May be NULL. */
+    void (*connected)(void *context, unsigned peer);
     /* Get the facts that the owner remembers about the peer with this hello. May be NULL: nothing is remembered. */
     void (*peer_known)(void *context, const struct transport_hello *hello, struct transport_known *ret);
     /* Judge the facts that a peer remembers about this node, before anything else is sent to the peer. 0, or an

@@ -30,6 +30,7 @@ const FINAL = [grpc.status.INVALID_ARGUMENT, grpc.status.UNIMPLEMENTED, grpc.sta
   grpc.status.ALREADY_EXISTS, grpc.status.NOT_FOUND]; // a retry would be refused too
 
 class NotApplied extends Error {} // the command was surely not applied, or the query was not answered
+class Skipped extends NotApplied {} // the command breaks the machine, so no replica applies it: do not send it again
 class OutcomeUnknown extends Error {} // timeout or end of session: the command may be applied, now or later
 class ReplyGone extends Error {} // the command was applied once, but the cluster no longer keeps the reply
 class Refused extends Error { // the machine refused the request with its own code
@@ -66,7 +67,7 @@ class Client {
         session.used = Date.now();
         return this.answer(response);
       } catch (error) {
-        if (error instanceof Refused) throw error;
+        if (error instanceof Refused || error instanceof Skipped) throw error;
         if (error.code === grpc.status.ALREADY_EXISTS) throw new ReplyGone(attempts.why);
         if (error.code === grpc.status.NOT_FOUND) {
           this.ended(session);
@@ -191,7 +192,8 @@ class Client {
       if (!error) return response;
       const trailer = (name) => error.metadata && error.metadata.get(name)[0];
       attempts.why = `${endpoint}: ${error.details}`;
-      if (FINAL.includes(error.code)) throw error;
+      if (trailer('lockstep-outcome') === 'skipped') throw new Skipped(attempts.why);
+      if (FINAL.includes(error.code) || trailer('lockstep-cause') === 'machine') throw error;
       if (trailer('lockstep-outcome') !== 'not-appended') {
         attempts.unsure = true;
         const isLost = [grpc.status.UNAVAILABLE, grpc.status.ABORTED].includes(error.code);
@@ -215,4 +217,4 @@ class Client {
   }
 }
 
-module.exports = { Client, NotApplied, OutcomeUnknown, ReplyGone, Refused };
+module.exports = { Client, NotApplied, OutcomeUnknown, ReplyGone, Refused, Skipped };

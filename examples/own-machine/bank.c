@@ -8,10 +8,13 @@
  *
  * ACCOUNT is 1 to 31 letters, digits, '-' or '_'. N is 1 to 1,000,000,000,000.
  *
+ * With -DBANK_VERSION=2 this file is the bank's next version: a transfer may overdraw an account by up to 1,000, and
+ * the query `overdrafts` counts such transfers.
+ *
  * Every machine must follow these rules:
  *   - apply() decides by the command and the state alone: no clock, no randomness, no addresses
  *   - a refusal is LOCKSTEP_REJECT with a code and a text, and changes nothing
- *   - running out of memory is LOCKSTEP_FATAL: this replica stops, the others go on; it is never a REJECT, because the
+ *   - running out of memory is LOCKSTEP_FATAL: this replica starts again; it is never a REJECT, because the
  *     others may have memory left
  *   - the payload has no alignment and does not end with a zero: use the given length
  *   - hash() covers the whole state and is cheap: each change updates the hash */
@@ -23,7 +26,12 @@
 #include <stdlib.h>
 #include <string.h>
 
+#ifndef BANK_VERSION
+#define BANK_VERSION 1
+#endif
+
 enum {
+    OVERDRAFT_MAX = BANK_VERSION >= 2 ? 1000 : 0,
     NAME_BYTES_MAX = 31,
     REJECT_SYNTAX = 1,
     REJECT_NO_SUCH_ACCOUNT = 2,
@@ -45,6 +53,7 @@ struct bank {
     struct account *accounts;
     size_t count, room;
     struct lockstep_hash hash; /* the sum of all accounts' hashes */
+    uint64_t overdrafts;       /* new in version 2 */
 };
 
 /* --- the state --- */
@@ -175,10 +184,10 @@ static void reject(struct lockstep_replies *replies, int32_t code, const char *w
     replies->answer(replies, LOCKSTEP_REJECT, code, why, strlen(why));
 }
 
-static void answer_balance(struct lockstep_replies *replies, const struct account *account)
+static void answer_number(struct lockstep_replies *replies, int64_t number)
 {
     char text[24];
-    int count = snprintf(text, sizeof text, "%" PRId64, account->balance);
+    int count = snprintf(text, sizeof text, "%" PRId64, number);
     replies->answer(replies, LOCKSTEP_OK, 0, text, (size_t)count);
 }
 
@@ -212,7 +221,7 @@ static void do_deposit(struct bank *bank, struct text *text, struct lockstep_rep
         reject(replies, REJECT_TOO_MUCH, "more than an account can hold");
     } else {
         set_balance(bank, account, account->balance + amount);
-        answer_balance(replies, account);
+        answer_number(replies, account->balance);
     }
 }
 
@@ -227,14 +236,15 @@ static void do_transfer(struct bank *bank, struct text *text, struct lockstep_re
     struct account *from = find(bank, from_name), *to = find(bank, to_name);
     if (from == NULL || to == NULL) {
         reject(replies, REJECT_NO_SUCH_ACCOUNT, "no such account");
-    } else if (from->balance < amount) {
+    } else if (from->balance + OVERDRAFT_MAX < amount) {
         reject(replies, REJECT_LACK_OF_FUNDS, "lack of funds");
     } else if (from != to && amount > BALANCE_MAX - to->balance) {
         reject(replies, REJECT_TOO_MUCH, "more than an account can hold");
     } else {
         set_balance(bank, from, from->balance - amount);
         set_balance(bank, to, to->balance + amount);
-        answer_balance(replies, from);
+        if (from->balance < 0) bank->overdrafts++;
+        answer_number(replies, from->balance);
     }
 }
 
@@ -249,7 +259,7 @@ static void do_balance(const struct bank *bank, struct text *text, struct lockst
     if (account == NULL)
         reject(replies, REJECT_NO_SUCH_ACCOUNT, "no such account");
     else
-        answer_balance(replies, account);
+        answer_number(replies, account->balance);
 }
 
 /* --- the machine --- */
@@ -294,10 +304,14 @@ static int bank_query(void *machine, uint64_t entity, const uint8_t *query, size
                       struct lockstep_replies *replies)
 {
     (void)entity;
+    const struct bank *bank = machine;
     struct text text = {query, query + query_bytes};
     char verb[NAME_BYTES_MAX + 1];
-    if (read_word(&text, verb) && strcmp(verb, "balance") == 0)
-        do_balance(machine, &text, replies);
+    if (!read_word(&text, verb)) verb[0] = '\0';
+    if (strcmp(verb, "balance") == 0)
+        do_balance(bank, &text, replies);
+    else if (BANK_VERSION >= 2 && strcmp(verb, "overdrafts") == 0)
+        answer_number(replies, (int64_t)bank->overdrafts);
     else
         reject(replies, REJECT_SYNTAX, "balance ACCOUNT");
     return 0;
@@ -306,17 +320,84 @@ static int bank_query(void *machine, uint64_t entity, const uint8_t *query, size
 static struct lockstep_hash bank_hash(void *machine)
 {
     const struct bank *bank = machine;
-    return bank->hash;
+    struct lockstep_hash hash = bank->hash;
+    if (BANK_VERSION >= 2) hash.low = (hash.low ^ bank->overdrafts) * UINT64_C(0x100000001b3);
+    return hash;
+}
+
+/* --- snapshots: the number of accounts, the accounts, then the fields that later versions have added --- */
+
+/* Commands wait while the state is copied. A machine with a large state should copy each part only before that part
+ * changes. */
+static int bank_snapshot_begin(void *machine, void **ret_snapshot)
+{
+    const struct bank *bank = machine;
+    struct bank *copy = malloc(sizeof *copy + bank->count * sizeof *bank->accounts);
+    if (copy == NULL) return -1;
+    *copy = *bank;
+    copy->accounts = (struct account *)(copy + 1);
+    for (size_t i = 0; i < bank->count; i++) copy->accounts[i] = bank->accounts[i];
+    *ret_snapshot = copy;
+    return 0;
+}
+
+/* This runs beside apply(), so it reads only the copy. */
+static int bank_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    (void)machine;
+    const struct bank *copy = snapshot;
+    uint64_t count = copy->count;
+    int rc = writer->write(writer, &count, sizeof count);
+    if (rc == 0) rc = writer->write(writer, copy->accounts, copy->count * sizeof *copy->accounts);
+    if (rc == 0 && BANK_VERSION >= 2) rc = writer->write(writer, &copy->overdrafts, sizeof copy->overdrafts);
+    return rc;
+}
+
+static void bank_snapshot_end(void *machine, void *snapshot)
+{
+    (void)machine;
+    free(snapshot);
+}
+
+static bool read_exactly(struct lockstep_reader *reader, void *to, size_t bytes)
+{
+    for (size_t at = 0, count; at < bytes; at += count)
+        if (reader->read(reader, (char *)to + at, bytes - at, &count) != 0 || count == 0) return false;
+    return true;
+}
+
+/* At an upgrade the bytes come from another version. If this function fails in the trial, nothing changes. */
+static int bank_restore(void *machine, struct lockstep_reader *reader)
+{
+    struct bank *bank = machine;
+    uint64_t count;
+    if (!read_exactly(reader, &count, sizeof count)) return -1;
+    for (; count > 0; count--) {
+        struct account account;
+        if (!read_exactly(reader, &account, sizeof account) || account.name[NAME_BYTES_MAX] != '\0') return -1;
+        if (account.balance < -OVERDRAFT_MAX) return -2; /* this version's rules forbid that state */
+        if (!add_account(bank, account.name)) return -1;
+        set_balance(bank, find(bank, account.name), account.balance);
+    }
+    bool has_overdrafts = BANK_VERSION >= 2 && strcmp(reader->version, "1") != 0;
+    if (has_overdrafts && !read_exactly(reader, &bank->overdrafts, sizeof bank->overdrafts)) return -1;
+    /* Drop the fields of later versions, so that the operator can go back to this version. */
+    for (char unknown; read_exactly(reader, &unknown, 1);) continue;
+    return 0;
 }
 
 const struct lockstep_machine lockstep_machine = {
     .size = sizeof(struct lockstep_machine),
     .abi = LOCKSTEP_MACHINE_ABI,
     .name = "bank",
-    .version = "1",
+    .version = BANK_VERSION >= 2 ? "2" : "1",
     .open = bank_open,
     .close = bank_close,
     .apply = bank_apply,
     .query = bank_query,
     .hash = bank_hash,
+    .snapshot_begin = bank_snapshot_begin,
+    .snapshot_write = bank_snapshot_write,
+    .snapshot_end = bank_snapshot_end,
+    .restore = bank_restore,
 };

@@ -27,6 +27,10 @@ class Error(Exception):
     """The command was surely not applied, or the query was not answered."""
 
 
+class Skipped(Error):
+    """The command breaks the machine, so no replica applies it. Do not send it again."""
+
+
 class OutcomeUnknown(Exception):
     """The command may have been applied, or be applied later: there was no answer in time, or its session has ended."""
 
@@ -67,7 +71,8 @@ class Client:
         self.closed = threading.Event()
 
     def propose(self, command):
-        """Apply a command (bytes) once. Returns a ProposeResponse. Raises Refused, Error, OutcomeUnknown, ReplyGone."""
+        """Apply a command (bytes) once. Returns a ProposeResponse. Raises Refused, Error (also Skipped),
+        OutcomeUnknown, ReplyGone."""
         end = time.monotonic() + self.timeout
         while True:
             if self.session is None:
@@ -183,7 +188,9 @@ class Client:
             except grpc.RpcError as error:
                 trailers = dict(error.trailing_metadata() or ())
                 attempts.why = f"{endpoint}: {error.details()}"
-                if error.code() in FINAL:
+                if trailers.get("lockstep-outcome") == "skipped":
+                    raise Skipped(attempts.why) from error
+                if error.code() in FINAL or trailers.get("lockstep-cause") == "machine":
                     raise
                 if trailers.get("lockstep-outcome") != "not-appended":
                     attempts.unsure = True

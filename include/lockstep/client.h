@@ -12,8 +12,8 @@
  *
  * C1  fate-of-a-failure: when a proposal fails, the result's *fate* says whether the command may have been applied.
  *     The library reports LOCKSTEP_NOT_APPENDED in two cases only: the server's trailer says so, or no byte of the
- *     command was given to a connection. Every other failure is LOCKSTEP_UNKNOWN: the command may be applied
- *     already, later, or never.
+ *     command was given to a connection. LOCKSTEP_SKIPPED, too, needs the word of the server. Every other failure is
+ *     LOCKSTEP_UNKNOWN: the command may be applied already, later, or never.
  * C2  apply-once: the library opens a session and numbers the commands. The cluster applies each command once, however
  *     often the library sends it. After a failure the library sends the command again with the same number, also to a
  *     new leader, until the deadline. So a proposal ends with fate UNKNOWN only at the deadline, when the client is
@@ -109,6 +109,7 @@ enum lockstep_fate {
     /* proposal: certainly not applied (C1), and may be proposed again. Query: not answered */
     LOCKSTEP_NOT_APPENDED = 2,
     LOCKSTEP_UNKNOWN = 3, /* the command may be applied already, later, or never */
+    LOCKSTEP_SKIPPED = 4, /* the command is in the log, but never applied: it breaks the machine */
 };
 
 enum lockstep_durability {
@@ -161,7 +162,11 @@ struct lockstep_result {
      * ETIMEDOUT     no answer before the deadline
      * ECLOSED       the client was closed, or two connections ended during this query (C2)
      * ENOTFOUND     the session has ended (C5), or min_index belongs to another cluster (C6)
-     * EREPLIED      the command was applied, but the cluster no longer keeps the reply */
+     * EREPLIED      the command was applied, but the cluster no longer keeps the reply
+     * ESKIPPED      the machine cannot apply the command; `text` has the reason, and `position` is set
+     * EBARRED       a command with the same bytes was skipped within the last minute
+     * EMACHINE      the machine failed at this query
+     * The library never repeats a request after the last three errors, and a stream goes on. */
     int error;
     enum lockstep_fate fate; /* also set when error is not 0 */
     int32_t code;            /* when error is 0: 0 = done; else the machine refused, with this code */
@@ -192,6 +197,7 @@ int lockstep_query(struct lockstep_client *client, const struct lockstep_query *
  * error 0, fate APPLIED   the command was applied; the result is that of the proposal
  * error 0, fate UNKNOWN   the command is not applied yet; a copy that is still on the way may be applied later
  * EREPLIED                the command was applied, but the cluster no longer keeps the reply
+ * ESKIPPED                the command was skipped
  * ENOTFOUND               the session has ended; the outcome can no longer be found out */
 int lockstep_outcome(struct lockstep_client *client, uint64_t session, uint64_t seq, uint32_t deadline_ms,
                      lockstep_result_callback *callback, void *context);
@@ -306,6 +312,7 @@ struct lockstep_status {
     uint32_t observers;          /* processes on this computer that are following the node's log (tails) */
     uint64_t observer_lag_bytes; /* bytes of the ring that the slowest observer has not read yet */
     uint64_t observer_lapped;    /* how often an observer was too slow for the ring and had to read the log */
+    uint8_t machine_sha256[32];  /* of the version that runs; all zero = not known */
 };
 
 /* status is NULL if result->error is not 0. result->endpoint names the node that answered. To ask a certain node, open

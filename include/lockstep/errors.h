@@ -32,7 +32,10 @@
     X(LOCKSTEP_EEXIST, -22, ALREADY_EXISTS, REFUSED, "exists already")                                                 \
     X(LOCKSTEP_EWINDOW, -23, OUT_OF_RANGE, REFUSED,                                                                    \
       "seq is below the session's window: the client has confirmed its answer")                                        \
-    X(LOCKSTEP_EREPLIED, -24, ALREADY_EXISTS, FAILED, "applied once, but the reply is no longer kept")
+    X(LOCKSTEP_EREPLIED, -24, ALREADY_EXISTS, FAILED, "applied once, but the reply is no longer kept")                 \
+    X(LOCKSTEP_ESKIPPED, -25, ABORTED, REFUSED, "skipped, because the machine cannot apply it: do not retry")          \
+    X(LOCKSTEP_EBARRED, -26, INVALID_ARGUMENT, REFUSED, "the same bytes broke the machine less than a minute ago")     \
+    X(LOCKSTEP_EMACHINE, -27, INTERNAL, FAILED, "the machine failed at this query, do not retry")
 
 enum lockstep_error {
 #define LOCKSTEP_ERROR_VALUE(name, value, grpc_status, exit_code, text) name = (value),

@@ -15,8 +15,13 @@
  *     reply uninitialised
  *   - uses floating point only if every computer in the cluster computes the same result (compile with
  *     -ffp-contract=off)
- *   - answers FATAL when memory runs out (only this replica stops), never REJECT: the rest may have enough memory
+ *   - answers FATAL when memory runs out (only this replica starts again), never REJECT: the rest may have enough memory
  * To find mistakes, lockstep hashes all replies and compares these hashes, and the results of hash(), between replicas.
+ *
+ * Faults. A machine runs in a process of its own. If the machine crashes, exits, hangs or answers FATAL, lockstep
+ * ends that process and starts the machine again from the newest snapshot. A command that fails twice on most replicas
+ * is skipped, and its client gets an error. A command counts as applied once the machine has asked for the next one,
+ * so report a failure before that.
  *
  * Threads. lockstep never makes two calls on a machine at the same time, except snapshot_write, which
  * runs beside apply.
@@ -46,7 +51,7 @@ extern "C" {
 #define LOCKSTEP_MACHINE_EXPORT
 #endif
 
-/* A command. The struct is valid until the next call of batch->next. The payload is read in place from the log: it has
+/* A command. The struct is valid until the next call of batch->next. The payload is read in place from its block: it has
  * NO alignment (read numbers with memcpy), and is valid only until apply() returns. */
 struct lockstep_command {
     uint32_t size;
@@ -76,8 +81,8 @@ struct lockstep_batch {
 enum lockstep_outcome {
     LOCKSTEP_OK = 0,
     LOCKSTEP_REJECT = 1, /* refused, on every replica alike; the client gets the code (not 0) and the reply */
-    LOCKSTEP_POISON = 2, /* this command must not be applied. For now the same as FATAL */
-    /* this replica cannot continue (out of memory, a broken invariant): only this replica stops */
+    LOCKSTEP_POISON = 2, /* this command must not be applied. Handled like FATAL */
+    /* this replica cannot continue (out of memory, a broken invariant): the state is thrown away */
     LOCKSTEP_FATAL = 3,
 };
 
@@ -122,6 +127,8 @@ struct lockstep_reader {
     uint32_t size;
     uint32_t reserved;
     int (*read)(struct lockstep_reader *reader, void *to, size_t room, size_t *ret_count);
+    /* Added later. The `version` of the machine that wrote the bytes. After an upgrade this is the old version. */
+    const char *version;
 };
 
 struct lockstep_machine {
@@ -130,9 +137,9 @@ struct lockstep_machine {
     const char *name;    /* 1..63 of a-z 0-9 - _ */
     const char *version; /* 1..63 printable characters */
 
-    /* Make a machine with an empty state. Returns 0, or a negative number: the node then does not start. */
+    /* Make a machine with an empty state. Returns 0, or a negative number, which counts as FATAL. */
     int (*open)(const struct lockstep_host *host, void **ret_machine);
-    /* Free the machine and all memory that belongs to it. */
+    /* Free the machine and all memory that belongs to it. Not called when the machine's process ends. */
     void (*close)(void *machine);
     /* Apply a batch. Returns 0; a negative number counts as FATAL. Each replica divides the log into batches
      * differently, so the result must not depend on where a batch begins or ends. */
@@ -154,7 +161,7 @@ struct lockstep_machine {
     int (*restore)(void *machine, struct lockstep_reader *reader);
     /* Write the state, or a single entity of it, as text for people. */
     int (*inspect)(void *machine, uint64_t entity, struct lockstep_writer *writer);
-    /* Convert the state from version `from` to version `to`. */
+    /* Never called; leave it NULL. A new version converts the state in restore(). */
     int (*migrate)(void *machine, const char *from, const char *to);
 };
 

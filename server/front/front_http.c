@@ -36,7 +36,7 @@ static void node_metrics(struct front *front, struct buffer *to)
     gauge(to, "stored_index", "Last block in LMDB.", s->storage.stored);
     gauge(to, "applied_index", "Last block that the machine has applied.", s->runner.applied_index);
     gauge(to, "applied_position", "Last command that the machine has applied.", s->runner.applied_position);
-    gauge(to, "machine_stopped", "1 after the machine or its runner stopped for good.", s->runner.error != 0);
+    gauge(to, "machine_stopped", "1 while no machine runs.", !s->runner.started);
     gauge(to, "machine_slow", "1 while a call into the machine has lasted 5 s or more.", s->machine_is_slow);
     counter(to, "state_differs_total", "Alarms because another member's hashes differ from this node's.",
             s->counters.state_differs);
@@ -75,6 +75,29 @@ static struct label label_of(const char *name)
         ret.text[at++] = *name; /* printable: storage/configuration.c */
     }
     return ret;
+}
+
+static void machine_metrics(const struct front *front, struct buffer *to)
+{
+    const struct node_status *s = &front->status;
+    buffer_print(to,
+                 "# HELP lockstep_problem 1 while this node has the problem; `lockstep status` says what to do.\n"
+                 "# TYPE lockstep_problem gauge\n"
+                 "lockstep_problem{code=\"machine_slow\"} %d\n"
+                 "lockstep_problem{code=\"machine_stands\"} %d\n"
+                 "lockstep_problem{code=\"state_differs\"} %d\n",
+                 s->machine_is_slow, s->machine_stands, s->state_differs);
+    buffer_print(to,
+                 "# HELP lockstep_machine_info The version of the machine that runs here.\n"
+                 "# TYPE lockstep_machine_info gauge\n"
+                 "lockstep_machine_info{name=\"%s\",version=\"%s\",sha256=\"%s\"} 1\n",
+                 label_of(node_options_of(front->node)->plugin->name).text, label_of(s->version.text).text,
+                 version_hex(&s->version.id).text);
+    counter(to, "commands_skipped_total", "Commands skipped since the cluster was founded.", s->commands_skipped);
+    counter(to, "machine_faults_total", "Times that the machine's process ended for a fault.",
+            s->counters.machine_faults);
+    counter(to, "states_taken_total", "Times that this node took another member's state.", s->counters.states_taken);
+    gauge(to, "format_level", "Level of the formats that the cluster writes.", s->format_level);
 }
 
 static void member_metrics(struct front *front, struct buffer *to)
@@ -126,10 +149,8 @@ static uint64_t peer_bells_spared(const struct node_status *status, unsigned pee
 
 static void ring_metrics(struct front *front, struct buffer *to)
 {
-    static const char *const holders[NODE_HOLDERS] = {[NODE_HOLDER_JOURNAL] = "journal",
-                                                      [NODE_HOLDER_MACHINE] = "machine",
-                                                      [NODE_HOLDER_LOG] = "log",
-                                                      [NODE_HOLDER_PEERS] = "peers"};
+    static const char *const holders[NODE_HOLDERS] = {
+        [NODE_HOLDER_JOURNAL] = "journal", [NODE_HOLDER_LOG] = "log", [NODE_HOLDER_PEERS] = "peers"};
     const struct node_status *s = &front->status;
     gauge(to, "ring_size_bytes", "Size of the ring.", s->ring.bytes);
     gauge(to, "ring_bytes", "Bytes in the ring that are not flushed and in LMDB yet.", s->ring.live_bytes);
@@ -213,6 +234,7 @@ static int body_of(struct front *front, const struct http1_request *request, str
     if (path_is(request, "/metrics")) {
         node_status_read(front->node, &front->status);
         node_metrics(front, body);
+        machine_metrics(front, body);
         member_metrics(front, body);
         ring_metrics(front, body);
         shared_memory_metrics(front, body);

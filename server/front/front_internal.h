@@ -219,6 +219,8 @@ void call_finish(struct call *call, enum grpc_status status, const char *message
 /* End the call with an error of the node: status, message and trailers follow from the error.
  * what  the subject of the message: "the command", "the query" */
 void call_fail(struct call *call, int error, const char *what);
+/* The same for an answer with an error, whose body may hold the reason. */
+void call_fail_reply(struct call *call, const struct reply *reply, const char *what);
 /* End the call because a resource is full that empties slowly; the client may try again in a second. Nothing was
  * appended. */
 void call_fail_full(struct call *call, const char *message);
@@ -228,14 +230,12 @@ const void *call_request(struct call *call, const ProtobufCMessageDescriptor *ty
 /* End the call with OK and a response: a message of protobuf-c, or encoded bytes. */
 void call_respond(struct call *call, const ProtobufCMessage *response);
 void call_answer(struct call *call, const uint8_t *bytes, size_t n);
-/* The text of an error, as in call_fail(). A static string, or written to the caller's room. */
 enum { FRONT_ERROR_TEXT_BYTES_MAX = 512 };
-const char *error_text(struct front *front, int error, const char *what, char room[FRONT_ERROR_TEXT_BYTES_MAX]);
+/* A command's outcome as a ProposeResult. An error's text is that of call_fail(), and may be in the caller's room. */
+struct propose_result outcome_result(struct front *front, const struct reply *outcome,
+                                     char room[FRONT_ERROR_TEXT_BYTES_MAX]);
 /* Whether this error proves that the command is in no log. */
 bool error_is_not_appended(int error);
-enum grpc_status error_status(const struct front *front, int error);
-/* A command's outcome for this error, as enum propose_outcome. */
-uint32_t error_outcome(int error);
 /* The cluster's durability, as enum Durability of the client API. */
 uint32_t front_durability(const struct front *front);
 
@@ -254,7 +254,15 @@ void stream_propose_waiting(struct front *front);
 void stream_forget(struct front *front);
 
 /* service_admin.c */
+/* A text as a field of a response. protobuf-c only reads the text, but its structs have non-const pointers. */
+char *response_text(const char *text);
 void transfer_answered(struct front *front, struct work *work, int error);
+
+/* service_machine.c */
+/* A version's id as a field of a response, which points into the id; empty if there is no version. */
+ProtobufCBinaryData response_version(struct version_id *id);
+/* U8: judge a connection by the addresses of its two ends. */
+bool client_is_on_this_computer(const struct sockaddr_storage *client, const struct sockaddr_storage *own);
 
 /* service_members.c */
 void change_answered(struct front *front, struct work *work, const struct node_change_result *result);

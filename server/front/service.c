@@ -4,9 +4,11 @@
  *   - If a call ends early, its query is cancelled while it still waits in the node. Other requests cannot be
  *     cancelled: the node answers them, and the answer is dropped.
  *   - Only the trailer `lockstep-outcome: not-appended` proves that a command is in no log. */
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "server/front/front_internal.h"
 
 #define METHOD(name, handler, path, flags) &handler,
@@ -153,16 +155,18 @@ bool error_is_not_appended(int error)
     case LOCKSTEP_EFULL:
     case LOCKSTEP_EUNAVAILABLE:
     case LOCKSTEP_ETOOBIG:
+    case LOCKSTEP_EBARRED:
     case LOCKSTEP_EINVAL: return true;
     default: return false;
     }
 }
 
-uint32_t error_outcome(int error)
+static uint32_t error_outcome(int error)
 {
     switch (error) {
     case 0: return PROPOSE_APPLIED;
     case LOCKSTEP_EREPLIED: return PROPOSE_REPLY_DROPPED;
+    case LOCKSTEP_ESKIPPED: return PROPOSE_SKIPPED;
     default: return error_is_not_appended(error) ? PROPOSE_NOT_APPENDED : PROPOSE_UNKNOWN;
     }
 }
@@ -175,7 +179,7 @@ static const struct node_member_options *leader_of(const struct front *front)
     return peer < options->member_count ? &options->members[peer] : NULL;
 }
 
-const char *error_text(struct front *front, int error, const char *what, char room[FRONT_ERROR_TEXT_BYTES_MAX])
+static const char *error_text(struct front *front, int error, const char *what, char room[FRONT_ERROR_TEXT_BYTES_MAX])
 {
     const struct node_member_options *leader;
     char why[TRANSPORT_REASON_BYTES_MAX];
@@ -189,6 +193,9 @@ const char *error_text(struct front *front, int error, const char *what, char ro
     case LOCKSTEP_EFULL: return "the node is full; back off and try again";
     case LOCKSTEP_EUNAVAILABLE:
         if (front->stopping) return "this node is stopping; ask another node";
+        if (node_machine_refuses(front->node))
+            return "this node's machine has failed and cannot go on yet; try again, and look at `lockstep status` if "
+                   "that lasts";
         return node_leader(front->node) < RAFT_MEMBERS_MAX ? "not ready to serve this yet; try again"
                                                            : "no leader is known; try again";
     case LOCKSTEP_ETOOBIG:
@@ -212,11 +219,28 @@ const char *error_text(struct front *front, int error, const char *what, char ro
     case LOCKSTEP_EWINDOW:
         return "the seq is below the session's window: the client had already confirmed this command's reply";
     case LOCKSTEP_EREPLIED: return "the command was applied, once; its reply is no longer kept";
+    case LOCKSTEP_EBARRED: return "a command with the same bytes broke the machine less than a minute ago";
+    case LOCKSTEP_EMACHINE: return "the machine failed at this query, now or less than a minute ago";
     default: snprintf(room, FRONT_ERROR_TEXT_BYTES_MAX, "%s failed: %s", what, lockstep_error_text(error)); return room;
     }
 }
 
-enum grpc_status error_status(const struct front *front, int error)
+/* Like error_text(), with the reason from the reply's body. A forwarded reply's body came over the network. */
+static const char *reply_error_text(struct front *front, const struct reply *reply, const char *what,
+                                    char room[FRONT_ERROR_TEXT_BYTES_MAX])
+{
+    struct fault_text why;
+    if (reply->body_bytes == 0 || (reply->error != LOCKSTEP_ESKIPPED && reply->error != LOCKSTEP_EMACHINE))
+        return error_text(front, reply->error, what, room);
+    text_printable(why.text, sizeof why.text, reply->body, reply->body_bytes);
+    if (reply->error == LOCKSTEP_ESKIPPED)
+        snprintf(room, FRONT_ERROR_TEXT_BYTES_MAX, "command %" PRIu64 " was skipped: %s", reply->position, why.text);
+    else
+        snprintf(room, FRONT_ERROR_TEXT_BYTES_MAX, "the machine failed at this query: %s", why.text);
+    return room;
+}
+
+static enum grpc_status error_status(const struct front *front, int error)
 {
     if (error == LOCKSTEP_ENOTLEADER && leader_of(front) == NULL) error = LOCKSTEP_EUNAVAILABLE;
     switch (error) {
@@ -228,10 +252,32 @@ enum grpc_status error_status(const struct front *front, int error)
     }
 }
 
+struct propose_result outcome_result(struct front *front, const struct reply *outcome,
+                                     char room[FRONT_ERROR_TEXT_BYTES_MAX])
+{
+    struct propose_result result = {.outcome = error_outcome(outcome->error),
+                                    .response = {.reply = *outcome,
+                                                 .durability = front_durability(front),
+                                                 .cluster_id = node_cluster_id(front->node)}};
+    if (outcome->error == 0) return result;
+    result.response.reply.body_bytes = 0;
+    result.error = reply_error_text(front, outcome, "the command", room);
+    result.error_bytes = strlen(result.error);
+    result.status = error_status(front, outcome->error);
+    result.barred = outcome->error == LOCKSTEP_EBARRED;
+    return result;
+}
+
 void call_fail(struct call *call, int error, const char *what)
 {
+    call_fail_reply(call, &(struct reply){.error = error}, what);
+}
+
+void call_fail_reply(struct call *call, const struct reply *reply, const char *what)
+{
+    int error = reply->error;
     struct front *front = call->connection->front;
-    char text[FRONT_ERROR_TEXT_BYTES_MAX], retry[16];
+    char text[FRONT_ERROR_TEXT_BYTES_MAX], retry[16], position[24];
     struct grpc_pair pairs[3];
     size_t count = 0;
     const struct node_member_options *leader = leader_of(front);
@@ -243,7 +289,14 @@ void call_fail(struct call *call, int error, const char *what)
     }
     if (error_is_not_appended(error))
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("not-appended")};
-    call_finish_with(call, error_status(front, error), error_text(front, error, what, text), pairs, count);
+    if (error == LOCKSTEP_EBARRED || error == LOCKSTEP_EMACHINE)
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-cause"), grpc_text("machine")};
+    if (error == LOCKSTEP_ESKIPPED) {
+        snprintf(position, sizeof position, "%" PRIu64, reply->position);
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("skipped")};
+        pairs[count++] = (struct grpc_pair){grpc_text("lockstep-position"), grpc_text(position)};
+    }
+    call_finish_with(call, error_status(front, error), reply_error_text(front, reply, what, text), pairs, count);
 }
 
 void call_fail_full(struct call *call, const char *message)

@@ -10,7 +10,6 @@
 
 static const char *role_text(const struct node_status *status)
 {
-    if (status->runner.error != 0) return "stopped";
     if (!status->born) return "unborn";
     switch (status->raft.role) {
     case RAFT_FOLLOWER: return "follower";
@@ -21,8 +20,7 @@ static const char *role_text(const struct node_status *status)
     return "unknown";
 }
 
-/* protobuf-c only reads the text that it packs, but its structs have non-const pointers. */
-static char *admin_unconst(const char *text)
+char *response_text(const char *text)
 {
     union {
         const char *from;
@@ -76,17 +74,17 @@ static void fill_member(struct front *front, unsigned peer, Lockstep__V1__Member
     const struct node_options *options = node_options_of(front->node);
     const struct node_status *status = &front->status;
     lockstep__v1__member_status__init(ret);
-    ret->name = admin_unconst(options->members[peer].name);
-    ret->client = admin_unconst(options->members[peer].client);
-    ret->peer = admin_unconst(options->members[peer].peer);
+    ret->name = response_text(options->members[peer].name);
+    ret->client = response_text(options->members[peer].client);
+    ret->peer = response_text(options->members[peer].peer);
     ret->id = status->members[peer].id;
     ret->voter = status->members[peer].voter;
     ret->connected = peer == options->self || status->members[peer].connected;
     ret->match = status->members[peer].match;
-    ret->note = admin_unconst(status->members[peer].note);
-    ret->role = admin_unconst(member_role_text(status, peer));
+    ret->note = response_text(status->members[peer].note);
+    ret->role = response_text(member_role_text(status, peer));
     ret->priority = status->members[peer].priority;
-    ret->path = admin_unconst(path_text(front, peer));
+    ret->path = response_text(path_text(front, peer));
     ret->lag_bytes = status->members[peer].lag_bytes;
     ret->lapped = status->members[peer].lapped;
 }
@@ -114,16 +112,16 @@ static void status_message(struct call *call, const uint8_t *bytes, size_t n)
     char *warnings[sizeof status->warnings / sizeof status->warnings[0]];
     uint8_t state_hash[16], reply_hash[16];
     lockstep__v1__status_response__init(&response);
-    response.cluster = admin_unconst(options->cluster);
+    response.cluster = response_text(options->cluster);
     response.cluster_id = node_cluster_id(front->node);
-    response.name = admin_unconst(options->members[options->self].name);
+    response.name = response_text(options->members[options->self].name);
     response.member_id = status->identity.member_id;
-    response.role = admin_unconst(role_text(status));
+    response.role = response_text(role_text(status));
     response.last_term = status->last_term;
     response.term = status->raft.term;
     if (status->leader_peer < options->member_count) {
-        response.leader = admin_unconst(options->members[status->leader_peer].name);
-        response.leader_client = admin_unconst(options->members[status->leader_peer].client);
+        response.leader = response_text(options->members[status->leader_peer].name);
+        response.leader_client = response_text(options->members[status->leader_peer].client);
     }
     response.last_index = status->raft.last_index;
     response.commit_index = status->raft.commit;
@@ -136,8 +134,9 @@ static void status_message(struct call *call, const uint8_t *bytes, size_t n)
     if (status->runner.has_state_hash) response.state_hash = (ProtobufCBinaryData){sizeof state_hash, state_hash};
     response.reply_hash = (ProtobufCBinaryData){sizeof reply_hash, reply_hash};
     response.hash_index = status->runner.hash_index;
-    response.machine = admin_unconst(options->plugin->name);
-    response.machine_version = admin_unconst(options->plugin->version);
+    response.machine = response_text(options->plugin->name);
+    response.machine_version = status->version.text;
+    response.machine_sha256 = response_version(&status->version.id);
     response.durability = (Lockstep__V1__Durability)front_durability(front);
     for (unsigned peer = 0; peer < options->member_count; peer++) {
         if (options->members[peer].name[0] == 0) continue;
@@ -147,7 +146,7 @@ static void status_message(struct call *call, const uint8_t *bytes, size_t n)
     response.members = member_pointers;
     fill_counters(front, &counters);
     response.counters = &counters;
-    response.version = admin_unconst(LOCKSTEP_VERSION);
+    response.version = response_text(LOCKSTEP_VERSION);
     for (uint32_t i = 0; i < status->warning_count; i++) warnings[i] = status->warnings[i];
     response.n_warnings = status->warning_count;
     response.warnings = warnings;
@@ -221,7 +220,7 @@ static void transfer_tell(struct call *call)
     node_status_read(front->node, &front->status);
     unsigned leader = front->status.leader_peer;
     lockstep__v1__transfer_leader_response__init(&response);
-    if (leader < RAFT_MEMBERS_MAX) response.leader = admin_unconst(options->members[leader].name);
+    if (leader < RAFT_MEMBERS_MAX) response.leader = response_text(options->members[leader].name);
     response.term = front->status.raft.term;
     call_respond(call, &response.base);
 }

@@ -40,7 +40,7 @@ void propose_answered(struct front *front, struct work *work, const struct reply
     uint8_t *to;
     call->work = WORK_NONE; /* the caller frees the work */
     if (outcome->error != 0) {
-        call_fail(call, outcome->error, "the command");
+        call_fail_reply(call, outcome, "the command");
         return;
     }
     struct propose_response response = {
@@ -119,7 +119,7 @@ void query_answered(struct front *front, struct work *work, const struct reply *
         return;
     }
     if (answer->error != 0) {
-        call_fail(call, answer->error, "the query");
+        call_fail_reply(call, answer, "the query");
         return;
     }
     struct query_response response = {.reply = *answer, .cluster_id = node_cluster_id(front->node)};

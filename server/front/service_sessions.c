@@ -107,16 +107,14 @@ void outcome_answered(struct front *front, struct work *work, const struct reply
     struct call *call = work->call;
     uint8_t *to;
     call->work = WORK_NONE;
-    if (answer->error != 0 && answer->error != LOCKSTEP_EREPLIED) {
+    if (answer->error != 0 && answer->error != LOCKSTEP_EREPLIED && answer->error != LOCKSTEP_ESKIPPED) {
         /* Reading an outcome again does no harm, so the client may retry. */
         call_fail(call, answer->error == LOCKSTEP_ECLOSED ? LOCKSTEP_EUNAVAILABLE : answer->error, "the request");
         return;
     }
-    struct propose_result result = {.outcome = error_outcome(answer->error)};
+    char room[FRONT_ERROR_TEXT_BYTES_MAX];
+    struct propose_result result = outcome_result(front, answer, room);
     if (answer->error == 0 && answer->position == 0) result.outcome = PROPOSE_UNKNOWN;
-    if (result.outcome == PROPOSE_APPLIED)
-        result.response = (struct propose_response){
-            .reply = *answer, .durability = front_durability(front), .cluster_id = node_cluster_id(front->node)};
     if (grpc_call_claim(call->grpc, propose_result_bytes(&result), &to) != 0) {
         call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
         return;

@@ -10,6 +10,7 @@
  *
  *   - The commands of a stream are proposed in order. After a command that was not appended, no later command is
  *     proposed: the commands applied in a term are those that were sent, without gaps.
+ *   - X7 is the exception: a skipped or barred command fails alone, like a command that the machine refuses.
  *   - With the metadata `lockstep-forward: yes` a follower forwards the commands, one after the other.
  *   - An answer of the session table (session ended, seq below its window, reply dropped) is a result like any
  *     other: the stream continues.
@@ -50,6 +51,7 @@ struct batch {
     uint32_t outstanding;   /* commands that are in the node */
     uint32_t results_left;  /* commands of the message that have no result yet */
     bool complete;          /* every command was proposed or refused */
+    bool waits_for_answers; /* see stream_waits_for_answers() */
     uint32_t refused_count; /* commands at the message's end that were not appended */
     int refused_error;
     uint8_t *rest; /* copy of the commands that wait for room */
@@ -105,6 +107,15 @@ static bool result_add(struct batch *batch, const struct propose_result *result)
     return true;
 }
 
+/* Add the result for a command's outcome. ret  false: no memory */
+static bool outcome_add(struct batch *batch, const struct reply *outcome)
+{
+    char room[FRONT_ERROR_TEXT_BYTES_MAX];
+    struct propose_result result = outcome_result(front_of(batch->call), outcome, room);
+    if (result.error_bytes > REFUSED_TEXT_BYTES) result.error_bytes = REFUSED_TEXT_BYTES;
+    return result_add(batch, &result);
+}
+
 /* Queue a stream that waits for room in the node; first come, first served. */
 static void wait_for_room(struct call *call)
 {
@@ -149,11 +160,9 @@ static bool refused_add(struct front *front, struct batch *batch)
 {
     char room[FRONT_ERROR_TEXT_BYTES_MAX];
     if (batch->refused_count == 0) return true;
-    const char *text = error_text(front, batch->refused_error, "the command", room);
-    struct propose_result result = {.outcome = PROPOSE_NOT_APPENDED,
-                                    .error = text,
-                                    .error_bytes = strnlen(text, REFUSED_TEXT_BYTES),
-                                    .status = error_status(front, batch->refused_error)};
+    struct propose_result result = outcome_result(front, &(struct reply){.error = batch->refused_error}, room);
+    result.outcome = PROPOSE_NOT_APPENDED;
+    if (result.error_bytes > REFUSED_TEXT_BYTES) result.error_bytes = REFUSED_TEXT_BYTES;
     for (; batch->refused_count > 0; batch->refused_count--)
         if (!result_add(batch, &result)) return false;
     return true;
@@ -212,6 +221,16 @@ static void completed(struct batch *batch)
     batch->rest = NULL;
 }
 
+/* Whether a command that the node has refused is tried again when earlier commands have their answers. The refusal
+ * could not be sent before those answers anyway, and by then a machine that stands goes on. */
+static bool stream_waits_for_answers(const struct batch *batch, int error)
+{
+    const struct call *call = batch->call;
+    if (error == LOCKSTEP_EBARRED) return batch->outstanding > 0;
+    return error == LOCKSTEP_EUNAVAILABLE && call->ending == 0 && call->outstanding > 0 &&
+           node_machine_refuses(front_of(call)->node);
+}
+
 /* Propose as many commands of a batch as the node has room for.
  * ret  0: the batch is complete, or its other commands wait; LOCKSTEP_ENOMEM: the call cannot continue */
 static int stream_propose_batch(struct batch *batch, struct wire wire)
@@ -225,9 +244,12 @@ static int stream_propose_batch(struct batch *batch, struct wire wire)
             return 0;
         }
         int rc = call->ending != 0 ? call->ending : propose_one(batch, &request);
-        if (rc == LOCKSTEP_EFULL) break;
+        batch->waits_for_answers = stream_waits_for_answers(batch, rc);
+        if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) break;
         if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(front_of(call)->node)) break;
-        if (rc != 0) {
+        if (rc == LOCKSTEP_EBARRED) {
+            if (!outcome_add(batch, &(struct reply){.error = rc})) return LOCKSTEP_ENOMEM;
+        } else if (rc != 0) {
             refuse_rest(batch, before, rc);
             completed(batch);
             return 0;
@@ -378,7 +400,6 @@ void stream_answered(struct front *front, uint32_t work, const struct reply *out
 {
     struct batch *batch = front->works[work].batch;
     struct call *call = batch->call;
-    char room[FRONT_ERROR_TEXT_BYTES_MAX];
     lk_assert(batch->outstanding > 0);
     batch->outstanding--;
     front->works[work].connection->asked--;
@@ -388,20 +409,9 @@ void stream_answered(struct front *front, uint32_t work, const struct reply *out
         return;
     }
     call->outstanding--;
-    struct propose_result result = {0};
-    if (outcome->error == 0) {
-        result.outcome = PROPOSE_APPLIED;
-        result.response = (struct propose_response){
-            .reply = *outcome, .durability = front_durability(front), .cluster_id = node_cluster_id(front->node)};
-    } else {
-        result.outcome = error_outcome(outcome->error);
-        result.error = error_text(front, outcome->error, "the command", room);
-        result.error_bytes = strnlen(result.error, REFUSED_TEXT_BYTES);
-        result.status = error_status(front, outcome->error);
-        bool is_lost = error_is_not_appended(outcome->error) || outcome->error == LOCKSTEP_EUNKNOWN;
-        if (is_lost && call->ending == 0) call->ending = LOCKSTEP_EUNAVAILABLE;
-    }
-    if (!result_add(batch, &result)) {
+    bool is_lost = error_is_not_appended(outcome->error) || outcome->error == LOCKSTEP_EUNKNOWN;
+    if (is_lost && outcome->error != LOCKSTEP_EBARRED && call->ending == 0) call->ending = LOCKSTEP_EUNAVAILABLE;
+    if (!outcome_add(batch, outcome)) {
         no_memory(call);
         return;
     }
@@ -418,7 +428,8 @@ static bool propose_waiting_of(struct call *call)
             no_memory(call);
             return true;
         }
-        if (!batch->complete) return has_its_window(call) || has_its_share(call->connection);
+        if (!batch->complete)
+            return batch->waits_for_answers || has_its_window(call) || has_its_share(call->connection);
     }
     wait_no_more(call);
     stream_answer_due(call);

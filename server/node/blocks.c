@@ -20,6 +20,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/node/divergence.h"
+#include "server/node/machine.h"
 #include "server/node/peers.h"
 #include "server/node/snapshots.h"
 
@@ -89,11 +91,11 @@ static bool needs_disk(struct node *node, unsigned peer, const struct node_quest
             return false;
         }
         if (q->block.index <= storage_stored(node->storage)) return true;
-    } else {
+    } else if (!node_state_differs(node)) {
         storage_status_read(node->storage, &status);
         node->blocks->pieces_until_ns = node->now_ns + NODE_PIECES_NS;
         if (status.snapshot >= q->piece.needed) return true;
-        if (runner_applied_index(node->runner) >= q->piece.needed) (void)runner_snapshot_want(node->runner);
+        if (node_machine_status(node)->applied_index >= q->piece.needed) (void)node_snapshot_want(node);
     }
     blocks_answer(node, peer, q, NULL, 0);
     return false;

@@ -270,7 +270,7 @@ static void dial_turn(struct node *node)
     node->transport->ops->peer_status(node->transport, c->peer, &peer);
     int refused = peer.refused != 0 ? peer.refused : peer.refuses;
     if (refused == LOCKSTEP_EFOREIGN || refused == LOCKSTEP_EVERSION) {
-        change_end(node, LOCKSTEP_EINVAL, "%s", peer.reason);
+        change_end(node, LOCKSTEP_EINVAL, "%s cannot join: %s", c->request.name, peer.reason);
         return;
     }
     raft_member id = node_peer_at(node, c->peer)->id;

@@ -14,6 +14,7 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "server/node/decisions.h"
 #include "server/node/peers.h"
 
 #define NODE_REMOVED_LINGER_NS (1000 * NODE_MS)
@@ -119,7 +120,7 @@ void node_configurations_commit(struct node *node, raft_index commit)
 {
     struct node_configurations *c = node->configurations;
     uint32_t old = 0;
-    while (old + 1 < c->count && c->list[old + 1].index <= commit) old++;
+    while (old + 1 < c->count && c->list[old + 1].index <= commit) node_decisions_commit(node, &c->list[++old]);
     if (old == 0) return;
     memmove(c->list, c->list + old, (c->count - old) * sizeof *c->list);
     c->count -= old;

@@ -77,7 +77,6 @@ void node_take_and_perform(struct node *node)
     node_loads_want(node, fx);
     if (fx->persist_seq != 0) node_disk_persist(node, fx);
     storage_commit(node->storage, fx->commit);
-    runner_commit(node->runner, fx->commit);
     ring_commit(node->ring, fx->commit);
     node_configurations_commit(node, fx->commit);
     if (fx->role_changed) node_leader_changed(node, fx);

@@ -19,7 +19,7 @@ enum {
     /* A leader needs more room to seal a block than to read messages. So it still reads them when its disk hangs. */
     NODE_PERSIST_ROOM_TO_SEAL = 2 * NODE_PERSIST_ROOM_TO_READ,
     NODE_ORIGIN_HERE = 0xff,   /* the request came from a client of this node, not from a peer */
-    NODE_ALLOCATIONS_MAX = 32, /* calls of node_alloc() */
+    NODE_ALLOCATIONS_MAX = 48, /* calls of node_alloc() */
 };
 
 #define NODE_MS UINT64_C(1000000)
@@ -46,11 +46,11 @@ struct node {
     struct storage *storage;
     struct storage_reader *control_reader;  /* used by the control thread alone */
     struct storage_reader *snapshot_reader; /* used by the thread "snapshots" alone */
+    struct storage_reader *machine_reader;  /* used by the thread NODE_MACHINE alone */
     struct ring *ring;
-    struct runner *runner;
     struct raft *raft;
     void *raft_memory;
-    _Atomic bool alive; /* storage, runner and core are open */
+    _Atomic bool alive; /* storage and core are open */
 
     /* core.c */
     struct raft_effects effects; /* the effects that were performed last */
@@ -69,11 +69,15 @@ struct node {
     struct node_counters counters;
 
     /* Each of these structs is defined in the file of its name, and only there. */
+    struct node_answers *answers;
     struct node_birth *birth;
     struct node_blocks *blocks;
     struct node_change *change;
+    struct node_children *children;
     struct node_configurations *configurations;
+    struct node_decisions *decisions;
     struct node_disk *disk;
+    struct node_divergence *divergence;
     struct node_forwards *forwards;
     struct node_hello *hello;
     struct node_holds *holds;
@@ -85,6 +89,7 @@ struct node {
     struct node_messages *messages;
     struct node_observers *observers;
     struct node_peers *peers;
+    struct node_pledges *pledges;
     struct node_promise *promise;
     struct node_proposals *proposals;
     struct node_reads *reads;
@@ -92,6 +97,10 @@ struct node {
     struct node_reports *reports;
     struct node_snapshots *snapshots;
     struct node_stop *stop;
+    struct node_takeover *takeover;
+    struct node_trial *trial;
+    struct node_upgrade *upgrade;
+    struct node_versions *versions;
     struct node_watchdog *watchdog;
 };
 
@@ -99,7 +108,7 @@ struct node {
 struct node_part {
     /* Allocate the part's struct. The data directory is not open yet. Returns 0 or ENOMEM. */
     int (*open)(struct node *node);
-    /* Free all that node_alloc() did not give. Called only if open succeeded, and before runner and storage close. */
+    /* Free all that node_alloc() did not give. Called only if open succeeded, and before the storage closes. */
     void (*close)(struct node *node);
     /* Called once in every turn of a node that is alive. Must not block. */
     void (*turn)(struct node *node);
@@ -111,12 +120,13 @@ struct node_part {
     void (*status)(const struct node *node, struct node_status *ret);
 };
 
-extern const struct node_part node_answers_part, node_birth_part, node_blocks_part, node_change_part,
-    node_change_begin_part, node_clock_part, node_configurations_part, node_disk_part, node_effects_part,
-    node_forwards_part, node_hello_part, node_holds_part, node_install_part, node_joint_part, node_leadership_part,
-    node_limits_part, node_loads_part, node_machine_part, node_messages_part, node_observers_part, node_peers_part,
-    node_promise_part, node_proposals_part, node_read_round_part, node_reads_part, node_repair_part, node_reports_part,
-    node_snapshots_part, node_stop_part, node_watchdog_part;
+extern const struct node_part node_answers_part, node_birth_part, node_blocks_part, node_change_begin_part,
+    node_change_part, node_children_part, node_clock_part, node_configurations_part, node_decisions_part,
+    node_disk_part, node_divergence_part, node_effects_part, node_forwards_part, node_hello_part, node_holds_part,
+    node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part, node_machine_part,
+    node_messages_part, node_observers_part, node_peers_part, node_pledges_part, node_promise_part, node_proposals_part,
+    node_read_round_part, node_reads_part, node_repair_part, node_reports_part, node_snapshots_part, node_stop_part,
+    node_takeover_part, node_trial_part, node_upgrade_part, node_versions_part, node_watchdog_part;
 
 static inline bool node_is_alive(const struct node *node)
 {

@@ -15,7 +15,6 @@ static void holds_turn(struct node *node)
 {
     storage_reclaim(node->storage);
     ring_pos lowest[NODE_HOLDERS] = {[NODE_HOLDER_JOURNAL] = ring_pinned(node->ring, RING_PIN_JOURNAL),
-                                     [NODE_HOLDER_MACHINE] = ring_pinned(node->ring, RING_PIN_MACHINE),
                                      [NODE_HOLDER_LOG] = ring_pinned(node->ring, RING_PIN_LOG),
                                      [NODE_HOLDER_PEERS] = UINT64_MAX};
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* install.c - a follower that lags behind the leader's log takes the leader's snapshot in place of its own log.
- * Thread: loop, except node_install_read(). Owns: the running install.
+ * Thread: loop. Owns: the running install.
  *
  *   each piece  the log thread stores the piece ──> acked to the leader
- *   all pieces  the thread "snapshots" reads them into a new machine ──> the core agrees ──> the old machine halts
+ *   all pieces  a second machine starts from them, while the first still answers ──> the core agrees
  *               ──> one transaction replaces the log ──> ring, core and machine continue after the snapshot
  *
  * - Until the core agrees, the node works as if no snapshot had come. A restart keeps the pieces that are stored (T40).
@@ -14,42 +14,32 @@
 #include <string.h>
 
 #include "server/node/configurations.h"
+#include "server/node/machine.h"
 #include "server/node/proposals.h"
 #include "server/node/snapshots.h"
+#include "server/node/takeover.h"
+
+#define INSTALL_AGAIN_NS (500 * NODE_MS)
 
 /* How far the installation of the leader's snapshot has come. */
 enum node_install_step {
     /* Pieces of the snapshot may arrive. They are stored beside the log, and the node works as usual. */
     NODE_INSTALL_NONE,
-    /* All pieces are stored. The thread "snapshots" reads them into a new machine state. */
+    /* All pieces are stored. A child starts from them. */
     NODE_INSTALL_READING,
-    NODE_INSTALL_READ, /* The reading has ended, successfully or not. */
-    /* The core has agreed to the snapshot. The node takes no more blocks, and the machine stops applying. */
-    NODE_INSTALL_HALTING,
-    NODE_INSTALL_STORING, /* The log thread replaces the log by the snapshot. */
+    /* The core has agreed and takes no more blocks. The log thread replaces the log by the snapshot. */
+    NODE_INSTALL_STORING,
 };
 
 struct node_install {
-    /* enum node_install_step. The loop changes it, except READING -> READ: that is a release store of the thread
-     * "snapshots". */
-    _Atomic int step;
+    enum node_install_step step;
     bool storing;                  /* a piece is being written to the disk; the leader gets the ack afterwards */
     struct raft_snapshot snapshot; /* the snapshot that the newest piece belongs to */
     uint64_t piece_ns;             /* when the newest piece arrived */
-    struct runner_state *state;
-    int error;
-    char why[NODE_WHY_BYTES_MAX];
+    struct child *child;
+    uint64_t again_ns;                /* after a failure, no piece is taken before then */
+    char why[CHANNEL_TEXT_BYTES_MAX]; /* why the last machine did not start from a snapshot; "" = it started */
 };
-
-static int install_step(const struct node *node)
-{
-    return atomic_load_explicit(&node->install->step, memory_order_acquire); /* pairs with snapshots' release */
-}
-
-static void install_step_set(struct node *node, enum node_install_step step)
-{
-    atomic_store_explicit(&node->install->step, step, memory_order_release); /* pairs with snapshots' acquire */
-}
 
 static struct storage_snapshot for_storage(const struct raft_snapshot *from)
 {
@@ -82,9 +72,8 @@ static void install_answer(struct node *node, const struct storage_incoming *hel
 
 static void install_read_begin(struct node *node)
 {
-    node->install->error = 0;
-    install_step_set(node, NODE_INSTALL_READING);
-    node_wake(node, NODE_SNAPSHOTS);
+    node->install->child = node_child_open(node, &(struct child_plan){.source = CHILD_FROM_INCOMING});
+    if (node->install->child != NULL) node->install->step = NODE_INSTALL_READING;
 }
 
 void node_install_piece(struct node *node, const struct raft_message *message, const uint8_t *bytes, size_t count)
@@ -96,8 +85,10 @@ void node_install_piece(struct node *node, const struct raft_message *message, c
         node->counters.frames_refused++;
         return;
     }
+    if (node->now_ns < install->again_ns) return;
+    node_takeover_cancel(node);
     if (!storage_incoming(node->storage, &held)) return; /* another piece is being stored; its ack comes first */
-    if (install_step(node) != NODE_INSTALL_NONE && !install_holds(&held, &m->snapshot))
+    if (node->install->step != NODE_INSTALL_NONE && !install_holds(&held, &m->snapshot))
         return; /* one install at a time */
     if (install->snapshot.index != m->snapshot.index || install->snapshot.checksum != m->snapshot.checksum)
         node_log(node, NODE_LOG_INFO, "install: index=%llu bytes=%llu held=%llu", (unsigned long long)m->snapshot.index,
@@ -117,43 +108,24 @@ void node_install_piece(struct node *node, const struct raft_message *message, c
         return;
     }
     install_answer(node, &held);
-    if (held.complete && install_holds(&held, &install->snapshot) && install_step(node) == NODE_INSTALL_NONE)
+    if (held.complete && install_holds(&held, &install->snapshot) && node->install->step == NODE_INSTALL_NONE)
         install_read_begin(node);
-}
-
-void node_install_read(struct node *node)
-{
-    struct node_install *install = node->install;
-    if (install_step(node) != NODE_INSTALL_READING) return;
-    struct lockstep_reader *reader = node_snapshot_reader(node->snapshot_reader, STORAGE_SNAPSHOT_INCOMING);
-    install->state = NULL;
-    install->error = LOCKSTEP_ENOMEM;
-    snprintf(install->why, sizeof install->why, "%s", lockstep_error_text(LOCKSTEP_ENOMEM));
-    if (reader != NULL)
-        install->error = runner_state_read(node->runner, reader, &install->state, install->why, sizeof install->why);
-    node_snapshot_reader_close(reader);
-    install_step_set(node, NODE_INSTALL_READ);
-    node_wake(node, NODE_LOOP);
 }
 
 static void install_give_up(struct node *node)
 {
-    runner_state_free(node->runner, node->install->state);
-    node->install->state = NULL;
+    node_child_close(node, &node->install->child);
     storage_install_drop(node->storage);
-    install_step_set(node, NODE_INSTALL_NONE);
+    node->install->step = NODE_INSTALL_NONE;
 }
 
-/* The snapshot's configuration, or the birth record's if the snapshot has none. False: the configuration is invalid. */
-static bool configuration_of(struct node *node, struct configuration *ret)
+static void install_store(struct node *node)
 {
-    const struct runner_configuration *from = runner_state_configuration(node->install->state);
-    if (from->index == 0) {
-        *ret = node->identity.birth.configuration;
-        return true;
-    }
-    return from->index <= runner_state_base(node->install->state).index &&
-           configuration_read(from->bytes, from->count, ret) == 0;
+    const struct runner_configuration *from = &node->install->child->configuration;
+    struct storage_install_configuration configuration = {.index = from->index, .count = from->count};
+    memcpy(configuration.bytes, from->bytes, from->count);
+    storage_install(node->storage, &configuration);
+    node->install->step = NODE_INSTALL_STORING;
 }
 
 /* The machine has read the snapshot: check it, and ask the core whether to install it. */
@@ -161,18 +133,26 @@ static void install_ask(struct node *node)
 {
     struct node_install *install = node->install;
     struct storage_incoming held;
-    struct configuration configuration;
     struct raft_event event = {.type = RAFT_EVENT_INSTALL, .now_ns = node->now_ns};
     struct raft_result result;
     if (!storage_incoming(node->storage, &held)) return;
-    if (!runner_goes_on(node->runner)) return; /* a slow machine has not yet taken over the previous install's state */
+    if (!child_runs(install->child) && !child_has_ended(install->child)) return;
+    memcpy(install->why, install->child->why, sizeof install->why);
+    if (install->child->fault.cause == CAUSE_FILE || install->child->fault.cause == CAUSE_PROCESS) {
+        /* The snapshot is not to blame, so its pieces stay. The leader's next message begins another try. */
+        node_child_close(node, &install->child);
+        install->again_ns = node->now_ns + INSTALL_AGAIN_NS;
+        install->step = NODE_INSTALL_NONE;
+        return;
+    }
     struct block_base base = held.snapshot.base;
-    bool whole = install->error == 0 && held.complete && install_holds(&held, &install->snapshot);
-    if (whole) whole = node_state_is_of(install->state, &base) && configuration_of(node, &configuration);
-    if (!whole) {
+    bool whole = child_runs(install->child) && held.complete && install_holds(&held, &install->snapshot);
+    if (!whole || !node_base_same(&install->child->base, &base)) {
+        install->again_ns = node->now_ns + INSTALL_AGAIN_NS;
         node_log(node, NODE_LOG_WARN, "install given up: index=%llu: %s; it is asked for again",
                  (unsigned long long)base.index,
-                 install->error != 0 ? install->why : "the snapshot is not what its sender says that it is");
+                 child_has_ended(install->child) ? install->child->why
+                                                 : "the snapshot is not what its sender says that it is");
         install_give_up(node);
         return;
     }
@@ -190,19 +170,7 @@ static void install_ask(struct node *node)
         install_give_up(node);
         return;
     }
-    runner_halt(node->runner);
-    install_step_set(node, NODE_INSTALL_HALTING);
-}
-
-static void install_store(struct node *node)
-{
-    struct storage_incoming held;
-    if (!runner_halted(node->runner) || !storage_incoming(node->storage, &held)) return;
-    const struct runner_configuration *from = runner_state_configuration(node->install->state);
-    struct storage_install_configuration configuration = {.index = from->index, .count = from->count};
-    memcpy(configuration.bytes, from->bytes, from->count); /* configuration_read() accepted the size */
-    storage_install(node->storage, &configuration);
-    install_step_set(node, NODE_INSTALL_STORING);
+    install_store(node);
 }
 
 /* The snapshot has replaced the log on disk: ring, core and machine continue after it. */
@@ -221,9 +189,8 @@ static void install_finish(struct node *node)
     bool done = storage_install_done(node->storage, &base);
     ring_epoch_end(node->ring, node->ring_term, node->ring_leads);
     if (!done) return;
-    bool known = configuration_of(node, &configuration);
-    lk_assert(known);
-    raft_index configuration_index = runner_state_configuration(install->state)->index;
+    node_snapshot_configuration(node, &install->child->configuration, &configuration);
+    raft_index configuration_index = install->child->configuration.index;
     node_configuration_install(node, configuration_index, &configuration);
     node_configuration_core(&configuration, &core);
     event.as.install.index = base.index;
@@ -233,10 +200,8 @@ static void install_finish(struct node *node)
     raft_step(node->raft, &event, &result);
     node_snapshots_installed(node, base.index);
     node_proposals_begin_at(node, base.next_position);
-    runner_replace(node->runner, install->state);
-    install->state = NULL;
-    runner_commit(node->runner, base.index);
-    install_step_set(node, NODE_INSTALL_NONE);
+    node_machine_adopt(node, &install->child);
+    node->install->step = NODE_INSTALL_NONE;
     node_log(node, NODE_LOG_INFO, "installed: index=%llu term=%llu bytes=%llu", (unsigned long long)base.index,
              (unsigned long long)base.term, (unsigned long long)install->snapshot.bytes);
 }
@@ -250,19 +215,18 @@ static void install_turn(struct node *node)
         install_answer(node, &held);
         if (held.complete && install_holds(&held, &install->snapshot)) install_read_begin(node);
     }
-    if (install_step(node) == NODE_INSTALL_READ) install_ask(node);
-    if (install_step(node) == NODE_INSTALL_HALTING) install_store(node);
-    if (install_step(node) == NODE_INSTALL_STORING) install_finish(node);
+    if (node->install->step == NODE_INSTALL_READING) install_ask(node);
+    if (node->install->step == NODE_INSTALL_STORING) install_finish(node);
 }
 
 bool node_install_runs(const struct node *node)
 {
-    return install_step(node) != NODE_INSTALL_NONE;
+    return node->install->step != NODE_INSTALL_NONE;
 }
 
 bool node_install_replaces_log(const struct node *node)
 {
-    return install_step(node) == NODE_INSTALL_STORING;
+    return node->install->step == NODE_INSTALL_STORING;
 }
 
 uint64_t node_install_piece_ns(const struct node *node)
@@ -275,9 +239,11 @@ uint64_t node_install_bytes(const struct node *node)
     return node->install->snapshot.bytes;
 }
 
-static void install_close(struct node *node)
+static void install_status(const struct node *node, struct node_status *ret)
 {
-    if (node->install->state != NULL) runner_state_free(node->runner, node->install->state);
+    if (node->install->why[0] == 0 || ret->raft.last_index >= node->install->snapshot.index) return;
+    ret->not_ready = node->install->why;
+    node_warn(ret, "this node cannot take the leader's snapshot: %s", node->install->why);
 }
 
 static int install_open(struct node *node)
@@ -288,6 +254,6 @@ static int install_open(struct node *node)
 
 const struct node_part node_install_part = {
     .open = install_open,
-    .close = install_close,
     .turn = install_turn,
+    .status = install_status,
 };

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* install.h - the leader's snapshot takes the place of this node's log. Thread: loop, except node_install_read(). */
+/* install.h - the leader's snapshot takes the place of this node's log. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_INSTALL_H
 #define LOCKSTEP_SERVER_NODE_INSTALL_H
 
@@ -7,8 +7,6 @@
 
 /* Store the piece of an INSTALL that the core has accepted. The bytes are copied. */
 void node_install_piece(struct node *node, const struct raft_message *message, const uint8_t *bytes, size_t count);
-/* If all pieces are stored, read them into a new machine. Thread: snapshots. */
-void node_install_read(struct node *node);
 /* Whether all pieces are stored and the install has not ended. */
 bool node_install_runs(const struct node *node);
 /* Whether the log thread is replacing the log. The storage's status may be ahead of the core meanwhile. */

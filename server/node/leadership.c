@@ -8,8 +8,9 @@
 #include "server/node/change.h"
 #include "server/node/disk.h"
 #include "server/node/forwards.h"
-#include "server/node/machine.h"
 #include "server/node/peers.h"
+#include "server/node/reports.h"
+#include "server/node/watchdog.h"
 
 struct node_leadership {
     raft_term leader_term; /* the term in which node->leader was last set */
@@ -58,6 +59,7 @@ void node_leader_changed(struct node *node, const struct raft_effects *effects)
     node->leader = effects->leader;
     node->leadership->leader_term = effects->term;
     if (other) node_forwards_leader_changed(node);
+    if (other) node_reports_soon(node); /* X5: the leader must know this process before a command fails */
     node->changed = true;
 }
 

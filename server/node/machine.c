@@ -1,82 +1,110 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* machine.c - connects the node with the runner of the user's machine: opens the runner, hands its answers to
- * proposals and reads, and reacts when the machine cannot go on.
- * Thread: loop, except the callbacks of the runner. */
+/* machine.c - keeps the user's machine running: starts it, starts it again after a fault, and replaces it where the log
+ * names another version.
+ * Thread: loop. Owns: the child that answers clients, and its successor.
+ *
+ *   a fault ──> start again ──> the same fault at the same place ──> stands (X3, X4)
+ *   stands  ──> a decision, a member's state, or a later try that passes the place ──> runs
+ *   the child reaches the end of its version ──> a successor starts from the child's snapshot ──> replaces the child (U3)
+ *
+ * Nothing here is stored. After a restart the node meets the same faults again. */
 #include "server/node/machine.h"
 
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "server/node/answers.h"
+#include "server/node/configurations.h"
+#include "server/node/decisions.h"
+#include "server/node/divergence.h"
+#include "server/node/install.h"
+#include "server/node/pledges.h"
 #include "server/node/proposals.h"
-#include "server/node/reads.h"
-#include "server/node/watchdog.h"
+#include "server/node/reports.h"
+#include "server/node/snapshots.h"
+#include "server/node/takeover.h"
 
-enum {
-    /* Answers of the machine handled in one turn; one answer is always handled. */
-    NODE_ANSWERS_BYTES_MAX = 1 << 20,
-    NODE_ANSWER_BYTES_MIN = 64, /* a shorter answer counts as this many bytes */
-};
-
-/* M4: most bytes of blocks that the machine takes at once. An eighth of the ring is the limit too, because a hung
- * machine keeps these blocks in the ring. */
-enum { MACHINE_BATCH_BYTES = 1 << 20 };
+#define MACHINE_RETRY_NS_MIN (500 * NODE_MS)
+#define MACHINE_RETRY_NS_MAX (60000 * NODE_MS)
+enum { MACHINE_QUICK_TRIES = 4 }; /* faults at different places, before the node waits between tries */
 
 struct node_machine {
     struct session_limits sessions; /* the limits that all members share */
-    bool stands_back;               /* the core was told not to lead */
+    struct child *child, *successor;
+    bool can_snapshot;
+    bool answers;               /* this node leads, and waits for answers */
+    struct log_point reached;   /* see node_machine_reached() */
+    raft_index replay_index;    /* the commit index at the node's start */
+    raft_index catch_up_index;  /* see node_machine_has_caught_up(); 0 = not known yet */
+    uint64_t starting_since_ns; /* 0 = the machine is not starting */
+    raft_index decided;         /* the newest decision that this part has seen */
+    bool snapshot_owed;         /* a snapshot would spare the next start a fault or an old version */
+
+    /* The faults since the machine last made progress. */
+    unsigned faults;
+    struct log_point fault_at; /* of the newest fault */
+    log_position suspects_first, suspects_last;
+    uint64_t retry_ns, pause_ns; /* no start before retry_ns; the pause before that start */
+    struct machine_stand stand;
+    char advice[NODE_WHY_BYTES_MAX];
 };
 
-static void runner_wake_loop(void *context)
+struct child *node_machine_child(const struct node *node)
 {
-    struct node *node = context;
-    node_wake(node, NODE_LOOP);
+    return node->machine->child;
 }
 
-static void runner_wake_machine(void *context)
+const struct runner_status *node_machine_status(const struct node *node)
 {
-    struct node *node = context;
-    node_wake(node, NODE_MACHINE);
+    static const struct runner_status none = {.session_due_ns = UINT64_MAX};
+    return child_runs(node->machine->child) ? &node->machine->child->status : &none;
 }
 
-static void runner_wake_snapshots(void *context)
+void node_machine_status_read(const struct node *node, struct runner_status *ret)
 {
-    struct node *node = context;
-    node_wake(node, NODE_SNAPSHOTS);
+    *ret = *node_machine_status(node);
+    if (ret->started) channel_status_read(&node->machine->child->channel, ret);
 }
 
-static void node_runner_log(void *context, const char *line)
+const struct machine_stand *node_machine_stand(const struct node *node)
 {
-    struct node *node = context;
-    node->env.log(node->env.context, NODE_LOG_INFO, "machine", line);
+    return &node->machine->stand;
 }
 
-int node_runner_open(struct node *node, struct storage *storage, raft_index start_index,
-                     struct lockstep_reader *restore, struct runner **ret)
+struct log_point node_machine_reached(const struct node *node)
 {
-    const struct node_options *o = &node->options;
-    const struct configuration *first = &node->identity.birth.configuration;
-    node->machine->sessions = (struct session_limits){.window = first->session_window,
-                                                      .sessions_max = first->sessions_max,
-                                                      .replies_bytes = first->session_replies_bytes,
-                                                      .expiry_ns = first->session_expiry_ms * NODE_MS};
-    const struct runner_options options = {
-        .plugin = o->plugin,
-        .storage = storage,
-        .start_index = start_index,
-        .replies_bytes = o->replies_bytes != 0 ? o->replies_bytes : 16 << 20,
-        .queries_bytes = o->queries_bytes != 0 ? o->queries_bytes : 16 << 20,
-        .batch_bytes_max =
-            (uint32_t)(o->ring_bytes / 8 < MACHINE_BATCH_BYTES ? o->ring_bytes / 8 : MACHINE_BATCH_BYTES),
-        .sessions = node->machine->sessions,
-        .cluster_id = first->cluster_id,
-        .wake_loop = runner_wake_loop,
-        .wake_machine = runner_wake_machine,
-        .wake_snapshots = runner_wake_snapshots,
-        .snapshot_after_bytes = o->snapshot_after_bytes,
-        .log_bytes_max = o->map_bytes / NODE_MAP_PER_LOG,
-        .snapshot_age_ns = o->snapshot_age_ns,
-        .restore = restore,
-        .log = node_runner_log,
-        .context = node,
-    };
-    return runner_open(&options, ret);
+    return node->machine->reached;
+}
+
+bool node_machine_refuses(const struct node *node)
+{
+    return node->machine->stand.at.index != 0 || node_state_differs(node);
+}
+
+uint64_t node_machine_starting_ns(const struct node *node)
+{
+    return node->machine->starting_since_ns != 0 ? node->now_ns - node->machine->starting_since_ns + 1 : 0;
+}
+
+bool node_machine_can_snapshot(const struct node *node)
+{
+    return node->machine->can_snapshot;
+}
+
+bool node_machine_may_snapshot(const struct node *node)
+{
+    const struct node_machine *m = node->machine;
+    return child_runs(m->child) && m->child->status.can_snapshot && !node_child_fails_snapshots(node, m->child) &&
+           !node_state_differs(node) && !node_decision_is_open(node) && m->faults == 0 &&
+           m->child->status.applied_index >= node_decided(node); /* X6 */
+}
+
+raft_index node_machine_limit(const struct node *node)
+{
+    raft_index limit = node->effects.commit, pledged = node_pledge(node)->at.index, open = node_decisions_limit(node);
+    if (pledged != 0 && pledged <= limit) limit = pledged - 1;
+    return open < limit ? open : limit;
 }
 
 const struct session_limits *node_sessions(const struct node *node)
@@ -84,66 +112,280 @@ const struct session_limits *node_sessions(const struct node *node)
     return node_is_alive(node) ? &node->machine->sessions : &node->options.sessions;
 }
 
-bool node_machine_stands_back(const struct node *node)
+bool node_machine_has_caught_up(const struct node *node)
 {
-    return node->machine->stands_back;
+    return node->machine->catch_up_index != 0 && node->machine->reached.index >= node->machine->catch_up_index;
 }
 
-/* The machine can produce long replies faster than clients receive them. Replies beyond the limit wait for the next
- * turn, so that peers and timers are served in time. */
-static void answers_turn(struct node *node)
+uint64_t node_machine_resident_bytes(const struct node *node)
 {
-    struct runner_answer answer;
-    size_t bytes = 0;
-    while (bytes < NODE_ANSWERS_BYTES_MAX && runner_answer_next(node->runner, &answer)) {
-        bytes += NODE_ANSWER_BYTES_MIN + answer.reply.body_bytes;
-        if (answer.type == RUNNER_ANSWER_APPLIED)
-            node_proposals_answer(node, &answer);
-        else
-            node_reads_answer(node, &answer);
+    const struct child *child = node->machine->child;
+    return child != NULL && child->process != NULL ? child->process->resident_bytes(child->process) : 0;
+}
+
+void node_machine_answer_from(struct node *node, log_position first)
+{
+    node->machine->answers = first != UINT64_MAX;
+    if (node->machine->child != NULL) child_answer_from(node->machine->child, first);
+}
+
+/* --- replacing the child ---------------------------------------------------------------------------------------- */
+
+static void machine_note_progress(struct node_machine *m, const struct runner_status *status)
+{
+    if (m->reached.index < status->applied_index) m->reached.index = status->applied_index;
+    if (m->reached.position < status->applied_position) m->reached.position = status->applied_position;
+}
+
+void node_machine_end(struct node *node)
+{
+    struct node_machine *m = node->machine;
+    struct runner_status status;
+    if (m->child != NULL && m->child->process != NULL && m->child->fault.cause != CAUSE_GARBAGE) {
+        /* X5: clients may have got answers since this turn's look at the board. */
+        channel_status_read(&m->child->channel, &status);
+        if (status.applied_index <= m->child->granted) machine_note_progress(m, &status);
     }
-    if (bytes >= NODE_ANSWERS_BYTES_MAX) node_wake(node, NODE_LOOP);
+    node_child_close(node, &m->successor);
+    node_child_close(node, &m->child);
+    node_queries_rewind(node);
+    if (!node_state_differs(node)) node_reports_drop_hashes(node);
+    node->changed = true;
 }
 
-/* A node whose machine applies nothing could answer no client, so the node must not lead. It still votes.
- * M5: that holds while the machine is parked. X9: a slow machine only declines to take over from another leader, even
- * with a higher priority. Without a leader the node campaigns as usual, because all machines may be slow. */
-static void machine_stand_back(struct node *node, bool parked)
+static void machine_replace(struct node *node, struct child **by)
 {
-    bool follows = node->leader != 0 && !raft_is_leader(node->raft);
-    bool stands_back = parked || (follows && node_machine_is_slow(node));
-    if (stands_back == node->machine->stands_back) return;
-    struct raft_event event = {.type = RAFT_EVENT_STAND_BACK, .now_ns = node->now_ns};
-    struct raft_result result;
-    node->machine->stands_back = event.as.stand_back.stands_back = stands_back;
-    node_step(node, &event, &result);
-    node_wake(node, NODE_LOOP); /* the next turn hands leadership over */
+    struct child *child = *by;
+    *by = NULL;
+    node_machine_end(node);
+    node->machine->child = child;
+    child->plan.applies = true;
+    child_answer_from(child, node->machine->answers ? node_proposals_unanswered(node) : UINT64_MAX);
+    node_wake(node, NODE_LOOP);
+}
+
+static void machine_forget_faults(struct node *node)
+{
+    struct node_machine *m = node->machine;
+    if (m->stand.at.index != 0) node_log(node, NODE_LOG_INFO, "the machine no longer stands");
+    if (m->faults > 0) m->retry_ns = 0;
+    m->stand.at = m->fault_at = (struct log_point){0, 0};
+    m->faults = 0;
+    m->pause_ns = m->suspects_first = m->suspects_last = 0;
+    node_reports_soon(node);
     node->changed = true;
+}
+
+void node_machine_adopt(struct node *node, struct child **child)
+{
+    node_decisions_forget(node, (*child)->base.index);
+    node_proposals_give_up(node, (*child)->base.next_position);
+    machine_replace(node, child);
+    machine_forget_faults(node);
+    node_divergence_end(node);
+}
+
+void node_machine_retry(struct node *node)
+{
+    if (node->machine->faults > 0) node->machine->retry_ns = 0;
+}
+
+/* --- faults ----------------------------------------------------------------------------------------------------- */
+
+static struct log_point machine_fault_point(const struct child *child)
+{
+    if (!child->status.started) return child->start;
+    if (child->fault.call == CALL_APPLY) return child->status.call.at;
+    return child->status.at_end ? child->end : (struct log_point){child->status.applied_index + 1, 0};
+}
+
+static void machine_stand_at(struct node *node, const struct child *child, struct log_point at)
+{
+    struct node_machine *m = node->machine;
+    bool is_new = log_point_compare(m->stand.at, at) != 0;
+    m->stand = (struct machine_stand){
+        .at = at, .fault = child->fault, .version = child->version, .mark = child->status.call.suspect};
+    memcpy(m->stand.why, child->why, sizeof m->stand.why);
+    if (child->fault.call != CALL_APPLY)
+        snprintf(m->advice, sizeof m->advice, "%s stands in front of block %" PRIu64 ", and tries again: %s",
+                 node->identity.name, at.index, child->why);
+    else if (node_format_level(node) == 1)
+        snprintf(m->advice, sizeof m->advice,
+                 "%s stands in front of command %" PRIu64
+                 ": %s; a command can be skipped after `lockstep cluster raise`",
+                 node->identity.name, at.position, fault_text(child->fault).text);
+    else
+        snprintf(m->advice, sizeof m->advice,
+                 "%s stands in front of command %" PRIu64 ": %s; if that lasts, run `lockstep machine skip %" PRIu64
+                 "`, or upgrade to a repaired machine",
+                 node->identity.name, at.position, fault_text(child->fault).text, at.position);
+    if (is_new) node_log(node, NODE_LOG_ERROR, "%s", m->advice);
+    node_reports_soon(node);
+}
+
+/* X3: count the fault of a child that has ended. */
+static void machine_count_fault(struct node *node, const struct child *child)
+{
+    struct node_machine *m = node->machine;
+    struct log_point at = machine_fault_point(child);
+    /* X8: the next start does without hashes or snapshots, unless a successor needs the snapshot. */
+    bool is_optional = child->fault.call == CALL_HASH || (child->fault.call == CALL_SNAPSHOT && !child->status.at_end);
+    /* A new version may have failed to start at this very command. That fault does not count against the command. */
+    bool is_first = child->fault.call == CALL_APPLY && at.position != child->plan.suspects_last;
+    if (!is_optional && !is_first && log_point_compare(at, m->fault_at) == 0) machine_stand_at(node, child, at);
+    m->fault_at = at;
+    if (child->fault.call == CALL_APPLY) {
+        m->suspects_first = child->status.call.batch_position;
+        m->suspects_last = at.position;
+    }
+    if (++m->faults < MACHINE_QUICK_TRIES && m->stand.at.index == 0) return;
+    m->pause_ns = m->pause_ns == 0 ? MACHINE_RETRY_NS_MIN : 2 * m->pause_ns;
+    if (m->pause_ns > MACHINE_RETRY_NS_MAX) m->pause_ns = MACHINE_RETRY_NS_MAX;
+    m->retry_ns = node->now_ns + m->pause_ns;
+}
+
+static void machine_child_ended(struct node *node, const struct child *child)
+{
+    if (child->fault.cause == CAUSE_OUTDATED) return;
+    if (child->fault.cause == CAUSE_LOG &&
+        (child->fault.detail == LOCKSTEP_ECORRUPT || child->fault.detail == LOCKSTEP_EIO)) {
+        node_fail(node, child->fault.detail,
+                  "%s: %s; start the node again: it gets the block back from the others; and look at its disk",
+                  node->options.data_directory, child->why);
+        return;
+    }
+    char command[48] = "";
+    if (child->fault.call == CALL_APPLY)
+        snprintf(command, sizeof command, " at command %" PRIu64, child->status.call.at.position);
+    node_log(node, NODE_LOG_WARN, "machine %s %s failed%s: %s", node->options.plugin->name, child->version.text,
+             command, child->why);
+    node->counters.machine_faults++;
+    if (child->fault.call != CALL_QUERY || !node_queries_blame(node, child->fault)) machine_count_fault(node, child);
+}
+
+static bool machine_has_passed(const struct node *node, struct log_point point)
+{
+    const struct runner_status *status = node_machine_status(node);
+    return status->started && (status->applied_index >= node->effects.commit ||
+                               log_point_is_passed(point, status->applied_index, status->applied_position));
+}
+
+/* --- the turn --------------------------------------------------------------------------------------------------- */
+
+static struct child *machine_open_child(struct node *node, struct child *parent)
+{
+    const struct node_machine *m = node->machine;
+    if (node->now_ns < m->retry_ns || node_state_differs(node) || node_install_replaces_log(node)) return NULL;
+    /* A standing machine does not try again while a decision is being made, or another state needs the memory. */
+    if (m->stand.at.index != 0 && (node_machine_limit(node) < node->effects.commit || node_takeover_reads(node)))
+        return NULL;
+    return node_child_open(node, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
+                                                      .parent = parent,
+                                                      .suspects_first = m->suspects_first,
+                                                      .suspects_last = m->suspects_last,
+                                                      .follows_fault = m->faults > 0});
+}
+
+/* U3, U4: only a successor that has started replaces the old version. The old version never passes its end. */
+static void machine_succeed(struct node *node)
+{
+    struct node_machine *m = node->machine;
+    if (child_has_ended(m->successor)) {
+        machine_child_ended(node, m->successor);
+        node_child_close(node, &m->successor);
+        if (m->stand.at.index != 0) node_machine_end(node);
+    } else if (m->successor == NULL) {
+        m->successor = machine_open_child(node, m->child);
+    } else if (child_runs(m->successor) && !node_answers_wait(node)) {
+        node_log(node, NODE_LOG_INFO, "machine %s %s has taken over: state_bytes=%" PRIu64 " after_ms=%" PRIu64,
+                 node->options.plugin->name, m->successor->version.text, m->successor->state_bytes,
+                 node_machine_starting_ns(node) / NODE_MS);
+        machine_replace(node, &m->successor);
+        m->snapshot_owed = true;
+    }
+}
+
+static void machine_follow_child(struct node *node)
+{
+    struct node_machine *m = node->machine;
+    const struct runner_status *status = &m->child->status;
+    machine_note_progress(m, status);
+    if (m->faults > 0 && machine_has_passed(node, m->fault_at) && machine_has_passed(node, m->stand.at)) {
+        machine_forget_faults(node);
+        m->snapshot_owed = true;
+    }
+    if (m->snapshot_owed && node_snapshot_want(node)) m->snapshot_owed = false;
+    if (status->at_end) machine_succeed(node);
 }
 
 static void machine_turn(struct node *node)
 {
-    struct runner_status runner;
-    runner_status_read(node->runner, &runner);
-    machine_stand_back(node, runner.parked);
-    if (runner.error == LOCKSTEP_ECORRUPT)
-        node_fail(node, runner.error,
-                  "%s: block %llu of the log is damaged, machine %s cannot go on behind it; start the node again: it "
-                  "gets the block back from the others; and look at its disk",
-                  node->options.data_directory, (unsigned long long)runner.error_index, node->options.plugin->name);
-    else if (runner.error != 0)
-        node_fail(node, runner.error, "machine %s stopped at index %llu, position %llu: %s", node->options.plugin->name,
-                  (unsigned long long)runner.error_index, (unsigned long long)runner.error_position,
-                  runner.error == LOCKSTEP_EINVAL ? "it said FATAL; this replica cannot go on, the others can"
-                                                  : lockstep_error_text(runner.error));
+    struct node_machine *m = node->machine;
+    if (m->catch_up_index == 0 && node->leader != 0) m->catch_up_index = raft_last_index(node->raft);
+    if (m->decided != node_decided(node)) {
+        if (node_decisions_reach_back(node, m->decided, UINT64_MAX)) machine_forget_faults(node);
+        m->decided = node_decided(node);
+        m->snapshot_owed = true;
+        node_reports_soon(node);
+    }
+    if (m->child != NULL && m->child->status.started && m->can_snapshot != m->child->status.can_snapshot) {
+        m->can_snapshot = m->child->status.can_snapshot;
+        storage_keep_set(node->storage, node_snapshots_keep_bytes(node));
+    }
+    if (child_has_ended(m->child) && !node_answers_wait(node)) {
+        machine_child_ended(node, m->child);
+        node_machine_end(node);
+    }
+    struct child *first = m->child == NULL ? machine_open_child(node, NULL) : NULL;
+    if (first != NULL) machine_replace(node, &first);
+    if (child_runs(m->child)) machine_follow_child(node);
+
+    const struct runner_status *status = node_machine_status(node);
+    bool starts = !status->started || status->at_end || status->applied_index < m->reached.index ||
+                  (status->applied_index < m->replay_index && !status->parked);
+    if (starts == (m->starting_since_ns != 0)) return;
+    m->starting_since_ns = starts ? node->now_ns : 0;
+    node->changed = true;
+}
+
+void node_machine_start(struct node *node, raft_index commit)
+{
+    struct node_machine *m = node->machine;
+    const struct configuration *first = &node->identity.birth.configuration;
+    m->sessions = (struct session_limits){.window = first->session_window,
+                                          .sessions_max = first->sessions_max,
+                                          .replies_bytes = first->session_replies_bytes,
+                                          .expiry_ns = first->session_expiry_ms * NODE_MS};
+    m->replay_index = commit;
+    m->decided = node_decided(node);
+    m->snapshot_owed = m->decided > node_snapshot_index(node);
+    m->retry_ns = node->now_ns + node->options.machine_delay_ns;
+}
+
+static void machine_status(const struct node *node, struct node_status *ret)
+{
+    static const struct configuration none;
+    const struct node_machine *m = node->machine;
+    ret->version = child_runs(m->child)
+                       ? m->child->version
+                       : node_version_of(node, ret->born ? &node_configuration_committed(node)->configuration : &none);
+    ret->machine_stands = m->stand.at.index != 0;
+    if (ret->machine_stands)
+        ret->not_ready = m->advice;
+    else if (m->faults == 0 && m->child == NULL && node->now_ns < m->retry_ns)
+        ret->not_ready = "this node was killed three times while its machine started, so it only votes for a minute; "
+                         "give it more memory, or set runner.memory";
+    else
+        return;
+    node_warn(ret, "%s", ret->not_ready);
 }
 
 static int machine_open(struct node *node)
 {
     node->machine = node_alloc(node, sizeof *node->machine);
-    return node->machine != NULL ? 0 : LOCKSTEP_ENOMEM;
+    if (node->machine == NULL) return LOCKSTEP_ENOMEM;
+    node->machine->can_snapshot = node->options.plugin->can_snapshot;
+    return 0;
 }
 
-const struct node_part node_machine_part = {.open = machine_open, .turn = machine_turn};
-
-const struct node_part node_answers_part = {.turn = answers_turn};
+const struct node_part node_machine_part = {.open = machine_open, .turn = machine_turn, .status = machine_status};

@@ -7,6 +7,7 @@
  *   - A node with a full ring continues to read messages: without room the core drops the blocks and tells the leader so (R10). */
 #include "server/node/messages.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #include "server/node/birth.h"
@@ -19,6 +20,8 @@
 #include "server/node/peers.h"
 #include "server/node/repair.h"
 #include "server/node/reports.h"
+#include "server/node/takeover.h"
+#include "server/node/versions.h"
 
 enum {
     NODE_ENTRIES_MAX = 16384, /* blocks in one APPEND */
@@ -217,6 +220,14 @@ static void messages_hangup(struct node *node, const struct transport_message *m
     node_forwards_hangup(node, message->peer);
 }
 
+static void messages_piece(struct node *node, const struct transport_message *message)
+{
+    if (node_is_alive(node))
+        node_takeover_piece(node, message);
+    else
+        node_repair_piece_message(node, message);
+}
+
 /* The handler of each message that the transport delivers. The transport itself handles the two hellos. */
 static const struct message_handler {
     void (*handle)(struct node *node, const struct transport_message *message);
@@ -230,8 +241,10 @@ static const struct message_handler {
     [MESSAGE_BLOCK_GET] = {.handle = node_question_message},
     [MESSAGE_BLOCK] = {.handle = node_repair_block_message, .before_alive = true},
     [MESSAGE_PIECE_GET] = {.handle = node_question_message},
-    [MESSAGE_PIECE] = {.handle = node_repair_piece_message, .before_alive = true},
+    [MESSAGE_PIECE] = {.handle = messages_piece, .before_alive = true},
     [MESSAGE_REPORT] = {.handle = node_report_message},
+    [MESSAGE_FILE_GET] = {.handle = node_file_get_message},
+    [MESSAGE_FILE] = {.handle = node_file_message},
 };
 static_assert(sizeof handlers / sizeof handlers[0] == MESSAGE_TYPES, "every type of message needs a handler");
 
@@ -293,10 +306,16 @@ void node_messages_send(struct node *node, const struct raft_effects *effects)
     }
 }
 
+static void messages_close(struct node *node)
+{
+    free(node->messages);
+}
+
 static int messages_open(struct node *node)
 {
-    node->messages = node_alloc(node, sizeof *node->messages);
+    node->messages = malloc(sizeof *node->messages); /* the lists are large and need not be zeroed */
     return node->messages != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_messages_part = {.open = messages_open, .turn = node_messages_receive};
+const struct node_part node_messages_part = {
+    .open = messages_open, .close = messages_close, .turn = node_messages_receive};

@@ -8,17 +8,21 @@
 #include <string.h>
 
 #include "server/node/birth.h"
+#include "server/node/children.h"
 #include "server/node/configurations.h"
 #include "server/node/core.h"
 #include "server/node/disk.h"
 #include "server/node/hello.h"
+#include "server/node/machine.h"
 #include "server/node/messages.h"
 #include "server/node/peers.h"
+#include "server/node/reads.h"
 #include "server/node/repair.h"
 #include "server/node/snapshots.h"
 #include "server/node/start.h"
 
 enum {
+    NODE_QUEUE_BYTES = 16 << 20,  /* the usual size of the machine's queues */
     NODE_READY_LAG_BLOCKS = 4096, /* a ready node has applied all but the last 4096 committed blocks */
 };
 
@@ -29,6 +33,7 @@ static const struct node_part *const parts[] = {
     &node_birth_part,          /* founds or joins a cluster */
     &node_repair_part,         /* gets damaged data back at a start */
     &node_leadership_part,     /* follows the leader; transfers */
+    &node_decisions_part,      /* the versions and the skipped commands, by the log */
 
     /* 1. Tell the core what has happened since the last turn. */
     &node_change_begin_part, /* change.c: a change of members was requested */
@@ -43,7 +48,8 @@ static const struct node_part *const parts[] = {
 
     /* 2. Make requests to the core. */
     &node_stop_part,       /* hand leadership over before the node ends */
-    &node_watchdog_part,   /* hand leadership over if the machine hangs */
+    &node_watchdog_part,   /* hand leadership over if the machine is in trouble */
+    &node_upgrade_part,    /* take the next step of an upgrade */
     &node_read_round_part, /* reads.c: confirm leadership for new queries */
     &node_joint_part,      /* change.c: end a joint configuration */
     &node_limits_part,     /* allow larger blocks */
@@ -53,14 +59,22 @@ static const struct node_part *const parts[] = {
     /* 3. Perform the core's effects. */
     &node_effects_part, /* core.c: send, persist, commit */
 
-    /* 4. Answer the callers, and tidy up. */
-    &node_answers_part,  /* machine.c: report the machine's replies */
+    /* 4. Run the machine. */
+    &node_children_part,   /* give committed blocks to the machine's processes, and notice their end */
+    &node_answers_part,    /* report the machine's replies */
+    &node_machine_part,    /* start the machine, again after a fault, and at a new version */
+    &node_pledges_part,    /* decide about a command that no replica can apply */
+    &node_divergence_part, /* stop a replica that differs */
+    &node_takeover_part,   /* take the state of another member */
+    &node_trial_part,      /* try another version */
+    &node_versions_part,   /* fetch and store the files of versions */
+
+    /* 5. Answer the callers, and tidy up. */
     &node_reads_part,    /* run the queries whose index is committed */
     &node_forwards_part, /* give up requests that the leader did not answer */
     &node_promise_part,  /* end the previous process's lease promise */
     &node_holds_part,    /* free space in the ring */
     &node_reports_part,  /* compare the machine's hashes with those of the other members */
-    &node_machine_part,  /* react to a machine that cannot go on */
     &node_peers_part,    /* update the transport's connections */
 };
 enum { PART_COUNT = sizeof parts / sizeof parts[0] };
@@ -74,6 +88,8 @@ int node_open(const struct node_options *options, const struct node_env *env, co
     if (node == NULL) goto no_memory;
     node->options = *options;
     if (options->sessions.window == 0) node->options.sessions = session_limits_usual();
+    if (options->replies_bytes == 0) node->options.replies_bytes = NODE_QUEUE_BYTES;
+    if (options->queries_bytes == 0) node->options.queries_bytes = NODE_QUEUE_BYTES;
     node->env = *env;
     node->owner = *owner;
     for (; node->parts_open < PART_COUNT; node->parts_open++) {
@@ -98,7 +114,7 @@ void node_close(struct node *node)
     for (unsigned i = node->parts_open; i-- > 0;)
         if (parts[i]->close != NULL) parts[i]->close(node);
     free(node->raft_memory);
-    runner_close(node->runner);
+    storage_reader_close(node->machine_reader);
     storage_reader_close(node->snapshot_reader);
     storage_reader_close(node->control_reader);
     storage_close(node->storage);
@@ -125,6 +141,7 @@ struct transport_owner node_transport_owner(struct node *node)
                                     .wake = owner_wake,
                                     .ring = owner_ring,
                                     .hello_check = node_hello_check,
+                                    .connected = node_reads_connected,
                                     .peer_known = node_peer_known,
                                     .self_known = node_self_known};
 }
@@ -185,7 +202,7 @@ uint64_t node_work(struct node *node, enum node_thread thread)
     switch (thread) {
     case NODE_JOURNAL: return storage_journal_work(node->storage, node_clock_ns(node));
     case NODE_LOG: return storage_log_work(node->storage, node_clock_ns(node));
-    case NODE_MACHINE: return runner_work(node->runner) ? 0 : UINT64_MAX;
+    case NODE_MACHINE: node_children_work(node); return UINT64_MAX;
     case NODE_CONTROL:
         for (unsigned i = 0; i < PART_COUNT; i++)
             if (parts[i]->control_work != NULL) parts[i]->control_work(node);
@@ -225,6 +242,7 @@ static const char *why_not_ready(const struct node *node, const struct node_stat
     if (node->leader == 0)
         return node_peers_move_advice(node) != NULL ? node_peers_move_advice(node) : "no leader is known";
     if (status->runner.parked) return "the machine is parked at a block it does not know; upgrade this node";
+    if (!status->runner.started) return "the machine is starting";
     if (status->runner.applied_index + NODE_READY_LAG_BLOCKS < status->raft.commit) return "catching up";
     return NULL;
 }
@@ -240,7 +258,7 @@ void node_status_read(struct node *node, struct node_status *ret)
     if (ret->born) {
         raft_status_read(node->raft, &ret->raft);
         storage_status_read(node->storage, &ret->storage);
-        runner_status_read(node->runner, &ret->runner);
+        node_machine_status_read(node, &ret->runner);
         ret->leader_peer = node_leader(node);
         ret->last_term = ring_last(node->ring).term;
         ret->counters.appends_inflight_max = ret->raft.appends_inflight_max;

@@ -67,9 +67,17 @@ struct node_options {
     uint64_t snapshot_age_ns;
     uint32_t piece_bytes;                  /* size of a piece of a snapshot, for tests; 0 = the default size */
     uint64_t snapshot_look_ns;             /* time between two checks of the newest snapshot, for tests; 0 = one hour */
-    uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in runner_options; 0 = 16 MiB */
+    uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in runner_setup; 0 = 16 MiB */
     enum durability_level level;
-    const struct plugin *plugin;
+    uint32_t format_level; /* U9: of a cluster that this node founds; 0 = the newest */
+    /* The configured file. The log decides whether this file runs (U1). Must stay valid until node_close(). */
+    const struct plugin_file *plugin;
+    bool accepts_plugin;       /* U7: the operator vouches that this file gives the same answers as the file before */
+    bool files_travel;         /* U8: versions' files may be sent to peers and taken from them */
+    uint64_t patience_ns;      /* X9; 0 = 30 s */
+    uint64_t memory_bytes;     /* X3: how much a machine may allocate; 0 = no limit */
+    bool stops_on_fault;       /* X5: as the leader, never decide without the operator */
+    uint64_t machine_delay_ns; /* X3: the node only votes for this long, before it starts its machine */
     const struct disk *disk;
     const struct kv *kv;
 };
@@ -114,13 +122,15 @@ struct node_owner {
     /* The outcome of a proposal. As in `queried`, the body is valid only during the call. The errors:
      * 0                        applied
      * EUNKNOWN                 appended, but whether it is committed is not known
-     * ENOTLEADER, EFULL, EUNAVAILABLE, ETOOBIG, EINVAL
+     * ESKIPPED                 X7: committed, but never applied; the body is the reason, as a text
+     * ENOTLEADER, EFULL, EUNAVAILABLE, ETOOBIG, EINVAL, EBARRED
      *                          surely not applied
      * ENOTFOUND, EWINDOW, EREPLIED
      *                          the session refused this copy of the command (sessions_judge()). An earlier copy may
      *                          have been applied; with EREPLIED one surely was. */
     void (*proposed)(void *context, uint64_t tag, const struct reply *outcome);
-    /* The errors: ENOTLEADER, EUNAVAILABLE, EFULL, ETOOBIG, EINVAL (the machine answers no queries). A question about a
+    /* The errors: EMACHINE (X8: the body is the reason, as a text),
+     * ENOTLEADER, EUNAVAILABLE, EFULL, ETOOBIG, EINVAL (the machine answers no queries). A question about a
      * session's command gets that command's reply, or an error of sessions_find(); position 0 = the session does not
      * know the command. */
     void (*queried)(void *context, uint64_t tag, const struct reply *answer);
@@ -174,6 +184,7 @@ struct node_command {
  * ENOTLEADER    node_leader() returns the leader
  * EFULL         wait, then try again
  * EUNAVAILABLE  no leader is known, this node starts or stops, or it hands leadership over (node_hands_over())
+ * EBARRED       X7: a command with the same bytes was skipped within the last minute
  * ETOOBIG, EINVAL */
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag);
 
@@ -218,6 +229,66 @@ int node_transfer(struct node *node, const char *target, uint64_t tag);
  * there is no leader, this node starts or stops, or another change runs. */
 int node_change_members(struct node *node, const struct node_change_request *request, uint64_t tag);
 
+enum node_machine_action {
+    NODE_MACHINE_STORE = 1, /* any node: store a piece of a version's file; the caller checks U8 */
+    NODE_MACHINE_TRY,       /* any node: compare the answers of a stored version with those of the active version */
+    NODE_MACHINE_UPGRADE,   /* the leader: try a stored version on all members, then make it the active version */
+    NODE_MACHINE_SKIP,      /* the leader: skip the command in front of which it stands */
+    NODE_MACHINE_RAISE,     /* the leader: raise the format level */
+};
+
+struct node_machine_request {
+    enum node_machine_action action;
+    struct version_id id;  /* STORE, TRY, UPGRADE */
+    uint64_t ticket;       /* TRY, UPGRADE: a random number, not 0; another ticket begins another attempt */
+    bool follows;          /* TRY: go on with new commands for as long as the request is repeated */
+    bool confirmed;        /* SKIP, UPGRADE: decide even though a member may have answered the command (X5) */
+    log_position position; /* SKIP */
+    /* STORE: the bytes from `offset` on, of a file of total_bytes. */
+    const uint8_t *piece;
+    uint64_t piece_bytes, offset, total_bytes;
+};
+
+struct node_machine_result {
+    /* 0             done, or under way
+     * EINVAL        refused or failed, for the reason in `text`
+     * ENOTFOUND     TRY, UPGRADE: this node has not stored the file
+     * ENOTLEADER, EUNAVAILABLE */
+    int error;
+    bool done;
+    bool needs_confirmation;        /* with EINVAL: the same request with `confirmed` would be carried out */
+    uint64_t offset;                /* STORE: where the next piece must begin */
+    uint64_t commands, differences; /* TRY: the counts so far */
+    /* For people: the result, or the present step. TRY: a line for each difference since the last request. */
+    char text[4096];
+};
+
+/* Begin or continue an action. This never waits: repeat the same request, several times a second, until the result is
+ * done or has an error. A request for something that is already so is done at once. */
+void node_machine_request(struct node *node, const struct node_machine_request *request,
+                          struct node_machine_result *ret);
+
+struct node_machine_overview {
+    uint32_t format_level;
+    struct machine_record record; /* committed; at format level 1 only `active` is set, to the configured file */
+    struct version_list stored;   /* at this node */
+    struct {
+        bool is_heard;         /* the member has reported lately; otherwise the other fields are zero */
+        bool has_active;       /* the member has stored the active version's file */
+        bool offers;           /* the configured file is new since the last upgrade */
+        uint32_t format_level; /* the highest level that the member's build reads */
+        struct version_id configured;
+    } members[RAFT_MEMBERS_MAX]; /* by peer number */
+};
+/* Returns 0, or EUNAVAILABLE: this node is not alive. */
+int node_machine_overview(const struct node *node, struct node_machine_overview *ret);
+/* Whether the machine refuses commands and queries: the machine stands (X4), or its state differs (D2). */
+bool node_machine_refuses(const struct node *node);
+/* Whether the machine has applied the blocks that this node held when it first knew a leader. */
+bool node_machine_has_caught_up(const struct node *node);
+/* The memory that the machine's process uses now; 0 = none runs. Reads a file of the kernel. */
+uint64_t node_machine_resident_bytes(const struct node *node);
+
 /* Whether this leader is handing leadership over. If no other member takes it, this node accepts commands again
  * within an election timeout. So a caller that has time may wait instead of failing. */
 bool node_hands_over(const struct node *node);
@@ -248,7 +319,7 @@ bool node_drained(const struct node *node);
  * call node_stop(). */
 bool node_removed(const struct node *node);
 
-/* Returns 0, or the error that must end this process (R8, damage, FATAL); `why` is a sentence for people. */
+/* Returns 0, or the error that must end this process (R8, damage); `why` is a sentence for people. */
 int node_failed(const struct node *node, const char **why);
 
 struct node_counters {
@@ -257,20 +328,27 @@ struct node_counters {
     uint64_t terms_refused;   /* R12: messages refused because their term was too far above this node's */
     uint64_t observer_blocks; /* blocks sent to observers from the log on the disk */
     uint64_t state_differs;   /* D1: how often an alarm began because another member's hashes differ */
+    uint64_t machine_faults;  /* X3: how often the machine's process ended or was ended for a fault */
+    uint64_t states_taken;    /* D3: states of other members that replaced this node's state */
     uint32_t appends_inflight_max;
 };
 
 /* The readers that keep blocks in the ring from being overwritten. */
-enum node_holder { NODE_HOLDER_JOURNAL, NODE_HOLDER_MACHINE, NODE_HOLDER_LOG, NODE_HOLDER_PEERS, NODE_HOLDERS };
+enum node_holder { NODE_HOLDER_JOURNAL, NODE_HOLDER_LOG, NODE_HOLDER_PEERS, NODE_HOLDERS };
 
 struct node_status {
     bool born;
     bool ready;            /* /readyz: a leader is known, and this node has applied nearly all committed blocks */
     const char *not_ready; /* the reason if ready is false; owned by the node */
     bool machine_is_slow;  /* X9: a call into the machine has lasted 5 s */
+    bool machine_stands;   /* X4 */
+    bool state_differs;    /* D2: this replica is stopped, because a majority has other hashes */
+    struct machine_version version; /* the version that runs; the active version if none runs */
+    uint64_t commands_skipped;      /* since the cluster's birth */
+    uint32_t format_level;
     struct raft_status raft;
     struct storage_status storage;
-    struct runner_status runner;
+    struct runner_status runner; /* all zero while no machine runs */
     struct identity identity;
     struct node_counters counters;
     struct ring_status ring;
@@ -296,7 +374,7 @@ struct node_status {
     bool joint;
     /* What the running change of members does; "" = no change runs here. */
     char change[TRANSPORT_REASON_BYTES_MAX];
-    char warnings[4][TRANSPORT_REASON_BYTES_MAX];
+    char warnings[8][TRANSPORT_REASON_BYTES_MAX];
     uint32_t warning_count;
 };
 void node_status_read(struct node *node, struct node_status *ret);

@@ -1,15 +1,30 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* node_env.h - the node's door to time, randomness and wake-ups. The real one is in loop.c; the simulator has its own. */
+/* node_env.h - the node's door to time, randomness, wake-ups and child processes. The real one is in loop.c;
+ * the simulator has its own. */
 #ifndef LOCKSTEP_SERVER_NODE_ENV_H
 #define LOCKSTEP_SERVER_NODE_ENV_H
 
 #include <stdbool.h>
 #include <stdint.h>
 
-/* The threads of a node. All but NODE_LOOP run node_work(); the simulator runs them one after the other. */
+#include "statemachine/runner.h"
+
+/* The threads of a node. All but NODE_LOOP run node_work(); the simulator runs them one after the other.
+ * NODE_MACHINE reads snapshots and old blocks for the machine's processes. */
 enum node_thread { NODE_LOOP, NODE_JOURNAL, NODE_LOG, NODE_MACHINE, NODE_CONTROL, NODE_SNAPSHOTS, NODE_THREADS };
 
 enum node_log_level { NODE_LOG_ERROR, NODE_LOG_WARN, NODE_LOG_INFO, NODE_LOG_DEBUG };
+
+/* X1: a child process with a runner in it. Thread: loop. The env wakes the loop for the runner, and when the process
+ * has ended. */
+struct node_process {
+    void *memory;           /* the prepared channel; valid until `close` */
+    enum fault_cause ended; /* CAUSE_SIGNAL or CAUSE_EXIT; CAUSE_NONE = the process runs */
+    int detail;
+    void (*wake)(struct node_process *process, enum runner_thread thread);
+    uint64_t (*resident_bytes)(struct node_process *process); /* 0 = not known */
+    void (*close)(struct node_process *process);              /* kill the process and free the struct; never waits */
+};
 
 struct node_env {
     void *context;
@@ -22,6 +37,9 @@ struct node_env {
     bool (*pause)(void *context, uint64_t ns);
     /* One line `key=value ...` for people. Any thread; never blocks. */
     void (*log)(void *context, enum node_log_level level, const char *part, const char *text);
+    /* Start a process that loads setup->file from the data directory and runs a runner. Loop. Returns 0 or ENOMEM. */
+    int (*process_start)(void *context, const char *directory, const struct runner_setup *setup,
+                         struct node_process **ret);
 };
 
 #endif

@@ -14,10 +14,14 @@
 
 #include <string.h>
 
+#include "server/node/answers.h"
 #include "server/node/configurations.h"
 #include "server/node/disk.h"
 #include "server/node/forwards.h"
 #include "server/node/limits.h"
+#include "server/node/machine.h"
+#include "server/node/upgrade.h"
+#include "server/node/watchdog.h"
 
 enum {
     /* A leader has at most this many sealed blocks that are neither committed nor durable here. Until one of them
@@ -54,14 +58,15 @@ bool node_proposals_idle(const struct node *node)
 }
 
 /* M8: advance log time to now. Called whenever a command can be taken. If no command could be taken for an election
- * timeout or longer, that time does not count, because no client could keep its session alive. Log time that is ahead
+ * timeout or longer, that time does not count, because no client could keep its session alive. The same holds
+ * while the machine is late with its answers. Log time that is ahead
  * of the wall clock advances a tenth slower. */
 static void log_time_pass(struct node *node)
 {
     struct node_proposals *p = node->proposals;
     uint64_t passed_ns = node->now_ns - p->log_at_ns, wall_ns = node->env.wall_ns(node->env.context);
     p->log_at_ns = node->now_ns;
-    if (passed_ns < node->options.election_timeout_ns)
+    if (passed_ns < node->options.election_timeout_ns && !node_machine_is_late(node))
         p->log_ns += p->log_ns > wall_ns ? passed_ns - passed_ns / 10 : passed_ns;
     p->log_is_late = wall_ns > p->log_ns + NODE_LOG_LATE_NS;
 }
@@ -147,7 +152,9 @@ static int command_room(struct node *node, uint32_t payload_bytes)
 {
     struct node_proposals *p = node->proposals;
     uint32_t bytes = (uint32_t)command_bytes(payload_bytes);
-    if (p->term_block_due || raft_is_transferring(node->raft)) return LOCKSTEP_EUNAVAILABLE;
+    if (p->term_block_due || raft_is_transferring(node->raft) || node_machine_refuses(node))
+        return LOCKSTEP_EUNAVAILABLE;
+    if (node_upgrade_holds_commands(node)) return LOCKSTEP_EFULL;
     if (p->next - p->answered >= node->options.proposals_max || node_disk_refuses(node)) return LOCKSTEP_EFULL;
     uint32_t block_bytes_max = node_block_bytes_max(node);
     if (p->open != NULL && p->open_bytes + bytes > block_bytes_max) {
@@ -177,6 +184,7 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     if (command->payload_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
     if (command->kind > COMMAND_SESSION_CLOSE) return LOCKSTEP_EINVAL;
     if (command->kind == COMMAND_MACHINE && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
+    if (node_command_is_barred(node, command)) return LOCKSTEP_EBARRED;
     int rc = command_room(node, command->payload_bytes);
     if (rc == LOCKSTEP_EFULL && !command->waits) node->counters.rejected_full++;
     if (rc != 0) return rc;
@@ -208,7 +216,7 @@ static void term_begin(struct node *node)
     p->log_ns = ring_last(node->ring).time_ns;
     proposals_publish(node, block, BLOCK_TERM, BLOCK_HEADER_BYTES, 0, NULL);
     p->answered = p->next = ring_last(node->ring).next_position;
-    runner_answer_from(node->runner, p->next);
+    node_machine_answer_from(node, p->next);
 }
 
 static void proposals_turn(struct node *node)
@@ -229,7 +237,7 @@ static void proposals_turn(struct node *node)
     /* M8: log time may advance only if a keep-alive that arrived now would enter the log at once. */
     if (node->stopping || command_room(node, 0) != 0 || !may_seal(node)) return;
     log_time_pass(node);
-    uint64_t session_due_ns = runner_session_due_ns(node->runner);
+    uint64_t session_due_ns = node_machine_status(node)->session_due_ns;
     if (p->log_is_late)
         proposals_seal(node, BLOCK_TERM);
     else if (session_due_ns <= p->log_ns && ring_last(node->ring).time_ns < session_due_ns)
@@ -293,7 +301,7 @@ void node_proposals_lose(struct node *node)
         ring_abandon(node->ring);
         p->open = NULL;
     }
-    runner_answer_from(node->runner, UINT64_MAX);
+    node_machine_answer_from(node, UINT64_MAX);
     while (p->answered != p->next) {
         struct reply outcome = {.error = p->answered < sealed_end ? LOCKSTEP_EUNKNOWN : LOCKSTEP_ENOTLEADER};
         struct node_pending pending = *pending_at(node, p->answered++);
@@ -302,14 +310,26 @@ void node_proposals_lose(struct node *node)
     p->term_block_due = false;
 }
 
-void node_proposals_answer(struct node *node, const struct runner_answer *answer)
+log_position node_proposals_unanswered(const struct node *node)
+{
+    return node->proposals->answered;
+}
+
+void node_proposals_give_up(struct node *node, log_position position)
+{
+    struct node_proposals *p = node->proposals;
+    while (p->answered < position && p->answered < p->next)
+        proposal_settle(node, pending_at(node, p->answered++), &(struct reply){.error = LOCKSTEP_EUNKNOWN});
+}
+
+void node_proposals_answer(struct node *node, log_position position, const struct reply *reply)
 {
     struct node_proposals *p = node->proposals;
     /* the answer belongs to an earlier leadership */
-    if (answer->position < p->answered || answer->position >= p->next) return;
-    lk_assert(answer->position == p->answered);
+    if (position < p->answered || position >= p->next) return;
+    node_proposals_give_up(node, position); /* the machine has started again from a snapshot that contains those */
     struct node_pending pending = *pending_at(node, p->answered++);
-    proposal_settle(node, &pending, &answer->reply);
+    proposal_settle(node, &pending, reply);
 }
 
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)

@@ -19,7 +19,11 @@ void node_proposals_lead(struct node *node); /* leadership has begun */
 /* Leadership has ended: report an outcome for every waiting proposal. */
 void node_proposals_lose(struct node *node);
 /* The machine has applied a command: report the outcome. */
-void node_proposals_answer(struct node *node, const struct runner_answer *answer);
+void node_proposals_answer(struct node *node, log_position position, const struct reply *reply);
+/* The position of the oldest proposal that waits for its outcome, or of the next proposal. */
+log_position node_proposals_unanswered(const struct node *node);
+/* The machine will not answer the committed proposals in front of this position: their outcome is unknown. */
+void node_proposals_give_up(struct node *node, log_position position);
 /* Whether every accepted proposal has had its outcome. */
 bool node_proposals_idle(const struct node *node);
 

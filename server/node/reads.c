@@ -19,7 +19,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/node/answers.h"
 #include "server/node/forwards.h"
+#include "server/node/machine.h"
+#include "server/node/peers.h"
 
 #define NODE_READ_WAIT_NS (10000 * NODE_MS) /* for min_index, unless the query has its own timeout */
 
@@ -27,6 +30,8 @@ enum node_query_state { NODE_QUERY_FREE, NODE_QUERY_WAITING, NODE_QUERY_CANCELLE
 
 struct node_query_entry {
     uint64_t tag;
+    uint64_t era;         /* reads_era() when the query arrived */
+    raft_index shows_max; /* the last block that an answer may show in a later era */
     uint8_t origin;
     uint8_t state;
     uint32_t next_free;
@@ -66,6 +71,7 @@ struct node_reads {
     uint64_t parked_due_ns;   /* the earliest deadline of a parked query */
     /* Total size of the queries that are still parked. The queue also holds records of queries that have left it. */
     uint64_t parked_bytes;
+    uint64_t connections; /* that were opened with a leader */
 };
 
 enum { INDEX_HEARTBEATS = 2 /* heartbeats without an answer before the leader is asked again */ };
@@ -78,12 +84,27 @@ static uint64_t reads_capacity(const struct node *node)
     return bytes;
 }
 
+/* X5: a leader skips a command without a pledge from a member that is not connected. That member may later get the
+ * command before the decision, and apply the command while an old read is still open. So a read may show blocks behind
+ * its index only in the era in which the read arrived. A new term or a new connection with the leader ends an era. */
+static uint64_t reads_era(const struct node *node)
+{
+    return raft_current_term(node->raft) + node->reads->connections;
+}
+
+void node_reads_connected(void *context, unsigned peer)
+{
+    struct node *node = context;
+    if (node->leader == 0 || node->leader == node_peer_at(node, peer)->id) node->reads->connections++;
+}
+
 static uint32_t read_entry_take(struct node *node, uint8_t origin, uint64_t tag)
 {
     struct node_reads *r = node->reads;
     uint32_t query = r->free;
     r->free = r->table[query].next_free;
-    r->table[query] = (struct node_query_entry){.tag = tag, .origin = origin, .state = NODE_QUERY_WAITING};
+    r->table[query] = (struct node_query_entry){
+        .tag = tag, .era = reads_era(node), .shows_max = UINT64_MAX, .origin = origin, .state = NODE_QUERY_WAITING};
     return query;
 }
 
@@ -153,8 +174,16 @@ static struct node_read *read_queue_at(struct node *node, struct node_read_queue
 
 static int ask_machine(struct node *node, const struct node_read *read, const uint8_t *query)
 {
-    if (read->session != 0) return runner_outcome(node->runner, read->query, read->session, read->seq, read->min_index);
-    return runner_query(node->runner, read->query, read->entity, read->min_index, query, read->bytes);
+    const struct query_record record = {read->entity, read->min_index, read->session, read->seq};
+    return node_queries_add(node, read->query, &record, query, read->bytes);
+}
+
+/* The last block that the running machine will apply without waiting for anybody. U3: queries for later blocks are
+ * parked, so the old version still answers the others while its successor starts. */
+static raft_index reads_limit(const struct node *node)
+{
+    const struct child *child = node_machine_child(node);
+    return child != NULL && child->end.index != 0 ? child->end.index - 1 : raft_commit_index(node->raft);
 }
 
 /* Run a read whose index is known. If the index is not committed here yet, the read is parked: the machine's mailbox
@@ -163,7 +192,7 @@ static int read_run(struct node *node, const struct node_read *read, const uint8
 {
     struct node_reads *r = node->reads;
     int rc;
-    if (read->min_index <= raft_commit_index(node->raft)) {
+    if (read->min_index <= reads_limit(node)) {
         rc = ask_machine(node, read, query);
         if (rc == 0) r->table[read->query].state = NODE_QUERY_RUNNING;
     } else {
@@ -190,6 +219,7 @@ static void read_release(struct node *node, struct node_read *read, int error, r
         read_settle(node, read->query, &(struct reply){.index = index, .position = raft_current_term(node->raft)});
         return;
     }
+    r->table[read->query].shows_max = r->table[read->query].era == reads_era(node) ? index : 0;
     if (read->min_index < index) read->min_index = index;
     if (error == 0) error = read_run(node, read, (const uint8_t *)(read + 1));
     if (error == LOCKSTEP_EFULL) node->counters.rejected_full++;
@@ -250,6 +280,7 @@ static int query_take(struct node *node, const struct node_query *query, bool in
     raft_index index;
     int rc = queue_choose(node, query, now_ns, &queue, &index);
     if (rc != 0) return rc;
+    if (node_machine_refuses(node)) return LOCKSTEP_EUNAVAILABLE; /* X4: a follower gets no index either */
     if (r->free == UINT32_MAX) {
         node->counters.rejected_full++;
         return LOCKSTEP_EFULL;
@@ -371,7 +402,7 @@ static void reads_unpark(struct node *node)
 {
     struct node_reads *r = node->reads;
     struct node_read_queue *q = &r->queues[NODE_READS_PARKED];
-    raft_index commit = raft_commit_index(node->raft);
+    raft_index commit = reads_limit(node);
     bool too_late = node->now_ns >= r->parked_due_ns;
     if (commit == r->parked_commit && !too_late && !node->stopping) return;
     r->parked_commit = commit;
@@ -413,11 +444,13 @@ static uint64_t reads_deadline_ns(const struct node *node)
     return r->index_due_ns < r->parked_due_ns ? r->index_due_ns : r->parked_due_ns;
 }
 
-void node_reads_answer(struct node *node, const struct runner_answer *answer)
+void node_reads_answer(struct node *node, uint32_t tag, const struct reply *answer)
 {
-    lk_assert(answer->tag < node->options.queries_max);
-    lk_assert(node->reads->table[answer->tag].state == NODE_QUERY_RUNNING);
-    read_settle(node, (uint32_t)answer->tag, &answer->reply);
+    lk_assert(tag < node->options.queries_max);
+    const struct node_query_entry *entry = &node->reads->table[tag];
+    lk_assert(entry->state == NODE_QUERY_RUNNING);
+    bool shows_too_much = entry->era != reads_era(node) && answer->index > entry->shows_max;
+    read_settle(node, tag, shows_too_much ? &(struct reply){.error = LOCKSTEP_EUNAVAILABLE} : answer);
 }
 
 int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag)

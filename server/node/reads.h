@@ -15,7 +15,9 @@ void node_reads_index(struct node *node, uint64_t ticket, int error, raft_index 
 void node_reads_release(struct node *node, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
 /* Cancel a query that still waits. Returns false if it no longer waits, or if another query has its place by now. */
 bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64_t tag);
+/* `connected` of struct transport_owner. The context is the node. */
+void node_reads_connected(void *context, unsigned peer);
 /* The machine has answered a query. */
-void node_reads_answer(struct node *node, const struct runner_answer *answer);
+void node_reads_answer(struct node *node, uint32_t tag, const struct reply *answer);
 
 #endif

@@ -13,7 +13,7 @@
  *             Checksums alone prove that the block is right: header_crc covers the header, and the header covers the
  *             body and the previous block.
  *   snapshot  The pieces of a member's newest snapshot are stored like those of a leader's snapshot. The whole snapshot
- *             is read into a new machine, and then replaces the damaged snapshot (builder_heal()). The node's votes and
+ *             is checked, and then replaces the damaged snapshot (builder_heal()). The node's votes and
  *             the log behind the snapshot stay.
  *
  * Blocks come first: a snapshot is requested when nothing else is missing. */
@@ -26,7 +26,6 @@
 
 #include "server/node/blocks.h"
 #include "server/node/configurations.h"
-#include "server/node/machine.h"
 #include "server/node/peers.h"
 #include "server/node/snapshots.h"
 #include "server/node/start.h"
@@ -195,38 +194,27 @@ static struct storage_incoming repair_incoming(const struct node *node)
     return ret;
 }
 
-/* Read the received snapshot into a new machine. A snapshot from which no machine can start must replace nothing. */
-static int repair_snapshot_read(struct node *node, struct storage_install_configuration *ret, char *why,
-                                size_t why_room)
+/* Check that the received snapshot can be expanded, and is of this machine and the block that its sender names. If the
+ * machine then fails to start from the snapshot, the node stands and takes another state (D3). */
+static int repair_snapshot_read(struct node *node, struct storage_install_configuration *ret)
 {
-    struct storage *storage = builder_storage(node->repair->builder);
     struct storage_reader *reader = NULL;
-    struct lockstep_reader *from = NULL;
-    struct runner *runner = NULL;
-    struct runner_state *state = NULL;
-    struct block_base base = repair_incoming(node).snapshot.base;
-    struct configuration read;
-    int rc = storage_reader_open(storage, &reader);
-    if (rc == 0) rc = node_runner_open(node, storage, 1, NULL, &runner);
-    if (rc == 0) from = node_snapshot_reader(reader, STORAGE_SNAPSHOT_INCOMING);
-    if (rc == 0 && from == NULL) rc = LOCKSTEP_ENOMEM;
-    snprintf(why, why_room, "%s", lockstep_error_text(rc));
-    if (rc == 0) rc = runner_state_read(runner, from, &state, why, why_room);
-    if (rc == 0 && !node_state_is_of(state, &base)) {
-        snprintf(why, why_room, "it is not what its sender says that it is");
-        rc = LOCKSTEP_ECORRUPT;
-    }
+    struct storage_content *content = NULL;
+    struct block_base said = repair_incoming(node).snapshot.base, base;
+    struct runner_configuration configuration;
+    uint8_t bytes[RUNNER_PEEK_BYTES];
+    size_t count = 0;
+    int rc = storage_reader_open(builder_storage(node->repair->builder), &reader);
+    if (rc == 0) rc = storage_content_open(reader, STORAGE_SNAPSHOT_INCOMING, &content);
+    if (rc == 0) rc = storage_content_read(content, bytes, sizeof bytes, &count);
+    if (rc == 0) rc = runner_snapshot_peek(bytes, count, node->options.plugin->name, &base, &configuration);
+    if (rc == 0 && !node_base_same(&base, &said)) rc = LOCKSTEP_ECORRUPT;
     if (rc == 0) {
-        const struct runner_configuration *configuration = runner_state_configuration(state);
-        *ret = (struct storage_install_configuration){.index = configuration->index};
-        if (configuration->index != 0) {
-            rc = configuration_read(configuration->bytes, configuration->count, &read);
-            if (rc == 0) memcpy(ret->bytes, configuration->bytes, ret->count = configuration->count);
-        }
+        *ret = (struct storage_install_configuration){.index = configuration.index, .count = configuration.count};
+        memcpy(ret->bytes, configuration.bytes, configuration.count);
     }
-    runner_state_free(runner, state);
-    node_snapshot_reader_close(from);
-    runner_close(runner);
+    while (rc == 0 && count > 0) rc = storage_content_read(content, bytes, sizeof bytes, &count);
+    storage_content_close(content);
     storage_reader_close(reader);
     return rc;
 }
@@ -236,12 +224,11 @@ static void snapshot_place(struct node *node)
 {
     struct node_repair *repair = node->repair;
     struct storage_install_configuration configuration;
-    char why[NODE_WHY_BYTES_MAX];
     raft_index index = repair_incoming(node).snapshot.base.index;
-    int rc = repair_snapshot_read(node, &configuration, why, sizeof why);
+    int rc = repair_snapshot_read(node, &configuration);
     if (rc != 0) {
         node_log(node, NODE_LOG_WARN, "repair: the snapshot of block %llu cannot be used: %s; it is asked for again",
-                 (unsigned long long)index, why);
+                 (unsigned long long)index, lockstep_error_text(rc));
         rc = builder_snapshot_drop(repair->builder);
         repair->due_ns = node->now_ns + NODE_REPAIR_RETRY_NS;
         if (rc == 0) return;

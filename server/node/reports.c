@@ -4,25 +4,26 @@
  *   - Hashes can be compared only at the same index. Replicas at rest have the same newest index. Busy replicas share
  *     their checkpoints (H3), so a report also carries the last few of those.
  *   - Every member judges for itself. That needs no leader, and the leader may be the replica that differs.
- *   - Reports decide nothing about the log or the state. A lost report only delays the alarm. */
+ *   - A replica reports no hash from before the newest decision that it knows. So equal indexes mean equal versions
+ *     and equal skipped commands (U3, X6).
+ *   - A report says how things are, not what has changed. A lost report only delays. */
 #include "server/node/reports.h"
 
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "server/node/configurations.h"
+#include "server/node/decisions.h"
+#include "server/node/divergence.h"
+#include "server/node/machine.h"
 #include "server/node/peers.h"
+#include "server/node/versions.h"
 
-#define REPORT_NS (1000 * NODE_MS)
-enum { REPORT_HASHES = 9 };
-
-/* The body of MESSAGE_REPORT. A newer version may add fields at the end. */
-struct report {
-    log_position applied_position;
-    struct runner_hashes hashes[REPORT_HASHES]; /* the newest hashes, then checkpoints, newest first; index 0 = none */
-};
-static_assert(sizeof(struct report) == 8 + REPORT_HASHES * 40, "no padding on the wire");
+#define REPORT_NS        (1000 * NODE_MS)
+#define REPORT_URGENT_NS (100 * NODE_MS) /* while a machine stands */
+#define REPORT_VALID_NS  (3000 * NODE_MS)
 
 /* D2: on which side of a difference a majority of the voters is. With several differences, the highest value counts. */
 enum majority { MAJORITY_NOWHERE, MAJORITY_HERE, MAJORITY_ELSEWHERE };
@@ -30,6 +31,9 @@ enum majority { MAJORITY_NOWHERE, MAJORITY_HERE, MAJORITY_ELSEWHERE };
 struct report_peer {
     raft_member from;
     struct report report;
+    uint64_t heard_ns;
+    uint64_t boot_seen; /* the member's start by its hello, when the report came; an older build reports no start */
+    raft_index known_since;
     /* The newest comparison with this member. A difference stays until a comparison at the same or a later index. */
     struct runner_hashes ours, theirs;
     enum majority majority;
@@ -39,21 +43,67 @@ struct node_reports {
     struct report own;
     struct report_peer peers[RAFT_MEMBERS_MAX]; /* by peer number */
     uint64_t due_ns;                            /* when to report and compare again */
-    /* The alarm. */
-    uint32_t differing; /* a bit for each peer that differs from this node; 0 = no alarm */
+    unsigned named;                             /* the peer that node_member_past() named last */
+                                                /* The alarm. */
+    uint32_t differing;                         /* a bit for each peer that differs from this node; 0 = no alarm */
     enum majority majority;
     char why[NODE_WHY_BYTES_MAX];
 };
 
+/* Whether this node's machine is behind all checkpoints of the new report, and has yet to pass those of the old report.
+ * Then the old hashes must stay, or a replica that always lags would never be compared. */
+static bool report_comes_too_early(const struct node *node, const struct report *old, const struct report *new)
+{
+    const struct runner_hashes *own = node->reports->own.hashes;
+    return new->boot == old->boot &&new->decided ==
+           old->decided &&own[1].index < new->hashes[REPORT_HASHES - 1].index &&own[1].index < old->hashes[1].index;
+}
+
 void node_report_message(struct node *node, const struct transport_message *message)
 {
-    if (message->body_bytes < sizeof(struct report)) {
+    struct report report = {.format_level = 1, .flags = REPORT_HEALTHY};
+    if (message->partial) return;
+    if (message->body_bytes < offsetof(struct report, format_level)) {
         node->counters.frames_refused++;
         return;
     }
     struct report_peer *peer = &node->reports->peers[message->peer];
     if (peer->from != message->member_id) *peer = (struct report_peer){.from = message->member_id};
-    memcpy(&peer->report, message->body, sizeof(struct report));
+    memcpy(&report, message->body, message->body_bytes < sizeof report ? message->body_bytes : sizeof report);
+    if (report.format_level == 1) report.applied_index = report.hashes[0].index;
+    if (report.boot == peer->report.boot && report.number < peer->report.number) return;
+    if (report.boot != peer->report.boot) peer->known_since = raft_last_index(node->raft);
+    /* A new process has heard nothing yet, and a member that stands needs to know how far this node is. */
+    if (report.boot != peer->report.boot || log_point_compare(report.stands, peer->report.stands) != 0)
+        node_reports_soon(node);
+    text_printable(report.trial.why, sizeof report.trial.why, report.trial.why,
+                   strnlen(report.trial.why, sizeof report.trial.why));
+    if (report_comes_too_early(node, &peer->report, &report))
+        memcpy(report.hashes, peer->report.hashes, sizeof report.hashes);
+    peer->report = report;
+    peer->heard_ns = node->now_ns;
+    peer->boot_seen = node_peer_at(node, message->peer)->boot_seen;
+}
+
+void node_reports_soon(struct node *node)
+{
+    node->reports->due_ns = 0;
+    node_wake(node, NODE_LOOP);
+}
+
+void node_reports_drop_hashes(struct node *node)
+{
+    memset(node->reports->own.hashes, 0, sizeof node->reports->own.hashes);
+}
+
+void node_reports_forget(struct node *node)
+{
+    struct node_reports *r = node->reports;
+    node_reports_drop_hashes(node);
+    r->differing = 0;
+    r->majority = MAJORITY_NOWHERE;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        r->peers[peer].ours = r->peers[peer].theirs = (struct runner_hashes){.index = 0};
 }
 
 /* This member's newest report; an empty report if the member has sent none. */
@@ -66,23 +116,86 @@ static const struct report *report_of(const struct node *node, raft_member id)
     return &node->reports->peers[peer].report;
 }
 
-log_position node_reported_position(const struct node *node, raft_member id)
+const struct report *node_report_of(const struct node *node, raft_member id)
 {
-    return report_of(node, id)->applied_position;
+    const struct report *report = report_of(node, id);
+    if (report->format_level == 0) return NULL;
+    if (id == node->identity.member_id) return report;
+    return node->now_ns - node->reports->peers[node_peer_of(node, id)].heard_ns < REPORT_VALID_NS ? report : NULL;
+}
+
+bool node_report_is_awaited(const struct node *node, raft_member id)
+{
+    unsigned peer = node_peer_of(node, id);
+    if (peer == RAFT_MEMBERS_MAX || peer == node->options.self || node_peer_at(node, peer)->lost) return false;
+    return node_report_of(node, id) == NULL ||
+           node->reports->peers[peer].boot_seen != node_peer_at(node, peer)->boot_seen;
+}
+
+raft_index node_report_known_since(const struct node *node, unsigned peer)
+{
+    return node->reports->peers[peer].known_since;
+}
+
+bool node_reports_majority(const struct node *node, bool (*holds)(const struct node *node, const struct report *report))
+{
+    const struct configuration *c = &node_configuration(node)->configuration;
+    unsigned voters = 0, holding = 0;
+    for (uint32_t i = 0; i < c->member_count; i++) {
+        const struct report *report = node_report_of(node, c->members[i].id);
+        if (c->members[i].role == CONFIGURATION_LEARNER) continue;
+        voters++;
+        holding += report != NULL && holds(node, report);
+    }
+    return holding > voters / 2;
 }
 
 static bool hashes_differ(const struct runner_hashes *a, const struct runner_hashes *b)
 {
-    return memcmp(a, b, sizeof *a) != 0;
+    bool have_states = (a->state.low | a->state.high) != 0 && (b->state.low | b->state.high) != 0;
+    return memcmp(&a->replies, &b->replies, sizeof a->replies) != 0 ||
+           (have_states && memcmp(&a->state, &b->state, sizeof a->state) != 0);
+}
+
+/* D2: the member may not have noticed yet that it is in the minority. A node that stands cannot compare again, so the
+ * difference counts only while the member still reports those hashes. */
+static bool report_is_outvoted(const struct report_peer *peer)
+{
+    if (!hashes_differ(&peer->ours, &peer->theirs) || peer->majority != MAJORITY_HERE) return false;
+    for (unsigned i = 0; i < REPORT_HASHES; i++)
+        if (memcmp(&peer->report.hashes[i], &peer->theirs, sizeof peer->theirs) == 0) return true;
+    return false;
+}
+
+raft_member node_member_past(struct node *node, struct log_point point, bool must_vote)
+{
+    struct node_reports *r = node->reports;
+    for (unsigned k = 1; k <= RAFT_MEMBERS_MAX; k++) {
+        unsigned number = (r->named + k) % RAFT_MEMBERS_MAX;
+        const struct report_peer *peer = &r->peers[number];
+        const struct configuration_member *member =
+            configuration_find(&node_configuration(node)->configuration, peer->from);
+        if (member == NULL || (must_vote && member->role != CONFIGURATION_VOTER) ||
+            node_report_of(node, member->id) != &peer->report)
+            continue;
+        if ((peer->report.flags & REPORT_HEALTHY) == 0 || peer->report.decided < node_decided(node)) continue;
+        if (report_is_outvoted(peer)) continue;
+        if (!log_point_is_passed(point, peer->report.applied_index, peer->report.applied_position)) continue;
+        r->named = number;
+        return member->id;
+    }
+    return 0;
 }
 
 /* The hashes of `a` at the newest index that `b` has, too; NULL = the reports have no index in common. */
 static const struct runner_hashes *report_common(const struct report *a, const struct report *b)
 {
-    for (unsigned i = 0; i < REPORT_HASHES; i++)
-        for (unsigned k = 0; k < REPORT_HASHES; k++)
-            if (a->hashes[i].index != 0 && a->hashes[i].index == b->hashes[k].index) return &a->hashes[i];
-    return NULL;
+    const struct runner_hashes *newest = NULL;
+    /* A report is input, so its hashes may be in any order. */
+    for (const struct runner_hashes *x = a->hashes; x < a->hashes + REPORT_HASHES; x++)
+        for (unsigned k = 0; k < REPORT_HASHES && x->index > (newest != NULL ? newest->index : 0); k++)
+            if (x->index == b->hashes[k].index) newest = x;
+    return newest;
 }
 
 /* The oldest index at which the two reports have different hashes; UINT64_MAX = there is none. */
@@ -106,7 +219,9 @@ static bool report_has_majority(const struct node *node, const struct report *re
         voters++;
         const struct report *other = report_of(node, c->members[i].id);
         const struct runner_hashes *common = report_common(report, other);
-        agreeing += common != NULL && common->index >= from && !hashes_differ(common, report_common(other, report));
+        /* A member without a state hash contradicts nobody, but cannot vouch for a state either. */
+        agreeing += common != NULL && common->index >= from &&
+                    memcmp(common, report_common(other, report), sizeof *common) == 0;
     }
     return agreeing > voters / 2;
 }
@@ -126,11 +241,15 @@ static void report_compare(const struct node *node, struct report_peer *peer)
 }
 
 /* Log the evidence: the hashes that `name` reported at the index in question. */
-static void report_log(struct node *node, const char *name, const struct runner_hashes *h)
+static void report_log(struct node *node, const char *name, const struct runner_hashes *h,
+                       char evidence[DIVERGENCE_TEXT_BYTES])
 {
-    node_log(node, NODE_LOG_WARN,
-             "hashes: member=%s index=%" PRIu64 " state=%016" PRIx64 "%016" PRIx64 " replies=%016" PRIx64 "%016" PRIx64,
-             name, h->index, h->state.high, h->state.low, h->replies.high, h->replies.low);
+    char line[256];
+    snprintf(line, sizeof line,
+             "member=%s index=%" PRIu64 " state=%016" PRIx64 "%016" PRIx64 " replies=%016" PRIx64 "%016" PRIx64, name,
+             h->index, h->state.high, h->state.low, h->replies.high, h->replies.low);
+    node_log(node, NODE_LOG_WARN, "hashes: %s", line);
+    text_append(evidence, DIVERGENCE_TEXT_BYTES, "%s\n", line);
 }
 
 static void reports_alarm(struct node *node)
@@ -138,25 +257,24 @@ static void reports_alarm(struct node *node)
     static const char *const advice[] = {
         [MAJORITY_NOWHERE] = "no majority agrees; check that the machine and its hash() are deterministic",
         [MAJORITY_HERE] = "a majority agrees with this node; check that the machine is deterministic",
-        [MAJORITY_ELSEWHERE] = ("this node is in the minority and may answer wrongly; stop it, keep its directory as "
-                                "evidence, and run member replace with an empty directory"),
+        [MAJORITY_ELSEWHERE] = "this node is in the minority",
     };
     struct node_reports *r = node->reports;
-    char names[RAFT_MEMBERS_MAX * (IDENTITY_NAME_BYTES_MAX + 2)] = "";
+    char names[RAFT_MEMBERS_MAX * (IDENTITY_NAME_BYTES_MAX + 2)] = "", evidence[DIVERGENCE_TEXT_BYTES] = "";
     raft_index index = 0;
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
         if ((r->differing >> number & 1) == 0) continue;
         const struct report_peer *peer = &r->peers[number];
         const char *name = node->options.members[number].name;
-        if (peer->ours.index != index) report_log(node, node->identity.name, &peer->ours);
-        report_log(node, name, &peer->theirs);
+        if (peer->ours.index != index) report_log(node, node->identity.name, &peer->ours, evidence);
+        report_log(node, name, &peer->theirs, evidence);
         index = peer->ours.index;
-        size_t used = strlen(names);
-        snprintf(names + used, sizeof names - used, "%s%s", used > 0 ? ", " : "", name);
+        text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", name);
     }
     snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at block %" PRIu64 ": %s", names,
              index, advice[r->majority]);
     node_log(node, NODE_LOG_ERROR, "%s", r->why);
+    if (r->majority == MAJORITY_ELSEWHERE) node_divergence_begin(node, index, names, evidence);
 }
 
 static void reports_judge(struct node *node)
@@ -183,35 +301,64 @@ static void reports_judge(struct node *node)
         node_log(node, NODE_LOG_INFO, "no member's report differs from this node's any more");
 }
 
+static void report_make(struct node *node, struct report *own)
+{
+    const struct runner_status *runner = node_machine_status(node);
+    /* A replica that differs keeps showing the hashes by which the others can name it. */
+    if (runner->started && !node_state_differs(node))
+        own->hashes[0] = (struct runner_hashes){runner->hash_index, runner->state_hash, runner->reply_hash};
+    own->decided = node_decided(node);
+    for (unsigned i = 0; i < REPORT_HASHES; i++)
+        if (own->hashes[i].index < own->decided) own->hashes[i] = (struct runner_hashes){.index = 0};
+    own->applied_position = runner->applied_position;
+    own->applied_index = runner->applied_index;
+    own->format_level = FORMAT_LEVEL;
+    own->flags =
+        (runner->started && !node_machine_refuses(node) ? REPORT_HEALTHY : 0u) |
+        (node_version_is_offered(node) ? REPORT_OFFERS : 0u) |
+        (node_format_level(node) == 1 || node_version_is_stored(node, &node_record(node)->active.id) ? REPORT_HAS_ACTIVE
+                                                                                                     : 0u);
+    own->boot = node->boot;
+    own->number++;
+    own->reached = node_machine_reached(node);
+    own->stands = node_machine_stand(node)->at;
+    own->pledge = *node_pledge(node);
+    own->configured = node->options.plugin->file.id;
+    own->trial = *node_trial_report(node);
+}
+
 static void reports_turn(struct node *node)
 {
     struct node_reports *r = node->reports;
-    struct runner_hashes *hashes = r->own.hashes, checkpoint = runner_checkpoint(node->runner);
-    if (checkpoint.index != hashes[1].index) {
+    struct runner_hashes *hashes = r->own.hashes, checkpoint = node_machine_status(node)->checkpoint;
+    if (checkpoint.index > hashes[1].index) {
         memmove(&hashes[2], &hashes[1], (REPORT_HASHES - 2) * sizeof *hashes);
         hashes[1] = checkpoint;
     }
     if (node->now_ns < r->due_ns) return; /* peers.c asks for several turns a second */
-    r->due_ns = node->now_ns + REPORT_NS;
-    struct runner_status runner;
-    runner_status_read(node->runner, &runner);
-    r->own.applied_position = runner.applied_position;
-    hashes[0] = (struct runner_hashes){runner.hash_index, runner.state_hash, runner.reply_hash};
+    report_make(node, &r->own);
+    r->due_ns = node->now_ns + (r->own.stands.index != 0 ? REPORT_URGENT_NS : REPORT_NS);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         if (peer == node->options.self || node_peer_at(node, peer)->kind != NODE_PEER_MEMBER) continue;
         const struct transport_send send = {
             .peer = peer, .type = MESSAGE_REPORT, .body = &r->own, .body_bytes = sizeof r->own};
         (void)node->transport->ops->send(node->transport, &send);
     }
-    reports_judge(node);
+    if (!node_state_differs(node)) reports_judge(node);
 }
 
 static void reports_status(const struct node *node, struct node_status *ret)
 {
     const struct node_reports *r = node->reports;
-    if (r->differing == 0) return;
-    node_warn(ret, "%s", r->why);
-    if (r->majority == MAJORITY_ELSEWHERE) ret->not_ready = r->why;
+    if (r->differing != 0 && !node_state_differs(node)) node_warn(ret, "%s", r->why);
+    /* U9: an older build refuses the hello of a raised cluster, but it may have connected just before the raise. */
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct report *report = node_report_of(node, node_peer_at(node, peer)->id);
+        if (report != NULL && report->format_level < node_format_level(node))
+            node_warn(
+                ret, "%s runs a build that cannot read format level %u, so it stays behind; restart it with this build",
+                node->options.members[peer].name, node_format_level(node));
+    }
 }
 
 static int reports_open(struct node *node)

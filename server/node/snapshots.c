@@ -2,7 +2,7 @@
 /* snapshots.c - takes this node's snapshots, reads them for peers, and replaces a damaged snapshot or block.
  * Thread: loop, except functions marked control or snapshots. Owns: the log's base as the core knows it.
  *
- *   take     the machine freezes ──> thread snapshots writes a file ──> log thread moves the log's base ──> core gets COMPACTED
+ *   take     the machine writes ──> mailbox ──> thread snapshots writes a file ──> log thread moves the log's base ──> core gets COMPACTED
  *   send     the core asks for a piece ──> control reads the piece ──> core gets PIECE ──> sent from the load buffer
  *
  * - While a peer receives a snapshot from this node, no new one is taken: the peer still needs the present snapshot and the log
@@ -14,7 +14,10 @@
 #include <string.h>
 
 #include "server/node/blocks.h"
+#include "server/node/decisions.h"
+#include "server/node/divergence.h"
 #include "server/node/install.h"
+#include "server/node/machine.h"
 #include "server/node/pace.h"
 #include "server/node/peers.h"
 #include "storage/snapshot_file.h"
@@ -22,7 +25,7 @@
 #define NODE_HEAL_RETRY_NS  (1000 * NODE_MS)
 #define NODE_SPACE_RETRY_NS (10000 * NODE_MS)
 
-enum { HOLD_MAX = 4 };
+enum { HOLD_MAX = 4, SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
 /* How often the newest snapshot is read to find damage. Damage that is not found before the process ends costs a
  * cluster of one node its state; any other node has to wait until the others have sent the state again. */
 #define LOOK_NS (3600 * 1000 * NODE_MS)
@@ -43,7 +46,23 @@ struct node_look {
     uint8_t *piece; /* SNAPSHOT_PIECE_BYTES_MAX, allocated during a check */
 };
 
+/* The snapshot that is being written. Only the thread "snapshots" uses this struct. */
+struct node_taking {
+    struct mailbox records;
+    struct state_begin begin;
+    bool is_open; /* the storage has begun a snapshot */
+    struct disk_file *evidence;
+    uint64_t offset;
+    int error;
+    uint64_t since_ns; /* start of the present stretch of work without a pause */
+};
+
 struct node_snapshots {
+    struct mailbox_counters counters;
+    struct mailbox sink;  /* the loop's end of taking.records */
+    _Atomic bool writing; /* the loop sets the flag at a snapshot's first record; the thread clears it at the last */
+    bool abort_due;
+    struct node_taking taking;
     struct node_heal heal;
     struct node_look look;
     uint64_t space_again_ns;  /* a snapshot that failed for lack of space is not tried again before then */
@@ -53,86 +72,125 @@ struct node_snapshots {
     raft_index install_told[RAFT_MEMBERS_MAX];
 };
 
-/* --- a snapshot's content ----------------------------------------------------------------------------------------- */
-
-struct content_reader {
-    struct lockstep_reader face; /* first */
-    struct storage_content *content;
-};
-
-static int read_content(struct lockstep_reader *reader, void *to, size_t room, size_t *ret_count)
+bool node_base_same(const struct block_base *a, const struct block_base *b)
 {
-    const struct content_reader *from = (const struct content_reader *)(const void *)reader;
-    return storage_content_read(from->content, to, room, ret_count);
+    return a->index == b->index && a->term == b->term && a->crc == b->crc && a->next_position == b->next_position &&
+           a->time_ns == b->time_ns;
 }
 
-bool node_state_is_of(const struct runner_state *state, const struct block_base *base)
+void node_snapshot_configuration(const struct node *node, const struct runner_configuration *from,
+                                 struct configuration *ret)
 {
-    struct block_base read = runner_state_base(state);
-    return read.index == base->index && read.term == base->term && read.crc == base->crc &&
-           read.next_position == base->next_position && read.time_ns == base->time_ns;
+    *ret = node->identity.birth.configuration;
+    int rc = from->index != 0 ? configuration_read(from->bytes, from->count, ret) : 0;
+    lk_assert(rc == 0);
 }
 
-struct lockstep_reader *node_snapshot_reader(struct storage_reader *reader, enum storage_which which)
+raft_index node_snapshot_index(const struct node *node)
 {
-    struct content_reader *from = calloc(1, sizeof *from);
-    if (from == NULL || storage_content_open(reader, which, &from->content) != 0) {
-        free(from);
-        return NULL;
-    }
-    from->face = (struct lockstep_reader){.size = sizeof from->face, .read = read_content};
-    return &from->face;
+    struct storage_status status;
+    storage_status_read(node->storage, &status);
+    return status.snapshot;
 }
 
-void node_snapshot_reader_close(struct lockstep_reader *reader)
+uint64_t node_snapshots_keep_bytes(const struct node *node)
 {
-    struct content_reader *from = (struct content_reader *)(void *)reader;
-    if (from != NULL) storage_content_close(from->content);
-    free(from);
+    return node_machine_can_snapshot(node) ? node->options.snapshot_after_bytes / 4 : UINT64_MAX;
+}
+
+/* --- taking: loop --------------------------------------------------------------------------------------------------- */
+
+bool node_snapshots_busy(const struct node *node)
+{
+    return node->snapshots->writing || storage_snapshot_busy(node->storage);
+}
+
+bool node_snapshot_want(struct node *node)
+{
+    if (node->options.snapshot_after_bytes == 0 || !node_machine_may_snapshot(node) || node_snapshots_busy(node))
+        return false;
+    child_want_state(node_machine_child(node), STATE_FOR_STORAGE);
+    return true;
+}
+
+bool node_snapshots_begin(struct node *node, const struct state_begin *begin, struct mailbox **ret_sink)
+{
+    struct node_snapshots *s = node->snapshots;
+    *ret_sink = NULL;
+    if (node_state_differs(node) != (begin->purpose == STATE_FOR_EVIDENCE)) return true;
+    if (s->writing) return false;
+    s->writing = true;
+    bool fits = mailbox_put(&s->sink, RECORD_STATE_BEGIN, begin, sizeof *begin);
+    lk_assert(fits); /* the mailbox is empty between two snapshots */
+    *ret_sink = &s->sink;
+    return true;
+}
+
+void node_snapshots_abort(struct node *node)
+{
+    node->snapshots->abort_due = !mailbox_put(&node->snapshots->sink, RECORD_STATE_ABORT, NULL, 0);
+    node_wake(node, NODE_SNAPSHOTS);
 }
 
 /* --- taking: thread snapshots --------------------------------------------------------------------------------------- */
 
-struct piece_writer {
-    struct lockstep_writer face; /* first */
-    struct node *node;
-    uint64_t since_ns; /* start of the present stretch of work without a pause */
-    bool stopped;
-};
-
-static int write_pieces(struct lockstep_writer *writer, const void *bytes, size_t count)
+static void taking_begin(struct node *node, struct node_taking *t, const struct mailbox_record *record)
 {
-    struct piece_writer *pieces = (struct piece_writer *)(void *)writer;
-    const struct node_env *env = &pieces->node->env;
-    for (size_t at = 0, step; at < count; at += step) {
-        step = count - at < SNAPSHOT_STEP_BYTES ? count - at : SNAPSHOT_STEP_BYTES;
-        int rc = storage_snapshot_write(pieces->node->storage, (const uint8_t *)bytes + at, step);
+    memcpy(&t->begin, record->bytes, sizeof t->begin);
+    bool is_evidence = t->begin.purpose == STATE_FOR_EVIDENCE;
+    t->error = is_evidence ? node_evidence_open(node, t->begin.base.index, &t->evidence)
+                           : storage_snapshot_begin(node->storage, &t->begin.base);
+    t->is_open = !is_evidence && t->error == 0;
+    t->offset = 0;
+}
+
+/* ECLOSED: the process ends, so the rest of the work is not worth doing. */
+static int taking_write(struct node *node, struct node_taking *t, const struct mailbox_record *record)
+{
+    for (size_t at = 0, step; at < record->count; at += step, t->offset += step) {
+        step = record->count - at < SNAPSHOT_STEP_BYTES ? record->count - at : SNAPSHOT_STEP_BYTES;
+        const struct iovec part = {(void *)(uintptr_t)(record->bytes + at), step};
+        int rc = t->is_open ? storage_snapshot_write(node->storage, part.iov_base, step)
+                            : node->options.disk->pwritev(t->evidence, &part, 1, t->offset);
         if (rc != 0) return rc;
-        uint64_t rest_ns = pace_rest_ns(env->now_ns(env->context) - pieces->since_ns);
+        uint64_t rest_ns = pace_rest_ns(node_clock_ns(node) - t->since_ns);
         if (rest_ns == 0) continue;
-        pieces->stopped = !env->pause(env->context, rest_ns);
-        pieces->since_ns = env->now_ns(env->context);
-        if (pieces->stopped) return LOCKSTEP_EUNAVAILABLE;
+        if (!node->env.pause(node->env.context, rest_ns)) return LOCKSTEP_ECLOSED;
+        t->since_ns = node_clock_ns(node);
     }
     return 0;
 }
 
+/* Close the file. After an error that happens at once, to free the space. */
+static void taking_end(struct node *node, struct node_taking *t, bool is_whole)
+{
+    int rc = t->is_open ? storage_snapshot_end(node->storage, is_whole && t->error == 0) : 0;
+    node->options.disk->close(t->evidence);
+    t->evidence = NULL;
+    t->is_open = false;
+    if (t->error != 0) rc = t->error;
+    t->error = LOCKSTEP_ECLOSED;
+    if (t->begin.purpose == STATE_FOR_EVIDENCE) node_evidence_done(node);
+    if (rc != 0 && rc != LOCKSTEP_ECLOSED)
+        node_log(node, NODE_LOG_WARN, "snapshot given up: index=%llu: %s; the log is kept and the next one is tried",
+                 (unsigned long long)t->begin.base.index, lockstep_error_text(rc));
+}
+
 static void snapshots_take(struct node *node)
 {
-    struct block_base base;
-    if (!runner_snapshot_ready(node->runner, &base)) return;
-    struct piece_writer writer = {
-        .face = {.size = sizeof writer.face, .write = write_pieces}, .node = node, .since_ns = node_clock_ns(node)};
-    int rc = storage_snapshot_begin(node->storage, &base);
-    if (rc == 0) {
-        rc = runner_snapshot_write(node->runner, &writer.face);
-        int error = storage_snapshot_end(node->storage, rc == 0);
-        if (rc == 0) rc = error;
+    struct node_taking *t = &node->snapshots->taking;
+    struct mailbox_record record;
+    t->since_ns = node_clock_ns(node);
+    while (mailbox_peek(&t->records, &record)) {
+        bool is_last = record.type == RECORD_STATE_END || record.type == RECORD_STATE_ABORT;
+        if (record.type == RECORD_STATE_BEGIN) taking_begin(node, t, &record);
+        if (record.type == RECORD_STATE && t->error == 0) t->error = taking_write(node, t, &record);
+        if (is_last || t->error != 0) taking_end(node, t, record.type == RECORD_STATE_END);
+        mailbox_pass(&t->records);
+        bool loop_waits = mailbox_release(&t->records);
+        if (is_last) node->snapshots->writing = false;
+        if (is_last || loop_waits) node_wake(node, NODE_LOOP);
     }
-    runner_snapshot_done(node->runner);
-    if (rc != 0 && !writer.stopped)
-        node_log(node, NODE_LOG_WARN, "snapshot given up: index=%llu: %s; the log is kept and the next one is tried",
-                 (unsigned long long)base.index, lockstep_error_text(rc));
 }
 
 /* --- sending to peers ----------------------------------------------------------------------------------------------- */
@@ -227,10 +285,14 @@ static void heal_turn(struct node *node, const struct storage_status *status)
     if (index != heal->index || (index != 0 && is_snapshot != heal->is_snapshot)) heal_say(node, is_snapshot, index);
     if (!is_snapshot && index <= status->snapshot)
         return; /* no damage, or a snapshot covers the block and the log thread erases it */
-    if (node->now_ns < heal->again_ns || storage_snapshot_busy(node->storage)) return;
-    if (node_install_runs(node) || runner_applied_index(node->runner) < index) return;
+    if (node->now_ns < heal->again_ns || node_snapshots_busy(node)) return;
+    if (node_install_runs(node) || node_machine_status(node)->applied_index < index) return;
     heal->again_ns = node->now_ns + NODE_HEAL_RETRY_NS;
-    if (!runner_snapshot_want(node->runner))
+    /* X8: beside a damaged snapshot, a machine that has given up snapshots may have the only state, so the node goes on. */
+    if (node->options.snapshot_after_bytes != 0 && node_machine_can_snapshot(node) &&
+        (is_snapshot || !node_child_fails_snapshots(node, node_machine_child(node))))
+        (void)node_snapshot_want(node);
+    else
         node_fail(
             node, LOCKSTEP_ECORRUPT,
             "%s: block %llu of the log cannot be read, and machine %s takes no snapshot that could stand for it; start "
@@ -242,10 +304,10 @@ static void heal_turn(struct node *node, const struct storage_status *status)
 static void space_turn(struct node *node, const struct storage_status *status)
 {
     if (!status->log_stalled || status->log_bytes <= node->options.snapshot_after_bytes / 4) return;
-    if (storage_snapshot_busy(node->storage) || node_install_runs(node)) return;
+    if (node_snapshots_busy(node) || node_install_runs(node)) return;
     if (status->snapshot_failed && node->now_ns < node->snapshots->space_again_ns) return;
     node->snapshots->space_again_ns = node->now_ns + NODE_SPACE_RETRY_NS;
-    (void)runner_snapshot_want(node->runner);
+    (void)node_snapshot_want(node);
 }
 
 static void snapshots_turn(struct node *node)
@@ -256,9 +318,15 @@ static void snapshots_turn(struct node *node)
     space_turn(node, &status);
     snapshots_tell_base(node, &status);
     snapshots_log(node, &status);
+    if (node->snapshots->abort_due) node_snapshots_abort(node);
+    struct child *child = node_machine_child(node);
+    if (!child_runs(child)) return;
+    node_decisions_forget(node, status.snapshot < child->status.applied_index ? status.snapshot
+                                                                              : child->status.applied_index);
     bool is_given = raft_installs_run(node->raft) || node_blocks_gives_snapshot(node);
-    bool needed = is_given && status.log_bytes < HOLD_MAX * runner_snapshot_interval(node->runner);
-    runner_snapshot_allow(node->runner, !needed && !storage_snapshot_busy(node->storage) && !node_install_runs(node));
+    bool needed = is_given && status.log_bytes < HOLD_MAX * child->status.snapshot_interval;
+    bool allowed = !needed && !node_snapshots_busy(node) && !node_install_runs(node) && node_machine_may_snapshot(node);
+    if (child->channel.board->snapshot_allowed != allowed) child->channel.board->snapshot_allowed = allowed;
 }
 
 /* --- checking the newest snapshot: thread snapshots ----------------------------------------------------------------- */
@@ -292,7 +360,6 @@ static uint64_t snapshots_scrub(struct node *node)
 /* Thread: snapshots. This work takes long, so it has a thread of its own: loads for peers never wait for it. */
 uint64_t node_snapshots_work(struct node *node)
 {
-    node_install_read(node);
     snapshots_take(node);
     return snapshots_scrub(node);
 }
@@ -323,12 +390,17 @@ static void snapshots_status(const struct node *node, struct node_status *ret)
 static void snapshots_close(struct node *node)
 {
     free(node->snapshots->look.piece);
+    free(node->snapshots->sink.bytes);
+    node->options.disk->close(node->snapshots->taking.evidence);
 }
 
 static int snapshots_open(struct node *node)
 {
-    node->snapshots = node_alloc(node, sizeof *node->snapshots);
-    return node->snapshots != NULL ? 0 : LOCKSTEP_ENOMEM;
+    struct node_snapshots *s = node->snapshots = node_alloc(node, sizeof *s);
+    if (s == NULL) return LOCKSTEP_ENOMEM;
+    s->sink = s->taking.records =
+        (struct mailbox){.counters = &s->counters, .bytes = malloc(SINK_BYTES), .capacity = SINK_BYTES};
+    return s->sink.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
 const struct node_part node_snapshots_part = {

@@ -11,12 +11,23 @@ void node_snapshots_start(struct node *node, const struct storage_recovered *rec
 void node_snapshots_installed(struct node *node, raft_index base);
 /* J7: the damage that a new snapshot is about to replace, as a sentence; NULL = there is none. */
 const char *node_snapshots_healing(const struct node *node);
-/* Open a snapshot's content for reading. Returns NULL if there is not enough memory. Close it with
- * node_snapshot_reader_close(). */
-struct lockstep_reader *node_snapshot_reader(struct storage_reader *reader, enum storage_which which);
-void node_snapshot_reader_close(struct lockstep_reader *reader); /* takes NULL */
-/* Whether this state is the result of the log up to and including this block. */
-bool node_state_is_of(const struct runner_state *state, const struct block_base *base);
+/* The last block of the newest snapshot; 0 = there is none. */
+raft_index node_snapshot_index(const struct node *node);
+/* The option keep_bytes of the storage. */
+uint64_t node_snapshots_keep_bytes(const struct node *node);
+/* Ask the machine for a snapshot. false = the machine cannot take one now, or one is under way. */
+bool node_snapshot_want(struct node *node);
+/* Whether a snapshot is being written, or is not in force yet. */
+bool node_snapshots_busy(const struct node *node);
+/* The machine has begun a snapshot for the disk. The caller puts the further records into *ret_sink and wakes
+ * NODE_SNAPSHOTS; NULL = the snapshot is not wanted. false = ask again in a later turn. */
+bool node_snapshots_begin(struct node *node, const struct state_begin *begin, struct mailbox **ret_sink);
+/* The rest of that snapshot will not come. */
+void node_snapshots_abort(struct node *node);
+/* Convert the configuration that runner_snapshot_peek() has checked; index 0 gives that of the birth record. */
+void node_snapshot_configuration(const struct node *node, const struct runner_configuration *from,
+                                 struct configuration *ret);
+bool node_base_same(const struct block_base *a, const struct block_base *b);
 /* Read the next piece of the newest snapshot for a peer. Thread: control.
  * held  the part that the peer has; if it is of another snapshot, the first piece is read
  * Returns the number of bytes in `to`; 0 = no piece could be read, ask again later. */

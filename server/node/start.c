@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* start.c - takes a node from its data directory to being alive: checks the identity, then opens storage, machine
- * and Raft core.
+/* start.c - takes a node from its data directory to being alive: checks the identity, then opens storage and
+ * Raft core. The first turn starts the machine.
  * Thread: loop. These functions block on the disk.
  *
  *   no complete birth record ──> birth.c ────────────────┐
@@ -14,12 +14,14 @@
 
 #include "server/node/birth.h"
 #include "server/node/configurations.h"
+#include "server/node/decisions.h"
 #include "server/node/machine.h"
 #include "server/node/promise.h"
 #include "server/node/proposals.h"
 #include "server/node/repair.h"
 #include "server/node/restarts.h"
 #include "server/node/snapshots.h"
+#include "server/node/versions.h"
 #include "storage/forget.h"
 
 static void storage_wake(void *context, enum storage_part part)
@@ -107,37 +109,12 @@ void node_storage_options(struct node *node, struct storage_options *ret)
         .disk = o->disk,
         .kv = o->kv,
         .piece_bytes = o->piece_bytes,
-        .keep_bytes = o->plugin->machine.snapshot_begin != NULL ? o->snapshot_after_bytes / 4 : UINT64_MAX,
+        .keep_bytes = node_snapshots_keep_bytes(node),
         .keep_ns = o->snapshot_age_ns,
         .wake = storage_wake,
         .wake_context = node,
     };
     ret->patches = node_repair_patches(node, &ret->patch_count);
-}
-
-/* Open the machine, from the newest snapshot if the storage has one. */
-static int start_machine(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room)
-{
-    const struct node_options *o = &node->options;
-    struct lockstep_reader *restore = NULL;
-    if (recovered->snapshot.base.index != 0)
-        restore = node_snapshot_reader(node->snapshot_reader, STORAGE_SNAPSHOT_NEWEST);
-    int rc = node_runner_open(node, node->storage, recovered->base.index + 1, restore, &node->runner);
-    node_snapshot_reader_close(restore);
-    if (rc != 0 && recovered->snapshot.base.index != 0) {
-        snprintf(
-            why, why_room,
-            "%s: machine %s cannot be started from the snapshot of block %llu: %s; start the version that wrote it, "
-            "or give the node an empty directory and run member replace",
-            o->data_directory, o->plugin->name, (unsigned long long)recovered->snapshot.base.index,
-            lockstep_error_text(rc));
-        return rc;
-    }
-    if (rc != 0) {
-        snprintf(why, why_room, "machine %s: cannot be opened: %s", o->plugin->name, lockstep_error_text(rc));
-        return rc;
-    }
-    return 0;
 }
 
 int node_come_alive(struct node *node, char *why, size_t why_room)
@@ -169,23 +146,24 @@ int node_come_alive(struct node *node, char *why, size_t why_room)
     node->boot = recovered.boot;
     rc = storage_reader_open(node->storage, &node->control_reader);
     if (rc == 0) rc = storage_reader_open(node->storage, &node->snapshot_reader);
+    if (rc == 0) rc = storage_reader_open(node->storage, &node->machine_reader);
+    if (rc == 0) rc = node_configurations_recover(node, &recovered);
+    if (rc == 0) rc = node_decisions_recover(node, recovered.snapshot.base.index);
     if (rc != 0) {
         snprintf(why, why_room, "%s: the log cannot be read: %s; check the disk and its permissions", o->data_directory,
                  lockstep_error_text(rc));
         return rc;
     }
-    rc = start_machine(node, &recovered, why, why_room);
+    rc = node_versions_start(node, recovered.last.index != 0, why, why_room);
     if (rc != 0) return rc;
     node_snapshots_start(node, &recovered);
-    rc = node_configurations_recover(node, &recovered);
-    if (rc == 0) rc = core_open(node, &recovered);
+    rc = core_open(node, &recovered);
     if (rc != 0) {
         snprintf(why, why_room, "not enough memory for the core: %zu bytes", raft_bytes());
         return rc;
     }
     node_proposals_begin_at(node, recovered.last.next_position);
-    runner_answer_from(node->runner, UINT64_MAX);
-    runner_commit(node->runner, recovered.commit);
+    node_machine_start(node, recovered.commit);
     storage_commit(node->storage, recovered.commit);
     ring_commit(node->ring, recovered.commit);
     node_ring_follow_raft(node, 0);
@@ -197,7 +175,7 @@ int node_come_alive(struct node *node, char *why, size_t why_room)
              (unsigned long long)recovered.hard_state.term, (unsigned long long)recovered.base.index,
              (unsigned long long)recovered.snapshot.base.index, (unsigned long long)recovered.last.index,
              (unsigned long long)recovered.commit, (unsigned long long)recovered.stored);
-    /* release: pairs with the acquire load in node_work(); storage and machine must be visible before the flag */
+    /* release: pairs with the acquire load in node_work(); the storage must be visible before the flag */
     atomic_store_explicit(&node->alive, true, memory_order_release);
     for (enum node_thread thread = NODE_JOURNAL; thread < NODE_THREADS; thread++) node_wake(node, thread);
     return 0;

@@ -1,93 +1,146 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watchdog.c - X9: notices a call from which the machine does not return, and moves leadership if that helps.
- * Thread: loop. The call itself is never interrupted. */
+/* watchdog.c - see watchdog.h.
+ * A node whose machine applies nothing can answer no client. But all machines may have the same trouble, and a decision
+ * needs a leader. So leadership moves only to a member that has come further (X4, X9). */
 #include "server/node/watchdog.h"
 
 #include <inttypes.h>
 #include <stdio.h>
 
 #include "server/node/configurations.h"
+#include "server/node/divergence.h"
+#include "server/node/machine.h"
+#include "server/node/proposals.h"
 #include "server/node/reports.h"
 
-#define WATCHDOG_SLOW_NS (5000 * NODE_MS)
-/* A look counts for this long at most, so a host that stood still does not blame the machine. peers.c asks for a turn
- * twice as often. */
-#define WATCHDOG_LOOK_NS_MAX (500 * NODE_MS)
-#define WATCHDOG_LOOK_NS_MIN (100 * NODE_MS)
-#define WATCHDOG_OFFER_NS    (1000 * NODE_MS) /* between two offers of leadership */
+#define WATCHDOG_SLOW_NS  (5000 * NODE_MS)
+#define WATCHDOG_OFFER_NS (1000 * NODE_MS) /* between two offers of leadership */
 
 struct node_watchdog {
-    struct runner_call call;      /* as seen by the last look */
-    uint64_t look_ns;             /* when that look was */
-    uint64_t call_ns;             /* for how long the looks have seen this call */
+    bool stands_back;             /* the core was told not to lead */
+    uint64_t leader_ns;           /* when a leader was last known */
     uint64_t offer_ns;            /* leadership is not offered before then */
+    uint64_t level_ns;            /* when this leader last knew no member that had come further */
     char why[NODE_WHY_BYTES_MAX]; /* "" = the machine is not slow */
 };
+
+static uint64_t watchdog_stuck_ns(const struct node *node)
+{
+    return node_machine_child(node) != NULL ? node_machine_child(node)->stuck_ns : 0;
+}
+
+bool node_machine_is_late(const struct node *node)
+{
+    return node_machine_starting_ns(node) > node->options.election_timeout_ns ||
+           watchdog_stuck_ns(node) > node->options.election_timeout_ns;
+}
+
+bool node_machine_stands_back(const struct node *node)
+{
+    return node->watchdog->stands_back;
+}
 
 static void watchdog_alarm(struct node *node)
 {
     struct node_watchdog *w = node->watchdog;
-    char command[48] = "";
-    if (w->call.position != 0) snprintf(command, sizeof command, " at command %" PRIu64, w->call.position);
-    snprintf(w->why, sizeof w->why,
-             "machine %s does not return from %s()%s; this node still replicates and votes; find the cause with a "
-             "debugger, then start the node again",
-             node->options.plugin->name, w->call.function, command);
-    node_log(node, NODE_LOG_WARN, "%s", w->why);
+    bool is_slow = watchdog_stuck_ns(node) >= WATCHDOG_SLOW_NS;
+    if (is_slow == (w->why[0] != 0)) return;
     node->changed = true;
+    w->why[0] = 0;
+    if (!is_slow) {
+        if (child_runs(node_machine_child(node))) node_log(node, NODE_LOG_INFO, "the machine goes on");
+        return;
+    }
+    const struct runner_call *call = &node_machine_child(node)->status.call;
+    char command[48] = "";
+    if (call->kind == CALL_APPLY) snprintf(command, sizeof command, " at command %" PRIu64, call->at.position);
+    snprintf(w->why, sizeof w->why,
+             "machine %s does not return from %s%s; this node still replicates and votes, and starts the machine again "
+             "after runner.patience",
+             node->options.plugin->name, machine_call_text(call->kind), command);
+    node_log(node, NODE_LOG_WARN, "%s", w->why);
 }
 
-/* Only a member that has applied the slow command can do better than this leader. */
-static void watchdog_hand_over(struct node *node)
+/* The place that another member must have passed to do better than this node; index 0 = this node is not in trouble.
+ * A slow query moves nothing, because its client would take it to the next leader. */
+static struct log_point watchdog_trouble(const struct node *node)
+{
+    const struct runner_status *status = node_machine_status(node);
+    raft_index next = node_machine_reached(node).index + 1, commit = raft_commit_index(node->raft);
+    if (node_state_differs(node)) return (struct log_point){node_divergence_index(node), 0};
+    if (node_machine_stand(node)->at.position != 0) return node_machine_stand(node)->at;
+    if (node->watchdog->why[0] != 0 && status->call.kind == CALL_APPLY) return status->call.at;
+    if (node_machine_refuses(node) || node_machine_starting_ns(node) > node->options.election_timeout_ns)
+        return (struct log_point){next < commit ? next : commit, 0};
+    return (struct log_point){0, 0};
+}
+
+/* Whether both members stand, and the first at a later command. Only that member could decide about its command. */
+static bool watchdog_stands_further(const struct node *node, raft_member id, raft_member other_id)
+{
+    const struct report *a = node_report_of(node, id), *b = node_report_of(node, other_id);
+    return a != NULL && b != NULL && a->decided == b->decided && a->stands.position != 0 && b->stands.index != 0 &&
+           log_point_compare(a->stands, b->stands) > 0;
+}
+
+/* A voter that would be a better leader; 0 = none. */
+static raft_member watchdog_better_leader(struct node *node, struct log_point trouble)
+{
+    const struct configuration *c = &node_configuration(node)->configuration;
+    raft_member healthy = node_member_past(node, trouble, true);
+    for (uint32_t i = 0; i < c->member_count && healthy == 0; i++)
+        if (c->members[i].role == CONFIGURATION_VOTER &&
+            watchdog_stands_further(node, c->members[i].id, node->identity.member_id))
+            return c->members[i].id;
+    return healthy;
+}
+
+static void watchdog_hand_over(struct node *node, struct log_point trouble)
 {
     struct node_watchdog *w = node->watchdog;
-    if (w->call.position == 0 || !raft_is_leader(node->raft) || node->now_ns < w->offer_ns) return;
+    raft_member target = trouble.index != 0 && raft_is_leader(node->raft) ? watchdog_better_leader(node, trouble) : 0;
+    if (target == 0) w->level_ns = node->now_ns;
+    if (target == 0 || node->now_ns < w->offer_ns) return;
+    /* A transfer leaves the outcome of waiting commands unknown, so a machine that is only starting gets more time. */
+    bool only_starts = !node_machine_refuses(node) && w->why[0] == 0;
+    if (only_starts &&
+        node->now_ns - w->level_ns < (node_proposals_idle(node) ? node->options.election_timeout_ns : WATCHDOG_SLOW_NS))
+        return;
     w->offer_ns = node->now_ns + WATCHDOG_OFFER_NS;
-    /* A copy, because a step of the core may change the list of configurations. */
-    const struct configuration members = node_configuration(node)->configuration;
-    for (uint32_t i = 0; i < members.member_count && !raft_is_transferring(node->raft); i++) {
-        raft_member id = members.members[i].id;
-        if (node_reported_position(node, id) < w->call.position) continue;
-        struct raft_event event = {.type = RAFT_EVENT_TRANSFER, .now_ns = node->now_ns, .as.transfer.target = id};
-        struct raft_result result;
-        node_step(node, &event, &result); /* the core refuses a learner, and a member that is not heard */
-    }
+    struct raft_event event = {.type = RAFT_EVENT_TRANSFER, .now_ns = node->now_ns, .as.transfer.target = target};
+    struct raft_result result;
+    node_step(node, &event, &result);
+}
+
+/* X4: a node in trouble declines a transfer, and campaigns an election timeout later than the others. M5: a parked
+ * machine never goes on, so its node does not lead at all. */
+static void watchdog_stand_back(struct node *node, bool in_trouble)
+{
+    struct node_watchdog *w = node->watchdog;
+    if (node->leader != 0 || w->leader_ns == 0) w->leader_ns = node->now_ns;
+    bool waits = !raft_is_leader(node->raft) && node->now_ns - w->leader_ns < node->options.election_timeout_ns;
+    bool stands_back = node_machine_status(node)->parked ||
+                       (in_trouble && waits && !watchdog_stands_further(node, node->identity.member_id, node->leader));
+    if (stands_back == w->stands_back) return;
+    struct raft_event event = {.type = RAFT_EVENT_STAND_BACK, .now_ns = node->now_ns};
+    struct raft_result result;
+    w->stands_back = event.as.stand_back.stands_back = stands_back;
+    node_step(node, &event, &result);
+    node_wake(node, NODE_LOOP); /* the next turn hands leadership over */
+    node->changed = true;
 }
 
 static void watchdog_turn(struct node *node)
 {
-    struct node_watchdog *w = node->watchdog;
-    uint64_t passed_ns = node->now_ns - w->look_ns;
-    if (passed_ns < WATCHDOG_LOOK_NS_MIN) return;
-    w->look_ns = node->now_ns;
-    struct runner_status runner;
-    runner_status_read(node->runner, &runner);
-    bool same = runner.call.function != NULL && runner.call.number == w->call.number &&
-                runner.call.position == w->call.position;
-    w->call = runner.call;
-    if (!same) {
-        if (w->why[0] != 0) {
-            node_log(node, NODE_LOG_INFO, "the machine goes on: after_ms=%" PRIu64, w->call_ns / NODE_MS);
-            node->changed = true;
-        }
-        w->why[0] = 0;
-        w->call_ns = 0;
-        return;
-    }
-    w->call_ns += passed_ns < WATCHDOG_LOOK_NS_MAX ? passed_ns : WATCHDOG_LOOK_NS_MAX;
-    if (w->call_ns < WATCHDOG_SLOW_NS) return;
-    if (w->why[0] == 0) watchdog_alarm(node);
-    watchdog_hand_over(node);
-}
-
-bool node_machine_is_slow(const struct node *node)
-{
-    return node->watchdog->why[0] != 0;
+    watchdog_alarm(node);
+    struct log_point trouble = watchdog_trouble(node);
+    watchdog_hand_over(node, trouble);
+    watchdog_stand_back(node, trouble.index != 0 || node->watchdog->why[0] != 0);
 }
 
 static void watchdog_status(const struct node *node, struct node_status *ret)
 {
-    ret->machine_is_slow = node_machine_is_slow(node);
+    ret->machine_is_slow = node->watchdog->why[0] != 0;
     if (!ret->machine_is_slow) return;
     ret->not_ready = node->watchdog->why;
     node_warn(ret, "%s", node->watchdog->why);

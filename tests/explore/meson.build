@@ -16,3 +16,9 @@ test('ring_short', ring_exe, args: '--short', suite: 'explore', timeout: 120)
 foreach plant : ['bell-before-publish', 'flag-after-look']
   test('ring_finds_' + plant, ring_exe, args: ['--short', '--run', 'sleep', '--plant', plant], suite: 'explore', should_fail: true, timeout: 60)
 endforeach
+
+# A model of X5. The same run shows that each weaker form of the rule is broken.
+skip_exe = executable('skip', 'skip.c', 'intern.c', dependencies: dep_base)
+if get_option('b_sanitize') == 'none' # the model runs no code of the product
+  test('skip_short', skip_exe, args: '--short', suite: 'explore', timeout: 120)
+endif

@@ -17,6 +17,7 @@ struct memory {
     const uint8_t *bytes;
     size_t count;
     raft_index last;
+    unsigned files;
 };
 
 static int read_memory(void *context, void *to, size_t bytes, uint64_t offset, size_t *ret_count)
@@ -45,17 +46,27 @@ static int take_block(void *context, const uint8_t *block, const struct block_he
     return 0;
 }
 
+static int take_file(void *context, const struct version_file *file)
+{
+    struct memory *memory = context;
+    struct version_id id = version_id_of(file->bytes, file->count);
+    lk_assert(version_same(&id, &file->id));
+    memory->files++;
+    return 0;
+}
+
 static int look(const uint8_t *bytes, size_t count)
 {
     struct memory memory = {.bytes = bytes, .count = count};
     const struct backup_source source = {.context = &memory, .read = read_memory};
-    const struct backup_sink sink = {.context = &memory, .head = take_head, .block = take_block};
+    const struct backup_sink sink = {.context = &memory, .head = take_head, .block = take_block, .file = take_file};
     struct backup_summary summary;
     uint64_t offset;
     char why[512] = "";
     int rc = backup_read(&source, &sink, &summary, &offset, why, sizeof why);
     lk_assert(offset <= count);
     lk_assert(rc != 0 || (summary.bytes == count && memory.last == summary.head.last));
+    lk_assert(rc != 0 || memory.files >= summary.versions.count);
     lk_assert(rc == 0 || why[0] != 0);
     return rc;
 }
@@ -103,13 +114,16 @@ static uint8_t *part(uint8_t *at, uint32_t kind, const void *bytes, uint32_t cou
     return at + PART_BYTES + count;
 }
 
-/* Builds a backup (birth, two blocks, end) that is valid except for magic, numbers and checksums. */
-static size_t whole(uint8_t *to)
+/* Builds a backup (birth, two blocks, a file, end) that is valid except for magic, numbers and checksums.
+ * file_end  the last two bytes of the file, whose true content is "abcd"; NULL = leave the file out */
+static size_t whole(uint8_t *to, const char *file_end)
 {
     struct birth_record birth = {.cluster_id = 1, .time_ns = 5, .cluster = "c", .machine = "m"};
     birth.configuration = (struct configuration){
         .level = DURABILITY_LEVEL_FSYNC,
         .member_count = 1,
+        .has_machine = true,
+        .machine.active.id = version_id_of("abcd", 4),
         .members = {{.id = 7, .role = CONFIGURATION_VOTER, .name = "n", .client = "a:1", .peer = "a:2"}}};
     struct block_base base = {.next_position = 1, .time_ns = 5};
     const uint64_t last = 2;
@@ -133,6 +147,10 @@ static size_t whole(uint8_t *to)
         base = block_base_after(&header);
         at = part(at, 2, block, sizeof block);
     }
+    if (file_end != NULL) {
+        at = part(part(at, 4, "ab", 2), 4, file_end, 2);
+        at = part(at, 5, &birth.configuration.machine.active.id, sizeof(struct version_id));
+    }
     const uint64_t end[] = {last, base.index, base.term, base.next_position, base.time_ns, base.crc};
     return (size_t)(part(at, 3, end, sizeof end) - to);
 }
@@ -142,7 +160,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     static uint8_t changed[65536];
     (void)look(bytes, count);
     (void)look_sealed(bytes, count);
-    size_t changed_count = whole(changed);
+    if (count < 3) {
+        int refused = look_sealed(changed, whole(changed, count == 0 ? NULL : "xy"));
+        lk_assert(refused == LOCKSTEP_ECORRUPT);
+    }
+    size_t changed_count = whole(changed, "cd");
     for (size_t i = 0; i + 3 <= count && i < 24; i += 3) {
         uint16_t at;
         memcpy(&at, bytes + i, sizeof at);

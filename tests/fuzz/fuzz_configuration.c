@@ -19,14 +19,14 @@ static void look(const uint8_t *bytes, size_t count)
     if (configuration_read(bytes, count, &configuration) == 0) {
         lk_assert(configuration_valid(&configuration));
         uint32_t bytes_again = configuration_write(&configuration, again);
-        if (configuration_version(bytes) == CONFIGURATION_VERSION)
+        if (configuration_version(bytes) > 1)
             lk_assert(bytes_again == count && memcmp(again, bytes, count) == 0);
         else
             lk_assert(configuration.life == 0 && bytes_again == count + 16);
     }
     if (birth_record_read(bytes, (uint32_t)count, &record) == 0) {
         lk_assert(configuration_valid(&record.configuration));
-        bool is_old = configuration_version(bytes + 160) < CONFIGURATION_VERSION;
+        bool is_old = configuration_version(bytes + 160) == 1;
         lk_assert(birth_record_write(&record, again) == count + (is_old ? 16 : 0));
     }
 }
@@ -63,16 +63,31 @@ static void mend(uint8_t *at, size_t count, uint32_t version, size_t members)
     little_put32(at + 4, crc32c(at + 8, count - 8));
 }
 
+/* Makes the machine's record at `at` likely to be valid. */
+static void record_mend(uint8_t *at, size_t count, uint32_t skipped)
+{
+    struct machine_record record;
+    memcpy(&record, at, count);
+    record.first.text[0] = record.previous.text[0] = record.active.text[1] = 0;
+    record.newest.kind %= 5;
+    record.newest.previous /= 4;
+    record.newest.at.index /= 4;
+    if (skipped < SKIPPED_KEPT) record.skipped_count = skipped;
+    memcpy(at, &record, count);
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
 {
     look(bytes, count);
     if (count < 8) return 0;
     /* Few inputs are as long as a member record, so the input is repeated. */
-    uint32_t version = 1 + bytes[1] % 2;
-    size_t members = 1 + bytes[0] % 3, whole = 160 + head_bytes_of(version) + members * 624;
+    uint32_t version = 1 + bytes[1] % 3, skipped = bytes[2] % (SKIPPED_KEPT + 1);
+    size_t record_bytes = version == 3 ? 352 + skipped * 40 : 0;
+    size_t members = 1 + bytes[0] % 3, whole = 160 + head_bytes_of(version) + members * 624 + record_bytes;
     uint8_t *made = malloc(whole);
     if (made == NULL) return 0;
     for (size_t i = 0; i < whole; i++) made[i] = bytes[i % count];
+    if (version == 3) record_mend(made + whole - record_bytes, record_bytes, skipped);
     mend(made + 160, whole - 160, version, members);
     look(made + 160, whole - 160);
     memcpy(made, "LSBT", 4);

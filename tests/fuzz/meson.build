@@ -14,6 +14,7 @@ fuzz_targets = {
   'backup': [dep_storage],
   'kv_text': [dep_kv_inside, dep_direct],
   'raft': [dep_raft],
+  'channel': [dep_statemachine],
   'sessions': [dep_statemachine],
   'snapshot_file': [dep_storage, dep_sim],
   'observer': [dep_cluster, dep_transport],

@@ -500,6 +500,12 @@ __attribute__((constructor)) static void begin(void)
 {
     const char *path = getenv("RECORDER_DIRECTORY"), *trace = getenv("RECORDER_TRACE");
     if (path == NULL || trace == NULL) return;
+    /* A trace has one writer at a time. A node's children inherit the environment, but they change no files. */
+    char self[16];
+    const char *writer = getenv("RECORDER_PROCESS");
+    snprintf(self, sizeof self, "%d", (int)getpid());
+    if (writer != NULL && strcmp(writer, self) != 0) return;
+    setenv("RECORDER_PROCESS", self, 1);
     int descriptor = (int)syscall(SYS_openat, AT_FDCWD, trace, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
     if (descriptor < 0) refuse("the environment's RECORDER_TRACE", trace);
     kill_while = getenv("RECORDER_KILL_WHILE");

@@ -232,6 +232,22 @@ static raft_index base_of(const struct member *m)
     return status.base_index;
 }
 
+static void note_decision(struct member *m, raft_index index)
+{
+    struct ring_slot slot;
+    struct block_header header;
+    struct configuration configuration;
+    size_t bytes;
+    const uint8_t *block = ring_find(m->host.node->ring, index, &slot) == 0
+                               ? ring_at(m->host.node->ring, slot.pos)
+                               : sim_kv_value(m->host.kv, TABLE_BLOCKS, index, &bytes);
+    memcpy(&header, block, sizeof header);
+    if (header.type != BLOCK_CONFIGURATION) return;
+    int rc = configuration_read(block + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES, &configuration);
+    lk_assert(rc == 0);
+    if (configuration.machine.newest.index == index) decided_commit(m, &configuration.machine);
+}
+
 static void note_commit(struct member *m, raft_index index)
 {
     struct world *world = m->world;
@@ -265,6 +281,7 @@ static void note_commit(struct member *m, raft_index index)
     *committed =
         (struct block_committed){.term = term, .leader_term = raft_current_term(m->host.node->raft), .crc = crc};
     trace_event(&world->trace, world->now_ns, m->i, TRACE_COMMIT, index, term, crc);
+    note_decision(m, index);
 }
 
 /* --- configurations ------------------------------------------------------------------------------------------- */
@@ -328,6 +345,14 @@ uint8_t checks_role(const struct world *world, unsigned i)
     for (uint32_t k = 0; k < c->count; k++)
         if (c->members[k].id == world->members[i].id) return c->members[k].role;
     return 0;
+}
+
+unsigned checks_voters(const struct world *world)
+{
+    const struct raft_configuration *c = &world->truth->configuration;
+    unsigned voters = 0;
+    for (uint32_t k = 0; k < c->count; k++) voters += c->members[k].role != RAFT_LEARNER;
+    return voters;
 }
 
 bool checks_joint(const struct world *world)
@@ -485,6 +510,18 @@ void checks_wiped(struct member *m)
     m->was_member = false;
 }
 
+void checks_forget_from(struct world *world, log_position position)
+{
+    struct truth *truth = world->truth;
+    for (; truth->applied_last >= position; truth->applied_last--) {
+        struct command_applied *applied = ITEM(truth->applied, truth->applied_last, struct command_applied);
+        if (applied->there) ++*map_find(&truth->attempts, applied->payload_hash); /* may still be in the log */
+        *applied = (struct command_applied){0};
+    }
+    free(truth->queries.pairs);
+    truth->queries = (struct map){0};
+}
+
 /* Forget all blocks after those that the survivor keeps. Their terms, indexes and positions will be used again. */
 void checks_new_life(struct member *m)
 {
@@ -497,19 +534,18 @@ void checks_new_life(struct member *m)
     truth->committed_last = kept;
     if (truth->observed_last > kept) truth->observed_last = kept;
     if (truth->chain_last[m->i] > kept) truth->chain_last[m->i] = kept;
-    for (; truth->applied_last > 0; truth->applied_last--) {
-        struct command_applied *applied = ITEM(truth->applied, truth->applied_last, struct command_applied);
+    log_position last = truth->applied_last;
+    for (; last > 0; last--) {
+        const struct command_applied *applied = ITEM(truth->applied, last, struct command_applied);
         if (applied->there && applied->index <= kept) break;
-        if (applied->there) ++*map_find(&truth->attempts, applied->payload_hash); /* may still be in the log */
-        *applied = (struct command_applied){0};
     }
+    checks_forget_from(m->world, last + 1);
+    decided_new_life(m->world, kept);
     struct array *forgotten[] = {&truth->leaders, &truth->votes[m->i]};
     for (unsigned i = 0; i < 2; i++) {
         free(forgotten[i]->items);
         *forgotten[i] = (struct array){0};
     }
-    free(truth->queries.pairs);
-    truth->queries = (struct map){0};
     memset(truth->told, 0, sizeof truth->told);
     memset(truth->asked, 0, sizeof truth->asked);
     memset(m->world->lease_rounds, 0, sizeof m->world->lease_rounds);
@@ -572,8 +608,9 @@ void checks_turned(struct member *m)
     note_log(m);
     note_role(m);
     note_commits(m);
-    if (m->host.node->counters.state_differs != 0)
-        world_violated(m->world, "A8: n%u reports that replicas differ (D1)", m->i + 1);
+    if (m->host.node->counters.state_differs != 0) decided_check_alarm(m);
+    m->world->counts[COUNT_TAKEOVERS] += m->host.node->counters.states_taken - m->seen.states_taken;
+    m->seen.states_taken = m->host.node->counters.states_taken;
     if (truth->turns++ % CORE_CHECK_EVERY == 0) raft_check(m->host.node->raft);
 }
 
@@ -832,8 +869,8 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
 {
     struct world *world = m->world;
     struct truth *truth = world->truth;
-    if (outcome == LOCKSTEP_FATAL)
-        world_violated(world, "n%u's machine says FATAL at position %llu", m->i + 1,
+    if (outcome == LOCKSTEP_FATAL || outcome == LOCKSTEP_POISON)
+        world_violated(world, "n%u's machine says FATAL or POISON at position %llu", m->i + 1,
                        (unsigned long long)command->position);
     uint64_t payload_hash =
         checks_command_hash(command->session, command->seq, command->payload, command->payload_bytes);

@@ -279,6 +279,8 @@ static void hear(struct world *world, struct client *client)
     if (c->error == LOCKSTEP_EFULL && c->position != 0) world->newest_known_call_ns = operation->called_ns;
     if (c->error == 0) {
         end(world, client, true, false);
+    } else if (c->error == LOCKSTEP_ESKIPPED || c->error == LOCKSTEP_EMACHINE) {
+        end(world, client, false, true);
     } else if (c->error == LOCKSTEP_ENOTFOUND && operation->what.query) {
         client->told_cluster_id = client->told_index = 0;
         end(world, client, false, true);
@@ -405,6 +407,7 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
         return;
     }
     struct operation *operation = &world->operations[world->calls[tag].operation];
+    decided_check_answer(world, operation->session, operation->seq, outcome);
     if (outcome->error == 0) {
         if (operation->kind == COMMAND_MACHINE)
             checks_told(world, outcome->position, outcome->index, operation->command_hash, outcome->code, outcome->body,
@@ -417,7 +420,7 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
                            (unsigned long long)operation->floor_index, (unsigned long long)outcome->position,
                            (unsigned long long)outcome->index);
         check_session(world, operation, tag);
-    } else if (outcome->error != LOCKSTEP_EUNKNOWN) {
+    } else if (outcome->error != LOCKSTEP_EUNKNOWN && outcome->error != LOCKSTEP_ESKIPPED) {
         surely_not(world, operation);
     }
     answered(world, (uint32_t)tag, outcome->error, outcome->code, outcome->index, outcome->position, outcome->body,
@@ -432,6 +435,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     const struct call *c = &world->calls[tag];
     const struct operation *operation = &world->operations[c->operation];
     if (c->outcome) {
+        decided_check_answer(world, operation->session, operation->seq, answer);
         bool known = answer->error == 0 && answer->position != 0;
         if (known)
             checks_told(world, answer->position, answer->index, operation->command_hash, answer->code, answer->body,
@@ -452,6 +456,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
         world_violated(world, "L3: query %llu, a %s one, asked for block %llu, and is answered behind block %llu",
                        (unsigned long long)tag, level, (unsigned long long)c->min_index,
                        (unsigned long long)answer->index);
+    if (answer->error == 0 && world->shown.index < answer->index) world->shown.index = answer->index;
     check_life(world, c, tag, answer->error);
     answered(world, (uint32_t)tag, answer->error, answer->code, answer->index, 0, answer->body,
              (uint32_t)answer->body_bytes);

@@ -42,17 +42,19 @@ UNSEEN static void copy_words(uint64_t *to, const uint64_t *from, size_t bytes)
     for (size_t i = 0; i < bytes / sizeof *to; i++) unseen[i] = from[i];
 }
 
-struct search {
-    const char *path;
-    struct copy *copy;
-};
+static bool contains(const struct dl_phdr_info *info, uintptr_t address)
+{
+    for (const ElfW(Phdr) *header = info->dlpi_phdr; header < info->dlpi_phdr + info->dlpi_phnum; header++)
+        if (header->p_type == PT_LOAD && address - (info->dlpi_addr + header->p_vaddr) < header->p_memsz) return true;
+    return false;
+}
 
-/* Record the writable segments of the object with this path, except the part that is read-only after relocation. */
+/* Record the writable segments of the copy's object, except the part that is read-only after relocation. */
 static int note_segments(struct dl_phdr_info *info, size_t size, void *context)
 {
-    struct search *search = context;
+    struct copy *copy = context;
     (void)size;
-    if (strcmp(info->dlpi_name, search->path) != 0) return 0;
+    if (!contains(info, (uintptr_t)copy->plugin.machine.apply)) return 0;
     uintptr_t fixed_end = 0;
     for (unsigned i = 0; i < info->dlpi_phnum; i++) {
         const ElfW(Phdr) *header = &info->dlpi_phdr[i];
@@ -67,8 +69,8 @@ static int note_segments(struct dl_phdr_info *info, size_t size, void *context)
         if (from < fixed_end) from = fixed_end;
         from = (from + 7) & ~(uintptr_t)7;
         if (to <= from) continue;
-        lk_assert(search->copy->segment_count < SEGMENTS_MAX);
-        struct segment *segment = &search->copy->segments[search->copy->segment_count++];
+        lk_assert(copy->segment_count < SEGMENTS_MAX);
+        struct segment *segment = &copy->segments[copy->segment_count++];
         segment->at = (uint8_t *)from;
         segment->bytes = (to - from) & ~(size_t)7;
         segment->pristine = malloc(segment->bytes);
@@ -78,39 +80,18 @@ static int note_segments(struct dl_phdr_info *info, size_t size, void *context)
     return 1;
 }
 
-static int copy_load(const char *path, const char *directory, struct copy *copy, char *why, size_t why_room)
-{
-    char file[4096];
-    int rc = plugin_load(path, directory, NULL, &copy->plugin, why, why_room);
-    if (rc != 0) return rc;
-    int used = snprintf(file, sizeof file, "%s/", directory);
-    for (size_t i = 0; i < sizeof copy->plugin.content_hash; i++)
-        used += snprintf(file + used, sizeof file - (size_t)used, "%02x", copy->plugin.content_hash[i]);
-    snprintf(file + used, sizeof file - (size_t)used, ".so");
-    struct search search = {.path = file, .copy = copy};
-    dl_iterate_phdr(note_segments, &search);
-    unlink(file); /* the mapping stays */
-    rmdir(directory);
-    return 0;
-}
-
 int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_room)
 {
-    const char *temporary = getenv("TMPDIR");
-    char root[2048], directory[4096];
-    snprintf(root, sizeof root, "%s/lockstep-sim.XXXXXX", temporary != NULL ? temporary : "/tmp");
     struct copies *copies = calloc(1, sizeof *copies + count * sizeof copies->list[0]);
-    if (copies == NULL || mkdtemp(root) == NULL) {
-        snprintf(why, why_room, "no place for copies of the machine at %s; set TMPDIR", root);
-        free(copies);
-        return LOCKSTEP_EIO;
-    }
-    int rc = 0;
+    struct version_file file = {.bytes = NULL};
+    lk_assert(copies != NULL);
+    int rc = plugin_read(path, &file, why, why_room);
     for (; rc == 0 && copies->count < count; copies->count++) {
-        snprintf(directory, sizeof directory, "%s/n%u", root, copies->count + 1);
-        rc = copy_load(path, directory, &copies->list[copies->count], why, why_room);
+        struct copy *copy = &copies->list[copies->count];
+        rc = plugin_load(&file, path, NULL, &copy->plugin, why, why_room);
+        if (rc == 0) dl_iterate_phdr(note_segments, copy);
     }
-    rmdir(root);
+    free(file.bytes);
     if (rc != 0) {
         free(copies);
         return rc;
@@ -119,12 +100,12 @@ int copies_open(const char *path, unsigned count, struct copies **ret, char *why
     return 0;
 }
 
-const struct plugin *copies_fresh(struct copies *copies, unsigned i)
+const struct lockstep_machine *copies_fresh(struct copies *copies, unsigned i)
 {
     lk_assert(i < copies->count);
     struct copy *copy = &copies->list[i];
     for (unsigned k = 0; k < copy->segment_count; k++)
         copy_words((uint64_t *)(void *)copy->segments[k].at, (const uint64_t *)(const void *)copy->segments[k].pristine,
                    copy->segments[k].bytes);
-    return &copy->plugin;
+    return &copy->plugin.machine;
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* copies.h - a copy of the machine's shared object for each node, reset at each start of the node.
- * A process loads a shared object only once, so nodes would share a machine's static variables. Here each node maps its
- * own copy of the file (M7). A start resets the copy's writable memory to its contents at load time, as a new process
- * would find it. */
+/* copies.h - a copy of the machine's shared object for each simulated process.
+ * A process loads a shared object only once, so replicas would share a machine's static variables. Here each replica
+ * maps its own copy of the file (M7). A start resets the copy's writable memory to its contents at load time, as a new
+ * process would find it. */
 #ifndef LOCKSTEP_TESTS_SIM_COPIES_H
 #define LOCKSTEP_TESTS_SIM_COPIES_H
 
@@ -15,6 +15,6 @@ struct copies;
 /* Load `count` copies of the file. Errors and `why` as plugin_load. Allocates; for the life of the process. */
 int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_room);
 /* Reset copy i to its state at load time, and return it. No machine of that copy may be open. */
-const struct plugin *copies_fresh(struct copies *copies, unsigned i);
+const struct lockstep_machine *copies_fresh(struct copies *copies, unsigned i);
 
 #endif

@@ -26,7 +26,7 @@ static void schedule(struct world *world, unsigned kind)
 /* Cache the earliest time at which a fault begins or ends, because every step needs that time. */
 static void look(struct world *world)
 {
-    uint64_t next = SIM_NEVER;
+    uint64_t next = world->admin.due_ns;
     for (unsigned kind = 0; kind < FAULTS; kind++)
         if (world->fault_due_ns[kind] < next) next = world->fault_due_ns[kind];
     if (world->rot.on && world->rot.undo_ns < next) next = world->rot.undo_ns;
@@ -193,6 +193,16 @@ static void all_full(struct world *world, uint64_t ns)
     for (unsigned i = 0; i < world->plan.nodes; i++) disk_full(world, &world->members[i], world->now_ns + ns);
 }
 
+static void kill_children(struct world *world, unsigned i)
+{
+    bool everywhere = random_chance(&world->random, 1, 4);
+    for (unsigned k = 0; k < world->plan.nodes; k++) {
+        if (k != i && !everywhere) continue;
+        trace_event(&world->trace, world->now_ns, k, TRACE_CHILDREN, 0);
+        sim_processes_kill(&world->members[k].host);
+    }
+}
+
 static void transfer(struct world *world, struct member *m)
 {
     unsigned target = (unsigned)random_below(&world->random, world->plan.nodes + 1);
@@ -274,6 +284,12 @@ static void happen(struct world *world, enum plan_fault kind)
     case FAULT_MAJORITY: majority_lost(world, m); break;
     case FAULT_ASLEEP: all_asleep(world, length_of_outage(world)); break;
     case FAULT_ALL_FULL: all_full(world, length_of_outage(world)); break;
+    case FAULT_CALL: defects_break_call(m, until_ns); break;
+    case FAULT_COMMAND: defects_break_command(m, until_ns); break;
+    case FAULT_CHILDREN: kill_children(world, i); break;
+    case FAULT_VERSION_FILE: defects_break_file(m); break;
+    case FAULT_TAINT: world->to_taint = m; break;
+    case FAULT_UPGRADE: admin_happen(m); break;
     case FAULTS: lk_unreachable();
     }
 }
@@ -291,6 +307,7 @@ void faults_work(struct world *world)
                 heal(world, from, to);
     rot_work(world);
     life_work(world);
+    admin_work(world);
     for (unsigned kind = 0; kind < FAULTS; kind++) {
         if (world->fault_due_ns[kind] > world->now_ns) continue;
         schedule(world, kind);
@@ -309,7 +326,10 @@ static void give_up(struct world *world, struct member *m)
         if (m->host.node != NULL) world_crash(world, m->i, world->plan.level != DURABILITY_LEVEL_MEMORY, SIM_NEVER);
         m->restart_ns = SIM_NEVER;
         break;
-    case 1: pause_node(world, m->i, 1000 * SIM_S); break;
+    case 1:
+        pause_node(world, m->i, 1000 * SIM_S);
+        m->restart_ns = SIM_NEVER; /* a start would end the pause */
+        break;
     default: /* cut shared memory too, or the node could go on leading its host's nodes and leave the rest behind */
         isolate(world, m->i, 1 + (unsigned)random_below(&world->random, 3), SIM_NEVER - 1);
         if (world->plan.shares_memory) memory_away(world, m, SIM_NEVER - 1);
@@ -343,6 +363,8 @@ void faults_end(struct world *world)
     rot_end(world);
     if (world->survivor.m != NULL) mend(world, world->survivor.m); /* `recover` needs space */
     life_end(world);
+    defects_end(world);
+    world->to_taint = NULL;
     for (unsigned from = 0; from < plan->nodes; from++) {
         mend(world, &world->members[from]);
         if (from < plan->listed && world->members[from].starts > 0 && !world->members[from].was_member)

@@ -37,6 +37,7 @@ struct shared {
     _Atomic uint64_t sharing; /* seeds in which nodes share memory */
     _Atomic uint64_t pulled, beats, page_acks, lapped, falls;
     _Atomic uint64_t observing, observed, observers_told, observers_lapped;
+    _Atomic uint64_t counts[COUNTS];
     _Atomic uint64_t hash; /* a sum over the seeds, so their order does not matter */
     _Atomic uint64_t running[JOBS_MAX];
 };
@@ -146,6 +147,7 @@ static void seed_run(uint64_t seed)
     shared->observed += result.memory.observed;
     shared->observers_told += result.memory.observers_told;
     shared->observers_lapped += result.memory.observers_lapped;
+    for (unsigned i = 0; i < COUNTS; i++) shared->counts[i] += result.counts[i];
     uint64_t recovery_us = result.recovery_ns / 1000, most = shared->recovery_us_max;
     while (recovery_us > most && !atomic_compare_exchange_weak(&shared->recovery_us_max, &most, recovery_us)) {
     }
@@ -174,6 +176,7 @@ static _Noreturn void work(unsigned job)
 static void canary_plan(struct sim_plan *plan, uint64_t seed)
 {
     plan_of_seed(plan, seed);
+    plan_spare_machine(plan);
     plan->nodes = 3;
     plan->lying_disk = true;
     plan->faults_from_birth = false;
@@ -260,6 +263,15 @@ static void summary(uint64_t real_us)
            " answers out of the log\n",
            (uint64_t)shared->observing, (uint64_t)shared->observed, (uint64_t)shared->observers_lapped,
            (uint64_t)shared->observers_told);
+    static const char *const names[] = {
+        [COUNT_FAILURES] = "failed calls",       [COUNT_RAISES] = "raises",       [COUNT_UPGRADES] = "upgrades",
+        [COUNT_REPAIRS] = "upgrades at a stand", [COUNT_RETURNS] = "returns",     [COUNT_SKIPS] = "skips",
+        [COUNT_TAINTS] = "differing replicas",   [COUNT_TAKEOVERS] = "takeovers",
+    };
+    static_assert(sizeof names / sizeof names[0] == COUNTS, "every count needs a name");
+    for (unsigned i = 0; i < COUNTS; i++)
+        printf("%s %" PRIu64 " %s", i == 0 ? "machines:" : ",", (uint64_t)shared->counts[i], names[i]);
+    printf("\n");
 }
 
 /* Whether enough seeds had shared memory or observers, but no traffic took that path. The path is then untested. */
@@ -340,7 +352,7 @@ int main(int argc, char **argv)
         usage(stderr);
         return 2;
     }
-    if (copies_open(options.machine, SIM_NODES_MAX, &copies, why, sizeof why) != 0) {
+    if (copies_open(options.machine, SIM_COPIES, &copies, why, sizeof why) != 0) {
         fprintf(stderr, "lockstep-sim: %s\n", why);
         return 2;
     }

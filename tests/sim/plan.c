@@ -9,18 +9,36 @@ static const struct {
     uint32_t in_of_100; /* percentage of seeds with this fault */
     uint32_t mean_ms_min, mean_ms_max;
 } faults[FAULTS] = {
-    [FAULT_POWER_CUT] = {"power", 60, 800, 10000},  [FAULT_KILL] = {"kill", 50, 800, 10000},
-    [FAULT_ALL_DOWN] = {"all", 20, 5000, 30000},    [FAULT_STOP] = {"stop", 20, 2000, 20000},
-    [FAULT_FLUSH] = {"flush", 20, 2000, 20000},     [FAULT_FULL] = {"full", 20, 2000, 20000},
-    [FAULT_ISOLATE] = {"isolate", 50, 1000, 10000}, [FAULT_SPLIT] = {"split", 30, 2000, 10000},
-    [FAULT_LINK] = {"link", 50, 300, 5000},         [FAULT_HANG_UP] = {"hang-up", 30, 200, 5000},
-    [FAULT_PAUSE] = {"pause", 40, 1000, 10000},     [FAULT_SLOW_DISK] = {"disk", 40, 300, 5000},
-    [FAULT_SLOW_PART] = {"part", 40, 300, 5000},    [FAULT_WALL_CLOCK] = {"clock", 30, 1000, 10000},
-    [FAULT_TRANSFER] = {"transfer", 40, 500, 8000}, [FAULT_MEMBERS] = {"members", 40, 300, 6000},
-    [FAULT_ROT] = {"rot", 25, 500, 8000},           [FAULT_LOCAL] = {"local", 50, 200, 5000},
-    [FAULT_AWAY] = {"away", 40, 1000, 10000},       [FAULT_MAJORITY] = {"majority", 25, 3000, 20000},
-    [FAULT_TURN] = {"turn", 40, 300, 5000},         [FAULT_ASLEEP] = {"asleep", 15, 4000, 20000},
-    [FAULT_EARLIER] = {"earlier", 40, 300, 3000},   [FAULT_ALL_FULL] = {"all-full", 15, 4000, 20000},
+    [FAULT_POWER_CUT] = {"power", 60, 800, 10000},
+    [FAULT_KILL] = {"kill", 50, 800, 10000},
+    [FAULT_ALL_DOWN] = {"all", 20, 5000, 30000},
+    [FAULT_STOP] = {"stop", 20, 2000, 20000},
+    [FAULT_FLUSH] = {"flush", 20, 2000, 20000},
+    [FAULT_FULL] = {"full", 20, 2000, 20000},
+    [FAULT_ISOLATE] = {"isolate", 50, 1000, 10000},
+    [FAULT_SPLIT] = {"split", 30, 2000, 10000},
+    [FAULT_LINK] = {"link", 50, 300, 5000},
+    [FAULT_HANG_UP] = {"hang-up", 30, 200, 5000},
+    [FAULT_PAUSE] = {"pause", 40, 1000, 10000},
+    [FAULT_SLOW_DISK] = {"disk", 40, 300, 5000},
+    [FAULT_SLOW_PART] = {"part", 40, 300, 5000},
+    [FAULT_WALL_CLOCK] = {"clock", 30, 1000, 10000},
+    [FAULT_TRANSFER] = {"transfer", 40, 500, 8000},
+    [FAULT_MEMBERS] = {"members", 40, 300, 6000},
+    [FAULT_ROT] = {"rot", 25, 500, 8000},
+    [FAULT_LOCAL] = {"local", 50, 200, 5000},
+    [FAULT_AWAY] = {"away", 40, 1000, 10000},
+    [FAULT_MAJORITY] = {"majority", 25, 3000, 20000},
+    [FAULT_TURN] = {"turn", 40, 300, 5000},
+    [FAULT_ASLEEP] = {"asleep", 15, 4000, 20000},
+    [FAULT_EARLIER] = {"earlier", 40, 300, 3000},
+    [FAULT_ALL_FULL] = {"all-full", 15, 4000, 20000},
+    [FAULT_CALL] = {"call", 60, 500, 8000},
+    [FAULT_COMMAND] = {"command", 60, 1000, 15000},
+    [FAULT_CHILDREN] = {"children", 40, 500, 10000},
+    [FAULT_VERSION_FILE] = {"file", 30, 1000, 10000},
+    [FAULT_TAINT] = {"taint", 25, 2000, 15000},
+    [FAULT_UPGRADE] = {"upgrade", 70, 500, 8000},
 };
 
 /* Small numbers are likelier: each power of two as likely as the next. */
@@ -201,6 +219,24 @@ static void plan_outages(struct sim_plan *plan, struct random *r)
     plan->fault_ns[FAULT_ROT] = 0; /* there is no peer to repair damage */
 }
 
+static void plan_machine(struct sim_plan *plan, struct random *r)
+{
+    plan->troubles_machine = random_chance(r, 2, 3);
+    if (!plan->troubles_machine) return;
+    for (enum plan_fault kind = FAULT_CALL; kind < FAULTS; kind++) plan_fault(plan, r, kind);
+    plan->is_born_old = random_chance(r, 1, 5);
+    plan->hides_snapshots = random_chance(r, 1, 10);
+    plan->stops_on_fault = random_chance(r, 1, 6);
+    plan->patience_ns = spread(r, 1 * SIM_S, 7 * SIM_S);
+}
+
+void plan_spare_machine(struct sim_plan *plan)
+{
+    for (enum plan_fault kind = FAULT_CALL; kind < FAULTS; kind++) plan->fault_ns[kind] = 0;
+    plan->troubles_machine = plan->is_born_old = plan->hides_snapshots = plan->stops_on_fault = false;
+    plan->patience_ns = 0;
+}
+
 void plan_of_seed(struct sim_plan *plan, uint64_t seed)
 {
     struct random r;
@@ -227,6 +263,7 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan_outages(plan, &r);
     if (plan->level == DURABILITY_LEVEL_FSYNC && !plan->laps) plan_fault(plan, &r, FAULT_EARLIER);
     if (random_chance(&r, 1, 4) && !plan->laps) plan->grow_ns = random_between(&r, 1, plan->safety_ns);
+    plan_machine(plan, &r);
 }
 
 void plan_print(const struct sim_plan *plan, FILE *to)
@@ -247,6 +284,9 @@ void plan_print(const struct sim_plan *plan, FILE *to)
             plan->has_keeper ? " kept" : "", plan->safety_ns / SIM_S, plan->faults_from_birth ? " from birth" : "",
             plan->hears + 1, plan->keeps_word ? " bootstrap" : "");
     if (plan->grow_ns != 0) fprintf(to, " larger from %" PRIu64 "s", plan->grow_ns / SIM_S);
+    if (plan->troubles_machine)
+        fprintf(to, " patience=%" PRIu64 "ms%s%s%s", plan->patience_ns / SIM_MS, plan->is_born_old ? " format=1" : "",
+                plan->hides_snapshots ? " no-snapshots" : "", plan->stops_on_fault ? " on_fault=stop" : "");
     if (plan->shares_memory) {
         fprintf(to, " hosts=");
         for (unsigned i = 0; i < plan->nodes; i++) fputc('a' + plan->host[i], to);

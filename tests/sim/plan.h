@@ -21,30 +21,36 @@ enum { SIM_NODES_MAX = 7, SIM_OBSERVERS_MAX = 3 };
 
 /* The kinds of recurring faults. sim_plan.fault_ns holds the mean time between two faults of a kind; 0 = never. */
 enum plan_fault {
-    FAULT_POWER_CUT,  /* in the middle of a disk's n-th changing operation from now */
-    FAULT_KILL,       /* a process dies between two steps; its writes stay, unflushed */
-    FAULT_ALL_DOWN,   /* all hosts lose power */
-    FAULT_STOP,       /* a node stops as on SIGTERM */
-    FAULT_FLUSH,      /* a flush fails, and all later ones of this process */
-    FAULT_FULL,       /* the disk becomes full, for all files or for the log alone */
-    FAULT_ISOLATE,    /* a node cannot receive, or cannot send, or both */
-    FAULT_SPLIT,      /* the network splits in two */
-    FAULT_LINK,       /* one link is cut in one direction */
-    FAULT_HANG_UP,    /* a connection ends */
-    FAULT_PAUSE,      /* a whole process stands still */
-    FAULT_SLOW_DISK,  /* the journal's flush takes long */
-    FAULT_SLOW_PART,  /* machine, log or control thread stands still */
-    FAULT_WALL_CLOCK, /* a wall clock jumps */
-    FAULT_TRANSFER,   /* an operator transfers leadership */
-    FAULT_MEMBERS,    /* an operator changes the members, or replaces a member whose disk is taken away */
-    FAULT_ROT,        /* bytes of a member's files change; one member at a time */
-    FAULT_LOCAL,      /* the connections between two processes of a host end */
-    FAULT_AWAY,       /* a node is cut off from its host's shared memory for a while */
-    FAULT_MAJORITY,   /* only one node keeps its directory, and goes on alone by `recover` */
-    FAULT_TURN,       /* a process pauses between reading the clock and using that time */
-    FAULT_ASLEEP,     /* all processes stand still, for longer than a session lives */
-    FAULT_EARLIER,    /* a member's directory, or a file of it, is put back as it was earlier */
-    FAULT_ALL_FULL,   /* the disks of all nodes are full, for longer than a session lives */
+    FAULT_POWER_CUT,    /* in the middle of a disk's n-th changing operation from now */
+    FAULT_KILL,         /* a process dies between two steps; its writes stay, unflushed */
+    FAULT_ALL_DOWN,     /* all hosts lose power */
+    FAULT_STOP,         /* a node stops as on SIGTERM */
+    FAULT_FLUSH,        /* a flush fails, and all later ones of this process */
+    FAULT_FULL,         /* the disk becomes full, for all files or for the log alone */
+    FAULT_ISOLATE,      /* a node cannot receive, or cannot send, or both */
+    FAULT_SPLIT,        /* the network splits in two */
+    FAULT_LINK,         /* one link is cut in one direction */
+    FAULT_HANG_UP,      /* a connection ends */
+    FAULT_PAUSE,        /* a whole process stands still */
+    FAULT_SLOW_DISK,    /* the journal's flush takes long */
+    FAULT_SLOW_PART,    /* machine, log or control thread stands still */
+    FAULT_WALL_CLOCK,   /* a wall clock jumps */
+    FAULT_TRANSFER,     /* an operator transfers leadership */
+    FAULT_MEMBERS,      /* an operator changes the members, or replaces a member whose disk is taken away */
+    FAULT_ROT,          /* bytes of a member's files change; one member at a time */
+    FAULT_LOCAL,        /* the connections between two processes of a host end */
+    FAULT_AWAY,         /* a node is cut off from its host's shared memory for a while */
+    FAULT_MAJORITY,     /* only one node keeps its directory, and goes on alone by `recover` */
+    FAULT_TURN,         /* a process pauses between reading the clock and using that time */
+    FAULT_ASLEEP,       /* all processes stand still, for longer than a session lives */
+    FAULT_EARLIER,      /* a member's directory, or a file of it, is put back as it was earlier */
+    FAULT_ALL_FULL,     /* the disks of all nodes are full, for longer than a session lives */
+    FAULT_CALL,         /* one kind of call into the machine fails, once or for a while */
+    FAULT_COMMAND,      /* the machine fails at the next new command */
+    FAULT_CHILDREN,     /* the machine's processes are killed, on one host or on all */
+    FAULT_VERSION_FILE, /* a version's file is damaged or lost */
+    FAULT_TAINT,        /* the state of one replica gets another hash; once in a run */
+    FAULT_UPGRADE,      /* an operator raises the format level, or tries or installs a version */
     FAULTS,
 };
 
@@ -89,10 +95,19 @@ struct sim_plan {
     uint64_t observer_ns_max;                                  /* between two looks of an observer */
     uint64_t bell_ns_min, bell_ns_max;                         /* until a bell wakes a sleeping process */
     uint32_t refused_per_1000, late_per_1000, broken_per_1000; /* of dials and handshakes on a host */
-    bool lying_disk;                                           /* the canary */
+    /* The life of the machine. */
+    bool troubles_machine; /* false: the faults from FAULT_CALL on, and the fields below, are zero */
+    bool is_born_old;      /* at format level 1 */
+    bool hides_snapshots;  /* the machine's snapshot functions are left out */
+    bool stops_on_fault;
+    uint64_t patience_ns;
+
+    bool lying_disk; /* the canary */
 };
 
 void plan_of_seed(struct sim_plan *plan, uint64_t seed);
+/* Take the faults of the machine and its operator out of a plan. */
+void plan_spare_machine(struct sim_plan *plan);
 /* Print the plan on one line. */
 void plan_print(const struct sim_plan *plan, FILE *to);
 

@@ -8,6 +8,7 @@
  *   outage     at level memory, in half of the seeds instead: all hosts go down, and nothing may be deleted */
 #include <string.h>
 
+#include "server/node/machine.h"
 #include "tests/sim/world.h"
 
 static struct world world_now; /* static, because a world is large and only one exists at a time */
@@ -19,7 +20,9 @@ const struct trace *run_trace(void)
 
 static uint64_t bound_ns(const struct world *world)
 {
-    return 20 * SIM_S + 20 * world->plan.election_timeout_ns + 4 * world->plan.client_timeout_ns;
+    /* A machine that stands tries again after a minute at most. A command that hangs costs two patiences. */
+    uint64_t machine_ns = world->plan.troubles_machine ? 60 * SIM_S + 4 * world->plan.patience_ns : 0;
+    return machine_ns + 20 * SIM_S + 20 * world->plan.election_timeout_ns + 4 * world->plan.client_timeout_ns;
 }
 
 static bool born(const struct world *world)
@@ -48,17 +51,38 @@ static bool log_is_on_time(const struct world *world)
     return true;
 }
 
+/* Whether these machines have equal hashes. D2: a tainted state stays if no majority of the voters agrees. */
+static bool hashes_are_level(const struct world *world, const struct runner_status *machines)
+{
+    for (const struct runner_status *a = machines; a < machines + world->plan.nodes; a++) {
+        unsigned agreeing = 0, differing = 0;
+        for (unsigned i = 0; i < world->plan.nodes && a->started; i++) {
+            const struct runner_status *b = &machines[i];
+            if (b->started && memcmp(&a->reply_hash, &b->reply_hash, sizeof a->reply_hash) != 0) return false;
+            if (!a->has_state_hash || !b->has_state_hash) continue;
+            bool agrees = memcmp(&a->state_hash, &b->state_hash, sizeof a->state_hash) == 0;
+            agreeing += agrees && checks_role(world, i) != RAFT_LEARNER;
+            differing += !agrees;
+        }
+        if (differing > 0 && (world->tainted == 0 || agreeing > checks_voters(world) / 2)) return false;
+    }
+    return true;
+}
+
 /* Whether every member that is not given up has applied all committed blocks. */
 static bool level(struct world *world)
 {
+    struct runner_status machines[SIM_NODES_MAX] = {0};
     for (unsigned i = 0; i < world->plan.nodes; i++) {
         struct member *m = &world->members[i];
-        struct node_status status;
         if (m->given_up || checks_role(world, i) == 0) continue;
         if (m->host.node == NULL || m->seen.commit != checks_committed(world)) return false;
-        node_status_read(m->host.node, &status);
-        if (!status.born || status.runner.applied_index != checks_committed(world)) return false;
+        if (!m->seen.alive || node_machine_refuses(m->host.node)) return false;
+        node_machine_status_read(m->host.node, &machines[i]);
+        if (machines[i].applied_index != checks_committed(world) || machines[i].hash_index != checks_committed(world))
+            return false;
     }
+    if (!hashes_are_level(world, machines)) return false;
     /* At level memory, every lost node must also have been replaced. */
     return world->plan.level != DURABILITY_LEVEL_MEMORY || any_given_up(world) || !checks_strangers(world);
 }
@@ -200,12 +224,14 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     phase(world, "end", 3);
     faults_end(world);
     run_until_progress(world, "the nodes");
+    world->admin.due_ns = SIM_NEVER;
     clients_judge(world);
     checks_observed_all(world);
     bool goes_down = plan->level == DURABILITY_LEVEL_MEMORY && random_chance(&world->random, 1, 2);
     if (!goes_down || !run_outage(world)) run_set_up_anew(world);
     memset(ret, 0, sizeof *ret);
     ret->hash = world->trace.hash;
+    memcpy(ret->counts, world->counts, sizeof ret->counts);
     ret->steps = world->steps;
     ret->events = world->trace.count;
     ret->simulated_ns = world->now_ns;

@@ -22,6 +22,7 @@ static struct workload *workload;
 static void plan_make(struct sim_plan *plan, uint64_t seed, uint32_t drift_ppm, bool leases)
 {
     plan_of_seed(plan, seed);
+    plan_spare_machine(plan);
     memset(plan->fault_ns, 0, sizeof plan->fault_ns);
     plan->nodes = plan->listed = 3;
     plan->fault_ns[FAULT_ISOLATE] = 2 * SIM_S;
@@ -84,7 +85,7 @@ int main(int argc, char **argv)
 {
     static char said[65536], why[2048];
     unsigned found = 0, failed = 0;
-    if (argc != 2 || copies_open(argv[1], SIM_NODES_MAX, &copies, why, sizeof why) != 0) {
+    if (argc != 2 || copies_open(argv[1], SIM_COPIES, &copies, why, sizeof why) != 0) {
         fprintf(stderr, "usage: test_lease MACHINE.so\n%s\n", why);
         return 2;
     }

@@ -67,6 +67,12 @@ static const struct {
     [TRACE_LIFE] = {"tries to go on alone", {"begun", "power_cut", "last", "term"}},
     [TRACE_OBSERVED] = {"is observed", {"by", "from_position", "to_position", "index", "#"}},
     [TRACE_KEPT] = {"answers the keeper", {"number", "error"}},
+    [TRACE_FAILURE] = {"MACHINE FAILS", {"call", "failure", "position", "version", "trial"}},
+    [TRACE_CHILDREN] = {"MACHINES KILLED", {NULL}},
+    [TRACE_VERSION_FILE] = {"FILE DAMAGED", {"version", "lost"}},
+    [TRACE_TAINT] = {"STATE TAINTED", {"position"}},
+    [TRACE_REQUEST] = {"operator asks", {"action", "version", "confirmed", "done", "error"}},
+    [TRACE_DECISION] = {"DECISION", {"kind", "index", "at", "position", "version"}},
     [TRACE_PHASE] = {"PHASE", {"phase"}},
 };
 

@@ -1,23 +1,35 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* witness.c - sits between runner and machine, and passes every call through. The witness reports to checks.c each
- * command and reply, each query, and the state's hash after each batch and each snapshot. */
+ * command and reply, each query, and the state's hash after each batch and each snapshot.
+ * The witness also makes versions out of any machine, by adding a state of its own to hash and snapshots. And the
+ * witness lets calls fail as defects.c decides, but never while the real machine is in a call. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/assert.h"
 #include "tests/sim/world.h"
 
+struct witness_state {
+    log_position position; /* of the last command applied */
+    uint64_t lineage;      /* a hash of all applied positions, each with the version that applied it */
+    uint32_t version;
+    uint32_t taint; /* not 0: the state differs from that of other replicas */
+};
+
 struct witness {
     struct member *m;
     const struct lockstep_machine *inner_table;
     void *inner;
-    log_position position; /* of the last command applied */
+    unsigned copy;
+    bool is_trial;
+    struct witness_state state;
 
     /* The call under way. */
     struct lockstep_batch batch, *outer_batch;
     struct lockstep_replies replies, *outer_replies;
     const struct lockstep_command *command; /* taken and not answered */
     uint64_t query_hash;
+    enum failure failure; /* of the command that was kept from the real machine */
 };
 
 static struct witness *of_batch(struct lockstep_batch *batch)
@@ -30,16 +42,94 @@ static struct witness *of_replies(struct lockstep_replies *replies)
     return (struct witness *)((uint8_t *)replies - offsetof(struct witness, replies));
 }
 
+/* Whether this machine must agree with the truth, up to this position. */
+static bool witness_counts(const struct witness *w, log_position position)
+{
+    return !w->is_trial && !decided_outdates(w->m, position);
+}
+
+static void witness_check_state(const struct witness *w)
+{
+    if (!witness_counts(w, w->state.position)) return;
+    struct lockstep_hash hash =
+        w->inner_table->hash != NULL ? w->inner_table->hash(w->inner) : (struct lockstep_hash){0, 0};
+    hash.low ^= w->state.lineage;
+    checks_state(w->m, w->state.position, hash);
+}
+
+static enum failure witness_failure(const struct witness *w, enum machine_call call, log_position position)
+{
+    struct world *world = w->m->world;
+    if (!world->plan.troubles_machine || sim_process_self() == NULL) return FAILURE_NONE;
+    enum failure failure = defects_failure(w->m, w->state.version, w->is_trial, call, position);
+    if (failure == FAILURE_NONE) return failure;
+    trace_event(&world->trace, world->now_ns, w->m->i, TRACE_FAILURE, call, failure, position, w->state.version + 1,
+                w->is_trial);
+    world->counts[COUNT_FAILURES]++;
+    if (failure != FAILURE_SLOW) return failure;
+    sim_host_block(&w->m->host, NODE_MACHINE, random_below(&world->random, world->plan.patience_ns));
+    return FAILURE_NONE;
+}
+
+/* Crash or hang, or return whether this call must return an error. */
+static bool witness_fails(const struct witness *w, enum machine_call call)
+{
+    enum failure failure = witness_failure(w, call, 0);
+    if (failure == FAILURE_CRASH) sim_process_crash();
+    if (failure == FAILURE_HANG) sim_process_hang();
+    return failure != FAILURE_NONE;
+}
+
+/* Returns the result of apply(). */
+static int witness_fail_command(enum failure failure, struct lockstep_replies *replies)
+{
+    static uint8_t wrong[LOCKSTEP_REPLY_BYTES_MAX + 1];
+    if (failure == FAILURE_TWO_ANSWERS || failure == FAILURE_CRASH_AFTER_ANSWER)
+        replies->answer(replies, LOCKSTEP_OK, 0, wrong, 1);
+    switch (failure) {
+    case FAILURE_CRASH:
+    case FAILURE_CRASH_AFTER_ANSWER: sim_process_crash();
+    case FAILURE_HANG: sim_process_hang();
+    case FAILURE_FATAL: replies->answer(replies, LOCKSTEP_FATAL, 1, NULL, 0); break;
+    case FAILURE_POISON: replies->answer(replies, LOCKSTEP_POISON, 1, NULL, 0); break;
+    case FAILURE_TWO_ANSWERS: replies->answer(replies, LOCKSTEP_OK, 0, wrong, 1); break;
+    case FAILURE_LONG_REPLY: replies->answer(replies, LOCKSTEP_OK, 0, wrong, sizeof wrong); break;
+    default: break;
+    }
+    return failure == FAILURE_ERROR ? -1 : 0;
+}
+
+static void witness_advance(struct witness *w, log_position position)
+{
+    struct world *world = w->m->world;
+    /* U6: without snapshots a new version applies the whole log again, and must come to the same results. */
+    const uint64_t step[2] = {position, world->files[0].can_snapshot ? w->state.version : 0};
+    w->state.position = position;
+    w->state.lineage = trace_hash(w->state.lineage, step, sizeof step);
+    if (w->is_trial) return;
+    if (w->m->applied_last < position) w->m->applied_last = position;
+    if (world->to_taint != w->m || world->tainted != 0) return;
+    trace_event(&world->trace, world->now_ns, w->m->i, TRACE_TAINT, position);
+    world->counts[COUNT_TAINTS]++;
+    world->tainted = 1u << w->m->i;
+    w->state.taint = 1;
+}
+
 static const struct lockstep_command *next(struct lockstep_batch *batch)
 {
     struct witness *w = of_batch(batch);
     if (w->command != NULL) checks_applied(w->m, w->command, LOCKSTEP_OK, 0, NULL, 0); /* not answered: an empty OK */
-    w->command = w->outer_batch->next(w->outer_batch);
-    if (w->command != NULL) {
-        checks_skipped(w->m, w->position, w->command->position);
-        w->position = w->command->position;
-    }
-    return w->command;
+    w->command = NULL;
+    const struct lockstep_command *command = w->failure == FAILURE_NONE ? w->outer_batch->next(w->outer_batch) : NULL;
+    if (command == NULL) return NULL;
+    bool counts = witness_counts(w, command->position);
+    if (counts) checks_skipped(w->m, w->state.position, command->position);
+    if (counts) decided_check_given(w->m, w->state.version, command);
+    w->failure = witness_failure(w, CALL_APPLY, command->position);
+    if (w->failure != FAILURE_NONE) return NULL;
+    if (counts) w->command = command;
+    witness_advance(w, command->position);
+    return command;
 }
 
 static void answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code, const void *bytes,
@@ -60,8 +150,9 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
     w->replies = (struct lockstep_replies){.size = sizeof w->replies, .answer = answer};
     w->command = NULL;
     int rc = w->inner_table->apply(w->inner, &w->batch, &w->replies);
-    if (rc == 0 && w->inner_table->hash != NULL) checks_state(w->m, w->position, w->inner_table->hash(w->inner));
-    return rc;
+    if (rc != 0) world_violated(w->m->world, "n%u's machine returns %d from apply()", w->m->i + 1, rc);
+    witness_check_state(w);
+    return witness_fail_command(w->failure, replies);
 }
 
 static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code,
@@ -69,7 +160,9 @@ static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome
 {
     struct witness *w = of_replies(replies);
     uint64_t head[2] = {(uint64_t)outcome, (uint64_t)(int64_t)code};
-    checks_queried(w->m, w->position, w->query_hash, trace_hash(trace_hash(0, head, sizeof head), bytes, count));
+    if (witness_counts(w, w->state.position))
+        checks_queried(w->m, w->state.position, w->query_hash,
+                       trace_hash(trace_hash(0, head, sizeof head), bytes, count));
     w->outer_replies->answer(w->outer_replies, outcome, code, bytes, count);
 }
 
@@ -77,6 +170,7 @@ static int witness_query(void *machine, uint64_t entity, const uint8_t *query, s
                          struct lockstep_replies *replies)
 {
     struct witness *w = machine;
+    if (witness_fails(w, CALL_QUERY)) return -1;
     w->query_hash = trace_hash(entity, query, query_bytes);
     w->outer_replies = replies;
     w->replies = (struct lockstep_replies){.size = sizeof w->replies, .answer = query_answer};
@@ -86,22 +180,26 @@ static int witness_query(void *machine, uint64_t entity, const uint8_t *query, s
 static struct lockstep_hash witness_hash(void *machine)
 {
     struct witness *w = machine;
-    return w->inner_table->hash(w->inner);
+    if (witness_fails(w, CALL_HASH)) sim_process_crash();
+    struct lockstep_hash hash = w->inner_table->hash(w->inner);
+    hash.low = trace_hash(hash.low, &w->state, sizeof w->state);
+    return hash;
 }
 
-/* --- snapshots: the witness's position, then the machine's bytes --------------------------------------------- */
+/* --- snapshots: the witness's state, then the machine's bytes ------------------------------------------------ */
 
 struct frozen {
-    log_position position;
+    struct witness_state state;
     void *inner;
 };
 
 static int witness_snapshot_begin(void *machine, void **ret_snapshot)
 {
     struct witness *w = machine;
+    if (witness_fails(w, CALL_SNAPSHOT)) return -1;
     struct frozen *frozen = calloc(1, sizeof *frozen);
     lk_assert(frozen != NULL);
-    frozen->position = w->position;
+    frozen->state = w->state;
     int rc = w->inner_table->snapshot_begin(w->inner, &frozen->inner);
     if (rc != 0)
         free(frozen);
@@ -114,9 +212,10 @@ static int witness_snapshot_write(void *machine, void *snapshot, struct lockstep
 {
     struct witness *w = machine;
     struct frozen *frozen = snapshot;
-    int rc = writer->write(writer, &frozen->position, sizeof frozen->position);
+    int rc = writer->write(writer, &frozen->state, sizeof frozen->state);
+    if (witness_fails(w, CALL_SNAPSHOT)) return -1;
     if (rc == 0) rc = w->inner_table->snapshot_write(w->inner, frozen->inner, writer);
-    checks_snapshot(w->m, frozen->position, rc);
+    checks_snapshot(w->m, frozen->state.position, rc);
     return rc;
 }
 
@@ -126,35 +225,51 @@ static void witness_snapshot_end(void *machine, void *snapshot)
     struct frozen *frozen = snapshot;
     w->inner_table->snapshot_end(w->inner, frozen->inner);
     free(frozen);
+    (void)witness_fails(w, CALL_SNAPSHOT);
 }
 
 static int witness_restore(void *machine, struct lockstep_reader *reader)
 {
     struct witness *w = machine;
-    uint8_t *at = (uint8_t *)&w->position;
-    for (size_t used = 0, count; used < sizeof w->position; used += count) {
-        int rc = reader->read(reader, at + used, sizeof w->position - used, &count);
+    struct witness_state state;
+    uint8_t *at = (uint8_t *)&state;
+    for (size_t used = 0, count; used < sizeof state; used += count) {
+        int rc = reader->read(reader, at + used, sizeof state - used, &count);
         if (rc != 0) return rc;
         if (count == 0) return -1;
     }
+    if (witness_fails(w, CALL_RESTORE)) return -1;
+    struct world *world = w->m->world;
+    const char *writer = reader->version;
+    if (strcmp(writer, world->files[state.version].version) != 0)
+        world_violated(world, "A14: n%u tells restore() that version %s wrote a snapshot of version %u", w->m->i + 1,
+                       writer, state.version + 1);
+    state.version = w->state.version;
+    w->state = state;
+    world->tainted |= state.taint << w->m->i;
+    reader->version = w->inner_table->version; /* the real machine knows only its own version */
     int rc = w->inner_table->restore(w->inner, reader);
-    if (rc == 0 && w->inner_table->hash != NULL) checks_state(w->m, w->position, w->inner_table->hash(w->inner));
+    reader->version = writer;
+    if (rc == 0) witness_check_state(w);
     return rc;
 }
 
 static int witness_open_machine(const struct lockstep_host *host, void **ret_machine)
 {
+    const struct channel_board *board = sim_process_self()->memory;
     struct member *m = (struct member *)sim_host_working;
-    struct witness *w = calloc(1, sizeof *w);
-    lk_assert(w != NULL);
-    w->m = m;
-    w->inner_table = &m->inner->machine;
-    int rc = w->inner_table->open(host, &w->inner);
-    if (rc != 0) {
-        free(w);
-        return rc;
-    }
-    *ret_machine = w;
+    struct world *world = m->world;
+    struct witness w = {
+        .m = m, .is_trial = board->setup.is_trial, .state.version = witness_version(world, &board->setup.file)};
+    if (witness_fails(&w, CALL_OPEN)) return -1;
+    while (w.copy < SIM_COPIES && world->copy_is_used[w.copy]) w.copy++;
+    w.inner_table = copies_fresh(world->copies, w.copy);
+    int rc = w.inner_table->open(host, &w.inner);
+    if (rc != 0) world_violated(world, "n%u's machine returns %d from open()", m->i + 1, rc);
+    world->copy_is_used[w.copy] = true;
+    *ret_machine = malloc(sizeof w);
+    lk_assert(*ret_machine != NULL);
+    memcpy(*ret_machine, &w, sizeof w);
     return 0;
 }
 
@@ -162,29 +277,47 @@ static void witness_close_machine(void *machine)
 {
     struct witness *w = machine;
     w->inner_table->close(w->inner);
+    w->m->world->copy_is_used[w->copy] = false;
     free(w);
 }
 
-void witness_open(struct member *m, const struct plugin *inner)
+unsigned witness_version(const struct world *world, const struct version_id *id)
 {
-    m->inner = inner;
-    m->plugin = *inner;
-    struct lockstep_machine *table = &m->plugin.machine;
-    const char *name = table->name, *version = table->version;
-    *table = (struct lockstep_machine){
-        .size = sizeof *table,
-        .abi = table->abi,
-        .name = name,
-        .version = version,
+    for (unsigned version = 0; version < SIM_VERSIONS; version++)
+        if (version_same(&world->files[version].file.id, id)) return version;
+    lk_unreachable();
+}
+
+static const struct lockstep_machine *witness_load(struct sim_host *host, const struct version_id *id)
+{
+    const struct world *world = ((struct member *)host)->world;
+    return &world->tables[witness_version(world, id)];
+}
+
+void witness_open(struct world *world)
+{
+    static const char *const contents[SIM_VERSIONS] = {"version 1", "version 2", "version 3", "version 4", "version 5"};
+    const struct lockstep_machine *inner = copies_fresh(world->copies, 0);
+    struct lockstep_machine table = {
+        .size = sizeof table,
+        .abi = inner->abi,
+        .name = inner->name,
         .open = witness_open_machine,
         .close = witness_close_machine,
         .apply = witness_apply,
-        .query = inner->machine.query != NULL ? witness_query : NULL,
-        .hash = inner->machine.hash != NULL ? witness_hash : NULL,
+        .query = inner->query != NULL ? witness_query : NULL,
+        .hash = inner->hash != NULL ? witness_hash : NULL,
     };
-    if (inner->machine.snapshot_begin == NULL) return;
-    table->snapshot_begin = witness_snapshot_begin;
-    table->snapshot_write = witness_snapshot_write;
-    table->snapshot_end = witness_snapshot_end;
-    table->restore = witness_restore;
+    if (inner->snapshot_begin != NULL && !world->plan.hides_snapshots) {
+        table.snapshot_begin = witness_snapshot_begin;
+        table.snapshot_write = witness_snapshot_write;
+        table.snapshot_end = witness_snapshot_end;
+        table.restore = witness_restore;
+    }
+    for (unsigned version = 0; version < SIM_VERSIONS; version++) {
+        table.version = strchr(contents[version], ' ') + 1;
+        world->tables[version] = table;
+        world->files[version] = sim_plugin_file(contents[version], &table);
+    }
+    for (unsigned i = 0; i < world->plan.nodes; i++) world->members[i].host.load = witness_load;
 }

@@ -99,6 +99,8 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
     }
     for (unsigned kind = 0; kind < FAULTS; kind++) world->fault_due_ns[kind] = SIM_NEVER;
     world->faults_next_ns = SIM_NEVER;
+    world->admin.due_ns = plan->troubles_machine ? world->now_ns : SIM_NEVER;
+    witness_open(world);
     clients_open(world);
     keeper_open(world);
     observers_open(world);
@@ -112,6 +114,7 @@ void world_close(struct world *world)
     sim_links_close(world->links);
     sim_net_close(world->net);
     clients_close(world);
+    free(world->decided);
     truth_close(world->truth);
 }
 
@@ -141,7 +144,10 @@ static void options_of(const struct member *m, struct node_options *options)
         .replies_bytes = RUNNER_REPLIES_BYTES_MIN,
         .queries_bytes = 256 << 10,
         .level = plan->level,
-        .plugin = &m->plugin,
+        .plugin = &m->world->files[m->configured],
+        .format_level = plan->is_born_old ? 1 : 0,
+        .patience_ns = plan->patience_ns,
+        .stops_on_fault = plan->stops_on_fault,
     };
     sim_host_configure(&m->host, plan->listed, options);
 }
@@ -206,7 +212,6 @@ static int member_open(struct member *m, char why[NODE_WHY_BYTES_MAX])
     m->stopping = false;
     m->starts++;
     memset(&m->seen, 0, sizeof m->seen);
-    witness_open(m, copies_fresh(world->copies, m->i));
     struct node_options options;
     options_of(m, &options);
     struct node_env env = sim_host_env(&m->host);
@@ -318,6 +323,12 @@ unsigned world_leader(const struct member *m)
     if (peer >= RAFT_MEMBERS_MAX) return SIM_NODES_MAX;
     const char *name = node_options_of(m->host.node)->members[peer].name;
     return name[0] == 'n' ? (unsigned)(name[1] - '1') : SIM_NODES_MAX;
+}
+
+bool world_serves(const struct member *m)
+{
+    return m->host.node != NULL && m->seen.alive && !m->given_up && !world_paused(m) &&
+           checks_role(m->world, m->i) != 0;
 }
 
 void world_pause(struct world *world, unsigned i, uint64_t ns)

@@ -5,6 +5,8 @@
  *   faults.c     chooses the faults and their times
  *   rot.c        damages bytes of a member's files
  *   members.c    an operator who changes the members
+ *   admin.c      an operator who upgrades the machine and skips commands
+ *   defects.c    decides which calls of the machine fail
  *   earlier.c    puts back an older copy of a member's directory, or of one file
  *   life.c       a majority is lost for good, and a survivor goes on alone
  *   memory.c     shared memory between the nodes of one host
@@ -13,6 +15,7 @@
  *   keeper.c     a client that only keeps its session alive
  *   witness.c    sits between runner and machine, and sees every command and reply
  *   checks.c     the rules that must hold after every step
+ *   decided.c    checks versions and skipped commands
  *   leases.c     checks the promises that reads by lease rely on
  *   run.c        one seed: birth, safety phase, liveness phase, end
  *
@@ -31,7 +34,16 @@
 #include "tests/support/sim_host.h"
 #include "tests/support/sim_link.h"
 
-enum { SIM_CLIENTS_MAX = 32, SIM_CALLS_WAITING_MAX = 256 };
+enum { SIM_CLIENTS_MAX = 32, SIM_CALLS_WAITING_MAX = 256, SIM_DEFECTS_MAX = 16 };
+enum { SIM_COPIES = 6 * SIM_NODES_MAX }; /* a node has up to six processes */
+
+/* The versions of the machine, counted from 0. Their texts and the trace count from 1. */
+enum {
+    SIM_VERSIONS_SOUND = 3,
+    SIM_VERSION_PASSES_TRIALS = SIM_VERSIONS_SOUND, /* starts only in a trial */
+    SIM_VERSION_BROKEN,                             /* never starts */
+    SIM_VERSIONS,
+};
 
 struct world;
 struct truth;
@@ -44,6 +56,7 @@ struct seen {
     enum raft_role role;
     raft_index last, commit;
     uint32_t last_crc;
+    uint64_t states_taken;
     bool alive; /* the node's log is open */
 };
 
@@ -51,8 +64,8 @@ struct member {
     struct sim_host host; /* first, so that sim_host_working leads to the member */
     struct world *world;
     unsigned i;
-    struct plugin plugin; /* the witness in front of this node's copy of the machine */
-    const struct plugin *inner;
+    unsigned configured;       /* the version in the node's configuration file */
+    log_position applied_last; /* the furthest command that a machine has applied on this host */
 
     /* Time. */
     uint64_t restart_ns;    /* when the node starts again, while it is down */
@@ -142,6 +155,7 @@ struct earlier {
     struct sim_kv *kv;
     unsigned i;
     raft_member id;
+    unsigned configured; /* the version in the configuration file of that time */
     unsigned lives;
     uint64_t start;  /* the node's start counter when the copy was made */
     raft_index last; /* the log ended here, or before */
@@ -161,6 +175,55 @@ struct memory_counts {
     uint64_t lapped, falls;                    /* falls: a reader of a ring in this term fell back to TCP */
     uint64_t observed;                         /* commands handed to observers */
     uint64_t observers_lapped, observers_told; /* told: answers out of the log */
+};
+
+/* How a call of the machine fails. Outside apply(), the failures from FAILURE_ERROR on all return an error. */
+enum failure {
+    FAILURE_NONE,
+    FAILURE_CRASH,
+    FAILURE_HANG,
+    FAILURE_SLOW, /* the call works, and then the machine's thread stands still */
+    FAILURE_ERROR,
+    FAILURE_FATAL,
+    FAILURE_POISON,
+    FAILURE_TWO_ANSWERS,
+    FAILURE_LONG_REPLY,
+    FAILURE_EARLY_RETURN,
+    FAILURE_CRASH_AFTER_ANSWER,
+    FAILURES,
+};
+
+/* A reason for which calls of the machine fail. */
+struct defect {
+    uint64_t until_ns;
+    enum machine_call call;
+    enum failure failure;
+    unsigned nodes, versions; /* a bit for each */
+    log_position position;    /* 0 = any */
+    bool awaits_command;      /* `position` will be the next command that no machine was given before */
+    bool at_replay;           /* only for commands that the host has applied before */
+    bool once, spares_trials;
+};
+
+/* The operator who looks after the machine. */
+struct admin {
+    uint64_t due_ns, give_up_ns;
+    struct member *asked; /* NULL: no request is under way */
+    struct node_machine_request request;
+    unsigned configured; /* the version with which all members are to be restarted */
+};
+
+/* The events in the machine's life that the summary counts. */
+enum count {
+    COUNT_FAILURES,
+    COUNT_RAISES,
+    COUNT_UPGRADES,
+    COUNT_REPAIRS,
+    COUNT_RETURNS,
+    COUNT_SKIPS,
+    COUNT_TAINTS,
+    COUNT_TAKEOVERS,
+    COUNTS,
 };
 
 struct world {
@@ -195,6 +258,19 @@ struct world {
     uint32_t floor_count, floor_room;
     uint64_t applied_operations;
     uint64_t newest_known_call_ns; /* the start time of the last operation that ended with a known outcome */
+
+    struct plugin_file files[SIM_VERSIONS];
+    struct lockstep_machine tables[SIM_VERSIONS]; /* the witness, as each version */
+    bool copy_is_used[SIM_COPIES];
+    struct defect defects[SIM_DEFECTS_MAX];
+    log_position given_last; /* the furthest command that any machine was given */
+    struct member *to_taint; /* the next command taints this member's state; NULL = none */
+    unsigned tainted;        /* a bit for each node that has ever had a tainted state */
+    struct admin admin;
+    struct decided *decided;
+    unsigned decided_count;
+    struct log_point shown; /* the furthest block that a read has shown, and the furthest command that was answered */
+    uint64_t counts[COUNTS];
 
     bool faults_on;
     struct rot rot;
@@ -253,6 +329,9 @@ static inline bool world_paused(const struct member *m)
 {
     return m->host.blocked_ns[NODE_LOOP] > m->world->now_ns;
 }
+
+/* Whether the node is a member that is alive and can be asked now. */
+bool world_serves(const struct member *m);
 
 /* faults.c */
 void faults_begin(struct world *world);
@@ -330,7 +409,36 @@ void keeper_forget(struct world *world); /* the keeper abandons its session and 
 void keeper_answered(struct world *world, uint64_t tag, const struct reply *outcome);
 
 /* witness.c */
-void witness_open(struct member *m, const struct plugin *inner);
+void witness_open(struct world *world); /* makes the versions */
+unsigned witness_version(const struct world *world, const struct version_id *id);
+
+/* defects.c */
+void defects_break_call(struct member *m, uint64_t until_ns);
+void defects_break_command(struct member *m, uint64_t until_ns);
+void defects_break_file(struct member *m);
+bool defects_file_is_intact(const struct member *m, unsigned version);
+/* How this call fails. The position is 0 outside apply(). */
+enum failure defects_failure(const struct member *m, unsigned version, bool is_trial, enum machine_call call,
+                             log_position position);
+/* Whether no replica has applied this command, and none will without a decision. */
+bool defects_stop_everybody(const struct world *world, log_position position);
+/* End all defects but those that the cluster must get past. */
+void defects_end(struct world *world);
+
+/* admin.c */
+void admin_happen(struct member *m);
+void admin_work(struct world *world);
+
+/* decided.c */
+void decided_commit(struct member *m, const struct machine_record *record); /* the record's newest decision */
+void decided_new_life(struct world *world, raft_index kept);
+unsigned decided_format_level(const struct world *world);
+unsigned decided_version(const struct world *world, log_position position);
+/* Whether the machine that is working may not know of a decision about this position or an earlier one. */
+bool decided_outdates(const struct member *m, log_position position);
+void decided_check_given(const struct member *m, unsigned version, const struct lockstep_command *command);
+void decided_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer);
+void decided_check_alarm(struct member *m); /* the node has reported that replicas differ */
 
 /* checks.c */
 struct truth *truth_open(void);
@@ -348,6 +456,7 @@ void checks_said(struct member *m, const struct raft_message *message);
 void checks_shared(struct member *m, const struct transport_message *received);
 /* The role of node i in the newest committed configuration: enum raft_member_role, 0 = no member. */
 uint8_t checks_role(const struct world *world, unsigned i);
+unsigned checks_voters(const struct world *world); /* old and new voters alike */
 bool checks_joint(const struct world *world);
 /* Whether a configuration in use names a member id that no node has any more. */
 bool checks_strangers(const struct world *world);
@@ -368,6 +477,8 @@ void checks_observer_gone(const struct member *m, struct world *world, log_posit
 /* Check at the end that every command that an observer received is committed. */
 void checks_observed_all(struct world *world);
 log_position checks_applied_last(const struct world *world);
+/* Forget the commands from this position on; machines will apply them again, perhaps with other results. */
+void checks_forget_from(struct world *world, log_position position);
 /* A machine is given position `next` after `last`. */
 void checks_skipped(struct member *m, log_position last, log_position next);
 /* A machine applied a command. Every machine must apply the same command at that position, with the same reply. */
@@ -388,6 +499,7 @@ struct run_result {
         lives;
     struct memory_counts memory;
     raft_index committed;
+    uint64_t counts[COUNTS];
 };
 /* The trace of the running world, for the code that reports a failure. */
 const struct trace *run_trace(void);

@@ -13,65 +13,9 @@
 #include "base/assert.h"
 #include "storage/epoch.h"
 #include "storage/table.h"
-#include "tests/support/sim_host.h"
+#include "tests/support/cluster_internal.h"
 
-enum { BUSY_STEPS_MAX = 100000, WAKE_NS_MAX = 2000, CHANGES_MAX = 256 };
-
-/* A replica's state: the number of the proposal at each position. */
-struct replica {
-    struct member *member;
-    uint32_t *numbers;
-    uint64_t count, room;
-    uint64_t time_ns; /* log time of the newest command */
-    bool closed;      /* tests may still read a closed replica */
-};
-
-struct member {
-    struct sim_host host; /* first, so that sim_host_working and the context of the node's env lead to the member */
-    struct cluster *cluster;
-    struct sim_disk *copied_disk; /* cluster_copy() */
-    struct sim_kv *copied_kv;
-    bool paused;
-    unsigned port;                /* of the peer address, from the next start on */
-    bool port_listed;             /* all files name the port; otherwise peers' files have SIM_PEER_PORT */
-    uint64_t election_timeout_ns; /* from the next start on; 0 = as the options say */
-    uint64_t turn_late_ns;
-    uint64_t clock_read_at_ns; /* a late turn begins no earlier, because a clock never goes back */
-    uint32_t turns;
-    uint64_t hash_skew;
-    uint64_t flush_ns;
-    bool writes, writer_ends; /* writes: a snapshot is being written now */
-    uint64_t writer_works_ns, writer_ns, writer_rested_ns;
-    struct replica *replica; /* the node's replica; a newer replica takes over only when this one is closed */
-    struct replica *newest;  /* opened last; a snapshot is read into a new replica, which takes over or is dropped */
-    /* A hanging machine waits inside apply, in a separate thread. Only one thread runs at any time. */
-    bool hang_wanted, hangs;
-    pthread_t hung_thread;
-    sem_t hung_stopped, hung_goes_on;
-};
-
-struct cluster {
-    struct cluster_options options;
-    struct random random;
-    uint64_t now_ns;
-    struct sim_net *net;
-    struct sim_site site;
-    uint64_t wake_ns_min[NODE_THREADS], wake_ns_max[NODE_THREADS];
-    unsigned busy_steps; /* steps since all threads last slept */
-    struct plugin plugin;
-    struct member members[CLUSTER_NODES_MAX];
-    struct cluster_proposal *proposals;
-    uint32_t proposal_count, proposal_room;
-    struct cluster_query *queries;
-    uint32_t query_count, query_room;
-    struct cluster_change changes[CHANGES_MAX];
-    uint32_t change_count;
-    int transfer_result;      /* 1 = the transfer is under way */
-    uint64_t *leader_of_term; /* by term: member id, 0 = not seen */
-    uint64_t terms_room, cluster_id;
-    bool bootstrap; /* nodes start with --bootstrap; by default until there is a cluster */
-    char why[NODE_WHY_BYTES_MAX];
-};
+enum { BUSY_STEPS_MAX = 100000, WAKE_NS_MAX = 2000 };
 
 static _Noreturn void violated(const struct cluster *cluster, const char *what)
 {
@@ -89,152 +33,11 @@ static void print_seed(int number)
     dprintf(STDERR_FILENO, "seed 0x%" PRIx64 "\n", running_seed);
 }
 
-/* --- the machine ---------------------------------------------------------------------------------------------- */
-
-static void replica_free(struct replica *replica)
-{
-    if (replica == NULL) return;
-    free(replica->numbers);
-    free(replica);
-}
-
-static int machine_open(const struct lockstep_host *host, void **ret_machine)
-{
-    (void)host;
-    struct replica *replica = calloc(1, sizeof *replica);
-    lk_assert(replica != NULL);
-    struct member *opening = replica->member = (struct member *)sim_host_working;
-    if (opening->replica != NULL && opening->replica->closed) {
-        replica_free(opening->replica);
-        opening->replica = NULL;
-    }
-    if (opening->replica == NULL) opening->replica = replica;
-    opening->newest = replica;
-    *ret_machine = replica;
-    return 0;
-}
-
 /* The replica of member i; empty if the member has never run. */
 static const struct replica *replica_of(const struct cluster *cluster, unsigned i)
 {
     static const struct replica none;
     return cluster->members[i].replica != NULL ? cluster->members[i].replica : &none;
-}
-
-static void machine_close(void *machine)
-{
-    struct replica *replica = machine;
-    struct member *m = replica->member;
-    if (replica != m->replica) { /* the restore of a snapshot was abandoned */
-        m->newest = m->replica;
-        replica_free(replica);
-    } else if (m->newest != replica) {
-        m->replica = m->newest;
-        replica_free(replica);
-    } else {
-        replica->closed = true;
-    }
-}
-
-static void remember(struct replica *replica, uint32_t number)
-{
-    if (replica->count == replica->room) {
-        replica->room = replica->room == 0 ? 1024 : 2 * replica->room;
-        replica->numbers = realloc(replica->numbers, replica->room * sizeof *replica->numbers);
-        lk_assert(replica->numbers != NULL);
-    }
-    replica->numbers[replica->count++] = number;
-}
-
-static int machine_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
-{
-    struct replica *replica = machine;
-    struct member *m = replica->member;
-    const struct lockstep_command *command;
-    while ((command = batch->next(batch)) != NULL) {
-        if (m->hang_wanted) {
-            m->hang_wanted = false;
-            m->hangs = true;
-            sem_post(&m->hung_stopped);
-            sem_wait(&m->hung_goes_on);
-        }
-        lk_assert(command->position > replica->count);
-        lk_assert(command->payload_bytes >= 8);
-        uint64_t number;
-        memcpy(&number, command->payload, sizeof number);
-        while (replica->count + 1 < command->position) remember(replica, CLUSTER_NOTHING);
-        remember(replica, (uint32_t)number);
-        lk_assert(command->time_ns >= replica->time_ns); /* machine.h: log time never falls */
-        replica->time_ns = command->time_ns;
-        replies->answer(replies, LOCKSTEP_OK, 0, &number, sizeof number);
-    }
-    return 0;
-}
-
-static int machine_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
-                         struct lockstep_replies *replies)
-{
-    static uint8_t reply[LOCKSTEP_REPLY_BYTES_MAX];
-    (void)query;
-    (void)query_bytes;
-    struct replica *replica = machine;
-    memcpy(reply, &replica->count, sizeof replica->count);
-    replies->answer(replies, LOCKSTEP_OK, 0, reply, entity == 0 ? sizeof replica->count : sizeof reply);
-    return 0;
-}
-
-static struct lockstep_hash machine_hash(void *machine)
-{
-    struct replica *replica = machine;
-    struct lockstep_hash hash = {.low = replica->count + replica->member->hash_skew};
-    if (replica->count > 0) hash.high = replica->numbers[replica->count - 1];
-    return hash;
-}
-
-struct frozen {
-    uint64_t count;
-    uint32_t numbers[];
-};
-
-static int machine_snapshot_begin(void *machine, void **ret_snapshot)
-{
-    const struct replica *replica = machine;
-    struct frozen *frozen = malloc(sizeof *frozen + replica->count * sizeof frozen->numbers[0]);
-    lk_assert(frozen != NULL);
-    frozen->count = replica->count;
-    if (replica->count > 0) memcpy(frozen->numbers, replica->numbers, replica->count * sizeof frozen->numbers[0]);
-    *ret_snapshot = frozen;
-    return 0;
-}
-
-static int machine_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
-{
-    (void)machine;
-    const struct frozen *frozen = snapshot;
-    return writer->write(writer, frozen->numbers, frozen->count * sizeof frozen->numbers[0]);
-}
-
-static void machine_snapshot_end(void *machine, void *snapshot)
-{
-    (void)machine;
-    free(snapshot);
-}
-
-static int machine_restore(void *machine, struct lockstep_reader *reader)
-{
-    uint8_t bytes[sizeof(uint32_t)];
-    size_t held = 0, count = 0;
-    do {
-        int rc = reader->read(reader, bytes + held, sizeof bytes - held, &count);
-        if (rc != 0) return rc;
-        held += count;
-        if (held < sizeof bytes) continue;
-        uint32_t number;
-        memcpy(&number, bytes, sizeof number);
-        remember(machine, number);
-        held = 0;
-    } while (count > 0);
-    return held == 0 ? 0 : -1;
 }
 
 /* --- clocks: each node's own; time is cluster->now_ns -------------------------------------------------------------- */
@@ -296,12 +99,21 @@ void cluster_wall_clock(struct cluster *cluster, unsigned i, int64_t offset_ns)
     cluster->members[i].host.wall_offset_ns = offset_ns;
 }
 
+static void reason_keep(struct cluster *cluster, const struct reply *reply)
+{
+    if ((reply->error != LOCKSTEP_ESKIPPED && reply->error != LOCKSTEP_EMACHINE) || reply->body_bytes == 0) return;
+    snprintf(cluster->reason.text, sizeof cluster->reason.text, "%.*s", (int)reply->body_bytes,
+             (const char *)reply->body);
+}
+
 static void owner_proposed(void *context, uint64_t tag, const struct reply *outcome)
 {
     struct member *m = context;
     struct cluster_proposal *p = &m->cluster->proposals[tag];
     if (p->state != PROPOSAL_WAITING) violated(m->cluster, "a proposal was answered twice");
+    reason_keep(m->cluster, outcome);
     p->error = outcome->error;
+    p->code = outcome->code;
     p->position = outcome->position;
     if (outcome->error == 0 && p->command.kind == COMMAND_MACHINE) {
         uint64_t number;
@@ -315,6 +127,7 @@ static void owner_proposed(void *context, uint64_t tag, const struct reply *outc
     }
     switch (outcome->error) {
     case 0: p->state = PROPOSAL_APPLIED; break;
+    case LOCKSTEP_ESKIPPED: p->state = PROPOSAL_SKIPPED; break;
     case LOCKSTEP_EUNKNOWN:
     case LOCKSTEP_ENOTFOUND: /* session errors: an earlier copy of the command may have been applied */
     case LOCKSTEP_EWINDOW:
@@ -328,6 +141,7 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     struct member *m = context;
     struct cluster_query *q = &m->cluster->queries[tag];
     if (q->done) violated(m->cluster, "a query was answered twice");
+    reason_keep(m->cluster, answer);
     q->done = true;
     q->error = answer->error;
     q->index = answer->index;
@@ -383,27 +197,12 @@ struct cluster *cluster_open(const struct cluster_options *options)
                                       .wake_ns_min = cluster->wake_ns_min,
                                       .wake_ns_max = cluster->wake_ns_max,
                                       .print = getenv("LOCKSTEP_SIM_LOG") != NULL};
-    cluster->plugin = (struct plugin){
-        .machine = {.size = sizeof(struct lockstep_machine),
-                    .abi = LOCKSTEP_MACHINE_ABI,
-                    .name = "witness",
-                    .version = "1",
-                    .open = machine_open,
-                    .close = machine_close,
-                    .apply = machine_apply,
-                    .query = machine_query,
-                    .hash = machine_hash,
-                    .snapshot_begin = machine_snapshot_begin,
-                    .snapshot_write = machine_snapshot_write,
-                    .snapshot_end = machine_snapshot_end,
-                    .restore = machine_restore},
-        .name = "witness",
-        .version = "1",
-    };
+    cluster_versions_make(cluster);
     for (unsigned i = 0; i < options->nodes; i++) {
         struct member *m = &cluster->members[i];
         m->cluster = cluster;
-        m->host = (struct sim_host){.site = &cluster->site, .end = i};
+        m->host = (struct sim_host){.site = &cluster->site, .end = i, .load = cluster_machine_load};
+        m->configured = options->version != 0 ? options->version : CLUSTER_V1;
         m->port = SIM_PEER_PORT;
         m->flush_ns = 100000;
         sem_init(&m->hung_stopped, 0, 0);
@@ -427,7 +226,7 @@ void cluster_close(struct cluster *cluster)
         cluster_machine_hang(cluster, i, false);
         sim_host_close(&m->host);
         copy_close(m);
-        replica_free(m->replica);
+        cluster_replica_free(m->replica);
     }
     sim_net_close(cluster->net);
     free(cluster->proposals);
@@ -478,9 +277,13 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .queries_max = 1024,
         .level = cluster->options.level != 0 ? cluster->options.level : DURABILITY_LEVEL_FSYNC,
         .sessions = cluster->options.sessions,
-        .plugin = &cluster->plugin,
+        .plugin = &cluster->files[m->configured],
+        .accepts_plugin = m->accepts,
+        .format_level = cluster->options.format_level,
+        .stops_on_fault = cluster->options.stops_on_fault,
     };
     sim_host_configure(&m->host, cluster->options.listed, &options);
+    options.files_travel = !cluster->options.files_stay;
     for (unsigned k = 0; k < cluster->options.listed; k++)
         if (cluster->members[k].port_listed) sim_host_describe(k, cluster->members[k].port, &options.members[k]);
     sim_host_describe(i, m->port, &options.members[options.self]);
@@ -582,7 +385,7 @@ int cluster_recover(struct cluster *cluster, unsigned i)
     int rc = epoch_recover(&options, &result, cluster->why, sizeof cluster->why);
     if (rc == 0) leaders_forget(cluster);
     for (unsigned k = 0; rc == 0 && k < cluster->options.nodes; k++) {
-        replica_free(cluster->members[k].replica);
+        cluster_replica_free(cluster->members[k].replica);
         cluster->members[k].replica = NULL;
     }
     for (uint32_t p = 0; rc == 0 && p < cluster->proposal_count; p++)
@@ -646,7 +449,7 @@ void cluster_damage(struct cluster *cluster, unsigned i, raft_index index)
 
 uint8_t *cluster_file(struct cluster *cluster, unsigned i, const char *name, uint64_t *ret_bytes)
 {
-    char path[64];
+    char path[128];
     snprintf(path, sizeof path, "n%u/%s", i + 1, name);
     return sim_disk_bytes(cluster->members[i].host.disk, path, ret_bytes);
 }
@@ -675,7 +478,38 @@ void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns)
 
 void cluster_machine_skew(struct cluster *cluster, unsigned i, uint64_t skew)
 {
-    cluster->members[i].hash_skew = skew;
+    cluster->members[i].replica->hash_skew = skew;
+}
+
+void cluster_machine_fault(struct cluster *cluster, unsigned i, struct cluster_fault fault)
+{
+    cluster->members[i].fault = fault;
+}
+
+void cluster_machine_kill(struct cluster *cluster, unsigned i)
+{
+    sim_processes_kill(&cluster->members[i].host);
+}
+
+void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool accepts)
+{
+    cluster->members[i].configured = version;
+    cluster->members[i].accepts = accepts;
+}
+
+const struct version_file *cluster_version_file(const struct cluster *cluster, enum cluster_version version)
+{
+    return &cluster->files[version].file;
+}
+
+const char *cluster_reason(const struct cluster *cluster)
+{
+    return cluster->reason.text;
+}
+
+void cluster_revoke(struct cluster *cluster, log_position position)
+{
+    cluster->revoked = position;
 }
 
 static void *hanging_work(void *argument)
@@ -736,6 +570,7 @@ static void member_work(struct member *m, enum node_thread thread)
     else
         sim_host_work(&m->host, thread);
     m->writes = false;
+    cluster_replica_follow(m);
     /* A flush takes time; the writes that are submitted meanwhile share the next flush. */
     if (thread == NODE_JOURNAL) sim_host_block(&m->host, NODE_JOURNAL, m->flush_ns);
 }
@@ -919,6 +754,13 @@ uint32_t cluster_propose_in(struct cluster *cluster, unsigned i, bool may_forwar
     return propose(cluster, p, i, may_forward);
 }
 
+uint32_t cluster_propose_to(struct cluster *cluster, unsigned i, uint64_t entity, uint64_t session, uint64_t seq)
+{
+    struct cluster_proposal *p = proposal_add(cluster);
+    p->command = (struct node_command){.entity = entity, .session = session, .seq = seq};
+    return propose(cluster, p, i, true);
+}
+
 uint32_t cluster_propose_kind(struct cluster *cluster, unsigned i, enum command_kind kind, uint64_t session)
 {
     struct cluster_proposal *p = proposal_add(cluster);
@@ -993,10 +835,22 @@ uint64_t cluster_log_time_ns(const struct cluster *cluster, unsigned i)
     return replica_of(cluster, i)->time_ns;
 }
 
+static uint32_t replica_number(const struct replica *replica, log_position position)
+{
+    lk_assert(position >= 1 && position <= replica->count);
+    uint32_t entry = replica->numbers[position - 1];
+    return entry == CLUSTER_NOTHING ? entry : entry & NUMBER_MASK;
+}
+
 uint32_t cluster_applied(const struct cluster *cluster, unsigned i, log_position position)
 {
-    lk_assert(position >= 1 && position <= replica_of(cluster, i)->count);
-    return replica_of(cluster, i)->numbers[position - 1];
+    return replica_number(replica_of(cluster, i), position);
+}
+
+enum cluster_version cluster_applied_by(const struct cluster *cluster, unsigned i, log_position position)
+{
+    lk_assert(cluster_applied(cluster, i, position) != CLUSTER_NOTHING);
+    return (enum cluster_version)(replica_of(cluster, i)->numbers[position - 1] >> RULES_SHIFT);
 }
 
 /* --- invariants ----------------------------------------------------------------------------------------------- */
@@ -1037,28 +891,33 @@ void cluster_check(struct cluster *cluster)
         if (replica_of(cluster, i)->count > longest->count) longest = replica_of(cluster, i);
     for (unsigned i = 0; i < cluster->options.nodes; i++) {
         const struct replica *replica = replica_of(cluster, i);
-        if (replica->count > 0 &&
-            memcmp(replica->numbers, longest->numbers, replica->count * sizeof *replica->numbers) != 0)
-            violated(cluster, "two replicas applied different commands at one position");
+        if (replica->count == 0 ||
+            memcmp(replica->numbers, longest->numbers, replica->count * sizeof *replica->numbers) == 0)
+            continue;
+        for (uint64_t k = 0; k < replica->count; k++)
+            if (replica->numbers[k] != longest->numbers[k] && k + 1 != cluster->revoked)
+                violated(cluster, "two replicas applied different commands or rules at one position");
     }
     /* By command, since proposals can repeat a command: whether it was applied, and whether that was allowed. */
     uint8_t *seen = calloc(cluster->proposal_count + 1, 1), *may = calloc(cluster->proposal_count + 1, 1);
     lk_assert(seen != NULL && may != NULL);
     for (uint32_t i = 0; i < cluster->proposal_count; i++)
-        if (cluster->proposals[i].state != PROPOSAL_NOT_APPENDED) may[cluster->proposals[i].number] = 1;
+        if (cluster->proposals[i].state != PROPOSAL_NOT_APPENDED && cluster->proposals[i].state != PROPOSAL_SKIPPED)
+            may[cluster->proposals[i].number] = 1;
     for (uint64_t k = 0; k < longest->count; k++) {
-        uint32_t number = longest->numbers[k];
-        if (number == CLUSTER_NOTHING) continue;
+        uint32_t number = replica_number(longest, k + 1);
+        if (number == CLUSTER_NOTHING || k + 1 == cluster->revoked) continue;
         if (number >= cluster->proposal_count || seen[number])
             violated(cluster, "a command was applied twice, or made up");
         seen[number] = 1;
-        if (!may[number]) violated(cluster, "a command was applied that was said to be surely not appended");
+        if (!may[number]) violated(cluster, "a command was applied that was said to be skipped or not appended");
     }
     for (uint32_t i = 0; i < cluster->proposal_count; i++) {
         const struct cluster_proposal *p = &cluster->proposals[i];
-        if (p->state != PROPOSAL_APPLIED || p->command.kind != COMMAND_MACHINE) continue;
+        if (p->state != PROPOSAL_APPLIED || p->command.kind != COMMAND_MACHINE || p->position == cluster->revoked)
+            continue;
         /* Restarted replicas may still be replaying. A position beyond the longest replica is checked later. */
-        if (p->position <= longest->count && longest->numbers[p->position - 1] != p->number)
+        if (p->position <= longest->count && replica_number(longest, p->position) != p->number)
             violated(cluster, "an acknowledged command is not at its position");
     }
     free(may);

@@ -14,6 +14,22 @@
 enum { CLUSTER_NODES_MAX = 8 };
 #define CLUSTER_MS UINT64_C(1000000)
 
+/* The versions of the machine. The first three follow rules of their own, and each hashes the state in its own way. */
+enum cluster_version {
+    CLUSTER_V1 = 1,
+    CLUSTER_V2,
+    CLUSTER_V3,
+    CLUSTER_V1_MENDED, /* another file with the rules and the text of CLUSTER_V1 */
+    CLUSTER_V1_PLAIN,  /* the rules of CLUSTER_V1, without snapshots */
+    CLUSTER_VERSIONS,
+};
+
+/* The entities that mean something to the machine. */
+enum {
+    CLUSTER_OVERDRAFT = 1000, /* the rules of CLUSTER_V1 refuse this command with code 4; later rules allow it */
+    CLUSTER_FAULTY,           /* only this command or query meets a cluster_fault */
+};
+
 struct cluster_options {
     unsigned nodes;
     unsigned listed; /* nodes in every configuration file, 0 = all; a further node is only in its own file */
@@ -27,14 +43,25 @@ struct cluster_options {
     unsigned longer_timeouts;       /* bit i: node i has an election timeout of 500 ms, and not 300 */
     uint32_t payload_bytes;         /* of a proposal; at least 8, to hold the proposal's number */
     struct session_limits sessions; /* 0 = the defaults */
+    enum cluster_version version;   /* the configured file; 0 = CLUSTER_V1 */
+    uint32_t format_level;          /* 0 = the newest */
+    bool stops_on_fault;            /* X5 */
+    bool files_stay;                /* U8: versions' files do not travel */
 };
 
-enum cluster_proposal_state { PROPOSAL_WAITING = 1, PROPOSAL_APPLIED, PROPOSAL_UNKNOWN, PROPOSAL_NOT_APPENDED };
+enum cluster_proposal_state {
+    PROPOSAL_WAITING = 1,
+    PROPOSAL_APPLIED,
+    PROPOSAL_UNKNOWN,
+    PROPOSAL_NOT_APPENDED,
+    PROPOSAL_SKIPPED
+};
 
 struct cluster_proposal {
     uint8_t state;
     uint8_t node; /* the node that was asked */
     int error;
+    int32_t code;                /* with APPLIED */
     log_position position;       /* with APPLIED */
     struct node_command command; /* with APPLIED and COMMAND_SESSION_OPEN, .session is the new session */
     uint32_t number;             /* the number of the first proposal that carried this command */
@@ -105,10 +132,36 @@ void cluster_writer_works(struct cluster *cluster, unsigned i, uint64_t ns, bool
 uint64_t cluster_writer_rested_ns(const struct cluster *cluster, unsigned i);
 
 /* Make the machine of node i hang inside apply at the next command. hangs = false, a crash or cluster_close() releases
- * the machine. */
+ * the machine, which must happen before the node's patience ends. */
 void cluster_machine_hang(struct cluster *cluster, unsigned i, bool hangs);
-/* From now on the machine of node i adds this number to the hash of its state. */
+/* The running machine of node i adds this number to the hash of its state, until its process ends. */
 void cluster_machine_skew(struct cluster *cluster, unsigned i, uint64_t skew);
+
+struct cluster_fault {
+    enum machine_call call; /* CALL_NONE = the machine has no fault */
+    enum {
+        CLUSTER_CRASHES,
+        CLUSTER_LOOPS,
+        CLUSTER_FAILS,     /* the call returns -1 */
+        CLUSTER_SCRIBBLES, /* the machine overwrites the 8 bytes at `offset` of its channel, and goes on */
+    } how;
+    size_t offset;
+    enum cluster_version version; /* 0 = every version has the fault */
+    unsigned times;               /* 0 = always */
+    bool in_writer;               /* CALL_SNAPSHOT: in snapshot_write(), and not in snapshot_begin() */
+    bool spares_trials;
+};
+/* Set the fault of all present and future machines of node i. */
+void cluster_machine_fault(struct cluster *cluster, unsigned i, struct cluster_fault fault);
+/* Kill the machine's processes at node i, as the memory killer would. */
+void cluster_machine_kill(struct cluster *cluster, unsigned i);
+/* Set the configured file of node i and --accept-machine, from the node's next start on. */
+void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool accepts);
+const struct version_file *cluster_version_file(const struct cluster *cluster, enum cluster_version version);
+/* The text of the newest answer with ESKIPPED or EMACHINE. */
+const char *cluster_reason(const struct cluster *cluster);
+/* X6: a replica may have applied this command although the command is skipped. cluster_check() leaves it out. */
+void cluster_revoke(struct cluster *cluster, log_position position);
 
 /* Ask node i to hand leadership to the member `target` ("" = the best member), one transfer at a time. Returns 0, or
  * the error of a refusal. cluster_transfer_result() is 1 until the transfer ends, then its result. */
@@ -138,7 +191,8 @@ bool cluster_run_until_level(struct cluster *cluster, uint64_t ns);
 /* Propose a new command at node i and track its state. Returns the proposal's number, counted from 0. */
 uint32_t cluster_propose(struct cluster *cluster, unsigned i, bool may_forward);
 /* Variants of cluster_propose(): _in proposes command `seq` of a session; _kind opens, keeps alive or closes a session;
- * _again repeats the command of proposal `number`. */
+ * _again repeats the command of proposal `number`; _to names an entity, and takes session 0. */
+uint32_t cluster_propose_to(struct cluster *cluster, unsigned i, uint64_t entity, uint64_t session, uint64_t seq);
 uint32_t cluster_propose_in(struct cluster *cluster, unsigned i, bool may_forward, uint64_t session, uint64_t seq);
 uint32_t cluster_propose_kind(struct cluster *cluster, unsigned i, enum command_kind kind, uint64_t session);
 uint32_t cluster_propose_again(struct cluster *cluster, uint32_t number, unsigned i, bool may_forward);
@@ -166,11 +220,14 @@ const struct cluster_query *cluster_query_result(const struct cluster *cluster, 
 #define CLUSTER_NOTHING UINT32_MAX
 uint64_t cluster_applied_count(const struct cluster *cluster, unsigned i);
 uint32_t cluster_applied(const struct cluster *cluster, unsigned i, log_position position);
+/* The version by whose rules replica i applied that command. */
+enum cluster_version cluster_applied_by(const struct cluster *cluster, unsigned i, log_position position);
 /* The log time that the machine of node i saw with the newest command. */
 uint64_t cluster_log_time_ns(const struct cluster *cluster, unsigned i);
 
 /* Check the invariants, and abort with the seed if one is broken. Replicas agree on every position that both have
- * applied. Every acknowledged proposal is at its position. No proposal appears twice. A term has at most one leader. */
+ * applied, and on its rules. Every acknowledged proposal is at its position. No proposal appears twice, and no skipped
+ * proposal appears. A term has at most one leader. */
 void cluster_check(struct cluster *cluster);
 
 #endif

@@ -24,6 +24,6 @@ dep_lives = declare_dependency(include_directories: inc, dependencies: dep_store
   link_with: static_library('lives', 'lives.c', dependencies: dep_store, include_directories: inc))
 # Whole nodes over the simulated doors.
 dep_sim_host = declare_dependency(include_directories: inc, dependencies: [dep_sim, dep_node],
-  link_with: static_library('sim_host', 'sim_host.c', dependencies: [dep_sim, dep_node], include_directories: inc))
+  link_with: static_library('sim_host', 'sim_host.c', 'sim_process.c', dependencies: [dep_sim, dep_node], include_directories: inc))
 dep_cluster = declare_dependency(include_directories: inc, dependencies: [dep_sim_host, dep_threads],
-  link_with: static_library('cluster', 'cluster.c', dependencies: dep_sim_host, include_directories: inc))
+  link_with: static_library('cluster', 'cluster.c', 'cluster_machine.c', dependencies: dep_sim_host, include_directories: inc))

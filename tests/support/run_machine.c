@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* run_machine.c - a plugin under a test runner: run_machine FOLDER FILE.so NAME < lines
+/* run_machine.c - a plugin under a test runner: run_machine FILE.so NAME < lines
  * Each line of standard input is a command; a line that begins with "? " is a query. Prints `OK REPLY`,
- * `REJECT CODE REPLY` or `FATAL` for each, and at the end `hash LOW HIGH`. FOLDER is for the private copy. */
+ * `REJECT CODE REPLY` or `FATAL` for each, and at the end `hash LOW HIGH`. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
-#include "statemachine/plugin.h"
 #include "tests/support/direct.h"
+#include "tests/support/load.h"
 
 static struct plugin plugin;
 static struct direct machine;
@@ -15,8 +15,8 @@ static struct direct machine;
 int main(int argc, char **argv)
 {
     char line[65536], why[1024];
-    if (argc != 4) return 2;
-    if (plugin_load(argv[2], argv[1], argv[3], &plugin, why, sizeof why) != 0) {
+    if (argc != 3) return 2;
+    if (load_plugin(argv[1], argv[2], &plugin, why, sizeof why) != 0) {
         fprintf(stderr, "%s\n", why);
         return 2;
     }

@@ -133,7 +133,7 @@ static int operation_end(struct sim_disk *sim, bool alive)
 static void inode_reserve(struct inode *inode, uint64_t bytes)
 {
     if (bytes <= inode->room) return;
-    uint64_t room = inode->room == 0 ? 65536 : inode->room;
+    uint64_t room = inode->room == 0 ? 4096 : inode->room;
     while (room < bytes) room *= 2;
     inode->now = realloc(inode->now, room);
     inode->medium = realloc(inode->medium, room);
@@ -610,7 +610,7 @@ static void put_name(struct sim_disk *sim, const struct name *from)
         lk_assert(inode != NULL);
         inode->next = sim->inodes;
         sim->inodes = inode;
-        inode_reserve(inode, from->inode->bytes + 1);
+        inode_reserve(inode, from->inode->room);
         memcpy(inode->now, from->inode->now, from->inode->bytes);
         memcpy(inode->medium, from->inode->now, from->inode->bytes);
         inode->bytes = inode->medium_bytes = from->inode->bytes;

@@ -104,7 +104,8 @@ struct node_env sim_host_env(struct sim_host *host)
                              .random = host_env_random,
                              .wake = host_env_wake,
                              .pause = host_env_pause,
-                             .log = host_env_log};
+                             .log = host_env_log,
+                             .process_start = sim_process_start};
 }
 
 /* --- the disk and the process --------------------------------------------------------------------------------- */
@@ -136,6 +137,7 @@ void sim_host_configure(const struct sim_host *host, unsigned listed, struct nod
 {
     options->disk = sim_disk(host->disk);
     options->kv = sim_kv(host->kv);
+    options->files_travel = true;
     snprintf(options->data_directory, sizeof options->data_directory, "n%u", host->end + 1);
     options->self = host->end < listed ? host->end : listed;
     options->member_count = host->end < listed ? listed : listed + 1;
@@ -212,6 +214,8 @@ void sim_host_work(struct sim_host *host, enum node_thread thread)
         return;
     }
     uint64_t again_ns = node_work(host->node, thread);
+    if (thread == NODE_MACHINE && sim_processes_work(host, RUNNER_MACHINE)) again_ns = 0;
+    if (thread == NODE_SNAPSHOTS) (void)sim_processes_work(host, RUNNER_WRITER);
     if (again_ns != UINT64_MAX && done_ns + again_ns < host->due_ns[thread]) host->due_ns[thread] = done_ns + again_ns;
 }
 

@@ -13,6 +13,7 @@
 #include "tests/support/sim_disk.h"
 #include "tests/support/sim_kv.h"
 #include "tests/support/sim_net.h"
+#include "tests/support/sim_process.h"
 
 #define SIM_NEVER           UINT64_MAX
 #define SIM_WALL_NS_AT_ZERO UINT64_C(1700000000000000000) /* the time of day at which simulated time is 0 */
@@ -33,6 +34,9 @@ struct sim_host {
     struct sim_kv *kv;
     struct node *node; /* NULL: the node does not run */
     struct transport *transport;
+    struct sim_process *processes;
+    /* The machine of the version with this id, for a process that starts now. The driver sets this function. */
+    const struct lockstep_machine *(*load)(struct sim_host *host, const struct version_id *id);
 
     uint64_t due_ns[NODE_THREADS];     /* when each thread works next; SIM_NEVER = after a wake-up */
     uint64_t blocked_ns[NODE_THREADS]; /* the thread does not work before this time */

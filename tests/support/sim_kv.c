@@ -310,6 +310,7 @@ static int kv_grow(struct kv_map *map, uint64_t bytes, uint64_t left_bytes)
 {
     (void)left_bytes;
     if (!sim_disk_powered(map->sim->disk)) return LOCKSTEP_EIO;
+    if (map->sim->capacity == UINT64_MAX) return 0;
     return value_bytes(map) + bytes > map->sim->capacity ? LOCKSTEP_ENOSPC : 0;
 }
 

@@ -149,6 +149,13 @@ void sim_net_forge(struct sim_net *net, unsigned from, unsigned to, const struct
     deliver(net, &net->ends[to], packet);
 }
 
+void sim_net_disconnect(struct sim_net *net, unsigned from, unsigned to)
+{
+    sim_net_cut(net, from, to, true);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (net->ends[from].end_of[peer] == to) net->ends[from].accepted[peer] = 0;
+}
+
 void sim_net_hang_up(struct sim_net *net, unsigned from, unsigned to)
 {
     struct packet *packet = net->cut[from][to] ? NULL : packet_between(net, from, to, MESSAGE_HANGUP);
@@ -201,6 +208,10 @@ static bool hello_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
         end->refuses[peer] = end->owner.hello_check(end->owner.context, &dialled, &answer, reason);
     end->net->judging = false;
     bool accepted = end->refused[peer] == 0 && end->refuses[peer] == 0;
+    if (accepted && end->accepted[peer] == 0) {
+        if (end->owner.connected != NULL) end->owner.connected(end->owner.context, peer);
+        if (to->owner.connected != NULL) to->owner.connected(to->owner.context, *ret_peer);
+    }
     end->accepted[peer] = accepted ? to->hello.member_id : 0;
     if (accepted) reason[0] = 0;
     return accepted;

@@ -24,6 +24,8 @@ void sim_net_close(struct sim_net *net);
 void sim_net_faults_set(struct sim_net *net, const struct sim_net_faults *faults);
 /* Cut or heal one direction of a link. A cut loses the messages in flight. */
 void sim_net_cut(struct sim_net *net, unsigned from, unsigned to, bool cut);
+/* Cut one direction of a link so that `from` notices: `from` has no connection until the cut is healed. */
+void sim_net_disconnect(struct sim_net *net, unsigned from, unsigned to);
 
 /* End the connection on which `to` receives from `from`. Unless the link is cut, `to` sees a hang-up after the messages
  * in flight. The next message connects again. */

@@ -5,6 +5,7 @@ protoc = find_program('protoc', required: get_option('tests'))
 grpc_python_plugin = find_program('grpc_python_plugin', required: get_option('tests'))
 
 dump_log = executable('dump_log', 'dump_log.c', dependencies: dep_storage)
+in_flight = executable('in_flight', 'in_flight.c', dependencies: dep_client)
 bad_disk = shared_module('bad_disk', 'bad_disk.c', name_prefix: '')
 failing_meta = shared_module('failing_meta', 'failing_meta.c', name_prefix: '')
 
@@ -30,6 +31,7 @@ if protoc.found() and grpc_python_plugin.found()
     'grpc_without_quorum': ['test_grpc.py', ['WithoutQuorum'], 300],
     'hostile': ['test_hostile.py', [], 400],
     'tail_hostile': ['test_tail.py', ['NoEffect'], 300],
+    'machine_crash': ['test_machine.py', ['Crash'], 300],
     'restart': ['test_restart.py', [], 300],
     'shared_memory': ['test_shared_memory.py', ['OfOneHost'], 300],
   }
@@ -45,6 +47,7 @@ if protoc.found() and grpc_python_plugin.found()
       'fault': ['test_fault.py', [], 300],
       'input': ['test_input.py', [], 300],
       'birth': ['test_birth.py', [], 300],
+      'builds': ['test_builds.py', [], 400],
       'hosts': ['test_hosts.py', [], 300],
       'log': ['test_log.py', [], 200],
       'exit_codes': ['test_exit_codes.py', [], 200],
@@ -55,7 +58,9 @@ if protoc.found() and grpc_python_plugin.found()
       'copies': ['test_copies.py', [], 300],
       'meta': ['test_meta.py', [], 300],
       'kill_loop': ['test_kill.py', ['OneInALoop', 'ThreeInALoop'], 300],
-      'machine': ['test_machine.py', [], 300],
+      'machine_faults': ['test_machine.py', ['FaultyCommands'], 300],
+      'machine_replica': ['test_machine.py', ['OneReplica'], 300],
+      'machine_versions': ['test_machine.py', ['Versions', 'OtherComputers'], 300],
       'members': ['test_members.py', [], 300],
       'cli': ['test_cli.py', [], 300],
       'demo': ['test_demo.py', [], 300],
@@ -87,7 +92,7 @@ if protoc.found() and grpc_python_plugin.found()
   foreach name, test : system_tests
     test('system_' + name, python3, args: [files(test[0]), test[1]],
       suite: 'system', env: system_env,
-      depends: [system_stubs, dump_log, bad_disk, failing_meta, recorder, cut, lockstep_exe],
+      depends: [system_stubs, in_flight, dump_log, bad_disk, failing_meta, recorder, cut, lockstep_exe],
       timeout: test[2], priority: 1) # start long tests first, so that none runs alone at the end
   endforeach
 endif

@@ -39,9 +39,11 @@ class WithoutCluster(Case):
         for command in commands:
             self.assertIn("output", [f["name"] for f in command["flags"]])
         self.assertEqual(lines(run("version", "-o", "json")[1])[0].keys(), {"version"})
+        self.assertRegex(run("help", "machine", "upgrade")[1], "--timeout .*else no limit")
+        self.assertEqual(run("machine")[:2], (2, run("help", "machine")[1]))
 
     def test_a_mistyped_word_gets_one_line_with_the_nearest(self):
-        for words, wanted in ((["statsu"], "'status'"), (["querry", "get x"], "'query'"), (["leader"], "'leader transfer'"),
+        for words, wanted in ((["statsu"], "'status'"), (["querry", "get x"], "'query'"), (["leader", "x"], "'leader transfer'"),
                               (["member", "replcae", "n2"], "'member replace'"),
                               (["status", "--tu", "x"], "--to"), (["bench", "--conections=3"], "--connections"),
                               (["local", "--node", "3"], "--nodes")):
@@ -227,10 +229,10 @@ class WithTrouble(ToAll, Case):
 
 
 class Local(Case):
-    def start_local(self, *words, port):
+    def start_local(self, *words, port, environment=None):
         output = os.path.join(self.directory, "local.out")
         local = process.start([LOCKSTEP, "local", "--dir", os.path.join(self.directory, "data"), "--port", port,
-                               "-o", "json", *words], output)
+                               "-o", "json", *words], output, environment)
         self.addCleanup(process.end, local)
 
         def events():
@@ -260,16 +262,18 @@ class Local(Case):
         code, _, err = run("local", "--dir", os.path.join(self.directory, "data"), "--machine", "counter")
         self.assertEqual(code, 2)
         self.assertIn("--machine says counter", err)
+        self.assertIn("machine upgrade", err)
         os.remove(os.path.join(self.directory, "local.out"))
         local, _ = self.start_local(port=port)
         self.assertEqual(run("query", "get a", "--to", to)[1], "1\n")
         local.terminate()
         self.assertEqual(local.wait(settings.patience(20)), 0)
 
-    def test_a_changed_machine_needs_the_word_of_the_operator(self):  # U7
+    def test_at_format_level_1_a_changed_machine_needs_the_word_of_the_operator(self):  # U7
         port, machine = str(free_base()), os.path.join(self.directory, "machine.so")
         shutil.copyfile(settings.BUILD / "kv.so", machine)
-        local, _ = self.start_local("--nodes", "1", "--machine", machine, port=port)
+        local, _ = self.start_local("--nodes", "1", "--machine", machine, port=port,
+                                    environment={"LOCKSTEP_STORAGE_FORMAT_LEVEL": "1"})
         local.terminate()
         self.assertEqual(local.wait(settings.patience(20)), 0)
         with open(machine, "ab") as file:

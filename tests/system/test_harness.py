@@ -1,19 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tests of the harness: a failing load always ends and reports the cause, and the error for a deposed leader says how
-long the host stalled."""
+long the host stalled. A fault of a machine is noticed."""
 import asyncio
 import gc
 import os
+import signal
 import socket
 import subprocess
 import threading
 import types
 
-from harness import settings
+from harness import process, settings
 from harness.case import Case, main
 from harness.cluster import STEADY_SECONDS, Office
 from harness.load import Load
-from harness.waiting import Stillness
+from harness.waiting import Stillness, until
 
 MANY = 1000  # commands; far more events than the socket between gRPC's poller and asyncio's loop holds
 
@@ -88,6 +89,18 @@ class Offices(Case):
         stillness = Stillness()
         subprocess.run(["sh", "-c", f"kill -STOP {os.getpid()}; sleep 1; kill -CONT {os.getpid()}"], check=True, timeout=60)
         self.assertGreater(stillness.end(), 0.8)
+
+
+class Machines(Case):
+    def test_a_fault_that_the_node_survives_fails_the_test(self):
+        cluster = self.cluster(nodes=1).start()
+        node = cluster.leader()
+        node.write(b"put k v")
+        os.kill(*process.machines(node.data), signal.SIGKILL)
+        until(lambda: "signal 9" in node.tail(), settings.patience(20), node.tail)
+        with self.assertRaisesRegex(AssertionError, "machine kv .* failed"):
+            cluster.close()
+        cluster.machine_may_fail = True
 
 
 if __name__ == "__main__":

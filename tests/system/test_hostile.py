@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Hostile clients and peers. The tests assert that all commands of other clients succeed during an attack, and that
 every node's memory stays bounded."""
+import hashlib
 import resource
 import socket
 import struct
@@ -17,6 +18,8 @@ from harness.cluster import Office, until
 from harness.http2 import Connection
 
 MEMORY_BYTES = 96 << 20  # how much one test's attacks may add to a node's memory
+# Offsets and file sizes that a forged piece of four bytes claims.
+PIECES = ((0, 4), (0, 0), (0, 3), (5, 4), (0, (1 << 64) - 1), ((1 << 64) - 2, 4), (1 << 63, 1 << 63), (0, 1 << 30), (4, 8))
 
 VICTIM = """
 import sys, threading
@@ -401,7 +404,7 @@ class ForgedPeers(SharedCase):
         cluster_id, name = self.known["cluster_id"], self.follower.name
         for claims in (dict(cluster_id=0, member_id=77), dict(cluster_id=0, member_id=77, name="n9"),
                        dict(cluster_id=cluster_id ^ 1), dict(cluster="other"),
-                       dict(machine_version="0"), dict(name='x"} 1'), dict(protocol=9)):
+                       dict(machine="other"), dict(feature_level=3), dict(name='x"} 1'), dict(protocol=9)):
             _, accepted, reason, hello = self.greet(**{"member_id": self.member_id, "name": name, **claims})
             say(f"{claims}: {reason}")
             self.assertFalse(accepted)
@@ -434,6 +437,31 @@ class ForgedPeers(SharedCase):
         self.nodes.wait_equal()
         for node in self.nodes.nodes:
             self.assertLess(node.status_now().term, self.office.term + 100)
+
+    def test_garbage_about_machines_changes_nothing(self):
+        connection, accepted, reason, _ = self.greet(member_id=self.member_id, name=self.follower.name, boot=(1 << 64) - 1)
+        self.assertTrue(accepted, reason)
+        files = {file: file.read_bytes() for file in (self.leader.data / "plugins").iterdir()}
+        [active] = [bytes.fromhex(file.stem) for file in files if file.suffix == ".so"]
+        refused = self.leader.status_now().counters.frames_refused
+        for size in (peer.REPORT_BYTES_MIN, peer.REPORT_BYTES_MIN + 3, peer.REPORT_BYTES - 1, peer.REPORT_BYTES, 4000):
+            for body in (bytes(size), b"\xff" * size, self.random.randbytes(size)):
+                connection.sendall(peer.frame(peer.REPORT, body=body))
+                self.leader.write(b"put k v")
+        for sha256 in (active, bytes(32), hashlib.sha256(b"code").digest()):
+            for offset, total in PIECES:
+                piece = peer.FILE_PIECE.pack(sha256, offset, total)
+                connection.sendall(peer.frame(peer.FILE_GET, body=piece) + peer.frame(peer.FILE, body=piece + b"code"))
+                self.leader.write(b"put k v")
+        for kind, size in ((peer.REPORT, peer.REPORT_BYTES_MIN), (peer.FILE_GET, peer.FILE_PIECE.size), (peer.FILE, peer.FILE_PIECE.size)):
+            connection.sendall(peer.frame(kind, body=bytes(size - 1)))
+        until(lambda: self.leader.status_now().counters.frames_refused == refused + 3, settings.patience(20),
+              "the three short messages are counted")
+        self.assertEqual({file: file.read_bytes() for file in (self.leader.data / "plugins").iterdir()}, files)
+        self.follower.start()
+        self.nodes.wait_equal()
+        self.nodes.wait_hashes()
+        self.office.check_kept()
 
 
 if __name__ == "__main__":

@@ -1,96 +1,495 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The author of examples/own-machine/bank.c changes a machine that is in use, or introduces a bug."""
+"""The life of a machine, with real processes. The author of examples/own-machine/bank.c ships a second version;
+faulty.c breaks in every way that docs/machine.md names."""
+import contextlib
 import hashlib
+import json
+import os
 import pathlib
+import shutil
+import signal
 import subprocess
+import sys
+import tempfile
 import time
 import urllib.request
 
-from harness import process, settings
+import grpc
+
+from harness import network, ports, process, settings
+from harness import node as node_client
+from harness.api import CALL_SECONDS, pb, trailers
 from harness.case import Case, main, say
-from harness.cluster import until
+from harness.cluster import STEADY, Cluster, until
 
-LACK_OF_FUNDS = 'reject(replies, REJECT_LACK_OF_FUNDS, "lack of funds");'
-
-
-def metrics(node):
-    with urllib.request.urlopen(f"http://{node.client_endpoint}/metrics", timeout=settings.patience(10)) as answer:
-        return answer.read().decode()
+BANK, FAULTY = settings.SOURCE / "examples/own-machine/bank.c", settings.SOURCE / "tests/system/faulty.c"
+SEGV = "ended with signal 11"
+STANDS = 'problem{code="machine_stands"}'
 
 
-class Bank(Case):
-    def build(self, instead=LACK_OF_FUNDS):
-        """Builds bank.so with this code in place of the refusal of a transfer. Returns the file's SHA-256."""
-        source = (settings.SOURCE / "examples/own-machine/bank.c").read_text()
-        self.assertIn(LACK_OF_FUNDS, source)
-        self.machine = pathlib.Path(self.directory) / "bank.so"
-        subprocess.run(["cc", "-shared", "-fPIC", "-I", settings.SOURCE / "include", "-include", "stdlib.h", "-include", "unistd.h",
-                        "-x", "c", "-", "-o", self.machine], input=source.replace(LACK_OF_FUNDS, instead).encode(), check=True)
-        return hashlib.sha256(self.machine.read_bytes()).hexdigest()
+def build(source, file, *flags):
+    subprocess.run(["cc", "-shared", "-fPIC", "-I", settings.SOURCE / "include", *flags, source, "-o", file], check=True)
+    return pathlib.Path(file)
 
-    def open_accounts(self, cluster):
-        leader = cluster.start().leader()
-        leader.write(b"open alice")
-        leader.write(b"open bob")
-        return leader
 
-    def test_a_log_is_not_applied_by_a_new_file_until_the_operator_accepts_that_file(self):  # U7
-        first = self.build()
-        cluster = self.cluster(nodes=1, machine=str(self.machine))
-        node = self.open_accounts(cluster)
-        self.assertEqual(node.write(b"transfer alice bob 500").reply, b"lack of funds")
-        cluster.stop()
+def sha256(file):
+    return hashlib.sha256(file.read_bytes()).hexdigest()
 
-        second = self.build("set_balance(bank, to, amount); " + LACK_OF_FUNDS)
-        copy = node.data / "plugins" / f"{first}.so"
-        for words in ([], [], ["--accept-machine", first], ["--accept-machine", second[:4]]):
-            node.start(words)
+
+def metric(node, name):
+    with urllib.request.urlopen(f"http://{node.client_endpoint}/metrics", timeout=CALL_SECONDS) as answer:
+        values = dict(line.rsplit(" ", 1) for line in answer.read().decode().splitlines())
+    return int(values.get(f"lockstep_{name}", -1))
+
+
+def machines_of(node):
+    """The pids of the node's child processes."""
+    found = []
+    for stat in pathlib.Path("/proc").glob("[0-9]*/stat"):
+        with contextlib.suppress(OSError):
+            state, parent = stat.read_text().rpartition(")")[2].split()[:2]
+            if int(parent) == node.pid and state != "Z":
+                found.append(int(stat.parent.name))
+    return found
+
+
+@contextlib.contextmanager
+def switched_on(name, *nodes):
+    """Turn a switch of faulty.c on."""
+    files = [pathlib.Path(f"{node.data}.{name}") for node in nodes]
+    for file in files:
+        file.touch()
+    try:
+        yield
+    finally:
+        for file in files:
+            file.unlink()
+
+
+def start_faulty(cluster, durability="fsync"):
+    build(FAULTY, cluster.directory / cluster.machine)
+    cluster.config.write_text(f'durability = "{durability}"\n' + cluster.config.read_text())
+    for node in cluster.nodes:
+        node.environment["FAULTY"] = str(node.data)
+        for name in ("ASAN_OPTIONS", "UBSAN_OPTIONS", "TSAN_OPTIONS"):  # the machine's crashes are no findings
+            node.environment[name] = os.environ.get(name, "") + ":handle_segv=0"
+    return cluster.start()
+
+
+class MachineCase(Case):
+    nodes = None
+
+    def command(self, *words, to=None):
+        return [settings.PROGRAM, *words, "--to", to or ",".join(n.client_endpoint for n in self.nodes.running())]
+
+    def lockstep(self, *words, code=0, to=None, **options):
+        """Run a command and check its exit code. Returns standard output, then standard error."""
+        ended, out, errors = process.run(self.command(*words, to=to), seconds=settings.patience(140), **options)
+        self.assertEqual(ended, code, out + errors)
+        return out + errors
+
+    def json(self, *words, **options):
+        """The last object that the command prints."""
+        return [json.loads(line) for line in self.lockstep(*words, "-o", "json", **options).splitlines() if line[0] == "{"][-1]
+
+    def background(self, command, **options):
+        popen = self.enterContext(subprocess.Popen(process.dies_with_us(command), stdin=subprocess.PIPE,
+                                                   stdout=subprocess.PIPE, text=True, env=process.clean_environment(), **options))
+        self.addCleanup(process.end, popen)
+        return popen
+
+    def wait(self, condition, seconds=20):
+        return until(condition, settings.patience(seconds), "the condition of this test", pause=0.05)
+
+    def wait_warning(self, node, text):
+        say(self.wait(lambda: next((w for w in node.status_now().warnings if text in w), None)))
+
+    def wait_level(self):
+        """Wait until all replicas are ready and equal."""
+        self.wait(lambda: all(node.readyz()[0] == 200 for node in self.nodes.nodes))
+        self.nodes.wait_equal()
+        self.nodes.wait_hashes()
+
+    def count(self):
+        return int(self.nodes.leader().read(b"count").reply)
+
+    @contextlib.contextmanager
+    def under_load(self, what):
+        """Keep 64 commands in flight. Each must be answered, and applied once. The caller counts its own applied commands
+        in self.applied."""
+        self.applied = self.count()
+        load = self.background([settings.IN_FLIGHT, ",".join(self.nodes.endpoints())])
+        self.assertEqual(load.stdout.readline(), "ready\n")
+        yield
+        out = load.communicate(timeout=settings.patience(120))[0]
+        self.assertEqual(load.returncode, 0, out)
+        applied, longest_ms = map(int, out.split())
+        say(f"{what}: the longest pause of {applied} other commands was {longest_ms} ms")
+        self.assertEqual(self.count(), self.applied + applied)
+
+    def check_costs_one_error(self, command, reason):  # X3, X5
+        self.wait_level()
+        before = self.json("machine", "skipped")["count"]
+        with switched_on("slow-start", *self.nodes.nodes), self.under_load(command):
+            result = self.json("propose", command, "--timeout", "60s", code=5)
+        self.assertEqual((result["outcome"], result["error"]), ("skipped", "ESKIPPED"))
+        self.assertIn(f"command {result['position']} was skipped: apply() {reason}", result["text"])
+        self.wait_level()
+        after = self.json("machine", "skipped")
+        self.assertEqual((after["count"], after["skipped"][0]["position"]), (before + 1, result["position"]))
+        self.assertEqual(metric(self.nodes["n1"], "commands_skipped_total"), before + 1)
+
+
+class SharedFaulty(MachineCase):
+    """The tests of a class share a cluster of faulty.c. The leader is steady, because a new leader would leave a skip to
+    the operator (X5)."""
+    durability, sections = "fsync", {}
+
+    @classmethod
+    def setUpClass(cls):
+        settings.TEMPORARY.mkdir(parents=True, exist_ok=True)
+        directory = cls.enterClassContext(tempfile.TemporaryDirectory(prefix=f"{cls.__name__}-", dir=settings.TEMPORARY))
+        cls.nodes = Cluster(directory, machine="./faulty.so", sections={**STEADY, **cls.sections})
+        cls.addClassCleanup(cls.nodes.close)
+        start_faulty(cls.nodes, cls.durability)
+
+    def setUp(self):
+        super().setUp()
+        self.addCleanup(lambda: say(self.nodes.tails()) if self.failed() else None)
+        self.nodes.start().settled()
+        self.wait_level()
+        self.leader = self.nodes.settled()
+        self.follower, self.other = self.nodes.followers(self.leader)
+
+    def failure(self, call, *arguments, **options):
+        with self.assertRaises(grpc.RpcError) as caught:
+            call(*arguments, **options)
+        return caught.exception
+
+
+class Crash(SharedFaulty):
+    """This class also runs under the sanitizers."""
+
+    def test_a_command_that_crashes_every_replica_costs_one_error(self):
+        self.check_costs_one_error("null at fsync", SEGV)
+        advice = self.lockstep("machine", "skipped").rpartition(": lockstep ")[2].split()
+        self.assertIn("null at fsync", self.lockstep(*advice, to=self.leader.client_endpoint))
+
+    def test_a_repetition_is_skipped_again_and_the_same_bytes_are_barred(self):  # X7
+        stub = self.leader.client.lockstep
+        session = stub.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS).session
+        errors = [self.failure(n.client.propose, b"null again", session=session, seq=1) for n in (self.leader, self.follower)]
+        outcome = stub.Outcome(pb.OutcomeRequest(session=session, seq=1), timeout=CALL_SECONDS)
+        self.assertEqual(outcome.outcome, pb.OUTCOME_SKIPPED)
+        for error in errors:
+            self.assertEqual((error.code(), error.details()), (grpc.StatusCode.ABORTED, outcome.error))
+            self.assertEqual(trailers(error), {"lockstep-outcome": "skipped", "lockstep-position": str(outcome.response.position)})
+        barred = self.failure(self.follower.client.propose, b"null again", session=session, seq=2)
+        self.assertEqual(trailers(barred), {"lockstep-outcome": "not-appended", "lockstep-cause": "machine"})
+        self.leader.client.propose(b"add", session=session, seq=3)
+
+        out = self.lockstep("propose", "-", "--no-session", "--timeout", "60s", code=5,
+                            stdin=b"add\nnull again\nreturn\nnull in a stream\nadd\n")
+        self.assertRegex(out, f"^ok\n.*same bytes.*\n.*skipped.*returned -1\n.*skipped.*{SEGV}.*\nok\n")
+
+    def test_a_query_that_crashes_the_machine_fails_alone(self):  # X8
+        before = metric(self.leader, "machine_faults_total")
+        with self.under_load("a crash in query()"):
+            self.assertIn(f"query() {SEGV}", self.lockstep("query", "null", code=1))
+            self.assertEqual(self.failure(self.follower.client.query, b"null").code(), grpc.StatusCode.INTERNAL)
+        self.assertEqual(metric(self.leader, "machine_faults_total"), before + 1)
+
+    def test_an_upgrade_under_load_loses_no_command(self):  # U3
+        mib = settings.by_length(1, 32, 1024)
+        second = build(FAULTY, f"{self.directory}/second.so", '-DVERSION="2"')
+        self.assertEqual(self.json("machine", "try", second)["differences"], 0)
+        self.leader.write(f"grow {mib}".encode())
+        self.wait_level()
+        with self.under_load(f"an upgrade with {mib} MiB of state"):
+            say(self.lockstep("machine", "upgrade", second))
+        self.wait_level()
+        for node in self.nodes.nodes:
+            self.assertEqual(metric(node, f'machine_info{{name="faulty",version="2",sha256="{sha256(second)}"}}'), 1)
+
+
+class FaultyCommands(SharedFaulty):
+    durability, sections = "memory", {"runner": {"patience": "2s", "memory": "64MiB"}}
+
+    def test_every_kind_of_fault_costs_one_error(self):
+        for command, reason in (("null at memory", SEGV), ("loop", "did not return"), ("exit", "ended with exit status 0"),
+                                ("return", "returned -1"), ("long reply", "gave a reply longer"), ("malloc 4 GiB", SEGV)):
+            self.check_costs_one_error(command, reason)
+        self.check_costs_one_error("overflow", SEGV)  # a write behind the payload
+
+    def test_a_leak_costs_a_new_start_each_time_the_memory_is_used_up(self):  # X3
+        with switched_on("slow-start", *self.nodes.nodes), self.under_load("leak"):
+            for _ in range(3):
+                faults = metric(self.leader, "machine_faults_total")
+                for _ in range(11):  # 8 MiB each: more than the limit and its reserve
+                    index = self.leader.client.propose(b"leak").index
+                    self.applied += 1
+                    if metric(self.leader, "machine_faults_total") > faults:
+                        break
+                self.wait(lambda: self.leader.status_now().snapshot_index >= index)
+
+    def test_the_example_clients_do_not_repeat_a_skipped_command(self):
+        to = self.leader.client_endpoint
+        python = f"import lockstep_client; lockstep_client.Client(['{to}'], 60).propose(b'null from python')"
+        node = f"new (require('./client').Client)(['{to}'], 60000).propose('null from node')"
+        for command, directory in ((["/usr/bin/python3", "-c", python], settings.SOURCE / "examples/python"),
+                                   (["node", "-e", node], node_client.example())):
+            self.assertRegex(process.run(command, seconds=90, directory=directory)[2], f"Skipped.*{SEGV}")
+
+    def test_the_operator_must_confirm_the_skip_of_a_command_that_was_answered(self):  # X5
+        self.wait(lambda: all(s.snapshot_index >= s.configuration_index for s in (n.status_now() for n in self.nodes.nodes)))
+        before = self.count()
+        position = self.leader.write(b"fragile").position
+        self.wait_level()
+        with switched_on("fragile", *self.nodes.nodes):
+            for pid in [pid for node in self.nodes.nodes for pid in machines_of(node)]:
+                os.kill(pid, signal.SIGKILL)
+            self.wait(lambda: all(metric(node, STANDS) == 1 for node in self.nodes.nodes))
+            self.assertIn(f"lockstep machine skip {position}", self.lockstep("status"))
+            self.assertRegex(self.lockstep("machine", "skip", position, code=5), "(?s)may have seen.*nobody confirmed")
+            say(self.lockstep("machine", "skip", position, "--confirm", self.nodes.name))
+            self.wait_level()
+        self.assertEqual(self.count(), before)
+
+
+class OneReplica(SharedFaulty):
+    durability, sections = "os", {"storage": {"snapshot_age": "1s"}}
+
+    def kill_machine(self, node):
+        os.kill(self.wait(lambda: machines_of(node))[0], signal.SIGKILL)
+
+    def restart(self, node, *arguments):
+        self.assertEqual(node.terminate(), 0)
+        node.start(arguments)
+
+    def test_a_command_that_crashes_every_replica_costs_one_error(self):
+        self.check_costs_one_error("null at os", SEGV)
+
+    def test_a_machine_that_the_memory_killer_ends_is_started_again(self):  # X3
+        with self.under_load("kill -9 of the leader's machine"):
+            self.kill_machine(self.leader)
+            self.count()
+
+    def test_a_replica_that_crashes_while_it_starts_stands_and_the_others_go_on(self):  # X3, X4
+        self.wait(lambda: self.leader.write(b"add") and self.follower.status_now().snapshot_index > 0)
+        for call in ("open", "restore"):
+            with switched_on(call, self.follower):
+                self.kill_machine(self.follower)
+                self.wait_warning(self.follower, f"{call}() {SEGV}")
+                self.assertEqual((metric(self.follower, STANDS), self.follower.readyz()[0]), (1, 503))
+                self.follower.write(b"add")
+                self.assertIsNone(self.json("status")["diverged"])
+            self.wait_level()
+
+    def test_a_replica_that_crashes_in_hash_or_a_snapshot_goes_on_without_them(self):  # X8
+        for call, warning in (("hash", "twice in hash()"), ("snapshot", "twice in a snapshot call")):
+            with switched_on(call, self.follower):
+                self.wait(lambda: self.leader.write(b"add") and warning in str(self.follower.status_now().warnings))
+                self.assertEqual(int(self.follower.read(b"count", consistency=pb.CONSISTENCY_FOLLOWER).reply), self.count())
+        self.restart(self.follower)
+
+    def test_a_replica_that_differs_keeps_its_evidence_and_is_repaired(self):  # D1 to D3
+        before, began = metric(self.other, "states_taken_total"), time.monotonic()
+        with switched_on("differ", self.other):
+            self.leader.write(b"differ")
+            self.wait(lambda: metric(self.other, "states_taken_total") == before + 1)
+        say(f"repaired after {time.monotonic() - began:.1f} s")
+        self.wait_level()
+        self.assertTrue(list(self.other.data.glob("divergence-*/hashes.txt")))
+
+    def test_a_slow_leader_says_so_and_its_client_is_answered_by_another(self):  # X9
+        before = metric(self.leader, "machine_faults_total")
+        with switched_on("wait", self.leader):
+            self.lockstep("propose", "wait", "--timeout", "60s")
+            self.wait(lambda: "does not return from apply() at command" in self.leader.readyz()[1])
+            self.assertEqual(metric(self.leader, 'problem{code="machine_slow"}'), 1)
+        self.wait_level()
+        self.assertEqual(metric(self.leader, "machine_faults_total"), before)
+
+    def test_a_host_that_stands_still_blames_nobody(self):  # X9
+        self.restart(self.follower, "--runner.patience", "3s")
+        self.wait_level()
+        machine, = machines_of(self.follower)
+        with switched_on("wait", self.follower):
+            index = self.leader.write(b"wait").index
+            self.wait(lambda: self.follower.status_now().commit_index >= index)
+            self.follower.pause()
+            os.kill(machine, signal.SIGSTOP)
+            time.sleep(3.5)  # longer than the patience
+        self.follower.resume()
+        self.follower.status_now()
+        os.kill(machine, signal.SIGCONT)
+        self.wait_level()
+        self.assertEqual(metric(self.follower, "machine_faults_total"), 0)
+        self.restart(self.follower)
+
+    def test_a_node_that_is_killed_three_times_leaves_no_orphan_and_then_only_votes(self):  # X1, X3
+        node, strikes = self.follower, self.follower.data / "strikes"
+        with switched_on("hog", node):
+            self.restart(node)
+            for count in (1, 2, 3):
+                self.wait(lambda: strikes.exists() and strikes.stat().st_size == count)
+                machine, = machines_of(node)
+                node.kill()
+                self.wait(lambda: not process.is_alive(machine))
+                node.start()
+            self.wait_warning(node, "killed three times")
+            self.other.kill()
+            self.leader.write(b"add")
+            self.assertEqual(machines_of(node), [])
+        if not settings.FULL:
+            self.restart(node)  # a clean stop spares the minute
+        self.wait(lambda: node.readyz()[0] == 200 and not strikes.exists(), 60)
+
+    def test_an_upgrade_goes_on_with_the_next_leader(self):
+        second = build(FAULTY, f"{self.directory}/second.so", '-DVERSION="2"')
+        with switched_on("wait-2", self.leader):
+            interrupted = self.background(self.command("machine", "upgrade", second), stderr=subprocess.STDOUT)
+            self.wait(lambda: len(machines_of(self.leader)) == 2)
+            interrupted.send_signal(signal.SIGINT)
+            self.assertIn("an upgrade that has begun goes on", interrupted.stdout.read())
+            upgrade = self.background(self.command("machine", "upgrade", second), stderr=subprocess.STDOUT)
+            say(upgrade.stdout.readline())  # a line of progress: this leader has the request
+            if settings.FULL:
+                time.sleep(11)  # longer than the default deadline of a call
+            self.leader.kill()
+        self.assertIn("active from position", upgrade.communicate(timeout=settings.patience(60))[0])
+        self.leader.start()
+        self.wait_level()
+        self.assertEqual(self.leader.status_now().machine_version, "2")
+
+
+class BankCase(MachineCase):
+    def setUp(self):
+        super().setUp()
+        self.first = build(BANK, f"{self.directory}/bank.so")
+        self.second = build(BANK, f"{self.directory}/bank-2.so", "-DBANK_VERSION=2")
+
+    def refuse_a_transfer(self, **options):
+        out = self.lockstep("propose", "-", stdin=b"open alice\nopen bob\ntransfer alice bob 500\n", code=5, **options)
+        self.assertIn("lack of funds", out)
+
+    def start_bank(self, **options):
+        self.nodes = self.cluster(machine=str(self.first), **options).start()
+        self.nodes.settled()
+        self.refuse_a_transfer()
+
+    def check_replicas(self, version, balance):
+        self.wait_level()
+        for node in self.nodes.nodes:
+            self.assertEqual(node.read(b"balance bob", consistency=pb.CONSISTENCY_FOLLOWER).reply, balance)
+            self.assertEqual(node.status_now().machine_version, version)
+            self.assertEqual([metric(node, name) for name in ("state_differs_total", "machine_faults_total")], [0, 0])
+
+
+class Versions(BankCase):
+    def test_a_refused_transfer_stays_refused_under_a_version_that_allows_it(self):  # U1, U3, U6
+        self.start_bank()
+        self.assertIn("is the machine kv", self.lockstep("machine", "upgrade", settings.BUILD / "kv.so", code=5))
+        canary = self.background(self.command("machine", "try", self.second, "--follow", to=self.nodes.leader().client_endpoint))
+        self.assertIn('"transfer alice bob 500": bank 1 refuses it (4: lack of funds), bank 2 answers "-500"', canary.stdout.readline())
+        self.lockstep("propose", "transfer alice bob 7", code=5)
+        self.assertIn('bank 2 answers "-507"', canary.stdout.readline())
+        for _ in range(2):  # as timeout(1) does
+            canary.send_signal(signal.SIGINT)
+            time.sleep(0.001)
+        self.assertRegex(canary.stdout.readline(), "^4 commands on n., 2 answered differently")
+
+        for _ in range(2):  # a repetition does no harm
+            self.assertIn("active from position", self.lockstep("machine", "upgrade", self.second))
+        self.lockstep("propose", "transfer alice bob 30")
+        self.check_replicas("2", b"30")
+        for end in ("terminate", "kill", "restart_host"):
+            for node in self.nodes.nodes:
+                node.terminate() if end == "terminate" else node.kill()
+                if end == "restart_host":
+                    node.restart_host()
+            self.nodes.start()
+            self.check_replicas("2", b"30")
+            self.assertEqual(self.nodes.leader().read(b"overdrafts").reply, b"1")
+
+        self.assertIn("restore() returned -2", self.lockstep("machine", "upgrade", self.first, code=5))
+        self.lockstep("propose", "deposit alice 30")
+        self.lockstep("machine", "upgrade", self.first)
+        self.check_replicas("1", b"30")
+        versions = self.json("machine", "versions")
+        self.assertEqual([versions[key]["sha256"] for key in ("active", "previous")], [sha256(self.first), sha256(self.second)])
+        self.assertEqual(versions["stored"], sorted(versions["stored"]))
+        self.assertIn(f"{sha256(self.first)[:12]} (active)", self.lockstep("machine", "versions"))
+
+    def test_local_upgrades_by_itself_to_a_rebuilt_file(self):
+        port = ports.free_base()
+        to = f"127.0.0.1:{port}"
+        for version in ("1", "2"):
+            local = self.background([settings.PROGRAM, "local", "--dir", f"{self.directory}/local", "--port", port,
+                                     "--machine", self.first])
+            self.assertTrue(any("writable" in line for line in local.stdout))
+            if version == "1":
+                self.refuse_a_transfer(to=to)
+            self.wait(lambda: self.json("machine", "versions", to=to)["active"]["version"] == version)
+            self.assertEqual(self.json("query", "balance bob", to=to)["reply"], "0")
+            if version == "2":
+                self.lockstep("machine", "upgrade", build(BANK, self.second), to=to)
+            local.send_signal(signal.SIGINT)
+            self.assertEqual(local.wait(settings.patience(30)), 0)
+            if version == "1":
+                shutil.copy(self.second, self.first)
+        local = self.background([settings.PROGRAM, "local", "--dir", f"{self.directory}/local"])
+        self.assertIn("bank.so is not the active version, bank 1 is",
+                      next(line for line in local.stdout if "active version" in line or "writable" in line))
+        local.send_signal(signal.SIGINT)
+        self.assertEqual(local.wait(settings.patience(30)), 0)
+
+    def test_at_level_1_a_new_file_is_refused_until_it_is_accepted_or_the_level_is_raised(self):  # U7, U10
+        self.start_bank(nodes=1, sections={"storage": {"format_level": 1}})
+        node, new = self.nodes["n1"], sha256(self.second)
+        copy = node.data / "plugins" / f"{sha256(self.first)}.so"
+        self.assertIn("cluster raise", self.lockstep("machine", "upgrade", self.second, code=5))
+        self.nodes.stop()
+        for words in ([], [], ["--accept-machine", sha256(self.first)], ["--accept-machine", new[:4]]):
+            node.start(["--machine", self.second, *words])
             self.assertEqual(node.wait_exit(), 2, node.tail())
             self.assertIn(str(copy), node.tail(1))
-            self.assertIn(f"--accept-machine {second[:12]}", node.tail(1))
-        say(node.tail(1))
-
-        for words, balance in ((["--machine", copy], b"0"), (["--accept-machine", second[:12]], b"500"), ([], b"500")):
-            node.start(words)
-            self.assertEqual(cluster.leader().read(b"balance bob").reply, balance)
-            cluster.stop()
+            self.assertIn(f"--accept-machine {new[:12]}", node.tail(1))
+        for words, version, balance in (([copy], "1", b"0"), ([self.second, "--accept-machine", new[:12]], "2", b"500")):
+            node.start(["--machine", *words])
+            self.check_replicas(version, balance)
+            self.nodes.stop()
         node.start(["--machine", f"{copy}.old"])  # going back would change the newer commands
         self.assertEqual(node.wait_exit(), 2, node.tail())
 
-    def test_a_replica_that_depends_on_its_environment_is_named(self):  # D1, D2
-        self.build('if (getenv("GENEROUS")) set_balance(bank, to, amount); ' + LACK_OF_FUNDS)
-        cluster = self.cluster(machine=str(self.machine))
-        odd = cluster["n3"]
-        odd.environment["GENEROUS"] = "1"
-        self.open_accounts(cluster).write(b"transfer alice bob 500")
-        began = time.monotonic()
-        until(lambda: "in the minority" in odd.readyz()[1], settings.patience(30), odd.tail)
-        say(f"named after {time.monotonic() - began:.1f} s\n{odd.tail(4)}")
-        self.assertIn("\nlockstep_state_differs_total 1\n", metrics(odd))
-        until(lambda: "differ from those of n3" in str(cluster["n1"].status_now().warnings), settings.patience(30), cluster.tails)
+        node.start(["--machine", self.second])
+        self.nodes.leader().write(b"deposit alice 500")
+        self.lockstep("cluster", "raise")
+        self.assertEqual(metric(node, "format_level"), 2)
+        self.lockstep("machine", "upgrade", self.first)
+        self.check_replicas("1", b"500")
 
-    def test_a_leader_whose_machine_hangs_says_so_and_its_client_is_answered_by_another(self):  # X9
-        self.build('while (access(getenv("HANGS_WHILE"), F_OK) == 0) usleep(10000); ' + LACK_OF_FUNDS)
-        cluster = self.cluster(machine=str(self.machine))
-        for node in cluster.nodes:
-            node.environment["HANGS_WHILE"] = str(cluster.directory / f"{node.name}.hangs")
-        slow = self.open_accounts(cluster)
-        trigger = pathlib.Path(slow.environment["HANGS_WHILE"])
-        trigger.touch()
-        began = time.monotonic()
-        code, out, errors = process.run([settings.PROGRAM, "propose", "transfer alice bob 500", "--timeout", "60s", "--to",
-                                         ",".join(node.client_endpoint for node in cluster.nodes)], seconds=90)
-        say(f"answered after {time.monotonic() - began:.1f} s\n{slow.tail(3)}")
-        self.assertEqual(code, 5, f"{out}{errors}")
-        self.assertIn("lack of funds", f"{out}{errors}")
-        until(lambda: "does not return from apply() at command" in slow.readyz()[1], settings.patience(30), slow.tail)
-        self.assertIn("\nlockstep_machine_slow 1\n", metrics(slow))
-        self.assertEqual(slow.terminate(settings.patience(40)), 1, slow.tail())
-        self.assertIn("the machine does not return", slow.tail(1))
-        trigger.unlink()
-        slow.start()
-        until(lambda: slow.readyz()[0] == 200, settings.patience(30), slow.tail)
+
+class OtherComputers(BankCase):
+    def test_a_node_takes_code_only_from_its_own_computer(self):  # U8
+        links = network.Network(["n1", "n2", "n3"])
+        self.addCleanup(links.close)
+        self.start_bank(network=links, sections=STEADY)
+        leader = self.nodes.leader()
+        follower = self.nodes.followers(leader)[0]
+        for words in [("machine", verb, self.second) for verb in ("store", "try", "upgrade")] + [("machine", "skip", 1), ("cluster", "raise")]:
+            self.assertIn("only from its own computer", self.lockstep(*words, code=5))
+        upgrade = {"prefix": leader.prefix, "to": follower.client_endpoint}
+        self.assertIn("lockstep machine store", self.lockstep("machine", "upgrade", self.second, code=5, **upgrade))
+        tried = self.json("machine", "try", self.second, prefix=follower.prefix, to=leader.client_endpoint)
+        self.assertEqual((tried["node"], tried["differences"]), (follower.name, 1))
+        for node in self.nodes.nodes:
+            self.lockstep("machine", "store", self.second, prefix=node.prefix, to=node.client_endpoint)
+        self.lockstep("machine", "upgrade", self.second, **upgrade)
+        self.check_replicas("2", b"0")
 
 
 if __name__ == "__main__":
+    if len(sys.argv) == 1 or "OtherComputers" in " ".join(sys.argv):
+        network.enter()
     main()

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the offline commands on directories that real nodes wrote under load. The commands must show the contents,
 report damage, and change no byte."""
+import hashlib
 import json
 import os
+import pathlib
 import shutil
 import subprocess
 import time
@@ -14,6 +16,7 @@ from harness.cluster import until
 FLIPS = settings.by_length(5, 20, 1000)
 KILLS = settings.by_length(3, 10, 200)
 PUTS = settings.by_length(300, 2000, 20000)
+LACK_OF_FUNDS = 'reject(replies, REJECT_LACK_OF_FUNDS, "lack of funds");'
 
 
 def lockstep(*words, stdin=b""):
@@ -280,6 +283,58 @@ class Epochs(Offline):
         self.assertEqual(code, 7)
         self.assertFalse(cluster["n2"].data.exists())
         say(f"{FLIPS} damaged backups of {len(whole)} bytes, each of them named")
+
+    def bank(self, name, refusal):
+        """Build the bank with this code for a lack of funds. Return the file and its SHA-256."""
+        source = (settings.SOURCE / "examples/own-machine/bank.c").read_text().replace(LACK_OF_FUNDS, refusal)
+        file = pathlib.Path(self.directory) / name
+        subprocess.run(["cc", "-shared", "-fPIC", "-I", settings.SOURCE / "include", "-x", "c", "-", "-o", file],
+                       input=source.encode(), check=True)
+        return file, hashlib.sha256(file.read_bytes()).hexdigest()
+
+    def test_restore_and_recover_go_on_with_the_logs_version_although_a_newer_file_is_configured(self):
+        configured, _ = self.bank("bank.so", "__builtin_trap();")
+        cluster = self.cluster(nodes=3, machine=str(configured)).start()
+        one, two, three = cluster.nodes
+        for command in (b"open alice", b"open bob", b"deposit alice 100"):
+            cluster.leader().write(command)
+        to = ("--to", ",".join(cluster.endpoints()), "--timeout", "60s")
+        self.assertIn("apply() ended with signal", lockstep("propose", *to, "transfer alice bob 400")[2])
+        strict, version = self.bank("strict.so", LACK_OF_FUNDS)
+        code, out, errors = lockstep("machine", "upgrade", strict, *to)
+        self.assertEqual(code, 0, out + errors)
+        decision = cluster.leader().status_now().configuration_index
+        until(lambda: all(n.status_now().snapshot_index >= decision for n in cluster.nodes), settings.patience(30),
+              "the snapshots of the new version")
+        self.assertEqual(cluster.leader().write(b"transfer alice bob 500").code, 4)
+        cluster.wait_equal()
+        for node in cluster.nodes:
+            self.assertEqual(node.terminate(), 0)
+        strict.unlink()
+        self.bank("bank.so", ";")  # this version would carry out the transfer behind the snapshot
+
+        blocks = as_json("log", "inspect", three.data, "--from", "1")[1]
+        self.assertEqual([b["decision"]["kind"] for b in blocks if "decision" in b], ["skip", "version"])
+        self.assertRegex(lockstep("log", "inspect", three.data, "--from", "1")[1], r"decision: command \d+ is skipped: apply")
+        self.assertIn(version[:12], lockstep("snapshot", "list", three.data)[1])
+        backup = cluster.directory / "backup"
+        (one.data / "plugins" / f"{version}.so").unlink()
+        for words in (("log", "verify", one.data), ("backup", "create", one.data, "--to", backup)):
+            code, _, errors = lockstep(*words)
+            self.assertEqual(code, 7)
+            self.assertIn(f"{version}.so is missing", errors)
+        self.assertIn(version[:12], lockstep("backup", "create", three.data, "--to", backup)[1])
+        held = as_json("backup", "verify", backup)[1][0]
+        self.assertEqual((held["format"], held["skipped"], held["versions_needed"][-1]["sha256"]), (2, 1, version))
+
+        shutil.rmtree(one.data)
+        for node, words in ((one, ("backup", "restore", backup)), (two, ("recover", "--confirm", "system"))):
+            code, out, errors = lockstep(*words, "--config", cluster.config, "--node", node.name)
+            self.assertEqual(code, 0, out + errors)
+            node.start()
+            self.leads_alone(node)
+            self.assertEqual(node.read(b"balance alice").reply, b"100")
+            self.assertEqual(node.terminate(), 0)
 
     def test_one_survivor_of_three_goes_on_alone(self):
         cluster = self.killed_cluster()

@@ -158,7 +158,7 @@ class WhereNot(SharedMemory):
         self.assertEqual(values['lockstep_peer_shared_memory{peer="n3"}'], "0")
         self.assertGreater(int(values['lockstep_peer_bells_total{peer="n1"}']), 0)
         self.assertEqual(int(values["lockstep_ring_size_bytes"]), cluster.ring)
-        for holder in ("journal", "machine", "log", "peers"):
+        for holder in ("journal", "log", "peers"):
             self.assertIn(f'lockstep_ring_held_bytes{{by="{holder}"}}', values)
             self.assertLess(float(values[f'lockstep_ring_held_seconds{{by="{holder}"}}']), settings.patience(60))
 

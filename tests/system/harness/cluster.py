@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A cluster of real processes in one directory: start, kill, pause and query nodes, and read their logs offline."""
 import pathlib
+import re
 import signal
 import time
 import urllib.error
@@ -18,6 +19,8 @@ from harness.waiting import Stillness, until
 # With these timeouts the leader stays even if the host stalls for seconds.
 STEADY_SECONDS = 8 if settings.SLOW else 3
 STEADY = {"raft": {"election_timeout": f"{STEADY_SECONDS}s", "heartbeat": "60ms"}}
+# A node survives a fault of its machine, and only logs this line.
+MACHINE_FAULT = re.compile(rb"^.* node: machine .* failed(?: at command \d+)?: .*$", re.MULTILINE)
 
 
 class Node:
@@ -27,6 +30,7 @@ class Node:
         self.data = cluster.directory / name
         self.output = cluster.directory / f"{name}.log"
         self.environment = {}
+        self.program = settings.PROGRAM
         self.config = cluster.config  # a node that joins later has a separate file
         self.popen = None
         self._client = None
@@ -55,7 +59,7 @@ class Node:
         """bootstrap: whether to pass --bootstrap; None = only if no node of the cluster has a log."""
         assert self.popen is None, f"{self.name} runs already"
         word = ["--bootstrap"] if (not self.cluster.has_log() if bootstrap is None else bootstrap) else []
-        command = [settings.PROGRAM, "serve", "--config", self.config, "--node", self.name, *word, *arguments]
+        command = [self.program, "serve", "--config", self.config, "--node", self.name, *word, *arguments]
         self.popen = process.start(command, self.output, self.environment, prefix=self.prefix)
 
     @property
@@ -140,7 +144,8 @@ class Node:
         return again(lambda: self.client.query(query, **fields))
 
     def resident_bytes(self):
-        return process.resident_bytes(self.pid)
+        """The memory of the node and its machine."""
+        return sum(map(process.resident_bytes, [self.pid, *process.machines(self.data)]))
 
     def tail(self, lines=40):
         try:
@@ -166,6 +171,7 @@ class Node:
             self.popen.send_signal(signal.SIGKILL) if self.popen.poll() is None else None
             self.popen.wait(settings.patience(15))
             self.popen = None
+        until(lambda: not process.machines(self.data), settings.patience(15), f"the machine of {self.name} ends with its node")
 
 
 class Office:
@@ -193,6 +199,7 @@ class Cluster:
         self.directory = pathlib.Path(directory)
         self.directory.mkdir(parents=True, exist_ok=True)
         self.name, self.machine = name, machine
+        self.machine_may_fail = "/" in str(machine)  # tests plant faults only in machines that they build themselves
         self.config = self.directory / "lockstep.toml"
         names = [f"n{i + 1}" for i in range(nodes)]
         if network is None:
@@ -352,7 +359,7 @@ class Cluster:
                 assert code == 0, f"{node.name} answered SIGTERM with exit {code}\n{node.tail()}"
 
     def close(self):
-        """Kill all nodes. Raises if a node exited unexpectedly or printed a sanitizer or assertion report."""
+        """Kill all nodes. Raises if a node or a machine failed unexpectedly, or printed a sanitizer or assertion report."""
         trouble = [f"{n.name} ended by itself with {n.popen.poll()}\n{n.tail()}" for n in self.nodes
                    if n.popen is not None and n.popen.poll() is not None]
         for node in self.nodes:
@@ -360,6 +367,8 @@ class Cluster:
         for node in self.nodes:
             if node.output.exists():
                 data = node.output.read_bytes()
+                if not self.machine_may_fail:
+                    trouble += [line.decode("utf-8", "replace") for line in MACHINE_FAULT.findall(data)[:3]]
                 for report in process.REPORTS:
                     if report in data:
                         at = data.index(report)

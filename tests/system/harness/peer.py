@@ -3,7 +3,7 @@
 import socket
 import struct
 
-HELLO, HELLO_REPLY, RAFT = 1, 2, 3  # enum transport_message_type
+HELLO, HELLO_REPLY, RAFT, REPORT, FILE_GET, FILE = 1, 2, 3, 11, 12, 13  # enum transport_message_type
 (PREVOTE, PREVOTE_REPLY, VOTE, VOTE_REPLY, APPEND, HEARTBEAT, ACK, TIMEOUT_NOW, INSTALL,
  INSTALL_ACK) = range(1, 11)  # enum raft_message_type
 NUMBERS = {PREVOTE: 3, PREVOTE_REPLY: 1, VOTE: 3, VOTE_REPLY: 1, APPEND: 5, HEARTBEAT: 4, ACK: 6, TIMEOUT_NOW: 0,
@@ -16,6 +16,8 @@ HELLO_FORM = struct.Struct("<IIIIQQQQQQ64s64s64s64s272s272s")
 HEADER_BYTES, REASON_BYTES = 32, 256
 HELLO_AT = 40  # offset in a reply, after {accepted, code, known start, index and term, the member that knows them}
 REPLY_BYTES = HEADER_BYTES + HELLO_AT + HELLO_FORM.size + REASON_BYTES
+REPORT_BYTES_MIN, REPORT_BYTES = 368, 832  # struct report: of a build that reads only format level 1, and of this build
+FILE_PIECE = struct.Struct("<32sQQ")  # SHA-256, offset, size of the file
 
 
 def crc32c(data):
@@ -27,9 +29,9 @@ def crc32c(data):
     return crc ^ 0xffffffff
 
 
-def frame(kind, fields):
-    rest = struct.pack("<HHIIIII", 1, kind, 0, HEADER_BYTES + len(fields), len(fields), 0, 0)
-    return struct.pack("<II", 0x4650534c, crc32c(rest + fields)) + rest + fields
+def frame(kind, fields=b"", body=b""):
+    rest = struct.pack("<HHIIIII", 1, kind, 0, HEADER_BYTES + len(fields) + len(body), len(fields), crc32c(body), 0)
+    return struct.pack("<II", 0x4650534c, crc32c(rest + fields)) + rest + fields + body
 
 
 def message(kind, sender, to, term, numbers=()):

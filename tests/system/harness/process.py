@@ -50,6 +50,18 @@ def end(popen, seconds=30):
     return popen.wait(seconds)
 
 
+def machines(directory):
+    """Return the pids of the machines' processes of the node with this data directory, also if that node has ended."""
+    found = []
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        try:
+            if pathlib.Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[1:3] == [b"--machine-process", bytes(directory)]:
+                found.append(int(pid))
+        except OSError:  # the process has just ended
+            pass
+    return found
+
+
 def resident_bytes(pid):
     for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith("VmRSS:"):

@@ -16,6 +16,7 @@ SOURCE = pathlib.Path(__file__).resolve().parents[3]
 BUILD = pathlib.Path(os.environ.get("LOCKSTEP_BUILD", SOURCE / "build")).resolve()
 PROGRAM = BUILD / "lockstep"
 DUMP_LOG = BUILD / "tests" / "system" / "dump_log"
+IN_FLIGHT = BUILD / "tests" / "system" / "in_flight"  # a load through the C client
 BAD_DISK = BUILD / "tests" / "system" / "bad_disk.so"  # preloaded: makes the disk slow, hang or fail
 FAILING_META = BUILD / "tests" / "system" / "failing_meta.so"  # preloaded: LMDB's meta page cannot be written
 RECORDER = BUILD / "tests" / "powercut" / "recorder.so"  # preloaded: records every call that changes a file

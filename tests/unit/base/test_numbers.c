@@ -274,9 +274,36 @@ START_TEST(names_need_no_quotes_anywhere)
 }
 END_TEST
 
+START_TEST(untrusted_bytes_become_a_printable_text_that_fits)
+{
+    char text[8];
+    text_printable(text, sizeof text, " ~\0\n\x7f\xff", 6);
+    ck_assert_str_eq(text, " ~????");
+    text_printable(text, sizeof text, "12345678", 8);
+    ck_assert_str_eq(text, "1234567");
+    text_printable(text, sizeof text, text + 1, 3);
+    ck_assert_str_eq(text, "234");
+    text_printable(text, 1, "a", 1);
+    ck_assert_str_eq(text, "");
+}
+END_TEST
+
+START_TEST(appended_text_is_cut_where_the_room_ends)
+{
+    static const char *const expected[] = {"0, ", "0, 1, ", "0, 1, 2", "0, 1, 2"};
+    char text[8] = "";
+    for (unsigned i = 0; i < 4; i++) {
+        text_append(text, sizeof text, "%u, ", i);
+        ck_assert_str_eq(text, expected[i]);
+    }
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_test(tests, names_need_no_quotes_anywhere);
+    tcase_add_test(tests, untrusted_bytes_become_a_printable_text_that_fits);
+    tcase_add_test(tests, appended_text_is_cut_where_the_room_ends);
     tcase_add_test(tests, mistyped_word_finds_the_nearest_or_none);
     tcase_add_test(tests, crc32c_has_the_standard_values);
     tcase_add_test(tests, crc32c_of_pieces_equals_crc32c_of_the_whole_and_the_table_agrees);

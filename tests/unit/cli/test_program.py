@@ -56,12 +56,19 @@ class Program(unittest.TestCase):
 
     def test_help_of_a_noun_lists_its_commands(self):
         for noun, verbs in (("member", ("add", "promote", "remove", "replace", "move")), ("log", ("inspect", "verify")),
-                            ("backup", ("create", "verify", "restore"))):
+                            ("backup", ("create", "verify", "restore")),
+                            ("machine", ("try", "upgrade", "store", "versions", "skipped", "skip"))):
             code, out, err = run("help", noun)
             self.assertEqual((code, err), (0, ""))
             self.assertEqual(re.findall(rf"^  {noun} (\w+)", out, re.MULTILINE), list(verbs))
             self.assertEqual(run(noun, "--help")[:2], (0, out))
             self.assertEqual([c["name"] for c in json.loads(run("help", noun, "-o", "json")[1])], [f"{noun} {v}" for v in verbs])
+
+    def test_a_wrong_file_or_position_is_refused_before_a_node_is_asked(self):
+        for words in (("upgrade", __file__), ("try", "/nowhere/bank.so"), ("skip", "last")):
+            code, _, err = run("machine", *words, "--to", "127.0.0.1:1")
+            self.assertEqual(code, 2, err)
+            self.assertIn(words[1], err)
 
     def test_a_level_that_there_is_not_is_refused_before_anything_is_made(self):
         with tempfile.TemporaryDirectory() as parent:

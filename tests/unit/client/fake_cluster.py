@@ -25,6 +25,8 @@ The first word of a command selects the outcome:
     lost             appended, ABORTED: the outcome is unknown
     hang             appended, never answered
     invalid          INVALID_ARGUMENT, surely not appended
+    skipped          the first copy is answered ABORTED; the second is skipped at position 5,000,000,000
+    barred           INVALID_ARGUMENT because of the machine, surely not appended
 and in a session, where a command is applied once,
     lost1 X          applied; the first copy is answered ABORTED
     gone1 X          the first copy is not appended, and answered ABORTED
@@ -35,8 +37,9 @@ and in a stream also
     end              the call ends as on a node that lost its leadership
     end1 X           applied; the first copy ends the call like `end`
     short            no result at all
-The query "reset X" fails once, and "lost X" always fails with ABORTED. Other queries return their consistency,
-"linearizable" or "local". The first health check of "halves" sends a 4 KiB answer and then fails.
+The query "reset X" fails once, and "lost X" always fails with ABORTED. "fault" breaks the machine.
+Other queries return their consistency, "linearizable" or "local".
+The first health check of "halves" sends a 4 KiB answer and then fails.
 """
 import importlib
 import os
@@ -60,6 +63,7 @@ pb = importlib.import_module("lockstep.v1.lockstep_pb2")
 rpc = importlib.import_module("lockstep.v1.lockstep_pb2_grpc")
 
 NOT_APPENDED = ("lockstep-outcome", "not-appended")
+BY_MACHINE = ("lockstep-cause", "machine")
 WINDOW = 8
 
 
@@ -178,7 +182,12 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
             self.refuse(context, grpc.StatusCode.UNAVAILABLE, "no leader is known", NOT_APPENDED)
         if word == b"unsaid":
             self.refuse(context, grpc.StatusCode.UNAVAILABLE, "something happened")
-        if word == b"lost":
+        if word == b"skipped" and before > 0:
+            self.refuse(context, grpc.StatusCode.ABORTED, "a crash", ("lockstep-outcome", "skipped"),
+                        ("lockstep-position", "5000000000"))
+        if word == b"barred":
+            self.refuse(context, grpc.StatusCode.INVALID_ARGUMENT, "the same bytes", NOT_APPENDED, BY_MACHINE)
+        if word in (b"lost", b"skipped"):
             self.refuse(context, grpc.StatusCode.ABORTED, "leadership was lost")
         if word == b"invalid":
             self.refuse(context, grpc.StatusCode.INVALID_ARGUMENT, "no such thing: 100% ä", NOT_APPENDED)
@@ -275,6 +284,8 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
                     self.hang(context)
                 if word == b"unavailable":
                     results.append(pb.ProposeResult(outcome=pb.OUTCOME_NOT_APPENDED, error="draining"))
+                elif word == b"barred":
+                    results.append(pb.ProposeResult(outcome=pb.OUTCOME_NOT_APPENDED, barred=True))
                 elif word == b"lost":
                     results.append(pb.ProposeResult(outcome=pb.OUTCOME_UNKNOWN, error="leadership was lost"))
                 elif word != b"short":
@@ -287,6 +298,9 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         if request.query.startswith(b"lost "):
             self.cluster.see(request.query)
             context.abort(grpc.StatusCode.ABORTED, "the leader was lost while it had this query")
+        if request.query == b"fault":
+            self.cluster.see(request.query)
+            self.refuse(context, grpc.StatusCode.INTERNAL, "a crash", BY_MACHINE)
         if request.min_index and request.cluster_id not in (0, self.cluster.cluster_id):
             self.refuse(context, grpc.StatusCode.NOT_FOUND, "min_index is of another cluster")
         if request.consistency == pb.CONSISTENCY_LINEARIZABLE:

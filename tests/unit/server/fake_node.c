@@ -21,7 +21,7 @@ void fake_node_init(struct node *node)
         snprintf(member->peer, sizeof member->peer, "127.0.0.1:%d", 7501 + i);
     }
     snprintf(node->plugin.name, sizeof node->plugin.name, "kv");
-    snprintf(node->plugin.version, sizeof node->plugin.version, "1");
+    snprintf(node->status.version.text, sizeof node->status.version.text, "1");
     node->options.plugin = &node->plugin;
     node->room = UINT32_MAX;
     node->status.born = true;
@@ -54,6 +54,7 @@ int node_propose(struct node *node, const struct node_command *command, bool may
 {
     struct fake_asked *asked;
     if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
+    if (node->barred_seq != 0 && command->seq == node->barred_seq) return LOCKSTEP_EBARRED;
     if (node->refuse == 0 && node->room == 0) return LOCKSTEP_EFULL;
     int rc = ask(node, tag, &asked);
     if (rc != 0) return rc;
@@ -104,6 +105,24 @@ int node_change_members(struct node *node, const struct node_change_request *req
     asked->is_change = true;
     asked->change = *request;
     return 0;
+}
+
+void node_machine_request(struct node *node, const struct node_machine_request *request,
+                          struct node_machine_result *ret)
+{
+    node->machine_request = *request;
+    *ret = node->machine_result;
+}
+
+int node_machine_overview(const struct node *node, struct node_machine_overview *ret)
+{
+    *ret = (struct node_machine_overview){.record.active = node->status.version};
+    return node->refuse;
+}
+
+bool node_machine_refuses(const struct node *node)
+{
+    return node->status.machine_stands;
 }
 
 bool node_hands_over(const struct node *node)
@@ -181,7 +200,7 @@ static void answer_one(struct node *node, int error)
     } else {
         uint32_t n = asked->command.payload_bytes;
         struct reply outcome = {.error = error};
-        if (error == 0) {
+        if (error == 0 || error == LOCKSTEP_ESKIPPED) {
             outcome.body = asked->bytes;
             outcome.body_bytes = n < 64 ? n : 64;
             if (node->reply != NULL) outcome.body = node->reply, outcome.body_bytes = node->reply_bytes;

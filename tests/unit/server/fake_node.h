@@ -22,14 +22,17 @@ struct fake_asked {
 
 struct node {
     struct node_options options;
-    struct plugin plugin;
+    struct plugin_file plugin;
     struct node_owner owner;
     struct node_status status;
     unsigned leader; /* slot */
     int refuse;      /* the result of node_propose, node_query and node_transfer; 0 = accepted */
     bool hands_over;
-    bool queries_run; /* queries can no longer be cancelled */
-    uint32_t room;    /* proposals taken before EFULL; UINT32_MAX: all */
+    uint64_t barred_seq;                         /* node_propose refuses this command; 0 = none */
+    struct node_machine_request machine_request; /* the last one */
+    struct node_machine_result machine_result;   /* the result to give */
+    bool queries_run;                            /* queries can no longer be cancelled */
+    uint32_t room;                               /* proposals taken before EFULL; UINT32_MAX: all */
     uint32_t asked_count, answered_count;
     struct fake_asked asked[FAKE_ASKED_MAX];
     uint64_t position;    /* of the last applied command */

@@ -98,6 +98,9 @@ static const struct {
     {LOCKSTEP_ENOTFOUND, GRPC_NOT_FOUND, "", "", ""}, /* of a session: an earlier copy may have been applied */
     {LOCKSTEP_EWINDOW, GRPC_OUT_OF_RANGE, "", "", ""},
     {LOCKSTEP_EREPLIED, GRPC_ALREADY_EXISTS, "", "", ""},
+    {LOCKSTEP_ESKIPPED, GRPC_ABORTED, "", "", "skipped"},
+    {LOCKSTEP_EBARRED, GRPC_INVALID_ARGUMENT, "", "", "not-appended"},
+    {LOCKSTEP_EMACHINE, GRPC_INTERNAL, "", "", ""},
 };
 
 START_TEST(errors_are_told_by_status_and_trailers)
@@ -236,6 +239,11 @@ START_TEST(what_became_of_a_command_is_told)
     ck_assert_mem_eq(result.response.reply.body, "abc", 3);
     ck_assert_uint_eq(outcome_of((struct reply){0}).outcome, PROPOSE_UNKNOWN);
     ck_assert_uint_eq(outcome_of((struct reply){.error = LOCKSTEP_EREPLIED}).outcome, PROPOSE_REPLY_DROPPED);
+    result = outcome_of(
+        (struct reply){.error = LOCKSTEP_ESKIPPED, .position = 9, .body = (uint8_t *)"a\xff", .body_bytes = 2});
+    ck_assert_uint_eq(result.outcome, PROPOSE_SKIPPED);
+    ck_assert_uint_eq(result.response.reply.position, 9);
+    ck_assert_mem_eq(result.error, "command 9 was skipped: a?", 25);
     outcome_of((struct reply){.error = LOCKSTEP_ENOTFOUND});
     ck_assert_int_eq(seen(0)->status, GRPC_NOT_FOUND);
     outcome_of((struct reply){.error = LOCKSTEP_EWINDOW});

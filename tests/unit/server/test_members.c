@@ -870,7 +870,8 @@ static void hurt_something(struct cluster *cluster, struct random *random, bool 
 START_TEST(any_changes_under_any_faults_lose_nothing_and_end) /* every step checks the acknowledged commands */
 {
     unsigned changes = 0;
-    for (unsigned round = 0; round < unit_rounds(10); round++) {
+    /* The few rounds of the short form may all refuse their changes. */
+    for (unsigned round = 0; round < unit_rounds(10) || (changes == 0 && round < 10); round++) {
         struct cluster *cluster = start_compacting(6, 3, 0x400 + round, round % 2 == 0 ? COMPACT_AFTER_BYTES : 0);
         bool removed[6] = {false}; /* the node learned of its removal and exited */
         struct random *random = cluster_random(cluster);

@@ -37,6 +37,7 @@ START_TEST(a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_st
         ck_assert_int_eq(cluster_run_until_writable(cluster, 0), (int)leader);
         ck_assert_uint_eq(cluster_applied_count(cluster, victim), applied); /* the machine really hangs */
         ck_assert_uint_eq(cluster_applied_count(cluster, (victim + 1) % 3), 1500);
+        cluster_run(cluster, SECOND / 2); /* M8: between two of the empty blocks that keep the sessions alive */
         ck_assert_uint_eq(commit_of(cluster, victim), commit_of(cluster, (victim + 1) % 3));
         cluster_machine_hang(cluster, victim, false);
         ck_assert(cluster_run_until_level(cluster, 20 * SECOND));
@@ -87,12 +88,48 @@ START_TEST(a_host_that_stood_still_does_not_blame_its_machine) /* X9 */
     ck_assert(!status_of(cluster, 0).machine_is_slow);
     cluster_run(cluster, 4 * SECOND);
     ck_assert(status_of(cluster, 0).machine_is_slow);
+    ck_assert_uint_eq(status_of(cluster, 0).counters.machine_faults, 0);
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(a_command_that_needs_six_seconds_everywhere_is_answered) /* X9 */
+{
+    struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(0x4d)});
+    cluster_propose(cluster, leader_of(cluster), false);
+    for (unsigned i = 0; i < 3; i++) cluster_machine_hang(cluster, i, true);
+    cluster_run(cluster, 6 * SECOND);
+    for (unsigned i = 0; i < 3; i++) cluster_machine_hang(cluster, i, false);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_eq(count_applied(cluster), 1);
+    for (unsigned i = 0; i < 3; i++) {
+        ck_assert(status_of(cluster, i).ready);
+        ck_assert_uint_eq(status_of(cluster, i).counters.machine_faults, 0);
+    }
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(a_replica_that_always_lags_is_compared) /* D1 */
+{
+    struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(1)});
+    unsigned leader = leader_of(cluster), slow = (leader + 1) % 3;
+    for (unsigned second = 0; !status_of(cluster, slow).state_differs; second++) {
+        ck_assert_uint_lt(second, 50);
+        if (second >= 15) cluster_machine_hang(cluster, slow, false); /* the machine finishes a single run */
+        if (second == 30) cluster_machine_skew(cluster, slow, 1);
+        cluster_machine_hang(cluster, slow, true);
+        cluster_propose(cluster, leader, false);
+        cluster_run(cluster, SECOND);
+    }
     cluster_close(cluster);
 }
 END_TEST
 
 static void add(TCase *tests)
 {
+    tcase_add_test(tests, a_replica_that_always_lags_is_compared);
+    tcase_add_test(tests, a_command_that_needs_six_seconds_everywhere_is_answered);
     tcase_add_loop_test(tests, a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied_the_command, 1, 3);
     tcase_add_test(tests, a_host_that_stood_still_does_not_blame_its_machine);
     tcase_add_test(tests, a_machine_that_hangs_for_ever_holds_up_nobody_and_goes_on_where_it_stood);

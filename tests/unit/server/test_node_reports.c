@@ -1,73 +1,132 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node_reports.c - D1, D2: members compare their hashes. The simulator checks that equal replicas raise no alarm. */
-#include <string.h>
+/* test_node_reports.c - D1 to D4: members compare their hashes, and repair a replica that differs. The simulator checks
+ * that equal replicas raise no alarm. */
+#include "tests/unit/server/machines.h"
 
-#include "tests/unit/server/nodes.h"
-
-static void expect_alarm(struct cluster *cluster, unsigned i, const char *words, bool ready)
+static void expect_alarm_only(unsigned i, const char *words)
 {
-    struct node_status status = status_of(cluster, i);
-    ck_assert_msg(strstr(status.warnings[0], words) != NULL, "n%u: %s", i + 1, status.warnings[0]);
-    ck_assert_int_eq(status.ready, ready);
-    ck_assert_uint_eq(status.counters.state_differs, 1);
+    expect_words(warnings_of(i), words);
+    ck_assert(status_of(cluster, i).ready);
+    ck_assert_uint_eq(status_of(cluster, i).counters.state_differs, 1);
 }
 
-/* _i: bit 0 = the replica follows; bit 1 = the cluster never rests */
-START_TEST(replica_that_differs_from_the_majority_is_not_ready_within_seconds)
+static void make_differ(unsigned i)
 {
-    struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(1)});
-    unsigned leader = leader_of(cluster), odd = (leader + (unsigned)_i % 2) % 3;
+    cluster_machine_skew(cluster, i, 1);
+    propose_to(0);
+    cluster_run(cluster, 4 * SECOND);
+}
+
+static void expect_repaired(unsigned odd, uint64_t states_taken)
+{
+    expect_healthy(CLUSTER_V1);
+    cluster_run(cluster, 3 * SECOND);
+    for (unsigned i = 0; i < 3; i++) {
+        ck_assert_str_eq(warnings_of(i), "");
+        ck_assert_uint_eq(status_of(cluster, i).counters.states_taken, i == odd ? states_taken : 0);
+    }
+}
+
+/* _i: bit 0 = the replica follows; bit 1 = the cluster never rests. A full disk delays the repair. */
+START_TEST(replica_that_differs_from_the_majority_is_not_ready_within_seconds) /* D2 */
+{
+    begin();
+    unsigned odd = _i & 1 ? follower : leader;
+    cluster_files_full(cluster, odd, true);
     cluster_machine_skew(cluster, odd, 1);
     for (unsigned ms = 0; ms < 8000; ms += 5) {
-        if (ms == 0 || _i >= 2) cluster_propose(cluster, leader, false);
+        if (ms == 0 || _i & 2) propose_to(0);
         cluster_run(cluster, 5 * CLUSTER_MS);
         if (ms < 4000) continue;
-        expect_alarm(cluster, odd, "this node is in the minority", false);
-        expect_alarm(cluster, (odd + 1) % 3, "a majority agrees with this node", true);
+        ck_assert(!status_of(cluster, odd).ready);
+        expect_words(warnings_of(odd), "it refuses requests until it has another state");
+        expect_alarm_only(other, "a majority agrees with this node");
+        ck_assert_uint_ne(leader_of(cluster), odd);
     }
-
-    cluster_machine_skew(cluster, odd, 0);
-    cluster_propose(cluster, leader, false);
-    cluster_run(cluster, 4 * SECOND);
-    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(status_of(cluster, i).warning_count, 0);
-    ck_assert(status_of(cluster, odd).ready);
-    cluster_close(cluster);
+    ck_assert_int_eq(answer_of(cluster_query(cluster, odd, NODE_LOCAL, false)), LOCKSTEP_EUNAVAILABLE);
+    cluster_files_full(cluster, odd, false);
+    expect_repaired(odd, 1);
 }
 END_TEST
 
-START_TEST(replicas_that_all_differ_warn_and_stay_ready)
+START_TEST(leader_that_differs_hands_over_keeps_the_evidence_and_takes_a_state) /* D2, D3 */
 {
-    unsigned nodes = (unsigned)_i;
-    struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = nodes, .seed = unit_seed(2)});
-    unsigned leader = leader_of(cluster);
-    for (unsigned i = 0; i < nodes; i++) cluster_machine_skew(cluster, i, i);
-    cluster_propose(cluster, leader, false);
-    cluster_run(cluster, 4 * SECOND);
-    for (unsigned i = 0; i < nodes; i++) expect_alarm(cluster, i, "no majority agrees", true);
-    cluster_close(cluster);
+    char name[64];
+    uint64_t bytes;
+    begin();
+    raft_index index = status_of(cluster, leader).raft.last_index + 1;
+    make_differ(leader);
+    ck_assert_uint_ne(leader_of(cluster), leader);
+    expect_repaired(leader, 1);
+
+    snprintf(name, sizeof name, "divergence-%" PRIu64 "/hashes.txt", index);
+    const uint8_t *hashes = cluster_file(cluster, leader, name, &bytes);
+    ck_assert_ptr_nonnull(hashes);
+    for (unsigned i = 0; i < 3; i++) {
+        snprintf(name, sizeof name, "member=n%u index=%" PRIu64 " state=", i + 1, index);
+        ck_assert_ptr_nonnull(memmem(hashes, bytes, name, strlen(name)));
+    }
+    snprintf(name, sizeof name, "divergence-%" PRIu64 "/state-%" PRIu64, index, index);
+    ck_assert_ptr_nonnull(cluster_file(cluster, leader, name, &bytes));
+    ck_assert_uint_gt(bytes, 0);
+}
+END_TEST
+
+START_TEST(replica_that_differs_again_within_an_hour_stays_stopped) /* D4 */
+{
+    begin();
+    make_differ(follower);
+    expect_repaired(follower, 1);
+    sleep_through(HOUR);
+    make_differ(follower);
+    expect_repaired(follower, 2);
+    sleep_through(59 * MINUTE);
+    make_differ(follower);
+    sleep_through(HOUR);
+    expect_words(warnings_of(follower), "again within an hour, so it stays stopped");
+    ck_assert(!status_of(cluster, follower).ready);
+    restart_with(follower, CLUSTER_V1, false);
+    expect_repaired(follower, 0);
+}
+END_TEST
+
+START_TEST(replica_without_snapshots_that_differs_applies_the_log_again)
+{
+    begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
+    make_differ(follower);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.state_differs, 1);
+    expect_repaired(follower, 0);
+}
+END_TEST
+
+START_TEST(replicas_that_all_differ_warn_and_stay_ready) /* D2 */
+{
+    begin_with((struct cluster_options){.nodes = (unsigned)_i});
+    for (unsigned i = 0; i < node_count; i++) cluster_machine_skew(cluster, i, i);
+    make_differ(1);
+    for (unsigned i = 0; i < node_count; i++) expect_alarm_only(i, "no majority agrees");
 }
 END_TEST
 
 START_TEST(member_that_agreed_before_the_difference_began_makes_no_majority)
 {
-    struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(3)});
-    unsigned leader = leader_of(cluster), odd = (leader + 1) % 3;
-    cluster_run(cluster, SECOND);
-    cluster_propose(cluster, leader, false); /* a checkpoint at which all three agree */
+    begin();
+    propose_to(0); /* a checkpoint at which all three agree */
     cluster_run(cluster, 2 * SECOND);
-    cluster_crash(cluster, (leader + 2) % 3);
-    cluster_machine_skew(cluster, odd, 1);
-    cluster_propose(cluster, leader, false);
-    cluster_run(cluster, 4 * SECOND);
-    expect_alarm(cluster, leader, "no majority agrees", true);
-    expect_alarm(cluster, odd, "no majority agrees", true);
-    cluster_close(cluster);
+    cluster_crash(cluster, other);
+    make_differ(follower);
+    expect_alarm_only(leader, "no majority agrees");
+    expect_alarm_only(follower, "no majority agrees");
 }
 END_TEST
 
 static void add(TCase *tests)
 {
+    tcase_add_checked_fixture(tests, NULL, finish);
     tcase_add_loop_test(tests, replica_that_differs_from_the_majority_is_not_ready_within_seconds, 0, 4);
+    tcase_add_test(tests, leader_that_differs_hands_over_keeps_the_evidence_and_takes_a_state);
+    tcase_add_test(tests, replica_that_differs_again_within_an_hour_stays_stopped);
+    tcase_add_test(tests, replica_without_snapshots_that_differs_applies_the_log_again);
     tcase_add_loop_test(tests, replicas_that_all_differ_warn_and_stay_ready, 2, 4);
     tcase_add_test(tests, member_that_agreed_before_the_difference_began_makes_no_majority);
 }

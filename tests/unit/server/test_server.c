@@ -18,6 +18,7 @@
 
 #include "lockstep/errors.h"
 #include "server/front/front.h"
+#include "server/machine_process.h"
 #include "server/server.h"
 #include "tests/support/unit.h"
 
@@ -147,17 +148,22 @@ static pid_t start(const char *name)
     _exit(server_run(&options));
 }
 
-static const char *said(const char *name)
+static const char *file_text(const char *path)
 {
     static char text[65536];
-    char path[128];
-    snprintf(path, sizeof path, "%s/%s", folder, name);
     FILE *file = fopen(path, "r");
     text[0] = 0;
     if (file == NULL) return text;
     text[fread(text, 1, sizeof text - 1, file)] = 0;
     fclose(file);
     return text;
+}
+
+static const char *said(const char *name)
+{
+    char path[128];
+    snprintf(path, sizeof path, "%s/%s", folder, name);
+    return file_text(path);
 }
 
 static void sleep_ms(long ms)
@@ -191,6 +197,38 @@ START_TEST(single_node_is_born_leads_and_exits_0_on_sigterm)
     ck_assert_ptr_nonnull(strstr(said("again"), "start=2 term=1"));
     kill(child, SIGINT);
     ends_with(child, "again", 0, " info n1 server: stopped\n");
+}
+END_TEST
+
+/* Wait until the node's machine has set up its process, and return that process. */
+static pid_t machine_of(pid_t node)
+{
+    char path[64];
+    int machine = 0, score = 0, halfway = (atoi(file_text("/proc/self/oom_score_adj")) + 1000) / 2;
+    for (int i = 0; i < 10000 && (machine == 0 || score != halfway); i++) {
+        sleep_ms(1);
+        snprintf(path, sizeof path, "/proc/%d/task/%d/children", (int)node, (int)node);
+        machine = atoi(file_text(path));
+        snprintf(path, sizeof path, "/proc/%d/oom_score_adj", machine);
+        score = atoi(file_text(path));
+    }
+    ck_assert_int_eq(score, halfway);
+    return machine;
+}
+
+START_TEST(node_outlives_its_machine_but_no_machine_outlives_its_node) /* X1 */
+{
+    int status = 0;
+    ck_assert_int_eq(prctl(PR_SET_CHILD_SUBREAPER, 1), 0); /* this process inherits the orphan */
+    pid_t node = start("log");
+    wait_until_said("log", "leader=n1");
+    kill(machine_of(node), SIGKILL);
+    wait_until_said("log", "ended with signal 9");
+    pid_t machine = machine_of(node);
+    kill(node, SIGKILL);
+    ck_assert_int_eq(waitpid(node, NULL, 0), node);
+    ck_assert_int_eq(waitpid(machine, &status, 0), machine);
+    ck_assert_int_eq(WTERMSIG(status), SIGKILL);
 }
 END_TEST
 
@@ -310,6 +348,7 @@ static void add(TCase *tests)
     tcase_set_timeout(tests, 120);
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, single_node_is_born_leads_and_exits_0_on_sigterm);
+    tcase_add_test(tests, node_outlives_its_machine_but_no_machine_outlives_its_node);
     tcase_add_test(tests, clients_get_the_files_that_the_node_does_not_need);
     tcase_add_test(tests, machine_that_is_nowhere_exits_2_and_creates_nothing);
     tcase_add_test(tests, plugin_that_is_none_exits_2);
@@ -322,7 +361,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, bus_error_exits_7_with_a_sentence);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
+    machine_process_main(argc, argv);
     return unit_main("server process", add);
 }

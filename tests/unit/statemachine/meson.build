@@ -1,6 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
-copies = meson.current_build_dir() / 'copies'   # of plugins, named by content
-
 test('statemachine_mailbox', executable('test_statemachine_mailbox', 'test_mailbox.c',
     dependencies: [dep_statemachine, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
@@ -12,27 +10,19 @@ test('statemachine_sessions', executable('test_statemachine_sessions', 'test_ses
 subdir('plugins')
 test('statemachine_plugin', executable('test_statemachine_plugin', 'test_plugin.c',
     dependencies: [dep_statemachine, dep_unit]),
-  args: [copies + '_of_fixtures', meson.current_build_dir() / 'plugins'], depends: fixture_modules,
+  args: [meson.current_build_dir() / 'plugins'], depends: fixture_modules,
   suite: 'unit', env: test_env, timeout: 60)
 
 test('statemachine_machines', executable('test_statemachine_machines', 'test_machines.c',
     dependencies: [dep_statemachine, dep_direct, dep_threads, dep_unit]),
-  args: [copies, machine_counter, machine_kv], suite: 'unit', env: test_env, timeout: 120)
+  args: [machine_counter, machine_kv], suite: 'unit', env: test_env, timeout: 120)
 
-# runner_rig.c stands in for the log, so it is linked as an object, before any library.
-foreach name : ['runner', 'runner_sessions', 'runner_threads']
-  test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c', 'runner_rig.c',
-      dependencies: [dep_statemachine, dep_unit]),
+lib_runner_rig = static_library('runner_rig', 'runner_rig.c', dependencies: dep_statemachine)
+foreach name : ['runner', 'runner_sessions', 'runner_snapshot', 'runner_threads']
+  test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c',
+      link_with: lib_runner_rig, dependencies: [dep_statemachine, dep_kv_inside, dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
-
-test('statemachine_runner_snapshot', executable('test_statemachine_runner_snapshot', 'test_runner_snapshot.c', 'runner_rig.c',
-    dependencies: [dep_statemachine, dep_unit]),
-  args: [copies, machine_kv], suite: 'unit', env: test_env, timeout: 120)
-
-test('statemachine_runner_storage', executable('test_statemachine_runner_storage', 'test_runner_storage.c',
-    dependencies: [dep_statemachine, dep_store, dep_kv_inside, dep_unit]),
-  suite: 'unit', env: test_env, timeout: 120)
 
 test('statemachine_own_machine', python3,
   args: [files('test_own_machine.py'), meson.project_source_root(), meson.project_build_root(),

@@ -5,60 +5,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 
 #include "base/assert.h"
-#include "lockstep/errors.h"
 #include "storage/configuration.h"
-#include "storage/log.h"
-
-/* --- the log --- */
-
-struct storage_reader {
-    struct storage *storage;
-    bool reading;
-};
-
-struct ring *storage_ring(struct storage *storage)
-{
-    return storage->ring;
-}
-
-int storage_reader_open(struct storage *storage, struct storage_reader **ret)
-{
-    struct storage_reader *reader = calloc(1, sizeof *reader);
-    lk_assert(reader != NULL);
-    reader->storage = storage;
-    storage->readers++;
-    *ret = reader;
-    return 0;
-}
-
-void storage_reader_close(struct storage_reader *reader)
-{
-    if (reader == NULL) return;
-    lk_assert(!reader->reading);
-    reader->storage->readers--;
-    free(reader);
-}
-
-int storage_read(struct storage_reader *reader, raft_index index, const uint8_t **ret_block,
-                 struct block_header *ret_header)
-{
-    struct storage *storage = reader->storage;
-    if (index == storage->fail_index) return storage->fail_error;
-    if (index > atomic_load(&storage->stored)) return LOCKSTEP_ENOTFOUND;
-    const uint8_t *block = storage->blocks[index];
-    int rc = block_header_read(block, BLOCK_BYTES_MAX, ret_header);
-    if (rc != 0) return rc;
-    reader->reading = true;
-    *ret_block = block;
-    return block_body_check(block, ret_header);
-}
-
-void storage_read_end(struct storage_reader *reader)
-{
-    reader->reading = false;
-}
 
 /* --- the machine --- */
 
@@ -84,7 +34,7 @@ void probe_await_hanging(void)
 static int probe_open(const struct lockstep_host *host, void **ret_machine)
 {
     memset(&probe, 0, sizeof probe);
-    memset(longest, 'b', sizeof longest);
+    if (longest[0] == 0) memset(longest, 'b', sizeof longest);
     probe.host = host;
     *ret_machine = &probe;
     return 0;
@@ -129,6 +79,7 @@ static int probe_apply(void *machine, struct lockstep_batch *batch, struct locks
     probe.batches++;
     if (probe.fails_at_once) return -1;
     const struct lockstep_command *command;
+    int rc = 0;
     while ((command = batch->next(batch)) != NULL) {
         lk_assert(command->size == sizeof *command);
         probe_take(command);
@@ -153,21 +104,22 @@ static int probe_apply(void *machine, struct lockstep_batch *batch, struct locks
         case '0': say(replies, LOCKSTEP_REJECT, 0, NULL, 0); break;
         case 'L': say(replies, LOCKSTEP_OK, 0, longest, LOCKSTEP_REPLY_BYTES_MAX + 1); break;
         case 'N': say(replies, LOCKSTEP_OK, 0, NULL, 5); break;
+        case 'l': rc = -1; break;
         case 'q': return 0;
         case 'a':
             while (batch->next(batch) != NULL) continue;
             say(replies, LOCKSTEP_OK, 0, "late", 4);
             return 0;
         case 'h':
+            say(replies, LOCKSTEP_OK, 0, NULL, 0);
             sem_post(&probe_hangs);
             sem_wait(&probe_goes_on);
-            say(replies, LOCKSTEP_OK, 0, NULL, 0);
             break;
         default: lk_unreachable();
         }
     }
     if (probe.at_end != NULL) probe.at_end();
-    return 0;
+    return rc;
 }
 
 static int probe_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
@@ -210,87 +162,95 @@ static struct lockstep_hash probe_hash(void *machine)
 
 /* --- the rig --- */
 
-static void wake_loop(void *context)
+static void rig_wake_node(void *context)
 {
     struct runner_rig *rig = context;
-    rig->loop_wakes++;
+    rig->node_wakes++;
+    sem_post(&rig->node_bell);
 }
 
-static void wake_machine(void *context)
+void rig_wake(void *context, enum runner_thread thread)
 {
     struct runner_rig *rig = context;
-    rig->machine_wakes++;
-    sem_post(&rig->machine_bell);
+    rig->wakes[thread]++;
+    sem_post(&rig->bells[thread]);
 }
 
-static void log_line(void *context, const char *line)
+static void rig_wait(void *context, enum runner_thread thread)
 {
     struct runner_rig *rig = context;
-    size_t used = strlen(rig->log);
-    snprintf(rig->log + used, sizeof rig->log - used, "%s\n", line);
+    lk_assert(rig->has_threads);
+    rig->waits[thread]++;
+    sem_wait(&rig->bells[thread]);
 }
 
-void rig_open(struct runner_rig *rig, uint64_t ring_bytes)
+void rig_open(struct runner_rig *rig)
 {
     memset(rig, 0, sizeof *rig);
-    struct ring_options ring_options = {.bytes = ring_bytes, .block_bytes_max = (uint32_t)(ring_bytes / 4)};
-    int rc = ring_open(&ring_options, &rig->storage.ring);
-    lk_assert(rc == 0);
     rig->last = (struct block_base){.next_position = 1};
     sem_init(&probe_hangs, 0, 0);
     sem_init(&probe_goes_on, 0, 0);
-    sem_init(&rig->machine_bell, 0, 0);
-    rig->plugin = (struct plugin){
-        .machine =
-            {
-                .size = sizeof rig->plugin.machine,
-                .abi = LOCKSTEP_MACHINE_ABI,
-                .name = "probe",
-                .version = "1",
-                .open = probe_open,
-                .close = probe_close,
-                .apply = probe_apply,
-                .query = probe_query,
-                .hash = probe_hash,
-            },
+    sem_init(&rig->node_bell, 0, 0);
+    for (unsigned i = 0; i < RUNNER_THREADS; i++) sem_init(&rig->bells[i], 0, 0);
+    rig->machine = (struct lockstep_machine){
+        .size = sizeof rig->machine,
+        .abi = LOCKSTEP_MACHINE_ABI,
         .name = "probe",
         .version = "1",
+        .open = probe_open,
+        .close = probe_close,
+        .apply = probe_apply,
+        .query = probe_query,
+        .hash = probe_hash,
     };
-    rig->options = (struct runner_options){
-        .plugin = &rig->plugin,
-        .storage = &rig->storage,
-        .start_index = 1,
+    rig->setup = (struct runner_setup){
         .replies_bytes = RUNNER_REPLIES_BYTES_MIN,
         .queries_bytes = 4096,
-        .batch_bytes_max = 1 << 20,
         .sessions = {.window = 8, .sessions_max = 16, .replies_bytes = 1 << 16, .expiry_ns = 100000},
-        .wake_loop = wake_loop,
-        .wake_machine = wake_machine,
-        .log = log_line,
-        .context = rig,
     };
+}
+
+static void rig_stop(struct runner_rig *rig)
+{
+    runner_close(rig->runner);
+    rig->runner = NULL;
+    if (rig->channel.board != NULL) munmap(rig->channel.board, channel_bytes(&rig->channel.board->setup));
+}
+
+int rig_prepare(struct runner_rig *rig)
+{
+    const struct runner_env env = {.context = rig, .wake_node = rig_wake_node, .wake = rig_wake, .wait = rig_wait};
+    rig_stop(rig);
+    void *memory = mmap(NULL, channel_bytes(&rig->setup), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    lk_assert(memory != MAP_FAILED);
+    channel_prepare(memory, &rig->setup);
+    rig->channel = channel_at(memory, &rig->setup);
+    rig->given = 0;
+    return runner_open(memory, &rig->machine, &env, &rig->runner);
 }
 
 void rig_start(struct runner_rig *rig)
 {
-    int rc = runner_open(&rig->options, &rig->runner);
+    int rc = rig_prepare(rig);
     lk_assert(rc == 0);
+    rig_run(rig);
+    rig->node_wakes = 0;
 }
 
 void rig_close(struct runner_rig *rig)
 {
-    runner_close(rig->runner);
-    lk_assert(rig->storage.readers == 0);
-    ring_close(rig->storage.ring);
-    for (raft_index i = 1; i < RIG_BLOCKS_MAX; i++)
-        if (rig->storage.blocks[i] != NULL) free(rig->storage.blocks[i] - 1);
-    sem_destroy(&rig->machine_bell);
+    rig_stop(rig);
+    for (raft_index i = 1; i <= rig->last.index; i++) free(rig->blocks[i]);
+    sem_destroy(&rig->node_bell);
+    for (unsigned i = 0; i < RUNNER_THREADS; i++) sem_destroy(&rig->bells[i]);
 }
 
-bool block_try_begin(struct runner_rig *rig, uint32_t bytes)
+/* --- the log --- */
+
+static uint8_t open_block[BLOCK_BYTES_MAX];
+
+void block_begin(struct runner_rig *rig)
 {
-    if (ring_claim(rig->storage.ring, bytes, &rig->claim) != 0) return false;
-    rig->claim_bytes = bytes;
     rig->open = (struct block_header){
         .bytes = BLOCK_HEADER_BYTES,
         .type = BLOCK_COMMANDS,
@@ -300,21 +260,14 @@ bool block_try_begin(struct runner_rig *rig, uint32_t bytes)
         .first_position = rig->last.next_position,
         .previous_crc = rig->last.crc,
     };
-    return true;
-}
-
-void block_begin(struct runner_rig *rig)
-{
-    bool claimed = block_try_begin(rig, 4096);
-    lk_assert(claimed);
 }
 
 void block_add_bytes(struct runner_rig *rig, const void *payload, uint32_t bytes)
 {
     struct command_header command = {
         .bytes = bytes, .kind = rig->kind, .session = rig->session, .seq = rig->seq, .entity = rig->entity};
-    lk_assert(rig->open.bytes + command_bytes(bytes) <= rig->claim_bytes);
-    rig->open.bytes += (uint32_t)command_write(rig->claim + rig->open.bytes, &command, payload);
+    lk_assert(rig->open.bytes + command_bytes(bytes) <= sizeof open_block);
+    rig->open.bytes += (uint32_t)command_write(open_block + rig->open.bytes, &command, payload);
     rig->open.count++;
 }
 
@@ -326,8 +279,11 @@ void block_add(struct runner_rig *rig, const char *text)
 raft_index block_end(struct runner_rig *rig, uint16_t type)
 {
     rig->open.type = type;
-    block_seal(rig->claim, &rig->open);
-    ring_publish(rig->storage.ring, &rig->open);
+    block_seal(open_block, &rig->open);
+    uint8_t *copy = malloc(rig->open.bytes);
+    lk_assert(copy != NULL);
+    lk_assert(rig->open.index < RIG_BLOCKS_MAX);
+    rig->blocks[rig->open.index] = memcpy(copy, open_block, rig->open.bytes);
     rig->last = block_base_after(&rig->open);
     return rig->open.index;
 }
@@ -349,60 +305,76 @@ raft_index block_configuration(struct runner_rig *rig, uint64_t cluster_id)
 {
     struct configuration c = {.level = DURABILITY_LEVEL_FSYNC, .cluster_id = cluster_id, .member_count = 1};
     c.life = cluster_id != 0;
+    c.has_machine = rig->record.skipped_count > 0;
+    c.machine = rig->record;
     c.members[0] = (struct configuration_member){
         .id = 1, .role = CONFIGURATION_VOTER, .name = "n1", .client = "h:1", .peer = "h:2"};
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
     uint32_t count = configuration_write(&c, bytes);
     block_begin(rig);
-    memcpy(rig->claim + rig->open.bytes, bytes, count);
+    memcpy(open_block + rig->open.bytes, bytes, count);
     rig->open.bytes += count;
     return block_end(rig, BLOCK_CONFIGURATION);
 }
 
-void rig_store(struct runner_rig *rig, raft_index index)
+/* --- the node's end of the channel --- */
+
+const struct machine_fault rig_fault = {CALL_APPLY, CAUSE_SIGNAL, 11};
+
+void rig_skip(struct runner_rig *rig, log_position position, uint64_t session, uint64_t seq)
 {
-    struct storage *storage = &rig->storage;
-    ring_commit(storage->ring, index);
-    for (raft_index i = atomic_load(&storage->stored) + 1; i <= index; i++) {
-        struct ring_slot slot;
-        int rc = ring_find(storage->ring, i, &slot);
-        lk_assert(rc == 0);
-        lk_assert(i < RIG_BLOCKS_MAX);
-        uint8_t *copy = malloc(slot.bytes + 1);
-        lk_assert(copy != NULL);
-        storage->blocks[i] = copy + 1;
-        memcpy(copy + 1, ring_at(storage->ring, slot.pos), slot.bytes);
-        atomic_store(&storage->stored, i);
-    }
-    ring_release(storage->ring, index);
+    rig->record.skipped[rig->record.skipped_count++] =
+        (struct skipped_command){.position = position, .mark = {.session = session, .seq = seq}, .fault = rig_fault};
 }
 
-void rig_flush_ring(struct runner_rig *rig)
+bool rig_give(struct runner_rig *rig, raft_index index)
 {
-    struct ring_status status;
-    struct ring_slot slot;
-    ring_status_read(rig->storage.ring, &status);
-    (void)ring_room(rig->storage.ring, status.bytes);
-    lk_assert(ring_find(rig->storage.ring, 1, &slot) == LOCKSTEP_ENOTFOUND);
-}
-
-void rig_fill_ring(struct runner_rig *rig)
-{
-    static uint8_t payload[100000];
-    struct ring_status status;
-    ring_status_read(rig->storage.ring, &status);
-    for (uint64_t bytes = 0; bytes < 2 * status.bytes; bytes += sizeof payload) {
-        bool claimed = block_try_begin(rig, sizeof payload + 200);
-        lk_assert(claimed);
-        block_add_bytes(rig, payload, sizeof payload);
-        rig_store(rig, block_end(rig, BLOCK_COMMANDS));
+    for (; rig->given < index; rig->given++) {
+        const uint8_t *block = rig->blocks[rig->given + 1];
+        struct block_header header;
+        memcpy(&header, block, sizeof header);
+        if (!channel_put_block(&rig->channel, block, &header, rig->record.skipped, rig->record.skipped_count)) break;
     }
+    rig_wake(rig, RUNNER_MACHINE);
+    return rig->given >= index;
 }
 
 void rig_commit(struct runner_rig *rig)
 {
-    ring_commit(rig->storage.ring, rig->last.index);
-    runner_commit(rig->runner, rig->last.index);
+    bool fits = rig_give(rig, rig->last.index);
+    lk_assert(fits);
+}
+
+bool rig_ask(struct runner_rig *rig, struct query_record query, const char *text)
+{
+    size_t count = strlen(text);
+    uint8_t *room = mailbox_claim(&rig->channel.queries, sizeof query + count);
+    if (room == NULL) return false;
+    memcpy(room, &query, sizeof query);
+    memcpy(room + sizeof query, text, count);
+    mailbox_publish(&rig->channel.queries, RECORD_QUERY, sizeof query + count);
+    rig_wake(rig, RUNNER_MACHINE);
+    return true;
+}
+
+bool rig_answer(struct runner_rig *rig, struct runner_answer *ret)
+{
+    if (mailbox_release(&rig->channel.answers)) rig_wake(rig, RUNNER_MACHINE);
+    bool found = channel_peek_answer(&rig->channel, ret);
+    lk_assert(!rig->channel.answers.broken);
+    if (found) mailbox_pass(&rig->channel.answers);
+    return found;
+}
+
+const char *rig_line(struct runner_rig *rig)
+{
+    static char line[2 * CHANNEL_TEXT_BYTES_MAX];
+    struct mailbox_record record;
+    if (!mailbox_peek(&rig->channel.lines, &record)) return "";
+    snprintf(line, sizeof line, "%.*s", (int)record.count, (const char *)record.bytes);
+    mailbox_pass(&rig->channel.lines);
+    (void)mailbox_release(&rig->channel.lines);
+    return line;
 }
 
 unsigned rig_run(struct runner_rig *rig)
@@ -418,6 +390,6 @@ unsigned rig_run(struct runner_rig *rig)
 struct runner_status rig_status(struct runner_rig *rig)
 {
     struct runner_status status;
-    runner_status_read(rig->runner, &status);
+    channel_status_read(&rig->channel, &status);
     return status;
 }

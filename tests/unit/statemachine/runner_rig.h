@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runner_rig.h - a runner with the real ring, a log that can be made to fail, a machine that is controlled by its
- * commands, and doorbells that are counted.
- * Thread: the functions here are the loop's; runner_work() may run on another thread.
+/* runner_rig.h - a runner and a stand-in for its node: a log in memory, the node's end of the channel, doorbells, and a
+ * machine that is controlled by its commands.
+ * Thread: the functions here are the node's; runner_work() and runner_write() may run on other threads.
  *
  * The probe machine. A command's first byte selects the action, and the rest is the text:
  *     e OK, the text      r REJECT 7, the text    n no answer             b OK, as many bytes as the text says
  *     F FATAL             P POISON                U an unknown outcome    E apply returns -3
  *     2 answers twice     c OK with a code        0 REJECT without one    L a reply that is too long
  *     N NULL as a reply   q apply returns early   a answers too late      h waits for probe_release()
+ *     l OK, but apply returns -1 after the batch
  * A query: count (commands applied) · echo:TEXT · r REJECT 7 · E returns -1 · 2 answers twice · F FATAL · n no answer
  * · L too long · b the longest reply */
 #ifndef LOCKSTEP_TESTS_UNIT_STATEMACHINE_RUNNER_RIG_H
@@ -19,19 +20,8 @@
 #include <stdint.h>
 
 #include "statemachine/runner.h"
-#include "storage/ring.h"
 
 enum { RIG_BLOCKS_MAX = 65536, PROBE_SEEN_MAX = 8192 };
-
-/* A fake storage that keeps malloc'ed copies of blocks at odd addresses. */
-struct storage {
-    struct ring *ring;
-    uint8_t *blocks[RIG_BLOCKS_MAX]; /* by index */
-    _Atomic raft_index stored;
-    raft_index fail_index; /* reading this block fails with fail_error */
-    int fail_error;
-    unsigned readers;
-};
 
 struct probe_seen {
     raft_index index;
@@ -51,33 +41,39 @@ struct probe {
 };
 
 struct runner_rig {
-    struct storage storage;
-    struct plugin plugin;
-    struct runner_options options;
+    struct lockstep_machine machine;
+    struct runner_setup setup;
     struct runner *runner;
+    struct channel channel; /* the node's end */
+
+    uint8_t *blocks[RIG_BLOCKS_MAX]; /* by index */
     struct block_base last;
-    struct block_header open; /* the block being written */
-    uint8_t *claim;
-    uint32_t claim_bytes;
+    raft_index given;              /* the last block in the inbox */
+    struct machine_record record;  /* the commands to skip */
+    struct block_header open;      /* the block being written */
     uint64_t session, seq, entity; /* of the next command */
     uint16_t kind;
-    _Atomic unsigned loop_wakes, machine_wakes;
-    sem_t machine_bell; /* posted with machine_wakes */
-    char log[8192];     /* all lines */
+
+    bool has_threads; /* otherwise the runner must never wait */
+    _Atomic unsigned node_wakes, wakes[RUNNER_THREADS], waits[RUNNER_THREADS];
+    sem_t node_bell, bells[RUNNER_THREADS]; /* posted at each wake */
 };
 
-/* Sets everything up but the runner; change rig->options before rig_start(). */
-void rig_open(struct runner_rig *rig, uint64_t ring_bytes);
+/* Set everything up but the runner; change rig->setup and rig->machine before the start. */
+void rig_open(struct runner_rig *rig);
+/* Make a new channel and a runner that has not worked yet. An earlier runner is closed; the log stays. Returns the result
+ * of runner_open(). */
+int rig_prepare(struct runner_rig *rig);
+/* rig_prepare(), then open the machine. Wakes are counted from here on. */
 void rig_start(struct runner_rig *rig);
 void rig_close(struct runner_rig *rig);
+void rig_wake(void *rig, enum runner_thread thread);
 
 /* Returns the state of the probe machine. */
 struct probe *rig_probe(void);
 void probe_release(void);       /* Let one hanging h command continue. */
 void probe_await_hanging(void); /* Wait until an h command hangs. */
 
-/* Write a block of up to `bytes`. False: the ring is full. */
-bool block_try_begin(struct runner_rig *rig, uint32_t bytes);
 void block_begin(struct runner_rig *rig);
 void block_add(struct runner_rig *rig, const char *text);
 void block_add_bytes(struct runner_rig *rig, const void *payload, uint32_t bytes);
@@ -86,17 +82,30 @@ raft_index block_end(struct runner_rig *rig, uint16_t type);
 #define block(rig, ...) block_of(rig, (const char *const[]){__VA_ARGS__, NULL})
 raft_index block_of(struct runner_rig *rig, const char *const *commands);
 raft_index block_empty(struct runner_rig *rig, uint16_t type);
-/* Write a configuration block. With cluster_id 0 the configuration names no cluster. */
+/* Write a configuration block. With cluster_id 0 the configuration names no cluster. If commands are
+ * skipped, the configuration contains rig->record. */
 raft_index block_configuration(struct runner_rig *rig, uint64_t cluster_id);
 
-/* Blocks up to index go to the log, and the ring's head may pass them. */
-void rig_store(struct runner_rig *rig, raft_index index);
-/* Drop the stored blocks from the ring. */
-void rig_flush_ring(struct runner_rig *rig);
-/* Write and store large blocks for two laps of the ring. This proves that no block is pinned. */
-void rig_fill_ring(struct runner_rig *rig);
-void rig_commit(struct runner_rig *rig);  /* all blocks */
+/* Give the runner the blocks up to `index`. false = the inbox is full. */
+bool rig_give(struct runner_rig *rig, raft_index index);
+void rig_commit(struct runner_rig *rig);  /* Give the runner all blocks. */
 unsigned rig_run(struct runner_rig *rig); /* Call runner_work() until idle. Returns the number of calls. */
 struct runner_status rig_status(struct runner_rig *rig);
+/* Skip the command at `position` because of `rig_fault`. Call this before the command's block is given. */
+void rig_skip(struct runner_rig *rig, log_position position, uint64_t session, uint64_t seq);
+extern const struct machine_fault rig_fault;
+/* Send a query. false = the mailbox is full. */
+bool rig_ask(struct runner_rig *rig, struct query_record query, const char *text);
+/* Take the next answer, which is valid until the next call. false = there is none. */
+bool rig_answer(struct runner_rig *rig, struct runner_answer *ret);
+/* Take the next line for the log, which is valid until the next call; "" = there is none. */
+const char *rig_line(struct runner_rig *rig);
+
+#define expect_fault(rig, expected_cause, expected_detail)                                                             \
+    do {                                                                                                               \
+        ck_assert(rig_status(rig).failed);                                                                             \
+        ck_assert_int_eq((rig)->channel.board->fault.cause, expected_cause);                                           \
+        ck_assert_int_eq((rig)->channel.board->fault.detail, expected_detail);                                         \
+    } while (0)
 
 #endif

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_machines.c - the machines that are shipped, through nothing but their plugin. Arguments:
- * a folder for the copies, counter.so, kv.so. */
+/* test_machines.c - the machines that are shipped, through nothing but their plugin. Arguments: counter.so, kv.so. */
 #include "tests/support/direct.h"
+#include "tests/support/load.h"
 #include "tests/support/unit.h"
 
 #include <pthread.h>
@@ -10,7 +10,6 @@
 #include <string.h>
 
 #include "base/random.h"
-#include "statemachine/plugin.h"
 
 static struct plugin counter_plugin, kv_plugin;
 static struct direct machine, other;
@@ -689,9 +688,9 @@ static void add(TCase *tests)
 int main(int argc, char **argv)
 {
     char why[1024];
-    if (argc != 4) return 2;
-    if (plugin_load(argv[2], argv[1], "counter", &counter_plugin, why, sizeof why) != 0 ||
-        plugin_load(argv[3], argv[1], "kv", &kv_plugin, why, sizeof why) != 0) {
+    if (argc != 3) return 2;
+    if (load_plugin(argv[1], "counter", &counter_plugin, why, sizeof why) != 0 ||
+        load_plugin(argv[2], "kv", &kv_plugin, why, sizeof why) != 0) {
         fprintf(stderr, "%s\n", why);
         return 2;
     }

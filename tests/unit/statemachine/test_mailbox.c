@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_mailbox.c - records arrive once, whole and in order; a full mailbox refuses; a producer is woken (B1, B2). */
+/* test_mailbox.c - records arrive once, whole and in order; a full mailbox refuses; a producer is woken; garbage is noticed (B1 to B3). */
 #include "statemachine/mailbox.h"
 
 #include "tests/support/unit.h"
@@ -10,222 +10,234 @@
 
 #include "base/random.h"
 
-/* Push a record of `bytes` bytes, each set to the low byte of `number`. */
-static bool push(struct mailbox *box, uint64_t claim, uint64_t bytes, uint64_t number)
+static struct mailbox producer, consumer;
+
+static void start(uint64_t capacity)
 {
-    uint8_t *to = mailbox_claim(box, claim);
+    static struct mailbox_counters counters;
+    static _Alignas(8) uint8_t memory[4096];
+    memset(&counters, 0, sizeof counters);
+    producer = consumer = (struct mailbox){.counters = &counters, .bytes = memory, .capacity = capacity};
+}
+
+/* Push a record of the type `number`, with `bytes` bytes that are each set to the low byte of `number`. */
+static bool push(uint64_t claim, uint64_t bytes, uint32_t number)
+{
+    uint8_t *to = mailbox_claim(&producer, claim);
     if (to == NULL) return false;
-    ck_assert_uint_eq((uintptr_t)to % 8, 0);
     memset(to, (int)(number & 0xff), bytes);
-    mailbox_publish(box, bytes);
+    mailbox_publish(&producer, number, bytes);
     return true;
 }
 
-static void check(const uint8_t *at, uint64_t bytes, uint64_t number)
+/* Check and pass the next record. */
+static void pass(uint64_t bytes, uint32_t number)
 {
-    bool same = true;
-    for (uint64_t i = 0; i < bytes; i++) same = same && at[i] == (number & 0xff);
-    ck_assert(same);
+    struct mailbox_record record;
+    bool same = mailbox_peek(&consumer, &record) && record.type == number && record.count == bytes &&
+                (uintptr_t)record.bytes % 8 == 0;
+    for (uint64_t i = 0; i < bytes; i++) same = same && record.bytes[i] == (number & 0xff);
+    if (!same) ck_abort_msg("record %u is missing or differs", number);
+    mailbox_pass(&consumer);
+}
+
+/* Returns whether the producer must be woken. */
+static bool pop(uint64_t bytes, uint32_t number)
+{
+    pass(bytes, number);
+    return mailbox_release(&consumer);
+}
+
+static bool is_empty(void)
+{
+    struct mailbox_record record;
+    return !mailbox_peek(&consumer, &record);
 }
 
 START_TEST(records_come_out_whole_and_in_order_whatever_their_lengths)
 {
-    struct mailbox box;
+    static uint64_t lengths[1024];
     struct random random;
     random_seed(&random, unit_seed(0x6d61696c));
-    ck_assert(mailbox_open(&box, 4096));
-    static uint64_t lengths[1 << 16];
-    uint64_t pushed = 0, popped = 0, bytes, rounds = unit_rounds(50000);
-    while (popped < rounds) {
+    start(4096);
+    uint64_t rounds = unit_rounds(50000);
+    for (uint32_t pushed = 0, popped = 0; popped < rounds;) {
         if (random_below(&random, 2) == 0) {
+            producer.warm_bytes = pushed / 100 % 2 * 512;
             uint64_t claim = random_below(&random, mailbox_record_bytes_max(4096) + 1);
-            uint64_t length = random_below(&random, claim + 1);
-            lengths[pushed % (1 << 16)] = length;
-            if (push(&box, claim, length, pushed)) pushed++;
+            lengths[pushed % 1024] = random_below(&random, claim + 1);
+            if (push(claim, lengths[pushed % 1024], pushed)) pushed++;
+        } else if (pushed == popped) {
+            ck_assert(is_empty());
         } else {
-            const uint8_t *at = mailbox_peek(&box, &bytes);
-            ck_assert_int_eq(at != NULL, pushed != popped);
-            if (at == NULL) continue;
-            ck_assert_uint_eq(bytes, lengths[popped % (1 << 16)]);
-            check(at, bytes, popped++);
-            ck_assert(!mailbox_pop(&box)); /* the producer is not asleep */
+            pop(lengths[popped % 1024], popped);
+            popped++;
         }
     }
-    mailbox_close(&box);
-    mailbox_close(&box); /* the first close zeroed the struct */
 }
 END_TEST
 
-START_TEST(a_full_mailbox_refuses_and_stays_as_it_was)
+START_TEST(a_full_mailbox_refuses_until_records_are_released)
 {
-    struct mailbox box;
-    uint64_t bytes;
-    ck_assert(mailbox_open(&box, 256));
-    for (uint64_t i = 0; i < 8; i++) ck_assert(push(&box, 24, 24, i));
-    ck_assert(!push(&box, 0, 0, 99));
-    for (uint64_t i = 0; i < 8; i++) {
-        check(mailbox_peek(&box, &bytes), 24, i);
-        ck_assert_uint_eq(bytes, 24);
-        mailbox_pop(&box);
-    }
-    ck_assert_ptr_null(mailbox_peek(&box, &bytes));
-    mailbox_close(&box);
+    start(256);
+    for (uint32_t i = 0; i < 8; i++) ck_assert(push(24, 24, i));
+    ck_assert(!push(0, 0, 99));
+    for (uint32_t i = 0; i < 8; i++) pass(24, i);
+    ck_assert(is_empty());
+    ck_assert(!push(0, 0, 99));
+    ck_assert(mailbox_release(&consumer));
+    ck_assert(push(0, 0, 99));
 }
 END_TEST
 
 START_TEST(the_longest_record_fits_behind_every_gap)
 {
+    const uint64_t longest = mailbox_record_bytes_max(512);
     for (uint64_t before = 0; before < 512; before += 8) {
-        struct mailbox box;
-        uint64_t bytes;
-        ck_assert(mailbox_open(&box, 512));
+        start(512);
         for (uint64_t i = 0; i < before; i += 8) { /* move head and tail on, 8 bytes each */
-            ck_assert(push(&box, 0, 0, 0));
-            ck_assert_ptr_nonnull(mailbox_peek(&box, &bytes));
-            mailbox_pop(&box);
+            ck_assert(push(0, 0, 0));
+            pop(0, 0);
         }
-        ck_assert(push(&box, mailbox_record_bytes_max(512), mailbox_record_bytes_max(512), 7));
-        check(mailbox_peek(&box, &bytes), mailbox_record_bytes_max(512), 7);
-        mailbox_pop(&box);
-        ck_assert_ptr_null(mailbox_peek(&box, &bytes));
-        mailbox_close(&box);
+        ck_assert(push(longest, longest, 7));
+        pop(longest, 7);
+        ck_assert(is_empty());
     }
 }
 END_TEST
 
 START_TEST(a_claim_that_is_not_published_is_never_seen)
 {
-    struct mailbox box;
-    uint64_t bytes;
-    ck_assert(mailbox_open(&box, 128));
-    ck_assert(push(&box, 56, 56, 1));
-    mailbox_peek(&box, &bytes);
-    mailbox_pop(&box);
-    ck_assert_ptr_nonnull(mailbox_claim(&box, 56)); /* fits without a gap */
-    ck_assert_ptr_null(mailbox_peek(&box, &bytes));
-    ck_assert(push(&box, 8, 8, 2));                 /* claims again */
-    ck_assert_ptr_nonnull(mailbox_claim(&box, 56)); /* would leave a gap of 48 bytes */
-    check(mailbox_peek(&box, &bytes), 8, 2);
-    mailbox_pop(&box);
-    ck_assert_ptr_null(mailbox_peek(&box, &bytes));
-    ck_assert(push(&box, 56, 56, 3));
-    check(mailbox_peek(&box, &bytes), 56, 3);
-    mailbox_close(&box);
+    start(128);
+    ck_assert(push(56, 56, 1));
+    pop(56, 1);
+    ck_assert_ptr_nonnull(mailbox_claim(&producer, 56)); /* fits without a gap */
+    ck_assert(is_empty());
+    ck_assert(push(8, 8, 2));                            /* claims again */
+    ck_assert_ptr_nonnull(mailbox_claim(&producer, 56)); /* would leave a gap of 48 bytes */
+    pop(8, 2);
+    ck_assert(is_empty());
+    ck_assert(push(56, 56, 3));
+    pop(56, 3);
 }
 END_TEST
 
-START_TEST(who_waits_for_room_is_woken_once_when_half_is_free)
+START_TEST(a_refused_producer_is_woken_once_when_half_is_free)
 {
-    struct mailbox box;
-    uint64_t bytes;
-    ck_assert(mailbox_open(&box, 256));
-    for (uint64_t i = 0; i < 8; i++) ck_assert(push(&box, 24, 24, i));
-    ck_assert(!mailbox_await_room(&box, 24));
-    for (uint64_t i = 1; i <= 8; i++) {
-        mailbox_peek(&box, &bytes);
-        ck_assert_int_eq(mailbox_pop(&box), i == 4); /* 32 bytes each, and only this once */
+    static const uint64_t claims[] = {24, 120}; /* for 120 bytes, half is just enough */
+    start(256);
+    for (unsigned round = 0; round < 2; round++) {
+        for (uint32_t i = 1; i <= 8; i++) ck_assert(push(24, 24, i)); /* 32 bytes each */
+        ck_assert_ptr_null(mailbox_claim(&producer, claims[round]));
+        for (uint32_t i = 1; i <= 8; i++) ck_assert_int_eq(pop(24, i), i == 4);
     }
-    for (uint64_t i = 0; i < 8; i++) ck_assert(push(&box, 24, 24, i));
-    ck_assert(!mailbox_await_room(&box, 120)); /* 128 bytes: half is just enough */
-    for (uint64_t i = 1; i <= 8; i++) {
-        mailbox_peek(&box, &bytes);
-        ck_assert_int_eq(mailbox_pop(&box), i == 4);
-    }
-    ck_assert(mailbox_await_room(&box, 120)); /* there is room by now: do not sleep */
-    ck_assert(push(&box, 24, 24, 1));
-    mailbox_peek(&box, &bytes);
-    ck_assert(!mailbox_pop(&box)); /* the producer is not asleep */
-    mailbox_close(&box);
+    ck_assert(push(120, 24, 1));
+    ck_assert(!pop(24, 1)); /* the producer is not asleep */
 }
 END_TEST
 
-START_TEST(who_waits_is_woken_by_the_last_pop_when_a_gap_needs_it_all)
+START_TEST(a_refused_producer_is_woken_by_the_last_release_when_a_gap_needs_all_room)
 {
-    struct mailbox box;
-    uint64_t bytes;
-    ck_assert(mailbox_open(&box, 256));
-    ck_assert(push(&box, 88, 88, 1));          /* 0..96 */
-    ck_assert(push(&box, 88, 88, 2));          /* 96..192 */
-    ck_assert(!mailbox_await_room(&box, 120)); /* a gap of 64, then 128: 192 of 256 */
-    mailbox_peek(&box, &bytes);
-    ck_assert(!mailbox_pop(&box)); /* 160 are free: more than half, and not enough */
-    mailbox_peek(&box, &bytes);
-    ck_assert(mailbox_pop(&box));
-    ck_assert(push(&box, 120, 120, 3));
-    mailbox_close(&box);
+    start(256);
+    ck_assert(push(88, 88, 1));    /* 0..96 */
+    ck_assert(push(88, 88, 2));    /* 96..192 */
+    ck_assert(!push(120, 120, 3)); /* a gap of 64, then 128: 192 of 256 */
+    ck_assert(!pop(88, 1));        /* 160 are free: more than half, and not enough */
+    ck_assert(pop(88, 2));
+    ck_assert(push(120, 120, 3));
 }
 END_TEST
 
-struct threads {
-    struct mailbox box;
+START_TEST(a_producer_leaves_the_warm_bytes_only_while_the_consumer_lags)
+{
+    start(4096);
+    producer.warm_bytes = 256;
+    for (uint32_t i = 0; i < 128; i++) ck_assert(push(24, 24, i)); /* all 4,096 bytes */
+    for (uint32_t i = 0; i < 128; i++) pop(24, i);
+    for (uint32_t i = 0; i < 128; i++) {
+        ck_assert(push(24, 24, i));
+        ck_assert_uint_le(producer.position % 4096, 256 + 32);
+        pop(24, i);
+    }
+}
+END_TEST
+
+START_TEST(an_impossible_length_or_tail_breaks_the_mailbox_for_good) /* B3 */
+{
+    static const struct {
+        uint64_t header, tail; /* the consumer is at 128 of 256 bytes */
+    } cases[] = {
+        {16, 144},         /* the record ends behind the tail */
+        {128, 384},        /* the record ends behind the memory */
+        {UINT32_MAX, 144}, /* the length overflows when it is rounded */
+        {UINT64_MAX, 256}, /* no record follows the gap */
+        {8, 392},          /* the tail is more than a lap ahead */
+        {8, 64},           /* the tail has gone back */
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        start(256);
+        ck_assert(push(120, 120, 1));
+        pop(120, 1);
+        memcpy(producer.bytes + 128, &cases[i].header, 8);
+        producer.counters->tail = cases[i].tail;
+        ck_assert(is_empty());
+        ck_assert(consumer.broken);
+        ck_assert(push(8, 8, 2));
+        ck_assert(is_empty());
+    }
+}
+END_TEST
+
+static struct {
     sem_t producer, consumer; /* each is a doorbell */
     uint64_t rounds, sleeps;
-};
+} threads;
 
 static void *produce(void *argument)
 {
-    struct threads *threads = argument;
-    struct random random;
-    random_seed(&random, 1);
-    for (uint64_t i = 0; i < threads->rounds;) {
-        uint64_t claim = random_below(&random, 1000);
-        uint8_t *to = mailbox_claim(&threads->box, claim);
-        if (to != NULL) {
-            uint64_t length = claim < 8 ? 8 : claim;
-            if (claim < 8) continue;
-            memcpy(to, &i, 8);
-            memset(to + 8, (int)(i & 0xff), length - 8);
-            mailbox_publish(&threads->box, length);
-            i++;
-            sem_post(&threads->consumer);
-            continue;
-        }
-        if (mailbox_await_room(&threads->box, claim)) continue;
-        threads->sleeps++;
-        sem_wait(&threads->producer); /* a lost wake-up hangs here, and the test times out */
+    struct random lengths;
+    random_seed(&lengths, 1);
+    for (uint32_t i = 0; i < threads.rounds; i++) {
+        uint64_t length = random_below(&lengths, 1000);
+        for (; !push(length, length, i); threads.sleeps++)
+            sem_wait(&threads.producer); /* a lost wake-up hangs here, and the test times out */
+        sem_post(&threads.consumer);
     }
-    return NULL;
+    return argument;
 }
 
 START_TEST(two_threads_lose_no_record_and_no_wake_up)
 {
-    static struct threads threads;
-    memset(&threads, 0, sizeof threads);
-    ck_assert(mailbox_open(&threads.box, 4096));
+    struct random lengths;
+    pthread_t thread;
+    random_seed(&lengths, 1);
+    start(4096);
+    producer.warm_bytes = 512;
     threads.rounds = unit_rounds(200000);
     sem_init(&threads.producer, 0, 0);
     sem_init(&threads.consumer, 0, 0);
-    pthread_t producer;
-    ck_assert_int_eq(pthread_create(&producer, NULL, produce, &threads), 0);
-    for (uint64_t popped = 0; popped < threads.rounds;) {
-        uint64_t bytes, number;
-        const uint8_t *at = mailbox_peek(&threads.box, &bytes);
-        if (at == NULL) {
-            sem_wait(&threads.consumer);
-            continue;
-        }
-        memcpy(&number, at, 8);
-        ck_assert_uint_eq(number, popped);
-        check(at + 8, bytes - 8, popped);
-        popped++;
-        if (mailbox_pop(&threads.box)) sem_post(&threads.producer);
+    ck_assert_int_eq(pthread_create(&thread, NULL, produce, NULL), 0);
+    for (uint32_t i = 0; i < threads.rounds; i++) {
+        while (is_empty()) sem_wait(&threads.consumer);
+        if (pop(random_below(&lengths, 1000), i)) sem_post(&threads.producer);
     }
-    pthread_join(producer, NULL);
+    pthread_join(thread, NULL);
     ck_assert_uint_gt(threads.sleeps, 0);
     sem_destroy(&threads.producer);
     sem_destroy(&threads.consumer);
-    mailbox_close(&threads.box);
 }
 END_TEST
 
 static void add(TCase *tests)
 {
     tcase_add_test(tests, records_come_out_whole_and_in_order_whatever_their_lengths);
-    tcase_add_test(tests, a_full_mailbox_refuses_and_stays_as_it_was);
+    tcase_add_test(tests, a_full_mailbox_refuses_until_records_are_released);
     tcase_add_test(tests, the_longest_record_fits_behind_every_gap);
     tcase_add_test(tests, a_claim_that_is_not_published_is_never_seen);
-    tcase_add_test(tests, who_waits_for_room_is_woken_once_when_half_is_free);
-    tcase_add_test(tests, who_waits_is_woken_by_the_last_pop_when_a_gap_needs_it_all);
+    tcase_add_test(tests, a_refused_producer_is_woken_once_when_half_is_free);
+    tcase_add_test(tests, a_refused_producer_is_woken_by_the_last_release_when_a_gap_needs_all_room);
+    tcase_add_test(tests, a_producer_leaves_the_warm_bytes_only_while_the_consumer_lags);
+    tcase_add_test(tests, an_impossible_length_or_tail_breaks_the_mailbox_for_good);
     tcase_add_test(tests, two_threads_lose_no_record_and_no_wake_up);
 }
 

@@ -73,9 +73,9 @@ def run(arguments, **options):
     return done.stdout
 
 
-def converse(folder, file, name, lines):
+def converse(file, name, lines):
     given = "".join(line + "\n" for line in lines)
-    return run([RUN_MACHINE, os.path.join(folder, "copies"), file, name], input=given).splitlines()
+    return run([RUN_MACHINE, file, name], input=given).splitlines()
 
 
 class OwnMachine(unittest.TestCase):
@@ -88,7 +88,7 @@ class OwnMachine(unittest.TestCase):
         shutil.copytree(EXAMPLE, where, ignore=shutil.ignore_patterns("*.so"), dirs_exist_ok=True)
         said = run(["sh", "-c", build_line()], cwd=where, env=environment)
         self.assertEqual(said, "")  # no warnings
-        return converse(self.folder, os.path.join(where, "bank.so"), "bank", [command for command, _ in CONVERSATION])
+        return converse(os.path.join(where, "bank.so"), "bank", [command for command, _ in CONVERSATION])
 
     def check(self, answers):
         self.assertEqual(len(answers), len(CONVERSATION) + 1)
@@ -123,9 +123,9 @@ class OwnMachine(unittest.TestCase):
         where = os.path.join(self.folder, "examples", "own-machine")
         self.build_example(where, dict(os.environ, PKG_CONFIG_LIBDIR="/nowhere"))
         file = os.path.join(where, "bank.so")
-        one = converse(self.folder, file, "bank", ["open a", "open b", "deposit a 5", "transfer a b 2"])[-1]
-        other = converse(self.folder, file, "bank", ["open b", "deposit b 2", "open a", "deposit a 3"])[-1]
-        different = converse(self.folder, file, "bank", ["open b", "deposit b 3", "open a", "deposit a 2"])[-1]
+        one = converse(file, "bank", ["open a", "open b", "deposit a 5", "transfer a b 2"])[-1]
+        other = converse(file, "bank", ["open b", "deposit b 2", "open a", "deposit a 3"])[-1]
+        different = converse(file, "bank", ["open b", "deposit b 3", "open a", "deposit a 2"])[-1]
         self.assertEqual(one, other)
         self.assertNotEqual(one, different)
 
@@ -150,7 +150,7 @@ class OwnMachine(unittest.TestCase):
             for standard in ("c++11", "c++20"):
                 run([*compiler, f"-std={standard}", "-Wall", "-Wextra", "-Wpedantic", "-Werror", "-shared", "-fPIC",
                      "-fvisibility=hidden", "-I", os.path.join(SOURCE, "include"), source, "-o", file])
-                self.assertEqual(converse(self.folder, file, "echo", ["hello"])[0], "OK hello")
+                self.assertEqual(converse(file, "echo", ["hello"])[0], "OK hello")
 
 
 unittest.main(argv=sys.argv[:1])

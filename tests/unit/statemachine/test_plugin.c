@@ -1,20 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_plugin.c - plugins are found, copied and checked; every refusal names the file and the reason (M7).
- * Arguments: a folder for the copies, the folder of the fixtures. */
+/* test_plugin.c - plugins are found, loaded and checked; every refusal names the file and the reason (M7).
+ * Argument: the folder of the fixtures. */
 #include "statemachine/plugin.h"
 
 #include "tests/support/unit.h"
 
-#include <dirent.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #include "lockstep/errors.h"
+#include "tests/support/load.h"
 
-static const char *copies, *fixtures;
+static const char *fixtures;
 static char why[1024], path[4096];
 
 static const char *fixture(const char *name)
@@ -23,19 +22,16 @@ static const char *fixture(const char *name)
     return path;
 }
 
-START_TEST(a_good_plugin_is_loaded_with_its_name_version_and_hash)
+START_TEST(a_good_plugin_is_loaded_with_its_name_and_version)
 {
     struct plugin plugin;
-    ck_assert_int_eq(plugin_load(fixture("good"), copies, "fixture", &plugin, why, sizeof why), 0);
-    ck_assert_str_eq(plugin.name, "fixture");
-    ck_assert_str_eq(plugin.version, "7.1");
-    ck_assert_str_eq(plugin.path, path);
+    ck_assert_int_eq(load_plugin(fixture("good"), "fixture", &plugin, why, sizeof why), 0);
+    ck_assert_str_eq(plugin.machine.name, "fixture");
+    ck_assert_str_eq(plugin.machine.version, "7.1");
+    ck_assert_ptr_null(plugin.foreign_library);
     ck_assert(plugin.machine.apply != NULL);
     ck_assert(plugin.machine.migrate == NULL);
-    uint8_t any = 0;
-    for (size_t i = 0; i < sizeof plugin.content_hash; i++) any |= plugin.content_hash[i];
-    ck_assert_uint_ne(any, 0);
-    ck_assert_int_eq(plugin_load(path, copies, NULL, &plugin, why, sizeof why), 0); /* any name will do */
+    ck_assert_int_eq(load_plugin(path, NULL, &plugin, why, sizeof why), 0); /* any name will do */
 }
 END_TEST
 
@@ -68,42 +64,20 @@ START_TEST(a_bad_plugin_is_refused_with_the_reason)
         struct plugin plugin;
         memset(&plugin, 0x5a, sizeof plugin);
         const struct refusal *refusal = &refusals[i];
-        int rc = plugin_load(fixture(refusal->fixture), copies, NULL, &plugin, why, sizeof why);
+        int rc = load_plugin(fixture(refusal->fixture), NULL, &plugin, why, sizeof why);
         ck_assert_msg(rc == refusal->code, "%s: %d, %s", refusal->fixture, rc, why);
         ck_assert_msg(strstr(why, path) != NULL, "%s is not named in: %s", path, why);
         for (size_t j = 0; j < 3 && refusal->says[j] != NULL; j++)
             ck_assert_msg(strstr(why, refusal->says[j]) != NULL, "\"%s\" is not in: %s", refusal->says[j], why);
-        ck_assert_int_eq(plugin.name[0], 0x5a); /* untouched */
+        ck_assert_int_eq(plugin.machine.size, 0x5a5a5a5a); /* untouched */
     }
-    char own[4096];
-    struct plugin plugin;
-    snprintf(own, sizeof own, "%s/own", copies);
-    ck_assert_int_eq(plugin_load(fixture("bad_version"), own, NULL, &plugin, why, sizeof why), LOCKSTEP_EINVAL);
-    ck_assert_int_eq(access(own, F_OK), -1);
-}
-END_TEST
-
-START_TEST(a_start_that_is_refused_takes_its_copy_away_and_no_other)
-{
-    struct plugin plugin, again;
-    void *machine;
-    char own[4096];
-    snprintf(own, sizeof own, "%s/own", copies);
-    ck_assert_int_eq(plugin_load(fixture("good"), own, NULL, &plugin, why, sizeof why), 0);
-    ck_assert_int_eq(plugin_load(fixture("good"), own, NULL, &again, why, sizeof why), 0);
-    plugin_copy_undo(&again); /* the copy existed before this load */
-    ck_assert_int_eq(access(plugin.copy_made, R_OK), 0);
-    plugin_copy_undo(&plugin);
-    ck_assert_int_eq(access(own, F_OK), -1);
-    ck_assert_int_eq(plugin.machine.open(NULL, &machine), 0); /* the loaded plugin still works */
-    plugin.machine.close(machine);
 }
 END_TEST
 
 START_TEST(another_machine_is_refused_with_both_names)
 {
     struct plugin plugin;
-    int rc = plugin_load(fixture("good"), copies, "bank", &plugin, why, sizeof why);
+    int rc = load_plugin(fixture("good"), "bank", &plugin, why, sizeof why);
     ck_assert_int_eq(rc, LOCKSTEP_EFOREIGN);
     ck_assert_ptr_nonnull(strstr(why, "`fixture` version 7.1"));
     ck_assert_ptr_nonnull(strstr(why, "`bank` is expected"));
@@ -113,10 +87,10 @@ END_TEST
 START_TEST(an_older_table_is_taken_and_what_it_lacks_is_null)
 {
     struct plugin plugin;
-    ck_assert_int_eq(plugin_load(fixture("older"), copies, NULL, &plugin, why, sizeof why), 0);
+    ck_assert_int_eq(load_plugin(fixture("older"), NULL, &plugin, why, sizeof why), 0);
     ck_assert(plugin.machine.apply != NULL);
     ck_assert(plugin.machine.query == NULL); /* the member is in the file, but beyond the declared size */
-    ck_assert_int_eq(plugin_load(fixture("older_cut"), copies, NULL, &plugin, why, sizeof why), 0);
+    ck_assert_int_eq(load_plugin(fixture("older_cut"), NULL, &plugin, why, sizeof why), 0);
     ck_assert(plugin.machine.query == NULL); /* a partial member counts as missing */
 }
 END_TEST
@@ -124,7 +98,7 @@ END_TEST
 START_TEST(a_newer_table_of_the_same_abi_is_taken)
 {
     struct plugin plugin;
-    ck_assert_int_eq(plugin_load(fixture("newer"), copies, NULL, &plugin, why, sizeof why), 0);
+    ck_assert_int_eq(load_plugin(fixture("newer"), NULL, &plugin, why, sizeof why), 0);
     ck_assert_uint_gt(plugin.machine.size, sizeof plugin.machine);
     ck_assert(plugin.machine.apply != NULL);
 }
@@ -142,85 +116,87 @@ static void write_text(const char *to, const char *text, size_t bytes)
 START_TEST(what_is_no_shared_object_is_refused)
 {
     struct plugin plugin;
-    ck_assert_int_eq(plugin_load("/nowhere/bank.so", copies, NULL, &plugin, why, sizeof why), LOCKSTEP_ENOTFOUND);
+    ck_assert_int_eq(load_plugin("/nowhere/bank.so", NULL, &plugin, why, sizeof why), LOCKSTEP_ENOTFOUND);
     ck_assert_ptr_nonnull(strstr(why, "/nowhere/bank.so: cannot be read: No such file"));
-    ck_assert_int_eq(plugin_load(fixtures, copies, NULL, &plugin, why, sizeof why), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(load_plugin(fixtures, NULL, &plugin, why, sizeof why), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, "it is a directory"));
-    ck_assert_int_eq(plugin_load("/dev/null", copies, NULL, &plugin, why, sizeof why), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(load_plugin("/dev/null", NULL, &plugin, why, sizeof why), LOCKSTEP_EINVAL);
     char file[4096];
-    snprintf(file, sizeof file, "%s/text.so", copies);
+    snprintf(file, sizeof file, "%s/text.so", fixtures);
     write_text(file, "", 0);
-    ck_assert_int_eq(plugin_load(file, copies, NULL, &plugin, why, sizeof why), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(load_plugin(file, NULL, &plugin, why, sizeof why), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, "it is empty"));
     write_text(file, "int main(void) {}", 17);
-    ck_assert_int_eq(plugin_load(file, copies, NULL, &plugin, why, sizeof why), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(load_plugin(file, NULL, &plugin, why, sizeof why), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why, "cannot be loaded"));
+    ck_assert_ptr_null(strstr(why, "cannot be loaded: /"));
     unlink(file);
-}
-END_TEST
-
-/* The copy that plugin_load made. */
-static void copy_path(const struct plugin *plugin, char *ret, size_t room)
-{
-    char hex[65];
-    for (size_t i = 0; i < 32; i++) snprintf(hex + 2 * i, 3, "%02x", plugin->content_hash[i]);
-    snprintf(ret, room, "%s/%s.so", copies, hex);
-}
-
-START_TEST(the_copy_is_named_by_content_kept_and_replaced_when_damaged)
-{
-    struct plugin plugin;
-    struct stat first, second;
-    char copy[4096];
-    ck_assert_int_eq(plugin_load(fixture("older"), copies, NULL, &plugin, why, sizeof why), 0);
-    copy_path(&plugin, copy, sizeof copy);
-    ck_assert_int_eq(stat(copy, &first), 0);
-    ck_assert_int_eq(plugin_load(path, copies, NULL, &plugin, why, sizeof why), 0);
-    ck_assert_int_eq(stat(copy, &second), 0);
-    ck_assert_uint_eq(first.st_ino, second.st_ino); /* not written again: a full disk does not stop a restart */
-    write_text(copy, "half", 4);
-    ck_assert_int_eq(plugin_load(path, copies, NULL, &plugin, why, sizeof why), 0);
-    ck_assert_int_eq(stat(copy, &second), 0);
-    ck_assert_int_eq(first.st_size, second.st_size);
-    DIR *folder = opendir(copies);
-    for (struct dirent *entry; (entry = readdir(folder)) != NULL;)
-        ck_assert_msg(entry->d_name[0] == '.' || strlen(entry->d_name) == 67, "%s was left", entry->d_name);
-    closedir(folder);
 }
 END_TEST
 
 START_TEST(a_build_over_the_file_of_a_running_plugin_changes_nothing)
 {
-    struct plugin plugin;
-    char file[4096], copy[4096];
-    snprintf(file, sizeof file, "%s/../moving.so", copies);
-    ck_assert_int_eq(plugin_load(fixture("good"), copies, NULL, &plugin, why, sizeof why), 0);
-    copy_path(&plugin, copy, sizeof copy);
-    FILE *from = fopen(copy, "rb");
-    static char bytes[1 << 20];
-    size_t count = fread(bytes, 1, sizeof bytes, from);
-    fclose(from);
-    write_text(file, bytes, count);
+    struct version_file good;
     struct plugin moving;
-    ck_assert_int_eq(plugin_load(file, copies, NULL, &moving, why, sizeof why), 0);
-    ck_assert_mem_eq(moving.content_hash, plugin.content_hash, sizeof plugin.content_hash);
-    FILE *over = fopen(file, "r+b"); /* the same inode, in place, as a linker or cp does */
-    memset(bytes, 0xcc, count);
-    fwrite(bytes, 1, count, over);
-    fclose(over);
     void *machine = NULL;
+    ck_assert_int_eq(plugin_read(fixture("good"), &good, why, sizeof why), 0);
+    write_text(fixture("moving"), (const char *)good.bytes, good.count);
+    ck_assert_int_eq(load_plugin(path, NULL, &moving, why, sizeof why), 0);
+    FILE *over = fopen(path, "r+b"); /* the same inode, in place, as a linker or cp does */
+    memset(good.bytes, 0xcc, good.count);
+    fwrite(good.bytes, 1, good.count, over);
+    fclose(over);
     ck_assert_int_eq(moving.machine.open(NULL, &machine), 0);
     moving.machine.close(machine);
-    unlink(file);
+    unlink(path);
+    free(good.bytes);
 }
 END_TEST
 
-START_TEST(a_folder_for_copies_that_cannot_be_made_is_named)
+START_TEST(each_load_has_static_variables_of_its_own)
+{
+    void *variables[2];
+    for (unsigned i = 0; i < 2; i++) {
+        struct plugin plugin;
+        ck_assert_int_eq(load_plugin(fixture("good"), NULL, &plugin, why, sizeof why), 0);
+        ck_assert_int_eq(plugin.machine.open(NULL, &variables[i]), 0);
+    }
+    ck_assert_ptr_ne(variables[0], variables[1]);
+}
+END_TEST
+
+START_TEST(a_library_besides_those_of_c_is_named) /* U6 */
 {
     struct plugin plugin;
-    ck_assert_int_eq(plugin_load(fixture("good"), "/nowhere/copies", NULL, &plugin, why, sizeof why),
-                     LOCKSTEP_ENOTFOUND);
-    ck_assert_ptr_nonnull(strstr(why, "/nowhere/copies: cannot be made"));
+    ck_assert_int_eq(load_plugin(fixture("foreign"), NULL, &plugin, why, sizeof why), 0);
+    ck_assert_pstr_eq(plugin.foreign_library, "libresolv.so.2"); /* and not libm, which comes first */
+}
+END_TEST
+
+START_TEST(a_description_has_the_name_the_version_and_the_id_or_the_loaders_reason)
+{
+    struct plugin_file about;
+    ck_assert_int_eq(plugin_describe(fixture("good"), &about, why, sizeof why), 0);
+    ck_assert_str_eq(about.name, "fixture");
+    ck_assert_str_eq(about.version, "7.1");
+    ck_assert(!about.can_snapshot);
+    struct version_id id = version_id_of(about.file.bytes, about.file.count);
+    ck_assert(version_same(&about.file.id, &id));
+    free(about.file.bytes);
+    ck_assert_int_eq(plugin_describe(fixture("newer_abi"), &about, why, sizeof why), LOCKSTEP_EABI);
+    ck_assert_ptr_nonnull(strstr(why, "built for ABI 2"));
+}
+END_TEST
+
+START_TEST(a_constructor_that_crashes_or_exits_does_not_end_the_describing_process) /* X1 */
+{
+    static const char *const names[] = {"crashes", "exits"};
+    for (unsigned i = 0; i < 2; i++) {
+        struct plugin_file about;
+        ck_assert_int_eq(plugin_describe(fixture(names[i]), &about, why, sizeof why), LOCKSTEP_EINVAL);
+        ck_assert_ptr_nonnull(strstr(why, path));
+        ck_assert_ptr_nonnull(strstr(why, "look at its constructors"));
+    }
 }
 END_TEST
 
@@ -267,16 +243,17 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_add_test(tests, a_good_plugin_is_loaded_with_its_name_version_and_hash);
+    tcase_add_test(tests, a_good_plugin_is_loaded_with_its_name_and_version);
     tcase_add_test(tests, a_bad_plugin_is_refused_with_the_reason);
-    tcase_add_test(tests, a_start_that_is_refused_takes_its_copy_away_and_no_other);
     tcase_add_test(tests, another_machine_is_refused_with_both_names);
     tcase_add_test(tests, an_older_table_is_taken_and_what_it_lacks_is_null);
     tcase_add_test(tests, a_newer_table_of_the_same_abi_is_taken);
     tcase_add_test(tests, what_is_no_shared_object_is_refused);
-    tcase_add_test(tests, the_copy_is_named_by_content_kept_and_replaced_when_damaged);
     tcase_add_test(tests, a_build_over_the_file_of_a_running_plugin_changes_nothing);
-    tcase_add_test(tests, a_folder_for_copies_that_cannot_be_made_is_named);
+    tcase_add_test(tests, each_load_has_static_variables_of_its_own);
+    tcase_add_test(tests, a_library_besides_those_of_c_is_named);
+    tcase_add_test(tests, a_description_has_the_name_the_version_and_the_id_or_the_loaders_reason);
+    tcase_add_test(tests, a_constructor_that_crashes_or_exits_does_not_end_the_describing_process);
     tcase_add_test(tests, a_machine_is_found_by_name_in_the_folder_of_the_environment);
     tcase_add_test(tests, a_machine_is_found_by_path_relative_to_the_configuration);
     tcase_add_test(tests, a_machine_that_is_nowhere_is_refused_with_every_place);
@@ -284,8 +261,7 @@ static void add(TCase *tests)
 
 int main(int argc, char **argv)
 {
-    if (argc != 3) return 2;
-    copies = argv[1];
-    fixtures = argv[2];
+    if (argc != 2) return 2;
+    fixtures = argv[1];
     return unit_main("plugin", add);
 }

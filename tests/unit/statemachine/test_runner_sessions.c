@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_runner_sessions.c - sessions in the runner: which commands reach the machine, and the answers (M1). */
+/* test_runner_sessions.c - sessions in the runner: which commands reach the machine, and the answers (M1, X7). */
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 
@@ -11,7 +11,7 @@ static struct runner_rig rig;
 
 static void start(void)
 {
-    rig_open(&rig, 1 << 20);
+    rig_open(&rig);
     rig_start(&rig);
 }
 
@@ -34,12 +34,16 @@ static log_position put(uint16_t kind, uint64_t session, uint64_t seq, const cha
     return position;
 }
 
+static void ask_outcome(uint64_t session, uint64_t seq, raft_index min_index)
+{
+    ck_assert(rig_ask(&rig, (struct query_record){.min_index = min_index, .session = session, .seq = seq}, ""));
+}
+
 static struct runner_answer answer;
 
 static void expect(log_position position, int error, log_position first, const char *reply)
 {
-    ck_assert(runner_answer_next(rig.runner, &answer));
-    ck_assert_int_eq(answer.type, RUNNER_ANSWER_APPLIED);
+    ck_assert(rig_answer(&rig, &answer));
     ck_assert_uint_eq(answer.position, position);
     ck_assert_int_eq(answer.reply.error, error);
     if (error == 0) ck_assert_uint_eq(answer.reply.position, first);
@@ -51,7 +55,7 @@ static void expect(log_position position, int error, log_position first, const c
 /* The reply is the session's id. */
 static void expect_open(log_position position, uint64_t id)
 {
-    ck_assert(runner_answer_next(rig.runner, &answer));
+    ck_assert(rig_answer(&rig, &answer));
     ck_assert_uint_eq(answer.position, position);
     ck_assert_int_eq(answer.reply.error, 0);
     ck_assert_uint_eq(answer.reply.body_bytes, sizeof id);
@@ -61,7 +65,7 @@ static void expect_open(log_position position, uint64_t id)
 START_TEST(a_repeated_command_reaches_the_machine_once_and_is_answered_alike) /* T59 */
 {
     start();
-    runner_answer_from(rig.runner, 1);
+    rig.channel.board->answer_from = 1;
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     ck_assert_uint_eq(session, 1);
     put(0, session, 1, "eone");
@@ -103,7 +107,7 @@ START_TEST(a_machine_is_not_called_for_what_is_not_its)
     run();
     ck_assert_uint_eq(rig_probe()->batches, 0);
     ck_assert_uint_eq(rig_status(&rig).commands, 5);
-    ck_assert_uint_eq(runner_applied_index(rig.runner), 5);
+    ck_assert_uint_eq(rig_status(&rig).applied_index, 5);
     rig_close(&rig);
 }
 END_TEST
@@ -111,7 +115,7 @@ END_TEST
 START_TEST(refusals_of_sessions_are_told_and_are_no_ones_end)
 {
     start();
-    runner_answer_from(rig.runner, 1);
+    rig.channel.board->answer_from = 1;
     put(0, 99, 1, "e");
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     put(0, session, 0, "e");
@@ -148,23 +152,23 @@ END_TEST
 START_TEST(a_session_ends_at_the_first_block_that_is_late_also_an_empty_one) /* R9, T64 */
 {
     start();
-    runner_answer_from(rig.runner, 1);
-    ck_assert_uint_eq(runner_session_due_ns(rig.runner), UINT64_MAX);
+    rig.channel.board->answer_from = 1;
+    ck_assert_uint_eq(rig_status(&rig).session_due_ns, UINT64_MAX);
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, ""); /* at 1000 ns; sessions last 100000 ns */
     run();
-    ck_assert_uint_eq(runner_session_due_ns(rig.runner), 101000);
+    ck_assert_uint_eq(rig_status(&rig).session_due_ns, 101000);
     block_begin(&rig);
     rig.open.time_ns = 500000;
     block_end(&rig, BLOCK_TERM);
     run();
     ck_assert_uint_eq(rig_status(&rig).sessions, 1);
-    ck_assert_uint_eq(runner_session_due_ns(rig.runner), 600000);
+    ck_assert_uint_eq(rig_status(&rig).session_due_ns, 600000);
     block_begin(&rig);
     rig.open.time_ns = 600000;
     block_end(&rig, BLOCK_COMMANDS);
     run();
     ck_assert_uint_eq(rig_status(&rig).sessions, 0);
-    ck_assert_uint_eq(runner_session_due_ns(rig.runner), UINT64_MAX);
+    ck_assert_uint_eq(rig_status(&rig).session_due_ns, UINT64_MAX);
     block_begin(&rig);
     rig.session = session;
     rig.seq = 1;
@@ -182,7 +186,7 @@ START_TEST(a_session_has_the_id_that_its_command_names) /* E1 */
 {
     const uint64_t id = session_id(0x123456789abcdef0, 1);
     start();
-    runner_answer_from(rig.runner, 1);
+    rig.channel.board->answer_from = 1;
     put(COMMAND_SESSION_OPEN, id, 0, "");
     put(0, id, 1, "eone");
     put(0, 1, 1, "eby position"); /* the id of no session */
@@ -201,10 +205,10 @@ END_TEST
 
 START_TEST(all_sessions_end_where_the_cluster_begins_another_life) /* E7 */
 {
-    rig_open(&rig, 1 << 20);
-    rig.options.cluster_id = 7;
+    rig_open(&rig);
+    rig.setup.cluster_id = 7;
     rig_start(&rig);
-    runner_answer_from(rig.runner, 1);
+    rig.channel.board->answer_from = 1;
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     put(0, session, 1, "eone");
     block_configuration(&rig, 7); /* a change of members */
@@ -218,15 +222,15 @@ START_TEST(all_sessions_end_where_the_cluster_begins_another_life) /* E7 */
     put(0, session, 1, "eone");
     put(COMMAND_SESSION_KEEP, session, 0, "");
     run();
-    ck_assert_int_eq(runner_outcome(rig.runner, 5, session, 1, rig.last.index), 0);
+    ask_outcome(session, 1, rig.last.index);
     rig_run(&rig);
     expect_open(1, session);
-    ck_assert(runner_answer_next(rig.runner, &answer));
-    ck_assert(runner_answer_next(rig.runner, &answer));
+    ck_assert(rig_answer(&rig, &answer));
+    ck_assert(rig_answer(&rig, &answer));
     ck_assert_int_eq(answer.reply.error, 0);
     for (log_position position = 4; position < 7; position++) expect(position, LOCKSTEP_ENOTFOUND, 0, "");
-    ck_assert(runner_answer_next(rig.runner, &answer));
-    ck_assert_int_eq(answer.type, RUNNER_ANSWER_OUTCOME);
+    ck_assert(rig_answer(&rig, &answer));
+    ck_assert_uint_eq(answer.position, 0);
     ck_assert_int_eq(answer.reply.error, LOCKSTEP_ENOTFOUND);
     ck_assert_uint_eq(rig_probe()->applied, 2);
     rig_close(&rig);
@@ -238,8 +242,8 @@ START_TEST(a_configuration_that_cannot_be_read_stops_the_machine)
     start();
     block_empty(&rig, BLOCK_CONFIGURATION);
     run();
-    ck_assert_int_eq(rig_status(&rig).error, LOCKSTEP_ECORRUPT);
-    ck_assert_uint_eq(rig_status(&rig).error_index, 1);
+    expect_fault(&rig, CAUSE_LOG, LOCKSTEP_ECORRUPT);
+    ck_assert_uint_eq(rig_status(&rig).applied_index, 0);
     rig_close(&rig);
 }
 END_TEST
@@ -250,29 +254,25 @@ START_TEST(what_became_of_a_command_can_be_asked)
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     put(0, session, 1, "rone");
     run();
-    ck_assert_int_eq(runner_outcome(rig.runner, 5, session, 1, 2), 0);
-    ck_assert_int_eq(runner_outcome(rig.runner, 6, session, 2, 3), 0); /* waits for block 3 */
-    ck_assert_int_eq(runner_outcome(rig.runner, 7, session + 1, 1, 2), 0);
-    ck_assert_int_eq(runner_outcome(rig.runner, 8, 0, 1, 2), LOCKSTEP_EINVAL);
+    ask_outcome(session, 1, 2);
+    ask_outcome(session, 2, 3); /* waits for block 3 */
+    ask_outcome(session + 1, 1, 2);
     rig_run(&rig);
-    ck_assert(runner_answer_next(rig.runner, &answer));
-    ck_assert_int_eq(answer.type, RUNNER_ANSWER_OUTCOME);
-    ck_assert_uint_eq(answer.tag, 5);
+    ck_assert(rig_answer(&rig, &answer));
+    ck_assert_uint_eq(answer.position, 0);
     ck_assert_int_eq(answer.reply.error, 0);
     ck_assert_int_eq(answer.reply.code, 7);
     ck_assert_uint_eq(answer.reply.position, 2);
     ck_assert_uint_eq(answer.reply.index, 2);
     ck_assert_uint_eq(answer.reply.body_bytes, 3);
     ck_assert_mem_eq(answer.reply.body, "one", 3);
-    ck_assert(!runner_answer_next(rig.runner, &answer));
+    ck_assert(!rig_answer(&rig, &answer));
     put(0, 0, 0, "e");
     run();
-    ck_assert(runner_answer_next(rig.runner, &answer));
-    ck_assert_uint_eq(answer.tag, 6);
+    ck_assert(rig_answer(&rig, &answer));
     ck_assert_int_eq(answer.reply.error, 0);
     ck_assert_uint_eq(answer.reply.position, 0); /* not known */
-    ck_assert(runner_answer_next(rig.runner, &answer));
-    ck_assert_uint_eq(answer.tag, 7);
+    ck_assert(rig_answer(&rig, &answer));
     ck_assert_int_eq(answer.reply.error, LOCKSTEP_ENOTFOUND);
     rig_close(&rig);
 }
@@ -285,9 +285,8 @@ START_TEST(a_command_of_an_unknown_kind_is_never_passed_over) /* T61 */
     put(9, 0, 0, "e");
     put(0, 0, 0, "e");
     run();
-    struct runner_status status = rig_status(&rig);
-    ck_assert_int_eq(status.error, LOCKSTEP_EVERSION);
-    ck_assert_uint_eq(status.error_position, 2);
+    expect_fault(&rig, CAUSE_LOG, LOCKSTEP_EVERSION);
+    ck_assert_ptr_nonnull(strstr(rig_line(&rig), "position 2 is of kind 9"));
     ck_assert_uint_eq(rig_probe()->applied, 1);
     rig_close(&rig);
 }
@@ -320,8 +319,7 @@ END_TEST
 START_TEST(a_run_that_ends_inside_a_block_judges_no_command_twice)
 {
     start();
-    rig.options.replies_bytes = RUNNER_REPLIES_BYTES_MIN;
-    runner_answer_from(rig.runner, 1);
+    rig.channel.board->answer_from = 1;
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     block_begin(&rig);
     rig.session = session;
@@ -331,13 +329,97 @@ START_TEST(a_run_that_ends_inside_a_block_judges_no_command_twice)
     unsigned answers = 0;
     while (answers < 9) {
         rig_run(&rig);
-        while (runner_answer_next(rig.runner, &answer)) {
+        while (rig_answer(&rig, &answer)) {
             ck_assert_int_eq(answer.reply.error, 0);
             ck_assert_uint_eq(answer.reply.position, ++answers);
         }
     }
     ck_assert_uint_eq(rig_status(&rig).repeated, 0);
     ck_assert_uint_eq(rig_probe()->applied, 8);
+    rig_close(&rig);
+}
+END_TEST
+
+/* --- skipped commands (X7) --- */
+
+/* position: of this copy of the command, or 0 for the answer to a question. */
+static void expect_skipped(log_position position, log_position first)
+{
+    ck_assert(rig_answer(&rig, &answer));
+    ck_assert_uint_eq(answer.position, position);
+    ck_assert_int_eq(answer.reply.error, LOCKSTEP_ESKIPPED);
+    ck_assert_int_eq(answer.reply.code, 0);
+    ck_assert_uint_eq(answer.reply.position, first);
+    ck_assert_uint_eq(answer.reply.body_bytes, sizeof rig_fault);
+    ck_assert_mem_eq(answer.reply.body, &rig_fault, sizeof rig_fault);
+}
+
+START_TEST(a_skipped_command_is_answered_with_the_fault_and_its_neighbours_are_applied)
+{
+    start();
+    rig.channel.board->answer_from = 1;
+    block(&rig, "ea", "F", "F", "eb");
+    rig_skip(&rig, 2, 0, 0);
+    rig_skip(&rig, 3, 0, 0);
+    run();
+    expect(1, 0, 1, "a");
+    expect_skipped(2, 2);
+    expect_skipped(3, 3);
+    ck_assert_uint_eq(rig_probe()->applied, 2);
+    ck_assert_uint_eq(rig_probe()->seen[1].position, 4);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_skipped_command_counts_as_seen_in_its_session)
+{
+    start();
+    rig.channel.board->answer_from = 2;
+    log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
+    rig_skip(&rig, put(0, session, 1, "F"), session, 1);
+    put(0, session, 1, "F");
+    put(0, session, 2, "eon");
+    ask_outcome(session, 1, 4);
+    run();
+    ck_assert_msg(!rig_status(&rig).failed, "the repetition of a skipped command reached the machine");
+    expect_skipped(2, 2);
+    expect_skipped(3, 2);
+    expect(4, 0, 4, "on");
+    expect_skipped(0, 2);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_skipped_command_is_not_called_applied_after_its_reply_was_dropped) /* E3 */
+{
+    start();
+    log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
+    rig_skip(&rig, put(0, session, 1, "F"), session, 1);
+    block_configuration(&rig, 0); /* the decision */
+    for (uint64_t seq = 2; seq <= 6; seq++) put(0, session, seq, "b30000");
+    rig.channel.board->answer_from = put(0, session, 2, "b30000");
+    put(0, session, 1, "F");
+    ask_outcome(session, 1, rig.last.index);
+    run();
+    expect(8, LOCKSTEP_EREPLIED, 0, ""); /* even a later reply is gone */
+    expect_skipped(9, 2);
+    expect_skipped(0, 2);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_skip_changes_neither_a_session_command_nor_the_answer_to_an_applied_command)
+{
+    start();
+    rig.channel.board->answer_from = 1;
+    log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
+    rig_skip(&rig, session, 0, 0);
+    put(0, session, 1, "eone");
+    rig_skip(&rig, put(0, session, 1, "eone"), session, 1);
+    run();
+    expect_open(1, session);
+    expect(2, 0, 2, "one");
+    expect(3, 0, 2, "one");
     rig_close(&rig);
 }
 END_TEST
@@ -355,6 +437,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_command_of_an_unknown_kind_is_never_passed_over);
     tcase_add_test(tests, the_reply_hash_covers_the_table);
     tcase_add_test(tests, a_run_that_ends_inside_a_block_judges_no_command_twice);
+    tcase_add_test(tests, a_skipped_command_is_answered_with_the_fault_and_its_neighbours_are_applied);
+    tcase_add_test(tests, a_skipped_command_counts_as_seen_in_its_session);
+    tcase_add_test(tests, a_skipped_command_is_not_called_applied_after_its_reply_was_dropped);
+    tcase_add_test(tests, a_skip_changes_neither_a_session_command_nor_the_answer_to_an_applied_command);
 }
 
 int main(void)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_runner_snapshot.c - when snapshots are taken, their contents, and how they are restored. The machine is
- * kv, through its plugin. Arguments: a folder for the copies, kv.so. */
+ * kv, which is linked in. */
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 
@@ -8,573 +8,602 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/crc32c.h"
 #include "lockstep/errors.h"
 
-static struct plugin kv_plugin;
-static struct runner_rig rig, other;
-static unsigned control_wakes;
+static struct runner_rig rig;
 
-struct bytes {
-    struct lockstep_writer writer;
-    struct lockstep_reader reader;
-    uint8_t at[1 << 18];
-    size_t count, read, piece;
-    size_t fail_at; /* writing beyond this offset fails */
-};
+static struct taken {
+    struct state_begin begin;
+    uint8_t at[1 << 16];
+    size_t count;
+} first, second;
 
-static struct bytes first, second;
-
-static int keep(struct lockstep_writer *writer, const void *from, size_t count)
+static void setup(void)
 {
-    struct bytes *bytes = (struct bytes *)(void *)writer;
-    if (bytes->count + count > bytes->fail_at) return LOCKSTEP_ENOSPC;
-    ck_assert_uint_le(bytes->count + count, sizeof bytes->at);
-    memcpy(bytes->at + bytes->count, from, count);
-    bytes->count += count;
-    return 0;
+    rig_open(&rig);
+    rig.machine = lockstep_machine;
 }
 
-static int give(struct lockstep_reader *reader, void *to, size_t room, size_t *ret_count)
+static void teardown(void)
 {
-    struct bytes *bytes = (struct bytes *)(void *)((uint8_t *)reader - offsetof(struct bytes, reader));
-    size_t count = bytes->count - bytes->read;
-    if (count > room) count = room;
-    if (count > bytes->piece) count = bytes->piece;
-    memcpy(to, bytes->at + bytes->read, count);
-    bytes->read += count;
-    *ret_count = count;
-    return 0;
+    rig_close(&rig);
+    memset(&rig, 0, sizeof rig); /* after a failure, check runs the teardown twice */
 }
 
-static void bytes_start(struct bytes *bytes)
+/* Start with an empty state. after: the bytes between two snapshots. */
+static void start(uint64_t after)
 {
-    bytes->writer = (struct lockstep_writer){.size = sizeof bytes->writer, .write = keep};
-    bytes->reader = (struct lockstep_reader){.size = sizeof bytes->reader, .read = give};
-    bytes->count = bytes->read = 0;
-    bytes->piece = 4096;
-    bytes->fail_at = sizeof bytes->at;
+    rig.setup.restores = false;
+    rig.setup.first_position = 0;
+    rig.setup.snapshot_after_bytes = after;
+    rig_start(&rig);
+    rig.channel.board->snapshot_allowed = true;
 }
 
-static void wake_snapshots(void *context)
+/* Start from a snapshot, which arrives in records of `piece` bytes. Returns whether the machine has started. */
+static bool restore_in_pieces(const struct taken *from, size_t piece)
 {
-    (void)context;
-    control_wakes++;
+    rig.setup.restores = true;
+    rig_start(&rig);
+    for (size_t at = 0; at < from->count; at += piece)
+        ck_assert(mailbox_put(&rig.channel.inbox, RECORD_STATE, from->at + at,
+                              from->count - at < piece ? from->count - at : piece));
+    ck_assert(mailbox_put(&rig.channel.inbox, RECORD_STATE_END, NULL, 0));
+    rig.channel.board->state_ready = true;
+    rig.given = from->begin.base.index;
+    rig_run(&rig);
+    ck_assert_int_ne(rig_status(&rig).started, rig_status(&rig).failed);
+    return rig_status(&rig).started;
 }
 
-static void start(struct runner_rig *one, uint64_t after)
+static bool restore(const struct taken *from)
 {
-    rig_open(one, 1 << 20);
-    one->options.plugin = &kv_plugin;
-    one->options.snapshot_after_bytes = after;
-    one->options.wake_snapshots = wake_snapshots;
-    rig_start(one);
-    runner_snapshot_allow(one->runner, true);
-    control_wakes = 0;
+    return restore_in_pieces(from, CHANNEL_STATE_BYTES_MAX);
 }
 
-static void run(struct runner_rig *one)
+static void run(void)
 {
-    rig_commit(one);
-    rig_run(one);
+    rig_commit(&rig);
+    rig_run(&rig);
 }
 
-/* Write the frozen snapshot to `to`, and release the snapshot. */
-static struct block_base take(struct runner_rig *one, struct bytes *to)
+/* Do the writer's work, and collect the snapshot. Returns the type of the last record; 0 = no state was frozen. */
+static uint32_t collect(struct taken *to)
 {
-    struct block_base base;
-    bytes_start(to);
-    ck_assert(runner_snapshot_ready(one->runner, &base));
-    ck_assert_int_eq(runner_snapshot_write(one->runner, &to->writer), 0);
-    runner_snapshot_done(one->runner);
-    rig_run(one);
-    ck_assert(!runner_snapshot_ready(one->runner, &base));
-    return base;
+    struct mailbox_record record = {.type = 0};
+    runner_write(rig.runner);
+    for (to->count = 0; mailbox_peek(&rig.channel.state, &record); mailbox_pass(&rig.channel.state)) {
+        if (record.type == RECORD_STATE_BEGIN) memcpy(&to->begin, record.bytes, sizeof to->begin);
+        if (record.type != RECORD_STATE) continue;
+        ck_assert_uint_le(to->count + record.count, sizeof to->at);
+        memcpy(to->at + to->count, record.bytes, record.count);
+        to->count += record.count;
+    }
+    (void)mailbox_release(&rig.channel.state);
+    rig_run(&rig);
+    return record.type;
 }
 
-static void fill(struct runner_rig *one, int from, int to)
+/* Collect a whole snapshot, and return its index. */
+static raft_index take(struct taken *to)
+{
+    ck_assert_uint_eq(collect(to), RECORD_STATE_END);
+    ck_assert_uint_eq(to->begin.base_crc, channel_base_crc(&to->begin.base));
+    return to->begin.base.index;
+}
+
+static void want(enum state_purpose purpose)
+{
+    rig.channel.board->snapshot_wanted = purpose;
+    rig_run(&rig);
+}
+
+/* Apply all blocks, and take the snapshot `first` behind them. */
+static void take_now(void)
+{
+    run();
+    want(STATE_FOR_STORAGE);
+    ck_assert_uint_eq(take(&first), rig.last.index);
+}
+
+/* Write and apply blocks of two commands each, up to the index `last`. */
+static void fill(unsigned last)
 {
     char text[64];
-    for (int i = from; i < to; i++) {
-        snprintf(text, sizeof text, "put key%d value%d", i, i * i);
-        block(one, text, "append log .");
+    for (unsigned i = (unsigned)rig.last.index; i < last; i++) {
+        snprintf(text, sizeof text, "put key%u value%u", i, i * i);
+        block(&rig, text, "append log .");
     }
+    run();
 }
 
-static bool hashes_equal(struct lockstep_hash a, struct lockstep_hash b)
+/* Further commands belong to a new session. */
+static void session_begin(void)
 {
-    return a.low == b.low && a.high == b.high;
+    rig.kind = COMMAND_SESSION_OPEN;
+    block(&rig, "");
+    rig.kind = 0;
+    rig.session = rig.last.next_position - 1;
 }
 
-static void check_same(void)
+static void expect_same(struct runner_status expected)
 {
-    struct runner_status a = rig_status(&rig), b = rig_status(&other);
-    ck_assert_uint_eq(a.applied_index, b.applied_index);
-    ck_assert_uint_eq(a.applied_position, b.applied_position);
-    ck_assert_uint_eq(a.hash_index, b.hash_index);
-    ck_assert(hashes_equal(a.state_hash, b.state_hash));
-    ck_assert(hashes_equal(a.reply_hash, b.reply_hash));
+    struct runner_status now = rig_status(&rig);
+    ck_assert_uint_eq(now.applied_index, expected.applied_index);
+    ck_assert_uint_eq(now.applied_position, expected.applied_position);
+    ck_assert_uint_eq(now.hash_index, expected.hash_index);
+    ck_assert_mem_eq(&now.state_hash, &expected.state_hash, sizeof now.state_hash);
+    ck_assert_mem_eq(&now.reply_hash, &expected.reply_hash, sizeof now.reply_hash);
 }
 
-/* Copy the blocks from index `from` on, from `rig` to `other`. */
-static void copy_log(raft_index from)
+static struct reply expect_reply(const char *text)
 {
-    for (raft_index i = from; i <= rig.last.index; i++) {
-        struct ring_slot slot;
-        struct block_header header;
-        uint8_t *to;
-        ck_assert_int_eq(ring_find(rig.storage.ring, i, &slot), 0);
-        ck_assert_int_eq(ring_claim(other.storage.ring, slot.bytes, &to), 0);
-        memcpy(to, ring_at(rig.storage.ring, slot.pos), slot.bytes);
-        memcpy(&header, to, sizeof header);
-        ring_publish(other.storage.ring, &header);
-        other.last = block_base_after(&header);
-    }
+    struct runner_answer answer;
+    ck_assert(rig_answer(&rig, &answer));
+    ck_assert_uint_eq(answer.reply.body_bytes, strlen(text));
+    ck_assert_mem_eq(answer.reply.body, text, strlen(text));
+    return answer.reply;
 }
 
-/* Start the rig `other` from a snapshot that was taken at `base`. */
-static void start_other_from(struct bytes *snapshot, const struct block_base *base, uint64_t after)
-{
-    const struct ring_options ring_options = {.bytes = 1 << 20, .block_bytes_max = 1 << 18};
-    rig_open(&other, 1 << 20);
-    other.options.plugin = &kv_plugin;
-    other.options.snapshot_after_bytes = after;
-    other.options.wake_snapshots = wake_snapshots;
-    snapshot->read = 0;
-    other.options.restore = &snapshot->reader;
-    ring_close(other.storage.ring);
-    ck_assert_int_eq(ring_open(&ring_options, &other.storage.ring), 0);
-    ring_start(other.storage.ring, base);
-    other.last = *base;
-    rig_start(&other);
-}
+/* --- taking --- */
 
 START_TEST(a_snapshot_is_due_after_so_many_bytes_and_stands_at_a_blocks_end)
 {
-    struct block_base base;
-    start(&rig, 1500);
-    fill(&rig, 0, 5);
-    run(&rig);
-    ck_assert(!runner_snapshot_ready(rig.runner, &base));
-    fill(&rig, 5, 40);
-    run(&rig);
-    base = take(&rig, &first);
-    ck_assert_uint_eq(control_wakes, 1);
-    ck_assert_uint_gt(base.index, 5);
-    ck_assert_uint_lt(base.index, 20);
+    start(1500);
+    fill(5);
+    ck_assert(!collect(&first));
+    fill(40);
     ck_assert_uint_eq(rig_status(&rig).applied_index, 40); /* the runner did not wait for the snapshot */
-    fill(&rig, 40, 41);
-    run(&rig);
-    ck_assert_uint_gt(take(&rig, &first).index, base.index); /* the next snapshot became due meanwhile */
-    rig_close(&rig);
+    raft_index index = take(&first);
+    ck_assert_uint_eq(first.begin.purpose, STATE_FOR_STORAGE);
+    ck_assert_uint_eq(rig.wakes[RUNNER_WRITER], 1);
+    ck_assert_uint_gt(index, 5);
+    ck_assert_uint_lt(index, 20);
+    fill(41);
+    ck_assert_uint_eq(take(&first), 41); /* the next snapshot became due meanwhile */
 }
 END_TEST
 
 START_TEST(the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_size) /* thesis 5.1.2 */
 {
-    struct block_base base;
-    start(&rig, 100);
-    fill(&rig, 0, 1);
-    run(&rig);
-    take(&rig, &first);
+    start(100);
+    fill(1);
+    take(&first);
     ck_assert_uint_gt(4 * first.count, 100);
-    ck_assert_uint_eq(runner_snapshot_interval(rig.runner), 4 * first.count);
-    struct ring_slot slot;
+    ck_assert_uint_eq(rig_status(&rig).snapshot_interval, 4 * first.count);
     uint64_t since = 0;
-    for (int i = 1; !runner_snapshot_ready(rig.runner, &base); i++) {
+    for (unsigned i = 2; !collect(&second); i++) {
         ck_assert_uint_lt(since, 4 * first.count);
-        fill(&rig, i, i + 1);
-        ck_assert_int_eq(ring_find(rig.storage.ring, rig.last.index, &slot), 0);
-        since += slot.bytes;
-        run(&rig);
+        fill(i);
+        since += rig.open.bytes;
     }
     ck_assert_uint_ge(since, 4 * first.count);
-    base = take(&rig, &second);
-    start_other_from(&second, &base, 100); /* a restored runner has the same interval */
-    ck_assert_uint_eq(runner_snapshot_interval(other.runner), 4 * second.count);
-    ck_assert_uint_eq(runner_snapshot_interval(rig.runner), 4 * second.count);
-    rig_close(&other);
-    rig_close(&rig);
+    ck_assert_uint_eq(rig_status(&rig).snapshot_interval, 4 * second.count);
+    ck_assert(restore(&second));
+    ck_assert_uint_eq(rig_status(&rig).snapshot_interval, 4 * second.count);
 }
 END_TEST
 
 START_TEST(the_next_snapshot_does_not_wait_for_more_than_the_log_has_room_for)
 {
-    rig_open(&rig, 1 << 20);
-    rig.options.plugin = &kv_plugin;
-    rig.options.snapshot_after_bytes = 100;
-    rig.options.log_bytes_max = 101;
-    rig.options.wake_snapshots = wake_snapshots;
-    rig_start(&rig);
-    runner_snapshot_allow(rig.runner, true);
-    fill(&rig, 0, 1);
-    run(&rig);
-    take(&rig, &first);
+    rig.setup.log_bytes_max = 101;
+    start(100);
+    fill(1);
+    take(&first);
     ck_assert_uint_gt(4 * first.count, 101);
-    ck_assert_uint_eq(runner_snapshot_interval(rig.runner), 101);
-    rig_close(&rig);
+    ck_assert_uint_eq(rig_status(&rig).snapshot_interval, 101);
 }
 END_TEST
 
 START_TEST(a_snapshot_is_due_at_the_first_block_that_is_so_much_log_time_behind_the_last_one) /* R9: log time */
 {
-    struct block_base base;
-    rig_open(&rig, 1 << 20);
-    rig.options.plugin = &kv_plugin;
-    rig.options.snapshot_after_bytes = 1 << 20;
-    rig.options.snapshot_age_ns = 5000; /* each block adds 1,000 ns */
-    rig.options.wake_snapshots = wake_snapshots;
-    rig_start(&rig);
-    runner_snapshot_allow(rig.runner, true);
-    fill(&rig, 0, 5);
-    run(&rig);
-    ck_assert(!runner_snapshot_ready(rig.runner, &base));
-    fill(&rig, 5, 9);
-    run(&rig);
-    base = take(&rig, &first);
-    ck_assert_uint_eq(base.index, 6); /* the first block's time counts as that of a snapshot */
-    fill(&rig, 9, 10);
-    run(&rig);
-    ck_assert(!runner_snapshot_ready(rig.runner, &base));
-    fill(&rig, 10, 20);
-    run(&rig);
-    ck_assert_uint_eq(take(&rig, &second).index, 11);
-    rig_close(&rig);
+    rig.setup.snapshot_age_ns = 5000; /* each block adds 1,000 ns */
+    start(1 << 20);
+    fill(5);
+    ck_assert(!collect(&first));
+    fill(9);
+    ck_assert_uint_eq(take(&first), 6); /* the first block's time counts as that of a snapshot */
+    fill(10);
+    ck_assert(!collect(&first));
+    fill(20);
+    ck_assert_uint_eq(take(&first), 11);
 }
 END_TEST
 
 START_TEST(replicas_take_the_same_snapshots_at_the_same_blocks) /* T44 */
 {
-    start(&rig, 3000);
-    start(&other, 3000);
-    fill(&rig, 0, 30);
-    copy_log(1);
-    for (raft_index i = 1; i <= 30; i++) { /* `rig` applies block by block, `other` all at once */
-        runner_commit(rig.runner, i);
-        rig_run(&rig);
-    }
-    run(&other);
-    struct block_base base = take(&rig, &first), same = take(&other, &second);
-    ck_assert_uint_eq(base.index, same.index);
+    start(3000);
+    for (unsigned i = 1; i <= 30; i++) fill(i); /* block by block */
+    raft_index index = take(&first);
+    start(3000);
+    run(); /* all at once */
+    ck_assert_uint_eq(take(&second), index);
     ck_assert_uint_eq(first.count, second.count);
     ck_assert_mem_eq(first.at, second.at, first.count);
-    rig_close(&rig);
-    rig_close(&other);
 }
 END_TEST
 
 START_TEST(nothing_is_taken_unless_it_is_allowed)
 {
-    struct block_base base;
-    start(&rig, 1);
-    runner_snapshot_allow(rig.runner, false);
-    fill(&rig, 0, 10);
-    run(&rig);
-    ck_assert(!runner_snapshot_ready(rig.runner, &base));
-    runner_snapshot_allow(rig.runner, true);
-    fill(&rig, 10, 11);
-    run(&rig);
-    ck_assert_uint_eq(take(&rig, &first).index, 11);
-    rig_close(&rig);
+    start(1);
+    rig.channel.board->snapshot_allowed = false;
+    fill(10);
+    ck_assert(!collect(&first));
+    rig.channel.board->snapshot_allowed = true;
+    fill(11);
+    ck_assert_uint_eq(take(&first), 11);
+}
+END_TEST
+
+START_TEST(a_wanted_snapshot_waits_until_the_frozen_state_is_written) /* T41 */
+{
+    start(1);
+    fill(3);
+    want(STATE_FOR_TRIAL);
+    ck_assert_uint_eq(take(&first), 1);
+    ck_assert_uint_eq(take(&first), 3);
+    ck_assert_uint_eq(first.begin.purpose, STATE_FOR_TRIAL);
+    ck_assert(!collect(&first));
 }
 END_TEST
 
 START_TEST(a_machine_without_snapshots_takes_none_and_says_so)
 {
-    struct block_base base;
-    rig_open(&rig, 1 << 20);
-    rig.options.snapshot_after_bytes = 1;
-    rig_start(&rig); /* the probe machine has no snapshots */
-    runner_snapshot_allow(rig.runner, true);
-    block(&rig, "e1");
-    run(&rig);
-    ck_assert(!runner_snapshot_ready(rig.runner, &base));
-    ck_assert(!rig_status(&rig).can_snapshot);
-    rig_close(&rig);
-    start(&rig, 1);
+    start(1);
     ck_assert(rig_status(&rig).can_snapshot);
-    rig_close(&rig);
+    rig.machine.snapshot_begin = NULL;
+    start(1);
+    fill(1);
+    ck_assert(!collect(&first));
+    ck_assert(!rig_status(&rig).can_snapshot);
+    want(STATE_FOR_SUCCESSOR);
+    ck_assert_uint_eq(collect(&first), RECORD_STATE_ABORT);
 }
 END_TEST
 
+static unsigned snapshot_begins;
+
+static int begin_fails_first(void *machine, void **ret_snapshot)
+{
+    return ++snapshot_begins == 1 ? -1 : lockstep_machine.snapshot_begin(machine, ret_snapshot);
+}
+
+static int write_fails_second(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    return snapshot_begins == 2 ? -1 : lockstep_machine.snapshot_write(machine, snapshot, writer);
+}
+
+START_TEST(an_error_of_a_snapshot_call_ends_only_that_snapshot)
+{
+    rig.machine.snapshot_begin = begin_fails_first;
+    rig.machine.snapshot_write = write_fails_second;
+    start(1);
+    for (unsigned i = 1; i <= 2; i++) {
+        fill(i);
+        ck_assert_uint_eq(collect(&first), RECORD_STATE_ABORT);
+    }
+    fill(3);
+    ck_assert_uint_eq(take(&first), 3);
+}
+END_TEST
+
+/* --- restoring --- */
+
 START_TEST(a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all) /* T48, T51 */
 {
-    start(&rig, 3000);
-    fill(&rig, 0, 60);
-    run(&rig);
-    struct block_base base = take(&rig, &first);
+    start(3000);
+    fill(60);
+    raft_index index = take(&first);
+    struct runner_status expected = rig_status(&rig);
     for (size_t piece = 1; piece < 5000; piece = piece * 7 + 1) {
-        first.piece = piece;
-        start_other_from(&first, &base, 3000);
-        ck_assert_uint_eq(rig_status(&other).applied_index, base.index);
-        ck_assert_uint_eq(rig_status(&other).applied_position, base.next_position - 1);
-        copy_log(base.index + 1);
-        run(&other);
-        check_same();
-        rig_close(&other);
+        ck_assert(restore_in_pieces(&first, piece));
+        ck_assert_uint_eq(rig_status(&rig).applied_index, index);
+        ck_assert_uint_eq(rig_status(&rig).hash_index, index);
+        ck_assert_uint_eq(rig_status(&rig).applied_position, 2 * index);
+        run();
+        expect_same(expected);
     }
-    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(no_query_is_answered_before_the_state_is_restored) /* N3, T40, T48 */
+{
+    struct runner_answer answer;
+    rig.setup.restores = true;
+    rig_start(&rig);
+    ck_assert(rig_ask(&rig, (struct query_record){0}, "get log"));
+    rig_run(&rig);
+    ck_assert(!rig_answer(&rig, &answer));
+    ck_assert(mailbox_put(&rig.channel.inbox, RECORD_STATE_ABORT, NULL, 0));
+    rig.channel.board->state_ready = true;
+    rig_run(&rig);
+    expect_fault(&rig, CAUSE_STATE, LOCKSTEP_ECORRUPT);
+    ck_assert(!rig_answer(&rig, &answer));
 }
 END_TEST
 
 START_TEST(a_repeated_command_is_known_after_a_restore) /* M1, T59 */
 {
-    struct runner_answer answer;
-    start(&rig, 1);
-    rig.kind = COMMAND_SESSION_OPEN;
-    block(&rig, "");
-    rig.kind = 0;
-    rig.session = 1;
+    start(0);
+    session_begin();
     rig.seq = 5;
-    runner_snapshot_allow(rig.runner, false);
     block(&rig, "incr n 3");
-    run(&rig);
-    runner_snapshot_allow(rig.runner, true);
-    block_empty(&rig, BLOCK_TERM);
-    run(&rig);
-    take(&rig, &first);
-    struct runner_state *state;
-    char why[256] = "";
-    ck_assert_msg(runner_state_read(rig.runner, &first.reader, &state, why, sizeof why) == 0, "%s", why);
-    ck_assert_uint_eq(runner_state_base(state).index, 3);
-    start(&other, 0);
-    ck_assert(runner_goes_on(other.runner));
-    runner_halt(other.runner);
-    rig_run(&other);
-    ck_assert(runner_halted(other.runner));
-    ring_epoch_begin(other.storage.ring);
-    struct block_base base = runner_state_base(state);
-    ring_restart(other.storage.ring, &base);
-    ring_epoch_end(other.storage.ring, 3, false);
-    other.last = base;
-    runner_replace(other.runner, state);
-    ck_assert(
-        !runner_goes_on(other.runner)); /* the machine is slow: the next install waits (tests/sim: seed 0x186ad) */
-    rig_run(&other);
-    ck_assert(runner_goes_on(other.runner));
-    ck_assert(!runner_halted(other.runner));
-    ck_assert_uint_eq(rig_status(&other).applied_index, 3);
-    runner_answer_from(other.runner, 1);
-    other.session = 1;
-    other.seq = 5;
-    block(&other, "incr n 3");
-    other.session = other.seq = 0;
-    block(&other, "get n");
-    run(&other);
-    ck_assert(runner_answer_next(other.runner, &answer));
-    ck_assert_uint_eq(answer.reply.position, 2);
-    ck_assert_uint_eq(answer.reply.body_bytes, 1);
-    ck_assert_uint_eq(answer.reply.body[0], '3');
-    ck_assert(runner_answer_next(other.runner, &answer));
-    ck_assert_uint_eq(answer.reply.body[0], '3'); /* and not 6 */
-    rig_close(&rig);
-    rig_close(&other);
+    take_now();
+    ck_assert(restore(&first));
+    rig.channel.board->answer_from = 1;
+    block(&rig, "incr n 3");
+    rig.seq = 6;
+    block(&rig, "get n");
+    run();
+    ck_assert_uint_eq(expect_reply("3").position, 2);
+    expect_reply("3"); /* and not 6 */
 }
 END_TEST
 
-START_TEST(a_state_takes_the_machines_place_in_one_step_behind_a_halt) /* T40, T48 */
+START_TEST(a_skipped_command_is_known_after_a_restore_with_or_without_its_reply) /* X7 */
 {
-    struct runner_state *state;
-    char why[256];
-    start(&rig, 3000);
-    fill(&rig, 0, 60);
-    run(&rig);
-    struct block_base base = take(&rig, &first);
-    start(&other, 0);
-    block(&other, "put old state");
-    run(&other);
-    ck_assert_int_eq(runner_state_read(rig.runner, &first.reader, &state, why, sizeof why), 0);
-    first.read = 0;
-    runner_state_free(rig.runner, state);
-    ck_assert_int_eq(runner_state_read(other.runner, &first.reader, &state, why, sizeof why), 0);
-    runner_halt(other.runner);
-    block(&other, "put never applied");
-    run(&other);
-    ck_assert(runner_halted(other.runner));
-    ck_assert_uint_eq(rig_status(&other).applied_index, 1);
-    ck_assert_int_eq(runner_query(other.runner, 1, 0, 1, (const uint8_t *)"get old", 7), 0); /* the old state answers */
-    rig_run(&other);
-    struct runner_answer answer;
-    ck_assert(runner_answer_next(other.runner, &answer));
-    ck_assert_uint_eq(answer.reply.body_bytes, 5);
-    ck_assert(!runner_answer_next(other.runner, &answer));
-    ring_epoch_begin(other.storage.ring);
-    ring_cut(other.storage.ring, 3);
-    ring_restart(other.storage.ring, &base);
-    ring_epoch_end(other.storage.ring, 3, false);
-    other.last = base;
-    runner_replace(other.runner, state);
-    runner_commit(other.runner, base.index);
-    rig_run(&other);
-    ck_assert_uint_eq(rig_status(&other).hash_index, base.index);
-    copy_log(base.index + 1);
-    run(&other);
-    check_same();
-    ck_assert_int_eq(runner_query(other.runner, 2, 0, 1, (const uint8_t *)"get old", 7), 0);
-    rig_run(&other);
-    ck_assert(runner_answer_next(other.runner, &answer));
-    ck_assert_int_eq(answer.reply.code, 1); /* no such key */
-    rig_close(&rig);
-    rig_close(&other);
-}
-END_TEST
+    static char large[5011] = "put large ";
+    memset(large + 10, 'x', 5000);
+    rig.setup.sessions.replies_bytes = 1 << 14;
+    start(0);
+    block(&rig, large);
+    session_begin();
+    rig_skip(&rig, 3, rig.session, 1);
+    rig_skip(&rig, 9, rig.session, 7);
+    for (rig.seq = 1; rig.seq <= 7; rig.seq++) block(&rig, "get large"); /* the reply to seq 1 is dropped */
+    block_configuration(&rig, 0);
+    take_now();
+    for (rig.seq = 1; rig.seq <= 7; rig.seq += 6) block(&rig, "get large");
+    run();
+    struct runner_status expected = rig_status(&rig);
 
-START_TEST(a_state_waits_until_the_old_machines_snapshot_is_let_go) /* T41 */
-{
-    struct runner_state *state;
-    struct block_base base;
-    char why[256], large[2048] = "put large ";
-    memset(large + strlen(large), 'x', sizeof large - strlen(large) - 1);
-    start(&rig, 1);
-    fill(&rig, 0, 1);
-    run(&rig);
-    take(&rig, &first);
-    block(&rig, large, "append log .");
-    run(&rig);
-    ck_assert(runner_snapshot_ready(rig.runner, &base)); /* the control thread has not written the snapshot yet */
-    ck_assert_int_eq(runner_state_read(rig.runner, &first.reader, &state, why, sizeof why), 0);
-    runner_halt(rig.runner);
-    rig_run(&rig);
-    runner_replace(rig.runner, state);
-    rig_run(&rig);
-    ck_assert(runner_halted(rig.runner));
-    bytes_start(&second);
-    ck_assert_int_eq(runner_snapshot_write(rig.runner, &second.writer), 0);
-    runner_snapshot_done(rig.runner);
-    rig_run(&rig);
-    ck_assert(!runner_halted(rig.runner));
-    ck_assert_uint_eq(rig_status(&rig).applied_index, 2); /* the runner continued after block 1 */
-    rig_close(&rig);
+    ck_assert(restore(&first));
+    rig.channel.board->answer_from = 1;
+    run();
+    for (log_position position = 3; position <= 9; position += 6) {
+        struct runner_answer answer;
+        ck_assert(rig_answer(&rig, &answer));
+        ck_assert_int_eq(answer.reply.error, LOCKSTEP_ESKIPPED);
+        ck_assert_uint_eq(answer.reply.position, position);
+        ck_assert_uint_eq(answer.reply.index, position == 3 ? 0 : 9); /* only a kept reply has an index */
+        ck_assert_mem_eq(answer.reply.body, &rig_fault, sizeof rig_fault);
+    }
+    expect_same(expected);
 }
 END_TEST
 
 START_TEST(the_newest_configuration_goes_along) /* R6 */
 {
-    struct runner_state *state;
-    char why[256];
-    start(&rig, 1);
-    runner_snapshot_allow(rig.runner, false);
-    block(&rig, "put a b");
-    block_configuration(&rig, 7);
-    run(&rig);
-    runner_snapshot_allow(rig.runner, true);
-    block(&rig, "put a c");
-    run(&rig);
-    take(&rig, &first);
-    ck_assert_int_eq(runner_state_read(rig.runner, &first.reader, &state, why, sizeof why), 0);
-    const struct runner_configuration *configuration = runner_state_configuration(state);
-    ck_assert_uint_eq(configuration->index, 2);
+    struct block_base base;
+    struct runner_configuration configuration;
     struct configuration members;
-    ck_assert_int_eq(configuration_read(configuration->bytes, configuration->count, &members), 0);
+    start(0);
+    fill(1);
+    block_configuration(&rig, 7);
+    fill(3);
+    take_now();
+    ck_assert_int_eq(runner_snapshot_peek(first.at, first.count, "kv", &base, &configuration), 0);
+    ck_assert_uint_eq(channel_base_crc(&base), channel_base_crc(&rig.last));
+    ck_assert_uint_eq(configuration.index, 2);
+    ck_assert_int_eq(configuration_read(configuration.bytes, configuration.count, &members), 0);
     ck_assert_uint_eq(members.cluster_id, 7);
-    runner_state_free(rig.runner, state);
-    rig_close(&rig);
+    ck_assert_int_eq(runner_snapshot_peek(first.at, first.count, "bank", &base, &configuration), LOCKSTEP_EFOREIGN);
+    ck_assert_int_eq(runner_snapshot_peek(first.at, 300, "kv", &base, &configuration), LOCKSTEP_ECORRUPT);
 }
 END_TEST
 
 START_TEST(a_snapshot_says_in_which_life_it_was_taken) /* E7 */
 {
-    start(&rig, 1);
-    runner_snapshot_allow(rig.runner, false);
+    start(0);
     block_configuration(&rig, 7);
-    rig.kind = COMMAND_SESSION_OPEN;
-    block(&rig, "");
-    rig.kind = 0;
-    run(&rig);
-    runner_snapshot_allow(rig.runner, true);
-    block(&rig, "put a b");
-    run(&rig);
-    struct block_base base = take(&rig, &first);
+    session_begin();
+    take_now();
     block_configuration(&rig, 7); /* a change of members */
-    run(&rig);
-    start_other_from(&first, &base, 0);
-    copy_log(base.index + 1);
-    run(&other);
-    ck_assert_uint_eq(rig_status(&other).sessions, 1);
-    check_same();
-    rig_close(&other);
-    rig_close(&rig);
+    run();
+    struct runner_status expected = rig_status(&rig);
+    ck_assert(restore(&first));
+    run();
+    ck_assert_uint_eq(rig_status(&rig).sessions, 1);
+    expect_same(expected);
 }
 END_TEST
 
-START_TEST(damaged_foreign_and_newer_snapshots_are_refused)
+START_TEST(damaged_foreign_and_newer_snapshots_are_refused) /* N4 */
 {
-    struct runner_state *state;
-    char why[256];
-    start(&rig, 200);
-    fill(&rig, 0, 4);
-    run(&rig);
-    take(&rig, &first);
-    for (size_t cut = 0; cut < first.count; cut++) {
-        bytes_start(&second);
-        memcpy(second.at, first.at, cut);
-        second.count = cut;
-        ck_assert_int_ne(runner_state_read(rig.runner, &second.reader, &state, why, sizeof why), 0);
-    }
+    start(0);
+    fill(2);
+    take_now();
+    second = first;
+    for (second.count = 0; second.count <= first.count + 1; second.count++)
+        ck_assert_int_eq(restore(&second), second.count == first.count);
     for (size_t at = 0; at < first.count; at++) {
-        bytes_start(&second);
-        memcpy(second.at, first.at, first.count);
-        second.count = first.count;
+        second = first;
         second.at[at] ^= (uint8_t)(1 << at % 8);
-        int rc = runner_state_read(rig.runner, &second.reader, &state, why, sizeof why);
-        ck_assert_msg(rc != 0, "byte %zu of %zu", at, first.count);
+        ck_assert_msg(!restore(&second), "byte %zu of %zu", at, first.count);
     }
-    bytes_start(&second);
-    memcpy(second.at, first.at, first.count);
-    second.count = first.count;
-    rig_open(&other, 1 << 20);
-    rig_start(&other); /* runs the probe machine, not kv */
-    ck_assert_int_eq(runner_state_read(other.runner, &second.reader, &state, why, sizeof why), LOCKSTEP_EINVAL);
-    ck_assert_ptr_nonnull(strstr(why, "probe"));
-    rig_close(&other);
-    rig_close(&rig);
+    second = first;
+    second.at[8]++; /* the version; runner_snapshot.c describes the head */
+    uint32_t crc = crc32c(second.at + 8, 160);
+    memcpy(second.at + 4, &crc, sizeof crc);
+    restore(&second);
+    expect_fault(&rig, CAUSE_STATE, LOCKSTEP_EVERSION);
+    rig.machine.name = "bank";
+    restore(&first);
+    expect_fault(&rig, CAUSE_STATE, LOCKSTEP_EFOREIGN);
+    rig.machine.restore = NULL;
+    restore(&first);
+    expect_fault(&rig, CAUSE_STATE, LOCKSTEP_EINVAL);
 }
 END_TEST
 
-START_TEST(a_writer_that_fails_ends_the_snapshot)
+/* --- from one version to the next (U3) --- */
+
+/* Block 1 opens a session. Blocks 2 to 4 count to 9 in that session, at the positions 2 to 10. */
+static void count_to_nine(void)
 {
-    struct block_base base;
-    start(&rig, 1);
-    fill(&rig, 0, 1);
-    run(&rig);
-    bytes_start(&first);
-    first.fail_at = 200;
-    ck_assert(runner_snapshot_ready(rig.runner, &base));
-    ck_assert_int_eq(runner_snapshot_write(rig.runner, &first.writer), LOCKSTEP_ENOSPC);
-    runner_snapshot_done(rig.runner);
+    session_begin();
+    for (unsigned i = 0; i < 3; i++) {
+        block_begin(&rig);
+        for (unsigned j = 0; j < 3; j++) {
+            rig.seq++;
+            block_add(&rig, "incr n 1");
+        }
+        block_end(&rig, BLOCK_COMMANDS);
+    }
+}
+
+static void run_to(struct log_point end)
+{
+    rig.channel.board->end_index = end.index;
+    rig.channel.board->end_position = end.position;
+    run();
+    ck_assert(rig_status(&rig).at_end);
+    ck_assert_uint_eq(rig_status(&rig).applied_index, end.index - 1);
+}
+
+static void hand_over(log_position first_position)
+{
+    want(STATE_FOR_SUCCESSOR);
+    take(&first);
+    rig.setup.first_position = first_position;
+    ck_assert(restore(&first));
+}
+
+START_TEST(a_successor_continues_exactly_at_the_end_of_its_predecessor)
+{
+    static const struct {
+        log_position end, applied;
+    } cases[] = {{0, 4}, {5, 4}, {6, 5}, {7, 6}};
+    start(0);
+    count_to_nine();
+    run();
+    struct runner_status expected = rig_status(&rig);
+    for (unsigned i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        start(0);
+        run_to((struct log_point){3, cases[i].end});
+        ck_assert_uint_gt(rig.node_wakes, 0);
+        ck_assert_uint_eq(rig_status(&rig).applied_position, cases[i].applied);
+        hand_over(cases[i].end);
+        ck_assert_uint_eq(rig_status(&rig).applied_position, cases[i].applied);
+        run();
+        ck_assert_uint_eq(rig_status(&rig).commands, 10 - cases[i].applied);
+        expect_same(expected);
+    }
+    start(0);
+    for (log_position end = 5; end <= 7; end++) { /* several versions within one block */
+        run_to((struct log_point){3, end});
+        hand_over(end);
+    }
+    run();
+    expect_same(expected);
+}
+END_TEST
+
+START_TEST(a_runner_that_ends_in_front_of_a_block_still_answers_queries)
+{
+    start(0);
+    count_to_nine();
+    run_to((struct log_point){3, 0});
+    ck_assert(rig_ask(&rig, (struct query_record){.min_index = 2}, "get n"));
     rig_run(&rig);
-    fill(&rig, 1, 2);
-    run(&rig);
-    ck_assert_uint_eq(take(&rig, &first).index, 2);
-    rig_close(&rig);
+    expect_reply("3");
+}
+END_TEST
+
+static void expect_state_is_hidden(void)
+{
+    struct runner_answer answer;
+    ck_assert(rig_ask(&rig, (struct query_record){0}, "get n"));
+    want(STATE_FOR_STORAGE);
+    ck_assert(!rig_answer(&rig, &answer));
+    ck_assert(!collect(&second));
+    ck_assert_uint_eq(rig_status(&rig).hash_index, 0);
+}
+
+START_TEST(a_state_within_a_block_is_not_queried_hashed_or_stored) /* H1 */
+{
+    start(0);
+    count_to_nine();
+    run_to((struct log_point){3, 6});
+    expect_state_is_hidden();
+    hand_over(6);
+    expect_state_is_hidden();
+    run();
+    expect_reply("9");
+    ck_assert_uint_eq(take(&second), 4);
+}
+END_TEST
+
+static int restore_only_from_old(void *machine, struct lockstep_reader *reader)
+{
+    ck_assert_uint_eq(reader->size, sizeof *reader);
+    return strcmp(reader->version, "old") == 0 ? lockstep_machine.restore(machine, reader) : -5;
+}
+
+START_TEST(restore_learns_which_version_wrote_the_state_and_may_refuse)
+{
+    start(0);
+    fill(2);
+    take_now();
+    rig.machine.restore = restore_only_from_old;
+    strcpy(rig.setup.written_by, "old");
+    ck_assert(restore(&first));
+    strcpy(rig.setup.written_by, "newer");
+    restore(&first);
+    expect_fault(&rig, CAUSE_RETURNED, -5);
+    ck_assert_int_eq(rig.channel.board->fault.call, CALL_RESTORE);
+}
+END_TEST
+
+static struct lockstep_hash hash_of_next_version(void *machine)
+{
+    struct lockstep_hash hash = lockstep_machine.hash(machine);
+    hash.low++;
+    return hash;
+}
+
+START_TEST(the_restored_state_may_have_another_hash_only_if_another_version_wrote_it)
+{
+    start(0);
+    fill(2);
+    take_now();
+    rig.machine.hash = hash_of_next_version;
+    restore(&first);
+    expect_fault(&rig, CAUSE_STATE, LOCKSTEP_ECORRUPT);
+    ck_assert_ptr_nonnull(strstr(rig.channel.board->why, "another hash()"));
+    rig.setup.converts = true;
+    ck_assert(restore(&first));
 }
 END_TEST
 
 static void add(TCase *tests)
 {
+    tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, a_snapshot_is_due_after_so_many_bytes_and_stands_at_a_blocks_end);
     tcase_add_test(tests, the_next_snapshot_waits_until_the_log_is_four_times_the_last_ones_size);
     tcase_add_test(tests, the_next_snapshot_does_not_wait_for_more_than_the_log_has_room_for);
     tcase_add_test(tests, a_snapshot_is_due_at_the_first_block_that_is_so_much_log_time_behind_the_last_one);
     tcase_add_test(tests, replicas_take_the_same_snapshots_at_the_same_blocks);
     tcase_add_test(tests, nothing_is_taken_unless_it_is_allowed);
+    tcase_add_test(tests, a_wanted_snapshot_waits_until_the_frozen_state_is_written);
     tcase_add_test(tests, a_machine_without_snapshots_takes_none_and_says_so);
+    tcase_add_test(tests, an_error_of_a_snapshot_call_ends_only_that_snapshot);
     tcase_add_test(tests, a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all);
+    tcase_add_test(tests, no_query_is_answered_before_the_state_is_restored);
     tcase_add_test(tests, a_repeated_command_is_known_after_a_restore);
-    tcase_add_test(tests, a_state_takes_the_machines_place_in_one_step_behind_a_halt);
-    tcase_add_test(tests, a_state_waits_until_the_old_machines_snapshot_is_let_go);
+    tcase_add_test(tests, a_skipped_command_is_known_after_a_restore_with_or_without_its_reply);
     tcase_add_test(tests, the_newest_configuration_goes_along);
     tcase_add_test(tests, a_snapshot_says_in_which_life_it_was_taken);
     tcase_add_test(tests, damaged_foreign_and_newer_snapshots_are_refused);
-    tcase_add_test(tests, a_writer_that_fails_ends_the_snapshot);
+    tcase_add_test(tests, a_successor_continues_exactly_at_the_end_of_its_predecessor);
+    tcase_add_test(tests, a_runner_that_ends_in_front_of_a_block_still_answers_queries);
+    tcase_add_test(tests, a_state_within_a_block_is_not_queried_hashed_or_stored);
+    tcase_add_test(tests, restore_learns_which_version_wrote_the_state_and_may_refuse);
+    tcase_add_test(tests, the_restored_state_may_have_another_hash_only_if_another_version_wrote_it);
 }
 
-int main(int argc, char **argv)
+int main(void)
 {
-    char why[1024];
-    if (argc != 3) return 2;
-    if (plugin_load(argv[2], argv[1], "kv", &kv_plugin, why, sizeof why) != 0) {
-        fprintf(stderr, "%s\n", why);
-        return 2;
-    }
     return unit_main("runner snapshot", add);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_runner_threads.c - loop and machine on two threads over the real ring, a third one reading status; a machine that
- * hangs while the ring moves on (M4). Meant for TSan too. */
+/* test_runner_threads.c - node, machine and writer on real threads: answers and hashes, a machine that hangs (M4), and a
+ * snapshot that is larger than the mailboxes. A lost wake-up hangs a test until its time is over. Meant for TSan too. */
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 
@@ -14,33 +14,47 @@
 #include "base/random.h"
 #include "lockstep/errors.h"
 
-static struct runner_rig rig;
+static struct runner_rig rig, successor;
 static _Atomic bool ending;
 
 /* The machine's thread as the server runs it: sleeps unless there is more to do or the bell rang. */
 static void *run_machine(void *argument)
 {
-    (void)argument;
-    while (!atomic_load(&ending)) {
-        if (runner_work(rig.runner)) continue;
-        sem_wait(&rig.machine_bell); /* a lost wake-up hangs here, and the test times out */
-    }
+    struct runner_rig *own = argument;
+    while (!atomic_load(&ending))
+        if (!runner_work(own->runner)) sem_wait(&own->bells[RUNNER_MACHINE]);
     return NULL;
 }
 
-static pthread_t start_machine(void)
+static void *run_writer(void *argument)
 {
-    pthread_t thread;
-    atomic_store(&ending, false);
-    ck_assert_int_eq(pthread_create(&thread, NULL, run_machine, NULL), 0);
-    return thread;
+    struct runner_rig *own = argument;
+    for (; !atomic_load(&ending); sem_wait(&own->bells[RUNNER_WRITER])) runner_write(own->runner);
+    return NULL;
 }
 
-static void end_machine(pthread_t thread)
+struct threads {
+    struct runner_rig *rig;
+    pthread_t of[RUNNER_THREADS];
+};
+
+static struct threads start_machine(struct runner_rig *own)
+{
+    struct threads threads = {.rig = own};
+    atomic_store(&ending, false);
+    own->has_threads = true;
+    ck_assert_int_eq(pthread_create(&threads.of[RUNNER_MACHINE], NULL, run_machine, own), 0);
+    ck_assert_int_eq(pthread_create(&threads.of[RUNNER_WRITER], NULL, run_writer, own), 0);
+    return threads;
+}
+
+static void end_machine(struct threads threads)
 {
     atomic_store(&ending, true);
-    sem_post(&rig.machine_bell);
-    pthread_join(thread, NULL);
+    for (unsigned i = 0; i < RUNNER_THREADS; i++) {
+        sem_post(&threads.rig->bells[i]);
+        pthread_join(threads.of[i], NULL);
+    }
 }
 
 /* Read the status all the time. Check that the hashes match their index and that indexes never fall. */
@@ -67,13 +81,9 @@ static void *run_observer(void *argument)
 }
 
 /* One block of the history: small replies, and now and then one so large that the answers' queue fills. */
-static void write_block(struct random *history, uint32_t room)
+static void write_block(struct random *history)
 {
-    while (!block_try_begin(&rig, room)) {
-        /* The ring is full of blocks that are not yet applied or not yet stored. */
-        rig_store(&rig, rig.last.index);
-        sched_yield();
-    }
+    block_begin(&rig);
     uint64_t commands = 1 + random_below(history, 8);
     for (uint64_t i = 0; i < commands; i++) {
         char text[64];
@@ -93,10 +103,10 @@ static struct runner_status apply_inline(uint64_t seed)
 {
     struct random history;
     random_seed(&history, seed);
-    rig_open(&rig, 1 << 20);
+    rig_open(&rig);
     rig_start(&rig);
     for (uint64_t i = 0; i < blocks_of_history; i++) {
-        write_block(&history, 4096);
+        write_block(&history);
         rig_commit(&rig);
         rig_run(&rig);
     }
@@ -114,10 +124,11 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
     struct random history, way;
     random_seed(&history, seed);
     random_seed(&way, seed + 1);
-    rig_open(&rig, 1 << 17); /* small: the machine often finds that the ring has passed it */
+    rig_open(&rig);
     rig_start(&rig);
-    runner_answer_from(rig.runner, 1);
-    pthread_t machine = start_machine(), observer;
+    rig.channel.board->answer_from = 1;
+    struct threads machine = start_machine(&rig);
+    pthread_t observer;
     _Atomic uint64_t looks = 0;
     uint64_t queries_asked = 0, queries_answered = 0;
     ck_assert_int_eq(pthread_create(&observer, NULL, run_observer, &looks), 0);
@@ -126,33 +137,28 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
     for (uint64_t written = 0;
          answered < appended || written < blocks_of_history || queries_answered < queries_asked;) {
         if (written < blocks_of_history) {
-            write_block(&history, 4096);
+            write_block(&history);
             written++;
             appended = rig.last.next_position - 1;
             if (random_below(&way, 3) == 0 || written == blocks_of_history) rig_commit(&rig);
-            if (random_below(&way, 8) == 0) {
-                rig_store(&rig, rig.last.index);
-                runner_commit(rig.runner, rig.last.index);
-                (void)ring_room(rig.storage.ring, random_below(&way, 1 << 17));
-            }
             char query[24];
             snprintf(query, sizeof query, "echo:%llu", (unsigned long long)queries_asked);
-            raft_index min_index = random_below(&way, runner_applied_index(rig.runner) + 1);
-            if (random_below(&way, 4) == 0 && runner_query(rig.runner, queries_asked, 0, min_index,
-                                                           (const uint8_t *)query, (uint32_t)strlen(query)) == 0)
+            raft_index min_index = random_below(&way, rig_status(&rig).applied_index + 1);
+            if (random_below(&way, 4) == 0 && rig_ask(&rig, (struct query_record){.min_index = min_index}, query))
                 queries_asked++;
             if (random_below(&way, 10) != 0) continue;
+        } else {
+            sem_wait(&rig.node_bell);
         }
         struct runner_answer answer;
-        while (runner_answer_next(rig.runner, &answer)) {
+        while (rig_answer(&rig, &answer)) {
             ck_assert_int_eq(answer.reply.error, 0);
-            if (answer.type == RUNNER_ANSWER_APPLIED) {
+            if (answer.position != 0) {
                 ck_assert_uint_eq(answer.position, answered + 1);
                 answered++;
             } else {
                 char echo[24];
-                snprintf(echo, sizeof echo, "%llu", (unsigned long long)answer.tag);
-                ck_assert_uint_eq(answer.tag, queries_answered++);
+                snprintf(echo, sizeof echo, "%llu", (unsigned long long)queries_answered++);
                 ck_assert_uint_eq(answer.reply.body_bytes, strlen(echo));
                 ck_assert_mem_eq(answer.reply.body, echo, answer.reply.body_bytes);
             }
@@ -173,42 +179,101 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
 }
 END_TEST
 
-START_TEST(a_machine_that_hangs_holds_one_batch_and_nobody_waits_for_it) /* M4 */
+/* Write a block that puts a value of nearly 1 MiB. prefix: "put" for kv, "n" for the probe. */
+static raft_index write_large_block(const char *prefix)
 {
-    enum { RING_BYTES = 1 << 20, BATCH_BYTES = 4096 };
-    rig_open(&rig, RING_BYTES);
-    rig.options.batch_bytes_max = BATCH_BYTES;
+    static char text[1000000];
+    int count = snprintf(text, sizeof text, "%s key%u ", prefix, (unsigned)rig.last.index);
+    memset(text + count, 'a' + (int)(rig.last.index % 26), sizeof text - (size_t)count);
+    block_begin(&rig);
+    block_add_bytes(&rig, text, sizeof text);
+    return block_end(&rig, BLOCK_COMMANDS);
+}
+
+START_TEST(a_machine_that_hangs_shows_its_command_and_catches_up_behind_a_full_inbox) /* M4, X9, T60 */
+{
+    rig_open(&rig);
     rig_start(&rig);
-    pthread_t machine = start_machine();
+    struct threads machine = start_machine(&rig);
     block(&rig, "ebefore");
     block(&rig, "h");
     rig_commit(&rig);
     probe_await_hanging();
 
-    /* The loop still reads the status, queues queries, and appends blocks until the ring reaches the pinned batch. */
-    ck_assert_int_eq(runner_query(rig.runner, 1, 0, 2, (const uint8_t *)"count", 5), 0);
-    uint64_t bytes = 0;
-    while (rig.last.index < RIG_BLOCKS_MAX / 2 && block_try_begin(&rig, 4096)) {
-        for (unsigned i = 0; i < 40; i++) block_add(&rig, "ea filler, that is not so short as others");
-        bytes += rig.open.bytes;
-        rig_store(&rig, block_end(&rig, BLOCK_COMMANDS));
-        runner_commit(rig.runner, rig.last.index);
-        ck_assert_uint_le(runner_applied_index(rig.runner), 1);
-    }
-    ck_assert_uint_ge(bytes, RING_BYTES - 2 * BATCH_BYTES);
+    ck_assert(rig_ask(&rig, (struct query_record){.min_index = 2}, "count"));
+    while (rig_give(&rig, write_large_block("n"))) continue;
+    struct runner_status status = rig_status(&rig);
+    ck_assert_int_eq(status.call.kind, CALL_APPLY);
+    ck_assert_uint_eq(status.call.at.position, 2);
+    ck_assert_uint_eq(status.applied_position, 1);
 
     probe_release();
-    while (runner_applied_index(rig.runner) < rig.last.index) sched_yield();
-    ck_assert_uint_eq(rig_status(&rig).applied_position, rig.last.next_position - 1);
-    struct runner_answer answer;
-    ck_assert(runner_answer_next(rig.runner, &answer));
-    ck_assert_uint_eq(answer.tag, 1);
-    ck_assert_int_eq(answer.reply.error, 0);
-    ck_assert(!runner_answer_next(rig.runner, &answer));
+    while (!rig_give(&rig, rig.last.index)) sem_wait(&rig.node_bell);
+    while (rig_status(&rig).applied_index < rig.last.index) sched_yield();
     end_machine(machine);
     ck_assert_uint_eq(rig_probe()->applied, rig.last.next_position - 1);
-    rig_fill_ring(&rig); /* and the pin is gone */
+    struct runner_answer answer;
+    ck_assert(rig_answer(&rig, &answer));
+    ck_assert_int_eq(answer.reply.error, 0);
+    ck_assert(!rig_answer(&rig, &answer));
     rig_close(&rig);
+}
+END_TEST
+
+/* Pass a record of a snapshot to the successor, as a node does. restore() may begin when the inbox is full. */
+static void forward_state(const struct mailbox_record *record)
+{
+    while (!mailbox_put(&successor.channel.inbox, record->type, record->bytes, record->count)) {
+        successor.channel.board->state_ready = true;
+        rig_wake(&successor, RUNNER_MACHINE);
+        sem_wait(&successor.node_bell);
+    }
+    rig_wake(&successor, RUNNER_MACHINE);
+}
+
+START_TEST(a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_another) /* U3 */
+{
+    rig_open(&rig);
+    rig_open(&successor);
+    rig.machine = successor.machine = lockstep_machine; /* kv */
+    successor.setup.restores = true;
+    rig_start(&rig);
+    rig_start(&successor);
+    for (uint64_t bytes = 0; bytes < rig.channel.inbox.capacity + rig.channel.state.capacity; bytes += rig.open.bytes) {
+        rig_give(&rig, write_large_block("put"));
+        rig_run(&rig);
+    }
+    struct runner_status frozen = rig_status(&rig);
+    rig.channel.board->snapshot_wanted = STATE_FOR_TRIAL;
+    struct threads old = start_machine(&rig), new = start_machine(&successor);
+
+    /* While the writer waits for the node, the machine is not blamed (X9) and applies further commands. */
+    while (rig.waits[RUNNER_WRITER] == 0) sched_yield();
+    ck_assert_uint_eq(rig_status(&rig).writer_steps % 2, 0);
+    rig_give(&rig, block(&rig, "del key1", "put key18 changed"));
+    while (rig_status(&rig).applied_index < rig.last.index) sched_yield();
+
+    struct mailbox_record record;
+    for (;;) {
+        while (!mailbox_peek(&rig.channel.state, &record)) sem_wait(&rig.node_bell);
+        if (record.type == RECORD_STATE_END) break;
+        if (record.type != RECORD_STATE_BEGIN) forward_state(&record);
+        mailbox_pass(&rig.channel.state);
+        if (mailbox_release(&rig.channel.state)) rig_wake(&rig, RUNNER_WRITER);
+    }
+    while (successor.waits[RUNNER_MACHINE] == 0) sched_yield();
+    ck_assert(!rig_status(&successor).started);
+    forward_state(&record);
+    while (successor.channel.board->flags == 0) sem_wait(&successor.node_bell);
+    end_machine(old);
+    end_machine(new);
+
+    struct runner_status restored = rig_status(&successor);
+    ck_assert_msg(restored.started, "%s", successor.channel.board->why);
+    ck_assert_uint_eq(restored.hash_index, frozen.hash_index);
+    ck_assert_mem_eq(&restored.state_hash, &frozen.state_hash, sizeof frozen.state_hash);
+    rig_close(&rig);
+    rig_close(&successor);
 }
 END_TEST
 
@@ -216,7 +281,8 @@ static void add(TCase *tests)
 {
     tcase_set_timeout(tests, 120);
     tcase_add_test(tests, two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one);
-    tcase_add_test(tests, a_machine_that_hangs_holds_one_batch_and_nobody_waits_for_it);
+    tcase_add_test(tests, a_machine_that_hangs_shows_its_command_and_catches_up_behind_a_full_inbox);
+    tcase_add_test(tests, a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_another);
 }
 
 int main(void)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_configuration.c - the encoding of configurations. Recovery returns every configuration to which a truncation can
  * go back (R6, T31, T32). */
+#include <stddef.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -88,9 +89,50 @@ START_TEST(configuration_comes_back_from_its_bytes)
 }
 END_TEST
 
+static struct configuration with_skipped(uint64_t count)
+{
+    struct configuration c = three(1);
+    c.has_machine = true;
+    c.machine = (struct machine_record){.first = {{{1}}, "1"},
+                                        .previous = {{{2}}, "2"},
+                                        .active = {{{3}}, "3 beta"},
+                                        .active_index = 9,
+                                        .active_from = 70,
+                                        .newest = {DECISION_VERSION, 9, 8, {9, 0}},
+                                        .skipped_count = count};
+    for (unsigned i = 0; i < machine_record_skipped(&c.machine); i++)
+        c.machine.skipped[i] = (struct skipped_command){69 - i, {4, i, 5}, {CALL_APPLY, CAUSE_SIGNAL, 11}};
+    return c;
+}
+
+START_TEST(level_1_writes_the_bytes_of_older_builds) /* U9 */
+{
+    struct configuration c = three(1);
+    uint8_t bytes[CONFIGURATION_BYTES_MAX];
+    ck_assert_uint_eq(configuration_write(&c, bytes), 64 + 3 * 624);
+    ck_assert_uint_eq(configuration_version(bytes), 2);
+    ck_assert_uint_eq(crc32c(bytes, 64 + 3 * 624), 0x9cd35a26); /* computed by a build without format levels */
+}
+END_TEST
+
+START_TEST(level_2_stores_the_machines_record_without_its_unused_entries)
+{
+    for (uint32_t skipped = 0; skipped <= SKIPPED_KEPT + 1; skipped++) {
+        struct configuration c = with_skipped(skipped), back;
+        uint8_t bytes[CONFIGURATION_BYTES_MAX];
+        uint32_t count = configuration_write(&c, bytes);
+        ck_assert_uint_eq(count, 64 + 3 * 624 + 352 + 40 * (skipped < 64 ? skipped : 64));
+        ck_assert_uint_eq(configuration_version(bytes), 3);
+        ck_assert_int_eq(configuration_read(bytes, count, &back), 0);
+        ck_assert_uint_eq(configuration_format_level(&back), 2);
+        ck_assert_mem_eq(&back.machine, &c.machine, sizeof c.machine);
+    }
+}
+END_TEST
+
 START_TEST(sixteen_members_fit)
 {
-    struct configuration c = three(1), back;
+    struct configuration c = with_skipped(SKIPPED_KEPT), back;
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
     c.member_count = RAFT_MEMBERS_MAX;
     for (uint32_t i = 0; i < RAFT_MEMBERS_MAX; i++) member_set(&c, i, i + 1, CONFIGURATION_VOTER);
@@ -184,10 +226,10 @@ START_TEST(right_checksum_over_wrong_fields_is_refused)
         uint8_t value;
         int rc;
     } cases[] = {
-        {8, 0, LOCKSTEP_ECORRUPT},       {8, 1, LOCKSTEP_ECORRUPT},          {8, 3, LOCKSTEP_EVERSION},
-        {28, 4, LOCKSTEP_ECORRUPT},      {28, 255, LOCKSTEP_ECORRUPT},       {56, 1, LOCKSTEP_ECORRUPT},
-        {60, 1, LOCKSTEP_ECORRUPT},      {64 + 10, 1, LOCKSTEP_ECORRUPT},    {64 + 8, 7, LOCKSTEP_ECORRUPT},
-        {64 + 79, 1, LOCKSTEP_ECORRUPT}, {64 + 351, 'x', LOCKSTEP_ECORRUPT},
+        {8, 0, LOCKSTEP_ECORRUPT},      {8, 1, LOCKSTEP_ECORRUPT},       {8, 3, LOCKSTEP_ECORRUPT},
+        {8, 4, LOCKSTEP_EVERSION},      {28, 4, LOCKSTEP_ECORRUPT},      {28, 255, LOCKSTEP_ECORRUPT},
+        {56, 1, LOCKSTEP_ECORRUPT},     {60, 1, LOCKSTEP_ECORRUPT},      {64 + 10, 1, LOCKSTEP_ECORRUPT},
+        {64 + 8, 7, LOCKSTEP_ECORRUPT}, {64 + 79, 1, LOCKSTEP_ECORRUPT}, {64 + 351, 'x', LOCKSTEP_ECORRUPT},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         uint8_t held = bytes[cases[i].at];
@@ -195,6 +237,26 @@ START_TEST(right_checksum_over_wrong_fields_is_refused)
         reseal(bytes, count);
         ck_assert_int_eq(configuration_read(bytes, count, &back), cases[i].rc);
         bytes[cases[i].at] = held;
+    }
+}
+END_TEST
+
+START_TEST(a_machines_record_of_the_wrong_length_version_or_content_is_refused)
+{
+    struct configuration c = with_skipped(2), back;
+    uint8_t bytes[CONFIGURATION_BYTES_MAX] = {0};
+    uint32_t right = configuration_write(&c, bytes);
+    for (uint32_t count = sizeof bytes; count >= 64; count -= 8) {
+        memcpy(bytes + 12, &count, sizeof count);
+        reseal(bytes, count);
+        ck_assert_int_eq(configuration_read(bytes, count, &back), count == right ? 0 : LOCKSTEP_ECORRUPT);
+    }
+    const size_t places[] = {8 /* the version */, 64 + 3 * 624 + offsetof(struct machine_record, active.text)};
+    for (int i = 0; i < 2; i++) {
+        (void)configuration_write(&c, bytes);
+        bytes[places[i]] = 2;
+        reseal(bytes, right);
+        ck_assert_int_eq(configuration_read(bytes, right, &back), LOCKSTEP_ECORRUPT);
     }
 }
 END_TEST
@@ -329,6 +391,9 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, configuration_comes_back_from_its_bytes);
+    tcase_add_test(tests, level_1_writes_the_bytes_of_older_builds);
+    tcase_add_test(tests, level_2_stores_the_machines_record_without_its_unused_entries);
+    tcase_add_test(tests, a_machines_record_of_the_wrong_length_version_or_content_is_refused);
     tcase_add_test(tests, sixteen_members_fit);
     tcase_add_test(tests, what_no_group_could_work_with_is_refused);
     tcase_add_test(tests, damaged_bytes_are_refused);

@@ -159,6 +159,7 @@ static void backup_make(const char *directory, const char *file)
     int rc = backup_create(inspection, disk_posix(), file, 5000, &summary, why, sizeof why);
     ck_assert_msg(rc == 0, "%s", why);
     ck_assert_uint_eq(summary.head.last, BLOCKS);
+    ck_assert_uint_eq(summary.head.version, configuration_format_level(&birth.configuration)); /* U9 */
     inspect_close(inspection);
 }
 
@@ -461,6 +462,7 @@ START_TEST(a_backup_with_any_byte_changed_or_missing_is_refused_with_its_place)
     size_t count;
     uint8_t *bytes = backup_bytes(&count);
     ck_assert_int_eq(read_bytes(bytes, count), 0);
+    ck_assert_uint_eq(bytes[8], 1); /* U9: the format that older builds read */
     for (size_t i = 0; i < count; i++) {
         bytes[i] ^= (uint8_t)(1u << i % 8);
         ck_assert_msg(read_bytes(bytes, count) == LOCKSTEP_ECORRUPT, "byte %zu: %s", i, why);
@@ -484,7 +486,7 @@ START_TEST(a_backup_of_another_format_is_refused_with_both_numbers)
     uint32_t crc = crc32c(bytes + 8, head_bytes - 8);
     memcpy(bytes + 4, &crc, sizeof crc);
     ck_assert_int_eq(read_bytes(bytes, count), LOCKSTEP_EVERSION);
-    ck_assert_ptr_nonnull(strstr(why, "(format 9, this one knows 1)"));
+    ck_assert_ptr_nonnull(strstr(why, "(format 9, this one knows 2)"));
     free(bytes);
 }
 END_TEST
@@ -578,6 +580,85 @@ START_TEST(a_damaged_directory_is_not_backed_up)
 }
 END_TEST
 
+/* --- the machine's versions --------------------------------------------------------------------------------------------- */
+
+/* Make a directory at format level 2 whose log changes the version at block `at`. The configuration is as large as a
+ * new life allows, and the second file needs several parts of a backup. Returns the newest record. */
+static struct machine_record upgraded_directory(const char *directory, raft_index at)
+{
+    static uint8_t bytes[(1 << 20) + 5];
+    state_make(bytes, sizeof bytes);
+    const struct version_file files[] = {{version_id_of(bytes, 99), bytes, 99},
+                                         {version_id_of(bytes, sizeof bytes), bytes, sizeof bytes}};
+    birth.configuration.has_machine = true;
+    birth.configuration.machine = (struct machine_record){.first = {files[0].id, "1"}, .active = {files[0].id, "1"}};
+    struct configuration later = birth.configuration;
+    for (; later.member_count < RAFT_MEMBERS_MAX - 1; later.member_count++) {
+        later.members[later.member_count] = later.members[1];
+        later.members[later.member_count].id = later.member_count;
+        later.members[later.member_count].role = later.member_count == 3 ? CONFIGURATION_INCOMING : CONFIGURATION_VOTER;
+    }
+    later.machine.active = (struct machine_version){files[1].id, "2"};
+    later.machine.newest = (struct decision){DECISION_VERSION, CONFIGURATION_AT, 0, {at, 0}};
+    later.machine.skipped_count = 100;
+    later.machine.skipped[SKIPPED_KEPT - 1].position = 3;
+    old_directory(directory, true, &later);
+    for (int i = 0; i < 2; i++) ck_assert_int_eq(version_file_store(disk_posix(), directory, &files[i]), 0);
+    return later.machine;
+}
+
+START_TEST(restore_and_recover_keep_the_machines_record_and_files) /* U2 */
+{
+    char directories[2][128];
+    struct backup_summary summary;
+    struct epoch_result result;
+    for (int i = 0; i < 2; i++) snprintf(directories[i], sizeof directories[i], "%s/%d", folder, i);
+    struct machine_record record = upgraded_directory(directories[0], CONFIGURATION_AT);
+    backup_make(directories[0], path_of("file"));
+    struct epoch_options options = epoch_of(directories[0]);
+    ck_assert_msg(epoch_recover(&options, &result, why, sizeof why) == 0, "%s", why);
+    options = epoch_of(directories[1]);
+    ck_assert_msg(epoch_restore(&options, path_of("file"), &summary, &result, why, sizeof why) == 0, "%s", why);
+    for (int i = 0; i < 2; i++) {
+        struct inspection *inspection = look(directories[i]);
+        size_t findings;
+        inspect_verify_versions(inspection);
+        (void)inspect_findings(inspection, &findings);
+        ck_assert_uint_eq(findings, 0);
+        ck_assert_uint_eq(inspect_view(inspection)->versions.count, 2);
+        for (raft_index index = BLOCKS + 1; index <= BLOCKS + LIFE_STEPS_MAX; index++) {
+            struct configuration step = configuration_in(inspection, index);
+            ck_assert_mem_eq(&step.machine, &record, sizeof record);
+        }
+        inspect_close(inspection);
+    }
+}
+END_TEST
+
+START_TEST(a_directory_from_which_no_machine_can_start_is_not_backed_up)
+{
+    static const char *const reasons[] = {".so is missing", ".so is damaged", "has changed a command"};
+    for (int i = 0; i < 3; i++) {
+        char old[128], plugin[256];
+        struct backup_summary summary;
+        size_t count;
+        snprintf(old, sizeof old, "%s/%d", folder, i);
+        struct machine_record record = upgraded_directory(old, i < 2 ? CONFIGURATION_AT : SNAPSHOT_AT);
+        snprintf(plugin, sizeof plugin, "%s/plugins/%s.so", old, version_hex(&record.first.id).text);
+        if (i < 2) ck_assert_int_eq(i == 0 ? unlink(plugin) : truncate(plugin, 98), 0);
+        struct inspection *inspection = look(old);
+        ck_assert_int_eq(backup_create(inspection, disk_posix(), path_of("file"), 1, &summary, why, sizeof why),
+                         LOCKSTEP_ECORRUPT);
+        ck_assert_msg(strstr(why, reasons[i]) != NULL, "%s", why);
+        ck_assert_int_ne(access(path_of("file"), F_OK), 0);
+        inspect_verify_versions(inspection);
+        const struct inspect_finding *finding = inspect_findings(inspection, &count);
+        if (i < 2) ck_assert(count == 1 && strstr(finding->text, reasons[i]) != NULL);
+        inspect_close(inspection);
+    }
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
@@ -595,6 +676,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_backup_that_cannot_get_its_name_leaves_nothing);
     tcase_add_test(tests, a_snapshot_that_cannot_be_read_is_not_called_a_file_that_cannot_be_written);
     tcase_add_test(tests, a_damaged_directory_is_not_backed_up);
+    tcase_add_test(tests, restore_and_recover_keep_the_machines_record_and_files);
+    tcase_add_test(tests, a_directory_from_which_no_machine_can_start_is_not_backed_up);
 }
 
 int main(void)

@@ -481,8 +481,8 @@ END_TEST
 
 START_TEST(a_newer_configuration_in_the_log_is_refused_with_both_numbers)
 {
-    patch_value(TABLE_CONFIGURATIONS, 20, 8, 3, 4, 0);
-    check_refused("data.mdb", 3, CONFIGURATION_VERSION);
+    patch_value(TABLE_CONFIGURATIONS, 20, 8, 5, 4, 0);
+    check_refused("data.mdb", 5, CONFIGURATION_VERSION);
 }
 END_TEST
 

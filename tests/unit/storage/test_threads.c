@@ -16,12 +16,12 @@
 #include "tests/support/workers.h"
 
 static struct store store;
-static _Atomic bool done; /* tells the machine's thread to end */
+static _Atomic bool done; /* tells the reader's thread to end */
 static _Atomic uint64_t commit;
 
-/* Read every committed block in order, as a machine does: from the ring, or from LMDB if the block has left the ring.
+/* Read every committed block in order: from the ring, or from LMDB if the block has left the ring.
  * Only the main thread may use check's assertions. */
-static void *machine_main(void *argument)
+static void *reader_main(void *argument)
 {
     uint64_t *from_log = argument;
     struct storage_reader *reader = NULL;
@@ -32,12 +32,11 @@ static void *machine_main(void *argument)
         struct ring_slot slot;
         struct block_header header;
         const uint8_t *block;
-        if (ring_find(store.ring, next, &slot) == 0 &&
-            ring_pin_batch(store.ring, slot.pos, slot.pos + slot.bytes) == 0) {
+        if (ring_find(store.ring, next, &slot) == 0 && ring_pin(store.ring, RING_PIN_PEER, slot.pos) == 0) {
             block = ring_at(store.ring, slot.pos);
             lk_assert(block_header_read(block, slot.bytes, &header) == 0);
             lk_assert(block_body_check(block, &header) == 0);
-            ring_unpin(store.ring, RING_PIN_MACHINE);
+            ring_unpin(store.ring, RING_PIN_PEER);
         } else {
             lk_assert(storage_read(reader, next, &block, &header) == 0);
             storage_read_end(reader);
@@ -56,7 +55,7 @@ START_TEST(all_threads_work_together)
     char directory[64];
     struct random random;
     uint64_t rounds = unit_rounds(4000), from_log = 0;
-    pthread_t machine;
+    pthread_t reader;
     random_seed(&random, unit_seed(0x7115));
     snprintf(directory, sizeof directory, "/tmp/lockstep-threads-XXXXXX");
     ck_assert_ptr_nonnull(mkdtemp(directory));
@@ -65,7 +64,7 @@ START_TEST(all_threads_work_together)
     workers_prepare();
     ck_assert_msg(store_open(&store) == 0, "%s", store.why);
     workers_start(store.storage);
-    pthread_create(&machine, NULL, machine_main, &from_log);
+    pthread_create(&reader, NULL, reader_main, &from_log);
 
     struct {
         uint64_t seq;
@@ -110,7 +109,7 @@ START_TEST(all_threads_work_together)
     }
     atomic_store(&done, true);
     workers_stop();
-    pthread_join(machine, NULL);
+    pthread_join(reader, NULL);
     printf("refused for a moment %lu, read from the log %lu\n", (unsigned long)refused, (unsigned long)from_log);
     store_close(&store);
     ck_assert_int_eq(store_open(&store), 0);

@@ -88,12 +88,21 @@ static int owner_hello_check(void *context, unsigned *peer, const struct transpo
     return LOCKSTEP_EFOREIGN;
 }
 
+static void owner_connected(void *context, unsigned peer)
+{
+    ((struct end *)context)->connections[peer]++;
+}
+
 struct tcp_options end_options(struct end *end)
 {
     static char addresses[ENDS_MAX][64];
     struct tcp_options options = {
         .loop = &end->ends->loop,
-        .owner = {.context = end, .wake = owner_wake, .ring = owner_ring, .hello_check = owner_hello_check},
+        .owner = {.context = end,
+                  .wake = owner_wake,
+                  .ring = owner_ring,
+                  .hello_check = owner_hello_check,
+                  .connected = owner_connected},
         .hello = {.protocol = 1, .cluster_id = 7, .member_id = end_member(end->peer), .boot = 1},
         .self = end->peer,
         .peer_count = end->ends->count,

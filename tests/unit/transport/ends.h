@@ -32,7 +32,7 @@ struct end {
     const char *refuse; /* if set, refuse every hello with this reason */
     bool takes_fresh;   /* also accept a hello that names no cluster */
     bool deaf;          /* take no messages from the transport */
-    unsigned wakes;
+    unsigned wakes, connections[ENDS_MAX];
     struct ends_message messages[ENDS_FRAMES_MAX];
     unsigned message_count;
 };

@@ -61,6 +61,7 @@ START_TEST(both_ends_connect_and_know_each_others_member_id)
     ck_assert_uint_eq(end_status(&ends.end[1], 0).member_id, end_member(0));
     ck_assert_str_eq(end_status(&ends.end[0], 1).reason, "");
     ck_assert_uint_gt(ends.end[0].wakes, 0);
+    ck_assert_uint_eq(ends.end[0].connections[1], 2); /* one in each direction */
 }
 END_TEST
 
@@ -804,6 +805,23 @@ START_TEST(addresses_that_nobody_can_connect_to_are_known)
 }
 END_TEST
 
+START_TEST(addresses_that_only_this_computer_reaches_are_known)
+{
+    const char *const near[] = {"127.0.0.1:7501", "127.255.3.9:7501", "[::1]:7501", "localhost:7501"};
+    const char *const far[] = {"0.0.0.0:7501",
+                               "[::]:7501",
+                               "128.0.0.1:7501",
+                               "1.0.0.127:7501",
+                               "[fd00::1]:7501",
+                               "127.0.0.1.example.org:7501",
+                               "localhost.example.org:7501",
+                               "127.0.0.1"};
+    for (size_t i = 0; i < sizeof near / sizeof *near; i++)
+        ck_assert_msg(tcp_address_is_loopback(near[i]), "%s", near[i]);
+    for (size_t i = 0; i < sizeof far / sizeof *far; i++) ck_assert_msg(!tcp_address_is_loopback(far[i]), "%s", far[i]);
+}
+END_TEST
+
 START_TEST(address_in_use_and_bad_addresses_are_named)
 {
     char why[256];
@@ -869,6 +887,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, damaged_body_of_a_forwarded_command_is_refused);
     tcase_add_test(tests, addresses_are_split_or_refused);
     tcase_add_test(tests, addresses_that_nobody_can_connect_to_are_known);
+    tcase_add_test(tests, addresses_that_only_this_computer_reaches_are_known);
     tcase_add_test(tests, address_in_use_and_bad_addresses_are_named);
     tcase_add_test(tests, host_name_is_resolved_when_dialled);
 }

@@ -43,6 +43,16 @@ int defined_nowhere(void);
 #define RESULT 0
 #endif
 
+#if defined(FIXTURE_CONSTRUCTOR)
+#include <signal.h>
+#include <unistd.h>
+
+__attribute__((constructor)) static void fixture_construct(void)
+{
+    FIXTURE_CONSTRUCTOR;
+}
+#endif
+
 UNUSED static int fixture_open(const struct lockstep_host *host, void **ret_machine)
 {
     static const int nothing = 0;

@@ -22,10 +22,14 @@ fixtures = {
   'bad_version': ['-DFIXTURE_VERSION="é"'],
   'half_snapshot': ['-DFIXTURE_BEGIN=fixture_begin'],
   'unresolved': ['-DFIXTURE_UNRESOLVED'],
+  'crashes': ['-DFIXTURE_CONSTRUCTOR=raise(SIGKILL)'],   # leaves neither a core file nor a sanitizer's report
+  'exits': ['-DFIXTURE_CONSTRUCTOR=_exit(0)'],
+  'foreign': [],
 }
 fixture_modules = []
 foreach name, arguments : fixtures
   fixture_modules += shared_module('fixture_' + name, 'fixture.c', name_prefix: '', include_directories: inc,
     gnu_symbol_visibility: 'hidden', c_args: arguments,
+    link_args: name == 'foreign' ? ['-Wl,--no-as-needed,-lm,-lresolv'] : [],
     override_options: ['b_lundef=false', 'b_sanitize=none'])
 endforeach

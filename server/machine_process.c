@@ -1,0 +1,140 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* machine_process.c - see machine_process.h.
+ * Threads: the machine's, and the writer of snapshots. The process runs until its node kills it or dies. The process
+ * holds no descriptor of the node's files or sockets, and none of the node's memory but the channel. */
+#include "server/machine_process.h"
+
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/eventfd.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/resource.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "lockstep/errors.h"
+#include "server/processes.h"
+#include "statemachine/plugin.h"
+
+static struct machine_page *page;
+
+static void page_wake_node(void *context)
+{
+    (void)context;
+    if (!atomic_exchange(&page->loop_woken, true) && page->loop_asleep) (void)eventfd_write(MACHINE_FD_BELL, 1);
+}
+
+static void page_wake(void *context, enum runner_thread thread)
+{
+    (void)context;
+    park_wake(&page->parks[thread]);
+}
+
+static void page_wait(void *context, enum runner_thread thread)
+{
+    (void)context;
+    park_sleep(&page->parks[thread], UINT64_MAX);
+}
+
+static void *writer_run(void *runner)
+{
+    for (;; page_wait(NULL, RUNNER_WRITER)) runner_write(runner);
+    return NULL;
+}
+
+_Noreturn static void machine_process_fail(struct channel_board *board, enum fault_cause cause, int error,
+                                           const char *why)
+{
+    channel_fail(board, cause, error, why);
+    _exit(1);
+}
+
+static void machine_process_isolate(pid_t node)
+{
+    (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
+    if (getppid() != node) _exit(1); /* the node died before the line above */
+    (void)prctl(PR_SET_NAME, "ls-machine");
+    closefrom(MACHINE_FDS);
+    /* A terminal and systemd signal all processes of a node, but a node that stops still needs its machine. */
+    (void)signal(SIGINT, SIG_IGN);
+    (void)signal(SIGTERM, SIG_IGN);
+    (void)signal(SIGHUP, SIG_IGN);
+    (void)signal(SIGPIPE, SIG_IGN);
+}
+
+/* The memory killer takes a trial first, then the running machine, and the node last. */
+static void machine_process_rank(bool is_trial)
+{
+    enum { SCORE_MAX = 1000 };
+    int node_score = 0;
+    FILE *score = fopen("/proc/self/oom_score_adj", "r+e");
+    if (score == NULL) return;
+    (void)!fscanf(score, "%d", &node_score);
+    rewind(score);
+    (void)fprintf(score, "%d", is_trial ? SCORE_MAX : (node_score + SCORE_MAX) / 2);
+    (void)fclose(score);
+}
+
+/* A write behind a payload would change the next command. This way the write fails, at the command that made it. */
+static void machine_process_protect(struct channel_board *board)
+{
+    struct channel channel = channel_at(board, &board->setup);
+    (void)mprotect(channel.inbox.bytes, channel.inbox.capacity, PROT_READ);
+    (void)mprotect(channel.queries.bytes, channel.queries.capacity, PROT_READ);
+}
+
+static void machine_process_load(struct channel_board *board, const char *directory, struct plugin *ret)
+{
+    const struct runner_setup *setup = &board->setup;
+    struct version_file file;
+    char name[16], why[CHANNEL_TEXT_BYTES_MAX] = "";
+    snprintf(name, sizeof name, "%.12s", version_hex(&setup->file).text);
+    int rc = version_file_read(disk_posix(), directory, &setup->file, &file);
+    if (rc != 0) machine_process_fail(board, CAUSE_FILE, rc, name);
+    rc = plugin_load(&file, name, setup->machine, ret, why, sizeof why);
+    free(file.bytes);
+    if (rc != 0) machine_process_fail(board, CAUSE_FILE, rc, why);
+    if (!setup->checks_libraries || ret->foreign_library == NULL) return;
+    snprintf(why, sizeof why,
+             "it needs %s, which could change while the version stays the same; link that library statically",
+             ret->foreign_library);
+    machine_process_fail(board, CAUSE_FILE, LOCKSTEP_EINVAL, why);
+}
+
+/* X3: beyond the limit, malloc() returns NULL. The memory that the runner has reserved so far does not count. */
+static void machine_process_limit(uint64_t memory_bytes)
+{
+    struct rlimit limit;
+    if (memory_bytes == 0 || getrlimit(RLIMIT_DATA, &limit) != 0) return;
+    rlim_t wanted = process_memory_read(getpid()).data_bytes + memory_bytes;
+    if (wanted < limit.rlim_cur) limit.rlim_cur = wanted;
+    (void)setrlimit(RLIMIT_DATA, &limit);
+}
+
+void machine_process_main(int argc, char **argv)
+{
+    static const struct runner_env env = {.wake_node = page_wake_node, .wake = page_wake, .wait = page_wait};
+    struct stat memory;
+    struct plugin plugin;
+    struct runner *runner = NULL;
+    pthread_t writer;
+    if (argc != 4 || strcmp(argv[1], MACHINE_PROCESS_FLAG) != 0 || fstat(MACHINE_FD_MEMORY, &memory) != 0) return;
+    machine_process_isolate((pid_t)strtol(argv[3], NULL, 10));
+    page = mmap(NULL, (size_t)memory.st_size, PROT_READ | PROT_WRITE, MAP_SHARED, MACHINE_FD_MEMORY, 0);
+    if (page == MAP_FAILED) _exit(1);
+    (void)close(MACHINE_FD_MEMORY);
+    struct channel_board *board = (struct channel_board *)(void *)((uint8_t *)page + MACHINE_PAGE_BYTES);
+
+    machine_process_rank(board->setup.is_trial);
+    machine_process_protect(board);
+    machine_process_load(board, argv[2], &plugin);
+    int rc = runner_open(board, &plugin.machine, &env, &runner);
+    if (rc == 0 && park_thread_start(&writer, "ls-writer", writer_run, runner) != 0) rc = LOCKSTEP_ENOMEM;
+    if (rc != 0) machine_process_fail(board, CAUSE_PROCESS, rc, "");
+    machine_process_limit(board->setup.memory_bytes);
+    for (;;)
+        if (!runner_work(runner)) page_wait(NULL, RUNNER_MACHINE);
+}

@@ -1,0 +1,51 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* decisions.h - which version applies which commands, and which commands are skipped, by the log (U1, X6).
+ * Only committed decisions count. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_DECISIONS_H
+#define LOCKSTEP_SERVER_NODE_DECISIONS_H
+
+#include "server/node/core.h"
+
+/* The committed record; all zero at format level 1. Valid until the configurations change. */
+const struct machine_record *node_record(const struct node *node);
+/* The block of the newest committed decision; 0 = none. */
+raft_index node_decided(const struct node *node);
+/* Whether the log holds a decision that is not committed yet. */
+bool node_decision_is_open(const struct node *node);
+/* U9: the format level, by the newest configuration that this node knows. */
+uint32_t node_format_level(const struct node *node);
+/* The version that a configuration names. Before the level was raised, that is the cluster's first version. */
+struct machine_version node_version_of(const struct node *node, const struct configuration *configuration);
+
+/* Whether an upgrade has named the active version from this place on, and no snapshot contains that decision yet. */
+bool node_upgrade_begins_at(const struct node *node, struct log_point point);
+
+/* The following functions take the last block of a snapshot, `base`, and look at the decisions behind that block. */
+
+/* Replace *version, which the snapshot names, by the version that applies the log at `point`. */
+void node_version_at(const struct node *node, raft_index base, struct log_point point, struct machine_version *version);
+/* The first place behind `start` at which another version than `id` takes over; index 0 = none. */
+struct log_point node_version_end(const struct node *node, struct log_point start, const struct version_id *id);
+/* Whether one of those decisions is about a block up to `index`, and not just about its own block. */
+bool node_decisions_reach_back(const struct node *node, raft_index base, raft_index index);
+/* The skipped commands. The caller frees *ret. Returns 0 or ENOMEM. */
+int node_decisions_skips(const struct node *node, raft_index base, struct skipped_command **ret, size_t *ret_count);
+/* The last block that may be applied before the open decisions are committed or cut; UINT64_MAX = any. */
+raft_index node_decisions_limit(const struct node *node);
+
+/* Read the decisions behind the newest snapshot from the log that was just opened. Errors as storage_read(); ENOMEM. */
+int node_decisions_recover(struct node *node, raft_index snapshot);
+/* This configuration is committed now. */
+void node_decisions_commit(struct node *node, const struct storage_configuration *configuration);
+/* No machine will apply the blocks up to this index again. */
+void node_decisions_forget(struct node *node, raft_index index);
+
+/* Append a decision, as the leader. At format level 1, a VERSION raises the level.
+ * at    index 0 = the decision counts from its own block on
+ * from  the first command of the version; ignored if at.index is 0
+ * Returns 0, or EUNAVAILABLE, EFULL or ENOMEM: not now. */
+int node_decide_version(struct node *node, enum decision_kind kind, struct machine_version version, struct log_point at,
+                        log_position from);
+int node_decide_skip(struct node *node, raft_index index, const struct skipped_command *command);
+
+#endif

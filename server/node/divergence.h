@@ -1,0 +1,29 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* divergence.h - D2, D4: stops a replica whose hashes differ from those of a majority, and keeps the evidence.
+ * Thread: loop, except node_evidence_open(). */
+#ifndef LOCKSTEP_SERVER_NODE_DIVERGENCE_H
+#define LOCKSTEP_SERVER_NODE_DIVERGENCE_H
+
+#include "server/node/core.h"
+
+enum { DIVERGENCE_TEXT_BYTES = 4096 };
+
+/* The members `names` have other hashes at this block. `hashes` has a line for each member. */
+void node_divergence_begin(struct node *node, raft_index index, const char *names, const char *hashes);
+/* Another state has replaced this node's state. */
+void node_divergence_end(struct node *node);
+/* The block at which this replica differs; 0 = the replica does not differ. */
+raft_index node_divergence_index(const struct node *node);
+static inline bool node_state_differs(const struct node *node)
+{
+    return node_divergence_index(node) != 0;
+}
+/* Whether the evidence is kept, and a member's state may replace the differing state. */
+bool node_divergence_wants_state(const struct node *node);
+
+/* Create the folder of the evidence, and the file for the state at block `index`. The caller closes *ret, and calls
+ * node_evidence_done() in any case. Returns an error of the disk. Thread: snapshots. */
+int node_evidence_open(struct node *node, raft_index index, struct disk_file **ret);
+void node_evidence_done(struct node *node);
+
+#endif

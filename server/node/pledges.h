@@ -1,0 +1,29 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* pledges.h - X5: finds out whether anybody can have seen a result of the command in front of which the leader stands.
+ * Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_PLEDGES_H
+#define LOCKSTEP_SERVER_NODE_PLEDGES_H
+
+#include "server/node/core.h"
+
+/* A member does not apply the log from `at` on. The leader's own pledge asks all members for the same pledge. */
+struct pledge {
+    raft_term term;
+    uint64_t round;      /* rises whenever the leader asks or takes its request back */
+    struct log_point at; /* index 0 = nothing is pledged */
+};
+
+enum pledge_verdict {
+    VERDICT_NONE,  /* this node does not lead, or does not stand in front of a command or a new version */
+    VERDICT_WAIT,  /* some members have still to fail or to pledge */
+    VERDICT_DOUBT, /* an answer may exist, so only the operator can decide */
+    VERDICT_CLEAR, /* nobody has seen a result, and nobody will before a decision */
+};
+
+const struct pledge *node_pledge(const struct node *node);
+/* The verdict of this turn. With DOUBT, *ret_why names the members that may have answered. */
+enum pledge_verdict node_verdict(const struct node *node, const char **ret_why);
+/* Append the decision to skip the command in front of which this leader stands. Errors as node_decide_skip(). */
+int node_skip_stand(struct node *node);
+
+#endif

@@ -1,0 +1,13 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* upgrade.h - the leader makes another version the active version. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_UPGRADE_H
+#define LOCKSTEP_SERVER_NODE_UPGRADE_H
+
+#include "server/node/core.h"
+
+void node_upgrade_request(struct node *node, const struct node_machine_request *request,
+                          struct node_machine_result *ret);
+/* U6: whether new commands must wait until both versions have answered the whole log. */
+bool node_upgrade_holds_commands(const struct node *node);
+
+#endif

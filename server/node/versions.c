@@ -1,0 +1,424 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* versions.c - see versions.h.
+ * Thread: loop, except versions_control_work(). Owns: the folder of the files, and the one file that is arriving.
+ *
+ *   FILE_GET  struct file_piece: asks for the bytes from `offset` on
+ *   FILE      struct file_piece, then those bytes
+ *
+ * A file arrives in memory, from an operator or from any members. It is stored only if its SHA-256 is right. The control
+ * thread does one job at a time: it stores, removes, or reads a piece for a member. */
+#include "server/node/versions.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/crc32c.h"
+#include "server/node/configurations.h"
+#include "server/node/decisions.h"
+#include "server/node/machine.h"
+#include "server/node/peers.h"
+#include "server/node/snapshots.h"
+#include "server/node/trial.h"
+#include "storage/record_file.h"
+
+enum { FILE_PIECE_BYTES = 32 << 10 };
+#define FILE_ASK_NS     (100 * NODE_MS)
+#define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a piece, before a file counts as missing */
+#define FILE_UNUSED_NS  (3600 * 1000 * NODE_MS) /* U2: an upgrade that has stored a file is over after this time */
+
+struct file_piece {
+    struct version_id id;
+    uint64_t offset, total_bytes;
+};
+
+/* The file plugins/offer. It tells a file that the operator has just configured from a file that an upgrade has left
+ * behind, which must not come back by itself. */
+struct offer {
+    struct version_id id;    /* the configured file */
+    raft_index active_index; /* of the record when that file was first configured; UINT64_MAX = it was the first file */
+    struct version_id active; /* the active version at that time; zero = none */
+    uint64_t crc;
+};
+
+enum file_job { FILE_JOB_STORE, FILE_JOB_REMOVE, FILE_JOB_READ };
+
+struct node_versions {
+    struct version_list stored;
+    struct offer offer;
+    uint64_t used_ns; /* when a file was last stored or wanted */
+
+    /* The file that is arriving; bytes NULL = none. */
+    struct version_file arriving;
+    uint64_t arrived_bytes, piece_ns;
+    int store_error; /* of the file arriving.id; 0 = none */
+    struct version_id wanted;
+    uint64_t ask_ns;
+    unsigned giver; /* the peer to ask next */
+
+    struct file_piece questions[RAFT_MEMBERS_MAX]; /* by peer number */
+    uint32_t asking;                               /* a bit for each open question */
+
+    /* enum node_load_state. In state READING the fields below belong to the control thread, which also reads a complete
+     * arriving file. */
+    _Atomic int state;
+    enum file_job job;
+    unsigned peer;
+    struct file_piece piece;
+    int error;
+    size_t count;
+    uint8_t bytes[FILE_PIECE_BYTES];
+};
+
+const struct version_list *node_versions_stored(const struct node *node)
+{
+    return &node->versions->stored;
+}
+
+bool node_version_is_stored(const struct node *node, const struct version_id *id)
+{
+    const struct version_list *stored = &node->versions->stored;
+    for (unsigned i = 0; i < stored->count; i++)
+        if (version_same(&stored->ids[i], id)) return true;
+    return false;
+}
+
+static void stored_remove(struct version_list *stored, struct version_id id)
+{
+    for (unsigned i = stored->count; i-- > 0;)
+        if (version_same(&stored->ids[i], &id)) stored->ids[i] = stored->ids[--stored->count];
+}
+
+static void stored_add(struct version_list *stored, struct version_id id)
+{
+    stored_remove(stored, id);
+    if (stored->count < VERSION_FILES_MAX) stored->count++;
+    stored->ids[stored->count - 1] = id;
+}
+
+bool node_version_is_offered(const struct node *node)
+{
+    const struct configuration *known = &node_configuration_known(node)->configuration;
+    const struct offer *offer = &node->versions->offer;
+    return known->has_machine && offer->active_index == known->machine.active_index &&
+           !version_same(&offer->id, &known->machine.active.id);
+}
+
+const struct version_id *node_version_file(const struct node *node, const struct machine_version *version)
+{
+    const struct offer *offer = &node->versions->offer;
+    bool is_replaced =
+        version_same(&version->id, &offer->active) && strcmp(version->text, node->options.plugin->version) == 0;
+    return node->options.accepts_plugin && is_replaced ? &offer->id : &version->id;
+}
+
+void node_version_lost(struct node *node, const struct machine_version *version)
+{
+    stored_remove(&node->versions->stored, *node_version_file(node, version));
+}
+
+/* --- the start -------------------------------------------------------------------------------------------------- */
+
+static int offer_parse(void *context, const uint8_t *at, size_t room)
+{
+    struct offer *offer = context;
+    if (room < sizeof *offer) return LOCKSTEP_ECORRUPT;
+    memcpy(offer, at, sizeof *offer);
+    return offer->crc == crc32c(offer, offsetof(struct offer, crc)) ? 0 : LOCKSTEP_ECORRUPT;
+}
+
+static int offer_update(struct node *node)
+{
+    const struct node_options *o = &node->options;
+    struct offer *offer = &node->versions->offer;
+    char folder[STORAGE_PATH_BYTES_MAX];
+    bool alike;
+    int rc = storage_path(folder, o->data_directory, VERSION_FOLDER);
+    if (rc == 0) rc = record_file_read(o->disk, folder, "offer", offer_parse, offer, &alike);
+    if (rc == LOCKSTEP_EIO || (rc == 0 && version_same(&offer->id, &o->plugin->file.id))) return rc;
+    const struct machine_record *record = &node_configuration_known(node)->configuration.machine;
+    *offer = (struct offer){.id = o->plugin->file.id,
+                            .active_index = rc == 0 ? record->active_index : UINT64_MAX,
+                            .active = record->active.id};
+    offer->crc = crc32c(offer, offsetof(struct offer, crc));
+    rc = record_file_replace(o->disk, folder, "offer", offer, sizeof *offer, 2);
+    return rc == LOCKSTEP_ENOSPC ? 0 : rc; /* a node must be able to start on a full disk */
+}
+
+int node_versions_start(struct node *node, bool has_log, char *why, size_t why_room)
+{
+    const struct node_options *o = &node->options;
+    const struct version_file *configured = &o->plugin->file;
+    struct node_versions *v = node->versions;
+    bool is_unnamed = node_format_level(node) == 1; /* U7: the only stored file is the file that has applied the log */
+    int rc = version_files_list(o->disk, o->data_directory, &v->stored);
+    if (rc == 0 && is_unnamed && has_log && v->stored.count > 0 && !node_version_is_stored(node, &configured->id) &&
+        !o->accepts_plugin) {
+        snprintf(why, why_room,
+                 "machine %s: this node last ran another file, and would apply old commands by the new rules. If "
+                 "every old command keeps its effect, reply and hash, start with --accept-machine %.12s; "
+                 "otherwise go back to %s/" VERSION_FOLDER "/%s.so",
+                 o->plugin->name, version_hex(&configured->id).text, o->data_directory,
+                 version_hex(&v->stored.ids[0]).text);
+        return LOCKSTEP_EINVAL;
+    }
+    if (rc == 0) rc = version_file_store(o->disk, o->data_directory, configured);
+    stored_remove(&v->stored, configured->id);
+    while (rc == 0 && is_unnamed && v->stored.count > 0)
+        rc = version_file_retire(o->disk, o->data_directory, &v->stored.ids[--v->stored.count]);
+    stored_add(&v->stored, configured->id);
+    if (rc == 0) rc = offer_update(node);
+    if (rc != 0)
+        snprintf(why, why_room,
+                 "%s/" VERSION_FOLDER ": the machine's file cannot be stored: %s; check the disk and its permissions",
+                 o->data_directory, lockstep_error_text(rc));
+    const struct machine_version *active = &node_configuration_known(node)->configuration.machine.active;
+    if (rc == 0 && o->accepts_plugin && !is_unnamed && !version_same(node_version_file(node, active), &configured->id))
+        node_log(node, NODE_LOG_WARN,
+                 "--accept-machine changes nothing: only a newly configured file with the version text \"%s\" can "
+                 "stand in for the active version",
+                 active->text);
+    v->used_ns = node->now_ns;
+    return rc;
+}
+
+/* --- a file that arrives ------------------------------------------------------------------------------------------ */
+
+static bool arriving_is_complete(const struct node_versions *v)
+{
+    return v->arriving.bytes != NULL && v->arrived_bytes == v->arriving.count;
+}
+
+static uint64_t arriving_offset(const struct node_versions *v, const struct version_id *id)
+{
+    return v->arriving.bytes != NULL && version_same(&v->arriving.id, id) ? v->arrived_bytes : 0;
+}
+
+static void arriving_drop(struct node_versions *v)
+{
+    free(v->arriving.bytes);
+    v->arriving.bytes = NULL;
+}
+
+/* Returns 0; EFULL: this is not the next piece, or another file is arriving; EINVAL, ENOMEM. */
+static int arriving_add(struct node *node, const struct file_piece *piece, const uint8_t *bytes, uint64_t count)
+{
+    struct node_versions *v = node->versions;
+    if (piece->total_bytes > VERSION_FILE_BYTES_MAX || piece->offset > piece->total_bytes ||
+        count > piece->total_bytes - piece->offset)
+        return LOCKSTEP_EINVAL;
+    if (count == 0 || piece->offset != arriving_offset(v, &piece->id)) return LOCKSTEP_EFULL;
+    if (v->arriving.bytes == NULL) {
+        v->arriving =
+            (struct version_file){.id = piece->id, .bytes = malloc(piece->total_bytes), .count = piece->total_bytes};
+        v->arrived_bytes = 0;
+        v->store_error = 0;
+        if (v->arriving.bytes == NULL) return LOCKSTEP_ENOMEM;
+    }
+    if (!version_same(&v->arriving.id, &piece->id) || v->arriving.count != piece->total_bytes) return LOCKSTEP_EFULL;
+    memcpy(v->arriving.bytes + piece->offset, bytes, count);
+    v->arrived_bytes += count;
+    v->piece_ns = node->now_ns;
+    return 0;
+}
+
+/* The error with which this file could not be stored. It is returned once. */
+static int arriving_error(struct node_versions *v, const struct version_id *id)
+{
+    int error = version_same(&v->arriving.id, id) ? v->store_error : 0;
+    if (error != 0) v->store_error = 0;
+    return error;
+}
+
+void node_version_store_request(struct node *node, const struct node_machine_request *request,
+                                struct node_machine_result *ret)
+{
+    struct node_versions *v = node->versions;
+    v->used_ns = node->now_ns;
+    ret->done = node_version_is_stored(node, &request->id);
+    if (ret->done) return;
+    int rc = v->stored.count >= VERSION_FILES_MAX - 1 ? LOCKSTEP_ENOSPC : arriving_error(v, &request->id);
+    if (rc == 0)
+        rc = arriving_add(node, &(struct file_piece){request->id, request->offset, request->total_bytes},
+                          request->piece, request->piece_bytes);
+    ret->offset = arriving_offset(v, &request->id);
+    if (rc == 0 || rc == LOCKSTEP_EFULL) return;
+    ret->error = LOCKSTEP_EINVAL;
+    snprintf(ret->text, sizeof ret->text, "%s cannot store the file beside its %u others: %s", node->identity.name,
+             v->stored.count, lockstep_error_text(rc));
+}
+
+static void versions_ask(struct node *node, const struct version_id *id)
+{
+    struct node_versions *v = node->versions;
+    const struct file_piece piece = {.id = *id, .offset = arriving_offset(v, id)};
+    v->wanted = *id;
+    v->ask_ns = node->now_ns + FILE_ASK_NS;
+    for (unsigned k = 0; k < RAFT_MEMBERS_MAX; k++) {
+        const struct transport_send send = {.peer = v->giver++ % RAFT_MEMBERS_MAX,
+                                            .type = MESSAGE_FILE_GET,
+                                            .body = &piece,
+                                            .body_bytes = sizeof piece};
+        if (send.peer == node->options.self || node_peer_at(node, send.peer)->kind != NODE_PEER_MEMBER) continue;
+        if (node->transport->ops->send(node->transport, &send) == 0) return;
+    }
+}
+
+int node_version_want(struct node *node, const struct version_id *id, uint64_t since_ns, char why[NODE_WHY_BYTES_MAX])
+{
+    const struct version_file *configured = &node->options.plugin->file;
+    struct node_versions *v = node->versions;
+    v->used_ns = node->now_ns;
+    if (node_version_is_stored(node, id)) return 0;
+    int rc = arriving_error(v, id);
+    if (rc == 0 && version_same(id, &configured->id))
+        (void)arriving_add(node, &(struct file_piece){.id = *id, .total_bytes = configured->count}, configured->bytes,
+                           configured->count);
+    if (rc == 0 && v->arriving.bytes == NULL &&
+        (!node->options.files_travel || node->now_ns - since_ns > FILE_SILENCE_NS))
+        rc = LOCKSTEP_ENOTFOUND;
+    if (rc != 0) {
+        snprintf(why, NODE_WHY_BYTES_MAX, "run `lockstep machine store FILE` with version %.12s on the computer of %s",
+                 version_hex(id).text, node->identity.name);
+        return rc;
+    }
+    bool is_next = v->arriving.bytes == NULL || (version_same(&v->arriving.id, id) && !arriving_is_complete(v));
+    if (node->options.files_travel && is_next && node->now_ns >= v->ask_ns) versions_ask(node, id);
+    return LOCKSTEP_EUNAVAILABLE;
+}
+
+/* U8: read the head of a message about a file, if files may travel. */
+static bool file_piece_read(struct node *node, const struct transport_message *message, struct file_piece *ret)
+{
+    if (message->partial || !node->options.files_travel) return false;
+    if (message->body_bytes < sizeof *ret) {
+        node->counters.frames_refused++;
+        return false;
+    }
+    memcpy(ret, message->body, sizeof *ret);
+    return true;
+}
+
+void node_file_message(struct node *node, const struct transport_message *message)
+{
+    struct node_versions *v = node->versions;
+    struct file_piece piece;
+    if (!file_piece_read(node, message, &piece) || !version_same(&piece.id, &v->wanted) ||
+        node_version_is_stored(node, &piece.id))
+        return;
+    if (arriving_add(node, &piece, message->body + sizeof piece, message->body_bytes - sizeof piece) != 0) return;
+    /* Ask the same member again at once. If the whole file is damaged, the next member is asked. */
+    v->giver = message->peer + arriving_is_complete(v);
+    v->ask_ns = 0;
+}
+
+void node_file_get_message(struct node *node, const struct transport_message *message)
+{
+    if (file_piece_read(node, message, &node->versions->questions[message->peer]))
+        node->versions->asking |= 1u << message->peer;
+}
+
+/* --- jobs ------------------------------------------------------------------------------------------------------- */
+
+static void versions_control_work(struct node *node)
+{
+    const struct node_options *o = &node->options;
+    struct node_versions *v = node->versions;
+    /* acquire and release: pair with those in versions_turn() */
+    if (atomic_load_explicit(&v->state, memory_order_acquire) != NODE_LOAD_READING) return;
+    switch (v->job) {
+    case FILE_JOB_STORE: v->error = version_file_store(o->disk, o->data_directory, &v->arriving); break;
+    case FILE_JOB_REMOVE: v->error = version_file_remove(o->disk, o->data_directory, &v->piece.id); break;
+    case FILE_JOB_READ:
+        v->error = version_file_piece(o->disk, o->data_directory, &v->piece.id, v->piece.offset, v->bytes,
+                                      sizeof v->bytes, &v->count, &v->piece.total_bytes);
+        break;
+    }
+    atomic_store_explicit(&v->state, NODE_LOAD_DONE, memory_order_release);
+    node_wake(node, NODE_LOOP);
+}
+
+static void versions_job_done(struct node *node)
+{
+    struct node_versions *v = node->versions;
+    const struct transport_send send = {.peer = v->peer,
+                                        .type = MESSAGE_FILE,
+                                        .body = &v->piece,
+                                        .body_bytes = sizeof v->piece,
+                                        .more = v->bytes,
+                                        .more_bytes = v->count};
+    if (v->job == FILE_JOB_READ && v->error == 0) (void)node->transport->ops->send(node->transport, &send);
+    if (v->job != FILE_JOB_STORE) return;
+    arriving_drop(v);
+    v->store_error = v->error;
+    node_wake(node, NODE_LOOP);
+    if (v->error == LOCKSTEP_EIO) /* R8 */
+        node_fail(node, v->error,
+                  "%s: a machine's file could not be written or flushed; replace the disk, then start again",
+                  node->options.data_directory);
+    if (v->error != 0) return;
+    stored_add(&v->stored, v->arriving.id);
+    node_machine_retry(node);
+}
+
+/* U2: a file that neither the newest snapshot nor a later block needs; NULL = there is none. */
+static const struct version_id *versions_unused(const struct node *node)
+{
+    const struct node_versions *v = node->versions;
+    const struct machine_record *record = node_record(node);
+    if (v->stored.count < 2 || node->now_ns - v->used_ns < FILE_UNUSED_NS || node->leader == 0) return NULL;
+    if (node_decision_is_open(node) || node_machine_status(node)->applied_index < record->newest.index) return NULL;
+    if (node_machine_can_snapshot(node) && node_snapshot_index(node) < record->active_index) return NULL;
+    for (const struct version_id *id = v->stored.ids; id < v->stored.ids + v->stored.count; id++)
+        if (!version_same(id, &record->active.id) && !version_same(id, &v->offer.id)) return id;
+    return NULL;
+}
+
+static bool versions_job_choose(struct node *node)
+{
+    struct node_versions *v = node->versions;
+    const struct version_id *unused = versions_unused(node);
+    if (arriving_is_complete(v)) {
+        v->job = FILE_JOB_STORE;
+    } else if (v->asking != 0) {
+        do v->peer = (v->peer + 1) % RAFT_MEMBERS_MAX;
+        while ((v->asking >> v->peer & 1) == 0);
+        v->asking &= ~(1u << v->peer);
+        v->job = FILE_JOB_READ;
+        v->piece = v->questions[v->peer];
+    } else if (unused != NULL) {
+        v->job = FILE_JOB_REMOVE;
+        v->piece.id = *unused;
+        stored_remove(&v->stored, *unused);
+    } else {
+        return false;
+    }
+    return true;
+}
+
+static void versions_turn(struct node *node)
+{
+    struct node_versions *v = node->versions;
+    if (node_trial_report(node)->number != 0) v->used_ns = node->now_ns;
+    int state = atomic_load_explicit(&v->state, memory_order_acquire);
+    if (state == NODE_LOAD_READING) return;
+    if (state == NODE_LOAD_DONE) versions_job_done(node);
+    if (!arriving_is_complete(v) && node->now_ns - v->piece_ns > FILE_SILENCE_NS) arriving_drop(v);
+    bool has_job = versions_job_choose(node);
+    atomic_store_explicit(&v->state, has_job ? NODE_LOAD_READING : NODE_LOAD_IDLE, memory_order_release);
+    if (has_job) node_wake(node, NODE_CONTROL);
+}
+
+static void versions_close(struct node *node)
+{
+    arriving_drop(node->versions);
+}
+
+static int versions_open(struct node *node)
+{
+    node->versions = node_alloc(node, sizeof *node->versions);
+    return node->versions != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_versions_part = {
+    .open = versions_open, .close = versions_close, .turn = versions_turn, .control_work = versions_control_work};

@@ -1,0 +1,205 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* processes.c - see processes.h. */
+#include "server/processes.h"
+
+#include <fcntl.h>
+#include <inttypes.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/eventfd.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "lockstep/errors.h"
+#include "server/machine_process.h"
+
+struct process {
+    struct node_process face; /* must be first: the node gets a pointer to this member */
+    uv_process_t handle;
+    struct machine_page *page;
+    size_t bytes;
+    unsigned owners;       /* the node and libuv; the last of them frees the struct */
+    struct processes *all; /* NULL: the process is no longer in the list */
+    struct process *next;
+};
+
+struct processes {
+    uv_poll_t poll;
+    int bell;
+    struct process *first;
+};
+
+struct process_memory process_memory_read(pid_t pid)
+{
+    char path[32];
+    uint64_t resident = 0, shared = 0, data = 0, page_bytes = (uint64_t)sysconf(_SC_PAGESIZE);
+    snprintf(path, sizeof path, "/proc/%d/statm", (int)pid);
+    FILE *file = fopen(path, "re");
+    if (file == NULL) return (struct process_memory){0, 0};
+    (void)!fscanf(file, "%*u %" SCNu64 " %" SCNu64 " %*u %*u %" SCNu64, &resident, &shared, &data);
+    (void)fclose(file);
+    return (struct process_memory){(resident - shared) * page_bytes, data * page_bytes};
+}
+
+static void process_release(struct process *process)
+{
+    if (--process->owners > 0) return;
+    if (process->page != NULL) (void)munmap(process->page, process->bytes);
+    free(process);
+}
+
+static void process_handle_closed(uv_handle_t *handle)
+{
+    process_release(handle->data);
+}
+
+/* A turn follows every callback of the loop. */
+static void process_exited(uv_process_t *handle, int64_t status, int signal)
+{
+    struct process *process = handle->data;
+    process->face.ended = signal != 0 ? CAUSE_SIGNAL : CAUSE_EXIT;
+    process->face.detail = signal != 0 ? signal : (int)status;
+    uv_close((uv_handle_t *)handle, process_handle_closed);
+}
+
+static void process_kill(struct process *process)
+{
+    if (process->all == NULL) return;
+    struct process **link = &process->all->first;
+    while (*link != process) link = &(*link)->next;
+    *link = process->next;
+    process->all = NULL;
+    if (process->face.ended == CAUSE_NONE) (void)uv_process_kill(&process->handle, SIGKILL);
+}
+
+static void process_close(struct node_process *face)
+{
+    process_kill((struct process *)face);
+    process_release((struct process *)face);
+}
+
+static void process_wake(struct node_process *face, enum runner_thread thread)
+{
+    park_wake(&((struct process *)face)->page->parks[thread]);
+}
+
+static uint64_t process_resident_bytes(struct node_process *face)
+{
+    return face->ended == CAUSE_NONE ? process_memory_read(((struct process *)face)->handle.pid).resident_bytes : 0;
+}
+
+/* The seal keeps the machine from shrinking the memory, which would end the node with SIGBUS. */
+static bool process_map(struct process *process, int fd, const struct runner_setup *setup)
+{
+    process->bytes = MACHINE_PAGE_BYTES + channel_bytes(setup);
+    if (fd < 0 || ftruncate(fd, (off_t)process->bytes) != 0 || fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK) != 0) return false;
+    void *memory = mmap(NULL, process->bytes, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    if (memory == MAP_FAILED) return false;
+    process->page = memory;
+    process->face.memory = (uint8_t *)memory + MACHINE_PAGE_BYTES;
+    for (unsigned thread = 0; thread < RUNNER_THREADS; thread++) park_open(&process->page->parks[thread]);
+    channel_prepare(process->face.memory, setup);
+    return true;
+}
+
+/* /proc/self/exe is this very build, even if an upgrade has replaced the program's file. */
+static bool process_spawn(struct processes *all, struct process *process, int memory, const char *directory)
+{
+    char name[] = "lockstep", flag[] = MACHINE_PROCESS_FLAG, pid[16];
+    char *arguments[] = {name, flag, (char *)(uintptr_t)directory, pid, NULL};
+    uv_stdio_container_t descriptors[MACHINE_FDS] = {
+        [STDIN_FILENO] = {.flags = UV_IGNORE},
+        [STDOUT_FILENO] = {.flags = UV_INHERIT_FD, .data.fd = STDOUT_FILENO},
+        [STDERR_FILENO] = {.flags = UV_INHERIT_FD, .data.fd = STDERR_FILENO},
+        [MACHINE_FD_MEMORY] = {.flags = UV_INHERIT_FD, .data.fd = memory},
+        [MACHINE_FD_BELL] = {.flags = UV_INHERIT_FD, .data.fd = all->bell},
+    };
+    const uv_process_options_t options = {.exit_cb = process_exited,
+                                          .file = "/proc/self/exe",
+                                          .args = arguments,
+                                          .stdio_count = MACHINE_FDS,
+                                          .stdio = descriptors};
+    snprintf(pid, sizeof pid, "%d", (int)getpid());
+    process->handle.data = process;
+    process->owners++;
+    if (uv_spawn(all->poll.loop, &process->handle, &options) == 0) return true;
+    uv_close((uv_handle_t *)&process->handle, process_handle_closed);
+    return false;
+}
+
+int processes_start(struct processes *all, const char *directory, const struct runner_setup *setup,
+                    struct node_process **ret)
+{
+    struct process *process = malloc(sizeof *process);
+    if (process == NULL) return LOCKSTEP_ENOMEM;
+    *process = (struct process){
+        .face = {.wake = process_wake, .resident_bytes = process_resident_bytes, .close = process_close}, .owners = 1};
+    int memory = memfd_create("lockstep-channel", MFD_CLOEXEC | MFD_ALLOW_SEALING);
+    bool runs = process_map(process, memory, setup) && process_spawn(all, process, memory, directory);
+    if (memory >= 0) (void)close(memory);
+    if (!runs) {
+        process_release(process);
+        return LOCKSTEP_ENOMEM;
+    }
+    process->all = all;
+    process->next = all->first;
+    all->first = process;
+    *ret = &process->face;
+    return 0;
+}
+
+void processes_awake(struct processes *all)
+{
+    for (struct process *process = all->first; process != NULL; process = process->next) {
+        process->page->loop_asleep = false;
+        (void)atomic_exchange(&process->page->loop_woken, false);
+    }
+}
+
+bool processes_let_sleep(struct processes *all)
+{
+    for (struct process *process = all->first; process != NULL; process = process->next) {
+        process->page->loop_asleep = true;
+        if (process->page->loop_woken) return false;
+    }
+    return true;
+}
+
+static void processes_rung(uv_poll_t *poll, int status, int events)
+{
+    eventfd_t count;
+    (void)status;
+    (void)events;
+    (void)eventfd_read(((struct processes *)poll->data)->bell, &count);
+}
+
+int processes_open(uv_loop_t *loop, struct processes **ret)
+{
+    struct processes *all = calloc(1, sizeof *all);
+    if (all == NULL) return LOCKSTEP_ENOMEM;
+    all->bell = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    if (all->bell < 0 || uv_poll_init(loop, &all->poll, all->bell) != 0) {
+        if (all->bell >= 0) (void)close(all->bell);
+        free(all);
+        return LOCKSTEP_EIO;
+    }
+    all->poll.data = all;
+    (void)uv_poll_start(&all->poll, UV_READABLE, processes_rung);
+    *ret = all;
+    return 0;
+}
+
+static void processes_closed(uv_handle_t *handle)
+{
+    struct processes *all = handle->data;
+    (void)close(all->bell);
+    free(all);
+}
+
+void processes_close(struct processes *all)
+{
+    if (all == NULL) return;
+    while (all->first != NULL) process_kill(all->first);
+    uv_close((uv_handle_t *)&all->poll, processes_closed);
+}

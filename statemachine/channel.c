@@ -1,0 +1,184 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* channel.c - see channel.h. */
+#include "statemachine/channel.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include <xxhash.h>
+
+#include "base/crc32c.h"
+
+enum {
+    BOARD_BYTES = 64 << 10, /* the largest page, so that the mailboxes begin on pages of their own */
+    INBOX_BYTES = 4 * BLOCK_BYTES_MAX,
+    STATE_BYTES = 4 << 20,
+    LINES_BYTES = 64 << 10,
+    WARM_BYTES = 512 << 10,
+    HASH_READS_MAX = 100, /* a machine that keeps overwriting the board must not hold the node */
+};
+static_assert(sizeof(struct channel_board) <= BOARD_BYTES, "the mailboxes begin behind the board");
+
+size_t channel_bytes(const struct runner_setup *setup)
+{
+    return BOARD_BYTES + INBOX_BYTES + setup->queries_bytes + setup->replies_bytes + STATE_BYTES + LINES_BYTES;
+}
+
+void channel_prepare(void *memory, const struct runner_setup *setup)
+{
+    *(struct channel_board *)memory = (struct channel_board){
+        .setup = *setup, .answer_from = UINT64_MAX, .session_due_ns = UINT64_MAX, .call = CALL_LOAD};
+}
+
+static struct mailbox channel_mailbox(struct mailbox_counters *counters, uint8_t **next, uint64_t capacity)
+{
+    struct mailbox box = {.counters = counters, .bytes = *next, .capacity = capacity};
+    *next += capacity;
+    return box;
+}
+
+struct channel channel_at(void *memory, const struct runner_setup *setup)
+{
+    struct channel channel = {.board = memory};
+    uint8_t *next = (uint8_t *)memory + BOARD_BYTES;
+    channel.inbox = channel_mailbox(&channel.board->inbox, &next, INBOX_BYTES);
+    channel.queries = channel_mailbox(&channel.board->queries, &next, setup->queries_bytes);
+    channel.answers = channel_mailbox(&channel.board->answers, &next, setup->replies_bytes);
+    channel.state = channel_mailbox(&channel.board->state, &next, STATE_BYTES);
+    channel.lines = channel_mailbox(&channel.board->lines, &next, LINES_BYTES);
+    channel.inbox.warm_bytes = channel.answers.warm_bytes = WARM_BYTES;
+    return channel;
+}
+
+uint32_t channel_base_crc(const struct block_base *base)
+{
+    const uint64_t words[] = {base->index, base->term, base->crc, base->next_position, base->time_ns};
+    return crc32c(words, sizeof words);
+}
+
+uint64_t channel_request_hash(uint64_t entity, const uint8_t *bytes, size_t count)
+{
+    return XXH3_64bits_withSeed(bytes, count, entity);
+}
+
+void hash_board_write(struct hash_board *board, struct runner_hashes hashes)
+{
+    uint64_t number = atomic_load_explicit(&board->published, memory_order_relaxed) + 1;
+    struct hash_slot *slot = &board->slots[number % CHANNEL_HASH_SLOTS];
+    /* release, for each store: a reader that sees a new value here (acquire) also sees the count before it,
+     * and so notices that its slot was overwritten. */
+    atomic_store_explicit(&slot->index, hashes.index, memory_order_release);
+    atomic_store_explicit(&slot->state_low, hashes.state.low, memory_order_release);
+    atomic_store_explicit(&slot->state_high, hashes.state.high, memory_order_release);
+    atomic_store_explicit(&slot->reply_low, hashes.replies.low, memory_order_release);
+    atomic_store_explicit(&slot->reply_high, hashes.replies.high, memory_order_release);
+    atomic_store_explicit(&board->published, number, memory_order_release);
+}
+
+static struct runner_hashes hash_board_read(const struct hash_board *board)
+{
+    struct runner_hashes hashes;
+    for (unsigned reads = 0; reads < HASH_READS_MAX; reads++) {
+        uint64_t before = atomic_load_explicit(&board->published, memory_order_acquire);
+        const struct hash_slot *slot = &board->slots[before % CHANNEL_HASH_SLOTS];
+        hashes.index = atomic_load_explicit(&slot->index, memory_order_acquire);
+        hashes.state.low = atomic_load_explicit(&slot->state_low, memory_order_acquire);
+        hashes.state.high = atomic_load_explicit(&slot->state_high, memory_order_acquire);
+        hashes.replies.low = atomic_load_explicit(&slot->reply_low, memory_order_acquire);
+        hashes.replies.high = atomic_load_explicit(&slot->reply_high, memory_order_acquire);
+        uint64_t after = atomic_load_explicit(&board->published, memory_order_acquire);
+        if (after - before < CHANNEL_HASH_SLOTS - 1) return hashes;
+    }
+    return (struct runner_hashes){.index = 0};
+}
+
+void channel_fail(struct channel_board *board, enum fault_cause cause, int detail, const char *why)
+{
+    board->fault = (struct machine_fault){.call = (uint16_t)board->call, .cause = (uint16_t)cause, .detail = detail};
+    snprintf(board->why, sizeof board->why, "%s", why);
+    board->flags |= RUNNER_FAILED;
+}
+
+/* The command is searched in the original block, because the machine can change the copy at any time. */
+static void channel_mark_skipped(uint8_t *copy, const uint8_t *block, const struct block_header *header,
+                                 const struct skipped_command *skip)
+{
+    struct block_cursor cursor = block_cursor(block, header);
+    struct command_view view;
+    while (block_cursor_next(&cursor, &view)) {
+        if (view.position != skip->position || view.header.kind != COMMAND_MACHINE) continue;
+        view.header.kind = COMMAND_SKIPPED;
+        memcpy(&view.header.entity, &skip->fault, sizeof view.header.entity);
+        memcpy(copy + (view.payload - block) - COMMAND_HEADER_BYTES, &view.header, COMMAND_HEADER_BYTES);
+    }
+}
+
+bool channel_put_block(struct channel *channel, const uint8_t *block, const struct block_header *header,
+                       const struct skipped_command *skips, size_t skip_count)
+{
+    uint8_t *copy = mailbox_claim(&channel->inbox, header->bytes);
+    if (copy == NULL) return false;
+    memcpy(copy, block, header->bytes);
+    for (size_t i = 0; header->type == BLOCK_COMMANDS && i < skip_count; i++)
+        if (skips[i].position - header->first_position < header->count)
+            channel_mark_skipped(copy, block, header, &skips[i]);
+    mailbox_publish(&channel->inbox, RECORD_BLOCK, header->bytes);
+    return true;
+}
+
+bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
+{
+    struct mailbox_record record;
+    struct answer_record head = {0};
+    if (!mailbox_peek(&channel->answers, &record)) return false;
+    if (record.count >= sizeof head) memcpy(&head, record.bytes, sizeof head);
+    size_t body_bytes = record.count - sizeof head - head.echo_bytes; /* huge if the record is too short */
+    channel->answers.broken = record.type != (head.copy_position != 0 ? RECORD_APPLIED : RECORD_QUERIED) ||
+                              body_bytes > LOCKSTEP_REPLY_BYTES_MAX || head.echo_bytes > CHANNEL_ECHO_BYTES_MAX ||
+                              head.error > 0;
+    if (channel->answers.broken) return false;
+    const uint8_t *body = record.bytes + sizeof head;
+    *ret = (struct runner_answer){
+        .position = head.copy_position,
+        .reply = {head.error, head.code, head.index, head.position, body, body_bytes},
+        .echo = body + body_bytes,
+        .echo_bytes = head.echo_bytes,
+    };
+    return true;
+}
+
+void channel_status_read(const struct channel *channel, struct runner_status *ret)
+{
+    const struct channel_board *board = channel->board;
+    /* These come first, so that the other words are at least as new. */
+    uint32_t flags = board->flags;
+    struct runner_hashes checkpoint = hash_board_read(&board->checkpoint), hashes = hash_board_read(&board->hashes);
+    raft_index applied_index = board->applied_index;
+    *ret = (struct runner_status){
+        .started = (flags & RUNNER_STARTED) != 0,
+        .has_state_hash = (flags & RUNNER_HAS_HASH) != 0,
+        .can_snapshot = (flags & RUNNER_CAN_SNAPSHOT) != 0,
+        .parked = (flags & RUNNER_PARKED) != 0,
+        .at_end = (flags & RUNNER_AT_END) != 0,
+        .failed = (flags & RUNNER_FAILED) != 0,
+        .applied_index = applied_index,
+        .applied_position = board->applied_position,
+        .hash_index = hashes.index,
+        .state_hash = hashes.state,
+        .reply_hash = hashes.replies,
+        .checkpoint = checkpoint,
+        .call = {.kind = (enum machine_call)(board->call % CALL_KINDS),
+                 .number = board->call_number,
+                 .at = {board->call_index, board->call_position},
+                 .batch_position = board->batch_position,
+                 .suspect = {board->suspect_session, board->suspect_seq, board->suspect_hash}},
+        .writer_steps = board->writer_steps,
+        .queries = board->queries_run,
+        .commands = board->commands,
+        .batches = board->batches,
+        .repeated = board->repeated,
+        .sessions = (uint32_t)board->session_count,
+        .session_due_ns = board->session_due_ns,
+        .snapshot_interval = board->snapshot_interval,
+    };
+}

@@ -1,0 +1,217 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* channel.h - the memory that a node shares with a runner: a setup, a board of single words, and five mailboxes.
+ *
+ *   node ── inbox: a snapshot to restore, then committed blocks ──> runner
+ *        ── queries ──────────────────────────────────────────────>
+ *        <───────────────────────────────────────────── answers ──
+ *        <────────────────────────── state: snapshots, as taken ──
+ *        <─────────────────────────────────── lines for the log ──
+ *
+ * The machine may overwrite any of this memory. So the node keeps its own positions and sizes, and checks every
+ * length that it reads (X1). Nothing here waits or wakes; the two sides do that.
+ * Thread: each mailbox has one thread on each side at a time. Any thread reads the board. */
+#ifndef LOCKSTEP_STATEMACHINE_CHANNEL_H
+#define LOCKSTEP_STATEMACHINE_CHANNEL_H
+
+#include "base/reply.h"
+#include "proto/block.h"
+#include "statemachine/mailbox.h"
+#include "statemachine/sessions.h"
+#include "storage/configuration.h"
+
+enum {
+    /* Room for two of the longest answers, so that one always fits, even if the queue's end must stay unused. */
+    RUNNER_REPLIES_BYTES_MIN = 4 * LOCKSTEP_REPLY_BYTES_MAX,
+    CHANNEL_STATE_BYTES_MAX = 1 << 16, /* of a RECORD_STATE */
+    CHANNEL_ECHO_BYTES_MAX = 64,
+    CHANNEL_TEXT_BYTES_MAX = 512, /* of a log line or a reason, with the final 0 */
+    CHANNEL_HASH_SLOTS = 4,
+    /* The kind that a skipped command has in the inbox; never in the log. Its `entity` is the struct machine_fault. */
+    COMMAND_SKIPPED = 0xffff,
+};
+
+/* The node's orders for the whole life of a runner. */
+struct runner_setup {
+    char machine[64];       /* the name that the machine must have */
+    struct version_id file; /* the file to load */
+    uint64_t memory_bytes;  /* how much the machine may allocate; 0 = no limit */
+    uint64_t replies_bytes; /* size of `answers`; a power of two, at least RUNNER_REPLIES_BYTES_MIN */
+    uint64_t queries_bytes; /* size of `queries`; a power of two */
+    struct session_limits sessions;
+    uint64_t cluster_id; /* the cluster id in the birth record */
+
+    bool restores;       /* the inbox begins with a snapshot; otherwise the state is empty and block 1 comes first */
+    bool converts;       /* U3: another version wrote the snapshot, so the hash of its state cannot be checked */
+    char written_by[64]; /* the text of the version that wrote the snapshot */
+    /* The snapshot already contains the first block's commands in front of this position; 0 = none of them. */
+    log_position first_position;
+
+    uint64_t snapshot_after_bytes; /* N1; 0 = snapshots are taken only on request */
+    uint64_t log_bytes_max;        /* N1; 0 = no limit */
+    uint64_t snapshot_age_ns;      /* N1; 0 = only by bytes */
+
+    /* X3: these commands get a batch each, so that a fault points to one of them. */
+    log_position suspects_first, suspects_last;
+    bool without_hash;     /* X8: hash() is never called */
+    bool is_trial;         /* answers carry the beginning of their command, and every run wakes the node */
+    bool checks_libraries; /* U6 */
+};
+
+/* M6: the hashes of a replica after the block `index`. A state hash of zero = the machine has none. */
+struct runner_hashes {
+    raft_index index;
+    struct lockstep_hash state, replies;
+};
+
+/* The writer fills the next slot and then increments `published`. A reader therefore has time for
+ * CHANNEL_HASH_SLOTS - 1 publications before its slot is overwritten. */
+struct hash_board {
+    struct hash_slot {
+        _Atomic uint64_t index, state_low, state_high, reply_low, reply_high;
+    } slots[CHANNEL_HASH_SLOTS];
+    _Atomic uint64_t published;
+};
+
+enum runner_flag {
+    RUNNER_STARTED = 1, /* the machine is open and restored; `version` is set */
+    RUNNER_HAS_HASH = 2,
+    RUNNER_CAN_SNAPSHOT = 4,
+    RUNNER_PARKED = 8,  /* the next block has a required type that this build does not know */
+    RUNNER_AT_END = 16, /* the runner has reached `end_index` and `end_position` */
+    RUNNER_FAILED = 32, /* the machine is never called again; `fault` and `why` are set */
+};
+
+/* The use of a snapshot, from the least urgent to the most urgent. */
+enum state_purpose { STATE_UNWANTED, STATE_FOR_STORAGE, STATE_FOR_EVIDENCE, STATE_FOR_TRIAL, STATE_FOR_SUCCESSOR };
+
+struct channel_board {
+    struct mailbox_counters inbox, queries, answers, state, lines;
+
+    /* Written by the node. The first three words are stored before the block to which they matter is published. */
+    _Atomic log_position answer_from; /* earlier commands are applied without an answer; UINT64_MAX = all */
+    _Atomic raft_index end_index;     /* the struct log_point at which the runner stops applying */
+    _Atomic log_position end_position;
+    _Atomic uint32_t state_ready;      /* the inbox holds the whole snapshot or is full, so restore() may begin */
+    _Atomic uint32_t snapshot_allowed; /* the runner may take the snapshots that are due */
+    _Atomic uint32_t snapshot_wanted;  /* enum state_purpose: take a snapshot now; the runner clears the word */
+    struct runner_setup setup;
+
+    /* Written by the runner. */
+    _Atomic uint32_t flags; /* enum runner_flag; release: a flag follows the fields that it announces */
+    char version[64];
+    struct machine_fault fault;
+    char why[CHANNEL_TEXT_BYTES_MAX];
+    _Atomic raft_index applied_index;
+    _Atomic uint64_t queries_run, batches, session_count, session_due_ns, snapshot_interval;
+    struct hash_board hashes, checkpoint;
+    _Atomic uint64_t writer_steps; /* odd while the writer's thread is in the machine */
+    /* The fields of struct runner_call. */
+    _Atomic uint64_t call, call_number, call_index, call_position, batch_position;
+    _Atomic uint64_t suspect_session, suspect_seq, suspect_hash;
+    _Atomic log_position applied_position; /* stored before the command's answer is published */
+    _Atomic uint64_t commands, repeated;
+};
+
+enum record_type {
+    RECORD_BLOCK = 1,   /* a whole block */
+    RECORD_STATE_BEGIN, /* struct state_begin; only in `state` */
+    RECORD_STATE,       /* the next bytes of a snapshot */
+    RECORD_STATE_END,   /* the snapshot is complete */
+    RECORD_STATE_ABORT, /* the machine could not take the snapshot */
+    RECORD_QUERY,       /* struct query_record, then the query */
+    RECORD_APPLIED,     /* struct answer_record, the reply, then the beginning of the command */
+    RECORD_QUERIED,     /* struct answer_record, then the reply to the oldest query without an answer */
+    RECORD_LINE,
+};
+
+struct state_begin {
+    struct block_base base; /* the last whole block in the snapshot */
+    uint32_t base_crc;      /* channel_base_crc() from the time when that block was applied */
+    uint32_t purpose;       /* enum state_purpose */
+};
+
+struct query_record {
+    uint64_t entity;
+    raft_index min_index;  /* the query runs when this block has been applied */
+    uint64_t session, seq; /* not 0: the record asks for the outcome of this command */
+};
+
+struct answer_record {
+    log_position copy_position;
+    raft_index index;
+    log_position position;
+    int32_t code;
+    int16_t error;
+    uint16_t echo_bytes;
+};
+
+/* One side's view of the memory. */
+struct channel {
+    struct channel_board *board;
+    struct mailbox inbox, queries, answers, state, lines;
+};
+
+/* The size of a channel's memory. Most of it is touched only under load. */
+size_t channel_bytes(const struct runner_setup *setup);
+/* Prepare new memory, which is aligned to 8 bytes, before either side uses it. */
+void channel_prepare(void *memory, const struct runner_setup *setup);
+struct channel channel_at(void *memory, const struct runner_setup *setup);
+/* A snapshot's base becomes the base of the log, so the node checks that no wild write has changed it. */
+uint32_t channel_base_crc(const struct block_base *base);
+/* X7, X8: the hash by which commands or queries with the same bytes are recognised. */
+uint64_t channel_request_hash(uint64_t entity, const uint8_t *bytes, size_t count);
+
+/* --- for the runner --- */
+
+void hash_board_write(struct hash_board *board, struct runner_hashes hashes);
+/* Say that the machine cannot go on, in the call that the board shows. `why` adds details, or is "". Call this once. */
+void channel_fail(struct channel_board *board, enum fault_cause cause, int detail, const char *why);
+
+/* --- for the node --- */
+
+/* Copy a checked block into the inbox, and mark those of its commands that are among `skips`. false = no room. */
+bool channel_put_block(struct channel *channel, const uint8_t *block, const struct block_header *header,
+                       const struct skipped_command *skips, size_t skip_count);
+
+struct runner_answer {
+    log_position position; /* the position of this copy of the command; 0 = the answer is for a query */
+    /* The errors:
+     * command  those of sessions_judge(); EFULL: too many sessions; ESKIPPED: the body is a struct machine_fault
+     * query    EINVAL: the machine has no queries, or this query failed; EUNAVAILABLE: parked before min_index
+     * outcome  those of a query and of a command. Without an error, position 0 = the command was not applied. */
+    struct reply reply;
+    const uint8_t *echo; /* in a trial: the beginning of the command */
+    size_t echo_bytes;
+};
+/* mailbox_peek() for `answers`. A malformed answer breaks the mailbox. */
+bool channel_peek_answer(struct channel *channel, struct runner_answer *ret);
+
+/* X9: the call into the machine that the runner is making. The fields are read one by one, so they belong together
+ * only if the runner hangs or has ended. */
+struct runner_call {
+    enum machine_call kind;
+    uint64_t number;             /* rises with each call, and whenever restore() gets more bytes */
+    struct log_point at;         /* the command that apply() was given last */
+    log_position batch_position; /* the first command of that batch */
+    struct command_mark suspect; /* the last command that had a batch of its own */
+};
+
+struct runner_status {
+    bool started, has_state_hash, can_snapshot, parked, at_end, failed; /* enum runner_flag */
+    raft_index applied_index;
+    log_position applied_position;
+    raft_index hash_index; /* the index at which both hashes were taken (H3) */
+    struct lockstep_hash state_hash, reply_hash;
+    struct runner_hashes checkpoint; /* H3: the newest; index 0 = this runner has reached none yet */
+    struct runner_call call;
+    uint64_t writer_steps;
+    uint64_t queries, commands, batches;
+    uint64_t repeated; /* commands that were not applied again, because a copy had been applied before */
+    uint32_t sessions; /* open sessions */
+    /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
+    uint64_t session_due_ns;
+    uint64_t snapshot_interval; /* N1: bytes of blocks between two snapshots */
+};
+void channel_status_read(const struct channel *channel, struct runner_status *ret);
+
+#endif

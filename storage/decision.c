@@ -1,0 +1,119 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* decision.c - see decision.h. */
+#include "storage/decision.h"
+
+#include <stddef.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "lockstep/errors.h"
+
+int log_point_compare(struct log_point a, struct log_point b)
+{
+    if (a.index != b.index) return a.index < b.index ? -1 : 1;
+    return (a.position > b.position) - (a.position < b.position);
+}
+
+bool log_point_is_passed(struct log_point point, raft_index applied_index, log_position applied_position)
+{
+    return applied_index >= point.index || (point.position != 0 && applied_position >= point.position);
+}
+
+bool version_same(const struct version_id *a, const struct version_id *b)
+{
+    return memcmp(a, b, sizeof *a) == 0;
+}
+
+struct version_hex version_hex(const struct version_id *id)
+{
+    struct version_hex hex = {""};
+    for (size_t i = 0; i < sizeof id->sha256; i++) {
+        hex.text[2 * i] = "0123456789abcdef"[id->sha256[i] >> 4];
+        hex.text[2 * i + 1] = "0123456789abcdef"[id->sha256[i] & 15];
+    }
+    return hex;
+}
+
+const char *machine_call_text(unsigned call)
+{
+    static const char *const texts[] = {
+        [CALL_NONE] = "the machine's process",
+        [CALL_LOAD] = "loading the machine",
+        [CALL_OPEN] = "open()",
+        [CALL_RESTORE] = "restore()",
+        [CALL_APPLY] = "apply()",
+        [CALL_QUERY] = "query()",
+        [CALL_HASH] = "hash()",
+        [CALL_SNAPSHOT] = "a snapshot call",
+    };
+    static_assert(sizeof texts / sizeof texts[0] == CALL_KINDS, "every call needs a text");
+    return texts[call < CALL_KINDS ? call : CALL_NONE];
+}
+
+struct fault_text fault_text(struct machine_fault fault)
+{
+    static const struct cause_text {
+        const char *text;
+        enum { DETAIL_NONE, DETAIL_NUMBER, DETAIL_SIGNAL, DETAIL_ERROR } detail;
+    } causes[] = {
+        [CAUSE_NONE] = {"failed", DETAIL_NONE},
+        [CAUSE_SIGNAL] = {"ended with signal", DETAIL_SIGNAL},
+        [CAUSE_EXIT] = {"ended with exit status", DETAIL_NUMBER},
+        [CAUSE_PATIENCE] = {"did not return within runner.patience", DETAIL_NONE},
+        [CAUSE_RETURNED] = {"returned", DETAIL_NUMBER},
+        [CAUSE_FATAL] = {"answered FATAL with code", DETAIL_NUMBER},
+        [CAUSE_POISON] = {"answered POISON with code", DETAIL_NUMBER},
+        [CAUSE_LONG_REPLY] = {"gave a reply longer than LOCKSTEP_REPLY_BYTES_MAX", DETAIL_NONE},
+        [CAUSE_BAD_ANSWER] = {"gave an answer that lockstep/machine.h forbids", DETAIL_NONE},
+        [CAUSE_EARLY_RETURN] = {"returned before the end of its batch", DETAIL_NONE},
+        [CAUSE_GARBAGE] = {"overwrote memory that belongs to lockstep", DETAIL_NONE},
+        [CAUSE_PROCESS] = {"the machine's process cannot start", DETAIL_ERROR},
+        [CAUSE_FILE] = {"the machine's file cannot be loaded", DETAIL_ERROR},
+        [CAUSE_STATE] = {"the snapshot cannot be restored", DETAIL_ERROR},
+        [CAUSE_LOG] = {"a block cannot be applied", DETAIL_ERROR},
+        [CAUSE_OUTDATED] = {"was overtaken by a decision or a newer snapshot", DETAIL_NONE},
+    };
+    static_assert(sizeof causes / sizeof causes[0] == CAUSE_KINDS, "every cause needs a text");
+    const struct cause_text *cause = &causes[fault.cause < CAUSE_KINDS ? fault.cause : CAUSE_NONE];
+    const char *call = machine_call_text(fault.call), *signal = sigdescr_np(fault.detail);
+    struct fault_text ret;
+    if (cause->detail == DETAIL_NONE)
+        snprintf(ret.text, sizeof ret.text, "%s %s", call, cause->text);
+    else if (cause->detail == DETAIL_ERROR)
+        snprintf(ret.text, sizeof ret.text, "%s: %s", cause->text, lockstep_error_text(fault.detail));
+    else if (cause->detail == DETAIL_SIGNAL && signal != NULL)
+        snprintf(ret.text, sizeof ret.text, "%s %s %d (%s)", call, cause->text, fault.detail, signal);
+    else
+        snprintf(ret.text, sizeof ret.text, "%s %s %d", call, cause->text, fault.detail);
+    return ret;
+}
+
+unsigned machine_record_skipped(const struct machine_record *record)
+{
+    return record->skipped_count < SKIPPED_KEPT ? (unsigned)record->skipped_count : SKIPPED_KEPT;
+}
+
+uint32_t machine_record_bytes(const struct machine_record *record)
+{
+    return (uint32_t)(offsetof(struct machine_record, skipped) +
+                      machine_record_skipped(record) * sizeof *record->skipped);
+}
+
+static bool version_text_valid(const struct machine_version *version)
+{
+    size_t count = strnlen(version->text, sizeof version->text);
+    for (size_t i = 0; i < count; i++)
+        if (version->text[i] < ' ' || version->text[i] > '~') return false;
+    return count < sizeof version->text;
+}
+
+bool machine_record_valid(const struct machine_record *record)
+{
+    const struct decision *d = &record->newest;
+    if (!version_text_valid(&record->first) || !version_text_valid(&record->previous) ||
+        !version_text_valid(&record->active))
+        return false;
+    if (d->kind == DECISION_NONE) return d->index == 0;
+    if (d->kind == DECISION_SKIP && (record->skipped_count == 0 || d->at.position == 0)) return false;
+    return d->kind <= DECISION_SKIP && d->previous < d->index && d->at.index != 0 && d->at.index <= d->index;
+}

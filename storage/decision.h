@@ -1,0 +1,140 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* decision.h - the log's record of the machine: which version applies commands, and which commands are skipped.
+ * From format level 2 on, each configuration contains this record. A decision is a configuration block that changes
+ * the record. So decisions reach snapshots, backups and new members in the same way as the list of members does.
+ * The structs have no padding and are stored as they are. Pure functions; any thread. */
+#ifndef LOCKSTEP_STORAGE_DECISION_H
+#define LOCKSTEP_STORAGE_DECISION_H
+
+#include <assert.h>
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "base/ids.h"
+
+/* A place in the log: in front of the command `position` of block `index`. Position 0 = in front of the whole block.
+ * Index 0 = no place. */
+struct log_point {
+    raft_index index;
+    log_position position;
+};
+
+/* Below 0: a comes first; 0: the same place; above 0: b comes first. */
+int log_point_compare(struct log_point a, struct log_point b);
+/* Whether a replica has passed `point` after it has applied these blocks and commands. */
+bool log_point_is_passed(struct log_point point, raft_index applied_index, log_position applied_position);
+
+/* A version is one build of a machine. Its id is the SHA-256 of its file; all zero = none. */
+struct version_id {
+    uint8_t sha256[32];
+};
+
+struct machine_version {
+    struct version_id id;
+    char text[64]; /* the machine's own name for this version */
+};
+
+bool version_same(const struct version_id *a, const struct version_id *b);
+/* The id in hexadecimal digits. The first 12 digits name a version for people. */
+struct version_hex {
+    char text[65];
+};
+struct version_hex version_hex(const struct version_id *id);
+
+/* The numbers of the next two enums are in the log: add new values at the end. */
+enum machine_call {
+    CALL_NONE,
+    CALL_LOAD,
+    CALL_OPEN,
+    CALL_RESTORE,
+    CALL_APPLY,
+    CALL_QUERY,
+    CALL_HASH,
+    CALL_SNAPSHOT,
+    CALL_KINDS,
+};
+
+enum fault_cause {
+    CAUSE_NONE,
+    CAUSE_SIGNAL,   /* detail: the signal that ended the process */
+    CAUSE_EXIT,     /* detail: the exit status */
+    CAUSE_PATIENCE, /* X9 */
+    CAUSE_RETURNED, /* detail: the error that the call returned */
+    CAUSE_FATAL,    /* detail: the code of the answer */
+    CAUSE_POISON,   /* detail: the code of the answer */
+    CAUSE_LONG_REPLY,
+    CAUSE_BAD_ANSWER,
+    CAUSE_EARLY_RETURN,
+    CAUSE_GARBAGE, /* the memory that the node shares with the process makes no sense */
+    /* The detail of the following causes is an error of lockstep/errors.h. */
+    CAUSE_PROCESS,  /* the system has no room for the process */
+    CAUSE_FILE,     /* the version's file is missing, damaged, or no machine */
+    CAUSE_STATE,    /* the snapshot cannot be read */
+    CAUSE_LOG,      /* a block cannot be read or understood */
+    CAUSE_OUTDATED, /* X6: a decision or a newer snapshot has overtaken this start of the machine */
+    CAUSE_KINDS,
+};
+
+/* Why a machine cannot go on. */
+struct machine_fault {
+    uint16_t call;  /* enum machine_call */
+    uint16_t cause; /* enum fault_cause */
+    int32_t detail;
+};
+
+/* The name of a call, such as "apply()"; a static string. Takes any number. */
+const char *machine_call_text(unsigned call);
+/* The fault as half a sentence, such as "apply() ended with signal 11 (Segmentation fault)". Takes any fault. */
+struct fault_text {
+    char text[128];
+};
+struct fault_text fault_text(struct machine_fault fault);
+
+/* Identifies a command, its repetitions, and other commands with the same bytes (X7). */
+struct command_mark {
+    uint64_t session, seq;
+    uint64_t hash; /* of entity and payload */
+};
+
+struct skipped_command {
+    log_position position;
+    struct command_mark mark;
+    struct machine_fault fault;
+};
+
+enum decision_kind {
+    DECISION_NONE,
+    DECISION_VERSION, /* another version applies the log from `at` on */
+    DECISION_RETURN,  /* as VERSION: the previous version takes over again, because the active one starts nowhere */
+    DECISION_SKIP,    /* the command at `at` is not applied */
+};
+
+struct decision {
+    uint64_t kind;       /* enum decision_kind */
+    raft_index index;    /* the decision's own block */
+    raft_index previous; /* the block of the decision before; 0 = none */
+    struct log_point at; /* not behind the decision's own block */
+};
+
+enum { SKIPPED_KEPT = 64 };
+
+struct machine_record {
+    struct machine_version first; /* applies the log that was written at format level 1 */
+    struct machine_version previous, active;
+    raft_index active_index;  /* the decision that named the active version; 0 = the birth record */
+    log_position active_from; /* the first command of the active version */
+    struct decision newest;
+    uint64_t skipped_count; /* since the cluster's birth */
+    /* Newest first. Only the entries in use are stored. */
+    struct skipped_command skipped[SKIPPED_KEPT];
+};
+static_assert(sizeof(struct machine_record) == 352 + SKIPPED_KEPT * 40, "no padding is stored");
+
+/* The number of entries of `skipped` that are in use. */
+unsigned machine_record_skipped(const struct machine_record *record);
+/* The stored size of the record. */
+uint32_t machine_record_bytes(const struct machine_record *record);
+/* Whether the record's texts are printable and its decision is possible. */
+bool machine_record_valid(const struct machine_record *record);
+
+#endif

@@ -1,0 +1,159 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* admin.c - an operator who looks after the machine: raises the format level, stores, tries and upgrades versions, and
+ * helps a leader that stands. Like the command line, the operator repeats one request until it ends.
+ * The operator confirms a decision only if the simulator knows that no replica can ever pass the place. */
+#include "server/node/configurations.h"
+#include "server/node/decisions.h"
+#include "server/node/divergence.h"
+#include "server/node/machine.h"
+#include "server/node/pledges.h"
+#include "server/node/versions.h"
+#include "tests/sim/world.h"
+
+enum { PIECE_BYTES = 5 }; /* so a version's file has two pieces */
+
+static struct member *admin_leader(struct world *world)
+{
+    struct member *leader = NULL;
+    for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
+        if (world_serves(m) && raft_is_leader(m->host.node->raft) &&
+            (leader == NULL || m->seen.term > leader->seen.term))
+            leader = m;
+    return leader;
+}
+
+static bool admin_may_confirm(const struct member *m)
+{
+    const struct machine_stand *stand = node_machine_stand(m->host.node);
+    const struct machine_record *record = node_record(m->host.node);
+    if (stand->at.index == 0 || decided_format_level(m->world) == 1) return false;
+    if (stand->fault.call == CALL_APPLY) return defects_stop_everybody(m->world, stand->at.position);
+    return version_same(&record->active.id, &m->world->files[SIM_VERSION_PASSES_TRIALS].file.id) &&
+           node_upgrade_begins_at(m->host.node, stand->at);
+}
+
+static void admin_ask(struct member *m, const struct node_machine_request *request, unsigned version,
+                      struct node_machine_result *ret)
+{
+    node_machine_request(m->host.node, request, ret);
+    trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_REQUEST, request->action, version + 1,
+                request->confirmed, ret->done, (uint64_t)(int64_t)ret->error);
+    if (ret->text[0] != 0) sim_host_log(&m->host, "operator", ret->text);
+}
+
+static void admin_store(struct member *m, unsigned version)
+{
+    const struct version_file *file = &m->world->files[version].file;
+    struct node_machine_request request = {.action = NODE_MACHINE_STORE, .id = file->id, .total_bytes = file->count};
+    struct node_machine_result result;
+    for (; request.offset < file->count; request.offset += PIECE_BYTES) {
+        request.piece = file->bytes + request.offset;
+        request.piece_bytes = file->count - request.offset < PIECE_BYTES ? file->count - request.offset : PIECE_BYTES;
+        admin_ask(m, &request, version, &result);
+    }
+}
+
+static void admin_begin(struct member *m, enum node_machine_action action, unsigned version)
+{
+    struct world *world = m->world;
+    struct admin *admin = &world->admin;
+    admin->request = (struct node_machine_request){
+        .action = action, .id = world->files[version].file.id, .ticket = random_u64(&world->random) | 1};
+    admin->request.follows = random_chance(&world->random, 1, 4);
+    admin->asked = m;
+    admin->give_up_ns = world->now_ns + 5 * SIM_S;
+}
+
+static void admin_repeat(struct world *world)
+{
+    struct admin *admin = &world->admin;
+    struct member *m = admin->request.action == NODE_MACHINE_TRY ? admin->asked : admin_leader(world);
+    struct node_machine_result result;
+    if (world->now_ns >= admin->give_up_ns) admin->asked = NULL;
+    if (m == NULL || !world_serves(m)) return;
+    unsigned version = witness_version(world, &admin->request.id);
+    admin->request.position = node_machine_stand(m->host.node)->at.position;
+    admin->request.confirmed = admin_may_confirm(m);
+    admin_ask(m, &admin->request, version, &result);
+    if (result.error == LOCKSTEP_ENOTFOUND) admin_store(m, version);
+    if (result.done || result.error == LOCKSTEP_EINVAL) admin->asked = NULL;
+    if (result.differences > 0)
+        world_violated(world, "A8: in a trial, n%u's machine replies otherwise at %s", m->i + 1, result.text);
+}
+
+void admin_happen(struct member *m)
+{
+    struct world *world = m->world;
+    unsigned version = (unsigned)random_below(&world->random, SIM_VERSIONS);
+    uint64_t pick = random_below(&world->random, 8);
+    if (decided_format_level(world) == 1)
+        admin_begin(m, NODE_MACHINE_RAISE, 0);
+    else if (pick == 0)
+        world->admin.configured = version;
+    else
+        admin_begin(m, pick == 1 ? NODE_MACHINE_TRY : NODE_MACHINE_UPGRADE, version);
+}
+
+static void admin_restart(struct member *m)
+{
+    world_crash(m->world, m->i, false, m->world->now_ns + 10 * SIM_MS);
+}
+
+/* Restart the next member with the newly configured file. U7 would refuse that file at format level 1. */
+static void admin_roll(struct world *world)
+{
+    for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
+        if (m->configured == world->admin.configured || !world_serves(m)) continue;
+        const struct storage_configuration *committed = node_configuration_committed(m->host.node);
+        if (!committed->configuration.has_machine || raft_durable_index(m->host.node->raft) < committed->index)
+            continue;
+        m->configured = world->admin.configured;
+        admin_restart(m);
+        return;
+    }
+}
+
+/* X5: the leader waits for the operator if it has doubts, or is configured to wait. */
+static void admin_help_leader(struct world *world)
+{
+    struct member *m = admin_leader(world);
+    const char *why;
+    if (m == NULL || node_verdict(m->host.node, &why) < VERDICT_DOUBT) return;
+    bool skips = node_machine_stand(m->host.node)->fault.call == CALL_APPLY &&
+                 (!world->faults_on || random_chance(&world->random, 2, 3));
+    unsigned other = decided_version(world, UINT64_MAX) + 1 + (unsigned)random_below(&world->random, 2);
+    admin_begin(m, skips ? NODE_MACHINE_SKIP : NODE_MACHINE_UPGRADE, other % SIM_VERSIONS_SOUND);
+}
+
+/* After the faults, do for a member what the cluster cannot do: bring files that no member has (U5), and restart a node
+ * that has given up snapshots (X8), or that differs and can get no state (D4). */
+static void admin_help_member(struct member *m)
+{
+    struct world *world = m->world;
+    struct node *node = m->host.node;
+    const struct child *child = node_machine_child(node);
+    unsigned files = 0, givers = 0;
+    for (const struct member *other = world->members; other < world->members + world->plan.nodes; other++) {
+        if (other->given_up || checks_role(world, other->i) == 0) continue;
+        givers += !world_serves(other) || !node_machine_refuses(other->host.node);
+        for (unsigned v = 0; v < SIM_VERSIONS; v++) files |= (unsigned)defects_file_is_intact(other, v) << v;
+    }
+    for (unsigned v = 0; v < SIM_VERSIONS; v++)
+        if ((files >> v & 1) == 0 && !node_version_is_stored(node, &world->files[v].file.id)) admin_store(m, v);
+    if (child != NULL ? node_child_fails_snapshots(node, child)
+                      : node_state_differs(node) && (givers == 0 || !node_divergence_wants_state(node)))
+        admin_restart(m);
+}
+
+void admin_work(struct world *world)
+{
+    struct admin *admin = &world->admin;
+    if (admin->due_ns > world->now_ns) return;
+    if (world->faults_on) admin_roll(world);
+    if (!world->faults_on) defects_end(world);
+    for (unsigned i = 0; i < world->plan.nodes && !world->faults_on; i++)
+        if (world_serves(&world->members[i])) admin_help_member(&world->members[i]);
+    if (admin->asked == NULL) admin_help_leader(world);
+    if (admin->asked != NULL) admin_repeat(world);
+    admin->due_ns = world->now_ns + random_between(&world->random, SIM_MS, admin->asked != NULL ? 200 * SIM_MS : SIM_S);
+}

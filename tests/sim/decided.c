@@ -1,0 +1,148 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* decided.c - the committed decisions, as read from the blocks, and the checks that depend on them (A14 to A17, L7).
+ * A decision may be about a command that a replica has applied already, as long as no client has seen a result. The
+ * truth then forgets the commands from there on. A machine is outdated until its node knows that decision: the checks
+ * ignore what such a machine applies, but not what its node tells clients. */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "server/node/decisions.h"
+#include "server/node/divergence.h"
+#include "server/node/machine.h"
+#include "tests/sim/world.h"
+
+struct decided {
+    struct decision is;
+    log_position position; /* the skipped command, or the version's first command */
+    bool reaches_back;
+    unsigned version;
+    struct command_mark mark; /* SKIP */
+};
+
+unsigned decided_format_level(const struct world *world)
+{
+    return world->plan.is_born_old && world->decided_count == 0 ? 1 : 2;
+}
+
+unsigned decided_version(const struct world *world, log_position position)
+{
+    for (unsigned i = world->decided_count; i-- > 0;)
+        if (world->decided[i].is.kind != DECISION_SKIP && world->decided[i].position <= position)
+            return world->decided[i].version;
+    return 0;
+}
+
+/* The decision that skips this position, or this command of a session; NULL = none. */
+static const struct decided *decided_skip(const struct world *world, log_position position, uint64_t session,
+                                          uint64_t seq)
+{
+    for (unsigned i = 0; i < world->decided_count; i++) {
+        const struct decided *d = &world->decided[i];
+        bool is_copy = session != 0 && d->mark.session == session && d->mark.seq == seq;
+        if (d->is.kind == DECISION_SKIP && (d->position == position || is_copy)) return d;
+    }
+    return NULL;
+}
+
+/* U2, in the seeds that take no file and no member away. */
+static void decided_check_stored(struct world *world, unsigned version)
+{
+    unsigned stored = 0;
+    if (world->plan.fault_ns[FAULT_VERSION_FILE] != 0 || world->plan.fault_ns[FAULT_MEMBERS] != 0) return;
+    for (unsigned i = 0; i < world->plan.listed; i++) stored += defects_file_is_intact(&world->members[i], version);
+    if (stored <= world->plan.listed / 2)
+        world_violated(world, "U2: the log names version %u, which no majority has stored", version + 1);
+}
+
+void decided_commit(struct member *m, const struct machine_record *record)
+{
+    struct world *world = m->world;
+    bool skips = record->newest.kind == DECISION_SKIP;
+    struct decided d = {.is = record->newest,
+                        .position = skips ? record->newest.at.position : record->active_from,
+                        .version = witness_version(world, &record->active.id),
+                        .mark = record->skipped[0].mark};
+    /* U6: the versions of a machine without snapshots give the same answers, so they change no result. */
+    d.reaches_back = d.is.at.index < d.is.index && (skips || world->files[0].can_snapshot);
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_DECISION, d.is.kind, d.is.index, d.is.at.index, d.position,
+                d.version + 1);
+    if (skips && !world->plan.troubles_machine)
+        world_violated(world, "the machine fails at position %" PRIu64 ": %s", d.position,
+                       fault_text(record->skipped[0].fault).text);
+    if (d.reaches_back && (world->shown.position >= d.position || world->shown.index >= d.is.at.index))
+        world_violated(world,
+                       "A15: block %" PRIu64 " changes the log from position %" PRIu64
+                       " on, and a client has seen a result",
+                       d.is.index, d.position);
+    if (d.reaches_back) checks_forget_from(world, d.position);
+    if (d.is.kind == DECISION_VERSION) decided_check_stored(world, d.version);
+    world->counts[skips                              ? COUNT_SKIPS
+                  : d.is.kind == DECISION_RETURN     ? COUNT_RETURNS
+                  : decided_format_level(world) == 1 ? COUNT_RAISES
+                  : d.reaches_back                   ? COUNT_REPAIRS
+                                                     : COUNT_UPGRADES]++;
+    world->decided = realloc(world->decided, (world->decided_count + 1) * sizeof d);
+    lk_assert(world->decided != NULL);
+    world->decided[world->decided_count++] = d;
+}
+
+void decided_new_life(struct world *world, raft_index kept)
+{
+    if (world->shown.index > kept) world->shown.index = kept;
+    while (world->decided_count > 0 && world->decided[world->decided_count - 1].is.index > kept) {
+        const struct decided *d = &world->decided[--world->decided_count];
+        if (d->reaches_back) checks_forget_from(world, d->position);
+        if (world->shown.index >= d->is.at.index) world->shown.index = d->is.at.index - 1;
+    }
+    if (world->shown.position > checks_applied_last(world)) world->shown.position = checks_applied_last(world);
+    if (decided_format_level(world) > 1) return;
+    world->admin.configured = 0; /* at format level 1 all members need the same file */
+    for (unsigned i = 0; i < world->plan.nodes; i++) world->members[i].configured = 0;
+}
+
+bool decided_outdates(const struct member *m, log_position position)
+{
+    for (unsigned i = m->world->decided_count; i-- > 0;) {
+        const struct decided *d = &m->world->decided[i];
+        if (!d->reaches_back || d->position > position) continue;
+        const struct child *child = node_machine_child(m->host.node);
+        return node_decided(m->host.node) < d->is.index || child == NULL || child_has_ended(child) ||
+               child->process != sim_process_self();
+    }
+    return false;
+}
+
+void decided_check_given(const struct member *m, unsigned version, const struct lockstep_command *command)
+{
+    struct world *world = m->world;
+    unsigned named = decided_version(world, command->position);
+    if (version != named && world->files[0].can_snapshot)
+        world_violated(world, "A14: n%u gives position %" PRIu64 " to version %u, and the log names version %u",
+                       m->i + 1, command->position, version + 1, named + 1);
+    if (decided_skip(world, command->position, command->session, command->seq) != NULL)
+        world_violated(world, "A16: n%u gives its machine a skipped command at position %" PRIu64, m->i + 1,
+                       command->position);
+}
+
+void decided_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer)
+{
+    const struct decided *d = decided_skip(world, answer->position, session, seq);
+    if (answer->error == LOCKSTEP_ESKIPPED &&
+        (d == NULL || d->position != answer->position || d->mark.session != session || d->mark.seq != seq))
+        world_violated(
+            world, "L7: a client is told that its command was skipped at position %" PRIu64 ", and no decision says so",
+            answer->position);
+    if (d != NULL && (answer->error == LOCKSTEP_EREPLIED || (answer->error == 0 && answer->position != 0)))
+        world_violated(world, "L7: a client is told that the skipped command %" PRIu64 " was applied", d->position);
+    if (answer->error == 0 && world->shown.position < answer->position) world->shown.position = answer->position;
+}
+
+void decided_check_alarm(struct member *m)
+{
+    struct world *world = m->world;
+    if (world->tainted == 0) world_violated(world, "A8: n%u reports that replicas differ (D1)", m->i + 1);
+    /* A snapshot can carry the taint to other members, and so to a majority. */
+    bool is_minority = (world->tainted & (world->tainted - 1)) == 0 && world->plan.fault_ns[FAULT_MEMBERS] == 0;
+    if (is_minority && world->tainted != 1u << m->i && node_state_differs(m->host.node))
+        world_violated(world, "A17: n%u is stopped, though another replica differs", m->i + 1);
+}

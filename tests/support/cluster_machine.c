@@ -1,0 +1,219 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* cluster_machine.c - the machine of cluster.h, with its versions and its faults. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "server/node/machine.h"
+#include "tests/support/cluster_internal.h"
+
+void cluster_replica_free(struct replica *replica)
+{
+    if (replica == NULL) return;
+    free(replica->numbers);
+    free(replica);
+}
+
+static enum cluster_version version_with(const struct cluster *cluster, const struct version_id *id)
+{
+    for (enum cluster_version version = CLUSTER_V1; version < CLUSTER_VERSIONS; version++)
+        if (version_same(&cluster->files[version].file.id, id)) return version;
+    abort(); /* a file is loaded only if its content has the id */
+}
+
+/* Act out the member's fault, if this call has it. Returns the call's result. */
+static int machine_misbehave(struct member *m, enum machine_call call)
+{
+    struct cluster_fault *fault = &m->fault;
+    if (fault->call != call) return 0;
+    struct channel_board *board = sim_process_self()->memory;
+    if (fault->version != 0 && fault->version != version_with(m->cluster, &board->setup.file)) return 0;
+    if (fault->spares_trials && board->setup.is_trial) return 0;
+    if (fault->times != 0 && --fault->times == 0) fault->call = CALL_NONE;
+    switch (fault->how) {
+    case CLUSTER_CRASHES: sim_process_crash();
+    case CLUSTER_LOOPS: sim_process_hang();
+    case CLUSTER_FAILS: return -1;
+    case CLUSTER_SCRIBBLES: memset((uint8_t *)board + fault->offset, 0x5b, 8); break;
+    }
+    return 0;
+}
+
+static int machine_open(const struct lockstep_host *host, void **ret_machine)
+{
+    (void)host;
+    struct member *m = (struct member *)sim_host_working;
+    if (machine_misbehave(m, CALL_OPEN) != 0) return -1;
+    const struct channel_board *board = sim_process_self()->memory;
+    enum cluster_version version = version_with(m->cluster, &board->setup.file);
+    struct replica *replica = malloc(sizeof *replica);
+    lk_assert(replica != NULL);
+    *replica = (struct replica){.member = m,
+                                .next = m->open,
+                                .process = sim_process_self(),
+                                .rules = version <= CLUSTER_V3 ? version : CLUSTER_V1};
+    *ret_machine = m->open = replica;
+    return 0;
+}
+
+void cluster_replica_follow(struct member *m)
+{
+    const struct child *child = m->open != NULL ? node_machine_child(m->host.node) : NULL;
+    for (struct replica *replica = m->open; child != NULL && replica != NULL; replica = replica->next) {
+        if (replica->process != child->process) continue;
+        if (m->replica != NULL && m->replica->closed) cluster_replica_free(m->replica);
+        m->replica = replica;
+    }
+}
+
+static void machine_close(void *machine)
+{
+    struct replica *replica = machine;
+    struct member *m = replica->member;
+    struct replica **link = &m->open;
+    lk_assert(!m->hangs);
+    while (*link != replica) link = &(*link)->next;
+    *link = replica->next;
+    replica->closed = true;
+    if (replica != m->replica) cluster_replica_free(replica);
+}
+
+static void remember(struct replica *replica, uint32_t number)
+{
+    if (replica->count == replica->room) {
+        replica->room = replica->room == 0 ? 1024 : 2 * replica->room;
+        replica->numbers = realloc(replica->numbers, replica->room * sizeof *replica->numbers);
+        lk_assert(replica->numbers != NULL);
+    }
+    replica->numbers[replica->count++] = number;
+}
+
+static int machine_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    struct replica *replica = machine;
+    struct member *m = replica->member;
+    const struct lockstep_command *command;
+    while ((command = batch->next(batch)) != NULL) {
+        if (m->hang_wanted) {
+            m->hang_wanted = false;
+            m->hangs = true;
+            sem_post(&m->hung_stopped);
+            sem_wait(&m->hung_goes_on);
+        }
+        if (command->entity == CLUSTER_FAULTY && machine_misbehave(m, CALL_APPLY) != 0) return -1;
+        lk_assert(command->position > replica->count);
+        lk_assert(command->payload_bytes >= 8);
+        uint64_t number;
+        memcpy(&number, command->payload, sizeof number);
+        while (replica->count + 1 < command->position) remember(replica, CLUSTER_NOTHING);
+        remember(replica, (uint32_t)number | (uint32_t)replica->rules << RULES_SHIFT);
+        lk_assert(command->time_ns >= replica->time_ns); /* machine.h: log time never falls */
+        replica->time_ns = command->time_ns;
+        bool refuses = command->entity == CLUSTER_OVERDRAFT && replica->rules == CLUSTER_V1;
+        replies->answer(replies, refuses ? LOCKSTEP_REJECT : LOCKSTEP_OK, refuses ? 4 : 0, &number, sizeof number);
+    }
+    return 0;
+}
+
+static int machine_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
+                         struct lockstep_replies *replies)
+{
+    static uint8_t reply[LOCKSTEP_REPLY_BYTES_MAX];
+    (void)query;
+    (void)query_bytes;
+    struct replica *replica = machine;
+    if (entity == CLUSTER_FAULTY && machine_misbehave(replica->member, CALL_QUERY) != 0) return -1;
+    memcpy(reply, &replica->count, sizeof replica->count);
+    replies->answer(replies, LOCKSTEP_OK, 0, reply, entity == 0 ? sizeof replica->count : sizeof reply);
+    return 0;
+}
+
+static struct lockstep_hash machine_hash(void *machine)
+{
+    struct replica *replica = machine;
+    (void)machine_misbehave(replica->member, CALL_HASH);
+    struct lockstep_hash hash = {.low = replica->count * replica->rules + replica->hash_skew};
+    if (replica->count > 0) hash.high = replica->numbers[replica->count - 1];
+    return hash;
+}
+
+struct frozen {
+    uint64_t count;
+    uint32_t numbers[];
+};
+
+static int machine_snapshot_begin(void *machine, void **ret_snapshot)
+{
+    const struct replica *replica = machine;
+    if (!replica->member->fault.in_writer && machine_misbehave(replica->member, CALL_SNAPSHOT) != 0) return -1;
+    struct frozen *frozen = malloc(sizeof *frozen + replica->count * sizeof frozen->numbers[0]);
+    lk_assert(frozen != NULL);
+    frozen->count = replica->count;
+    if (replica->count > 0) memcpy(frozen->numbers, replica->numbers, replica->count * sizeof frozen->numbers[0]);
+    *ret_snapshot = frozen;
+    return 0;
+}
+
+static int machine_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    const struct replica *replica = machine;
+    const struct frozen *frozen = snapshot;
+    if (replica->member->fault.in_writer && machine_misbehave(replica->member, CALL_SNAPSHOT) != 0) return -1;
+    return writer->write(writer, frozen->numbers, frozen->count * sizeof frozen->numbers[0]);
+}
+
+static void machine_snapshot_end(void *machine, void *snapshot)
+{
+    (void)machine;
+    free(snapshot);
+}
+
+static int machine_restore(void *machine, struct lockstep_reader *reader)
+{
+    uint8_t bytes[sizeof(uint32_t)];
+    size_t held = 0, count = 0;
+    if (machine_misbehave(((struct replica *)machine)->member, CALL_RESTORE) != 0) return -1;
+    do {
+        int rc = reader->read(reader, bytes + held, sizeof bytes - held, &count);
+        if (rc != 0) return rc;
+        held += count;
+        if (held < sizeof bytes) continue;
+        uint32_t number;
+        memcpy(&number, bytes, sizeof number);
+        remember(machine, number);
+        held = 0;
+    } while (count > 0);
+    return held == 0 ? 0 : -1;
+}
+
+void cluster_versions_make(struct cluster *cluster)
+{
+    static const char *const texts[CLUSTER_VERSIONS] = {NULL, "1", "2", "3", "1-mended", "1-plain"};
+    static char long_file[40000]; /* travels in two pieces */
+    memset(long_file, '2', sizeof long_file - 1);
+    for (enum cluster_version version = CLUSTER_V1; version < CLUSTER_VERSIONS; version++) {
+        struct lockstep_machine *table = &cluster->tables[version];
+        *table = (struct lockstep_machine){.size = sizeof *table,
+                                           .abi = LOCKSTEP_MACHINE_ABI,
+                                           .name = "witness",
+                                           .version = texts[version == CLUSTER_V1_MENDED ? CLUSTER_V1 : version],
+                                           .open = machine_open,
+                                           .close = machine_close,
+                                           .apply = machine_apply,
+                                           .query = machine_query,
+                                           .hash = machine_hash};
+        if (version != CLUSTER_V1_PLAIN) {
+            table->snapshot_begin = machine_snapshot_begin;
+            table->snapshot_write = machine_snapshot_write;
+            table->snapshot_end = machine_snapshot_end;
+            table->restore = machine_restore;
+        }
+        cluster->files[version] = sim_plugin_file(version == CLUSTER_V2 ? long_file : texts[version], table);
+    }
+}
+
+const struct lockstep_machine *cluster_machine_load(struct sim_host *host, const struct version_id *id)
+{
+    const struct cluster *cluster = ((struct member *)host)->cluster;
+    return &cluster->tables[version_with(cluster, id)];
+}

@@ -1,0 +1,153 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* faulty.c - a machine that counts its commands and misbehaves on request. test_machine.py compiles it.
+ * A command's first word chooses a fault of all replicas. A switch chooses a fault of one replica: the switch NAME is on
+ * while the file $FAULTY.NAME exists. */
+#include <inttypes.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "lockstep/machine.h"
+
+#ifndef VERSION
+#define VERSION "1"
+#endif
+#define MIB ((size_t)1 << 20)
+
+struct faulty {
+    struct {
+        uint64_t count, ballast_bytes;
+    } head;
+    char *ballast; /* never changed or freed, so a snapshot needs no copy */
+};
+
+static bool is_on(const char *name)
+{
+    char path[4096];
+    snprintf(path, sizeof path, "%s.%s", getenv("FAULTY"), name);
+    return access(path, F_OK) == 0;
+}
+
+static void crash_if(bool condition)
+{
+    volatile int *volatile nowhere = NULL;
+    if (condition) *nowhere = 1;
+}
+
+static char *allocate_or_crash(size_t bytes)
+{
+    char *volatile memory = malloc(bytes);
+    crash_if(memory == NULL);
+    return memset(memory, 1, bytes);
+}
+
+static int faulty_open(const struct lockstep_host *host, void **ret_machine)
+{
+    (void)host;
+    crash_if(is_on("open"));
+    if (is_on("slow-start")) usleep(500000);
+    if (is_on("hog")) allocate_or_crash(136 * MIB);
+    while (is_on("hog")) usleep(10000);
+    *ret_machine = calloc(1, sizeof(struct faulty));
+    return 0;
+}
+
+static int faulty_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    struct faulty *faulty = machine;
+    const struct lockstep_command *command;
+    while ((command = batch->next(batch)) != NULL) {
+        char text[32];
+        snprintf(text, sizeof text, "%.*s", (int)command->payload_bytes, (const char *)command->payload);
+        faulty->head.count++; /* before the fault, so that a half-applied command would be seen */
+#define IS(word) (strncmp(text, word, sizeof word - 1) == 0)
+        crash_if(IS("null") || (IS("fragile") && is_on("fragile")));
+        while (IS("loop") || (IS("wait") && is_on("wait"))) usleep(10000);
+        if (IS("overflow")) ((volatile uint8_t *)command->payload)[command->payload_bytes] = 0;
+        if (IS("exit")) exit(0);
+        if (IS("return")) return -1;
+        if (IS("long")) replies->answer(replies, LOCKSTEP_OK, 0, allocate_or_crash(2000000), 2000000);
+        if (IS("malloc")) allocate_or_crash(4096 * MIB);
+        if (IS("leak")) allocate_or_crash(8 * MIB);
+        if (IS("differ") && is_on("differ")) faulty->head.count++;
+        if (IS("grow")) {
+            faulty->head.ballast_bytes = strtoul(text + strlen("grow"), NULL, 10) * MIB;
+            faulty->ballast = allocate_or_crash(faulty->head.ballast_bytes);
+        }
+    }
+    return 0;
+}
+
+static int faulty_query(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
+                        struct lockstep_replies *replies)
+{
+    (void)entity;
+    char text[24];
+    crash_if(query_bytes >= 4 && memcmp(query, "null", 4) == 0);
+    snprintf(text, sizeof text, "%" PRIu64, ((struct faulty *)machine)->head.count);
+    replies->answer(replies, LOCKSTEP_OK, 0, text, strlen(text));
+    return 0;
+}
+
+static struct lockstep_hash faulty_hash(void *machine)
+{
+    const struct faulty *faulty = machine;
+    crash_if(is_on("hash"));
+    return (struct lockstep_hash){faulty->head.count, faulty->head.ballast_bytes};
+}
+
+static int faulty_snapshot_begin(void *machine, void **ret_snapshot)
+{
+    *ret_snapshot = memcpy(allocate_or_crash(sizeof(struct faulty)), machine, sizeof(struct faulty));
+    return 0;
+}
+
+static int faulty_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    (void)machine;
+    const struct faulty *copy = snapshot;
+    crash_if(is_on("snapshot"));
+    int rc = writer->write(writer, &copy->head, sizeof copy->head);
+    return rc != 0 || copy->ballast == NULL ? rc : writer->write(writer, copy->ballast, copy->head.ballast_bytes);
+}
+
+static void faulty_snapshot_end(void *machine, void *snapshot)
+{
+    (void)machine;
+    free(snapshot);
+}
+
+static bool faulty_read(struct lockstep_reader *reader, void *to, size_t bytes)
+{
+    for (size_t at = 0, count; at < bytes; at += count)
+        if (reader->read(reader, (char *)to + at, bytes - at, &count) != 0 || count == 0) return false;
+    return true;
+}
+
+static int faulty_restore(void *machine, struct lockstep_reader *reader)
+{
+    struct faulty *faulty = machine;
+    crash_if(is_on("restore"));
+    while (is_on("wait-" VERSION)) usleep(10000);
+    if (!faulty_read(reader, &faulty->head, sizeof faulty->head)) return -1;
+    faulty->ballast = malloc(faulty->head.ballast_bytes);
+    return faulty_read(reader, faulty->ballast, faulty->head.ballast_bytes) ? 0 : -1;
+}
+
+const struct lockstep_machine lockstep_machine = {
+    .size = sizeof(struct lockstep_machine),
+    .abi = LOCKSTEP_MACHINE_ABI,
+    .name = "faulty",
+    .version = VERSION,
+    .open = faulty_open,
+    .close = free,
+    .apply = faulty_apply,
+    .query = faulty_query,
+    .hash = faulty_hash,
+    .snapshot_begin = faulty_snapshot_begin,
+    .snapshot_write = faulty_snapshot_write,
+    .snapshot_end = faulty_snapshot_end,
+    .restore = faulty_restore,
+};

@@ -1,0 +1,615 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_node_faults.c - X1 to X9 on whole simulated nodes. Unless a test opens a session, the faulty command has
+ * position 2. */
+#include "tests/unit/server/machines.h"
+
+static uint64_t skipped_count(void)
+{
+    return status_of(cluster, leader_of(cluster)).commands_skipped;
+}
+
+/* --- a command that no replica can apply --- */
+
+static const struct cluster_options layouts[] = {
+    {.level = DURABILITY_LEVEL_FSYNC},
+    {.level = DURABILITY_LEVEL_OS},
+    {.level = DURABILITY_LEVEL_MEMORY},
+    {.nodes = 1},
+    {.nodes = 2},
+    {.version = CLUSTER_V1_PLAIN},
+};
+
+START_TEST(command_that_crashes_every_replica_costs_one_error) /* X3, X5 */
+{
+    begin_with(layouts[_i]);
+    fault_everywhere(apply_crashes);
+    uint32_t before = propose_to(0), faulty = propose_to(CLUSTER_FAULTY), after = propose_to(0);
+    run_until(cluster_proposal(cluster, after)->state == PROPOSAL_APPLIED, SECOND / 2);
+    ck_assert_int_eq(outcome_of(before).state, PROPOSAL_APPLIED);
+    ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
+    expect_words(cluster_reason(cluster), "apply() ended with signal 11");
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(skipped_count(), 1);
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 2); /* with the third start, the pause ends */
+}
+END_TEST
+
+START_TEST(several_faulty_commands_in_flight_cost_one_error_each) /* X5 */
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_FAILS});
+    for (unsigned i = 0; i < 3; i++) cluster_disk_delay(cluster, i, 20 * CLUSTER_MS);
+    propose_many(cluster, leader, 1, 1);
+    for (unsigned k = 0; k < 64; k++) {
+        cluster_propose_to(cluster, follower, k % 20 < 2 ? CLUSTER_FAULTY : 0, 0, 0);
+        cluster_run(cluster, 10000);
+    }
+    for (uint32_t p = 0; p < cluster_proposal_count(cluster); p++) {
+        struct cluster_proposal outcome = outcome_of(p);
+        ck_assert_int_eq(outcome.state, outcome.command.entity == CLUSTER_FAULTY ? PROPOSAL_SKIPPED : PROPOSAL_APPLIED);
+    }
+    expect_words(cluster_reason(cluster), "apply() returned -1");
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(start_knows_more_skipped_commands_than_the_record_keeps) /* X6 */
+{
+    begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
+    fault_everywhere(apply_crashes);
+    for (unsigned k = 0; k < SKIPPED_KEPT + 2; k++) propose_to(CLUSTER_FAULTY);
+    run_until(skipped_count() == SKIPPED_KEPT + 2, 20 * SECOND);
+    fill_log();
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(status_of(cluster, 0).counters.machine_faults, 0);
+}
+END_TEST
+
+/* A second faulty command halts the replay in front of the first command's decision. */
+START_TEST(no_snapshot_lies_between_a_command_and_its_decision) /* X6 */
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    cluster_files_full(cluster, 0, true); /* so that the log grows without a snapshot */
+    propose_to(CLUSTER_FAULTY);
+    fill_log();
+    ck_assert_uint_eq(outcome_of(propose_to(CLUSTER_FAULTY)).position, 1503);
+    fault_everywhere(apply_crashes);
+    cluster_machine_kill(cluster, 0);
+    run_until(stands(0), SECOND);
+    cluster_files_full(cluster, 0, false);
+
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS, .times = 1});
+    cluster_revoke(cluster, 2);
+    expect_done(skip(2, true));
+    cluster_run(cluster, 20 * SECOND);
+    expect_words(warnings_of(0), "does not return from apply() at command 1503");
+    ck_assert_uint_eq(status_of(cluster, 0).storage.snapshot, 0);
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_ge(status_of(cluster, 0).storage.snapshot, status_of(cluster, 0).configuration_index);
+}
+END_TEST
+
+START_TEST(repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute) /* X7 */
+{
+    begin();
+    fault_everywhere(apply_crashes);
+    uint32_t numbered = cluster_propose_to(cluster, leader, CLUSTER_FAULTY, session_open(), 1);
+    uint32_t plain = propose_to(CLUSTER_FAULTY);
+    ck_assert_int_eq(outcome_of(plain).error, LOCKSTEP_ESKIPPED);
+    for (unsigned i = 0; i < 3; i++) {
+        ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, numbered, i, true)).error, LOCKSTEP_ESKIPPED);
+        ck_assert_int_eq(answer_of(cluster_query_outcome(cluster, i, numbered)), LOCKSTEP_ESKIPPED);
+    }
+    ck_assert_uint_eq(skipped_count(), 2);
+    sleep_through(55 * SECOND);
+    for (unsigned i = 0; i < 3; i++)
+        ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, plain, i, true)).error, LOCKSTEP_EBARRED);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, plain, leader, true)).error, LOCKSTEP_ESKIPPED);
+}
+END_TEST
+
+START_TEST(repaired_version_gets_the_same_bytes_at_once) /* X7 */
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
+    uint32_t command = propose_to(CLUSTER_FAULTY);
+    ck_assert_int_eq(outcome_of(command).state, PROPOSAL_SKIPPED);
+    ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, command, leader, false)).error, LOCKSTEP_EBARRED);
+    expect_done(upgrade(CLUSTER_V2));
+    ck_assert_int_eq(cluster_proposal(cluster, cluster_propose_again(cluster, command, leader, false))->state,
+                     PROPOSAL_WAITING);
+}
+END_TEST
+
+START_TEST(endless_loop_costs_one_error_after_two_patiences_and_no_session) /* X7, X9 */
+{
+    begin();
+    uint64_t session = session_open();
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    uint32_t faulty = propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, 59 * SECOND);
+    ck_assert_uint_eq(skipped_count(), 0);
+    uint32_t waiting = cluster_propose_in(cluster, leader, false, session, 1);
+    run_until(cluster_proposal(cluster, faulty)->state == PROPOSAL_SKIPPED, 3 * SECOND);
+    expect_words(cluster_reason(cluster), "apply() did not return within runner.patience");
+    ck_assert_int_eq(outcome_of(waiting).state, PROPOSAL_APPLIED);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* --- when the leader must not decide --- */
+
+/* _i: 1 = the member's machine can apply the command */
+START_TEST(member_that_is_down_since_before_the_command_is_not_waited_for) /* X5 */
+{
+    begin();
+    cluster_crash(cluster, other);
+    cluster_run(cluster, SECOND);
+    fault_everywhere(apply_crashes);
+    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).error, LOCKSTEP_ESKIPPED);
+    if (_i) {
+        fault_everywhere(no_fault);
+        cluster_revoke(cluster, 2); /* X6: the member may get the command before the decision */
+    }
+    start_node(other);
+    expect_healthy(CLUSTER_V1);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(cluster_applied(cluster, i, 2), CLUSTER_NOTHING);
+}
+END_TEST
+
+/* A member that is not waited for may get a skipped command before the decision, and has not pledged.
+ * _i: 0 = messages are lost, but the connections stay; 1 = the connections end; 2 = the term ends */
+START_TEST(read_from_before_a_new_connection_or_term_shows_no_later_block) /* X5 */
+{
+    begin();
+    struct node_query query = {.consistency = NODE_FOLLOWER,
+                               .min_index = status_of(cluster, other).raft.last_index + 1};
+    uint32_t read = cluster_query_with(cluster, other, &query, false);
+    cluster_run(cluster, 50 * CLUSTER_MS);
+    isolate(other, true);
+    if (_i == 1) sim_net_disconnect(cluster_net(cluster), leader, other);
+    if (_i == 2) ck_assert_int_eq(cluster_transfer(cluster, leader, (char[]){'n', (char)('1' + follower), 0}), 0);
+    cluster_run(cluster, SECOND);
+    ck_assert_int_eq(outcome_of(propose_to(0)).error, 0);
+    isolate(other, false);
+    ck_assert_int_eq(answer_of(read), _i == 0 ? 0 : LOCKSTEP_EUNAVAILABLE);
+    ck_assert_int_eq(answer_of(cluster_query_with(cluster, other, &query, false)), 0);
+}
+END_TEST
+
+/* The member `other` gets the faulty command and is then cut off. Returns the proposal. */
+static uint32_t lose_member_after_command(void)
+{
+    raft_index last = status_of(cluster, other).raft.last_index;
+    fault_everywhere(apply_crashes);
+    uint32_t faulty = propose_to(CLUSTER_FAULTY);
+    run_until(status_of(cluster, other).raft.last_index > last, SECOND);
+    isolate(other, true);
+    cluster_run(cluster, 5 * SECOND);
+    ck_assert_uint_eq(skipped_count(), 0);
+    expect_words(warnings_of(leader), "the leader does not decide by itself");
+    return faulty;
+}
+
+START_TEST(operator_may_skip_without_a_member_that_reports_but_hears_nothing) /* X5 */
+{
+    begin();
+    uint32_t faulty = lose_member_after_command();
+    sim_net_cut(cluster_net(cluster), other, leader, false);
+    cluster_run(cluster, 8 * SECOND);
+    expect_refusal(skip(2, false), "does not hear the leader");
+    expect_done(skip(2, true));
+    ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
+    isolate(other, false);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(member_that_is_lost_after_the_command_is_waited_for) /* X5 */
+{
+    begin();
+    uint32_t faulty = lose_member_after_command();
+    isolate(other, false);
+    ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* The old life may have skipped or answered the command; the survivor cannot know. */
+START_TEST(survivor_whose_log_ends_before_the_decision_waits_for_the_operator) /* X5 */
+{
+    begin();
+    (void)lose_member_after_command();
+    expect_done(skip(2, true));
+    for (unsigned i = 0; i < node_count; i++) cluster_kill(cluster, i);
+    ck_assert_int_eq(cluster_recover(cluster, other), 0);
+    start_node(other);
+    cluster_run(cluster, 3 * SECOND);
+    expect_refusal(skip(2, false), "earlier term");
+    expect_done(skip(2, true));
+    ck_assert_int_eq(outcome_of(propose_to(0)).error, 0);
+}
+END_TEST
+
+/* _i: 1 = the member comes back as a new process, which cannot know what the old process has answered */
+START_TEST(operator_must_confirm_a_skip_if_a_member_is_lost_or_was_restarted) /* X5 */
+{
+    begin();
+    uint32_t faulty = lose_member_after_command();
+    cluster_crash(cluster, other);
+    isolate(other, false);
+    if (_i) start_node(other);
+    cluster_run(cluster, 3 * SECOND);
+    expect_refusal(skip(2, false), _i ? "was restarted since" : "does not answer");
+    ck_assert(result.needs_confirmation);
+    expect_done(skip(2, true));
+    ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
+    if (!_i) start_node(other);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* _i: bit 0 = the nodes restart, and not only the machines; bit 1 = the operator upgrades, and does not skip */
+START_TEST(answered_command_that_crashes_every_replay_waits_for_the_operator) /* X5 */
+{
+    const char *words = _i & 1 ? "a leader of an earlier term" : "has applied it before";
+    begin();
+    propose_to(CLUSTER_FAULTY);
+    expect_healthy(CLUSTER_V1);
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
+    for (unsigned i = 0; i < 3; i++) cluster_machine_kill(cluster, i);
+    if (_i & 1) power_cut_everywhere();
+    cluster_run(cluster, 10 * SECOND);
+    ck_assert_uint_eq(skipped_count(), 0);
+
+    if (_i & 2) {
+        expect_refusal(upgrade(CLUSTER_V1_MENDED), words);
+        struct node_machine_request request = upgrade_ask(CLUSTER_V1_MENDED);
+        request.confirmed = true;
+        expect_done(operate(leader_of(cluster), request));
+    } else {
+        expect_refusal(skip(2, false), words);
+        cluster_revoke(cluster, 2);
+        expect_done(skip(2, true));
+    }
+    expect_healthy(CLUSTER_V1);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(cluster_applied(cluster, i, 2), _i & 2 ? 1 : CLUSTER_NOTHING);
+}
+END_TEST
+
+/* _i: 1 = the replica's snapshot contains the command */
+START_TEST(replica_that_has_applied_a_skipped_command_gives_its_state_up) /* X6 */
+{
+    begin();
+    cluster_machine_fault(cluster, other, (struct cluster_fault){.call = _i ? CALL_APPLY : CALL_NONE, .times = 1});
+    propose_to(CLUSTER_FAULTY);
+    expect_healthy(CLUSTER_V1);
+    ck_assert_int_eq(status_of(cluster, other).storage.snapshot != 0, _i);
+    isolate(other, true);
+    cluster_run(cluster, 4 * SECOND);
+    fault_everywhere(apply_crashes);
+    cluster_machine_kill(cluster, leader);
+    cluster_machine_kill(cluster, follower);
+    cluster_run(cluster, SECOND);
+    cluster_revoke(cluster, 2);
+    expect_done(skip(2, true));
+
+    isolate(other, false);
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(cluster_applied(cluster, other, 2), CLUSTER_NOTHING);
+    ck_assert_int_eq((int)status_of(cluster, other).counters.states_taken, _i);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(status_of(cluster, i).counters.state_differs, 0);
+}
+END_TEST
+
+START_TEST(cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_until_the_skip) /* X4, X7 */
+{
+    begin_with((struct cluster_options){.stops_on_fault = true});
+    uint64_t session = session_open();
+    fault_everywhere(apply_crashes);
+    uint32_t faulty = propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, 25 * SECOND);
+    for (unsigned i = 0; i < 3; i++) {
+        ck_assert(!status_of(cluster, i).ready);
+        expect_words(warnings_of(i), "stands in front of command 3: apply() ended with signal 11");
+        expect_words(status_of(cluster, i).not_ready, "run `lockstep machine skip 3`");
+        ck_assert_int_eq(outcome_of(cluster_propose(cluster, i, true)).error, LOCKSTEP_EUNAVAILABLE);
+        ck_assert_int_eq(answer_of(cluster_query(cluster, i, NODE_LOCAL, false)), LOCKSTEP_EUNAVAILABLE);
+    }
+    expect_refusal(skip(1, true), "does not stand in front of command 1");
+    expect_done(skip(3, false));
+    expect_done(skip(3, false));
+    ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
+    expect_healthy(CLUSTER_V1);
+    ck_assert_int_eq(outcome_of(cluster_propose_in(cluster, leader, false, session, 1)).state, PROPOSAL_APPLIED);
+}
+END_TEST
+
+START_TEST(leader_whose_machine_does_not_start_gives_way_to_a_voter_that_stands_at_the_command) /* X4 */
+{
+    begin();
+    fault_everywhere(apply_crashes);
+    propose_to(CLUSTER_FAULTY);
+    cluster_machine_fault(cluster, leader, (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    run_until(stands(follower) && stands(other), SECOND);
+    cluster_machine_fault(cluster, leader, (struct cluster_fault){.call = CALL_OPEN});
+    cluster_machine_kill(cluster, leader);
+    cluster_run(cluster, 3 * SECOND);
+    expect_done(skip(2, true));
+}
+END_TEST
+
+START_TEST(operator_may_skip_when_the_other_voters_never_reach_the_command) /* X5 */
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_OPEN});
+    cluster_machine_fault(cluster, leader, apply_crashes);
+    cluster_machine_kill(cluster, follower);
+    cluster_machine_kill(cluster, other);
+    uint32_t command = propose_to(CLUSTER_FAULTY);
+    run_until(stands(leader), SECOND);
+    expect_refusal(skip(2, false), "most voters have not failed there yet");
+    expect_done(skip(2, true));
+    ck_assert_int_eq(outcome_of(command).state, PROPOSAL_SKIPPED);
+}
+END_TEST
+
+START_TEST(machine_that_starts_again_and_meets_a_damaged_block_gets_it_back_at_the_next_start) /* J7 */
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    fill_log();
+    cluster_damage(cluster, follower, 2);
+    cluster_machine_kill(cluster, follower);
+    run_until(!cluster_runs(cluster, follower), SECOND);
+    expect_words(cluster_why(cluster), "block 2; start the node again");
+    start_node(follower);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(standing_leader_gives_no_read_index) /* X4 */
+{
+    begin();
+    cluster_machine_fault(cluster, leader, apply_crashes);
+    cluster_machine_fault(cluster, follower, apply_crashes);
+    cluster_machine_fault(cluster, other, (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    cluster_pause(cluster, follower, true); /* so that no decision comes */
+    propose_to(CLUSTER_FAULTY);
+    run_until(stands(leader), SECOND);
+    uint32_t query = cluster_query(cluster, other, NODE_FOLLOWER, false);
+    run_until(cluster_query_result(cluster, query)->done, SECOND);
+    ck_assert_int_eq(answer_of(query), LOCKSTEP_EUNAVAILABLE);
+}
+END_TEST
+
+START_TEST(repaired_version_takes_over_within_the_block) /* X5 */
+{
+    begin_with((struct cluster_options){.stops_on_fault = true, .snapshot_after_bytes = _i ? KEEPS_LOG : 0});
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
+    uint32_t before = propose_to(CLUSTER_OVERDRAFT), faulty = propose_to(CLUSTER_FAULTY);
+    ck_assert_int_eq(outcome_of(before).code, 4);
+    run_until(stands(leader), SECOND);
+    expect_done(upgrade(CLUSTER_V2));
+    expect_words(result.text, "active from position 3 on");
+    ck_assert_int_eq(outcome_of(faulty).state, PROPOSAL_APPLIED);
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V2);
+    ck_assert_int_eq(cluster_applied_by(cluster, follower, 2), CLUSTER_V1);
+    ck_assert_int_eq(cluster_applied_by(cluster, follower, 3), CLUSTER_V2);
+}
+END_TEST
+
+START_TEST(repaired_version_replaces_a_standing_machine_without_snapshots) /* U6, X5 */
+{
+    begin_with((struct cluster_options){.stops_on_fault = true, .version = CLUSTER_V1_PLAIN});
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1_PLAIN});
+    uint32_t faulty = propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, SECOND);
+    expect_done(upgrade(CLUSTER_V1));
+    ck_assert_int_eq(outcome_of(faulty).state, PROPOSAL_APPLIED);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(at_level_1_a_command_is_skipped_only_after_the_raise) /* U10 */
+{
+    begin_with((struct cluster_options){.format_level = 1});
+    fault_everywhere(apply_crashes);
+    uint32_t faulty = propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, 3 * SECOND);
+    expect_words(warnings_of(follower), "a command can be skipped after `lockstep cluster raise`");
+    expect_done(raise_level());
+    ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* --- faults of some replicas --- */
+
+START_TEST(client_does_not_notice_a_single_crash) /* X3 */
+{
+    begin();
+    for (unsigned round = 0; round < 6; round++) {
+        unsigned victim = round % 3;
+        cluster_machine_fault(cluster, victim, (struct cluster_fault){.call = CALL_APPLY, .times = 1});
+        ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).state, PROPOSAL_APPLIED);
+        expect_healthy(CLUSTER_V1);
+        ck_assert_uint_eq(status_of(cluster, victim).counters.machine_faults, 1 + round / 3);
+        ck_assert_uint_eq(status_of(cluster, victim).counters.states_taken, 0);
+    }
+}
+END_TEST
+
+/* _i: bit 0 = the leader crashes; bit 1 = a follower crashes */
+START_TEST(replica_that_always_crashes_takes_the_state_of_a_member_that_has_applied_the_command) /* D3, X4 */
+{
+    begin();
+    uint32_t faulty = cluster_propose_to(cluster, leader, CLUSTER_FAULTY, session_open(), 1);
+    if (_i & 1) cluster_machine_fault(cluster, leader, apply_crashes);
+    if (_i & 2) cluster_machine_fault(cluster, follower, apply_crashes);
+    cluster_run(cluster, 3 * SECOND);
+    expect_healthy(CLUSTER_V1);
+    ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, faulty, leader, true)).state, PROPOSAL_APPLIED);
+    ck_assert_int_eq((int)status_of(cluster, leader).counters.states_taken, _i & 1);
+    ck_assert_int_eq((int)status_of(cluster, follower).counters.states_taken, _i >> 1);
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* _i: the takeover 0 = finds the disk full; 1 = hangs while it reads the state */
+START_TEST(install_of_the_leader_replaces_a_takeover) /* D3 */
+{
+    begin();
+    cluster_machine_fault(cluster, follower, apply_crashes);
+    cluster_files_full(cluster, follower, true);
+    propose_to(CLUSTER_FAULTY);
+    run_until(stands(follower), SECOND);
+    cluster_run(cluster, 4 * SECOND);
+    if (_i)
+        cluster_machine_fault(cluster, follower,
+                              (struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .times = 1});
+    cluster_files_full(cluster, follower, !_i);
+    cluster_run(cluster, SECOND);
+    isolate(follower, true);
+    cluster_run(cluster, SECOND);
+    fill_log();
+    ck_assert(stands(follower));
+
+    cluster_files_full(cluster, follower, false);
+    isolate(follower, false);
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.states_taken, 0);
+}
+END_TEST
+
+/* --- other calls --- */
+
+/* _i: bit 0 = restore(), and not open(); bit 1 = on all replicas */
+START_TEST(replica_whose_machine_does_not_start_stands_and_votes) /* X3, X4 */
+{
+    struct cluster_fault fault = {.call = _i & 1 ? CALL_RESTORE : CALL_OPEN};
+    begin();
+    fill_log();
+    cluster_machine_fault(cluster, follower, fault);
+    if (_i & 2) fault_everywhere(fault);
+    power_cut_everywhere();
+    cluster_crash(cluster, other);
+    cluster_run(cluster, 4 * SECOND);
+    expect_words(warnings_of(follower),
+                 _i & 1 ? "tries again: restore() ended with" : "tries again: open() ended with");
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, _i & 2 ? PROPOSAL_NOT_APPENDED : PROPOSAL_APPLIED);
+    fault_everywhere(no_fault);
+    start_node(other);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+static const struct {
+    struct cluster_fault fault;
+    const char *words;
+} optional_calls[] = {
+    {{.call = CALL_HASH}, "failed twice in hash()"},
+    {{.call = CALL_SNAPSHOT}, "failed twice in a snapshot call"},
+    {{.call = CALL_SNAPSHOT, .in_writer = true}, "failed twice in a snapshot call"},
+    {{.call = CALL_SNAPSHOT, .in_writer = true, .how = CLUSTER_LOOPS}, "failed twice in a snapshot call"},
+};
+
+START_TEST(machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails) /* X8 */
+{
+    begin();
+    cluster_machine_fault(cluster, leader, optional_calls[_i].fault);
+    fill_log();
+    if (optional_calls[_i].fault.how == CLUSTER_LOOPS) cluster_run(cluster, 62 * SECOND);
+    expect_words(warnings_of(leader), optional_calls[_i].words);
+    expect_healthy(CLUSTER_V1);
+    for (uint32_t p = 0; p < cluster_proposal_count(cluster); p++)
+        ck_assert_int_eq(outcome_of(p).state, PROPOSAL_APPLIED);
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 2);
+    ck_assert_uint_eq(status_of(cluster, leader).counters.state_differs, 0);
+}
+END_TEST
+
+START_TEST(query_that_crashes_fails_alone_and_is_refused_for_a_minute) /* X8 */
+{
+    const struct node_query query = {.entity = CLUSTER_FAULTY};
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_QUERY, .times = 1});
+    uint32_t before = cluster_query(cluster, follower, NODE_LINEARIZABLE, true);
+    uint32_t faulty = cluster_query_with(cluster, follower, &query, true);
+    uint32_t after = cluster_query(cluster, follower, NODE_LINEARIZABLE, true);
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+    ck_assert_int_eq(answer_of(faulty), LOCKSTEP_EMACHINE);
+    expect_words(cluster_reason(cluster), "query() ended with signal 11");
+    ck_assert_int_eq(answer_of(before), 0);
+    ck_assert_int_eq(answer_of(after), 0);
+    cluster_run(cluster, 59 * SECOND);
+    ck_assert_int_eq(answer_of(cluster_query_with(cluster, leader, &query, false)), LOCKSTEP_EMACHINE);
+    cluster_run(cluster, 2 * SECOND);
+    ck_assert_int_eq(answer_of(cluster_query_with(cluster, leader, &query, false)), 0);
+}
+END_TEST
+
+START_TEST(garbage_in_any_word_of_the_board_neither_ends_nor_blocks_the_node) /* X1 */
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    for (size_t offset = 0; offset < sizeof(struct channel_board); offset += 8) {
+        fault_everywhere(
+            (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_SCRIBBLES, .offset = offset, .times = 1});
+        for (unsigned k = 0; k < 2; k++) {
+            uint32_t command = propose_to(CLUSTER_FAULTY), query = cluster_query(cluster, 0, NODE_LOCAL, false);
+            cluster_run(cluster, 10 * CLUSTER_MS);
+            if (cluster_proposal(cluster, command)->state == PROPOSAL_WAITING ||
+                !cluster_query_result(cluster, query)->done)
+                cluster_run(cluster, 32 * SECOND);
+            ck_assert_msg(cluster_proposal(cluster, command)->state == PROPOSAL_APPLIED, "offset %zu", offset);
+            ck_assert_msg(cluster_query_result(cluster, query)->done, "offset %zu", offset);
+        }
+        cluster_machine_kill(cluster, 0);
+        expect_healthy(CLUSTER_V1);
+    }
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, NULL, finish);
+    tcase_add_loop_test(tests, command_that_crashes_every_replica_costs_one_error, 0, ROWS(layouts));
+    tcase_add_test(tests, several_faulty_commands_in_flight_cost_one_error_each);
+    tcase_add_test(tests, start_knows_more_skipped_commands_than_the_record_keeps);
+    tcase_add_test(tests, no_snapshot_lies_between_a_command_and_its_decision);
+    tcase_add_test(tests, repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute);
+    tcase_add_test(tests, repaired_version_gets_the_same_bytes_at_once);
+    tcase_add_test(tests, endless_loop_costs_one_error_after_two_patiences_and_no_session);
+    tcase_add_loop_test(tests, member_that_is_down_since_before_the_command_is_not_waited_for, 0, 2);
+    tcase_add_loop_test(tests, read_from_before_a_new_connection_or_term_shows_no_later_block, 0, 3);
+    tcase_add_test(tests, survivor_whose_log_ends_before_the_decision_waits_for_the_operator);
+    tcase_add_test(tests, operator_may_skip_without_a_member_that_reports_but_hears_nothing);
+    tcase_add_test(tests, member_that_is_lost_after_the_command_is_waited_for);
+    tcase_add_loop_test(tests, operator_must_confirm_a_skip_if_a_member_is_lost_or_was_restarted, 0, 2);
+    tcase_add_loop_test(tests, answered_command_that_crashes_every_replay_waits_for_the_operator, 0, 4);
+    tcase_add_loop_test(tests, replica_that_has_applied_a_skipped_command_gives_its_state_up, 0, 2);
+    tcase_add_test(tests, cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_until_the_skip);
+    tcase_add_test(tests, leader_whose_machine_does_not_start_gives_way_to_a_voter_that_stands_at_the_command);
+    tcase_add_test(tests, operator_may_skip_when_the_other_voters_never_reach_the_command);
+    tcase_add_test(tests, machine_that_starts_again_and_meets_a_damaged_block_gets_it_back_at_the_next_start);
+    tcase_add_test(tests, standing_leader_gives_no_read_index);
+    tcase_add_loop_test(tests, repaired_version_takes_over_within_the_block, 0, 2);
+    tcase_add_test(tests, repaired_version_replaces_a_standing_machine_without_snapshots);
+    tcase_add_test(tests, at_level_1_a_command_is_skipped_only_after_the_raise);
+    tcase_add_test(tests, client_does_not_notice_a_single_crash);
+    tcase_add_loop_test(tests, replica_that_always_crashes_takes_the_state_of_a_member_that_has_applied_the_command, 1,
+                        4);
+    tcase_add_loop_test(tests, install_of_the_leader_replaces_a_takeover, 0, 2);
+    tcase_add_loop_test(tests, replica_whose_machine_does_not_start_stands_and_votes, 0, 4);
+    tcase_add_loop_test(tests, machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails, 0, ROWS(optional_calls));
+    tcase_add_test(tests, query_that_crashes_fails_alone_and_is_refused_for_a_minute);
+    tcase_add_test(tests, garbage_in_any_word_of_the_board_neither_ends_nor_blocks_the_node);
+}
+
+int main(void)
+{
+    return unit_main("node faults", add);
+}
