@@ -90,13 +90,14 @@ static int witness_fail_command(enum failure failure, struct lockstep_replies *r
     case FAILURE_CRASH:
     case FAILURE_CRASH_AFTER_ANSWER: sim_process_crash();
     case FAILURE_HANG: sim_process_hang();
+    case FAILURE_ERROR: return -1;
     case FAILURE_FATAL: replies->answer(replies, LOCKSTEP_FATAL, 1, NULL, 0); break;
     case FAILURE_POISON: replies->answer(replies, LOCKSTEP_POISON, 1, NULL, 0); break;
     case FAILURE_TWO_ANSWERS: replies->answer(replies, LOCKSTEP_OK, 0, wrong, 1); break;
     case FAILURE_LONG_REPLY: replies->answer(replies, LOCKSTEP_OK, 0, wrong, sizeof wrong); break;
     default: break;
     }
-    return failure == FAILURE_ERROR ? -1 : 0;
+    return 0;
 }
 
 static void witness_advance(struct witness *w, log_position position)
