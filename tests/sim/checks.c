@@ -15,6 +15,7 @@
 #include "base/assert.h"
 #include "lockstep/client.h"
 #include "server/node/birth.h"
+#include "server/node/pledges.h"
 #include "server/node/repair.h"
 #include "storage/table.h"
 #include "tests/sim/world.h"
@@ -473,6 +474,7 @@ void checks_dies(struct member *m)
     raft_status_read(m->host.node->raft, &status);
     note_log(m); /* record the node's last blocks in chain[] */
     m->died_term = status.term;
+    m->lost_pledge |= node_pledge(m->host.node)->at.index != 0;
     m->died_durable = status.durable_index;
     raft_configuration_read(m->host.node->raft, false, &m->died_configuration);
     /* A leader has promised all durable blocks. A follower has promised only those that the leader validated. */

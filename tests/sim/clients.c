@@ -456,7 +456,10 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
         world_violated(world, "L3: query %llu, a %s one, asked for block %llu, and is answered behind block %llu",
                        (unsigned long long)tag, level, (unsigned long long)c->min_index,
                        (unsigned long long)answer->index);
-    if (answer->error == 0 && world->shown.index < answer->index) world->shown.index = answer->index;
+    /* X5: a pledge is not stored. So a member that restarts before it has the decision may apply the command, and show
+     * that to a LOCAL read, which asks no leader. */
+    bool counts = operation->what.consistency != NODE_LOCAL || !m->lost_pledge;
+    if (answer->error == 0 && counts && world->shown.index < answer->index) world->shown.index = answer->index;
     check_life(world, c, tag, answer->error);
     answered(world, (uint32_t)tag, answer->error, answer->code, answer->index, 0, answer->body,
              (uint32_t)answer->body_bytes);
