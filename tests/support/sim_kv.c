@@ -35,10 +35,17 @@ struct kv_map {
     uint32_t tables;
 };
 
+struct values {
+    struct value **list;
+    size_t count, room;
+};
+
 struct kv_txn {
     struct kv_map *map;
     struct version *version; /* a write transaction has a private copy; NULL = the transaction sleeps */
     bool write;
+    /* A write transaction borrows the committed values, because touching each of them is slow for a long log. */
+    struct values added, removed;
 };
 
 struct sim_kv {
@@ -56,16 +63,43 @@ static void value_release(struct value *value)
     if (--value->references == 0) free(value);
 }
 
-static void version_release(struct version *version)
+static void values_add(struct values *values, struct value *value)
 {
-    if (version == NULL || --version->references > 0) return;
-    for (uint32_t t = 0; t < TABLES_MAX; t++) {
-        for (size_t i = 0; i < version->tables[t].count; i++) value_release(version->tables[t].pairs[i].value);
-        free(version->tables[t].pairs);
+    if (values->count == values->room) {
+        values->room = 2 * values->room + 16;
+        values->list = realloc(values->list, values->room * sizeof(struct value *));
+        lk_assert(values->list != NULL);
     }
+    values->list[values->count++] = value;
+}
+
+static void values_release(struct values *values)
+{
+    while (values->count > 0) value_release(values->list[--values->count]);
+}
+
+/* Free a version, and leave its values alone. */
+static void version_free(struct version *version)
+{
+    for (uint32_t t = 0; t < TABLES_MAX; t++) free(version->tables[t].pairs);
     free(version);
 }
 
+static void version_release(struct version *version)
+{
+    if (version == NULL || --version->references > 0) return;
+    for (uint32_t t = 0; t < TABLES_MAX; t++)
+        for (size_t i = 0; i < version->tables[t].count; i++) value_release(version->tables[t].pairs[i].value);
+    version_free(version);
+}
+
+static void version_hold_values(const struct version *version)
+{
+    for (uint32_t t = 0; t < TABLES_MAX; t++)
+        for (size_t i = 0; i < version->tables[t].count; i++) version->tables[t].pairs[i].value->references++;
+}
+
+/* The copy only borrows the values. */
 static struct version *version_copy(const struct version *from)
 {
     struct version *to = calloc(1, sizeof *to);
@@ -78,7 +112,6 @@ static struct version *version_copy(const struct version *from)
         to->tables[t].pairs = malloc(to->tables[t].room * sizeof(struct pair));
         lk_assert(to->tables[t].pairs != NULL);
         if (count > 0) memcpy(to->tables[t].pairs, from->tables[t].pairs, count * sizeof(struct pair));
-        for (size_t i = 0; i < count; i++) to->tables[t].pairs[i].value->references++;
     }
     return to;
 }
@@ -198,10 +231,11 @@ static int kv_put(struct kv_txn *txn, uint32_t table, uint64_t key, const void *
     lk_assert(value != NULL);
     value->references = 1;
     value->bytes = count;
+    values_add(&txn->added, value);
     if (count > 0) memcpy(value->data, bytes, count);
     struct pair *pair = pair_find(version, table, key);
     if (pair != NULL) {
-        value_release(pair->value);
+        values_add(&txn->removed, pair->value);
         pair->value = value;
     } else {
         if (version->tables[table].count == version->tables[table].room) {
@@ -234,7 +268,7 @@ static int kv_erase(struct kv_txn *txn, uint32_t table, uint64_t key)
     lk_assert(txn->write);
     struct pair *pair = pair_find(txn->version, table, key);
     if (pair == NULL) return LOCKSTEP_ENOTFOUND;
-    value_release(pair->value);
+    values_add(&txn->removed, pair->value);
     struct pair *pairs = txn->version->tables[table].pairs;
     size_t place = (size_t)(pair - pairs);
     memmove(pair, pair + 1, (txn->version->tables[table].count - place - 1) * sizeof *pair);
@@ -269,7 +303,14 @@ static void kv_abort(struct kv_txn *txn)
 {
     if (txn == NULL) return;
     if (txn->write) txn->map->sim->writing = false;
-    version_release(txn->version);
+    if (txn->write && txn->version != NULL) {
+        values_release(&txn->added);
+        version_free(txn->version);
+    } else {
+        version_release(txn->version);
+    }
+    free(txn->added.list);
+    free(txn->removed.list);
     free(txn);
 }
 
@@ -282,9 +323,13 @@ static int kv_commit(struct kv_txn *txn)
     if (happened) {
         struct version *old = sim->committed;
         sim->committed = txn->version;
-        sim->committed->references++;
+        txn->version = NULL;
         sim->exists = true;
-        version_release(old);
+        if (--old->references == 0)
+            version_free(old); /* the new version inherits the values */
+        else
+            version_hold_values(old);
+        values_release(&txn->removed);
     }
     kv_abort(txn);
     if (alive) return 0;
@@ -410,6 +455,7 @@ void sim_kv_put_back(struct sim_kv *sim, const struct sim_kv *copy)
     struct version *old = sim->committed;
     lk_assert(!sim->writing);
     sim->committed = version_copy(copy->committed);
+    version_hold_values(sim->committed);
     for (uint32_t t = 0; t < TABLES_MAX; t++) {
         for (size_t i = 0; i < sim->committed->tables[t].count; i++) { /* copy the values: tests may damage them */
             struct value **value = &sim->committed->tables[t].pairs[i].value, *shared = *value;
