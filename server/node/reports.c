@@ -52,11 +52,11 @@ struct node_reports {
 
 /* Whether this node's machine is behind all checkpoints of the new report, and has yet to pass those of the old report.
  * Then the old hashes must stay, or a replica that always lags would never be compared. */
-static bool report_comes_too_early(const struct node *node, const struct report *old, const struct report *new)
+static bool report_comes_too_early(const struct node *node, const struct report *old, const struct report *newer)
 {
     const struct runner_hashes *own = node->reports->own.hashes;
-    return new->boot == old->boot &&new->decided ==
-           old->decided &&own[1].index < new->hashes[REPORT_HASHES - 1].index &&own[1].index < old->hashes[1].index;
+    return newer->boot == old->boot && newer->decided == old->decided &&
+           own[1].index < newer->hashes[REPORT_HASHES - 1].index && own[1].index < old->hashes[1].index;
 }
 
 void node_report_message(struct node *node, const struct transport_message *message)

@@ -146,7 +146,7 @@ static void trial_describe(const struct node *node, const struct child *child, c
         text_append(line, TRIAL_LINE_BYTES, "answers \"%s\"%s", body, reply->body_bytes >= sizeof body ? "..." : "");
 }
 
-static void trial_note_difference(struct node *node, const struct runner_answer *old, const struct runner_answer *new)
+static void trial_note_difference(struct node *node, const struct runner_answer *old, const struct runner_answer *newer)
 {
     struct node_trial *t = node->trial;
     char line[TRIAL_LINE_BYTES], command[CHANNEL_ECHO_BYTES_MAX + 1];
@@ -156,7 +156,7 @@ static void trial_note_difference(struct node *node, const struct runner_answer 
     snprintf(line, sizeof line, "position %" PRIu64 " \"%s\": ", old->position, command);
     trial_describe(node, t->active, &old->reply, line);
     text_append(line, sizeof line, ", ");
-    trial_describe(node, t->candidate, &new->reply, line);
+    trial_describe(node, t->candidate, &newer->reply, line);
     text_append(t->lines, sizeof t->lines, "%s\n", line);
 }
 
@@ -170,13 +170,13 @@ static void trial_compare(struct node *node)
 {
     struct node_trial *t = node->trial;
     struct child *a = t->active, *b = t->candidate;
-    struct runner_answer old, new;
+    struct runner_answer old, newer;
     size_t bytes = 0;
     while (bytes < TRIAL_TURN_BYTES_MAX && channel_peek_answer(&a->channel, &old) &&
-           channel_peek_answer(&b->channel, &new)) {
+           channel_peek_answer(&b->channel, &newer)) {
         bytes += TRIAL_ANSWER_BYTES_MIN + old.reply.body_bytes;
         t->commands++;
-        if (!trial_replies_equal(&old.reply, &new.reply)) trial_note_difference(node, &old, &new);
+        if (!trial_replies_equal(&old.reply, &newer.reply)) trial_note_difference(node, &old, &newer);
         mailbox_pass(&a->channel.answers);
         mailbox_pass(&b->channel.answers);
     }
