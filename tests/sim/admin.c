@@ -125,6 +125,14 @@ static void admin_help_leader(struct world *world)
     admin_begin(m, skips ? NODE_MACHINE_SKIP : NODE_MACHINE_UPGRADE, other % SIM_VERSIONS_SOUND);
 }
 
+/* A single voter is always the majority. Without snapshots, no learner can take over that voter's tainted state. */
+static void admin_restart_tainted(struct world *world)
+{
+    if (!world->plan.hides_snapshots || checks_voters(world) > 1) return;
+    for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
+        if ((world->tainted >> m->i & 1) != 0 && world_serves(m)) admin_restart(m);
+}
+
 /* After the faults, do for a member what the cluster cannot do: bring files that no member has (U5), and restart a node
  * that has given up snapshots (X8), or that differs and can get no state (D4). */
 static void admin_help_member(struct member *m)
@@ -141,8 +149,10 @@ static void admin_help_member(struct member *m)
     for (unsigned v = 0; v < SIM_VERSIONS; v++)
         if ((files >> v & 1) == 0 && !node_version_is_stored(node, &world->files[v].file.id)) admin_store(m, v);
     if (child != NULL ? node_child_fails_snapshots(node, child)
-                      : node_state_differs(node) && (givers == 0 || !node_divergence_wants_state(node)))
+                      : node_state_differs(node) && (givers == 0 || !node_divergence_wants_state(node))) {
         admin_restart(m);
+        admin_restart_tainted(world);
+    }
 }
 
 void admin_work(struct world *world)
