@@ -7,6 +7,7 @@
 
 #include "base/arena.h"
 #include "base/assert.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 
 #include <errno.h>
@@ -188,19 +189,6 @@ static struct config_value *find_named(const struct config_value *table, const s
 
 /* ---- strings ---- */
 
-static size_t put_utf8(char *to, uint32_t code)
-{
-    if (code < 0x80) {
-        to[0] = (char)code;
-        return 1;
-    }
-    size_t more = code < 0x800 ? 1 : code < 0x10000 ? 2 : 3;
-    static const unsigned char first[] = {0, 0xc0, 0xe0, 0xf0};
-    to[0] = (char)(first[more] | code >> (6 * more));
-    for (size_t i = 1; i <= more; i++) to[i] = (char)(0x80 | (code >> (6 * (more - i)) & 0x3f));
-    return more + 1;
-}
-
 static int hex_digit(char c)
 {
     if (c >= '0' && c <= '9') return c - '0';
@@ -225,7 +213,7 @@ static int parse_unicode_escape(struct parser *p, char *to, size_t *ret_bytes)
         return fail_at(p, place, "an escape that is no Unicode character; write one of U+0001 to U+10FFFF");
     }
     if (code == 0) return fail_at(p, place, "a NUL character in a string is not supported; leave it out");
-    *ret_bytes = put_utf8(to, code);
+    *ret_bytes = text_utf8_write(to, code);
     return 0;
 }
 
@@ -495,21 +483,6 @@ static int parse_lines(struct parser *p)
 
 /* The length of the valid UTF-8 character at `at`, or 0. Overlong forms, surrogates and values above
  * U+10FFFF are invalid. */
-static size_t utf8_length(const unsigned char *at, size_t room)
-{
-    if (at[0] < 0x80) return 1;
-    size_t length = at[0] >= 0xf0 ? 4 : at[0] >= 0xe0 ? 3 : 2;
-    if (at[0] < 0xc2 || at[0] > 0xf4 || room < length) return 0;
-    for (size_t i = 1; i < length; i++) {
-        if ((at[i] & 0xc0) != 0x80) return 0;
-    }
-    if (at[0] == 0xe0 && at[1] < 0xa0) return 0;
-    if (at[0] == 0xed && at[1] > 0x9f) return 0;
-    if (at[0] == 0xf0 && at[1] < 0x90) return 0;
-    if (at[0] == 0xf4 && at[1] > 0x8f) return 0;
-    return length;
-}
-
 /* Refuse bytes that are not allowed anywhere in the file; replace \r\n by \n in place. */
 static int clean(struct parser *p, char *text, size_t bytes, size_t *ret_bytes)
 {
@@ -518,7 +491,7 @@ static int clean(struct parser *p, char *text, size_t bytes, size_t *ret_bytes)
     for (size_t i = 0; i < bytes;) {
         if (text[i] == '\r' && i + 1 < bytes && text[i + 1] == '\n') i++;
         unsigned char c = (unsigned char)text[i];
-        size_t length = utf8_length((const unsigned char *)text + i, bytes - i);
+        size_t length = text_utf8_bytes((const unsigned char *)text + i, bytes - i);
         if (length == 0)
             return fail_at(p, place_of(p, text + kept), "bytes that are not UTF-8; save the file as UTF-8");
         if ((c < 0x20 && c != '\t' && c != '\n') || c == 0x7f) {

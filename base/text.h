@@ -35,6 +35,11 @@ void text_printable(char *to, size_t room, const void *bytes, size_t count);
 /* Add to the end of a text; the part without room is cut off. */
 void text_append(char *text, size_t room, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
+/* The size of the UTF-8 character that begins these bytes; 0 = they are not UTF-8. room > 0. */
+size_t text_utf8_bytes(const uint8_t *at, size_t room);
+/* Write a code point as UTF-8, and return its size: 1 to 4 bytes. */
+size_t text_utf8_write(char *to, uint32_t code);
+
 /* The word of the list that is most similar to `word`, or NULL if no word is similar enough. The difference counts
  * letters that are inserted, left out, changed or swapped with their neighbour. A word of up to 5 letters may have 1
  * difference; a longer word, 1 for every 3 letters. Words over 63 bytes are skipped. */

@@ -7,32 +7,18 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "lockstep/client.h"
 
 /* --- UTF-8 --- */
 
 /* The size of the UTF-8 character at `at`. 0: invalid, which includes overlong forms, surrogates and values above
  * 10FFFF. */
-static size_t character_bytes(const uint8_t *at, const uint8_t *end)
-{
-    static const uint32_t smallest[] = {0, 0, 0x80, 0x800, 0x10000};
-    if (at[0] < 0x80) return 1;
-    size_t bytes = at[0] >= 0xf0 ? 4 : at[0] >= 0xe0 ? 3 : at[0] >= 0xc0 ? 2 : 0;
-    if (bytes == 0 || at[0] > 0xf7 || (size_t)(end - at) < bytes) return 0;
-    uint32_t value = at[0] & (0x7fu >> bytes);
-    for (size_t i = 1; i < bytes; i++) {
-        if ((at[i] & 0xc0) != 0x80) return 0;
-        value = value << 6 | (at[i] & 0x3fu);
-    }
-    if (value < smallest[bytes] || value > 0x10ffff || (value >= 0xd800 && value < 0xe000)) return 0;
-    return bytes;
-}
-
 bool is_utf8(const uint8_t *bytes, size_t count)
 {
     const uint8_t *end = bytes + count;
     while (bytes < end) {
-        size_t n = character_bytes(bytes, end);
+        size_t n = text_utf8_bytes(bytes, (size_t)(end - bytes));
         if (n == 0) return false;
         bytes += n;
     }
@@ -51,7 +37,7 @@ static void write_string(FILE *to, const uint8_t *bytes, size_t count)
     fputc('"', to);
     const uint8_t *end = bytes + count;
     while (bytes < end) {
-        size_t n = character_bytes(bytes, end);
+        size_t n = text_utf8_bytes(bytes, (size_t)(end - bytes));
         if (n > 1) {
             fwrite(bytes, n, 1, to);
         } else if (n == 0) {
@@ -324,7 +310,7 @@ const char *show_command_kind(uint32_t kind)
 static size_t plain_bytes(const uint8_t *at, const uint8_t *end)
 {
     if (*at >= 0x20 && *at < 0x7f) return 1;
-    size_t n = character_bytes(at, end);
+    size_t n = text_utf8_bytes(at, (size_t)(end - at));
     if (n == 2 && at[0] == 0xc2 && at[1] < 0xa0)
         return 0; /* U+0080 to U+009F are control characters too; some begin escape sequences */
     return n > 1 || *at == '\n' || *at == '\t' ? n : 0;
