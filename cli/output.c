@@ -12,8 +12,6 @@
 
 /* --- UTF-8 --- */
 
-/* The size of the UTF-8 character at `at`. 0: invalid, which includes overlong forms, surrogates and values above
- * 10FFFF. */
 bool is_utf8(const uint8_t *bytes, size_t count)
 {
     const uint8_t *end = bytes + count;
@@ -302,6 +300,8 @@ const char *show_command_kind(uint32_t kind)
     case LOCKSTEP_COMMAND_SESSION_OPEN: return "session open";
     case LOCKSTEP_COMMAND_SESSION_KEEP: return "session keep";
     case LOCKSTEP_COMMAND_SESSION_CLOSE: return "session close";
+    case LOCKSTEP_COMMAND_TICK:
+    case LOCKSTEP_COMMAND_TICK_AFTER_SKIP: return "tick";
     default: return "unknown";
     }
 }

@@ -48,7 +48,15 @@ enum command_kind {
     COMMAND_SESSION_OPEN = 1,
     COMMAND_SESSION_KEEP = 2,  /* session: id of the session */
     COMMAND_SESSION_CLOSE = 3, /* session: id of the session */
+    /* M9: from the leader to the machine, without a payload; from format level 2. See enum lockstep_kind. */
+    COMMAND_TICK = 4,
+    COMMAND_TICK_AFTER_SKIP = 5,
 };
+
+static inline bool command_is_tick(uint32_t kind)
+{
+    return kind == COMMAND_TICK || kind == COMMAND_TICK_AFTER_SKIP;
+}
 
 struct block_header {
     uint32_t magic;

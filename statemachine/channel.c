@@ -26,8 +26,11 @@ size_t channel_bytes(const struct runner_setup *setup)
 
 void channel_prepare(void *memory, const struct runner_setup *setup)
 {
-    *(struct channel_board *)memory = (struct channel_board){
-        .setup = *setup, .answer_from = UINT64_MAX, .session_due_ns = UINT64_MAX, .call = CALL_LOAD};
+    *(struct channel_board *)memory = (struct channel_board){.setup = *setup,
+                                                             .answer_from = UINT64_MAX,
+                                                             .session_due_ns = UINT64_MAX,
+                                                             .tick_due_ns = UINT64_MAX,
+                                                             .call = CALL_LOAD};
 }
 
 static struct mailbox channel_mailbox(struct mailbox_counters *counters, uint8_t **next, uint64_t capacity)
@@ -106,7 +109,9 @@ static void channel_mark_skipped(uint8_t *copy, const uint8_t *block, const stru
     struct block_cursor cursor = block_cursor(block, header);
     struct command_view view;
     while (block_cursor_next(&cursor, &view)) {
-        if (view.position != skip->position || view.header.kind != COMMAND_MACHINE) continue;
+        if (view.position != skip->position ||
+            (view.header.kind != COMMAND_MACHINE && !command_is_tick(view.header.kind)))
+            continue;
         view.header.kind = COMMAND_SKIPPED;
         memcpy(&view.header.entity, &skip->fault, sizeof view.header.entity);
         memcpy(copy + (view.payload - block) - COMMAND_HEADER_BYTES, &view.header, COMMAND_HEADER_BYTES);
@@ -179,6 +184,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .repeated = board->repeated,
         .sessions = (uint32_t)board->session_count,
         .session_due_ns = board->session_due_ns,
+        .tick_due_ns = board->tick_due_ns,
         .snapshot_interval = board->snapshot_interval,
     };
 }

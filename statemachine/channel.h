@@ -102,7 +102,7 @@ struct channel_board {
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;
-    _Atomic uint64_t queries_run, batches, session_count, session_due_ns, snapshot_interval;
+    _Atomic uint64_t queries_run, batches, session_count, session_due_ns, tick_due_ns, snapshot_interval;
     struct hash_board hashes, checkpoint;
     _Atomic uint64_t writer_steps; /* odd while the writer's thread is in the machine */
     /* The fields of struct runner_call. */
@@ -210,6 +210,7 @@ struct runner_status {
     uint32_t sessions; /* open sessions */
     /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
     uint64_t session_due_ns;
+    uint64_t tick_due_ns;       /* M9: the result of the machine's due_ns(); UINT64_MAX = never */
     uint64_t snapshot_interval; /* N1: bytes of blocks between two snapshots */
 };
 void channel_status_read(const struct channel *channel, struct runner_status *ret);

@@ -20,6 +20,9 @@
 
 #include "statemachine/runner_internal.h"
 
+static_assert((int)LOCKSTEP_TICK == COMMAND_TICK && (int)LOCKSTEP_TICK_AFTER_SKIP == COMMAND_TICK_AFTER_SKIP,
+              "the machine sees the kinds of the log");
+
 /* --- published values --- */
 
 /* release: pairs with the loads in channel_status_read() */
@@ -87,6 +90,15 @@ static void runner_publish_applied(struct runner *runner)
     board_set(&runner->board->session_count, sessions_count(runner->sessions));
     board_set(&runner->board->session_due_ns, sessions_due_ns(runner->sessions));
     board_set(&runner->board->applied_index, runner->base.index);
+}
+
+/* M9. This counts as a part of the call that has changed the state, so a fault here is blamed on that call. */
+static void runner_publish_due(struct runner *runner)
+{
+    if (runner->table.due_ns == NULL || runner->stopped) return;
+    uint64_t due_ns = runner->table.due_ns(runner->machine);
+    if (due_ns != runner->board->tick_due_ns && runner->board->answer_from != UINT64_MAX) runner->unannounced++;
+    board_set(&runner->board->tick_due_ns, due_ns);
 }
 
 void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why)
@@ -355,6 +367,10 @@ static bool apply_in_runner(struct runner *runner)
         recall_skipped(runner, command->session, command->seq, &answer);
         if (answer.error == 0 || answer.error == LOCKSTEP_EREPLIED) board_count(&runner->board->repeated);
         break;
+    case COMMAND_TICK:
+    case COMMAND_TICK_AFTER_SKIP: /* the version that asked for the tick may have been replaced since */
+        if (runner->table.due_ns != NULL) return false;
+        break;
     case COMMAND_SESSION_OPEN: open_session(runner, &answer); break;
     case COMMAND_SESSION_KEEP: answer.error = sessions_keep(runner->sessions, command->session); break;
     case COMMAND_SESSION_CLOSE: answer.error = sessions_end(runner->sessions, command->session); break;
@@ -364,7 +380,8 @@ static bool apply_in_runner(struct runner *runner)
         runner_stop(runner, CAUSE_LOG, LOCKSTEP_EVERSION, "");
         return true;
     }
-    if (runner->setup.is_trial) runner->run.answer = NULL; /* a trial compares only the machine's own answers */
+    /* A trial compares only the answers that a version could give. */
+    if (runner->setup.is_trial && !command_is_tick(command->kind)) runner->run.answer = NULL;
     answer_command(runner, &answer);
     pass_command(runner);
     return true;
@@ -381,8 +398,9 @@ static void suspect_publish(struct runner *runner)
     const struct lockstep_command *command = &runner->run.command;
     board_set(&runner->board->suspect_session, command->session);
     board_set(&runner->board->suspect_seq, command->seq);
+    /* The kind counts, so that a skipped tick does not bar empty commands. */
     board_set(&runner->board->suspect_hash,
-              channel_request_hash(command->entity, command->payload, command->payload_bytes));
+              channel_request_hash(command->entity - command->kind, command->payload, command->payload_bytes));
 }
 
 /* Find the next command for the machine. Commands that the runner handles itself are finished on the way. false = the run
@@ -432,6 +450,20 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
     return &run->command;
 }
 
+/* Only the commands of the current block are shown. A suspect has no neighbours, so that a fault is its own (X3). */
+static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t room)
+{
+    const struct run *run = (const struct run *)(void *)batch;
+    struct block_cursor cursor = run->cursor;
+    struct command_view view;
+    size_t count = 0;
+    if (run->ended || run->command.position <= run->runner->setup.suspects_last) return 0;
+    while (count < room && block_cursor_next(&cursor, &view))
+        if (view.header.kind == COMMAND_MACHINE)
+            ret[count++] = (struct lockstep_payload){view.payload, view.header.bytes};
+    return count;
+}
+
 /* --- one step --- */
 
 static bool has_blocks(struct runner *runner)
@@ -453,6 +485,7 @@ static void apply_run(struct runner *runner)
         int rc = runner->table.apply(runner->machine, &run->face, &runner->replies);
         if (rc != 0) runner_stop(runner, CAUSE_RETURNED, rc, "");
         if (!run->ended) runner_stop(runner, CAUSE_EARLY_RETURN, 0, "");
+        runner_publish_due(runner);
         runner_enter(runner, CALL_NONE);
         if (!runner->stopped) finish_command(runner);
         board_count(&runner->board->batches);
@@ -554,6 +587,9 @@ static void runner_start(struct runner *runner)
     if (runner->stopped || (runner->setup.restores && !runner->board->state_ready)) return;
     runner_restore(runner);
     if (runner->stopped) return;
+    runner_enter(runner, runner->setup.restores ? CALL_RESTORE : CALL_OPEN);
+    runner_publish_due(runner);
+    runner_enter(runner, CALL_NONE);
     log_position next = is_within_block(runner) ? runner->setup.first_position : runner->base.next_position;
     if (runner->base.index != 0) board_set(&runner->board->applied_position, next - 1);
     runner_publish_applied(runner);
@@ -593,11 +629,14 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
     if (runner->setup.without_hash) runner->table.hash = NULL;
     pthread_mutex_init(&runner->lines_lock, NULL);
     runner->cluster_id = runner->setup.cluster_id;
-    runner->run.face = (struct lockstep_batch){.size = sizeof runner->run.face, .next = apply_next};
+    runner->run.face = (struct lockstep_batch){.size = sizeof runner->run.face, .next = apply_next, .peek = apply_peek};
     runner->run.runner = runner;
     runner->replies = (struct lockstep_replies){.size = sizeof runner->replies, .answer = apply_answer};
-    runner->services = (struct lockstep_host){
-        .size = sizeof runner->services, .abi = LOCKSTEP_MACHINE_ABI, .context = runner, .log = machine_log};
+    runner->services = (struct lockstep_host){.size = sizeof runner->services,
+                                              .abi = LOCKSTEP_MACHINE_ABI,
+                                              .context = runner,
+                                              .log = machine_log,
+                                              .definition = table->definition};
     int rc = sessions_open(&runner->setup.sessions, &runner->sessions);
     if (rc == 0)
         *ret = runner;

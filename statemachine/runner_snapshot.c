@@ -318,7 +318,8 @@ struct source {
     int error;
     uint64_t taken;
     uint32_t run_left;
-    bool ended; /* the run of 0 bytes was read */
+    bool ended;                       /* the run of 0 bytes was read */
+    char why[CHANNEL_TEXT_BYTES_MAX]; /* the machine's reason for an error */
 };
 
 /* Take the next record of the inbox, and wait for it if necessary. false = the snapshot has no more bytes. */
@@ -373,6 +374,12 @@ static int source_read(struct lockstep_reader *reader, void *to, size_t room, si
     source->run_left -= (uint32_t)count;
     *ret_count = count;
     return 0;
+}
+
+static void source_explain(struct lockstep_reader *reader, const char *why)
+{
+    struct source *source = (struct source *)(void *)reader;
+    snprintf(source->why, sizeof source->why, "%s", why);
 }
 
 static bool section_open(struct source *source, enum section kind)
@@ -453,7 +460,7 @@ static bool read_machine(struct runner *runner, struct source *source)
     if (!section_open(source, SECTION_MACHINE)) return false;
     int rc = runner->table.restore(runner->machine, &source->face);
     if (source->error == 0 && rc != 0) {
-        runner_stop(runner, CAUSE_RETURNED, rc, "");
+        runner_stop(runner, CAUSE_RETURNED, rc, source->why);
         source->error = LOCKSTEP_ECORRUPT;
     }
     return section_close(source);
@@ -529,9 +536,11 @@ static int read_state(struct runner *runner, struct source *source, const char *
 
 void runner_restore(struct runner *runner)
 {
-    struct source source = {
-        .face = {.size = sizeof source.face, .read = source_read, .version = runner->setup.written_by},
-        .runner = runner};
+    struct source source = {.face = {.size = sizeof source.face,
+                                     .read = source_read,
+                                     .version = runner->setup.written_by,
+                                     .explain = source_explain},
+                            .runner = runner};
     const char *why = "";
     int rc = runner->setup.restores ? read_state(runner, &source, &why) : 0;
     if (rc != 0) runner_stop(runner, CAUSE_STATE, rc, why);

@@ -399,8 +399,10 @@ enum lockstep_command_kind {
     LOCKSTEP_COMMAND_MACHINE = 0,
     /* session: the id of the new session. 0 in logs of older versions, where the command's position is the id */
     LOCKSTEP_COMMAND_SESSION_OPEN = 1,
-    LOCKSTEP_COMMAND_SESSION_KEEP = 2,  /* session: the id of the session to keep open */
-    LOCKSTEP_COMMAND_SESSION_CLOSE = 3, /* session: the id of the session to close. Skip kinds that you do not know */
+    LOCKSTEP_COMMAND_SESSION_KEEP = 2,    /* session: the id of the session to keep open */
+    LOCKSTEP_COMMAND_SESSION_CLOSE = 3,   /* session: the id of the session to close */
+    LOCKSTEP_COMMAND_TICK = 4,            /* the machine's timers are due */
+    LOCKSTEP_COMMAND_TICK_AFTER_SKIP = 5, /* Skip kinds that you do not know. */
 };
 
 /* A command in the log. If the client had to send a command twice, two records may have the same session and seq; the

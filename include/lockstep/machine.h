@@ -43,7 +43,12 @@ extern "C" {
 #define LOCKSTEP_MACHINE_SYMBOL "lockstep_machine"
 
 /* The longest reply. This limit is fixed, not a setting: with different limits, nodes could give different replies. */
-#define LOCKSTEP_REPLY_BYTES_MAX 1048576
+#define LOCKSTEP_REPLY_BYTES_MAX      1048576
+#define LOCKSTEP_EVENT_NAME_BYTES_MAX 1024
+
+/* Whether the creator of a struct offers a member that was added later: LOCKSTEP_HAS(replies, event). */
+#define LOCKSTEP_HAS(object, member)                                                                                   \
+    ((object)->size > (size_t)((const char *)&(object)->member - (const char *)(object)) && (object)->member != NULL)
 
 #if defined(__GNUC__)
 #define LOCKSTEP_MACHINE_EXPORT __attribute__((visibility("default")))
@@ -51,11 +56,19 @@ extern "C" {
 #define LOCKSTEP_MACHINE_EXPORT
 #endif
 
+/* The kinds of commands. Only a machine with due_ns() gets ticks. A tick has no payload, and no client gets its reply. */
+enum lockstep_kind {
+    LOCKSTEP_FROM_CLIENT = 0,
+    LOCKSTEP_TICK = 4, /* do the work that is due at the command's time_ns; there may be none */
+    /* The same, but the previous tick broke the machine and was skipped. The machine may now leave that work out. */
+    LOCKSTEP_TICK_AFTER_SKIP = 5,
+};
+
 /* A command. The struct is valid until the next call of batch->next. The payload is read in place from its block: it has
  * NO alignment (read numbers with memcpy), and is valid only until apply() returns. */
 struct lockstep_command {
     uint32_t size;
-    uint32_t kind;     /* reserved, 0 */
+    uint32_t kind;     /* enum lockstep_kind */
     uint64_t index;    /* of the command's block */
     uint64_t position; /* the command's number in the log, from 1, without gaps */
     uint64_t term;
@@ -69,6 +82,11 @@ struct lockstep_command {
     size_t payload_bytes;
 };
 
+struct lockstep_payload {
+    const uint8_t *bytes;
+    size_t count;
+};
+
 /* The commands to apply, in order. Call batch->next until it returns NULL. Answer each command once before you take the
  * next; a command without an answer counts as OK with an empty reply. Two answers to the same command, or a return from
  * apply() before next returned NULL, count as FATAL. */
@@ -76,6 +94,9 @@ struct lockstep_batch {
     uint32_t size;
     uint32_t reserved;
     const struct lockstep_command *(*next)(struct lockstep_batch *batch);
+    /* Added later. Show the payloads of up to `room` commands behind the current command, and return their number. Use
+     * them only to prefetch memory: each replica shows other commands, and some of them are never applied. */
+    size_t (*peek)(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t room);
 };
 
 enum lockstep_outcome {
@@ -97,6 +118,12 @@ struct lockstep_replies {
      * An OK with a code, or a REJECT without, counts as FATAL. After POISON or FATAL, next returns NULL. */
     void (*answer)(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code, const void *bytes,
                    size_t count);
+    /* Added later; NULL in a query. Tell watchers about an effect of the current command. Like replies, events must be the
+     * same on every replica. Both arguments are copied.
+     * name    1 to LOCKSTEP_EVENT_NAME_BYTES_MAX bytes; a watcher chooses events by a prefix of the name
+     * bytes   at most LOCKSTEP_REPLY_BYTES_MAX */
+    void (*event)(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
+                  size_t count);
 };
 
 /* Functions that lockstep offers to the machine. Valid until close() returns. */
@@ -106,6 +133,12 @@ struct lockstep_host {
     void *context;
     /* Write a line to the node's log. Call this only while lockstep is calling the machine. */
     void (*log)(void *context, const char *line);
+    /* Added later. The member `definition` of the machine's table. */
+    const void *definition;
+    /* Added later. Set a number that this node's /metrics shows as lockstep_app_NAME{type="TYPE"}. A name that ends in
+     * _total is a counter. name and type have up to 31 of a-z A-Z 0-9 _; type may be "". The first 256 pairs are shown.
+     * Call this only from open(), apply() and restore(). */
+    void (*metric)(void *context, const char *name, const char *type, uint64_t value);
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every computer; different states
@@ -129,6 +162,8 @@ struct lockstep_reader {
     int (*read)(struct lockstep_reader *reader, void *to, size_t room, size_t *ret_count);
     /* Added later. The `version` of the machine that wrote the bytes. After an upgrade this is the old version. */
     const char *version;
+    /* Added later. Say why restore() is about to return an error. The operator of an upgrade sees the text. */
+    void (*explain)(struct lockstep_reader *reader, const char *why);
 };
 
 struct lockstep_machine {
@@ -163,6 +198,13 @@ struct lockstep_machine {
     int (*inspect)(void *machine, uint64_t entity, struct lockstep_writer *writer);
     /* Never called; leave it NULL. A new version converts the state in restore(). */
     int (*migrate)(void *machine, const char *from, const char *to);
+
+    /* Added later. The log time at which the machine wants a tick; UINT64_MAX = never. Keep the wanted times in the state.
+     * The tick comes at that time or later, behind the commands that are in the log by then. If a tick leaves work undone,
+     * return the tick's time_ns + 1: an earlier time gets only a tick a second. lockstep asks after every batch. */
+    uint64_t (*due_ns)(void *machine);
+    /* Added later. Passed to open() as host->definition, for functions that serve several tables. */
+    const void *definition;
 };
 
 /* The symbol that a plugin exports. This declaration makes the symbol visible; define it like this:

@@ -19,6 +19,7 @@ enum {
     /* A leader needs more room to seal a block than to read messages. So it still reads them when its disk hangs. */
     NODE_PERSIST_ROOM_TO_SEAL = 2 * NODE_PERSIST_ROOM_TO_READ,
     NODE_ORIGIN_HERE = 0xff,   /* the request came from a client of this node, not from a peer */
+    NODE_ORIGIN_TICKS = 0xfe,  /* the command is this leader's own tick */
     NODE_ALLOCATIONS_MAX = 48, /* calls of node_alloc() */
 };
 
@@ -98,6 +99,7 @@ struct node {
     struct node_snapshots *snapshots;
     struct node_stop *stop;
     struct node_takeover *takeover;
+    struct node_ticks *ticks;
     struct node_trial *trial;
     struct node_upgrade *upgrade;
     struct node_versions *versions;
@@ -126,7 +128,7 @@ extern const struct node_part node_answers_part, node_birth_part, node_blocks_pa
     node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part, node_machine_part,
     node_messages_part, node_observers_part, node_peers_part, node_pledges_part, node_promise_part, node_proposals_part,
     node_read_round_part, node_reads_part, node_repair_part, node_reports_part, node_snapshots_part, node_stop_part,
-    node_takeover_part, node_trial_part, node_upgrade_part, node_versions_part, node_watchdog_part;
+    node_takeover_part, node_ticks_part, node_trial_part, node_upgrade_part, node_versions_part, node_watchdog_part;
 
 static inline bool node_is_alive(const struct node *node)
 {

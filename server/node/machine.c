@@ -57,7 +57,7 @@ struct child *node_machine_child(const struct node *node)
 
 const struct runner_status *node_machine_status(const struct node *node)
 {
-    static const struct runner_status none = {.session_due_ns = UINT64_MAX};
+    static const struct runner_status none = {.session_due_ns = UINT64_MAX, .tick_due_ns = UINT64_MAX};
     return child_runs(node->machine->child) ? &node->machine->child->status : &none;
 }
 

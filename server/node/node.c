@@ -63,6 +63,7 @@ static const struct node_part *const parts[] = {
     &node_children_part,   /* give committed blocks to the machine's processes, and notice their end */
     &node_answers_part,    /* report the machine's replies */
     &node_machine_part,    /* start the machine, again after a fault, and at a new version */
+    &node_ticks_part,      /* the machine's timers are due */
     &node_pledges_part,    /* decide about a command that no replica can apply */
     &node_divergence_part, /* stop a replica that differs */
     &node_takeover_part,   /* take the state of another member */

@@ -20,6 +20,7 @@
 #include "server/node/forwards.h"
 #include "server/node/limits.h"
 #include "server/node/machine.h"
+#include "server/node/ticks.h"
 #include "server/node/upgrade.h"
 #include "server/node/watchdog.h"
 
@@ -35,7 +36,7 @@ enum {
 /* A proposal in the log or in the open block. Its client waits for the outcome. */
 struct node_pending {
     uint64_t tag;
-    uint8_t origin; /* the number of the peer that forwarded the proposal, or NODE_ORIGIN_HERE */
+    uint8_t origin; /* the number of the peer that forwarded the proposal, or a NODE_ORIGIN_ */
 };
 
 struct node_proposals {
@@ -55,6 +56,11 @@ struct node_proposals {
 bool node_proposals_idle(const struct node *node)
 {
     return node->proposals->answered == node->proposals->next;
+}
+
+uint64_t node_proposals_log_ns(const struct node *node)
+{
+    return node->proposals->log_ns;
 }
 
 /* M8: advance log time to now. Called whenever a command can be taken. If no command could be taken for an election
@@ -85,6 +91,8 @@ static void proposal_settle(struct node *node, const struct node_pending *pendin
 {
     if (pending->origin == NODE_ORIGIN_HERE)
         node->owner.proposed(node->owner.context, pending->tag, outcome);
+    else if (pending->origin == NODE_ORIGIN_TICKS)
+        node_ticks_answer(node, outcome);
     else
         node_forward_answer(node, pending->origin, pending->tag, outcome);
 }
@@ -182,7 +190,7 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     if (!node_is_alive(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (command->payload_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
-    if (command->kind > COMMAND_SESSION_CLOSE) return LOCKSTEP_EINVAL;
+    if (command->kind > COMMAND_SESSION_CLOSE && origin != NODE_ORIGIN_TICKS) return LOCKSTEP_EINVAL;
     if (command->kind == COMMAND_MACHINE && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
     if (node_command_is_barred(node, command)) return LOCKSTEP_EBARRED;
     int rc = command_room(node, command->payload_bytes);

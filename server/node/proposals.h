@@ -5,7 +5,7 @@
 
 #include "server/node/core.h"
 
-/* As node_propose(), but never forwards. origin: the peer that gets the outcome, or NODE_ORIGIN_HERE. */
+/* As node_propose(), but never forwards. origin: the peer that gets the outcome, or a NODE_ORIGIN_. */
 int node_propose_from(struct node *node, const struct node_command *command, uint8_t origin, uint64_t tag);
 /* Seal the open block, so that a configuration can be planned and appended. Returns EFULL or EUNAVAILABLE if that is
  * not possible in this turn. */
@@ -24,6 +24,8 @@ void node_proposals_answer(struct node *node, log_position position, const struc
 log_position node_proposals_unanswered(const struct node *node);
 /* The machine will not answer the committed proposals in front of this position: their outcome is unknown. */
 void node_proposals_give_up(struct node *node, log_position position);
+/* M8: a leader's log time. No later block has an earlier time. */
+uint64_t node_proposals_log_ns(const struct node *node);
 /* Whether every accepted proposal has had its outcome. */
 bool node_proposals_idle(const struct node *node);
 

@@ -39,7 +39,8 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table)
 {
     memset(direct, 0, sizeof *direct);
     direct->table = table;
-    direct->host = (struct lockstep_host){.size = sizeof direct->host, .abi = LOCKSTEP_MACHINE_ABI, .log = log_line};
+    direct->host = (struct lockstep_host){
+        .size = sizeof direct->host, .abi = LOCKSTEP_MACHINE_ABI, .log = log_line, .definition = table->definition};
     direct->batch = (struct lockstep_batch){.size = sizeof direct->batch, .next = take};
     direct->replies = (struct lockstep_replies){.size = sizeof direct->replies, .answer = answer};
     int rc = table->open(&direct->host, &direct->machine);

@@ -1,0 +1,11 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* ticks.h - the leader appends a tick when the machine's timers are due. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_TICKS_H
+#define LOCKSTEP_SERVER_NODE_TICKS_H
+
+#include "server/node/core.h"
+
+/* The outcome of the tick that this node has proposed. */
+void node_ticks_answer(struct node *node, const struct reply *outcome);
+
+#endif
