@@ -107,6 +107,12 @@ void buffer_consume(struct buffer *buffer, size_t count)
     if (buffer->first == buffer->end) buffer_clear(buffer);
 }
 
+void buffer_truncate(struct buffer *buffer, size_t count)
+{
+    lk_assert(count <= buffer_count(buffer));
+    buffer->end = buffer->first + count;
+}
+
 void buffer_clear(struct buffer *buffer)
 {
     buffer->first = 0;

@@ -40,6 +40,9 @@ void buffer_commit(struct buffer *buffer, size_t count);
 /* Remove count bytes from the front; count <= buffer_count(). O(1). */
 void buffer_consume(struct buffer *buffer, size_t count);
 
+/* Keep only the first count bytes; count <= buffer_count(). */
+void buffer_truncate(struct buffer *buffer, size_t count);
+
 /* Remove all bytes, but keep the memory. */
 void buffer_clear(struct buffer *buffer);
 

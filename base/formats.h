@@ -22,6 +22,7 @@ enum {
     FORMAT(BIRTH, 1, 1),          /* storage/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */
     FORMAT(SESSIONS, 1, 1),       /* statemachine/sessions.c */
+    FORMAT(ENTITIES, 1, 1),       /* statemachine/entities/state.c */
 
     /* Between running processes. PEER_PROTOCOL covers the fields and bodies of all peer messages. */
     FORMAT(PEER_HEADER, 1, 1),   /* proto/peer_header.h */
@@ -33,7 +34,7 @@ enum {
 
 /* U9: the format level says which versions the members of a cluster write. This build reads both levels.
  *   1  CONFIGURATION 2, BACKUP 1
- *   2  CONFIGURATION 3, which has the machine's versions and the skipped commands; BACKUP 2, with their files */
+ *   2  CONFIGURATION 3, which has the machine's versions and the skipped commands; BACKUP 2, with their files; ticks */
 enum { FORMAT_LEVEL_MIN = 1, FORMAT_LEVEL = 2 };
 
 /* Whether this build reads this version of the format `name`. */

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-# What a machine's author needs: one header, one list of errors, and the flags to compile with.
+# What a machine's author needs: the headers, and the flags to compile with.
 machines_directory = get_option('prefix') / get_option('libdir') / 'lockstep' / 'machines'
-install_headers('../include/lockstep/machine.h', '../include/lockstep/errors.h', subdir: 'lockstep')
+install_headers('../include/lockstep/machine.h', '../include/lockstep/entity.h', '../include/lockstep/layout.h',
+  '../include/lockstep/errors.h', subdir: 'lockstep')
 import('pkgconfig').generate(
   name: 'lockstep-machine',
   filebase: 'lockstep-machine',
@@ -9,7 +10,9 @@ import('pkgconfig').generate(
   extra_cflags: ['-fvisibility=hidden', '-ffp-contract=off'],
   variables: ['machinesdir=${libdir}/lockstep/machines'])
 
+subdir('entities')
 lib_statemachine = static_library('statemachine', 'runner.c', 'runner_snapshot.c', 'channel.c', 'mailbox.c', 'plugin.c', 'sessions.c',
+  entities_sources,
   c_args: '-DLOCKSTEP_MACHINES_DIRECTORY="' + machines_directory + '"',
   dependencies: [dep_storage, dep_xxhash, dep_threads, dep_dl], include_directories: inc)
 dep_statemachine = declare_dependency(include_directories: inc, link_with: lib_statemachine,

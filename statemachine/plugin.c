@@ -27,6 +27,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
+#include "statemachine/entities/entities.h"
 
 enum {
     /* The members up to apply, which every plugin of ABI 1 must have. */
@@ -146,9 +147,9 @@ static const char *find_foreign_library(void *handle)
 }
 
 /* Find the exported table. *ret_bytes is its size in the plugin's symbol table. */
-static const void *find_table(void *handle, size_t *ret_bytes)
+static const void *find_table(void *handle, const char *name, size_t *ret_bytes)
 {
-    void *table = dlsym(handle, LOCKSTEP_MACHINE_SYMBOL);
+    void *table = dlsym(handle, name);
     if (table == NULL) return NULL;
     Dl_info about;
     void *entry = NULL;
@@ -214,6 +215,22 @@ static int read_table(const char *path, const void *table, size_t table_bytes, s
     return 0;
 }
 
+/* Check a plugin's behaviours, and give them the built-in machine. */
+static int read_entities(const char *path, const struct lockstep_entities *entities, size_t bytes,
+                         struct lockstep_machine *ret, char *why, size_t why_room)
+{
+    char mistake[WHY_BYTES];
+    if (bytes < sizeof *entities || entities->abi != LOCKSTEP_ENTITIES_ABI)
+        return plugin_fail(
+            LOCKSTEP_EABI, why, why_room,
+            "plugin %s: its entities are not of ABI %d; build it again with this version's lockstep/entity.h", path,
+            LOCKSTEP_ENTITIES_ABI);
+    if (!entities_check(entities, mistake))
+        return plugin_fail(LOCKSTEP_EINVAL, why, why_room, "plugin %s: %s", path, mistake);
+    *ret = entities_machine(entities);
+    return 0;
+}
+
 /* The text of dlerror() without the copy's path, which means nothing to the user. */
 static const char *load_error(const char *copy)
 {
@@ -232,14 +249,16 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
                            "plugin %s: cannot be loaded: %s; build it with `cc -shared -fPIC`, for this computer", path,
                            load_error(copy));
     size_t table_bytes = 0;
-    const void *table = find_table(handle, &table_bytes);
-    if (table == NULL)
+    const void *table = find_table(handle, LOCKSTEP_MACHINE_SYMBOL, &table_bytes);
+    const void *entities = table == NULL ? find_table(handle, LOCKSTEP_ENTITIES_SYMBOL, &table_bytes) : NULL;
+    if (table == NULL && entities == NULL)
         return plugin_fail(
             LOCKSTEP_EABI, why, why_room,
             "plugin %s: it exports no table `%s`, so its ABI is unknown (this lockstep has ABI %d); define it "
-            "as lockstep/machine.h shows at its end",
+            "as lockstep/machine.h shows at its end, or use LOCKSTEP_ENTITIES",
             path, LOCKSTEP_MACHINE_SYMBOL, LOCKSTEP_MACHINE_ABI);
-    int rc = read_table(path, table, table_bytes, &plugin->machine, why, why_room);
+    int rc = entities != NULL ? read_entities(path, entities, table_bytes, &plugin->machine, why, why_room)
+                              : read_table(path, table, table_bytes, &plugin->machine, why, why_room);
     if (rc != 0) return rc;
     const char *fault = find_fault(&plugin->machine);
     if (fault != NULL)

@@ -1,0 +1,238 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* entity.h - the plugin interface for entities: small actors in the replicated state, such as order/42.
+ *
+ * The author writes records (layout.h), handlers and rules. lockstep stores the records, runs the timers, delivers the
+ * messages, and converts the records at an upgrade. docs/entities.md is the guide.
+ *
+ * A turn is the handling of a single message. The handler works on a copy of the entity's record. The copy, and all that the
+ * handler has asked for, take effect together when the handler returns 0. Otherwise nothing takes effect.
+ *
+ * A handler must decide only by its three arguments: no static variables, clock, random numbers or files (see
+ * "Determinism" in machine.h). Handlers run on a single thread and never wait. All functions here copy their arguments. A
+ * wrong argument makes the turn a fault. Structs with a `size` grow only at their end. */
+#ifndef LOCKSTEP_ENTITY_H
+#define LOCKSTEP_ENTITY_H
+
+#include "lockstep/layout.h"
+
+#define LOCKSTEP_ENTITIES_ABI    1
+#define LOCKSTEP_ENTITIES_SYMBOL "lockstep_entities"
+
+enum {
+    LOCKSTEP_TYPES_MAX = 64,
+    LOCKSTEP_PHASES_MAX = 64,
+    LOCKSTEP_KEY_BYTES_MAX = 100,
+    /* The messages and jobs that a command or a timer may cause in all, and the size of their records. */
+    LOCKSTEP_MESSAGES_MAX = 10000,
+    LOCKSTEP_MESSAGES_BYTES_MAX = 4 << 20
+};
+
+/* The codes of lockstep's own refusals. An author's codes are 1 to 999. */
+enum lockstep_refusal {
+    LOCKSTEP_NO_RULE = 1000,   /* the entity does not take this message in its present phase */
+    LOCKSTEP_MALFORMED = 1001, /* the text is wrong, or names an unknown type, message or field */
+    LOCKSTEP_FAULTED = 1002,   /* the handler failed */
+    LOCKSTEP_STOPPED = 1003,   /* the entity was stopped after a fault */
+    LOCKSTEP_ABSENT = 1004,    /* there is no such entity, job or dead letter */
+    LOCKSTEP_TOO_MANY = 1005   /* the limit of entities or jobs is reached */
+};
+
+/* A key has 1 to 100 of a-z A-Z 0-9 - _ . : @ + /. The number 42 and the text "42" are the same key. */
+struct lockstep_address {
+    const char *type;
+    const char *text; /* the key; NULL = the key is `number`. Always set in an address that lockstep provides. */
+    uint64_t number;  /* 0 if the key is not a number */
+};
+
+/* The next step of an entity after a fault. */
+enum lockstep_strategy {
+    LOCKSTEP_RESUME = 0,  /* go on as if the message had never come */
+    LOCKSTEP_RESTART = 1, /* begin again in the first phase, with an empty record */
+    LOCKSTEP_STOP = 2,    /* refuse all messages until a person sends .resume, .restart or .end */
+    LOCKSTEP_ESCALATE = 3 /* stop, and tell the supervisor, which calls lockstep_decide() */
+};
+
+/* --- behaviours --- */
+
+struct lockstep_turn;
+
+/* record   the entity's record; all zero if this message begins the entity
+ * message  the message's record; NULL for a timer, and for a message without fields
+ * Returns 0: done; 1 to 999: refused with this code; any other number: a fault. The pointers end with the call. */
+typedef int lockstep_handler(struct lockstep_turn *turn, void *record, const void *message);
+
+enum lockstep_rule_kind { LOCKSTEP_MESSAGE = 1, LOCKSTEP_TIMER = 2, LOCKSTEP_RETURN = 3, LOCKSTEP_FAULT = 4 };
+
+#define LOCKSTEP_ANY  0xfffeu /* as a rule's phase: every phase that has no rule of its own for the message */
+#define LOCKSTEP_SAME 0xffffu /* as a rule's next phase: the phase does not change */
+
+struct lockstep_rule {
+    uint32_t kind; /* enum lockstep_rule_kind; 0 ends a list of rules */
+    uint32_t phase, next;
+    const struct lockstep_layout *message; /* NULL for a timer and a fault */
+    lockstep_handler *handler;             /* NULL = the rule only changes the phase */
+    uint64_t after_ns;
+};
+
+/* The message of LOCKSTEP_ON_FAULT. turn->sender is the entity that has stopped. */
+struct lockstep_fault {
+    char message[LOCKSTEP_WORD_BYTES]; /* the name of the message at which the handler failed */
+    char why[256];
+};
+
+/* clang-format off */
+/* In this phase, on this message, call the handler; then be in the next phase. */
+#define LOCKSTEP_ON(phase, message, handler, next) {LOCKSTEP_MESSAGE, phase, next, &message##_layout, handler, 0}
+/* A message or a job of this entity could not be handled, and comes back. Without such a rule it becomes a dead letter. */
+#define LOCKSTEP_ON_RETURN(phase, message, handler, next) {LOCKSTEP_RETURN, phase, next, &message##_layout, handler, 0}
+/* An entity that has this entity as its supervisor has stopped. */
+#define LOCKSTEP_ON_FAULT(phase, handler, next) {LOCKSTEP_FAULT, phase, next, NULL, handler, 0}
+/* The entity has been in this phase for so long. The timer repeats while the entity stays in the phase. With a duration of
+ * 0, only lockstep_timer_at() starts the timer. */
+#define LOCKSTEP_AFTER(duration_ns, phase, handler, next) {LOCKSTEP_TIMER, phase, next, NULL, handler, duration_ns}
+
+#define LOCKSTEP_MILLISECONDS(n) ((uint64_t)(n) * 1000000)
+#define LOCKSTEP_SECONDS(n)      (LOCKSTEP_MILLISECONDS(n) * 1000)
+#define LOCKSTEP_MINUTES(n)      (LOCKSTEP_SECONDS(n) * 60)
+#define LOCKSTEP_HOURS(n)        (LOCKSTEP_MINUTES(n) * 60)
+/* clang-format on */
+
+/* A type of entities. */
+struct lockstep_behaviour {
+    uint32_t size; /* sizeof(struct lockstep_behaviour) */
+    const char *type;
+    const struct lockstep_layout *record;
+    const char *const *phases;         /* their names, ended by NULL; an entity begins in the first phase */
+    const struct lockstep_rule *rules; /* ended by {0} */
+    uint32_t on_fault;                 /* enum lockstep_strategy */
+    const char *supervisor;            /* for LOCKSTEP_ESCALATE: a type. The supervisor has the same key. */
+    uint64_t count_max;                /* further entities of this type are refused; 0 = 100 million */
+};
+
+struct lockstep_entities {
+    uint32_t size, abi;
+    const char *name, *version;                         /* as in struct lockstep_machine */
+    const struct lockstep_behaviour *const *behaviours; /* ended by NULL */
+};
+
+/* Export the behaviours: LOCKSTEP_ENTITIES("shop", "1", &order, &customer); */
+#define LOCKSTEP_ENTITIES(name, version, ...)                                                                          \
+    static const struct lockstep_behaviour *const lockstep_behaviours[] = {__VA_ARGS__, NULL};                         \
+    extern __attribute__((visibility("default"))) const struct lockstep_entities lockstep_entities;                    \
+    const struct lockstep_entities lockstep_entities = {sizeof(struct lockstep_entities), LOCKSTEP_ENTITIES_ABI, name, \
+                                                        version, lockstep_behaviours}
+
+/* --- turns --- */
+
+/* The functions behind those below. A layout that is passed here must stay unchanged while the plugin is loaded. */
+struct lockstep_turn_calls {
+    uint32_t size, reserved;
+    void (*tell)(struct lockstep_turn *turn, const struct lockstep_address *to, const struct lockstep_layout *layout,
+                 const void *message);
+    void (*job)(struct lockstep_turn *turn, const char *queue, const struct lockstep_layout *layout,
+                const void *message);
+    void (*answer)(struct lockstep_turn *turn, const struct lockstep_layout *layout, const void *message);
+    void (*explain)(struct lockstep_turn *turn, const char *why);
+    void (*become)(struct lockstep_turn *turn, uint32_t phase);
+    void (*timer_at)(struct lockstep_turn *turn, uint64_t time_ns);
+    void (*end)(struct lockstep_turn *turn);
+    void (*decide)(struct lockstep_turn *turn, const char *type, uint32_t strategy);
+};
+
+struct lockstep_turn {
+    uint32_t size;
+    uint32_t phase; /* in which the turn began */
+    const struct lockstep_turn_calls *calls;
+    const struct lockstep_rule *rule;
+    struct lockstep_address self;
+    /* All zero for a client, a worker and a timer. For a returned message: the entity that did not handle the message. */
+    struct lockstep_address sender;
+    uint64_t time_ns;  /* log time, in ns since 1970 */
+    uint64_t position; /* of the command that caused the turn; a good seed for random numbers */
+    int32_t code;      /* for a returned message: the code of the refusal */
+};
+
+/* Send a message to an entity. Messages between the same two entities keep their order. */
+static inline void lockstep_tell(struct lockstep_turn *turn, struct lockstep_address to,
+                                 const struct lockstep_layout *layout, const void *message)
+{
+    turn->calls->tell(turn, &to, layout, message);
+}
+
+/* Ask a worker of this queue for work outside the cluster. The worker's answer is a message to this entity. */
+static inline void lockstep_job(struct lockstep_turn *turn, const char *queue, const struct lockstep_layout *layout,
+                                const void *message)
+{
+    turn->calls->job(turn, queue, layout, message);
+}
+
+/* Add a record to the reply. Does nothing unless a client has sent this turn's message. */
+static inline void lockstep_answer(struct lockstep_turn *turn, const struct lockstep_layout *layout,
+                                   const void *message)
+{
+    turn->calls->answer(turn, layout, message);
+}
+
+/* Give the reason for a refusal, with a code of 1 to 999: return lockstep_refuse(turn, 1, "an order needs a price"); */
+static inline int lockstep_refuse(struct lockstep_turn *turn, int32_t code, const char *why)
+{
+    turn->calls->explain(turn, why);
+    return code;
+}
+
+/* Give the reason for a fault: return lockstep_fail(turn, "the sum is negative"); */
+static inline int lockstep_fail(struct lockstep_turn *turn, const char *why)
+{
+    return lockstep_refuse(turn, -1, why);
+}
+
+/* Go to this phase instead of the rule's next phase. */
+static inline void lockstep_become(struct lockstep_turn *turn, uint32_t phase)
+{
+    turn->calls->become(turn, phase);
+}
+
+/* Let the timer of the next phase go off at this log time; 0 = never. That phase needs a LOCKSTEP_AFTER. */
+static inline void lockstep_timer_at(struct lockstep_turn *turn, uint64_t time_ns)
+{
+    turn->calls->timer_at(turn, time_ns);
+}
+
+/* Remove this entity after the turn. A later message may begin a new entity at the same address. */
+static inline void lockstep_end(struct lockstep_turn *turn)
+{
+    turn->calls->end(turn);
+}
+
+/* As a supervisor: let the stopped entity of this type RESUME or RESTART. With STOP that entity waits for a person. */
+static inline void lockstep_decide(struct lockstep_turn *turn, const char *type, enum lockstep_strategy strategy)
+{
+    turn->calls->decide(turn, type, strategy);
+}
+
+static inline struct lockstep_address lockstep_address_text(const char *type, const char *key)
+{
+    struct lockstep_address address = {type, key != NULL ? key : "", 0};
+    return address;
+}
+
+static inline struct lockstep_address lockstep_address_number(const char *type, uint64_t key)
+{
+    struct lockstep_address address = {type, NULL, key};
+    return address;
+}
+
+/* Short forms that name the message's fields: LOCKSTEP_TELL(turn, "customer", 7, charged, .payment = 5150). The key is a
+ * number or a text. For a message without fields, write 0 in place of the fields. */
+/* clang-format off */
+#define LOCKSTEP_ADDRESS(type, key) \
+    _Generic((key), char *: lockstep_address_text, const char *: lockstep_address_text, default: lockstep_address_number)(type, key)
+#define LOCKSTEP_RECORD(message, ...) &message##_layout, &(struct message){__VA_ARGS__}
+
+#define LOCKSTEP_TELL(turn, type, key, message, ...) \
+    lockstep_tell(turn, LOCKSTEP_ADDRESS(type, key), LOCKSTEP_RECORD(message, __VA_ARGS__))
+#define LOCKSTEP_JOB(turn, queue, message, ...) lockstep_job(turn, queue, LOCKSTEP_RECORD(message, __VA_ARGS__))
+#define LOCKSTEP_ANSWER(turn, message, ...)     lockstep_answer(turn, LOCKSTEP_RECORD(message, __VA_ARGS__))
+/* clang-format on */
+
+#endif

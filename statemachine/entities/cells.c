@@ -1,0 +1,396 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* cells.c - see cells.h.
+ * Owns: the pages, the index and the timers.
+ *
+ * - A timer is only a word in its cell. Each shelf knows the earliest timer of each page.
+ * - During a snapshot, each page is copied once, by the thread that needs the page first: the machine's thread before a change,
+ *   or the writer's thread. The writer writes and frees the copies. A lock is held only for the time of one copy. */
+#include "statemachine/entities/cells.h"
+
+#include <assert.h>
+#include <pthread.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include <xxhash.h>
+
+#include "base/assert.h"
+#include "lockstep/errors.h"
+#include "statemachine/entities/index.h"
+
+enum {
+    SHELVES = 128,
+    NUMBER_BITS = INDEX_PLACE_BITS - 7, /* a place is the shelf's number, then the cell's number on the shelf */
+    SMALL_CELL_BYTES_MAX = 1024,        /* a page has 64 small cells, or 4 large cells */
+    LOCKS = 32,                         /* so that the two threads rarely want the same lock */
+};
+static_assert(sizeof(struct cell) == 16, "no padding is hashed or written");
+
+struct page_copy {
+    uint64_t snapshot; /* the last snapshot for which the page was copied */
+    uint8_t *bytes;    /* NULL: the copy is written, or there was no memory for it */
+};
+
+struct shelf {
+    uint32_t cell_bytes, page_shift; /* a page has 1 << page_shift cells */
+    uint32_t count, frozen_count;    /* of cells: now, and in the snapshot */
+    /* Each has an item for timers.room pages. */
+    uint8_t **pages;
+    struct page_copy *copies;
+    struct timers timers;
+};
+
+struct cells {
+    struct shelf shelves[SHELVES];
+    struct timers timers; /* an item for each shelf */
+    struct index index;
+    uint64_t seeds[CELL_TYPES], counts[CELL_TYPES];
+    struct lockstep_hash hash;
+    bool failed;
+    uint64_t snapshot; /* counts the calls of cells_freeze() */
+    bool is_written;
+    pthread_mutex_t locks[LOCKS]; /* by the page's number */
+};
+
+/* --- sizes and places --- */
+
+/* Sizes rise by 8 bytes up to 128, and then in eight steps for each doubling. */
+static uint32_t size_step_bits(uint32_t bytes)
+{
+    return bytes <= 128 ? 3 : 28 - (uint32_t)__builtin_clz(bytes - 1);
+}
+
+uint32_t cell_bytes(const struct cell *head)
+{
+    uint64_t used = sizeof *head + head->key_bytes + (uint64_t)head->record_bytes;
+    if (used > CELL_BYTES_MAX) return 0;
+    uint32_t step = 1u << size_step_bits((uint32_t)used);
+    return ((uint32_t)used + step - 1) & ~(step - 1);
+}
+
+static uint32_t shelf_number(uint32_t bytes)
+{
+    return 8 * (size_step_bits(bytes) - 3) + (bytes >> size_step_bits(bytes));
+}
+
+static uint32_t place_number(uint64_t place)
+{
+    return place & ((1u << NUMBER_BITS) - 1);
+}
+
+static uint32_t shelf_offset(const struct shelf *shelf, uint32_t number)
+{
+    return (number & ((1u << shelf->page_shift) - 1)) * shelf->cell_bytes;
+}
+
+static struct cell *shelf_cell(const struct shelf *shelf, uint32_t number)
+{
+    return (void *)(shelf->pages[number >> shelf->page_shift] + shelf_offset(shelf, number));
+}
+
+static struct cell *cells_at(const struct cells *cells, uint64_t place)
+{
+    return shelf_cell(&cells->shelves[place >> NUMBER_BITS], place_number(place));
+}
+
+/* The used bytes of a page, if the shelf has `count` cells. */
+static size_t page_bytes(const struct shelf *shelf, uint32_t page, uint32_t count)
+{
+    uint32_t first = page << shelf->page_shift, end = (page + 1) << shelf->page_shift;
+    return count > first ? (size_t)((count < end ? count : end) - first) * shelf->cell_bytes : 0;
+}
+
+/* --- snapshots --- */
+
+/* The caller holds the page's lock. Without memory the snapshot fails, and the machine goes on. */
+static struct page_copy *page_copy_once(const struct cells *cells, struct shelf *shelf, uint32_t page)
+{
+    struct page_copy *copy = &shelf->copies[page];
+    if (copy->snapshot == cells->snapshot) return copy;
+    size_t bytes = page_bytes(shelf, page, shelf->frozen_count);
+    *copy = (struct page_copy){cells->snapshot, malloc(bytes)};
+    if (copy->bytes != NULL) memcpy(copy->bytes, shelf->pages[page], bytes);
+    return copy;
+}
+
+/* Y22: every change of a cell begins here. */
+static struct cell *cells_unfreeze(struct cells *cells, uint64_t place)
+{
+    struct shelf *shelf = &cells->shelves[place >> NUMBER_BITS];
+    uint32_t number = place_number(place), page = number >> shelf->page_shift;
+    if (number < shelf->frozen_count) {
+        pthread_mutex_lock(&cells->locks[page % LOCKS]);
+        (void)page_copy_once(cells, shelf, page);
+        pthread_mutex_unlock(&cells->locks[page % LOCKS]);
+    }
+    return shelf_cell(shelf, number);
+}
+
+uint64_t cells_freeze(struct cells *cells)
+{
+    uint64_t count = 0;
+    for (struct shelf *shelf = cells->shelves; shelf < cells->shelves + SHELVES; shelf++) {
+        shelf->frozen_count = shelf->count;
+        count += shelf->count;
+    }
+    cells->snapshot++;
+    cells->is_written = false;
+    return count;
+}
+
+static int shelf_write(struct cells *cells, struct shelf *shelf, struct lockstep_writer *writer)
+{
+    int rc = 0;
+    for (uint32_t page = 0; rc == 0 && page << shelf->page_shift < shelf->frozen_count; page++) {
+        pthread_mutex_lock(&cells->locks[page % LOCKS]);
+        struct page_copy *copy = page_copy_once(cells, shelf, page);
+        uint8_t *bytes = copy->bytes;
+        copy->bytes = NULL;
+        pthread_mutex_unlock(&cells->locks[page % LOCKS]);
+        rc = bytes != NULL ? writer->write(writer, bytes, page_bytes(shelf, page, shelf->frozen_count))
+                           : LOCKSTEP_ENOMEM;
+        free(bytes);
+    }
+    return rc;
+}
+
+int cells_write(struct cells *cells, struct lockstep_writer *writer)
+{
+    int rc = 0;
+    for (struct shelf *shelf = cells->shelves; rc == 0 && shelf < cells->shelves + SHELVES; shelf++)
+        if (shelf->frozen_count != 0) rc = shelf_write(cells, shelf, writer);
+    cells->is_written = rc == 0;
+    return rc;
+}
+
+void cells_thaw(struct cells *cells)
+{
+    for (struct shelf *shelf = cells->shelves; shelf < cells->shelves + SHELVES; shelf++) {
+        for (uint32_t page = 0; !cells->is_written && page << shelf->page_shift < shelf->frozen_count; page++) {
+            free(shelf->copies[page].bytes);
+            shelf->copies[page].bytes = NULL;
+        }
+        shelf->frozen_count = 0;
+    }
+}
+
+/* --- timers --- */
+
+/* The first cell of a page with the earliest timer. The search ends early at a timer that is due at `lowest_ns`. */
+static const struct cell *page_earliest(const struct shelf *shelf, uint32_t page, uint64_t lowest_ns)
+{
+    const struct cell *earliest = (const void *)shelf->pages[page];
+    size_t bytes = page_bytes(shelf, page, shelf->count);
+    for (size_t at = shelf->cell_bytes; at < bytes && earliest->due_ns != lowest_ns; at += shelf->cell_bytes) {
+        const struct cell *cell = (const void *)(shelf->pages[page] + at);
+        if (cell->due_ns < earliest->due_ns) earliest = cell;
+    }
+    return earliest;
+}
+
+/* Change the timer of a cell that is not frozen. */
+static void cells_set_due(struct cells *cells, uint64_t place, struct cell *cell, uint64_t due_ns)
+{
+    if (cell->due_ns == due_ns) return;
+    struct shelf *shelf = &cells->shelves[place >> NUMBER_BITS];
+    uint32_t page = place_number(place) >> shelf->page_shift;
+    uint64_t page_ns = timers_get(&shelf->timers, page);
+    bool was_earliest = cell->due_ns == page_ns;
+    cell->due_ns = due_ns;
+    if (due_ns >= page_ns && !was_earliest) return;
+    timers_set(&shelf->timers, page, due_ns < page_ns ? due_ns : page_earliest(shelf, page, page_ns)->due_ns);
+    timers_set(&cells->timers, (uint32_t)(place >> NUMBER_BITS), timers_earliest_ns(&shelf->timers));
+}
+
+uint64_t cells_due_ns(const struct cells *cells)
+{
+    return timers_earliest_ns(&cells->timers);
+}
+
+const struct cell *cells_earliest(const struct cells *cells)
+{
+    lk_assert(cells_due_ns(cells) != NEVER);
+    const struct shelf *shelf = &cells->shelves[timers_winner(&cells->timers)];
+    return page_earliest(shelf, timers_winner(&shelf->timers), cells_due_ns(cells));
+}
+
+/* --- finding --- */
+
+uint64_t cells_address_hash(const struct cells *cells, uint8_t type, const char *key, size_t key_bytes)
+{
+    return XXH3_64bits_withSeed(key, key_bytes, cells->seeds[type]) >> (64 - INDEX_HASH_BITS);
+}
+
+struct spot cells_find(const struct cells *cells, uint8_t type, const char *key, size_t key_bytes)
+{
+    lk_assert(key_bytes <= UINT8_MAX);
+    struct spot spot = {NULL, key, type, (uint8_t)key_bytes, cells_address_hash(cells, type, key, key_bytes), 0};
+    for (uint32_t nth = 0; spot.cell == NULL && (spot.place = index_place(&cells->index, spot.hash, nth)) != 0; nth++) {
+        const struct cell *cell = cells_at(cells, spot.place);
+        /* Y1: equal hashes do not make equal addresses */
+        if (cell->type == type && cell->key_bytes == key_bytes && memcmp(cell_key(cell), key, key_bytes) == 0)
+            spot.cell = cell;
+    }
+    return spot;
+}
+
+void cells_prefetch(const struct cells *cells, uint64_t *hashes, size_t count)
+{
+    uint64_t *places = hashes;
+    for (size_t i = 0; i < count; i++) index_prefetch(&cells->index, hashes[i]);
+    for (size_t i = 0; i < count; i++) places[i] = index_place(&cells->index, hashes[i], 0);
+    for (size_t i = 0; i < count; i++) {
+        if (places[i] == 0) continue;
+        const char *cell = (const char *)cells_at(cells, places[i]);
+        __builtin_prefetch(cell);
+        __builtin_prefetch(cell + cells->shelves[places[i] >> NUMBER_BITS].cell_bytes - 1);
+    }
+}
+
+uint64_t cells_walk(const struct cells *cells, uint64_t from, bool (*visit)(void *context, const struct cell *cell),
+                    void *context)
+{
+    bool goes_on = true;
+    for (uint64_t hash = from, place; index_seek(&cells->index, &hash); hash++) {
+        if (!goes_on) return hash;
+        for (uint32_t nth = 0; (place = index_place(&cells->index, hash, nth)) != 0; nth++)
+            goes_on &= visit(context, cells_at(cells, place));
+    }
+    return 0;
+}
+
+/* --- changing --- */
+
+/* Y23: the state's hash is the sum of the cells' hashes. sign: 1 or -1. */
+static void cells_account(struct cells *cells, const struct cell *cell, int sign)
+{
+    XXH128_hash_t hash = XXH3_128bits(cell, sizeof *cell + cell->key_bytes + cell->record_bytes);
+    cells->hash.low += (uint64_t)sign * hash.low64;
+    cells->hash.high += (uint64_t)sign * hash.high64;
+    cells->counts[cell->type] += (uint64_t)sign;
+}
+
+/* Double the room for pages. The writer's thread uses the lists, so they move only under all locks. */
+static bool shelf_grow(struct cells *cells, struct shelf *shelf)
+{
+    uint32_t before = shelf->timers.room, room = before != 0 ? 2 * before : 1;
+    for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_lock(&cells->locks[i]);
+    uint8_t **pages = realloc(shelf->pages, room * sizeof *pages);
+    struct page_copy *copies = realloc(shelf->copies, room * sizeof *copies);
+    if (pages != NULL) shelf->pages = pages;
+    if (copies != NULL) shelf->copies = copies;
+    for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_unlock(&cells->locks[i]);
+    if (pages == NULL || copies == NULL) return false;
+    memset(copies + before, 0, (room - before) * sizeof *copies);
+    return timers_grow(&shelf->timers, room);
+}
+
+/* Add a cell without a timer to the end of its shelf. Returns the place; 0 = out of memory. */
+static uint64_t cells_append(struct cells *cells, uint32_t bytes)
+{
+    struct shelf *shelf = &cells->shelves[shelf_number(bytes)];
+    if (shelf->cell_bytes == 0) {
+        shelf->cell_bytes = bytes;
+        shelf->page_shift = bytes <= SMALL_CELL_BYTES_MAX ? 6 : 2;
+    }
+    if (shelf_offset(shelf, shelf->count) == 0) {
+        uint32_t page = shelf->count >> shelf->page_shift;
+        if (shelf->count == 1u << NUMBER_BITS || (page == shelf->timers.room && !shelf_grow(cells, shelf))) return 0;
+        shelf->pages[page] = malloc((size_t)bytes << shelf->page_shift);
+        if (shelf->pages[page] == NULL) return 0;
+    }
+    uint64_t place = (uint64_t)shelf_number(bytes) << NUMBER_BITS | shelf->count++;
+    cells_unfreeze(cells, place)->due_ns = NEVER;
+    return place;
+}
+
+void cells_remove(struct cells *cells, const struct spot *spot)
+{
+    if (spot->cell == NULL || cells->failed) return;
+    struct shelf *shelf = &cells->shelves[spot->place >> NUMBER_BITS];
+    uint64_t last_place = spot->place - place_number(spot->place) + shelf->count - 1;
+    struct cell *cell = cells_unfreeze(cells, spot->place), *last = cells_unfreeze(cells, last_place);
+    cells_account(cells, cell, -1);
+    index_remove(&cells->index, spot->hash, spot->place);
+    if (cell != last) {
+        index_move(&cells->index, cells_address_hash(cells, last->type, cell_key(last), last->key_bytes), last_place,
+                   spot->place);
+        cells_set_due(cells, spot->place, cell, last->due_ns);
+        memcpy(cell, last, shelf->cell_bytes);
+    }
+    cells_set_due(cells, last_place, last, NEVER);
+    shelf->count--;
+    if (shelf_offset(shelf, shelf->count) == 0) free(shelf->pages[shelf->count >> shelf->page_shift]);
+}
+
+void cells_put(struct cells *cells, const struct spot *spot, struct cell head, const void *record)
+{
+    if (cells->failed) return;
+    head.type = spot->type;
+    head.key_bytes = spot->key_bytes;
+    uint32_t bytes = cell_bytes(&head);
+    uint64_t place = spot->place;
+    lk_assert(bytes != 0);
+    if (spot->cell != NULL && cell_bytes(spot->cell) == bytes) {
+        cells_account(cells, spot->cell, -1);
+    } else {
+        cells_remove(cells, spot);
+        place = cells_append(cells, bytes);
+        cells->failed = place == 0 || !index_add(&cells->index, spot->hash, place);
+        if (cells->failed) return;
+    }
+    struct cell *cell = cells_unfreeze(cells, place);
+    cells_set_due(cells, place, cell, head.due_ns);
+    *cell = head;
+    char *end = mempcpy(mempcpy(cell + 1, spot->key, head.key_bytes), record, head.record_bytes);
+    memset(end, 0, (size_t)((char *)cell + bytes - end));
+    cells_account(cells, cell, 1);
+}
+
+/* --- the whole --- */
+
+bool cells_have_failed(const struct cells *cells)
+{
+    return cells->failed;
+}
+
+uint64_t cells_count(const struct cells *cells, uint8_t type)
+{
+    return cells->counts[type];
+}
+
+struct lockstep_hash cells_hash(const struct cells *cells)
+{
+    return cells->hash;
+}
+
+void cells_name_type(struct cells *cells, uint8_t type, const char *name)
+{
+    cells->seeds[type] = XXH3_64bits(name, strlen(name));
+}
+
+struct cells *cells_open(void)
+{
+    struct cells *cells = calloc(1, sizeof *cells);
+    if (cells == NULL) return NULL;
+    for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_init(&cells->locks[i], NULL);
+    if (timers_grow(&cells->timers, SHELVES)) return cells;
+    cells_close(cells);
+    return NULL;
+}
+
+void cells_close(struct cells *cells)
+{
+    if (cells == NULL) return;
+    cells_thaw(cells);
+    for (struct shelf *shelf = cells->shelves; shelf < cells->shelves + SHELVES; shelf++) {
+        for (uint32_t page = 0; page << shelf->page_shift < shelf->count; page++) free(shelf->pages[page]);
+        free(shelf->pages);
+        free(shelf->copies);
+        free(shelf->timers.tree);
+    }
+    free(cells->timers.tree);
+    index_close(&cells->index);
+    for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_destroy(&cells->locks[i]);
+    free(cells);
+}

@@ -1,0 +1,84 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* cells.h - the whole state of the entities' machine: cells, each with a type, a key, a timer and a record.
+ * Thread: the machine's, except cells_write().
+ *
+ * Cells of one size lie on a shelf without gaps: the last cell fills the place of a removed cell. A shelf consists of pages.
+ * Rules, worded in README.md: Y22 only-cells-are-state; Y23 equal-snapshots. */
+#ifndef LOCKSTEP_STATEMACHINE_ENTITIES_CELLS_H
+#define LOCKSTEP_STATEMACHINE_ENTITIES_CELLS_H
+
+#include "lockstep/machine.h"
+#include "statemachine/entities/timers.h"
+
+enum { CELL_BYTES_MAX = 128 << 10, CELL_TYPES = 256 };
+
+/* The head of a cell, in memory and in a snapshot. The key, the record and zeros follow, up to cell_bytes(). */
+struct cell {
+    uint64_t due_ns; /* NEVER = the cell has no timer */
+    uint32_t record_bytes;
+    uint8_t type, key_bytes;
+    uint8_t phase, condition; /* of an entity */
+};
+
+static inline const char *cell_key(const struct cell *cell)
+{
+    return (const char *)(cell + 1);
+}
+
+/* The record has no alignment. */
+static inline const char *cell_record(const struct cell *cell)
+{
+    return cell_key(cell) + cell->key_bytes;
+}
+
+/* The size of a cell with this head; 0 = more than CELL_BYTES_MAX. */
+uint32_t cell_bytes(const struct cell *head);
+
+/* The result of a search. Like every pointer to a cell, it is valid until the next change of any cell. */
+struct spot {
+    const struct cell *cell; /* NULL = there is no such cell */
+    const char *key;
+    uint8_t type, key_bytes;
+    uint64_t hash, place;
+};
+
+struct cells;
+
+/* NULL = out of memory. */
+struct cells *cells_open(void);
+void cells_close(struct cells *cells); /* takes NULL */
+/* Hash the addresses of a type by this name, so that the order of hashes outlives an upgrade. Call this first. */
+void cells_name_type(struct cells *cells, uint8_t type, const char *name);
+
+/* `key` must outlive the spot, and must not lie in a cell. */
+struct spot cells_find(const struct cells *cells, uint8_t type, const char *key, size_t key_bytes);
+/* Add or replace the cell at this spot. The spot provides the head's type and key. `record` must not lie in a cell. */
+void cells_put(struct cells *cells, const struct spot *spot, struct cell head, const void *record);
+/* Does nothing if the spot has no cell. */
+void cells_remove(struct cells *cells, const struct spot *spot);
+/* Whether memory has run out. Changes are then ignored, and the state must be thrown away. */
+bool cells_have_failed(const struct cells *cells);
+
+uint64_t cells_count(const struct cells *cells, uint8_t type);
+struct lockstep_hash cells_hash(const struct cells *cells);
+
+/* The time of the earliest timer, or NEVER; and that timer's cell, if the time is not NEVER. */
+uint64_t cells_due_ns(const struct cells *cells);
+const struct cell *cells_earliest(const struct cells *cells);
+
+/* Visit cells in the order of their hashes, beginning at the hash `from`. Once `visit` has returned false, only cells with the
+ * same hash follow. Returns the hash at which to go on; 0 = all cells were visited. */
+uint64_t cells_walk(const struct cells *cells, uint64_t from, bool (*visit)(void *context, const struct cell *cell),
+                    void *context);
+
+/* Load the cells with these hashes into the processor's cache, so that their misses overlap. Overwrites the hashes. */
+uint64_t cells_address_hash(const struct cells *cells, uint8_t type, const char *key, size_t key_bytes);
+void cells_prefetch(const struct cells *cells, uint64_t *hashes, size_t count);
+
+/* A snapshot. cells_freeze() takes constant time, and returns the number of cells. cells_write() may then be called once, from
+ * any thread; it returns 0, ENOMEM or the writer's error. Putting the cells back in that order gives the same shelves. */
+uint64_t cells_freeze(struct cells *cells);
+int cells_write(struct cells *cells, struct lockstep_writer *writer);
+void cells_thaw(struct cells *cells);
+
+#endif

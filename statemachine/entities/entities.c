@@ -1,0 +1,200 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* entities.c - the machine's table: reads commands and queries, and hands them to the parts.
+ * Thread: the machine's. Owns: struct entities. */
+#include <stdlib.h>
+
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "statemachine/entities/entities_internal.h"
+
+enum { LOOK_AHEAD = 16 };
+
+struct verb {
+    const char *name; /* NULL in the last row, which is for a text that begins with an address */
+    verb_function *run;
+};
+
+/* Y9: a client's message. A refusal goes to the client, so it needs no return and no letter. */
+static int32_t entities_ask(struct entities *e, struct scan *scan)
+{
+    struct envelope envelope; /* not zeroed, because the addresses are large */
+    envelope.code = envelope.from.bytes = 0;
+    int32_t code = address_read(e, scan_word(scan), &envelope.to);
+    envelope.kind = !scan_is_at_end(scan) && *scan->at == '.' ? MAIL_CONTROL : LOCKSTEP_MESSAGE;
+    if (code == 0) code = message_read(e, scan, &envelope);
+    if (code == 0) code = turn_take(e, &envelope);
+    if (code != 0) return code;
+    e->reply_end = stpcpy(e->reply_end, e->types[envelope.to.type].behaviour->phases[e->turn.next_phase]);
+    if (e->turn.answer != NULL) e->reply_end = spell_record(stpcpy(e->reply_end, " "), e->turn.answer, &e->answer);
+    return 0;
+}
+
+static const struct verb command_verbs[] = {
+    {".take", jobs_take},      {".keep", jobs_keep},    {".done", jobs_done}, {".fail", jobs_fail},
+    {".again", letters_again}, {".drop", letters_drop}, {NULL, entities_ask},
+};
+static const struct verb query_verbs[] = {
+    {".show", queries_show},         {".list", queries_list},    {".types", queries_types},
+    {".queue", jobs_describe_queue}, {".letters", letters_list}, {NULL, queries_entity},
+};
+
+static int32_t verbs_run(struct entities *e, const struct verb *verbs, struct scan scan)
+{
+    bool has_verb = !scan_is_at_end(&scan) && *scan.at == '.';
+    struct word name = has_verb ? scan_word(&scan) : word_of("");
+    const struct verb *verb = verbs;
+    while (verb->name != NULL && !(has_verb && word_is(name, verb->name))) verb++;
+    if (verb->name != NULL || !has_verb) return verb->run(e, &scan);
+    why_say(e->why, "there is no `%.*s` here; begin with an address", WORD_SHOWN(name));
+    for (verb = verbs; verb->name != NULL; verb++) text_append(e->why, WHY_BYTES, ", %s", verb->name);
+    return LOCKSTEP_MALFORMED;
+}
+
+/* Run a command or a query to its end, and answer. */
+static void entities_serve(struct entities *e, const struct verb *verbs, const uint8_t *text, size_t bytes,
+                           struct lockstep_replies *replies)
+{
+    e->reply_end = e->reply;
+    int32_t code = verbs_run(e, verbs, scan_of(text, bytes, e->why));
+    if (code != 0) e->reply_end = stpcpy(e->reply, e->why);
+    mail_drain(e);
+    if (!e->mail.failed && !cells_have_failed(e->cells))
+        replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, e->reply,
+                        (size_t)(e->reply_end - e->reply));
+}
+
+/* Fetch the entities of the next commands from memory together. Returns the number of those commands. */
+static size_t entities_look_ahead(const struct entities *e, struct lockstep_batch *batch)
+{
+    struct lockstep_payload payloads[LOOK_AHEAD];
+    uint64_t hashes[LOOK_AHEAD];
+    size_t count = LOCKSTEP_HAS(batch, peek) ? batch->peek(batch, payloads, LOOK_AHEAD) : 0;
+    for (size_t i = 0; i < count; i++) {
+        struct scan scan = scan_of(payloads[i].bytes, payloads[i].count, NULL);
+        struct word type, key;
+        address_split(scan_word(&scan), &type, &key);
+        hashes[i] = cells_address_hash(e->cells, types_find(e, type), key.text, key.bytes);
+    }
+    if (count > 0) cells_prefetch(e->cells, hashes, count);
+    return count;
+}
+
+static void entities_metric(const struct entities *e, bool all, const char *name, const char *type, uint64_t value,
+                            uint64_t *reported)
+{
+    if (all || value != *reported) e->host->metric(e->host->context, name, type, value);
+    *reported = value;
+}
+
+void entities_report(struct entities *e, bool all)
+{
+    if (!LOCKSTEP_HAS(e->host, metric)) return;
+    entities_metric(e, all, "jobs", "", cells_count(e->cells, TYPE_JOB), &e->reported_jobs);
+    entities_metric(e, all, "dead_letters", "", cells_count(e->cells, TYPE_LETTER), &e->reported_letters);
+    for (uint8_t i = 0; i < e->type_count; i++) {
+        struct type *type = &e->types[i];
+        entities_metric(e, all, "entities", type->behaviour->type, cells_count(e->cells, i), &type->reported_count);
+        entities_metric(e, all, "faults_total", type->behaviour->type, type->faults, &type->reported_faults);
+    }
+}
+
+static int entities_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    static const char no_memory[] = "out of memory";
+    struct entities *e = machine;
+    size_t fetched = 0; /* commands behind the current command */
+    e->events = LOCKSTEP_HAS(replies, event) ? replies : NULL;
+    for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
+        fetched = fetched > 1 ? fetched - 1 : entities_look_ahead(e, batch);
+        e->position = command->position;
+        e->time_ns = command->time_ns;
+        e->turns = e->ids = 0;
+        if (command->kind == LOCKSTEP_FROM_CLIENT)
+            entities_serve(e, command_verbs, command->payload, command->payload_bytes, replies);
+        else
+            tick_run(e, command->kind == LOCKSTEP_TICK_AFTER_SKIP);
+        if (e->mail.failed || cells_have_failed(e->cells))
+            replies->answer(replies, LOCKSTEP_FATAL, LOCKSTEP_ENOMEM, no_memory, strlen(no_memory));
+    }
+    entities_report(e, false);
+    return 0;
+}
+
+static int entities_query(void *machine, uint64_t entity, const uint8_t *query, size_t bytes,
+                          struct lockstep_replies *replies)
+{
+    (void)entity;
+    entities_serve(machine, query_verbs, query, bytes, replies);
+    return 0;
+}
+
+static struct lockstep_hash entities_hash(void *machine)
+{
+    return cells_hash(((struct entities *)machine)->cells);
+}
+
+static uint64_t entities_due_ns(void *machine)
+{
+    const struct entities *e = machine;
+    return cells_due_ns(e->cells) > e->tick_ns ? cells_due_ns(e->cells) : e->tick_ns + 1;
+}
+
+static void entities_close(void *machine)
+{
+    struct entities *e = machine;
+    buffer_close(&e->mail.envelopes);
+    buffer_close(&e->mail.records);
+    cells_close(e->cells);
+    free(e);
+}
+
+static int entities_open(const struct lockstep_host *host, void **ret_machine)
+{
+    if (!LOCKSTEP_HAS(host, definition)) return LOCKSTEP_EINVAL;
+    struct entities *e = malloc(sizeof *e);
+    if (e == NULL) return LOCKSTEP_ENOMEM;
+    memset(e, 0, offsetof(struct entities, message));
+    e->host = host;
+    buffer_open(&e->mail.envelopes, INT32_MAX); /* Y5 sets the limits */
+    buffer_open(&e->mail.records, INT32_MAX);
+    e->cells = cells_open();
+    if (e->cells == NULL) {
+        entities_close(e);
+        return LOCKSTEP_ENOMEM;
+    }
+    types_prepare(e, host->definition);
+    entities_report(e, true);
+    *ret_machine = e;
+    return 0;
+}
+
+struct lockstep_machine entities_machine(const struct lockstep_entities *definition)
+{
+    return (struct lockstep_machine){
+        .size = sizeof(struct lockstep_machine),
+        .abi = LOCKSTEP_MACHINE_ABI,
+        .name = definition->name,
+        .version = definition->version,
+        .open = entities_open,
+        .close = entities_close,
+        .apply = entities_apply,
+        .query = entities_query,
+        .hash = entities_hash,
+        .snapshot_begin = entities_snapshot_begin,
+        .snapshot_write = entities_snapshot_write,
+        .snapshot_end = entities_snapshot_end,
+        .restore = entities_restore,
+        .due_ns = entities_due_ns,
+        .definition = definition,
+    };
+}
+
+const struct lockstep_entities *entities_definition(const struct lockstep_machine *table)
+{
+    return table->open == entities_open ? table->definition : NULL;
+}
+
+void entities_mix(void *machine, uint64_t seed)
+{
+    ((struct entities *)machine)->mail.mix_seed = seed;
+}

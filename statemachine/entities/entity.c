@@ -1,0 +1,82 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* entity.c - moves an entity's record between its cell and e->record, and tells watchers of changes. */
+#include <inttypes.h>
+
+#include "statemachine/entities/entities_internal.h"
+
+enum { ENTITIES_MAX_USUAL = 100000000 };
+
+struct spot entity_find(const struct entities *e, const struct address *address)
+{
+    struct word key = address_key(address);
+    return cells_find(e->cells, address->type, key.text, key.bytes);
+}
+
+void entity_load(struct entities *e, uint8_t type, const struct cell *cell)
+{
+    memset(&e->record, 0, e->types[type].behaviour->record->bytes);
+    if (cell != NULL) memcpy(&e->record, cell_record(cell), cell->record_bytes);
+}
+
+static char *entity_spell_as(const struct entities *e, char *to, const struct cell *head, const char *condition)
+{
+    const struct lockstep_behaviour *behaviour = e->types[head->type].behaviour;
+    to = stpcpy(stpcpy(to, behaviour->phases[head->phase]), condition);
+    to = spell_number(to, head->due_ns != NEVER ? head->due_ns : 0);
+    *to++ = ' ';
+    return spell_record(to, behaviour->record, &e->record);
+}
+
+char *entity_spell(const struct entities *e, char *to, const struct cell *head)
+{
+    return entity_spell_as(e, to, head, head->condition == CONDITION_RUNNING ? " running " : " stopped ");
+}
+
+/* The event is in e->line. */
+static void entity_announce(struct entities *e, const struct address *address, const char *end)
+{
+    e->events->event(e->events, address->text, address->bytes, e->line, (size_t)(end - e->line));
+}
+
+void entity_store(struct entities *e, const struct address *address, const struct spot *spot, struct cell head)
+{
+    head.type = spot->type;
+    head.key_bytes = spot->key_bytes;
+    head.record_bytes = record_stored_bytes(e->types[spot->type].behaviour->record, &e->record);
+    if (spot->cell != NULL && memcmp(spot->cell, &head, sizeof head) == 0 &&
+        memcmp(cell_record(spot->cell), &e->record, head.record_bytes) == 0)
+        return;
+    cells_put(e->cells, spot, head, &e->record);
+    if (e->events != NULL) entity_announce(e, address, entity_spell(e, e->line, &head));
+}
+
+void entity_remove(struct entities *e, const struct address *address, const struct spot *spot, uint8_t phase)
+{
+    struct cell head = {.due_ns = NEVER, .type = spot->type, .phase = phase};
+    cells_remove(e->cells, spot);
+    if (e->events != NULL) entity_announce(e, address, entity_spell_as(e, e->line, &head, " ended "));
+}
+
+uint64_t entity_timer_ns(const struct entities *e, uint8_t type, uint32_t phase)
+{
+    const struct lockstep_rule *rule = e->types[type].timers[phase];
+    return rule != NULL && rule->after_ns != 0 ? e->time_ns + rule->after_ns : NEVER;
+}
+
+uint64_t entity_repeat_ns(const struct entities *e, const struct cell *cell)
+{
+    uint64_t next_ns = entity_timer_ns(e, cell->type, cell->phase);
+    if (cell->due_ns > e->time_ns)
+        return cell->due_ns != NEVER ? cell->due_ns : next_ns; /* a dead letter, sent again */
+    return next_ns != NEVER ? next_ns - (e->time_ns - cell->due_ns) % (next_ns - e->time_ns) : NEVER;
+}
+
+int32_t entity_check_room(struct entities *e, const struct spot *spot)
+{
+    const struct lockstep_behaviour *behaviour = e->types[spot->type].behaviour;
+    uint64_t limit = behaviour->count_max != 0 ? behaviour->count_max : ENTITIES_MAX_USUAL;
+    if (spot->cell != NULL || cells_count(e->cells, spot->type) < limit) return 0;
+    return REFUSE(e, LOCKSTEP_TOO_MANY,
+                  "type %s has reached its limit of %" PRIu64 " entities; end some, or upgrade to a higher count_max",
+                  behaviour->type, limit);
+}

@@ -1,0 +1,116 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* index.c - see index.h. An entry lies at its home or behind it, with no free entry in between. Nothing wraps around. */
+#include "statemachine/entities/index.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+
+#define PLACE_MASK ((UINT64_C(1) << INDEX_PLACE_BITS) - 1)
+enum { SPARE_ENTRIES = 8 };
+
+static uint32_t shard_home(uint32_t homes, uint64_t entry)
+{
+    return (uint32_t)((entry >> INDEX_PLACE_BITS) * homes >> INDEX_TAG_BITS);
+}
+
+/* The first entry with this hash, or the entry at which the hash would be inserted. */
+static uint64_t *shard_search(const struct shard *shard, uint64_t hash)
+{
+    uint64_t lowest = hash << INDEX_PLACE_BITS, *at = &shard->entries[shard_home(shard->homes, lowest)];
+    while (*at != 0 && *at < lowest) at++;
+    return at;
+}
+
+static uint64_t *shard_entry(const struct shard *shard, uint64_t hash, uint64_t place)
+{
+    uint64_t *at = shard_search(shard, hash);
+    for (; (*at & PLACE_MASK) != place; at++) lk_assert(*at != 0);
+    return at;
+}
+
+/* Copy the entries into a table with so many homes, and return the room that they need. to: NULL = only count. */
+static uint32_t shard_spread(const struct shard *shard, uint32_t homes, uint64_t *to)
+{
+    uint32_t end = 0;
+    for (uint32_t i = 0; i < shard->room; i++) {
+        if (shard->entries[i] == 0) continue;
+        uint32_t home = shard_home(homes, shard->entries[i]);
+        end = (home > end ? home : end) + 1;
+        if (to != NULL) to[end - 1] = shard->entries[i];
+    }
+    return end > homes ? end : homes;
+}
+
+/* Afterwards three fifths of the homes are in use. */
+static bool shard_resize(struct shard *shard)
+{
+    uint32_t homes = shard->count / 3 * 5 + SPARE_ENTRIES, room = shard_spread(shard, homes, NULL) + SPARE_ENTRIES;
+    uint64_t *entries = calloc(room, sizeof *entries);
+    if (entries == NULL) return false;
+    (void)shard_spread(shard, homes, entries);
+    free(shard->entries);
+    *shard = (struct shard){entries, homes, room, shard->count};
+    return true;
+}
+
+uint64_t index_place(const struct index *index, uint64_t hash, uint32_t nth)
+{
+    const struct shard *shard = &index->shards[hash >> INDEX_TAG_BITS];
+    uint64_t entry = shard->count != 0 ? shard_search(shard, hash)[nth] : 0;
+    return (entry & ~PLACE_MASK) == hash << INDEX_PLACE_BITS ? entry & PLACE_MASK : 0;
+}
+
+bool index_seek(const struct index *index, uint64_t *hash)
+{
+    for (uint64_t from = *hash, i = from >> INDEX_TAG_BITS; i < INDEX_SHARDS; i++, from = 0) {
+        const struct shard *shard = &index->shards[i];
+        if (shard->count == 0) continue;
+        for (const uint64_t *at = shard_search(shard, from); at < shard->entries + shard->room; at++) {
+            if (*at == 0) continue;
+            *hash = i << INDEX_TAG_BITS | *at >> INDEX_PLACE_BITS;
+            return true;
+        }
+    }
+    return false;
+}
+
+void index_prefetch(const struct index *index, uint64_t hash)
+{
+    const struct shard *shard = &index->shards[hash >> INDEX_TAG_BITS];
+    if (shard->count != 0) __builtin_prefetch(&shard->entries[shard_home(shard->homes, hash << INDEX_PLACE_BITS)]);
+}
+
+bool index_add(struct index *index, uint64_t hash, uint64_t place)
+{
+    struct shard *shard = &index->shards[hash >> INDEX_TAG_BITS];
+    bool is_full = shard->count >= shard->homes - shard->homes / 6 || shard->entries[shard->room - 2] != 0;
+    if (is_full && !shard_resize(shard)) return false;
+    uint64_t *at = shard_search(shard, hash), *end = at;
+    while (*end != 0) end++;
+    memmove(at + 1, at, (size_t)(end - at) * sizeof *at);
+    *at = hash << INDEX_PLACE_BITS | place;
+    shard->count++;
+    return true;
+}
+
+void index_move(struct index *index, uint64_t hash, uint64_t place, uint64_t new_place)
+{
+    *shard_entry(&index->shards[hash >> INDEX_TAG_BITS], hash, place) = hash << INDEX_PLACE_BITS | new_place;
+}
+
+void index_remove(struct index *index, uint64_t hash, uint64_t place)
+{
+    struct shard *shard = &index->shards[hash >> INDEX_TAG_BITS];
+    uint64_t *at = shard_entry(shard, hash, place);
+    for (; at[1] != 0 && shard_home(shard->homes, at[1]) <= at - shard->entries; at++) at[0] = at[1];
+    *at = 0;
+    shard->count--;
+    if (shard->count + SPARE_ENTRIES < shard->homes / 4) (void)shard_resize(shard); /* the large table works, too */
+}
+
+void index_close(struct index *index)
+{
+    for (unsigned i = 0; i < INDEX_SHARDS; i++) free(index->shards[i].entries);
+}

@@ -1,0 +1,47 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* json.h - reads and writes the text of commands: words, and records as JSON objects. Pure functions; any thread.
+ * The layout leads the reader, so nothing is allocated, and all 64 bits of a number are kept. Source: RFC 8259. */
+#ifndef LOCKSTEP_STATEMACHINE_ENTITIES_JSON_H
+#define LOCKSTEP_STATEMACHINE_ENTITIES_JSON_H
+
+#include "statemachine/entities/record.h"
+
+/* A record as JSON, with room for some words and a `why`. An escaped byte takes six bytes. */
+enum { LINE_BYTES_MAX = 6 * LOCKSTEP_RECORD_BYTES_MAX + 4096 };
+
+/* Untrusted text, which need not end with a 0. A function that returns false has written the reason to `why`. */
+struct scan {
+    const char *begin, *at, *end;
+    char *why;
+    bool is_lenient; /* unknown fields are ignored, because an earlier version wrote the text */
+};
+
+struct word {
+    const char *text;
+    size_t bytes; /* 0 = the text has no more words */
+};
+#define WORD_SHOWN(word) (int)((word).bytes < 60 ? (word).bytes : 60), (word).text /* for "%.*s" */
+
+static inline struct scan scan_of(const void *text, size_t bytes, char *why)
+{
+    return (struct scan){text, text, (const char *)text + bytes, why, false};
+}
+
+/* The next word, which ends at a blank or a '{'. */
+struct word scan_word(struct scan *scan);
+/* Whether only blanks are left. */
+bool scan_is_at_end(struct scan *scan);
+bool word_is(struct word word, const char *name);
+
+/* Read the rest of the text: nothing, or an object. Missing fields are 0. A number or a list may also be written as a string,
+ * such as "7" or "1,2,3", so a client need not know the layout. */
+bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *ret_record);
+
+/* These write no final 0, and return the end of their text. A byte that is not UTF-8 becomes \udc80 to \udcff, as in Python's
+ * PEP 383; scan_record() reads that back. */
+char *spell_number(char *to, uint64_t number);
+char *spell_string(char *to, const char *text);
+char *spell_record(char *to, const struct lockstep_layout *layout, const void *record);
+char *spell_message(char *to, const struct lockstep_layout *layout, const void *record); /* the name, and the record */
+
+#endif

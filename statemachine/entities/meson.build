@@ -1,0 +1,21 @@
+# SPDX-License-Identifier: Apache-2.0
+entities_sources = files(
+  'cells.c',
+  'entities.c',
+  'entity.c',
+  'index.c',
+  'jobs.c',
+  'json.c',
+  'letters.c',
+  'mail.c',
+  'message.c',
+  'notes.c',
+  'queries.c',
+  'record.c',
+  'state.c',
+  'supervision.c',
+  'tick.c',
+  'timers.c',
+  'turn.c',
+  'types.c',
+)

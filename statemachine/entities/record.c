@@ -1,0 +1,158 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* record.c - see record.h. Like all formats of lockstep, this file needs a little-endian processor. */
+#include "statemachine/entities/record.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+
+bool why_say(char *why, const char *format, ...)
+{
+    char text[WHY_BYTES]; /* `why` may be among the arguments */
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(text, sizeof text, format, arguments);
+    va_end(arguments);
+    for (char *at = text; *at != 0; at++)
+        if ((unsigned char)*at < ' ') *at = ' ';
+    strcpy(why, text);
+    return false;
+}
+
+bool name_is_valid(const char *text)
+{
+    for (size_t i = 0; text != NULL && i < LOCKSTEP_WORD_BYTES; i++) {
+        char c = text[i];
+        if (!((c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '_'))
+            return c == 0 && i > 0;
+    }
+    return false;
+}
+
+static const struct lockstep_field *layout_field(const struct lockstep_layout *layout, const char *name)
+{
+    for (uint32_t i = 0; i < layout->field_count; i++)
+        if (strcmp(layout->fields[i].name, name) == 0) return &layout->fields[i];
+    return NULL;
+}
+
+static bool field_is_sound(const struct lockstep_field *field)
+{
+    uint32_t item = field->item_bytes;
+    if (field->bytes == 0 || field->bytes > LOCKSTEP_RECORD_BYTES_MAX) return false;
+    if (field->kind == LOCKSTEP_TEXT) return item == 1;
+    return (field->kind == LOCKSTEP_UNSIGNED || field->kind == LOCKSTEP_SIGNED) &&
+           (item == 1 || item == 2 || item == 4 || item == 8) && field->bytes % item == 0;
+}
+
+bool layout_check(const struct lockstep_layout *layout, char *why)
+{
+    if (layout == NULL || layout->field_count > LOCKSTEP_FIELDS_MAX)
+        return why_say(why, "a layout is missing; make it with LOCKSTEP_LAYOUT");
+    const char *name = layout->name;
+    if (!name_is_valid(name)) return why_say(why, "the name of struct %.32s must have " NAME_FORM, name);
+    if (layout->bytes > LOCKSTEP_RECORD_BYTES_MAX)
+        return why_say(why, "struct %s has %u bytes, and the limit is %d; divide the data among more entities", name,
+                       layout->bytes, LOCKSTEP_RECORD_BYTES_MAX);
+    uint32_t end = 0;
+    for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++) {
+        if (!name_is_valid(field->name))
+            return why_say(why, "the name of %s.%.32s must have " NAME_FORM, name, field->name);
+        if (layout_field(layout, field->name) != field) return why_say(why, "%s.%s is named twice", name, field->name);
+        if (!field_is_sound(field)) return why_say(why, "%s.%s is not a number, a list or a text", name, field->name);
+        if (field->offset != end)
+            return why_say(why,
+                           "struct %s has padding or a missing field in front of `%s`; put wide fields first, and name "
+                           "all fields in their order",
+                           name, field->name);
+        end += field->bytes;
+    }
+    if (end == layout->bytes) return true;
+    return why_say(
+        why,
+        "struct %s has %u bytes, but its named fields have %u; name all fields, and widen a field to fill the padding",
+        name, layout->bytes, end);
+}
+
+bool layout_equal(const struct lockstep_layout *a, const struct lockstep_layout *b)
+{
+    return a == b || (a->field_count == b->field_count &&
+                      memcmp(a->fields, b->fields, a->field_count * sizeof a->fields[0]) == 0);
+}
+
+uint32_t field_used_bytes(const struct lockstep_field *field, const void *record)
+{
+    static const char zeros[8];
+    const char *bytes = (const char *)record + field->offset;
+    uint32_t used = field->bytes;
+    while (used >= sizeof zeros && memcmp(bytes + used - sizeof zeros, zeros, sizeof zeros) == 0)
+        used -= (uint32_t)sizeof zeros;
+    while (used > 0 && bytes[used - 1] == 0) used--;
+    return (used + field->item_bytes - 1) & ~(field->item_bytes - 1);
+}
+
+uint64_t field_item(const struct lockstep_field *field, const void *record, uint32_t at)
+{
+    const uint8_t *item = (const uint8_t *)record + field->offset + at;
+    uint64_t value = field->kind == LOCKSTEP_SIGNED && item[field->item_bytes - 1] >= 0x80 ? UINT64_MAX : 0;
+    for (uint32_t i = field->item_bytes; i > 0; i--) value = value << 8 | item[i - 1];
+    return value;
+}
+
+bool record_clean(const struct lockstep_layout *layout, void *record, char *why)
+{
+    for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++) {
+        if (field->kind != LOCKSTEP_TEXT) continue;
+        char *text = (char *)record + field->offset;
+        size_t length = strnlen(text, field->bytes);
+        if (length == field->bytes)
+            return why_say(why, "the text %s.%s does not end with a 0", layout->name, field->name);
+        memset(text + length, 0, field->bytes - length);
+    }
+    return true;
+}
+
+uint32_t record_stored_bytes(const struct lockstep_layout *layout, const void *record)
+{
+    if (layout->field_count == 0) return 0;
+    const struct lockstep_field *last = &layout->fields[layout->field_count - 1];
+    return last->bytes > last->item_bytes ? last->offset + field_used_bytes(last, record) : layout->bytes;
+}
+
+/* How a change of a field could lose data; NULL = it cannot. */
+static const char *field_loss(const struct lockstep_field *from, const struct lockstep_field *to)
+{
+    if ((from->kind == LOCKSTEP_TEXT) != (to->kind == LOCKSTEP_TEXT)) return "changes between text and number";
+    if (to->bytes / to->item_bytes < from->bytes / from->item_bytes) return "becomes shorter";
+    if (from->kind == LOCKSTEP_SIGNED && to->kind == LOCKSTEP_UNSIGNED) return "loses its sign";
+    if (to->item_bytes < from->item_bytes) return "becomes narrower";
+    return to->item_bytes == from->item_bytes && to->kind != from->kind ? "gets a sign without becoming wider" : NULL;
+}
+
+bool conversion_plan(const struct lockstep_layout *from, const struct lockstep_layout *to, struct conversion *ret,
+                     char *why)
+{
+    ret->to = to;
+    for (uint32_t i = 0; i < to->field_count; i++) {
+        ret->sources[i] = layout_field(from, to->fields[i].name);
+        const char *loss = ret->sources[i] != NULL ? field_loss(ret->sources[i], &to->fields[i]) : NULL;
+        if (loss != NULL)
+            return why_say(why, "the field %s.%s %s, which could lose data; keep the field as it is, and add another",
+                           to->name, to->fields[i].name, loss);
+    }
+    return true;
+}
+
+void conversion_run(const struct conversion *conversion, const void *from, void *to)
+{
+    memset(to, 0, conversion->to->bytes);
+    for (uint32_t i = 0; i < conversion->to->field_count; i++) {
+        const struct lockstep_field *source = conversion->sources[i], *field = &conversion->to->fields[i];
+        char *item = (char *)to + field->offset;
+        for (uint32_t at = 0, used = source != NULL ? field_used_bytes(source, from) : 0; at < used;
+             at += source->item_bytes) {
+            uint64_t value = field_item(source, from, at);
+            item = mempcpy(item, &value, field->item_bytes);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* state.c - writes snapshots of the entities, and restores them into the same or another version.
+ * Thread: the machine's, except entities_snapshot_write().
+ *
+ *   a snapshot   struct state_head · a struct schema for each type · the cells, each of cell_bytes()
+ *
+ * Every upgrade passes through a restore (U3), so records are converted here, and a running machine knows a single version.
+ * Rules, worded in README.md: Y23 equal-snapshots; Y24 by-field-names. */
+#include <assert.h>
+#include <stdlib.h>
+
+#include "base/formats.h"
+#include "lockstep/errors.h"
+#include "statemachine/entities/entities_internal.h"
+
+enum { STATE_MAGIC = 0x4e45534c /* "LSEN" */ };
+#define STATE_DAMAGED "the state is damaged"
+
+struct state_head {
+    uint32_t magic;
+    uint16_t version, type_count;
+    uint64_t cell_count, position, time_ns;
+};
+
+/* The facts about a type that a later version needs. */
+struct schema {
+    char type[LOCKSTEP_WORD_BYTES];
+    char phases[LOCKSTEP_PHASES_MAX][LOCKSTEP_WORD_BYTES];
+    uint64_t timed_phases; /* a bit for each phase whose timer starts by itself */
+    struct lockstep_layout record;
+};
+static_assert(sizeof(struct state_head) == 32 && sizeof(struct schema) == 3280, "no padding is written");
+
+/* --- writing --- */
+
+int entities_snapshot_begin(void *machine, void **ret_snapshot)
+{
+    struct entities *e = machine;
+    struct state_head *head = malloc(sizeof *head);
+    if (head == NULL) return LOCKSTEP_ENOMEM;
+    *head = (struct state_head){STATE_MAGIC, ENTITIES_VERSION, e->type_count, cells_freeze(e->cells),
+                                e->position, e->time_ns};
+    *ret_snapshot = head;
+    return 0;
+}
+
+static int schema_write(const struct type *type, struct lockstep_writer *writer)
+{
+    struct schema schema = {.record = *type->behaviour->record};
+    strcpy(schema.type, type->behaviour->type);
+    for (uint32_t i = 0; i < type->phase_count; i++) {
+        strcpy(schema.phases[i], type->behaviour->phases[i]);
+        schema.timed_phases |= (uint64_t)(type->timers[i] != NULL && type->timers[i]->after_ns != 0) << i;
+    }
+    return writer->write(writer, &schema, sizeof schema);
+}
+
+int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    struct entities *e = machine;
+    int rc = writer->write(writer, snapshot, sizeof(struct state_head));
+    for (uint8_t i = 0; rc == 0 && i < e->type_count; i++) rc = schema_write(&e->types[i], writer);
+    return rc != 0 ? rc : cells_write(e->cells, writer);
+}
+
+void entities_snapshot_end(void *machine, void *snapshot)
+{
+    cells_thaw(((struct entities *)machine)->cells);
+    free(snapshot);
+}
+
+/* --- restoring: the functions return false with the reason in e->why --- */
+
+/* How the entities of a type in the snapshot become entities of this version. */
+struct migration {
+    struct schema old;
+    char obstacle[WHY_BYTES]; /* "" = none. An obstacle counts only if the type has entities. */
+    uint8_t type, phases[LOCKSTEP_PHASES_MAX];
+    bool keeps_fields;
+    struct conversion conversion;
+};
+
+struct restoring {
+    struct lockstep_reader *reader;
+    struct state_head head;
+    struct migration migrations[LOCKSTEP_TYPES_MAX];
+    struct cell cell[CELL_BYTES_MAX / sizeof(struct cell)]; /* a head, and room for the rest */
+};
+
+static bool restore_bytes(struct entities *e, struct restoring *r, void *to, size_t bytes)
+{
+    for (size_t done = 0, count; done < bytes; done += count)
+        if (r->reader->read(r->reader, (char *)to + done, bytes - done, &count) != 0 || count == 0)
+            return why_say(e->why, "the state ends too early");
+    return true;
+}
+
+static bool migration_plan(struct entities *e, struct migration *m)
+{
+    if (!name_is_valid(m->old.type) || !layout_check(&m->old.record, e->why)) return why_say(e->why, STATE_DAMAGED);
+    m->obstacle[0] = 0;
+    m->type = types_find(e, word_of(m->old.type));
+    if (m->type == TYPE_UNKNOWN) {
+        why_say(m->obstacle, "the type %s is missing, but has entities; keep the type until they have ended",
+                m->old.type);
+        return true;
+    }
+    const struct type *type = &e->types[m->type];
+    for (unsigned i = 0; i < LOCKSTEP_PHASES_MAX; i++)
+        m->phases[i] =
+            (uint8_t)(name_is_valid(m->old.phases[i]) ? type_phase(type, m->old.phases[i]) : type->phase_count);
+    m->keeps_fields = layout_equal(&m->old.record, type->behaviour->record);
+    (void)conversion_plan(&m->old.record, type->behaviour->record, &m->conversion, m->obstacle);
+    return true;
+}
+
+/* A running timer keeps its time. A timer that this version has added starts at the last command before the upgrade. */
+static struct cell migration_head(const struct entities *e, const struct migration *m, const struct cell *old)
+{
+    struct cell head = {.due_ns = old->due_ns, .phase = m->phases[old->phase], .condition = old->condition};
+    if (e->types[m->type].timers[head.phase] == NULL) {
+        head.due_ns = NEVER;
+        if (head.condition == CONDITION_OVERDUE) head.condition = CONDITION_STOPPED;
+    } else if (head.due_ns == NEVER && (m->old.timed_phases >> old->phase & 1) == 0) {
+        head.due_ns = entity_timer_ns(e, m->type, head.phase);
+    }
+    return head;
+}
+
+static bool restore_put(struct entities *e, const struct cell *old, uint8_t type, struct cell head, const void *record)
+{
+    struct spot spot = cells_find(e->cells, type, cell_key(old), old->key_bytes);
+    if (spot.cell != NULL) return why_say(e->why, STATE_DAMAGED);
+    cells_put(e->cells, &spot, head, record);
+    return !cells_have_failed(e->cells) || why_say(e->why, "out of memory");
+}
+
+static bool restore_entity(struct entities *e, const struct migration *m, const struct cell *old)
+{
+    if (m->obstacle[0] != 0) return why_say(e->why, "%s", m->obstacle);
+    if (old->phase >= LOCKSTEP_PHASES_MAX || old->condition > CONDITION_OVERDUE ||
+        old->record_bytes > m->old.record.bytes)
+        return why_say(e->why, STATE_DAMAGED);
+    const struct type *type = &e->types[m->type];
+    if (m->phases[old->phase] == type->phase_count)
+        return why_say(
+            e->why, "the phase %.32s is missing, but %s/%.*s is in it; keep the phase until all entities have left it",
+            m->old.phases[old->phase], m->old.type, old->key_bytes, cell_key(old));
+    struct record_room *stored = m->keeps_fields ? &e->converted : &e->record;
+    memset(stored, 0, m->old.record.bytes);
+    memcpy(stored, cell_record(old), old->record_bytes);
+    if (!record_clean(&m->old.record, stored, e->why)) return false;
+    if (!m->keeps_fields) conversion_run(&m->conversion, stored, &e->converted);
+    struct cell head = migration_head(e, m, old);
+    head.record_bytes = record_stored_bytes(type->behaviour->record, &e->converted);
+    return restore_put(e, old, m->type, head, &e->converted);
+}
+
+static bool restore_cell(struct entities *e, struct restoring *r)
+{
+    struct cell *cell = r->cell;
+    if (!restore_bytes(e, r, cell, sizeof *cell)) return false;
+    if (cell->record_bytes > LINE_BYTES_MAX) return why_say(e->why, STATE_DAMAGED);
+    if (!restore_bytes(e, r, cell + 1, cell_bytes(cell) - sizeof *cell)) return false;
+    if (!key_is_valid((struct word){cell_key(cell), cell->key_bytes})) return why_say(e->why, STATE_DAMAGED);
+    if (cell->type < r->head.type_count) return restore_entity(e, &r->migrations[cell->type], cell);
+    bool is_sound = cell->type == TYPE_JOB
+                        ? jobs_cell_is_sound(cell)
+                        : cell->type > TYPE_JOB && cell->type < TYPE_UNKNOWN && cell->due_ns == NEVER;
+    return is_sound ? restore_put(e, cell, cell->type, *cell, cell_record(cell)) : why_say(e->why, STATE_DAMAGED);
+}
+
+static bool restore_all(struct entities *e, struct restoring *r)
+{
+    if (!restore_bytes(e, r, &r->head, sizeof r->head) || r->head.magic != STATE_MAGIC ||
+        r->head.type_count > LOCKSTEP_TYPES_MAX)
+        return why_say(e->why, "the state is not a state of entities");
+    if (!FORMAT_IS_READ(ENTITIES, r->head.version)) return why_say(e->why, "a newer lockstep wrote the state");
+    e->position = r->head.position;
+    e->time_ns = r->head.time_ns;
+    for (struct migration *m = r->migrations; m < r->migrations + r->head.type_count; m++)
+        if (!restore_bytes(e, r, &m->old, sizeof m->old) || !migration_plan(e, m)) return false;
+    for (uint64_t i = 0; i < r->head.cell_count; i++)
+        if (!restore_cell(e, r)) return false;
+    return true;
+}
+
+int entities_restore(void *machine, struct lockstep_reader *reader)
+{
+    struct entities *e = machine;
+    struct restoring *r = malloc(sizeof *r);
+    if (r == NULL) return LOCKSTEP_ENOMEM;
+    r->reader = reader;
+    bool is_restored = restore_all(e, r);
+    free(r);
+    entities_report(e, false);
+    if (!is_restored && LOCKSTEP_HAS(reader, explain)) reader->explain(reader, e->why);
+    return is_restored ? 0 : LOCKSTEP_EINVAL;
+}

@@ -1,0 +1,59 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* supervision.c - restarts or stops an entity after a fault, and lets a stopped entity go on.
+ * Rules, worded in README.md: Y13 same-key-supervises; Y14 no-retry. */
+#include "statemachine/entities/entities_internal.h"
+
+static void supervision_restart(struct entities *e, const struct address *address, const struct spot *spot)
+{
+    entity_load(e, spot->type, NULL);
+    entity_store(e, address, spot, (struct cell){.due_ns = entity_timer_ns(e, spot->type, 0)});
+}
+
+/* A fault at the first message stops the entity, too, because later messages may need that message. */
+static void supervision_stop(struct entities *e, const struct address *address, const struct spot *spot)
+{
+    struct cell head = spot->cell != NULL ? *spot->cell : (struct cell){.due_ns = entity_timer_ns(e, spot->type, 0)};
+    head.condition = CONDITION_STOPPED;
+    entity_load(e, spot->type, spot->cell);
+    entity_store(e, address, spot, head);
+}
+
+static void supervision_escalate(struct entities *e, const struct envelope *failed, const char *supervisor)
+{
+    struct envelope envelope = {.kind = LOCKSTEP_FAULT, .layout = &layout_of_fault, .from = failed->to};
+    struct lockstep_fault fault = {"", ""};
+    strcpy(fault.message, failed->layout->name);
+    strcpy(fault.why, e->why);
+    if (address_make(e, word_of(supervisor), address_key(&failed->to), &envelope.to) == 0)
+        (void)mail_post(e, &envelope, &fault);
+}
+
+void supervision_fault(struct entities *e, const struct envelope *envelope, const struct spot *spot)
+{
+    struct type *type = &e->types[spot->type];
+    uint32_t strategy = type->behaviour->on_fault;
+    type->faults++;
+    if (strategy == LOCKSTEP_RESTART && spot->cell != NULL) supervision_restart(e, &envelope->to, spot);
+    if (strategy == LOCKSTEP_STOP || strategy == LOCKSTEP_ESCALATE) supervision_stop(e, &envelope->to, spot);
+    if (strategy == LOCKSTEP_ESCALATE) supervision_escalate(e, envelope, type->behaviour->supervisor);
+}
+
+int32_t supervision_control(struct entities *e, const struct envelope *envelope, const struct spot *spot)
+{
+    if (spot->cell == NULL) return REFUSE(e, LOCKSTEP_ABSENT, "it does not exist");
+    struct cell head = *spot->cell;
+    if (head.condition == CONDITION_RUNNING)
+        return REFUSE(e, LOCKSTEP_NO_RULE, "it is not stopped, so only its own rules can change it");
+    e->turn = (struct turn){.next_phase = envelope->layout == &layout_of_restart ? 0 : head.phase};
+    entity_load(e, spot->type, spot->cell);
+    if (envelope->layout == &layout_of_restart) {
+        supervision_restart(e, &envelope->to, spot);
+    } else if (envelope->layout == &layout_of_end) {
+        entity_remove(e, &envelope->to, spot, head.phase);
+    } else {
+        if (head.condition == CONDITION_OVERDUE) head.due_ns = e->time_ns + 1;
+        head.condition = CONDITION_RUNNING;
+        entity_store(e, &envelope->to, spot, head);
+    }
+    return 0;
+}

@@ -1,0 +1,276 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* turn.c - one entity handles one message.
+ *
+ *   find the entity and the rule ─> copy the record ─> call the handler ─┬─ done: store the copy, the phase and the timer
+ *                                                                        └─ refused, or a fault: take its mail back
+ *
+ * The handler's arguments are input. The first wrong call sets turn.code, and later calls do nothing.
+ * Rules, worded in README.md: Y2 first-message; Y3 all-or-nothing; Y4 three-results; Y11 timer-of-the-phase. */
+#include "statemachine/entities/entities_internal.h"
+
+/* --- the functions that a handler calls --- */
+
+static struct entities *turn_machine(struct lockstep_turn *face)
+{
+    return (struct entities *)(void *)face;
+}
+
+static void turn_fail(struct entities *e, const char *why)
+{
+    if (e->turn.code == 0) e->turn.code = REFUSE(e, LOCKSTEP_FAULTED, "%s", why);
+}
+
+/* Whether the turn may go on with this message. Most layouts are checked only once. */
+static bool turn_accepts(struct entities *e, const struct lockstep_layout *layout, const void *message)
+{
+    const struct lockstep_layout **sound = &e->sound_layouts[(uintptr_t)layout % LAYOUTS_REMEMBERED];
+    if (e->turn.code != 0) return false;
+    if ((layout == NULL || *sound != layout) && !layout_check(layout, e->why))
+        turn_fail(e, e->why);
+    else if (message == NULL && layout->bytes != 0)
+        turn_fail(e, "a message is NULL");
+    else
+        *sound = layout;
+    return e->turn.code == 0;
+}
+
+static void turn_post(struct entities *e, struct envelope *envelope, const void *message)
+{
+    if (e->mail.count >= LOCKSTEP_MESSAGES_MAX ||
+        buffer_count(&e->mail.records) + envelope->layout->bytes > LOCKSTEP_MESSAGES_BYTES_MAX) {
+        turn_fail(e, "a command may cause 10,000 messages with 4 MiB in all; look for a circle, or go on with a timer");
+        return;
+    }
+    envelope->from = e->turn.envelope->to;
+    void *copy = mail_post(e, envelope, message);
+    if (copy != NULL && !record_clean(envelope->layout, copy, e->why)) turn_fail(e, e->why);
+}
+
+static void turn_post_to(struct entities *e, uint32_t kind, const struct lockstep_address *to,
+                         const struct lockstep_layout *layout, const void *message)
+{
+    struct envelope envelope = {.kind = kind, .layout = layout};
+    char digits[20];
+    struct word key = to->text != NULL ? (struct word){to->text, strnlen(to->text, LOCKSTEP_KEY_BYTES_MAX + 1)}
+                                       : (struct word){digits, (size_t)(spell_number(digits, to->number) - digits)};
+    if (!name_is_valid(to->type))
+        turn_fail(e, "the type in an address must have " NAME_FORM "; a client is no entity");
+    else if (address_make(e, word_of(to->type), key, &envelope.to) != 0)
+        turn_fail(e, e->why);
+    else
+        turn_post(e, &envelope, message);
+}
+
+static void turn_tell(struct lockstep_turn *face, const struct lockstep_address *to,
+                      const struct lockstep_layout *layout, const void *message)
+{
+    struct entities *e = turn_machine(face);
+    if (turn_accepts(e, layout, message)) turn_post_to(e, LOCKSTEP_MESSAGE, to, layout, message);
+}
+
+static void turn_job(struct lockstep_turn *face, const char *queue, const struct lockstep_layout *layout,
+                     const void *message)
+{
+    struct entities *e = turn_machine(face);
+    struct envelope envelope = {.kind = MAIL_JOB, .layout = layout};
+    if (!name_is_valid(queue)) turn_fail(e, "the name of a queue must have " NAME_FORM);
+    if (e->turn.code == 0) e->turn.code = jobs_check_room(e);
+    if (!turn_accepts(e, layout, message)) return;
+    strcpy(envelope.to.text, queue);
+    turn_post(e, &envelope, message);
+}
+
+static void turn_answer(struct lockstep_turn *face, const struct lockstep_layout *layout, const void *message)
+{
+    struct entities *e = turn_machine(face);
+    if (!turn_accepts(e, layout, message)) return;
+    e->turn.answer = layout;
+    if (layout->bytes != 0) memcpy(&e->answer, message, layout->bytes);
+    if (!record_clean(layout, &e->answer, e->why)) turn_fail(e, e->why);
+}
+
+static void turn_explain(struct lockstep_turn *face, const char *why)
+{
+    struct entities *e = turn_machine(face);
+    if (e->turn.code == 0 && why != NULL) why_say(e->why, "%.*s", WHY_BYTES - 1, why);
+}
+
+static void turn_become(struct lockstep_turn *face, uint32_t phase)
+{
+    turn_machine(face)->turn.next_phase = phase;
+}
+
+/* A time in the past means the next tick, so that each tick has an end. */
+static void turn_timer_at(struct lockstep_turn *face, uint64_t time_ns)
+{
+    struct entities *e = turn_machine(face);
+    e->turn.sets_timer = true;
+    e->turn.timer_ns = time_ns == 0 ? NEVER : time_ns > e->time_ns ? time_ns : e->time_ns + 1;
+}
+
+static void turn_end(struct lockstep_turn *face)
+{
+    turn_machine(face)->turn.ends = true;
+}
+
+static void turn_decide(struct lockstep_turn *face, const char *type, uint32_t strategy)
+{
+    struct entities *e = turn_machine(face);
+    const struct address *self = &e->turn.envelope->to;
+    uint8_t number = type != NULL ? types_find(e, word_of(type)) : TYPE_UNKNOWN;
+    const char *supervisor = number != TYPE_UNKNOWN ? e->types[number].behaviour->supervisor : NULL;
+    if (supervisor == NULL || strcmp(supervisor, e->types[self->type].behaviour->type) != 0)
+        turn_fail(e, "lockstep_decide() names a type that this entity does not supervise");
+    if (strategy > LOCKSTEP_STOP) turn_fail(e, "lockstep_decide() takes RESUME, RESTART or STOP");
+    if (e->turn.code != 0 || strategy == LOCKSTEP_STOP) return;
+    turn_post_to(e, MAIL_CONTROL, &(struct lockstep_address){type, address_key(self).text, 0},
+                 strategy == LOCKSTEP_RESUME ? &layout_of_resume : &layout_of_restart, NULL);
+}
+
+static const struct lockstep_turn_calls turn_calls = {
+    .size = sizeof turn_calls,
+    .tell = turn_tell,
+    .job = turn_job,
+    .answer = turn_answer,
+    .explain = turn_explain,
+    .become = turn_become,
+    .timer_at = turn_timer_at,
+    .end = turn_end,
+    .decide = turn_decide,
+};
+
+/* --- the turn --- */
+
+/* Y1: 0 = the key is not a number. */
+static uint64_t key_number(const char *key)
+{
+    uint64_t number = 0;
+    if (*key == '0') return 0;
+    for (; *key >= '0' && *key <= '9'; key++)
+        if (__builtin_mul_overflow(number, 10, &number) || __builtin_add_overflow(number, *key - '0', &number))
+            return 0;
+    return *key == 0 ? number : 0;
+}
+
+/* An address for a handler. The name of an unknown type is copied to `room`. */
+static struct lockstep_address address_for_handler(const struct entities *e, const struct address *address, char *room)
+{
+    if (address->bytes == 0) return (struct lockstep_address){NULL, NULL, 0};
+    if (address->type == TYPE_UNKNOWN) *(char *)mempcpy(room, address->text, address->key_at - 1u) = 0;
+    const char *key = address_key(address).text;
+    return (struct lockstep_address){address->type == TYPE_UNKNOWN ? room : e->types[address->type].behaviour->type,
+                                     key, key_number(key)};
+}
+
+static int32_t turn_find_rule(struct entities *e, const struct envelope *envelope, const struct spot *spot,
+                              const struct lockstep_rule **ret)
+{
+    const struct type *type = &e->types[spot->type];
+    uint32_t phase = spot->cell != NULL ? spot->cell->phase : 0;
+    const char *phase_name = type->behaviour->phases[phase];
+    if (spot->cell == NULL && (envelope->kind == LOCKSTEP_RETURN || envelope->kind == LOCKSTEP_TIMER))
+        return REFUSE(e, LOCKSTEP_ABSENT, "it has ended");
+    if (spot->cell != NULL && spot->cell->condition != CONDITION_RUNNING)
+        return REFUSE(e, LOCKSTEP_STOPPED, "it was stopped after a fault, and takes .resume, .restart, .end");
+    if (envelope->kind == LOCKSTEP_TIMER && strcmp((const char *)&e->message, phase_name) != 0)
+        return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and the timer belongs to another phase", phase_name);
+    *ret = type_rule(type, phase, envelope->kind, envelope->layout);
+    if (*ret != NULL) return entity_check_room(e, spot);
+    if (envelope->kind != LOCKSTEP_MESSAGE)
+        return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and has no rule for that in this phase", phase_name);
+    if (spot->cell != NULL)
+        why_say(e->why, "it is %s, and takes", phase_name);
+    else
+        why_say(e->why, "it does not exist, and begins with");
+    type_name_messages(type, phase, e->why);
+    return LOCKSTEP_NO_RULE;
+}
+
+/* The message as the rule's handler expects it. Two source files may define different structs of the same name. */
+static int32_t turn_message(struct entities *e, const struct envelope *envelope, const struct lockstep_rule *rule,
+                            const void **ret)
+{
+    const struct lockstep_layout *wanted = rule->kind == LOCKSTEP_FAULT ? &layout_of_fault : rule->message;
+    struct conversion conversion;
+    *ret = rule->kind != LOCKSTEP_TIMER && wanted->bytes != 0 ? &e->message : NULL;
+    if (*ret == NULL || layout_equal(envelope->layout, wanted)) return 0;
+    if (!conversion_plan(envelope->layout, wanted, &conversion, e->why)) return LOCKSTEP_MALFORMED;
+    conversion_run(&conversion, &e->message, &e->converted);
+    *ret = &e->converted;
+    return 0;
+}
+
+/* Y4: the code of a turn whose handler has returned `result`. */
+static int32_t turn_judge(struct entities *e, const struct type *type, int result)
+{
+    const struct turn *turn = &e->turn;
+    if (turn->code != 0) return turn->code;
+    if (result != 0 && e->why[0] == 0) why_say(e->why, "the handler returned %d", result);
+    if (result != 0) return result > 0 && result < LOCKSTEP_NO_RULE ? result : LOCKSTEP_FAULTED;
+    if (turn->next_phase >= type->phase_count)
+        return REFUSE(e, LOCKSTEP_FAULTED, "there is no phase %u", turn->next_phase);
+    if (turn->sets_timer && turn->timer_ns != NEVER && type->timers[turn->next_phase] == NULL)
+        return REFUSE(e, LOCKSTEP_FAULTED, "lockstep_timer_at() needs a rule LOCKSTEP_AFTER for the phase %s",
+                      type->behaviour->phases[turn->next_phase]);
+    return record_clean(type->behaviour->record, &e->record, e->why) ? 0 : LOCKSTEP_FAULTED;
+}
+
+static int32_t turn_call(struct entities *e, const struct envelope *envelope, const struct spot *spot,
+                         const struct lockstep_rule *rule, const void *message)
+{
+    char sender_type[LOCKSTEP_WORD_BYTES];
+    uint32_t phase = spot->cell != NULL ? spot->cell->phase : 0;
+    e->turn = (struct turn){
+        .face = {.size = sizeof e->turn.face,
+                 .phase = phase,
+                 .calls = &turn_calls,
+                 .rule = rule,
+                 .self = address_for_handler(e, &envelope->to, sender_type),
+                 .sender = address_for_handler(e, &envelope->from, sender_type),
+                 .time_ns = e->time_ns,
+                 .position = e->position,
+                 .code = envelope->code},
+        .envelope = envelope,
+        .next_phase = rule->next,
+    };
+    e->why[0] = 0;
+    entity_load(e, spot->type, spot->cell);
+    int result = rule->handler != NULL ? rule->handler(&e->turn.face, &e->record, message) : 0;
+    if (e->turn.next_phase == LOCKSTEP_SAME) e->turn.next_phase = phase;
+    return turn_judge(e, &e->types[spot->type], result);
+}
+
+/* Y11: the entity's timer after a turn that was done. */
+static uint64_t turn_due_ns(const struct entities *e, const struct envelope *envelope, const struct spot *spot)
+{
+    if (e->turn.sets_timer) return e->turn.timer_ns;
+    if (spot->cell == NULL || spot->cell->phase != e->turn.next_phase)
+        return entity_timer_ns(e, spot->type, e->turn.next_phase);
+    return envelope->kind == LOCKSTEP_TIMER ? entity_repeat_ns(e, spot->cell) : spot->cell->due_ns;
+}
+
+int32_t turn_take(struct entities *e, const struct envelope *envelope)
+{
+    const struct lockstep_rule *rule = NULL;
+    const void *message = NULL;
+    e->turns++;
+    if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_MALFORMED;
+    struct spot spot = entity_find(e, &envelope->to);
+    if (envelope->kind == MAIL_CONTROL) return supervision_control(e, envelope, &spot);
+    int32_t code = turn_find_rule(e, envelope, &spot, &rule);
+    if (code == 0) code = turn_message(e, envelope, rule, &message);
+    if (code != 0) return code;
+
+    size_t posted = e->mail.count;
+    code = turn_call(e, envelope, &spot, rule, message);
+    if (code != 0) mail_withdraw(e, posted);
+    if (code == LOCKSTEP_FAULTED) supervision_fault(e, envelope, &spot);
+    if (code != 0) return code;
+
+    uint8_t phase = (uint8_t)e->turn.next_phase;
+    if (e->turn.ends)
+        entity_remove(e, &envelope->to, &spot, phase);
+    else
+        entity_store(e, &envelope->to, &spot, (struct cell){.due_ns = turn_due_ns(e, envelope, &spot), .phase = phase});
+    return 0;
+}
