@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/random.h"
 #include "cli/cli.h"
 #include "cli/local_cluster.h"
 #include "lockstep/client.h"
@@ -34,6 +35,7 @@ struct connection {
     struct load *load;
     uint32_t number;
     uint32_t next_key;
+    struct random digits;
     struct lockstep_client *client;
     struct lockstep_stream *stream;
     struct slot *slots; /* for unary calls */
@@ -70,6 +72,7 @@ static int make_commands(struct connection *connection)
     connection->commands = malloc(bytes * o->batch + 1);
     connection->proposals = calloc(o->batch, sizeof connection->proposals[0]);
     if (connection->commands == NULL || connection->proposals == NULL) return LOCKSTEP_ENOMEM;
+    random_seed(&connection->digits, connection->number);
     for (uint32_t i = 0; i < o->batch; i++) {
         uint8_t *command = connection->commands + i * bytes;
         connection->proposals[i] = (struct lockstep_proposal){.command = command, .command_bytes = bytes};
@@ -89,9 +92,19 @@ static int make_commands(struct connection *connection)
     return 0;
 }
 
+/* Write a random digit for each # of the user's command. */
+static void draw_digits(struct connection *connection, uint32_t at)
+{
+    const char *text = connection->load->options->command;
+    uint8_t *command = connection->commands + at * connection->proposals[at].command_bytes;
+    for (const char *mark = strchr(text, '#'); mark != NULL; mark = strchr(mark + 1, '#'))
+        command[mark - text] = (uint8_t)('0' + random_below(&connection->digits, 10));
+}
+
 static void next_key(struct connection *connection, uint32_t at)
 {
     const struct bench_options *o = connection->load->options;
+    if (o->command != NULL) draw_digits(connection, at);
     if (o->command != NULL || o->machine[0] != 'k') return;
     uint32_t key = connection->next_key;
     connection->next_key = key + 1 == BENCH_KEYS ? 0 : key + 1;

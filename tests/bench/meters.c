@@ -1,0 +1,41 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* meters.c - entities for the benchmark: `meter` has a record of 24 bytes, `panel` of 64 bytes. */
+#include <lockstep/entity.h>
+
+/* clang-format off */
+struct meter { uint64_t sum, low, high; };             LOCKSTEP_LAYOUT(meter, sum, low, high);
+struct panel { uint64_t sum, rest[6], last; };         LOCKSTEP_LAYOUT(panel, sum, rest, last);
+struct add { uint64_t n; };                            LOCKSTEP_LAYOUT(add, n);
+struct pass { uint64_t to; };                          LOCKSTEP_LAYOUT(pass, to);
+LOCKSTEP_LAYOUT_EMPTY(arm);
+/* clang-format on */
+
+enum { IDLE, ARMED };
+static const char *const phases[] = {"idle", "armed", NULL};
+
+static int meter_add(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)turn;
+    *(uint64_t *)record += ((const struct add *)message)->n;
+    return 0;
+}
+
+static int meter_pass(struct lockstep_turn *turn, void *record, const void *message)
+{
+    *(uint64_t *)record += 1;
+    LOCKSTEP_TELL(turn, "meter", ((const struct pass *)message)->to, add, .n = 1);
+    return 0;
+}
+
+static const struct lockstep_rule rules[] = {
+    LOCKSTEP_ON(IDLE, add, meter_add, IDLE),
+    LOCKSTEP_ON(IDLE, pass, meter_pass, IDLE),
+    LOCKSTEP_ON(IDLE, arm, NULL, ARMED),
+    LOCKSTEP_AFTER(LOCKSTEP_MINUTES(15), ARMED, NULL, IDLE),
+    {0},
+};
+static const struct lockstep_behaviour meter = {
+    .size = sizeof meter, .type = "meter", .record = &meter_layout, .phases = phases, .rules = rules};
+static const struct lockstep_behaviour panel = {
+    .size = sizeof panel, .type = "panel", .record = &panel_layout, .phases = phases, .rules = rules};
+LOCKSTEP_ENTITIES("meters", "1", &meter, &panel);

@@ -1,0 +1,226 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* turns.c - memory and speed of entities or of kv in one process, without a runner. tests/bench/entities makes the table.
+ * bench_turns FILE.so meter|panel|kv COUNT prints lines "NAME VALUE". Events are computed, and then dropped. */
+#include <inttypes.h>
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/assert.h"
+#include "base/random.h"
+#include "statemachine/plugin.h"
+
+enum { BATCH = 1000, MEASURED = 1000000 };
+enum load { CREATE, CHANGE, PASS, ARM };
+
+static struct plugin plugin;
+static void *machine;
+static const char *type;
+static uint64_t count;
+static struct random source;
+
+static double seconds(void)
+{
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return (double)now.tv_sec + (double)now.tv_nsec / 1e9;
+}
+
+static double resident_bytes_each(void)
+{
+    double pages = 0;
+    FILE *file = fopen("/proc/self/statm", "r");
+    lk_assert(file != NULL && fscanf(file, "%*s %lf", &pages) == 1);
+    fclose(file);
+    return pages * (double)sysconf(_SC_PAGESIZE) / (double)count;
+}
+
+/* --- commands --- */
+
+static struct lockstep_payload payloads[BATCH];
+static struct lockstep_command command = {.size = sizeof command};
+static size_t taken;
+static double slowest_s;
+
+static const struct lockstep_command *next(struct lockstep_batch *batch)
+{
+    (void)batch;
+    if (taken == BATCH) return NULL;
+    command.payload = payloads[taken].bytes;
+    command.payload_bytes = payloads[taken++].count;
+    command.position++;
+    command.time_ns++;
+    return &command;
+}
+
+static size_t peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t room)
+{
+    size_t shown = BATCH - taken < room ? BATCH - taken : room;
+    (void)batch;
+    memcpy(ret, payloads + taken, shown * sizeof *ret);
+    return shown;
+}
+
+static void answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code, const void *bytes,
+                   size_t size)
+{
+    (void)replies, (void)code, (void)bytes, (void)size;
+    lk_assert(outcome == LOCKSTEP_OK);
+}
+
+static void event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes, size_t size)
+{
+    (void)replies, (void)name, (void)name_bytes, (void)bytes, (void)size;
+}
+
+static struct lockstep_batch batch = {.size = sizeof batch, .next = next};
+static struct lockstep_replies replies = {.size = sizeof replies, .answer = answer, .event = event};
+
+static double apply_s(size_t first)
+{
+    double start = seconds();
+    taken = first;
+    lk_assert(plugin.machine.apply(machine, &batch, &replies) == 0);
+    double took = seconds() - start;
+    if (took > slowest_s) slowest_s = took;
+    return took;
+}
+
+static int command_text(char *to, enum load load, uint64_t key)
+{
+    if (strcmp(type, "kv") == 0) return sprintf(to, "put %" PRIu64 " %024" PRIu64, key, command.position);
+    if (load == PASS)
+        return sprintf(to, "%s/%" PRIu64 " pass {\"to\":%" PRIu64 "}", type, key, random_below(&source, count));
+    return sprintf(to, "%s/%" PRIu64 " %s", type, key, load == ARM ? "arm" : "add {\"n\":1}");
+}
+
+/* Microseconds a command. CREATE and ARM take each key once; the other loads draw from the first `keys` keys. */
+static double run_us(enum load load, uint64_t commands, uint64_t keys)
+{
+    static char texts[BATCH][64];
+    double took = 0;
+    for (uint64_t done = 0; done < commands; done += BATCH) {
+        for (size_t i = 0; i < BATCH; i++) {
+            uint64_t key = load == CREATE || load == ARM ? done + i : random_below(&source, keys);
+            payloads[i] = (struct lockstep_payload){(uint8_t *)texts[i], (size_t)command_text(texts[i], load, key)};
+        }
+        took += apply_s(0);
+    }
+    return took * 1e6 / (double)commands;
+}
+
+static void measure_timers(void)
+{
+    double before = resident_bytes_each(), took = 0;
+    (void)run_us(ARM, count, count);
+    printf("timer_bytes %f\n", resident_bytes_each() - before);
+    command.kind = LOCKSTEP_TICK;
+    command.time_ns += UINT64_C(3600000000000);
+    while (plugin.machine.due_ns(machine) != UINT64_MAX) took += apply_s(BATCH - 1);
+    command.kind = LOCKSTEP_FROM_CLIENT;
+    printf("timer_us %f\n", took * 1e6 / (double)count);
+}
+
+/* --- a snapshot, into memory --- */
+
+static uint8_t *state;
+static size_t state_bytes, read_bytes;
+static atomic_bool is_written;
+
+static int state_write(struct lockstep_writer *writer, const void *bytes, size_t size)
+{
+    (void)writer;
+    memcpy(state + state_bytes, bytes, size);
+    state_bytes += size;
+    return 0;
+}
+
+static int state_read(struct lockstep_reader *reader, void *to, size_t room, size_t *ret_count)
+{
+    (void)reader;
+    *ret_count = state_bytes - read_bytes < room ? state_bytes - read_bytes : room;
+    memcpy(to, state + read_bytes, *ret_count);
+    read_bytes += *ret_count;
+    return 0;
+}
+
+static void *write_snapshot(void *snapshot)
+{
+    struct lockstep_writer writer = {.size = sizeof writer, .write = state_write};
+    double start = seconds();
+    state_bytes = 0;
+    lk_assert(plugin.machine.snapshot_write(machine, snapshot, &writer) == 0);
+    printf("write_s %f\nsnapshot_mb %f\n", seconds() - start, (double)state_bytes / 1e6);
+    is_written = true;
+    return NULL;
+}
+
+static void measure_snapshot(const char *name, double turn_us)
+{
+    void *snapshot;
+    pthread_t writer;
+    double start = seconds(), sum_us = 0, batches = 0;
+    lk_assert(plugin.machine.snapshot_begin(machine, &snapshot) == 0);
+    printf("freeze_us %f\n", (seconds() - start) * 1e6);
+    is_written = false;
+    lk_assert(pthread_create(&writer, NULL, write_snapshot, snapshot) == 0);
+    for (; !is_written || batches * BATCH < (double)count / 10; batches++) sum_us += run_us(CHANGE, BATCH, count);
+    pthread_join(writer, NULL);
+    plugin.machine.snapshot_end(machine, snapshot);
+    printf("%s %f\n", name, sum_us / batches / turn_us);
+}
+
+static void open_machine(void)
+{
+    static struct lockstep_host host = {.size = sizeof host, .abi = LOCKSTEP_MACHINE_ABI};
+    host.definition = plugin.machine.definition;
+    lk_assert(plugin.machine.open(&host, &machine) == 0);
+}
+
+static void measure_restore(void)
+{
+    struct lockstep_reader reader = {.size = sizeof reader, .read = state_read, .version = plugin.machine.version};
+    open_machine();
+    double start = seconds();
+    lk_assert(plugin.machine.restore(machine, &reader) == 0);
+    printf("restore_s %f\n", seconds() - start);
+}
+
+int main(int argc, char **argv)
+{
+    char why[1024] = "usage: bench_turns FILE.so meter|panel|kv COUNT, with a multiple of 1000 as COUNT";
+    struct version_file file;
+    count = argc == 4 ? strtoull(argv[3], NULL, 10) : 0;
+    if (count == 0 || count % BATCH != 0 || plugin_read(argv[1], &file, why, sizeof why) != 0 ||
+        plugin_load(&file, argv[1], NULL, &plugin, why, sizeof why) != 0) {
+        fprintf(stderr, "%s\n", why);
+        return 2;
+    }
+    type = argv[2];
+    random_seed(&source, 1);
+    open_machine();
+    double before = resident_bytes_each();
+    printf("create_us %f\n", run_us(CREATE, count, count));
+    printf("bytes %f\nslowest_ms %f\n", resident_bytes_each() - before, slowest_s * 1e3);
+    if (strcmp(type, "panel") == 0) return 0;
+
+    double turn_us = run_us(CHANGE, MEASURED, count);
+    printf("turn_us %f\ncached_us %f\n", turn_us, run_us(CHANGE, MEASURED, 100));
+    if (plugin.machine.due_ns != NULL) {
+        printf("message_us %f\n", run_us(PASS, MEASURED, count) - turn_us);
+        batch.peek = peek;
+        printf("ahead_us %f\n", run_us(CHANGE, MEASURED, count));
+        batch.peek = NULL;
+        measure_timers();
+    }
+    state = malloc(100 * count);
+    lk_assert(state != NULL);
+    measure_snapshot("beside_first", turn_us);
+    measure_snapshot("beside", turn_us);
+    measure_restore();
+    return 0;
+}
