@@ -9,6 +9,7 @@ threads_alone = get_option('b_sanitize') == 'thread'
 
 subdir('support')
 subdir('unit')
+subdir('entities')
 if not threads_alone
   subdir('scenario')
   subdir('explore')

@@ -13,6 +13,8 @@ fuzz_targets = {
   'journal_frame': [dep_storage],
   'backup': [dep_storage],
   'kv_text': [dep_kv_inside, dep_direct],
+  'entity_text': [dep_zoo],
+  'entity_state': [dep_zoo],
   'raft': [dep_raft],
   'channel': [dep_statemachine],
   'sessions': [dep_statemachine],
@@ -26,8 +28,10 @@ fuzz_link_args = {
   'tail': ['-Wl,--wrap=client_now_ns'],
 }
 
-# A tail reserves so much, anew for each input, that filling it with a pattern would be most of the time.
+# These targets reserve so much, anew for each input, that filling it with a pattern would be most of the time.
 fuzz_env = {
+  'entity_text': environment({'MALLOC_PERTURB_': '0'}),
+  'entity_state': environment({'MALLOC_PERTURB_': '0'}),
   'tail': environment({'MALLOC_PERTURB_': '0'}),
 }
 

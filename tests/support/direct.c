@@ -37,7 +37,7 @@ static void log_line(void *context, const char *line)
 
 void direct_open(struct direct *direct, const struct lockstep_machine *table)
 {
-    memset(direct, 0, sizeof *direct);
+    memset(direct, 0, offsetof(struct direct, reply) + 1);
     direct->table = table;
     direct->host = (struct lockstep_host){
         .size = sizeof direct->host, .abi = LOCKSTEP_MACHINE_ABI, .log = log_line, .definition = table->definition};
@@ -71,17 +71,18 @@ static void begin(struct direct *direct)
     direct->reply[0] = 0;
 }
 
-void direct_apply(struct direct *direct, const void *payload, size_t bytes)
+static void apply_kind(struct direct *direct, enum lockstep_kind kind, const void *payload, size_t bytes)
 {
     void *buffer;
     begin(direct);
     direct->position++;
     direct->command = (struct lockstep_command){
         .size = sizeof direct->command,
+        .kind = kind,
         .index = direct->position,
         .position = direct->position,
         .term = 1,
-        .time_ns = direct->position * 1000,
+        .time_ns = direct->time_ns != 0 ? direct->time_ns : direct->position * 1000,
         .payload = odd_copy(payload, bytes, &buffer),
         .payload_bytes = bytes,
     };
@@ -89,6 +90,16 @@ void direct_apply(struct direct *direct, const void *payload, size_t bytes)
     free(buffer);
     lk_assert(rc == 0);
     lk_assert(direct->taken == 2); /* the machine called next() until NULL */
+}
+
+void direct_tick(struct direct *direct, enum lockstep_kind kind)
+{
+    apply_kind(direct, kind, "", 0);
+}
+
+void direct_apply(struct direct *direct, const void *payload, size_t bytes)
+{
+    apply_kind(direct, LOCKSTEP_FROM_CLIENT, payload, bytes);
     lk_assert(direct->answered == 1);
 }
 
@@ -166,6 +177,7 @@ struct source {
     struct lockstep_reader face; /* first */
     const uint8_t *at;
     size_t left, piece;
+    struct direct *direct;
 };
 
 static int source_read(struct lockstep_reader *reader, void *to, size_t room, size_t *ret_count)
@@ -180,9 +192,17 @@ static int source_read(struct lockstep_reader *reader, void *to, size_t room, si
     return 0;
 }
 
+static void source_explain(struct lockstep_reader *reader, const char *why)
+{
+    strcpy((char *)((struct source *)(void *)reader)->direct->reply, why);
+}
+
 int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, size_t piece)
 {
-    struct source source = {
-        .face = {.size = sizeof source.face, .read = source_read}, .at = bytes, .left = count, .piece = piece};
+    struct source source = {.face = {.size = sizeof source.face, .read = source_read, .explain = source_explain},
+                            .direct = direct,
+                            .at = bytes,
+                            .left = count,
+                            .piece = piece};
     return direct->table->restore(direct->machine, &source.face);
 }

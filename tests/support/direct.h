@@ -16,23 +16,26 @@ struct direct {
     void *machine;
     struct lockstep_host host;
     uint64_t position; /* of the last command; one block a command */
+    uint64_t time_ns;  /* of the next commands; 0 = a microsecond for each position */
 
     /* The last answer. */
     enum lockstep_outcome outcome;
     int32_t code;
     size_t reply_bytes;
-    uint8_t reply[LOCKSTEP_REPLY_BYTES_MAX + 1]; /* ends with a zero, for text */
 
     struct lockstep_batch batch; /* the call under way */
     struct lockstep_replies replies;
     struct lockstep_command command;
     unsigned taken, answered;
+
+    uint8_t reply[LOCKSTEP_REPLY_BYTES_MAX + 1]; /* of the last answer; ends with a zero, for text */
 };
 
 void direct_open(struct direct *direct, const struct lockstep_machine *table);
 void direct_close(struct direct *direct);
 
 void direct_apply(struct direct *direct, const void *payload, size_t bytes);
+void direct_tick(struct direct *direct, enum lockstep_kind kind);
 void direct_query(struct direct *direct, const void *query, size_t bytes);
 struct lockstep_hash direct_hash(struct direct *direct);
 
@@ -41,7 +44,8 @@ uint8_t *direct_snapshot(struct direct *direct, size_t *ret_bytes);
 /* Take a snapshot in two steps: freeze the state, then write the frozen state out and release it. */
 void *direct_freeze(struct direct *direct);
 uint8_t *direct_frozen_bytes(struct direct *direct, void *frozen, size_t *ret_bytes);
-/* Restore into a newly opened machine, in pieces of at most `piece` bytes. Returns the result of restore. */
+/* Restore into a newly opened machine, in pieces of at most `piece` bytes. Returns the result of restore; the
+ * machine's explanation becomes the reply. */
 int direct_restore(struct direct *direct, const uint8_t *bytes, size_t count, size_t piece);
 
 /* Apply a command, or run a query, given as text. Returns the code; the reply is in direct->reply. */

@@ -1,0 +1,131 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* play.c - runs the steps of a transcript; see zoo.h. */
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "tests/entities/zoo.h"
+
+static struct direct machines[2], *machine, *twin;
+static struct lockstep_machine tables[ZOO_VERSIONS];
+static FILE *output;
+static uint64_t events;
+static bool shows_events;
+
+static void print_event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
+                        size_t count)
+{
+    (void)replies;
+    events++;
+    if (shows_events)
+        fprintf(output, "  event %.*s:%s%.*s\n", (int)name_bytes, (const char *)name, count > 0 ? " " : "", (int)count,
+                (const char *)bytes);
+}
+
+static void print_reply(void)
+{
+    char *rest = (char *)machine->reply;
+    if (machine->code != 0) fprintf(output, "  %d:", machine->code);
+    for (const char *line; (line = strtok_r(NULL, "\n", &rest)) != NULL;)
+        fprintf(output, "%s%s\n", machine->code != 0 ? " " : "  ", line);
+}
+
+/* Restore the machine's state into the twin, as this version. */
+static bool twin_restore(const struct lockstep_machine *table)
+{
+    size_t count, twin_count;
+    uint8_t *bytes = direct_snapshot(machine, &count);
+    direct_open(twin, table);
+    bool is_restored = direct_restore(twin, bytes, count, 1000) == 0;
+    if (table == machine->table) {
+        lk_assert(is_restored);
+        uint8_t *twin_bytes = direct_snapshot(twin, &twin_count);
+        lk_assert(twin_count == count && memcmp(twin_bytes, bytes, count) == 0);
+        lk_assert(direct_hash(twin).low == direct_hash(machine).low);
+        free(twin_bytes);
+    }
+    free(bytes);
+    return is_restored;
+}
+
+static void step_upgrade(uint64_t version)
+{
+    if (twin_restore(&tables[version % ZOO_VERSIONS])) {
+        struct direct *old = machine;
+        machine = twin;
+        twin = old;
+        machine->position = old->position;
+        machine->time_ns = old->time_ns;
+    } else {
+        fprintf(output, "  refused: %s\n", twin->reply);
+    }
+    direct_close(twin);
+}
+
+static void step_tick(enum lockstep_kind kind, uint64_t seconds)
+{
+    machine->time_ns += LOCKSTEP_SECONDS(seconds);
+    events = 0;
+    direct_tick(machine, kind);
+    uint64_t due_ns = machine->table->due_ns(machine->machine);
+    lk_assert(due_ns > machine->time_ns);
+    fprintf(output, "  at %" PRIu64 " s: events=%" PRIu64 " next=", machine->time_ns / LOCKSTEP_SECONDS(1), events);
+    if (due_ns == UINT64_MAX || due_ns == machine->time_ns + 1)
+        fputs(due_ns == UINT64_MAX ? "never\n" : "now\n", output);
+    else
+        fprintf(output, "%" PRIu64 "\n", due_ns / LOCKSTEP_SECONDS(1));
+}
+
+/* Take a job, and let its lease end. */
+static void step_neglect(uint64_t times)
+{
+    for (uint64_t i = 0; i < times && i < 20; i++) {
+        lk_assert(direct_say(machine, ".take keepers {\"lease_ms\":1000}") == 0);
+        machine->time_ns += LOCKSTEP_SECONDS(1);
+        direct_tick(machine, LOCKSTEP_TICK);
+    }
+}
+
+static void step(const char *line, size_t bytes)
+{
+    char text[24] = "", verb[sizeof text] = "";
+    uint64_t number = 0, before = direct_hash(machine).low;
+    memcpy(text, line, bytes < sizeof text ? bytes : sizeof text - 1);
+    (void)sscanf(text, "%s %5" SCNu64, verb, &number);
+    number %= 100000;
+    machine->replies.event = print_event;
+    if (bytes >= 2 && (line[0] == '>' || line[0] == '?')) {
+        (line[0] == '>' ? direct_apply : direct_query)(machine, line + 2, bytes - 2);
+        if (line[0] == '?' || (machine->code != 0 && machine->code != LOCKSTEP_FAULTED))
+            lk_assert(direct_hash(machine).low == before);
+        print_reply();
+    }
+    if (strcmp(verb, "tick") == 0) step_tick(LOCKSTEP_TICK, number);
+    if (strcmp(verb, "skipped") == 0) step_tick(LOCKSTEP_TICK_AFTER_SKIP, number);
+    if (strcmp(verb, "neglect") == 0) step_neglect(number);
+    if (strcmp(verb, "upgrade") == 0) step_upgrade(number);
+    if (strcmp(verb, "events") == 0) shows_events = number != 0;
+    if (strcmp(verb, "mix") == 0) entities_mix(machine->machine, number);
+}
+
+void zoo_play(const char *text, size_t bytes, FILE *out)
+{
+    for (int i = 0; i < ZOO_VERSIONS; i++) tables[i] = entities_machine(&zoo_versions[i]);
+    machine = &machines[0];
+    twin = &machines[1];
+    output = out;
+    shows_events = false;
+    direct_open(machine, &tables[0]);
+    machine->time_ns = LOCKSTEP_SECONDS(100);
+    for (size_t at = 0, length; at < bytes; at += length + 1) {
+        const char *line = text + at, *end = memchr(line, '\n', bytes - at);
+        length = end != NULL ? (size_t)(end - line) : bytes - at;
+        if (line[0] == ' ') continue;
+        fprintf(out, "%.*s\n", (int)length, line);
+        step(line, length);
+    }
+    (void)twin_restore(machine->table);
+    direct_close(twin);
+    direct_close(machine);
+}

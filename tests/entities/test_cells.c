@@ -1,0 +1,219 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_cells.c - cells against a plain array, while another thread writes snapshots. */
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/assert.h"
+#include "base/buffer.h"
+#include "base/random.h"
+#include "statemachine/entities/cells.h"
+#include "statemachine/entities/index.h"
+#include "tests/support/unit.h"
+
+enum { KEYS = 3000 };
+
+static struct cells *cells;
+static struct random source;
+static struct model {
+    bool exists, was_absent;
+    unsigned visits;
+    uint32_t offset; /* of the record in `noise` */
+    struct cell head;
+} models[KEYS];
+static char noise[8192];
+
+static struct spot find(const struct cells *in, uint64_t number)
+{
+    static char key[24];
+    return cells_find(in, number % 2, key, (size_t)sprintf(key, "%u", (unsigned)number / 2));
+}
+
+static void setup(void)
+{
+    cells = cells_open();
+    memset(models, 0, sizeof models);
+    random_seed(&source, unit_seed(1));
+    random_fill(&source, noise, sizeof noise);
+}
+
+static void teardown(void)
+{
+    cells_close(cells);
+}
+
+/* Both types have the same seed, so each hash belongs to two cells. twin: gets the same changes; may be NULL. */
+static void change(struct cells *twin, unsigned count, uint64_t percent_removed)
+{
+    for (unsigned i = 0; i < count; i++) {
+        uint64_t number = random_below(&source, KEYS);
+        struct model *m = &models[number];
+        m->exists = !random_chance(&source, percent_removed, 100);
+        m->was_absent |= !m->exists;
+        m->offset = (uint32_t)random_below(&source, 4096);
+        m->head.record_bytes = (uint32_t)random_below(&source, random_chance(&source, 1, 20) ? 4096 : 20);
+        m->head.due_ns = random_chance(&source, 1, 2) ? NEVER : random_below(&source, 500);
+        struct cells *both[] = {cells, twin, NULL};
+        for (struct cells **in = both; *in != NULL; in++) {
+            struct spot spot = find(*in, number);
+            if (m->exists)
+                cells_put(*in, &spot, m->head, noise + m->offset);
+            else
+                cells_remove(*in, &spot);
+        }
+    }
+}
+
+static unsigned number_of(const struct cell *cell)
+{
+    char key[24] = "";
+    return 2 * (unsigned)atoi(memcpy(key, cell_key(cell), cell->key_bytes)) + cell->type;
+}
+
+START_TEST(cells_keep_their_records_and_give_up_their_timers_in_order)
+{
+    for (uint64_t round = 0; round < unit_rounds(50); round++) {
+        unsigned timers = 0;
+        change(NULL, 5000, random_below(&source, 101));
+        for (unsigned i = 0; i < KEYS; i++) {
+            const struct cell *cell = find(cells, i).cell;
+            lk_assert((cell != NULL) == models[i].exists);
+            if (cell == NULL) continue;
+            lk_assert(cell->record_bytes == models[i].head.record_bytes && cell->due_ns == models[i].head.due_ns);
+            lk_assert(memcmp(cell_record(cell), noise + models[i].offset, cell->record_bytes) == 0);
+            timers += cell->due_ns != NEVER;
+        }
+        for (uint64_t last_ns = 0; cells_due_ns(cells) != NEVER; timers--) {
+            unsigned number = number_of(cells_earliest(cells));
+            struct spot spot = find(cells, number);
+            lk_assert(spot.cell->due_ns == cells_due_ns(cells) && spot.cell->due_ns >= last_ns);
+            last_ns = spot.cell->due_ns;
+            cells_remove(cells, &spot);
+            models[number].exists = false;
+        }
+        ck_assert_uint_eq(timers, 0);
+    }
+    change(NULL, 30 * KEYS, 100);
+    ck_assert(cells_hash(cells).low == 0 && cells_hash(cells).high == 0 && cells_count(cells, 0) == 0);
+}
+END_TEST
+
+struct sink {
+    struct lockstep_writer face;
+    struct cells *cells;
+    struct buffer bytes;
+};
+
+static int sink_write(struct lockstep_writer *writer, const void *bytes, size_t count)
+{
+    return buffer_append(&((struct sink *)(void *)writer)->bytes, bytes, count) ? 0 : -1;
+}
+
+static struct sink freeze(struct cells *frozen, size_t limit_bytes)
+{
+    struct sink sink = {.face.write = sink_write, .cells = frozen};
+    buffer_open(&sink.bytes, limit_bytes);
+    (void)cells_freeze(frozen);
+    return sink;
+}
+
+static void *write_all(void *argument)
+{
+    struct sink *sink = argument;
+    return cells_write(sink->cells, &sink->face) == 0 ? sink : NULL;
+}
+
+static struct cells *restore(const struct buffer *bytes)
+{
+    struct cells *restored = cells_open();
+    for (size_t at = 0; at < buffer_count(bytes);) {
+        const struct cell *cell = (const void *)(buffer_bytes(bytes) + at);
+        struct spot spot = find(restored, number_of(cell));
+        cells_put(restored, &spot, *cell, cell_record(cell));
+        at += cell_bytes(cell);
+    }
+    return restored;
+}
+
+/* Y22, Y23. The twin is restored in each round, and is written at rest. */
+START_TEST(snapshot_beside_changes_equals_that_of_a_restored_twin)
+{
+    struct cells *twin = cells_open();
+    change(twin, 100, 0);
+    for (uint64_t round = 0; round < unit_rounds(100); round++) {
+        bool fails = round % 5 == 4;
+        struct sink busy = freeze(cells, fails ? 1 : INT32_MAX), quiet = freeze(twin, INT32_MAX);
+        pthread_t writer;
+        void *written;
+        ck_assert_ptr_nonnull(write_all(&quiet));
+        cells_close(twin);
+        twin = restore(&quiet.bytes);
+        change(twin, (unsigned)random_below(&source, 30), 50);
+        ck_assert_int_eq(pthread_create(&writer, NULL, write_all, &busy), 0);
+        change(twin, 2000, random_below(&source, 90));
+        pthread_join(writer, &written);
+        cells_thaw(cells);
+        ck_assert((written == NULL) == fails);
+        ck_assert(fails ||
+                  (buffer_count(&busy.bytes) == buffer_count(&quiet.bytes) &&
+                   memcmp(buffer_bytes(&busy.bytes), buffer_bytes(&quiet.bytes), buffer_count(&busy.bytes)) == 0));
+        ck_assert_uint_eq(number_of(cells_earliest(cells)), number_of(cells_earliest(twin)));
+        buffer_close(&busy.bytes);
+        buffer_close(&quiet.bytes);
+    }
+    cells_close(twin);
+}
+END_TEST
+
+static bool visit(void *context, const struct cell *cell)
+{
+    (void)context;
+    models[number_of(cell)].visits++;
+    return random_chance(&source, 9, 10);
+}
+
+START_TEST(walk_between_changes_visits_each_lasting_cell_once)
+{
+    change(NULL, 30 * KEYS, 0);
+    for (uint64_t next = 0; (next = cells_walk(cells, next, visit, NULL)) != 0;) change(NULL, 10, 50);
+    for (unsigned i = 0; i < KEYS; i++)
+        lk_assert(models[i].visits == 1 || (models[i].visits == 0 && models[i].was_absent));
+}
+END_TEST
+
+/* All hashes fall into the last shard: spread over that shard, or crowded at its very end. */
+START_TEST(shard_grows_and_shrinks_whatever_its_hashes_are)
+{
+    static uint64_t hashes[KEYS];
+    struct index *index = calloc(1, sizeof *index);
+    for (unsigned i = 0; i < KEYS; i++) {
+        hashes[i] = (UINT64_C(1) << INDEX_HASH_BITS) - 1 - random_below(&source, _i == 0 ? 1 << INDEX_TAG_BITS : 5000);
+        lk_assert(index_add(index, hashes[i], i + 1));
+    }
+    for (unsigned i = 0; i < KEYS; i++) {
+        uint64_t place;
+        for (uint32_t nth = 0; (place = index_place(index, hashes[i], nth)) != i + 1; nth++)
+            lk_assert(place > i && hashes[place - 1] == hashes[i]);
+        index_remove(index, hashes[i], place);
+    }
+    ck_assert(!index_seek(index, &(uint64_t){0}));
+    ck_assert_uint_lt(index->shards[INDEX_SHARDS - 1].room, 100);
+    index_close(index);
+    free(index);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, setup, teardown);
+    tcase_add_test(tests, cells_keep_their_records_and_give_up_their_timers_in_order);
+    tcase_add_test(tests, snapshot_beside_changes_equals_that_of_a_restored_twin);
+    tcase_add_test(tests, walk_between_changes_visits_each_lasting_cell_once);
+    tcase_add_loop_test(tests, shard_grows_and_shrinks_whatever_its_hashes_are, 0, 2);
+}
+
+int main(void)
+{
+    return unit_main("cells", add);
+}

@@ -1,0 +1,106 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_types.c - an author's mistakes are named when the plugin is loaded, or when the upgrade is tried. */
+#include <string.h>
+
+#include "tests/entities/zoo.h"
+#include "tests/support/unit.h"
+
+/* clang-format off */
+struct sound { uint32_t a; };             LOCKSTEP_LAYOUT(sound, a);
+struct gap { uint8_t a; uint32_t b; };    LOCKSTEP_LAYOUT(gap, a, b);
+struct tail { uint32_t a; uint8_t b; };   LOCKSTEP_LAYOUT(tail, a, b);
+struct huge { uint8_t a[16001]; };        LOCKSTEP_LAYOUT(huge, a);
+
+#define RULES(...) .rules = (const struct lockstep_rule[]){__VA_ARGS__, {0}}
+#define PHASES(...) .phases = (const char *const[]){__VA_ARGS__, NULL}
+static const struct {
+    struct lockstep_behaviour behaviour; /* missing members are filled in */
+    const char *why;
+} mistakes[] = {
+    {{.record = &gap_layout}, "type t: struct gap has padding or a missing field in front of `b`"},
+    {{.record = &tail_layout}, "struct tail has 8 bytes, but its named fields have 5"},
+    {{.record = &huge_layout}, "the limit is 16000"},
+    {{.type = "a:b"}, "the type of behaviour 2 must have"},
+    {{.type = "dog"}, "two types are named dog"},
+    {{PHASES("a", "a")}, "two phases are named a"},
+    {{PHASES("a b")}, "the name of phase 0"},
+    {{RULES(LOCKSTEP_ON(0, gap, NULL, 0))}, "rule 1: struct gap has padding"},
+    {{RULES(LOCKSTEP_ON(3, sound, NULL, 0))}, "rule 1: it names an unknown phase"},
+    {{RULES(LOCKSTEP_ON(0, sound, NULL, LOCKSTEP_ANY))}, "rule 1: it names an unknown phase"},
+    {{RULES(LOCKSTEP_ON(0, sound, NULL, 0), LOCKSTEP_ON(0, sound, NULL, 1))}, "rule 2: rule 1 is for the same case"},
+    {{RULES(LOCKSTEP_AFTER(0, 0, NULL, 0), LOCKSTEP_AFTER(0, 0, NULL, 1))}, "rule 2: rule 1 is for the same case"},
+    {{RULES(LOCKSTEP_AFTER(15, 0, NULL, 0))}, "a timer takes 1 ms"},
+    {{.on_fault = LOCKSTEP_ESCALATE}, "need each other"},
+    {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "elk"}, "the supervisor elk is no type"},
+    {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "dog"}, "needs a rule LOCKSTEP_ON_FAULT"},
+    {{.on_fault = LOCKSTEP_ESCALATE, .supervisor = "t", RULES(LOCKSTEP_ON_FAULT(0, NULL, 0))}, "form a circle"},
+};
+
+/* Changes of a list of two 16-bit numbers. */
+static const struct {
+    uint32_t from, to, item_bytes, items;
+    const char *why; /* "" = the change is allowed */
+} changes[] = {
+    {LOCKSTEP_UNSIGNED, LOCKSTEP_SIGNED, 4, 2, ""},
+    {LOCKSTEP_SIGNED, LOCKSTEP_SIGNED, 2, 3, ""},
+    {LOCKSTEP_UNSIGNED, LOCKSTEP_SIGNED, 2, 2, "gets a sign"},
+    {LOCKSTEP_SIGNED, LOCKSTEP_UNSIGNED, 8, 2, "loses its sign"},
+    {LOCKSTEP_SIGNED, LOCKSTEP_SIGNED, 8, 1, "becomes shorter"},
+    {LOCKSTEP_SIGNED, LOCKSTEP_SIGNED, 1, 8, "becomes narrower"},
+    {LOCKSTEP_SIGNED, LOCKSTEP_TEXT, 1, 8, "between text and number"},
+};
+/* clang-format on */
+
+START_TEST(mistake_in_a_behaviour_is_named)
+{
+    char why[WHY_BYTES] = "";
+    struct lockstep_entities zoo = zoo_versions[_i % ZOO_VERSIONS];
+    ck_assert_msg(entities_check(&zoo, why), "%s", why);
+    const struct lockstep_behaviour *dog = zoo_versions[0].behaviours[1];
+    struct lockstep_behaviour wrong = mistakes[_i].behaviour;
+    wrong.size = sizeof wrong;
+    if (wrong.type == NULL) wrong.type = "t";
+    if (wrong.record == NULL) wrong.record = dog->record;
+    if (wrong.phases == NULL) wrong.phases = dog->phases;
+    if (wrong.rules == NULL) wrong.rules = dog->rules;
+    zoo.behaviours = (const struct lockstep_behaviour *const[]){dog, &wrong, NULL};
+    ck_assert(!entities_check(&zoo, why));
+    ck_assert_msg(strstr(why, mistakes[_i].why) != NULL, "%s", why);
+}
+END_TEST
+
+START_TEST(field_may_change_only_if_every_value_fits)
+{
+    char why[WHY_BYTES] = "";
+    uint32_t bytes = changes[_i].items * changes[_i].item_bytes;
+    const struct lockstep_layout from = {"r", 4, 1, {{"f", changes[_i].from, 0, 4, 2}}};
+    const struct lockstep_layout to = {"r", bytes, 1, {{"f", changes[_i].to, 0, bytes, changes[_i].item_bytes}}};
+    struct conversion conversion;
+    ck_assert(conversion_plan(&from, &to, &conversion, why) == (changes[_i].why[0] == 0));
+    ck_assert_msg(strstr(why, changes[_i].why) != NULL, "%s", why);
+}
+END_TEST
+
+struct cart {
+    uint32_t total, items[200];
+};
+LOCKSTEP_LAYOUT(cart, total, items);
+
+START_TEST(last_list_is_stored_up_to_its_last_item)
+{
+    ck_assert_uint_eq(record_stored_bytes(&cart_layout, &(struct cart){0}), 4);
+    ck_assert_uint_eq(record_stored_bytes(&cart_layout, &(struct cart){.items[2] = 1}), 16);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_loop_test(tests, mistake_in_a_behaviour_is_named, 0, sizeof mistakes / sizeof mistakes[0]);
+    tcase_add_loop_test(tests, field_may_change_only_if_every_value_fits, 0, sizeof changes / sizeof changes[0]);
+    tcase_add_test(tests, last_list_is_stored_up_to_its_last_item);
+}
+
+int main(void)
+{
+    return unit_main("types of entities", add);
+}

@@ -1,0 +1,141 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* zoo.c - animals do whatever a message says, and differ in their supervision. A box has a field of every kind. */
+#include "tests/entities/zoo.h"
+
+#include <string.h>
+
+/* clang-format off */
+enum { AWAKE, ASLEEP, ALERT };
+static const char *const animal_phases[] = {"awake", "asleep", "alert", NULL};
+
+struct animal { int32_t n; char plan[28]; };               LOCKSTEP_LAYOUT(animal, n, plan);
+struct act { int32_t n; char as[32], then[28], to[16]; };  LOCKSTEP_LAYOUT(act, n, as, then, to);
+struct feed { int32_t n; };                                LOCKSTEP_LAYOUT(feed, n);
+struct seen { uint64_t number; char key[24]; };            LOCKSTEP_LAYOUT(seen, number, key);
+struct padded { uint8_t a; uint32_t b; };                  LOCKSTEP_LAYOUT(padded, a, b);
+struct heavy { char text[16000]; };                        LOCKSTEP_LAYOUT(heavy, text);
+LOCKSTEP_LAYOUT_EMPTY(wake);
+/* As another source file might define `feed`. */
+static const struct lockstep_layout narrow_feed = {"feed", 1, 1, {{"n", LOCKSTEP_SIGNED, 0, 1, 1}}};
+/* clang-format on */
+
+static void animal_send(struct lockstep_turn *turn, const struct act *act)
+{
+    char type[4] = "";
+    memcpy(type, act->to, 3);
+    struct lockstep_address to = lockstep_address_text(type, act->to + 4);
+    struct act next = {.n = act->n};
+    strcpy(next.as, act->then);
+    if (strstr(act->as, "tell")) lockstep_tell(turn, to, &act_layout, &next);
+    if (strstr(act->as, "echo")) lockstep_tell(turn, turn->sender, &act_layout, act);
+    if (strstr(act->as, "narrow")) lockstep_tell(turn, to, &narrow_feed, &(int8_t){-3});
+    if (strstr(act->as, "padded")) LOCKSTEP_TELL(turn, "cat", 1, padded, 0);
+    if (strstr(act->as, "job")) LOCKSTEP_JOB(turn, "keepers", feed, .n = act->n);
+    for (int i = 0; i < act->n && i < 5000 && strstr(act->as, "herd"); i++)
+        lockstep_tell(turn, lockstep_address_number(type, (uint64_t)i), &act_layout, &next);
+    for (int i = 0; i < 300 && strstr(act->as, "heavy"); i++) LOCKSTEP_TELL(turn, "cat", 1, heavy, "");
+    for (int i = 2; i < 8 && strstr(act->as, "pairs"); i++)
+        LOCKSTEP_TELL(turn, "cat", (uint64_t)i % 2, feed, .n = i / 2);
+}
+
+/* Do each action that act->as names. */
+static int animal_act(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct animal *animal = record;
+    const struct act *act = message;
+    struct seen seen = {.number = turn->self.number};
+    snprintf(seen.key, sizeof seen.key, "%s", turn->self.text);
+    animal_send(turn, act);
+    if (strstr(act->as, "count")) animal->n = animal->n % 1000000 + 1;
+    if (strstr(act->as, "code")) animal->n = turn->code;
+    if (strstr(act->as, "plan")) strcpy(animal->plan, act->then);
+    if (strstr(act->as, "litter")) animal->plan[20] = 'x';
+    if (strstr(act->as, "overrun")) memset(animal->plan, 'x', sizeof animal->plan);
+    if (strstr(act->as, "answer")) lockstep_answer(turn, &seen_layout, &seen);
+    if (strstr(act->as, "sleep")) lockstep_become(turn, ASLEEP);
+    if (strstr(act->as, "alert")) lockstep_become(turn, ALERT);
+    if (strstr(act->as, "stray")) lockstep_become(turn, 3);
+    if (strstr(act->as, "timer")) lockstep_timer_at(turn, LOCKSTEP_SECONDS(act->n));
+    if (strstr(act->as, "resume")) lockstep_decide(turn, "cub", LOCKSTEP_RESUME);
+    if (strstr(act->as, "restart")) lockstep_decide(turn, "cub", LOCKSTEP_RESTART);
+    if (strstr(act->as, "end")) lockstep_end(turn);
+    if (strstr(act->as, "refuse")) return lockstep_refuse(turn, 7, "not\nnow");
+    if (strstr(act->as, "fail")) return lockstep_fail(turn, "ouch");
+    return strstr(act->as, "return") ? act->n : 0;
+}
+
+/* For timers, returned messages and faults of cubs. */
+static int animal_follow_plan(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct act act = {.n = 1};
+    (void)message;
+    strcpy(act.as, ((struct animal *)record)->plan);
+    return animal_act(turn, record, &act);
+}
+
+/* Appends a digit, so that the record shows the order of messages. */
+static int animal_feed(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct animal *animal = record;
+    (void)turn;
+    animal->n = animal->n % 1000000 * 10 + ((const struct feed *)message)->n % 10;
+    return 0;
+}
+
+enum { CAT_RULES = 3 }; /* only cats have the first rules */
+static const struct lockstep_rule animal_rules[] = {
+    LOCKSTEP_ON_RETURN(AWAKE, act, animal_follow_plan, AWAKE),
+    LOCKSTEP_ON_RETURN(AWAKE, feed, animal_follow_plan, AWAKE),
+    LOCKSTEP_ON_FAULT(AWAKE, animal_follow_plan, AWAKE),
+    LOCKSTEP_ON(LOCKSTEP_ANY, act, animal_act, LOCKSTEP_SAME),
+    LOCKSTEP_ON(AWAKE, feed, animal_feed, AWAKE),
+    LOCKSTEP_ON(ASLEEP, wake, NULL, AWAKE),
+    LOCKSTEP_AFTER(LOCKSTEP_SECONDS(10), ASLEEP, animal_follow_plan, ASLEEP),
+    LOCKSTEP_AFTER(0, ALERT, animal_follow_plan, ALERT),
+    {0},
+};
+
+static int box_fill(struct lockstep_turn *turn, void *record, const void *message)
+{
+    memcpy(record, message, turn->rule->message->bytes);
+    return 0;
+}
+
+/* clang-format off */
+#define TYPE(name, layout, ...) {.size = sizeof(struct lockstep_behaviour), .type = name, .record = &layout, __VA_ARGS__}
+#define ANIMAL(name, ...) TYPE(name, animal_layout, .phases = animal_phases, __VA_ARGS__)
+static const struct lockstep_behaviour
+    cat = ANIMAL("cat", .rules = animal_rules),
+    dog = ANIMAL("dog", .rules = animal_rules + CAT_RULES, .on_fault = LOCKSTEP_RESTART, .count_max = 2),
+    fox = ANIMAL("fox", .rules = animal_rules + CAT_RULES, .on_fault = LOCKSTEP_STOP),
+    cub = ANIMAL("cub", .rules = animal_rules + CAT_RULES, .on_fault = LOCKSTEP_ESCALATE, .supervisor = "cat");
+
+struct box { uint64_t big; int64_t low; char text[13]; int8_t tiny; int16_t list[5]; };
+struct wider { int32_t added, list[6], tiny; char text[16]; uint64_t big; };
+struct narrower { uint32_t big; };
+LOCKSTEP_LAYOUT(box, big, low, text, tiny, list);
+LOCKSTEP_LAYOUT(wider, added, list, tiny, text, big);
+LOCKSTEP_LAYOUT(narrower, big);
+static const struct lockstep_layout short_act = {"act", 4, 1, {{"n", LOCKSTEP_SIGNED, 0, 4, 4}}};
+
+#define PHASES(...) .phases = (const char *const[]){__VA_ARGS__, NULL}
+#define RULES(...) .rules = (const struct lockstep_rule[]){__VA_ARGS__, {0}}
+static const struct lockstep_behaviour
+    box = TYPE("box", box_layout, PHASES("empty", "full", "open"),
+               RULES(LOCKSTEP_ON(LOCKSTEP_ANY, box, box_fill, 1), LOCKSTEP_ON(LOCKSTEP_ANY, wake, NULL, 2),
+                     LOCKSTEP_ON(2, wake, NULL, 0), LOCKSTEP_AFTER(LOCKSTEP_SECONDS(50), 2, NULL, 0))),
+    wider_box = TYPE("box", wider_layout, PHASES("new", "open", "full"),
+                     RULES({LOCKSTEP_MESSAGE, 0, 1, &short_act, box_fill, 0}, LOCKSTEP_AFTER(LOCKSTEP_SECONDS(5), 2, NULL, 1))),
+    narrower_box = TYPE("box", narrower_layout, PHASES("empty", "full", "open"), RULES({0})),
+    box_without_full = TYPE("box", box_layout, PHASES("empty", "open"), RULES({0}));
+
+#define VERSION(text, ...) {sizeof(struct lockstep_entities), LOCKSTEP_ENTITIES_ABI, "zoo", text, \
+                            (const struct lockstep_behaviour *const[]){__VA_ARGS__, NULL}}
+const struct lockstep_entities zoo_versions[ZOO_VERSIONS] = {
+    VERSION("0", &cat, &dog, &fox, &cub, &box),
+    VERSION("1", &wider_box, &cub, &fox, &dog, &cat),
+    VERSION("2", &cat, &dog, &fox, &cub, &narrower_box),
+    VERSION("3", &cat, &dog, &fox, &cub, &box_without_full),
+    VERSION("4", &cat, &dog, &fox, &cub),
+};
+/* clang-format on */

@@ -1,0 +1,19 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* zoo.h - entities for tests, and a rig that runs them without a runner. */
+#ifndef LOCKSTEP_TESTS_ENTITIES_ZOO_H
+#define LOCKSTEP_TESTS_ENTITIES_ZOO_H
+
+#include <stdio.h>
+
+#include "statemachine/entities/entities.h"
+#include "tests/support/direct.h"
+
+/* Version 0 is the usual version. The others differ in the type `box`; see zoo.c. */
+enum { ZOO_VERSIONS = 5 };
+extern const struct lockstep_entities zoo_versions[ZOO_VERSIONS];
+
+/* Run the steps of a transcript (README.md) on a new machine, and write the transcript with the real results to `out`.
+ * At the end a second machine is restored from a snapshot. Aborts unless both have equal hashes and snapshots. */
+void zoo_play(const char *text, size_t bytes, FILE *out);
+
+#endif

@@ -1,0 +1,58 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* fuzz_entity_state.c - the input changes bytes of a snapshot that has every kind of cell. If a version restores the result,
+ * then that machine must survive commands, ticks and queries. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "tests/entities/zoo.h"
+
+int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
+
+enum { CELLS_BYTES = 1024, CHANGES_MAX = 8 };
+
+static const char *const commands[] = {
+    "fox/1 act {\"as\":\"sleep job tell\",\"to\":\"box/3\"}",
+    "cat/1 act {\"as\":\"job plan\",\"then\":\"job\"}",
+    "cub/1 act {\"as\":\"fail\"}",
+    "box/1 box {\"text\":\"a\",\"list\":[1,2]}",
+    ".take keepers",
+    ".fail 1.2 {\"attempt\":1}",
+    ".again 1.1",
+    ".done 3.1 feed",
+};
+static struct direct machine;
+
+static void run_commands(void)
+{
+    for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) (void)direct_say(&machine, commands[i]);
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
+{
+    static uint8_t *sound;
+    static size_t size;
+    struct lockstep_machine table = entities_machine(&zoo_versions[0]);
+    if (sound == NULL) {
+        direct_open(&machine, &table);
+        run_commands();
+        sound = direct_snapshot(&machine, &size);
+        direct_close(&machine);
+    }
+    /* A change is a distance from the end and a byte. Half of the changes fall among the cells. */
+    uint8_t *changed = memcpy(malloc(size), sound, size);
+    for (size_t i = 0; i + 3 <= count && i < 3 * CHANGES_MAX; i += 3)
+        changed[size - 1 - (size_t)(bytes[i] / 2 << 8 | bytes[i + 1]) % (bytes[i] % 2 ? size : CELLS_BYTES)] =
+            bytes[i + 2];
+    table = entities_machine(&zoo_versions[count % 2]);
+    direct_open(&machine, &table);
+    if (direct_restore(&machine, changed, size, SIZE_MAX) == 0) {
+        machine.time_ns = LOCKSTEP_HOURS(1);
+        direct_tick(&machine, LOCKSTEP_TICK);
+        run_commands();
+        (void)direct_ask(&machine, ".list");
+        (void)direct_ask(&machine, ".letters");
+    }
+    direct_close(&machine);
+    free(changed);
+    return 0;
+}
