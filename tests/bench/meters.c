@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* meters.c - entities for the benchmark: `meter` has a record of 24 bytes, `panel` of 64 bytes. */
-#include <lockstep/entity.h>
+#include "lockstep/entity.h"
 
 /* clang-format off */
 struct meter { uint64_t sum, low, high; };             LOCKSTEP_LAYOUT(meter, sum, low, high);
