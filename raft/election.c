@@ -265,6 +265,8 @@ void raft_election_hear_leader(struct raft *r)
     uint64_t promise_ns = r->options.lease_ns != 0 ? r->now_ns + r->options.election_timeout_ns_min : 0;
     if (r->promise_ns < promise_ns) r->promise_ns = promise_ns;
     r->promised_to = r->leader;
+    if (r->grant_to != r->leader)
+        r->grant_to = 0; /* a vote that still waits for the disk is for a loser of this term */
     restart_election_timer(r);
 }
 
