@@ -43,7 +43,7 @@ struct node_reports {
     struct report own;
     struct report_peer peers[RAFT_MEMBERS_MAX]; /* by peer number */
     uint64_t due_ns;                            /* when to report and compare again */
-    unsigned named;                             /* the peer that node_member_past() named last */
+    unsigned named;                             /* node_member_past() begins behind this peer */
                                                 /* The alarm. */
     uint32_t differing;                         /* a bit for each peer that differs from this node; 0 = no alarm */
     enum majority majority;
@@ -51,12 +51,14 @@ struct node_reports {
 };
 
 /* Whether this node's machine is behind all checkpoints of the new report, and has yet to pass those of the old report.
- * Then the old hashes must stay, or a replica that always lags would never be compared. */
+ * Then the old hashes must stay, or a replica that always lags would never be compared. A machine that has just started
+ * has no checkpoint, and gets none in an idle cluster, so its newest hashes count, too. */
 static bool report_comes_too_early(const struct node *node, const struct report *old, const struct report *newer)
 {
     const struct runner_hashes *own = node->reports->own.hashes;
+    raft_index reached = own[0].index > own[1].index ? own[0].index : own[1].index;
     return newer->boot == old->boot && newer->decided == old->decided &&
-           own[1].index < newer->hashes[REPORT_HASHES - 1].index && own[1].index < old->hashes[1].index;
+           reached < newer->hashes[REPORT_HASHES - 1].index && reached < old->hashes[1].index;
 }
 
 void node_report_message(struct node *node, const struct transport_message *message)
@@ -269,6 +271,8 @@ static void reports_alarm(struct node *node)
         if (peer->ours.index != index) report_log(node, node->identity.name, &peer->ours, evidence);
         report_log(node, name, &peer->theirs, evidence);
         index = peer->ours.index;
+        /* D3: ask the majority first. A member without a state hash may have the same wrong state as this node. */
+        if (peer->majority == MAJORITY_ELSEWHERE) r->named = number + RAFT_MEMBERS_MAX - 1;
         text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", name);
     }
     snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at block %" PRIu64 ": %s", names,

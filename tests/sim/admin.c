@@ -128,7 +128,7 @@ static void admin_help_leader(struct world *world)
 /* A single voter is always the majority. Without snapshots, no learner can take over that voter's tainted state. */
 static void admin_restart_tainted(struct world *world)
 {
-    if (!world->plan.hides_snapshots || checks_voters(world) > 1) return;
+    if ((!world->plan.hides_snapshots && world->plan.snapshot_after_bytes != 0) || checks_voters(world) > 1) return;
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         if ((world->tainted >> m->i & 1) != 0 && world_serves(m)) admin_restart(m);
 }

@@ -120,6 +120,40 @@ START_TEST(member_that_agreed_before_the_difference_began_makes_no_majority)
 }
 END_TEST
 
+START_TEST(machine_that_starts_behind_the_last_checkpoint_is_compared_in_an_idle_cluster) /* D1 */
+{
+    begin();
+    for (unsigned i = 0; i < 12; i++) {
+        propose_to(0);
+        cluster_run(cluster, SECOND);
+    }
+    propose_to(0);
+    cluster_run(cluster, 50 * CLUSTER_MS);
+    cluster_machine_kill(cluster,
+                         follower); /* the next machine takes a snapshot, from which the third machine starts */
+    cluster_run(cluster, 250 * CLUSTER_MS);
+    cluster_machine_kill(cluster, follower);
+    cluster_run(cluster, 50 * CLUSTER_MS);
+    make_differ(follower);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.states_taken, 1);
+}
+END_TEST
+
+/* The member without a hash takes no snapshots either, so asking that member would cost 5 s. */
+START_TEST(state_comes_from_the_majority_and_not_from_a_member_without_a_hash) /* D3 */
+{
+    begin_with((struct cluster_options){.nodes = 5});
+    unsigned odd = leader == 4 ? 3 : 4;
+    for (unsigned i = 0; i < 2; i++) {
+        cluster_machine_fault(cluster, (unsigned)_i,
+                              (struct cluster_fault){.call = i == 0 ? CALL_HASH : CALL_SNAPSHOT});
+        fill_log();
+    }
+    make_differ(odd);
+    ck_assert_uint_eq(status_of(cluster, odd).counters.states_taken, 1);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
@@ -129,6 +163,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, replica_without_snapshots_that_differs_applies_the_log_again);
     tcase_add_loop_test(tests, replicas_that_all_differ_warn_and_stay_ready, 2, 4);
     tcase_add_test(tests, member_that_agreed_before_the_difference_began_makes_no_majority);
+    tcase_add_test(tests, machine_that_starts_behind_the_last_checkpoint_is_compared_in_an_idle_cluster);
+    tcase_add_loop_test(tests, state_comes_from_the_majority_and_not_from_a_member_without_a_hash, 0, 3);
 }
 
 int main(void)
