@@ -24,8 +24,8 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
     if (code == 0) code = message_read(e, scan, &envelope);
     if (code == 0) code = turn_take(e, &envelope);
     if (code != 0) return code;
-    e->reply_end = stpcpy(e->reply_end, e->types[envelope.to.type].behaviour->phases[e->turn.next_phase]);
-    if (e->turn.answer != NULL) e->reply_end = spell_record(stpcpy(e->reply_end, " "), e->turn.answer, &e->answer);
+    e->reply_end = spell_word(e->reply_end, e->types[envelope.to.type].behaviour->phases[e->turn.next_phase]);
+    if (e->turn.answer != NULL) e->reply_end = spell_record(spell_word(e->reply_end, " "), e->turn.answer, &e->answer);
     return 0;
 }
 
@@ -56,7 +56,7 @@ static void entities_serve(struct entities *e, const struct verb *verbs, const u
 {
     e->reply_end = e->reply;
     int32_t code = verbs_run(e, verbs, scan_of(text, bytes, e->why));
-    if (code != 0) e->reply_end = stpcpy(e->reply, e->why);
+    if (code != 0) e->reply_end = spell_word(e->reply, e->why);
     mail_drain(e);
     if (!e->mail.failed && !cells_have_failed(e->cells))
         replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, e->reply,

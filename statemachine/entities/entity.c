@@ -21,7 +21,7 @@ void entity_load(struct entities *e, uint8_t type, const struct cell *cell)
 static char *entity_spell_as(const struct entities *e, char *to, const struct cell *head, const char *condition)
 {
     const struct lockstep_behaviour *behaviour = e->types[head->type].behaviour;
-    to = stpcpy(stpcpy(to, behaviour->phases[head->phase]), condition);
+    to = spell_word(spell_word(to, behaviour->phases[head->phase]), condition);
     to = spell_number(to, head->due_ns != NEVER ? head->due_ns : 0);
     *to++ = ' ';
     return spell_record(to, behaviour->record, &e->record);

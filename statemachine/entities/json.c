@@ -12,36 +12,8 @@ enum { HIGH_SURROGATE = 0xd800, LOW_SURROGATE = 0xdc00, SURROGATES = 0x400 };
 
 /* --- reading --- */
 
-static bool scan_is_at_blank(const struct scan *scan)
-{
-    return *scan->at == ' ' || *scan->at == '\n' || *scan->at == '\t' || *scan->at == '\r';
-}
-
-bool scan_is_at_end(struct scan *scan)
-{
-    while (scan->at < scan->end && scan_is_at_blank(scan)) scan->at++;
-    return scan->at == scan->end;
-}
-
-struct word scan_word(struct scan *scan)
-{
-    (void)scan_is_at_end(scan);
-    struct scan rest = *scan;
-    while (rest.at < rest.end && !scan_is_at_blank(&rest) && *rest.at != '{') rest.at++;
-    struct word word = {scan->at, (size_t)(rest.at - scan->at)};
-    scan->at = rest.at;
-    return word;
-}
-
-bool word_is(struct word word, const char *name)
-{
-    size_t i = 0;
-    while (i < word.bytes && name[i] != 0 && name[i] == word.text[i]) i++;
-    return i == word.bytes && name[i] == 0;
-}
-
 /* Pass blanks, and this character if it comes next. */
-static bool scan_take(struct scan *scan, char c)
+static inline bool scan_take(struct scan *scan, char c)
 {
     if (scan_is_at_end(scan) || *scan->at != c) return false;
     scan->at++;
@@ -82,7 +54,7 @@ static bool scan_item(struct scan *scan, const struct lockstep_field *field, cha
     if (at == scan->at || value > field_max(field) + is_negative || (at < scan->end && *at == '.')) return false;
     scan->at = at;
     if (is_negative) value = -value;
-    memcpy(to, &value, field->item_bytes);
+    item_write(to, field->item_bytes, value);
     return !is_quoted || scan_take(scan, '"');
 }
 
@@ -158,26 +130,37 @@ static bool scan_pass_value(struct scan *scan)
     return true;
 }
 
-static bool scan_misses_field(const struct scan *scan, const struct lockstep_layout *layout, const char *name)
+static bool scan_misses_field(const struct scan *scan, const struct lockstep_layout *layout, struct word name)
 {
-    why_say(scan->why, "`%s` has no field `%s`; it has%s", layout->name, name,
+    why_say(scan->why, "`%s` has no field `%.*s`; it has%s", layout->name, WORD_SHOWN(name),
             layout->field_count == 0 ? " no fields" : "");
     for (uint32_t i = 0; i < layout->field_count; i++)
         text_append(scan->why, WHY_BYTES, "%s %s", i > 0 ? "," : "", layout->fields[i].name);
     return false;
 }
 
+/* A name needs no escapes, and may have none. */
+static bool scan_name(struct scan *scan, struct word *ret)
+{
+    if (!scan_take(scan, '"')) return false;
+    const char *at = scan->at;
+    while (at < scan->end && *at != '"') at++;
+    *ret = (struct word){scan->at, (size_t)(at - scan->at)};
+    scan->at = at;
+    return scan_take(scan, '"');
+}
+
 /* Read "name": value. seen: a bit for each field that has been read. */
 static bool scan_field(struct scan *scan, const struct lockstep_layout *layout, char *record, uint32_t *seen)
 {
-    char name[2 * LOCKSTEP_WORD_BYTES];
-    if (!scan_string(scan, name, sizeof name)) return scan_misses(scan, "a field's name in double quotes");
+    struct word name;
+    if (!scan_name(scan, &name)) return scan_misses(scan, "a field's name in double quotes");
     if (!scan_take(scan, ':')) return scan_misses(scan, "':'");
     uint32_t i = 0;
-    while (i < layout->field_count && strcmp(layout->fields[i].name, name) != 0) i++;
+    while (i < layout->field_count && !word_is(name, layout->fields[i].name)) i++;
     if (i == layout->field_count)
         return scan->is_lenient ? scan_pass_value(scan) : scan_misses_field(scan, layout, name);
-    if ((*seen >> i & 1) != 0) return why_say(scan->why, "`%s` is given twice", name);
+    if ((*seen >> i & 1) != 0) return why_say(scan->why, "`%s` is given twice", layout->fields[i].name);
     *seen |= 1u << i;
     const struct lockstep_field *field = &layout->fields[i];
     char *to = record + field->offset;
@@ -204,11 +187,10 @@ bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *
 
 char *spell_number(char *to, uint64_t number)
 {
-    char digits[20], *at = digits;
-    do *at++ = (char)('0' + number % 10);
-    while ((number /= 10) != 0);
-    while (at > digits) *to++ = *--at;
-    return to;
+    char *end = to + 1;
+    for (uint64_t power = 10; end < to + 20 && number >= power; power *= 10) end++;
+    for (char *at = end; at > to; number /= 10) *--at = (char)('0' + number % 10);
+    return end;
 }
 
 char *spell_string(char *to, const char *text)
@@ -254,7 +236,7 @@ char *spell_record(char *to, const struct lockstep_layout *layout, const void *r
     for (uint32_t i = 0; i < layout->field_count; i++) {
         if (i > 0) *to++ = ',';
         *to++ = '"';
-        to = stpcpy(stpcpy(to, layout->fields[i].name), "\":");
+        to = mempcpy(spell_word(to, layout->fields[i].name), "\":", 2);
         to = spell_value(to, &layout->fields[i], record);
     }
     *to++ = '}';
@@ -263,5 +245,5 @@ char *spell_record(char *to, const struct lockstep_layout *layout, const void *r
 
 char *spell_message(char *to, const struct lockstep_layout *layout, const void *record)
 {
-    return spell_record(stpcpy(stpcpy(to, layout->name), " "), layout, record);
+    return spell_record(spell_word(spell_word(to, layout->name), " "), layout, record);
 }

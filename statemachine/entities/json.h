@@ -27,11 +27,31 @@ static inline struct scan scan_of(const void *text, size_t bytes, char *why)
     return (struct scan){text, text, (const char *)text + bytes, why, false};
 }
 
+/* Words are short, so the plain loops here are faster than calls into the C library. */
+
+/* Pass blanks, which include all control characters. Returns whether nothing else is left. */
+static inline bool scan_is_at_end(struct scan *scan)
+{
+    while (scan->at < scan->end && (unsigned char)*scan->at <= ' ') scan->at++;
+    return scan->at == scan->end;
+}
+
 /* The next word, which ends at a blank or a '{'. */
-struct word scan_word(struct scan *scan);
-/* Whether only blanks are left. */
-bool scan_is_at_end(struct scan *scan);
-bool word_is(struct word word, const char *name);
+static inline struct word scan_word(struct scan *scan)
+{
+    (void)scan_is_at_end(scan);
+    const char *begin = scan->at, *at = begin;
+    while (at < scan->end && (unsigned char)*at > ' ' && *at != '{') at++;
+    scan->at = at;
+    return (struct word){begin, (size_t)(at - begin)};
+}
+
+static inline bool word_is(struct word word, const char *name)
+{
+    size_t i = 0;
+    while (i < word.bytes && name[i] != 0 && name[i] == word.text[i]) i++;
+    return i == word.bytes && name[i] == 0;
+}
 
 /* Read the rest of the text: nothing, or an object. Missing fields are 0. A number or a list may also be written as a string,
  * such as "7" or "1,2,3", so a client need not know the layout. */
@@ -43,5 +63,11 @@ char *spell_number(char *to, uint64_t number);
 char *spell_string(char *to, const char *text);
 char *spell_record(char *to, const struct lockstep_layout *layout, const void *record);
 char *spell_message(char *to, const struct lockstep_layout *layout, const void *record); /* the name, and the record */
+
+static inline char *spell_word(char *to, const char *word)
+{
+    while (*word != 0) *to++ = *word++;
+    return to;
+}
 
 #endif

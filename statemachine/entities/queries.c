@@ -14,7 +14,7 @@ static void queries_spell_entity(struct entities *e, const struct cell *cell)
     struct address address;
     address_of_cell(e, cell, &address);
     entity_load(e, cell->type, cell);
-    e->reply_end = entity_spell(e, stpcpy(stpcpy(e->reply_end, address.text), " "), cell);
+    e->reply_end = entity_spell(e, spell_word(spell_word(e->reply_end, address.text), " "), cell);
 }
 
 int32_t queries_entity(struct entities *e, struct scan *scan)

@@ -91,14 +91,6 @@ uint32_t field_used_bytes(const struct lockstep_field *field, const void *record
     return (used + field->item_bytes - 1) & ~(field->item_bytes - 1);
 }
 
-uint64_t field_item(const struct lockstep_field *field, const void *record, uint32_t at)
-{
-    const uint8_t *item = (const uint8_t *)record + field->offset + at;
-    uint64_t value = field->kind == LOCKSTEP_SIGNED && item[field->item_bytes - 1] >= 0x80 ? UINT64_MAX : 0;
-    for (uint32_t i = field->item_bytes; i > 0; i--) value = value << 8 | item[i - 1];
-    return value;
-}
-
 bool record_clean(const struct lockstep_layout *layout, void *record, char *why)
 {
     for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++) {
@@ -151,8 +143,8 @@ void conversion_run(const struct conversion *conversion, const void *from, void 
         char *item = (char *)to + field->offset;
         for (uint32_t at = 0, used = source != NULL ? field_used_bytes(source, from) : 0; at < used;
              at += source->item_bytes) {
-            uint64_t value = field_item(source, from, at);
-            item = mempcpy(item, &value, field->item_bytes);
+            item_write(item, field->item_bytes, field_item(source, from, at));
+            item += field->item_bytes;
         }
     }
 }

@@ -5,6 +5,7 @@
 #define LOCKSTEP_STATEMACHINE_ENTITIES_RECORD_H
 
 #include <stdbool.h>
+#include <string.h>
 
 #include "lockstep/layout.h"
 
@@ -24,8 +25,26 @@ bool layout_equal(const struct lockstep_layout *a, const struct lockstep_layout 
 
 /* The bytes of a field up to its last item that is not 0. */
 uint32_t field_used_bytes(const struct lockstep_field *field, const void *record);
+
 /* The item of a field that begins `at` bytes into the field. A signed item is extended to 64 bits. */
-uint64_t field_item(const struct lockstep_field *field, const void *record, uint32_t at);
+static inline uint64_t field_item(const struct lockstep_field *field, const void *record, uint32_t at)
+{
+    const uint8_t *item = (const uint8_t *)record + field->offset + at;
+    uint64_t value = field->kind == LOCKSTEP_SIGNED && item[field->item_bytes - 1] >= 0x80 ? UINT64_MAX : 0;
+    if (field->item_bytes == sizeof value)
+        memcpy(&value, item, sizeof value);
+    else
+        for (uint32_t i = field->item_bytes; i > 0; i--) value = value << 8 | item[i - 1];
+    return value;
+}
+
+static inline void item_write(char *to, uint32_t item_bytes, uint64_t value)
+{
+    if (item_bytes == sizeof value)
+        memcpy(to, &value, sizeof value);
+    else
+        for (uint32_t i = 0; i < item_bytes; i++, value >>= 8) to[i] = (char)value;
+}
 
 /* Zero the bytes behind the end of each text, which may differ between replicas. false = a text has no end. */
 bool record_clean(const struct lockstep_layout *layout, void *record, char *why);
