@@ -73,6 +73,7 @@ struct command {
     X(command_propose)                                                                                                 \
     X(command_query)                                                                                                   \
     X(command_tail)                                                                                                    \
+    X(command_machine_build)                                                                                           \
     X(command_machine_try)                                                                                             \
     X(command_machine_upgrade)                                                                                         \
     X(command_machine_store)                                                                                           \

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 # What a machine's author needs: the headers, and the flags to compile with.
 machines_directory = get_option('prefix') / get_option('libdir') / 'lockstep' / 'machines'
-install_headers('../include/lockstep/machine.h', '../include/lockstep/entity.h', '../include/lockstep/layout.h',
-  '../include/lockstep/errors.h', subdir: 'lockstep')
+machine_headers = files('../include/lockstep/machine.h', '../include/lockstep/entity.h', '../include/lockstep/layout.h',
+  '../include/lockstep/errors.h')
+install_headers(machine_headers, subdir: 'lockstep')
 import('pkgconfig').generate(
   name: 'lockstep-machine',
   filebase: 'lockstep-machine',
@@ -19,3 +20,4 @@ dep_statemachine = declare_dependency(include_directories: inc, link_with: lib_s
   dependencies: [dep_base, dep_proto, dep_storage, dep_xxhash, dep_threads, dep_dl])
 
 subdir('machines')
+subdir('sandbox')
