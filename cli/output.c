@@ -130,6 +130,12 @@ void json_null(struct json *json, const char *key)
     fputs("null", json->to);
 }
 
+void json_verbatim(struct json *json, const char *key, const char *value, size_t bytes)
+{
+    json_value_begin(json, key);
+    fwrite(value, 1, bytes, json->to);
+}
+
 void json_id(struct json *json, const char *key, uint64_t id)
 {
     char text[20];

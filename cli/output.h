@@ -30,6 +30,8 @@ void json_signed(struct json *json, const char *key, int64_t value);
 void json_decimal(struct json *json, const char *key, double value, int digits);
 void json_bool(struct json *json, const char *key, bool value);
 void json_null(struct json *json, const char *key);
+/* A value that is JSON already. */
+void json_verbatim(struct json *json, const char *key, const char *value, size_t bytes);
 /* A 64-bit id as text of 16 hex digits: a JSON number cannot hold 64 bits exactly. */
 void json_id(struct json *json, const char *key, uint64_t id);
 /* Bytes as text if they are UTF-8, else as base64 in the field KEY_base64. */

@@ -141,11 +141,6 @@ void address_of_cell(const struct entities *e, const struct cell *cell, struct a
 /* Read "NAME {FIELDS}" into envelope->layout and e->message, for the envelope's kind and receiver. */
 int32_t message_read(struct entities *e, struct scan *scan, struct envelope *envelope);
 
-static inline struct word word_of(const char *text)
-{
-    return (struct word){text, strlen(text)};
-}
-
 static inline struct word address_key(const struct address *address)
 {
     return (struct word){address->text + address->key_at, (size_t)(address->bytes - address->key_at)};

@@ -104,8 +104,7 @@ static uint32_t scan_character(struct scan *scan, uint8_t ret[4])
     return (uint32_t)text_utf8_write((char *)ret, point);
 }
 
-/* Read a string into `room` bytes, with a final 0. to: NULL = only pass the string. */
-static bool scan_string(struct scan *scan, char *to, uint32_t room)
+bool scan_string(struct scan *scan, char *to, uint32_t room)
 {
     uint32_t used = 0;
     if (!scan_take(scan, '"')) return false;
@@ -140,7 +139,7 @@ static bool scan_misses_field(const struct scan *scan, const struct lockstep_lay
 }
 
 /* A name needs no escapes, and may have none. */
-static bool scan_name(struct scan *scan, struct word *ret)
+static inline bool scan_name(struct scan *scan, struct word *ret)
 {
     if (!scan_take(scan, '"')) return false;
     const char *at = scan->at;
@@ -181,6 +180,16 @@ bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *
         if (!scan_field(scan, layout, ret_record, &seen)) return false;
     }
     return scan_is_at_end(scan) || scan_misses(scan, "the end of the text");
+}
+
+bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value)
+{
+    if (!scan_take(scan, '{') && !scan_take(scan, ',')) return false;
+    if (!scan_name(scan, ret_name) || !scan_take(scan, ':') || scan_is_at_end(scan)) return false;
+    const char *value = scan->at;
+    if (!scan_pass_value(scan)) return false;
+    *ret_value = (struct word){value, (size_t)(scan->at - value)};
+    return true;
 }
 
 /* --- writing --- */

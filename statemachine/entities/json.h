@@ -4,6 +4,8 @@
 #ifndef LOCKSTEP_STATEMACHINE_ENTITIES_JSON_H
 #define LOCKSTEP_STATEMACHINE_ENTITIES_JSON_H
 
+#include <string.h>
+
 #include "statemachine/entities/record.h"
 
 /* A record as JSON, with room for some words and a `why`. An escaped byte takes six bytes. */
@@ -21,6 +23,11 @@ struct word {
     size_t bytes; /* 0 = the text has no more words */
 };
 #define WORD_SHOWN(word) (int)((word).bytes < 60 ? (word).bytes : 60), (word).text /* for "%.*s" */
+
+static inline struct word word_of(const char *text)
+{
+    return (struct word){text, strlen(text)};
+}
 
 static inline struct scan scan_of(const void *text, size_t bytes, char *why)
 {
@@ -56,6 +63,10 @@ static inline bool word_is(struct word word, const char *name)
 /* Read the rest of the text: nothing, or an object. Missing fields are 0. A number or a list may also be written as a string,
  * such as "7" or "1,2,3", so a client need not know the layout. */
 bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *ret_record);
+/* For a client, which has no layout: the next field of an object that spell_record() wrote. The value stays JSON. */
+bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value);
+/* Read a string into `room` bytes, with a final 0. to: NULL = only pass the string. Gives no reason. */
+bool scan_string(struct scan *scan, char *to, uint32_t room);
 
 /* These write no final 0, and return the end of their text. A byte that is not UTF-8 becomes \udc80 to \udcff, as in Python's
  * PEP 383; scan_record() reads that back. */

@@ -1,0 +1,78 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_entity_text.c - the translation between the entities' text and the form for people. */
+#include <stdlib.h>
+
+#include "cli/entity_text.h"
+#include "tests/support/unit.h"
+
+static char why[WHY_BYTES];
+
+static void command_check(char *command, const char *expected)
+{
+    ck_assert_pstr_eq(command, expected);
+    free(command);
+}
+
+START_TEST(the_value_of_a_shell_word_is_taken_as_it_is)
+{
+    const char *words[] = {"a/1", "put", "n=-7", "text=\"x\" =\n\xff", "empty=", "stray"};
+    command_check(entity_text_from_words(words, 2, why), "a/1 put");
+    command_check(entity_text_from_words(words, 5, why),
+                  "a/1 put {\"n\":\"-7\",\"text\":\"\\\"x\\\" =\\u000a\\udcff\",\"empty\":\"\"}");
+    command_check(entity_text_from_words(words, 6, why), NULL);
+    ck_assert_ptr_nonnull(strstr(why, "'stray' is not NAME=VALUE"));
+}
+END_TEST
+
+START_TEST(a_line_has_quoted_values_or_a_json_object)
+{
+    command_check(entity_text_from_line(" \n", why), "");
+    command_check(entity_text_from_line("put  a=\"x \\\" y\" b=1,2\r\n", why),
+                  "put {\"a\":\"x \\\" y\",\"b\":\"1,2\"}");
+    command_check(entity_text_from_line("put {\"a\": \"x=y\"}", why), "put {\"a\": \"x=y\"}");
+    command_check(entity_text_from_line("put a=x y", why), NULL);
+}
+END_TEST
+
+START_TEST(an_entity_is_printed_with_its_condition_fields_and_timer)
+{
+    static const char *const cases[][2] = {
+        {"a/1 new running 0 {}", "a/1  new"},
+        {"a/1 on stopped 5 {\"n\":-1,\"l\":[1,2]}", "a/1  on, stopped  n=-1 l=1,2  timer due"},
+        {"a/1 on running 888000000000 {\"s\":\"x\",\"t\":\"x, }\"}", "a/1  on  s=x t=\"x, }\"  timer in 14m48s"},
+        {"a/1 on running 90000000000000 {\"s\":\"\xc2\x9b\"}", "a/1  on  s=\\xc2\\x9b  timer in 1d1h"},
+    };
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        struct entity_line entity;
+        char printed[100];
+        FILE *to = fmemopen(printed, sizeof printed, "w");
+        ck_assert(entity_line_read(word_of(cases[i][0]), &entity));
+        entity_line_print(to, &entity, 5);
+        fclose(to);
+        ck_assert_str_eq(printed, cases[i][1]);
+    }
+}
+END_TEST
+
+START_TEST(a_line_that_is_cut_short_is_not_read)
+{
+    static const char entity[] = "a/1 on running 7 {\"s\":\"}\",\"l\":[1]}", job[] = "3.1 2 a/1 charge {\"cents\":5}";
+    for (size_t bytes = 0; bytes < sizeof entity; bytes++)
+        ck_assert_int_eq(entity_line_read((struct word){entity, bytes}, &(struct entity_line){0}), entity[bytes] == 0);
+    for (size_t bytes = 0; bytes < sizeof job; bytes++)
+        ck_assert_int_eq(job_line_read((struct word){job, bytes}, &(struct job_line){0}), job[bytes] == 0);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_test(tests, the_value_of_a_shell_word_is_taken_as_it_is);
+    tcase_add_test(tests, a_line_has_quoted_values_or_a_json_object);
+    tcase_add_test(tests, an_entity_is_printed_with_its_condition_fields_and_timer);
+    tcase_add_test(tests, a_line_that_is_cut_short_is_not_read);
+}
+
+int main(void)
+{
+    return unit_main("cli entity text", add);
+}
