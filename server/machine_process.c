@@ -104,19 +104,28 @@ static void machine_process_load(struct channel_board *board, const char *direct
     machine_process_fail(board, CAUSE_FILE, LOCKSTEP_EINVAL, why);
 }
 
-/* X3: beyond the limit, malloc() returns NULL. The memory that the runner has reserved so far does not count. */
-static void machine_process_limit(uint64_t memory_bytes)
+struct memory_limit {
+    struct rlimit inherited;
+    uint64_t runner_bytes;  /* in use before the machine was opened */
+    uint64_t machine_bytes; /* 0 = no limit */
+};
+
+/* X3: beyond the limit, malloc() returns NULL. A snapshot gets a quarter more. Otherwise a machine that has leaked all
+ * its memory could never take the snapshot that leaves the leak behind. */
+static void machine_process_limit(void *context, bool snapshotting)
 {
-    struct rlimit limit;
-    if (memory_bytes == 0 || getrlimit(RLIMIT_DATA, &limit) != 0) return;
-    rlim_t wanted = process_memory_read(getpid()).data_bytes + memory_bytes;
+    const struct memory_limit *memory = context;
+    struct rlimit limit = memory->inherited;
+    if (memory->machine_bytes == 0) return;
+    rlim_t wanted = memory->runner_bytes + memory->machine_bytes + (snapshotting ? memory->machine_bytes / 4 : 0);
     if (wanted < limit.rlim_cur) limit.rlim_cur = wanted;
     (void)setrlimit(RLIMIT_DATA, &limit);
 }
 
 void machine_process_main(int argc, char **argv)
 {
-    static const struct runner_env env = {.wake_node = page_wake_node, .wake = page_wake, .wait = page_wait};
+    struct memory_limit limit = {0};
+    const struct runner_env env = {&limit, page_wake_node, page_wake, page_wait, machine_process_limit};
     struct stat memory;
     struct plugin plugin;
     struct runner *runner = NULL;
@@ -134,7 +143,9 @@ void machine_process_main(int argc, char **argv)
     int rc = runner_open(board, &plugin.machine, &env, &runner);
     if (rc == 0 && park_thread_start(&writer, "ls-writer", writer_run, runner) != 0) rc = LOCKSTEP_ENOMEM;
     if (rc != 0) machine_process_fail(board, CAUSE_PROCESS, rc, "");
-    machine_process_limit(board->setup.memory_bytes);
+    limit.runner_bytes = process_memory_read(getpid()).data_bytes;
+    if (getrlimit(RLIMIT_DATA, &limit.inherited) == 0) limit.machine_bytes = board->setup.memory_bytes;
+    machine_process_limit(&limit, false);
     for (;;)
         if (!runner_work(runner)) page_wait(NULL, RUNNER_MACHINE);
 }

@@ -20,6 +20,8 @@ struct runner_env {
     void (*wake)(void *context, enum runner_thread thread);
     /* Sleep until this thread is woken. Called only for a snapshot that is larger than its mailbox. */
     void (*wait)(void *context, enum runner_thread thread);
+    /* A snapshot begins (true) or has ended (false). Only the machine's thread calls this. May be NULL. */
+    void (*snapshotting)(void *context, bool active);
 };
 
 /* Make a runner; the first runner_work() opens the machine. `memory` is a prepared channel. The channel and the table

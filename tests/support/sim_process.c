@@ -83,7 +83,7 @@ static void env_wait(void *context, enum runner_thread thread)
 
 static void process_load(struct sim_process *process)
 {
-    const struct runner_env env = {process, env_wake_node, env_wake, env_wait};
+    const struct runner_env env = {.context = process, .wake_node = env_wake_node, .wake = env_wake, .wait = env_wait};
     struct channel_board *board = process->face.memory;
     struct version_file file = {.bytes = NULL};
     int rc = version_file_read(sim_disk(process->host->disk), process->directory, &board->setup.file, &file);

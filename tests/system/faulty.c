@@ -71,6 +71,7 @@ static int faulty_apply(void *machine, struct lockstep_batch *batch, struct lock
         if (IS("long")) replies->answer(replies, LOCKSTEP_OK, 0, allocate_or_crash(2000000), 2000000);
         if (IS("malloc")) allocate_or_crash(4096 * MIB);
         if (IS("leak")) allocate_or_crash(8 * MIB);
+        for (void *volatile block = faulty; IS("fill") && block != NULL;) block = malloc(sizeof *faulty);
         if (IS("differ") && is_on("differ")) faulty->head.count++;
         if (IS("grow")) {
             faulty->head.ballast_bytes = strtoul(text + strlen("grow"), NULL, 10) * MIB;

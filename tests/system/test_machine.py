@@ -215,6 +215,15 @@ class Crash(SharedFaulty):
 class FaultyCommands(SharedFaulty):
     durability, sections = "memory", {"runner": {"patience": "2s", "memory": "64MiB"}}
 
+    def wait_snapshots(self):
+        """Wait for the snapshots that follow the newest decision."""
+        self.wait(lambda: all(s.snapshot_index >= s.configuration_index for s in (n.status_now() for n in self.nodes.nodes)))
+
+    def test_a_full_memory_leaves_room_for_a_snapshot(self):  # X3
+        self.leader.write(b"fill")
+        self.check_costs_one_error("null when full", SEGV)
+        self.wait_snapshots()
+
     def test_every_kind_of_fault_costs_one_error(self):
         for command, reason in (("null at memory", SEGV), ("loop", "did not return"), ("exit", "ended with exit status 0"),
                                 ("return", "returned -1"), ("long reply", "gave a reply longer"), ("malloc 4 GiB", SEGV)):
@@ -241,7 +250,7 @@ class FaultyCommands(SharedFaulty):
             self.assertRegex(process.run(command, seconds=90, directory=directory)[2], f"Skipped.*{SEGV}")
 
     def test_the_operator_must_confirm_the_skip_of_a_command_that_was_answered(self):  # X5
-        self.wait(lambda: all(s.snapshot_index >= s.configuration_index for s in (n.status_now() for n in self.nodes.nodes)))
+        self.wait_snapshots()
         before = self.count()
         position = self.leader.write(b"fragile").position
         self.wait_level()
