@@ -139,9 +139,17 @@ int32_t jobs_check_room(struct entities *e)
     return REFUSE(e, LOCKSTEP_TOO_MANY, "%d jobs are open; start more workers", JOBS_MAX);
 }
 
+/* Y17: POSITION.NUMBER-MILLISECONDS. A cluster that begins again uses positions a second time, but at a later time. */
+static struct note_key job_new_id(struct entities *e)
+{
+    struct note_key id = note_new_id(e);
+    *spell_number(spell_word(strchr(id.text, 0), "-"), e->time_ns / LOCKSTEP_MILLISECONDS(1)) = 0;
+    return id;
+}
+
 void jobs_add(struct entities *e, const struct envelope *envelope)
 {
-    struct job job = {.id = note_new_id(e)};
+    struct job job = {.id = job_new_id(e)};
     char *text = e->line + sizeof job.head;
     char *end = spell_message(stpcpy(stpcpy(text, envelope->from.text), " "), envelope->layout, &e->message);
     job.text = (struct word){text, (size_t)(end - text)};

@@ -16,9 +16,9 @@ static const char *const commands[] = {
     "cub/1 act {\"as\":\"fail\"}",
     "box/1 box {\"text\":\"a\",\"list\":[1,2]}",
     ".take keepers",
-    ".fail 1.2 {\"attempt\":1}",
+    ".fail 1.2-0 {\"attempt\":1}",
     ".again 1.1",
-    ".done 3.1 feed",
+    ".done 3.1-0 feed",
 };
 static struct direct machine;
 
