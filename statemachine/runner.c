@@ -450,14 +450,15 @@ static const struct lockstep_command *apply_next(struct lockstep_batch *batch)
     return &run->command;
 }
 
-/* Only the commands of the current block are shown. A suspect has no neighbours, so that a fault is its own (X3). */
+/* Only the commands of the current block are shown. X3: nothing is shown up to the end of a suspect's block. Otherwise a
+ * payload that breaks the machine would do so again at each command in front of it. */
 static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t room)
 {
     const struct run *run = (const struct run *)(void *)batch;
     struct block_cursor cursor = run->cursor;
     struct command_view view;
     size_t count = 0;
-    if (run->ended || run->command.position <= run->runner->setup.suspects_last) return 0;
+    if (run->ended || run->header.first_position <= run->runner->setup.suspects_last) return 0;
     while (count < room && block_cursor_next(&cursor, &view))
         if (view.header.kind == COMMAND_MACHINE)
             ret[count++] = (struct lockstep_payload){view.payload, view.header.bytes};

@@ -14,6 +14,7 @@
 #include "server/node/configurations.h"
 #include "server/node/machine.h"
 #include "server/node/proposals.h"
+#include "server/node/ticks.h"
 
 struct known_decision {
     struct decision is;
@@ -171,6 +172,7 @@ void node_decisions_commit(struct node *node, const struct storage_configuration
                  fault_text(record->skipped[0].fault).text);
     } else {
         node_bars_lift(node);
+        node_ticks_forget_skips(node);
         node_log(node, NODE_LOG_INFO, "%s %s (%.12s) applies the commands from position %" PRIu64 " on",
                  node->options.plugin->name, record->active.text, version_hex(&record->active.id).text,
                  record->active_from);

@@ -63,7 +63,6 @@ static const struct node_part *const parts[] = {
     &node_children_part,   /* give committed blocks to the machine's processes, and notice their end */
     &node_answers_part,    /* report the machine's replies */
     &node_machine_part,    /* start the machine, again after a fault, and at a new version */
-    &node_ticks_part,      /* the machine's timers are due */
     &node_pledges_part,    /* decide about a command that no replica can apply */
     &node_divergence_part, /* stop a replica that differs */
     &node_takeover_part,   /* take the state of another member */
@@ -75,6 +74,7 @@ static const struct node_part *const parts[] = {
     &node_forwards_part, /* give up requests that the leader did not answer */
     &node_promise_part,  /* end the previous process's lease promise */
     &node_holds_part,    /* free space in the ring */
+    &node_ticks_part,    /* propose a tick that is due, before clients can take that space */
     &node_reports_part,  /* compare the machine's hashes with those of the other members */
     &node_peers_part,    /* update the transport's connections */
 };

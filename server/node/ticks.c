@@ -8,17 +8,18 @@
 #include "server/node/machine.h"
 #include "server/node/proposals.h"
 
-#define TICKS_LOOK_NS      (2 * NODE_MS)    /* the shortest sleep, for a tick that is due but cannot be appended */
+#define TICKS_GAP_NS       NODE_MS /* between two ticks, so that timers that are close together share a block */
 #define TICKS_REPEAT_NS    (1000 * NODE_MS) /* for a machine whose due time has not moved past the last tick */
 #define TICKS_PAUSE_NS_MIN (1000 * NODE_MS) /* after a skipped tick, because each skip holds up all clients */
 #define TICKS_PAUSE_NS_MAX (64000 * NODE_MS)
 #define TICKS_FORGET_NS    (600000 * NODE_MS) /* the pause doubles if the previous skip is younger than this */
 
 struct node_ticks {
-    bool is_open;           /* a tick waits for its outcome */
-    uint64_t proposed_ns;   /* the log time at which the last tick was proposed */
-    raft_term skipped_term; /* the last tick was skipped, in this term; 0 = it was not */
-    uint64_t skipped_ns, pause_ns;
+    bool is_open;                  /* a tick waits for its outcome */
+    uint64_t proposed_ns;          /* the log time at which the last tick was proposed */
+    raft_term skipped_term;        /* the last tick was skipped, in this term; 0 = it was not */
+    uint64_t skipped_ns, pause_ns; /* of the last skipped tick */
+    uint64_t resume_ns;            /* no tick is proposed before then */
 };
 
 /* How long until the next tick; UINT64_MAX = no tick is wanted. */
@@ -29,9 +30,14 @@ static uint64_t ticks_wait_ns(const struct node *node)
     if (due_ns > INT64_MAX || t->is_open || !raft_is_leader(node->raft) || node_format_level(node) == 1 ||
         node_machine_starting_ns(node) != 0)
         return UINT64_MAX;
-    if (node->now_ns < t->skipped_ns + t->pause_ns) return t->skipped_ns + t->pause_ns - node->now_ns;
     if (due_ns <= t->proposed_ns) due_ns = t->proposed_ns + TICKS_REPEAT_NS;
-    return due_ns > log_ns ? due_ns - log_ns : 0;
+    if (due_ns > log_ns) return due_ns - log_ns;
+    return t->resume_ns > node->now_ns ? t->resume_ns - node->now_ns : 0;
+}
+
+static bool ticks_follow_skip(const struct node *node)
+{
+    return node->ticks->skipped_term != 0 && node->ticks->skipped_term == raft_current_term(node->raft);
 }
 
 static void ticks_turn(struct node *node)
@@ -39,12 +45,12 @@ static void ticks_turn(struct node *node)
     struct node_ticks *t = node->ticks;
     if (!raft_is_leader(node->raft)) t->proposed_ns = 0; /* the next term's log time may be lower */
     if (ticks_wait_ns(node) != 0) return;
-    struct node_command tick = {.kind = t->skipped_term == raft_current_term(node->raft) ? COMMAND_TICK_AFTER_SKIP
-                                                                                         : COMMAND_TICK,
+    struct node_command tick = {.kind = ticks_follow_skip(node) ? COMMAND_TICK_AFTER_SKIP : COMMAND_TICK,
                                 .waits = true};
     if (node_propose_from(node, &tick, NODE_ORIGIN_TICKS, 0) != 0) return;
     t->is_open = true;
     t->proposed_ns = node_proposals_log_ns(node);
+    t->resume_ns = node->now_ns + TICKS_GAP_NS;
     node_wake(node, NODE_LOOP);
 }
 
@@ -59,20 +65,27 @@ void node_ticks_answer(struct node *node, const struct reply *outcome)
     else if (t->pause_ns < TICKS_PAUSE_NS_MAX)
         t->pause_ns *= 2;
     t->skipped_ns = node->now_ns;
+    t->resume_ns = node->now_ns + t->pause_ns;
 }
 
+void node_ticks_forget_skips(struct node *node)
+{
+    *node->ticks = (struct node_ticks){.is_open = node->ticks->is_open};
+}
+
+/* A tick that is due here was refused in this turn. The event that makes room for the tick causes the next turn. */
 static uint64_t ticks_deadline_ns(const struct node *node)
 {
     uint64_t wait_ns = ticks_wait_ns(node);
-    return wait_ns == UINT64_MAX ? UINT64_MAX : node->now_ns + (wait_ns > TICKS_LOOK_NS ? wait_ns : TICKS_LOOK_NS);
+    if (wait_ns == 0 || wait_ns == UINT64_MAX) return UINT64_MAX;
+    return node->now_ns + (wait_ns > TICKS_GAP_NS ? wait_ns : TICKS_GAP_NS);
 }
 
 static void ticks_status(const struct node *node, struct node_status *ret)
 {
-    const struct node_ticks *t = node->ticks;
     if (node_machine_status(node)->tick_due_ns != UINT64_MAX && node_format_level(node) == 1)
         node_warn(ret, "the machine's timers do not run at format level 1; run `lockstep cluster raise`");
-    if (node->now_ns < t->skipped_ns + t->pause_ns)
+    if (ticks_follow_skip(node) && node->now_ns < node->ticks->resume_ns)
         node_warn(ret, "a timer has broken the machine, so all timers wait for up to a minute; see `lockstep machine "
                        "skipped`, and upgrade to a repaired machine");
 }

@@ -7,5 +7,7 @@
 
 /* The outcome of the tick that this node has proposed. */
 void node_ticks_answer(struct node *node, const struct reply *outcome);
+/* Another version is active. That version may be repaired, so its timers get a fresh try, without a pause. */
+void node_ticks_forget_skips(struct node *node);
 
 #endif

@@ -27,7 +27,7 @@ enum cluster_version {
 /* The entities that mean something to the machine. */
 enum {
     CLUSTER_OVERDRAFT = 1000, /* the rules of CLUSTER_V1 refuse this command with code 4; later rules allow it */
-    CLUSTER_FAULTY,           /* only this command or query meets a cluster_fault */
+    CLUSTER_FAULTY,           /* only this command or query, and a tick, meets a cluster_fault */
 };
 
 struct cluster_options {
@@ -136,6 +136,16 @@ uint64_t cluster_writer_rested_ns(const struct cluster *cluster, unsigned i);
 void cluster_machine_hang(struct cluster *cluster, unsigned i, bool hangs);
 /* The running machine of node i adds this number to the hash of its state, until its process ends. */
 void cluster_machine_skew(struct cluster *cluster, unsigned i, uint64_t skew);
+
+/* The timer that all machines share. A node sees a change after the next command. */
+struct cluster_timer {
+    uint64_t due_ns;    /* 0 = never */
+    uint64_t period_ns; /* from a tick to the next due time; 0 = the timer goes off once */
+    bool is_stuck;      /* a tick does not change due_ns */
+    unsigned ticks;     /* that any replica has applied */
+    struct lockstep_command last_tick;
+};
+struct cluster_timer *cluster_timer(struct cluster *cluster);
 
 struct cluster_fault {
     enum machine_call call; /* CALL_NONE = the machine has no fault */

@@ -62,6 +62,7 @@ struct cluster {
     struct lockstep_machine tables[CLUSTER_VERSIONS];
     struct plugin_file files[CLUSTER_VERSIONS];
     log_position revoked;
+    struct cluster_timer timer;
     struct fault_text reason;
     struct member members[CLUSTER_NODES_MAX];
     struct cluster_proposal *proposals;

@@ -88,6 +88,26 @@ static void remember(struct replica *replica, uint32_t number)
     replica->numbers[replica->count++] = number;
 }
 
+struct cluster_timer *cluster_timer(struct cluster *cluster)
+{
+    return &cluster->timer;
+}
+
+static void timer_tick(struct cluster_timer *timer, const struct lockstep_command *tick)
+{
+    if (tick->position <= timer->last_tick.position) return;
+    timer->ticks++;
+    timer->last_tick = *tick;
+    if (timer->is_stuck || tick->time_ns < timer->due_ns) return;
+    timer->due_ns = timer->period_ns != 0 ? tick->time_ns + timer->period_ns : 0;
+}
+
+static uint64_t machine_due_ns(void *machine)
+{
+    uint64_t due_ns = ((struct replica *)machine)->member->cluster->timer.due_ns;
+    return due_ns != 0 ? due_ns : UINT64_MAX;
+}
+
 static int machine_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     struct replica *replica = machine;
@@ -99,6 +119,11 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
             m->hangs = true;
             sem_post(&m->hung_stopped);
             sem_wait(&m->hung_goes_on);
+        }
+        if (command->kind != LOCKSTEP_FROM_CLIENT) {
+            if (machine_misbehave(m, CALL_APPLY) != 0) return -1;
+            timer_tick(&m->cluster->timer, command);
+            continue;
         }
         if (command->entity == CLUSTER_FAULTY && machine_misbehave(m, CALL_APPLY) != 0) return -1;
         lk_assert(command->position > replica->count);
@@ -172,7 +197,10 @@ static int machine_restore(void *machine, struct lockstep_reader *reader)
 {
     uint8_t bytes[sizeof(uint32_t)];
     size_t held = 0, count = 0;
-    if (machine_misbehave(((struct replica *)machine)->member, CALL_RESTORE) != 0) return -1;
+    if (machine_misbehave(((struct replica *)machine)->member, CALL_RESTORE) != 0) {
+        reader->explain(reader, "the field\ncents is missing");
+        return -1;
+    }
     do {
         int rc = reader->read(reader, bytes + held, sizeof bytes - held, &count);
         if (rc != 0) return rc;
@@ -201,7 +229,8 @@ void cluster_versions_make(struct cluster *cluster)
                                            .close = machine_close,
                                            .apply = machine_apply,
                                            .query = machine_query,
-                                           .hash = machine_hash};
+                                           .hash = machine_hash,
+                                           .due_ns = machine_due_ns};
         if (version != CLUSTER_V1_PLAIN) {
             table->snapshot_begin = machine_snapshot_begin;
             table->snapshot_write = machine_snapshot_write;

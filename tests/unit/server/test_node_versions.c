@@ -523,6 +523,14 @@ START_TEST(level_is_raised_only_when_all_members_answer_with_the_same_file) /* U
 }
 END_TEST
 
+START_TEST(operator_reads_why_restore_has_failed)
+{
+    begin();
+    cluster_machine_fault(cluster, follower, (struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_FAILS});
+    expect_refusal(upgrade(CLUSTER_V2), "the field?cents is missing");
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
@@ -555,6 +563,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, machine_without_snapshots_is_replaced_only_by_a_version_with_the_same_answers);
     tcase_add_test(tests, at_level_1_a_node_applies_its_log_with_another_file_only_if_the_operator_accepts_it);
     tcase_add_loop_test(tests, level_is_raised_only_when_all_members_answer_with_the_same_file, 0, 2);
+    tcase_add_test(tests, operator_reads_why_restore_has_failed);
 }
 
 int main(void)

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_runner.c - the runner on one thread: applying, answering, hashing and stopping (M2, M6, H1 to H7). */
+#include "base/text.h"
 #include "tests/support/unit.h"
 #include "tests/unit/statemachine/runner_rig.h"
 
@@ -905,6 +906,65 @@ START_TEST(a_machine_whose_hash_is_missing_or_switched_off_has_none) /* X8 */
 }
 END_TEST
 
+/* --- ticks and peek --- */
+
+static uint64_t due_by_count(void *machine)
+{
+    return 100 + ((struct probe *)machine)->applied;
+}
+
+START_TEST(only_a_machine_with_due_ns_gets_ticks_and_its_due_time_is_published) /* M9 */
+{
+    for (unsigned has_timers = 0; has_timers < 2; has_timers++) {
+        rig_open(&rig);
+        if (has_timers) rig.machine.due_ns = due_by_count;
+        rig_start(&rig);
+        ck_assert_uint_eq(rig_status(&rig).tick_due_ns, has_timers ? 100 : UINT64_MAX);
+        rig.channel.board->answer_from = 1;
+        rig.kind = COMMAND_TICK;
+        block(&rig, "");
+        run();
+        expect_applied(1, 0, "");
+        ck_assert_uint_eq(rig_probe()->applied, has_timers);
+        ck_assert_uint_eq(rig_status(&rig).tick_due_ns, has_timers ? 101 : UINT64_MAX);
+        rig_close(&rig);
+    }
+}
+END_TEST
+
+static char peeked[128];
+
+/* Notes each command with the payloads that peek() shows behind it. */
+static int apply_and_peek(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    (void)machine;
+    (void)replies;
+    struct lockstep_payload ahead[2];
+    for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
+        text_append(peeked, sizeof peeked, " %c:", command->payload[0]);
+        for (size_t i = 0, count = batch->peek(batch, ahead, 2); i < count; i++)
+            text_append(peeked, sizeof peeked, "%.*s", (int)ahead[i].count, (const char *)ahead[i].bytes);
+    }
+    return (int)batch->peek(batch, ahead, 2);
+}
+
+START_TEST(peek_shows_the_rest_of_a_block_without_suspects_and_no_skipped_command)
+{
+    rig_open(&rig);
+    rig.machine.apply = apply_and_peek;
+    rig.setup.suspects_first = rig.setup.suspects_last = 1;
+    rig_start(&rig);
+    block(&rig, "a", "b", "c");
+    block(&rig, "d", "skipped", "e", "f", "g");
+    block(&rig, "h");
+    rig_skip(&rig, 5, 0, 0);
+    run();
+    ck_assert_str_eq(peeked, " a: b: c: d:ef e:fg f:g g: h:");
+    ck_assert(!rig_status(&rig).failed);
+    rig_close(&rig);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_test(tests, committed_commands_are_applied_in_order_each_with_its_place);
@@ -946,6 +1006,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_replica_that_never_rests_shows_multiples_of_1024);
     tcase_add_test(tests, the_first_block_of_a_second_is_a_checkpoint_also_within_a_backlog);
     tcase_add_test(tests, a_machine_whose_hash_is_missing_or_switched_off_has_none);
+    tcase_add_test(tests, only_a_machine_with_due_ns_gets_ticks_and_its_due_time_is_published);
+    tcase_add_test(tests, peek_shows_the_rest_of_a_block_without_suspects_and_no_skipped_command);
 }
 
 int main(void)
