@@ -77,7 +77,7 @@ static void admin_repeat(struct world *world)
     admin_ask(m, &admin->request, version, &result);
     if (result.error == LOCKSTEP_ENOTFOUND) admin_store(m, version);
     if (result.done || result.error == LOCKSTEP_EINVAL) admin->asked = NULL;
-    if (result.differences > 0)
+    if (result.differences > 0 && copies_second(world->copies) == NULL) /* real versions may reply differently */
         world_violated(world, "A8: in a trial, n%u's machine replies otherwise at %s", m->i + 1, result.text);
 }
 

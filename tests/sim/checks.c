@@ -7,6 +7,7 @@
  *   A9        a majority holds each committed block
  *   A10, A11  shared memory shows only real messages, and observers get only committed commands
  *   A12       a cluster is founded once
+ *   A18       ticks are of the right kind
  * Each check examines only the changes since the previous check, so the cost is proportional to those changes. The
  * checks read the internal state of nodes, but never change that state. */
 #include <stdlib.h>
@@ -41,7 +42,8 @@ struct command_applied {
     uint64_t reply_hash;
     raft_index index;
     struct lockstep_hash state;
-    bool there, has_state;
+    uint64_t time_ns;
+    bool there, has_state, is_tick;
 };
 
 /* said: the highest values that a node acked to a peer in a term. asked: the newest round that a leader started. */
@@ -517,7 +519,8 @@ void checks_forget_from(struct world *world, log_position position)
     struct truth *truth = world->truth;
     for (; truth->applied_last >= position; truth->applied_last--) {
         struct command_applied *applied = ITEM(truth->applied, truth->applied_last, struct command_applied);
-        if (applied->there) ++*map_find(&truth->attempts, applied->payload_hash); /* may still be in the log */
+        if (applied->there && !applied->is_tick)
+            ++*map_find(&truth->attempts, applied->payload_hash); /* may still be in the log */
         *applied = (struct command_applied){0};
     }
     free(truth->queries.pairs);
@@ -866,6 +869,18 @@ void checks_attempt(struct world *world, uint64_t payload_hash, int change)
     *map_find(&world->truth->attempts, payload_hash) = (uint64_t)left;
 }
 
+/* A18, for a tick that no machine has applied before. */
+static void check_tick(struct world *world, const struct lockstep_command *tick)
+{
+    if (decided_format_level(world) == 1) world_violated(world, "A18: the log has a tick at format level 1");
+    world->counts[tick->kind == LOCKSTEP_TICK ? COUNT_TICKS : COUNT_TICKS_AFTER_SKIP]++;
+    if (tick->kind == LOCKSTEP_TICK) return;
+    for (log_position position = tick->position - 1; !decided_skips(world, position); position--)
+        if (position == 0 || ITEM(world->truth->applied, position, struct command_applied)->is_tick)
+            world_violated(world, "A18: the tick at position %llu tells of a skip, and the tick before was not skipped",
+                           (unsigned long long)tick->position);
+}
+
 void checks_applied(struct member *m, const struct lockstep_command *command, int outcome, int32_t code,
                     const void *reply, size_t reply_bytes)
 {
@@ -883,7 +898,9 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
         .payload_hash = payload_hash,
         .reply_hash = reply_hash_of(outcome, code, reply, reply_bytes),
         .index = command->index,
+        .time_ns = command->time_ns,
         .there = true,
+        .is_tick = command_is_tick(command->kind),
     };
     log_position position = command->position;
     struct command_applied *applied = ITEM(truth->applied, position, struct command_applied);
@@ -904,7 +921,8 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
     }
     truth->applied_last = position;
     *applied = here;
-    int64_t left = (int64_t)*map_find(&truth->attempts, payload_hash) - 1;
+    if (here.is_tick) check_tick(world, command);
+    int64_t left = (int64_t)*map_find(&truth->attempts, payload_hash) - !here.is_tick; /* no client asks for a tick */
     if (left < 0)
         world_violated(world, "A8: the command at position %llu was never asked for, or is in the log too often",
                        (unsigned long long)position);
@@ -967,6 +985,11 @@ log_position checks_applied_last(const struct world *world)
     return world->truth->applied_last;
 }
 
+uint64_t checks_applied_time_ns(const struct world *world)
+{
+    return ITEM(world->truth->applied, world->truth->applied_last, struct command_applied)->time_ns;
+}
+
 void checks_state(struct member *m, log_position position, struct lockstep_hash hash)
 {
     struct command_applied *applied = ITEM(m->world->truth->applied, position, struct command_applied);
@@ -987,13 +1010,14 @@ void checks_snapshot(struct member *m, log_position position, int error)
     trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_SNAPSHOT, position, (uint64_t)(int64_t)error);
 }
 
-void checks_queried(struct member *m, log_position position, uint64_t query_hash, uint64_t reply_hash)
+void checks_same(struct member *m, log_position position, uint64_t question_hash, uint64_t result_hash,
+                 const char *does)
 {
-    uint64_t *seen = map_find(&m->world->truth->queries, trace_hash(query_hash, &position, sizeof position));
-    if (*seen != 0 && *seen != reply_hash)
-        world_violated(m->world, "A8: n%u's machine answers a query behind position %llu otherwise than others did",
-                       m->i + 1, (unsigned long long)position);
-    *seen = reply_hash;
+    uint64_t *seen = map_find(&m->world->truth->queries, trace_hash(question_hash, &position, sizeof position));
+    if (*seen != 0 && *seen != result_hash)
+        world_violated(m->world, "A8: n%u's machine %s behind position %llu otherwise than others did", m->i + 1, does,
+                       (unsigned long long)position);
+    *seen = result_hash;
 }
 
 void checks_told(struct world *world, log_position position, raft_index index, uint64_t payload_hash, int32_t code,

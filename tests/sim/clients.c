@@ -104,6 +104,7 @@ static uint64_t travel(struct world *world)
 
 void clients_open(struct world *world)
 {
+    workload_reset(world->workload);
     for (unsigned c = 0; c < world->plan.clients; c++) {
         world->clients[c].state = CLIENT_RESTS;
         world->clients[c].node = (unsigned)random_below(&world->random, world->plan.nodes);

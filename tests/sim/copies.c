@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+#include "statemachine/entities/entities.h"
 #include "tests/sim/copies.h"
 
 #include <link.h>
@@ -27,6 +28,7 @@ struct copy {
 
 struct copies {
     unsigned count;
+    struct copies *second;
     struct copy list[];
 };
 
@@ -54,7 +56,9 @@ static int note_segments(struct dl_phdr_info *info, size_t size, void *context)
 {
     struct copy *copy = context;
     (void)size;
-    if (!contains(info, (uintptr_t)copy->plugin.machine.apply)) return 0;
+    /* The functions of a machine of entities are in this program, and only the behaviours are in the object. */
+    const struct lockstep_entities *behaviours = entities_definition(&copy->plugin.machine);
+    if (!contains(info, behaviours != NULL ? (uintptr_t)behaviours : (uintptr_t)copy->plugin.machine.apply)) return 0;
     uintptr_t fixed_end = 0;
     for (unsigned i = 0; i < info->dlpi_phnum; i++) {
         const ElfW(Phdr) *header = &info->dlpi_phdr[i];
@@ -80,7 +84,8 @@ static int note_segments(struct dl_phdr_info *info, size_t size, void *context)
     return 1;
 }
 
-int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_room)
+static int copies_load(const char *path, const char *name, unsigned count, struct copies **ret, char *why,
+                       size_t why_room)
 {
     struct copies *copies = calloc(1, sizeof *copies + count * sizeof copies->list[0]);
     struct version_file file = {.bytes = NULL};
@@ -88,7 +93,7 @@ int copies_open(const char *path, unsigned count, struct copies **ret, char *why
     int rc = plugin_read(path, &file, why, why_room);
     for (; rc == 0 && copies->count < count; copies->count++) {
         struct copy *copy = &copies->list[copies->count];
-        rc = plugin_load(&file, path, NULL, &copy->plugin, why, why_room);
+        rc = plugin_load(&file, path, name, &copy->plugin, why, why_room);
         if (rc == 0) dl_iterate_phdr(note_segments, copy);
     }
     free(file.bytes);
@@ -98,6 +103,34 @@ int copies_open(const char *path, unsigned count, struct copies **ret, char *why
     }
     *ret = copies;
     return 0;
+}
+
+int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_room)
+{
+    return copies_load(path, NULL, count, ret, why, why_room);
+}
+
+int copies_open_second(struct copies *copies, const char *path, char *why, size_t why_room)
+{
+    const struct lockstep_machine *a = &copies->list[0].plugin.machine;
+    int rc = copies_load(path, a->name, copies->count, &copies->second, why, why_room);
+    if (rc != 0) return rc;
+    const struct lockstep_machine *b = &copies->second->list[0].plugin.machine;
+    if (a->restore != NULL && b->restore != NULL && !a->query == !b->query && !a->hash == !b->hash &&
+        !a->due_ns == !b->due_ns)
+        return 0;
+    snprintf(why, why_room, "%s: both versions need snapshots, and must offer the same functions", path);
+    return LOCKSTEP_EINVAL;
+}
+
+struct copies *copies_second(const struct copies *copies)
+{
+    return copies->second;
+}
+
+const char *copies_version(const struct copies *copies)
+{
+    return copies->list[0].plugin.machine.version;
 }
 
 const struct lockstep_machine *copies_fresh(struct copies *copies, unsigned i)

@@ -14,6 +14,11 @@ struct copies;
 
 /* Load `count` copies of the file. Errors and `why` as plugin_load. Allocates; for the life of the process. */
 int copies_open(const char *path, unsigned count, struct copies **ret, char *why, size_t why_room);
+/* Load as many copies of a second version of the same machine. Errors as above. */
+int copies_open_second(struct copies *copies, const char *path, char *why, size_t why_room);
+/* The copies of the second version; NULL = there is none. */
+struct copies *copies_second(const struct copies *copies);
+const char *copies_version(const struct copies *copies);
 /* Reset copy i to its state at load time, and return it. No machine of that copy may be open. */
 const struct lockstep_machine *copies_fresh(struct copies *copies, unsigned i);
 

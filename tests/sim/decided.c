@@ -44,6 +44,11 @@ static const struct decided *decided_skip(const struct world *world, log_positio
     return NULL;
 }
 
+bool decided_skips(const struct world *world, log_position position)
+{
+    return decided_skip(world, position, 0, 0) != NULL;
+}
+
 /* U2, in the seeds that take no file and no member away. */
 static void decided_check_stored(struct world *world, unsigned version)
 {

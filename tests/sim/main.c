@@ -23,7 +23,7 @@
 enum { JOBS_MAX = 64, CANARY_SEEDS = 40, SEED_SECONDS_MAX = 300, SHARING_SEEDS_MIN = 10 };
 
 struct options {
-    const char *machine, *commands, *queries;
+    const char *machine, *second, *commands, *queries;
     uint64_t first_seed, seeds, minutes;
     bool one_seed, trace, verbose, keep_going;
     unsigned jobs;
@@ -57,6 +57,7 @@ static void usage(FILE *to)
         "  --seeds N          so many (default 100)\n"
         "  --first-seed S     from this one on (default 1)\n"
         "  --minutes M        no new seed begins after so many minutes\n"
+        "  --second FILE.so   another version, to upgrade to and back from; each must restore the other's state\n"
         "  --commands FILE    lines, one of which is a command's payload; {1..9} becomes a number, {id} an unused one\n"
         "  --queries FILE     the same for queries\n"
         "  --jobs N           processes (default: as many as there are processors)\n"
@@ -83,12 +84,13 @@ static void died(int number)
     signal(number, SIG_DFL);
     trace_tail(run_trace(), STDERR_FILENO);
     int used = snprintf(text, sizeof text,
-                        "%sseed 0x%" PRIx64 " failed. To replay it: lockstep-sim --machine %s%s%s%s%s --seed 0x%" PRIx64
-                        " --trace\n",
+                        "%sseed 0x%" PRIx64
+                        " failed. To replay it: lockstep-sim --machine %s%s%s%s%s%s%s --seed 0x%" PRIx64 " --trace\n",
                         number == SIGALRM   ? "it hangs\n"
                         : number == SIGABRT ? ""
                                             : "a fault of memory\n",
-                        seed_now, options.machine, options.commands != NULL ? " --commands " : "",
+                        seed_now, options.machine, options.second != NULL ? " --second " : "",
+                        options.second != NULL ? options.second : "", options.commands != NULL ? " --commands " : "",
                         options.commands != NULL ? options.commands : "", options.queries != NULL ? " --queries " : "",
                         options.queries != NULL ? options.queries : "", seed_now);
     ssize_t written = write(STDERR_FILENO, text, (size_t)used);
@@ -264,9 +266,17 @@ static void summary(uint64_t real_us)
            (uint64_t)shared->observing, (uint64_t)shared->observed, (uint64_t)shared->observers_lapped,
            (uint64_t)shared->observers_told);
     static const char *const names[] = {
-        [COUNT_FAILURES] = "failed calls",       [COUNT_RAISES] = "raises",       [COUNT_UPGRADES] = "upgrades",
-        [COUNT_REPAIRS] = "upgrades at a stand", [COUNT_RETURNS] = "returns",     [COUNT_SKIPS] = "skips",
-        [COUNT_TAINTS] = "differing replicas",   [COUNT_TAKEOVERS] = "takeovers",
+        [COUNT_FAILURES] = "failed calls",
+        [COUNT_RAISES] = "raises",
+        [COUNT_UPGRADES] = "upgrades",
+        [COUNT_REPAIRS] = "upgrades at a stand",
+        [COUNT_RETURNS] = "returns",
+        [COUNT_SKIPS] = "skips",
+        [COUNT_TAINTS] = "differing replicas",
+        [COUNT_TAKEOVERS] = "takeovers",
+        [COUNT_CONVERSIONS] = "converted states",
+        [COUNT_TICKS] = "ticks",
+        [COUNT_TICKS_AFTER_SKIP] = "ticks after a skip",
     };
     static_assert(sizeof names / sizeof names[0] == COUNTS, "every count needs a name");
     for (unsigned i = 0; i < COUNTS; i++)
@@ -295,6 +305,7 @@ static bool read_options(int argc, char **argv)
 {
     static const struct option longs[] = {
         {"machine", required_argument, NULL, 'm'},
+        {"second", required_argument, NULL, '2'},
         {"seed", required_argument, NULL, 's'},
         {"seeds", required_argument, NULL, 'n'},
         {"first-seed", required_argument, NULL, 'f'},
@@ -316,6 +327,7 @@ static bool read_options(int argc, char **argv)
     while (good && (option = getopt_long(argc, argv, "", longs, NULL)) != -1) {
         switch (option) {
         case 'm': options.machine = optarg; break;
+        case '2': options.second = optarg; break;
         case 's':
             good = number(optarg, &options.first_seed);
             options.one_seed = true;
@@ -352,7 +364,8 @@ int main(int argc, char **argv)
         usage(stderr);
         return 2;
     }
-    if (copies_open(options.machine, SIM_COPIES, &copies, why, sizeof why) != 0) {
+    if (copies_open(options.machine, SIM_COPIES, &copies, why, sizeof why) != 0 ||
+        (options.second != NULL && copies_open_second(copies, options.second, why, sizeof why) != 0)) {
         fprintf(stderr, "lockstep-sim: %s\n", why);
         return 2;
     }

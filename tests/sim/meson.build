@@ -1,12 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
 # The simulator is a program of the machine's author, as the header is: it is installed with it.
-lib_simulator = static_library('simulator', 'admin.c', 'checks.c', 'clients.c', 'copies.c', 'decided.c', 'defects.c', 'earlier.c', 'faults.c', 'keeper.c', 'leases.c', 'life.c', 'linearizable.c', 'members.c', 'memory.c', 'observers.c', 'plan.c',
+lib_simulator = static_library('simulator', 'admin.c', 'audit.c', 'checks.c', 'clients.c', 'copies.c', 'decided.c', 'defects.c', 'earlier.c', 'faults.c', 'keeper.c', 'leases.c', 'life.c', 'linearizable.c', 'members.c', 'memory.c', 'observers.c', 'plan.c',
   'rot.c', 'run.c', 'trace.c', 'witness.c', 'workload.c', 'world.c',
   dependencies: [dep_sim_host, dep_client], include_directories: inc)
 dep_simulator = declare_dependency(include_directories: inc, link_with: lib_simulator, dependencies: [dep_sim_host, dep_client])
 lockstep_sim = executable('lockstep-sim', 'main.c', dependencies: dep_simulator, install: true, export_dynamic: false)
 
-test('sim', find_program('short.sh'), args: [lockstep_sim, machine_kv], suite: 'sim', timeout: 300)
+test('sim', find_program('short.sh'), args: ['100', lockstep_sim, '--machine', machine_kv], suite: 'sim', timeout: 300)
+sim_accounts = []
+foreach version : ['1', '2']
+  sim_accounts += shared_module('accounts' + version, 'machines/accounts.c', c_args: '-DVERSION=' + version, name_prefix: '',
+    include_directories: inc, gnu_symbol_visibility: 'hidden')
+endforeach
+test('sim_accounts', find_program('short.sh'),
+  args: ['40', lockstep_sim, '--machine', sim_accounts[0], '--second', sim_accounts[1]], suite: 'sim', timeout: 300)
 test('sim_linearizable',
   executable('test_sim_linearizable', 'test_linearizable.c', dependencies: [dep_simulator, dep_one_thread, dep_unit]),
   suite: 'sim', env: test_env, timeout: 60)

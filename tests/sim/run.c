@@ -51,6 +51,15 @@ static bool log_is_on_time(const struct world *world)
     return true;
 }
 
+/* L8 (M9): whether a machine still waits for a tick. */
+static bool timers_wait(const struct world *world)
+{
+    for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
+        if (world_serves(m) && node_machine_status(m->host.node)->tick_due_ns <= world->timers_end_ns)
+            return decided_format_level(world) > 1;
+    return false;
+}
+
 /* Whether these machines have equal hashes. D2: a tainted state stays if no majority of the voters agrees. */
 static bool hashes_are_level(const struct world *world, const struct runner_status *machines)
 {
@@ -131,8 +140,10 @@ static void run_until_progress(struct world *world, const char *whose)
         world_violated(world, "%s take no command for %llu s though nothing is broken any more", whose,
                        (unsigned long long)(bound_ns(world) / SIM_S));
     world->clients_rest = true;
+    world->timers_end_ns = checks_applied_time_ns(world) + SIM_S;
     end_ns = world->now_ns + bound_ns(world);
-    while (!(clients_idle(world) && level(world) && log_is_on_time(world) && observers_level(world)) &&
+    while (!(clients_idle(world) && level(world) && log_is_on_time(world) && observers_level(world) &&
+             !timers_wait(world)) &&
            world_step(world, end_ns)) {
     }
     if (!log_is_on_time(world))
@@ -143,6 +154,9 @@ static void run_until_progress(struct world *world, const char *whose)
                        whose, (unsigned long long)(bound_ns(world) / SIM_S));
     if (!clients_idle(world) || !level(world))
         world_violated(world, "%s are not level after %llu s though nothing is broken any more", whose,
+                       (unsigned long long)(bound_ns(world) / SIM_S));
+    if (timers_wait(world))
+        world_violated(world, "L8: a timer of %s is still due after %llu s", whose,
                        (unsigned long long)(bound_ns(world) / SIM_S));
 }
 

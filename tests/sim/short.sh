@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
-# short.sh SIMULATOR MACHINE: as many seeds as this kind of test run has time for; the same ones each time.
+# short.sh SEEDS SIMULATOR OPTIONS...: as many seeds as this kind of test run has time for; the same ones each time.
 set -euo pipefail
-seeds=100
+seeds=$1
 [ -z "${LOCKSTEP_SHORT:-}" ] || seeds=3
-[ -z "${LOCKSTEP_FULL:-}" ] || seeds=2000
-exec "$1" --machine "$2" --seeds "$seeds"
+[ -z "${LOCKSTEP_FULL:-}" ] || seeds=$((20 * $1))
+exec "${@:2}" --seeds "$seeds"

@@ -1,19 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* witness.c - sits between runner and machine, and passes every call through. The witness reports to checks.c each
  * command and reply, each query, and the state's hash after each batch and each snapshot.
- * The witness also makes versions out of any machine, by adding a state of its own to hash and snapshots. And the
- * witness lets calls fail as defects.c decides, but never while the real machine is in a call. */
+ * The witness also makes versions out of any machine, by adding a state of its own to hash and snapshots. Every other
+ * version runs the second file, if there is such a file.
+ * The witness lets calls fail as defects.c decides, but never while the real machine is in a call. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/assert.h"
+#include "statemachine/entities/entities.h"
 #include "tests/sim/world.h"
+
+enum { AUDIT_EVERY = 16 }; /* positions */
 
 struct witness_state {
     log_position position; /* of the last command applied */
     uint64_t lineage;      /* a hash of all applied positions, each with the version that applied it */
     uint32_t version;
-    uint32_t taint; /* not 0: the state differs from that of other replicas */
+    uint16_t taint;       /* not 0: the state differs from that of other replicas */
+    uint16_t conversions; /* from one file to the other since the last command; each may have changed the state */
 };
 
 struct witness {
@@ -21,8 +26,10 @@ struct witness {
     const struct lockstep_machine *inner_table;
     void *inner;
     unsigned copy;
-    bool is_trial;
+    bool is_trial, is_frozen;
+    struct lockstep_host host;
     struct witness_state state;
+    uint64_t tick_ns; /* of the last tick that this process has applied */
 
     /* The call under way. */
     struct lockstep_batch batch, *outer_batch;
@@ -48,13 +55,65 @@ static bool witness_counts(const struct witness *w, log_position position)
     return !w->is_trial && !decided_outdates(w->m, position);
 }
 
+static struct copies *witness_copies(const struct world *world, unsigned version)
+{
+    struct copies *second = copies_second(world->copies);
+    return second != NULL && version % 2 == 1 && world->files[0].can_snapshot ? second : world->copies;
+}
+
+static void witness_compare(const struct witness *w, const struct witness_state *state, const char *does,
+                            uint64_t question_hash, uint64_t result_hash)
+{
+    if (!witness_counts(w, state->position)) return;
+    checks_same(w->m, state->position, trace_hash(question_hash + state->conversions, does, strlen(does)), result_hash,
+                does);
+}
+
 static void witness_check_state(const struct witness *w)
 {
     if (!witness_counts(w, w->state.position)) return;
     struct lockstep_hash hash =
         w->inner_table->hash != NULL ? w->inner_table->hash(w->inner) : (struct lockstep_hash){0, 0};
     hash.low ^= w->state.lineage;
-    checks_state(w->m, w->state.position, hash);
+    if (w->state.conversions == 0)
+        checks_state(w->m, w->state.position, hash);
+    else
+        witness_compare(w, &w->state, "converts the state", 0, hash.low);
+}
+
+/* Hashes a snapshot on its way to another writer. */
+struct digest {
+    struct lockstep_writer face, *to; /* NULL: the bytes are dropped */
+    uint64_t hash;
+};
+
+static int digest_write(struct lockstep_writer *writer, const void *bytes, size_t count)
+{
+    struct digest *digest = (struct digest *)(void *)writer;
+    digest->hash = trace_hash(digest->hash, bytes, count);
+    return digest->to != NULL ? digest->to->write(digest->to, bytes, count) : 0;
+}
+
+/* Write the real machine's frozen state. Only entities promise equal bytes for equal states (Y23). */
+static int witness_write(const struct witness *w, const struct witness_state *state, void *frozen,
+                         struct lockstep_writer *to)
+{
+    if (entities_definition(w->inner_table) == NULL) return w->inner_table->snapshot_write(w->inner, frozen, to);
+    struct digest digest = {.face = {.size = sizeof digest.face, .write = digest_write}, .to = to};
+    int rc = w->inner_table->snapshot_write(w->inner, frozen, &digest.face);
+    if (rc == 0) witness_compare(w, state, "writes its snapshot", 0, digest.hash);
+    return rc;
+}
+
+/* Look at all entities. The snapshot is written at once, so a snapshot that is written beside commands can be compared with it. */
+static void witness_audit(const struct witness *w)
+{
+    void *frozen;
+    if (entities_definition(w->inner_table) == NULL || !witness_counts(w, w->state.position)) return;
+    audit_accounts(w->m, w->inner_table, w->inner, w->tick_ns);
+    if (w->is_frozen || w->inner_table->snapshot_begin(w->inner, &frozen) != 0) return;
+    (void)witness_write(w, &w->state, frozen, NULL);
+    w->inner_table->snapshot_end(w->inner, frozen);
 }
 
 static enum failure witness_failure(const struct witness *w, enum machine_call call, log_position position)
@@ -106,6 +165,7 @@ static void witness_advance(struct witness *w, log_position position)
     /* U6: without snapshots a new version applies the whole log again, and must come to the same results. */
     const uint64_t step[2] = {position, world->files[0].can_snapshot ? w->state.version : 0};
     w->state.position = position;
+    w->state.conversions = 0;
     w->state.lineage = trace_hash(w->state.lineage, step, sizeof step);
     if (w->is_trial) return;
     if (w->m->applied_last < position) w->m->applied_last = position;
@@ -129,8 +189,14 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     w->failure = witness_failure(w, CALL_APPLY, command->position);
     if (w->failure != FAILURE_NONE) return NULL;
     if (counts) w->command = command;
+    if (command_is_tick(command->kind)) w->tick_ns = command->time_ns;
     witness_advance(w, command->position);
     return command;
+}
+
+static size_t peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t room)
+{
+    return of_batch(batch)->outer_batch->peek(of_batch(batch)->outer_batch, ret, room);
 }
 
 static void answer(struct lockstep_replies *replies, enum lockstep_outcome outcome, int32_t code, const void *bytes,
@@ -147,12 +213,14 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
     struct witness *w = machine;
     w->outer_batch = batch;
     w->outer_replies = replies;
-    w->batch = (struct lockstep_batch){.size = sizeof w->batch, .next = next};
+    w->batch = (struct lockstep_batch){.size = sizeof w->batch, .next = next, .peek = peek};
     w->replies = (struct lockstep_replies){.size = sizeof w->replies, .answer = answer};
     w->command = NULL;
+    log_position before = w->state.position;
     int rc = w->inner_table->apply(w->inner, &w->batch, &w->replies);
     if (rc != 0) world_violated(w->m->world, "n%u's machine returns %d from apply()", w->m->i + 1, rc);
     witness_check_state(w);
+    if (w->state.position / AUDIT_EVERY != before / AUDIT_EVERY) witness_audit(w);
     return witness_fail_command(w->failure, replies);
 }
 
@@ -161,9 +229,8 @@ static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome
 {
     struct witness *w = of_replies(replies);
     uint64_t head[2] = {(uint64_t)outcome, (uint64_t)(int64_t)code};
-    if (witness_counts(w, w->state.position))
-        checks_queried(w->m, w->state.position, w->query_hash,
-                       trace_hash(trace_hash(0, head, sizeof head), bytes, count));
+    witness_compare(w, &w->state, "answers a query", w->query_hash,
+                    trace_hash(trace_hash(0, head, sizeof head), bytes, count));
     w->outer_replies->answer(w->outer_replies, outcome, code, bytes, count);
 }
 
@@ -187,6 +254,13 @@ static struct lockstep_hash witness_hash(void *machine)
     return hash;
 }
 
+static uint64_t witness_due_ns(void *machine)
+{
+    const struct witness *w = machine;
+    uint64_t due_ns = w->inner_table->due_ns(w->inner);
+    return w->m->world->clients_rest && due_ns > w->m->world->timers_end_ns ? UINT64_MAX : due_ns;
+}
+
 /* --- snapshots: the witness's state, then the machine's bytes ------------------------------------------------ */
 
 struct frozen {
@@ -201,7 +275,9 @@ static int witness_snapshot_begin(void *machine, void **ret_snapshot)
     struct frozen *frozen = calloc(1, sizeof *frozen);
     lk_assert(frozen != NULL);
     frozen->state = w->state;
+    witness_audit(w);
     int rc = w->inner_table->snapshot_begin(w->inner, &frozen->inner);
+    w->is_frozen = rc == 0;
     if (rc != 0)
         free(frozen);
     else
@@ -215,7 +291,7 @@ static int witness_snapshot_write(void *machine, void *snapshot, struct lockstep
     struct frozen *frozen = snapshot;
     int rc = writer->write(writer, &frozen->state, sizeof frozen->state);
     if (witness_fails(w, CALL_SNAPSHOT)) return -1;
-    if (rc == 0) rc = w->inner_table->snapshot_write(w->inner, frozen->inner, writer);
+    if (rc == 0) rc = witness_write(w, &frozen->state, frozen->inner, writer);
     checks_snapshot(w->m, frozen->state.position, rc);
     return rc;
 }
@@ -225,6 +301,7 @@ static void witness_snapshot_end(void *machine, void *snapshot)
     struct witness *w = machine;
     struct frozen *frozen = snapshot;
     w->inner_table->snapshot_end(w->inner, frozen->inner);
+    w->is_frozen = false;
     free(frozen);
     (void)witness_fails(w, CALL_SNAPSHOT);
 }
@@ -245,13 +322,18 @@ static int witness_restore(void *machine, struct lockstep_reader *reader)
     if (strcmp(writer, world->files[state.version].version) != 0)
         world_violated(world, "A14: n%u tells restore() that version %s wrote a snapshot of version %u", w->m->i + 1,
                        writer, state.version + 1);
+    struct copies *written_by = witness_copies(world, state.version);
+    bool converts = written_by != witness_copies(world, w->state.version);
+    if (converts) state.conversions++;
+    world->counts[COUNT_CONVERSIONS] += converts && !w->is_trial;
     state.version = w->state.version;
     w->state = state;
-    world->tainted |= state.taint << w->m->i;
-    reader->version = w->inner_table->version; /* the real machine knows only its own version */
+    world->tainted |= (unsigned)state.taint << w->m->i;
+    reader->version = copies_version(written_by); /* the real machine knows only real versions */
     int rc = w->inner_table->restore(w->inner, reader);
     reader->version = writer;
     if (rc == 0) witness_check_state(w);
+    if (rc == 0) witness_audit(w);
     return rc;
 }
 
@@ -264,13 +346,15 @@ static int witness_open_machine(const struct lockstep_host *host, void **ret_mac
         .m = m, .is_trial = board->setup.is_trial, .state.version = witness_version(world, &board->setup.file)};
     if (witness_fails(&w, CALL_OPEN)) return -1;
     while (w.copy < SIM_COPIES && world->copy_is_used[w.copy]) w.copy++;
-    w.inner_table = copies_fresh(world->copies, w.copy);
-    int rc = w.inner_table->open(host, &w.inner);
-    if (rc != 0) world_violated(world, "n%u's machine returns %d from open()", m->i + 1, rc);
+    w.inner_table = copies_fresh(witness_copies(world, w.state.version), w.copy);
+    w.host = *host;
+    w.host.definition = w.inner_table->definition;
     world->copy_is_used[w.copy] = true;
-    *ret_machine = malloc(sizeof w);
-    lk_assert(*ret_machine != NULL);
-    memcpy(*ret_machine, &w, sizeof w);
+    struct witness *kept = *ret_machine = malloc(sizeof w);
+    lk_assert(kept != NULL);
+    *kept = w;
+    int rc = w.inner_table->open(&kept->host, &kept->inner);
+    if (rc != 0) world_violated(world, "n%u's machine returns %d from open()", m->i + 1, rc);
     return 0;
 }
 
@@ -308,6 +392,7 @@ void witness_open(struct world *world)
         .apply = witness_apply,
         .query = inner->query != NULL ? witness_query : NULL,
         .hash = inner->hash != NULL ? witness_hash : NULL,
+        .due_ns = inner->due_ns != NULL ? witness_due_ns : NULL,
     };
     if (inner->snapshot_begin != NULL && !world->plan.hides_snapshots) {
         table.snapshot_begin = witness_snapshot_begin;

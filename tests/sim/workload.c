@@ -12,6 +12,7 @@
 enum {
     LINE_BYTES_MAX = 65536,
     KEYS_AT_A_TIME = 4,
+    TOLD_WORDS = 2,
     BYTES_MAX = 64, /* of a random payload */
 };
 
@@ -24,7 +25,32 @@ struct workload {
     bool kv;
     struct lines commands, queries;
     char text[LINE_BYTES_MAX];
+    char told[TOLD_WORDS][WORKLOAD_REPLY_BYTES_MAX + 1];
+    unsigned told_count;
 };
+
+static const char *const accounts_commands[] = {
+    "account/{1..6} pay {\"type\":\"account\",\"to\":{1..6},\"cents\":{1..999}}",
+    "account/{1..6} pay {\"type\":\"account\",\"to\":{1..4},\"cents\":{1..99},\"more\":2}",
+    "account/{1..6} pay {\"type\":\"escrow\",\"to\":{1..6},\"cents\":{1..99}}",
+    "account/{1..6} pay {\"type\":\"escrow\",\"to\":{1..6},\"cents\":{1..9},\"more\":{0..79}}",
+    "account/{1..6} pay {\"type\":\"vault\",\"to\":{1..6},\"cents\":{1..99}}",
+    "account/{1..6} pay {\"type\":\"nobody\",\"to\":1,\"cents\":{1..99}}",
+    "account/{1..6} freeze",
+    "account/{1..6} save",
+    "account/{1..6} release",
+    "account/{1..6} print",
+    "escrow/{1..20} release",
+    "vault/{1..6} .resume",
+    ".take statements {\"count\":{1..3},\"lease_ms\":{1..999}}",
+    ".keep {told} {\"attempt\":{1..2},\"lease_ms\":{1..999}}",
+    ".fail {told} {\"attempt\":{1..2}}",
+    ".done {told} printed",
+    ".again {told}",
+    NULL,
+};
+static const char *const accounts_queries[] = {".show account/{1..6}", ".list vault", ".queue statements", ".letters",
+                                               NULL};
 
 static void lines_add(struct lines *lines, const char *text)
 {
@@ -73,6 +99,9 @@ struct workload *workload_open(const char *machine, const char *commands_path, c
         lines_add(&workload->commands, "add -{1..1000}");
         lines_add(&workload->commands, "get");
         lines_add(&workload->queries, "get");
+    } else if (strcmp(machine, "sim-accounts") == 0) {
+        for (const char *const *line = accounts_commands; *line != NULL; line++) lines_add(&workload->commands, *line);
+        for (const char *const *line = accounts_queries; *line != NULL; line++) lines_add(&workload->queries, *line);
     }
     return workload;
 fail:
@@ -92,6 +121,12 @@ void workload_close(struct workload *workload)
     lines_close(&workload->commands);
     lines_close(&workload->queries);
     free(workload);
+}
+
+void workload_reset(struct workload *workload)
+{
+    memset(workload->told, 0, sizeof workload->told);
+    workload->told_count = 0;
 }
 
 static void payload_set(struct workload_operation *op, const void *bytes, size_t count)
@@ -159,13 +194,14 @@ static void kv_make(struct workload *workload, struct random *r, const struct si
     payload_set(op, text, (size_t)used);
 }
 
-void workload_understand(const struct workload *workload, struct workload_operation *op, int32_t code,
-                         const uint8_t *reply, uint32_t reply_bytes)
+void workload_understand(struct workload *workload, struct workload_operation *op, int32_t code, const uint8_t *reply,
+                         uint32_t reply_bytes)
 {
     char text[WORKLOAD_REPLY_BYTES_MAX + 1];
-    if (!workload->kv || !op->has_history) return;
     memcpy(text, reply, reply_bytes);
     text[reply_bytes] = 0;
+    if (text[0] >= '0' && text[0] <= '9') sscanf(text, "%s", workload->told[workload->told_count++ % TOLD_WORDS]);
+    if (!workload->kv || !op->has_history) return;
     op->seen.done = code == 0;
     op->seen.result = code == 0 ? strtoll(text, NULL, 10) : 0;
 }
@@ -174,14 +210,19 @@ void workload_understand(const struct workload *workload, struct workload_operat
 
 static size_t line_fill(struct workload *workload, struct random *r, const char *line, uint32_t number)
 {
-    size_t used = 0, room = sizeof workload->text - 32;
+    size_t used = 0, room = sizeof workload->text - sizeof workload->told[0];
     while (*line != 0 && used < room) {
         long long first, last;
         int consumed = 0;
         if (strncmp(line, "{id}", 4) == 0) {
             used += (size_t)snprintf(workload->text + used, 32, "%" PRIu32, number);
             line += 4;
-        } else if (sscanf(line, "{%lld..%lld}%n", &first, &last, &consumed) == 2 && consumed > 0 && first <= last) {
+        } else if (strncmp(line, "{told}", 6) == 0) {
+            used =
+                (size_t)(stpcpy(workload->text + used, workload->told[random_below(r, TOLD_WORDS)]) - workload->text);
+            line += 6;
+        } else if (*line == '{' && sscanf(line, "{%lld..%lld}%n", &first, &last, &consumed) == 2 && consumed > 0 &&
+                   first <= last) {
             uint64_t step = random_between(r, 0, (uint64_t)last - (uint64_t)first);
             used += (size_t)snprintf(workload->text + used, 32, "%lld", first + (long long)step);
             line += consumed;

@@ -2,8 +2,10 @@
 /* workload.h - the commands and queries that clients send to a machine.
  *   kv        numbers under a few keys: put, get, cas, incr, del, as commands and as queries, with histories
  *   counter   add and get
+ *   sim-accounts  the messages of machines/accounts.c, and the commands of workers and operators
  *   others    lines of a file (--commands, --queries), or random bytes, which every machine must tolerate
- * In a line, {A..B} becomes a number from A to B, and {id} becomes the operation's number. */
+ * In a line, {A..B} becomes a number from A to B, and {id} becomes the operation's number. {told} becomes the first word
+ * of a recent reply that began with a digit, such as the id of a job. */
 #ifndef LOCKSTEP_TESTS_SIM_WORKLOAD_H
 #define LOCKSTEP_TESTS_SIM_WORKLOAD_H
 
@@ -40,11 +42,13 @@ struct workload_operation {
 struct workload *workload_open(const char *machine, const char *commands_path, const char *queries_path, char *why,
                                size_t why_room);
 void workload_close(struct workload *workload); /* takes NULL */
+/* Forget the replies of the previous run. */
+void workload_reset(struct workload *workload);
 /* Make the operation with this number. Allocates its payload. */
 void workload_make(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
                    struct workload_operation *ret);
 /* Parse the reply into operation->seen, for an operation that has a history. */
-void workload_understand(const struct workload *workload, struct workload_operation *operation, int32_t code,
+void workload_understand(struct workload *workload, struct workload_operation *operation, int32_t code,
                          const uint8_t *reply, uint32_t reply_bytes);
 
 #endif

@@ -16,6 +16,7 @@
  *   witness.c    sits between runner and machine, and sees every command and reply
  *   checks.c     the rules that must hold after every step
  *   decided.c    checks versions and skipped commands
+ *   audit.c      checks the money, the jobs and the timers of machines/accounts.c
  *   leases.c     checks the promises that reads by lease rely on
  *   run.c        one seed: birth, safety phase, liveness phase, end
  *
@@ -224,6 +225,9 @@ enum count {
     COUNT_SKIPS,
     COUNT_TAINTS,
     COUNT_TAKEOVERS,
+    COUNT_CONVERSIONS,
+    COUNT_TICKS,
+    COUNT_TICKS_AFTER_SKIP,
     COUNTS,
 };
 
@@ -248,7 +252,8 @@ struct world {
 
     struct keeper keeper;
     struct client clients[SIM_CLIENTS_MAX];
-    bool clients_rest; /* no new operations */
+    bool clients_rest;      /* no new operations */
+    uint64_t timers_end_ns; /* while clients rest: timers after this log time get no tick, so that the log has an end */
     struct operation *operations;
     uint32_t operation_count, operation_room;
     struct call *calls;
@@ -413,6 +418,9 @@ void keeper_answered(struct world *world, uint64_t tag, const struct reply *outc
 void witness_open(struct world *world); /* makes the versions */
 unsigned witness_version(const struct world *world, const struct version_id *id);
 
+/* audit.c. Does nothing for other machines. tick_ns: the time of the last tick that this machine has applied, or 0. */
+void audit_accounts(const struct member *m, const struct lockstep_machine *table, void *machine, uint64_t tick_ns);
+
 /* defects.c */
 void defects_break_call(struct member *m, uint64_t until_ns);
 void defects_break_command(struct member *m, uint64_t until_ns);
@@ -434,6 +442,7 @@ void admin_work(struct world *world);
 void decided_commit(struct member *m, const struct machine_record *record); /* the record's newest decision */
 void decided_new_life(struct world *world, raft_index kept);
 unsigned decided_format_level(const struct world *world);
+bool decided_skips(const struct world *world, log_position position);
 unsigned decided_version(const struct world *world, log_position position);
 /* Whether the machine that is working may not know of a decision about this position or an earlier one. */
 bool decided_outdates(const struct member *m, log_position position);
@@ -478,6 +487,7 @@ void checks_observer_gone(const struct member *m, struct world *world, log_posit
 /* Check at the end that every command that an observer received is committed. */
 void checks_observed_all(struct world *world);
 log_position checks_applied_last(const struct world *world);
+uint64_t checks_applied_time_ns(const struct world *world); /* of that command; 0 = not known */
 /* Forget the commands from this position on; machines will apply them again, perhaps with other results. */
 void checks_forget_from(struct world *world, log_position position);
 /* A machine is given position `next` after `last`. */
@@ -487,7 +497,9 @@ void checks_applied(struct member *m, const struct lockstep_command *command, in
                     const void *reply, size_t reply_bytes);
 void checks_state(struct member *m, log_position position, struct lockstep_hash hash);
 void checks_snapshot(struct member *m, log_position position, int error);
-void checks_queried(struct member *m, log_position position, uint64_t query_hash, uint64_t reply_hash);
+/* A8: behind the same position, every machine must give the same result for the same question. `does` words the question. */
+void checks_same(struct member *m, log_position position, uint64_t question_hash, uint64_t result_hash,
+                 const char *does);
 /* Change how often a command may be in the log: once more when submitted, once less when surely not appended. */
 void checks_attempt(struct world *world, uint64_t payload_hash, int change);
 /* Check the answer that a client got for a command. */
