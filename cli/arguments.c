@@ -2,10 +2,12 @@
 /* arguments.c - reads the values of flags, finds the nearest word, prints errors with their exit codes, connects to
  * a cluster. See cli.h. */
 #include <inttypes.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/signalfd.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -248,6 +250,19 @@ int cli_connect(const struct cli *cli, struct lockstep_client **ret)
         return cli_fail(cli, EXIT_USAGE, cli->to != NULL ? "--to" : "LOCKSTEP_ENDPOINTS", "", "%s", why);
     if (rc != 0) return cli_fail(cli, EXIT_FAILED, "client", "", "%s", why);
     return EXIT_OK;
+}
+
+int cli_signals_open(void)
+{
+    sigset_t set;
+    sigemptyset(&set);
+    sigaddset(&set, SIGINT);
+    sigaddset(&set, SIGTERM);
+    sigaddset(&set, SIGHUP);
+    sigaddset(&set, SIGCHLD);
+    sigprocmask(SIG_BLOCK, &set, NULL);
+    signal(SIGCHLD, SIG_DFL); /* if our parent ignores the signal, waitpid() would never report a child */
+    return signalfd(-1, &set, SFD_NONBLOCK | SFD_CLOEXEC);
 }
 
 uint64_t cli_now_ns(void)

@@ -72,6 +72,11 @@ struct command {
     X(command_status)                                                                                                  \
     X(command_propose)                                                                                                 \
     X(command_query)                                                                                                   \
+    X(command_ask)                                                                                                     \
+    X(command_show)                                                                                                    \
+    X(command_list)                                                                                                    \
+    X(command_letters)                                                                                                 \
+    X(command_work)                                                                                                    \
     X(command_tail)                                                                                                    \
     X(command_machine_build)                                                                                           \
     X(command_machine_try)                                                                                             \
@@ -154,6 +159,9 @@ int cli_connect(const struct cli *cli, struct lockstep_client **ret);
 /* Poll the client until all operations have ended. After 900 ms, say once on standard error why it takes so
  * long. */
 void cli_wait(const struct cli *cli, struct lockstep_client *client);
+
+/* Block SIGINT, SIGTERM, SIGHUP and SIGCHLD. ret  a signalfd for them that never waits, or -1 */
+int cli_signals_open(void);
 
 /* Monotonic time. */
 uint64_t cli_now_ns(void);

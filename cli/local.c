@@ -6,6 +6,7 @@
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/signalfd.h>
 #include <unistd.h>
@@ -13,6 +14,7 @@
 #include "cli/admin.h"
 #include "cli/local_cluster.h"
 #include "cli/output.h"
+#include "statemachine/plugin.h"
 
 enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_ASK_MS = 2000 };
 
@@ -83,6 +85,19 @@ static void print_inactive_file(const struct cli *cli, const struct local_cluste
     admin_free(d);
 }
 
+/* Suggest commands that fit the machine. */
+static void print_first_commands(const struct cli *cli, const struct local_cluster *cluster)
+{
+    struct plugin_file plugin;
+    char why[CLUSTER_WHY_BYTES_MAX];
+    if (strcmp(cluster->machine, "kv") == 0)
+        printf("  %s propose put colour blue\n  %s query get colour\n", cli->program, cli->program);
+    fflush(stdout); /* plugin_describe() copies this process */
+    if (cluster->machine[0] != '/' || plugin_describe(cluster->machine, &plugin, why, sizeof why) != 0) return;
+    if (plugin.example[0] != 0) printf("  %s ask %s\n  %s list\n", cli->program, plugin.example, cli->program);
+    free(plugin.file.bytes);
+}
+
 static void print_ready(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader, uint64_t took_ns)
 {
     if (cli->json) {
@@ -100,8 +115,7 @@ static void print_ready(const struct cli *cli, const struct local_cluster *clust
     if (strcmp(cluster->nodes[0].client, "127.0.0.1:7401") != 0)
         printf("  export LOCKSTEP_ENDPOINTS=%s\n", cluster->endpoints);
     printf("  %s status\n", cli->program);
-    if (strcmp(cluster->machine, "kv") == 0)
-        printf("  %s propose put colour blue\n  %s query get colour\n", cli->program, cli->program);
+    print_first_commands(cli, cluster);
     printf("  kill -9 %d        # %s leads: another one takes over\n", (int)cluster->nodes[leader].pid,
            cluster->nodes[leader].name);
     printf("Ctrl-C stops all nodes; the data stay in %s\n", cluster->directory);
@@ -213,14 +227,7 @@ static int local_run(struct cli *cli)
     if (rc == LOCKSTEP_EINVAL || rc == LOCKSTEP_EEXIST) return cli_fail(cli, EXIT_USAGE, "local", "", "%s", why);
     if (rc != 0) return cli_fail(cli, EXIT_FAILED, "local", "", "%s", why);
 
-    sigset_t set;
-    sigemptyset(&set);
-    sigaddset(&set, SIGINT);
-    sigaddset(&set, SIGTERM);
-    sigaddset(&set, SIGHUP);
-    sigaddset(&set, SIGCHLD);
-    sigprocmask(SIG_BLOCK, &set, NULL);
-    int signals = signalfd(-1, &set, SFD_NONBLOCK | SFD_CLOEXEC);
+    int signals = cli_signals_open();
     if (signals < 0) return cli_fail(cli, EXIT_FAILED, "local", "", "signalfd refused");
     rc = run_cluster(cli, &cluster, signals);
     if (!cli->json) printf("stopping %s\n", cluster.count == 1 ? "the node" : "all nodes");

@@ -314,6 +314,8 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
         snprintf(ret->about.name, sizeof ret->about.name, "%s", plugin.machine.name);
         snprintf(ret->about.version, sizeof ret->about.version, "%s", plugin.machine.version);
         ret->about.can_snapshot = plugin.machine.snapshot_begin != NULL;
+        const struct lockstep_entities *definition = entities_definition(&plugin.machine);
+        if (definition != NULL) entities_example(definition, ret->about.example, sizeof ret->about.example);
     }
     ret->done = true;
     _exit(0);

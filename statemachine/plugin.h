@@ -22,6 +22,7 @@ struct plugin_file {
     struct version_file file;
     char name[64], version[64];
     bool can_snapshot;
+    char example[256]; /* entities_example(); "" for another kind of machine */
 };
 
 /* After a failure of these functions, `why` has the problem and the next step, for people. */

@@ -194,6 +194,21 @@ const struct lockstep_entities *entities_definition(const struct lockstep_machin
     return table->open == entities_open ? table->definition : NULL;
 }
 
+void entities_example(const struct lockstep_entities *definition, char *ret, size_t room)
+{
+    enum { FIELDS_SHOWN = 5 };
+    const struct lockstep_rule *rule = definition->behaviours[0]->rules;
+    while (rule->kind != 0 && (rule->kind != LOCKSTEP_MESSAGE || (rule->phase != 0 && rule->phase != LOCKSTEP_ANY)))
+        rule++;
+    ret[0] = 0;
+    if (rule->kind == 0) return;
+    text_append(ret, room, "%s/1 %s", definition->behaviours[0]->type, rule->message->name);
+    for (uint32_t i = 0; i < rule->message->field_count && i < FIELDS_SHOWN; i++) {
+        const struct lockstep_field *field = &rule->message->fields[i];
+        text_append(ret, room, " %s=%s", field->name, field->kind == LOCKSTEP_TEXT ? "a" : "1");
+    }
+}
+
 void entities_mix(void *machine, uint64_t seed)
 {
     ((struct entities *)machine)->mail.mix_seed = seed;

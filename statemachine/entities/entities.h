@@ -16,6 +16,9 @@ struct lockstep_machine entities_machine(const struct lockstep_entities *definit
 /* The behaviours of such a machine; NULL = the table is of another kind of machine. */
 const struct lockstep_entities *entities_definition(const struct lockstep_machine *table);
 
+/* Write words for `lockstep ask` that begin an entity of the first type, such as "order/1 place cents=1". "" = there are none. */
+void entities_example(const struct lockstep_entities *definition, char *ret, size_t room);
+
 /* For an author's tests: from now on this open machine delivers messages in any order that Y7 allows. The order depends only
  * on the seed and on the command's position. Seed 0 = the usual order. */
 void entities_mix(void *machine, uint64_t seed);

@@ -27,6 +27,7 @@ if protoc.found() and grpc_python_plugin.found()
   system_tests = {
     'verifier': ['test_verifier.py', [], 30],
     'kill_3': ['test_kill.py', ['KillsOfThree'], 300],
+    'entities_commands': ['test_entities.py', ['Commands'], 300],
     'grpc': ['test_grpc.py', ['Conformance'], 300],
     'grpc_without_quorum': ['test_grpc.py', ['WithoutQuorum'], 300],
     'hostile': ['test_hostile.py', [], 400],
@@ -64,6 +65,7 @@ if protoc.found() and grpc_python_plugin.found()
       'members': ['test_members.py', [], 300],
       'cli': ['test_cli.py', [], 300],
       'demo': ['test_demo.py', [], 300],
+      'entities_faults': ['test_entities.py', ['Faults'], 300],
       'examples': ['test_examples.py', [], 300],
       'sessions': ['test_sessions.py', [], 400],
       'snapshot': ['test_snapshot.py', [], 400],

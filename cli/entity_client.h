@@ -1,0 +1,30 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* entity_client.h - a connection to a cluster of entities, for commands that send a text and wait for its reply.
+ * Thread: main. Functions return EXIT_OK, or the exit code after writing the error. */
+#ifndef LOCKSTEP_CLI_ENTITY_CLIENT_H
+#define LOCKSTEP_CLI_ENTITY_CLIENT_H
+
+#include "cli/cli.h"
+#include "cli/entity_text.h"
+
+struct entity_client {
+    const struct cli *cli;
+    struct lockstep_client *client;
+    /* The end of the last call; valid until the next call. */
+    struct lockstep_result result;
+    struct word reply;
+};
+
+enum entity_call_kind { ENTITY_COMMAND, ENTITY_QUERY };
+
+/* Connect, make sure that the cluster's machine has entities, call `run`, and disconnect. */
+int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities, void *context), void *context);
+
+/* Send a text and wait. A refusal is an error, too; `what` begins its line. what: NULL = write no error. */
+int entity_call(struct entity_client *entities, enum entity_call_kind kind, const char *what, const char *format, ...)
+    __attribute__((format(printf, 4, 5)));
+
+/* Write the error for a reply that has not the expected form. */
+int entity_fail_reply(const struct entity_client *entities);
+
+#endif

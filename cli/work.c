@@ -1,0 +1,348 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* work.c - `lockstep work`: takes the jobs of a queue, runs a program for each, and sends the program's answer.
+ * Thread: main. The worker outlives every outage of the cluster. It keeps an answer until the cluster has taken the answer,
+ * which is safe because only the first answer counts (Y17). An idle worker only reads, so the log does not grow. */
+#include <inttypes.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <sys/signalfd.h>
+#include <unistd.h>
+
+#include "cli/entity_client.h"
+#include "cli/work_program.h"
+#include "lockstep/entity.h"
+
+enum { WORK_PARALLEL_MAX = 256, WORK_ROUND_MS = 100, WORK_LOOK_MS = 250, FAIL_WHY_BYTES = 200 };
+
+enum { EXEC, PARALLEL, LEASE, LIMIT, COUNT, DRAIN };
+static const struct cli_flag flags[] = {
+    [EXEC] = {"exec", "COMMAND", "the shell command that does a job"},
+    [PARALLEL] = {"parallel", "N", "how many jobs run at the same time; 1 if not given"},
+    [LEASE] = {"lease", "TIME", "how long a job stays with this worker if the worker dies; 30s if not given"},
+    [LIMIT] = {"limit", "TIME", "kill a program that runs longer, and let its job fail"},
+    [COUNT] = {"count", "N", "end after so many jobs, done or failed"},
+    [DRAIN] = {"drain", NULL, "end when the queue has no open job"},
+    {NULL, NULL, NULL},
+};
+
+/* A job that this worker has taken. */
+struct task {
+    struct job_line job;
+    uint64_t keep_ns; /* when the lease is prolonged next */
+    uint64_t started_ns;
+    struct work_program program;
+    char line[]; /* `job` points here */
+};
+
+struct work {
+    const struct cli *cli;
+    struct entity_client *entities;
+    uint64_t parallel, lease_ns, limit_ns;
+    uint64_t jobs_left;  /* that may still be taken; 0 = the worker ends with its last task */
+    uint64_t look_ns;    /* when the queue is looked at next */
+    uint64_t unanswered; /* calls since the last answer of the cluster */
+    int signals_fd, interruptions, exit_code;
+    uint32_t task_count;
+    struct task *tasks[WORK_PARALLEL_MAX];
+};
+
+static void work_give_up(struct work *work, int exit_code)
+{
+    work->jobs_left = 0;
+    work->exit_code = exit_code;
+}
+
+/* Whether the last call has ended for good. A command that breaks the machine has, and its reply is the reason. */
+static bool work_was_answered(struct work *work)
+{
+    const struct lockstep_result *result = &work->entities->result;
+    bool is_broken = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EBARRED;
+    bool is_cut_off = result->error != 0 && !is_broken;
+    if (is_broken) work->entities->reply = word_of(result->text);
+    if (is_cut_off && work->unanswered == 0) fprintf(stderr, "lockstep: work: still trying: %s\n", result->text);
+    if (!is_cut_off && work->unanswered > 0) fputs("lockstep: work: the cluster answers again\n", stderr);
+    work->unanswered = is_cut_off ? work->unanswered + 1 : 0;
+    return !is_cut_off;
+}
+
+/* --- the end of a job --- */
+
+struct task_end {
+    const char *outcome;        /* done, letter, late or failed */
+    struct word answer, fields; /* answer.bytes 0 = none */
+    char why[2 * WHY_BYTES];
+};
+
+static void task_print_json(const struct job_line *job, const struct task_end *end)
+{
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_word(&json, "job", job->id);
+    json_number(&json, "attempt", job->attempt);
+    json_word(&json, "address", job->address);
+    json_word(&json, "message", job->message);
+    json_verbatim(&json, "fields", job->fields.text, job->fields.bytes);
+    json_text(&json, "outcome", end->outcome);
+    json_word(&json, "answer", end->answer);
+    json_text(&json, "why", end->why);
+    json_end(&json);
+}
+
+static void task_print(const struct cli *cli, const struct job_line *job, const struct task_end *end)
+{
+    if (cli->json) {
+        task_print_json(job, end);
+        return;
+    }
+    printf("job %.*s of %.*s: %.*s", WORD_WHOLE(job->id), WORD_WHOLE(job->address), WORD_WHOLE(job->message));
+    entity_text_print_fields(stdout, job->fields);
+    struct word result = end->answer.bytes > 0 ? end->answer : word_of(end->outcome);
+    printf(" -> %.*s", WORD_WHOLE(result));
+    entity_text_print_fields(stdout, end->fields);
+    printf("%s%s\n", end->why[0] != 0 ? ": " : "", end->why);
+    fflush(stdout);
+}
+
+/* Returns false if the cluster has to be told again. */
+static bool task_report_failure(struct work *work, const struct task *task)
+{
+    char why[FAIL_WHY_BYTES], quoted[6 * FAIL_WHY_BYTES];
+    struct task_end end = {.outcome = "failed", .answer = word_of("")};
+    uint64_t again_ms;
+    snprintf(why, sizeof why, "%.*s", FAIL_WHY_BYTES - 1, task->program.failure);
+    *spell_string(quoted, why) = 0;
+    (void)entity_call(work->entities, ENTITY_COMMAND, NULL, ".fail %.*s {\"attempt\":%" PRIu64 ",\"why\":%s}",
+                      WORD_WHOLE(task->job.id), task->job.attempt, quoted);
+    if (!work_was_answered(work)) return false;
+    if (!entity_text_read_number(work->entities->reply, "again_ms", &again_ms))
+        snprintf(end.why, sizeof end.why, "%s; %.*s", why, WORD_WHOLE(work->entities->reply));
+    else if (again_ms == 0)
+        snprintf(end.why, sizeof end.why, "%s; that was the last attempt", why);
+    else
+        snprintf(end.why, sizeof end.why, "%s; the next attempt is in %" PRIu64 " s", why, again_ms / 1000);
+    task_print(work->cli, &task->job, &end);
+    if (task->program.is_hopeless && work->exit_code == EXIT_OK)
+        work_give_up(work, cli_fail(work->cli, EXIT_FAILED, "--exec", "check its path and its permissions",
+                                    "'%.200s' cannot be run", work->cli->values[EXEC]));
+    return true;
+}
+
+/* Returns false if the cluster has to be told again, or if the answer has turned out to be a failure. */
+static bool task_report_answer(struct work *work, struct task *task, const char *answer)
+{
+    struct entity_client *entities = work->entities;
+    struct task_end end = {.outcome = "done"};
+    int rc = entity_call(entities, ENTITY_COMMAND, NULL, ".done %.*s %s", WORD_WHOLE(task->job.id), answer);
+    if (!work_was_answered(work)) return false;
+    if (entities->result.code == LOCKSTEP_ABSENT) {
+        end = (struct task_end){.outcome = "late", .why = "the job had ended already"};
+    } else if (rc != EXIT_OK) {
+        return why_say(task->program.failure, "its answer was not taken: %.*s", WORD_WHOLE(entities->reply));
+    } else if (entities->reply.bytes > 0) {
+        end.outcome = "letter";
+        snprintf(end.why, sizeof end.why, "a dead letter: %.*s", WORD_WHOLE(entities->reply));
+    }
+    (void)entity_text_read_reply(word_of(answer), &end.answer, &end.fields);
+    task_print(work->cli, &task->job, &end);
+    return true;
+}
+
+static bool task_report(struct work *work, struct task *task)
+{
+    char *failure = task->program.failure;
+    char *answer = failure[0] == 0 ? entity_text_from_line(task->program.output, failure) : NULL;
+    bool is_reported = answer != NULL && task_report_answer(work, task, answer);
+    free(answer);
+    return failure[0] != 0 ? task_report_failure(work, task) : is_reported;
+}
+
+/* --- running jobs --- */
+
+/* A program that has lost its lease goes on, because its answer may still be the first. */
+static void task_keep(struct work *work, struct task *task)
+{
+    int rc = entity_call(work->entities, ENTITY_COMMAND, NULL,
+                         ".keep %.*s {\"attempt\":%" PRIu64 ",\"lease_ms\":%" PRIu64 "}", WORD_WHOLE(task->job.id),
+                         task->job.attempt, work->lease_ns / LOCKSTEP_MILLISECONDS(1));
+    if (work_was_answered(work)) task->keep_ns = rc == EXIT_OK ? cli_now_ns() + work->lease_ns / 3 : UINT64_MAX;
+}
+
+/* Returns whether the task is over. */
+static bool task_advance(struct work *work, struct task *task, bool may_call)
+{
+    work_program_advance(&task->program);
+    if (task->program.pid == 0) return may_call && task_report(work, task);
+    if (cli_now_ns() - task->started_ns > work->limit_ns)
+        work_program_kill(&task->program, "the program ran longer than --limit");
+    if (may_call && cli_now_ns() >= task->keep_ns) task_keep(work, task);
+    return false;
+}
+
+/* After a call without an answer the other tasks make no call in this round, so that signals and limits are still noticed. */
+static void work_advance_tasks(struct work *work)
+{
+    uint64_t unanswered = work->unanswered;
+    for (uint32_t i = work->task_count; i-- > 0;) {
+        if (!task_advance(work, work->tasks[i], work->unanswered <= unanswered)) continue;
+        free(work->tasks[i]);
+        work->tasks[i] = work->tasks[--work->task_count];
+        work->look_ns = 0;
+    }
+}
+
+static int task_start(struct work *work, struct word line)
+{
+    struct task *task = malloc(sizeof *task + line.bytes);
+    if (task == NULL) return cli_fail(work->cli, EXIT_FAILED, "work", "", "out of memory");
+    if (!job_line_read((struct word){memcpy(task->line, line.text, line.bytes), line.bytes}, &task->job)) {
+        free(task);
+        return entity_fail_reply(work->entities);
+    }
+    task->started_ns = cli_now_ns();
+    task->keep_ns = task->started_ns + work->lease_ns / 3;
+    work_program_start(&task->program, work->cli->values[EXEC], &task->job);
+    work->tasks[work->task_count++] = task;
+    work->jobs_left--;
+    return EXIT_OK;
+}
+
+/* --- taking jobs --- */
+
+static uint64_t work_room(const struct work *work)
+{
+    uint64_t room = work->parallel - work->task_count;
+    return room < work->jobs_left ? room : work->jobs_left;
+}
+
+static int work_take_jobs(struct work *work)
+{
+    struct entity_client *entities = work->entities;
+    int rc = entity_call(entities, ENTITY_COMMAND, NULL, ".take %s {\"count\":%" PRIu64 ",\"lease_ms\":%" PRIu64 "}",
+                         work->cli->words[0], work_room(work), work->lease_ns / LOCKSTEP_MILLISECONDS(1));
+    if (!work_was_answered(work) || rc != EXIT_OK)
+        return EXIT_OK; /* jobs in a lost reply return when their lease ends */
+    work->look_ns = 0;
+    for (struct word line; rc == EXIT_OK && work_room(work) > 0 && entity_text_next_line(&entities->reply, &line);)
+        rc = task_start(work, line);
+    return rc;
+}
+
+static int work_look(struct work *work)
+{
+    struct entity_client *entities = work->entities;
+    uint64_t jobs, waiting;
+    work->look_ns = cli_now_ns() + LOCKSTEP_MILLISECONDS(WORK_LOOK_MS);
+    (void)entity_call(entities, ENTITY_QUERY, NULL, ".queue %s", work->cli->words[0]);
+    if (!work_was_answered(work)) return EXIT_OK;
+    if (!entity_text_read_number(entities->reply, "jobs", &jobs) ||
+        !entity_text_read_number(entities->reply, "waiting", &waiting))
+        return entity_fail_reply(entities);
+    if (jobs == 0 && work->cli->values[DRAIN] != NULL) work->jobs_left = 0;
+    return waiting > 0 ? work_take_jobs(work) : EXIT_OK;
+}
+
+/* --- the loop --- */
+
+static bool work_wants_look(const struct work *work)
+{
+    return work_room(work) > 0 && cli_now_ns() >= work->look_ns;
+}
+
+static void work_read_signals(struct work *work)
+{
+    for (struct signalfd_siginfo info; read(work->signals_fd, &info, sizeof info) == (ssize_t)sizeof info;) {
+        if (info.ssi_signo == SIGCHLD) continue;
+        work->jobs_left = 0;
+        if (work->interruptions++ == 0 && work->task_count > 0)
+            fputs("lockstep: work: finishing the running jobs; a second signal kills them\n", stderr);
+    }
+}
+
+static void work_wait(struct work *work)
+{
+    struct lockstep_client *client = work->entities->client;
+    struct pollfd fds[2 + WORK_PARALLEL_MAX] = {{.fd = work->signals_fd, .events = POLLIN},
+                                                {.fd = lockstep_client_fd(client), .events = POLLIN}};
+    for (uint32_t i = 0; i < work->task_count; i++)
+        fds[2 + i] = (struct pollfd){.fd = work->tasks[i]->program.output_fd, .events = POLLIN};
+    int wait_ms = work_wants_look(work) ? 0 : lockstep_client_timeout_ms(client);
+    (void)poll(fds, 2 + work->task_count, wait_ms < 0 || wait_ms > WORK_ROUND_MS ? WORK_ROUND_MS : wait_ms);
+    (void)lockstep_client_poll(client, 0);
+    work_read_signals(work);
+}
+
+static int work_abandon_tasks(struct work *work)
+{
+    for (uint32_t i = 0; i < work->task_count; i++) {
+        work_program_kill(&work->tasks[i]->program, "interrupted");
+        free(work->tasks[i]);
+    }
+    return cli_fail(work->cli, EXIT_FAILED, "work", "they are offered again when their leases end",
+                    "jobs were left unfinished");
+}
+
+static int work_loop(struct entity_client *entities, void *context)
+{
+    struct work *work = context;
+    work->entities = entities;
+    if (work->cli->terminal && !work->cli->json)
+        printf("taking the jobs of %s; Ctrl-C ends that\n", work->cli->words[0]);
+    while ((work->jobs_left > 0 || work->task_count > 0) && work->interruptions < 2) {
+        work_wait(work);
+        work_advance_tasks(work);
+        if (ferror(stdout)) work->jobs_left = 0;
+        int rc = work_wants_look(work) ? work_look(work) : EXIT_OK;
+        if (rc != EXIT_OK) work_give_up(work, rc);
+    }
+    return work->task_count > 0 ? work_abandon_tasks(work) : work->exit_code;
+}
+
+static int work_read_flags(const struct cli *cli, struct work *work)
+{
+    if (!name_is_valid(cli->words[0]))
+        return cli_fail(cli, EXIT_USAGE, "work", "a name has " NAME_FORM, "'%.60s' is no queue", cli->words[0]);
+    if (cli->values[EXEC] == NULL || cli->values[EXEC][0] == 0)
+        return cli_fail(cli, EXIT_USAGE, "work", "'lockstep help work' shows how", "--exec COMMAND is missing");
+    int rc = cli_number(cli, PARALLEL, 1, WORK_PARALLEL_MAX, &work->parallel);
+    if (rc == EXIT_OK) rc = cli_number(cli, COUNT, 1, UINT64_MAX, &work->jobs_left);
+    if (rc == EXIT_OK) rc = cli_duration(cli, LEASE, LOCKSTEP_SECONDS(1), LOCKSTEP_HOURS(24), &work->lease_ns);
+    if (rc == EXIT_OK) rc = cli_duration(cli, LIMIT, LOCKSTEP_MILLISECONDS(1), LOCKSTEP_HOURS(240), &work->limit_ns);
+    return rc;
+}
+
+static int work_run(struct cli *cli)
+{
+    struct work work = {
+        .cli = cli, .parallel = 1, .lease_ns = LOCKSTEP_SECONDS(30), .limit_ns = UINT64_MAX, .jobs_left = UINT64_MAX};
+    int rc = work_read_flags(cli, &work);
+    if (rc != EXIT_OK) return rc;
+    work.signals_fd = cli_signals_open();
+    if (work.signals_fd < 0) return cli_fail(cli, EXIT_FAILED, "work", "", "signalfd refused");
+    rc = entity_client_run(cli, work_loop, &work);
+    close(work.signals_fd);
+    return rc;
+}
+
+const struct command command_work = {
+    .name = "work",
+    .words = "QUEUE",
+    .words_min = 1,
+    .words_max = 1,
+    .text = "do the jobs of entities with a program of yours",
+    .details =
+        "  lockstep work payments --exec ./charge.sh\n"
+        "The program reads a line such as `charge cents=1999`. Its environment has JOB_ID, JOB_ATTEMPT, JOB_ENTITY,\n"
+        "JOB_MESSAGE, JOB_FIELDS (JSON), and a variable such as FIELD_cents for each field.\n"
+        "The program prints a message for the entity, such as `charged payment=5150` or `charged {\"payment\": 5150}`, "
+        "or\n"
+        "nothing. All other output belongs on standard error. After an exit code other than 0 the job is tried again, "
+        "in\n"
+        "1 s, 2 s and so on up to 5 min, 20 times in all.\n"
+        "A job may run twice, so pass JOB_ID on as idempotency key. The lease is prolonged while the program runs.\n"
+        "Ctrl-C or SIGTERM lets the running jobs finish.\n"
+        "Exit: 1 where the shell cannot run the program (126, 127). Jobs that fail do not change the exit code.\n",
+    .talks = true,
+    .flags = flags,
+    .run = work_run,
+};

@@ -1,0 +1,246 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Entities with real processes: the program's commands, and the faults that only a cluster can show. The entities are those of
+pumps.c. tests/entities has the rules of a single machine."""
+import json
+import pathlib
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+
+from harness import process, settings
+from harness.case import main
+from harness.cluster import STEADY, Cluster
+from test_machine import MachineCase, build
+
+REFUSED, FAULT, CRASH, TIMER_CRASH = (f"level={level}" for level in (-1, -2, -3, -4))
+RESUME, RESTART, STOP = (f"strategy={strategy}" for strategy in range(3))
+# A job that says when it has begun, and goes on when the test lets it.
+HELD = 'touch "begun-$JOB_ID"; until [ -e go ]; do sleep 0.05; done; echo set level=9'
+
+
+def pumps(directory, version):
+    return build(settings.SOURCE / "tests/system/pumps.c", f"{directory}/pumps-{version}.so", f"-DVERSION={version}")
+
+
+class EntityCase(MachineCase):
+    def command(self, *words, to=None):
+        timeout = [] if "--timeout" in words else ["--timeout", f"{settings.patience(30)}s"]
+        return super().command(*words, *timeout, to=to)
+
+    def objects(self, *words, **options):
+        return [json.loads(line) for line in self.lockstep(*words, "-o", "json", **options).splitlines() if line[0] == "{"]
+
+    def fields(self, address):
+        return self.json("show", address)["fields"]
+
+    def propose_all(self, commands):
+        self.lockstep("propose", "-", stdin="\n".join(commands).encode())
+
+    def letters_to(self, address):
+        return [letter for letter in self.objects("letters") if letter["to"] == address]
+
+    def held_worker(self, queue, *flags, jobs=1):
+        """Start a worker, and wait until its jobs have begun."""
+        worker = self.background(self.command("work", queue, "--exec", HELD, *flags), cwd=self.directory, stderr=subprocess.STDOUT)
+        self.wait(lambda: len(list(pathlib.Path(self.directory).glob("begun-*"))) == jobs)
+        return worker
+
+    def release_jobs(self):
+        pathlib.Path(self.directory, "go").touch()
+
+    def output_of(self, worker, code=0):
+        self.assertEqual(worker.wait(settings.patience(60)), code)
+        return worker.stdout.read()
+
+
+class Commands(EntityCase):
+    """The tests share a node. Each has entities and queues of its own."""
+
+    @classmethod
+    def setUpClass(cls):
+        settings.TEMPORARY.mkdir(parents=True, exist_ok=True)
+        directory = cls.enterClassContext(tempfile.TemporaryDirectory(dir=settings.TEMPORARY))
+        cls.nodes = Cluster(directory, nodes=1, machine=pumps(directory, 1))
+        cls.nodes.machine_may_fail = False
+        cls.addClassCleanup(cls.nodes.close)
+        cls.nodes.start().leader()
+
+    def test_ask_prints_the_answer_or_the_refusal(self):
+        self.assertEqual(self.lockstep("ask", "pump/ask", "service", "parts=1,2", "note=a b"), 'idle parts=1,2 note="a b"\n')
+        fields = {"parts": [2**64 - 1], "note": 'ä"\n'}
+        self.assertEqual(self.json("ask", "pump/ask", "service", json.dumps(fields))["answer"], fields)
+        self.assertEqual(self.json("ask", "pump/ask", "set", REFUSED, code=5)["code"], 7)
+        self.assertIn("to 2147483647 (code 1001)", self.lockstep("ask", "pump/ask", "set", "level=x", code=5))
+
+    def test_wrong_arguments_are_named(self):
+        for words, text in (("ask .take q", "not TYPE/KEY"), ("ask pump/1 set 5", "not NAME=VALUE"), ("show pump", "not TYPE/KEY"),
+                            ("list pump --types", "leave the other"), ('list --phase a"', "no name"), ("work q", "--exec"),
+                            ("work a/b --exec true", "no queue"), ("letters --again 1.1 --drop 1.1", "exclude")):
+            self.assertIn(text, self.lockstep(*words.split(), code=2))
+
+    def test_a_list_of_several_pages_has_each_entity_once(self):
+        addresses = [f"pump/many/{number}" for number in range(5000)]
+        self.propose_all([*(f"{address} set" for address in addresses), 'pump/many/7 run {"ms":3600000}'])
+        self.assertCountEqual([entity["address"] for entity in self.objects("list", "pump/many/")], addresses)
+        self.assertEqual(len(self.objects("list", "--count", "4500")), 4500)
+        self.assertRegex(self.lockstep("list", "--phase", "running"), r"^pump/many/7  running  level=0 .*  timer in \w+\n$")
+        self.assertEqual(self.objects("list", "--types")[0]["phases"], ["idle", "running", "done"])
+
+    def test_a_supervisor_decides_about_a_fault(self):  # Y13
+        for key, strategy, level in (("resume", RESUME, 5), ("restart", RESTART, 0)):
+            self.lockstep("ask", f"station/{key}", "station", strategy)
+            self.lockstep("ask", f"pump/{key}", "set", "level=5")
+            self.assertIn("it leaks (code 1002)", self.lockstep("ask", f"pump/{key}", "set", FAULT, code=5))
+            self.assertIn(f"  idle  level={level} ", self.lockstep("show", f"pump/{key}"))
+
+    def test_a_person_resumes_a_stopped_entity_and_settles_its_letters(self):  # Y14
+        for words in (("station", STOP), ("set", FAULT), ("set", "level=6")):
+            self.lockstep("ask", "station/stop", *words)
+        self.assertEqual([entity["address"] for entity in self.objects("list", "--stopped")], ["pump/stop"])
+        first, second = (letter["letter"] for letter in self.letters_to("pump/stop"))
+        self.assertIn(f"letter {first}: set {FAULT} from station/stop to pump/stop: it leaks\n", self.lockstep("letters"))
+        self.assertIn("stopped", self.lockstep("letters", "--again", second, code=5))
+        self.lockstep("ask", "pump/stop", ".resume")
+        self.assertEqual(self.json("letters", "--again", second)["phase"], "idle")
+        self.lockstep("letters", "--drop", first)
+        self.assertEqual((self.letters_to("pump/stop"), self.fields("pump/stop")["level"]), ([], 6))
+
+    def test_a_program_gets_its_job_as_input_and_as_variables(self):
+        self.lockstep("ask", "pump/input", "service", "parts=1,2", 'note=$(x) "y"')
+        program = "(cat; printenv JOB_ID JOB_ATTEMPT JOB_ENTITY JOB_MESSAGE FIELD_parts FIELD_note JOB_FIELDS) >seen; echo set level=3"
+        job = self.json("work", "input", "--drain", "--exec", program, directory=self.directory)
+        *seen, fields = pathlib.Path(self.directory, "seen").read_text().splitlines()
+        self.assertEqual(seen, [r'service parts=1,2 note="$(x) \"y\""', job["job"], "1", "pump/input", "service", "1,2", '$(x) "y"'])
+        self.assertEqual((json.loads(fields), self.fields("pump/input")["level"]), (job["fields"], 3))
+
+    def test_each_end_of_a_program_is_reported(self):
+        ends = {"true": ("done", ""), f"echo set {REFUSED}": ("letter", "too low"), "echo hello": ("failed", "no message `hello`"),
+                "echo set; exit 3": ("failed", "exit code 3; the next attempt is in 1 s"), "kill $$": ("failed", "signal 15"),
+                "yes": ("failed", "printed more"), r"printf '\0set'": ("failed", "zero byte"),
+                "echo set level=1 2": ("failed", "not NAME=VALUE")}
+        self.propose_all(f"pump/ends service {json.dumps({'note': program})}" for program in ends)
+        jobs = self.objects("work", "ends", "--exec", 'eval "$FIELD_note"', "--count", len(ends))
+        self.assertEqual([job["outcome"] for job in jobs], [outcome for outcome, _ in ends.values()])
+        for job, (_, why) in zip(jobs, ends.values()):
+            self.assertIn(why, job["why"])
+        self.assertIn("--limit", self.json("work", "ends", "--exec", "sleep 999; true", "--limit", "50ms", "--count", 1)["why"])
+        self.assertIn("cannot be run", self.lockstep("work", "ends", "--exec", "./missing", code=1))
+
+    def test_a_signal_lets_parallel_jobs_finish_and_no_more_begin(self):
+        self.propose_all(["pump/signal service"] * 4)
+        worker = self.held_worker("signal", "--parallel", "3", jobs=3)
+        worker.send_signal(signal.SIGTERM)
+        self.assertIn("finishing", worker.stdout.readline())
+        self.release_jobs()
+        self.assertEqual(self.output_of(worker).count("-> set level=9\n"), 3)
+        self.assertEqual(self.lockstep("query", ".queue signal"), '{"jobs":1,"waiting":1}\n')
+
+    def test_a_lease_is_prolonged_until_the_worker_is_ended_by_force(self):  # Y16
+        self.lockstep("ask", "pump/lease", "service")
+        worker = self.held_worker("lease", "--lease", "1s")
+        tail = self.background(self.command("tail", "--from", "1"))
+        self.assertTrue(any(".keep " in line and '"lease_ms":1000' in line for line in tail.stdout))
+        worker.send_signal(signal.SIGTERM)
+        worker.send_signal(signal.SIGHUP)
+        self.assertIn("left unfinished", self.output_of(worker, code=1))
+        self.assertEqual(self.json("work", "lease", "--exec", "true", "--drain")["attempt"], 2)
+
+
+class Faults(EntityCase):
+    def start(self, **options):
+        self.nodes = self.cluster(**{"machine": pumps(self.directory, 1), **options}).start()
+        return self.nodes.settled()
+
+    def wait_done(self, address):
+        self.wait(lambda: b" done " in self.nodes.leader().read(address.encode()).reply, 60)
+        self.assertEqual(self.fields(address)["runs"], 1)
+
+    def test_another_kind_of_machine_gets_no_command(self):
+        node = self.start(nodes=1, machine="kv")
+        self.assertIn("has no entities", self.lockstep("ask", "pump/1", "set", code=5))
+        self.assertEqual(node.status_now().applied_position, 0)
+
+    def test_a_timer_goes_off_under_the_next_leader_and_not_early(self):  # Y11
+        leader = self.start()
+        begin = time.time()
+        self.lockstep("ask", "pump/1", "run", "ms=2500")
+        leader.kill()
+        self.wait_done("pump/1")
+        self.assertGreater(time.time() - begin, 1.5)  # log time follows the clock within a second
+        leader.start()
+        self.wait_level()
+
+    def test_a_worker_keeps_its_answer_through_an_outage(self):
+        node = self.start(nodes=1)
+        self.lockstep("ask", "pump/1", "service")
+        worker = self.held_worker("1", "--count", "1", "--timeout", "2s")
+        node.kill()
+        self.release_jobs()
+        self.assertIn("still trying", worker.stdout.readline())
+        node.start()
+        self.assertIn("-> set level=9", self.output_of(worker))
+        self.assertEqual(self.fields("pump/1")["level"], 9)
+
+    def test_a_crash_costs_one_message_one_answer_or_one_timer(self):  # X5, Y12
+        self.start(sections=STEADY)
+        self.wait_level()
+        self.assertEqual(self.json("ask", "pump/1", "set", CRASH, code=5)["error"], "ESKIPPED")
+        self.lockstep("ask", "pump/1", "service")
+        self.assertIn("signal 11", self.json("work", "1", "--exec", f"echo set {CRASH}", "--count", "1")["why"])
+        self.lockstep("ask", "pump/2", "set", TIMER_CRASH)
+        self.propose_all(f'pump/{key} run {{"ms":{300 + key}}}' for key in (1, 2, 3))
+        self.wait_done("pump/1")
+        self.wait_done("pump/3")
+        [letter] = self.objects("letters")
+        self.assertEqual((letter["kind"], letter["to"]), ("timer", "pump/2"))
+        self.wait_level()
+        self.lockstep("machine", "upgrade", pumps(self.directory, 2))
+        self.assertEqual(self.json("letters", "--again", letter["letter"])["phase"], "done")
+        self.wait_level()
+
+    def test_an_upgrade_matches_names_and_keeps_timers_and_jobs(self):  # Y24
+        self.start()
+        self.propose_all(['pump/1 set {"level":-70000}', "pump/1 service", 'pump/1 run {"ms":3600000}'])
+        self.lockstep("ask", "pump/1", "set", REFUSED, code=5)
+        self.wait_level()
+        before, second = self.json("show", "pump/1"), pumps(self.directory, 2)
+        self.assertIn("level", self.lockstep("machine", "upgrade", pumps(self.directory, 3), code=5))
+        self.assertIn("1 answered differently", self.lockstep("machine", "try", second))
+        self.lockstep("machine", "upgrade", second)
+        for node in self.nodes.nodes:
+            node.kill()
+        self.nodes.start().settled()
+        self.assertEqual(self.json("show", "pump/1"), {**before, "fields": {"added": 0, "runs": 0, "level": -70000}})
+        self.assertEqual(self.json("work", "1", "--exec", f"echo set {REFUSED}", "--drain")["outcome"], "done")
+        self.wait_level()
+
+    def test_a_restored_cluster_keeps_open_jobs_and_gives_new_jobs_new_ids(self):  # Y17
+        def offline(*words):
+            code, out, errors = process.run([settings.PROGRAM, "backup", *words], seconds=settings.patience(30))
+            self.assertEqual(code, 0, out + errors)
+
+        def ids_of_a_life():
+            shutil.rmtree(node.data)
+            offline("restore", backup, "--config", self.nodes.config, "--node", node.name)
+            node.start()
+            self.nodes.leader().write(b"pump/1 service")
+            jobs = self.objects("work", "1", "--exec", "true", "--drain")
+            self.nodes.stop()
+            return [job["job"] for job in jobs]
+
+        node, backup = self.start(nodes=1), f"{self.directory}/backup"
+        node.write(b"pump/1 service")
+        node.write(b"pump/1 set")  # only a later write records on disk that the job is committed
+        self.nodes.stop()
+        offline("create", node.data, "--to", backup)
+        kept, lost = ids_of_a_life()
+        restored, new = ids_of_a_life()
+        self.assertEqual(restored, kept)
+        self.assertEqual(new.split(".")[0], lost.split(".")[0], "both jobs come from the same position")
+        self.assertNotEqual(new, lost)
+
+
+if __name__ == "__main__":
+    main()
