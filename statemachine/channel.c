@@ -17,7 +17,8 @@ enum {
     WARM_BYTES = 512 << 10,
     HASH_READS_MAX = 100, /* a machine that keeps overwriting the board must not hold the node */
 };
-static_assert(sizeof(struct channel_board) <= BOARD_BYTES, "the mailboxes begin behind the board");
+static_assert(sizeof(struct channel_board) + sizeof(struct metric_table) <= BOARD_BYTES,
+              "the mailboxes begin behind both");
 
 size_t channel_bytes(const struct runner_setup *setup)
 {
@@ -31,6 +32,7 @@ void channel_prepare(void *memory, const struct runner_setup *setup)
                                                              .session_due_ns = UINT64_MAX,
                                                              .tick_due_ns = UINT64_MAX,
                                                              .call = CALL_LOAD};
+    channel_at(memory, setup).metrics->count = 0;
 }
 
 static struct mailbox channel_mailbox(struct mailbox_counters *counters, uint8_t **next, uint64_t capacity)
@@ -42,7 +44,7 @@ static struct mailbox channel_mailbox(struct mailbox_counters *counters, uint8_t
 
 struct channel channel_at(void *memory, const struct runner_setup *setup)
 {
-    struct channel channel = {.board = memory};
+    struct channel channel = {.board = memory, .metrics = (void *)((struct channel_board *)memory + 1)};
     uint8_t *next = (uint8_t *)memory + BOARD_BYTES;
     channel.inbox = channel_mailbox(&channel.board->inbox, &next, INBOX_BYTES);
     channel.queries = channel_mailbox(&channel.board->queries, &next, setup->queries_bytes);

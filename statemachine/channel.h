@@ -16,6 +16,7 @@
 #include "base/reply.h"
 #include "proto/block.h"
 #include "statemachine/mailbox.h"
+#include "statemachine/metrics.h"
 #include "statemachine/sessions.h"
 #include "storage/configuration.h"
 
@@ -148,6 +149,7 @@ struct answer_record {
 /* One side's view of the memory. */
 struct channel {
     struct channel_board *board;
+    struct metric_table *metrics; /* behind the board */
     struct mailbox inbox, queries, answers, state, lines;
 };
 

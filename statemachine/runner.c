@@ -63,6 +63,18 @@ void runner_log(struct runner *runner, const char *format, ...)
     machine_log(runner, line);
 }
 
+/* Only the first mistake is logged, because a machine may repeat the mistake with every command. */
+static void machine_metric(void *context, const char *name, const char *type, uint64_t value)
+{
+    struct runner *runner = context;
+    if (metrics_set(runner->channel.metrics, name, type, value) || runner->has_refused_metric) return;
+    runner->has_refused_metric = true;
+    runner_log(runner,
+               "the metric \"%.64s\" of type \"%.64s\" is not shown: use up to 31 of a-z A-Z 0-9 _, and at most %d "
+               "pairs of name and type",
+               name != NULL ? name : "NULL", type != NULL ? type : "NULL", METRICS_MAX);
+}
+
 void runner_enter(struct runner *runner, enum machine_call call)
 {
     board_count(&runner->board->call_number);
@@ -637,7 +649,8 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
                                               .abi = LOCKSTEP_MACHINE_ABI,
                                               .context = runner,
                                               .log = machine_log,
-                                              .definition = table->definition};
+                                              .definition = table->definition,
+                                              .metric = machine_metric};
     int rc = sessions_open(&runner->setup.sessions, &runner->sessions);
     if (rc == 0)
         *ret = runner;

@@ -78,6 +78,7 @@ struct runner {
 
     /* Only for the machine's thread. */
     bool opened, started, stopped, parked, at_end;
+    bool has_refused_metric;
     struct run run;
     struct lockstep_replies replies; /* given to the machine's apply */
     struct query_run query;

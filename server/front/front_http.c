@@ -2,7 +2,8 @@
 /* front_http.c - HTTP/1.1 on the client port. Thread: loop.
  *   /livez    200 while the loop runs, whether there is a quorum or not
  *   /readyz   200 when this node can serve commands and queries, else 503 with the reason
- *   /metrics  Prometheus' text format: base units, _total on counters, labels limited by the number of members */
+ *   /metrics  Prometheus' text format: base units, _total on counters, labels limited by the number of members
+ *             and by METRICS_MAX */
 #include <inttypes.h>
 #include <string.h>
 
@@ -98,6 +99,27 @@ static void machine_metrics(const struct front *front, struct buffer *to)
             s->counters.machine_faults);
     counter(to, "states_taken_total", "Times that this node took another member's state.", s->counters.states_taken);
     gauge(to, "format_level", "Level of the formats that the cluster writes.", s->format_level);
+}
+
+static void app_metric_head(struct buffer *to, const char *name)
+{
+    const char *last_word = strrchr(name, '_');
+    buffer_print(to, "# HELP lockstep_app_%s Set by the machine.\n# TYPE lockstep_app_%s %s\n", name, name,
+                 last_word != NULL && strcmp(last_word, "_total") == 0 ? "counter" : "gauge");
+}
+
+/* The numbers that the machine has set with host->metric. */
+static void app_metrics(const struct front *front, struct buffer *to)
+{
+    struct metric metrics[METRICS_MAX];
+    size_t count = node_machine_metrics(front->node, metrics);
+    for (size_t i = 0; i < count; i++) {
+        const struct metric_key *key = &metrics[i].key;
+        if (i == 0 || strcmp(key->name, metrics[i - 1].key.name) != 0) app_metric_head(to, key->name);
+        buffer_print(to, "lockstep_app_%s", key->name);
+        if (key->type[0] != 0) buffer_print(to, "{type=\"%s\"}", key->type);
+        buffer_print(to, " %" PRIu64 "\n", metrics[i].value);
+    }
 }
 
 static void member_metrics(struct front *front, struct buffer *to)
@@ -235,6 +257,7 @@ static int body_of(struct front *front, const struct http1_request *request, str
         node_status_read(front->node, &front->status);
         node_metrics(front, body);
         machine_metrics(front, body);
+        app_metrics(front, body);
         member_metrics(front, body);
         ring_metrics(front, body);
         shared_memory_metrics(front, body);

@@ -123,6 +123,12 @@ uint64_t node_machine_resident_bytes(const struct node *node)
     return child != NULL && child->process != NULL ? child->process->resident_bytes(child->process) : 0;
 }
 
+size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_MAX])
+{
+    const struct child *child = node->machine->child;
+    return child_runs(child) ? metrics_read(child->channel.metrics, ret) : 0;
+}
+
 void node_machine_answer_from(struct node *node, log_position first)
 {
     node->machine->answers = first != UINT64_MAX;

@@ -61,7 +61,7 @@ if protoc.found() and grpc_python_plugin.found()
       'kill_loop': ['test_kill.py', ['OneInALoop', 'ThreeInALoop'], 300],
       'machine_faults': ['test_machine.py', ['FaultyCommands'], 300],
       'machine_replica': ['test_machine.py', ['OneReplica'], 300],
-      'machine_versions': ['test_machine.py', ['Versions', 'OtherComputers'], 300],
+      'machine_versions': ['test_machine.py', ['Versions', 'OtherComputers', 'Metrics'], 300],
       'members': ['test_members.py', [], 300],
       'cli': ['test_cli.py', [], 300],
       'demo': ['test_demo.py', [], 300],

@@ -36,9 +36,13 @@ def sha256(file):
     return hashlib.sha256(file.read_bytes()).hexdigest()
 
 
-def metric(node, name):
+def metric_lines(node):
     with urllib.request.urlopen(f"http://{node.client_endpoint}/metrics", timeout=CALL_SECONDS) as answer:
-        values = dict(line.rsplit(" ", 1) for line in answer.read().decode().splitlines())
+        return answer.read().decode().splitlines()
+
+
+def metric(node, name):
+    values = dict(line.rsplit(" ", 1) for line in metric_lines(node))
     return int(values.get(f"lockstep_{name}", -1))
 
 
@@ -477,6 +481,24 @@ class Versions(BankCase):
         self.assertEqual(metric(node, "format_level"), 2)
         self.lockstep("machine", "upgrade", self.first)
         self.check_replicas("1", b"500")
+
+
+class Metrics(MachineCase):
+    def test_entities_are_counted_through_an_upgrade_and_a_tick(self):
+        first, second = (build(settings.SOURCE / "tests/sim/machines/accounts.c", f"{self.directory}/{n}.so", f"-DVERSION={n}")
+                         for n in (1, 2))
+        self.nodes = self.cluster(machine=str(first), sections=STEADY).start()
+        follower = self.nodes.followers(self.nodes.settled())[0]
+        self.lockstep("propose", 'account/1 pay {"type":"account","to":2,"cents":13}')  # the deposit is a fault
+        self.lockstep("propose", "account/1 print")
+        self.wait(lambda: metric(follower, "app_jobs") == metric(follower, 'app_faults_total{type="account"}') == 1)
+        self.assertEqual([line.removeprefix("# TYPE lockstep_app_") for line in metric_lines(follower) if "TYPE lockstep_app_" in line],
+                         ["dead_letters gauge", "entities gauge", "faults_total counter", "jobs gauge"])
+
+        self.lockstep("machine", "upgrade", second)
+        self.wait(lambda: follower.status_now().machine_version == "2" and metric(follower, 'app_entities{type="account"}') == 1)
+        self.lockstep("propose", "account/1 save")  # the timer pays into a new vault
+        self.wait(lambda: metric(follower, 'app_entities{type="vault"}') == 1)
 
 
 class OtherComputers(BankCase):

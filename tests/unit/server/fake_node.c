@@ -125,6 +125,13 @@ bool node_machine_refuses(const struct node *node)
     return node->status.machine_stands;
 }
 
+size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_MAX])
+{
+    (void)node;
+    (void)ret;
+    return 0;
+}
+
 bool node_hands_over(const struct node *node)
 {
     return node->hands_over;

@@ -965,6 +965,73 @@ START_TEST(peek_shows_the_rest_of_a_block_without_suspects_and_no_skipped_comman
 }
 END_TEST
 
+/* --- metrics --- */
+
+static struct metric metrics[METRICS_MAX];
+
+static void metric_set(const char *name, const char *type, uint64_t value)
+{
+    rig_probe()->host->metric(rig_probe()->host->context, name, type, value);
+}
+
+static const char *metrics_text(void)
+{
+    static char text[256];
+    text[0] = 0;
+    for (size_t i = 0, count = metrics_read(rig.channel.metrics, metrics); i < count; i++)
+        text_append(text, sizeof text, " %s/%s=%d", metrics[i].key.name, metrics[i].key.type, (int)metrics[i].value);
+    return text;
+}
+
+START_TEST(metrics_are_sorted_and_a_wrong_name_is_logged_once)
+{
+    static const char *const wrong[] = {"a b", "a\"", "a\n", "a_name_of_thirty_two_characters_", NULL};
+    start_world();
+    metric_set("b", "y", 1);
+    metric_set("a", "", 2);
+    metric_set("b", "x", 3);
+    metric_set("b", "y", 4);
+    for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
+        metric_set(wrong[i], "", 5);
+        metric_set("a", wrong[i], 5);
+    }
+    metric_set("", "x", 5);
+    ck_assert_str_eq(metrics_text(), " a/=2 b/x=3 b/y=4");
+    ck_assert_ptr_nonnull(strstr(rig_line(&rig), "the metric \"a b\" of type \"\" is not shown"));
+    ck_assert_str_eq(rig_line(&rig), "");
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_full_table_of_metrics_takes_only_new_values)
+{
+    char type[16];
+    start_world();
+    for (unsigned i = 0; i <= METRICS_MAX; i++) {
+        snprintf(type, sizeof type, "%03u", i);
+        metric_set("a", type, i);
+    }
+    metric_set("a", "255", 7);
+    ck_assert_uint_eq(metrics_read(rig.channel.metrics, metrics), METRICS_MAX);
+    ck_assert_uint_eq(metrics[255].value, 7);
+    ck_assert_ptr_nonnull(strstr(rig_line(&rig), "\"256\" is not shown"));
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(an_overwritten_table_of_metrics_shows_no_wrong_or_repeated_key) /* X1 */
+{
+    start_world();
+    struct metric_table *table = rig.channel.metrics;
+    memset(table->keys, 'a', sizeof table->keys);
+    table->count = UINT64_MAX;
+    table->keys[1] = table->keys[9] = (struct metric_key){"twice", "x"};
+    table->keys[5] = (struct metric_key){"a", "\"} 1"};
+    ck_assert_str_eq(metrics_text(), " twice/x=0");
+    rig_close(&rig);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_test(tests, committed_commands_are_applied_in_order_each_with_its_place);
@@ -1008,6 +1075,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_machine_whose_hash_is_missing_or_switched_off_has_none);
     tcase_add_test(tests, only_a_machine_with_due_ns_gets_ticks_and_its_due_time_is_published);
     tcase_add_test(tests, peek_shows_the_rest_of_a_block_without_suspects_and_no_skipped_command);
+    tcase_add_test(tests, metrics_are_sorted_and_a_wrong_name_is_logged_once);
+    tcase_add_test(tests, a_full_table_of_metrics_takes_only_new_values);
+    tcase_add_test(tests, an_overwritten_table_of_metrics_shows_no_wrong_or_repeated_key);
 }
 
 int main(void)
