@@ -32,6 +32,7 @@ ROOT = HERE.parent.parent
 README = HERE / "README.md"
 HARMLESS = HERE / "harmless" / "words.patch"
 FEW = ["grant-before-disk", "ack-before-flush", "old-term-counted", "commit-not-capped", "configuration-late"]
+ACCOUNTS = ["tests/sim/accounts1.so", "tests/sim/accounts2.so"]
 NOT_COPIED = {".git", "build", "install", "node_modules", "__pycache__"}
 
 
@@ -72,15 +73,20 @@ def find_by_ring(build, seeds, case):
     return f"ring: {broken.group(1) if broken else 'found'}", said
 
 
-def find_by_simulation(build, seeds, _):
+def find_by_simulation(build, seeds, _, machine=None):
     # One job runs the seeds in order, so the reported seed is the lowest that fails.
-    code, said = run([build / "tests/sim/lockstep-sim", "--machine", build / "kv.so", "--seeds", str(seeds), "--jobs", "1"],
-                     1800)
+    machine = machine or ["--machine", build / "kv.so"]
+    code, said = run([build / "tests/sim/lockstep-sim", *machine, "--seeds", str(seeds), "--jobs", "1"], 1800)
     failed = re.search(r"seed 0x([0-9a-f]+) failed", said)
     if code != 1 or failed is None:
         return None, said
     why = re.search(r"assertion failed: .*|VIOLATED in the [^:]*: (.*)|it hangs|a fault of memory", said)
     return f"sim seed {int(failed.group(1), 16)}: {(why.group(1) or why.group(0)) if why else 'found'}", said
+
+
+def find_by_accounts(build, seeds, part):
+    found, said = find_by_simulation(build, seeds, part, ["--machine", build / ACCOUNTS[0], "--second", build / ACCOUNTS[1]])
+    return found and found.replace("sim", "accounts", 1), said
 
 
 def find_by_random_cores(build, seeds, _):
@@ -127,6 +133,7 @@ FINDERS = {
     "explore": Finder(["tests/explore/explore"], find_by_exploration),
     "ring": Finder(["tests/explore/ring"], find_by_ring),
     "sim": Finder(["tests/sim/lockstep-sim", "kv.so"], find_by_simulation),
+    "accounts": Finder(["tests/sim/lockstep-sim", *ACCOUNTS], find_by_accounts),
     "raft_random": Finder(["tests/unit/raft/test_raft_random"], find_by_random_cores),
 }
 
