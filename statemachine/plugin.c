@@ -249,6 +249,12 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
                            "plugin %s: cannot be loaded: %s; build it with `cc -shared -fPIC`, for this computer", path,
                            load_error(copy));
     size_t table_bytes = 0;
+    const char *sandbox_fault = find_table(handle, "lockstep_sandbox_fault", &table_bytes);
+    if (sandbox_fault != NULL && sandbox_fault[0] != 0)
+        return plugin_fail(LOCKSTEP_EINVAL, why, why_room,
+                           "plugin %s: the sandbox cannot start: %s; check the constructors, and that phases end with "
+                           "NULL and rules with {0}",
+                           path, sandbox_fault);
     const void *table = find_table(handle, LOCKSTEP_MACHINE_SYMBOL, &table_bytes);
     const void *entities = table == NULL ? find_table(handle, LOCKSTEP_ENTITIES_SYMBOL, &table_bytes) : NULL;
     if (table == NULL && entities == NULL)

@@ -33,6 +33,7 @@ FOLDERS = {
     "transport": ["base/", "proto/", "raft/message.h", "storage/ring.h", "storage/log.h"],
     "statemachine/machines": ["lockstep/"],
     "statemachine/entities": ["base/", "lockstep/"],
+    "statemachine/sandbox": ["lockstep/"],
     "statemachine": ["base/", "lockstep/", "proto/block.h", "storage/configuration.h", "storage/version_file.h"],
     "server/node": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "server/front": ["lockstep/", "base/", "proto/", "storage/", "transport/", "statemachine/", "server/node/node.h"],

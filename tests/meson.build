@@ -11,6 +11,7 @@ subdir('support')
 subdir('unit')
 subdir('entities')
 if not threads_alone
+  subdir('sandbox')
   subdir('scenario')
   subdir('explore')
   subdir('mutants')

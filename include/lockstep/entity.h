@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* entity.h - the plugin interface for entities: small actors in the replicated state, such as order/42.
+/* entity.h - the plugin interface for entities: small actors in the replicated state, such as order/42. C11 and C++20.
  *
  * The author writes records (layout.h), handlers and rules. lockstep stores the records, runs the timers, delivers the
  * messages, and converts the records at an upgrade. docs/entities.md is the guide.
@@ -115,7 +115,7 @@ struct lockstep_entities {
     const struct lockstep_behaviour *const *behaviours; /* ended by NULL */
 };
 
-/* Export the behaviours: LOCKSTEP_ENTITIES("shop", "1", &order, &customer); */
+/* Export the behaviours, outside any namespace: LOCKSTEP_ENTITIES("shop", "1", &order, &customer); */
 #define LOCKSTEP_ENTITIES(name, version, ...)                                                                          \
     static const struct lockstep_behaviour *const lockstep_behaviours[] = {__VA_ARGS__, NULL};                         \
     extern __attribute__((visibility("default"))) const struct lockstep_entities lockstep_entities;                    \
@@ -225,9 +225,19 @@ static inline struct lockstep_address lockstep_address_number(const char *type, 
 /* Short forms that name the message's fields: LOCKSTEP_TELL(turn, "customer", 7, charged, .payment = 5150). The key is a
  * number or a text. For a message without fields, write 0 in place of the fields. */
 /* clang-format off */
+#ifdef __cplusplus
+extern "C++" {
+template <typename Char> lockstep_address lockstep_address_of(const char *type, Char *key) { return lockstep_address_text(type, key); }
+static inline lockstep_address lockstep_address_of(const char *type, uint64_t key) { return lockstep_address_number(type, key); }
+template <typename Record> const Record *lockstep_temporary(const Record &record) { return &record; }
+}
+#define LOCKSTEP_ADDRESS(type, key)   lockstep_address_of(type, key)
+#define LOCKSTEP_RECORD(message, ...) &message##_layout, lockstep_temporary<struct message>({__VA_ARGS__})
+#else
 #define LOCKSTEP_ADDRESS(type, key) \
     _Generic((key), char *: lockstep_address_text, const char *: lockstep_address_text, default: lockstep_address_number)(type, key)
 #define LOCKSTEP_RECORD(message, ...) &message##_layout, &(struct message){__VA_ARGS__}
+#endif
 
 #define LOCKSTEP_TELL(turn, type, key, message, ...) \
     lockstep_tell(turn, LOCKSTEP_ADDRESS(type, key), LOCKSTEP_RECORD(message, __VA_ARGS__))

@@ -48,11 +48,25 @@ struct lockstep_layout {
 /* --- the parts of these macros --- */
 
 /* A field's shape is 16 * kind + item_bytes. The choice is made by the field's address, which tells an array from a pointer. */
+#ifdef __cplusplus
+extern "C++" {
+template <typename Field> struct lockstep_shape; /* a field must be an integer of stdint.h, or an array */
+template <size_t N> struct lockstep_shape<char (*)[N]> { enum { value = 16 * LOCKSTEP_TEXT + 1 }; };
+#define LOCKSTEP_SHAPE_OF(item, kind) \
+    template <> struct lockstep_shape<item *> { enum { value = 16 * kind + sizeof(item) }; }; \
+    template <size_t N> struct lockstep_shape<item (*)[N]> : lockstep_shape<item *> {};
+#define LOCKSTEP_SHAPES(bits) \
+    LOCKSTEP_SHAPE_OF(uint##bits##_t, LOCKSTEP_UNSIGNED) LOCKSTEP_SHAPE_OF(int##bits##_t, LOCKSTEP_SIGNED)
+LOCKSTEP_SHAPES(8) LOCKSTEP_SHAPES(16) LOCKSTEP_SHAPES(32) LOCKSTEP_SHAPES(64)
+}
+#define LOCKSTEP_SHAPE(s, f) lockstep_shape<decltype(&((struct s *)0)->f)>::value
+#else
 #define LOCKSTEP_SHAPES(bits) \
     uint##bits##_t *: 16 * LOCKSTEP_UNSIGNED + bits / 8, uint##bits##_t (*)[]: 16 * LOCKSTEP_UNSIGNED + bits / 8, \
     int##bits##_t *: 16 * LOCKSTEP_SIGNED + bits / 8, int##bits##_t (*)[]: 16 * LOCKSTEP_SIGNED + bits / 8
 #define LOCKSTEP_SHAPE(s, f) _Generic(&((struct s *)0)->f, /* a field must be an integer of stdint.h, or an array */ \
     char (*)[]: 16 * LOCKSTEP_TEXT + 1, LOCKSTEP_SHAPES(8), LOCKSTEP_SHAPES(16), LOCKSTEP_SHAPES(32), LOCKSTEP_SHAPES(64))
+#endif
 
 #define LOCKSTEP_F1(s, f) \
     {#f, LOCKSTEP_SHAPE(s, f) / 16, offsetof(struct s, f), sizeof(((struct s *)0)->f), LOCKSTEP_SHAPE(s, f) % 16}

@@ -109,9 +109,10 @@ static void step(const char *line, size_t bytes)
     if (strcmp(verb, "mix") == 0) entities_mix(machine->machine, number);
 }
 
-void zoo_play(const char *text, size_t bytes, FILE *out)
+void zoo_play_on(const struct lockstep_machine *table, const char *text, size_t bytes, FILE *out)
 {
     for (int i = 0; i < ZOO_VERSIONS; i++) tables[i] = entities_machine(&zoo_versions[i]);
+    if (table != NULL) tables[0] = *table;
     machine = &machines[0];
     twin = &machines[1];
     output = out;
@@ -128,4 +129,9 @@ void zoo_play(const char *text, size_t bytes, FILE *out)
     (void)twin_restore(machine->table);
     direct_close(twin);
     direct_close(machine);
+}
+
+void zoo_play(const char *text, size_t bytes, FILE *out)
+{
+    zoo_play_on(NULL, text, bytes, out);
 }

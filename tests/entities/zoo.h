@@ -15,5 +15,10 @@ extern const struct lockstep_entities zoo_versions[ZOO_VERSIONS];
 /* Run the steps of a transcript (README.md) on a new machine, and write the transcript with the real results to `out`.
  * At the end a second machine is restored from a snapshot. Aborts unless both have equal hashes and snapshots. */
 void zoo_play(const char *text, size_t bytes, FILE *out);
+/* The same with this machine as version 0; NULL = the zoo's own. */
+void zoo_play_on(const struct lockstep_machine *table, const char *text, size_t bytes, FILE *out);
+
+/* Fail the test unless FOLDER/NAME.txt has the real results. With LOCKSTEP_RECORD set, write the results into that file. */
+void transcript_check(const struct lockstep_machine *table, const char *folder, const char *name);
 
 #endif

@@ -41,6 +41,7 @@ if protoc.found() and grpc_python_plugin.found()
       'harness': ['test_harness.py', [], 200],
       'kill_5': ['test_kill.py', ['KillsOfFive', 'TwoOfFive'], 400],
       'shared_memory_where_not': ['test_shared_memory.py', ['WhereNot'], 300],
+      'sandbox': ['test_sandbox.py', [], 300],
       'pause': ['test_pause.py', [], 200],
       'links': ['test_links.py', [], 300],
       'leases': ['test_leases.py', [], 300],

@@ -1,0 +1,44 @@
+// SPDX-License-Identifier: Apache-2.0
+//! seat.rs - a seat is held for a guest, and is free again unless the guest buys the seat within 10 minutes.
+#![no_std]
+
+use core::time::Duration;
+use lockstep::*;
+
+const FREE: u32 = 0;
+const HELD: u32 = 1;
+const SOLD: u32 = 2;
+
+records! {
+    Seat = "seat" { cents: u64, guest: Text<24> }
+    Hold = "hold" { cents: u64, guest: Text<24> }
+    Buy = "buy" { instalments: u64, guest: Text<24> }
+    Receipt = "receipt" { cents_each: u64 }
+    Ticket = "ticket" { text: Text<64> }
+}
+
+fn hold(_: &Turn, seat: &mut Seat, hold: &Hold) -> Outcome {
+    *seat = Seat { cents: hold.cents, guest: hold.guest };
+    Ok(())
+}
+
+fn buy(turn: &Turn, seat: &mut Seat, buy: &Buy) -> Outcome {
+    if buy.guest != seat.guest {
+        return turn.refuse(1, format_args!("it is held for {}", seat.guest));
+    }
+    turn.job("printer", Ticket { text: Text::new(format_args!("seat {} for {}", turn.this.key(), seat.guest)) });
+    turn.answer(Receipt { cents_each: seat.cents / buy.instalments }); // a bug to try: 0 instalments
+    Ok(())
+}
+
+fn release(turn: &Turn, _: &mut Seat, _: &()) -> Outcome {
+    turn.end();
+    Ok(())
+}
+
+const SEAT: Behaviour = behaviour!(Seat, ["free", "held", "sold"], [
+    on(FREE, &hold, HELD),
+    on(HELD, &buy, SOLD),
+    after(Duration::from_secs(600), HELD, &release, FREE),
+]);
+entities!("theatre", "1", SEAT);

@@ -1,0 +1,124 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* guest.c - lockstep's part of the guest, compiled to WebAssembly with the author's sources. This file replaces those
+ * functions of the C and C++ libraries that keep static variables, print, or would be slow. bridge.c has the imported functions. */
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "lockstep/entity.h"
+
+static_assert(sizeof(struct lockstep_turn) == 72 && sizeof(struct lockstep_rule) == 32 &&
+                  sizeof(struct lockstep_behaviour) == 40 && sizeof(struct lockstep_entities) == 20 &&
+                  sizeof(struct lockstep_turn_calls) == 40,
+              "bridge.c and lockstep.rs repeat these structs");
+
+/* clang-format off */
+#define IMPORT(name) __attribute__((import_module("lockstep"), import_name(#name)))
+#define CALLS(X)     X(tell) X(job) X(answer) X(explain) X(become) X(timer_at) X(end) X(decide)
+#define DECLARE(name) IMPORT(name) __typeof__(*(struct lockstep_turn_calls){0}.name) lockstep_host_##name;
+#define MEMBER(name) .name = lockstep_host_##name,
+
+CALLS(DECLARE)
+IMPORT(allocate) void *lockstep_host_allocate(uint64_t bytes);
+IMPORT(fault) _Noreturn void lockstep_host_fault(const char *why);
+
+const struct lockstep_turn_calls lockstep_guest_calls = {.size = sizeof lockstep_guest_calls, CALLS(MEMBER)};
+/* clang-format on */
+
+int lockstep_guest_turn(lockstep_handler *handler, struct lockstep_turn *turn, void *record, const void *message)
+{
+    return handler(turn, record, message);
+}
+
+/* --- copies: in this file each is a single instruction, with a single check --- */
+
+void *memmove(void *to, const void *from, size_t bytes)
+{
+    return __builtin_memmove(to, from, bytes);
+}
+
+void *memcpy(void *to, const void *from, size_t bytes)
+{
+    return __builtin_memmove(to, from, bytes);
+}
+
+void *memset(void *to, int value, size_t bytes)
+{
+    return __builtin_memset(to, value, bytes);
+}
+
+/* --- the heap: new memory is zero, and all memory is freed at the end of the turn --- */
+
+enum { ALIGNMENT = 16 };
+
+/* A block's size stands in front of the block, for realloc(). */
+static inline __attribute__((always_inline)) void *guest_allocate(size_t alignment, uint64_t bytes)
+{
+    if (alignment < ALIGNMENT) alignment = ALIGNMENT;
+    char *room = lockstep_host_allocate(alignment + bytes);
+    size_t *block = (size_t *)(room + alignment - (uintptr_t)room % alignment);
+    block[-1] = (size_t)bytes;
+    return block;
+}
+
+void *malloc(size_t bytes)
+{
+    return guest_allocate(ALIGNMENT, bytes);
+}
+
+void *calloc(size_t count, size_t bytes)
+{
+    return guest_allocate(ALIGNMENT, (uint64_t)count * bytes);
+}
+
+void *aligned_alloc(size_t alignment, size_t bytes)
+{
+    return guest_allocate(alignment, bytes);
+}
+
+int posix_memalign(void **ret, size_t alignment, size_t bytes)
+{
+    *ret = guest_allocate(alignment, bytes);
+    return 0;
+}
+
+void *realloc(void *old, size_t bytes)
+{
+    if (old == NULL) return malloc(bytes);
+    size_t old_bytes = ((size_t *)old)[-1];
+    return bytes <= old_bytes ? old : memcpy(malloc(bytes), old, old_bytes);
+}
+
+void free(void *block)
+{
+}
+
+/* The C library's own names for these functions. */
+void *__libc_malloc(size_t bytes) __attribute__((alias("malloc")));
+void *__libc_calloc(size_t count, size_t bytes) __attribute__((alias("calloc")));
+void __libc_free(void *block) __attribute__((alias("free")));
+
+/* --- faults --- */
+
+void __assert_fail(const char *condition, const char *file, int line, const char *function)
+{
+    char why[160] = "a failed assertion: ";
+    lockstep_host_fault(strncat(why, condition, sizeof why - strlen(why) - 1));
+}
+
+/* The C++ library calls this function, for example from std::terminate(). */
+__attribute__((weak)) void abort_message(const char *format, ...)
+{
+    lockstep_host_fault(format);
+}
+
+/* The checks that build.sh asks clang for. Without them the optimiser may turn these mistakes into arbitrary results. */
+void __ubsan_handle_divrem_overflow_minimal_abort(void)
+{
+    lockstep_host_fault("a division by zero");
+}
+
+void __ubsan_handle_out_of_bounds_minimal_abort(void)
+{
+    lockstep_host_fault("an index outside its array");
+}

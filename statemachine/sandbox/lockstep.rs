@@ -1,0 +1,334 @@
+// SPDX-License-Identifier: Apache-2.0
+//! lockstep.rs - entity.h for Rust. `lockstep machine build FILE.rs` offers this file as the crate `lockstep`.
+//!
+//! entity.h has the contracts, and examples/languages/seat.rs shows the use. The author's crate is `#![no_std]` and needs no
+//! `unsafe`. A panic is a fault. Items with `#[doc(hidden)]` are only for the macros.
+#![no_std]
+
+use core::fmt::{self, Display, Write};
+use core::marker::PhantomData;
+use core::mem::size_of;
+use core::ptr::null;
+use core::time::Duration;
+
+// --- records ---
+
+/// A text of up to N - 1 bytes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(C)]
+pub struct Text<const N: usize>([u8; N]);
+
+impl<const N: usize> Text<N> {
+    /// The part without room is cut off.
+    pub fn new(value: impl Display) -> Self {
+        let mut text = Self([0; N]);
+        let _ = write!(text, "{value}");
+        text
+    }
+
+    pub fn as_str(&self) -> &str {
+        unsafe { text_at(self.0.as_ptr()) }
+    }
+}
+
+impl<const N: usize> Write for Text<N> {
+    fn write_str(&mut self, more: &str) -> fmt::Result {
+        let used = self.as_str().len();
+        let count = (0..=more.len().min(N - 1 - used)).rfind(|&at| more.is_char_boundary(at)).unwrap_or(0);
+        self.0[used..used + count].copy_from_slice(&more.as_bytes()[..count]);
+        (count == more.len()).then_some(()).ok_or(fmt::Error)
+    }
+}
+
+impl<const N: usize> Display for Text<N> {
+    fn fmt(&self, to: &mut fmt::Formatter) -> fmt::Result {
+        to.write_str(self.as_str())
+    }
+}
+
+unsafe fn text_at<'a>(at: *const u8) -> &'a str {
+    let bytes = if at.is_null() { &[] } else { core::slice::from_raw_parts(at, strlen(at)) };
+    core::str::from_utf8(bytes).unwrap_or("")
+}
+
+/// The types of fields: integers, arrays of integers, and texts.
+pub trait Value {
+    /// The enum lockstep_field_kind, and the size of an item.
+    const SHAPE: (u32, usize);
+}
+
+macro_rules! values {
+    ($kind:literal: $($integer:ty),*) => {$(
+        impl Value for $integer { const SHAPE: (u32, usize) = ($kind, size_of::<$integer>()); }
+        impl<const N: usize> Value for [$integer; N] { const SHAPE: (u32, usize) = <$integer>::SHAPE; }
+    )*};
+}
+values!(1: u8, u16, u32, u64);
+values!(2: i8, i16, i32, i64);
+
+impl<const N: usize> Value for Text<N> {
+    const SHAPE: (u32, usize) = (3, 1);
+}
+
+#[derive(Clone, Copy)]
+#[repr(C)]
+struct Field { name: [u8; 32], kind: u32, offset: usize, bytes: usize, item_bytes: usize }
+
+#[doc(hidden)]
+#[repr(C)]
+pub struct Layout { name: [u8; 32], bytes: usize, field_count: usize, fields: [Field; 24] }
+
+const fn word(text: &str) -> [u8; 32] {
+    assert!(text.len() < 32, "a name has at most 31 characters");
+    let (mut bytes, mut i) = ([0; 32], 0);
+    while i < text.len() {
+        bytes[i] = text.as_bytes()[i];
+        i += 1;
+    }
+    bytes
+}
+
+impl Layout {
+    pub const fn of<R>(name: &str) -> Self {
+        let unused = Field { name: [0; 32], kind: 0, offset: 0, bytes: 0, item_bytes: 0 };
+        Self { name: word(name), bytes: size_of::<R>(), field_count: 0, fields: [unused; 24] }
+    }
+
+    /// Add a field directly behind the last field. lockstep refuses a struct with padding, because the sizes differ then.
+    pub const fn with<V: Value>(mut self, name: &str) -> Self {
+        let last = self.fields[self.field_count.saturating_sub(1)];
+        let (offset, (kind, item_bytes)) = (last.offset + last.bytes, V::SHAPE);
+        self.fields[self.field_count] = Field { name: word(name), kind, offset, bytes: size_of::<V>(), item_bytes };
+        self.field_count += 1;
+        self
+    }
+}
+
+/// A struct that `records!` has defined.
+pub trait Record {
+    const LAYOUT: &'static Layout;
+}
+
+/// Define records and messages with their names: `records! { Place = "place" { cents: u64 } Ship = "ship" {} }`
+#[macro_export]
+macro_rules! records {
+    ($($record:ident = $name:literal { $($field:ident: $value:ty),* $(,)? })*) => {$(
+        #[derive(Clone, Copy)]
+        #[repr(C)]
+        pub struct $record { $(pub $field: $value),* }
+        impl $crate::Record for $record {
+            const LAYOUT: &'static $crate::Layout = &$crate::Layout::of::<$record>($name)$(.with::<$value>(stringify!($field)))*;
+        }
+    )*};
+}
+
+records! { Fault = "fault" { message: Text<32>, why: Text<256> } }
+
+// --- turns ---
+
+#[repr(C)]
+pub struct Address { type_name: *const u8, key: *const u8, pub number: u64 }
+
+impl Address {
+    pub fn type_name(&self) -> &str { unsafe { text_at(self.type_name) } }
+    pub fn key(&self) -> &str { unsafe { text_at(self.key) } }
+}
+
+#[repr(C)]
+pub struct Turn {
+    size: usize,
+    pub phase: u32,
+    calls: *const u8,
+    rule: *const u8,
+    pub this: Address,
+    pub sender: Address,
+    pub time_ns: u64,
+    pub position: u64,
+    pub code: i32,
+}
+
+#[repr(u32)]
+pub enum Strategy { Resume, Restart, Stop, Escalate }
+
+/// A handler's result. `Turn::refuse` makes the error.
+pub type Outcome = Result<(), i32>;
+
+// The functions of bridge.c.
+#[link(wasm_import_module = "lockstep")]
+extern "C" {
+    fn tell(turn: &Turn, to: &Address, layout: &Layout, message: *const u8);
+    fn job(turn: &Turn, queue: &Name, layout: &Layout, message: *const u8);
+    fn answer(turn: &Turn, layout: &Layout, message: *const u8);
+    fn explain(turn: &Turn, why: &Text<256>);
+    fn r#become(turn: &Turn, phase: u32);
+    fn timer_at(turn: &Turn, time_ns: u64);
+    fn end(turn: &Turn);
+    fn decide(turn: &Turn, type_name: &Name, strategy: Strategy);
+    fn fault(why: &Text<256>) -> !;
+}
+
+extern "C" {
+    fn strlen(text: *const u8) -> usize;
+}
+
+/// Longer than any valid name or key, so that cutting never makes a wrong name valid.
+type Name = Text<112>;
+
+impl Turn {
+    pub fn tell<M: Record>(&self, type_name: &str, key: impl Display, message: M) {
+        let (type_name, key) = (Name::new(type_name), Name::new(key));
+        let to = Address { type_name: type_name.0.as_ptr(), key: key.0.as_ptr(), number: 0 };
+        unsafe { tell(self, &to, M::LAYOUT, &message as *const M as _) }
+    }
+
+    pub fn job<M: Record>(&self, queue: &str, message: M) {
+        unsafe { job(self, &Name::new(queue), M::LAYOUT, &message as *const M as _) }
+    }
+
+    pub fn answer<M: Record>(&self, message: M) {
+        unsafe { answer(self, M::LAYOUT, &message as *const M as _) }
+    }
+
+    pub fn refuse(&self, code: i32, why: impl Display) -> Outcome {
+        unsafe { explain(self, &Text::new(why)) }
+        Err(code)
+    }
+
+    pub fn become_phase(&self, phase: u32) { unsafe { r#become(self, phase) } }
+    pub fn timer_at(&self, time_ns: u64) { unsafe { timer_at(self, time_ns) } }
+    pub fn end(&self) { unsafe { end(self) } }
+    pub fn decide(&self, type_name: &str, next: Strategy) { unsafe { decide(self, &Name::new(type_name), next) } }
+}
+
+#[panic_handler]
+fn panic(info: &core::panic::PanicInfo) -> ! {
+    unsafe { fault(&Text::new(info)) }
+}
+
+// --- behaviours ---
+
+pub const ANY: u32 = 0xfffe;
+pub const SAME: u32 = 0xffff;
+
+/// A function for the record R and the message M.
+pub trait Handler<R, M>: Fn(&Turn, &mut R, &M) -> Outcome {}
+impl<R, M, F: Fn(&Turn, &mut R, &M) -> Outcome> Handler<R, M> for F {}
+
+/// A struct lockstep_rule for entities with the record R. The author's handler lies in the padding of that struct.
+#[repr(C)]
+pub struct Rule<R> {
+    kind: u32,
+    phase: u32,
+    next: u32,
+    message: *const Layout,
+    adapter: *const (),
+    handler: *const (),
+    after_ns: u64,
+    record: PhantomData<R>,
+}
+
+unsafe extern "C" fn adapter<R, M, H: Handler<R, M>>(turn: &Turn, record: *mut R, message: Option<&M>) -> i32 {
+    let handler = &*(*turn.rule.cast::<Rule<R>>()).handler.cast::<H>();
+    // Only a message without fields is missing, and such a message needs no memory.
+    let message = message.unwrap_or_else(|| core::ptr::NonNull::dangling().as_ref());
+    handler(turn, &mut *record, message).map_or_else(|code| if code == 0 { -1 } else { code }, |()| 0)
+}
+
+impl<R> Rule<R> {
+    #[doc(hidden)]
+    pub const END: Self = Self::new(0, 0, null(), &nothing::<R, ()>, 0);
+
+    const fn new<M, H: Handler<R, M>>(kind: u32, phase: u32, message: *const Layout, handler: &H, next: u32) -> Self {
+        let (adapter, handler) = (adapter::<R, M, H> as *const (), handler as *const H as *const ());
+        Self { kind, phase, next, message, adapter, handler, after_ns: 0, record: PhantomData }
+    }
+}
+
+/// The handler of a rule that only changes the phase: `on(PAID, &nothing::<_, Ship>, SHIPPED)`
+pub fn nothing<R, M>(_: &Turn, _: &mut R, _: &M) -> Outcome {
+    Ok(())
+}
+
+pub const fn on<R, M: Record>(phase: u32, handler: &'static impl Handler<R, M>, next: u32) -> Rule<R> {
+    Rule::new(1, phase, M::LAYOUT, handler, next)
+}
+
+pub const fn after<R>(duration: Duration, phase: u32, handler: &'static impl Handler<R, ()>, next: u32) -> Rule<R> {
+    Rule { after_ns: duration.as_nanos() as u64, ..Rule::new(2, phase, null(), handler, next) }
+}
+
+pub const fn on_return<R, M: Record>(phase: u32, handler: &'static impl Handler<R, M>, next: u32) -> Rule<R> {
+    Rule::new(3, phase, M::LAYOUT, handler, next)
+}
+
+pub const fn on_fault<R>(phase: u32, handler: &'static impl Handler<R, Fault>, next: u32) -> Rule<R> {
+    Rule::new(4, phase, null(), handler, next)
+}
+
+/// A type of entities, made by `behaviour!`.
+#[repr(C)]
+pub struct Behaviour {
+    size: usize,
+    type_name: *const u8,
+    record: &'static Layout,
+    phases: *const *const u8,
+    rules: *const (),
+    on_fault: Strategy,
+    supervisor: *const u8,
+    count_max: u64,
+}
+
+impl Behaviour {
+    #[doc(hidden)]
+    pub const fn new<R: Record>(phases: &'static [*const u8], rules: &'static [Rule<R>]) -> Self {
+        Self {
+            size: size_of::<Self>(),
+            type_name: R::LAYOUT.name.as_ptr(),
+            record: R::LAYOUT,
+            phases: phases.as_ptr(),
+            rules: rules.as_ptr().cast(),
+            on_fault: Strategy::Resume,
+            supervisor: null(),
+            count_max: 0,
+        }
+    }
+
+    pub const fn on_fault(self, on_fault: Strategy) -> Self { Self { on_fault, ..self } }
+    pub const fn count_max(self, count_max: u64) -> Self { Self { count_max, ..self } }
+
+    pub const fn supervisor<R: Record>(self) -> Self {
+        Self { on_fault: Strategy::Escalate, supervisor: R::LAYOUT.name.as_ptr(), ..self }
+    }
+}
+
+/// `behaviour!(Order, ["new", "placed"], [on(NEW, &place, PLACED)])`. The type has the name of its record.
+#[macro_export]
+macro_rules! behaviour {
+    ($record:ty, [$($phase:literal),* $(,)?], [$($rule:expr),* $(,)?]) => {{
+        const PHASES: &[*const u8] = &[$(concat!($phase, "\0").as_ptr(),)* core::ptr::null()];
+        const RULES: &[$crate::Rule<$record>] = &[$($rule,)* $crate::Rule::END];
+        $crate::Behaviour::new(PHASES, RULES)
+    }};
+}
+
+#[doc(hidden)]
+#[repr(C)]
+pub struct Entities { size: usize, abi: u32, name: *const u8, version: *const u8, all: *const Option<&'static Behaviour> }
+
+unsafe impl Sync for Entities {}
+
+impl Entities {
+    pub const fn new(name: &'static str, version: &'static str, all: &'static [Option<&'static Behaviour>]) -> Self {
+        Self { size: size_of::<Self>(), abi: 1, name: name.as_ptr(), version: version.as_ptr(), all: all.as_ptr() }
+    }
+}
+
+/// Export the behaviours: `entities!("shop", "1", ORDER, CUSTOMER);`
+#[macro_export]
+macro_rules! entities {
+    ($name:literal, $version:literal, $($behaviour:expr),*) => {
+        #[no_mangle]
+        pub static lockstep_entities: $crate::Entities =
+            $crate::Entities::new(concat!($name, "\0"), concat!($version, "\0"), &[$(Some(&$behaviour),)* None]);
+    };
+}

@@ -1,0 +1,39 @@
+// SPDX-License-Identifier: Apache-2.0
+//! family.rs - uses the parts of lockstep.rs that the example leaves out.
+#![no_std]
+use lockstep::*;
+
+records! {
+    Parent = "parent" { code: i32, heard: Text<12> }
+    Child = "child" { list: [i16; 2] }
+    Poke = "poke" { at: u8 }
+    Wake = "wake" {}
+}
+
+fn pass(turn: &Turn, _: &mut Parent, poke: &Poke) -> Outcome {
+    Ok(turn.tell("child", turn.this.number, *poke))
+}
+
+fn returned(turn: &Turn, parent: &mut Parent, _: &Poke) -> Outcome {
+    Ok(parent.code = turn.code)
+}
+
+fn supervise(turn: &Turn, parent: &mut Parent, fault: &Fault) -> Outcome {
+    parent.heard = Text::new(format_args!("{} {}é", turn.sender.type_name(), fault.message));
+    Ok(turn.decide("child", Strategy::Resume))
+}
+
+fn poke(turn: &Turn, child: &mut Child, poke: &Poke) -> Outcome {
+    child.list[poke.at as usize] -= 1;
+    turn.become_phase(1);
+    Ok(turn.timer_at(turn.time_ns + 5))
+}
+
+const PARENT: Behaviour =
+    behaviour!(Parent, ["calm"], [on(0, &pass, 0), on_return(0, &returned, 0), on_fault(0, &supervise, 0)]).count_max(1);
+const CHILD: Behaviour = behaviour!(Child, ["awake", "asleep"], [
+    on(ANY, &poke, SAME),
+    on(1, &nothing::<_, Wake>, 0),
+    after(core::time::Duration::ZERO, 1, &nothing, 0),
+]);
+entities!("family", "1", PARENT, CHILD.supervisor::<Parent>());

@@ -1,0 +1,25 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* siblings.cpp - uses the parts of the headers and of C++ that the example leaves out. */
+#include "lockstep/entity.h"
+
+#include <vector>
+
+struct child { int16_t list[2]; }; LOCKSTEP_LAYOUT(child, list);
+struct poke { uint8_t at; };       LOCKSTEP_LAYOUT(poke, at);
+LOCKSTEP_LAYOUT_EMPTY(wake);
+
+static const std::vector<int16_t> prices = {-5, -7};
+
+static int child_poke(lockstep_turn *turn, void *record, const void *message)
+{
+    static_cast<child *>(record)->list[1] = prices.at(static_cast<const poke *>(message)->at);
+    LOCKSTEP_TELL(turn, "child", 0, wake, 0);
+    LOCKSTEP_TELL(turn, "child", "twin", wake, 0);
+    return 0;
+}
+
+static const char *const phases[] = {"awake", nullptr};
+static const lockstep_rule rules[] = {LOCKSTEP_ON(0, poke, child_poke, 0), LOCKSTEP_ON(0, wake, nullptr, 0), {}};
+static const lockstep_behaviour children = {
+    .size = sizeof children, .type = "child", .record = &child_layout, .phases = phases, .rules = rules};
+LOCKSTEP_ENTITIES("siblings", "1", &children);

@@ -1,0 +1,93 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`lockstep machine build`, and its result on real nodes. tests/sandbox has the behaviour of single turns."""
+import json
+import pathlib
+import shutil
+
+from harness import process, settings
+from harness.case import main
+from test_machine import BANK, MachineCase, machines_of, sha256
+
+SOURCE = """#include <lockstep/entity.h>
+#include <stdio.h>
+#include <time.h>
+struct one { FIELD; };
+LOCKSTEP_LAYOUT(one, n);
+static int handle(struct lockstep_turn *turn, void *record, const void *message) { return RESULT; }
+static const char *const phases[] = {"new", NULL};
+static const struct lockstep_rule rules[] = {LOCKSTEP_ON(0, one, handle, NEXT), {0}};
+static const struct lockstep_behaviour one = {sizeof one, "one", &one_layout, phases, rules};
+LOCKSTEP_ENTITIES("ones", "1", &one);
+"""
+
+
+def source(field="uint32_t n", result="0", next_phase="0"):
+    return SOURCE.replace("FIELD", field).replace("RESULT", result).replace("NEXT", next_phase)
+
+
+class Build(MachineCase):
+    def setUp(self):
+        super().setUp()
+        self.directory = pathlib.Path(self.directory)
+
+    def build(self, files, *words, code=0, folder="project", **environment):
+        """Build these files in a folder of their own, and return the output. No temporary file may stay."""
+        folder = self.directory / folder
+        (folder / "tmp").mkdir(parents=True, exist_ok=True)
+        for name, text in files.items():
+            (folder / name).write_text(text)
+        command = ["env", "TMPDIR=tmp", *map("=".join, environment.items()), settings.PROGRAM, "machine", "build", *files, *words]
+        ended, out, errors = process.run(command, seconds=120, directory=folder)
+        self.assertEqual(ended, code, out + errors)
+        self.assertEqual(list((folder / "tmp").iterdir()), [])
+        return out + errors
+
+    def test_same_sources_give_the_same_bytes_in_any_folder(self):
+        two_files = {"one.c": "int other(void);\n" + source(result="other()"), "an other.c": "int other(void) { return N; }\n"}
+        rust = {"one.rs": (settings.SOURCE / "examples/languages/seat.rs").read_text()}
+        builds = [(two_files, "--flags=-DN=1"), (two_files, "--flags=-DN=1", "--native")] + ([(rust,)] if settings.FULL else [])
+        for files, *words in builds:
+            first, second = (json.loads(self.build(files, *words, "-o", "json", folder=folder)) for folder in ("a", "b c"))
+            self.assertEqual(first, second)
+            self.assertEqual(first["sha256"], sha256(self.directory / "a/one.so"))
+
+    def test_mistakes_are_named_and_leave_the_old_file(self):
+        self.assertIn("built one.so: bank", self.build({"one.c": BANK.read_text()}, "--native"))
+        before = sha256(self.directory / "project/one.so")
+        for name, text, code, expected in [
+            ("one.c", source(result="time(NULL)"), 2, "needs the operating system (clock_time_get)"),
+            ("one.c", source(result='!fopen("x", "r")'), 2, "path_open"),
+            ("one.c", source(result='puts("x")'), 2, "fd_write"),
+            ("one.c", source(result="__TIME__[0]"), 1, "not reproducible"),
+            ("one.c", source(next_phase="1"), 2, "one.so: type one: rule 1: it names an unknown phase"),
+            ("one.c", source() + "__attribute__((constructor)) void early(void) { for (;;); }", 2, "cannot start: more than"),
+            ("one.c", BANK.read_text(), 2, "add --native"),
+            ("one.cpp", source(field="uint32_t *n"), 1, "a field must be an integer"),
+            ("one.go", "", 2, "one.go is no source"),
+        ]:
+            self.assertIn(expected, self.build({name: text}, code=code))
+        self.assertIn("there is no file two.c", self.build({}, "two.c", code=2))
+        self.assertIn("ends in .so", self.build({}, "one.c", "--out", "one.c", code=2))
+        self.assertEqual(sha256(self.directory / "project/one.so"), before)
+
+    def test_missing_tools_are_named_with_the_command_that_installs_them(self):
+        for tool in ("cc", "clang-14"):
+            (self.directory / tool).symlink_to(shutil.which(tool))
+        self.assertIn("sudo apt install lld-14 wabt\n", self.build({"one.c": source()}, code=2, PATH=str(self.directory)))
+
+    def test_faults_end_no_process_and_leave_the_replicas_equal(self):  # Y15
+        self.nodes = self.cluster(machine="./vandal.so")
+        self.build({}, settings.SOURCE / "tests/sandbox/vandal.c", "--out", self.nodes.directory / "vandal.so")
+        self.nodes.start()
+        self.wait_level()
+        before = [machines_of(node) for node in self.nodes.nodes]
+        for act in ("write", "loop", "recurse", "abort", "static", "allocate"):
+            self.assertIn("1002", self.lockstep("propose", f'vandal/1 act {{"as":"{act}","n":99999999}}', code=5))
+            self.lockstep("propose", 'vandal/1 act {"as":"spy"}')
+        self.assertIn('{"turns":6}', self.lockstep("query", "vandal/1"))
+        self.wait_level()
+        self.assertEqual([machines_of(node) for node in self.nodes.nodes], before)
+
+
+if __name__ == "__main__":
+    main()
