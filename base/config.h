@@ -19,7 +19,7 @@ enum {
     CONFIG_BYTES_MAX = 1 << 20,
     CONFIG_VALUES_MAX = 16384, /* tables, keys and array elements together */
     CONFIG_DEPTH_MAX = 16,     /* for the names in a table header, and for nested arrays */
-    CONFIG_ERROR_BYTES = 512,
+    CONFIG_ERROR_BYTES = 640,
 };
 
 enum config_type { CONFIG_STRING, CONFIG_INTEGER, CONFIG_BOOLEAN, CONFIG_ARRAY, CONFIG_TABLE };

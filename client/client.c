@@ -110,6 +110,7 @@ void lockstep_client_close(struct lockstep_client *client)
     client->polling = true; /* a callback that runs now cannot poll, nor start an operation */
     client->closing = true;
     while (client->streams != NULL) lockstep_stream_close(client->streams);
+    while (client->watches != NULL) lockstep_watch_close(client->watches);
     session_close(&client->session);
     operation_close_all(client);
     for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_write(&client->endpoints[i]);
@@ -132,6 +133,7 @@ static void client_take_turn(struct lockstep_client *client)
     for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_turn(&client->endpoints[i], now_ns);
     /* A callback of stream_turn() may close any stream except s. */
     for (struct lockstep_stream *s = client->streams; s != NULL; s = s->next) stream_turn(s, now_ns);
+    watches_turn(client, now_ns);
     operation_turn(client, now_ns);
     operation_place(client, now_ns);
     for (uint32_t i = 0; i < client->endpoint_count; i++) endpoint_write(&client->endpoints[i]);
@@ -141,8 +143,8 @@ static void client_take_turn(struct lockstep_client *client)
 static uint64_t deadline_ns(const struct lockstep_client *client)
 {
     if (client->fresh) return 0;
-    uint64_t deadline = UINT64_MAX;
-    if (client->heap_count > 0) deadline = client->heap[0]->due_ns;
+    uint64_t deadline = watches_deadline_ns(client);
+    if (client->heap_count > 0 && client->heap[0]->due_ns < deadline) deadline = client->heap[0]->due_ns;
     if (client->waiting.first != NULL && client->choose_again_ns < deadline) deadline = client->choose_again_ns;
     for (uint32_t i = 0; i < client->endpoint_count; i++) {
         uint64_t due_ns = endpoint_deadline_ns(&client->endpoints[i]);

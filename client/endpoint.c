@@ -112,6 +112,9 @@ static void call_message(void *owner, struct grpc_client_call *call, const uint8
     if (*user == CALL_OPERATION) {
         operation_answer((struct operation *)user, bytes, n);
         grpc_client_consumed(call, n);
+    } else if (*user == CALL_WATCH) {
+        grpc_client_consumed(call, n);
+        watch_answer((struct lockstep_watch *)user, bytes, n);
     } else if (*user == CALL_NOBODY) {
         grpc_client_consumed(call, n);
     } else {
@@ -129,6 +132,8 @@ static void call_end(void *owner, struct grpc_client_call *call, const struct gr
         operation_call_end((struct operation *)user, result);
     else if (*user == CALL_STREAM)
         stream_call_end((struct lockstep_stream *)user, result);
+    else if (*user == CALL_WATCH)
+        watch_call_end((struct lockstep_watch *)user, result);
 }
 
 void endpoint_drain(struct endpoint *endpoint)

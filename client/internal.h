@@ -6,6 +6,7 @@
  * session.c    sessions, and the numbers of commands
  * operation.c  a request with one answer: attempts, retries, deadlines, results
  * stream.c     many commands in a message, on a long call
+ * watch.c      events on a long call, which goes on at another member
  * message.c    writes and reads the messages of lockstep.v1
  * wait.c       the functions that end in _wait
  * Thread: the owner's. Times are CLOCK_MONOTONIC ns. */
@@ -75,8 +76,8 @@ struct endpoint {
     char cause[LOCKSTEP_TEXT_BYTES_MAX]; /* the current problem, for people. "" = none is known */
 };
 
-/* The user pointer of a codec's call points to this value. It is the first member of an operation and of a stream. */
-enum call_owner { CALL_OPERATION = 1, CALL_STREAM = 2, CALL_NOBODY = 3 };
+/* The user pointer of a codec's call points to this value. It is the first member of an operation, a stream and a watch. */
+enum call_owner { CALL_OPERATION = 1, CALL_STREAM = 2, CALL_NOBODY = 3, CALL_WATCH = 4 };
 
 /* --- operations --- */
 
@@ -212,6 +213,7 @@ struct lockstep_client {
     uint32_t heap_room;
     uint32_t running, internal; /* all running operations; those among them that the library itself started */
     struct lockstep_stream *streams;
+    struct lockstep_watch *watches;
     uint8_t *in; /* CLIENT_IO_BYTES */
     char trouble[CLIENT_WHY_BYTES_MAX * 4];
     struct {
@@ -262,7 +264,7 @@ void endpoint_close(struct endpoint *endpoint);
 struct attempt {
     int error;
     bool not_appended; /* the server's trailer says that nothing was appended */
-    uint64_t position; /* with ESKIPPED */
+    uint64_t position; /* with ESKIPPED; for a watch, the oldest position */
     uint32_t retry_after_ms;
     struct grpc_text leader; /* the leader's address from the trailer; empty = none */
     char text[LOCKSTEP_TEXT_BYTES_MAX];
@@ -315,6 +317,11 @@ void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t 
 void stream_call_end(struct lockstep_stream *stream, const struct grpc_client_result *result);
 /* The cluster refused to open a session for this stream. */
 void stream_refused(struct lockstep_stream *stream, int error, const char *text);
+
+void watches_turn(struct lockstep_client *client, uint64_t now_ns);
+uint64_t watches_deadline_ns(const struct lockstep_client *client);
+void watch_answer(struct lockstep_watch *watch, const uint8_t *bytes, size_t n);
+void watch_call_end(struct lockstep_watch *watch, const struct grpc_client_result *result);
 
 /* --- messages: the _bytes functions return exact sizes --- */
 

@@ -22,6 +22,7 @@ enum rpc_flag {
     X(RPC_PROPOSE, method_propose, "/lockstep.v1.Lockstep/Propose", RPC_FORWARDED)                                     \
     X(RPC_PROPOSE_STREAM, method_propose_stream, "/lockstep.v1.Lockstep/ProposeStream", RPC_STREAMING | RPC_FORWARDED) \
     X(RPC_QUERY, method_query, "/lockstep.v1.Lockstep/Query", RPC_FORWARDED | RPC_IDEMPOTENT)                          \
+    X(RPC_WATCH, method_watch, "/lockstep.v1.Lockstep/Watch", RPC_STREAMING)                                           \
     X(RPC_OPEN_SESSION, method_open_session, "/lockstep.v1.Lockstep/OpenSession", RPC_FORWARDED | RPC_IDEMPOTENT)      \
     X(RPC_KEEP_ALIVE, method_keep_alive, "/lockstep.v1.Lockstep/KeepAlive", RPC_FORWARDED | RPC_IDEMPOTENT)            \
     X(RPC_CLOSE_SESSION, method_close_session, "/lockstep.v1.Lockstep/CloseSession", RPC_FORWARDED | RPC_IDEMPOTENT)   \

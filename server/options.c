@@ -64,6 +64,7 @@ enum {
     CONNECTIONS,
     SESSIONS,
     SESSION_EXPIRY,
+    EVENTS,
     MAP,
     JOURNAL,
     JOURNAL_DIR,
@@ -100,6 +101,7 @@ static const struct setting settings[SETTINGS] = {
     [SESSIONS] = {"limits.sessions", KIND_COUNT, PLACE(node.sessions.sessions_max), 1, SESSIONS_MAX, "65536"},
     [SESSION_EXPIRY] = {"limits.session_expiry", KIND_DURATION, PLACE(node.sessions.expiry_ns), 100 * MS, 86400000 * MS,
                         "60s"},
+    [EVENTS] = {"limits.events", KIND_BYTES, PLACE(node.events_bytes), 64 * KIB, TIB, "64MiB"},
     [MAP] = {"storage.map", KIND_BYTES, PLACE(node.map_bytes), TIB / 64, 64 * TIB, "1TiB"},
     [JOURNAL] = {"storage.journal", KIND_BYTES, PLACE(node.journal_bytes), 32 * MIB, TIB, "256MiB"},
     [JOURNAL_DIR] = {"storage.journal_dir", KIND_TEXT, PLACE(node.journal_directory), 0, 0, ""},
@@ -315,7 +317,7 @@ static int setting_apply(struct reader *reader, unsigned number, const char *tex
 
 /* `did you mean "x"?`, or the list of valid words. */
 struct hint {
-    char text[520]; /* large enough for all settings, and small enough for an error's text */
+    char text[560]; /* large enough for all settings, and small enough for an error's text */
 };
 
 static const char hint_more[] = ", ...";
@@ -616,6 +618,10 @@ static int together_check(struct reader *reader)
         return complain(reader, &reader->sources[RING], "limits.ring %s is no power of two; take %s",
                         number_write(KIND_BYTES, n->ring_bytes).text,
                         number_write(KIND_BYTES, (uint64_t)1 << (63 - __builtin_clzll(n->ring_bytes))).text);
+    if ((n->events_bytes & (n->events_bytes - 1)) != 0)
+        return complain(reader, &reader->sources[EVENTS], "limits.events %s is no power of two; take %s",
+                        number_write(KIND_BYTES, n->events_bytes).text,
+                        number_write(KIND_BYTES, (uint64_t)1 << (63 - __builtin_clzll(n->events_bytes))).text);
     if (n->ring_bytes / 4 < n->block_bytes_max) /* R10: uncommitted bytes are at most a quarter of the ring */
         return complain(reader, blame(reader, RING, BLOCK),
                         "limits.block %s is more than a quarter of limits.ring %s; make the ring larger",

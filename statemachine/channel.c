@@ -12,6 +12,7 @@
 enum {
     BOARD_BYTES = 64 << 10, /* the largest page, so that the mailboxes begin on pages of their own */
     INBOX_BYTES = 4 * BLOCK_BYTES_MAX,
+    EVENTS_BYTES = 16 << 20,
     STATE_BYTES = 4 << 20,
     LINES_BYTES = 64 << 10,
     WARM_BYTES = 512 << 10,
@@ -19,10 +20,12 @@ enum {
 };
 static_assert(sizeof(struct channel_board) + sizeof(struct metric_table) <= BOARD_BYTES,
               "the mailboxes begin behind both");
+static_assert(EVENT_RECORD_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= EVENTS_BYTES / 2, "every record fits");
 
 size_t channel_bytes(const struct runner_setup *setup)
 {
-    return BOARD_BYTES + INBOX_BYTES + setup->queries_bytes + setup->replies_bytes + STATE_BYTES + LINES_BYTES;
+    return BOARD_BYTES + INBOX_BYTES + setup->queries_bytes + setup->replies_bytes + EVENTS_BYTES + STATE_BYTES +
+           LINES_BYTES;
 }
 
 void channel_prepare(void *memory, const struct runner_setup *setup)
@@ -49,9 +52,10 @@ struct channel channel_at(void *memory, const struct runner_setup *setup)
     channel.inbox = channel_mailbox(&channel.board->inbox, &next, INBOX_BYTES);
     channel.queries = channel_mailbox(&channel.board->queries, &next, setup->queries_bytes);
     channel.answers = channel_mailbox(&channel.board->answers, &next, setup->replies_bytes);
+    channel.events = channel_mailbox(&channel.board->events, &next, EVENTS_BYTES);
     channel.state = channel_mailbox(&channel.board->state, &next, STATE_BYTES);
     channel.lines = channel_mailbox(&channel.board->lines, &next, LINES_BYTES);
-    channel.inbox.warm_bytes = channel.answers.warm_bytes = WARM_BYTES;
+    channel.inbox.warm_bytes = channel.answers.warm_bytes = channel.events.warm_bytes = WARM_BYTES;
     return channel;
 }
 

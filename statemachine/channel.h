@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* channel.h - the memory that a node shares with a runner: a setup, a board of single words, and five mailboxes.
+/* channel.h - the memory that a node shares with a runner: a setup, a board of single words, and six mailboxes.
  *
  *   node ── inbox: a snapshot to restore, then committed blocks ──> runner
  *        ── queries ──────────────────────────────────────────────>
  *        <───────────────────────────────────────────── answers ──
+ *        <───────────────── events and commands, for watchers ──
  *        <────────────────────────── state: snapshots, as taken ──
  *        <─────────────────────────────────── lines for the log ──
  *
@@ -53,6 +54,7 @@ struct runner_setup {
 
     /* X3: these commands get a batch each, so that a fault points to one of them. */
     log_position suspects_first, suspects_last;
+    bool keeps_events;     /* otherwise `events` stays empty */
     bool without_hash;     /* X8: hash() is never called */
     bool is_trial;         /* answers carry the beginning of their command, and every run wakes the node */
     bool checks_libraries; /* U6 */
@@ -86,7 +88,7 @@ enum runner_flag {
 enum state_purpose { STATE_UNWANTED, STATE_FOR_STORAGE, STATE_FOR_EVIDENCE, STATE_FOR_TRIAL, STATE_FOR_SUCCESSOR };
 
 struct channel_board {
-    struct mailbox_counters inbox, queries, answers, state, lines;
+    struct mailbox_counters inbox, queries, answers, events, state, lines;
 
     /* Written by the node. The first three words are stored before the block to which they matter is published. */
     _Atomic log_position answer_from; /* earlier commands are applied without an answer; UINT64_MAX = all */
@@ -95,6 +97,7 @@ struct channel_board {
     _Atomic uint32_t state_ready;      /* the inbox holds the whole snapshot or is full, so restore() may begin */
     _Atomic uint32_t snapshot_allowed; /* the runner may take the snapshots that are due */
     _Atomic uint32_t snapshot_wanted;  /* enum state_purpose: take a snapshot now; the runner clears the word */
+    _Atomic uint32_t watched;          /* wake the node for new events */
     struct runner_setup setup;
 
     /* Written by the runner. */
@@ -123,6 +126,8 @@ enum record_type {
     RECORD_APPLIED,     /* struct answer_record, the reply, then the beginning of the command */
     RECORD_QUERIED,     /* struct answer_record, then the reply to the oldest query without an answer */
     RECORD_LINE,
+    RECORD_EVENT,   /* struct event_record, the name, then the content */
+    RECORD_COMMAND, /* struct command_record, the payload, then the reply; one for every position */
 };
 
 struct state_begin {
@@ -146,11 +151,30 @@ struct answer_record {
     uint16_t echo_bytes;
 };
 
+/* A record in `events` counts only when applied_position has reached the record's position (W2). */
+struct event_record {
+    log_position position;
+    uint32_t number; /* of the event within its command, from 0 */
+    uint32_t name_bytes;
+};
+
+struct command_record {
+    struct event_record head; /* the payload has the place of the name */
+    raft_index index;
+    raft_term term;
+    uint64_t time_ns, session, seq, entity;
+    uint16_t kind;
+    int16_t error; /* as in struct runner_answer; EREPLIED for every repetition of an applied command */
+    int32_t code;
+};
+
+enum { EVENT_RECORD_BYTES_MAX = sizeof(struct command_record) + BLOCK_BYTES_MAX + LOCKSTEP_REPLY_BYTES_MAX };
+
 /* One side's view of the memory. */
 struct channel {
     struct channel_board *board;
     struct metric_table *metrics; /* behind the board */
-    struct mailbox inbox, queries, answers, state, lines;
+    struct mailbox inbox, queries, answers, events, state, lines;
 };
 
 /* The size of a channel's memory. Most of it is touched only under load. */

@@ -12,7 +12,8 @@ import('pkgconfig').generate(
   variables: ['machinesdir=${libdir}/lockstep/machines'])
 
 subdir('entities')
-lib_statemachine = static_library('statemachine', 'runner.c', 'runner_snapshot.c', 'channel.c', 'mailbox.c', 'metrics.c', 'plugin.c', 'sessions.c',
+lib_statemachine = static_library('statemachine', 'runner.c', 'runner_events.c', 'runner_snapshot.c', 'channel.c',
+  'history.c', 'mailbox.c', 'metrics.c', 'plugin.c', 'sessions.c',
   entities_sources,
   c_args: '-DLOCKSTEP_MACHINES_DIRECTORY="' + machines_directory + '"',
   dependencies: [dep_storage, dep_xxhash, dep_threads, dep_dl], include_directories: inc)

@@ -192,6 +192,8 @@ static bool reserve_command(struct runner *runner)
     runner->at_end = run->cursor.position == run->end_position;
     if (runner->at_end) return false;
     if (run->cursor.position == runner->setup.suspects_first && runner->board->call == CALL_APPLY) return false;
+    run->out_of_room = !runner_events_have_room(runner);
+    if (run->out_of_room) return false;
     if (run->cursor.position < run->answer_from) return true;
     run->answer = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
     run->out_of_room = run->answer == NULL;
@@ -261,6 +263,7 @@ static void answer_command(struct runner *runner, const struct reply *answer)
     struct run *run = &runner->run;
     fold_reply(runner, answer->error != 0 ? answer->error : answer->code, answer->body, answer->body_bytes);
     if (run->answer != NULL) run->answer_bytes = answer_write(runner, run->answer, answer, &run->command);
+    runner_events_add_command(runner, answer);
 }
 
 /* Why the machine must not give this answer; NULL = the answer is allowed. */
@@ -440,6 +443,7 @@ static bool stage_command(struct runner *runner)
         };
     } while (apply_in_runner(runner));
     run->state = COMMAND_STAGED;
+    run->event_count = 0;
     if (is_suspect(runner)) suspect_publish(runner);
     board_set(&runner->board->call_index, run->command.index);
     board_set(&runner->board->call_position, run->command.position);
@@ -504,7 +508,8 @@ static void apply_run(struct runner *runner)
         board_count(&runner->board->batches);
     }
     if (runner->stopped) return;
-    if (mailbox_release(&runner->channel.inbox) || runner->setup.is_trial) runner->unannounced++;
+    if (mailbox_release(&runner->channel.inbox) || runner->setup.is_trial || runner->board->watched)
+        runner->unannounced++;
     runner_publish_applied(runner);
     bool hash_due = run->at_checkpoint || runner->base.index % HASH_EVERY == 0 || !has_blocks(runner);
     if (hash_due && runner->base.index != before && !run->in_block) runner_publish_hashes(runner);
@@ -644,7 +649,8 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
     runner->cluster_id = runner->setup.cluster_id;
     runner->run.face = (struct lockstep_batch){.size = sizeof runner->run.face, .next = apply_next, .peek = apply_peek};
     runner->run.runner = runner;
-    runner->replies = (struct lockstep_replies){.size = sizeof runner->replies, .answer = apply_answer};
+    runner->replies =
+        (struct lockstep_replies){.size = sizeof runner->replies, .answer = apply_answer, .event = runner_events_add};
     runner->services = (struct lockstep_host){.size = sizeof runner->services,
                                               .abi = LOCKSTEP_MACHINE_ABI,
                                               .context = runner,

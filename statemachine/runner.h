@@ -18,7 +18,7 @@ struct runner_env {
     void *context;
     void (*wake_node)(void *context);
     void (*wake)(void *context, enum runner_thread thread);
-    /* Sleep until this thread is woken. Called only for a snapshot that is larger than its mailbox. */
+    /* Sleep until this thread is woken. Called only if a snapshot or one command's events fill their mailbox. */
     void (*wait)(void *context, enum runner_thread thread);
     /* A snapshot begins (true) or has ended (false). Only the machine's thread calls this. May be NULL. */
     void (*snapshotting)(void *context, bool active);

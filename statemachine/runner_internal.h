@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* runner_internal.h - the private parts of a runner. Only the files runner*.c include this header.
  *   runner.c            applies blocks, answers queries, publishes hashes
+ *   runner_events.c     passes events and commands to the node, for watchers
  *   runner_snapshot.c   freezes, writes and restores the state */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
 #define LOCKSTEP_STATEMACHINE_RUNNER_INTERNAL_H
@@ -49,9 +50,10 @@ struct run {
     enum command_state state;
     uint8_t *answer; /* room for the answer in the queue `answers`; NULL = no answer is wanted */
     size_t answer_bytes;
+    uint32_t event_count;
     bool ended;         /* batch->next has returned NULL */
     bool at_checkpoint; /* H3: the run ended behind a checkpoint */
-    bool out_of_room;   /* the run ended because `answers` has no room */
+    bool out_of_room;   /* the run ended because `answers` or `events` has no room */
 };
 
 struct query_run {
@@ -120,6 +122,15 @@ void runner_enter(struct runner *runner, enum machine_call call);
 struct lockstep_hash runner_state_hash(struct runner *runner);
 /* H4: never call the machine again. If the runner has stopped before, the first fault stays. */
 void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why);
+
+/* runner_events.c; for the machine's thread */
+/* Whether the events of a usual command fit now. If not, the node wakes this thread later. */
+bool runner_events_have_room(struct runner *runner);
+/* `event` of runner->replies. */
+void runner_events_add(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
+                       size_t count);
+/* Record the current command with its answer. */
+void runner_events_add_command(struct runner *runner, const struct reply *answer);
 
 /* runner_snapshot.c; for the machine's thread */
 /* Restore the snapshot in the inbox, if the setup announces one. A failure stops the runner. */

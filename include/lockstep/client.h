@@ -78,7 +78,7 @@ struct lockstep_client_options {
 int lockstep_client_open(const struct lockstep_client_options *options, struct lockstep_client **ret, char *why,
                          size_t why_room);
 
-/* End every operation with ECLOSED (fate UNKNOWN if a proposal was sent), close every stream and free the
+/* End every operation with ECLOSED (fate UNKNOWN if a proposal was sent), close every stream and watch, and free the
  * client. Takes NULL. */
 void lockstep_client_close(struct lockstep_client *client);
 
@@ -461,6 +461,69 @@ void lockstep_tail_status(const struct lockstep_tail *tail, struct lockstep_tail
 /* The last error with advice, or the reason why the tail is waiting. "" = no problem. Valid until the
  * next call on the tail. */
 const char *lockstep_tail_text(const struct lockstep_tail *tail);
+
+/* --- watch: follow the machine's events, or the commands, at any member ---
+ * Every event comes once, in the order of the log. If a member fails, hangs or is cut off, the watch goes on at another
+ * member, and tries for as long as it is open; lockstep_client_trouble() says why it waits. docs/watch.md has the rules. */
+
+struct lockstep_watch;
+
+/* A place among the events. The place behind an event is the event's bookmark with number + 1. */
+struct lockstep_bookmark {
+    uint64_t cluster_id; /* C6; may be 0 for the positions 0 and 1 */
+    uint64_t position;   /* of a command. 0 = from now on */
+    uint32_t number;     /* among all events of that command, from 0 */
+};
+
+enum lockstep_effect {
+    LOCKSTEP_EFFECT_APPLIED = 1,
+    LOCKSTEP_EFFECT_REPEATED = 2, /* not applied, because an earlier copy was */
+    LOCKSTEP_EFFECT_SKIPPED = 3,  /* the command breaks the machine; the reply is the reason, kind and entity are 0 */
+    LOCKSTEP_EFFECT_DROPPED = 4,  /* not applied, because its session has refused the command */
+};
+
+struct lockstep_watched_command {
+    struct lockstep_tail_record record;
+    enum lockstep_effect effect;
+    int32_t code;
+    const uint8_t *reply; /* NULL = left out, because command and reply together have nearly 4 MiB */
+    size_t reply_bytes;
+};
+
+/* The pointers are valid during the callback. Name and data do not end with a zero byte. */
+struct lockstep_event {
+    struct lockstep_bookmark at;
+    const uint8_t *name, *data;
+    size_t name_bytes, data_bytes;
+    const struct lockstep_watched_command *command; /* NULL unless commands are watched */
+};
+
+struct lockstep_watch_options {
+    uint32_t size;        /* sizeof(struct lockstep_watch_options) */
+    uint32_t deadline_ms; /* for the first answer of a member. 0 = the client's default */
+    const void *prefix;   /* of the events' names, or of the commands; copied */
+    size_t prefix_bytes;  /* at most 1,024 */
+    struct lockstep_bookmark start;
+    bool commands; /* each command of the log is one event, and the machine's events are left out */
+    void *context; /* passed to the callbacks */
+    void (*event)(void *context, const struct lockstep_event *event);
+    /* All events in front of `next` have come. Called when the watch has begun, after each group of events, and at least
+     * once a second while a member serves the watch. A command that is proposed after the first call is not missed. May be NULL. */
+    void (*progress)(void *context, const struct lockstep_bookmark *next);
+    /* No further callback follows; close the watch. The result has a text, and one of these errors:
+     * EGONE      no member that answers keeps the next event; the result's position is the oldest that is kept
+     * ENOTFOUND  the position belongs to another cluster (C6)
+     * EINVAL     the request was refused, or the member is too old for watches
+     * Before the first call of progress(), also the errors of a query that finds no member. */
+    void (*ended)(void *context, const struct lockstep_result *result);
+};
+
+/* Open a watch; lockstep_client_poll() runs its callbacks.
+ * Errors  EINVAL: `event` or `ended` is NULL, or the prefix is too long; ENOMEM; ECLOSED. Allocates. */
+int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_watch_options *options,
+                        struct lockstep_watch **ret);
+/* No callback follows. Do not call this from a callback of the same watch. Takes NULL. */
+void lockstep_watch_close(struct lockstep_watch *watch);
 
 /* --- the same operations, with waiting ---
  * Each function starts an operation and polls until that operation has ended. The rest of the client's operations and

@@ -45,6 +45,7 @@ extern "C" {
 /* The longest reply. This limit is fixed, not a setting: with different limits, nodes could give different replies. */
 #define LOCKSTEP_REPLY_BYTES_MAX      1048576
 #define LOCKSTEP_EVENT_NAME_BYTES_MAX 1024
+#define LOCKSTEP_EVENT_BYTES_MAX      (LOCKSTEP_REPLY_BYTES_MAX + 1024)
 
 /* Whether the creator of a struct offers a member that was added later: LOCKSTEP_HAS(replies, event). */
 #define LOCKSTEP_HAS(object, member)                                                                                   \
@@ -121,7 +122,8 @@ struct lockstep_replies {
     /* Added later; NULL in a query. Tell watchers about an effect of the current command. Like replies, events must be the
      * same on every replica. Both arguments are copied.
      * name    1 to LOCKSTEP_EVENT_NAME_BYTES_MAX bytes; a watcher chooses events by a prefix of the name
-     * bytes   at most LOCKSTEP_REPLY_BYTES_MAX */
+     * bytes   at most LOCKSTEP_EVENT_BYTES_MAX
+     * A command may have any number of events, before or after its answer. An event beyond the limits counts as FATAL. */
     void (*event)(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
                   size_t count);
 };

@@ -469,6 +469,7 @@ static void on_tick(uv_timer_t *timer)
     struct front *front = timer->data;
     uint64_t now_ns = front_now_ns(front);
     service_tick(front, now_ns);
+    watchers_wake(front);
     front->changed |= front->watches != NULL; /* a leader may become writable without a change of role */
     if (now_ns - front->scanned_ns < (uint64_t)SCAN_MS * FRONT_MS) return;
     front->scanned_ns = now_ns;
@@ -594,6 +595,7 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
     if (front == NULL) return LOCKSTEP_ENOMEM;
     front->options = *options;
     defaults(&front->options);
+    TAILQ_INIT(&front->watchers.queue);
     pool_open(&front->pool, FRONT_POOL_BYTES_MAX);
     front->budget = (struct pool_budget){.pool = &front->pool, .bytes_max = FRONT_POOL_BYTES_MAX};
     front->work_count = options->proposals_max + options->queries_max +
@@ -638,6 +640,7 @@ void front_flush(struct front *front)
 {
     if (!front->attached) return;
     stream_propose_waiting(front);
+    watchers_serve(front);
     if (front->changed) {
         front->changed = false;
         health_tell(front);
@@ -655,7 +658,7 @@ void front_flush(struct front *front)
     front->read_round += !front->ran_out;
     front->is_short = front->ran_out;
     front->ran_out = false;
-    if (front->dirty_first != NULL || (front->offered && !front->stopping))
+    if (front->dirty_first != NULL || front->watchers.due > 0 || (front->offered && !front->stopping))
         uv_idle_start(&front->busy, on_busy);
     else
         uv_idle_stop(&front->busy);

@@ -4,6 +4,8 @@
 #ifndef LOCKSTEP_SERVER_FRONT_INTERNAL_H
 #define LOCKSTEP_SERVER_FRONT_INTERNAL_H
 
+#include <sys/queue.h>
+
 #include "base/arena.h"
 #include "base/assert.h"
 #include "base/buffer.h"
@@ -127,7 +129,8 @@ struct call {
     bool too_many; /* a message had too many commands, which ended the call */
     /* 0, or the error that ends this call: nothing more is proposed, and the call ends when the node has answered */
     int ending;
-    /* Watch */
+    struct watcher *watcher; /* Watch */
+                             /* Watch of grpc.health.v1 */
     struct call *previous_watch, *next_watch;
     int service;      /* enum health_service; -1: not chosen yet */
     int watch_status; /* the last status sent; -1: none */
@@ -148,6 +151,13 @@ RPCS(METHOD)
 struct front_counters {
     uint64_t accepted, refused, protocol_errors, closed_silent, closed_idle, closed_deaf;
     uint64_t calls, http_requests;
+};
+
+/* The calls of Watch. */
+struct watchers {
+    TAILQ_HEAD(, watcher) queue; /* in the order of their next visits */
+    uint32_t count, due;         /* the first `due` watchers need a visit */
+    struct node_watch_view view; /* of the previous turn */
 };
 
 struct front {
@@ -176,6 +186,7 @@ struct front {
     uint32_t work_free, work_count;
     uint32_t works_waiting; /* works whose call is still open */
     struct call *waiting_first, *waiting_last;
+    struct watchers watchers;
     struct call *watches;
     uint8_t health[3]; /* the last status sent to watchers, by service */
     bool changed;      /* the node's status may have changed: tell the watchers at the next flush */
@@ -216,6 +227,8 @@ void work_free(struct front *front, uint32_t work);
 uint64_t call_left_ns(const struct call *call, unsigned answer_ms);
 /* End the call. The pointer is invalid afterwards. */
 void call_finish(struct call *call, enum grpc_status status, const char *message);
+void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
+                      size_t pair_count);
 /* End the call with an error of the node: status, message and trailers follow from the error.
  * what  the subject of the message: "the command", "the query" */
 void call_fail(struct call *call, int error, const char *what);
@@ -266,6 +279,10 @@ bool client_is_on_this_computer(const struct sockaddr_storage *client, const str
 
 /* service_members.c */
 void change_answered(struct front *front, struct work *work, const struct node_change_result *result);
+
+/* service_watch.c */
+void watchers_wake(struct front *front);  /* every watcher needs a visit */
+void watchers_serve(struct front *front); /* make the visits of one turn */
 
 /* service_health.c */
 void health_tell(struct front *front);

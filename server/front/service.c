@@ -98,8 +98,8 @@ static void service_call_free(struct call *call)
     pool_give(&front->budget, call);
 }
 
-static void call_finish_with(struct call *call, enum grpc_status status, const char *message,
-                             const struct grpc_pair *pairs, size_t pair_count)
+void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
+                      size_t pair_count)
 {
     grpc_call_finish(call->grpc, status, grpc_text(message), pairs, pair_count);
     service_call_free(call);

@@ -254,7 +254,7 @@ static void child_judge(struct node *node, struct child_private *c, bool had_sta
     } else if (child->process->ended != CAUSE_NONE) {
         child_blame(node, child, (struct machine_fault){call, (uint16_t)child->process->ended, child->process->detail},
                     "");
-    } else if (channel->answers.broken || channel->state.broken || channel->lines.broken ||
+    } else if (channel->answers.broken || channel->events.broken || channel->state.broken || channel->lines.broken ||
                !child_orders_are_intact(child)) {
         child_blame(node, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
     } else if (child->stuck_ns >= patience_ns || c->writer_stuck_ns >= patience_ns) {
@@ -430,6 +430,7 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
         .snapshot_age_ns = o->snapshot_age_ns,
         .suspects_first = child->plan.suspects_first,
         .suspects_last = child->plan.suspects_last,
+        .keeps_events = !child->plan.is_trial,
         .without_hash = child_fails_hash(node, child),
         .is_trial = child->plan.is_trial,
         .checks_libraries = child->plan.runs_candidate,

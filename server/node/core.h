@@ -20,6 +20,7 @@ enum {
     NODE_PERSIST_ROOM_TO_SEAL = 2 * NODE_PERSIST_ROOM_TO_READ,
     NODE_ORIGIN_HERE = 0xff,   /* the request came from a client of this node, not from a peer */
     NODE_ORIGIN_TICKS = 0xfe,  /* the command is this leader's own tick */
+    NODE_ORIGIN_EVENTS = 0xfd, /* the read index is for this node's watchers */
     NODE_ALLOCATIONS_MAX = 48, /* calls of node_alloc() */
 };
 
@@ -79,6 +80,7 @@ struct node {
     struct node_decisions *decisions;
     struct node_disk *disk;
     struct node_divergence *divergence;
+    struct node_events *events;
     struct node_forwards *forwards;
     struct node_hello *hello;
     struct node_holds *holds;
@@ -124,11 +126,12 @@ struct node_part {
 
 extern const struct node_part node_answers_part, node_birth_part, node_blocks_part, node_change_begin_part,
     node_change_part, node_children_part, node_clock_part, node_configurations_part, node_decisions_part,
-    node_disk_part, node_divergence_part, node_effects_part, node_forwards_part, node_hello_part, node_holds_part,
-    node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part, node_machine_part,
-    node_messages_part, node_observers_part, node_peers_part, node_pledges_part, node_promise_part, node_proposals_part,
-    node_read_round_part, node_reads_part, node_repair_part, node_reports_part, node_snapshots_part, node_stop_part,
-    node_takeover_part, node_ticks_part, node_trial_part, node_upgrade_part, node_versions_part, node_watchdog_part;
+    node_disk_part, node_divergence_part, node_effects_part, node_events_part, node_forwards_part, node_hello_part,
+    node_holds_part, node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part,
+    node_machine_part, node_messages_part, node_observers_part, node_peers_part, node_pledges_part, node_promise_part,
+    node_proposals_part, node_read_round_part, node_reads_part, node_repair_part, node_reports_part,
+    node_snapshots_part, node_stop_part, node_takeover_part, node_ticks_part, node_trial_part, node_upgrade_part,
+    node_versions_part, node_watchdog_part;
 
 static inline bool node_is_alive(const struct node *node)
 {

@@ -18,6 +18,7 @@
 #include "server/node/configurations.h"
 #include "server/node/decisions.h"
 #include "server/node/divergence.h"
+#include "server/node/events.h"
 #include "server/node/install.h"
 #include "server/node/pledges.h"
 #include "server/node/proposals.h"
@@ -155,6 +156,7 @@ void node_machine_end(struct node *node)
     node_child_close(node, &m->successor);
     node_child_close(node, &m->child);
     node_queries_rewind(node);
+    node_events_rewind(node);
     if (!node_state_differs(node)) node_reports_drop_hashes(node);
     node->changed = true;
 }
@@ -189,6 +191,7 @@ void node_machine_adopt(struct node *node, struct child **child)
     machine_replace(node, child);
     machine_forget_faults(node);
     node_divergence_end(node);
+    node_events_distrust(node);
 }
 
 void node_machine_retry(struct node *node)
@@ -302,7 +305,7 @@ static void machine_succeed(struct node *node)
         if (m->stand.at.index != 0) node_machine_end(node);
     } else if (m->successor == NULL) {
         m->successor = machine_open_child(node, m->child);
-    } else if (child_runs(m->successor) && !node_answers_wait(node)) {
+    } else if (child_runs(m->successor) && !node_answers_wait(node) && !node_events_wait(node)) {
         node_log(node, NODE_LOG_INFO, "machine %s %s has taken over: state_bytes=%" PRIu64 " after_ms=%" PRIu64,
                  node->options.plugin->name, m->successor->version.text, m->successor->state_bytes,
                  node_machine_starting_ns(node) / NODE_MS);

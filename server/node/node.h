@@ -21,6 +21,7 @@
 #include "lockstep/errors.h"
 #include "raft/raft.h"
 #include "server/node/node_env.h"
+#include "statemachine/history.h"
 #include "statemachine/plugin.h"
 #include "statemachine/runner.h"
 #include "storage/identity.h"
@@ -68,6 +69,7 @@ struct node_options {
     uint32_t piece_bytes;                  /* size of a piece of a snapshot, for tests; 0 = the default size */
     uint64_t snapshot_look_ns;             /* time between two checks of the newest snapshot, for tests; 0 = one hour */
     uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in runner_setup; 0 = 16 MiB */
+    uint64_t events_bytes;                 /* of the history for watchers; a power of two; 0 = 64 MiB */
     enum durability_level level;
     uint32_t format_level; /* U9: of a cluster that this node founds; 0 = the newest */
     /* The configured file. The log decides whether this file runs (U1). Must stay valid until node_close(). */
@@ -218,6 +220,15 @@ int node_query(struct node *node, const struct node_query *query, bool may_forwa
  * Returns true: the query is cancelled, and `queried` will not be called for it. False: the machine has the query
  * already, and `queried` will be called. */
 bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag);
+
+struct node_watch_view {
+    const struct history *history;
+    log_position last; /* for history_next() */
+    bool is_current;   /* W6: the machine has applied all that was committed two seconds ago */
+};
+/* The events and commands that watchers may read, valid until the next turn. A watcher is a struct history_cursor. Call this
+ * at least once a second while there are watchers: without such calls the view stays behind. */
+struct node_watch_view node_watch_view(struct node *node);
 
 /* Hand leadership to the member with this name; "" = the most caught-up member.
  * Returns ENOTLEADER, ENOTFOUND, EUNAVAILABLE, or EEXIST if that member already leads. */

@@ -9,7 +9,7 @@
  * - A pledge ends when a decision or a block of a later term is committed. Before that, a decision of the old leader
  *   may still be committed. The leader can also take its request back, as long as it has appended no decision.
  * - Pledges are not stored. A restarted member has no queries from before, and a standing leader gives it no read index.
- * - A member that is not waited for may have an open read from before; see reads_era().
+ * - A member that is not waited for may have an open read from before; see node_reads_era().
  * tests/explore/skip.c is a model of this file. */
 #include "server/node/pledges.h"
 

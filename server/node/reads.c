@@ -20,6 +20,7 @@
 #include <string.h>
 
 #include "server/node/answers.h"
+#include "server/node/events.h"
 #include "server/node/forwards.h"
 #include "server/node/machine.h"
 #include "server/node/peers.h"
@@ -30,7 +31,7 @@ enum node_query_state { NODE_QUERY_FREE, NODE_QUERY_WAITING, NODE_QUERY_CANCELLE
 
 struct node_query_entry {
     uint64_t tag;
-    uint64_t era;         /* reads_era() when the query arrived */
+    uint64_t era;         /* node_reads_era() when the query arrived */
     raft_index shows_max; /* the last block that an answer may show in a later era */
     uint8_t origin;
     uint8_t state;
@@ -87,7 +88,7 @@ static uint64_t reads_capacity(const struct node *node)
 /* X5: a leader skips a command without a pledge from a member that is not connected. That member may later get the
  * command before the decision, and apply the command while an old read is still open. So a read may show blocks behind
  * its index only in the era in which the read arrived. A new term or a new connection with the leader ends an era. */
-static uint64_t reads_era(const struct node *node)
+uint64_t node_reads_era(const struct node *node)
 {
     return raft_current_term(node->raft) + node->reads->connections;
 }
@@ -103,8 +104,11 @@ static uint32_t read_entry_take(struct node *node, uint8_t origin, uint64_t tag)
     struct node_reads *r = node->reads;
     uint32_t query = r->free;
     r->free = r->table[query].next_free;
-    r->table[query] = (struct node_query_entry){
-        .tag = tag, .era = reads_era(node), .shows_max = UINT64_MAX, .origin = origin, .state = NODE_QUERY_WAITING};
+    r->table[query] = (struct node_query_entry){.tag = tag,
+                                                .era = node_reads_era(node),
+                                                .shows_max = UINT64_MAX,
+                                                .origin = origin,
+                                                .state = NODE_QUERY_WAITING};
     return query;
 }
 
@@ -121,6 +125,8 @@ static void read_settle(struct node *node, uint32_t query, const struct reply *a
     read_entry_free(node, query);
     if (entry.origin == NODE_ORIGIN_HERE)
         node->owner.queried(node->owner.context, entry.tag, answer);
+    else if (entry.origin == NODE_ORIGIN_EVENTS)
+        node_events_index(node, answer);
     else
         node_forward_answer(node, entry.origin, entry.tag, answer);
 }
@@ -219,7 +225,7 @@ static void read_release(struct node *node, struct node_read *read, int error, r
         read_settle(node, read->query, &(struct reply){.index = index, .position = raft_current_term(node->raft)});
         return;
     }
-    r->table[read->query].shows_max = r->table[read->query].era == reads_era(node) ? index : 0;
+    r->table[read->query].shows_max = r->table[read->query].era == node_reads_era(node) ? index : 0;
     if (read->min_index < index) read->min_index = index;
     if (error == 0) error = read_run(node, read, (const uint8_t *)(read + 1));
     if (error == LOCKSTEP_EFULL) node->counters.rejected_full++;
@@ -315,7 +321,7 @@ int node_query_from(struct node *node, const struct node_query *query, uint8_t o
 
 int node_index_from(struct node *node, uint8_t origin, uint64_t tag)
 {
-    const struct node_query query = {.consistency = NODE_LINEARIZABLE};
+    const struct node_query query = {.consistency = origin == NODE_ORIGIN_EVENTS ? NODE_FOLLOWER : NODE_LINEARIZABLE};
     return query_take(node, &query, true, origin, tag);
 }
 
@@ -449,7 +455,7 @@ void node_reads_answer(struct node *node, uint32_t tag, const struct reply *answ
     lk_assert(tag < node->options.queries_max);
     const struct node_query_entry *entry = &node->reads->table[tag];
     lk_assert(entry->state == NODE_QUERY_RUNNING);
-    bool shows_too_much = entry->era != reads_era(node) && answer->index > entry->shows_max;
+    bool shows_too_much = entry->era != node_reads_era(node) && answer->index > entry->shows_max;
     read_settle(node, tag, shows_too_much ? &(struct reply){.error = LOCKSTEP_EUNAVAILABLE} : answer);
 }
 

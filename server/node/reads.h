@@ -7,7 +7,7 @@
 
 /* As node_query(), but never forwards. origin: the peer that gets the answer, or NODE_ORIGIN_HERE. */
 int node_query_from(struct node *node, const struct node_query *query, uint8_t origin, uint64_t tag);
-/* A follower asks for the index that this leader has committed. The answer's index is the result. */
+/* A follower, or events.c, asks for the index that the leader has committed. The answer's index is the result. */
 int node_index_from(struct node *node, uint8_t origin, uint64_t tag);
 /* The leader's answer to the request with this ticket, or an error. term: the leader's term when it answered. */
 void node_reads_index(struct node *node, uint64_t ticket, int error, raft_index index, raft_term term);
@@ -15,6 +15,8 @@ void node_reads_index(struct node *node, uint64_t ticket, int error, raft_index 
 void node_reads_release(struct node *node, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
 /* Cancel a query that still waits. Returns false if it no longer waits, or if another query has its place by now. */
 bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64_t tag);
+/* X5: a number that rises whenever this node may have missed a request for a pledge. */
+uint64_t node_reads_era(const struct node *node);
 /* `connected` of struct transport_owner. The context is the node. */
 void node_reads_connected(void *context, unsigned peer);
 /* The machine has answered a query. */

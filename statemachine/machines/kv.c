@@ -13,6 +13,8 @@
  * follows K, including spaces and quotes. A newline at the end of a command is ignored. A key has 1 to 1024 bytes, a
  * value 0 to 1 MiB. Numbers are signed 64-bit decimals.
  *
+ * Each change is an event with the key as its name: `put VALUE` (also for cas and incr), `append BYTES`, or `del`.
+ *
  * REJECT codes, with the text as reply: 1 no such key, 2 not a number, 3 compare failed, 4 syntax: ..., 5 too long, 6
  * out of range. A rejected command changes nothing. When memory runs out, the answer is FATAL.
  * Thread: the machine's. Owns: the store, and room for three unquoted words. Includes only the public header. */
@@ -38,6 +40,7 @@ struct kv {
     /* Room for the quoted words of a command after their quotes and escapes are removed: at most a
      * key and two values. */
     uint8_t unquoted[KV_KEY_BYTES_MAX + 2 * KV_VALUE_BYTES_MAX];
+    uint8_t event[sizeof "append " + KV_VALUE_BYTES_MAX];
 };
 
 /* The part of a command that is not parsed yet, and the place for its next unquoted word. */
@@ -51,6 +54,17 @@ struct text {
 static void kv_answer(struct lockstep_replies *replies, const void *bytes, size_t count)
 {
     replies->answer(replies, LOCKSTEP_OK, 0, bytes, count);
+}
+
+/* Tell watchers about a change. If memory then runs out, no watcher sees the event. */
+static inline void kv_event(struct kv *kv, struct lockstep_replies *replies, struct kv_bytes key, const char *verb,
+                            struct kv_bytes value)
+{
+    if (!LOCKSTEP_HAS(replies, event)) return;
+    size_t verb_bytes = strlen(verb);
+    memcpy(kv->event, verb, verb_bytes);
+    if (value.count > 0) memcpy(kv->event + verb_bytes, value.at, value.count);
+    replies->event(replies, key.at, key.count, kv->event, verb_bytes + value.count);
 }
 
 static void kv_reject(struct lockstep_replies *replies, int32_t code, const char *usage)
@@ -199,6 +213,7 @@ static int32_t do_put(struct kv *kv, struct text *text, struct lockstep_replies 
     struct kv_bytes key, value;
     int32_t code;
     if ((code = read_key(text, &key)) != 0 || (code = read_rest(text, &value)) != 0) return code;
+    kv_event(kv, replies, key, "put ", value);
     if (kv_store_put(kv->store, key, value))
         kv_answer(replies, NULL, 0);
     else
@@ -223,6 +238,7 @@ static int32_t do_del(struct kv *kv, struct text *text, struct lockstep_replies 
     if ((code = read_key(text, &key)) != 0 || (code = read_end(text)) != 0) return code;
     int deleted = kv_store_delete(kv->store, key);
     if (deleted == 0) return REJECT_NO_SUCH_KEY;
+    kv_event(kv, replies, key, "del", (struct kv_bytes){NULL, 0});
     if (deleted > 0)
         kv_answer(replies, NULL, 0);
     else
@@ -240,6 +256,7 @@ static int32_t do_cas(struct kv *kv, struct text *text, struct lockstep_replies 
     if (!kv_store_get(kv->store, key, &present)) return REJECT_NO_SUCH_KEY;
     if (present.count != expected.count || memcmp(present.at, expected.at, present.count) != 0)
         return REJECT_COMPARE_FAILED;
+    kv_event(kv, replies, key, "put ", value);
     if (kv_store_put(kv->store, key, value))
         kv_answer(replies, NULL, 0);
     else
@@ -259,7 +276,9 @@ static int32_t do_incr(struct kv *kv, struct text *text, struct lockstep_replies
     if (__builtin_add_overflow(number, amount, &number)) return REJECT_OUT_OF_RANGE;
     char sum[24];
     int count = snprintf(sum, sizeof sum, "%" PRId64, number);
-    if (kv_store_put(kv->store, key, (struct kv_bytes){(const uint8_t *)sum, (size_t)count}))
+    const struct kv_bytes value = {(const uint8_t *)sum, (size_t)count};
+    kv_event(kv, replies, key, "put ", value);
+    if (kv_store_put(kv->store, key, value))
         kv_answer(replies, sum, (size_t)count);
     else
         kv_out_of_memory(replies);
@@ -275,6 +294,7 @@ static int32_t do_append(struct kv *kv, struct text *text, struct lockstep_repli
     if (bytes.count > KV_VALUE_BYTES_MAX - present.count) return REJECT_TOO_LONG;
     char length[24];
     int count = snprintf(length, sizeof length, "%zu", present.count + bytes.count);
+    kv_event(kv, replies, key, "append ", bytes);
     if (kv_store_append(kv->store, key, bytes))
         kv_answer(replies, length, (size_t)count);
     else

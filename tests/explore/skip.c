@@ -143,7 +143,7 @@ static void term_enter(struct member *m, uint8_t term)
     m->term = term;
     m->leads = false;
     memset(m->knows, 0, sizeof m->knows);
-    if (m->read == READ_EARLY && plant != PLANT_READ_TERM) m->read = READ_NONE; /* reads_era() */
+    if (m->read == READ_EARLY && plant != PLANT_READ_TERM) m->read = READ_NONE; /* node_reads_era() */
     if (plant == PLANT_NEW_TERM) m->pledge.holds = false;
 }
 

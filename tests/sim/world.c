@@ -135,6 +135,7 @@ static void options_of(const struct member *m, struct node_options *options)
         .append_inflight_bytes_max = growth * plan->ring_bytes / 4,
         .proposals_max = 4096,
         .queries_max = 256,
+        .events_bytes = 1 << 20,
         .snapshot_after_bytes = plan->snapshot_after_bytes,
         .snapshot_age_ns = plan->snapshot_age_ns,
         .snapshot_look_ns = plan->snapshot_look_ns,

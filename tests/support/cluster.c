@@ -275,6 +275,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .append_inflight_bytes_max = ring_bytes / 4,
         .proposals_max = 65536,
         .queries_max = 1024,
+        .events_bytes = cluster->options.events_bytes != 0 ? cluster->options.events_bytes : 64 << 10,
         .level = cluster->options.level != 0 ? cluster->options.level : DURABILITY_LEVEL_FSYNC,
         .sessions = cluster->options.sessions,
         .plugin = &cluster->files[m->configured],

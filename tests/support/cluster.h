@@ -36,6 +36,8 @@ struct cluster_options {
     uint64_t seed;
     uint64_t ring_bytes;            /* 0 = 1 MiB */
     const uint64_t *rings;          /* bytes by node, read at each start; NULL = all have ring_bytes */
+    uint64_t events_bytes;          /* 0 = 64 KiB */
+    uint32_t event_padding_bytes;   /* each command has two events: "rules" with a byte, and "padding" */
     uint64_t snapshot_after_bytes;  /* 0 = the log is kept */
     uint64_t snapshot_look_ns;      /* time between checks of the newest snapshot; 0 = the default */
     enum durability_level level;    /* 0 = fsync */

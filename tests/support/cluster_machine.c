@@ -125,6 +125,7 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
             timer_tick(&m->cluster->timer, command);
             continue;
         }
+        replies->event(replies, "rules", 5, &(uint8_t){(uint8_t)replica->rules}, 1);
         if (command->entity == CLUSTER_FAULTY && machine_misbehave(m, CALL_APPLY) != 0) return -1;
         lk_assert(command->position > replica->count);
         lk_assert(command->payload_bytes >= 8);
@@ -136,6 +137,8 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
         replica->time_ns = command->time_ns;
         bool refuses = command->entity == CLUSTER_OVERDRAFT && replica->rules == CLUSTER_V1;
         replies->answer(replies, refuses ? LOCKSTEP_REJECT : LOCKSTEP_OK, refuses ? 4 : 0, &number, sizeof number);
+        static uint8_t padding[128 << 10];
+        replies->event(replies, "padding", 7, padding, m->cluster->options.event_padding_bytes);
     }
     return 0;
 }

@@ -148,6 +148,11 @@ unsigned node_leader(const struct node *node)
     return node->leader;
 }
 
+struct node_watch_view node_watch_view(struct node *node)
+{
+    return node->view;
+}
+
 uint64_t node_cluster_id(const struct node *node)
 {
     return node->status.identity.birth.cluster_id;

@@ -25,6 +25,7 @@ struct node {
     struct plugin_file plugin;
     struct node_owner owner;
     struct node_status status;
+    struct node_watch_view view;
     unsigned leader; /* slot */
     int refuse;      /* the result of node_propose, node_query and node_transfer; 0 = accepted */
     bool hands_over;

@@ -12,7 +12,8 @@ test('server_node_hang', executable('test_server_node_hang', 'test_node_hang.c',
   suite: 'unit', env: node_env, timeout: 600)
 if not threads_alone
   foreach name : ['node', 'birth', 'node_sessions', 'node_blocks', 'node_observers', 'node_leases', 'node_snapshot', 'node_disk',
-      'node_repair', 'node_limits', 'node_reports', 'node_versions', 'node_faults', 'node_ticks', 'members', 'moves', 'copies', 'restarts']
+      'node_repair', 'node_limits', 'node_reports', 'node_versions', 'node_faults', 'node_ticks', 'node_events',
+      'members', 'moves', 'copies', 'restarts']
     test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c',
         dependencies: [dep_cluster, dep_one_thread, dep_unit]), suite: 'unit', env: node_env, timeout: 600)
   endforeach
@@ -22,7 +23,7 @@ process_env = environment({'CK_FORK': 'no', 'LOCKSTEP_MACHINES': meson.project_b
 test('server_process', executable('test_server_process', 'test_server.c', dependencies: [dep_server, dep_unit]),
   depends: machine_kv, suite: 'unit', env: process_env, timeout: 120)
 front_rig = static_library('front_rig', 'front_rig.c', 'fake_node.c', dependencies: [dep_front, dep_unit])
-foreach name : ['front', 'front_machine', 'stream']
+foreach name : ['front', 'front_machine', 'front_watch', 'stream']
   test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c', link_with: front_rig,
     dependencies: [dep_front, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
 endforeach

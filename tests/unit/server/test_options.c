@@ -260,6 +260,7 @@ START_TEST(wrong_values_are_named_with_what_to_write)
         {HEAD NODES "[transport]\nspin = \"2ms\"\n", ":14:8", "transport.spin is 2ms; it can be 0s to 1ms"},
         {HEAD NODES "[storage]\nformat_level = 3\n", ":14:16", "storage.format_level is 3; it can be 1 to 2"},
         {HEAD NODES "[runner]\nmemory = \"1MiB\"\n", ":14:10", "runner.memory is 1MiB; it can be 16MiB to 64TiB"},
+        {HEAD NODES "[limits]\nevents = \"3MiB\"\n", ":14:10", "limits.events 3MiB is no power of two; take 2MiB"},
         {HEAD NODES "[runner]\non_fault = \"go\"\n", ":14:12", "runner.on_fault is \"go\"; write \"stop\" or \"skip\""},
         {"cluster = \"a b\"\nmachine = \"kv\"\n" NODES, ":1:11",
          "cluster is \"a b\"; use 1 to 63 letters, digits, '_', '-' and '.', beginning with a letter, a digit or '_'"},

@@ -104,6 +104,8 @@ static int probe_apply(void *machine, struct lockstep_batch *batch, struct locks
         case '0': say(replies, LOCKSTEP_REJECT, 0, NULL, 0); break;
         case 'L': say(replies, LOCKSTEP_OK, 0, longest, LOCKSTEP_REPLY_BYTES_MAX + 1); break;
         case 'N': say(replies, LOCKSTEP_OK, 0, NULL, 5); break;
+        case 'v': replies->event(replies, longest, strtoul(text + 1, NULL, 10), NULL, 0); break;
+        case 'V': replies->event(replies, "name", 4, NULL, strtoul(text + 1, NULL, 10)); break;
         case 'l': rc = -1; break;
         case 'q': return 0;
         case 'a':

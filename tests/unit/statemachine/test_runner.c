@@ -592,6 +592,10 @@ static const struct breach {
     {"0", CAUSE_BAD_ANSWER, 0, "it answered REJECT without a code above 0"},
     {"L", CAUSE_LONG_REPLY, 0, "the limit is 1 MiB"},
     {"N", CAUSE_BAD_ANSWER, 0, "its reply is NULL, but has a length"},
+    {"v0", CAUSE_BAD_ANSWER, 0, "the name of an event must have 1 to 1024 bytes"},
+    {"v1025", CAUSE_BAD_ANSWER, 0, "the name of an event must have 1 to 1024 bytes"},
+    {"V1", CAUSE_BAD_ANSWER, 0, "its event is NULL, but has a length"},
+    {"V1049601", CAUSE_BAD_ANSWER, 0, "its event is longer than LOCKSTEP_EVENT_BYTES_MAX"},
     {"q", CAUSE_EARLY_RETURN, 0, ""},
 };
 

@@ -1,0 +1,280 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* service_watch.c - Watch. Thread: loop. Owns: the watchers.
+ * A watcher is a cursor in the node's history, so a slow client holds only the responses that wait on its connection.
+ * Watchers are visited in turn. A visit sends at most one response, and a turn has a budget for all visits.
+ * Rules, worded in docs/watch.md: W1 once-and-in-order; W5 slows-nobody; W6 progress. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "proto/lockstep.pb-c.h"
+#include "server/front/front_internal.h"
+
+enum {
+    WATCHERS_MAX = 16384,
+    WATCH_EVENTS_MAX = 256,                         /* in a response */
+    WATCH_DATA_BYTES_MAX = (4 << 20) - (256 << 10), /* of a command with its reply; a response must stay below 4 MiB */
+    /* Work is counted in bytes, as by history_next(). */
+    WATCH_TURN_BYTES = 1 << 20,
+    WATCH_VISIT_BYTES = 64 << 10,
+    WATCH_VISIT_BYTES_MIN = 256,
+    WATCH_RESPONSE_BYTES = 2048,
+    WATCH_PROGRESS_BYTES =
+        256 << 10, /* so that a watcher of rare events has a bookmark that other members still keep */
+    WATCH_PROGRESS_MS = 500,
+    WATCH_PATIENCE_MS = 2000, /* longer than an election, and shorter than the patience of clients */
+};
+
+struct watcher {
+    struct call *call;
+    TAILQ_ENTRY(watcher) link;
+    struct history_cursor cursor; /* position 0 = from now on */
+    uint64_t cluster_id;
+    uint64_t told_ns;     /* when the last response was queued, or the call began */
+    int64_t untold_bytes; /* work since then */
+    bool greeted;         /* a response was queued */
+    bool blocked;         /* the connection has no room */
+    uint8_t prefix[];
+};
+
+/* The parts of a response. */
+struct watch_batch {
+    size_t count;
+    Lockstep__V1__Event *list[WATCH_EVENTS_MAX], events[WATCH_EVENTS_MAX];
+    Lockstep__V1__Command commands[WATCH_EVENTS_MAX];
+    struct fault_text why; /* of a skipped command, which is the last of its batch */
+};
+
+/* --- a response --- */
+
+static ProtobufCBinaryData watch_bytes(struct lockstep_payload payload)
+{
+    return (ProtobufCBinaryData){payload.count, (uint8_t *)(uintptr_t)payload.bytes};
+}
+
+static Lockstep__V1__Effect watch_effect(int error)
+{
+    switch (error) {
+    case 0: return LOCKSTEP__V1__EFFECT__EFFECT_APPLIED;
+    case LOCKSTEP_EREPLIED: return LOCKSTEP__V1__EFFECT__EFFECT_REPEATED;
+    case LOCKSTEP_ESKIPPED: return LOCKSTEP__V1__EFFECT__EFFECT_SKIPPED;
+    default: return LOCKSTEP__V1__EFFECT__EFFECT_DROPPED;
+    }
+}
+
+static Lockstep__V1__Command *watch_batch_command(struct watch_batch *batch, const struct history_entry *entry)
+{
+    const struct command_record *record = &entry->record;
+    Lockstep__V1__Command *command = &batch->commands[batch->count];
+    lockstep__v1__command__init(command);
+    command->index = record->index;
+    command->term = record->term;
+    command->time_ns = record->time_ns;
+    command->session = record->session;
+    command->seq = record->seq;
+    command->entity = record->entity;
+    command->kind = record->kind;
+    command->effect = watch_effect(record->error);
+    command->code = record->code;
+    command->reply_left_out =
+        entry->content.count > 0 && entry->name.count + entry->content.count > WATCH_DATA_BYTES_MAX;
+    if (command->reply_left_out) return command;
+    command->reply = watch_bytes(entry->content);
+    if (record->error == LOCKSTEP_ESKIPPED && entry->content.count == sizeof(struct machine_fault)) {
+        struct machine_fault fault;
+        memcpy(&fault, entry->content.bytes, sizeof fault);
+        batch->why = fault_text(fault);
+        command->reply = (ProtobufCBinaryData){strlen(batch->why.text), (uint8_t *)batch->why.text};
+    }
+    return command;
+}
+
+/* Collect the cursor's next events. Returns 0 or EGONE. */
+static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_view *view,
+                            struct history_cursor *cursor, int64_t *budget)
+{
+    batch->why.text[0] = 0;
+    for (batch->count = 0; batch->count < WATCH_EVENTS_MAX && batch->why.text[0] == 0; batch->count++) {
+        struct history_entry entry;
+        int rc = history_next(view->history, cursor, view->last, budget, &entry);
+        if (rc != 1) return rc;
+        Lockstep__V1__Event *event = batch->list[batch->count] = &batch->events[batch->count];
+        lockstep__v1__event__init(event);
+        event->position = entry.record.head.position;
+        event->number = entry.record.head.number;
+        event->data = watch_bytes(cursor->commands ? entry.name : entry.content);
+        if (cursor->commands)
+            event->command = watch_batch_command(batch, &entry);
+        else
+            event->name = watch_bytes(entry.name);
+    }
+    return 0;
+}
+
+/* Queue a response, and move the watcher behind its events. Errors as grpc_call_claim(). */
+static int watcher_send(struct front *front, struct watcher *watcher, struct watch_batch *batch,
+                        const struct history_cursor *cursor)
+{
+    Lockstep__V1__Bookmark next = LOCKSTEP__V1__BOOKMARK__INIT;
+    Lockstep__V1__WatchResponse response = LOCKSTEP__V1__WATCH_RESPONSE__INIT;
+    next.cluster_id = watcher->cluster_id = node_cluster_id(front->node);
+    next.position = cursor->position;
+    next.number = cursor->number;
+    response.next = &next;
+    response.events = batch->list;
+    response.n_events = batch->count;
+    uint8_t *to;
+    int rc = grpc_call_claim(watcher->call->grpc, protobuf_c_message_get_packed_size(&response.base), &to);
+    if (rc != 0) return rc;
+    grpc_call_commit(watcher->call->grpc, protobuf_c_message_pack(&response.base, to));
+    connection_touch(watcher->call->connection);
+    watcher->cursor = *cursor;
+    watcher->told_ns = front_now_ns(front);
+    watcher->untold_bytes = 0;
+    watcher->greeted = true;
+    return 0;
+}
+
+/* --- visits --- */
+
+/* Returns 0, or the error that ends the call. */
+static int watcher_visit(struct front *front, struct watcher *watcher, const struct node_watch_view *view,
+                         int64_t *budget)
+{
+    uint64_t cluster_id = node_cluster_id(front->node), quiet_ms = (front_now_ns(front) - watcher->told_ns) / FRONT_MS;
+    if (front->stopping || cluster_id == 0) return LOCKSTEP_EUNAVAILABLE;
+    if (watcher->cluster_id != 0 && watcher->cluster_id != cluster_id) return LOCKSTEP_EFOREIGN;
+    if (watcher->blocked) return 0;
+    if (!view->is_current && (watcher->cursor.position == 0 || watcher->cursor.position > view->last))
+        return quiet_ms < WATCH_PATIENCE_MS ? 0 : LOCKSTEP_EUNAVAILABLE;
+    if (watcher->cursor.position == 0) watcher->cursor.position = view->last + 1;
+
+    struct watch_batch batch;
+    struct history_cursor cursor = watcher->cursor;
+    int64_t left = WATCH_VISIT_BYTES;
+    int rc = watch_batch_fill(&batch, view, &cursor, &left);
+    if (rc != 0) return rc;
+    *budget -= WATCH_VISIT_BYTES - left;
+    watcher->untold_bytes += WATCH_VISIT_BYTES - left;
+    if (cursor.position <= view->last) watchers_wake(front);
+    if (batch.count == 0 && watcher->greeted && quiet_ms < WATCH_PROGRESS_MS &&
+        watcher->untold_bytes < WATCH_PROGRESS_BYTES) {
+        watcher->cursor = cursor;
+        return 0;
+    }
+    *budget -= WATCH_RESPONSE_BYTES;
+    rc = watcher_send(front, watcher, &batch, &cursor);
+    watcher->blocked = rc == LOCKSTEP_EFULL;
+    return watcher->blocked ? 0 : rc;
+}
+
+static void watcher_fail(struct front *front, struct watcher *watcher, int error, log_position oldest)
+{
+    char text[FRONT_ERROR_TEXT_BYTES_MAX], number[24];
+    if (error == LOCKSTEP_EGONE) {
+        snprintf(number, sizeof number, "%" PRIu64, oldest);
+        snprintf(text, sizeof text, "position %" PRIu64 " is no longer kept for watchers; the oldest position is %s",
+                 watcher->cursor.position, number);
+        call_finish_with(watcher->call, GRPC_OUT_OF_RANGE, text,
+                         &(struct grpc_pair){grpc_text("lockstep-position"), grpc_text(number)}, 1);
+    } else if (error == LOCKSTEP_EFOREIGN) {
+        snprintf(text, sizeof text,
+                 "the position is of cluster %016" PRIx64 ", and this is cluster %016" PRIx64
+                 ", which has other commands",
+                 watcher->cluster_id, node_cluster_id(front->node));
+        call_finish(watcher->call, GRPC_NOT_FOUND, text);
+    } else {
+        call_fail(watcher->call, error == LOCKSTEP_ENOMEM ? LOCKSTEP_EFULL : error, "the watch");
+    }
+}
+
+void watchers_wake(struct front *front)
+{
+    front->watchers.due = front->watchers.count;
+}
+
+void watchers_serve(struct front *front)
+{
+    struct watchers *all = &front->watchers;
+    if (all->count == 0) return;
+    const struct node_watch_view view = node_watch_view(front->node);
+    if (view.last != all->view.last || view.is_current != all->view.is_current || front->stopping) watchers_wake(front);
+    all->view = view;
+    for (int64_t budget = WATCH_TURN_BYTES; budget > 0 && all->due > 0; budget -= WATCH_VISIT_BYTES_MIN) {
+        struct watcher *watcher = TAILQ_FIRST(&all->queue);
+        TAILQ_REMOVE(&all->queue, watcher, link);
+        TAILQ_INSERT_TAIL(&all->queue, watcher, link);
+        all->due--;
+        int error = watcher_visit(front, watcher, &view, &budget);
+        if (error != 0) watcher_fail(front, watcher, error, history_oldest(view.history));
+    }
+}
+
+/* --- the call --- */
+
+static void watcher_begin(struct call *call, const Lockstep__V1__WatchRequest *request,
+                          const Lockstep__V1__Bookmark *start)
+{
+    struct front *front = call->connection->front;
+    struct watcher *watcher =
+        front->watchers.count < WATCHERS_MAX ? pool_take(&front->budget, sizeof *watcher + request->prefix.len) : NULL;
+    if (watcher == NULL) {
+        call_fail_full(call, "this node has no room for another watcher; ask another node");
+        return;
+    }
+    *watcher = (struct watcher){
+        .call = call,
+        .cursor = {.commands = request->commands,
+                   .prefix = {watcher->prefix, request->prefix.len},
+                   .position = start->position,
+                   .number = start->number},
+        .cluster_id = start->cluster_id,
+        .told_ns = front_now_ns(front),
+    };
+    if (request->prefix.len > 0) memcpy(watcher->prefix, request->prefix.data, request->prefix.len);
+    call->watcher = watcher;
+    TAILQ_INSERT_TAIL(&front->watchers.queue, watcher, link);
+    front->watchers.count++;
+    watchers_wake(front);
+}
+
+static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    static const Lockstep__V1__Bookmark now = LOCKSTEP__V1__BOOKMARK__INIT;
+    const Lockstep__V1__WatchRequest *request = call_request(call, &lockstep__v1__watch_request__descriptor, bytes, n);
+    if (request == NULL) return;
+    const Lockstep__V1__Bookmark *start = request->start != NULL ? request->start : &now;
+    if (call->watcher != NULL)
+        call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
+    else if (request->prefix.len > LOCKSTEP_EVENT_NAME_BYTES_MAX)
+        call_finish(call, GRPC_INVALID_ARGUMENT, "a prefix has at most 1024 bytes");
+    else if (start->position > 1 && start->cluster_id == 0)
+        call_finish(call, GRPC_INVALID_ARGUMENT, "a position above 1 needs the cluster_id that came with it");
+    else if (start->position == 0 && start->number != 0)
+        call_finish(call, GRPC_INVALID_ARGUMENT, "a number needs a position");
+    else
+        watcher_begin(call, request, start);
+}
+
+static void watcher_half_close(struct call *call)
+{
+    if (call->watcher == NULL) call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
+}
+
+static void watcher_writable(struct call *call)
+{
+    call->watcher->blocked = false;
+    watchers_wake(call->connection->front);
+}
+
+static void watcher_end(struct call *call)
+{
+    struct front *front = call->connection->front;
+    if (call->watcher == NULL) return;
+    TAILQ_REMOVE(&front->watchers.queue, call->watcher, link);
+    pool_give(&front->budget, call->watcher);
+    if (--front->watchers.count < front->watchers.due) front->watchers.due--;
+}
+
+const struct method method_watch = {
+    .message = watcher_message, .half_close = watcher_half_close, .writable = watcher_writable, .end = watcher_end};

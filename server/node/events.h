@@ -1,0 +1,17 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* events.h - keeps the machine's newest events, and decides how far watchers may read them. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_EVENTS_H
+#define LOCKSTEP_SERVER_NODE_EVENTS_H
+
+#include "server/node/core.h"
+
+/* Whether the running machine has published records that the node has not taken yet. */
+bool node_events_wait(struct node *node);
+/* The machine has ended. The next machine's records replace the history from that machine's first command on. */
+void node_events_rewind(struct node *node);
+/* The same for the whole history, because the state that produced the history is given up. */
+void node_events_distrust(struct node *node);
+/* The answer to node_index_from() with NODE_ORIGIN_EVENTS. */
+void node_events_index(struct node *node, const struct reply *answer);
+
+#endif

@@ -1,0 +1,199 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* history.c - see history.h.
+ * Offsets only grow, and count modulo the capacity. A record is never split: one that begins near the end of the ring
+ * continues in spare memory behind the ring. About a thousand marks point to the first records of commands. A search
+ * begins at a mark, and old records are dropped from mark to mark, without being read. */
+#include "statemachine/history.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+
+#include "base/assert.h"
+#include "lockstep/errors.h"
+
+enum {
+    HISTORY_MARKS = 1024,
+    HISTORY_LOOK_BYTES = 64, /* the cost of looking at a record, besides the bytes that are compared or returned */
+};
+
+struct history_record {
+    uint32_t type, count;
+    struct event_record head; /* the first of `count` bytes */
+};
+
+struct history_mark {
+    log_position position;
+    uint64_t offset;
+};
+
+struct history {
+    uint8_t *bytes;
+    uint64_t capacity, tail;
+    uint64_t edition; /* rises when offsets change their meaning */
+    log_position newest;
+    uint64_t marks_first, marks_end;
+    struct history_mark marks[HISTORY_MARKS];
+};
+
+static uint64_t history_record_bytes(uint32_t count)
+{
+    return offsetof(struct history_record, head) + ((count + UINT64_C(7)) & ~UINT64_C(7));
+}
+
+static size_t history_head_bytes(uint32_t type)
+{
+    return type == RECORD_COMMAND ? sizeof(struct command_record) : sizeof(struct event_record);
+}
+
+static struct history_record *history_at(const struct history *history, uint64_t offset)
+{
+    return (struct history_record *)(void *)(history->bytes + (offset & (history->capacity - 1)));
+}
+
+/* Behind the last mark, this is the place of the next command. */
+static struct history_mark history_mark(const struct history *history, uint64_t mark)
+{
+    if (mark == history->marks_end) return (struct history_mark){history->newest + 1, history->tail};
+    return history->marks[mark % HISTORY_MARKS];
+}
+
+/* The last mark that is not behind the position. */
+static uint64_t history_find_mark(const struct history *history, log_position position)
+{
+    uint64_t low = history->marks_first, high = history->marks_end;
+    while (low < high) {
+        uint64_t middle = high - (high - low) / 2;
+        if (history_mark(history, middle).position <= position)
+            low = middle;
+        else
+            high = middle - 1;
+    }
+    return low;
+}
+
+log_position history_oldest(const struct history *history)
+{
+    return history_mark(history, history->marks_first).position;
+}
+
+log_position history_newest(const struct history *history)
+{
+    return history->newest;
+}
+
+void history_rewind(struct history *history, log_position position)
+{
+    lk_assert(position > 0);
+    if (position < history_oldest(history) || position > history->newest + 1) {
+        history->marks_end = history->marks_first;
+    } else if (position <= history->newest) {
+        uint64_t mark = history_find_mark(history, position);
+        const struct history_mark found = history_mark(history, mark);
+        history->marks_end = mark + (found.position < position);
+        history->tail = found.offset;
+        while (history_at(history, history->tail)->head.position < position)
+            history->tail += history_record_bytes(history_at(history, history->tail)->count);
+    }
+    history->newest = position - 1;
+    history->edition++;
+}
+
+/* Drop the marks of the records that the next `bytes` overwrite, and mark the beginning of a command if a mark is due. */
+static void history_move_marks(struct history *history, log_position position, uint64_t bytes)
+{
+    while (history->marks_first < history->marks_end &&
+           history->tail + bytes - history_mark(history, history->marks_first).offset > history->capacity)
+        history->marks_first++;
+    if (position == history->newest || bytes > history->capacity) return;
+    if (history->marks_first == history->marks_end ||
+        history->tail - history_mark(history, history->marks_end - 1).offset >= history->capacity / HISTORY_MARKS)
+        history->marks[history->marks_end++ % HISTORY_MARKS] = (struct history_mark){position, history->tail};
+    lk_assert(history->marks_end - history->marks_first <= HISTORY_MARKS);
+}
+
+bool history_add(struct history *history, const struct mailbox_record *record)
+{
+    struct event_record head;
+    size_t head_bytes = history_head_bytes(record->type);
+    if (record->type != RECORD_EVENT && record->type != RECORD_COMMAND) return false;
+    if (record->count < head_bytes || record->count > EVENT_RECORD_BYTES_MAX) return false;
+    memcpy(&head, record->bytes, sizeof head); /* read once, because the machine can change the record */
+    if (head.name_bytes > record->count - head_bytes || head.position - history->newest > 1) return false;
+
+    history_move_marks(history, head.position, history_record_bytes(record->count));
+    struct history_record *copy = history_at(history, history->tail);
+    *copy = (struct history_record){record->type, record->count, head};
+    memcpy(copy + 1, record->bytes + sizeof head, record->count - sizeof head);
+    history->tail += history_record_bytes(record->count);
+    history->newest = head.position;
+    return true;
+}
+
+/* Whether the cursor wants this record. If so, *ret is filled. */
+static bool history_select(const struct history_cursor *cursor, const struct history_record *record,
+                           struct history_entry *ret)
+{
+    const struct event_record *head = &record->head;
+    size_t head_bytes = history_head_bytes(record->type);
+    const uint8_t *bytes = (const uint8_t *)record + offsetof(struct history_record, head), *name = bytes + head_bytes;
+    if (cursor->commands != (record->type == RECORD_COMMAND)) return false;
+    if (head->position < cursor->position || head->number < cursor->number) return false;
+    if (head->name_bytes < cursor->prefix.count) return false;
+    if (cursor->prefix.count > 0 && memcmp(name, cursor->prefix.bytes, cursor->prefix.count) != 0) return false;
+    memcpy(&ret->record, bytes, head_bytes);
+    ret->name = (struct lockstep_payload){name, head->name_bytes};
+    ret->content = (struct lockstep_payload){name + head->name_bytes, record->count - head_bytes - head->name_bytes};
+    return true;
+}
+
+int history_next(const struct history *history, struct history_cursor *cursor, log_position last, int64_t *budget,
+                 struct history_entry *ret)
+{
+    lk_assert(last <= history->newest);
+    if (cursor->position > last) return 0;
+    if (cursor->position < history_oldest(history)) return LOCKSTEP_EGONE;
+    if (cursor->edition != history->edition || cursor->offset < history_mark(history, history->marks_first).offset) {
+        cursor->edition = history->edition;
+        cursor->offset = history_mark(history, history_find_mark(history, cursor->position)).offset;
+    }
+    for (;;) {
+        const struct history_record *record = history_at(history, cursor->offset);
+        log_position position = cursor->offset < history->tail ? record->head.position : last + 1;
+        if (position > cursor->position) {
+            cursor->position = position;
+            cursor->number = 0;
+        }
+        if (position > last || *budget <= 0) return 0;
+        cursor->offset += history_record_bytes(record->count);
+        *budget -= HISTORY_LOOK_BYTES + (int64_t)cursor->prefix.count;
+        if (!history_select(cursor, record, ret)) continue;
+        *budget -= record->count;
+        cursor->number = record->head.number + 1;
+        return 1;
+    }
+}
+
+static size_t history_memory_bytes(uint64_t capacity)
+{
+    return capacity + history_record_bytes(EVENT_RECORD_BYTES_MAX);
+}
+
+struct history *history_open(uint64_t capacity)
+{
+    struct history *history = malloc(sizeof *history);
+    if (history == NULL) return NULL;
+    void *bytes =
+        mmap(NULL, history_memory_bytes(capacity), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    *history = (struct history){.bytes = bytes, .capacity = capacity, .edition = 1};
+    if (bytes != MAP_FAILED) return history;
+    free(history);
+    return NULL;
+}
+
+void history_close(struct history *history)
+{
+    if (history == NULL) return;
+    munmap(history->bytes, history_memory_bytes(history->capacity));
+    free(history);
+}

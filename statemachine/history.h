@@ -1,0 +1,48 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* history.h - the newest records of the mailbox `events`, in the node's own memory. New records overwrite the oldest.
+ * A reader is only a cursor: the history does not know its readers, and never waits for them.
+ * Thread: the node's loop. */
+#ifndef LOCKSTEP_STATEMACHINE_HISTORY_H
+#define LOCKSTEP_STATEMACHINE_HISTORY_H
+
+#include "statemachine/channel.h"
+
+struct history;
+
+/* An event or a command. The pointers are valid until the history changes. */
+struct history_entry {
+    struct command_record record;          /* an event has only `head` */
+    struct lockstep_payload name, content; /* of a command: the payload and the reply */
+};
+
+/* Set the fields in front of `edition`, and zero the rest. Position and number are valid at every replica. */
+struct history_cursor {
+    bool commands;                  /* read the commands, and not the events */
+    struct lockstep_payload prefix; /* of the name or the payload */
+    log_position position;          /* all entries in front of this command's event `number` have been read */
+    uint32_t number;
+    uint64_t edition, offset; /* where the search goes on */
+};
+
+/* capacity: a power of two, at least 64 KiB. The memory is touched as it fills. NULL = out of memory. */
+struct history *history_open(uint64_t capacity);
+void history_close(struct history *history); /* takes NULL */
+
+/* The next record will be the first of this command. Forget the command and all later commands; or everything, if there
+ * would be a gap. */
+void history_rewind(struct history *history, log_position position);
+/* Copy a record. false = the record is malformed or out of order (X1), and was not added. */
+bool history_add(struct history *history, const struct mailbox_record *record);
+
+/* The first command of which no record is lost, and the command of the newest record. */
+log_position history_oldest(const struct history *history);
+log_position history_newest(const struct history *history);
+
+/* Find the cursor's next entry, and move the cursor behind that entry.
+ * last    no later command is read; the history must have got all records of this command
+ * budget  bytes of work, reduced for every record that is looked at
+ * Returns 1 and *ret; 0: the cursor is behind `last`, or the budget is used up; EGONE. */
+int history_next(const struct history *history, struct history_cursor *cursor, log_position last, int64_t *budget,
+                 struct history_entry *ret);
+
+#endif
