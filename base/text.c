@@ -75,13 +75,23 @@ bool text_parse_bytes(const char *text, uint64_t *ret_bytes)
     return parse_with_unit(text, sizes, sizeof sizes / sizeof sizes[0], ret_bytes);
 }
 
-struct text_bytes text_write_bytes(uint64_t bytes)
+static struct text_bytes write_with_unit(uint64_t number, const struct unit *units, size_t unit_count)
 {
     struct text_bytes ret;
-    size_t i = sizeof sizes / sizeof *sizes - 1;
-    while (bytes == 0 ? i > 0 : bytes % sizes[i].factor != 0) i--;
-    (void)snprintf(ret.text, sizeof ret.text, "%" PRIu64 "%s", bytes / sizes[i].factor, sizes[i].name);
+    size_t i = unit_count - 1;
+    while (number == 0 ? i > 0 : number % units[i].factor != 0) i--;
+    (void)snprintf(ret.text, sizeof ret.text, "%" PRIu64 "%s", number / units[i].factor, units[i].name);
     return ret;
+}
+
+struct text_bytes text_write_bytes(uint64_t bytes)
+{
+    return write_with_unit(bytes, sizes, sizeof sizes / sizeof sizes[0]);
+}
+
+struct text_bytes text_write_duration(uint64_t ns)
+{
+    return write_with_unit(ns, durations, sizeof durations / sizeof durations[0]);
 }
 
 bool text_parse_duration(const char *text, uint64_t *ret_ns)

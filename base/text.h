@@ -25,6 +25,8 @@ struct text_bytes text_write_bytes(uint64_t bytes);
 
 /* A number with the unit ns, us, ms, s, m, h or d. The unit is required. */
 bool text_parse_duration(const char *text, uint64_t *ret_ns);
+/* Like text_write_bytes(), for a duration: "15m", "1500ms". */
+struct text_bytes text_write_duration(uint64_t ns);
 
 /* Whether the text may name a cluster or a node. Such a name needs no quotes in files, metric labels and log lines. */
 bool text_is_name(const char *text);
