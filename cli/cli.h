@@ -78,7 +78,12 @@ struct command {
     X(command_letters)                                                                                                 \
     X(command_work)                                                                                                    \
     X(command_tail)                                                                                                    \
+    X(command_machine_new)                                                                                             \
     X(command_machine_build)                                                                                           \
+    X(command_machine_run)                                                                                             \
+    X(command_machine_check)                                                                                           \
+    X(command_machine_test)                                                                                            \
+    X(command_machine_graph)                                                                                           \
     X(command_machine_try)                                                                                             \
     X(command_machine_upgrade)                                                                                         \
     X(command_machine_store)                                                                                           \

@@ -108,8 +108,7 @@ static bool word_read_number(struct word word, uint64_t *ret)
            text_parse_u64(digits, ret);
 }
 
-/* Cut off the text in front of the separator, or all of it. */
-static struct word word_cut(struct word *rest, char separator)
+struct word word_cut(struct word *rest, char separator)
 {
     const char *found = rest->bytes > 0 ? memchr(rest->text, separator, rest->bytes) : NULL;
     struct word first = {rest->text, found != NULL ? (size_t)(found - rest->text) : rest->bytes};

@@ -71,7 +71,7 @@ static void print_command(const struct command *command)
 {
     char left[64];
     snprintf(left, sizeof left, "%s %s", command->name, command->words);
-    printf("  %-24s %s\n", left, command->text);
+    printf("  %-28s %s\n", left, command->text);
 }
 
 static void help_all(void)

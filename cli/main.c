@@ -11,6 +11,7 @@
 
 #include "base/text.h"
 #include "cli/cli.h"
+#include "cli/kit/guest.h"
 #include "server/machine_process.h"
 
 #define COMMAND(name) &name,
@@ -232,6 +233,7 @@ static bool standard_descriptors_hold(void)
 int main(int argc, char **argv)
 {
     machine_process_main(argc, argv);
+    guest_process_main(argc, argv);
     if (!standard_descriptors_hold()) {
         fputs(
             "lockstep: a standard descriptor is closed, and /dev/null cannot be opened in its place; open all three\n",

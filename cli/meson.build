@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 embedded_build_files = custom_target(input: machine_headers + sandbox_files, output: 'embedded_build_files.c',
   command: [find_program('embed.sh'), 'embedded_build_files', '@INPUT@'], capture: true)
+subdir('kit')
 
 # All but main.c is a library, so that the tests can link it.
 lib_cli = static_library('cli',
@@ -8,6 +9,7 @@ lib_cli = static_library('cli',
   'admin.c', 'arguments.c', 'backup.c', 'bench.c', 'bench_load.c', 'local_cluster.c', 'demo.c', 'demo_load.c', 'help.c', 'local.c',
   'log.c', 'machine.c', 'machine_show.c', 'member.c', 'members.c', 'offline.c', 'output.c', 'propose.c', 'query.c', 'recover.c', 'recover_online.c', 'serve.c', 'snapshot.c', 'status.c', 'tail.c',
   'machine_build.c', embedded_build_files,
+  kit_sources,
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   dependencies: [dep_server, dep_client], include_directories: inc)
 cli_sources = files('main.c')

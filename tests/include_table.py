@@ -55,7 +55,7 @@ HOMES = {
     "xxhash.h": ["statemachine/"],
     "zstd": ["storage/compress.c"],
     "dlfcn.h": ["statemachine/plugin.c"],
-    "elf.h": ["statemachine/plugin.c"],
+    "elf.h": ["statemachine/plugin.c", "cli/kit/check.c"],
     "link.h": ["statemachine/plugin.c", "tests/sim/copies.c"],
     "check.h": ["tests/"],
     "sanitizer/": ["base/", "tests/"],

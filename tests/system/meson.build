@@ -33,6 +33,7 @@ if protoc.found() and grpc_python_plugin.found()
     'hostile': ['test_hostile.py', [], 400],
     'tail_hostile': ['test_tail.py', ['NoEffect'], 300],
     'machine_crash': ['test_machine.py', ['Crash'], 300],
+    'kit': ['test_kit.py', ['Commands'], 300],
     'restart': ['test_restart.py', [], 300],
     'shared_memory': ['test_shared_memory.py', ['OfOneHost'], 300],
   }
@@ -63,6 +64,7 @@ if protoc.found() and grpc_python_plugin.found()
       'machine_faults': ['test_machine.py', ['FaultyCommands'], 300],
       'machine_replica': ['test_machine.py', ['OneReplica'], 300],
       'machine_versions': ['test_machine.py', ['Versions', 'OtherComputers', 'Metrics'], 300],
+      'kit_mistakes': ['test_kit.py', ['Mistakes', 'Starters'], 400],
       'members': ['test_members.py', [], 300],
       'cli': ['test_cli.py', [], 300],
       'demo': ['test_demo.py', [], 300],

@@ -1,0 +1,229 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* check.c - `machine check`: reads the symbols of a machine's file, and names those that endanger determinism.
+ * Thread: main. The file is untrusted: the loader does not look at sections, so they may be damaged in a file that loads. */
+#include "cli/kit/check.h"
+
+#include <assert.h>
+#include <elf.h>
+
+#include "base/text.h"
+
+enum concern {
+    CONCERN_CLOCK,
+    CONCERN_RANDOM,
+    CONCERN_HOST,
+    CONCERN_THREADS,
+    CONCERN_FILES,
+    CONCERN_LIBRARY,
+    CONCERN_OUTPUT,
+    CONCERN_MATH,
+    CONCERN_STATICS,
+    CONCERN_SNAPSHOTS,
+    CONCERN_HASH,
+    CONCERNS
+};
+
+static const struct {
+    const char *name;
+    bool is_error;
+    const char *text, *advice;
+    const char *functions; /* a * at the end stands for any rest */
+} concerns[] = {
+    [CONCERN_CLOCK] = {"clock", true, "uses a clock", "take the time from time_ns, and wait with a timer",
+                       "time times clock clock_gettime gettimeofday timespec_get getrusage sleep usleep nanosleep "
+                       "clock_nanosleep _ZNSt6chrono*"},
+    [CONCERN_RANDOM] = {"random", true, "uses the process's random numbers", "compute them from the position",
+                        "rand random drand48 lrand48 mrand48 getrandom getentropy arc4random* _ZNSt13random_device*"},
+    [CONCERN_HOST] =
+        {"host", true, "depends on its computer", "send settings as commands",
+         "getenv secure_getenv environ getpid gettid getuid gethostname uname setlocale localtime* mktime ctime*"},
+    [CONCERN_THREADS] = {"threads", true, "starts threads or processes", "do all work within lockstep's calls",
+                         "pthread_create thrd_create fork system popen posix_spawn* execl* execv* _ZNSt6thread*"},
+    [CONCERN_FILES] = {"files", true, "uses files or the network", "leave the world outside to a client or a worker",
+                       "open open64 openat* fopen* opendir stat stat64 access read pread* socket connect getaddrinfo "
+                       "dlopen _ZNSt13basic_filebuf*"},
+    [CONCERN_LIBRARY] = {"library", true, "needs a library that may differ between nodes",
+                         "link it statically; an upgrade refuses this file", ""},
+    [CONCERN_OUTPUT] = {"output", false, "prints", "every replica prints, and again at each restart",
+                        "printf vprintf fprintf vfprintf __printf_chk __fprintf_chk puts fputs putchar fwrite perror "
+                        "write syslog _ZSt4cout _ZSt4cerr"},
+    [CONCERN_MATH] = {"math", false, "uses libm, whose last bit depends on the processor",
+                      "use integers, or the sandbox",
+                      "sin* cos* tan* asin* acos* atan* exp expf expl exp2* exp10* expm1* log logf logl log2* log1* "
+                      "pow* cbrt* hypot* erf* lgamma* tgamma*"},
+    [CONCERN_STATICS] = {"statics", false, "has static variables, which no snapshot holds",
+                         "make them const, or a part of the state", ""},
+    [CONCERN_SNAPSHOTS] = {"snapshots", false, "lacks functions",
+                           "the log grows without end, and each start applies all of it", ""},
+    [CONCERN_HASH] = {"hash", false, "lacks a function", "replicas that differ are found only by their replies", ""},
+};
+static_assert(sizeof concerns / sizeof concerns[0] == CONCERNS, "each concern has a row");
+
+/* Variables that compilers add. */
+#define COMPILER_VARIABLES "completed.* __* DW.ref.* _ZStL8__ioinit _ZGV*"
+/* wasm2c gives these names to the functions of a sandbox, whose other symbols are lockstep's own. */
+#define SANDBOX_FUNCTIONS "Z_guest*"
+
+struct remarks {
+    char symbols[CONCERNS][256]; /* "" = no remark */
+    bool is_sandboxed;
+};
+
+static bool symbol_is_among(const char *symbol, const char *patterns)
+{
+    for (struct word rest = word_of(patterns); rest.bytes > 0;) {
+        struct word pattern = word_cut(&rest, ' ');
+        bool is_prefix = pattern.text[pattern.bytes - 1] == '*';
+        if (is_prefix ? strncmp(symbol, pattern.text, pattern.bytes - 1) == 0 : word_is(pattern, symbol)) return true;
+    }
+    return false;
+}
+
+static void remarks_add(struct remarks *remarks, enum concern concern, const char *symbol)
+{
+    char *list = remarks->symbols[concern];
+    text_append(list, sizeof remarks->symbols[0], "%s%s", list[0] != 0 ? ", " : "", symbol);
+}
+
+/* --- the file; all that lies outside of it reads as zero --- */
+
+static void elf_copy(const struct version_file *file, uint64_t at, void *to, size_t bytes)
+{
+    memset(to, 0, bytes);
+    if (at < file->count) memcpy(to, file->bytes + at, bytes < file->count - at ? bytes : file->count - at);
+}
+
+static Elf64_Ehdr elf_head(const struct version_file *file)
+{
+    Elf64_Ehdr head;
+    elf_copy(file, 0, &head, sizeof head);
+    return head;
+}
+
+static Elf64_Shdr elf_section(const struct version_file *file, uint32_t index)
+{
+    Elf64_Ehdr head = elf_head(file);
+    Elf64_Shdr section;
+    elf_copy(file, index < head.e_shnum ? head.e_shoff + index * sizeof section : UINT64_MAX, &section, sizeof section);
+    return section;
+}
+
+struct elf_name {
+    char text[96];
+};
+
+static struct elf_name elf_name_at(const struct version_file *file, uint32_t section, uint32_t at)
+{
+    struct elf_name raw, name;
+    elf_copy(file, elf_section(file, section).sh_offset + at, raw.text, sizeof raw.text);
+    text_printable(name.text, sizeof name.text, raw.text, strnlen(raw.text, sizeof raw.text));
+    return name;
+}
+
+static bool elf_is_variable(const struct version_file *file, const Elf64_Sym *symbol)
+{
+    struct elf_name section = elf_name_at(file, elf_head(file).e_shstrndx, elf_section(file, symbol->st_shndx).sh_name);
+    return symbol->st_size > 0 && symbol_is_among(section.text, ".data .bss .tdata .tbss");
+}
+
+static void remarks_read_symbols(struct remarks *remarks, const struct version_file *file, Elf64_Shdr table)
+{
+    Elf64_Sym symbol;
+    for (uint64_t at = 0; at < table.sh_size && at < file->count; at += sizeof symbol) {
+        elf_copy(file, table.sh_offset + at, &symbol, sizeof symbol);
+        struct elf_name name = elf_name_at(file, table.sh_link, symbol.st_name);
+        remarks->is_sandboxed |= symbol_is_among(name.text, SANDBOX_FUNCTIONS);
+        if (table.sh_type == SHT_SYMTAB && elf_is_variable(file, &symbol) &&
+            !symbol_is_among(name.text, COMPILER_VARIABLES))
+            remarks_add(remarks, CONCERN_STATICS, name.text);
+        if (table.sh_type != SHT_DYNSYM || symbol.st_shndx != SHN_UNDEF) continue;
+        for (enum concern concern = 0; concern < CONCERNS; concern++)
+            if (symbol_is_among(name.text, concerns[concern].functions)) remarks_add(remarks, concern, name.text);
+    }
+}
+
+/* --- remarks --- */
+
+static struct remarks remarks_about(const struct subject *subject)
+{
+    struct remarks remarks = {0};
+    for (uint32_t i = 0; i < elf_head(&subject->file).e_shnum; i++) {
+        Elf64_Shdr section = elf_section(&subject->file, i);
+        if (section.sh_type == SHT_SYMTAB || section.sh_type == SHT_DYNSYM)
+            remarks_read_symbols(&remarks, &subject->file, section);
+    }
+    if (remarks.is_sandboxed) memset(remarks.symbols, 0, sizeof remarks.symbols);
+    remarks_add(&remarks, CONCERN_LIBRARY, subject->facts.foreign_library);
+    if (!subject->facts.has_snapshots) remarks_add(&remarks, CONCERN_SNAPSHOTS, "snapshot_begin, restore");
+    if (!subject->facts.has_hash) remarks_add(&remarks, CONCERN_HASH, "hash");
+    return remarks;
+}
+
+unsigned remarks_print(const struct subject *subject, struct json *json)
+{
+    struct remarks remarks = remarks_about(subject);
+    unsigned errors = 0;
+    if (json != NULL) json_array(json, "remarks");
+    for (enum concern i = 0; i < CONCERNS; i++) {
+        const char *level = concerns[i].is_error ? "error" : "warning";
+        if (remarks.symbols[i][0] == 0) continue;
+        errors += concerns[i].is_error;
+        if (json == NULL) {
+            printf("%s: the machine %s (%s); %s\n", level, concerns[i].text, remarks.symbols[i], concerns[i].advice);
+            continue;
+        }
+        json_object(json, NULL);
+        json_text(json, "name", concerns[i].name);
+        json_text(json, "level", level);
+        json_text(json, "symbols", remarks.symbols[i]);
+        json_text(json, "text", concerns[i].text);
+        json_text(json, "advice", concerns[i].advice);
+        json_end(json);
+    }
+    if (json != NULL) json_end(json);
+    return errors;
+}
+
+static int remarks_report(const struct cli *cli, const struct subject *subject)
+{
+    const char *kind = subject->facts.type_count == 0        ? "plain machine"
+                       : remarks_about(subject).is_sandboxed ? "entities in the sandbox"
+                                                             : "native entities";
+    struct json json = json_to(stdout);
+    if (cli->json) json_object(&json, NULL);
+    unsigned errors = remarks_print(subject, cli->json ? &json : NULL);
+    int rc = errors == 0 ? EXIT_OK : EXIT_FAILED;
+    if (!cli->json) {
+        printf("%s %s, %s: %u error%s\n", subject->facts.name, subject->facts.version, kind, errors,
+               errors == 1 ? "" : "s");
+        return rc;
+    }
+    json_text(&json, "machine", subject->facts.name);
+    json_text(&json, "version", subject->facts.version);
+    json_text(&json, "kind", kind);
+    json_signed(&json, "exit", rc);
+    json_end(&json);
+    return rc;
+}
+
+static int machine_check_run(struct cli *cli)
+{
+    struct subject subject;
+    int rc = subject_open(&subject, cli, cli->words[0]);
+    if (rc == EXIT_OK) rc = remarks_report(cli, &subject);
+    subject_close(&subject);
+    return rc;
+}
+
+const struct command command_machine_check = {
+    .name = "machine check",
+    .words = "FILE.so",
+    .words_min = 1,
+    .words_max = 1,
+    .text = "name the symbols of a machine that can make replicas differ",
+    .details =
+        "Loads the file as a node does, and reads its symbols. Clocks, random numbers, the environment, threads,\n"
+        "files and foreign libraries are errors (exit 1). Output, libm and static variables are warnings.\n"
+        "'lockstep machine test' includes this check, and finds mistakes that no symbol shows.\n",
+    .run = machine_check_run,
+};

@@ -1,0 +1,116 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* graph.c - `machine graph`: the phases and rules of entities, in Graphviz's language. Names need no escapes (NAME_FORM).
+ * Thread: main. */
+#include "base/text.h"
+#include "cli/kit/guest.h"
+
+static const struct {
+    const char *name, *label, *style;
+} arrow_kinds[] = {
+    [LOCKSTEP_MESSAGE] = {"message", "", ""},
+    [LOCKSTEP_TIMER] = {"timer", "after ", " style=dashed"},
+    [LOCKSTEP_RETURN] = {"return", "returned ", " color=firebrick fontcolor=firebrick"},
+    [LOCKSTEP_FAULT] = {"fault", "fault", " color=firebrick fontcolor=firebrick"},
+};
+
+static const char *graph_phase(const struct subject_type *type, uint32_t phase)
+{
+    return phase == LOCKSTEP_ANY ? "any phase" : type->phases[phase];
+}
+
+static uint32_t graph_target(const struct subject_rule *rule)
+{
+    return rule->next == LOCKSTEP_SAME ? rule->phase : rule->next;
+}
+
+static bool graph_shares_arrow(const struct subject_rule *a, const struct subject_rule *b)
+{
+    return a->type == b->type && a->kind == b->kind && a->phase == b->phase && graph_target(a) == graph_target(b);
+}
+
+/* The first rule of an arrow prints the arrow, with a line for each of its rules. */
+static void graph_print_arrow(const struct subject_type *type, const struct subject_rule *rules, size_t count,
+                              size_t at)
+{
+    const struct subject_rule *rule = &rules[at];
+    for (size_t i = 0; i < at; i++)
+        if (graph_shares_arrow(&rules[i], rule)) return;
+    printf("    \"%s/%s\" -> \"%s/%s\" [label=\"", type->name, graph_phase(type, rule->phase), type->name,
+           graph_phase(type, graph_target(rule)));
+    for (size_t i = at; i < count; i++)
+        if (graph_shares_arrow(&rules[i], rule))
+            printf("%s%s%s", i > at ? "\\n" : "", arrow_kinds[rule->kind].label, rules[i].message.name);
+    if (rule->kind == LOCKSTEP_TIMER)
+        fputs(rule->after_ns != 0 ? text_write_duration(rule->after_ns).text : "a set time", stdout);
+    printf("\"%s]\n", arrow_kinds[rule->kind].style);
+}
+
+static void graph_print_type(const struct subject *subject, uint32_t index)
+{
+    const struct subject_type *type = &subject->facts.types[index];
+    const struct subject_rule *rules = ITEMS(struct subject_rule, subject->rules);
+    size_t count = ITEM_COUNT(struct subject_rule, subject->rules);
+    bool has_any = false;
+    printf("  subgraph cluster_%s {\n    label=\"%s\"\n", type->name, type->name);
+    for (uint32_t i = 0; i < type->phase_count; i++)
+        printf("    \"%s/%s\" [label=\"%s\"%s]\n", type->name, type->phases[i], type->phases[i],
+               i == 0 ? " penwidth=2.5" : "");
+    for (size_t i = 0; i < count; i++) {
+        if (rules[i].type != index) continue;
+        graph_print_arrow(type, rules, count, i);
+        has_any |= rules[i].phase == LOCKSTEP_ANY;
+    }
+    if (has_any) printf("    \"%s/any phase\" [label=\"any phase\" style=\"rounded,dotted\"]\n", type->name);
+    puts("  }");
+}
+
+static void graph_print(const struct subject *subject)
+{
+    printf("digraph \"%s\" {\n"
+           "  graph [rankdir=LR fontname=Helvetica labeljust=l color=gray]\n"
+           "  node [shape=box style=rounded fontname=Helvetica]\n"
+           "  edge [fontname=Helvetica fontsize=11]\n",
+           subject->facts.name);
+    for (uint32_t i = 0; i < subject->facts.type_count; i++) graph_print_type(subject, i);
+    puts("}");
+}
+
+static void graph_print_json(const struct subject *subject)
+{
+    struct json json = json_to(stdout);
+    for (size_t i = 0; i < ITEM_COUNT(struct subject_rule, subject->rules); i++) {
+        const struct subject_rule *rule = &ITEMS(struct subject_rule, subject->rules)[i];
+        const struct subject_type *type = &subject->facts.types[rule->type];
+        json_object(&json, NULL);
+        json_text(&json, "type", type->name);
+        json_text(&json, "phase", graph_phase(type, rule->phase));
+        json_text(&json, "kind", arrow_kinds[rule->kind].name);
+        if (rule->message.name[0] != 0) json_text(&json, "message", rule->message.name);
+        if (rule->kind == LOCKSTEP_TIMER) json_number(&json, "after_ns", rule->after_ns);
+        json_text(&json, "next", graph_phase(type, graph_target(rule)));
+        json_end(&json);
+    }
+}
+
+static int graph_run(struct cli *cli)
+{
+    struct subject subject;
+    int rc = subject_open(&subject, cli, cli->words[0]);
+    if (rc == EXIT_OK && subject.facts.type_count == 0)
+        rc = cli_fail(cli, EXIT_USAGE, subject.path, "only entities have phases and rules", "this is a plain machine");
+    if (rc == EXIT_OK) (cli->json ? graph_print_json : graph_print)(&subject);
+    subject_close(&subject);
+    return rc;
+}
+
+const struct command command_machine_graph = {
+    .name = "machine graph",
+    .words = "FILE.so",
+    .words_min = 1,
+    .words_max = 1,
+    .text = "draw the phases and rules of entities, as text for Graphviz",
+    .details = "  lockstep machine graph shop.so | dot -Tsvg > shop.svg\n"
+               "The first phase is bold, timers are dashed, returned messages and faults are red. The picture shows\n"
+               "only the rules, so a handler's lockstep_become() has no arrow. -o json prints a line for each rule.\n",
+    .run = graph_run,
+};

@@ -1,0 +1,140 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* new.c - `machine new`: writes the files of examples/templates under the author's name, and says how to go on.
+ * Thread: main. */
+#include <errno.h>
+#include <unistd.h>
+
+#include "cli/cli.h"
+#include "cli/embedded.h"
+#include "cli/kit/parcel.h"
+
+enum { FLAG_PLAIN };
+enum { STARTER_FILES_MAX = 2, STARTER_STEPS = 6, FILE_NAME_BYTES = 2 * LOCKSTEP_WORD_BYTES };
+
+struct starter {
+    size_t file_count;
+    const char *templates[STARTER_FILES_MAX];
+    struct {
+        const char *command, *comment;
+    } steps[STARTER_STEPS];
+};
+
+static const struct starter starter_entities = {
+    1,
+    {"entities.c"},
+    {
+        {"machine build NAME.c", "makes NAME.so"},
+        {"machine run NAME.so", "a prompt: try `NAME/1 add amount=5`, then `+ 10s`"},
+        {"machine test NAME.so", "searches for mistakes"},
+        {"local --dir NAME-data --machine ./NAME.so", "three nodes; go on in a second terminal"},
+        {"ask NAME/1 add amount=5", "sends a message"},
+        {"show NAME/1", "closed after ten seconds"},
+    }};
+
+static const struct starter starter_plain = {
+    2,
+    {"plain.c", "plain.txt"},
+    {
+        {"machine build --native NAME.c", "makes NAME.so"},
+        {"machine run NAME.so", "a prompt: try `add 5`, `+ 10s`, `? get`"},
+        {"machine test NAME.so NAME.txt", "searches for mistakes"},
+        {"local --dir NAME-data --machine ./NAME.so", "three nodes; go on in a second terminal"},
+        {"propose add 5", "sends a command"},
+        {"query get", "0 again after ten seconds"},
+    }};
+
+/* The text with the name in place of each NAME. The result is valid until `room` is used again. */
+static const char *starter_fill(struct buffer *room, const char *text, const char *name)
+{
+    buffer_clear(room);
+    for (const char *mark; (mark = strstr(text, "NAME")) != NULL; text = mark + strlen("NAME"))
+        kit_print(room, "%.*s%s", (int)(mark - text), text, name);
+    kit_append(room, (struct word){text, strlen(text) + 1});
+    return word_of_buffer(room).text;
+}
+
+/* Returns 0, or an errno. The file is the author's own, so it gets no licence line. */
+static int starter_write(const char *template, const char *path, const char *name)
+{
+    const struct embedded_file *source = embedded_templates;
+    struct buffer room = {0};
+    while (strcmp(source->name, template) != 0) source++;
+    FILE *file = fopen(path, "wxe");
+    if (file == NULL) return errno;
+    bool is_written = fputs(starter_fill(&room, strchr(source->text, '\n') + 1, name), file) >= 0;
+    int error = fclose(file) == 0 && is_written ? 0 : errno;
+    if (error != 0) (void)unlink(path);
+    buffer_close(&room);
+    return error;
+}
+
+static void starter_print(const struct cli *cli, const struct starter *starter, char paths[][FILE_NAME_BYTES])
+{
+    const char *name = cli->words[0];
+    struct buffer room = {0};
+    size_t width = 0;
+    for (size_t i = 0; i < starter->file_count; i++) printf("%s %s", i == 0 ? "wrote" : " and", paths[i]);
+    puts(". Next:");
+    for (size_t i = 0; i < STARTER_STEPS; i++) {
+        size_t bytes = strlen(starter_fill(&room, starter->steps[i].command, name));
+        if (bytes > width) width = bytes;
+    }
+    for (size_t i = 0; i < STARTER_STEPS; i++) {
+        printf("  %s %-*s", cli->program, (int)width, starter_fill(&room, starter->steps[i].command, name));
+        printf("  # %s\n", starter_fill(&room, starter->steps[i].comment, name));
+    }
+    buffer_close(&room);
+}
+
+static void starter_print_json(const struct cli *cli, const struct starter *starter, char paths[][FILE_NAME_BYTES])
+{
+    struct json json = json_to(stdout);
+    struct buffer room = {0};
+    json_object(&json, NULL);
+    json_array(&json, "files");
+    for (size_t i = 0; i < starter->file_count; i++) json_text(&json, NULL, paths[i]);
+    json_end(&json);
+    json_array(&json, "next");
+    for (size_t i = 0; i < STARTER_STEPS; i++)
+        json_text(&json, NULL, starter_fill(&room, starter->steps[i].command, cli->words[0]));
+    json_end(&json);
+    json_signed(&json, "exit", EXIT_OK);
+    json_end(&json);
+    buffer_close(&room);
+}
+
+static int starter_run(struct cli *cli)
+{
+    const struct starter *starter = cli->values[FLAG_PLAIN] != NULL ? &starter_plain : &starter_entities;
+    const char *name = cli->words[0];
+    char paths[STARTER_FILES_MAX][FILE_NAME_BYTES];
+    if (!name_is_valid(name) || strpbrk(name, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") != NULL)
+        return cli_fail(cli, EXIT_USAGE, "machine new", "use 1 to 31 of a-z 0-9 _",
+                        "'%.60s' cannot name both a machine and a type", name);
+    for (size_t i = 0; i < starter->file_count; i++) {
+        snprintf(paths[i], sizeof paths[i], "%s%s", name, strchr(starter->templates[i], '.'));
+        int error = starter_write(starter->templates[i], paths[i], name);
+        if (error == 0) continue;
+        for (size_t written = 0; written < i; written++) (void)unlink(paths[written]);
+        return cli_fail(cli, error == EEXIST ? EXIT_USAGE : EXIT_FAILED, paths[i], "choose another name or folder",
+                        "%s", strerror(error));
+    }
+    (cli->json ? starter_print_json : starter_print)(cli, starter, paths);
+    return EXIT_OK;
+}
+
+static const struct cli_flag starter_flags[] = {
+    [FLAG_PLAIN] = {"plain", NULL, "a machine with its own commands and snapshots, and NAME.txt to test it"},
+    {0},
+};
+
+const struct command command_machine_new = {
+    .name = "machine new",
+    .words = "NAME",
+    .words_min = 1,
+    .words_max = 1,
+    .text = "write NAME.c, the beginning of a machine of your own",
+    .details = "The file has a type of entities with a timer, and runs as it is. No file is overwritten.\n",
+    .flags = starter_flags,
+    .run = starter_run,
+};

@@ -1,0 +1,116 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* parcel.c - see parcel.h. */
+#include "cli/kit/parcel.h"
+
+#include <errno.h>
+#include <poll.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#include "cli/cli.h"
+
+enum { KIT_BUFFER_BYTES_MAX = 1 << 30 };
+
+struct parcel_label {
+    int32_t number;
+    uint32_t head_bytes, body_bytes;
+};
+
+struct word word_of_buffer(const struct buffer *buffer)
+{
+    return (struct word){(const char *)buffer_bytes(buffer), buffer_count(buffer)};
+}
+
+bool word_equal(struct word a, struct word b)
+{
+    return a.bytes == b.bytes && memcmp(a.text, b.text, a.bytes) == 0;
+}
+
+_Noreturn static void kit_out_of_memory(void)
+{
+    fputs("lockstep: out of memory, or more than 1 GiB of replies or state; use fewer or smaller commands\n", stderr);
+    exit(EXIT_FAILED);
+}
+
+void kit_append(struct buffer *to, struct word bytes)
+{
+    if (to->limit_bytes == 0) buffer_open(to, KIT_BUFFER_BYTES_MAX);
+    if (bytes.bytes > 0 && !buffer_append(to, bytes.text, bytes.bytes)) kit_out_of_memory();
+}
+
+void kit_print(struct buffer *to, const char *format, ...)
+{
+    char *text;
+    va_list arguments;
+    va_start(arguments, format);
+    if (vasprintf(&text, format, arguments) < 0) kit_out_of_memory();
+    va_end(arguments);
+    kit_append(to, word_of(text));
+    free(text);
+}
+
+void parcel_put(struct buffer *to, int32_t number, struct word head, struct word body)
+{
+    struct parcel_label label = {number, (uint32_t)head.bytes, (uint32_t)body.bytes};
+    kit_append(to, BYTES_OF(label));
+    kit_append(to, head);
+    kit_append(to, body);
+}
+
+bool parcel_take(struct word *from, struct parcel *ret)
+{
+    struct parcel_label label;
+    if (from->bytes < sizeof label) return false;
+    memcpy(&label, from->text, sizeof label);
+    size_t bytes = sizeof label + label.head_bytes + label.body_bytes;
+    if (from->bytes < bytes) return false;
+    const char *head = from->text + sizeof label;
+    *ret = (struct parcel){label.number, {head, label.head_bytes}, {head + label.head_bytes, label.body_bytes}};
+    *from = (struct word){from->text + bytes, from->bytes - bytes};
+    return true;
+}
+
+struct parcel parcel_first(struct word bytes)
+{
+    struct parcel first = {0, NO_BYTES, NO_BYTES};
+    (void)parcel_take(&bytes, &first);
+    return first;
+}
+
+static bool parcel_wait(int socket, short event, uint64_t deadline_ns)
+{
+    while (poll(&(struct pollfd){.fd = socket, .events = event}, 1, deadline_ns == UINT64_MAX ? -1 : 20) <= 0)
+        if (cli_now_ns() >= deadline_ns) return false;
+    return true;
+}
+
+bool parcel_send(int socket, struct parcel parcel, uint64_t deadline_ns)
+{
+    struct buffer left = {0};
+    parcel_put(&left, parcel.number, parcel.head, parcel.body);
+    while (buffer_count(&left) > 0) {
+        ssize_t sent = send(socket, buffer_bytes(&left), buffer_count(&left), MSG_DONTWAIT | MSG_NOSIGNAL);
+        if (sent >= 0)
+            buffer_consume(&left, (size_t)sent);
+        else if (errno != EAGAIN || !parcel_wait(socket, POLLOUT, deadline_ns))
+            break;
+    }
+    bool is_sent = buffer_count(&left) == 0;
+    buffer_close(&left);
+    return is_sent;
+}
+
+bool parcel_receive(int socket, struct buffer *room, uint64_t deadline_ns, struct parcel *ret)
+{
+    char piece[16384];
+    buffer_clear(room);
+    for (struct word all = NO_BYTES; !parcel_take(&all, ret); all = word_of_buffer(room)) {
+        ssize_t got = parcel_wait(socket, POLLIN, deadline_ns) ? recv(socket, piece, sizeof piece, 0) : 0;
+        if (got <= 0) return false;
+        kit_append(room, (struct word){piece, (size_t)got});
+    }
+    return true;
+}

@@ -1,0 +1,40 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* parcel.h - the kit's only format: a number and two strings of bytes. Calls, answers, commands and events are all parcels.
+ * Both ends are the same program, so the format has no version. Any thread. */
+#ifndef LOCKSTEP_CLI_KIT_PARCEL_H
+#define LOCKSTEP_CLI_KIT_PARCEL_H
+
+#include "base/buffer.h"
+#include "cli/entity_text.h"
+
+#define NO_BYTES         ((struct word){"", 0})
+#define BYTES_OF(object) ((struct word){(const char *)&(object), sizeof(object)})
+
+struct word word_of_buffer(const struct buffer *buffer);
+bool word_equal(struct word a, struct word b);
+
+/* Add to a buffer, which may be zeroed instead of opened. The process ends with an error if there is no room. */
+void kit_append(struct buffer *to, struct word bytes);
+void kit_print(struct buffer *to, const char *format, ...) __attribute__((format(printf, 2, 3)));
+
+/* A buffer as an array. */
+#define ITEMS(type, buffer)      ((type *)(void *)(buffer).memory)
+#define ITEM_COUNT(type, buffer) (buffer_count(&(buffer)) / sizeof(type))
+
+struct parcel {
+    int32_t number;
+    struct word head, body;
+};
+
+void parcel_put(struct buffer *to, int32_t number, struct word head, struct word body);
+/* Remove the first parcel from untrusted bytes. false = they do not begin with a whole parcel. */
+bool parcel_take(struct word *from, struct parcel *ret);
+/* The first parcel of the bytes, or an empty parcel. */
+struct parcel parcel_first(struct word bytes);
+
+/* Send or receive a parcel through a stream socket. A received parcel lies in `room`.
+ * Returns false if the other end is gone, or if cli_now_ns() has passed the deadline. */
+bool parcel_send(int socket, struct parcel parcel, uint64_t deadline_ns);
+bool parcel_receive(int socket, struct buffer *room, uint64_t deadline_ns, struct parcel *ret);
+
+#endif

@@ -1,0 +1,194 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* player.c - see player.h. */
+#include "cli/kit/player.h"
+
+#include <ctype.h>
+#include <stdlib.h>
+
+#include "base/text.h"
+
+enum { TICKS_USUAL = 1000 };
+
+/* --- lines --- */
+
+enum line_kind { LINE_QUERY, LINE_JUMP, LINE_WAIT, LINE_WORK, LINE_COMMAND };
+static const char *const line_marks[] = {
+    [LINE_QUERY] = "?", [LINE_JUMP] = "++", [LINE_WAIT] = "+", [LINE_WORK] = ".work ", [LINE_COMMAND] = ""};
+
+struct line {
+    enum line_kind kind;
+    uint64_t duration_ns;
+    struct buffer payload;
+};
+
+char *line_read(FILE *file, char **room)
+{
+    size_t room_bytes = 0;
+    free(*room);
+    *room = NULL;
+    ssize_t bytes = getline(room, &room_bytes, file);
+    if (bytes < 0) return NULL;
+    while (bytes > 0 && isspace((unsigned char)(*room)[bytes - 1])) (*room)[--bytes] = 0;
+    char *line = *room + strspn(*room, " \t");
+    if (line[0] == '#') line[0] = 0;
+    return line;
+}
+
+static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
+{
+    for (; *(text += strspn(text, " ")) != 0; text += 2) {
+        if (!isxdigit((unsigned char)text[0]) || !isxdigit((unsigned char)text[1]))
+            return why_say(why, "behind %%, write two hexadecimal digits for each byte");
+        uint8_t byte = (uint8_t)strtoul((char[]){text[0], text[1], 0}, NULL, 16);
+        kit_append(payload, BYTES_OF(byte));
+    }
+    return true;
+}
+
+/* The caller closes ret->payload, also after a failure. */
+static bool line_parse(const struct subject *subject, const char *text, struct line *ret, char *why)
+{
+    *ret = (struct line){0};
+    while (strncmp(text, line_marks[ret->kind], strlen(line_marks[ret->kind])) != 0) ret->kind++;
+    text += strlen(line_marks[ret->kind]);
+    text += strspn(text, " ");
+    if (ret->kind == LINE_JUMP || ret->kind == LINE_WAIT)
+        return text_parse_duration(text, &ret->duration_ns) || why_say(why, "behind +, write " TEXT_DURATION_FORM);
+    if (ret->kind == LINE_QUERY && !subject->facts.has_query) return why_say(why, "the machine has no query()");
+    if (text[0] == '%') return line_parse_hex(text + 1, &ret->payload, why);
+    if (subject->facts.type_count == 0) {
+        kit_append(&ret->payload, word_of(text));
+        return ret->kind != LINE_WORK || why_say(why, "only entities have jobs");
+    }
+    char *command = entity_text_from_line(text, why);
+    if (command == NULL) return false;
+    kit_append(&ret->payload, word_of(command));
+    free(command);
+    return true;
+}
+
+bool line_check(const struct subject *subject, const char *text, char why[WHY_BYTES])
+{
+    struct line line;
+    bool is_right = line_parse(subject, text, &line, why);
+    buffer_close(&line.payload);
+    return is_right;
+}
+
+/* --- entries --- */
+
+bool entries_send(struct guest *guest, const struct entry *first, size_t count)
+{
+    struct buffer batch = {0};
+    if (first->kind == ENTRY_QUERY) return guest_call(guest, GUEST_QUERY, NO_BYTES, word_of_buffer(&first->payload));
+    for (const struct entry *entry = first; entry < first + count; entry++)
+        if (entry->kind != ENTRY_QUERY)
+            parcel_put(&batch, entry->kind, BYTES_OF(entry->stamp), word_of_buffer(&entry->payload));
+    bool is_applied = guest_call(guest, GUEST_APPLY, NO_BYTES, word_of_buffer(&batch));
+    buffer_close(&batch);
+    return is_applied;
+}
+
+struct parcel entry_result(const struct entry *entry)
+{
+    return parcel_first(word_of_buffer(&entry->result));
+}
+
+/* --- playing --- */
+
+static bool player_enter(struct player *player, int32_t kind, struct word payload)
+{
+    player->now.position += kind != ENTRY_QUERY;
+    struct entry entry = {.kind = kind, .stamp = player->now};
+    kit_append(&entry.payload, payload);
+    if (!entries_send(&player->guest, &entry, 1)) {
+        buffer_close(&entry.payload);
+        return false;
+    }
+    kit_append(&entry.result, player->guest.answer);
+    entry.state = player->guest.state;
+    kit_append(&player->history, BYTES_OF(entry));
+    return true;
+}
+
+/* M9: as in a cluster, a machine that asks for a time before the last tick gets a tick a second. */
+static uint64_t player_due_ns(const struct player *player)
+{
+    uint64_t due_ns = player->guest.state.due_ns;
+    return due_ns > player->tick_ns ? due_ns : player->tick_ns + LOCKSTEP_SECONDS(1);
+}
+
+static bool player_wait(struct player *player, uint64_t duration_ns, bool jumps)
+{
+    uint64_t *time_ns = &player->now.time_ns;
+    uint64_t end_ns = duration_ns < INT64_MAX - *time_ns ? *time_ns + duration_ns : INT64_MAX;
+    while (player_due_ns(player) <= end_ns) {
+        if (jumps || player->ticks_left == 0) *time_ns = end_ns;
+        if (*time_ns < player_due_ns(player)) *time_ns = player_due_ns(player);
+        player->ticks_left -= player->ticks_left > 0;
+        player->tick_ns = *time_ns;
+        player->has_tick_failed =
+            !player_enter(player, player->has_tick_failed ? LOCKSTEP_TICK_AFTER_SKIP : LOCKSTEP_TICK, NO_BYTES);
+        if (player->has_tick_failed) return false;
+    }
+    *time_ns = end_ns;
+    return true;
+}
+
+/* A job's id comes from a position. `.work` names no id, so the line stays right when lines before it are removed. */
+static bool player_work(struct player *player, struct word reply)
+{
+    struct word queue = word_cut(&reply, ' ');
+    struct buffer take = {0}, done = {0};
+    struct job_line job;
+    kit_print(&take, ".take %.*s", WORD_WHOLE(queue));
+    bool is_alive = player_enter(player, LOCKSTEP_FROM_CLIENT, word_of_buffer(&take));
+    if (is_alive && job_line_read(parcel_first(player->guest.answer).head, &job)) {
+        kit_print(&done, ".done %.*s %.*s", WORD_WHOLE(job.id), WORD_WHOLE(reply));
+        is_alive = player_enter(player, LOCKSTEP_FROM_CLIENT, word_of_buffer(&done));
+    }
+    buffer_close(&done);
+    buffer_close(&take);
+    return is_alive;
+}
+
+bool player_play(struct player *player, const char *text)
+{
+    char why[WHY_BYTES];
+    struct line line;
+    bool is_alive = true;
+    if (line_parse(player->subject, text, &line, why)) {
+        struct word payload = word_of_buffer(&line.payload);
+        if (line.kind == LINE_QUERY) is_alive = player_enter(player, ENTRY_QUERY, payload);
+        if (line.kind == LINE_COMMAND) is_alive = player_enter(player, LOCKSTEP_FROM_CLIENT, payload);
+        if (line.kind == LINE_WORK) is_alive = player_work(player, payload);
+    }
+    buffer_close(&line.payload);
+    return is_alive && player_wait(player, line.duration_ns, line.kind == LINE_JUMP);
+}
+
+bool player_revive(struct player *player)
+{
+    const struct entry *history = ITEMS(struct entry, player->history);
+    bool is_alive = guest_start(&player->guest, player->subject, (struct guest_setup){0});
+    for (size_t i = 0; is_alive && i < ITEM_COUNT(struct entry, player->history); i++)
+        is_alive = history[i].kind == ENTRY_QUERY || entries_send(&player->guest, &history[i], 1);
+    return is_alive;
+}
+
+bool player_open(struct player *player, const struct subject *subject)
+{
+    *player = (struct player){.subject = subject, .now.time_ns = PLAYER_START_NS, .ticks_left = TICKS_USUAL};
+    return player_revive(player);
+}
+
+void player_close(struct player *player)
+{
+    struct entry *history = ITEMS(struct entry, player->history);
+    for (size_t i = 0; i < ITEM_COUNT(struct entry, player->history); i++) {
+        buffer_close(&history[i].payload);
+        buffer_close(&history[i].result);
+    }
+    buffer_close(&player->history);
+    guest_stop(&player->guest);
+}

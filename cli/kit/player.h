@@ -1,0 +1,57 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* player.h - plays the lines of a script on a guest. The player is leader, clock and worker in one: a line becomes commands,
+ * ticks or a query, and each of those becomes an entry of the history, with the machine's result.
+ * Thread: main. */
+#ifndef LOCKSTEP_CLI_KIT_PLAYER_H
+#define LOCKSTEP_CLI_KIT_PLAYER_H
+
+#include "cli/kit/guest.h"
+
+#define LINES_HELP                                                                                                     \
+    "  COMMAND            for entities: ADDRESS MESSAGE NAME=VALUE...\n"                                               \
+    "  ? QUERY            for entities: ADDRESS, .list, .letters, .types, .queue QUEUE\n"                              \
+    "  + 15m              let this time pass; each timer goes off at its moment\n"                                     \
+    "  ++ 15m             jump over this time, as in an outage; timers go off late\n"                                  \
+    "  .work QUEUE REPLY  answer the oldest job, as a worker does: MESSAGE NAME=VALUE...\n"                            \
+    "  % 01 ff            bytes in hexadecimal, as a command or behind ?\n"                                            \
+    "  # a comment\n"
+
+#define PLAYER_START_NS LOCKSTEP_SECONDS(1735689600) /* 2025-01-01 00:00 UTC */
+enum { ENTRY_QUERY = -1 };
+
+struct entry {
+    int32_t kind; /* enum lockstep_kind, or ENTRY_QUERY */
+    struct guest_stamp stamp;
+    struct buffer payload, result;
+    struct guest_state state;
+};
+
+struct player {
+    const struct subject *subject;
+    struct guest guest;
+    struct buffer history; /* of struct entry; a call that failed has no entry */
+    struct guest_stamp now;
+    uint64_t tick_ns;    /* of the last tick */
+    uint32_t ticks_left; /* at 0, `+` jumps like `++`: a short period must not make a line endless */
+    bool has_tick_failed;
+};
+
+/* These return false if the machine has failed; player->guest.failure says how. */
+bool player_open(struct player *player, const struct subject *subject);
+/* A line that does not pass line_check() does nothing. */
+bool player_play(struct player *player, const char *line);
+/* Start again after a failure, and apply the history. So the failed command is skipped, as in a cluster (X5). */
+bool player_revive(struct player *player);
+void player_close(struct player *player);
+
+/* Read a line into *room, which the caller frees. Returns the line without the blanks around it, "" for a comment, and
+ * NULL at the end of the file. */
+char *line_read(FILE *file, char **room);
+bool line_check(const struct subject *subject, const char *line, char why[WHY_BYTES]);
+
+/* Give a guest a single query, or a batch: the commands among these entries. */
+bool entries_send(struct guest *guest, const struct entry *first, size_t count);
+/* The code, the reply as head, and the events as body. */
+struct parcel entry_result(const struct entry *entry);
+
+#endif

@@ -1,0 +1,52 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* probes.h - the questions that `machine test` asks about a script.
+ * The script is played once in the plainest way: a command for each batch, and no snapshot. That is the recording. A probe
+ * gives the recorded commands to another guest, under a single changed condition. So a difference names its own cause.
+ * Thread: main. */
+#ifndef LOCKSTEP_CLI_KIT_PROBES_H
+#define LOCKSTEP_CLI_KIT_PROBES_H
+
+#include "cli/kit/script.h"
+
+struct recording {
+    struct player player;
+    struct buffer origins; /* for each entry of the history: its line and its random choices */
+    size_t line_count;     /* the lines that were played, including a line at which the machine failed */
+};
+
+void recording_open(struct recording *recording, const struct subject *subject, const struct buffer *script);
+void recording_close(struct recording *recording);
+
+struct finding {
+    size_t line_count; /* the lines up to the difference */
+    char text[1024];
+    char expected[256], found[256]; /* both are "" if the machine failed instead */
+};
+
+enum probe_need {
+    NEEDS_QUERY = 1,
+    NEEDS_SNAPSHOTS = 2,
+    NEEDS_PLAIN = 4, /* with entities, lockstep's own code would be probed */
+    NEEDS_ENTITIES = 8,
+    NEEDS_OLD = 16 /* the recording is of the old version */
+};
+
+struct rerun;
+struct probe {
+    const char *name;      /* for --skip; several probes may share a name. NULL ends the list. */
+    const char *condition; /* the changed condition, for people */
+    const char *advice;    /* the probable mistake */
+    unsigned needs;        /* enum probe_need */
+    bool (*passes)(struct rerun *rerun);
+};
+
+/* A probe's advice holds only if the probes before it have passed. */
+extern const struct probe probes[];
+
+/* Whether the machine of the recording has the functions that the probe needs. */
+bool probe_fits(const struct probe *probe, const struct subject *recorded);
+/* subject  the version under test. *ret is set only if the probe finds a mistake. */
+bool probe_finds(const struct probe *probe, const struct recording *recording, const struct subject *subject,
+                 struct finding *ret);
+
+#endif

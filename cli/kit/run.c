@@ -1,0 +1,187 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* run.c - `machine run`: a prompt for a machine, without a cluster.
+ * Thread: main. */
+#include <errno.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/text.h"
+#include "cli/kit/player.h"
+
+enum { FLAG_PATIENCE };
+enum { TICKS_PER_LINE = 100000 };
+
+static void prompt_print_bytes(struct word bytes)
+{
+    show_reply(stdout, true, (const uint8_t *)bytes.text, bytes.bytes);
+}
+
+/* Print a line of the entities' text as `show`, `letters`, `work` and `ask` do. */
+static void prompt_print_entities(struct word line, uint64_t now_ns)
+{
+    struct entity_line entity;
+    struct letter_line letter;
+    struct job_line job;
+    struct word phase, fields;
+    if (entity_line_read(line, &entity)) {
+        entity_line_print(stdout, &entity, now_ns);
+    } else if (letter_line_read(line, &letter)) {
+        letter_line_print(stdout, &letter);
+    } else if (job_line_read(line, &job)) {
+        printf("job %.*s of %.*s: %.*s", WORD_WHOLE(job.id), WORD_WHOLE(job.address), WORD_WHOLE(job.message));
+        entity_text_print_fields(stdout, job.fields);
+    } else if (entity_text_read_reply(line, &phase, &fields) && phase.bytes > 0) {
+        prompt_print_bytes(phase);
+        entity_text_print_fields(stdout, fields);
+    } else {
+        prompt_print_bytes(line);
+    }
+    putchar('\n');
+}
+
+static void prompt_print_event(struct parcel event, bool has_entities, uint64_t now_ns)
+{
+    struct entity_line entity;
+    struct letter_line letter;
+    struct word queue = event.head;
+    fputs("  * ", stdout);
+    if (has_entities && entity_line_read_event(event.head, event.body, &entity)) {
+        entity_line_print(stdout, &entity, now_ns);
+    } else if (has_entities && letter_line_read(event.body, &letter)) {
+        letter_line_print(stdout, &letter);
+    } else if (has_entities && word_is(word_cut(&queue, '/'), ".queue")) {
+        printf("a job waits in the queue %.*s", WORD_WHOLE(queue));
+    } else {
+        prompt_print_bytes(event.head);
+        fputs(event.body.bytes > 0 ? "  " : "", stdout);
+        prompt_print_bytes(event.body);
+    }
+    putchar('\n');
+}
+
+static bool prompt_is_list_end(struct word line)
+{
+    return word_is(line, "{\"next\":0}") || word_is(line, "{\"next\":0,\"lost\":0}");
+}
+
+static void prompt_print_entry(const struct entry *entry, bool has_entities)
+{
+    struct parcel result = entry_result(entry);
+    struct word payload = word_of_buffer(&entry->payload);
+    if (entry->kind >= LOCKSTEP_TICK) {
+        printf("tick at %s\n", text_write_duration(entry->stamp.time_ns - PLAYER_START_NS).text);
+    } else if (result.number == 0 && result.head.bytes == 0) {
+        puts(has_entities && word_is(word_cut(&payload, ' '), ".take") ? "no job waits" : "ok");
+    } else if (result.number == 0 && has_entities) {
+        if (prompt_is_list_end(result.head)) puts("none");
+        for (struct word line; entity_text_next_line(&result.head, &line);)
+            if (!prompt_is_list_end(line)) prompt_print_entities(line, entry->stamp.time_ns);
+    } else {
+        if (result.number != 0) printf("refused (code %d): ", result.number);
+        prompt_print_bytes(result.head);
+        putchar('\n');
+    }
+    for (struct parcel event; parcel_take(&result.body, &event);)
+        prompt_print_event(event, has_entities, entry->stamp.time_ns);
+}
+
+static void prompt_print_json(const struct entry *entry, uint64_t line_number)
+{
+    struct parcel result = entry_result(entry);
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_number(&json, "line", line_number);
+    json_text(&json, "kind", entry->kind == ENTRY_QUERY ? "query" : entry->kind >= LOCKSTEP_TICK ? "tick" : "command");
+    json_number(&json, "position", entry->stamp.position);
+    json_number(&json, "time_ns", entry->stamp.time_ns);
+    json_signed(&json, "code", result.number);
+    json_word(&json, "reply", result.head);
+    json_array(&json, "events");
+    for (struct parcel event; parcel_take(&result.body, &event);) {
+        json_object(&json, NULL);
+        json_word(&json, "name", event.head);
+        json_word(&json, "content", event.body);
+        json_end(&json);
+    }
+    json_end(&json);
+    json_end(&json);
+}
+
+/* Returns the exit code that the line deserves. */
+static int prompt_play(const struct cli *cli, struct player *player, const char *line, unsigned number)
+{
+    char where[32], why[WHY_BYTES];
+    size_t shown = ITEM_COUNT(struct entry, player->history);
+    snprintf(where, sizeof where, "line %u", number);
+    fflush(stdout); /* errors and the machine's own output stand behind their line */
+    if (!line_check(player->subject, line, why)) return cli_fail(cli, EXIT_USAGE, where, "", "%s", why);
+    player->ticks_left = TICKS_PER_LINE;
+    bool is_alive = player_play(player, line);
+    for (; shown < ITEM_COUNT(struct entry, player->history); shown++) {
+        const struct entry *entry = &ITEMS(struct entry, player->history)[shown];
+        if (cli->json)
+            prompt_print_json(entry, number);
+        else
+            prompt_print_entry(entry, player->subject->facts.type_count > 0);
+    }
+    fflush(stdout);
+    if (is_alive) return EXIT_OK;
+    (void)cli_fail(cli, EXIT_FAILED, where, "the machine starts again without that call", "%s%s",
+                   player->has_tick_failed ? "in a tick, " : "", player->guest.failure);
+    (void)player_revive(player);
+    return EXIT_FAILED;
+}
+
+static int prompt_loop(const struct cli *cli, const struct subject *subject, FILE *input)
+{
+    bool is_typed = isatty(fileno(input)) == 1;
+    struct player player;
+    char *room = NULL;
+    int rc = EXIT_OK;
+    if (player_open(&player, subject) && is_typed)
+        fprintf(stderr, "%s, version %s. Ctrl-D ends. A line is one of these:\n%s", subject->facts.name,
+                subject->facts.version, LINES_HELP);
+    for (unsigned number = 1; player.guest.pid != 0 && !ferror(stdout); number++) {
+        if (is_typed) fputs("> ", stderr);
+        const char *line = line_read(input, &room);
+        if (line == NULL) break;
+        if (line[0] == 0) continue;
+        if (!is_typed && !cli->json) printf("> %s\n", line);
+        int line_rc = prompt_play(cli, &player, line, number);
+        if (rc == EXIT_OK && !is_typed) rc = line_rc;
+    }
+    if (ferror(input)) rc = cli_fail(cli, EXIT_USAGE, "the lines", "", "cannot be read: %s", strerror(errno));
+    if (is_typed) fputc('\n', stderr);
+    if (player.guest.pid == 0)
+        rc = cli_fail(cli, EXIT_FAILED, subject->path, "", "does not start: %s", player.guest.failure);
+    free(room);
+    player_close(&player);
+    return rc;
+}
+
+static int prompt_run(struct cli *cli)
+{
+    struct subject subject;
+    FILE *input = cli->word_count > 1 && strcmp(cli->words[1], "-") != 0 ? fopen(cli->words[1], "re") : stdin;
+    if (input == NULL) return cli_fail(cli, EXIT_USAGE, cli->words[1], "", "cannot be read: %s", strerror(errno));
+    int rc = subject_open(&subject, cli, cli->words[0]);
+    subject.is_heard = true;
+    if (rc == EXIT_OK) rc = cli_duration(cli, FLAG_PATIENCE, PATIENCE_NS_MIN, PATIENCE_NS_MAX, &subject.patience_ns);
+    if (rc == EXIT_OK) rc = prompt_loop(cli, &subject, input);
+    subject_close(&subject);
+    if (input != stdin) fclose(input);
+    return rc;
+}
+
+const struct command command_machine_run = {
+    .name = "machine run",
+    .words = "FILE.so [LINES]",
+    .words_min = 1,
+    .words_max = 2,
+    .text = "give a machine commands at a prompt, without a cluster",
+    .details = "Reads the file LINES, or standard input. A line is one of these:\n" LINES_HELP
+               "Prints each reply, and each event behind a *. The clock begins at 2025-01-01 00:00 UTC and moves only\n"
+               "with +, so the same lines always give the same output. Nothing is stored.\n",
+    .flags = (const struct cli_flag[]){[FLAG_PATIENCE] = {"patience", "TIME", PATIENCE_HELP}, {0}},
+    .run = prompt_run,
+};

@@ -1,0 +1,37 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* script.h - the lines of a test: drawn from an author's file, or invented from the rules of entities.
+ * A script is a buffer of struct script_line. Thread: main. */
+#ifndef LOCKSTEP_CLI_KIT_SCRIPT_H
+#define LOCKSTEP_CLI_KIT_SCRIPT_H
+
+#include "base/random.h"
+#include "cli/kit/player.h"
+
+struct script_line {
+    char *text;
+    /* Decides whether a batch ends or a snapshot falls here. Each line has its own seed, so that these places stay when
+     * other lines are removed. */
+    uint64_t seed;
+};
+#define SCRIPT_LINES(script) ITEMS(struct script_line, script)
+#define SCRIPT_COUNT(script) ITEM_COUNT(struct script_line, script)
+
+/* Read and check an author's file. Its lines are patterns: {1..9} stands for a number, and {id} for an unused number.
+ * ret  EXIT_OK, or EXIT_USAGE after writing the error */
+int script_read(struct buffer *patterns, const struct cli *cli, const struct subject *subject, const char *path);
+
+/* Add a line for each pattern, in their order. */
+void script_follow(struct buffer *script, const struct buffer *patterns, struct random *random);
+/* Add lines from patterns that are chosen at random. Some lines are cut short, as a wrong client may send them. */
+void script_draw(struct buffer *script, const struct buffer *patterns, struct random *random, size_t count);
+/* Add messages, workers' answers, queries and pauses. They are played on a guest meanwhile, so that most messages fit
+ * the phase of their entity. If the machine fails, the script ends with that line. */
+void script_invent(struct buffer *script, const struct subject *subject, struct random *random, size_t count);
+
+void script_close(struct buffer *script);
+
+/* The type and phase of an entity's line, as indexes. false = the subject has no such type or phase. */
+bool subject_locate(const struct subject *subject, const struct entity_line *entity, uint32_t *ret_type,
+                    uint32_t *ret_phase);
+
+#endif

@@ -1,0 +1,70 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* simulate.c - see simulate.h. */
+#include "cli/kit/simulate.h"
+
+#include <errno.h>
+#include <inttypes.h>
+#include <libgen.h>
+#include <signal.h>
+#include <sys/prctl.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "cli/local_cluster.h"
+
+enum { ARGUMENT_BYTES = PATH_MAX + 64, NOT_EXECUTED = 127 };
+
+/* Write the file of a flag such as "--commands=PATH". Returns whether the file has lines. A binary payload cannot be a line. */
+static bool simulator_write(const struct player *player, int32_t kind, const char *flag)
+{
+    FILE *file = fopen(strchr(flag, '=') + 1, "we");
+    bool has_lines = false;
+    for (size_t i = 0; file != NULL && i < ITEM_COUNT(struct entry, player->history); i++) {
+        const struct entry *entry = &ITEMS(struct entry, player->history)[i];
+        struct word line = word_of_buffer(&entry->payload);
+        if (entry->kind == kind && memchr(line.text, 0, line.bytes) == NULL &&
+            memchr(line.text, '\n', line.bytes) == NULL)
+            has_lines |= fprintf(file, "%.*s\n", WORD_WHOLE(line)) > 1;
+    }
+    return file != NULL && fclose(file) == 0 && has_lines;
+}
+
+/* The simulator lies beside this program when both are installed, and further down in a build folder. */
+_Noreturn static void simulator_execute(const char **arguments)
+{
+    static const char *const places[] = {"", "/tests/sim"};
+    char program[PATH_MAX] = "", path[ARGUMENT_BYTES];
+    (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
+    (void)dup2(STDERR_FILENO, STDOUT_FILENO);
+    (void)!readlink("/proc/self/exe", program, sizeof program - 1);
+    const char *folder = dirname(program);
+    for (size_t i = 0; i < sizeof places / sizeof places[0]; i++) {
+        snprintf(path, sizeof path, "%s%s/%s", folder, places[i], arguments[0]);
+        (void)execv(path, (char *const *)arguments);
+    }
+    _exit(NOT_EXECUTED);
+}
+
+const char *simulator_run(const struct player *player, uint64_t first_seed, uint64_t seeds)
+{
+    char folder[PATH_MAX], why[CLUSTER_WHY_BYTES_MAX], first[48], count[48], commands[ARGUMENT_BYTES],
+        queries[ARGUMENT_BYTES];
+    const char *arguments[8] = {"lockstep-sim", "--machine", player->subject->path, first, count},
+               **end = &arguments[5];
+    int status = -1;
+    if (cluster_temporary(NULL, "test", folder, sizeof folder, why) != 0)
+        return "no temporary folder can be made; set TMPDIR to another folder";
+    snprintf(first, sizeof first, "--first-seed=%" PRIu64, first_seed);
+    snprintf(count, sizeof count, "--seeds=%" PRIu64, seeds);
+    snprintf(commands, sizeof commands, "--commands=%s/commands", folder);
+    snprintf(queries, sizeof queries, "--queries=%s/queries", folder);
+    if (simulator_write(player, LOCKSTEP_FROM_CLIENT, commands)) *end++ = commands;
+    if (simulator_write(player, ENTRY_QUERY, queries)) *end = queries;
+    pid_t pid = fork();
+    if (pid == 0) simulator_execute(arguments);
+    while (pid > 0 && waitpid(pid, &status, 0) < 0 && errno == EINTR) continue;
+    bool has_run = pid > 0 && !(WIFEXITED(status) && WEXITSTATUS(status) == NOT_EXECUTED);
+    if (has_run && status != 0) return "see its output on standard error"; /* its replay needs the files */
+    cluster_remove(folder);
+    return has_run ? NULL : "lockstep-sim cannot be started; install it beside lockstep";
+}

@@ -1,0 +1,12 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* simulate.h - hands a machine to lockstep-sim, which runs whole clusters with faults (tests/sim/README.md). Thread: main. */
+#ifndef LOCKSTEP_CLI_KIT_SIMULATE_H
+#define LOCKSTEP_CLI_KIT_SIMULATE_H
+
+#include "cli/kit/player.h"
+
+/* Simulate clusters whose clients send the commands and queries of the player's history. The simulator prints to standard
+ * error. Returns NULL, or the reason for a failure. */
+const char *simulator_run(const struct player *player, uint64_t first_seed, uint64_t seeds);
+
+#endif

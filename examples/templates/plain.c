@@ -1,0 +1,144 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* NAME.c - a replicated state machine: a total that falls back to 0 ten seconds after the last addition.
+ *   add N   a command; the reply is the new total
+ *   get     a query; the reply is the total
+ * Every replica must compute the same, so use no static variables, clocks or files: see lockstep/machine.h. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include <lockstep/machine.h>
+
+#define NEVER   UINT64_MAX
+#define IDLE_NS UINT64_C(10000000000)
+
+/* The whole state. While this struct has no pointers, its bytes can be the snapshot. */
+struct state {
+    uint64_t total, reset_ns;
+};
+
+static int state_open(const struct lockstep_host *host, void **ret_machine)
+{
+    struct state *state = malloc(sizeof *state);
+    (void)host;
+    if (state == NULL) return -1;
+    *state = (struct state){.reset_ns = NEVER};
+    *ret_machine = state;
+    return 0;
+}
+
+static void refuse(struct lockstep_replies *replies, const char *why)
+{
+    replies->answer(replies, LOCKSTEP_REJECT, 1, why, strlen(why));
+}
+
+static void answer_total(const struct state *state, struct lockstep_replies *replies)
+{
+    char text[24];
+    snprintf(text, sizeof text, "%" PRIu64, state->total);
+    replies->answer(replies, LOCKSTEP_OK, 0, text, strlen(text));
+}
+
+static void on_command(struct state *state, const struct lockstep_command *command, struct lockstep_replies *replies)
+{
+    char text[32] = "", digits[10], rest;
+    if (command->payload_bytes < sizeof text) memcpy(text, command->payload, command->payload_bytes); /* no final 0 */
+    if (sscanf(text, "add %9[0-9] %c", digits, &rest) != 1) {
+        refuse(replies, "the only command is: add N, with up to 9 digits");
+        return;
+    }
+    state->total += strtoul(digits, NULL, 10);
+    state->reset_ns = command->time_ns + IDLE_NS;
+    answer_total(state, replies);
+}
+
+/* A tick may come although nothing is due. */
+static void on_tick(struct state *state, const struct lockstep_command *tick, struct lockstep_replies *replies)
+{
+    if (tick->time_ns < state->reset_ns) return;
+    *state = (struct state){.reset_ns = NEVER};
+    if (LOCKSTEP_HAS(replies, event))
+        replies->event(replies, "reset", strlen("reset"), "", 0); /* for `lockstep watch` */
+}
+
+static int state_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
+        if (command->kind == LOCKSTEP_FROM_CLIENT)
+            on_command(machine, command, replies);
+        else
+            on_tick(machine, command, replies);
+    }
+    return 0;
+}
+
+static int state_query(void *machine, uint64_t entity, const uint8_t *query, size_t bytes,
+                       struct lockstep_replies *replies)
+{
+    (void)entity;
+    if (bytes == strlen("get") && memcmp(query, "get", bytes) == 0)
+        answer_total(machine, replies);
+    else
+        refuse(replies, "the only query is: get");
+    return 0;
+}
+
+static uint64_t state_due_ns(void *machine)
+{
+    return ((const struct state *)machine)->reset_ns;
+}
+
+/* Replicas compare this, so let it depend on every field. */
+static struct lockstep_hash state_hash(void *machine)
+{
+    const struct state *state = machine;
+    return (struct lockstep_hash){state->total, state->reset_ns};
+}
+
+/* Commands go on while another thread writes the snapshot, so that thread gets a copy. */
+static int state_snapshot_begin(void *machine, void **ret_snapshot)
+{
+    struct state *copy = malloc(sizeof *copy);
+    if (copy == NULL) return -1;
+    *ret_snapshot = memcpy(copy, machine, sizeof *copy);
+    return 0;
+}
+
+static int state_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    (void)machine;
+    return writer->write(writer, snapshot, sizeof(struct state));
+}
+
+static void state_snapshot_end(void *machine, void *snapshot)
+{
+    (void)machine;
+    free(snapshot);
+}
+
+/* When you change struct state, raise the version below, and convert here if reader->version is older. */
+static int state_restore(void *machine, struct lockstep_reader *reader)
+{
+    for (size_t done = 0, count; done < sizeof(struct state); done += count)
+        if (reader->read(reader, (char *)machine + done, sizeof(struct state) - done, &count) != 0 || count == 0)
+            return -1;
+    return 0;
+}
+
+const struct lockstep_machine lockstep_machine = {
+    .size = sizeof(struct lockstep_machine),
+    .abi = LOCKSTEP_MACHINE_ABI,
+    .name = "NAME",
+    .version = "1",
+    .open = state_open,
+    .close = free,
+    .apply = state_apply,
+    .query = state_query,
+    .hash = state_hash,
+    .snapshot_begin = state_snapshot_begin,
+    .snapshot_write = state_snapshot_write,
+    .snapshot_end = state_snapshot_end,
+    .restore = state_restore,
+    .due_ns = state_due_ns,
+};

@@ -1,0 +1,143 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* mistaken_machine.c - a plain machine for test_kit.py, with the mistake that the variable MISTAKE names.
+ * `add N` adds, `mark` remembers the total, and `recall` and every query answer the remembered total. */
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+#include "lockstep/machine.h"
+
+struct state {
+    uint64_t total, mark;
+};
+
+static uint64_t static_mark;
+
+static bool makes(const char *mistake)
+{
+    return getenv("MISTAKE") != NULL && strcmp(getenv("MISTAKE"), mistake) == 0;
+}
+
+__attribute__((constructor)) static void load(void)
+{
+    if (makes("constructor")) abort();
+}
+
+static int open_state(const struct lockstep_host *host, void **ret)
+{
+    (void)host;
+    *ret = calloc(1, sizeof(struct state));
+    return makes("open") ? -3 : 0;
+}
+
+static uint64_t unwritten_number(void)
+{
+    uint64_t *volatile block = malloc(4096);
+    return block[300];
+}
+
+static void recall(const struct state *state, struct lockstep_replies *replies)
+{
+    char text[24];
+    snprintf(text, sizeof text, "%lu", makes("static") ? static_mark : state->mark);
+    replies->answer(replies, LOCKSTEP_OK, 0, text, strlen(text));
+}
+
+/* These mistakes need an `add` first, so a failure has at least two lines. */
+static void mark(struct state *state, struct lockstep_replies *replies)
+{
+    struct timespec now;
+    static_mark = state->mark = state->total;
+    if (state->total == 0) return;
+    clock_gettime(CLOCK_REALTIME, &now);
+    if (makes("crash")) abort();
+    if (makes("exit")) exit(3);
+    while (makes("hang")) nanosleep(&(struct timespec){.tv_sec = 1}, NULL);
+    if (makes("fatal")) replies->answer(replies, LOCKSTEP_FATAL, 9, "broken", 6);
+    if (makes("code")) replies->answer(replies, LOCKSTEP_REJECT, 0, "", 0);
+    for (int i = 0; i < 2 && makes("twice"); i++) recall(state, replies);
+    if (makes("address")) state->mark = (uintptr_t)state;
+    if (makes("clock")) replies->event(replies, "now", 3, &now, sizeof now);
+    if (makes("rand")) state->mark = (uint64_t)rand();
+    if (makes("unwritten")) state->mark = unwritten_number();
+    if (makes("print")) puts("marked");
+}
+
+static int apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
+{
+    struct state *state = machine;
+    uint64_t before = state->total;
+    for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
+        char text[32] = "";
+        memcpy(text, command->payload, command->payload_bytes % sizeof text);
+        if (!makes("batch")) before = state->total;
+        if (strncmp(text, "add ", 4) == 0)
+            state->total =
+                before + strtoul((makes("unterminated") ? (const char *)command->payload : text) + 4, NULL, 10);
+        if (strcmp(text, "mark") == 0) mark(state, replies);
+        if (strcmp(text, "recall") == 0) recall(state, replies);
+        if (makes("early")) break;
+    }
+    return 0;
+}
+
+static int query(void *machine, uint64_t entity, const uint8_t *text, size_t bytes, struct lockstep_replies *replies)
+{
+    struct state *state = machine;
+    (void)entity, (void)text, (void)bytes;
+    state->total += makes("query");
+    state->mark += makes("hidden query");
+    recall(state, replies);
+    return 0;
+}
+
+/* The mark is left out, so only replies show a wrong mark. */
+static struct lockstep_hash hash(void *machine)
+{
+    return (struct lockstep_hash){((struct state *)machine)->total, 0};
+}
+
+static int snapshot_begin(void *machine, void **ret)
+{
+    *ret = memcpy(malloc(sizeof(struct state)), machine, sizeof(struct state));
+    return 0;
+}
+
+static int snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
+{
+    if (makes("lossy")) ((struct state *)snapshot)->mark = 0;
+    return writer->write(writer, makes("unfrozen") ? machine : snapshot, sizeof(struct state));
+}
+
+static void snapshot_end(void *machine, void *snapshot)
+{
+    (void)machine;
+    free(snapshot);
+}
+
+static int restore(void *machine, struct lockstep_reader *reader)
+{
+    for (size_t done = 0, count; done < sizeof(struct state); done += count) {
+        if (done > 0 && makes("one read")) return -1;
+        reader->read(reader, (char *)machine + done, sizeof(struct state) - done, &count);
+    }
+    return 0;
+}
+
+const struct lockstep_machine lockstep_machine = {
+    .size = sizeof(struct lockstep_machine),
+    .abi = LOCKSTEP_MACHINE_ABI,
+    .name = "mistaken",
+    .version = "1",
+    .open = open_state,
+    .close = free,
+    .apply = apply,
+    .query = query,
+    .hash = hash,
+    .snapshot_begin = snapshot_begin,
+    .snapshot_write = snapshot_write,
+    .snapshot_end = snapshot_end,
+    .restore = restore,
+};

@@ -1,0 +1,185 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The author's kit: `machine new`, `run`, `check`, `test` and `graph`. The machines mistaken_*.c make the mistake that the
+variable MISTAKE names."""
+import json
+import pathlib
+import struct
+
+from harness import process, settings
+from harness.case import Case, main
+
+LINES = "add {1..9}\nmark\nrecall\n? mark\n"
+
+
+class KitCase(Case):
+    def machine(self, words, code=0, lines="", mistake=""):
+        """Run `lockstep machine WORDS`, and return its output followed by its errors."""
+        found, out, err = process.run([settings.PROGRAM, "machine", *words.split()], settings.patience(60),
+                                      {"MISTAKE": mistake}, self.directory, stdin=lines.encode())
+        self.assertEqual(found, code, f"{words}\n{out}{err}")
+        return out + err
+
+    def file(self, name):
+        return pathlib.Path(self.directory, name)
+
+    def build(self, kind, name=None, flags="-O0"):
+        self.file(f"{kind}.c").write_text((settings.SOURCE / "tests" / "system" / f"mistaken_{kind}.c").read_text())
+        self.machine(f"build --native {kind}.c --out {name or kind}.so --flags={flags}")
+
+    def exam(self, words, code, mistake="", skip="symbols", seed=None):
+        """The machines call getenv(), so their symbols are skipped. A diagnosis is only probable, so seeds vary only at full length."""
+        seed = seed or (self.seed() if settings.FULL else 1)
+        return json.loads(self.machine(f"test --length 40 {words} --skip {skip} --seed {seed} -o json",
+                                       code, LINES, mistake))
+
+    def finds(self, words, mistake, probe, sentence, lines_max):
+        with self.subTest(words=words, mistake=mistake):
+            failure = self.exam(f"{words} --rounds 500", 1, mistake)["failure"]
+            self.assertEqual(failure["probe"], probe, failure)
+            self.assertIn(sentence, failure["text"] + failure["advice"], failure)
+            self.assertLessEqual(len(failure["lines"]), lines_max, failure)
+
+
+class Commands(KitCase):
+    def test_run_shows_replies_events_jobs_and_timers(self):
+        self.build("entities")
+        out = self.machine("run entities.so", lines="# a comment\n? .list\npoll/1 start\n+ 1h\npoll/1 vote weight=4\n"
+                           ".work thanks\n.work other\n+ 1h\npoll/1 start\npoll/2 start\n++ 3h\n")
+        for part in ["> ? .list\nnone\n", "  * a job waits in the queue thanks\n",
+                     "open weight=7\n  * poll/1  open  sum=7  timer in 30m", "of voter/1: vote weight=1\nok\n",
+                     "no job waits\n> + 1h\ntick at 90m\n  * poll/1  closed  sum=7\n> poll/1 start\nrefused (code 1000)",
+                     "tick at 5h\n  * poll/2  closed"]:
+            self.assertIn(part, out)
+
+    def test_run_keeps_the_state_after_a_crash_or_a_hang(self):
+        self.build("machine")
+        out = self.machine("run machine.so --patience 2s", 1, "add 1\nmark\nrecall\n", "hang")
+        self.assertIn("> recall\n0\nlockstep: line 2: apply() hangs", out)
+        self.build("entities")
+        out = self.machine("run entities.so", 1, "poll/1 start\n+ 2h\n? poll/1\n", "timer")
+        self.assertIn("> ? poll/1\npoll/1  open  sum=3", out)
+        self.assertIn("line 2: in a tick, a handler crashed: Aborted", out)
+
+    def test_run_takes_bytes_and_keeps_the_machines_output_out_of_json(self):
+        self.build("machine")
+        *objects, last = self.machine("run machine.so -o json", 0, "% 616464 20 37\nmark\n? % 00\n", "print").splitlines()
+        self.assertEqual([(o["kind"], o["reply"]) for o in map(json.loads, objects)],
+                         [("command", ""), ("command", ""), ("query", "7")])
+        self.assertEqual(last, "marked")
+
+    def test_check_names_symbols_and_survives_damaged_sections(self):
+        self.build("machine")
+        remarks = json.loads(self.machine("check machine.so -o json", 1))["remarks"]
+        self.assertEqual({r["name"]: (r["level"], *sorted(r["symbols"].split(", "))) for r in remarks},
+                         {"clock": ("error", "clock_gettime", "nanosleep"), "random": ("error", "rand"),
+                          "host": ("error", "getenv"), "output": ("warning", "puts"), "statics": ("warning", "static_mark")})
+        content = bytearray(self.file("machine.so").read_bytes())
+        for section in range(struct.unpack_from("<Q", content, 40)[0], len(content), 64):
+            struct.pack_into("<QQ", content, section + 24, len(content) - 3, 2**64 - 1)  # offset and size
+        self.file("machine.so").write_bytes(content)
+        self.machine("check machine.so")
+
+    def test_graph_has_an_arrow_for_each_rule(self):
+        self.build("entities")
+        out = self.machine("graph entities.so")
+        for arrow in ['"poll/open" -> "poll/open" [label="vote\\nstart"]', '"poll/open" -> "poll/closed" [label="after 90m"',
+                      '"poll/any phase" -> "poll/lost" [label="returned start"', '"voter/ready" -> "voter/ready"']:
+            self.assertIn(arrow, out)
+        self.assertEqual(out.count("->"), 5)
+        self.assertEqual(json.loads(self.machine("graph entities.so -o json").splitlines()[0]),
+                         {"type": "poll", "phase": "new", "kind": "message", "message": "start", "next": "open"})
+
+    def test_correct_machines_pass(self):
+        self.build("machine")
+        self.exam("machine.so - --rounds 2", 0)
+        self.build("entities")
+        report = self.exam("entities.so --from entities.so --rounds 1", 0)
+        self.assertIn({"type": "poll", "phase": "lost"}, report["unreached"])
+        self.assertGreater(report["dead_letters"], 0)
+
+    def test_the_lines_of_a_failure_can_be_run(self):
+        self.build("machine")
+        lines = self.machine("test machine.so -", 1, LINES, "crash").split("\n\n")[1]
+        self.assertIn("line 2: apply() crashed: Aborted", self.machine("run machine.so", 1, lines, "crash"))
+
+    def test_wrong_input_is_explained(self):
+        self.build("machine")
+        self.file("taken.txt").touch()
+        for words, lines, sentence in [
+                ("new Big", "", "use 1 to 31"), ("new taken --plain", "", "taken.txt: File exists"),
+                ("run machine.c", "", "machine build"), ("check none.so", "", "No such file"),
+                ("run machine.so", "% 6\n", "line 1: behind %"), ("graph machine.so", "", "only entities"),
+                ("test machine.so", "", "name a file"), ("test machine.so -", "\n+ soon\n", "line 2: behind +"),
+                ("test machine.so -", "", "has no commands"), ("test machine.so - --skip all", LINES, "choose from"),
+                ("test machine.so - --from kv", LINES, "no version of `mistaken`")]:
+            self.assertIn(sentence, self.machine(words, 2, lines))
+        self.assertFalse(self.file("taken.c").exists())
+        self.assertIn("loading the file crashed", self.machine("check machine.so", 2, mistake="constructor"))
+
+
+class Mistakes(KitCase):
+    def test_each_mistake_of_a_plain_machine_is_found_and_named(self):
+        self.build("machine")
+        self.finds("machine.so - --patience 2s", "hang", "crashes", "apply() hangs", 4)
+        for row in [("open", "crashes", "open() returned -3", 0), ("exit", "crashes", "exit(3)", 2),
+                    ("fatal", "crashes", "FATAL, code 9: broken", 2), ("code", "crashes", "REJECT 1 or more", 2),
+                    ("twice", "crashes", "answered twice", 2), ("early", "crashes", "returned before", 1),
+                    ("address", "processes", "address", 3), ("clock", "processes", "an event differs", 2),
+                    ("rand", "processes", "rand()", 3), ("unwritten", "processes", "has not written", 3),
+                    ("unterminated", "processes", "no final 0", 1), ("query", "queries", "must only read", 1),
+                    ("hidden query", "queries", "the reply differs", 2), ("batch", "batches", "where a batch ends", 2),
+                    ("lossy", "snapshots", "loses a part", 3), ("one read", "snapshots", "in a loop", 1),
+                    ("static", "snapshots", "static variable", 3), ("unfrozen", "snapshots", "does not freeze", 2)]:
+            self.finds("machine.so -", *row)
+
+    def test_each_mistake_of_entities_is_found_without_a_file(self):
+        self.build("entities")
+        for row in [("timer", "crashes", "a handler crashed", 8), ("fault", "faults", "poll has a fault: too heavy", 2),
+                    ("static", "snapshots", "static variable", 4)]:
+            self.finds("entities.so", *row)
+        self.finds("entities.so", "order", "order", "an entity differs", 20)  # the order also depends on the position
+
+    def test_versions_are_compared(self):
+        self.build("entities")
+        for name, flags in [("narrow", "-DSUM_TYPE=uint32_t"), ("renamed", "-DSUM=total"), ("changed", "-DBONUS=1")]:
+            self.build("entities", name, flags)
+        others = "symbols,processes,snapshots,order"
+        self.file("lines").write_text("poll/1 start\n" + 9 * "poll/1 vote weight=1\n")
+        for name, sentence in [("narrow", "cannot go on"), ("renamed", "renamed field"), ("changed", "behave differently")]:
+            failure = self.exam(f"{name}.so lines --from entities.so --rounds 8", 1, skip=others)["failure"]
+            self.assertIn(sentence, failure["advice"], failure)
+        self.exam("changed.so --from entities.so --rounds 1", 0, skip=others + ",answers")
+        self.exam("entities.so --from narrow.so --rounds 1", 0, skip=others)
+
+    def test_a_seed_repeats_its_test(self):
+        self.build("entities")
+        first, again, other = (self.exam("entities.so", 1, "fault", seed=seed) for seed in (1, 1, 2))
+        self.assertEqual(first, again)
+        self.assertNotEqual(first["failure"], other["failure"])
+
+    def test_symbols_fail_a_test_that_found_nothing_else(self):
+        self.build("machine")
+        self.assertIn("FAILED  symbols", self.machine("test machine.so - --rounds 1", 1, LINES))
+
+
+class Starters(KitCase):
+    def follow(self, words, lines):
+        """Run the first commands that `machine new` prints, and return the output of `machine run`."""
+        steps = json.loads(self.machine(f"new {words} -o json"))["next"]
+        build, run, test = (step.removeprefix("machine ") for step in steps[:3])
+        self.assertNotIn("warning", self.machine(build))
+        out = self.machine(f"{test} --rounds 2 --simulate 1 --seed 1")
+        self.assertNotIn("warning", out)
+        self.assertIn("1 seeds, 0 failed", out)
+        return self.machine(run, lines=lines)
+
+    def test_new_entities_build_pass_and_run(self):
+        self.assertIn("tick at 10s\n  * tally/1  closed  total=5", self.follow("tally", "tally/1 add amount=5\n+ 10s\n"))
+
+    def test_a_new_plain_machine_builds_passes_and_runs(self):
+        self.assertEqual(self.follow("sum --plain", "add 5\n+ 10s\n? get\n"),
+                         "> add 5\n5\n> + 10s\ntick at 10s\n  * reset\n> ? get\n0\n")
+
+
+if __name__ == "__main__":
+    main()
