@@ -43,7 +43,8 @@ struct command_applied {
     raft_index index;
     struct lockstep_hash state;
     uint64_t time_ns;
-    bool there, has_state, is_tick;
+    struct event_hashes events;
+    bool there, has_state, has_events, is_tick;
 };
 
 /* said: the highest values that a node acked to a peer in a term. asked: the newest round that a leader started. */
@@ -988,6 +989,23 @@ log_position checks_applied_last(const struct world *world)
 uint64_t checks_applied_time_ns(const struct world *world)
 {
     return ITEM(world->truth->applied, world->truth->applied_last, struct command_applied)->time_ns;
+}
+
+void checks_events(struct member *m, log_position position, struct event_hashes events)
+{
+    struct command_applied *applied = ITEM(m->world->truth->applied, position, struct command_applied);
+    if (applied->has_events && applied->events.of[0] != events.of[0])
+        world_violated(m->world,
+                       "A8: n%u's machine adds other events at position %llu than others did: is it deterministic?",
+                       m->i + 1, (unsigned long long)position);
+    applied->has_events = true;
+    applied->events = events;
+}
+
+const struct event_hashes *checks_events_of(const struct world *world, log_position position)
+{
+    const struct command_applied *applied = ITEM(world->truth->applied, position, struct command_applied);
+    return applied->has_events ? &applied->events : NULL;
 }
 
 void checks_state(struct member *m, log_position position, struct lockstep_hash hash)

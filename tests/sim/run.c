@@ -143,7 +143,7 @@ static void run_until_progress(struct world *world, const char *whose)
     world->timers_end_ns = checks_applied_time_ns(world) + SIM_S;
     end_ns = world->now_ns + bound_ns(world);
     while (!(clients_idle(world) && level(world) && log_is_on_time(world) && observers_level(world) &&
-             !timers_wait(world)) &&
+             !timers_wait(world) && watchers_level(world)) &&
            world_step(world, end_ns)) {
     }
     if (!log_is_on_time(world))
@@ -154,6 +154,9 @@ static void run_until_progress(struct world *world, const char *whose)
                        whose, (unsigned long long)(bound_ns(world) / SIM_S));
     if (!clients_idle(world) || !level(world))
         world_violated(world, "%s are not level after %llu s though nothing is broken any more", whose,
+                       (unsigned long long)(bound_ns(world) / SIM_S));
+    if (!watchers_level(world))
+        world_violated(world, "A21: a watcher of %s is not level after %llu s", whose,
                        (unsigned long long)(bound_ns(world) / SIM_S));
     if (timers_wait(world))
         world_violated(world, "L8: a timer of %s is still due after %llu s", whose,

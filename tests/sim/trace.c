@@ -74,6 +74,7 @@ static const struct {
     [TRACE_REQUEST] = {"operator asks", {"action", "version", "confirmed", "done", "error"}},
     [TRACE_DECISION] = {"DECISION", {"kind", "index", "at", "position", "version"}},
     [TRACE_PHASE] = {"PHASE", {"phase"}},
+    [TRACE_WATCHED] = {"watched", {"watcher", "position", "number", "last", "error"}},
 };
 
 static uint64_t mix(uint64_t hash, uint64_t number)

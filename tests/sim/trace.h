@@ -75,6 +75,7 @@ enum trace_kind {
     TRACE_REQUEST,
     TRACE_DECISION,
     TRACE_PHASE,
+    TRACE_WATCHED,
     TRACE_KINDS,
 };
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* witness.c - sits between runner and machine, and passes every call through. The witness reports to checks.c each
- * command and reply, each query, and the state's hash after each batch and each snapshot.
+ * command with its reply and events, each query, and the state's hash after each batch and each snapshot.
  * The witness also makes versions out of any machine, by adding a state of its own to hash and snapshots. Every other
  * version runs the second file, if there is such a file.
  * The witness lets calls fail as defects.c decides, but never while the real machine is in a call. */
@@ -35,6 +35,8 @@ struct witness {
     struct lockstep_batch batch, *outer_batch;
     struct lockstep_replies replies, *outer_replies;
     const struct lockstep_command *command; /* taken and not answered */
+    bool reports_events;                    /* a command that counts is taken and not finished */
+    struct event_hashes events;
     uint64_t query_hash;
     enum failure failure; /* of the command that was kept from the real machine */
 };
@@ -143,6 +145,8 @@ static bool witness_fails(const struct witness *w, enum machine_call call)
 static int witness_fail_command(enum failure failure, struct lockstep_replies *replies)
 {
     static uint8_t wrong[LOCKSTEP_REPLY_BYTES_MAX + 1];
+    if (failure != FAILURE_NONE)
+        replies->event(replies, "failed", strlen("failed"), NULL, 0); /* no watcher may see this */
     if (failure == FAILURE_TWO_ANSWERS || failure == FAILURE_CRASH_AFTER_ANSWER)
         replies->answer(replies, LOCKSTEP_OK, 0, wrong, 1);
     switch (failure) {
@@ -181,6 +185,9 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     struct witness *w = of_batch(batch);
     if (w->command != NULL) checks_applied(w->m, w->command, LOCKSTEP_OK, 0, NULL, 0); /* not answered: an empty OK */
     w->command = NULL;
+    if (w->reports_events) checks_events(w->m, w->state.position, w->events);
+    w->reports_events = false;
+    w->events = (struct event_hashes){{0}};
     const struct lockstep_command *command = w->failure == FAILURE_NONE ? w->outer_batch->next(w->outer_batch) : NULL;
     if (command == NULL) return NULL;
     bool counts = witness_counts(w, command->position);
@@ -189,6 +196,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     w->failure = witness_failure(w, CALL_APPLY, command->position);
     if (w->failure != FAILURE_NONE) return NULL;
     if (counts) w->command = command;
+    w->reports_events = counts;
     if (command_is_tick(command->kind)) w->tick_ns = command->time_ns;
     witness_advance(w, command->position);
     return command;
@@ -208,13 +216,22 @@ static void answer(struct lockstep_replies *replies, enum lockstep_outcome outco
     w->outer_replies->answer(w->outer_replies, outcome, code, bytes, count);
 }
 
+static void event(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
+                  size_t count)
+{
+    struct witness *w = of_replies(replies);
+    watchers_hash_event(&w->events, (struct lockstep_payload){name, name_bytes},
+                        (struct lockstep_payload){bytes, count});
+    w->outer_replies->event(w->outer_replies, name, name_bytes, bytes, count);
+}
+
 static int witness_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     struct witness *w = machine;
     w->outer_batch = batch;
     w->outer_replies = replies;
     w->batch = (struct lockstep_batch){.size = sizeof w->batch, .next = next, .peek = peek};
-    w->replies = (struct lockstep_replies){.size = sizeof w->replies, .answer = answer};
+    w->replies = (struct lockstep_replies){.size = sizeof w->replies, .answer = answer, .event = event};
     w->command = NULL;
     log_position before = w->state.position;
     int rc = w->inner_table->apply(w->inner, &w->batch, &w->replies);

@@ -104,6 +104,7 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
     clients_open(world);
     keeper_open(world);
     observers_open(world);
+    watchers_open(world);
 }
 
 void world_close(struct world *world)
@@ -419,7 +420,7 @@ static uint64_t thread_due(const struct member *m, enum node_thread thread)
     return local_ns < due_ns ? local_ns : due_ns;
 }
 
-enum { DUE_NOTHING, DUE_THREAD, DUE_START, DUE_CALL, DUE_CLIENTS, DUE_KEEPER, DUE_OBSERVERS, DUE_FAULTS };
+enum { DUE_NOTHING, DUE_THREAD, DUE_START, DUE_CALL, DUE_CLIENTS, DUE_KEEPER, DUE_OBSERVERS, DUE_WATCHERS, DUE_FAULTS };
 
 struct due {
     uint64_t at_ns;
@@ -452,6 +453,7 @@ static struct due next_due(struct world *world)
     earlier(&due, clients_next_ns(world), DUE_CLIENTS, NULL, 0);
     earlier(&due, keeper_next_ns(world), DUE_KEEPER, NULL, 0);
     earlier(&due, observers_next_ns(world), DUE_OBSERVERS, NULL, 0);
+    earlier(&due, world->watchers_due_ns, DUE_WATCHERS, NULL, 0);
     earlier(&due, world->faults_next_ns, DUE_FAULTS, NULL, 0);
     return due;
 }
@@ -478,6 +480,7 @@ bool world_step(struct world *world, uint64_t end_ns)
     case DUE_CLIENTS: clients_work(world); break;
     case DUE_KEEPER: keeper_work(world); break;
     case DUE_OBSERVERS: observers_work(world); break;
+    case DUE_WATCHERS: watchers_work(world); break;
     case DUE_FAULTS: faults_work(world); break;
     default: lk_unreachable();
     }

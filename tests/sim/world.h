@@ -11,6 +11,7 @@
  *   life.c       a majority is lost for good, and a survivor goes on alone
  *   memory.c     shared memory between the nodes of one host
  *   observers.c  processes that follow a node's committed commands
+ *   watchers.c   clients that follow the events, at any node
  *   clients.c    the clients' requests, answers and histories
  *   keeper.c     a client that only keeps its session alive
  *   witness.c    sits between runner and machine, and sees every command and reply
@@ -125,6 +126,21 @@ struct keeper {
     uint64_t number;  /* counts the keeper's sessions; answers about an earlier session are ignored */
 };
 
+/* The events of a command, in order: a hash for each prefix that watchers use. The first prefix is empty. */
+enum { SIM_WATCHERS_MAX = 3, SIM_PREFIXES = 2 };
+struct event_hashes {
+    uint64_t of[SIM_PREFIXES];
+};
+
+struct watcher {
+    struct history_cursor cursor;
+    unsigned prefix, node, life;
+    uint64_t starts; /* member.starts of the node when the watcher came; 0 = the watcher has not asked that node yet */
+    log_position checked;     /* the last command whose entries are complete */
+    struct event_hashes seen; /* of the next command */
+    unsigned seen_count;
+};
+
 /* Leases (A13). lease_rounds records when a leader's newest rounds began. lease_promise records the leader to which a
  * voter has promised to elect no other node, and until when. */
 enum { SIM_LEASE_ROUNDS = 64, SIM_TRANSFER_TERMS = 16 };
@@ -228,6 +244,7 @@ enum count {
     COUNT_CONVERSIONS,
     COUNT_TICKS,
     COUNT_TICKS_AFTER_SKIP,
+    COUNT_WATCHED,
     COUNTS,
 };
 
@@ -251,6 +268,9 @@ struct world {
     struct workload *workload;
 
     struct keeper keeper;
+    struct watcher watchers[SIM_WATCHERS_MAX];
+    unsigned watcher_count;
+    uint64_t watchers_due_ns;
     struct client clients[SIM_CLIENTS_MAX];
     bool clients_rest;      /* no new operations */
     uint64_t timers_end_ns; /* while clients rest: timers after this log time get no tick, so that the log has an end */
@@ -383,6 +403,12 @@ void observers_work(struct world *world);
 /* Whether every observer of a node that must catch up has received all committed commands. */
 bool observers_level(const struct world *world);
 
+/* watchers.c */
+void watchers_open(struct world *world);
+void watchers_work(struct world *world);
+bool watchers_level(const struct world *world); /* whether every watcher has passed all applied commands */
+void watchers_hash_event(struct event_hashes *hashes, struct lockstep_payload name, struct lockstep_payload content);
+
 /* clients.c */
 void clients_open(struct world *world);
 void clients_close(struct world *world);
@@ -495,6 +521,10 @@ void checks_skipped(struct member *m, log_position last, log_position next);
 /* A machine applied a command. Every machine must apply the same command at that position, with the same reply. */
 void checks_applied(struct member *m, const struct lockstep_command *command, int outcome, int32_t code,
                     const void *reply, size_t reply_bytes);
+/* The machine has finished that command. Every machine must have added the same events. */
+void checks_events(struct member *m, log_position position, struct event_hashes events);
+/* The events of a command; NULL = no machine has applied this position, or a decision has taken the result back. */
+const struct event_hashes *checks_events_of(const struct world *world, log_position position);
 void checks_state(struct member *m, log_position position, struct lockstep_hash hash);
 void checks_snapshot(struct member *m, log_position position, int error);
 /* A8: behind the same position, every machine must give the same result for the same question. `does` words the question. */
