@@ -46,6 +46,7 @@ void defects_break_command(struct member *m, uint64_t until_ns)
         .call = CALL_APPLY, .awaits_command = true, .nodes = EVERY, .versions = EVERY, .until_ns = SIM_NEVER};
     for (unsigned i = 0; i < SIM_DEFECTS_MAX; i++)
         if (world->defects[i].awaits_command && world->defects[i].until_ns > world->now_ns) return;
+    defect.awaits_tick = world->tables[0].due_ns != NULL && random_chance(&world->random, 1, 2);
     switch (random_below(&world->random, 8)) {
     case 0: defect.nodes = 1u << m->i; break;
     case 1: defect.nodes &= ~(1u << m->i); break;
@@ -97,8 +98,9 @@ void defects_break_file(struct member *m)
 }
 
 enum failure defects_failure(const struct member *m, unsigned version, bool is_trial, enum machine_call call,
-                             log_position position)
+                             const struct lockstep_command *command)
 {
+    log_position position = command != NULL ? command->position : 0;
     struct world *world = m->world;
     if (version == SIM_VERSION_BROKEN || (version == SIM_VERSION_PASSES_TRIALS && !is_trial)) return FAILURE_CRASH;
     enum failure failure = FAILURE_NONE;
@@ -106,6 +108,7 @@ enum failure defects_failure(const struct member *m, unsigned version, bool is_t
     if (is_new) world->given_last = position;
     for (struct defect *d = world->defects; d < world->defects + SIM_DEFECTS_MAX; d++) {
         if (d->call != call || d->until_ns <= world->now_ns || (d->awaits_command && !is_new)) continue;
+        if (d->awaits_tick && !command_is_tick(command->kind)) continue;
         if (d->awaits_command) d->position = position;
         d->awaits_command = false;
         if ((d->nodes >> m->i & 1) == 0 || (d->versions >> version & 1) == 0 || (is_trial && d->spares_trials))

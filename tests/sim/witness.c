@@ -118,14 +118,15 @@ static void witness_audit(const struct witness *w)
     w->inner_table->snapshot_end(w->inner, frozen);
 }
 
-static enum failure witness_failure(const struct witness *w, enum machine_call call, log_position position)
+static enum failure witness_failure(const struct witness *w, enum machine_call call,
+                                    const struct lockstep_command *command)
 {
     struct world *world = w->m->world;
     if (!world->plan.troubles_machine || sim_process_self() == NULL) return FAILURE_NONE;
-    enum failure failure = defects_failure(w->m, w->state.version, w->is_trial, call, position);
+    enum failure failure = defects_failure(w->m, w->state.version, w->is_trial, call, command);
     if (failure == FAILURE_NONE) return failure;
-    trace_event(&world->trace, world->now_ns, w->m->i, TRACE_FAILURE, call, failure, position, w->state.version + 1,
-                w->is_trial);
+    trace_event(&world->trace, world->now_ns, w->m->i, TRACE_FAILURE, call, failure,
+                command != NULL ? command->position : 0, w->state.version + 1, w->is_trial);
     world->counts[COUNT_FAILURES]++;
     if (failure != FAILURE_SLOW) return failure;
     sim_host_block(&w->m->host, NODE_MACHINE, random_below(&world->random, world->plan.patience_ns));
@@ -135,7 +136,7 @@ static enum failure witness_failure(const struct witness *w, enum machine_call c
 /* Crash or hang, or return whether this call must return an error. */
 static bool witness_fails(const struct witness *w, enum machine_call call)
 {
-    enum failure failure = witness_failure(w, call, 0);
+    enum failure failure = witness_failure(w, call, NULL);
     if (failure == FAILURE_CRASH) sim_process_crash();
     if (failure == FAILURE_HANG) sim_process_hang();
     return failure != FAILURE_NONE;
@@ -193,7 +194,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     bool counts = witness_counts(w, command->position);
     if (counts) checks_skipped(w->m, w->state.position, command->position);
     if (counts) decided_check_given(w->m, w->state.version, command);
-    w->failure = witness_failure(w, CALL_APPLY, command->position);
+    w->failure = witness_failure(w, CALL_APPLY, command);
     if (w->failure != FAILURE_NONE) return NULL;
     if (counts) w->command = command;
     w->reports_events = counts;

@@ -219,6 +219,7 @@ struct defect {
     unsigned nodes, versions; /* a bit for each */
     log_position position;    /* 0 = any */
     bool awaits_command;      /* `position` will be the next command that no machine was given before */
+    bool awaits_tick;         /* that command must be a tick */
     bool at_replay;           /* only for commands that the host has applied before */
     bool once, spares_trials;
 };
@@ -452,9 +453,9 @@ void defects_break_call(struct member *m, uint64_t until_ns);
 void defects_break_command(struct member *m, uint64_t until_ns);
 void defects_break_file(struct member *m);
 bool defects_file_is_intact(const struct member *m, unsigned version);
-/* How this call fails. The position is 0 outside apply(). */
+/* How this call fails. The command is NULL outside apply(). */
 enum failure defects_failure(const struct member *m, unsigned version, bool is_trial, enum machine_call call,
-                             log_position position);
+                             const struct lockstep_command *command);
 /* Whether no replica has applied this command, and none will without a decision. */
 bool defects_stop_everybody(const struct world *world, log_position position);
 /* End all defects but those that the cluster must get past. */
