@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// A small client of a lockstep cluster on grpc-js: propose and query, redirects followed, every command applied once.
+// A small client of a lockstep cluster on grpc-js: propose, query and watch, redirects followed, every command applied once.
 // The client opens a session and numbers the commands. A command with an unknown outcome is resent with the same number
 // to the current leader; the cluster applies the command once and repeats the first answer. So OutcomeUnknown is left
 // for commands that have no answer at the timeout. Only the trailer `lockstep-outcome: not-appended` proves that an
@@ -26,6 +26,7 @@ const definition = loader.loadSync('lockstep/v1/lockstep.proto', {
 const v1 = grpc.loadPackageDefinition(definition).lockstep.v1;
 
 const ATTEMPT = 2000; // milliseconds to wait for an answer before trying another node
+const SILENCE = 3000; // milliseconds after which a watch leaves a node that sends nothing
 const FINAL = [grpc.status.INVALID_ARGUMENT, grpc.status.UNIMPLEMENTED, grpc.status.OUT_OF_RANGE,
   grpc.status.ALREADY_EXISTS, grpc.status.NOT_FOUND]; // a retry would be refused too
 
@@ -43,6 +44,75 @@ class Refused extends Error { // the machine refused the request with its own co
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
+class Gone extends Error { // no node keeps the next event of a watch: read the state anew, and begin another watch
+  constructor(oldest) {
+    super(`the events are no longer kept; the oldest position is ${oldest}`);
+    this.oldest = String(oldest);
+  }
+}
+
+// Events for one `for await`, in order and each once. `bookmark` is the place behind the last event that was taken.
+class Watch {
+  constructor(client, request, bookmark) {
+    Object.assign(this, { client, request, bookmark, call: null, attempts: 0, closed: false });
+  }
+
+  async* [Symbol.asyncIterator]() {
+    try {
+      for (let response = this.first; response && !this.closed; response = await this.response(Infinity)) {
+        for (const event of response.events) {
+          this.bookmark = { clusterId: response.next.clusterId, position: event.position, number: event.number + 1 };
+          yield event;
+        }
+        this.bookmark = response.next;
+      }
+    } finally {
+      this.close();
+    }
+  }
+
+  close() {
+    this.closed = true;
+    this.client.watches.delete(this);
+    if (this.call) this.call.cancel();
+  }
+
+  // Resolves to the next response of the running call, or of a new call to the next node; to nothing if that node fails.
+  async receive() {
+    if (this.call === null) {
+      const { endpoints } = this.client;
+      const stub = await this.client.connected(endpoints[this.attempts++ % endpoints.length], 1000);
+      if (stub === null || this.closed) return null;
+      this.call = stub.Watch({ ...this.request, start: this.bookmark });
+      this.responses = this.call[Symbol.asyncIterator]();
+    }
+    const patience = setTimeout(() => this.call.cancel(), SILENCE);
+    return (await this.responses.next().finally(() => clearTimeout(patience))).value;
+  }
+
+  // Resolves to the next response from any node; to null if the watch was closed.
+  async response(end) {
+    let why = 'no endpoint answers';
+    const oldest = []; // of the nodes that have refused the position; another node may keep more
+    while (!this.closed) {
+      try {
+        const response = await this.receive();
+        if (response && response.events.length === 0) this.bookmark = response.next;
+        if (response) return response;
+      } catch (error) {
+        why = error.message;
+        if (error.code === grpc.status.OUT_OF_RANGE) oldest.push(BigInt(error.metadata.get('lockstep-position')[0]));
+        else if (FINAL.includes(error.code)) throw new NotApplied(why);
+      }
+      this.call = null;
+      if (oldest.length === this.client.endpoints.length) throw new Gone(oldest.reduce((a, b) => (a < b ? a : b)));
+      if (Date.now() >= end) throw new NotApplied(why);
+      await sleep(50);
+    }
+    return null;
+  }
+}
+
 class Client {
   // endpoints: ['HOST:PORT', ...]; timeout: milliseconds for one call, everything included
   constructor(endpoints, timeout = 10000) {
@@ -50,6 +120,7 @@ class Client {
     this.timeout = timeout;
     this.current = endpoints[0];
     this.stubs = new Map();
+    this.watches = new Set();
     this.named = null; // the leader that a node named most recently
     this.forwards = false; // true if the leader is unreachable, so another node must forward requests
     this.session = null; // a promise of {id, window, next, running, waiting, timer}
@@ -96,7 +167,17 @@ class Client {
     }
   }
 
+  // Resolves to a Watch of the events whose names begin with `prefix`, once a node serves it. start: a bookmark; null =
+  // from now on. The watch goes on at the other endpoints if a node fails. It throws Gone or NotApplied.
+  async watch(prefix = '', start = null, commands = false) {
+    const watch = new Watch(this, { prefix: Buffer.from(prefix), commands }, start);
+    watch.first = await watch.response(Date.now() + this.timeout);
+    this.watches.add(watch);
+    return watch;
+  }
+
   async close() {
+    for (const watch of this.watches) watch.close();
     const session = await Promise.resolve(this.session).catch(() => null);
     if (session) {
       this.ended(session);
@@ -217,4 +298,4 @@ class Client {
   }
 }
 
-module.exports = { Client, NotApplied, OutcomeUnknown, ReplyGone, Refused, Skipped };
+module.exports = { Client, Gone, NotApplied, OutcomeUnknown, ReplyGone, Refused, Skipped };

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A small client of a lockstep cluster on grpcio: propose and query, redirects followed, every command applied once.
+"""A small client of a lockstep cluster on grpcio: propose, query and watch, redirects followed, every command applied once.
 
 Copy this file into your project. You need python3-grpcio, python3-protobuf (Debian) and the stubs (see stubs.py).
 
@@ -19,6 +19,7 @@ pb, rpc = stubs.load()
 OPTIONS = [("grpc.enable_retries", 0)]  # this client does its own retries
 NO_FORWARD = [("lockstep-forward", "no")]  # a follower names the leader instead
 ATTEMPT = 2.0  # seconds to wait for an answer before trying another node
+SILENCE = 3.0  # seconds after which a watch leaves a node that sends nothing
 FINAL = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.OUT_OF_RANGE,
          grpc.StatusCode.ALREADY_EXISTS, grpc.StatusCode.NOT_FOUND)  # a retry would be refused too
 
@@ -45,6 +46,85 @@ class Refused(Exception):
     def __init__(self, code, reply):
         super().__init__(f"refused with code {code}: {reply.decode(errors='replace')}")
         self.code, self.reply = code, reply
+
+
+class Gone(Error):
+    """No node keeps the next event of a watch. Read the state anew, and begin another watch."""
+
+    def __init__(self, oldest):
+        super().__init__(f"the events are no longer kept; the oldest position is {oldest}")
+        self.oldest = oldest
+
+
+class Watch:
+    """An iterator of Events, in order and each once. `bookmark` is the place behind the last event that was taken."""
+
+    def __init__(self, client, request):
+        self._client, self._request = client, request
+        self._call, self._attempts, self._closed = None, 0, False
+        self.bookmark = request.start
+        self._events = self._unpack(self._response(time.monotonic() + client.timeout))
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        return next(self._events)
+
+    def close(self):
+        """End the iteration. Any thread may call this."""
+        self._closed = True
+        if call := self._call:
+            call.cancel()
+
+    def _unpack(self, response):
+        while response:
+            for event in response.events:
+                self.bookmark = pb.Bookmark(cluster_id=response.next.cluster_id, position=event.position,
+                                            number=event.number + 1)
+                yield event
+            self.bookmark = response.next
+            response = self._response(float("inf"))
+
+    def _receive(self):
+        """Return the next response of the running call, or of a new call to the next node. None: that node has failed."""
+        if self._call is None:
+            endpoints = self._client.endpoints
+            channel = self._client._connected(endpoints[self._attempts % len(endpoints)], 1.0)
+            self._attempts += 1
+            if channel is None:
+                return None
+            self._request.start.CopyFrom(self.bookmark)
+            self._call = rpc.LockstepStub(channel).Watch(self._request)
+        patience = threading.Timer(SILENCE, self._call.cancel)
+        patience.start()
+        try:
+            return next(self._call, None)
+        finally:
+            patience.cancel()
+
+    def _response(self, end):
+        """Return the next response from any node; None if the watch or its client was closed."""
+        why, oldest = "no endpoint answers", []
+        while not (self._closed or self._client.closed.is_set()):
+            try:
+                if response := self._receive():
+                    if not response.events:
+                        self.bookmark = response.next
+                    return response
+            except grpc.RpcError as error:
+                why = error.details()
+                if error.code() == grpc.StatusCode.OUT_OF_RANGE:  # another node may keep more
+                    oldest.append(int(dict(error.trailing_metadata())["lockstep-position"]))
+                elif error.code() in FINAL:
+                    raise Error(why) from error
+            self._call = None
+            if len(oldest) == len(self._client.endpoints):
+                raise Gone(min(oldest))
+            if time.monotonic() >= end:
+                raise Error(why)
+            time.sleep(0.05)
+        return None
 
 
 class Attempts:
@@ -106,6 +186,11 @@ class Client:
             return self._answer(self._run("Query", request, time.monotonic() + self.timeout, attempts))
         except (grpc.RpcError, OutcomeUnknown) as error:  # a query never changes the state
             raise Error(attempts.why) from error
+
+    def watch(self, prefix=b"", start=None, commands=False):
+        """Return a Watch of the events whose names begin with `prefix`, once a node serves it. start: a Bookmark; None =
+        from now on. The watch goes on at the other endpoints if a node fails. It raises Gone or Error."""
+        return Watch(self, pb.WatchRequest(prefix=prefix, start=start, commands=commands))
 
     def close(self):
         self.closed.set()
