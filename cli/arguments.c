@@ -83,6 +83,8 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
     if (code == EXIT_NOT_READY) advice = "nothing was changed; 'lockstep status' says what is missing";
     if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EBARRED || result->error == LOCKSTEP_EMACHINE)
         advice = "repair the machine before you send it again";
+    if (result->error == LOCKSTEP_EGONE)
+        advice = "read the state anew and go on from there; limits.events says how much a node keeps";
     if (code == EXIT_UNKNOWN) advice = "it may have been applied: look before you send it again";
     return error_print(cli, code, cli_error_name(result->error), what, advice, result->text);
 }

@@ -77,6 +77,7 @@ struct command {
     X(command_list)                                                                                                    \
     X(command_letters)                                                                                                 \
     X(command_work)                                                                                                    \
+    X(command_watch)                                                                                                   \
     X(command_tail)                                                                                                    \
     X(command_machine_new)                                                                                             \
     X(command_machine_build)                                                                                           \

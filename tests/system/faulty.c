@@ -73,6 +73,9 @@ static int faulty_apply(void *machine, struct lockstep_batch *batch, struct lock
         if (IS("leak")) allocate_or_crash(8 * MIB);
         for (void *volatile block = faulty; IS("fill") && block != NULL;) block = malloc(sizeof *faulty);
         if (IS("differ") && is_on("differ")) faulty->head.count++;
+        static char burst[MIB];
+        for (int left = IS("burst") ? atoi(text + strlen("burst")) : 0; left > 0; left--)
+            replies->event(replies, "burst", 5, burst, sizeof burst);
         if (IS("grow")) {
             faulty->head.ballast_bytes = strtoul(text + strlen("grow"), NULL, 10) * MIB;
             faulty->ballast = allocate_or_crash(faulty->head.ballast_bytes);

@@ -34,6 +34,7 @@ if protoc.found() and grpc_python_plugin.found()
     'tail_hostile': ['test_tail.py', ['NoEffect'], 300],
     'machine_crash': ['test_machine.py', ['Crash'], 300],
     'kit': ['test_kit.py', ['Commands'], 300],
+    'watch': ['test_watch.py', ['LargeAndSkipped'], 300],
     'restart': ['test_restart.py', [], 300],
     'shared_memory': ['test_shared_memory.py', ['OfOneHost'], 300],
   }
@@ -77,6 +78,7 @@ if protoc.found() and grpc_python_plugin.found()
       'levels': ['test_levels.py', [], 300],
       'recover': ['test_recover.py', [], 300],
       'tail': ['test_tail.py', ['Following', 'Ends'], 300],
+      'watch_clients': ['test_watch.py', ['Clients', 'Commands', 'OtherHost'], 300],
       'journal_dir': ['test_journal_dir.py', [], 300],
     }
   endif

@@ -208,7 +208,7 @@ class Cluster:
             self.nodes = [Node(self, n, network.address(n), network.prefix(n), (7401, 7501)) for n in names]
         self.sections = {
             "raft": {"election_timeout": "1000ms", "heartbeat": "200ms"} if settings.SLOW else {},
-            "limits": {"ring": f"{self.ring}B"},
+            "limits": {"ring": f"{self.ring}B", "events": "8MiB"},
             # judge() needs whole logs; test_snapshot.py turns compaction on.
             "storage": {"journal": f"{self.journal}B", "map": "16GiB", "snapshot_after": "1TiB"},
         }

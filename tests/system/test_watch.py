@@ -1,0 +1,164 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Watch with real processes: the three clients, `lockstep watch`, and `lockstep tail` over the client port."""
+import itertools
+import json
+import pathlib
+import sys
+
+import grpc
+
+from harness import network, process, settings
+from harness import node as node_client
+from harness.api import pb, trailers
+from harness.case import Case, main
+from harness.cluster import until
+from test_machine import FAULTY, build
+
+
+class WatchCase(Case):
+    def begin(self, source=None, events="4MiB", **options):
+        machine = build(source, f"{self.directory}/machine.so") if source else "kv"
+        self.nodes = self.cluster(machine=machine, sections={"limits": {"events": events}}, **options).start()
+        self.leader = self.nodes.settled()
+        self.cluster_id = self.leader.status_now().cluster_id
+
+    def command(self, *words):
+        return [settings.PROGRAM, *words, "--to", self.leader.client_endpoint]
+
+    def lockstep(self, *words, code=0):
+        ended, out, errors = process.run(self.command(*words), seconds=settings.patience(30))
+        self.assertEqual(ended, code, errors)
+        return out if code == 0 else errors
+
+    def records(self, *words):
+        return [json.loads(line) for line in self.lockstep(*words, "-o", "json").splitlines()]
+
+    def spawn(self, name, command):
+        output = pathlib.Path(self.directory) / name
+        popen = process.start(command, output)
+        self.addCleanup(process.end, popen)
+        return popen, output
+
+    def wait_for(self, words, output):
+        until(lambda: words in output.read_text(), settings.patience(30), lambda: f"{output.name}: {output.read_text()[-500:]}")
+
+
+class Clients(WatchCase):
+    def clients(self, members, prefix):
+        """Each client watches from position 1. The C client learns the other members by itself."""
+        examples = [",".join(member.client_endpoint for member in members), prefix, "1", "0"]
+        return {"c": [settings.PROGRAM, "watch", prefix, "--from", "1", "--to", members[0].client_endpoint],
+                "python": [sys.executable, settings.SOURCE / "examples/python/watch.py", *examples],
+                "node": ["node", node_client.example() / "watch.js", *examples]}
+
+    def test_each_event_comes_once_although_members_die_and_hang(self):  # W1, W6
+        self.begin()
+        first, second, third = self.nodes.nodes
+        outputs = [self.spawn(name, command)[1] for name, command in self.clients(self.nodes.nodes, "count").items()]
+
+        def count_on():
+            for _ in range(50):
+                third.write(b"put other 1")
+                count = int(third.write(b"incr count 1").reply)
+            return count
+
+        for trouble in (lambda: None, first.kill, lambda: (first.start(), self.nodes.hand_over(third), second.pause())):
+            count_on()
+            trouble()
+            count = count_on()
+            for output in outputs:
+                self.wait_for(f"put {count}\n", output)
+        for output in outputs:
+            seen = [int(line.split()[-1]) for line in output.read_text().splitlines() if " put " in line]
+            self.assertEqual(seen, list(range(1, count + 1)), output.name)
+
+    def test_position_is_gone_only_when_no_member_keeps_it(self):  # W1
+        self.nodes = self.cluster(nodes=2, sections={"limits": {"events": "1MiB"}})
+        self.nodes["n1"].environment["LOCKSTEP_LIMITS_EVENTS"] = "64KiB"
+        leader = self.nodes.start().settled()
+        for command in (b"put key first", b"put large " + b"x" * 100000):
+            leader.write(command)
+        for name, command in self.clients(self.nodes.nodes, "key").items():
+            self.wait_for("put first", self.spawn(name, command)[1])
+        last = leader.write(b"put large " + b"x" * 1000000).position
+        self.nodes.wait_equal()
+        for name, command in self.clients(self.nodes.nodes, "key").items():
+            code, out, errors = process.run(command, seconds=settings.patience(30))
+            self.assertEqual((code, out), (5 if name == "c" else 1, ""), errors)
+            self.assertIn(f"the oldest position is {last + 1}", errors)
+
+
+class LargeAndSkipped(WatchCase):
+    def numbers(self, count, **start):
+        request = pb.WatchRequest(start=pb.Bookmark(cluster_id=self.cluster_id, **start))
+        call = self.leader.client.lockstep.Watch(request, timeout=settings.patience(30))
+        self.addCleanup(call.cancel)
+        return list(itertools.islice((event.number for response in call for event in response.events), count))
+
+    def test_command_may_have_more_events_than_the_mailbox_or_the_history_holds(self):
+        self.begin(FAULTY, events="32MiB", nodes=1)
+        position = self.leader.write(b"burst 20").position
+        self.assertEqual(self.numbers(20, position=position), list(range(20)))
+        self.assertEqual(self.numbers(2, position=position, number=18), [18, 19])
+        position = self.leader.write(b"burst 33").position
+        with self.assertRaises(grpc.RpcError) as caught:
+            self.numbers(1, position=position)
+        self.assertEqual(caught.exception.code(), grpc.StatusCode.OUT_OF_RANGE)
+        self.assertEqual(trailers(caught.exception)["lockstep-position"], str(position + 1))
+
+    def test_tail_marks_a_skipped_command(self):
+        self.begin(FAULTY, nodes=1)
+        self.nodes.machine_may_fail = True
+        self.leader.write(b"first")
+        self.assertRaises(grpc.RpcError, self.leader.client.propose, b"return", timeout=settings.patience(30))
+        self.leader.write(b"last")
+        self.assertRegex(self.lockstep("tail", "--results", "--from", "1", "--count", "3"),
+                         r"first  -> applied\n.*return  -> skipped: apply\(\) returned -1\n.*last  -> applied\n")
+
+
+class Commands(WatchCase):
+    def test_kv_has_an_event_for_each_change(self):
+        self.begin(nodes=1)
+        for command in (b"put a 1", b"get a", b"cas a 0 9", b"cas a 1 2", b"put ab 0", b"incr a 3", b"append a \xff", b"del a"):
+            self.leader.write(command)
+        self.assertEqual(self.lockstep("watch", "a", "--exact", "--from", "1", "--count", "5").split(),
+                         r"1.0 a put 1  4.0 a put 2  6.0 a put 5  7.0 a append \xff  8.0 a del".split())
+        cluster_id = f"{self.cluster_id:016x}"
+        self.assertEqual(self.records("watch", "--from", "4.1", "--cluster-id", cluster_id, "--count", "1"),
+                         [{"position": 5, "number": 0, "cluster_id": cluster_id, "name": "ab", "data": "put 0"}])
+        self.lockstep("watch", "--count", "1", "--timeout", f"{settings.patience(500):.0f}ms", code=3)
+        self.assertIn(f"this is cluster {cluster_id}", self.lockstep("watch", "--from", "2", "--cluster-id", "1" * 16, code=5))
+        self.assertIn("only a machine of entities", self.lockstep("watch", "a", "--until", "paid", code=5))
+
+    def test_until_waits_for_the_phase_of_one_entity(self):
+        self.begin(settings.SOURCE / "examples/shop/order.c", events="64KiB", nodes=1)
+        self.leader.write(b'order/420 place {"customer":7,"cents":1}')
+        session = self.leader.client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=settings.patience(30)).session
+        for _ in range(2):  # the machine does not see the repetition, which pushes the position of `.show` out of the history
+            self.leader.write(b"x" * 100000, session=session, seq=1)
+        popen, output = self.spawn("until", self.command("watch", "order/42", "--until", "paid,cancelled"))
+        self.wait_for("looking at order/42 again\nlockstep: watch: order/42 does not exist yet", output)
+        for command in (b"order/420 cancel", b'order/42 place {"customer":7,"cents":1}', b"order/42 cancel"):
+            self.leader.write(command)
+        self.assertEqual(popen.wait(settings.patience(30)), 0)
+        self.assertRegex(output.read_text(), r"waiting\n.* order/42  placed .*\n.* order/42  cancelled .*\n$")
+
+        self.assertEqual(self.records("watch", "order/42", "--until", "cancelled")[0]["phase"], "cancelled")
+        self.lockstep("watch", "order/42", "--until", "paid", "--timeout", f"{settings.patience(500):.0f}ms", code=3)
+        self.assertIn("its phases are new placed", self.lockstep("watch", "order/42", "--until", "paid,payed", code=2))
+
+
+class OtherHost(WatchCase):
+    def test_tail_follows_a_node_on_another_host(self):
+        links = network.Network(["n1"])
+        self.addCleanup(links.close)
+        self.begin(nodes=1, network=links)
+        self.leader.write(b"get a")
+        record, = self.records("tail", "--from", "1", "--count", "1")
+        self.assertEqual([record[key] for key in ("payload", "effect", "code", "reply")], ["get a", "applied", 1, "no such key"])
+
+
+if __name__ == "__main__":
+    if len(sys.argv) == 1 or "OtherHost" in " ".join(sys.argv):
+        network.enter()
+    main()
