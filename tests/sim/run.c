@@ -131,6 +131,7 @@ static void run_safety(struct world *world)
 static void run_until_progress(struct world *world, const char *whose)
 {
     uint64_t begin_ns = world->now_ns, end_ns = begin_ns + bound_ns(world);
+    log_position applied_before = checks_applied_last(world);
     world->clients_rest = false;
     for (unsigned c = 0; c < world->plan.clients; c++)
         if (world->clients[c].due_ns == SIM_NEVER) world->clients[c].due_ns = world->now_ns;
@@ -140,7 +141,8 @@ static void run_until_progress(struct world *world, const char *whose)
         world_violated(world, "%s take no command for %llu s though nothing is broken any more", whose,
                        (unsigned long long)(bound_ns(world) / SIM_S));
     world->clients_rest = true;
-    world->timers_end_ns = checks_applied_time_ns(world) + SIM_S;
+    /* Without a new command, a machine does not show the timers that the previous phase has hidden. */
+    if (checks_applied_last(world) > applied_before) world->timers_end_ns = checks_applied_time_ns(world) + SIM_S;
     end_ns = world->now_ns + bound_ns(world);
     while (!(clients_idle(world) && level(world) && log_is_on_time(world) && observers_level(world) &&
              !timers_wait(world) && watchers_level(world)) &&
