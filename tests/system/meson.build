@@ -70,6 +70,7 @@ if protoc.found() and grpc_python_plugin.found()
       'cli': ['test_cli.py', [], 300],
       'demo': ['test_demo.py', [], 300],
       'entities_faults': ['test_entities.py', ['Faults'], 300],
+      'entities_guide': ['test_guide.py', [], 300],
       'entities_shop': ['test_shop.py', [], 400],
       'examples': ['test_examples.py', [], 300],
       'sessions': ['test_sessions.py', [], 400],
