@@ -13,7 +13,7 @@
 #include "cli/work_program.h"
 #include "lockstep/entity.h"
 
-enum { WORK_PARALLEL_MAX = 256, WORK_ROUND_MS = 100, WORK_LOOK_MS = 250, FAIL_WHY_BYTES = 200 };
+enum { WORK_PARALLEL_MAX = 256, WORK_ROUND_MS = 100, WORK_LOOK_MS = 1000, FAIL_WHY_BYTES = 200 };
 
 enum { EXEC, PARALLEL, LEASE, LIMIT, COUNT, DRAIN };
 static const struct cli_flag flags[] = {
@@ -38,6 +38,8 @@ struct task {
 struct work {
     const struct cli *cli;
     struct entity_client *entities;
+    struct lockstep_watch *watch; /* closed with the client */
+    bool is_watching;
     uint64_t parallel, lease_ns, limit_ns;
     uint64_t jobs_left;  /* that may still be taken; 0 = the worker ends with its last task */
     uint64_t look_ns;    /* when the queue is looked at next */
@@ -228,10 +230,39 @@ static int work_take_jobs(struct work *work)
     return rc;
 }
 
+static void work_woken(void *context, const struct lockstep_event *event)
+{
+    (void)event;
+    ((struct work *)context)->look_ns = 0;
+}
+
+static void work_watch_ended(void *context, const struct lockstep_result *result)
+{
+    (void)result;
+    ((struct work *)context)->is_watching = false;
+}
+
+/* The queue's event only brings the next look forward, so a missed event loses no job. */
+static void work_watch_queue(struct work *work)
+{
+    char name[2 * LOCKSTEP_WORD_BYTES];
+    snprintf(name, sizeof name, ".queue/%s", work->cli->words[0]);
+    struct lockstep_watch_options options = {.size = sizeof options,
+                                             .prefix = name,
+                                             .prefix_bytes = strlen(name),
+                                             .context = work,
+                                             .event = work_woken,
+                                             .ended = work_watch_ended};
+    lockstep_watch_close(work->watch);
+    work->watch = NULL;
+    work->is_watching = lockstep_watch_open(work->entities->client, &options, &work->watch) == 0;
+}
+
 static int work_look(struct work *work)
 {
     struct entity_client *entities = work->entities;
     uint64_t jobs, waiting;
+    if (!work->is_watching) work_watch_queue(work);
     work->look_ns = cli_now_ns() + LOCKSTEP_MILLISECONDS(WORK_LOOK_MS);
     (void)entity_call(entities, ENTITY_QUERY, NULL, ".queue %s", work->cli->words[0]);
     if (!work_was_answered(work)) return EXIT_OK;

@@ -10,9 +10,9 @@ import tempfile
 import time
 
 from harness import process, settings
-from harness.case import main
+from harness.case import main, say
 from harness.cluster import STEADY, Cluster
-from test_machine import MachineCase, build
+from test_machine import MachineCase, build, metric
 
 REFUSED, FAULT, CRASH, TIMER_CRASH = (f"level={level}" for level in (-1, -2, -3, -4))
 RESUME, RESTART, STOP = (f"strategy={strategy}" for strategy in range(3))
@@ -128,6 +128,18 @@ class Commands(EntityCase):
         self.assertIn("--limit", self.json("work", "ends", "--exec", "sleep 999; true", "--limit", "50ms", "--count", 1)["why"])
         self.assertIn("cannot be run", self.lockstep("work", "ends", "--exec", "./missing", code=1))
 
+    def test_an_idle_worker_watches_its_queue_and_adds_nothing_to_the_log(self):
+        [node] = self.nodes.nodes
+        self.wait(lambda: metric(node, "client_calls") == 0)
+        worker = self.background(self.command("work", "idle", "--exec", "true", "--count", "1"))
+        self.wait(lambda: metric(node, "client_calls") == 1)
+        position = node.write(b"pump/idle service").position
+        begin = time.monotonic()
+        self.assertIn("-> done", worker.stdout.readline())
+        say(f"the job was done after {1000 * (time.monotonic() - begin):.0f} ms")
+        self.assertEqual(self.output_of(worker), "")
+        self.assertNotIn(".take idle", self.lockstep("tail", "--from", "1", "--count", position))
+
     def test_a_signal_lets_parallel_jobs_finish_and_no_more_begin(self):
         self.propose_all(["pump/signal service"] * 4)
         worker = self.held_worker("signal", "--parallel", "3", jobs=3)
@@ -175,7 +187,7 @@ class Faults(EntityCase):
     def test_a_worker_keeps_its_answer_through_an_outage(self):
         node = self.start(nodes=1)
         self.lockstep("ask", "pump/1", "service")
-        worker = self.held_worker("1", "--count", "1", "--timeout", "2s")
+        worker = self.held_worker("1", "--count", "1", "--timeout", "5s")
         node.kill()
         self.release_jobs()
         self.assertIn("still trying", worker.stdout.readline())
