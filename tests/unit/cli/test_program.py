@@ -57,7 +57,8 @@ class Program(unittest.TestCase):
     def test_help_of_a_noun_lists_its_commands(self):
         for noun, verbs in (("member", ("add", "promote", "remove", "replace", "move")), ("log", ("inspect", "verify")),
                             ("backup", ("create", "verify", "restore")),
-                            ("machine", ("try", "upgrade", "store", "versions", "skipped", "skip"))):
+                            ("machine", ("new", "build", "run", "check", "test", "graph",
+                                         "try", "upgrade", "store", "versions", "skipped", "skip"))):
             code, out, err = run("help", noun)
             self.assertEqual((code, err), (0, ""))
             self.assertEqual(re.findall(rf"^  {noun} (\w+)", out, re.MULTILINE), list(verbs))
