@@ -351,6 +351,7 @@ static void parts_close(struct server *server)
 {
     threads_close(server->threads);
     if (server->loop != NULL) *loop_threads(server->loop) = NULL;
+    if (server->stopping) node_finish(server->node);
     if (server->transport != NULL) server->transport->ops->close(server->transport);
     front_close(server->front);
     loop_close(server->loop);

@@ -291,6 +291,14 @@ static uint64_t blocks_work(struct storage *s, uint64_t now_ns)
     return 0;
 }
 
+void storage_finish(struct storage *s, uint64_t now_ns)
+{
+    do {
+        s->pending = true; /* no more blocks will come, so the wait for them is over */
+        s->pending_since_ns = now_ns - LINGER_NS;
+    } while (storage_failed(s, NULL) == 0 && storage_stored(s) < s->commit && blocks_work(s, now_ns) == 0);
+}
+
 uint64_t storage_log_work(struct storage *s, uint64_t now_ns)
 {
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;

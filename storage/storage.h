@@ -167,6 +167,9 @@ int storage_failed(const struct storage *storage, const char **why);
  * wake-up (for example for the marker frame after 1 ms idle). UINT64_MAX = only after a wake-up. */
 uint64_t storage_journal_work(struct storage *storage, uint64_t now_ns);
 uint64_t storage_log_work(struct storage *storage, uint64_t now_ns);
+/* Move the committed blocks to data.mdb, as far as there is space. The journal does not tell that its newest blocks are
+ * committed, so a backup would lack them otherwise. Call after the threads have ended. Waits for the disk. */
+void storage_finish(struct storage *storage, uint64_t now_ns);
 
 struct storage_status {
     raft_index stored;

@@ -327,6 +327,8 @@ uint32_t node_retry_after_ms(const struct node *node);
  * the node may be closed. */
 void node_stop(struct node *node);
 bool node_drained(const struct node *node);
+/* Record on disk which blocks are committed. Call after the threads have ended. Takes NULL. */
+void node_finish(struct node *node);
 
 /* Whether this node was removed from its cluster and has told the other members what they needed. If so,
  * call node_stop(). */

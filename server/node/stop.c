@@ -68,6 +68,12 @@ bool node_drained(const struct node *node)
     return node_proposals_idle(node) && (node_forwards_idle(node) || node->now_ns >= node->stop->deadline_ns);
 }
 
+void node_finish(struct node *node)
+{
+    if (node != NULL && node_is_alive(node) && !storage_installing(node->storage))
+        storage_finish(node->storage, node_clock_ns(node));
+}
+
 static int stop_open(struct node *node)
 {
     node->stop = node_alloc(node, sizeof *node->stop);

@@ -243,8 +243,7 @@ class Faults(EntityCase):
             return [job["job"] for job in jobs]
 
         node, backup = self.start(nodes=1), f"{self.directory}/backup"
-        node.write(b"pump/1 service")
-        node.write(b"pump/1 set")  # only a later write records on disk that the job is committed
+        node.write(b"pump/1 service")  # the backup must hold this last command, too
         self.nodes.stop()
         offline("create", node.data, "--to", backup)
         kept, lost = ids_of_a_life()
