@@ -98,10 +98,12 @@ if protoc.found() and grpc_python_plugin.found()
         timeout: test[2], priority: 1)
     endforeach
   endif
+  system_depends = {'kit': [machine_kv], 'kit_mistakes': [machine_kv, threads_alone ? [] : lockstep_sim]}
   foreach name, test : system_tests
     test('system_' + name, python3, args: [files(test[0]), test[1]],
       suite: 'system', env: system_env,
-      depends: [system_stubs, in_flight, dump_log, bad_disk, failing_meta, recorder, cut, lockstep_exe],
+      depends: [system_stubs, in_flight, dump_log, bad_disk, failing_meta, recorder, cut, lockstep_exe,
+                system_depends.get(name, [])],
       timeout: test[2], priority: 1) # start long tests first, so that none runs alone at the end
   endforeach
 endif
