@@ -26,7 +26,7 @@ struct watching {
     struct lockstep_client *client;
     const char *name, *until;
     bool exact;
-    bool reached, has_ended; /* --until: the entity is in a wanted phase, or has ended */
+    bool was_seen, reached, has_ended; /* --until: the entity has existed, is in a wanted phase, or has ended */
 };
 
 /* Cut the first item off a list. */
@@ -104,6 +104,7 @@ static void watching_show(struct watching *w, const struct lockstep_event *event
     }
     follow_count(&w->follow);
     if (w->until == NULL || entity == NULL) return;
+    w->was_seen = true;
     w->reached = watching_list_has(word_of(w->until), ',', entity->phase);
     w->has_ended = word_is(entity->condition, "ended");
     if (w->reached || w->has_ended) w->follow.left = 0;
@@ -176,6 +177,9 @@ static int watching_look(struct watching *w)
     if (rc != EXIT_OK) return rc;
     while (entity_text_next_line(&reply, &line) && !entity_text_read_number(line, "position", &position))
         exists = entity_line_read(line, &entity);
+    if (!exists && w->was_seen)
+        return cli_fail(w->follow.cli, EXIT_REFUSED, "watch", "", "%s has ended, and its last phase is no longer kept",
+                        w->name);
     if (exists)
         watching_show(w, NULL, &entity);
     else

@@ -17,7 +17,7 @@ from test_machine import FAULTY, build
 
 class WatchCase(Case):
     def begin(self, source=None, events="4MiB", **options):
-        machine = build(source, f"{self.directory}/machine.so") if source else "kv"
+        machine = build(source, f"{self.directory}/machine.so", "-I", settings.SOURCE) if source else "kv"
         self.nodes = self.cluster(machine=machine, sections={"limits": {"events": events}}, **options).start()
         self.leader = self.nodes.settled()
         self.cluster_id = self.leader.status_now().cluster_id
@@ -146,6 +146,18 @@ class Commands(WatchCase):
         self.assertEqual(self.records("watch", "order/42", "--until", "cancelled")[0]["phase"], "cancelled")
         self.lockstep("watch", "order/42", "--until", "paid", "--timeout", f"{settings.patience(500):.0f}ms", code=3)
         self.assertIn("its phases are new placed", self.lockstep("watch", "order/42", "--until", "paid,payed", code=2))
+
+    def test_until_ends_with_its_entity(self):
+        self.begin(settings.SOURCE / "tests/sandbox/zoo.c", events="64KiB", nodes=1)
+        for last, code, words in ((b'{"as":"end"}', 5, "has ended without becoming asleep"),
+                                  (b'{"as":"sleep end"}', 0, "asleep"),
+                                  (b'{"as":"end"}' + b" " * 100000, 5, "its last phase is no longer kept")):
+            self.leader.write(b"cat/1 act")
+            popen, output = self.spawn(words, self.command("watch", "cat/1", "--until", "asleep"))
+            self.wait_for("awake", output)
+            self.leader.write(b"cat/1 act " + last)
+            self.wait_for(words, output)
+            self.assertEqual(popen.wait(settings.patience(30)), code)
 
 
 class OtherHost(WatchCase):
