@@ -150,6 +150,7 @@ struct lockstep_turn {
     uint64_t time_ns;  /* log time, in ns since 1970 */
     uint64_t position; /* of the command that caused the turn; a good seed for random numbers */
     int32_t code;      /* for a returned message: the code of the refusal */
+    uint32_t steps;    /* not for handlers: the sandbox counts the work of a command or a tick here */
 };
 
 /* Send a message to an entity. Messages between the same two entities keep their order. */

@@ -92,6 +92,7 @@ struct entities {
     struct lockstep_replies *events; /* NULL = the runner takes no events */
     struct mail mail;
     uint32_t turns, ids; /* how many were made */
+    uint32_t steps;      /* that its turns have taken in the sandbox */
     char why[WHY_BYTES];
     char *reply_end;
     /* Scratch memory, which is not zeroed. */

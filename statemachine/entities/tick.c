@@ -6,7 +6,7 @@
  * Rules, worded in README.md: Y11 timer-of-the-phase; Y12 bounded-ticks. */
 #include "statemachine/entities/entities_internal.h"
 
-enum { TICK_TIMERS_MAX = 4096 };
+enum { TICK_TIMERS_MAX = 4096, TICK_STEPS_MAX = 50000000 };
 
 /* The note "search". */
 struct search {
@@ -17,6 +17,11 @@ struct search {
 static bool tick_has_work(const struct entities *e)
 {
     return cells_due_ns(e->cells) <= e->time_ns && !cells_have_failed(e->cells);
+}
+
+static bool tick_has_budget(const struct entities *e)
+{
+    return e->turns + e->ids < LOCKSTEP_MESSAGES_MAX && e->steps < TICK_STEPS_MAX;
 }
 
 /* Set the timer of an entity that has had no successful turn. */
@@ -90,6 +95,5 @@ void tick_run(struct entities *e, bool follows_skip)
         tick_search(e, search, follows_skip);
         return;
     }
-    for (unsigned i = 0; i < TICK_TIMERS_MAX && e->turns + e->ids < LOCKSTEP_MESSAGES_MAX && tick_has_work(e); i++)
-        tick_earliest(e, false);
+    for (unsigned i = 0; i < TICK_TIMERS_MAX && tick_has_budget(e) && tick_has_work(e); i++) tick_earliest(e, false);
 }

@@ -229,13 +229,15 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
                  .sender = address_for_handler(e, &envelope->from, sender_type),
                  .time_ns = e->time_ns,
                  .position = e->position,
-                 .code = envelope->code},
+                 .code = envelope->code,
+                 .steps = e->steps},
         .envelope = envelope,
         .next_phase = rule->next,
     };
     e->why[0] = 0;
     entity_load(e, spot->type, spot->cell);
     int result = rule->handler != NULL ? rule->handler(&e->turn.face, &e->record, message) : 0;
+    e->steps = e->turn.face.steps;
     if (e->turn.next_phase == LOCKSTEP_SAME) e->turn.next_phase = phase;
     return turn_judge(e, &e->types[spot->type], result);
 }

@@ -31,7 +31,7 @@ struct guest_turn {
     uint32_t size, phase, calls, rule;
     struct guest_address self, sender;
     uint64_t time_ns, position;
-    int32_t code, padding;
+    int32_t code, steps;
 };
 
 /* The facts that bridge_turn() needs for the rule with the same index. */
@@ -185,12 +185,22 @@ __attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void
     return (int)result;
 }
 
-static int bridge_turn(struct lockstep_turn *turn, void *record, const void *message)
+static int bridge_try(struct lockstep_turn *turn, void *record, const void *message)
 {
-    sandbox_reset();
     current_turn = turn;
     if (setjmp(sandbox.on_fault) != 0) return lockstep_fail(current_turn, sandbox.why);
     return bridge_run(turn, record, message);
+}
+
+/* Y15: a command's steps are limited, too. Short turns go on, so that endless loops do not cost other entities their messages. */
+static int bridge_turn(struct lockstep_turn *turn, void *record, const void *message)
+{
+    sandbox_reset();
+    sandbox.is_short = turn->steps >= COMMAND_STEPS;
+    if (sandbox.is_short) sandbox.steps_left = SHORT_STEPS_MAX;
+    int result = bridge_try(turn, record, message);
+    if (!sandbox.is_short) turn->steps += (uint32_t)(STEPS_MAX - (sandbox.steps_left > 0 ? sandbox.steps_left : 0));
+    return result;
 }
 
 /* --- the tables; a list that is too long is cut one item behind the limit, and entities_check() refuses that list --- */

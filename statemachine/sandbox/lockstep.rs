@@ -145,6 +145,7 @@ pub struct Turn {
     pub time_ns: u64,
     pub position: u64,
     pub code: i32,
+    steps: u32,
 }
 
 #[repr(u32)]

@@ -13,6 +13,7 @@
 #define LOCKSTEP_STATEMACHINE_SANDBOX_RUNTIME_H
 
 #include <setjmp.h>
+#include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
 
@@ -24,6 +25,8 @@ enum {
     MEMORY_BYTES = 16 << 20,
     DEPTH_MAX = 256, /* build.sh limits a frame to 4 KiB, so the guest needs at most 1 MiB of the thread's real stack */
     STEPS_MAX = 1000000,
+    COMMAND_STEPS = 250000000, /* once a command has taken so many steps, its further turns are short */
+    SHORT_STEPS_MAX = 10000,
     STEP_BYTES = 32, /* copying or allocating so many bytes counts as a step */
     FAULT_BYTES = 256,
 };
@@ -31,6 +34,7 @@ enum {
 struct sandbox {
     uint64_t constant_end, low, end;
     int64_t steps_left;
+    bool is_short; /* the turn began with SHORT_STEPS_MAX */
     uint32_t depth;
     uint32_t errno_at; /* the only static variable that a turn may write */
     Z_guest_instance_t guest;
@@ -51,6 +55,7 @@ void sandbox_reset(void);
 /* Write the reason and the running functions to sandbox.why, and jump to sandbox.on_fault. */
 _Noreturn void sandbox_fault(const char *why) __attribute__((cold));
 _Noreturn void sandbox_fault_at(uint64_t address) __attribute__((cold));
+_Noreturn void sandbox_fault_steps(void) __attribute__((cold));
 /* Allow a write below sandbox.low, or fault. */
 void sandbox_widen(uint64_t address, uint64_t bytes);
 #pragma GCC visibility pop
@@ -58,7 +63,7 @@ void sandbox_widen(uint64_t address, uint64_t bytes);
 static inline void sandbox_spend(uint64_t steps)
 {
     sandbox.steps_left -= (int64_t)steps;
-    if (sandbox.steps_left < 0) sandbox_fault("more than 1,000,000 steps");
+    if (sandbox.steps_left < 0) sandbox_fault_steps();
 }
 
 static inline void sandbox_enter(const char *function)

@@ -96,6 +96,10 @@ APART void with_lockstep(struct lockstep_turn *turn, const struct act *act)
     if (AS("unended")) (void)lockstep_fail(turn, memset(malloc(16), 'x', 16));
     if (AS("local")) lockstep_answer(turn, &(struct lockstep_layout){.name = "local"}, NULL);
     if (AS("incite")) LOCKSTEP_TELL(turn, "vandal", 2, act, .as = "static");
+    for (uint32_t i = 0; AS("riot") && i <= act->n; i++)
+        LOCKSTEP_TELL(turn, "vandal", 3, act, .as = "loop", .n = i < act->n); /* only the last loop ends */
+    for (uint32_t i = 0; AS("plot") && i < act->n; i++) LOCKSTEP_TELL(turn, "vandal", i, act, .as = "lurk");
+    if (AS("lurk")) lockstep_timer_at(turn, turn->time_ns);
     while (AS("chatter")) LOCKSTEP_TELL(turn, "vandal", 2, act, 0);
 }
 
@@ -107,8 +111,13 @@ static int misbehave(struct lockstep_turn *turn, void *record, const void *messa
     return 0;
 }
 
+static int spin(struct lockstep_turn *turn, void *record, const void *message)
+{
+    for (;;) continue;
+}
+
 static const char *const phases[] = {"alive", NULL};
-static const struct lockstep_rule rules[] = {LOCKSTEP_ON(0, act, misbehave, 0), {0}};
+static const struct lockstep_rule rules[] = {LOCKSTEP_ON(0, act, misbehave, 0), LOCKSTEP_AFTER(0, 0, spin, 0), {0}};
 static const struct lockstep_behaviour vandal = {
     .size = sizeof vandal, .type = "vandal", .record = &vandal_layout, .phases = phases, .rules = rules};
 LOCKSTEP_ENTITIES("vandals", "1", &vandal);
