@@ -406,7 +406,7 @@ const struct probe probes[] = {
     {"answers", "in the new version instead of the old version",
      "The versions behave differently. If that is intended, add --skip answers.", NEEDS_OLD, probe_again},
     {"answers", "before and after an upgrade",
-     "The upgrade loses or changes a part of the state. Look for a renamed field, or at how restore() reads the old "
+     "The upgrade loses or changes a part of the state. Look for a dropped field, or at how restore() reads the old "
      "version.",
      NEEDS_OLD | NEEDS_SNAPSHOTS, probe_conversion},
     {0},

@@ -107,6 +107,9 @@ struct lockstep_behaviour {
     uint32_t on_fault;                 /* enum lockstep_strategy */
     const char *supervisor;            /* for LOCKSTEP_ESCALATE: a type. The supervisor has the same key. */
     uint64_t count_max;                /* further entities of this type are refused; 0 = 100 million */
+    /* An upgrade is refused if a field with data is missing, unless one of these lists names the field. Both may be NULL. */
+    const char *renamed; /* "fine->fee, name->title": the values move to the new name */
+    const char *dropped; /* "note, colour": the values are erased */
 };
 
 struct lockstep_entities {

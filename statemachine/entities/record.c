@@ -121,18 +121,49 @@ static const char *field_loss(const struct lockstep_field *from, const struct lo
     return to->item_bytes == from->item_bytes && to->kind != from->kind ? "gets a sign without becoming wider" : NULL;
 }
 
-bool conversion_plan(const struct lockstep_layout *from, const struct lockstep_layout *to, struct conversion *ret,
-                     char *why)
+/* Commas or spaces separate the items of the list, which may be NULL. */
+static bool names_include(const char *list, const char *item)
+{
+    while (list != NULL && *list != 0) {
+        size_t bytes = strcspn(list, ", ");
+        if (bytes == strlen(item) && memcmp(list, item, bytes) == 0) return true;
+        list += bytes + strspn(list + bytes, ", ");
+    }
+    return false;
+}
+
+/* The same name wins, so a rename that has happened has no further effect. */
+static const struct lockstep_field *conversion_source(const struct lockstep_layout *from, const char *name,
+                                                      const char *renamed)
+{
+    const struct lockstep_field *source = layout_field(from, name);
+    for (uint32_t i = 0; source == NULL && renamed != NULL && i < from->field_count; i++) {
+        char item[2 * LOCKSTEP_WORD_BYTES + 1];
+        snprintf(item, sizeof item, "%.31s->%.31s", from->fields[i].name, name);
+        if (names_include(renamed, item)) source = &from->fields[i];
+    }
+    return source;
+}
+
+bool conversion_plan(const struct lockstep_layout *from, const struct lockstep_layout *to, const char *renamed,
+                     struct conversion *ret, char *why)
 {
     ret->to = to;
     for (uint32_t i = 0; i < to->field_count; i++) {
-        ret->sources[i] = layout_field(from, to->fields[i].name);
+        ret->sources[i] = conversion_source(from, to->fields[i].name, renamed);
         const char *loss = ret->sources[i] != NULL ? field_loss(ret->sources[i], &to->fields[i]) : NULL;
         if (loss != NULL)
             return why_say(why, "the field %s.%s %s, which could lose data; keep the field as it is, and add another",
                            to->name, to->fields[i].name, loss);
     }
     return true;
+}
+
+bool conversion_forgets(const struct conversion *conversion, const struct lockstep_field *field, const char *dropped)
+{
+    for (uint32_t i = 0; i < conversion->to->field_count; i++)
+        if (conversion->sources[i] == field) return false;
+    return !names_include(dropped, field->name);
 }
 
 void conversion_run(const struct conversion *conversion, const void *from, void *to)

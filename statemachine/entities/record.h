@@ -51,14 +51,16 @@ bool record_clean(const struct lockstep_layout *layout, void *record, char *why)
 /* Y21: the bytes to store. The rest of the record is zero. */
 uint32_t record_stored_bytes(const struct lockstep_layout *layout, const void *record);
 
-/* Y24: for each field of `to`, the field with the same name in the other layout; NULL = there is none. */
+/* Y24: for each field of `to`, the field with the same or the former name in the other layout; NULL = there is none. */
 struct conversion {
     const struct lockstep_layout *to;
     const struct lockstep_field *sources[LOCKSTEP_FIELDS_MAX];
 };
-/* false = a field of `to` cannot hold every value of its source. */
-bool conversion_plan(const struct lockstep_layout *from, const struct lockstep_layout *to, struct conversion *ret,
-                     char *why);
+/* false = a field of `to` cannot hold every value of its source. `renamed` and `dropped` are those of a behaviour. */
+bool conversion_plan(const struct lockstep_layout *from, const struct lockstep_layout *to, const char *renamed,
+                     struct conversion *ret, char *why);
+/* Whether this field of the other layout is neither a source nor dropped on purpose. */
+bool conversion_forgets(const struct conversion *conversion, const struct lockstep_field *field, const char *dropped);
 void conversion_run(const struct conversion *conversion, const void *from, void *to);
 
 #endif

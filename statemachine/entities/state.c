@@ -77,6 +77,7 @@ struct migration {
     char obstacle[WHY_BYTES]; /* "" = none. An obstacle counts only if the type has entities. */
     uint8_t type, phases[LOCKSTEP_PHASES_MAX];
     bool keeps_fields;
+    bool forgets[LOCKSTEP_FIELDS_MAX]; /* by old field; such a field must be 0 in every entity */
     struct conversion conversion;
 };
 
@@ -110,7 +111,26 @@ static bool migration_plan(struct entities *e, struct migration *m)
         m->phases[i] =
             (uint8_t)(name_is_valid(m->old.phases[i]) ? type_phase(type, m->old.phases[i]) : type->phase_count);
     m->keeps_fields = layout_equal(&m->old.record, type->behaviour->record);
-    (void)conversion_plan(&m->old.record, type->behaviour->record, &m->conversion, m->obstacle);
+    if (!conversion_plan(&m->old.record, type->behaviour->record, type->behaviour->renamed, &m->conversion,
+                         m->obstacle))
+        return true;
+    for (uint32_t i = 0; i < m->old.record.field_count; i++)
+        m->forgets[i] = conversion_forgets(&m->conversion, &m->old.record.fields[i], type->behaviour->dropped);
+    return true;
+}
+
+/* Convert an old record into e->converted. */
+static bool migration_convert(struct entities *e, const struct migration *m, const void *record)
+{
+    for (uint32_t i = 0; i < m->old.record.field_count; i++) {
+        const struct lockstep_field *field = &m->old.record.fields[i];
+        if (m->forgets[i] && field_used_bytes(field, record) != 0)
+            return why_say(e->why,
+                           "the field %s.%s is missing, but holds data; add .renamed = \"%s->NEW\" or .dropped = "
+                           "\"%s\" to the behaviour",
+                           m->old.type, field->name, field->name, field->name);
+    }
+    conversion_run(&m->conversion, record, &e->converted);
     return true;
 }
 
@@ -150,7 +170,7 @@ static bool restore_entity(struct entities *e, const struct migration *m, const 
     memset(stored, 0, m->old.record.bytes);
     memcpy(stored, cell_record(old), old->record_bytes);
     if (!record_clean(&m->old.record, stored, e->why)) return false;
-    if (!m->keeps_fields) conversion_run(&m->conversion, stored, &e->converted);
+    if (!m->keeps_fields && !migration_convert(e, m, stored)) return false;
     struct cell head = migration_head(e, m, old);
     head.record_bytes = record_stored_bytes(type->behaviour->record, &e->converted);
     return restore_put(e, old, m->type, head, &e->converted);

@@ -194,7 +194,7 @@ static int32_t turn_message(struct entities *e, const struct envelope *envelope,
     struct conversion conversion;
     *ret = rule->kind != LOCKSTEP_TIMER && wanted->bytes != 0 ? &e->message : NULL;
     if (*ret == NULL || layout_equal(envelope->layout, wanted)) return 0;
-    if (!conversion_plan(envelope->layout, wanted, &conversion, e->why)) return LOCKSTEP_MALFORMED;
+    if (!conversion_plan(envelope->layout, wanted, NULL, &conversion, e->why)) return LOCKSTEP_MALFORMED;
     conversion_run(&conversion, &e->message, &e->converted);
     *ret = &e->converted;
     return 0;

@@ -21,6 +21,7 @@ struct guest_rule {
 struct guest_behaviour {
     uint32_t size, type, record, phases, rules, on_fault, supervisor;
     uint64_t count_max;
+    uint32_t renamed, dropped;
 };
 
 struct guest_entities {
@@ -249,6 +250,8 @@ static const struct lockstep_behaviour *bridge_behaviour(uint32_t address, size_
         .on_fault = behaviour.on_fault,
         .supervisor = bridge_text(behaviour.supervisor),
         .count_max = behaviour.count_max,
+        .renamed = bridge_text(behaviour.renamed),
+        .dropped = bridge_text(behaviour.dropped),
     };
     return &behaviours[type];
 }

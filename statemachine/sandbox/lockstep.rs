@@ -277,6 +277,8 @@ pub struct Behaviour {
     on_fault: Strategy,
     supervisor: *const u8,
     count_max: u64,
+    renamed: *const u8,
+    dropped: *const u8,
 }
 
 impl Behaviour {
@@ -291,11 +293,21 @@ impl Behaviour {
             on_fault: Strategy::Resume,
             supervisor: null(),
             count_max: 0,
+            renamed: null(),
+            dropped: null(),
         }
     }
 
     pub const fn on_fault(self, on_fault: Strategy) -> Self { Self { on_fault, ..self } }
     pub const fn count_max(self, count_max: u64) -> Self { Self { count_max, ..self } }
+    /// For upgrades, as in entity.h: `.renamed("fine->fee\0").dropped("note\0")`.
+    pub const fn renamed(self, list: &'static str) -> Self { Self { renamed: Self::c_list(list), ..self } }
+    pub const fn dropped(self, list: &'static str) -> Self { Self { dropped: Self::c_list(list), ..self } }
+
+    const fn c_list(list: &'static str) -> *const u8 {
+        assert!(matches!(list.as_bytes(), [.., 0]), "end the list with \\0");
+        list.as_ptr()
+    }
 
     pub const fn supervisor<R: Record>(self) -> Self {
         Self { on_fault: Strategy::Escalate, supervisor: R::LAYOUT.name.as_ptr(), ..self }

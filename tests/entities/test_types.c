@@ -76,7 +76,7 @@ START_TEST(field_may_change_only_if_every_value_fits)
     const struct lockstep_layout from = {"r", 4, 1, {{"f", changes[_i].from, 0, 4, 2}}};
     const struct lockstep_layout to = {"r", bytes, 1, {{"f", changes[_i].to, 0, bytes, changes[_i].item_bytes}}};
     struct conversion conversion;
-    ck_assert(conversion_plan(&from, &to, &conversion, why) == (changes[_i].why[0] == 0));
+    ck_assert(conversion_plan(&from, &to, NULL, &conversion, why) == (changes[_i].why[0] == 0));
     ck_assert_msg(strstr(why, changes[_i].why) != NULL, "%s", why);
 }
 END_TEST

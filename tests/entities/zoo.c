@@ -116,6 +116,8 @@ struct narrower { uint32_t big; };
 LOCKSTEP_LAYOUT(box, big, low, text, tiny, list);
 LOCKSTEP_LAYOUT(wider, added, list, tiny, text, big);
 LOCKSTEP_LAYOUT(narrower, big);
+struct renamed { int64_t extra; uint64_t huge; };
+LOCKSTEP_LAYOUT(renamed, extra, huge);
 static const struct lockstep_layout short_act = {"act", 4, 1, {{"n", LOCKSTEP_SIGNED, 0, 4, 4}}};
 
 #define PHASES(...) .phases = (const char *const[]){__VA_ARGS__, NULL}
@@ -124,8 +126,10 @@ static const struct lockstep_behaviour
     box = TYPE("box", box_layout, PHASES("empty", "full", "open"),
                RULES(LOCKSTEP_ON(LOCKSTEP_ANY, box, box_fill, 1), LOCKSTEP_ON(LOCKSTEP_ANY, wake, NULL, 2),
                      LOCKSTEP_ON(2, wake, NULL, 0), LOCKSTEP_AFTER(LOCKSTEP_SECONDS(50), 2, NULL, 0))),
-    wider_box = TYPE("box", wider_layout, PHASES("new", "open", "full"),
+    wider_box = TYPE("box", wider_layout, PHASES("new", "open", "full"), .dropped = "lower, low",
                      RULES({LOCKSTEP_MESSAGE, 0, 1, &short_act, box_fill, 0}, LOCKSTEP_AFTER(LOCKSTEP_SECONDS(5), 2, NULL, 1))),
+    renamed_box = TYPE("box", renamed_layout, PHASES("open", "full"), RULES({0}),
+                       .renamed = "added->extra, big->huge", .dropped = "list tiny text lower"),
     narrower_box = TYPE("box", narrower_layout, PHASES("empty", "full", "open"), RULES({0})),
     box_without_full = TYPE("box", box_layout, PHASES("empty", "open"), RULES({0}));
 
@@ -137,5 +141,6 @@ const struct lockstep_entities zoo_versions[ZOO_VERSIONS] = {
     VERSION("2", &cat, &dog, &fox, &cub, &narrower_box),
     VERSION("3", &cat, &dog, &fox, &cub, &box_without_full),
     VERSION("4", &cat, &dog, &fox, &cub),
+    VERSION("5", &cat, &dog, &fox, &cub, &renamed_box),
 };
 /* clang-format on */

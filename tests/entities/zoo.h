@@ -9,7 +9,7 @@
 #include "tests/support/direct.h"
 
 /* Version 0 is the usual version. The others differ in the type `box`; see zoo.c. */
-enum { ZOO_VERSIONS = 5 };
+enum { ZOO_VERSIONS = 6 };
 extern const struct lockstep_entities zoo_versions[ZOO_VERSIONS];
 
 /* Run the steps of a transcript (README.md) on a new machine, and write the transcript with the real results to `out`.

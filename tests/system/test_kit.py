@@ -145,7 +145,7 @@ class Mistakes(KitCase):
             self.build("entities", name, flags)
         others = "symbols,processes,snapshots,order"
         self.file("lines").write_text("poll/1 start\n" + 9 * "poll/1 vote weight=1\n")
-        for name, sentence in [("narrow", "cannot go on"), ("renamed", "renamed field"), ("changed", "behave differently")]:
+        for name, sentence in [("narrow", "cannot go on"), ("renamed", "cannot go on"), ("changed", "behave differently")]:
             failure = self.exam(f"{name}.so lines --from entities.so --rounds 8", 1, skip=others)["failure"]
             self.assertIn(sentence, failure["advice"], failure)
         self.exam("changed.so --from entities.so --rounds 1", 0, skip=others + ",answers")
