@@ -6,6 +6,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text.h"
+
 bool why_say(char *why, const char *format, ...)
 {
     char text[WHY_BYTES]; /* `why` may be among the arguments */
@@ -45,6 +47,24 @@ static bool field_is_sound(const struct lockstep_field *field)
            (item == 1 || item == 2 || item == 4 || item == 8) && field->bytes % item == 0;
 }
 
+/* Padding looks like a field that the layout omits, whose data would be lost. So propose a struct without padding. */
+static bool layout_refuse_padding(const struct lockstep_layout *layout, uint32_t named_bytes, char *why)
+{
+    uint32_t widest = 0;
+    why_say(why, "struct %s has padding, or its layout omits a field; without padding, both have the order",
+            layout->name);
+    for (uint32_t width = 8; width > 0; width /= 2) {
+        for (uint32_t i = 0; i < layout->field_count; i++) {
+            if (layout->fields[i].item_bytes != width) continue;
+            text_append(why, WHY_BYTES, "%s %s", widest != 0 ? "," : "", layout->fields[i].name);
+            if (widest == 0) widest = width;
+        }
+    }
+    if (widest != 0 && named_bytes % widest != 0)
+        text_append(why, WHY_BYTES, ", and then a new `char spare[%u]`", widest - named_bytes % widest);
+    return false;
+}
+
 bool layout_check(const struct lockstep_layout *layout, char *why)
 {
     if (layout == NULL || layout->field_count > LOCKSTEP_FIELDS_MAX)
@@ -55,23 +75,16 @@ bool layout_check(const struct lockstep_layout *layout, char *why)
         return why_say(why, "struct %s has %u bytes, and the limit is %d; divide the data among more entities", name,
                        layout->bytes, LOCKSTEP_RECORD_BYTES_MAX);
     uint32_t end = 0;
+    bool has_gap = false;
     for (const struct lockstep_field *field = layout->fields; field < layout->fields + layout->field_count; field++) {
         if (!name_is_valid(field->name))
             return why_say(why, "the name of %s.%.32s must have " NAME_FORM, name, field->name);
         if (layout_field(layout, field->name) != field) return why_say(why, "%s.%s is named twice", name, field->name);
         if (!field_is_sound(field)) return why_say(why, "%s.%s is not a number, a list or a text", name, field->name);
-        if (field->offset != end)
-            return why_say(why,
-                           "struct %s has padding or a missing field in front of `%s`; put wide fields first, and name "
-                           "all fields in their order",
-                           name, field->name);
+        has_gap |= field->offset != end;
         end += field->bytes;
     }
-    if (end == layout->bytes) return true;
-    return why_say(
-        why,
-        "struct %s has %u bytes, but its named fields have %u; name all fields, and widen a field to fill the padding",
-        name, layout->bytes, end);
+    return (!has_gap && end == layout->bytes) || layout_refuse_padding(layout, end, why);
 }
 
 bool layout_equal(const struct lockstep_layout *a, const struct lockstep_layout *b)

@@ -17,8 +17,8 @@ static const struct {
     struct lockstep_behaviour behaviour; /* missing members are filled in */
     const char *why;
 } mistakes[] = {
-    {{.record = &gap_layout}, "type t: struct gap has padding or a missing field in front of `b`"},
-    {{.record = &tail_layout}, "struct tail has 8 bytes, but its named fields have 5"},
+    {{.record = &gap_layout}, "type t: struct gap has padding, or its layout omits a field"},
+    {{.record = &tail_layout}, "the order a, b, and then a new `char spare[3]`"},
     {{.record = &huge_layout}, "the limit is 16000"},
     {{.type = "a:b"}, "the type of behaviour 2 must have"},
     {{.type = "dog"}, "two types are named dog"},
