@@ -30,6 +30,7 @@ struct type {
     const struct lockstep_rule *timers[LOCKSTEP_PHASES_MAX]; /* by phase; NULL = the phase has no timer */
     uint64_t faults;                                         /* since the machine was opened; not state */
     uint64_t reported_count, reported_faults;
+    uint64_t quiet_until_ns; /* no fault is logged before this log time; not state */
 };
 
 struct address {

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* supervision.c - restarts or stops an entity after a fault, and lets a stopped entity go on.
  * Rules, worded in README.md: Y13 same-key-supervises; Y14 no-retry. */
+#include <stdio.h>
+
 #include "statemachine/entities/entities_internal.h"
 
 static void supervision_restart(struct entities *e, const struct address *address, const struct spot *spot)
@@ -28,11 +30,21 @@ static void supervision_escalate(struct entities *e, const struct envelope *fail
         (void)mail_post(e, &envelope, &fault);
 }
 
+static void supervision_log(struct entities *e, struct type *type, const struct envelope *failed)
+{
+    char line[2 * WHY_BYTES];
+    if (e->time_ns < type->quiet_until_ns) return;
+    type->quiet_until_ns = e->time_ns + LOCKSTEP_SECONDS(10);
+    snprintf(line, sizeof line, "fault of %s at %s: %s", failed->to.text, failed->layout->name, e->why);
+    e->host->log(e->host->context, line);
+}
+
 void supervision_fault(struct entities *e, const struct envelope *envelope, const struct spot *spot)
 {
     struct type *type = &e->types[spot->type];
     uint32_t strategy = type->behaviour->on_fault;
     type->faults++;
+    supervision_log(e, type, envelope);
     if (strategy == LOCKSTEP_RESTART && spot->cell != NULL) supervision_restart(e, &envelope->to, spot);
     if (strategy == LOCKSTEP_STOP || strategy == LOCKSTEP_ESCALATE) supervision_stop(e, &envelope->to, spot);
     if (strategy == LOCKSTEP_ESCALATE) supervision_escalate(e, envelope, type->behaviour->supervisor);

@@ -41,6 +41,12 @@ class KitCase(Case):
 
 
 class Commands(KitCase):
+    def test_faults_are_logged_once_in_ten_seconds(self):
+        self.build("entities")
+        faults = 3 * "poll/1 vote weight=2000\n"
+        out = self.machine("run entities.so", 0, f"poll/1 start\n{faults}+ 10s\n{faults}", "fault")
+        self.assertEqual(out.count("log: fault of poll/1 at vote: too heavy"), 2, out)
+
     def test_run_shows_replies_events_jobs_and_timers(self):
         self.build("entities")
         out = self.machine("run entities.so", lines="# a comment\n? .list\npoll/1 start\n+ 1h\npoll/1 vote weight=4\n"
