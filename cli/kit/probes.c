@@ -4,6 +4,7 @@
 
 #include <inttypes.h>
 
+#include "base/crc32c.h"
 #include "base/text.h"
 
 enum { CUTS_MAX = 8, FROZEN_ENTRIES = 16, EXCERPT_BYTES_BEFORE = 60 };
@@ -23,6 +24,7 @@ struct rerun {
     struct guest_setup setup;
     struct buffer snapshot;
     struct finding *finding;
+    bool has_other_timer_order; /* from then on the versions may differ with good reason */
 };
 
 void recording_open(struct recording *recording, const struct subject *subject, const struct buffer *script)
@@ -116,11 +118,29 @@ static void result_blur(const struct rerun *r, size_t at, struct parcel *result,
     result->body = word_of_buffer(room);
 }
 
+/* Whether both lists have events of the same names, but in another order. */
+static bool events_are_reordered(struct word these, struct word those)
+{
+    uint32_t balance = 0;
+    bool differs = false;
+    for (struct parcel a, b; parcel_take(&these, &a);) {
+        if (!parcel_take(&those, &b)) return false;
+        differs |= !word_equal(a.head, b.head);
+        balance += crc32c(a.head.text, a.head.bytes) - crc32c(b.head.text, b.head.bytes);
+    }
+    return differs && balance == 0 && those.bytes == 0;
+}
+
 static bool rerun_compare_result(struct rerun *r, size_t at, struct parcel found)
 {
     struct parcel expected = entry_result(&r->entries[at]);
     struct buffer rooms[4] = {0};
     if (r->guest.subject != r->recorded && r->recorded->facts.type_count > 0) {
+        /* Y12: the order of timers with equal times depends on the sizes of the records */
+        r->has_other_timer_order |= r->entries[at].kind == LOCKSTEP_TICK &&
+                                    !subject_keeps_records(&r->recorded->facts, &r->subject->facts) &&
+                                    events_are_reordered(expected.body, found.body);
+        if (r->has_other_timer_order) return true;
         result_blur(r, at, &expected, &rooms[0]);
         result_blur(r, at, &found, &rooms[1]);
     }

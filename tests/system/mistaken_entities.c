@@ -57,6 +57,7 @@ static int poll_close(struct lockstep_turn *turn, void *record, const void *mess
 {
     (void)turn, (void)record, (void)message;
     if (makes("timer")) abort();
+    if (makes("timed job")) LOCKSTEP_JOB(turn, "results", start, 0);
     return 0;
 }
 

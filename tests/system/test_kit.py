@@ -156,6 +156,8 @@ class Mistakes(KitCase):
             self.assertIn(sentence, failure["advice"], failure)
         self.exam("changed.so --from entities.so --rounds 1", 0, skip=others + ",answers")
         self.exam("entities.so --from narrow.so --rounds 1", 0, skip=others)
+        self.file("lines").write_text("poll/10000 start\npoll/1 start\n+ 2h\n.work results\n")  # Y12: equal times
+        self.exam("entities.so lines --from narrow.so --rounds 2", 0, "timed job", skip=others)
 
     def test_a_seed_repeats_its_test(self):
         self.build("entities")
