@@ -273,6 +273,23 @@ static bool probe_faults(struct rerun *r)
     return true;
 }
 
+static bool probe_addresses(struct rerun *r)
+{
+    for (size_t at = 0; at < r->count; at++) {
+        struct word events = entry_result(&r->entries[at]).body;
+        struct letter_line letter;
+        char text[2 * WHY_BYTES];
+        for (struct parcel event; parcel_take(&events, &event);) {
+            if (!word_is(event.head, ".letter") || !letter_line_read(event.body, &letter)) continue;
+            if (letter.code != LOCKSTEP_MALFORMED || word_is(letter.from, "-")) continue;
+            snprintf(text, sizeof text, "a message of %.*s can never arrive: %.*s", WORD_WHOLE(letter.from),
+                     WORD_WHOLE(letter.why));
+            return rerun_report(r, at, text);
+        }
+    }
+    return true;
+}
+
 static bool probe_again(struct rerun *r)
 {
     return rerun_start(r, 0, r->subject) && rerun_singly(r, 0, r->count);
@@ -386,6 +403,8 @@ const struct probe probes[] = {
      "A fault is a mistake of the behaviour. For a wrong message, return lockstep_refuse() with a code of 1 to 999.\n"
      "If the fault is intended, add --skip faults.",
      NEEDS_ENTITIES, probe_faults},
+    {"addresses", "every message between entities", "Check the type and the message in LOCKSTEP_TELL.", NEEDS_ENTITIES,
+     probe_addresses},
     {"processes", "in a second process",
      "The machine is not deterministic. It probably uses an address, a clock or random numbers.\n"
      "Take the time from time_ns, and seed random numbers with the position.",

@@ -64,7 +64,8 @@ static int poll_close(struct lockstep_turn *turn, void *record, const void *mess
 static int voter_start(struct lockstep_turn *turn, void *record, const void *message)
 {
     (void)record, (void)message;
-    LOCKSTEP_TELL(turn, "poll", turn->sender.number, vote, .weight = (uint32_t)turn->self.number);
+    LOCKSTEP_TELL(turn, makes("address") ? "pol" : "poll", turn->sender.number, vote,
+                  .weight = (uint32_t)turn->self.number);
     LOCKSTEP_JOB(turn, "thanks", vote, .weight = 1);
     return 0;
 }

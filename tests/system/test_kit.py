@@ -141,7 +141,7 @@ class Mistakes(KitCase):
     def test_each_mistake_of_entities_is_found_without_a_file(self):
         self.build("entities")
         for row in [("timer", "crashes", "a handler crashed", 8), ("fault", "faults", "poll has a fault: too heavy", 2),
-                    ("static", "snapshots", "static variable", 4)]:
+                    ("static", "snapshots", "static variable", 4), ("address", "addresses", "there is no type pol;", 1)]:
             self.finds("entities.so", *row)
         self.finds("entities.so", "order", "order", "an entity differs", 20)  # the order also depends on the position
 
