@@ -39,7 +39,7 @@ struct work {
     const struct cli *cli;
     struct entity_client *entities;
     struct lockstep_watch *watch; /* closed with the client */
-    bool is_watching;
+    bool is_watching, has_seen_jobs;
     uint64_t parallel, lease_ns, limit_ns;
     uint64_t jobs_left;  /* that may still be taken; 0 = the worker ends with its last task */
     uint64_t look_ns;    /* when the queue is looked at next */
@@ -269,7 +269,12 @@ static int work_look(struct work *work)
     if (!entity_text_read_number(entities->reply, "jobs", &jobs) ||
         !entity_text_read_number(entities->reply, "waiting", &waiting))
         return entity_fail_reply(entities);
-    if (jobs == 0 && work->cli->values[DRAIN] != NULL) work->jobs_left = 0;
+    work->has_seen_jobs |= jobs > 0;
+    if (jobs == 0 && work->cli->values[DRAIN] != NULL) {
+        work->jobs_left = 0;
+        if (!work->has_seen_jobs && !work->cli->json)
+            fprintf(stderr, "the queue %s has no jobs\n", work->cli->words[0]);
+    }
     return waiting > 0 ? work_take_jobs(work) : EXIT_OK;
 }
 

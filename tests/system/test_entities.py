@@ -115,6 +115,9 @@ class Commands(EntityCase):
         self.assertEqual(seen, [r'service parts=1,2 note="$(x) \"y\""', job["job"], "1", "pump/input", "service", "1,2", '$(x) "y"'])
         self.assertEqual((json.loads(fields), self.fields("pump/input")["level"]), (job["fields"], 3))
 
+    def test_draining_an_empty_queue_says_so(self):
+        self.assertEqual(self.lockstep("work", "mial", "--drain", "--exec", "true"), "the queue mial has no jobs\n")
+
     def test_each_end_of_a_program_is_reported(self):
         ends = {"true": ("done", ""), f"echo set {REFUSED}": ("letter", "too low"), "echo hello": ("failed", "no message `hello`"),
                 "echo set; exit 3": ("failed", "exit code 3; the next attempt is in 1 s"), "kill $$": ("failed", "signal 15"),
