@@ -79,7 +79,8 @@ static void print_inactive_file(const struct cli *cli, const struct local_cluste
         if (strcmp(d->members[i]->name, d->name) != 0 || file.len == 0 || file.len != d->active_sha256.len) continue;
         if (memcmp(file.data, d->active_sha256.data, file.len) == 0) continue;
         printf("%s is not the active version, %s %s is; %s\n", cluster->machine, d->machine, d->active_version,
-               d->members[i]->offers ? "an upgrade to the file begins now, and 'lockstep status' says if it fails"
+               d->members[i]->offers ? "the file has changed since an earlier start, so an upgrade to it begins now, "
+                                       "and 'lockstep status' says if it fails"
                                      : "'lockstep machine upgrade' switches to the file");
     }
     admin_free(d);
