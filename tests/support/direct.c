@@ -31,8 +31,9 @@ static void answer(struct lockstep_replies *replies, enum lockstep_outcome outco
 
 static void log_line(void *context, const char *line)
 {
+    static _Atomic uint64_t count; /* a fuzzer causes lines without end */
     (void)context;
-    fprintf(stderr, "machine: %s\n", line);
+    if (count++ < 100) fprintf(stderr, "machine: %s\n", line);
 }
 
 void direct_open(struct direct *direct, const struct lockstep_machine *table)

@@ -440,7 +440,12 @@ class Versions(BankCase):
         for version in ("1", "2"):
             local = self.background([settings.PROGRAM, "local", "--dir", f"{self.directory}/local", "--port", port,
                                      "--machine", self.first])
-            self.assertTrue(any("writable" in line for line in local.stdout))
+            for line in local.stdout:
+                if "begins now" in line:  # not printed if the upgrade is over already
+                    self.assertIn("the file has changed", line)
+                if "writable" in line:
+                    break
+            self.assertIn("writable", line)
             if version == "1":
                 self.refuse_a_transfer(to=to)
             self.wait(lambda: self.json("machine", "versions", to=to)["active"]["version"] == version)
