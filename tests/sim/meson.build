@@ -12,8 +12,7 @@ foreach version : ['1', '2']
   sim_accounts += shared_module('accounts' + version, 'machines/accounts.c', c_args: '-DVERSION=' + version, name_prefix: '',
     include_directories: inc, gnu_symbol_visibility: 'hidden')
 endforeach
-# Filling each new channel with a pattern would make this five times as slow. Reused memory also differs between replicas.
-test('sim_accounts', find_program('short.sh'), env: {'MALLOC_PERTURB_': '0'},
+test('sim_accounts', find_program('short.sh'),
   args: ['40', lockstep_sim, '--machine', sim_accounts[0], '--second', sim_accounts[1]], suite: 'sim', timeout: 300)
 test('sim_linearizable',
   executable('test_sim_linearizable', 'test_linearizable.c', dependencies: [dep_simulator, dep_one_thread, dep_unit]),

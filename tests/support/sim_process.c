@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 
 #include "base/assert.h"
 #include "tests/support/sim_host.h"
@@ -131,7 +132,7 @@ static void process_close(struct node_process *face)
     while (*link != process) link = &(*link)->next;
     *link = process->next;
     runner_close(process->runner);
-    free(face->memory);
+    munmap(face->memory, channel_bytes(&((struct channel_board *)face->memory)->setup));
     free(process);
 }
 
@@ -139,8 +140,9 @@ int sim_process_start(void *context, const char *directory, const struct runner_
 {
     struct sim_host *host = context;
     struct sim_process *process = malloc(sizeof *process);
-    void *memory = malloc(channel_bytes(setup));
-    lk_assert(process != NULL && memory != NULL);
+    /* Mapped like a real channel: a checking malloc() would touch all of its many megabytes. */
+    void *memory = mmap(NULL, channel_bytes(setup), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    lk_assert(process != NULL && memory != MAP_FAILED);
     *process = (struct sim_process){
         .face = {.memory = memory,
                  .wake = process_wake,
