@@ -2,8 +2,9 @@
 /* index.h - finds the place of a cell by the hash of its address, and lists places in the order of hashes.
  * The index is not state: a restore builds it from the cells. Thread: the machine's.
  *
- * The first 12 bits of a hash choose one of 4,096 shards. Each shard grows and shrinks alone, so no turn waits for more than
- * a 4,096th of the index. A shard is a table with linear probing whose entries are sorted by hash.
+ * The first 9 bits of a hash choose one of 512 shards. Each shard grows and shrinks alone, so no turn waits for more than
+ * a 512th of the index. More shards waste memory: their freed tables leave holes between the pages.
+ * A shard is a table with linear probing whose entries are sorted by hash.
  * Source: Amble and Knuth, "Ordered hash tables" (1974). */
 #ifndef LOCKSTEP_STATEMACHINE_ENTITIES_INDEX_H
 #define LOCKSTEP_STATEMACHINE_ENTITIES_INDEX_H
@@ -12,7 +13,7 @@
 #include <stdint.h>
 
 enum {
-    INDEX_HASH_BITS = 40,
+    INDEX_HASH_BITS = 37,
     INDEX_PLACE_BITS = 36, /* a place is never 0 */
     INDEX_TAG_BITS = 64 - INDEX_PLACE_BITS,
     INDEX_SHARDS = 1 << (INDEX_HASH_BITS - INDEX_TAG_BITS),
