@@ -196,7 +196,8 @@ static const char *const account_phases[4] = {[OPEN] = "open", [FROZEN] = "froze
 static const char *const box_phases[] = {"empty", "full", NULL};
 /* clang-format off */
 static const struct lockstep_behaviour accounts = {
-    .size = sizeof accounts, .type = "account", .record = &account_layout, .phases = account_phases, .rules = account_rules};
+    .size = sizeof accounts, .type = "account", .record = &account_layout, .phases = account_phases, .rules = account_rules,
+    .dropped = VERSION == 1 ? "added" : "dropped"};
 static const struct lockstep_behaviour escrows = {
     .size = sizeof escrows, .type = "escrow", .record = &escrow_layout, .phases = box_phases, .rules = escrow_rules,
     .count_max = 70};
