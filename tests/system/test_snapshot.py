@@ -82,12 +82,16 @@ class Snapshots(Case):
 
     def test_damaged_snapshots_end_neither_a_leader_nor_a_start(self):
         cluster = self.make()
-        leader = cluster.leader()
-        lost, other = cluster.followers(leader)
         self.put(cluster, 0, KEYS)
         cluster.wait_equal()
         until(lambda: all(n.status_now().base_index > 0 for n in cluster.nodes), settings.patience(60),
               lambda: f"logs without their beginnings\n{cluster.tails()}")
+        cluster.stop()  # from now on no regular snapshot may replace a damaged snapshot before that is read
+        for node in cluster.nodes:
+            node.environment["LOCKSTEP_STORAGE_SNAPSHOT_AFTER"] = "1GiB"
+        leader = cluster.start().leader()
+        cluster.wait_equal()
+        lost, other = cluster.followers(leader)
         lost.kill()
         shutil.rmtree(lost.data)
         for node in (leader, other):  # either node may lead and have to send a snapshot to the new member
