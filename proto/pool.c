@@ -47,6 +47,19 @@ void pool_open(struct pool *pool, size_t bytes_max)
     *pool = (struct pool){.bytes_max = bytes_max};
 }
 
+void pool_open_part(struct pool *part, struct pool *whole, size_t bytes_max)
+{
+    lk_assert(whole->whole == NULL);
+    *part = (struct pool){.bytes_max = bytes_max, .whole = whole};
+}
+
+void pool_budget_move(struct pool_budget *budget, struct pool *part)
+{
+    if (budget->pool->whole != NULL) budget->pool->bytes -= budget->bytes;
+    budget->pool = part;
+    part->bytes += budget->bytes;
+}
+
 static void pool_piece_free(struct pool *pool, struct pool_piece *piece)
 {
     lk_assert(pool->bytes >= piece->bytes);
@@ -77,7 +90,7 @@ void pool_close(struct pool *pool)
 
 void *pool_take(struct pool_budget *budget, size_t bytes)
 {
-    struct pool *pool = budget->pool;
+    struct pool *part = budget->pool, *pool = part->whole != NULL ? part->whole : part;
     if (bytes > budget->bytes_max) return NULL; /* so that the sums below cannot overflow */
     size_t total = bytes + sizeof(struct pool_piece);
     size_t class = POOL_CLASSES;
@@ -86,6 +99,7 @@ void *pool_take(struct pool_budget *budget, size_t bytes)
         total = (size_t)POOL_PIECE_BYTES_MIN << class;
     }
     if (total > budget->bytes_max - budget->bytes) return NULL;
+    if (part != pool && part->bytes + total > part->bytes_max) return NULL;
     struct pool_piece *piece = class < POOL_CLASSES ? pool->free[class] : NULL;
     if (piece != NULL) {
         pool->free[class] = piece->as.next;
@@ -99,17 +113,19 @@ void *pool_take(struct pool_budget *budget, size_t bytes)
     }
     piece->as.owner = budget;
     budget->bytes += total;
+    if (part != pool) part->bytes += total;
     return piece + 1;
 }
 
 void pool_give(struct pool_budget *budget, void *bytes)
 {
     if (bytes == NULL) return;
-    struct pool *pool = budget->pool;
+    struct pool *part = budget->pool, *pool = part->whole != NULL ? part->whole : part;
     struct pool_piece *piece = (struct pool_piece *)bytes - 1;
     lk_assert(piece->as.owner == budget);
     lk_assert(budget->bytes >= piece->bytes);
     budget->bytes -= piece->bytes;
+    if (part != pool) part->bytes -= piece->bytes;
     if (!keeps_pieces || piece->bytes > POOL_PIECE_BYTES_MAX) {
         pool_piece_free(pool, piece);
         return;

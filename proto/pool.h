@@ -23,6 +23,7 @@ struct pool {
     size_t bytes_max;
     size_t bytes; /* taken from the heap, including the free lists */
     struct pool_piece *free[POOL_CLASSES];
+    struct pool *whole; /* not NULL: this pool is a part of that pool, and only counts the pieces in use */
 };
 
 /* The memory that a connection may take from a pool. */
@@ -33,6 +34,10 @@ struct pool_budget {
 };
 
 void pool_open(struct pool *pool, size_t bytes_max);
+/* Open a pool that takes up to bytes_max from another pool: a common limit for several budgets. */
+void pool_open_part(struct pool *part, struct pool *whole, size_t bytes_max);
+/* Count a budget and its pieces for another part of the same pool, even beyond that part's limit. */
+void pool_budget_move(struct pool_budget *budget, struct pool *part);
 /* All pieces must have been given back. */
 void pool_close(struct pool *pool);
 

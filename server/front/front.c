@@ -10,8 +10,8 @@
  *     consensus starts later, in the node's turn. All output is written by front_flush(), once a turn.
  *   - Consensus runs on the same thread. So reading and writing for clients end after turn_ns_max each, and continue
  *     in the next turn. Input that was read and not handled waits in `in`; unread input waits in the socket, new
- *     connections in the listener. Connections take turns in the queue `dirty`; in each turn a connection gets a
- *     slice of input and a buffer of output.
+ *     connections in the listener. Clients take turns, and so do the connections of a client (shares.h); a connection
+ *     gets a slice of input and a buffer of output.
  *   - An HTTP/1.1 request is answered after its client has taken the previous answer.
  *   - Every connection has limits for memory (grpc_server.h, and the pool) and for time. A connection is closed and
  *     counted if its client sends no request, does not read its answers, or has had no call for long.
@@ -29,11 +29,18 @@
 #include "server/front/front_internal.h"
 #include "transport/tcp.h"
 
-enum { BACKLOG = 4096, SCAN_MS = 1000, KEEPALIVE_SECONDS = 60 };
+enum { BACKLOG = 4096, SCAN_MS = 1000, KEEPALIVE_SECONDS = 60, REFUSALS_QUIET_MS = 10000 };
 
 uint64_t front_now_ns(const struct front *front)
 {
     return uv_now(front->options.loop) * FRONT_MS;
+}
+
+static void front_connection_free(struct connection *connection)
+{
+    lk_assert(connection->budget.bytes == 0);
+    share_leave(connection);
+    free(connection);
 }
 
 static void front_handle_closed(struct front *front)
@@ -45,9 +52,8 @@ static void front_handle_closed(struct front *front)
     while (front->closed != NULL) {
         struct connection *connection = front->closed;
         front->closed = connection->next;
-        free(connection);
+        front_connection_free(connection);
     }
-    lk_assert(front->budget.bytes == 0);
     pool_close(&front->pool);
     arena_close(&front->unpack);
     free(front->works);
@@ -77,33 +83,18 @@ void connection_answered(struct connection *connection)
 {
     if (!connection->closed || connection->asked + connection->asked_queries > 0) return;
     list_remove(&connection->front->closed, connection);
-    free(connection);
+    front_connection_free(connection);
 }
 
 static void on_connection_closed(uv_handle_t *handle)
 {
     struct connection *connection = handle->data;
     struct front *front = connection->front;
-    pool_give(&front->budget, connection->write_bytes);
+    pool_give(&connection->budget, connection->write_bytes);
     connection_list_add(&front->closed, connection);
     connection->closed = true;
     connection_answered(connection);
     front_handle_closed(front);
-}
-
-static void dirty_remove(struct connection *connection)
-{
-    struct front *front = connection->front;
-    if (!connection->dirty) return;
-    if (connection->previous_dirty != NULL)
-        connection->previous_dirty->next_dirty = connection->next_dirty;
-    else
-        front->dirty_first = connection->next_dirty;
-    if (connection->next_dirty != NULL)
-        connection->next_dirty->previous_dirty = connection->previous_dirty;
-    else
-        front->dirty_last = connection->previous_dirty;
-    connection->dirty = false;
 }
 
 /* Must not be called from a callback of the connection's codec. */
@@ -114,9 +105,10 @@ static void front_connection_close(struct connection *connection)
     connection->closing = true;
     grpc_conn_close(connection->grpc); /* cancels the connection's calls */
     connection->grpc = NULL;
-    pool_give(&front->budget, connection->in);
+    pool_give(&connection->budget, connection->in);
     lk_assert(connection->held.bytes == 0 && connection->answers.bytes == 0);
-    dirty_remove(connection);
+    share_enqueue(connection, QUEUE_NONE);
+    if (connection->share != NULL) connection->share->used[SHARE_CONNECTIONS]--;
     list_remove(&front->connections, connection);
     front->connection_count--;
     uv_close((uv_handle_t *)&connection->tcp, on_connection_closed);
@@ -124,16 +116,7 @@ static void front_connection_close(struct connection *connection)
 
 void connection_touch(struct connection *connection)
 {
-    struct front *front = connection->front;
-    if (connection->dirty || connection->closing) return;
-    connection->dirty = true;
-    connection->next_dirty = NULL;
-    connection->previous_dirty = front->dirty_last;
-    if (front->dirty_last != NULL)
-        front->dirty_last->next_dirty = connection;
-    else
-        front->dirty_first = connection;
-    front->dirty_last = connection;
+    if (!connection->closing) share_enqueue(connection, QUEUE_DIRTY);
 }
 
 /* Whether this turn's time for reading, or for writing, is used up. The first call of a turn starts the time. */
@@ -166,7 +149,8 @@ static bool grpc_begin(struct connection *connection)
                                             .untouched = {grpc_text("lockstep-outcome"), grpc_text("not-appended")}};
     connection->kind = CONNECTION_GRPC;
     connection->active_ns = front_now_ns(front);
-    if (grpc_conn_open(&front->pool, &limits, &service_ops, connection, &connection->grpc) != 0) return false;
+    if (grpc_conn_open(&connection->share->memory, &limits, &service_ops, connection, &connection->grpc) != 0)
+        return false;
     if (front->stopping) grpc_conn_drain(connection->grpc);
     connection_touch(connection);
     return true;
@@ -187,7 +171,7 @@ static bool in_keep(struct connection *connection, const uint8_t *bytes, size_t 
     if (count + n > connection->in_room) {
         size_t room = count + n;
         if (room > FRONT_HTTP_IN_BYTES_MAX + FRONT_IN_BYTES) return false;
-        uint8_t *in = pool_resize(&connection->front->budget, connection->in, room);
+        uint8_t *in = pool_resize(&connection->budget, connection->in, room);
         if (in == NULL) return false;
         connection->in = in;
         connection->in_room = room;
@@ -201,7 +185,7 @@ static void in_drop(struct connection *connection, size_t n)
 {
     connection->in_first += n;
     if (in_count(connection) > 0) return;
-    pool_give(&connection->front->budget, connection->in);
+    pool_give(&connection->budget, connection->in);
     connection->in = NULL;
     connection->in_first = connection->in_end = connection->in_room = 0;
 }
@@ -209,10 +193,15 @@ static void in_drop(struct connection *connection, size_t n)
 static void on_read_buffer(uv_handle_t *handle, size_t suggested, uv_buf_t *ret);
 static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer);
 
+static bool in_is_full(const struct connection *connection)
+{
+    return in_count(connection) >= (connection->kind == CONNECTION_GRPC ? 1 : FRONT_HTTP_IN_BYTES_MAX);
+}
+
 /* Pause or resume reading, depending on how much input waits in `in`. ret  false: close the connection */
 static bool reading_adjust(struct connection *connection)
 {
-    bool pause = in_count(connection) >= (connection->kind == CONNECTION_GRPC ? 1 : FRONT_HTTP_IN_BYTES_MAX);
+    bool pause = connection->unread || in_is_full(connection);
     if (pause == connection->paused || connection->half_closed) return true;
     connection->paused = pause;
     if (!pause) return uv_read_start((uv_stream_t *)&connection->tcp, on_read_buffer, on_read) == 0;
@@ -267,19 +256,20 @@ static void on_read_buffer(uv_handle_t *handle, size_t suggested, uv_buf_t *ret)
     (void)suggested;
     struct connection *connection = handle->data;
     struct front *front = connection->front;
-    bool waits = front->is_short && connection->read_round == front->read_round;
-    bool is_over = !waits && turn_is_over(front);
-    front->ran_out |= is_over;
-    /* The buffer is free again before the next read. An empty buffer makes libuv read nothing and call again in the
-     * next turn. */
-    *ret = uv_buf_init((char *)front->in, waits || is_over ? 0 : FRONT_IN_BYTES);
+    /* The buffer is free again before the next read. An empty buffer makes libuv read nothing and report UV_ENOBUFS. */
+    *ret = uv_buf_init((char *)front->in, turn_is_over(front) ? 0 : FRONT_IN_BYTES);
 }
 
 static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
 {
     struct connection *connection = stream->data;
     struct front *front = connection->front;
-    if (n == UV_ENOBUFS) return;
+    if (n == UV_ENOBUFS) {
+        connection->unread = connection->paused = true;
+        uv_read_stop(stream);
+        connection_touch(connection);
+        return;
+    }
     if (n == UV_EOF && connection->kind == CONNECTION_HTTP1) {
         /* The client may close its sending side after the request, and still read the answer. */
         connection->half_closed = true;
@@ -290,7 +280,6 @@ static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
         front_connection_close(connection);
         return;
     }
-    connection->read_round = front->read_round;
     if (n == 0 || connection->last_answer) return;
     const uint8_t *bytes = (const uint8_t *)buffer->base;
     bool good = true;
@@ -306,6 +295,21 @@ static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
         front->counters.protocol_errors++;
         front_connection_close(connection);
     }
+}
+
+/* Read the input for which on_read_buffer() had no time. The loop does not poll such a socket, so thousands of waiting
+ * connections cost nothing. ret  false: close the connection */
+static bool reading_catch_up(struct connection *connection)
+{
+    uv_os_fd_t fd;
+    if (!connection->unread || in_is_full(connection)) return true;
+    if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0) return false;
+    uv_buf_t buffer = uv_buf_init((char *)connection->front->in, FRONT_IN_BYTES);
+    ssize_t n = recv(fd, buffer.base, buffer.len, MSG_DONTWAIT);
+    if (n < 0 && errno != EAGAIN) return false;
+    connection->unread = false;
+    if (n >= 0) on_read((uv_stream_t *)&connection->tcp, n > 0 ? n : UV_EOF, &buffer);
+    return !connection->closing && reading_adjust(connection);
 }
 
 /* ---- writing ---- */
@@ -335,7 +339,7 @@ static void on_written(uv_write_t *write, int status)
     struct front *front = connection->front;
     connection->writing = false;
     if (connection->closing) return; /* write_bytes is freed when the handle is closed */
-    pool_give(&front->budget, connection->write_bytes);
+    pool_give(&connection->budget, connection->write_bytes);
     connection->write_bytes = NULL;
     connection->moved_ns = front_now_ns(front);
     if (status != 0)
@@ -348,7 +352,7 @@ static void on_written(uv_write_t *write, int status)
 static bool write_later(struct connection *connection, const uint8_t *bytes, size_t n)
 {
     struct front *front = connection->front;
-    connection->write_bytes = pool_take(&front->budget, n);
+    connection->write_bytes = pool_take(&connection->budget, n);
     if (connection->write_bytes == NULL) return false;
     memcpy(connection->write_bytes, bytes, n);
     uv_buf_t buffer = uv_buf_init((char *)connection->write_bytes, (unsigned)n);
@@ -388,7 +392,89 @@ static bool connection_flush(struct connection *connection)
     return connection->kind != CONNECTION_GRPC || !grpc_conn_finished(connection->grpc);
 }
 
+static bool connection_is_idle(const struct connection *connection)
+{
+    if (connection->queue == QUEUE_DIRTY || has_output(connection)) return false;
+    return connection->grpc == NULL || grpc_conn_call_count(connection->grpc) == 0;
+}
+
+/* Flush dirty connections until the turn's time is used up. Each client pays for the time of its connections. */
+static void connections_serve(struct front *front)
+{
+    if (TAILQ_EMPTY(&front->shares.due)) return;
+    struct connection *connection;
+    uint64_t now_ns = front->begun_ns = uv_hrtime();
+    while (now_ns - front->begun_ns < front->options.turn_ns_max &&
+           (connection = shares_next(&front->shares)) != NULL) {
+        bool good = reading_catch_up(connection);
+        share_enqueue(connection, QUEUE_NONE); /* connection_flush() may queue the connection again */
+        if (!good || !connection_flush(connection))
+            front_connection_close(connection);
+        else if (connection->unread && !in_is_full(connection))
+            connection_touch(connection);
+        else if (connection_is_idle(connection))
+            share_enqueue(connection, QUEUE_IDLE);
+        uint64_t before_ns = now_ns;
+        now_ns = uv_hrtime();
+        connection->share->credit_ns -= (int64_t)(now_ns - before_ns);
+    }
+}
+
 /* ---- accepting ---- */
+
+/* Close an idle connection for the sake of a new connection. GOAWAY tells the client that a call which is on its way was
+ * not begun. */
+static void connection_evict(struct connection *connection)
+{
+    connection->front->counters.replaced++;
+    if (connection->grpc != NULL) {
+        grpc_conn_drain(connection->grpc);
+        (void)connection_flush(connection);
+    }
+    front_connection_close(connection);
+}
+
+/* A connection that is closed at once cannot be told why, so the log tells the operator. */
+static void connection_log_refusal(struct front *front, const char *why)
+{
+    front->counters.refused++;
+    if (front_now_ns(front) < front->shares.quiet_until_ns) return;
+    front->shares.quiet_until_ns = front_now_ns(front) + (uint64_t)REFUSALS_QUIET_MS * FRONT_MS;
+    front->options.log(front->options.log_context, NODE_LOG_WARN, "front", why);
+}
+
+/* Count a connection for this client, and make room for the connection. ret  false: close the connection */
+static bool connection_admit(struct connection *connection, const char *client, bool is_named)
+{
+    struct front *front = connection->front;
+    if (!share_join(connection, client, is_named)) return false;
+    bool is_over_share = connection->share->used[SHARE_CONNECTIONS] > share_limit(front, SHARE_CONNECTIONS);
+    if (!is_over_share && front->connection_count <= front->options.connections_max) return true;
+    struct connection *idle = is_over_share ? TAILQ_FIRST(&connection->share->idle) : TAILQ_FIRST(&front->shares.idle);
+    if (idle != NULL)
+        connection_evict(idle);
+    else if (is_over_share)
+        connection_log_refusal(front, share_refusal(connection, SHARE_CONNECTIONS).text);
+    else
+        connection_log_refusal(front, "a connection is refused, because all are in use; raise limits.connections");
+    return idle != NULL;
+}
+
+bool connection_name(struct connection *connection, const char *name)
+{
+    if (!connection_admit(connection, name, true)) return false;
+    connection_touch(connection);
+    return true;
+}
+
+static bool connection_admit_by_address(struct connection *connection)
+{
+    struct sockaddr_storage address;
+    int bytes = sizeof address;
+    char host[SHARE_CLIENT_BYTES];
+    return uv_tcp_getpeername(&connection->tcp, (struct sockaddr *)&address, &bytes) == 0 &&
+           uv_ip_name((struct sockaddr *)&address, host, sizeof host) == 0 && connection_admit(connection, host, false);
+}
 
 static void on_connection(uv_stream_t *listener, int status)
 {
@@ -404,21 +490,18 @@ static void on_connection(uv_stream_t *listener, int status)
     uv_tcp_init(front->options.loop, &connection->tcp);
     front->handles++;
     connection->tcp.data = connection;
+    connection->budget = (struct pool_budget){.pool = &front->pool, .bytes_max = FRONT_POOL_BYTES_MAX};
     connection->held =
         (struct pool_budget){.pool = &front->pool, .bytes_max = 2 * (size_t)front->options.grpc_message_bytes_max};
     connection->answers = (struct pool_budget){.pool = &front->pool, .bytes_max = FRONT_CONN_ANSWER_BYTES_MAX};
     connection->active_ns = connection->moved_ns = front_now_ns(front);
     connection_list_add(&front->connections, connection);
     front->connection_count++;
-    if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0) {
+    if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0 || !connection_admit_by_address(connection)) {
         front_connection_close(connection);
         return;
     }
-    if (front->connection_count > front->options.connections_max) {
-        front->counters.refused++;
-        front_connection_close(connection);
-        return;
-    }
+    share_enqueue(connection, QUEUE_IDLE);
     front->counters.accepted++;
     uv_tcp_nodelay(&connection->tcp, 1);
     uv_tcp_keepalive(&connection->tcp, 1, KEEPALIVE_SECONDS);
@@ -586,6 +669,7 @@ static void defaults(struct front_options *options)
     if (options->silence_ns_max == 0) options->silence_ns_max = 10 * second_ns;
     if (options->idle_ns_max == 0) options->idle_ns_max = 900 * second_ns;
     if (options->stall_ns_max == 0) options->stall_ns_max = 30 * second_ns;
+    if (options->share_percent == 0) options->share_percent = 100;
     if (options->turn_ns_max == 0) options->turn_ns_max = 2 * FRONT_MS;
 }
 
@@ -597,7 +681,7 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
     defaults(&front->options);
     TAILQ_INIT(&front->watchers.queue);
     pool_open(&front->pool, FRONT_POOL_BYTES_MAX);
-    front->budget = (struct pool_budget){.pool = &front->pool, .bytes_max = FRONT_POOL_BYTES_MAX};
+    shares_open(front);
     front->work_count = options->proposals_max + options->queries_max +
                         3; /* and a transfer, a change of members, and a repetition of either */
     front->works = calloc(front->work_count, sizeof *front->works);
@@ -645,20 +729,11 @@ void front_flush(struct front *front)
         front->changed = false;
         health_tell(front);
     }
-    front->begun_ns = 0;
-    /* connection_flush() may queue its connection again */
-    while (front->dirty_first != NULL && !turn_is_over(front)) {
-        struct connection *connection = front->dirty_first;
-        dirty_remove(connection);
-        if (!connection_flush(connection)) front_connection_close(connection);
-    }
+    connections_serve(front);
     front->begun_ns = 0;
     if (front->offered) on_connection((uv_stream_t *)&front->listener, 0);
     front->begun_ns = 0; /* the next read starts the time for reading */
-    front->read_round += !front->ran_out;
-    front->is_short = front->ran_out;
-    front->ran_out = false;
-    if (front->dirty_first != NULL || front->watchers.due > 0 || (front->offered && !front->stopping))
+    if (!TAILQ_EMPTY(&front->shares.due) || front->watchers.due > 0 || (front->offered && !front->stopping))
         uv_idle_start(&front->busy, on_busy);
     else
         uv_idle_stop(&front->busy);
@@ -679,7 +754,7 @@ void front_stop(struct front *front)
 
 bool front_drained(const struct front *front)
 {
-    if (front->works_waiting > 0 || front->dirty_first != NULL) return false;
+    if (front->works_waiting > 0 || !TAILQ_EMPTY(&front->shares.due)) return false;
     for (const struct connection *connection = front->connections; connection != NULL; connection = connection->next)
         if (has_output(connection)) return false;
     return true;

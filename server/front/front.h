@@ -23,7 +23,8 @@ struct front;
 struct front_options {
     uv_loop_t *loop;
     const char *listen;              /* HOST:PORT to bind */
-    uint32_t connections_max;        /* further connections are closed at once and counted */
+    uint32_t connections_max;        /* a further connection replaces an idle connection, or is closed at once */
+    uint32_t share_percent;          /* how much of the node's room a single client may use; 0: 100 */
     uint32_t grpc_message_bytes_max; /* larger messages get RESOURCE_EXHAUSTED, before memory is allocated */
     uint32_t proposals_max; /* commands waiting for their outcome, over all connections: node_options.proposals_max */
     uint32_t queries_max;   /* queries waiting for their answer, over all connections */

@@ -221,6 +221,9 @@ static void front_metrics(struct front *front, struct buffer *to)
     gauge(to, "client_memory_bytes", "Memory that clients hold.", front->pool.bytes);
     counter(to, "client_connections_total", "Client connections accepted.", c->accepted);
     counter(to, "client_connections_refused_total", "Client connections over the limit.", c->refused);
+    counter(to, "client_connections_replaced_total", "Idle client connections closed to make room.", c->replaced);
+    counter(to, "client_over_share_total", "Calls and connections refused because their client had its share.",
+            c->over_share);
     counter(to, "client_protocol_errors_total", "Client connections closed for what they sent.", c->protocol_errors);
     counter(to, "client_silent_closed_total", "Client connections closed because nothing was asked.", c->closed_silent);
     counter(to, "client_idle_closed_total", "Client connections closed after a long time without calls.",

@@ -15,6 +15,7 @@
 #include "proto/rpc.h"
 #include "proto/unpack.h"
 #include "server/front/front.h"
+#include "server/front/shares.h"
 
 enum {
     FRONT_MS = 1000000,                /* ns */
@@ -24,6 +25,7 @@ enum {
     FRONT_DEADLINE_MAX_MS = 600000,
     /* Size of the table of deadlines: a deadline within this many ticks is looked at once, when due. */
     FRONT_TICKS_AHEAD_MAX = 16384,
+    FRONT_WATCHERS_MAX = 16384,
     FRONT_CALLS_MAX = 1024,               /* open calls per connection */
     FRONT_CALL_WINDOW_BYTES = 1 << 20,    /* request bytes of a call that wait to be proposed */
     FRONT_CALL_SEND_BYTES_MAX = 1 << 20,  /* replies of a call that wait to be sent; a single reply always fits */
@@ -55,21 +57,23 @@ struct connection {
     uv_tcp_t tcp;
     struct front *front;
     struct connection *previous, *next;
-    struct connection *previous_dirty, *next_dirty;
+    struct share *share; /* of the connection's client */
+    enum connection_queue queue;
+    TAILQ_ENTRY(connection) share_link, idle_link;
     enum connection_kind kind;
-    bool dirty;          /* in the front's queue of connections with something to read or write */
-    bool writing;        /* libuv is still writing; the next write waits */
-    bool last_answer;    /* close the connection when everything is written */
-    bool half_closed;    /* HTTP/1.1: the client sends no more; close when all its requests are answered */
-    uint64_t read_round; /* the last front->read_round in which this connection was read */
-    bool paused;         /* reading is paused, because `in` holds enough */
-    bool drained;        /* GOAWAY was sent */
-    bool closing;        /* uv_close() was called */
+    bool writing;     /* libuv is still writing; the next write waits */
+    bool last_answer; /* close the connection when everything is written */
+    bool half_closed; /* HTTP/1.1: the client sends no more; close when all its requests are answered */
+    bool unread;      /* input waits in the socket until the connection is flushed */
+    bool paused;      /* reading is paused, because `in` holds enough or because of `unread` */
+    bool drained;     /* GOAWAY was sent */
+    bool closing;     /* uv_close() was called */
     /* The socket is closed; the struct stays until the node has finished its commands and queries. */
     bool closed;
     struct grpc_conn *grpc;
     uint8_t *in; /* input that was read and not handled yet; memory of the pool */
     size_t in_first, in_end, in_room;
+    struct pool_budget budget;  /* memory of input, writes, calls and batches */
     struct pool_budget held;    /* memory of messages that wait to be proposed */
     struct pool_budget answers; /* memory of the streams' answers */
     /* Commands and queries of this connection in the node, including those of ended calls. */
@@ -99,6 +103,7 @@ struct work {
     enum work_kind kind;
     uint32_t next_free;
     uint32_t place;    /* the query's place in the node */
+    size_t bytes;      /* counted in the client's share */
     struct call *call; /* NULL: the call has ended, and the outcome is dropped */
     /* The connection that asked; stays allocated until its requests in the node are finished. */
     struct connection *connection;
@@ -150,6 +155,7 @@ RPCS(METHOD)
 
 struct front_counters {
     uint64_t accepted, refused, protocol_errors, closed_silent, closed_idle, closed_deaf;
+    uint64_t replaced, over_share;
     uint64_t calls, http_requests;
 };
 
@@ -167,17 +173,13 @@ struct front {
     /* Open libuv handles of the front and its connections; closing the last handle frees the front. */
     unsigned handles;
     bool attached, stopping, closing;
-    bool offered;   /* a connection waits to be accepted */
-    uv_idle_t busy; /* active while work is left for the next turn, so that the loop does not sleep */
-    /* When a turn's time is too short to read all connections, each is read once per round before any is read again. */
-    uint64_t read_round;
-    bool is_short;     /* the previous turn had no time for all input */
-    bool ran_out;      /* this turn has no time for all input */
+    bool offered;      /* a connection waits to be accepted */
+    uv_idle_t busy;    /* active while work is left for the next turn, so that the loop does not sleep */
     uint64_t begun_ns; /* when this turn's reading or writing began; 0: not yet */
     struct node *node;
     struct pool pool;
-    struct pool_budget budget; /* for calls, batches and writes; limited by the pool alone */
-    struct connection *connections, *closed, *dirty_first, *dirty_last;
+    struct shares shares;
+    struct connection *connections, *closed;
     uint32_t connection_count;
     struct call *calls[FRONT_TICKS_AHEAD_MAX]; /* calls with a deadline, by its tick: waiting calls cost no time */
     uint64_t ticked;                           /* the last tick that was checked */
@@ -201,6 +203,9 @@ struct front {
 /* front.c */
 uint64_t front_now_ns(const struct front *front);
 void connection_touch(struct connection *connection); /* flush the connection in the next turn */
+/* Count the connection for the client with this name instead of its address. Call this after the handshake, before any
+ * request is read. May close an idle connection of that client. Returns false if the connection must be closed. */
+bool connection_name(struct connection *connection, const char *name);
 /* The node has finished a request of this connection. Frees a closed connection after its last request. */
 void connection_answered(struct connection *connection);
 
@@ -213,13 +218,15 @@ size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n
 /* service.c */
 extern const struct grpc_conn_ops service_ops; /* owner: the connection */
 void service_tick(struct front *front, uint64_t now_ns);
-/* Whether this connection has used up its share of the node's room for commands, which leaves room for other
+/* Whether this connection or its client has used up its share of the node's room for commands, which leaves room for other
  * clients. */
 bool has_its_share(const struct connection *connection);
 /* Register a request to the node and count it in the connection's share; the commands of a WORK_BATCH are counted
  * separately.
  * ret  its index in front->works; WORK_NONE: no entry is free, or the connection's share is used up */
 uint32_t work_take(struct front *front, enum work_kind kind, struct call *call);
+/* The same for a unary call's command or query of this size, within the client's share. WORK_NONE: the call has ended. */
+uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes);
 void work_free(struct front *front, uint32_t work);
 /* How long the node may take for this call, from now on. Ends answer_ms before the call's deadline, so that the
  * answer arrives in time; at least half of the time left, and never 0. A duration and not a time, because the node
@@ -237,6 +244,8 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
 /* End the call because a resource is full that empties slowly; the client may try again in a second. Nothing was
  * appended. */
 void call_fail_full(struct call *call, const char *message);
+/* End the call because its client has reached this limit. Nothing was appended. */
+void call_fail_share(struct call *call, enum share_kind kind);
 /* Decode a request with protobuf-c; the result is valid until the handler returns. NULL: the request is malformed, and
  * the call has ended. */
 const void *call_request(struct call *call, const ProtobufCMessageDescriptor *type, const uint8_t *bytes, size_t n);

@@ -14,6 +14,7 @@ lib_front = static_library('front',
   'service_sessions.c',
   'service_stream.c',
   'service_watch.c',
+  'shares.c',
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   include_directories: inc,
   dependencies: [dep_base, dep_proto, dep_raft, dep_storage, dep_statemachine, dep_transport, dep_uv])

@@ -19,7 +19,8 @@ static const struct method *const methods[] = {RPCS(METHOD)};
 
 bool has_its_share(const struct connection *connection)
 {
-    return connection->asked >= connection->front->options.proposals_max / FRONT_CONN_SHARE;
+    return connection->asked >= connection->front->options.proposals_max / FRONT_CONN_SHARE ||
+           share_reached(connection, false) != SHARE_NONE;
 }
 
 static bool is_query(enum work_kind kind)
@@ -35,13 +36,38 @@ uint32_t work_take(struct front *front, enum work_kind kind, struct call *call)
     if (is_query(kind)) {
         if (connection->asked_queries >= front->options.queries_max / FRONT_CONN_SHARE) return WORK_NONE;
         connection->asked_queries++;
+        connection->share->used[SHARE_QUERIES]++;
     } else if (kind != WORK_BATCH) {
         if (has_its_share(connection)) return WORK_NONE;
         connection->asked++;
+        connection->share->used[SHARE_COMMANDS]++;
     }
     front->work_free = front->works[work].next_free;
     front->works[work] = (struct work){.kind = kind, .call = call, .connection = connection};
     front->works_waiting++;
+    return work;
+}
+
+static uint64_t *work_bytes_used(const struct work *work)
+{
+    return &work->connection->share->used[is_query(work->kind) ? SHARE_QUERY_BYTES : SHARE_COMMAND_BYTES];
+}
+
+uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
+{
+    struct front *front = call->connection->front;
+    enum share_kind reached = share_reached(call->connection, is_query(kind));
+    if (reached != SHARE_NONE) {
+        call_fail_share(call, reached);
+        return WORK_NONE;
+    }
+    uint32_t work = work_take(front, kind, call);
+    if (work == WORK_NONE) {
+        call_fail(call, LOCKSTEP_EFULL, "the request");
+        return WORK_NONE;
+    }
+    front->works[work].bytes = bytes;
+    *work_bytes_used(&front->works[work]) += bytes;
     return work;
 }
 
@@ -50,10 +76,14 @@ void work_free(struct front *front, uint32_t work)
     struct work *w = &front->works[work];
     lk_assert(w->kind != WORK_FREE);
     if (w->call != NULL) front->works_waiting--;
-    if (is_query(w->kind))
+    *work_bytes_used(w) -= w->bytes;
+    if (is_query(w->kind)) {
         w->connection->asked_queries--;
-    else if (w->kind != WORK_BATCH)
+        w->connection->share->used[SHARE_QUERIES]--;
+    } else if (w->kind != WORK_BATCH) {
         w->connection->asked--;
+        w->connection->share->used[SHARE_COMMANDS]--;
+    }
     if (w->kind != WORK_BATCH) connection_answered(w->connection);
     *w = (struct work){.kind = WORK_FREE, .next_free = front->work_free};
     front->work_free = work;
@@ -93,9 +123,10 @@ static void service_call_free(struct call *call)
         if (call->next != NULL) call->next->previous = call->previous;
     }
     front->call_count--;
+    if (!call->unary) call->connection->share->used[SHARE_STREAMS]--;
     call->connection->active_ns = front_now_ns(front);
     connection_touch(call->connection);
-    pool_give(&front->budget, call);
+    pool_give(&call->connection->budget, call);
 }
 
 void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
@@ -306,6 +337,16 @@ void call_fail_full(struct call *call, const char *message)
     call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, message, pairs, 2);
 }
 
+void call_fail_share(struct call *call, enum share_kind kind)
+{
+    char retry[16];
+    bool empties_slowly = kind == SHARE_STREAMS || kind == SHARE_SESSIONS;
+    snprintf(retry, sizeof retry, "%u", empties_slowly ? 1000 : node_retry_after_ms(call->connection->front->node));
+    const struct grpc_pair pairs[] = {{grpc_text("lockstep-retry-after-ms"), grpc_text(retry)},
+                                      {grpc_text("lockstep-outcome"), grpc_text("not-appended")}};
+    call_finish_with(call, GRPC_RESOURCE_EXHAUSTED, share_refusal(call->connection, kind).text, pairs, 2);
+}
+
 uint32_t front_durability(const struct front *front)
 {
     switch (node_options_of(front->node)->level) {
@@ -374,6 +415,17 @@ static uint64_t deadline_of(const struct front *front, bool unary, uint64_t time
     return __builtin_add_overflow(now_ns, timeout_ns, &deadline_ns) ? UINT64_MAX : deadline_ns;
 }
 
+/* Count a new call, or end the call if its client has too much. The last eighth of a client's memory is kept for its open
+ * calls and for refusals. */
+static void call_admit(struct call *call)
+{
+    struct share *share = call->connection->share;
+    if (!call->unary && ++share->used[SHARE_STREAMS] > share_limit(call->connection->front, SHARE_STREAMS))
+        call_fail_share(call, SHARE_STREAMS);
+    else if (share->memory.bytes > share->memory.bytes_max / 8 * 7)
+        call_fail_share(call, SHARE_MEMORY);
+}
+
 static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_request *request)
 {
     struct connection *connection = owner;
@@ -384,7 +436,7 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
         grpc_call_finish(grpc, GRPC_UNIMPLEMENTED, grpc_text("there is no such method"), &not_appended, 1);
         return;
     }
-    struct call *call = pool_take(&front->budget, sizeof *call);
+    struct call *call = pool_take(&connection->budget, sizeof *call);
     if (call == NULL) {
         grpc_call_finish(grpc, GRPC_RESOURCE_EXHAUSTED, grpc_text("out of memory for calls; try again"), &not_appended,
                          1);
@@ -408,6 +460,7 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
     }
     front->call_count++;
     grpc_call_user_set(grpc, call);
+    call_admit(call);
 }
 
 static void on_message(void *owner, struct grpc_call *grpc, const uint8_t *bytes, size_t n)

@@ -15,11 +15,8 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
-    uint32_t work = work_take(front, WORK_PROPOSE, call);
-    if (work == WORK_NONE) {
-        call_fail(call, LOCKSTEP_EFULL, "the command");
-        return;
-    }
+    uint32_t work = work_admit(call, WORK_PROPOSE, request.command_bytes);
+    if (work == WORK_NONE) return;
     struct node_command command = {.session = request.session,
                                    .seq = request.seq,
                                    .entity = request.entity,
@@ -72,11 +69,8 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
-    uint32_t work = work_take(front, WORK_QUERY, call);
-    if (work == WORK_NONE) {
-        call_fail(call, LOCKSTEP_EFULL, "the query");
-        return;
-    }
+    uint32_t work = work_admit(call, WORK_QUERY, request.query_bytes);
+    if (work == WORK_NONE) return;
     struct node_query query = {.entity = request.entity,
                                .consistency = (enum node_consistency)request.consistency,
                                .min_index = request.min_index,

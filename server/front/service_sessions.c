@@ -9,11 +9,8 @@
 static void session_propose(struct call *call, enum command_kind kind, uint64_t session)
 {
     struct front *front = call->connection->front;
-    uint32_t work = work_take(front, WORK_SESSION, call);
-    if (work == WORK_NONE) {
-        call_fail(call, LOCKSTEP_EFULL, "the request");
-        return;
-    }
+    uint32_t work = work_admit(call, WORK_SESSION, 0);
+    if (work == WORK_NONE) return;
     struct node_command command = {.kind = (uint16_t)kind, .session = session};
     int rc = node_propose(front->node, &command, call->may_forward, work);
     if (rc != 0) {
@@ -84,11 +81,8 @@ static void outcome_message(struct call *call, const uint8_t *bytes, size_t n)
     struct front *front = call->connection->front;
     struct session_request request;
     if (!request_read(call, bytes, n, &request)) return;
-    uint32_t work = work_take(front, WORK_OUTCOME, call);
-    if (work == WORK_NONE) {
-        call_fail(call, LOCKSTEP_EFULL, "the request");
-        return;
-    }
+    uint32_t work = work_admit(call, WORK_OUTCOME, 0);
+    if (work == WORK_NONE) return;
     struct node_query query = {.consistency = NODE_LINEARIZABLE,
                                .session = request.session,
                                .seq = request.seq,

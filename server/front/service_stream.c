@@ -69,12 +69,12 @@ static struct front *front_of(const struct call *call)
 static void batch_free(struct front *front, struct batch *batch)
 {
     lk_assert(batch->outstanding == 0);
+    struct connection *connection =
+        batch->call != NULL ? batch->call->connection : front->works[batch->work].connection;
     if (batch->work != WORK_NONE) work_free(front, batch->work);
-    if (batch->call != NULL) {
-        pool_give(&batch->call->connection->held, batch->rest);
-        pool_give(&batch->call->connection->answers, batch->results);
-    }
-    pool_give(&front->budget, batch);
+    pool_give(&connection->held, batch->rest);
+    pool_give(&connection->answers, batch->results);
+    pool_give(&connection->budget, batch);
 }
 
 /* Add a result to the batch's answer. ret  false: no memory */
@@ -204,6 +204,9 @@ static int propose_one(struct batch *batch, const struct propose_request *reques
         batch->outstanding++;
         batch->call->outstanding++;
         batch->call->connection->asked++;
+        batch->call->connection->share->used[SHARE_COMMANDS]++;
+        batch->call->connection->share->used[SHARE_COMMAND_BYTES] += command.payload_bytes;
+        front->works[batch->work].bytes += command.payload_bytes;
     }
     return rc;
 }
@@ -324,7 +327,6 @@ static bool count_commands(struct wire wire, uint32_t *ret)
 
 static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    struct front *front = front_of(call);
     if (call->ending != 0) return; /* the error that ends the call also covers this message */
     uint32_t count;
     bool read = count_commands(wire_of(bytes, n), &count);
@@ -334,7 +336,7 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
         stream_answer_due(call);
         return;
     }
-    struct batch *batch = pool_take(&front->budget, sizeof *batch);
+    struct batch *batch = pool_take(&call->connection->budget, sizeof *batch);
     if (batch == NULL) {
         no_memory(call);
         return;
@@ -396,16 +398,28 @@ static void stream_end(struct call *call)
     call->last = NULL;
 }
 
+/* A command of a batch has left the node. The size of a single command is not kept, so the client's share gets the bytes back
+ * when the batch has no command in the node. */
+static void batch_count_answer(struct work *work)
+{
+    uint64_t *used = work->connection->share->used;
+    lk_assert(work->batch->outstanding > 0);
+    work->connection->asked--;
+    used[SHARE_COMMANDS]--;
+    if (--work->batch->outstanding > 0) return;
+    used[SHARE_COMMAND_BYTES] -= work->bytes;
+    work->bytes = 0;
+}
+
 void stream_answered(struct front *front, uint32_t work, const struct reply *outcome)
 {
     struct batch *batch = front->works[work].batch;
     struct call *call = batch->call;
-    lk_assert(batch->outstanding > 0);
-    batch->outstanding--;
-    front->works[work].connection->asked--;
-    connection_answered(front->works[work].connection);
+    batch_count_answer(&front->works[work]);
     if (call == NULL) {
+        struct connection *connection = front->works[work].connection;
         if (batch->outstanding == 0) batch_free(front, batch);
+        connection_answered(connection);
         return;
     }
     call->outstanding--;

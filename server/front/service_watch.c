@@ -11,7 +11,6 @@
 #include "server/front/front_internal.h"
 
 enum {
-    WATCHERS_MAX = 16384,
     WATCH_EVENTS_MAX = 256,                         /* in a response */
     WATCH_DATA_BYTES_MAX = (4 << 20) - (256 << 10), /* of a command with its reply; a response must stay below 4 MiB */
     /* Work is counted in bytes, as by history_next(). */
@@ -216,8 +215,9 @@ static void watcher_begin(struct call *call, const Lockstep__V1__WatchRequest *r
                           const Lockstep__V1__Bookmark *start)
 {
     struct front *front = call->connection->front;
-    struct watcher *watcher =
-        front->watchers.count < WATCHERS_MAX ? pool_take(&front->budget, sizeof *watcher + request->prefix.len) : NULL;
+    struct watcher *watcher = front->watchers.count < FRONT_WATCHERS_MAX
+                                  ? pool_take(&call->connection->budget, sizeof *watcher + request->prefix.len)
+                                  : NULL;
     if (watcher == NULL) {
         call_fail_full(call, "this node has no room for another watcher; ask another node");
         return;
@@ -272,7 +272,7 @@ static void watcher_end(struct call *call)
     struct front *front = call->connection->front;
     if (call->watcher == NULL) return;
     TAILQ_REMOVE(&front->watchers.queue, call->watcher, link);
-    pool_give(&front->budget, call->watcher);
+    pool_give(&call->connection->budget, call->watcher);
     if (--front->watchers.count < front->watchers.due) front->watchers.due--;
 }
 

@@ -18,10 +18,6 @@
 #include "server/node/proposals.h"
 #include "server/node/reads.h"
 
-enum {
-    NODE_FORWARDS_MAX = 4096, /* commands and queries that wait for the leader's answer */
-};
-
 #define NODE_FORWARD_TIMEOUT_NS (15000 * NODE_MS) /* longer than any default deadline, so the client has given up */
 #define NODE_FORWARD_SWEEP_NS   (100 * NODE_MS)
 

@@ -31,6 +31,7 @@
 enum {
     NODE_ADDRESS_BYTES_MAX = 272,
     NODE_WHY_BYTES_MAX = 1024,
+    NODE_FORWARDS_MAX = 4096, /* commands and queries of a follower that wait for the leader's answer */
     /* The map of data.mdb has this many times the size of the blocks that are kept behind a snapshot, because it
      * must never become full. */
     NODE_MAP_PER_LOG = 8,

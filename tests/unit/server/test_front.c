@@ -892,7 +892,9 @@ START_TEST(connections_over_the_limit_are_closed_and_counted)
     rig.options.connections_max = 2;
     rig_open(&rig);
     client = client_open(&rig, 0);
-    client_open(&rig, 1);
+    propose(0, "an idle connection would make room");
+    client_call(client_open(&rig, 1), 0, LOCKSTEP "Propose", "", 0, false);
+    rig_settle(&rig);
     client_open(&rig, 2);
     rig_settle(&rig);
     ck_assert(!rig.clients[0].closed);

@@ -1,0 +1,170 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* shares.c - see shares.h. The table is a balanced tree, so that no choice of addresses makes a search slow. */
+#include "server/front/shares.h"
+
+#include <inttypes.h>
+#include <search.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/front/front_internal.h"
+
+enum {
+    SHARE_QUANTUM_NS = 250000,
+    /* A longer visit means that the thread was not running, which is not the client's fault. */
+    SHARE_DEBT_NS_MAX = 10 * FRONT_MS,
+    SHARE_REQUEST_BYTES = 16 << 20, /* a node's usual room for uncommitted commands, and again for queries */
+};
+
+static const char *const share_units[] = {
+    [SHARE_CONNECTIONS] = "connections",
+    [SHARE_STREAMS] = "streams and watchers",
+    [SHARE_COMMANDS] = "waiting commands",
+    [SHARE_COMMAND_BYTES] = "bytes of waiting commands",
+    [SHARE_QUERIES] = "waiting queries",
+    [SHARE_QUERY_BYTES] = "bytes of waiting queries",
+    [SHARE_FORWARDS] = "waiting requests at a follower",
+    [SHARE_MEMORY] = "bytes of memory",
+    [SHARE_SESSIONS] = "sessions",
+};
+static_assert(sizeof share_units / sizeof *share_units == SHARE_NONE, "a row for each kind");
+
+/* --- limits --- */
+
+static uint64_t share_of(const struct front *front, uint64_t whole)
+{
+    uint32_t percent = front->options.share_percent;
+    return percent < 100 ? (whole * percent + 99) / 100 : UINT64_MAX;
+}
+
+void shares_open(struct front *front)
+{
+    const uint64_t wholes[SHARE_SESSIONS] = {
+        [SHARE_CONNECTIONS] = front->options.connections_max,
+        [SHARE_STREAMS] = FRONT_WATCHERS_MAX,
+        [SHARE_COMMANDS] = front->options.proposals_max,
+        [SHARE_COMMAND_BYTES] = SHARE_REQUEST_BYTES,
+        [SHARE_QUERIES] = front->options.queries_max,
+        [SHARE_QUERY_BYTES] = SHARE_REQUEST_BYTES,
+        [SHARE_FORWARDS] = NODE_FORWARDS_MAX,
+        [SHARE_MEMORY] = FRONT_POOL_BYTES_MAX,
+    };
+    for (unsigned kind = 0; kind < SHARE_SESSIONS; kind++) front->shares.limits[kind] = share_of(front, wholes[kind]);
+    TAILQ_INIT(&front->shares.due);
+    TAILQ_INIT(&front->shares.idle);
+}
+
+uint64_t share_limit(const struct front *front, enum share_kind kind)
+{
+    if (kind != SHARE_SESSIONS) return front->shares.limits[kind];
+    return share_of(front, share_of(front, node_sessions(front->node)->sessions_max));
+}
+
+enum share_kind share_reached(const struct connection *connection, bool is_query)
+{
+    const struct front *front = connection->front;
+    const uint64_t *used = connection->share->used, *limits = front->shares.limits;
+    enum share_kind count = is_query ? SHARE_QUERIES : SHARE_COMMANDS;
+    enum share_kind bytes = is_query ? SHARE_QUERY_BYTES : SHARE_COMMAND_BYTES;
+    if (used[count] >= limits[count]) return count;
+    if (used[bytes] >= limits[bytes]) return bytes;
+    if (used[SHARE_COMMANDS] + used[SHARE_QUERIES] < limits[SHARE_FORWARDS]) return SHARE_NONE;
+    return node_leader(front->node) != node_options_of(front->node)->self ? SHARE_FORWARDS : SHARE_NONE;
+}
+
+struct share_text share_refusal(const struct connection *connection, enum share_kind kind)
+{
+    struct share_text why;
+    connection->front->counters.over_share++;
+    snprintf(why.text, sizeof why.text,
+             "client %s has its share of %" PRIu64 " %s; use fewer, or raise limits.client_share",
+             connection->share->client, share_limit(connection->front, kind), share_units[kind]);
+    return why;
+}
+
+/* --- the table --- */
+
+static int share_compare(const void *left, const void *right)
+{
+    const struct share *a = left, *b = right;
+    return a->is_named != b->is_named ? a->is_named - b->is_named : strcmp(a->client, b->client);
+}
+
+/* Find a client's share, or add it. Returns NULL without memory. */
+static struct share *share_find(struct front *front, const char *client, bool is_named)
+{
+    struct share *fresh = calloc(1, sizeof *fresh);
+    if (fresh == NULL) return NULL;
+    snprintf(fresh->client, sizeof fresh->client, "%s", client);
+    fresh->is_named = is_named;
+    pool_open_part(&fresh->memory, &front->pool, share_limit(front, SHARE_MEMORY));
+    TAILQ_INIT(&fresh->dirty);
+    TAILQ_INIT(&fresh->idle);
+    struct share **found = tsearch(fresh, &front->shares.tree, share_compare);
+    struct share *share = found != NULL ? *found : NULL;
+    if (share != fresh) free(fresh);
+    return share;
+}
+
+bool share_join(struct connection *connection, const char *client, bool is_named)
+{
+    lk_assert(connection->grpc == NULL);
+    struct share *share = share_find(connection->front, client, is_named);
+    if (share == NULL) return false;
+    share->references++;
+    share->used[SHARE_CONNECTIONS]++;
+    pool_budget_move(&connection->budget, &share->memory);
+    pool_budget_move(&connection->held, &share->memory);
+    pool_budget_move(&connection->answers, &share->memory);
+    share_enqueue(connection, QUEUE_NONE);
+    if (connection->share != NULL) connection->share->used[SHARE_CONNECTIONS]--;
+    share_leave(connection);
+    connection->share = share;
+    return true;
+}
+
+void share_leave(struct connection *connection)
+{
+    struct share *share = connection->share;
+    if (share == NULL || --share->references > 0) return;
+    tdelete(share, &connection->front->shares.tree, share_compare);
+    pool_close(&share->memory);
+    free(share);
+}
+
+/* --- queues --- */
+
+void share_enqueue(struct connection *connection, enum connection_queue queue)
+{
+    struct shares *all = &connection->front->shares;
+    struct share *share = connection->share;
+    if (connection->queue == queue) return;
+    if (connection->queue == QUEUE_DIRTY) {
+        TAILQ_REMOVE(&share->dirty, connection, share_link);
+        if (TAILQ_EMPTY(&share->dirty)) TAILQ_REMOVE(&all->due, share, link);
+    } else if (connection->queue == QUEUE_IDLE) {
+        TAILQ_REMOVE(&share->idle, connection, share_link);
+        TAILQ_REMOVE(&all->idle, connection, idle_link);
+    }
+    connection->queue = queue;
+    if (queue == QUEUE_DIRTY) {
+        if (TAILQ_EMPTY(&share->dirty)) TAILQ_INSERT_TAIL(&all->due, share, link);
+        TAILQ_INSERT_TAIL(&share->dirty, connection, share_link);
+    } else if (queue == QUEUE_IDLE) {
+        TAILQ_INSERT_TAIL(&share->idle, connection, share_link);
+        TAILQ_INSERT_TAIL(&all->idle, connection, idle_link);
+    }
+}
+
+struct connection *shares_next(struct shares *shares)
+{
+    struct share *share;
+    while ((share = TAILQ_FIRST(&shares->due)) != NULL && share->credit_ns <= 0) {
+        if (share->credit_ns < -SHARE_DEBT_NS_MAX) share->credit_ns = -SHARE_DEBT_NS_MAX;
+        share->credit_ns += SHARE_QUANTUM_NS;
+        TAILQ_REMOVE(&shares->due, share, link);
+        TAILQ_INSERT_TAIL(&shares->due, share, link);
+    }
+    return share != NULL ? TAILQ_FIRST(&share->dirty) : NULL;
+}

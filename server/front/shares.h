@@ -1,0 +1,79 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* shares.h - the table of clients: how much of this node each client uses, and which client is served next.
+ * Thread: loop. A client is the name in a certificate; a connection without a name counts for its address. A client has a
+ * struct share while it has connections, or requests in the node. The rules are worded in docs/security.md. */
+#ifndef LOCKSTEP_SERVER_FRONT_SHARES_H
+#define LOCKSTEP_SERVER_FRONT_SHARES_H
+
+#include <sys/queue.h>
+
+#include "proto/pool.h"
+
+struct connection;
+struct front;
+
+enum { SHARE_CLIENT_BYTES = 64 };
+
+enum share_kind {
+    SHARE_CONNECTIONS,
+    SHARE_STREAMS, /* streaming calls, which include watchers */
+    SHARE_COMMANDS,
+    SHARE_COMMAND_BYTES,
+    SHARE_QUERIES,
+    SHARE_QUERY_BYTES,
+    SHARE_FORWARDS, /* commands and queries together, at a follower */
+    SHARE_MEMORY,   /* counted by the pool */
+    SHARE_SESSIONS, /* counted by the replicated table of sessions */
+    SHARE_NONE,
+};
+
+struct share {
+    char client[SHARE_CLIENT_BYTES];
+    bool is_named;       /* false: `client` is an address */
+    uint32_t references; /* connections, including closed connections that wait for the node */
+    uint64_t used[SHARE_FORWARDS];
+    struct pool memory;
+    TAILQ_HEAD(, connection) dirty, idle; /* the oldest first */
+    TAILQ_ENTRY(share) link;              /* in shares.due, while `dirty` has a connection */
+    int64_t credit_ns;                    /* time left until the next client is served */
+};
+
+struct shares {
+    void *tree; /* of tsearch() */
+    uint64_t limits[SHARE_SESSIONS];
+    TAILQ_HEAD(, share) due;
+    TAILQ_HEAD(, connection) idle; /* of all clients, the oldest first */
+    uint64_t quiet_until_ns;       /* no refused connection is logged before this time */
+};
+
+enum connection_queue {
+    QUEUE_NONE,
+    QUEUE_DIRTY, /* the connection has something to read or write */
+    QUEUE_IDLE,  /* the connection has no call, and nothing to read or write */
+};
+
+struct share_text {
+    char text[192];
+};
+
+void shares_open(struct front *front);
+/* Count a connection and its memory for this client, instead of its previous client. Returns false without memory. */
+bool share_join(struct connection *connection, const char *client, bool is_named);
+/* Call this before a closed connection is freed. */
+void share_leave(struct connection *connection);
+
+/* How much a client may use; UINT64_MAX = only the node's own limit applies. */
+uint64_t share_limit(const struct front *front, enum share_kind kind);
+/* The limit that forbids another command or query of the connection's client, or SHARE_NONE. */
+enum share_kind share_reached(const struct connection *connection, bool is_query);
+/* Count a refusal, and return a sentence that names the client and the limit. */
+struct share_text share_refusal(const struct connection *connection, enum share_kind kind);
+
+/* Move a connection to the end of a queue, unless the connection is in that queue already. O(1). */
+void share_enqueue(struct connection *connection, enum connection_queue queue);
+/* The dirty connection to serve next; NULL = there is none. The caller subtracts the time that it spends on the
+ * connection from the credit_ns of the connection's share.
+ * Source: deficit round robin (Shreedhar and Varghese, SIGCOMM 1995). */
+struct connection *shares_next(struct shares *shares);
+
+#endif
