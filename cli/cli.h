@@ -98,6 +98,10 @@ struct command {
     X(command_member_replace)                                                                                          \
     X(command_member_move)                                                                                             \
     X(command_cluster_raise)                                                                                           \
+    X(command_cert_ca)                                                                                                 \
+    X(command_cert_node)                                                                                               \
+    X(command_cert_client)                                                                                             \
+    X(command_cert_show)                                                                                               \
     X(command_serve)                                                                                                   \
     X(command_log_inspect)                                                                                             \
     X(command_log_verify)                                                                                              \

@@ -47,6 +47,7 @@ const struct command command_serve = {
     .text = "run one node in the foreground",
     .details =
         "Log lines go to standard error. SIGTERM hands leadership over, finishes what runs and exits 0.\n"
+        "Certificates and [access] are read again when their files change, and on SIGHUP.\n"
         "Settings: flags beat the environment (LOCKSTEP_LIMITS_RING=32MiB), which beats the file.\n"
         "A cluster is founded once, when all nodes of the file run. Where the file lists one node, --bootstrap on its\n"
         "first start says that the cluster is new. Not for service files: an emptied node has to be admitted.\n"

@@ -25,6 +25,8 @@ descriptor_source = custom_target('descriptor_source',
 
 proto_sources = files(
   'block.c',
+  'certificate.c',
+  'certificate_make.c',
   'peer_header.c',
   'grpc.c',
   'grpc_client.c',
@@ -38,10 +40,13 @@ proto_sources = files(
   'pool.c',
   'ring_reader.c',
   'ring_segment.c',
+  'tls.c',
+  'tls_context.c',
+  'tls_socket.c',
   'unpack.c',
   'wire.c',
 )
 lib_proto = static_library('proto', proto_sources, descriptor_source,
-  dependencies: [dep_base, dep_nghttp2, dep_protobuf_c], include_directories: inc)
+  dependencies: [dep_base, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto], include_directories: inc)
 dep_proto = declare_dependency(include_directories: inc, sources: lockstep_pb[0],
-  link_with: [lib_proto, lib_lockstep_pb], dependencies: [dep_base, dep_nghttp2, dep_protobuf_c])
+  link_with: [lib_proto, lib_lockstep_pb], dependencies: [dep_base, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto])

@@ -17,45 +17,69 @@ enum rpc_flag {
     RPC_AT_MOST_ONCE = 8,
 };
 
-/* X(name, handler, path, flags). A file of server/front defines the handler: `const struct method method_...`. */
+/* The rights that [access] gives to a client's name, as bits of a set. No right includes another right. */
+enum right {
+    RIGHT_MONITOR = 1,
+    RIGHT_READ = 2,
+    RIGHT_WRITE = 4,
+    RIGHT_OPERATE = 8,
+    RIGHT_RECOVER = 16,
+};
+enum { RIGHTS_ALL = 2 * RIGHT_RECOVER - 1 };
+
+/* X(name, handler, path, right, flags). A file of server/front defines the handler: `const struct method method_...`. */
 #define RPCS(X)                                                                                                        \
-    X(RPC_PROPOSE, method_propose, "/lockstep.v1.Lockstep/Propose", RPC_FORWARDED)                                     \
-    X(RPC_PROPOSE_STREAM, method_propose_stream, "/lockstep.v1.Lockstep/ProposeStream", RPC_STREAMING | RPC_FORWARDED) \
-    X(RPC_QUERY, method_query, "/lockstep.v1.Lockstep/Query", RPC_FORWARDED | RPC_IDEMPOTENT)                          \
-    X(RPC_WATCH, method_watch, "/lockstep.v1.Lockstep/Watch", RPC_STREAMING)                                           \
-    X(RPC_OPEN_SESSION, method_open_session, "/lockstep.v1.Lockstep/OpenSession", RPC_FORWARDED | RPC_IDEMPOTENT)      \
-    X(RPC_KEEP_ALIVE, method_keep_alive, "/lockstep.v1.Lockstep/KeepAlive", RPC_FORWARDED | RPC_IDEMPOTENT)            \
-    X(RPC_CLOSE_SESSION, method_close_session, "/lockstep.v1.Lockstep/CloseSession", RPC_FORWARDED | RPC_IDEMPOTENT)   \
-    X(RPC_OUTCOME, method_outcome, "/lockstep.v1.Lockstep/Outcome", RPC_FORWARDED | RPC_IDEMPOTENT)                    \
-    X(RPC_STATUS, method_status, "/lockstep.v1.Admin/Status", RPC_IDEMPOTENT)                                          \
-    X(RPC_TRANSFER, method_transfer, "/lockstep.v1.Admin/TransferLeader", RPC_AT_MOST_ONCE)                            \
-    X(RPC_CHANGE_MEMBER, method_change_member, "/lockstep.v1.Admin/ChangeMember", 0)                                   \
-    X(RPC_RECOVER, method_recover, "/lockstep.v1.Admin/Recover", RPC_AT_MOST_ONCE)                                     \
-    X(RPC_CHANGE_MACHINE, method_change_machine, "/lockstep.v1.Admin/ChangeMachine", RPC_IDEMPOTENT)                   \
-    X(RPC_DESCRIBE_MACHINE, method_describe_machine, "/lockstep.v1.Admin/DescribeMachine", RPC_IDEMPOTENT)             \
-    X(RPC_HEALTH_CHECK, method_health_check, "/grpc.health.v1.Health/Check", RPC_IDEMPOTENT)                           \
-    X(RPC_HEALTH_WATCH, method_health_watch, "/grpc.health.v1.Health/Watch", RPC_STREAMING)                            \
-    X(RPC_REFLECTION, method_reflection, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", RPC_STREAMING)   \
+    X(RPC_PROPOSE, method_propose, "/lockstep.v1.Lockstep/Propose", RIGHT_WRITE, RPC_FORWARDED)                        \
+    X(RPC_PROPOSE_STREAM, method_propose_stream, "/lockstep.v1.Lockstep/ProposeStream", RIGHT_WRITE,                   \
+      RPC_STREAMING | RPC_FORWARDED)                                                                                   \
+    X(RPC_QUERY, method_query, "/lockstep.v1.Lockstep/Query", RIGHT_READ, RPC_FORWARDED | RPC_IDEMPOTENT)              \
+    X(RPC_WATCH, method_watch, "/lockstep.v1.Lockstep/Watch", RIGHT_READ, RPC_STREAMING)                               \
+    X(RPC_OPEN_SESSION, method_open_session, "/lockstep.v1.Lockstep/OpenSession", RIGHT_WRITE,                         \
+      RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
+    X(RPC_KEEP_ALIVE, method_keep_alive, "/lockstep.v1.Lockstep/KeepAlive", RIGHT_WRITE,                               \
+      RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
+    X(RPC_CLOSE_SESSION, method_close_session, "/lockstep.v1.Lockstep/CloseSession", RIGHT_WRITE,                      \
+      RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
+    X(RPC_OUTCOME, method_outcome, "/lockstep.v1.Lockstep/Outcome", RIGHT_READ, RPC_FORWARDED | RPC_IDEMPOTENT)        \
+    X(RPC_STATUS, method_status, "/lockstep.v1.Admin/Status", RIGHT_MONITOR, RPC_IDEMPOTENT)                           \
+    X(RPC_TRANSFER, method_transfer, "/lockstep.v1.Admin/TransferLeader", RIGHT_OPERATE, RPC_AT_MOST_ONCE)             \
+    X(RPC_CHANGE_MEMBER, method_change_member, "/lockstep.v1.Admin/ChangeMember", RIGHT_OPERATE, 0)                    \
+    X(RPC_RECOVER, method_recover, "/lockstep.v1.Admin/Recover", RIGHT_RECOVER, RPC_AT_MOST_ONCE)                      \
+    X(RPC_CHANGE_MACHINE, method_change_machine, "/lockstep.v1.Admin/ChangeMachine", RIGHT_OPERATE, RPC_IDEMPOTENT)    \
+    X(RPC_DESCRIBE_MACHINE, method_describe_machine, "/lockstep.v1.Admin/DescribeMachine", RIGHT_MONITOR,              \
+      RPC_IDEMPOTENT)                                                                                                  \
+    X(RPC_HEALTH_CHECK, method_health_check, "/grpc.health.v1.Health/Check", RIGHT_MONITOR, RPC_IDEMPOTENT)            \
+    X(RPC_HEALTH_WATCH, method_health_watch, "/grpc.health.v1.Health/Watch", RIGHT_MONITOR, RPC_STREAMING)             \
+    X(RPC_REFLECTION, method_reflection, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", RIGHT_MONITOR,   \
+      RPC_STREAMING)                                                                                                   \
     X(RPC_REFLECTION_ALPHA, method_reflection, "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",       \
-      RPC_STREAMING)
+      RIGHT_MONITOR, RPC_STREAMING)
 
 enum rpc {
-#define RPC_NAME(name, handler, path, flags) name,
+#define RPC_NAME(name, handler, path, right, flags) name,
     RPCS(RPC_NAME)
 #undef RPC_NAME
 };
 
 static inline const char *rpc_path(enum rpc rpc)
 {
-#define RPC_PATH(name, handler, path, flags) path,
+#define RPC_PATH(name, handler, path, right, flags) path,
     static const char *const paths[] = {RPCS(RPC_PATH)};
 #undef RPC_PATH
     return paths[rpc];
 }
 
+static inline enum right rpc_right(enum rpc rpc)
+{
+#define RPC_RIGHT(name, handler, path, right, flags) right,
+    static const enum right rights[] = {RPCS(RPC_RIGHT)};
+#undef RPC_RIGHT
+    return rights[rpc];
+}
+
 static inline bool rpc_is(enum rpc rpc, enum rpc_flag flag)
 {
-#define RPC_FLAGS(name, handler, path, flags) flags,
+#define RPC_FLAGS(name, handler, path, right, flags) flags,
     static const unsigned flags[] = {RPCS(RPC_FLAGS)};
 #undef RPC_FLAGS
     return (flags[rpc] & flag) != 0;

@@ -4,6 +4,7 @@ subdir('front')
 
 # The process around a node and its client port.
 lib_server = static_library('server',
+  'credentials.c',
   'diagnostics.c',
   'loop.c',
   'machine_process.c',

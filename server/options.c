@@ -30,6 +30,7 @@ enum kind {
     KIND_SWITCH,
     KIND_AUTO,
     KIND_ON_FAULT,
+    KIND_TLS_MODE,
 };
 
 /* A setting: TABLE.KEY, or KEY before the first table. */
@@ -53,6 +54,7 @@ enum {
     CLUSTER,
     MACHINE,
     DURABILITY,
+    INSECURE,
     ELECTION_TIMEOUT,
     HEARTBEAT,
     LEASE_READS,
@@ -76,6 +78,11 @@ enum {
     PATIENCE,
     MEMORY,
     ON_FAULT,
+    TLS_CA,
+    TLS_CERTIFICATE,
+    TLS_KEY,
+    TLS_PEERS,
+    TLS_CLIENTS,
     DATA,
     LISTEN_CLIENT,
     LISTEN_PEER,
@@ -87,6 +94,7 @@ static const struct setting settings[SETTINGS] = {
     [CLUSTER] = {"cluster", KIND_NAME, PLACE(node.cluster), 0, 0, NULL},
     [MACHINE] = {"machine", KIND_TEXT, PLACE(machine), 0, 0, NULL},
     [DURABILITY] = {"durability", KIND_LEVEL, PLACE(node.level), 0, 0, "fsync"},
+    [INSECURE] = {"insecure", KIND_SWITCH, PLACE(insecure), 0, 1, "false"},
     [ELECTION_TIMEOUT] = {"raft.election_timeout", KIND_DURATION, PLACE(node.election_timeout_ns), 10 * MS, 60000 * MS,
                           "300ms"},
     [HEARTBEAT] = {"raft.heartbeat", KIND_DURATION, PLACE(node.heartbeat_ns), MS, 30000 * MS, "60ms"},
@@ -115,6 +123,11 @@ static const struct setting settings[SETTINGS] = {
     [PATIENCE] = {"runner.patience", KIND_DURATION, PLACE(node.patience_ns), 1000 * MS, 86400000 * MS, "30s"},
     [MEMORY] = {"runner.memory", KIND_BYTES, PLACE(node.memory_bytes), 16 * MIB, 64 * TIB, "64TiB"},
     [ON_FAULT] = {"runner.on_fault", KIND_ON_FAULT, PLACE(node.stops_on_fault), 0, 1, "skip"},
+    [TLS_CA] = {"tls.ca", KIND_TEXT, PLACE(tls.ca), 0, 0, "tls/ca.pem"},
+    [TLS_CERTIFICATE] = {"tls.certificate", KIND_TEXT, PLACE(tls.certificate), 0, 0, "tls/{node}.pem"},
+    [TLS_KEY] = {"tls.key", KIND_TEXT, PLACE(tls.key), 0, 0, "tls/{node}.key"},
+    [TLS_PEERS] = {"tls.peers", KIND_TLS_MODE, PLACE(tls.peers), 0, 0, "require"},
+    [TLS_CLIENTS] = {"tls.clients", KIND_TLS_MODE, PLACE(tls.clients), 0, 0, "require"},
     [DATA] = {"data", KIND_TEXT, PLACE(node.data_directory), 0, 0, NULL},
     [LISTEN_CLIENT] = {"listen_client", KIND_ADDRESS, PLACE(listen_client), 0, 0, NULL},
     [LISTEN_PEER] = {"listen_peer", KIND_ADDRESS, PLACE(listen_peer), 0, 0, NULL},
@@ -151,7 +164,7 @@ static void environment_name(const char *key, char ret[64])
 __attribute__((format(printf, 3, 4))) static int complain(struct reader *reader, const struct source *source,
                                                           const char *format, ...)
 {
-    char text[CONFIG_ERROR_BYTES], name[64];
+    char text[SERVER_WHY_BYTES_MAX - 128], name[64];
     struct config_error error;
     va_list arguments;
     va_start(arguments, format);
@@ -268,6 +281,15 @@ static int level_store(struct reader *reader, const struct source *source, const
     return 0;
 }
 
+static int tls_mode_store(struct reader *reader, const struct source *source, const char *key, const char *text,
+                          enum tls_mode *to)
+{
+    static const char *const words[] = {[TLS_ACCEPT] = "accept", [TLS_PREFER] = "prefer", [TLS_REQUIRE] = "require"};
+    for (*to = TLS_ACCEPT; *to <= TLS_REQUIRE; (*to)++)
+        if (strcmp(text, words[*to]) == 0) return 0;
+    return complain(reader, source, "%s is \"%s\"; write \"accept\", \"prefer\" or \"require\"", key, text);
+}
+
 static int switch_store(struct reader *reader, const struct source *source, const char *key, const char *text, bool *to)
 {
     *to = strcmp(text, "true") == 0;
@@ -306,6 +328,7 @@ static int setting_apply(struct reader *reader, unsigned number, const char *tex
     case KIND_LEVEL: rc = level_store(reader, &source, text, to); break;
     case KIND_AUTO: rc = choice_store(reader, &source, setting->key, text, "auto", "off", to); break;
     case KIND_ON_FAULT: rc = choice_store(reader, &source, setting->key, text, "stop", "skip", to); break;
+    case KIND_TLS_MODE: rc = tls_mode_store(reader, &source, setting->key, text, to); break;
     case KIND_SWITCH: rc = switch_store(reader, &source, setting->key, text, to); break;
     default: rc = number_store(reader, &source, setting, text, to); break;
     }
@@ -317,7 +340,7 @@ static int setting_apply(struct reader *reader, unsigned number, const char *tex
 
 /* `did you mean "x"?`, or the list of valid words. */
 struct hint {
-    char text[560]; /* large enough for all settings, and small enough for an error's text */
+    char text[720]; /* large enough for all settings, and small enough for an error's text */
 };
 
 static const char hint_more[] = ", ...";
@@ -450,7 +473,7 @@ static int options_node_read(struct reader *reader, const struct config_value *t
 
 static int file_read(struct reader *reader)
 {
-    static const char *const tables[] = {"node", "raft", "limits", "storage", "transport", "runner"};
+    static const char *const tables[] = {"node", "raft", "limits", "storage", "transport", "runner", "tls", "access"};
     const size_t table_count = sizeof tables / sizeof *tables;
     const struct config_value *root = config_root(reader->config);
     for (const struct config_value *value = root->as.children.first; value != NULL; value = value->next) {
@@ -462,6 +485,7 @@ static int file_read(struct reader *reader)
             if (i == table_count)
                 return complain(reader, &source, "there is no table [%.64s]; %s", value->key,
                                 hint_of(value->key, tables, table_count).text);
+            if (strcmp(value->key, "access") == 0) continue; /* credentials.c reads this table */
             if (i > 0)
                 rc = table_read(reader, value);
             else
@@ -654,6 +678,7 @@ static int paths_resolve(struct reader *reader, const char *config_path)
 {
     struct server_options *o = reader->options;
     struct node_options *n = &o->node;
+    (void)snprintf(o->config_path, sizeof o->config_path, "%s", config_path);
     const char *slash = strrchr(config_path, '/');
     if (slash == NULL)
         (void)snprintf(o->base_directory, sizeof o->base_directory, ".");
@@ -670,6 +695,37 @@ static int paths_resolve(struct reader *reader, const char *config_path)
                     sizeof n->journal_directory);
     if (rc != 0) return rc;
     return path_join(reader, &reader->sources[JOURNAL_DIR], n->journal_directory, sizeof n->journal_directory);
+}
+
+/* O3: each {node} in a path of [tls] stands for this node's name. */
+static int tls_path_resolve(struct reader *reader, unsigned number)
+{
+    static const char mark[] = "{node}";
+    const struct setting *setting = &settings[number];
+    const struct node_options *node = &reader->options->node;
+    char *path = (char *)reader->options + setting->offset, own[2 * 4096] = "";
+    const char *rest = path;
+    for (const char *at; (at = strstr(rest, mark)) != NULL; rest = at + strlen(mark))
+        text_append(own, sizeof own, "%.*s%s", (int)(at - rest), rest, node->members[node->self].name);
+    text_append(own, sizeof own, "%s", rest);
+    int rc = text_store(reader, &reader->sources[number], setting->key, own, path, setting->room);
+    return rc != 0 ? rc : path_join(reader, &reader->sources[number], path, setting->room);
+}
+
+static int tls_options_finish(struct reader *reader)
+{
+    struct server_tls_options *tls = &reader->options->tls;
+    const struct config_value *root = config_root(reader->config), *access = config_find(root, "access");
+    tls->on = config_find(root, "tls") != NULL;
+    for (unsigned i = TLS_CA; i <= TLS_CLIENTS; i++) tls->on |= reader->sources[i].origin != ORIGIN_USUAL;
+    if (!tls->on && access != NULL) {
+        const struct source source = in_file(access->key_place);
+        return complain(reader, &source,
+                        "[access] has no effect without certificates that name the clients; add [tls]");
+    }
+    int rc = 0;
+    for (unsigned i = TLS_CA; tls->on && rc == 0 && i <= TLS_KEY; i++) rc = tls_path_resolve(reader, i);
+    return rc;
 }
 
 /* --- the whole configuration --- */
@@ -722,6 +778,7 @@ int server_options_read(const char *path, const char *node_name, const struct se
     if (rc == 0) rc = addresses_check(reader);
     if (rc == 0) rc = together_check(reader);
     if (rc == 0) rc = paths_resolve(reader, path);
+    if (rc == 0) rc = tls_options_finish(reader);
     if (rc != 0) goto out;
     why[0] = 0;
     *ret = *options;

@@ -17,6 +17,7 @@
 #include <errno.h>
 #include <pwd.h>
 #include <signal.h>
+#include <stdatomic.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -27,6 +28,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
+#include "server/credentials.h"
 #include "server/front/front.h"
 #include "server/loop.h"
 #include "server/strikes.h"
@@ -43,6 +45,7 @@ struct server {
     struct server_options options; /* a copy, with plugin, disk and kv filled in */
     struct plugin_file plugin;
     struct strikes strikes;
+    struct credentials *credentials; /* NULL without [tls] */
     struct diagnostics *log;
     struct loop *loop;
     struct front *front;
@@ -69,12 +72,24 @@ static void on_bus_error(int number)
     _exit(SERVER_EXIT_DAMAGED);
 }
 
+/* SIGHUP asks the next turn to read the credentials again. The handler is not libuv's, because a node has no loop while
+ * starting or recovering, and the signal must never end the process. */
+static atomic_bool reload_asked;
+
+static void on_reload_signal(int number)
+{
+    (void)number;
+    reload_asked = true;
+}
+
 /* Set up signals and the limit of open files. Returns how many clients may connect: `connections`, or fewer if the
  * process may not open enough files. */
 static uint32_t process_prepare(uint32_t connections)
 {
     const struct sigaction bus = {.sa_handler = on_bus_error, .sa_flags = (int)SA_RESETHAND};
     const struct sigaction ignore = {.sa_handler = SIG_IGN};
+    const struct sigaction reload = {.sa_handler = on_reload_signal, .sa_flags = SA_RESTART};
+    (void)sigaction(SIGHUP, &reload, NULL);
     (void)sigaction(SIGBUS, &bus, NULL);
     (void)sigaction(SIGPIPE, &ignore, NULL);
     struct rlimit files;
@@ -129,7 +144,10 @@ static uint64_t server_turn(void *context)
     if (failed != 0) end_failed(server, failed, why);
     const struct node_env *env = loop_env(server->loop);
     uint64_t deadline = node_deadline_ns(server->node);
-    uint64_t look_ns = strikes_look(&server->strikes, server->node, env->now_ns(env->context));
+    uint64_t now_ns = env->now_ns(env->context);
+    uint64_t look_ns = strikes_look(&server->strikes, server->node, now_ns);
+    if (look_ns < deadline) deadline = look_ns;
+    look_ns = credentials_look(server->credentials, server->log, atomic_exchange(&reload_asked, false), now_ns);
     if (look_ns < deadline) deadline = look_ns;
     if (!server->stopping && node_removed(server->node)) {
         diagnostics_line(server->log, NODE_LOG_WARN, "server",
@@ -227,7 +245,8 @@ static int server_files_prepare(struct server *server, char *why, size_t why_roo
     const struct server_options *o = &server->options;
     const char *data = o->node.data_directory;
     char path[4096];
-    int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_room);
+    int rc = credentials_open(o, &server->credentials, why, why_room);
+    if (rc == 0) rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_room);
     if (rc == 0) rc = plugin_describe(path, &server->plugin, why, why_room);
     if (rc != 0) return rc;
     rc = folder_make("data directory", data, why, why_room);
@@ -250,6 +269,8 @@ static int client_port_open(struct server *server, char *why, size_t why_room)
         .grpc_message_bytes_max = o->grpc_message_bytes_max,
         .proposals_max = o->node.proposals_max,
         .queries_max = o->node.queries_max,
+        .tls = credentials_policy(server->credentials),
+        .access = credentials_access(server->credentials),
         .recover_context = server,
         .recover = begin_recover,
         .log_context = server->log,
@@ -304,6 +325,7 @@ static int peer_port_open(struct server *server, char *why, size_t why_room)
         .peer_count = node->member_count,
         .listen = o->listen_peer,
         .queued_bytes_max = o->node.append_inflight_bytes_max,
+        .tls = credentials_policy(server->credentials),
     };
     struct fault_options fault = {
         .loop = tcp.loop,
@@ -371,6 +393,7 @@ static int failed_to_start(struct server *server, int code, const char *why)
     if (server->journal_folder_made) (void)rmdir(server->options.node.journal_directory);
     diagnostics_close(server->log);
     (void)fprintf(stderr, "lockstep: %s\n", why);
+    credentials_close(server->credentials);
     free(server->plugin.file.bytes);
     free(server);
     return code;
@@ -459,6 +482,7 @@ int server_run(const struct server_options *options)
     diagnostics_line(server->log, NODE_LOG_INFO, "server", "stopped");
     parts_close(server);
     diagnostics_close(server->log);
+    credentials_close(server->credentials);
     free(server->plugin.file.bytes);
     free(server);
     return SERVER_EXIT_OK;

@@ -8,16 +8,26 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "proto/tls.h"
 #include "server/node/node.h"
 #include "storage/epoch.h"
 
 enum { SERVER_EXIT_OK = 0, SERVER_EXIT_FAILED = 1, SERVER_EXIT_USAGE = 2, SERVER_EXIT_DAMAGED = 7 };
+
+struct server_tls_options {
+    bool on; /* the file has [tls], or a flag or the environment sets a key of [tls] */
+    char ca[4096], certificate[4096], key[4096];
+    enum tls_mode peers, clients;
+};
 
 struct server_options {
     struct node_options node; /* without plugin, disk and kv: server_run() fills them in */
     char machine[4096];       /* a name, or a path relative to base_directory */
     char accept_machine[65];  /* U7: the SHA-256 of a new file that may apply the log; "" = none */
     char base_directory[4096];
+    char config_path[4096]; /* credentials.c reads [access] from this file */
+    struct server_tls_options tls;
+    bool insecure; /* T5: any address may be bound without TLS */
     char listen_client[NODE_ADDRESS_BYTES_MAX];
     char listen_peer[NODE_ADDRESS_BYTES_MAX];
     uint32_t grpc_message_bytes_max;

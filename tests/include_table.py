@@ -50,7 +50,7 @@ HOMES = {
     "lmdb.h": ["storage/"],
     "nghttp2/": ["proto/"],
     "protobuf-c/": ["proto/"],
-    "openssl/": ["transport/", "storage/version_file.c"],
+    "openssl/": ["proto/tls_internal.h", "storage/version_file.c"],
     "isa-l": ["base/crc32c.c"],
     "xxhash.h": ["statemachine/"],
     "zstd": ["storage/compress.c"],

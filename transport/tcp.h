@@ -5,6 +5,7 @@
 
 #include <uv.h>
 
+#include "proto/tls.h"
 #include "transport/transport.h"
 
 struct tcp_options {
@@ -20,6 +21,8 @@ struct tcp_options {
     } peers[RAFT_MEMBERS_MAX]; /* the strings are copied */
     const char *listen;        /* HOST:PORT to listen on */
     uint64_t queued_bytes_max; /* most bytes of blocks that wait for a peer */
+    /* NULL without [tls]. Outlives the transport, and a reload changes the content. */
+    const struct tls_policy *tls;
 };
 
 /* Listen for peers and begin to dial them. Call before the loop runs, because resolving the listen address blocks.

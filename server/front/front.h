@@ -16,6 +16,8 @@
 
 #include <uv.h>
 
+#include "proto/tls.h"
+#include "server/front/access.h"
 #include "server/node/node.h"
 
 struct front;
@@ -34,6 +36,9 @@ struct front_options {
     uint64_t idle_ns_max;  /* a gRPC connection without calls gets GOAWAY after this time; 0: 15 min */
     uint64_t stall_ns_max; /* a client that does not read its answers is closed after this time; 0: 30 s */
     uint64_t turn_ns_max;  /* limit per turn for reading from clients, and again for writing to them; 0: 2 ms */
+    /* Both NULL without [tls]. They outlive the front, and a reload changes their content. */
+    const struct tls_policy *tls;
+    const struct access *access;
     /* Begin the recovery that node_recover_check() allowed. Returns the new cluster id; the recovery itself runs
      * after this turn. */
     void *recover_context;

@@ -149,7 +149,7 @@ struct method {
     void (*end)(struct call *call);        /* free the method's part of the call; NULL: nothing to free */
 };
 
-#define METHOD(name, handler, path, flags) extern const struct method handler;
+#define METHOD(name, handler, path, right, flags) extern const struct method handler;
 RPCS(METHOD)
 #undef METHOD
 

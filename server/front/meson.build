@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # The client port, against node.h alone.
 lib_front = static_library('front',
+  'access.c',
   'front.c',
   'front_http.c',
   'service.c',

@@ -11,7 +11,7 @@
 #include "base/text.h"
 #include "server/front/front_internal.h"
 
-#define METHOD(name, handler, path, flags) &handler,
+#define METHOD(name, handler, path, right, flags) &handler,
 static const struct method *const methods[] = {RPCS(METHOD)};
 #undef METHOD
 

@@ -8,6 +8,7 @@ fuzz_targets = {
   'http': [dep_proto],
   'ring': [dep_proto],
   'grpc': [dep_proto],
+  'tls': [dep_certificates],
   'wire': [dep_proto],
   'configuration': [dep_storage],
   'journal_frame': [dep_storage],

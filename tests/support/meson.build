@@ -5,6 +5,8 @@ dep_unit = declare_dependency(include_directories: inc, dependencies: dep_check,
 dep_one_thread = declare_dependency(link_whole: static_library('one_thread', 'one_thread.c', dependencies: dep_threads))
 dep_blocks = declare_dependency(include_directories: inc, dependencies: dep_proto,
   link_with: static_library('blocks', 'blocks.c', dependencies: dep_proto, include_directories: inc))
+dep_certificates = declare_dependency(include_directories: inc, dependencies: dep_proto,
+  link_with: static_library('certificates', 'certificates.c', dependencies: dep_proto, include_directories: inc))
 # The simulated doors: disk, map, network. What runs over them is the real code.
 dep_sim = declare_dependency(include_directories: inc, dependencies: [dep_base, dep_storage],
   link_with: static_library('sim', 'sim_disk.c', 'sim_kv.c', 'sim_link.c', 'sim_net.c',

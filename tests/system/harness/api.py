@@ -28,7 +28,14 @@ NO_FORWARD = (("lockstep-forward", "no"),)
 CALL_SECONDS = settings.patience(10)  # the deadline of a call that must be answered; detects only a hang
 
 
-def aio_channels(endpoints):
+def channel(library, endpoint, options, identity):
+    """library: grpc or grpc.aio. identity: a harness.tls.Identity; None = plain text."""
+    if identity is None:
+        return library.insecure_channel(endpoint, options=options)
+    return library.secure_channel(endpoint, identity.grpc(), options=options)
+
+
+def aio_channels(endpoints, identity=None):
     """Return channels that cannot hang on closing. gRPC's poller sends asyncio's loop a byte per event, and blocks when
     about 280 are unread. If the loop has ended, the poller and the release of the last channel block for ever
     (grpc/grpc#40989). So the sockets are made non-blocking; an unread byte wakes the loop anyway."""
@@ -40,7 +47,7 @@ def aio_channels(endpoints):
             end.setblocking(False)
         return ends
     with mock.patch("socket.socketpair", pair):
-        return [grpc.aio.insecure_channel(endpoint, options=OPTIONS) for endpoint in endpoints]
+        return [channel(grpc.aio, endpoint, OPTIONS, identity) for endpoint in endpoints]
 
 
 def trailers_of(metadata):
@@ -78,9 +85,9 @@ def again(call, seconds=30, codes=PASSING):
 class Client:
     """A blocking client of one endpoint."""
 
-    def __init__(self, endpoint, options=()):
+    def __init__(self, endpoint, options=(), identity=None):
         self.endpoint = endpoint
-        self.channel = grpc.insecure_channel(endpoint, options=(*OPTIONS, *options))
+        self.channel = channel(grpc, endpoint, (*OPTIONS, *options), identity)
         self.lockstep = rpc.LockstepStub(self.channel)
         self.admin = rpc.AdminStub(self.channel)
 

@@ -53,6 +53,7 @@ class Case(unittest.TestCase):
         cluster.close()
 
     def load(self, cluster, **options):
+        options.setdefault("identity", cluster.identity)
         return Load(cluster.endpoints(), self.seed(), **options)
 
     def seed(self):

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A cluster of real processes in one directory: start, kill, pause and query nodes, and read their logs offline."""
+import json
 import pathlib
 import re
 import signal
@@ -14,6 +15,7 @@ from harness import process, settings
 from harness.api import Client, again
 from harness.history import parse_dump
 from harness.ports import free_port
+from harness.tls import ALL_RIGHTS, Authority
 from harness.waiting import Stillness, until
 
 # With these timeouts the leader stays even if the host stalls for seconds.
@@ -109,7 +111,7 @@ class Node:
     def client(self):
         """A lasting connection. A node that starts again is dialled again by gRPC."""
         if self._client is None:
-            self._client = Client(self.client_endpoint)
+            self._client = Client(self.client_endpoint, identity=self.cluster.identity)
         return self._client
 
     def status(self, timeout=1.0):
@@ -126,9 +128,14 @@ class Node:
         return until(self.status, settings.patience(seconds), lambda: f"{self.name} says its status\n{self.tail()}")
 
     def readyz(self):
-        """HTTP status and text of /readyz."""
+        return self.get("/readyz")
+
+    def get(self, path, identity=None):
+        """HTTP status and text. identity: None = the cluster's."""
+        identity = identity or self.cluster.identity
+        url = f"{'https' if identity else 'http'}://{self.client_endpoint}{path}"
         try:
-            with urllib.request.urlopen(f"http://{self.client_endpoint}/readyz", timeout=5) as answer:
+            with urllib.request.urlopen(url, timeout=5, context=identity and identity.ssl()) as answer:
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()
@@ -191,10 +198,11 @@ class Office:
 
 class Cluster:
     """nodes: how many. sections: {"limits": {"ring": "8MiB"}, ...} over the defaults below.
-    network: a harness.network.Network that gives every node a separate address."""
+    network: a harness.network.Network that gives every node a separate address.
+    tls: require TLS on both ports; the harness connects as self.identity."""
 
     def __init__(self, directory, nodes=3, machine="kv", name="system", sections=None, network=None, ring=16 << 20,
-                 journal=64 << 20):
+                 journal=64 << 20, tls=False):
         self.ring, self.journal = ring, journal
         self.directory = pathlib.Path(directory)
         self.directory.mkdir(parents=True, exist_ok=True)
@@ -214,19 +222,35 @@ class Cluster:
         }
         if settings.SHARED_MEMORY:
             self.sections["transport"] = {"shared_memory": settings.SHARED_MEMORY}
+        self.insecure = network is not None and not tls
+        self.authority = None
+        self.identity = self.secure() if tls else None
         for section, values in (sections or {}).items():
             self.sections.setdefault(section, {}).update(values)
         self.write_config()
 
+    def secure(self, **modes):
+        """Make a CA and the nodes' certificates, and write [tls]. Returns the client "admin", which has all rights."""
+        self.authority = Authority(self.directory / "tls", self.name)
+        for node in self.nodes:
+            self.authority.node(node.name, host=node.host)
+        self.sections["tls"] = {"peers": "require", "clients": "require", **modes}
+        return self.grant("admin", ALL_RIGHTS)
+
+    def grant(self, name, rights, *flags):
+        """Return a new client with these rights. Running nodes need about a second to read them."""
+        self.sections.setdefault("access", {})[name] = rights
+        self.write_config()
+        return self.authority.client(name, *flags)
+
     def write_config(self):
-        text = f'cluster = "{self.name}"\nmachine = "{self.machine}"\n'
+        text = f'cluster = "{self.name}"\nmachine = "{self.machine}"\n' + ("insecure = true\n" if self.insecure else "")
         for node in self.nodes:
             text += (f'[node.{node.name}]\nclient = "{node.client_endpoint}"\npeer = "{node.peer_endpoint}"\n'
                      f'data = "{node.name}"\n')
         for section, values in self.sections.items():
             if values:
-                text += f"[{section}]\n" + "".join(
-                    f'{k} = {v if isinstance(v, int) else chr(34) + v + chr(34)}\n' for k, v in values.items())
+                text += f"[{section}]\n" + "".join(f"{k} = {json.dumps(v, ensure_ascii=False)}\n" for k, v in values.items())
         self.config.write_text(text)
 
     def __getitem__(self, name):
@@ -236,6 +260,8 @@ class Cluster:
         """Return a node that is not a member yet. The node's configuration file is the cluster's plus one section.
         After admitting the node, the caller adds it to self.nodes."""
         node = Node(self, name)
+        if self.authority:
+            self.authority.node(name)
         node.config = self.directory / f"{name}.toml"
         section = (f'[node.{name}]\nclient = "{node.client_endpoint}"\npeer = "{node.peer_endpoint}"\n'
                    f'data = "{name}"\n')
@@ -312,7 +338,8 @@ class Cluster:
         """lockstep member ...: exit code, standard output, standard error."""
         endpoints = ",".join(n.client_endpoint for n in self.running())
         seconds = settings.patience(timeout)
-        return process.run([settings.PROGRAM, "member", *words, "--to", endpoints, "--timeout", f"{seconds}s"],
+        flags = self.identity.flags() if self.identity else []
+        return process.run([settings.PROGRAM, "member", *words, *flags, "--to", endpoints, "--timeout", f"{seconds}s"],
                            seconds=seconds + 20)
 
     def wait_equal(self, seconds=30):

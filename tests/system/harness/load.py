@@ -30,7 +30,8 @@ class Load:
     """with Load(cluster.endpoints(), seed) as load: ...; afterwards the caller owns load.commands and load.reads."""
 
     def __init__(self, endpoints, seed, unary=24, streams=4, messages=3, per_message=8, readers=3, bytes_min=0,
-                 bytes_max=512, forward=True, tag=b"", deadline=COMMAND_SECONDS):
+                 bytes_max=512, forward=True, tag=b"", deadline=COMMAND_SECONDS, identity=None):
+        self.identity = identity
         self.endpoints = list(endpoints)
         self.seed = seed
         self.shape = (unary, streams, messages, per_message, readers)
@@ -105,7 +106,7 @@ class Load:
 
     async def _main(self):
         unary, streams, messages, per_message, readers = self.shape
-        channels = api.aio_channels(self.endpoints)
+        channels = api.aio_channels(self.endpoints, self.identity)
         self._stubs = [rpc.LockstepStub(channel) for channel in channels]
         workers = [self._unary(n) for n in range(unary)]
         workers += [self._staying(500 + at, at) for at in range(len(self.endpoints))]

@@ -3,6 +3,8 @@ foreach name : ['options', 'threads']
   test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c', dependencies: [dep_server, dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
+test('server_credentials', executable('test_server_credentials', 'test_credentials.c',
+  dependencies: [dep_server, dep_certificates, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
 # Whole nodes on simulated I/O; dep_node does not link libuv. A node reserves large queues and tables, most of which
 # a test never touches: filling each with a pattern makes starts five times as slow. Simulated disks are large too, and
 # new for each cluster: in huge pages, where the kernel grants them, they cost half the time.

@@ -1,0 +1,131 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* tls_context.c - turns three files into OpenSSL's settings for all roles. Thread: the owner's.
+ * Only the CA file is trusted, never the system's CAs. Sessions are not resumed, so each connection shows a certificate. */
+#include <string.h>
+
+#include "proto/tls_internal.h"
+
+enum { CHAIN_BYTES_MAX = 16384, INTERMEDIATES_MAX = 3 };
+
+static bool tls_context_configure(struct tls_context *context)
+{
+    SSL_CTX *ssl = context->ssl = SSL_CTX_new(TLS_method());
+    context->wire = BIO_meth_new(BIO_TYPE_SOURCE_SINK, "lockstep");
+    if (ssl == NULL || context->wire == NULL) return false;
+    tls_callbacks_install(context);
+    SSL_CTX_set_options(ssl, SSL_OP_NO_TICKET | SSL_OP_CIPHER_SERVER_PREFERENCE);
+    SSL_CTX_set_session_cache_mode(ssl, SSL_SESS_CACHE_OFF);
+    SSL_CTX_set_mode(ssl, SSL_MODE_RELEASE_BUFFERS | SSL_MODE_NO_AUTO_CHAIN);
+    SSL_CTX_set_max_cert_list(ssl, CHAIN_BYTES_MAX);
+    SSL_CTX_set_verify_depth(ssl, INTERMEDIATES_MAX);
+    X509_STORE *store = SSL_CTX_get_cert_store(ssl);
+    for (unsigned i = 0; i < context->authorities.count; i++)
+        if (!X509_STORE_add_cert(store, context->authorities.at[i])) return false;
+    /* The CA file may hold an intermediate CA. T3: a stranger cannot choose a group that is slow to compute. */
+    return X509_STORE_set_flags(store, X509_V_FLAG_PARTIAL_CHAIN) && SSL_CTX_set_num_tickets(ssl, 0) &&
+           SSL_CTX_set_min_proto_version(ssl, TLS1_3_VERSION) && SSL_CTX_set1_groups_list(ssl, "X25519:P-256") &&
+           SSL_CTX_set_ciphersuites(ssl, "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256");
+}
+
+static int tls_context_use(struct tls_context *context, const struct tls_files *files, EVP_PKEY *key, char *why)
+{
+    const struct x509_list *chain = &context->chain;
+    context->own = x509_describe(chain->at[0]);
+    if (!X509_check_private_key(chain->at[0], key))
+        return tls_explain(why, LOCKSTEP_EINVAL,
+                           "the key %s does not belong to the certificate %s (%s); copy both files together",
+                           files->key, files->certificate, certificate_title(&context->own).text);
+    bool good = SSL_CTX_use_certificate(context->ssl, chain->at[0]) && SSL_CTX_use_PrivateKey(context->ssl, key);
+    for (unsigned i = 1; good && i < chain->count; i++) good = SSL_CTX_add1_chain_cert(context->ssl, chain->at[i]);
+    if (good) return 0;
+    return tls_explain(why, LOCKSTEP_EINVAL, "%s cannot be used: %s; make a new certificate with 'lockstep cert'",
+                       files->certificate, tls_library_reason());
+}
+
+static int tls_context_read(struct tls_context *context, const struct tls_files *files, char *why)
+{
+    int rc = x509_list_read(files->ca, &context->authorities, why);
+    if (rc != 0) return rc;
+    for (unsigned i = 0; i < context->authorities.count; i++)
+        if (X509_check_ca(context->authorities.at[i]) == 0)
+            return tls_explain(why, LOCKSTEP_EINVAL, "%s has a certificate that is no CA; name the cluster's ca.pem",
+                               files->ca);
+    if (!tls_context_configure(context))
+        return tls_explain(why, LOCKSTEP_ENOMEM, "OpenSSL cannot be set up: %s", tls_library_reason());
+    if (files->certificate == NULL) return 0;
+    EVP_PKEY *key = NULL;
+    rc = x509_list_read(files->certificate, &context->chain, why);
+    if (rc == 0) rc = x509_key_read(files->key, &key, why);
+    if (rc == 0) rc = tls_context_use(context, files, key, why);
+    EVP_PKEY_free(key);
+    return rc;
+}
+
+int tls_context_open(const struct tls_files *files, struct tls_context **ret, char why[TLS_WHY_BYTES_MAX])
+{
+    if (files->ca == NULL) return tls_explain(why, LOCKSTEP_EINVAL, "TLS needs a CA file; name the cluster's ca.pem");
+    if ((files->certificate == NULL) != (files->key == NULL))
+        return tls_explain(why, LOCKSTEP_EINVAL, "a certificate and its key go together; name both files");
+    struct tls_context *context = calloc(1, sizeof *context);
+    if (context == NULL) return tls_explain(why, LOCKSTEP_ENOMEM, "out of memory");
+    context->references = 1;
+    int rc = tls_context_read(context, files, why);
+    if (rc == 0)
+        *ret = context;
+    else
+        tls_context_close(context);
+    return rc;
+}
+
+void tls_context_close(struct tls_context *context)
+{
+    if (context == NULL || --context->references > 0) return;
+    x509_list_close(&context->chain);
+    BIO_meth_free(context->wire);
+    SSL_CTX_free(context->ssl);
+    x509_list_close(&context->authorities);
+    free(context);
+}
+
+const struct certificate *tls_context_certificate(const struct tls_context *context)
+{
+    return &context->own;
+}
+
+static bool x509_list_equals(const struct x509_list *one, const struct x509_list *other)
+{
+    bool equal = one->count == other->count;
+    for (unsigned i = 0; equal && i < one->count; i++) equal = X509_cmp(one->at[i], other->at[i]) == 0;
+    return equal;
+}
+
+bool tls_context_equals(const struct tls_context *one, const struct tls_context *other)
+{
+    return x509_list_equals(&one->authorities, &other->authorities) && x509_list_equals(&one->chain, &other->chain);
+}
+
+static int tls_context_verify(const struct tls_context *context, int purpose, int64_t *ret_ca_expires_s, char *why)
+{
+    STACK_OF(X509) *intermediates = NULL;
+    (void)SSL_CTX_get0_chain_certs(context->ssl, &intermediates);
+    X509_STORE_CTX *store = X509_STORE_CTX_new();
+    bool good = store != NULL &&
+                X509_STORE_CTX_init(store, SSL_CTX_get_cert_store(context->ssl), context->chain.at[0], intermediates) &&
+                X509_STORE_CTX_set_purpose(store, purpose);
+    int rc = good ? x509_verify(store, ret_ca_expires_s, why) : tls_explain(why, LOCKSTEP_EHANDSHAKE, "out of memory");
+    X509_STORE_CTX_free(store);
+    return rc;
+}
+
+int tls_context_check_node(const struct tls_context *context, const char *cluster, const char *node,
+                           int64_t *ret_ca_expires_s, char why[TLS_WHY_BYTES_MAX])
+{
+    const struct holder *own = &context->own.holder;
+    if (own->kind != HOLDER_NODE || strcmp(own->cluster, cluster) != 0 || strcmp(own->name, node) != 0)
+        return tls_explain(why, LOCKSTEP_EHANDSHAKE,
+                           "this is the certificate of %s, but the node needs the name lockstep://%s/node/%s; run "
+                           "'lockstep cert node %s'",
+                           certificate_title(&context->own).text, cluster, node, node);
+    int rc = tls_context_verify(context, X509_PURPOSE_SSL_SERVER, ret_ca_expires_s, why);
+    return rc != 0 ? rc : tls_context_verify(context, X509_PURPOSE_SSL_CLIENT, ret_ca_expires_s, why);
+}

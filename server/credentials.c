@@ -1,0 +1,189 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* credentials.c - watches the files of [tls] and the configuration file. Thread: loop. Owns: the access table, and a
+ * reference to the current TLS context.
+ * 1  Files are polled with stat(), which also notices a switched symbolic link, as in a Kubernetes secret.
+ * 2  Changed files are read when two looks in a row find them the same, so that a writer can finish.
+ * 3  Certificates and [access] are separate sources: a bad certificate must not delay the removal of a client.
+ * 4  A refused source is tried again, because a certificate can become valid without a change of any file. */
+#include "server/credentials.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+
+#include "base/text.h"
+#include "lockstep/errors.h"
+#include "transport/tcp.h"
+
+#define LOOK_NS  UINT64_C(500000000)
+#define RETRY_NS UINT64_C(30000000000)
+
+enum { SOURCES = 2, SOURCE_FILES_MAX = 3 };
+
+struct file_stamp {
+    ino_t inode;
+    off_t bytes;
+    struct timespec changed;
+};
+
+struct outcome_text {
+    char text[SERVER_WHY_BYTES_MAX];
+};
+
+struct credentials_source {
+    const char *name;
+    /* Put the files in force and describe them, or change nothing and give the reason. */
+    bool (*read)(struct credentials *credentials, struct outcome_text *outcome);
+    const char *paths[SOURCE_FILES_MAX];
+    struct file_stamp stamps[SOURCE_FILES_MAX];
+    uint64_t read_ns; /* when to read the files; UINT64_MAX = they are in force */
+};
+
+struct credentials {
+    const struct server_options *options;
+    struct tls_policy policy;
+    struct access access;
+    struct credentials_source sources[SOURCES];
+    uint64_t look_ns;
+};
+
+static bool credentials_read_certificates(struct credentials *credentials, struct outcome_text *outcome)
+{
+    const struct server_options *o = credentials->options;
+    const struct tls_files files = {o->tls.ca, o->tls.certificate, o->tls.key};
+    struct tls_policy *policy = &credentials->policy;
+    struct tls_context *context;
+    int64_t ca_expires_s;
+    char why[TLS_WHY_BYTES_MAX];
+    if (tls_context_open(&files, &context, outcome->text) != 0) return false;
+    if (tls_context_check_node(context, o->node.cluster, o->node.members[o->node.self].name, &ca_expires_s, why) != 0) {
+        text_append(outcome->text, sizeof outcome->text, "%s: %s", files.certificate, why);
+        tls_context_close(context);
+        return false;
+    }
+    if (policy->context != NULL && tls_context_equals(policy->context, context)) {
+        tls_context_close(context); /* so that no connection counts as old */
+    } else {
+        tls_context_close(policy->context);
+        policy->context = context;
+    }
+    const struct certificate *own = tls_context_certificate(policy->context);
+    policy->expires_s = own->expires_s;
+    policy->ca_expires_s = ca_expires_s;
+    text_append(outcome->text, sizeof outcome->text, "%s, signed by CA %s, valid until %s", certificate_title(own).text,
+                own->issuer, certificate_date(own->expires_s).text);
+    return true;
+}
+
+static bool credentials_read_access(struct credentials *credentials, struct outcome_text *outcome)
+{
+    struct config *config = NULL;
+    struct config_error error;
+    int rc = config_read(credentials->options->config_path, &config, &error);
+    if (rc == 0 && config_find(config_root(config), "node") == NULL) {
+        config_complain(config, config_root(config)->place, &error, "the file names no nodes; write the whole file");
+        rc = LOCKSTEP_EINVAL;
+    }
+    if (rc == 0) rc = access_read(&credentials->access, config, &error);
+    config_close(config);
+    if (rc == 0)
+        text_append(outcome->text, sizeof outcome->text, "clients=%zu", credentials->access.count);
+    else
+        text_append(outcome->text, sizeof outcome->text, "%s", error.text);
+    return rc == 0;
+}
+
+/* Whether a file has changed since the previous call. */
+static bool credentials_source_changed(struct credentials_source *source)
+{
+    struct file_stamp stamps[SOURCE_FILES_MAX] = {0};
+    for (unsigned i = 0; i < SOURCE_FILES_MAX && source->paths[i] != NULL; i++) {
+        struct stat about;
+        if (stat(source->paths[i], &about) == 0)
+            stamps[i] = (struct file_stamp){about.st_ino, about.st_size, about.st_ctim};
+    }
+    bool changed = memcmp(stamps, source->stamps, sizeof stamps) != 0;
+    memcpy(source->stamps, stamps, sizeof stamps);
+    return changed;
+}
+
+uint64_t credentials_look(struct credentials *credentials, struct diagnostics *log, bool forced, uint64_t now_ns)
+{
+    if (credentials == NULL) return UINT64_MAX;
+    if (!forced && now_ns < credentials->look_ns) return credentials->look_ns;
+    credentials->look_ns = now_ns + LOOK_NS;
+    for (unsigned i = 0; i < SOURCES; i++) {
+        struct credentials_source *source = &credentials->sources[i];
+        if (credentials_source_changed(source)) source->read_ns = credentials->look_ns;
+        if (!forced && now_ns < source->read_ns) continue;
+        struct outcome_text outcome = {""};
+        bool good = source->read(credentials, &outcome);
+        source->read_ns = good ? UINT64_MAX : now_ns + RETRY_NS;
+        diagnostics_format(log, good ? NODE_LOG_INFO : NODE_LOG_WARN, "tls", "%s %s: %s", source->name,
+                           good ? "reloaded" : "refused, the previous ones stay in force", outcome.text);
+    }
+    return credentials->look_ns;
+}
+
+/* T5: without TLS, only this computer may reach the ports. */
+static int credentials_check_exposure(const struct server_options *o, char *why, size_t why_room)
+{
+    const char *address = tcp_address_is_loopback(o->listen_client) ? o->listen_peer : o->listen_client;
+    if (o->insecure || tcp_address_is_loopback(address)) return 0;
+    (void)snprintf(why, why_room,
+                   "%s is no loopback address, and without TLS anybody who reaches it controls the cluster; add [tls] "
+                   "(see 'lockstep help cert ca'), or write insecure = true before the first table of %.300s",
+                   address, o->config_path);
+    return LOCKSTEP_EINVAL;
+}
+
+int credentials_open(const struct server_options *options, struct credentials **ret, char *why, size_t why_room)
+{
+    const struct server_tls_options *tls = &options->tls;
+    if (!tls->on) return credentials_check_exposure(options, why, why_room);
+    struct credentials *credentials = malloc(sizeof *credentials);
+    if (credentials == NULL) {
+        (void)snprintf(why, why_room, "out of memory");
+        return LOCKSTEP_ENOMEM;
+    }
+    *credentials =
+        (struct credentials){.options = options,
+                             .policy = {.peers = tls->peers, .clients = tls->clients},
+                             .sources = {
+                                 {.name = "certificates",
+                                  .read = credentials_read_certificates,
+                                  .paths = {tls->ca, tls->certificate, tls->key}},
+                                 {.name = "rights", .read = credentials_read_access, .paths = {options->config_path}},
+                             }};
+    for (unsigned i = 0; i < SOURCES; i++) {
+        struct credentials_source *source = &credentials->sources[i];
+        struct outcome_text outcome = {""};
+        (void)credentials_source_changed(source);
+        source->read_ns = UINT64_MAX;
+        if (source->read(credentials, &outcome)) continue;
+        (void)snprintf(why, why_room, "%s", outcome.text);
+        credentials_close(credentials);
+        return LOCKSTEP_EINVAL;
+    }
+    *ret = credentials;
+    return 0;
+}
+
+void credentials_close(struct credentials *credentials)
+{
+    if (credentials == NULL) return;
+    access_close(&credentials->access);
+    tls_context_close(credentials->policy.context);
+    free(credentials);
+}
+
+const struct tls_policy *credentials_policy(const struct credentials *credentials)
+{
+    return credentials != NULL ? &credentials->policy : NULL;
+}
+
+const struct access *credentials_access(const struct credentials *credentials)
+{
+    return credentials != NULL ? &credentials->access : NULL;
+}

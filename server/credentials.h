@@ -1,0 +1,27 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* credentials.h - a node's current certificate, CAs and [access], read again when their files change (T4).
+ * Thread: loop. A node without [tls] has no credentials: every function takes NULL. */
+#ifndef LOCKSTEP_SERVER_CREDENTIALS_H
+#define LOCKSTEP_SERVER_CREDENTIALS_H
+
+#include "server/diagnostics.h"
+#include "server/front/access.h"
+#include "server/server.h"
+
+struct credentials;
+
+/* Read and check the files. Without [tls], check only the addresses (T5) and leave *ret alone.
+ * options  must outlive the credentials
+ * Errors   EINVAL, ENOMEM; `why` is a sentence for people */
+int credentials_open(const struct server_options *options, struct credentials **ret, char *why, size_t why_room);
+void credentials_close(struct credentials *credentials);
+
+/* For the ports. The addresses stay the same until credentials_close(). NULL without [tls]. */
+const struct tls_policy *credentials_policy(const struct credentials *credentials);
+const struct access *credentials_access(const struct credentials *credentials);
+
+/* Call once a turn. Reads changed files, and logs the outcome. Returns the time of the next look.
+ * forced  read the files now, changed or not */
+uint64_t credentials_look(struct credentials *credentials, struct diagnostics *log, bool forced, uint64_t now_ns);
+
+#endif

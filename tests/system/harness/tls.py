@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Certificates for the system tests, made by `lockstep cert`, in the form that each kind of client needs."""
+import pathlib
+import ssl
+
+import grpc
+
+from harness import process, settings
+
+ALL_RIGHTS = ["monitor", "read", "write", "operate", "recover"]
+
+
+class Identity:
+    """The files of a client or a node. Without a name: nobody, with only the CA."""
+
+    def __init__(self, folder, name=None):
+        self.name, self.ca = name, folder / "ca.pem"
+        self.certificate, self.key = (name and folder / f"{name}.{ending}" for ending in ("pem", "key"))
+
+    def grpc(self):
+        return grpc.ssl_channel_credentials(*(file and file.read_bytes() for file in (self.ca, self.key, self.certificate)))
+
+    def ssl(self, protocols=("http/1.1",)):
+        context = ssl.create_default_context(cafile=self.ca)
+        context.set_alpn_protocols(protocols)
+        if self.name:
+            context.load_cert_chain(self.certificate, self.key)
+        return context
+
+    def flags(self):
+        """For the commands of lockstep."""
+        return ["--ca", self.ca, *(["--certificate", self.certificate, "--key", self.key] if self.name else [])]
+
+
+class Authority:
+    """A new CA in a folder. node() and client() make or renew a certificate, and take flags such as "--valid", "5s"."""
+
+    def __init__(self, folder, cluster):
+        self.folder = pathlib.Path(folder)
+        self.nobody = Identity(self.folder)
+        self.cert("ca", "--cluster", cluster)
+
+    def cert(self, *words):
+        code, _, errors = process.run([settings.PROGRAM, "cert", *words, "--dir", self.folder], settings.patience(30))
+        assert code == 0, errors
+
+    def node(self, name, *flags, host="127.0.0.1"):
+        self.cert("node", name, "--host", host, *flags)
+        return Identity(self.folder, name)
+
+    def client(self, name, *flags):
+        self.cert("client", name, *flags)
+        return Identity(self.folder, name)
