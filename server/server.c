@@ -15,6 +15,8 @@
 #include "server/server.h"
 
 #include <errno.h>
+#include <grp.h>
+#include <libgen.h>
 #include <pwd.h>
 #include <signal.h>
 #include <stdatomic.h>
@@ -240,6 +242,41 @@ static int owner_check(const char *directory, char *why, size_t why_room)
     return 0;
 }
 
+/* Many systems give each user a group with the user's name and no other members, and let that group write. */
+static bool group_is_private(const struct stat *about)
+{
+    const struct group *group = getgrgid(about->st_gid);
+    return group != NULL && group->gr_mem[0] == NULL && strcmp(group->gr_name, user_name(about->st_uid)) == 0;
+}
+
+/* A user who may write the node's data or plugins can run code as the node. */
+static int writers_check(const char *what, const char *path, char *why, size_t why_room)
+{
+    struct stat about;
+    if (stat(path, &about) != 0) return 0;
+    if ((about.st_mode & S_IWOTH) == 0 && ((about.st_mode & S_IWGRP) == 0 || group_is_private(&about))) return 0;
+    if ((about.st_mode & S_ISVTX) != 0) /* like /tmp, which must stay as it is */
+        (void)snprintf(why, why_room, "%s %.400s: other users may write it; use a folder of your own inside it", what,
+                       path);
+    else
+        (void)snprintf(why, why_room, "%s %.400s: other users may write it; forbid that: chmod go-w %.400s", what, path,
+                       path);
+    return LOCKSTEP_EINVAL;
+}
+
+static int server_folders_check(const struct node_options *o, const char *plugin, char *why, size_t why_room)
+{
+    char copy[4096], stored[4096 + 16];
+    (void)snprintf(copy, sizeof copy, "%s", plugin);
+    (void)snprintf(stored, sizeof stored, "%s/plugins", o->data_directory);
+    int rc = writers_check("plug-in folder", dirname(copy), why, why_room);
+    if (rc == 0) rc = writers_check("machine", plugin, why, why_room);
+    if (rc == 0) rc = writers_check("data directory", o->data_directory, why, why_room);
+    if (rc == 0) rc = writers_check("plug-in folder", stored, why, why_room);
+    if (rc == 0) rc = writers_check("journal directory", o->journal_directory, why, why_room);
+    return rc;
+}
+
 static int server_files_prepare(struct server *server, char *why, size_t why_room)
 {
     const struct server_options *o = &server->options;
@@ -247,6 +284,7 @@ static int server_files_prepare(struct server *server, char *why, size_t why_roo
     char path[4096];
     int rc = credentials_open(o, &server->credentials, why, why_room);
     if (rc == 0) rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_room);
+    if (rc == 0) rc = server_folders_check(&o->node, path, why, why_room);
     if (rc == 0) rc = plugin_describe(path, &server->plugin, why, why_room);
     if (rc != 0) return rc;
     rc = folder_make("data directory", data, why, why_room);
