@@ -34,7 +34,8 @@ enum {
 
 /* U9: the format level says which versions the members of a cluster write. This build reads both levels.
  *   1  CONFIGURATION 2, BACKUP 1
- *   2  CONFIGURATION 3, which has the machine's versions and the skipped commands; BACKUP 2, with their files; ticks */
+ *   2  CONFIGURATION 3, which has the machine's versions and the skipped commands; BACKUP 2, with their files; ticks;
+ *      clients' names in commands, and owners of sessions */
 enum { FORMAT_LEVEL_MIN = 1, FORMAT_LEVEL = 2 };
 
 /* Whether this build reads this version of the format `name`. */

@@ -161,11 +161,13 @@ static void commands_show(const struct cli *cli, struct json *json, const uint8_
             json_id(json, "session", c->session);
             json_number(json, "seq", c->seq);
             json_number(json, "entity", c->entity);
+            if (view.client[0] != 0) json_text(json, "client", view.client);
             json_bytes(json, "payload", view.payload, c->bytes);
             json_end(json);
             continue;
         }
         printf("             %12" PRIu64 "  %s", view.position, show_command_kind(c->kind));
+        if (view.client[0] != 0) printf(" client=%s", view.client);
         if (c->session != 0) printf(" session=%016" PRIx64 " seq=%" PRIu64, c->session, c->seq);
         if (c->entity != 0) printf(" entity=%" PRIu64, c->entity);
         printf(" bytes=%" PRIu32 "%s", c->bytes, c->bytes > 0 ? "  " : "");

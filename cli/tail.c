@@ -45,6 +45,7 @@ static void tail_show_json(uint64_t cluster_id, const struct lockstep_tail_recor
     json_id(&json, "session", record->session);
     json_number(&json, "seq", record->seq);
     json_number(&json, "entity", record->entity);
+    if (record->client[0] != 0) json_text(&json, "client", record->client);
     json_bytes(&json, "payload", record->payload, record->payload_bytes);
     if (result != NULL) {
         json_text(&json, "effect", tail_effect_name(result->effect));
@@ -68,6 +69,7 @@ static void tail_show_result(const struct lockstep_watched_command *result)
 static void tail_show_text(const struct lockstep_tail_record *record, const struct lockstep_watched_command *result)
 {
     printf("%12" PRIu64 "  %s index=%" PRIu64, record->position, show_command_kind(record->kind), record->index);
+    if (record->client[0] != 0) printf(" client=%s", record->client);
     if (record->session != 0) printf(" session=%016" PRIx64, record->session);
     if (record->seq != 0) printf(" seq=%" PRIu64, record->seq);
     if (record->entity != 0) printf(" entity=%" PRIu64, record->entity);

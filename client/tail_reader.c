@@ -251,6 +251,7 @@ bool tail_reader_record(struct tail_reader *reader, struct lockstep_tail_record 
                 .kind = view.header.kind,
                 .payload_bytes = view.header.bytes,
                 .payload = view.payload,
+                .client = view.client,
             };
             reader->handed_position = view.position;
             return true;

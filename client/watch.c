@@ -146,6 +146,7 @@ static struct lockstep_watched_command watch_command_of(const Lockstep__V1__Even
                    .seq = command->seq,
                    .entity = command->entity,
                    .kind = command->kind,
+                   .client = command->client,
                    .payload = watch_field(event->data),
                    .payload_bytes = (uint32_t)event->data.len},
         .effect = (enum lockstep_effect)command->effect,

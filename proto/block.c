@@ -29,14 +29,31 @@ static uint32_t header_crc(const struct block_header *header)
     return crc32c((const uint8_t *)header + HEADER_CRC_FROM, BLOCK_HEADER_BYTES - HEADER_CRC_FROM);
 }
 
-size_t command_write(uint8_t *at, const struct command_header *header, const void *payload)
+size_t command_write_named(uint8_t *at, const struct command_header *header, const void *payload, const char *client)
 {
     lk_assert(header->bytes <= BLOCK_BYTES_MAX);
-    size_t bytes = command_bytes(header->bytes);
+    size_t used = header->bytes + header->client_bytes, bytes = command_bytes(used);
     memcpy(at, header, sizeof *header);
     if (header->bytes != 0) memcpy(at + sizeof *header, payload, header->bytes);
-    memset(at + sizeof *header + header->bytes, 0, bytes - sizeof *header - header->bytes);
+    if (header->client_bytes != 0) memcpy(at + sizeof *header + header->bytes, client, header->client_bytes);
+    memset(at + sizeof *header + used, 0, bytes - sizeof *header - used);
     return bytes;
+}
+
+size_t command_write(uint8_t *at, const struct command_header *header, const void *payload)
+{
+    lk_assert(header->client_bytes == 0);
+    return command_write_named(at, header, payload, "");
+}
+
+bool command_client_is_valid(const void *client, size_t client_bytes)
+{
+    const uint8_t *name = client;
+    if (client_bytes == 0) return true;
+    if (client_bytes > COMMAND_CLIENT_BYTES_MAX) return false;
+    for (size_t i = 0; i < client_bytes - 1; i++)
+        if (name[i] <= ' ' || name[i] > '~') return false;
+    return name[client_bytes - 1] == 0;
 }
 
 void block_seal(uint8_t *block, struct block_header *header)
@@ -77,9 +94,12 @@ static int command_check(const uint8_t *at, size_t room, size_t *ret_bytes)
     struct command_header command;
     memcpy(&command, at, sizeof command);
     if (command.bytes > room - COMMAND_HEADER_BYTES) return LOCKSTEP_ECORRUPT;
-    size_t bytes = command_bytes(command.bytes); /* cannot overflow, because command.bytes was checked above */
+    size_t used = command.bytes + command.client_bytes; /* cannot overflow, because command.bytes was checked above */
+    size_t bytes = command_bytes(used);
     if (bytes > room) return LOCKSTEP_ECORRUPT;
-    for (size_t i = COMMAND_HEADER_BYTES + command.bytes; i < bytes; i++) {
+    if (!command_client_is_valid(at + COMMAND_HEADER_BYTES + command.bytes, command.client_bytes))
+        return LOCKSTEP_ECORRUPT;
+    for (size_t i = COMMAND_HEADER_BYTES + used; i < bytes; i++) {
         if (at[i] != 0) return LOCKSTEP_ECORRUPT;
     }
     *ret_bytes = bytes;
@@ -146,9 +166,11 @@ bool block_cursor_next(struct block_cursor *cursor, struct command_view *ret)
     size_t room = (size_t)(cursor->end - cursor->at);
     lk_assert(room >= COMMAND_HEADER_BYTES); /* the block was checked */
     memcpy(&ret->header, cursor->at, sizeof ret->header);
-    lk_assert(command_bytes(ret->header.bytes) <= room);
+    size_t bytes = command_bytes((size_t)ret->header.bytes + ret->header.client_bytes);
+    lk_assert(bytes <= room);
     ret->payload = cursor->at + COMMAND_HEADER_BYTES;
+    ret->client = ret->header.client_bytes != 0 ? (const char *)ret->payload + ret->header.bytes : "";
     ret->position = cursor->position++;
-    cursor->at += command_bytes(ret->header.bytes);
+    cursor->at += bytes;
     return true;
 }

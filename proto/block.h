@@ -7,8 +7,9 @@
  *   32 term u64         40 time_ns u64                   48 first_position u64
  *   56 group u32        60 previous_crc u32 (header_crc of the previous block)
  *
- * A command is a 32-byte header and its payload, padded with zeros to a multiple of 8. The zeros are checked.
- *    0 bytes u32 (payload without padding)  4 kind u16  6 flags u16  8 session u64  16 seq u64  24 entity u64
+ * A command is a 32-byte header, its payload and its client's name, padded with zeros to a multiple of 8. The zeros are checked.
+ *    0 bytes u32 (of the payload)  4 kind u16  6 client_bytes u16  8 session u64  16 seq u64  24 entity u64
+ * client_bytes includes the name's final zero. It is 0 for a command without a name, and always at format level 1.
  *
  * A header is copied, checked, and only the copy is used. Nothing behind a failed check is parsed.
  * header_crc covers body_crc and previous_crc, so a header_crc identifies a block and all blocks before it. */
@@ -26,6 +27,7 @@ enum {
     BLOCK_MAGIC = 0x4b4c534c, /* "LSLK" */
     BLOCK_HEADER_BYTES = 64,
     COMMAND_HEADER_BYTES = 32,
+    COMMAND_CLIENT_BYTES_MAX = 64,
     /* No larger block is accepted. The configuration can only lower the limit for new blocks. */
     BLOCK_BYTES_MAX = 4 << 20,
 };
@@ -44,7 +46,8 @@ enum block_type {
  * no payload. */
 enum command_kind {
     COMMAND_MACHINE = 0,
-    /* session: id of the new session. 0 in older logs, where the command's position is the id. */
+    /* session: id of the new session. 0 in older logs, where the command's position is the id.
+     * seq: how many sessions the client may have (E8); 0 = no limit. */
     COMMAND_SESSION_OPEN = 1,
     COMMAND_SESSION_KEEP = 2,  /* session: id of the session */
     COMMAND_SESSION_CLOSE = 3, /* session: id of the session */
@@ -78,7 +81,7 @@ _Static_assert(sizeof(struct block_header) == BLOCK_HEADER_BYTES, "the struct mu
 struct command_header {
     uint32_t bytes;
     uint16_t kind;
-    uint16_t flags;
+    uint16_t client_bytes;
     uint64_t session;
     uint64_t seq;
     uint64_t entity;
@@ -98,10 +101,11 @@ struct block_base {
 struct command_view {
     struct command_header header;
     const uint8_t *payload;
+    const char *client; /* "" = no name */
     log_position position;
 };
 
-/* Size of a command with this payload in a block, with header and padding. */
+/* Size of a command with so many bytes of payload and name in a block, with header and padding. */
 static inline size_t command_bytes(size_t payload_bytes)
 {
     return COMMAND_HEADER_BYTES + ((payload_bytes + 7) & ~(size_t)7);
@@ -110,6 +114,10 @@ static inline size_t command_bytes(size_t payload_bytes)
 /* Write a command into a block's body. `at` needs room for command_bytes(header->bytes). Returns the number of bytes
  * written. */
 size_t command_write(uint8_t *at, const struct command_header *header, const void *payload);
+/* The same for a command with a name, which needs room for command_bytes(header->bytes + header->client_bytes). */
+size_t command_write_named(uint8_t *at, const struct command_header *header, const void *payload, const char *client);
+/* Whether these bytes are a client's name with its final zero, or no bytes at all. A name is printable ASCII without spaces. */
+bool command_client_is_valid(const void *client, size_t client_bytes);
 
 /* Complete a block after its body was written behind the header's place. The function sets magic, version and both
  * checksums and writes the header; the caller has set all other fields. */

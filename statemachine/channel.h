@@ -127,7 +127,7 @@ enum record_type {
     RECORD_QUERIED,     /* struct answer_record, then the reply to the oldest query without an answer */
     RECORD_LINE,
     RECORD_EVENT,   /* struct event_record, the name, then the content */
-    RECORD_COMMAND, /* struct command_record, the payload, then the reply; one for every position */
+    RECORD_COMMAND, /* struct command_record, the payload, the client's name, the reply; one for every position */
 };
 
 struct state_begin {
@@ -163,8 +163,9 @@ struct command_record {
     raft_index index;
     raft_term term;
     uint64_t time_ns, session, seq, entity;
-    uint16_t kind;
-    int16_t error; /* as in struct runner_answer; EREPLIED for every repetition of an applied command */
+    uint8_t kind;
+    uint8_t client_bytes; /* without a final zero */
+    int16_t error;        /* as in struct runner_answer; EREPLIED for every repetition of an applied command */
     int32_t code;
 };
 

@@ -143,7 +143,10 @@ static bool history_select(const struct history_cursor *cursor, const struct his
     if (cursor->prefix.count > 0 && memcmp(name, cursor->prefix.bytes, cursor->prefix.count) != 0) return false;
     memcpy(&ret->record, bytes, head_bytes);
     ret->name = (struct lockstep_payload){name, head->name_bytes};
-    ret->content = (struct lockstep_payload){name + head->name_bytes, record->count - head_bytes - head->name_bytes};
+    size_t rest = record->count - head_bytes - head->name_bytes;
+    size_t client_bytes = cursor->commands && ret->record.client_bytes <= rest ? ret->record.client_bytes : 0;
+    ret->client = (struct lockstep_payload){name + head->name_bytes, client_bytes};
+    ret->content = (struct lockstep_payload){ret->client.bytes + client_bytes, rest - client_bytes};
     return true;
 }
 

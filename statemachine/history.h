@@ -13,6 +13,7 @@ struct history;
 struct history_entry {
     struct command_record record;          /* an event has only `head` */
     struct lockstep_payload name, content; /* of a command: the payload and the reply */
+    struct lockstep_payload client;        /* of a command */
 };
 
 /* Set the fields in front of `edition`, and zero the rest. Position and number are valid at every replica. */

@@ -334,6 +334,11 @@ static void open_session(struct runner *runner, struct reply *ret)
     struct lockstep_command *command = &runner->run.command;
     /* Older versions did not write an id into the command; the id was the position. Backups may contain such logs. */
     if (command->session == 0) command->session = command->position;
+    if (command->seq != 0 && sessions_count_owned(runner->sessions, command->session) >= command->seq) { /* E8 */
+        ret->error = LOCKSTEP_EFULL;
+        ret->code = SESSIONS_CODE_SHARE;
+        return;
+    }
     ret->error = sessions_begin(runner->sessions, command->session);
     if (ret->error != 0) return;
     ret->body = (const uint8_t *)&command->session;
@@ -440,6 +445,7 @@ static bool stage_command(struct runner *runner)
             .entity = view.header.entity,
             .payload = view.payload,
             .payload_bytes = view.header.bytes,
+            .client = view.client,
         };
     } while (apply_in_runner(runner));
     run->state = COMMAND_STAGED;

@@ -71,11 +71,13 @@ void runner_events_add_command(struct runner *runner, const struct reply *answer
         .session = command->session,
         .seq = command->seq,
         .entity = is_marked ? 0 : command->entity,
-        .kind = (uint16_t)(is_marked ? COMMAND_MACHINE : command->kind),
+        .kind = (uint8_t)(is_marked ? COMMAND_MACHINE : command->kind),
+        .client_bytes = (uint8_t)(command->client[0] != 0 ? strlen(command->client) : 0),
         .error = (int16_t)(is_repeated ? LOCKSTEP_EREPLIED : answer->error),
         .code = is_repeated ? 0 : answer->code,
     };
+    /* In the block, too, the name follows the payload. */
     events_put(runner, RECORD_COMMAND, &record, sizeof record,
-               (struct lockstep_payload){command->payload, command->payload_bytes},
+               (struct lockstep_payload){command->payload, command->payload_bytes + record.client_bytes},
                (struct lockstep_payload){answer->body, is_repeated ? 0 : answer->body_bytes});
 }

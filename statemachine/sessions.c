@@ -27,6 +27,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "base/crc32c.h"
 #include "base/formats.h"
 #include "lockstep/errors.h"
 
@@ -98,7 +99,8 @@ struct sessions {
     uint64_t *reply_buckets;
     uint64_t reply_bucket_mask;
     struct lockstep_hash hash;
-    struct frozen *frozen; /* NULL = the state is not frozen */
+    struct frozen *frozen;          /* NULL = the state is not frozen */
+    uint32_t owned[SESSION_OWNERS]; /* E8: open sessions, by the owner's bits of their ids */
 };
 
 /* The last step of splitmix64. */
@@ -208,6 +210,21 @@ void sessions_close(struct sessions *sessions)
 
 /* --- sessions --- */
 
+uint32_t session_owner(const char *client)
+{
+    return (uint32_t)(1 + scramble(crc32c(client, strlen(client))) % (SESSION_OWNERS - 1));
+}
+
+static size_t session_owner_bits(uint64_t id)
+{
+    return (id >> SESSION_OWNER_SHIFT) % SESSION_OWNERS;
+}
+
+uint32_t sessions_count_owned(const struct sessions *sessions, uint64_t id)
+{
+    return sessions->owned[session_owner_bits(id)];
+}
+
 static uint32_t *session_bucket_of(const struct sessions *s, uint64_t id)
 {
     return &s->buckets[scramble(id) & s->bucket_mask];
@@ -291,6 +308,7 @@ static uint32_t slot_take(struct sessions *s, uint64_t id)
     *bucket = slot + 1;
     session_list_add(s, slot);
     s->count++;
+    s->owned[session_owner_bits(id)]++;
     return slot;
 }
 
@@ -310,6 +328,7 @@ static void slot_give(struct sessions *s, uint32_t slot)
         slot_changes(s, before);
         s->slots[before].next = session->next;
     }
+    s->owned[session_owner_bits(session->id)]--;
     session->id = 0;
     session->next = s->free;
     s->free = slot;

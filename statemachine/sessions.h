@@ -9,7 +9,7 @@
  *   replies  | oldest ... | {session, seq, code, index, position, bytes} | newest |     the last replies_bytes of them
  *
  * Rules, worded in README.md: E1 unique-ids; E2 window; E3 seen-outlives-the-reply; E4 expiry; E5 no-eviction; E6
- * equal-bytes; E7 end-of-a-life.
+ * equal-bytes; E7 end-of-a-life; E8 owner-in-the-id.
  * Source: Raft thesis 6.3; RIFL (Lee et al., SOSP 2015). */
 #ifndef LOCKSTEP_STATEMACHINE_SESSIONS_H
 #define LOCKSTEP_STATEMACHINE_SESSIONS_H
@@ -25,6 +25,9 @@ enum {
     SESSIONS_WINDOW_MAX = 1024,
     SESSIONS_MAX = 1 << 20,
     SESSIONS_REPLIES_BYTES_MIN = 4096,
+    SESSION_OWNER_SHIFT = 48, /* E8: bits 48 to 61 of an id tell the owners apart */
+    SESSION_OWNERS = 1 << 14,
+    SESSIONS_CODE_SHARE = 1, /* the code beside EFULL if the owner has its share */
 };
 
 /* These limits must be the same on all replicas, because they decide which commands are applied. */
@@ -60,6 +63,14 @@ static inline uint64_t session_id(uint64_t cluster_id, log_position position)
     return ((cluster_id | UINT64_C(1) << 62) ^ position) & ~(UINT64_C(1) << 63);
 }
 
+/* E8: the number of the client with this name or address, 1 to SESSION_OWNERS - 1. */
+uint32_t session_owner(const char *client);
+/* E8: an id of session_id(), marked with an owner; 0 = no owner. */
+static inline uint64_t session_id_owned(uint64_t id, uint64_t owner)
+{
+    return id ^ (owner % SESSION_OWNERS) << SESSION_OWNER_SHIFT;
+}
+
 /* Errors  EINVAL: a limit is out of range; ENOMEM.
  * Allocates memory for sessions_max sessions and replies_bytes of replies, with their hash buckets: 80 MiB for 65,536
  * sessions and 64 MiB. The system provides each page on first use. */
@@ -92,6 +103,8 @@ bool sessions_find(const struct sessions *sessions, uint64_t session, uint64_t s
 /* The log time at which the next session expires; UINT64_MAX = there is none. */
 uint64_t sessions_due_ns(const struct sessions *sessions);
 uint32_t sessions_count(const struct sessions *sessions);
+/* How many open sessions have the same owner as this id. */
+uint32_t sessions_count_owned(const struct sessions *sessions, uint64_t id);
 /* The hash of all sessions. O(1). Zero if there is no session. */
 struct lockstep_hash sessions_hash(const struct sessions *sessions);
 

@@ -149,7 +149,8 @@ static const struct lockstep_command *guest_on_next(struct lockstep_batch *batch
                                         .term = 1,
                                         .time_ns = stamp.time_ns,
                                         .payload = (const uint8_t *)parcel.body.text,
-                                        .payload_bytes = parcel.body.bytes};
+                                        .payload_bytes = parcel.body.bytes,
+                                        .client = ""};
     dirt_fill_stack();
     return &command;
 }

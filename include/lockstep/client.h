@@ -414,6 +414,7 @@ struct lockstep_tail_record {
     uint32_t kind;                 /* enum lockstep_command_kind */
     uint32_t payload_bytes;
     const void *payload; /* not aligned; valid until the next call on the tail */
+    const char *client;  /* the name in the client's certificate, or ""; valid as long as the payload */
 };
 
 struct lockstep_tail_status {

@@ -154,6 +154,9 @@ struct lockstep_turn {
     uint64_t position; /* of the command that caused the turn; a good seed for random numbers */
     int32_t code;      /* for a returned message: the code of the refusal */
     uint32_t steps;    /* not for handlers: the sandbox counts the work of a command or a tick here */
+    /* The name in the certificate of the client whose command caused the turn, directly or through other entities. "" for a
+     * timer, for a client without TLS, and at format level 1. */
+    const char *client;
 };
 
 /* Send a message to an entity. Messages between the same two entities keep their order. */

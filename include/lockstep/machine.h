@@ -7,7 +7,7 @@
  *
  * Determinism. Every replica applies the same commands in the same order. All replicas must reach the same state and
  * give the same replies, byte for byte. Therefore apply():
- *   - depends on nothing but the state and the command with its position, term and time_ns
+ *   - depends on nothing but the state and the command with its position, term, time_ns and client
  *   - uses no clock, random numbers, environment, files, threads or memory addresses (not even to sort or to hash)
  *   - keeps all state in the machine that open() returned, and none in static variables: a process may
  *     run several machines
@@ -81,6 +81,9 @@ struct lockstep_command {
     uint64_t entity; /* 0 = the machine itself */
     const uint8_t *payload;
     size_t payload_bytes;
+    /* Added later. The name in the client's certificate, of up to 63 characters; valid as long as the payload. "" for a
+     * client without TLS, for a tick, and at format level 1. */
+    const char *client;
 };
 
 struct lockstep_payload {

@@ -681,7 +681,6 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
     defaults(&front->options);
     TAILQ_INIT(&front->watchers.queue);
     pool_open(&front->pool, FRONT_POOL_BYTES_MAX);
-    shares_open(front);
     front->work_count = options->proposals_max + options->queries_max +
                         3; /* and a transfer, a change of members, and a repetition of either */
     front->works = calloc(front->work_count, sizeof *front->works);
@@ -711,6 +710,7 @@ void front_attach(struct front *front, struct node *node)
     lk_assert(!front->attached);
     front->node = node;
     front->attached = true;
+    shares_open(front);
     uv_timer_start(&front->tick, on_tick, FRONT_TICK_MS, FRONT_TICK_MS);
 }
 

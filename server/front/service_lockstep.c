@@ -20,6 +20,7 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
     struct node_command command = {.session = request.session,
                                    .seq = request.seq,
                                    .entity = request.entity,
+                                   .client = share_name(call->connection->share),
                                    .payload = request.command,
                                    .payload_bytes = (uint32_t)request.command_bytes};
     int rc = node_propose(front->node, &command, call->may_forward, work);

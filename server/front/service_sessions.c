@@ -11,7 +11,13 @@ static void session_propose(struct call *call, enum command_kind kind, uint64_t 
     struct front *front = call->connection->front;
     uint32_t work = work_admit(call, WORK_SESSION, 0);
     if (work == WORK_NONE) return;
-    struct node_command command = {.kind = (uint16_t)kind, .session = session};
+    struct node_command command = {
+        .kind = (uint16_t)kind, .session = session, .client = share_name(call->connection->share)};
+    uint64_t limit = share_limit(front, SHARE_SESSIONS);
+    if (kind == COMMAND_SESSION_OPEN && limit != UINT64_MAX) { /* E8 */
+        command.entity = session_owner(call->connection->share->client);
+        command.seq = limit;
+    }
     int rc = node_propose(front->node, &command, call->may_forward, work);
     if (rc != 0) {
         work_free(front, work);
@@ -53,6 +59,10 @@ void session_answered(struct front *front, struct work *work, const struct reply
 {
     struct call *call = work->call;
     call->work = WORK_NONE; /* the caller frees the work */
+    if (outcome->error == LOCKSTEP_EFULL && outcome->code == SESSIONS_CODE_SHARE) {
+        call_fail_share(call, SHARE_SESSIONS);
+        return;
+    }
     if (outcome->error == LOCKSTEP_EFULL) {
         call_fail_full(call, "as many sessions are open as the group allows; unused ones end after a while");
         return;

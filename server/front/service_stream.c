@@ -196,6 +196,7 @@ static int propose_one(struct batch *batch, const struct propose_request *reques
     struct node_command command = {.session = request->session,
                                    .seq = request->seq,
                                    .entity = request->entity,
+                                   .client = share_name(batch->call->connection->share),
                                    .payload = request->command,
                                    .payload_bytes = (uint32_t)request->command_bytes,
                                    .waits = true};

@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "proto/lockstep.pb-c.h"
 #include "server/front/front_internal.h"
 
@@ -41,6 +42,7 @@ struct watch_batch {
     size_t count;
     Lockstep__V1__Event *list[WATCH_EVENTS_MAX], events[WATCH_EVENTS_MAX];
     Lockstep__V1__Command commands[WATCH_EVENTS_MAX];
+    char clients[WATCH_EVENTS_MAX][COMMAND_CLIENT_BYTES_MAX];
     struct fault_text why; /* of a skipped command, which is the last of its batch */
 };
 
@@ -73,6 +75,8 @@ static Lockstep__V1__Command *watch_batch_command(struct watch_batch *batch, con
     command->seq = record->seq;
     command->entity = record->entity;
     command->kind = record->kind;
+    command->client = batch->clients[batch->count];
+    text_printable(command->client, COMMAND_CLIENT_BYTES_MAX, entry->client.bytes, entry->client.count);
     command->effect = watch_effect(record->error);
     command->code = record->code;
     command->reply_left_out =

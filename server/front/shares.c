@@ -14,7 +14,6 @@ enum {
     SHARE_QUANTUM_NS = 250000,
     /* A longer visit means that the thread was not running, which is not the client's fault. */
     SHARE_DEBT_NS_MAX = 10 * FRONT_MS,
-    SHARE_REQUEST_BYTES = 16 << 20, /* a node's usual room for uncommitted commands, and again for queries */
 };
 
 static const char *const share_units[] = {
@@ -44,9 +43,9 @@ void shares_open(struct front *front)
         [SHARE_CONNECTIONS] = front->options.connections_max,
         [SHARE_STREAMS] = FRONT_WATCHERS_MAX,
         [SHARE_COMMANDS] = front->options.proposals_max,
-        [SHARE_COMMAND_BYTES] = SHARE_REQUEST_BYTES,
+        [SHARE_COMMAND_BYTES] = node_ring_share(node_options_of(front->node)->ring_bytes),
         [SHARE_QUERIES] = front->options.queries_max,
-        [SHARE_QUERY_BYTES] = SHARE_REQUEST_BYTES,
+        [SHARE_QUERY_BYTES] = 4 << 20, /* the usual room for parked queries */
         [SHARE_FORWARDS] = NODE_FORWARDS_MAX,
         [SHARE_MEMORY] = FRONT_POOL_BYTES_MAX,
     };
@@ -84,6 +83,11 @@ struct share_text share_refusal(const struct connection *connection, enum share_
 }
 
 /* --- the table --- */
+
+const char *share_name(const struct share *share)
+{
+    return share->is_named ? share->client : NULL;
+}
 
 static int share_compare(const void *left, const void *right)
 {
@@ -149,7 +153,11 @@ void share_enqueue(struct connection *connection, enum connection_queue queue)
     }
     connection->queue = queue;
     if (queue == QUEUE_DIRTY) {
-        if (TAILQ_EMPTY(&share->dirty)) TAILQ_INSERT_TAIL(&all->due, share, link);
+        /* In front, so that a client uses its credit up even if its queue is often empty. */
+        if (TAILQ_EMPTY(&share->dirty) && share->credit_ns > 0)
+            TAILQ_INSERT_HEAD(&all->due, share, link);
+        else if (TAILQ_EMPTY(&share->dirty))
+            TAILQ_INSERT_TAIL(&all->due, share, link);
         TAILQ_INSERT_TAIL(&share->dirty, connection, share_link);
     } else if (queue == QUEUE_IDLE) {
         TAILQ_INSERT_TAIL(&share->idle, connection, share_link);

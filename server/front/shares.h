@@ -56,11 +56,14 @@ struct share_text {
     char text[192];
 };
 
+/* Call this when the front has its node. */
 void shares_open(struct front *front);
 /* Count a connection and its memory for this client, instead of its previous client. Returns false without memory. */
 bool share_join(struct connection *connection, const char *client, bool is_named);
 /* Call this before a closed connection is freed. */
 void share_leave(struct connection *connection);
+/* The name for the client's commands; NULL = the client has only an address. */
+const char *share_name(const struct share *share);
 
 /* How much a client may use; UINT64_MAX = only the node's own limit applies. */
 uint64_t share_limit(const struct front *front, enum share_kind kind);

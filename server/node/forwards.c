@@ -2,8 +2,8 @@
 /* forwards.c - what a follower asks of the leader over the peer link: it forwards commands and queries, and asks
  * for the index that its own reads have to wait for.
  * Thread: loop. Owns: the table of forwards that wait for the leader's answer.
- *   request  {id u64, kind u8, zero u8, flags u16, command_kind u16, zero u16, session u64, seq u64, entity u64,
- *             min_index u64} and the payload; no flags are defined yet
+ *   request  {id u64, kind u8, zero u8, client_bytes u16, command_kind u16, zero u16, session u64, seq u64, entity u64,
+ *             min_index u64}, the client's name as in a block, and the payload
  *   reply    {id u64, error i32, code i32, index u64, position u64} and the machine's reply; for FORWARD_INDEX, `position` holds
  *             the leader's term
  * The leader answers every request except a cancel, if only with a refusal, and never forwards a request again.
@@ -32,13 +32,18 @@ struct forward_request {
     uint64_t id;
     uint8_t kind;
     uint8_t zero8;
-    uint16_t flags;
+    uint16_t client_bytes;
     uint16_t command_kind;
     uint16_t zero16;
     uint64_t session, seq, entity;
     uint64_t min_index;
 };
 static_assert(sizeof(struct forward_request) == 48, "no padding on the wire");
+
+struct forward_named {
+    struct forward_request request;
+    char client[COMMAND_CLIENT_BYTES_MAX];
+};
 
 struct forward_reply {
     uint64_t id;
@@ -101,6 +106,7 @@ static void forward_give_up(struct node *node, struct node_forward_entry *entry,
     forward_settle(node, entry, &reply);
 }
 
+/* A request with client_bytes must be part of a struct forward_named. */
 static int forward_send(struct node *node, struct forward_request *request, const uint8_t *payload, uint32_t bytes,
                         uint64_t tag)
 {
@@ -113,7 +119,7 @@ static int forward_send(struct node *node, struct forward_request *request, cons
         .peer = peer,
         .type = MESSAGE_FORWARD,
         .body = request,
-        .body_bytes = sizeof *request,
+        .body_bytes = sizeof *request + request->client_bytes,
         .more = payload,
         .more_bytes = bytes,
     };
@@ -128,15 +134,19 @@ static int forward_send(struct node *node, struct forward_request *request, cons
 
 int node_forward_command(struct node *node, const struct node_command *command, uint64_t tag)
 {
-    struct forward_request request = {
+    const struct command_header header = node_command_header(node, command);
+    struct forward_named named;
+    named.request = (struct forward_request){
         .kind = FORWARD_COMMAND,
-        .flags = command->flags,
-        .command_kind = command->kind,
-        .session = command->session,
-        .seq = command->seq,
-        .entity = command->entity,
+        .client_bytes = header.client_bytes,
+        .command_kind = header.kind,
+        .session = header.session,
+        .seq = header.seq,
+        .entity = header.entity,
     };
-    return forward_send(node, &request, command->payload, command->payload_bytes, tag);
+    lk_assert(header.client_bytes <= sizeof named.client);
+    if (header.client_bytes != 0) memcpy(named.client, command->client, header.client_bytes);
+    return forward_send(node, &named.request, command->payload, command->payload_bytes, tag);
 }
 
 int node_forward_query(struct node *node, const struct node_query *query, uint64_t tag)
@@ -188,29 +198,36 @@ void node_forward_answer(struct node *node, uint8_t origin, uint64_t id, const s
     (void)node->transport->ops->send(node->transport, &send);
 }
 
+/* Copy a request and its name. Returns false if the request is malformed, or has fields that this version does not know. */
+static bool forward_request_read(const struct transport_message *message, struct forward_request *ret,
+                                 char ret_client[COMMAND_CLIENT_BYTES_MAX])
+{
+    if (message->body_bytes < sizeof *ret) return false;
+    memcpy(ret, message->body, sizeof *ret);
+    if (ret->client_bytes > COMMAND_CLIENT_BYTES_MAX || ret->client_bytes > message->body_bytes - sizeof *ret)
+        return false;
+    memcpy(ret_client, message->body + sizeof *ret, ret->client_bytes);
+    return ret->zero8 == 0 && ret->zero16 == 0 && command_client_is_valid(ret_client, ret->client_bytes);
+}
+
 void node_forward_request_message(struct node *node, const struct transport_message *message)
 {
     struct forward_request request;
+    char client[COMMAND_CLIENT_BYTES_MAX];
     if (message->partial) return;
-    if (message->body_bytes < sizeof request) {
+    if (!forward_request_read(message, &request, client)) {
         node->counters.frames_refused++;
         return;
     }
-    memcpy(&request, message->body, sizeof request);
-    if (request.zero8 != 0 || request.zero16 != 0 ||
-        request.flags != 0) { /* sent by a version with more fields than this one knows */
-        node->counters.frames_refused++;
-        return;
-    }
-    const uint8_t *payload = message->body + sizeof request;
-    size_t bytes = message->body_bytes - sizeof request;
+    const uint8_t *payload = message->body + sizeof request + request.client_bytes;
+    size_t bytes = message->body_bytes - sizeof request - request.client_bytes;
     int rc;
     if (bytes > node->options.command_bytes_max) {
         rc = LOCKSTEP_ETOOBIG;
     } else if (request.kind == FORWARD_COMMAND) {
         struct node_command command = {
             .kind = request.command_kind,
-            .flags = request.flags,
+            .client = request.client_bytes != 0 ? client : NULL,
             .session = request.session,
             .seq = request.seq,
             .entity = request.entity,

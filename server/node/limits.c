@@ -19,21 +19,9 @@
 #include "server/node/peers.h"
 #include "server/node/proposals.h"
 
-enum {
-    /* R10: the most uncommitted bytes that the members agree on. A leader needs no more. So no ring has to be larger
-     * than four times this number, and one that is can be made smaller again. */
-    NODE_UNCOMMITTED_BYTES_MAX = 16 << 20,
-};
-
 struct node_limits {
     bool due; /* check in the next turn whether the rings of all members have become larger */
 };
-
-uint64_t node_ring_share(uint64_t ring_bytes)
-{
-    uint64_t share = ring_bytes / RING_PER_UNCOMMITTED;
-    return share < NODE_UNCOMMITTED_BYTES_MAX ? share : NODE_UNCOMMITTED_BYTES_MAX;
-}
 
 static uint64_t agreed_bytes(const struct node *node)
 {

@@ -5,8 +5,6 @@
 
 #include "server/node/core.h"
 
-/* Bytes that may be uncommitted if every member has a ring of this size. */
-uint64_t node_ring_share(uint64_t ring_bytes);
 /* The size of the largest block that this node seals as a leader. */
 uint32_t node_block_bytes_max(const struct node *node);
 /* Let the next turn of a leader raise the limit, if all rings allow that. */

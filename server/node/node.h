@@ -35,7 +35,17 @@ enum {
     /* The map of data.mdb has this many times the size of the blocks that are kept behind a snapshot, because it
      * must never become full. */
     NODE_MAP_PER_LOG = 8,
+    /* R10: the most uncommitted bytes that the members agree on. A leader needs no more. So no ring has to be larger
+     * than four times this number, and one that is can be made smaller again. */
+    NODE_UNCOMMITTED_BYTES_MAX = 16 << 20,
 };
+
+/* R10: how many uncommitted bytes a ring of this size allows. */
+static inline uint64_t node_ring_share(uint64_t ring_bytes)
+{
+    uint64_t share = ring_bytes / RING_PER_UNCOMMITTED;
+    return share < NODE_UNCOMMITTED_BYTES_MAX ? share : NODE_UNCOMMITTED_BYTES_MAX;
+}
 
 struct node_member_options {
     char name[IDENTITY_NAME_BYTES_MAX];
@@ -172,8 +182,10 @@ uint64_t node_deadline_ns(const struct node *node);
 uint64_t node_work(struct node *node, enum node_thread thread);
 
 struct node_command {
-    uint16_t kind, flags; /* enum command_kind */
+    uint16_t kind; /* enum command_kind */
+    /* E8: for COMMAND_SESSION_OPEN, entity is the session_owner() and seq is that owner's limit; 0 = none. */
     uint64_t session, seq, entity;
+    const char *client; /* the name in the client's certificate; NULL = none */
     const uint8_t *payload;
     uint32_t payload_bytes;
     bool waits; /* the caller repeats the command until there is room, so EFULL does not count as a refusal */

@@ -16,6 +16,7 @@
 
 #include "server/node/answers.h"
 #include "server/node/configurations.h"
+#include "server/node/decisions.h"
 #include "server/node/disk.h"
 #include "server/node/forwards.h"
 #include "server/node/limits.h"
@@ -153,7 +154,7 @@ static bool may_seal(const struct node *node)
            raft_may_propose(node->raft, node->proposals->open_bytes);
 }
 
-/* Make room in the open block for a command with a payload of this size. Returns 0, EUNAVAILABLE or EFULL. A full open
+/* Make room in the open block for a command with so many bytes of payload and name. Returns 0, EUNAVAILABLE, ETOOBIG or EFULL. A full open
  * block is sealed at once, perhaps in the middle of a turn's input. This is safe: the core has not changed since the
  * last turn, so the commands count as earlier than all input that still waits. */
 static int command_room(struct node *node, uint32_t payload_bytes)
@@ -165,6 +166,7 @@ static int command_room(struct node *node, uint32_t payload_bytes)
     if (node_upgrade_holds_commands(node)) return LOCKSTEP_EFULL;
     if (p->next - p->answered >= node->options.proposals_max || node_disk_refuses(node)) return LOCKSTEP_EFULL;
     uint32_t block_bytes_max = node_block_bytes_max(node);
+    if (BLOCK_HEADER_BYTES + bytes > block_bytes_max) return LOCKSTEP_ETOOBIG;
     if (p->open != NULL && p->open_bytes + bytes > block_bytes_max) {
         if (!may_seal(node)) return LOCKSTEP_EFULL;
         proposals_seal(node, BLOCK_COMMANDS);
@@ -184,6 +186,21 @@ static int command_room(struct node *node, uint32_t payload_bytes)
     return raft_may_propose(node->raft, p->open_bytes + bytes) ? 0 : LOCKSTEP_EFULL;
 }
 
+struct command_header node_command_header(const struct node *node, const struct node_command *command)
+{
+    struct command_header header = {
+        .bytes = command->payload_bytes,
+        .kind = command->kind,
+        .session = command->session,
+        .seq = command->seq,
+        .entity = command->entity,
+    };
+    if (command->client != NULL && node_format_level(node) > 1)
+        header.client_bytes = (uint16_t)(strlen(command->client) + 1);
+    if (command->kind == COMMAND_SESSION_OPEN && node_format_level(node) == 1) header.seq = header.entity = 0;
+    return header;
+}
+
 int node_propose_from(struct node *node, const struct node_command *command, uint8_t origin, uint64_t tag)
 {
     struct node_proposals *p = node->proposals;
@@ -193,19 +210,17 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     if (command->kind > COMMAND_SESSION_CLOSE && origin != NODE_ORIGIN_TICKS) return LOCKSTEP_EINVAL;
     if (command->kind == COMMAND_MACHINE && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
     if (node_command_is_barred(node, command)) return LOCKSTEP_EBARRED;
-    int rc = command_room(node, command->payload_bytes);
+    struct command_header header = node_command_header(node, command);
+    if (header.client_bytes != 0 && !command_client_is_valid(command->client, header.client_bytes))
+        return LOCKSTEP_EINVAL;
+    int rc = command_room(node, header.bytes + header.client_bytes);
     if (rc == LOCKSTEP_EFULL && !command->waits) node->counters.rejected_full++;
     if (rc != 0) return rc;
-    struct command_header header = {
-        .bytes = command->payload_bytes,
-        .kind = command->kind,
-        .flags = command->flags,
-        .session = command->session,
-        .seq = command->seq,
-        .entity = command->entity,
-    };
-    if (command->kind == COMMAND_SESSION_OPEN) header.session = session_id(node_cluster_id(node), p->next);
-    p->open_bytes += (uint32_t)command_write(p->open + p->open_bytes, &header, command->payload);
+    if (command->kind == COMMAND_SESSION_OPEN) {
+        header.session = session_id_owned(session_id(node_cluster_id(node), p->next), header.entity);
+        header.entity = 0;
+    }
+    p->open_bytes += (uint32_t)command_write_named(p->open + p->open_bytes, &header, command->payload, command->client);
     lk_assert(p->open_bytes <= node_block_bytes_max(node));
     lk_assert(p->next == p->open_first + p->open_count);
     *pending_at(node, p->next) = (struct node_pending){.tag = tag, .origin = origin};

@@ -5,6 +5,8 @@
 
 #include "server/node/core.h"
 
+/* The header of a command, for the log or for the leader. U9: format level 1 has no names and no owners of sessions. */
+struct command_header node_command_header(const struct node *node, const struct node_command *command);
 /* As node_propose(), but never forwards. origin: the peer that gets the outcome, or a NODE_ORIGIN_. */
 int node_propose_from(struct node *node, const struct node_command *command, uint8_t origin, uint64_t tag);
 /* Seal the open block, so that a configuration can be planned and appended. Returns EFULL or EUNAVAILABLE if that is

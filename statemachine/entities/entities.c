@@ -108,6 +108,7 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
         fetched = fetched > 1 ? fetched - 1 : entities_look_ahead(e, batch);
         e->position = command->position;
         e->time_ns = command->time_ns;
+        e->client = LOCKSTEP_HAS(command, client) ? command->client : "";
         e->turns = e->ids = e->steps = 0;
         if (command->kind == LOCKSTEP_FROM_CLIENT)
             entities_serve(e, command_verbs, command->payload, command->payload_bytes, replies);

@@ -91,6 +91,7 @@ struct entities {
 
     /* For the present command or query. */
     struct lockstep_replies *events; /* NULL = the runner takes no events */
+    const char *client;
     struct mail mail;
     uint32_t turns, ids; /* how many were made */
     uint32_t steps;      /* that its turns have taken in the sandbox */

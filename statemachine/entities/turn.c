@@ -230,7 +230,8 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
                  .time_ns = e->time_ns,
                  .position = e->position,
                  .code = envelope->code,
-                 .steps = e->steps},
+                 .steps = e->steps,
+                 .client = e->client},
         .envelope = envelope,
         .next_phase = rule->next,
     };

@@ -33,6 +33,7 @@ struct guest_turn {
     struct guest_address self, sender;
     uint64_t time_ns, position;
     int32_t code, steps;
+    uint32_t client, zero;
 };
 
 /* The facts that bridge_turn() needs for the rule with the same index. */
@@ -167,6 +168,7 @@ static struct guest_address bridge_pass_address(const struct lockstep_address *a
 __attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void *record, const void *message)
 {
     const struct route *route = &routes[turn->rule - rules];
+    bool is_named = turn->size > offsetof(struct lockstep_turn, client) && turn->client[0] != 0;
     uint32_t turn_at = sandbox_allocate(sizeof(struct guest_turn));
     *(struct guest_turn *)(sandbox_memory + turn_at) = (struct guest_turn){
         .size = sizeof(struct guest_turn),
@@ -178,6 +180,7 @@ __attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void
         .time_ns = turn->time_ns,
         .position = turn->position,
         .code = turn->code,
+        .client = is_named ? bridge_pass_text(turn->client) : turn_at + offsetof(struct guest_turn, zero),
     };
     uint32_t message_at = message != NULL ? bridge_pass(message, route->message_bytes) : 0;
     uint32_t record_at = bridge_pass(record, route->record_bytes); /* last, so that running over the end is a fault */

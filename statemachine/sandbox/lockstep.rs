@@ -146,6 +146,7 @@ pub struct Turn {
     pub position: u64,
     pub code: i32,
     steps: u32,
+    client: *const u8,
 }
 
 #[repr(u32)]
@@ -176,6 +177,11 @@ extern "C" {
 type Name = Text<112>;
 
 impl Turn {
+    /// The name in the certificate of the client whose command caused the turn; "" if there is none.
+    pub fn client(&self) -> &str {
+        unsafe { text_at(self.client) }
+    }
+
     pub fn tell<M: Record>(&self, type_name: &str, key: impl Display, message: M) {
         let (type_name, key) = (Name::new(type_name), Name::new(key));
         let to = Address { type_name: type_name.0.as_ptr(), key: key.0.as_ptr(), number: 0 };

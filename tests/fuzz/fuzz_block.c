@@ -16,6 +16,7 @@ static void walk(const uint8_t *block, const struct block_header *header)
     uint64_t commands = 0, sum = 0;
     while (block_cursor_next(&cursor, &view)) {
         lk_assert(view.position == header->first_position + commands);
+        lk_assert(strlen(view.client) < COMMAND_CLIENT_BYTES_MAX);
         commands++;
         for (uint32_t i = 0; i < view.header.bytes; i++) sum += view.payload[i];
     }
@@ -43,9 +44,10 @@ static void fold_commands(uint8_t *block, struct block_header *header)
         memcpy(&command, block + at, sizeof command);
         uint32_t room = header->bytes - at - COMMAND_HEADER_BYTES;
         if (command.bytes > room) command.bytes %= room + 1;
+        if (command.client_bytes > room - command.bytes) command.client_bytes = 0;
         memcpy(block + at, &command, sizeof command);
-        uint32_t end = at + COMMAND_HEADER_BYTES + command.bytes;
-        at += (uint32_t)command_bytes(command.bytes);
+        uint32_t end = at + COMMAND_HEADER_BYTES + command.bytes + command.client_bytes;
+        at += (uint32_t)command_bytes(command.bytes + command.client_bytes);
         memset(block + end, 0, at - end);
         header->count++;
     }

@@ -29,8 +29,16 @@ fn poke(turn: &Turn, child: &mut Child, poke: &Poke) -> Outcome {
     Ok(turn.timer_at(turn.time_ns + 5))
 }
 
-const PARENT: Behaviour =
-    behaviour!(Parent, ["calm"], [on(0, &pass, 0), on_return(0, &returned, 0), on_fault(0, &supervise, 0)]).count_max(1);
+fn greet(turn: &Turn, parent: &mut Parent, _: &Wake) -> Outcome {
+    Ok(parent.heard = Text::new(turn.client()))
+}
+
+const PARENT: Behaviour = behaviour!(Parent, ["calm"], [
+    on(0, &pass, 0),
+    on(0, &greet, 0),
+    on_return(0, &returned, 0),
+    on_fault(0, &supervise, 0),
+]).count_max(1);
 const CHILD: Behaviour = behaviour!(Child, ["awake", "asleep"], [
     on(ANY, &poke, SAME),
     on(1, &nothing::<_, Wake>, 0),

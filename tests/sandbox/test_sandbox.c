@@ -110,6 +110,20 @@ START_TEST(entities_work_in_other_languages)
 }
 END_TEST
 
+START_TEST(a_turn_knows_the_name_of_its_client)
+{
+    static struct direct direct;
+    struct lockstep_machine family = build_and_load("tests/sandbox/family.rs --flags -Dwarnings");
+    direct_open(&direct, &family);
+    direct.client = _i == 0 ? "billing" : "";
+    ck_assert_int_eq(direct_say(&direct, "parent/1 wake"), 0);
+    ck_assert_int_eq(direct_ask(&direct, "parent/1"), 0);
+    ck_assert_msg(strstr((char *)direct.reply, _i == 0 ? "\"heard\":\"billing\"" : "\"heard\":\"\"") != NULL, "%s",
+                  direct.reply);
+    direct_close(&direct);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_test(tests, each_bad_behaviour_costs_one_message_and_no_signal);
@@ -117,6 +131,7 @@ static void add(TCase *tests)
     if (getenv("LOCKSTEP_SHORT") != NULL) return; /* the other tests spend their time in compilers */
     tcase_add_test(tests, transcripts_of_native_entities_hold_in_the_sandbox);
     tcase_add_loop_test(tests, entities_work_in_other_languages, 0, sizeof languages / sizeof languages[0]);
+    tcase_add_loop_test(tests, a_turn_knows_the_name_of_its_client, 0, 2);
 }
 
 int main(void)

@@ -770,6 +770,13 @@ uint32_t cluster_propose_kind(struct cluster *cluster, unsigned i, enum command_
     return propose(cluster, p, i, false);
 }
 
+uint32_t cluster_propose_as(struct cluster *cluster, unsigned i, struct node_command command)
+{
+    struct cluster_proposal *p = proposal_add(cluster);
+    p->command = command;
+    return propose(cluster, p, i, true);
+}
+
 uint32_t cluster_propose_again(struct cluster *cluster, uint32_t number, unsigned i, bool may_forward)
 {
     struct cluster_proposal *p = proposal_add(cluster);
@@ -829,6 +836,11 @@ const struct cluster_query *cluster_query_result(const struct cluster *cluster, 
 uint64_t cluster_applied_count(const struct cluster *cluster, unsigned i)
 {
     return replica_of(cluster, i)->count;
+}
+
+const char *cluster_client(const struct cluster *cluster, unsigned i)
+{
+    return replica_of(cluster, i)->client;
 }
 
 uint64_t cluster_log_time_ns(const struct cluster *cluster, unsigned i)

@@ -21,8 +21,9 @@ struct replica {
     uint64_t hash_skew;
     uint32_t *numbers;
     uint64_t count, room;
-    uint64_t time_ns; /* log time of the newest command */
-    bool closed;      /* tests may still read a closed replica */
+    uint64_t time_ns;                      /* log time of the newest command */
+    char client[COMMAND_CLIENT_BYTES_MAX]; /* of the newest command */
+    bool closed;                           /* tests may still read a closed replica */
 };
 
 struct member {

@@ -135,6 +135,7 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
         remember(replica, (uint32_t)number | (uint32_t)replica->rules << RULES_SHIFT);
         lk_assert(command->time_ns >= replica->time_ns); /* machine.h: log time never falls */
         replica->time_ns = command->time_ns;
+        strcpy(replica->client, command->client);
         bool refuses = command->entity == CLUSTER_OVERDRAFT && replica->rules == CLUSTER_V1;
         replies->answer(replies, refuses ? LOCKSTEP_REJECT : LOCKSTEP_OK, refuses ? 4 : 0, &number, sizeof number);
         static uint8_t padding[128 << 10];

@@ -83,6 +83,7 @@ static void apply_kind(struct direct *direct, enum lockstep_kind kind, const voi
         .index = direct->position,
         .position = direct->position,
         .term = 1,
+        .client = direct->client != NULL ? direct->client : "",
         .time_ns = direct->time_ns != 0 ? direct->time_ns : direct->position * 1000,
         .payload = odd_copy(payload, bytes, &buffer),
         .payload_bytes = bytes,

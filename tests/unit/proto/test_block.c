@@ -177,6 +177,19 @@ START_TEST(padding_that_is_not_zero_is_refused)
 }
 END_TEST
 
+START_TEST(name_must_be_printable_and_end_within_its_command)
+{
+    static const char *const names[] = {"ops", "opsx", "o\ns", "o\0s"};
+    make(1, 9);
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+        command_write_named(block + BLOCK_HEADER_BYTES, &(struct command_header){.bytes = 5, .client_bytes = 4},
+                            "put a", names[i]);
+        reseal();
+        ck_assert_int_eq(check(), i == 0 ? 0 : LOCKSTEP_ECORRUPT);
+    }
+}
+END_TEST
+
 START_TEST(term_block_with_a_body_is_refused)
 {
     make(1, 5);
@@ -238,6 +251,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, commands_must_fill_the_body_exactly);
     tcase_add_test(tests, command_longer_than_the_body_is_refused);
     tcase_add_test(tests, padding_that_is_not_zero_is_refused);
+    tcase_add_test(tests, name_must_be_printable_and_end_within_its_command);
     tcase_add_test(tests, term_block_with_a_body_is_refused);
     tcase_add_test(tests, block_follows_only_the_block_it_names);
     tcase_add_test(tests, base_after_a_block_is_what_the_next_one_follows);

@@ -36,6 +36,7 @@ struct rig {
     uv_prepare_t prepare;
     char address[32];
     int port;
+    unsigned host;                /* new connections come from 127.0.0.1 + host */
     struct front_options options; /* change between rig_init and rig_open */
     struct front *front;
     struct node node;

@@ -281,7 +281,7 @@ START_TEST(forwarded_request_that_says_more_than_is_known_here_is_refused)
 {
     struct asker *a = ask_as_a_member(6, 0);
     uint64_t refused = cluster_node(a->cluster, 0)->counters.frames_refused;
-    static const unsigned places[] = {9, 10, 14}; /* the reserved fields, and the flags of a command */
+    static const unsigned places[] = {9, 10, 14}; /* the reserved fields, and the size of a missing name */
     for (unsigned i = 0; i < 3; i++) {
         uint8_t request[48] = {[0] = 1, [8] = 1};
         request[places[i]] = 1;

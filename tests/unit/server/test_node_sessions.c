@@ -75,6 +75,51 @@ START_TEST(a_session_is_opened_by_a_command_and_known_to_every_replica)
 }
 END_TEST
 
+static const struct cluster_proposal *open_as(struct cluster *cluster, unsigned i, const char *client, uint64_t limit)
+{
+    struct node_command command = {
+        .kind = COMMAND_SESSION_OPEN, .entity = session_owner(client), .seq = limit, .client = client};
+    return ended(cluster, cluster_propose_as(cluster, i, command));
+}
+
+START_TEST(a_clients_sessions_count_over_all_members_and_restarts) /* E8 */
+{
+    struct cluster *cluster = start_with(3, unit_seed(1), 60 * SECOND, 4096);
+    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+    uint64_t first = open_as(cluster, 0, "greedy", 2)->command.session;
+    ck_assert_int_eq(open_as(cluster, 1, "greedy", 2)->error, 0);
+    for (unsigned i = 0; i < 100; i++) ended(cluster, cluster_propose(cluster, 0, true)); /* enough for a snapshot */
+    for (unsigned i = 0; i < 3; i++) {
+        cluster_kill(cluster, i);
+        ck_assert(cluster_start(cluster, i));
+    }
+    ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
+    for (unsigned i = 0; i < 3; i++) ck_assert_int_eq(open_as(cluster, i, "greedy", 2)->error, LOCKSTEP_EFULL);
+    ck_assert_int_eq(open_as(cluster, 0, "honest", 2)->error, 0);
+    ended(cluster, cluster_propose_kind(cluster, leader_of(cluster), COMMAND_SESSION_CLOSE, first));
+    ck_assert_int_eq(open_as(cluster, 2, "greedy", 2)->error, 0);
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(names_and_owners_reach_every_replica_from_format_level_2) /* U9 */
+{
+    static const char *const names[] = {"a", "billing", "shipping"};
+    struct cluster *cluster = nodes_start(
+        &(struct cluster_options){.nodes = 3, .seed = unit_seed(1), .payload_bytes = 61, .format_level = (uint32_t)_i});
+    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+    for (unsigned asked = 0; asked < 3; asked++) {
+        ended(cluster, cluster_propose_as(cluster, asked, (struct node_command){.client = names[asked]}));
+        ck_assert_int_eq(open_as(cluster, asked, "greedy", 1)->error, _i == 2 && asked > 0 ? LOCKSTEP_EFULL : 0);
+        cluster_kill(cluster, asked); /* this replica replays the command */
+        ck_assert(cluster_start(cluster, asked));
+        ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
+        for (unsigned i = 0; i < 3; i++) ck_assert_str_eq(cluster_client(cluster, i), _i == 2 ? names[asked] : "");
+    }
+    cluster_close(cluster);
+}
+END_TEST
+
 START_TEST(a_command_that_is_in_flight_twice_is_applied_once) /* T59 */
 {
     struct cluster *cluster = start(3, 2, 60 * SECOND);
@@ -374,6 +419,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_leader_with_a_wall_clock_years_ahead_ends_no_session);
     tcase_add_test(tests, log_time_that_is_ahead_is_caught_up_with);
     tcase_add_test(tests, a_session_opened_by_a_leader_that_is_cut_off_never_was);
+    tcase_add_test(tests, a_clients_sessions_count_over_all_members_and_restarts);
+    tcase_add_loop_test(tests, names_and_owners_reach_every_replica_from_format_level_2, 1, 3);
 }
 
 int main(void)

@@ -1,0 +1,196 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_front_shares.c - a client gets its share of the client port, and leaves the rest to other clients.
+ * Each test starts with two connections from the greedy client's address, and one from the honest client's. */
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "server/front/front_internal.h"
+#include "tests/support/unit.h"
+#include "tests/unit/server/front_rig.h"
+
+#define LOCKSTEP "/lockstep.v1.Lockstep/"
+
+enum { GREEDY = 1, HONEST = 2, THIRD = 3 };
+
+static struct rig rig;
+static struct client *const greedy = &rig.clients[0], *const twin = &rig.clients[1], *const honest = &rig.clients[2];
+static const uint8_t request[] = {0x0a, 2, 'a', 'b'};          /* a command, or a query */
+static const uint8_t message[] = {0x0a, 4, 0x0a, 2, 'a', 'b'}; /* of a stream */
+
+static struct client *open_from(unsigned host, unsigned index)
+{
+    rig.host = host;
+    return client_open(&rig, index);
+}
+
+static void set_up(void)
+{
+    rig_init(&rig);
+    rig.options.share_percent = 25;
+    rig.node.options.ring_bytes = 64 << 20;
+    rig_open(&rig);
+    open_from(GREEDY, 0);
+    open_from(GREEDY, 1);
+    open_from(HONEST, 2);
+}
+
+static const struct client_call *ask(struct client *client, unsigned index, const char *path)
+{
+    bool streams = strstr(path, "Stream") != NULL;
+    client_call(client, index, path, streams ? message : request, streams ? sizeof message : sizeof request, false);
+    rig_settle(&rig);
+    return &client->calls[index];
+}
+
+static void answer_all(void)
+{
+    fake_answer(&rig.node, rig.node.asked_count - rig.node.answered_count, 0);
+    rig_settle(&rig);
+}
+
+static const struct {
+    enum share_kind kind;
+    uint64_t limit;
+    const char *path, *refusal;
+} kinds[] = {
+    {SHARE_COMMANDS, 1, LOCKSTEP "Propose", "client 127.0.0.2 has its share of 1 waiting commands;"},
+    {SHARE_COMMAND_BYTES, 2, LOCKSTEP "Propose", "2 bytes of waiting commands"},
+    {SHARE_QUERIES, 1, LOCKSTEP "Query", "1 waiting queries"},
+    {SHARE_QUERY_BYTES, 2, LOCKSTEP "Query", "2 bytes of waiting queries"},
+    {SHARE_FORWARDS, 1, LOCKSTEP "Query", "1 waiting requests at a follower"},
+    {SHARE_STREAMS, 1, LOCKSTEP "ProposeStream", "1 streams and watchers"},
+};
+
+START_TEST(a_limit_counts_all_connections_of_a_client_and_no_others)
+{
+    set_up();
+    rig.front->shares.limits[kinds[_i].kind] = kinds[_i].limit;
+    if (kinds[_i].kind == SHARE_FORWARDS) rig.node.leader = rig.node.options.self + 1;
+    ck_assert_uint_eq(ask(greedy, 0, kinds[_i].path)->ends, 0);
+    const struct client_call *refused = ask(twin, 0, kinds[_i].path);
+    ck_assert_int_eq(refused->status, GRPC_RESOURCE_EXHAUSTED);
+    ck_assert_str_eq(refused->outcome, "not-appended");
+    ck_assert_msg(strstr(refused->message, kinds[_i].refusal) != NULL, "%s", refused->message);
+    ck_assert_uint_eq(ask(honest, 0, kinds[_i].path)->ends, 0);
+    answer_all();
+    ck_assert_uint_eq(ask(twin, 0, kinds[_i].path)->ends, 0);
+    ck_assert_int_eq(rig_metric(&rig, "client_over_share_total"), 1);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_stream_waits_for_its_share_which_a_closed_connection_still_uses)
+{
+    set_up();
+    rig.front->shares.limits[kinds[_i].kind] = kinds[_i].limit;
+    ask(greedy, 0, LOCKSTEP "ProposeStream");
+    client_close(greedy);
+    client_close(twin);
+    rig_settle(&rig);
+    ask(open_from(GREEDY, 3), 0, LOCKSTEP "ProposeStream");
+    ck_assert_uint_eq(rig.node.asked_count, 1);
+    ask(honest, 0, LOCKSTEP "ProposeStream");
+    ck_assert_uint_eq(rig.node.asked_count, 2);
+    answer_all();
+    ck_assert_uint_eq(rig.node.asked_count - rig.node.answered_count, 1);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(the_memory_of_a_clients_connections_has_a_common_limit)
+{
+    set_up();
+    struct pool_budget *budget = &TAILQ_FIRST(&rig.front->shares.idle)->budget; /* of `greedy` */
+    ck_assert_ptr_null(pool_take(budget, FRONT_POOL_BYTES_MAX / 4));
+    budget->pool->bytes_max = 8 << 20;
+    void *most = pool_take(budget, 7 << 20);
+    ck_assert_ptr_nonnull(strstr(ask(twin, 0, LOCKSTEP "Propose")->message, "bytes of memory"));
+    ck_assert_uint_eq(ask(honest, 0, LOCKSTEP "Propose")->ends, 0);
+    pool_give(budget, most);
+    ck_assert_uint_eq(ask(twin, 0, LOCKSTEP "Propose")->ends, 0);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_connection_over_the_share_replaces_only_an_idle_one_of_the_same_client)
+{
+    bool is_twin_busy = _i == 1;
+    set_up();
+    rig.front->shares.limits[SHARE_CONNECTIONS] = 2;
+    ask(greedy, 0, LOCKSTEP "Propose");
+    ask(twin, 0, is_twin_busy ? LOCKSTEP "Propose" : "/no/Method");
+    ck_assert_int_eq(open_from(GREEDY, 3)->closed, is_twin_busy);
+    ck_assert_int_eq(twin->closed, !is_twin_busy);
+    ck_assert(!greedy->closed && !honest->closed);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_full_table_closes_the_longest_idle_connection)
+{
+    set_up();
+    rig.front->options.connections_max = 3;
+    ask(greedy, 0, LOCKSTEP "Propose");
+    answer_all();
+    ck_assert(!open_from(THIRD, 3)->closed);
+    ck_assert(twin->closed && !greedy->closed && !honest->closed);
+    ck_assert_uint_eq(twin->drains, 1);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_named_connection_leaves_the_share_of_its_address)
+{
+    set_up();
+    rig.front->shares.limits[SHARE_CONNECTIONS] = 2;
+    int fds[3];
+    for (int i = 0; i < 3; i++) {
+        fds[i] = rig_connect(&rig);
+        rig_settle(&rig);
+        ck_assert(connection_name(rig.front->connections, "127.0.0.2")); /* a name is never an address */
+    }
+    rig_settle(&rig);
+    ck_assert(!greedy->closed && !twin->closed && !honest->closed);
+    ck_assert_int_eq(recv(fds[0], &(char){0}, 1, 0), 0);
+    for (int i = 0; i < 3; i++) close(fds[i]);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(clients_get_equal_time_however_many_connections_they_have)
+{
+    set_up();
+    const struct share *modest = rig.front->connections->share;
+    int64_t spent_ns[2] = {0, 0};
+    for (struct connection *c = rig.front->connections; c != NULL; c = c->next) connection_touch(c);
+    while (spent_ns[0] + spent_ns[1] < 1000 * FRONT_MS) {
+        struct connection *next = shares_next(&rig.front->shares);
+        int64_t cost_ns = next->share == modest ? 10000 : 2 * FRONT_MS;
+        share_enqueue(next, QUEUE_NONE);
+        connection_touch(next);
+        next->share->credit_ns -= cost_ns;
+        spent_ns[next->share == modest] += cost_ns;
+    }
+    ck_assert_int_gt(spent_ns[0], 480 * FRONT_MS);
+    ck_assert_int_gt(spent_ns[1], 480 * FRONT_MS);
+    rig_close(&rig);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_loop_test(tests, a_limit_counts_all_connections_of_a_client_and_no_others, 0,
+                        sizeof kinds / sizeof *kinds);
+    tcase_add_loop_test(tests, a_stream_waits_for_its_share_which_a_closed_connection_still_uses, 0, 2);
+    tcase_add_test(tests, the_memory_of_a_clients_connections_has_a_common_limit);
+    tcase_add_loop_test(tests, a_connection_over_the_share_replaces_only_an_idle_one_of_the_same_client, 0, 2);
+    tcase_add_test(tests, a_full_table_closes_the_longest_idle_connection);
+    tcase_add_test(tests, a_named_connection_leaves_the_share_of_its_address);
+    tcase_add_test(tests, clients_get_equal_time_however_many_connections_they_have);
+}
+
+int main(void)
+{
+    return unit_main("front shares", add);
+}
