@@ -64,6 +64,7 @@ enum {
     RING,
     APPEND_INFLIGHT,
     CONNECTIONS,
+    CLIENT_SHARE,
     SESSIONS,
     SESSION_EXPIRY,
     EVENTS,
@@ -106,6 +107,7 @@ static const struct setting settings[SETTINGS] = {
     [APPEND_INFLIGHT] = {"limits.append_inflight", KIND_BYTES, PLACE(node.append_inflight_bytes_max), 64 * KIB, TIB,
                          "16MiB"},
     [CONNECTIONS] = {"limits.connections", KIND_COUNT, PLACE(connections_max), 1, 1000000, "10000"},
+    [CLIENT_SHARE] = {"limits.client_share", KIND_COUNT, PLACE(client_share_percent), 1, 100, "25"},
     [SESSIONS] = {"limits.sessions", KIND_COUNT, PLACE(node.sessions.sessions_max), 1, SESSIONS_MAX, "65536"},
     [SESSION_EXPIRY] = {"limits.session_expiry", KIND_DURATION, PLACE(node.sessions.expiry_ns), 100 * MS, 86400000 * MS,
                         "60s"},
@@ -780,6 +782,9 @@ int server_options_read(const char *path, const char *node_name, const struct se
     if (rc == 0) rc = paths_resolve(reader, path);
     if (rc == 0) rc = tls_options_finish(reader);
     if (rc != 0) goto out;
+    /* Such a node has only local clients, which all have the same address. */
+    if (!options->tls.on && !options->insecure && reader->sources[CLIENT_SHARE].origin == ORIGIN_USUAL)
+        options->client_share_percent = 100;
     why[0] = 0;
     *ret = *options;
 out:

@@ -304,6 +304,7 @@ static int client_port_open(struct server *server, char *why, size_t why_room)
         .loop = loop_uv(server->loop),
         .listen = o->listen_client,
         .connections_max = o->connections_max,
+        .share_percent = o->client_share_percent,
         .grpc_message_bytes_max = o->grpc_message_bytes_max,
         .proposals_max = o->node.proposals_max,
         .queries_max = o->node.queries_max,

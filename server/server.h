@@ -32,6 +32,7 @@ struct server_options {
     char listen_peer[NODE_ADDRESS_BYTES_MAX];
     uint32_t grpc_message_bytes_max;
     uint32_t connections_max;
+    uint32_t client_share_percent;
     bool shared_memory; /* peers on this host may read this node's ring; off where a test injects faults */
     uint64_t spin_ns;   /* how long to poll the shared memory before sleeping; 0 = do not poll */
     char faults[4096];  /* for tests, from LOCKSTEP_FAULTS: rules of the fault filter, or @FILE; "" = no filter */
