@@ -658,6 +658,17 @@ void grpc_conn_second(struct grpc_conn *conn)
     }
 }
 
+void grpc_conn_visit(struct grpc_conn *conn, void (*visit)(void *context, struct grpc_call *call), void *context)
+{
+    for (struct grpc_call *call = conn->calls; call != NULL; call = call->next) /* no call is freed in this loop */
+        if (call->opened) visit(context, call);
+}
+
+void grpc_conn_announce_end(struct grpc_conn *conn)
+{
+    server_submitted(conn, nghttp2_submit_shutdown_notice(conn->session));
+}
+
 void grpc_conn_drain(struct grpc_conn *conn)
 {
     server_submitted(conn, nghttp2_submit_goaway(conn->session, NGHTTP2_FLAG_NONE,

@@ -76,6 +76,11 @@ size_t grpc_conn_send(struct grpc_conn *conn, uint8_t *to, size_t room);
  * DEADLINE_EXCEEDED, through call_cancel. O(1) if no message is incomplete. */
 void grpc_conn_second(struct grpc_conn *conn);
 
+/* Call `visit` for each open call. `visit` may finish the call. */
+void grpc_conn_visit(struct grpc_conn *conn, void (*visit)(void *context, struct grpc_call *call), void *context);
+
+/* Ask the client to use another connection, by a GOAWAY that refuses no call (RFC 9113, 6.8). */
+void grpc_conn_announce_end(struct grpc_conn *conn);
 /* Accept no new calls (GOAWAY) and let the open calls finish. */
 void grpc_conn_drain(struct grpc_conn *conn);
 /* Whether the socket can be closed, because no more bytes will be sent or received. */

@@ -22,7 +22,8 @@ static const struct role {
     const char *protocols; /* ALPN: a length before each name */
 } roles[] = {
     [TLS_CLIENT_DIALS] = {true, true, "\002h2"},
-    [TLS_CLIENT_PORT] = {false, false, "\002h2\010http/1.1"},
+    /* gRPC offers only h2. curl and Prometheus offer both, and /metrics needs HTTP/1.1. */
+    [TLS_CLIENT_PORT] = {false, false, "\010http/1.1\002h2"},
     [TLS_PEER_DIALS] = {true, true, "\017lockstep-peer/1"},
     [TLS_PEER_PORT] = {false, true, "\017lockstep-peer/1"},
 };

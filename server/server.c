@@ -310,6 +310,7 @@ static int client_port_open(struct server *server, char *why, size_t why_room)
         .queries_max = o->node.queries_max,
         .tls = credentials_policy(server->credentials),
         .access = credentials_access(server->credentials),
+        .audit_folder = o->tls.on ? o->node.data_directory : NULL,
         .recover_context = server,
         .recover = begin_recover,
         .log_context = server->log,

@@ -16,7 +16,7 @@ struct access_row {
 struct access {
     struct access_row *rows; /* sorted by name */
     size_t count;
-    uint64_t generation; /* rises with each access_read(), so that a connection may remember rights until then */
+    uint64_t generation; /* rises with each access_read(), which tells when open calls need another check */
 };
 
 /* Replace the table by the file's. A file without [access] gives no rights.

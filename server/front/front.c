@@ -3,8 +3,9 @@
  * limit.
  * Thread: loop. Owns: the sockets, and the pool for all memory that clients use.
  *
- *   accept -> SNIFFING -> GRPC (grpc_conn)    -> flushed every turn -> closed
- *                      -> HTTP1 (http_answer) ->
+ *   accept -> NEW ---------------------------> SNIFFING -> GRPC (grpc_conn)    -> flushed every turn -> closed
+ *                 -> WAITING -> HANDSHAKE -+->          -> HTTP1 (http_answer) ->
+ *                    (TLS, gate.h)         +-> REFUSED
  *
  *   - Input goes through the codec at once. The codec's callbacks copy commands into the node's open block;
  *     consensus starts later, in the node's turn. All output is written by front_flush(), once a turn.
@@ -43,7 +44,7 @@ static void front_connection_free(struct connection *connection)
     free(connection);
 }
 
-static void front_handle_closed(struct front *front)
+void front_handle_closed(struct front *front)
 {
     lk_assert(front->handles > 0);
     if (--front->handles > 0) return;
@@ -54,6 +55,7 @@ static void front_handle_closed(struct front *front)
         front->closed = connection->next;
         front_connection_free(connection);
     }
+    audit_close(&front->audit);
     pool_close(&front->pool);
     arena_close(&front->unpack);
     free(front->works);
@@ -105,6 +107,7 @@ static void front_connection_close(struct connection *connection)
     connection->closing = true;
     grpc_conn_close(connection->grpc); /* cancels the connection's calls */
     connection->grpc = NULL;
+    gate_leave(connection);
     pool_give(&connection->budget, connection->in);
     lk_assert(connection->held.bytes == 0 && connection->answers.bytes == 0);
     share_enqueue(connection, QUEUE_NONE);
@@ -170,7 +173,7 @@ static bool in_keep(struct connection *connection, const uint8_t *bytes, size_t 
     connection->in_end = count;
     if (count + n > connection->in_room) {
         size_t room = count + n;
-        if (room > FRONT_HTTP_IN_BYTES_MAX + FRONT_IN_BYTES) return false;
+        if (room > FRONT_HTTP_IN_BYTES_MAX + sizeof connection->front->decrypted) return false;
         uint8_t *in = pool_resize(&connection->budget, connection->in, room);
         if (in == NULL) return false;
         connection->in = in;
@@ -195,6 +198,7 @@ static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer);
 
 static bool in_is_full(const struct connection *connection)
 {
+    if (connection->kind == CONNECTION_WAITING) return true;
     return in_count(connection) >= (connection->kind == CONNECTION_GRPC ? 1 : FRONT_HTTP_IN_BYTES_MAX);
 }
 
@@ -251,46 +255,95 @@ static bool sniff(struct connection *connection, const uint8_t *bytes, size_t n)
     return grpc_begin(connection) && reading_adjust(connection);
 }
 
+/* ret  false: close the connection */
+static bool plain_take(struct connection *connection, const uint8_t *bytes, size_t n)
+{
+    if (connection->kind == CONNECTION_GRPC) return grpc_take(connection, bytes, n);
+    if (connection->kind == CONNECTION_SNIFFING) return sniff(connection, bytes, n);
+    connection_touch(connection);
+    return in_keep(connection, bytes, n) && reading_adjust(connection);
+}
+
+/* The client sends no more. A client of HTTP/1.1 may still read its answers. */
+static void reading_end(struct connection *connection)
+{
+    connection->half_closed = true;
+    if (connection->kind == CONNECTION_HTTP1)
+        connection_touch(connection);
+    else
+        front_connection_close(connection);
+}
+
+/* Continue the handshake, and hand the decrypted input on. ret  false: close the connection */
+static bool records_take(struct connection *connection, const uint8_t *bytes, size_t n)
+{
+    struct front *front = connection->front;
+    int rc = tls_decrypt(connection->tls, &(struct tls_input){bytes, n}, front->decrypted, sizeof front->decrypted, &n);
+    const char *why = tls_why(connection->tls);
+    if (tls_has_output(connection->tls)) connection_touch(connection);
+    if (connection->kind == CONNECTION_HANDSHAKE) {
+        if (why != NULL) gate_refuse(connection, why);
+        if (!tls_is_ready(connection->tls)) return true;
+        if (!gate_welcome(connection)) return false;
+    }
+    if (why != NULL || (n > 0 && !plain_take(connection, front->decrypted, n))) return false;
+    if (rc == LOCKSTEP_ECLOSED) reading_end(connection);
+    return true;
+}
+
+/* F1: tell TLS from plain text. The byte stays in the socket, so a waiting handshake needs no memory. */
+static void first_byte_peek(struct connection *connection)
+{
+    uv_os_fd_t fd;
+    uint8_t first;
+    if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0) return;
+    ssize_t n = recv(fd, &first, 1, MSG_PEEK | MSG_DONTWAIT);
+    if (n < 0 && errno == EAGAIN) return;
+    if (n <= 0 || first != TLS_FIRST_BYTE) {
+        connection->kind = CONNECTION_SNIFFING;
+    } else if (connection->front->options.tls != NULL) {
+        gate_enqueue(connection);
+    } else {
+        (void)send(fd, PLAIN_ANSWER_TO_TLS, sizeof PLAIN_ANSWER_TO_TLS - 1, MSG_NOSIGNAL | MSG_DONTWAIT);
+        gate_refuse(connection, TLS_WHY_TLS_CAME);
+    }
+}
+
 static void on_read_buffer(uv_handle_t *handle, size_t suggested, uv_buf_t *ret)
 {
     (void)suggested;
     struct connection *connection = handle->data;
     struct front *front = connection->front;
+    if (connection->kind == CONNECTION_NEW) first_byte_peek(connection);
+    /* F2: a handshake is slow, so it runs in its address's turn. */
+    bool later = connection->kind <= CONNECTION_HANDSHAKE || turn_is_over(front);
     /* The buffer is free again before the next read. An empty buffer makes libuv read nothing and report UV_ENOBUFS. */
-    *ret = uv_buf_init((char *)front->in, turn_is_over(front) ? 0 : FRONT_IN_BYTES);
+    *ret = uv_buf_init((char *)front->in, later ? 0 : FRONT_IN_BYTES);
 }
 
 static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
 {
     struct connection *connection = stream->data;
     struct front *front = connection->front;
+    if (n == UV_ENOBUFS && connection->kind == CONNECTION_NEW) return; /* no byte has come yet */
     if (n == UV_ENOBUFS) {
         connection->unread = connection->paused = true;
         uv_read_stop(stream);
         connection_touch(connection);
         return;
     }
-    if (n == UV_EOF && connection->kind == CONNECTION_HTTP1) {
-        /* The client may close its sending side after the request, and still read the answer. */
-        connection->half_closed = true;
-        connection_touch(connection);
+    if (n == UV_EOF) {
+        reading_end(connection);
         return;
     }
     if (n < 0) {
         front_connection_close(connection);
         return;
     }
-    if (n == 0 || connection->last_answer) return;
+    if (n == 0 || connection->last_answer || connection->kind == CONNECTION_REFUSED) return;
     const uint8_t *bytes = (const uint8_t *)buffer->base;
-    bool good = true;
-    switch (connection->kind) {
-    case CONNECTION_SNIFFING: good = sniff(connection, bytes, (size_t)n); break;
-    case CONNECTION_HTTP1:
-        good = in_keep(connection, bytes, (size_t)n) && reading_adjust(connection);
-        connection_touch(connection);
-        break;
-    case CONNECTION_GRPC: good = grpc_take(connection, bytes, (size_t)n); break;
-    }
+    bool good =
+        connection->tls != NULL ? records_take(connection, bytes, (size_t)n) : plain_take(connection, bytes, (size_t)n);
     if (!good) {
         front->counters.protocol_errors++;
         front_connection_close(connection);
@@ -325,6 +378,38 @@ static size_t produce(struct connection *connection, uint8_t *to, size_t room)
      * do HTTP/2 frames, since a client could send PINGs for ever without a request. Calls count. */
     if (in_count(connection) == 0) connection->active_ns = front_now_ns(connection->front);
     return n;
+}
+
+/* Whether the connection ends when all output is written. */
+static bool connection_is_over(const struct connection *connection)
+{
+    if (connection->last_answer || connection->half_closed) return true;
+    return connection->kind == CONNECTION_GRPC && grpc_conn_finished(connection->grpc);
+}
+
+/* The next bytes for the socket, in a buffer of the front. */
+static uv_buf_t connection_output(struct connection *connection)
+{
+    struct front *front = connection->front;
+    size_t taken, n = connection->said_goodbye ? 0 : produce(connection, front->out, sizeof front->out);
+    if (connection->tls == NULL) return uv_buf_init((char *)front->out, (unsigned)n);
+    if (n == 0 && !connection->said_goodbye && connection_is_over(connection)) {
+        connection->said_goodbye = true;
+        tls_shutdown(connection->tls);
+    }
+    size_t bytes = tls_encrypt(connection->tls, &(struct iovec){front->out, n}, 1, front->encrypted,
+                               sizeof front->encrypted, &taken);
+    if (taken < n) connection->last_answer = true; /* the codec has failed */
+    return uv_buf_init((char *)front->encrypted, (unsigned)bytes);
+}
+
+/* The reason of a failed handshake is sent. Let the client close first: closing a socket with unread input resets the
+ * connection, and the client would report the reset instead of the reason. */
+static void connection_linger(struct connection *connection)
+{
+    uv_os_fd_t fd;
+    gate_leave(connection);
+    if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) == 0) (void)shutdown(fd, SHUT_WR);
 }
 
 static bool has_output(const struct connection *connection)
@@ -372,15 +457,16 @@ static bool connection_flush(struct connection *connection)
     size_t sent = 0, n = 0;
     if (connection->kind == CONNECTION_GRPC && !grpc_take_kept(connection)) return false;
     while (!connection->writing && sent < sizeof front->out) {
-        n = produce(connection, front->out, sizeof front->out);
+        uv_buf_t buffer = connection_output(connection);
+        n = buffer.len;
         if (n == 0) break;
         sent += n;
         connection->moved_ns = front_now_ns(front);
-        uv_buf_t buffer = uv_buf_init((char *)front->out, (unsigned)n);
         int taken = uv_try_write((uv_stream_t *)&connection->tcp, &buffer, 1);
         if (taken == UV_EAGAIN) taken = 0;
         if (taken < 0) return false;
-        if ((size_t)taken < n && !write_later(connection, front->out + taken, n - (size_t)taken)) return false;
+        if ((size_t)taken < n && !write_later(connection, (uint8_t *)buffer.base + taken, n - (size_t)taken))
+            return false;
         if (connection->kind == CONNECTION_HTTP1) break;
     }
     bool kept = connection->kind == CONNECTION_GRPC && in_count(connection) > 0 && !connection->last_answer;
@@ -388,8 +474,8 @@ static bool connection_flush(struct connection *connection)
     if (kept || (n > 0 && !connection->writing)) connection_touch(connection);
     if (connection->kind == CONNECTION_HTTP1 && !reading_adjust(connection)) return false;
     if (connection->writing || n > 0) return true;
-    if (connection->last_answer || connection->half_closed) return false;
-    return connection->kind != CONNECTION_GRPC || !grpc_conn_finished(connection->grpc);
+    if (connection->kind == CONNECTION_REFUSED) connection_linger(connection);
+    return !connection_is_over(connection);
 }
 
 static bool connection_is_idle(const struct connection *connection)
@@ -471,9 +557,13 @@ static bool connection_admit_by_address(struct connection *connection)
 {
     struct sockaddr_storage address;
     int bytes = sizeof address;
-    char host[SHARE_CLIENT_BYTES];
-    return uv_tcp_getpeername(&connection->tcp, (struct sockaddr *)&address, &bytes) == 0 &&
-           uv_ip_name((struct sockaddr *)&address, host, sizeof host) == 0 && connection_admit(connection, host, false);
+    char host[INET6_ADDRSTRLEN];
+    if (uv_tcp_getpeername(&connection->tcp, (struct sockaddr *)&address, &bytes) != 0) return false;
+    if (uv_ip_name((struct sockaddr *)&address, host, sizeof host) != 0) return false;
+    bool is_v6 = address.ss_family == AF_INET6;
+    uint16_t port = is_v6 ? ((struct sockaddr_in6 *)&address)->sin6_port : ((struct sockaddr_in *)&address)->sin_port;
+    snprintf(connection->address, sizeof connection->address, is_v6 ? "[%s]:%d" : "%s:%d", host, ntohs(port));
+    return connection_admit(connection, host, false);
 }
 
 static void on_connection(uv_stream_t *listener, int status)
@@ -529,6 +619,7 @@ static void look_at(struct connection *connection, uint64_t now_ns)
 {
     struct front *front = connection->front;
     uint64_t quiet_ns = now_ns - connection->active_ns;
+    uint64_t idle_ns_max = gate_rights(connection) != 0 ? front->options.idle_ns_max : front->options.silence_ns_max;
     if (is_deaf(connection, now_ns)) {
         front->counters.closed_deaf++;
         front_connection_close(connection);
@@ -539,7 +630,7 @@ static void look_at(struct connection *connection, uint64_t now_ns)
     } else if (grpc_conn_call_count(connection->grpc) > 0) {
         connection->active_ns = now_ns;
         grpc_conn_second(connection->grpc);
-    } else if (quiet_ns > front->options.idle_ns_max && !connection->drained) {
+    } else if (quiet_ns > idle_ns_max && !connection->drained) {
         front->counters.closed_idle++;
         connection->drained = true;
         grpc_conn_drain(connection->grpc); /* no call is open, so the connection closes when GOAWAY is sent */
@@ -556,9 +647,12 @@ static void on_tick(uv_timer_t *timer)
     front->changed |= front->watches != NULL; /* a leader may become writable without a change of role */
     if (now_ns - front->scanned_ns < (uint64_t)SCAN_MS * FRONT_MS) return;
     front->scanned_ns = now_ns;
+    gate_warn(front);
+    audit_second(&front->audit);
     struct connection *next;
     for (struct connection *connection = front->connections; connection != NULL; connection = next) {
         next = connection->next;
+        gate_review(connection);
         look_at(connection, now_ns);
     }
 }
@@ -667,6 +761,7 @@ static void defaults(struct front_options *options)
 {
     const uint64_t second_ns = 1000 * (uint64_t)FRONT_MS;
     if (options->silence_ns_max == 0) options->silence_ns_max = 10 * second_ns;
+    if (options->handshake_ns_max == 0) options->handshake_ns_max = 3 * second_ns;
     if (options->idle_ns_max == 0) options->idle_ns_max = 900 * second_ns;
     if (options->stall_ns_max == 0) options->stall_ns_max = 30 * second_ns;
     if (options->share_percent == 0) options->share_percent = 100;
@@ -680,6 +775,8 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
     front->options = *options;
     defaults(&front->options);
     TAILQ_INIT(&front->watchers.queue);
+    TAILQ_INIT(&front->gate.waiting);
+    audit_open(front);
     pool_open(&front->pool, FRONT_POOL_BYTES_MAX);
     front->work_count = options->proposals_max + options->queries_max +
                         3; /* and a transfer, a change of members, and a repetition of either */
@@ -733,6 +830,7 @@ void front_flush(struct front *front)
     front->begun_ns = 0;
     if (front->offered) on_connection((uv_stream_t *)&front->listener, 0);
     front->begun_ns = 0; /* the next read starts the time for reading */
+    gate_admit(front);
     if (!TAILQ_EMPTY(&front->shares.due) || front->watchers.due > 0 || (front->offered && !front->stopping))
         uv_idle_start(&front->busy, on_busy);
     else

@@ -33,12 +33,14 @@ struct front_options {
     /* How long a connection may stay open before its first request, or an HTTP/1.1 connection between two requests.
      * 0: 10 s. */
     uint64_t silence_ns_max;
-    uint64_t idle_ns_max;  /* a gRPC connection without calls gets GOAWAY after this time; 0: 15 min */
-    uint64_t stall_ns_max; /* a client that does not read its answers is closed after this time; 0: 30 s */
-    uint64_t turn_ns_max;  /* limit per turn for reading from clients, and again for writing to them; 0: 2 ms */
+    uint64_t idle_ns_max;      /* a gRPC connection without calls gets GOAWAY after this time; 0: 15 min */
+    uint64_t stall_ns_max;     /* a client that does not read its answers is closed after this time; 0: 30 s */
+    uint64_t turn_ns_max;      /* limit per turn for reading from clients, and again for writing to them; 0: 2 ms */
+    uint64_t handshake_ns_max; /* 0: 3 s */
     /* Both NULL without [tls]. They outlive the front, and a reload changes their content. */
     const struct tls_policy *tls;
     const struct access *access;
+    const char *audit_folder; /* NULL: no audit log */
     /* Begin the recovery that node_recover_check() allowed. Returns the new cluster id; the recovery itself runs
      * after this turn. */
     void *recover_context;

@@ -6,6 +6,7 @@
  *             and by METRICS_MAX */
 #include <inttypes.h>
 #include <string.h>
+#include <time.h>
 
 #include "server/front/front_internal.h"
 
@@ -233,14 +234,39 @@ static void front_metrics(struct front *front, struct buffer *to)
     counter(to, "client_http_requests_total", "HTTP/1.1 requests.", c->http_requests);
 }
 
+static uint64_t seconds_until(int64_t time_s)
+{
+    int64_t left_s = time_s - time(NULL);
+    return left_s > 0 ? (uint64_t)left_s : 0;
+}
+
+static void tls_metrics(const struct front *front, struct buffer *to)
+{
+    const struct tls_policy *tls = front->options.tls;
+    const struct front_counters *c = &front->counters;
+    uint32_t plain = 0;
+    if (tls == NULL) return;
+    for (const struct connection *connection = front->connections; connection != NULL; connection = connection->next)
+        plain += connection->kind == CONNECTION_GRPC && connection->tls == NULL;
+    gauge(to, "certificate_expiry_seconds", "Time until this node's certificate expires.",
+          seconds_until(tls->expires_s));
+    gauge(to, "ca_expiry_seconds", "Time until the CA of that certificate expires.", seconds_until(tls->ca_expires_s));
+    gauge(to, "client_plain_connections", "Open gRPC connections without TLS.", plain);
+    gauge(to, "client_handshakes_running", "TLS handshakes with clients that run now.", front->gate.handshakes);
+    counter(to, "client_handshakes_total", "Completed TLS handshakes with clients.", c->handshakes);
+    counter(to, "client_handshakes_failed_total", "Failed TLS handshakes with clients.", c->handshakes_failed);
+    counter(to, "client_denied_total", "Requests refused for a missing right.", c->denied);
+}
+
 static bool path_is(const struct http1_request *request, const char *path)
 {
     return request->path_bytes == strlen(path) && memcmp(request->path, path, request->path_bytes) == 0;
 }
 
 /* Write the body for a request. ret  the HTTP status */
-static int body_of(struct front *front, const struct http1_request *request, struct buffer *body)
+static int body_of(struct connection *connection, const struct http1_request *request, struct buffer *body)
 {
+    struct front *front = connection->front;
     if (request->method == HTTP1_POST) {
         buffer_print(body, "GET or HEAD\n");
         return 405;
@@ -257,6 +283,10 @@ static int body_of(struct front *front, const struct http1_request *request, str
         return ready ? 200 : 503;
     }
     if (path_is(request, "/metrics")) {
+        if ((gate_rights(connection) & RIGHT_MONITOR) == 0) {
+            buffer_print(body, "%s\n", gate_deny(connection, "/metrics", RIGHT_MONITOR).text);
+            return 403;
+        }
         node_status_read(front->node, &front->status);
         node_metrics(front, body);
         machine_metrics(front, body);
@@ -266,6 +296,7 @@ static int body_of(struct front *front, const struct http1_request *request, str
         shared_memory_metrics(front, body);
         observer_metrics(front, body);
         front_metrics(front, body);
+        tls_metrics(front, body);
         return 200;
     }
     buffer_print(body, "there is /livez, /readyz and /metrics; the client API is gRPC on this port\n");
@@ -283,7 +314,7 @@ size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n
     buffer_open(&body, FRONT_OUT_BYTES - HTTP1_RESPONSE_HEAD_BYTES_MAX);
     front->counters.http_requests++;
     if (status == 200) {
-        status = body_of(front, &request, &body);
+        status = body_of(connection, &request, &body);
     } else {
         front->counters.protocol_errors++;
         buffer_print(&body, "%s\n", http1_reason(status));

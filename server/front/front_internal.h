@@ -14,7 +14,9 @@
 #include "proto/messages.h"
 #include "proto/rpc.h"
 #include "proto/unpack.h"
+#include "server/front/audit.h"
 #include "server/front/front.h"
+#include "server/front/gate.h"
 #include "server/front/shares.h"
 
 enum {
@@ -50,7 +52,16 @@ struct call;
 struct method;
 struct batch;
 
-enum connection_kind { CONNECTION_SNIFFING, CONNECTION_HTTP1, CONNECTION_GRPC };
+/* front.c has the diagram. */
+enum connection_kind {
+    CONNECTION_NEW,     /* the first byte will tell TLS from plain text */
+    CONNECTION_WAITING, /* for a place among the handshakes */
+    CONNECTION_HANDSHAKE,
+    CONNECTION_REFUSED,  /* the handshake has failed; input is dropped */
+    CONNECTION_SNIFFING, /* the first plain text will tell gRPC from HTTP/1.1 */
+    CONNECTION_HTTP1,
+    CONNECTION_GRPC,
+};
 
 /* A client connection. An idle gRPC connection holds this struct, nghttp2's session (about 40 KiB) and no buffers. */
 struct connection {
@@ -70,6 +81,10 @@ struct connection {
     bool closing;     /* uv_close() was called */
     /* The socket is closed; the struct stays until the node has finished its commands and queries. */
     bool closed;
+    bool said_goodbye; /* TLS: nothing more may be sent */
+    char address[64];  /* the client's HOST:PORT */
+    struct tls *tls;   /* NULL: plain text */
+    struct gate_pass pass;
     struct grpc_conn *grpc;
     uint8_t *in; /* input that was read and not handled yet; memory of the pool */
     size_t in_first, in_end, in_room;
@@ -114,6 +129,7 @@ struct work {
 struct call {
     struct grpc_call *grpc;
     struct connection *connection;
+    enum rpc rpc;
     const struct method *method;
     struct call *previous, *next; /* list of calls with a deadline in the same tick */
     uint64_t deadline_ns;         /* UINT64_MAX: no deadline */
@@ -122,12 +138,15 @@ struct call {
     bool unary;
     bool may_forward;
     enum command_kind session_command; /* of WORK_SESSION */
-    /* ProposeStream */
-    struct batch *first, *last; /* in the order sent, which is also the order of the answers */
-    struct batch *unproposed;   /* the first batch with commands that wait for room in the node */
-    uint32_t proposed_count;    /* number of batches before `unproposed` */
-    size_t proposed_bytes;      /* size of their messages */
-    uint32_t outstanding;       /* commands of all batches that are in the node */
+    struct audit_text *audit;          /* the begun line of the audit log */
+    bool audited;                      /* the outcome is recorded */
+    bool will_repeat;                  /* the response asks the client to send the request again */
+                                       /* ProposeStream */
+    struct batch *first, *last;        /* in the order sent, which is also the order of the answers */
+    struct batch *unproposed;          /* the first batch with commands that wait for room in the node */
+    uint32_t proposed_count;           /* number of batches before `unproposed` */
+    size_t proposed_bytes;             /* size of their messages */
+    uint32_t outstanding;              /* commands of all batches that are in the node */
     struct call *previous_waiting, *next_waiting;
     bool waiting; /* in front's list of streams that wait for room in the node */
     bool half_closed;
@@ -156,6 +175,7 @@ RPCS(METHOD)
 struct front_counters {
     uint64_t accepted, refused, protocol_errors, closed_silent, closed_idle, closed_deaf;
     uint64_t replaced, over_share;
+    uint64_t handshakes, handshakes_failed, denied;
     uint64_t calls, http_requests;
 };
 
@@ -179,6 +199,8 @@ struct front {
     struct node *node;
     struct pool pool;
     struct shares shares;
+    struct gate gate;
+    struct audit audit;
     struct connection *connections, *closed;
     uint32_t connection_count;
     struct call *calls[FRONT_TICKS_AHEAD_MAX]; /* calls with a deadline, by its tick: waiting calls cost no time */
@@ -198,10 +220,13 @@ struct front {
     struct node_status status; /* scratch memory, because the struct is large */
     uint8_t in[FRONT_IN_BYTES];
     uint8_t out[FRONT_OUT_BYTES];
+    uint8_t decrypted[FRONT_IN_BYTES + TLS_RECORD_BYTES];
+    uint8_t encrypted[TLS_ENCRYPTED_BYTES(FRONT_OUT_BYTES)];
 };
 
 /* front.c */
 uint64_t front_now_ns(const struct front *front);
+void front_handle_closed(struct front *front);        /* may free a closing front */
 void connection_touch(struct connection *connection); /* flush the connection in the next turn */
 /* Count the connection for the client with this name instead of its address. Call this after the handshake, before any
  * request is read. May close an idle connection of that client. Returns false if the connection must be closed. */

@@ -2,8 +2,10 @@
 # The client port, against node.h alone.
 lib_front = static_library('front',
   'access.c',
+  'audit.c',
   'front.c',
   'front_http.c',
+  'gate.c',
   'service.c',
   'service_admin.c',
   'service_health.c',

@@ -132,6 +132,7 @@ static void service_call_free(struct call *call)
 void call_finish_with(struct call *call, enum grpc_status status, const char *message, const struct grpc_pair *pairs,
                       size_t pair_count)
 {
+    audit_outcome(call, status, message, NULL);
     grpc_call_finish(call->grpc, status, grpc_text(message), pairs, pair_count);
     service_call_free(call);
 }
@@ -154,13 +155,18 @@ const void *call_request(struct call *call, const ProtobufCMessageDescriptor *ty
     struct arena *arena = &call->connection->front->unpack;
     arena_reset(arena);
     const ProtobufCMessage *request = unpack(arena, type, bytes, n);
-    if (request == NULL) call_fail(call, LOCKSTEP_EINVAL, "the request");
-    return request;
+    if (request != NULL && audit_request(call, request)) return request;
+    if (request == NULL)
+        call_fail(call, LOCKSTEP_EINVAL, "the request");
+    else
+        call_fail_full(call, "the audit log has no room for this call; try again, and check the node's disk");
+    return NULL;
 }
 
 void call_respond(struct call *call, const ProtobufCMessage *response)
 {
     uint8_t *to;
+    audit_outcome(call, GRPC_OK, "", response);
     if (grpc_call_claim(call->grpc, protobuf_c_message_get_packed_size(response), &to) != 0) {
         call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
         return;
@@ -436,6 +442,11 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
         grpc_call_finish(grpc, GRPC_UNIMPLEMENTED, grpc_text("there is no such method"), &not_appended, 1);
         return;
     }
+    if ((gate_rights(connection) & rpc_right(rpc)) == 0) { /* F3: before any message is read */
+        const struct gate_denial denial = gate_deny(connection, rpc_path(rpc), rpc_right(rpc));
+        grpc_call_finish(grpc, denial.status, grpc_text(denial.text), &not_appended, 1);
+        return;
+    }
     struct call *call = pool_take(&connection->budget, sizeof *call);
     if (call == NULL) {
         grpc_call_finish(grpc, GRPC_RESOURCE_EXHAUSTED, grpc_text("out of memory for calls; try again"), &not_appended,
@@ -445,6 +456,7 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
     bool unary = !rpc_is(rpc, RPC_STREAMING);
     *call = (struct call){.grpc = grpc,
                           .connection = connection,
+                          .rpc = rpc,
                           .method = methods[rpc],
                           .unary = unary,
                           .deadline_ns = deadline_of(front, unary, request->timeout_ns),
@@ -491,7 +503,9 @@ static void on_half_close(void *owner, struct grpc_call *grpc)
 static void on_cancel(void *owner, struct grpc_call *grpc)
 {
     (void)owner;
-    service_call_free(grpc_call_user(grpc));
+    struct call *call = grpc_call_user(grpc);
+    audit_outcome(call, GRPC_CANCELLED, "the call ended before its outcome was known", NULL);
+    service_call_free(call);
 }
 
 static void on_writable(void *owner, struct grpc_call *grpc)

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_machine.c - ChangeMachine and DescribeMachine. Thread: loop. Used rarely: protobuf-c encodes and decodes the
  * messages. Both calls are answered at once; the client repeats ChangeMachine until the action is done.
- * U8: a machine's file is code, and clients do not prove who they are. So ChangeMachine is only for clients on the
- * node's own computer. */
+ * U8: a machine's file is code. So ChangeMachine is only for clients on the node's own computer, in addition to the
+ * right `operate`: a stolen key alone runs no code. */
 #include <stdio.h>
 #include <string.h>
 
@@ -80,6 +80,7 @@ static void change_machine_answer(struct call *call, struct node_machine_result 
     response.commands = result->commands;
     response.differences = result->differences;
     response.failed = result->error == LOCKSTEP_EINVAL && !result->needs_confirmation;
+    call->will_repeat = result->error == 0 && !result->done;
     if (result->error == LOCKSTEP_ENOTLEADER || result->error == LOCKSTEP_EUNAVAILABLE)
         call_fail(call, result->error, "the request");
     else

@@ -31,6 +31,7 @@ struct share {
     char client[SHARE_CLIENT_BYTES];
     bool is_named;       /* false: `client` is an address */
     uint32_t references; /* connections, including closed connections that wait for the node */
+    uint32_t handshakes; /* running TLS handshakes of an address */
     uint64_t used[SHARE_FORWARDS];
     struct pool memory;
     TAILQ_HEAD(, connection) dirty, idle; /* the oldest first */

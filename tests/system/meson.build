@@ -67,6 +67,7 @@ if protoc.found() and grpc_python_plugin.found()
       'machine_versions': ['test_machine.py', ['Versions', 'OtherComputers', 'Metrics'], 300],
       'kit_mistakes': ['test_kit.py', ['Mistakes', 'Starters'], 400],
       'members': ['test_members.py', [], 300],
+      'access': ['test_access.py', [], 300],
       'cert': ['test_cert.py', [], 300],
       'cli': ['test_cli.py', [], 300],
       'demo': ['test_demo.py', [], 300],

@@ -873,6 +873,9 @@ START_TEST(garbage_is_refused_and_counted_and_nobody_else_notices)
     set_up();
     propose(0, "x");
     const char *text = rig_http(&rig, "\x16\x03\x01\x02 hello", &closed);
+    ck_assert_str_eq(text, PLAIN_ANSWER_TO_TLS);
+    ck_assert(closed);
+    text = rig_http(&rig, "\x17\x03\x01\x02 hello", &closed);
     ck_assert_ptr_nonnull(strstr(text, "400"));
     ck_assert(closed);
     text = rig_http(&rig, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\ngarbage garbage garbage garbage", &closed);

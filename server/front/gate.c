@@ -1,0 +1,228 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* gate.c - see gate.h. Thread: loop. Owns: the TLS codecs of the connections.
+ * No connection remembers its rights: each call looks them up, so a reloaded [access] counts at once. */
+#include "server/front/gate.h"
+
+#include <stdio.h>
+#include <sys/param.h>
+#include <time.h>
+
+#include "server/front/front_internal.h"
+
+enum {
+    GATE_QUIET_MS = 10000,
+    GATE_RENEW_S = FRONT_DEADLINE_MAX_MS / 1000, /* enough for any unary call to finish */
+    GATE_GRACE_S = 3,
+    GATE_WARN_S = 14 * CERTIFICATE_DAY_S,
+};
+
+/* --- handshakes --- */
+
+void gate_enqueue(struct connection *connection)
+{
+    struct gate *gate = &connection->front->gate;
+    connection->kind = CONNECTION_WAITING;
+    TAILQ_INSERT_TAIL(&gate->waiting, connection, pass.link);
+    gate->changed = true;
+}
+
+/* Give up the connection's place among the waiting or running handshakes. */
+static void gate_release(struct connection *connection, enum connection_kind next)
+{
+    struct gate *gate = &connection->front->gate;
+    if (connection->kind == CONNECTION_WAITING) TAILQ_REMOVE(&gate->waiting, connection, pass.link);
+    if (connection->kind == CONNECTION_HANDSHAKE) {
+        gate->handshakes--;
+        connection->share->handshakes--;
+        gate->changed = true;
+    }
+    connection->kind = next;
+    connection->active_ns = front_now_ns(connection->front);
+    connection_touch(connection);
+}
+
+static void gate_begin(struct connection *connection)
+{
+    struct front *front = connection->front;
+    gate_release(connection, CONNECTION_HANDSHAKE);
+    front->gate.handshakes++;
+    connection->share->handshakes++;
+    if (tls_open(front->options.tls->context, TLS_CLIENT_PORT, NULL, &connection->tls) != 0)
+        gate_refuse(connection, "this node is out of memory");
+}
+
+/* F2: an address gets another place only while more places are free than the address has.
+ * Source: dynamic thresholds (Choudhury and Hahne, IEEE/ACM Transactions on Networking, 1998). */
+void gate_admit(struct front *front)
+{
+    struct gate *gate = &front->gate;
+    if (!gate->changed) return;
+    gate->changed = false;
+    for (struct connection *next, *connection = TAILQ_FIRST(&gate->waiting); connection != NULL; connection = next) {
+        next = TAILQ_NEXT(connection, pass.link);
+        if (connection->share->handshakes < GATE_HANDSHAKES_MAX - gate->handshakes) gate_begin(connection);
+    }
+}
+
+bool gate_welcome(struct connection *connection)
+{
+    const struct holder *holder = tls_other(connection->tls);
+    int64_t expires_s = tls_expires_s(connection->tls);
+    gate_release(connection, CONNECTION_SNIFFING);
+    connection->front->counters.handshakes++;
+    /* F6: a client that returns with the same certificate is asked again after half of the remaining time. */
+    connection->pass.renew_s = expires_s - MIN(GATE_RENEW_S, (expires_s - time(NULL)) / 2);
+    return holder->kind != HOLDER_CLIENT || connection_name(connection, holder->name);
+}
+
+void gate_refuse(struct connection *connection, const char *why)
+{
+    struct front *front = connection->front;
+    char text[TLS_WHY_BYTES_MAX + 128];
+    gate_release(connection, CONNECTION_REFUSED);
+    front->counters.handshakes_failed++;
+    audit_refusal(connection, "handshake", GRPC_UNAUTHENTICATED, why);
+    if (front_now_ns(front) < front->gate.quiet_until_ns) return;
+    front->gate.quiet_until_ns = front_now_ns(front) + (uint64_t)GATE_QUIET_MS * FRONT_MS;
+    snprintf(text, sizeof text, "no handshake with the client at %s: %s", connection->address, why);
+    front->options.log(front->options.log_context, NODE_LOG_WARN, "tls", text);
+}
+
+void gate_leave(struct connection *connection)
+{
+    if (connection->kind == CONNECTION_WAITING)
+        gate_refuse(connection, "the handshake could not begin, because too many others were running");
+    else if (connection->kind == CONNECTION_HANDSHAKE)
+        gate_refuse(connection, "the connection ended during the handshake; check the client's CA file, and that our "
+                                "certificate names the host that the client dials");
+    tls_close(connection->tls);
+    connection->tls = NULL;
+}
+
+/* --- rights --- */
+
+unsigned gate_rights(const struct connection *connection)
+{
+    const struct front_options *options = &connection->front->options;
+    if (connection->tls != NULL) return access_rights(options->access, tls_other(connection->tls));
+    return options->tls != NULL && options->tls->clients == TLS_REQUIRE ? 0 : RIGHTS_ALL; /* F4 */
+}
+
+struct gate_denial gate_deny(struct connection *connection, const char *path, enum right right)
+{
+    const struct holder *holder = connection->tls != NULL ? tls_other(connection->tls) : NULL;
+    const char *word = access_right_name(right);
+    struct gate_denial denial = {.status = holder != NULL ? GRPC_PERMISSION_DENIED : GRPC_UNAUTHENTICATED};
+    if (holder == NULL)
+        snprintf(denial.text, sizeof denial.text,
+                 "this node requires TLS, but the request came in plain text; connect with the cluster's CA and a "
+                 "certificate");
+    else if (holder->kind == HOLDER_CLIENT)
+        snprintf(denial.text, sizeof denial.text,
+                 "client %s lacks the right \"%s\"; grant it under [access] in the nodes' configuration", holder->name,
+                 word);
+    else if (holder->kind == HOLDER_NODE)
+        snprintf(denial.text, sizeof denial.text,
+                 "node %s is no client and lacks the right \"%s\"; use a certificate from 'lockstep cert client'",
+                 holder->name, word);
+    else
+        snprintf(denial.text, sizeof denial.text,
+                 "a client without a certificate lacks the right \"%s\"; make one with 'lockstep cert client'", word);
+    connection->front->counters.denied++;
+    audit_refusal(connection, path, denial.status, denial.text);
+    return denial;
+}
+
+/* --- open connections --- */
+
+/* F5: end an open call whose right is gone. The call's commands may be in the log, so no trailer denies that. */
+static void gate_call_review(void *connection, struct grpc_call *grpc)
+{
+    struct call *call = grpc_call_user(grpc);
+    if (gate_rights(connection) & rpc_right(call->rpc)) return;
+    const struct gate_denial denial = gate_deny(connection, rpc_path(call->rpc), rpc_right(call->rpc));
+    call_finish(call, denial.status, denial.text);
+}
+
+/* UNAVAILABLE makes a client connect again, perhaps with a new certificate. */
+static void gate_call_dismiss(void *why, struct grpc_call *grpc)
+{
+    call_finish(grpc_call_user(grpc), GRPC_UNAVAILABLE, why);
+}
+
+static void gate_dismiss(struct connection *connection, char *why)
+{
+    audit_refusal(connection, "connection", GRPC_UNAUTHENTICATED, why);
+    if (connection->grpc != NULL) {
+        grpc_conn_visit(connection->grpc, gate_call_dismiss, why);
+        grpc_conn_drain(connection->grpc);
+    }
+    connection->last_answer = true;
+    connection_touch(connection);
+}
+
+static void gate_certificate_review(struct connection *connection)
+{
+    struct gate_pass *pass = &connection->pass;
+    char why[TLS_WHY_BYTES_MAX];
+    int64_t now_s = time(NULL);
+    bool is_valid = tls_is_valid(connection->tls, connection->front->options.tls->context, now_s, why);
+    if (connection->grpc != NULL && pass->renew_s != INT64_MAX && (!is_valid || now_s >= pass->renew_s)) {
+        pass->renew_s = INT64_MAX;
+        grpc_conn_announce_end(connection->grpc); /* F6: calls that are on their way are still served */
+        connection_touch(connection);
+    }
+    pass->invalid_seconds = is_valid ? 0 : pass->invalid_seconds + 1;
+    if (pass->invalid_seconds > GATE_GRACE_S) gate_dismiss(connection, why);
+}
+
+void gate_review(struct connection *connection)
+{
+    const struct front_options *options = &connection->front->options;
+    if (connection->kind == CONNECTION_HANDSHAKE &&
+        front_now_ns(connection->front) - connection->active_ns > options->handshake_ns_max)
+        gate_refuse(connection, "the other end did not finish the handshake in time");
+    if (connection->tls == NULL || !tls_is_ready(connection->tls) || connection->last_answer) return;
+    if (connection->grpc != NULL && connection->pass.generation != options->access->generation) {
+        connection->pass.generation = options->access->generation;
+        grpc_conn_visit(connection->grpc, gate_call_review, connection);
+    }
+    gate_certificate_review(connection);
+}
+
+/* --- warnings --- */
+
+/* Returns false if the date is still far away. */
+static bool gate_expiry_warning(const char *what, int64_t expires_s, const char *advice, struct gate_text *ret)
+{
+    int64_t left_s = expires_s - time(NULL);
+    if (left_s > GATE_WARN_S) return false;
+    snprintf(ret->text, sizeof ret->text, "%s %s on %s; %s", what, left_s > 0 ? "expires" : "expired",
+             certificate_date(expires_s).text, advice);
+    return true;
+}
+
+size_t gate_warnings(const struct front *front, struct gate_text ret[GATE_WARNINGS_MAX])
+{
+    const struct tls_policy *tls = front->options.tls;
+    size_t count = 0;
+    if (tls == NULL) return 0;
+    count += gate_expiry_warning("this node's certificate", tls->expires_s, "renew it with 'lockstep cert node'",
+                                 &ret[count]);
+    count +=
+        gate_expiry_warning("the CA", tls->ca_expires_s, "replace it with 'lockstep cert ca --rotate'", &ret[count]);
+    if (tls->clients != TLS_REQUIRE)
+        ret[count++] = (struct gate_text){"clients without TLS have all rights; set tls.clients = \"require\" when all "
+                                          "clients have certificates"};
+    return count;
+}
+
+void gate_warn(struct front *front)
+{
+    struct gate_text warnings[GATE_WARNINGS_MAX];
+    size_t count = gate_warnings(front, warnings);
+    if (count > 0 && time(NULL) - front->gate.warned_s < CERTIFICATE_DAY_S) return;
+    front->gate.warned_s = count > 0 ? time(NULL) : 0;
+    for (size_t i = 0; i < count; i++)
+        front->options.log(front->options.log_context, NODE_LOG_WARN, "tls", warnings[i].text);
+}

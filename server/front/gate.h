@@ -1,0 +1,72 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* gate.h - TLS and rights on the client port: which handshake may run, and what a connection may do, for how long.
+ * Thread: loop. front.c does the reading and writing. The rules F1 to F9 are worded in docs/security.md. */
+#ifndef LOCKSTEP_SERVER_FRONT_GATE_H
+#define LOCKSTEP_SERVER_FRONT_GATE_H
+
+#include <sys/queue.h>
+
+#include "proto/grpc.h"
+#include "proto/rpc.h"
+#include "proto/tls.h"
+
+struct connection;
+struct front;
+
+enum { GATE_HANDSHAKES_MAX = 64, GATE_WARNINGS_MAX = 3 };
+
+struct gate {
+    TAILQ_HEAD(, connection) waiting; /* for a handshake, the oldest first */
+    uint32_t handshakes;              /* running */
+    bool changed;                     /* a waiting handshake may be able to begin */
+    uint64_t quiet_until_ns;          /* no failed handshake is logged before this time */
+    int64_t warned_s;                 /* when the warnings were logged; 0 = there are none */
+};
+
+/* The gate's part of a connection. */
+struct gate_pass {
+    TAILQ_ENTRY(connection) link; /* in gate.waiting */
+    uint64_t generation;          /* of the [access] that the open calls were checked against */
+    int64_t renew_s;              /* when to ask the client for a new connection; INT64_MAX = never, or done */
+    unsigned invalid_seconds;     /* how long the certificate has been expired or untrusted */
+};
+
+struct gate_text {
+    char text[320];
+};
+
+struct gate_denial {
+    enum grpc_status status;
+    char text[320];
+};
+
+/* --- handshakes --- */
+
+/* Let a connection that begins with TLS wait for gate_admit(). */
+void gate_enqueue(struct connection *connection);
+/* Begin the waiting handshakes that have room now. Call once a turn. */
+void gate_admit(struct front *front);
+/* The handshake is complete: count the connection for its client. Returns false if the connection must be closed. */
+bool gate_welcome(struct connection *connection);
+/* The handshake has failed: record the reason, and make the connection CONNECTION_REFUSED. */
+void gate_refuse(struct connection *connection, const char *why);
+/* Free the connection's codec and its place among the handshakes, if it has them. */
+void gate_leave(struct connection *connection);
+
+/* --- rights --- */
+
+/* The connection's present set of rights. */
+unsigned gate_rights(const struct connection *connection);
+/* Record that the connection lacks the right for this path, and return the answer for the client. */
+struct gate_denial gate_deny(struct connection *connection, const char *path, enum right right);
+
+/* --- time --- */
+
+/* End a late handshake, and the calls that a client may no longer make. Call once a second. */
+void gate_review(struct connection *connection);
+/* Sentences about this node's use of TLS that need the operator's attention. Returns their number. */
+size_t gate_warnings(const struct front *front, struct gate_text ret[GATE_WARNINGS_MAX]);
+/* Log these warnings once a day. */
+void gate_warn(struct front *front);
+
+#endif
