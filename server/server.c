@@ -198,6 +198,18 @@ static void report_transport(void *context, const char *text)
     diagnostics_line(context, NODE_LOG_WARN, "transport", text);
 }
 
+static void peer_port_log(void *context, const char *text)
+{
+    const struct server *server = context;
+    diagnostics_line(server->log, NODE_LOG_WARN, "tls", text);
+}
+
+static void peer_port_audit(void *context, const char *host, const char *why)
+{
+    const struct server *server = context;
+    front_audit_peer(server->front, host, why);
+}
+
 static void front_log(void *context, enum node_log_level level, const char *part, const char *text)
 {
     diagnostics_line(context, level, part, text);
@@ -326,7 +338,9 @@ static int server_node_start(struct server *server, char *why, size_t why_room)
     const char *accepted = server->options.accept_machine;
     o->accepts_plugin = strlen(accepted) >= ACCEPT_DIGITS_MIN &&
                         strncmp(accepted, version_hex(&server->plugin.file.id).text, strlen(accepted)) == 0;
-    o->files_travel = tcp_address_is_loopback(server->options.listen_peer);
+    const struct tls_policy *tls = credentials_policy(server->credentials);
+    o->files_travel =
+        tcp_address_is_loopback(server->options.listen_peer) || (tls != NULL && tls->peers == TLS_REQUIRE);
     o->machine_delay_ns = strikes_open(&server->strikes, o->data_directory);
     o->disk = disk_posix();
     o->kv = kv_lmdb();
@@ -343,6 +357,7 @@ static int shared_memory_open(struct server *server, const struct tcp_options *t
         .hello = tcp->hello,
         .self = tcp->self,
         .spin_ns = server->options.spin_ns,
+        .inner_has_tls = tcp->tls != NULL,
         .report_context = server->log,
         .report = report_transport,
     };
@@ -366,6 +381,7 @@ static int peer_port_open(struct server *server, char *why, size_t why_room)
         .listen = o->listen_peer,
         .queued_bytes_max = o->node.append_inflight_bytes_max,
         .tls = credentials_policy(server->credentials),
+        .reporter = {.context = server, .log = peer_port_log, .audit = peer_port_audit},
     };
     struct fault_options fault = {
         .loop = tcp.loop,

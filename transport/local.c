@@ -78,6 +78,7 @@ struct local {
     struct transport_hello hello;
     unsigned self;
     uint64_t spin_ns;
+    bool inner_has_tls;
     void *report_context;
     void (*report)(void *context, const char *text);
 
@@ -359,6 +360,10 @@ static void local_connect(struct local *local, struct ring *ring)
         local->inner->ops->peer_status(local->inner, i, &status);
         if (source->connection != NO_CONNECTION && source->member != status.member_id) source_end(local, source);
         if (reader->connection != NO_CONNECTION && reader->member != status.member_id) reader_end(local, reader);
+        if (local->inner_has_tls) { /* P4: only an open connection shows that the peer's certificate is still valid */
+            if (source->connection != NO_CONNECTION && !status.connected_out) source_end(local, source);
+            if (reader->connection != NO_CONNECTION && !status.connected_in) reader_end(local, reader);
+        }
         if (source->connection == NO_CONNECTION && status.connected_out && status.member_id != 0 &&
             now >= source->retry_ns)
             source_dial(local, i, &status);
@@ -805,6 +810,7 @@ int local_open(const struct local_options *options, struct transport **ret)
     local->hello = options->hello;
     local->self = options->self;
     local->spin_ns = options->spin_ns;
+    local->inner_has_tls = options->inner_has_tls;
     local->report_context = options->report_context;
     local->report = options->report;
     local->buffer = buffer;

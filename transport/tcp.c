@@ -1,13 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* tcp.c - messages between nodes over TCP. Thread: loop. Owns: the listener, all connections, each peer's queues.
- *
- *   dialled (we send)                                       accepted (we receive)
- *   IDLE -> RESOLVING   [peer_dial: a host name]            FREE -> STRANGER     [tcp_accept_all]
- *   IDLE -> CONNECTING  [peer_dial: an IP address]          STRANGER -> IN       [tcp_stranger_hello: accepted]
- *   RESOLVING -> CONNECTING [peer_resolved]                 STRANGER -> CLOSING  [refused, slow, invalid, too many]
- *   CONNECTING -> GREETING  [peer_connected: sends HELLO]   IN -> CLOSING        [end, error, bad message, replaced]
- *   GREETING -> OUT     [peer_greeted: HELLO_REPLY accepts]
- *   any -> CLOSING -> IDLE  [peer_lost], dialled again after a back-off
+ * This file has the table of connections, the timer and the interface. tcp_dial.c and tcp_accept.c have the two
+ * directions. docs/security.md has the rules P1 to P6.
  *
  * Why plain sockets with uv_poll instead of uv_tcp: blocks go from the ring to the socket with one sendmsg() a turn,
  * a partial write moves the pin, received bytes are written to their final place, and nothing is allocated.
@@ -25,108 +19,29 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/socket.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "base/assert.h"
-#include "base/random.h"
+#include "base/crc32c.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
-#include "transport/receive.h"
-#include "transport/sendq.h"
-#include "transport/peer_message.h"
+#include "transport/tcp_internal.h"
 
 enum {
-    CONNECT_MS = 1000, /* from connect() to the accepted hello */
-    HELLO_MS = 2000,   /* for the hello on an accepted connection */
     PROGRESS_MS = 3000,
     KEEPALIVE_IDLE_S = 2,
     KEEPALIVE_INTERVAL_S = 1,
     KEEPALIVE_PROBES = 3,
-    BACKOFF_MS_MIN = 50,
-    BACKOFF_MS_MAX = 1000,
-    LISTEN_PAUSE_MS = 100, /* after accept() failed for want of descriptors */
-    STRANGERS_MAX = 32,
-    ACCEPTS_A_TURN_MAX = 32,
-    BACKLOG = 128,
-    READ_BYTES_MAX = 1 << 20, /* from a peer in a turn, so that all peers get their turn */
-    IOV_MAX_A_WRITE = 64,
-    /* Two for each peer, the strangers, and as many again for connections that close in this turn. */
-    CONNECTIONS_MAX = 2 * (2 * RAFT_MEMBERS_MAX + STRANGERS_MAX),
-    HELLO_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HELLO_BYTES,
-    REPLY_MESSAGE_BYTES = PEER_HEADER_BYTES + PEER_HELLO_REPLY_BYTES,
-};
-
-enum connection_state {
-    CONNECTION_FREE,
-    CONNECTION_CONNECTING,
-    CONNECTION_GREETING,
-    CONNECTION_OUT,
-    CONNECTION_STRANGER,
-    CONNECTION_IN,
-    CONNECTION_CLOSING,
-};
-
-struct tcp;
-
-struct connection {
-    uv_poll_t poll;
-    struct tcp *tcp;
-    enum connection_state state;
-    int fd;
-    int events;           /* events that uv_poll waits for */
-    unsigned peer;        /* number of the peer; not set for a STRANGER */
-    uint64_t deadline_ms; /* for CONNECTING, GREETING, STRANGER */
-    size_t filled;        /* bytes of `greeting` that have arrived */
-    uint8_t greeting[REPLY_MESSAGE_BYTES];
-};
-
-struct peer {
-    struct tcp *tcp;
-    unsigned number;
-    char name[TRANSPORT_NAME_BYTES_MAX]; /* "" = the number is free */
-    char address[TRANSPORT_ADDRESS_BYTES_MAX];
-
-    struct connection *out;
-    uv_getaddrinfo_t resolving;
-    /* resolving_stale: the request is for a previous address of this peer */
-    bool is_resolving, resolving_stale;
-    uint32_t attempts; /* selects among the addresses of a host name */
-    uint64_t dialled_ms, retry_ms;
-    uint32_t backoff_ms;
-    struct sendq *queue; /* NULL = the number was never used, so nothing is allocated */
-
-    struct connection *in; /* NULL = not connected; `receive` may still hold messages */
-    raft_member in_member; /* sender of the messages in `receive` */
-    bool hung_up;          /* next() returns MESSAGE_HANGUP when `receive` is empty */
-    struct receive receive;
-    struct transport_peer_status status;
-};
-
-struct tcp {
-    struct transport base;
-    uv_loop_t *loop;
-    struct transport_owner owner;
-    struct transport_hello hello;
-    unsigned self;
-    uint64_t queued_bytes_max;
-    struct peer peers[RAFT_MEMBERS_MAX];
-    unsigned cursor;   /* peer that next() looks at first */
-    bool cursor_whole; /* next() returned a complete message, which consume() removes */
-
-    uv_poll_t listener;
-    int listen_fd;
-    uint64_t listen_paused_until_ms; /* 0 = listening */
-    uv_timer_t timer;
-    struct connection connections[CONNECTIONS_MAX];
-    unsigned stranger_count;
-    uint64_t refused;
-    struct random jitter;
-    bool closing;
-    unsigned handles; /* open handles and requests; closing the last frees this struct */
+    BACKLOG = 1024,
+    LOOK_MS = 250,
+    GRACE_MS = 5000, /* P4: nodes read new files at slightly different times, and a renewal needs a moment */
+    COMPLAINTS_MS = 60000,
 };
 
 static void tcp_connection_event(uv_poll_t *poll, int status, int events);
-static void tcp_timer_arm(struct tcp *tcp);
 
 /* --- addresses --- */
 
@@ -173,7 +88,14 @@ bool tcp_address_is_loopback(const char *address)
     return strcmp(host, "localhost") == 0 || (inet_pton(AF_INET6, host, &six) == 1 && IN6_IS_ADDR_LOOPBACK(&six));
 }
 
-static void socket_tune(int fd)
+struct in6_addr tcp_host_of(const struct sockaddr *address)
+{
+    const void *any = address;
+    if (address->sa_family == AF_INET6) return ((const struct sockaddr_in6 *)any)->sin6_addr;
+    return (struct in6_addr){.s6_addr32 = {0, 0, htonl(0xffff), ((const struct sockaddr_in *)any)->sin_addr.s_addr}};
+}
+
+void tcp_socket_tune(int fd)
 {
     /* Not checked: a failure costs latency or delays the detection of a dead host, but never correctness. */
     const int on = 1, progress = PROGRESS_MS;
@@ -186,9 +108,33 @@ static void socket_tune(int fd)
     (void)setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &progress, sizeof progress);
 }
 
+/* --- telling the owner --- */
+
+void tcp_wake(struct tcp *tcp)
+{
+    tcp->owner.wake(tcp->owner.context);
+}
+
+void tcp_complain(struct tcp *tcp, struct complaints *said, const char *format, ...)
+{
+    char text[COMPLAINT_BYTES_MAX];
+    uint64_t now_ms = uv_now(tcp->loop);
+    if (now_ms >= said->forget_ms) *said = (struct complaints){.forget_ms = now_ms + COMPLAINTS_MS};
+    if (said->count == COMPLAINTS_MAX) return;
+    va_list arguments;
+    va_start(arguments, format);
+    (void)vsnprintf(text, sizeof text, format, arguments);
+    va_end(arguments);
+    uint32_t checksum = crc32c(text, strlen(text));
+    for (unsigned i = 0; i < said->count; i++)
+        if (said->checksums[i] == checksum) return;
+    said->checksums[said->count++] = checksum;
+    tcp->reporter.log(tcp->reporter.context, text);
+}
+
 /* --- connections: a table of fixed size --- */
 
-static void tcp_handle_gone(struct tcp *tcp)
+void tcp_handle_gone(struct tcp *tcp)
 {
     lk_assert(tcp->handles > 0);
     if (--tcp->handles > 0 || !tcp->closing) return;
@@ -207,42 +153,40 @@ static void tcp_connection_closed(uv_handle_t *handle)
     tcp_handle_gone(c->tcp);
 }
 
-/* Takes over the descriptor. NULL: no connection is free, and the descriptor is closed. */
-static struct connection *tcp_connection_open(struct tcp *tcp, int fd, enum connection_state state, int events)
+struct connection *tcp_connection_open(struct tcp *tcp, int fd, enum connection_state state, int events)
 {
     for (unsigned i = 0; i < CONNECTIONS_MAX; i++) {
         struct connection *c = &tcp->connections[i];
         if (c->state != CONNECTION_FREE) continue;
+        *c = (struct connection){.tcp = tcp, .socket.fd = fd};
         if (uv_poll_init(tcp->loop, &c->poll, fd) != 0) break;
         c->poll.data = c;
-        c->tcp = tcp;
         c->state = state;
-        c->fd = fd;
-        c->peer = 0;
-        c->filled = 0;
-        c->events = events;
         tcp->handles++;
-        if (state == CONNECTION_STRANGER) tcp->stranger_count++;
-        (void)uv_poll_start(&c->poll, events, tcp_connection_event);
+        tcp_connection_poll(c, events);
         return c;
     }
     close(fd);
     return NULL;
 }
 
-static void tcp_connection_close(struct connection *c)
+void tcp_connection_close(struct connection **connection)
 {
+    struct connection *c = *connection;
+    if (c == NULL) return;
     lk_assert(c->state != CONNECTION_FREE);
     lk_assert(c->state != CONNECTION_CLOSING);
-    if (c->state == CONNECTION_STRANGER) c->tcp->stranger_count--;
     c->state = CONNECTION_CLOSING;
     uv_close((uv_handle_t *)&c->poll, tcp_connection_closed); /* stops polling at once */
-    close(c->fd);
-    c->fd = -1;
+    tls_socket_close(&c->socket);
+    close(c->socket.fd);
+    *connection = NULL;
 }
 
-static void tcp_connection_poll(struct connection *c, int events)
+void tcp_connection_poll(struct connection *c, int events)
 {
+    /* Input that waits inside TLS does not make the socket readable. But a socket on which we receive is always writable. */
+    if (events != 0 && (tls_socket_has_output(&c->socket) || tls_socket_has_input(&c->socket))) events |= UV_WRITABLE;
     if (c->events == events) return;
     c->events = events;
     if (events == 0)
@@ -251,398 +195,45 @@ static void tcp_connection_poll(struct connection *c, int events)
         (void)uv_poll_start(&c->poll, events, tcp_connection_event);
 }
 
-static int socket_error(int fd)
+bool tcp_connection_say(struct connection *c, const void *bytes, size_t count)
 {
-    int error = 0;
-    socklen_t size = sizeof error;
-    if (getsockopt(fd, SOL_SOCKET, SO_ERROR, &error, &size) != 0) return errno;
-    return error;
+    const struct iovec part = {(void *)(uintptr_t)bytes, count};
+    return tls_socket_send(&c->socket, &part, 1) == (ssize_t)count;
 }
 
-/* --- dialled connections --- */
-
-static struct ring *tcp_ring(struct tcp *tcp)
+ssize_t tcp_connection_read(struct connection *c, void *to, size_t room)
 {
-    return tcp->owner.ring(tcp->owner.context);
+    ssize_t got = tls_socket_receive(&c->socket, to, room);
+    if (got >= 0) return got > 0 ? got : LOCKSTEP_ECLOSED;
+    if (errno == EAGAIN || errno == EINTR) return 0;
+    return errno == EPROTO ? LOCKSTEP_EHANDSHAKE : LOCKSTEP_EIO;
 }
 
-static void tcp_wake(struct tcp *tcp)
+int tcp_greeting_read(struct connection *c, size_t whole_bytes, uint16_t *ret_type)
 {
-    tcp->owner.wake(tcp->owner.context);
-}
-
-__attribute__((format(printf, 2, 3))) static void peer_reason(struct peer *peer, const char *format, ...)
-{
-    va_list arguments;
-    va_start(arguments, format);
-    (void)vsnprintf(peer->status.reason, sizeof peer->status.reason, format, arguments);
-    va_end(arguments);
-}
-
-/* Choose the time of the next attempt. The back-off counts from the start of the previous attempt, so that an
- * unreachable peer is tried once a second, however long an attempt takes to fail. Jitter of up to half the back-off
- * keeps nodes from dialling each other at the same moment. */
-static void peer_retry_later(struct peer *peer)
-{
-    struct tcp *tcp = peer->tcp;
-    peer->retry_ms = peer->dialled_ms + random_between(&tcp->jitter, peer->backoff_ms / 2, peer->backoff_ms);
-    if (peer->retry_ms <= uv_now(tcp->loop)) peer->retry_ms = uv_now(tcp->loop) + 1;
-    peer->backoff_ms = peer->backoff_ms * 2 > BACKOFF_MS_MAX ? BACKOFF_MS_MAX : peer->backoff_ms * 2;
-    tcp_timer_arm(tcp);
-}
-
-/* Whether this peer should be connected, now or after its back-off. */
-static bool peer_dialled(const struct tcp *tcp, const struct peer *peer)
-{
-    return peer->number != tcp->self && peer->name[0] != 0 && peer->address[0] != 0 && !peer->is_resolving;
-}
-
-/* Close the dialled connection. The caller has written the reason into the status. */
-static void peer_lost(struct peer *peer)
-{
-    struct tcp *tcp = peer->tcp;
-    if (peer->out != NULL) {
-        tcp_connection_close(peer->out);
-        peer->out = NULL;
-    }
-    if (!sendq_empty(peer->queue)) sendq_clear(peer->queue, tcp_ring(tcp));
-    if (peer->status.connected_out) tcp_wake(tcp);
-    peer->status.connected_out = false;
-    peer_retry_later(peer);
-}
-
-static void peer_connect(struct peer *peer, const struct sockaddr *address, socklen_t bytes)
-{
-    int fd = socket(address->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    if (fd < 0) {
-        peer_reason(peer, "no socket: %s", strerror(errno));
-        peer_lost(peer);
-        return;
-    }
-    socket_tune(fd);
-    if (connect(fd, address, bytes) != 0 && errno != EINPROGRESS) {
-        peer_reason(peer, "cannot connect to %s: %s", peer->address, strerror(errno));
-        close(fd);
-        peer_lost(peer);
-        return;
-    }
-    peer->out = tcp_connection_open(peer->tcp, fd, CONNECTION_CONNECTING, UV_WRITABLE);
-    if (peer->out == NULL) {
-        peer_reason(peer, "no connection is free; trying again");
-        peer_lost(peer);
-        return;
-    }
-    peer->out->peer = peer->number;
-    peer->out->deadline_ms = uv_now(peer->tcp->loop) + CONNECT_MS;
-    tcp_timer_arm(peer->tcp);
-}
-
-static void peer_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo *found)
-{
-    struct peer *peer = request->data;
-    struct tcp *tcp = peer->tcp;
-    peer->is_resolving = false;
-    if (peer->resolving_stale) {
-        peer->resolving_stale = false;
-        if (!tcp->closing) tcp_timer_arm(tcp);
-    } else if (!tcp->closing && status == 0) {
-        uint32_t count = 0;
-        for (const struct addrinfo *a = found; a != NULL; a = a->ai_next) count++;
-        const struct addrinfo *a = found;
-        for (uint32_t skip = peer->attempts++ % count; skip > 0; skip--) a = a->ai_next;
-        peer_connect(peer, a->ai_addr, a->ai_addrlen);
-    } else if (!tcp->closing) {
-        peer_reason(peer, "cannot resolve %s: %s", peer->address, uv_strerror(status));
-        peer_lost(peer);
-    }
-    uv_freeaddrinfo(found);
-    tcp_handle_gone(tcp);
-}
-
-static void peer_dial(struct peer *peer)
-{
-    struct tcp *tcp = peer->tcp;
-    char host[256], port[8];
-    lk_assert(peer->out == NULL);
-    lk_assert(!peer->is_resolving);
-    peer->dialled_ms = uv_now(tcp->loop);
-    bool split = tcp_address_split(peer->address, host, port);
-    lk_assert(split); /* tcp_open() and peer_set() have checked the address */
-
-    struct sockaddr_in v4 = {.sin_family = AF_INET, .sin_port = htons((uint16_t)atoi(port))};
-    struct sockaddr_in6 v6 = {.sin6_family = AF_INET6, .sin6_port = htons((uint16_t)atoi(port))};
-    if (inet_pton(AF_INET, host, &v4.sin_addr) == 1) {
-        peer_connect(peer, (const struct sockaddr *)&v4, sizeof v4);
-    } else if (inet_pton(AF_INET6, host, &v6.sin6_addr) == 1) {
-        peer_connect(peer, (const struct sockaddr *)&v6, sizeof v6);
-    } else {
-        const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
-        peer->resolving.data = peer;
-        int rc = uv_getaddrinfo(tcp->loop, &peer->resolving, peer_resolved, host, port, &hints);
-        if (rc != 0) {
-            peer_reason(peer, "cannot resolve %s: %s", peer->address, uv_strerror(rc));
-            peer_lost(peer);
-            return;
-        }
-        peer->is_resolving = true;
-        tcp->handles++;
-    }
-}
-
-/* The socket is connected: send our hello. The empty buffer of a new socket always has room for a hello. */
-static void peer_connected(struct peer *peer)
-{
-    int error = socket_error(peer->out->fd);
-    if (error != 0) {
-        peer_reason(peer, "cannot connect to %s: %s", peer->address, strerror(error));
-        peer_lost(peer);
-        return;
-    }
-    uint8_t message[HELLO_MESSAGE_BYTES];
-    peer_hello_write(&peer->tcp->hello, message + PEER_HEADER_BYTES);
-    peer_header_seal(message, MESSAGE_HELLO, 0, PEER_HELLO_BYTES, 0, 0);
-    if (send(peer->out->fd, message, sizeof message, MSG_NOSIGNAL) != (ssize_t)sizeof message) {
-        peer_reason(peer, "cannot send the hello to %s: %s", peer->address, strerror(errno));
-        peer_lost(peer);
-        return;
-    }
-    peer->status.sent_bytes += sizeof message;
-    peer->out->state = CONNECTION_GREETING;
-    tcp_connection_poll(peer->out, UV_READABLE);
-}
-
-/* Read more of a hello or its reply. 1: complete, with the header in *ret; 0: not complete; LOCKSTEP_ECLOSED or
- * another error: close the connection. */
-static int tcp_greeting_read(struct connection *c, uint16_t type, size_t whole_bytes, struct peer_header *ret)
-{
-    ssize_t got = recv(c->fd, c->greeting + c->filled, whole_bytes - c->filled, 0);
-    if (got < 0 && (errno == EAGAIN || errno == EINTR)) return 0;
-    if (got <= 0) return LOCKSTEP_ECLOSED;
+    struct peer_header header;
+    ssize_t got = tcp_connection_read(c, c->greeting + c->filled, whole_bytes - c->filled);
+    if (got <= 0) return (int)got;
     c->filled += (size_t)got;
-    int rc = peer_header_read(c->greeting, c->filled, ret);
+    int rc = peer_header_read(c->greeting, c->filled, &header);
     if (rc == LOCKSTEP_EINVAL) return c->filled < whole_bytes ? 0 : LOCKSTEP_EPROTO;
     if (rc != 0) return rc;
-    if (ret->type != type || ret->bytes != whole_bytes || ret->fields_bytes != whole_bytes - PEER_HEADER_BYTES)
-        return LOCKSTEP_EPROTO;
+    if (header.bytes != whole_bytes || header.fields_bytes != whole_bytes - PEER_HEADER_BYTES) return LOCKSTEP_EPROTO;
+    *ret_type = header.type;
     return 1;
 }
 
-static void peer_greeted(struct peer *peer)
-{
-    struct tcp *tcp = peer->tcp;
-    struct peer_header header;
-    struct peer_hello_reply reply = {0};
-    const struct transport_owner *owner = &tcp->owner;
-    char reason[TRANSPORT_REASON_BYTES_MAX] = "";
-    unsigned number = peer->number;
-    int rc = tcp_greeting_read(peer->out, MESSAGE_HELLO_REPLY, REPLY_MESSAGE_BYTES, &header);
-    if (rc == 0) return;
-    if (rc == 1) rc = peer_hello_reply_read(peer->out->greeting + PEER_HEADER_BYTES, header.fields_bytes, &reply);
-    if (rc == LOCKSTEP_ECLOSED) {
-        peer_reason(peer, "%s closed the connection without an answer", peer->address);
-    } else if (rc != 0) {
-        peer_reason(peer, "%s does not speak lockstep's peer protocol", peer->address);
-        tcp->refused++;
-    } else if (owner->self_known != NULL && (rc = owner->self_known(owner->context, &reply.known, reason)) != 0) {
-        peer_reason(peer, "%s", reason);
-        peer->status.refuses = rc;
-        tcp_wake(tcp);
-    } else if (!reply.accepted) {
-        peer_reason(peer, "%s", reply.reason);
-        peer->status.refused = reply.code;
-        tcp_wake(tcp);
-    } else if (strcmp(reply.hello.name, peer->name) != 0) {
-        peer_reason(peer, "%s answers as node %s, not %s", peer->address, reply.hello.name, peer->name);
-    } else if ((peer->status.refuses = owner->hello_check(owner->context, &number, &reply.hello, reason)) != 0) {
-        peer_reason(peer, "%s", reason);
-        tcp_wake(tcp);
-    } else {
-        peer->out->state = CONNECTION_OUT;
-        peer->status.connected_out = true;
-        if (owner->connected != NULL) owner->connected(owner->context, number);
-        peer->status.member_id = reply.hello.member_id;
-        peer->status.boot = reply.hello.boot;
-        peer->status.refused = 0;
-        peer->status.reason[0] = 0;
-        peer->backoff_ms = BACKOFF_MS_MIN;
-        tcp_wake(tcp);
-        return;
-    }
-    peer_lost(peer);
-}
-
-/* A peer sends nothing after its hello reply on a connection that we dialled. A readable socket means that the
- * connection has ended. */
-static void out_readable(struct peer *peer)
-{
-    uint8_t byte;
-    ssize_t got = recv(peer->out->fd, &byte, 1, 0);
-    if (got < 0 && (errno == EAGAIN || errno == EINTR)) return;
-    if (got > 0)
-        peer_reason(peer, "%s sent data on a connection that only this node may send on", peer->address);
-    else if (got == 0)
-        peer_reason(peer, "%s closed the connection", peer->address);
-    else
-        peer_reason(peer, "connection to %s lost: %s", peer->address, strerror(errno));
-    peer_lost(peer);
-}
-
-/* Write until the queue is empty or the socket is full. In the second case tcp_connection_event() continues. */
-static void out_write(struct peer *peer)
-{
-    struct ring *ring = tcp_ring(peer->tcp);
-    while (!sendq_empty(peer->queue)) {
-        struct iovec iov[IOV_MAX_A_WRITE];
-        size_t offered = 0;
-        struct msghdr message = {.msg_iov = iov};
-        message.msg_iovlen = sendq_peek(peer->queue, ring, iov, IOV_MAX_A_WRITE);
-        for (size_t i = 0; i < message.msg_iovlen; i++) offered += iov[i].iov_len;
-        ssize_t written = sendmsg(peer->out->fd, &message, MSG_NOSIGNAL);
-        if (written < 0 && errno == EINTR) continue;
-        if (written < 0 && errno != EAGAIN && errno != ENOBUFS) {
-            peer_reason(peer, "connection to %s lost: %s", peer->address, strerror(errno));
-            peer_lost(peer);
-            return;
-        }
-        if (written > 0) {
-            sendq_written(peer->queue, ring, (size_t)written);
-            peer->status.sent_bytes += (uint64_t)written;
-        }
-        if (written < 0 || (size_t)written < offered) break;
-    }
-    tcp_connection_poll(peer->out, sendq_empty(peer->queue) ? UV_READABLE : UV_READABLE | UV_WRITABLE);
-}
-
-/* --- accepted connections --- */
-
-static void tcp_stranger_refuse(struct connection *c)
-{
-    c->tcp->refused++;
-    tcp_connection_close(c);
-}
-
-/* Close the oldest stranger to make room. Members send their hello at once and are strangers only for a moment. */
-static void tcp_strangers_crowd_out(struct tcp *tcp)
-{
-    struct connection *oldest = NULL;
-    for (unsigned i = 0; i < CONNECTIONS_MAX; i++) {
-        struct connection *c = &tcp->connections[i];
-        if (c->state != CONNECTION_STRANGER) continue;
-        if (oldest == NULL || c->deadline_ms < oldest->deadline_ms) oldest = c;
-    }
-    lk_assert(oldest != NULL);
-    tcp_stranger_refuse(oldest);
-}
-
-static void tcp_accept_all(struct tcp *tcp)
-{
-    for (unsigned i = 0; i < ACCEPTS_A_TURN_MAX; i++) {
-        int fd = accept4(tcp->listen_fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
-        if (fd < 0) {
-            if (errno == ECONNABORTED || errno == EINTR) continue;
-            if (errno != EAGAIN) { /* no descriptors or memory: polling would report the same again at once */
-                (void)uv_poll_stop(&tcp->listener);
-                tcp->listen_paused_until_ms = uv_now(tcp->loop) + LISTEN_PAUSE_MS;
-                tcp_timer_arm(tcp);
-            }
-            return;
-        }
-        socket_tune(fd);
-        if (tcp->stranger_count == STRANGERS_MAX) tcp_strangers_crowd_out(tcp);
-        struct connection *c = tcp_connection_open(tcp, fd, CONNECTION_STRANGER, UV_READABLE);
-        if (c == NULL) {
-            tcp->refused++;
-            return; /* all are closing; they are free after this turn */
-        }
-        c->deadline_ms = uv_now(tcp->loop) + HELLO_MS;
-        tcp_timer_arm(tcp);
-    }
-}
-
-/* Close the accepted connection. Complete messages that have arrived are still handed out. */
-static void in_lost(struct peer *peer)
-{
-    tcp_connection_close(peer->in);
-    peer->in = NULL;
-    peer->status.connected_in = false;
-    tcp_wake(peer->tcp);
-}
-
-/* The peer has closed the accepted connection, or it failed. */
-static void in_hung_up(struct peer *peer)
-{
-    peer->hung_up = true;
-    in_lost(peer);
-}
-
-static void tcp_stranger_hello(struct connection *c)
+bool tcp_connection_is_distrusted(struct connection *c, char why[TLS_WHY_BYTES_MAX])
 {
     struct tcp *tcp = c->tcp;
-    struct peer_header header;
-    struct transport_hello hello;
-    int rc = tcp_greeting_read(c, MESSAGE_HELLO, HELLO_MESSAGE_BYTES, &header);
-    if (rc == 0) return;
-    if (rc == 1) rc = peer_hello_read(c->greeting + PEER_HEADER_BYTES, header.fields_bytes, &hello);
-    if (rc != 0) {
-        tcp_stranger_refuse(c);
-        return;
+    if (tls_is_valid(c->socket.tls, tcp->tls->context, time(NULL), why)) {
+        c->invalid_since_ms = 0;
+        return false;
     }
-    struct peer_hello_reply reply = {0}; /* I1: a refusal gives the reason but no facts about this node */
-    unsigned number = RAFT_MEMBERS_MAX;
-    reply.code = tcp->owner.hello_check(tcp->owner.context, &number, &hello, reply.reason);
-    reply.accepted = reply.code == 0;
-    if (reply.accepted) reply.hello = tcp->hello;
-    if (hello.cluster_id == 0) reply.hello.cluster_id = 0; /* I1: only a dialler that names the cluster learns its id */
-    if (tcp->owner.peer_known != NULL) tcp->owner.peer_known(tcp->owner.context, &hello, &reply.known);
-    lk_assert(!reply.accepted || (number < RAFT_MEMBERS_MAX && number != tcp->self));
-    lk_assert(!reply.accepted || tcp->peers[number].name[0] != 0); /* the owner accepts only peers with a number */
-    uint8_t message[REPLY_MESSAGE_BYTES];
-    peer_hello_reply_write(&reply, message + PEER_HEADER_BYTES);
-    peer_header_seal(message, MESSAGE_HELLO_REPLY, 0, PEER_HELLO_REPLY_BYTES, 0, 0);
-    bool answered = send(c->fd, message, sizeof message, MSG_NOSIGNAL) == (ssize_t)sizeof message;
-    if (!reply.accepted || !answered) {
-        tcp_stranger_refuse(c);
-        return;
-    }
-    struct peer *peer = &tcp->peers[number];
-    if (peer->in != NULL) in_lost(peer); /* the newer connection belongs to the living process */
-    tcp->stranger_count--;
-    c->state = CONNECTION_IN;
-    c->peer = number;
-    peer->in = c;
-    peer->in_member = hello.member_id;
-    peer->hung_up = false;
-    receive_reset(&peer->receive);
-    peer->status.connected_in = true;
-    if (tcp->owner.connected != NULL) tcp->owner.connected(tcp->owner.context, number);
-    peer->status.member_id = hello.member_id;
-    peer->status.boot = hello.boot;
-    peer->status.received_bytes += HELLO_MESSAGE_BYTES;
-    if (peer_dialled(tcp, peer) && peer->out == NULL) { /* the peer is alive: dial without waiting for the back-off */
-        peer->backoff_ms = BACKOFF_MS_MIN;
-        peer->retry_ms = uv_now(tcp->loop);
-        tcp_timer_arm(tcp);
-    }
-    tcp_wake(tcp);
-}
-
-static void in_readable(struct peer *peer)
-{
-    size_t room;
-    uint8_t *at = receive_room(&peer->receive, &room);
-    if (room == 0) { /* the buffer is full: stop reading until messages are consumed */
-        tcp_connection_poll(peer->in, 0);
-        return;
-    }
-    ssize_t got = recv(peer->in->fd, at, room < READ_BYTES_MAX ? room : READ_BYTES_MAX, 0);
-    if (got < 0 && (errno == EAGAIN || errno == EINTR)) return;
-    if (got <= 0) {
-        in_hung_up(peer);
-        return;
-    }
-    receive_filled(&peer->receive, (size_t)got);
-    peer->status.received_bytes += (uint64_t)got;
-    tcp_wake(peer->tcp);
+    if (c->invalid_since_ms == 0) c->invalid_since_ms = uv_now(tcp->loop);
+    if (uv_now(tcp->loop) - c->invalid_since_ms < GRACE_MS) return false;
+    tcp_complain(tcp, &tcp->about_peers, "%s is disconnected: %s", c->peer->name, why);
+    return true;
 }
 
 /* --- events --- */
@@ -650,84 +241,40 @@ static void in_readable(struct peer *peer)
 static void tcp_connection_event(uv_poll_t *poll, int status, int events)
 {
     struct connection *c = poll->data;
-    struct peer *peer = &c->tcp->peers[c->peer];
-    /* An error stops the polling. The socket calls below find out which error it was. */
-    if (status != 0) events = UV_READABLE;
+    /* A failed connection is read once more, because a last message or the reason for a refusal may wait there. */
+    bool failed = status != 0 || tls_socket_flush(&c->socket) != 0;
     switch (c->state) {
-    case CONNECTION_CONNECTING: peer_connected(peer); break;
-    case CONNECTION_GREETING: peer_greeted(peer); break;
-    case CONNECTION_OUT:
-        if (events & UV_READABLE) out_readable(peer);
-        if ((events & UV_WRITABLE) && peer->out == c) out_write(peer);
-        break;
-    case CONNECTION_STRANGER: tcp_stranger_hello(c); break;
-    case CONNECTION_IN: in_readable(peer); break;
-    default: lk_unreachable();
-    }
-    if (status == 0 || c->state == CONNECTION_CLOSING) return;
-    peer = &c->tcp->peers[c->peer]; /* tcp_stranger_hello() has set the number */
-    /* Polling has stopped, but the socket calls found no error. Without polling the connection is of no use. */
-    if (c->state == CONNECTION_STRANGER) {
-        tcp_stranger_refuse(c);
-    } else if (c->state == CONNECTION_IN) {
-        in_hung_up(peer);
-    } else {
-        peer_reason(peer, "connection to %s failed", peer->address);
-        peer_lost(peer);
+    case CONNECTION_STRANGER: tcp_stranger_event(c); break;
+    case CONNECTION_SUCCESSOR: tcp_successor_event(c->peer, failed); break;
+    case CONNECTION_IN: tcp_in_event(c->peer, failed); break;
+    default: tcp_dialled_event(c, failed || (events & UV_READABLE) || tls_socket_has_input(&c->socket), failed);
     }
 }
 
-static void tcp_listener_event(uv_poll_t *poll, int status, int events)
+static void tcp_certificates_check(struct tcp *tcp)
 {
-    (void)status;
-    (void)events;
-    tcp_accept_all(poll->data);
+    tcp->look_ms = uv_now(tcp->loop) + LOOK_MS;
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
+        tcp_in_check_certificates(&tcp->peers[i]);
+        tcp_out_check_certificates(&tcp->peers[i]);
+    }
 }
 
 static void tcp_tick(uv_timer_t *timer)
 {
     struct tcp *tcp = timer->data;
     uint64_t now = uv_now(tcp->loop);
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
-        struct peer *peer = &tcp->peers[i];
-        if (!peer_dialled(tcp, peer)) continue;
-        if (peer->out == NULL) {
-            if (now >= peer->retry_ms) peer_dial(peer);
-        } else if (peer->out->state != CONNECTION_OUT && now >= peer->out->deadline_ms) {
-            peer_reason(peer, "%s does not answer", peer->address);
-            peer_lost(peer);
-        }
-    }
-    for (unsigned i = 0; i < CONNECTIONS_MAX; i++) {
-        struct connection *c = &tcp->connections[i];
-        if (c->state == CONNECTION_STRANGER && now >= c->deadline_ms) tcp_stranger_refuse(c);
-    }
-    if (tcp->listen_paused_until_ms != 0 && now >= tcp->listen_paused_until_ms) {
-        tcp->listen_paused_until_ms = 0;
-        (void)uv_poll_start(&tcp->listener, UV_READABLE, tcp_listener_event);
-    }
+    if (now >= tcp->look_ms) tcp_certificates_check(tcp);
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
+        if (now >= tcp_dial_due_ms(&tcp->peers[i])) tcp_dial_tick(&tcp->peers[i]);
+    tcp_strangers_tick(tcp);
     tcp_timer_arm(tcp);
 }
 
-/* Start the timer for the earliest deadline. */
-static void tcp_timer_arm(struct tcp *tcp)
+void tcp_timer_arm(struct tcp *tcp)
 {
-    uint64_t due = UINT64_MAX, now = uv_now(tcp->loop);
-    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
-        const struct peer *peer = &tcp->peers[i];
-        if (!peer_dialled(tcp, peer)) continue;
-        uint64_t at = UINT64_MAX;
-        if (peer->out == NULL)
-            at = peer->retry_ms;
-        else if (peer->out->state != CONNECTION_OUT)
-            at = peer->out->deadline_ms;
-        if (at < due) due = at;
-    }
-    for (unsigned i = 0; i < CONNECTIONS_MAX && tcp->stranger_count > 0; i++) {
-        const struct connection *c = &tcp->connections[i];
-        if (c->state == CONNECTION_STRANGER && c->deadline_ms < due) due = c->deadline_ms;
-    }
-    if (tcp->listen_paused_until_ms != 0 && tcp->listen_paused_until_ms < due) due = tcp->listen_paused_until_ms;
+    uint64_t due = MIN(tcp->look_ms, tcp_strangers_due_ms(tcp)), now = uv_now(tcp->loop);
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) due = MIN(due, tcp_dial_due_ms(&tcp->peers[i]));
     if (due == UINT64_MAX)
         (void)uv_timer_stop(&tcp->timer);
     else
@@ -754,7 +301,8 @@ static int tcp_send(struct transport *t, const struct transport_send *send)
     struct peer *peer = tcp_peer(t, send->peer);
     lk_assert(send->type >= MESSAGE_RAFT && send->type < MESSAGE_TYPES);
     if (!peer->status.connected_out) return LOCKSTEP_EUNREACHABLE;
-    int rc = sendq_put(peer->queue, send->ring_bytes > 0 ? tcp_ring(peer->tcp) : NULL, send);
+    const struct transport_owner *owner = &peer->tcp->owner;
+    int rc = sendq_put(peer->queue, send->ring_bytes > 0 ? owner->ring(owner->context) : NULL, send);
     if (rc != 0) peer->status.messages_dropped++;
     return rc;
 }
@@ -782,7 +330,7 @@ static bool tcp_next(struct transport *t, struct transport_message *ret)
         if (rc < 0) {
             tcp->refused++;
             receive_reset(&peer->receive);
-            if (peer->in != NULL) in_lost(peer);
+            tcp_in_lost(peer);
         }
         if (rc != 1) {
             if (!peer->hung_up) continue;
@@ -814,7 +362,7 @@ static void tcp_flush(struct transport *t)
         struct peer *peer = &tcp->peers[i];
         if (!peer->status.connected_out || sendq_empty(peer->queue)) continue;
         if (peer->out->events & UV_WRITABLE) continue; /* the socket is full; tcp_connection_event() continues */
-        out_write(peer);
+        tcp_out_write(peer);
     }
 }
 
@@ -835,7 +383,6 @@ static int peer_memory(struct peer *peer)
 
 static int tcp_peer_set(struct transport *t, unsigned number, const char *name, const char *address)
 {
-    struct tcp *tcp = tcp_of(t);
     struct peer *peer = tcp_peer(t, number);
     char host[256], port[8];
     if (strcmp(peer->name, name) == 0 && strcmp(peer->address, address) == 0) return 0;
@@ -843,21 +390,20 @@ static int tcp_peer_set(struct transport *t, unsigned number, const char *name, 
     if (address[0] != 0 && !tcp_address_split(address, host, port)) return LOCKSTEP_EINVAL;
     int rc = name[0] != 0 ? peer_memory(peer) : 0;
     if (rc != 0) return rc;
-    if (peer->in != NULL) in_lost(peer);
-    if (peer->out != NULL) peer_lost(peer);
+    tcp_in_lost(peer);
+    tcp_out_lost(peer, "the address has changed");
     if (peer->queue != NULL) receive_reset(&peer->receive);
     if (peer->is_resolving) {
         peer->resolving_stale = true;
         (void)uv_cancel((uv_req_t *)&peer->resolving);
     }
-    peer->hung_up = false;
-    peer->backoff_ms = BACKOFF_MS_MIN;
-    peer->retry_ms = uv_now(tcp->loop);
+    peer->hung_up = peer->plain_next = false;
+    peer->host = in6addr_any;
     peer->status = (struct transport_peer_status){0};
     (void)snprintf(peer->name, sizeof peer->name, "%s", name);
     (void)snprintf(peer->address, sizeof peer->address, "%s", address);
-    peer_reason(peer, "%s", address[0] != 0 ? "not yet dialled" : "");
-    tcp_timer_arm(tcp);
+    if (address[0] != 0) text_append(peer->status.reason, sizeof peer->status.reason, "not yet dialled");
+    tcp_dial_soon(peer);
     return 0;
 }
 
@@ -869,13 +415,9 @@ static void tcp_hello_set(struct transport *t, const struct transport_hello *hel
     tcp->hello = *hello;
     for (unsigned i = 0; other && i < RAFT_MEMBERS_MAX; i++) {
         struct peer *peer = &tcp->peers[i];
-        if (started && peer->in != NULL) in_lost(peer); /* the peer knows our previous start and must dial again */
-        if (peer->out == NULL) continue;
-        peer_reason(peer, "connecting again, because this node's identity has changed");
-        peer->backoff_ms = BACKOFF_MS_MIN;
-        peer_lost(peer);
-        peer->retry_ms = uv_now(tcp->loop);
-        tcp_timer_arm(tcp);
+        if (started) tcp_in_lost(peer); /* the peer knows our previous start and must dial again */
+        tcp_out_lost(peer, "connecting again, because this node's identity has changed");
+        tcp_dial_soon(peer);
     }
 }
 
@@ -901,7 +443,7 @@ static void tcp_close(struct transport *t)
     tcp->closing = true;
     for (unsigned i = 0; i < CONNECTIONS_MAX; i++) {
         struct connection *c = &tcp->connections[i];
-        if (c->state != CONNECTION_FREE && c->state != CONNECTION_CLOSING) tcp_connection_close(c);
+        if (c->state != CONNECTION_FREE && c->state != CONNECTION_CLOSING) tcp_connection_close(&c);
     }
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         if (tcp->peers[i].is_resolving) (void)uv_cancel((uv_req_t *)&tcp->peers[i].resolving);
@@ -983,6 +525,9 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
     tcp->owner = options->owner;
     tcp->hello = options->hello;
     tcp->self = options->self;
+    tcp->tls = options->tls;
+    tcp->look_ms = options->tls != NULL ? 0 : UINT64_MAX;
+    tcp->reporter = options->reporter;
     tcp->queued_bytes_max = options->queued_bytes_max;
     random_seed(&tcp->jitter, uv_hrtime());
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) {
@@ -994,7 +539,7 @@ int tcp_open(const struct tcp_options *options, struct transport **ret, char *wh
         if (i >= options->peer_count || options->peers[i].name[0] == 0) continue;
         (void)snprintf(peer->name, sizeof peer->name, "%s", options->peers[i].name);
         (void)snprintf(peer->address, sizeof peer->address, "%s", options->peers[i].address);
-        peer_reason(peer, "not yet dialled");
+        text_append(peer->status.reason, sizeof peer->status.reason, "not yet dialled");
         if (i != tcp->self && peer_memory(peer) != 0) goto no_memory;
     }
     int rc = listen_on(options->listen, &tcp->listen_fd, why, why_room);

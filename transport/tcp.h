@@ -8,6 +8,14 @@
 #include "proto/tls.h"
 #include "transport/transport.h"
 
+/* P6: receives the reasons why TLS failed. */
+struct tcp_reporter {
+    void *context;
+    void (*log)(void *context, const char *text);
+    /* Called for every failed handshake of an accepted connection. May be NULL. */
+    void (*audit)(void *context, const char *host, const char *why);
+};
+
 struct tcp_options {
     uv_loop_t *loop;
     struct transport_owner owner;
@@ -23,6 +31,7 @@ struct tcp_options {
     uint64_t queued_bytes_max; /* most bytes of blocks that wait for a peer */
     /* NULL without [tls]. Outlives the transport, and a reload changes the content. */
     const struct tls_policy *tls;
+    struct tcp_reporter reporter;
 };
 
 /* Listen for peers and begin to dial them. Call before the loop runs, because resolving the listen address blocks.

@@ -246,19 +246,37 @@ void audit_outcome(struct call *call, enum grpc_status status, const char *messa
 
 /* --- refusals --- */
 
-void audit_refusal(const struct connection *connection, const char *what, enum grpc_status status, const char *why)
+/* Whether a refusal gets a line. If the limit forbids the line, the refusal is counted. */
+static bool audit_refusal_admit(struct front *front)
 {
-    struct audit *audit = &connection->front->audit;
-    if (connection->front->options.audit_folder == NULL) return;
+    struct audit *audit = &front->audit;
+    if (front->options.audit_folder == NULL) return false;
     if (audit->refusals_left == 0) {
         audit->omitted++;
-        return;
+        return false;
     }
     audit->refusals_left--;
+    return true;
+}
+
+void audit_refusal(const struct connection *connection, const char *what, enum grpc_status status, const char *why)
+{
+    if (!audit_refusal_admit(connection->front)) return;
     struct audit_text fields = {""};
     audit_put_caller(&fields, connection, what);
     audit_put_status(&fields, status, why);
-    audit_file_add(&audit->refusals, &fields);
+    audit_file_add(&connection->front->audit.refusals, &fields);
+}
+
+void front_audit_peer(struct front *front, const char *host, const char *why)
+{
+    if (!audit_refusal_admit(front)) return;
+    struct audit_text fields = {""};
+    audit_put_string(&fields, "name", "");
+    audit_put_string(&fields, "address", host);
+    audit_put_string(&fields, "call", "peer handshake");
+    audit_put_status(&fields, GRPC_UNAUTHENTICATED, why);
+    audit_file_add(&front->audit.refusals, &fields);
 }
 
 void audit_second(struct audit *audit)

@@ -31,7 +31,7 @@
 #include "server/node/start.h"
 
 #define NODE_BIRTH_RETRY_NS  (50 * NODE_MS)
-#define NODE_BIRTH_LISTEN_NS (2000 * NODE_MS) /* a member dials each peer once a second: transport/tcp.c */
+#define NODE_BIRTH_LISTEN_NS (2000 * NODE_MS) /* a member dials each peer once a second: transport/tcp_dial.c */
 
 struct node_birth {
     uint64_t retry_ns;

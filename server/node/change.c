@@ -269,7 +269,7 @@ static void dial_turn(struct node *node)
     struct transport_peer_status peer;
     node->transport->ops->peer_status(node->transport, c->peer, &peer);
     int refused = peer.refused != 0 ? peer.refused : peer.refuses;
-    if (refused == LOCKSTEP_EFOREIGN || refused == LOCKSTEP_EVERSION) {
+    if (refused == LOCKSTEP_EFOREIGN || refused == LOCKSTEP_EVERSION || refused == LOCKSTEP_EHANDSHAKE) {
         change_end(node, LOCKSTEP_EINVAL, "%s cannot join: %s", c->request.name, peer.reason);
         return;
     }

@@ -532,6 +532,11 @@ int node_hello_check(void *context, unsigned *peer, const struct transport_hello
         return welcome_guest(node, peer, hello, reason);
     }
     struct node_peer *s = &node->peers->table[*peer];
+    /* P1: a certificate proves the name, so the member id must belong to that name. */
+    if (!dialled && strcmp(hello->name, o->members[*peer].name) != 0)
+        return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
+                                 "%s has the member id of a node with another name; give each node its own directory",
+                                 hello->name);
     if (!dialled && hello->cluster_id == 0 && node_peer_is_proven(node, *peer))
         return node_hello_refuse(
             node, reason, LOCKSTEP_EFOREIGN,

@@ -200,7 +200,7 @@ static bool hello_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
     lk_assert(!end->net->judging);
     end->net->judging = true;
     struct transport_hello answer = to->hello;
-    if (end->hello.cluster_id == 0) answer.cluster_id = 0; /* as transport/tcp.c answers */
+    if (end->hello.cluster_id == 0) answer.cluster_id = 0; /* as transport/tcp_accept.c answers */
     end->refused[peer] = to->owner.hello_check(to->owner.context, ret_peer, &end->hello, reason);
     if (to->owner.peer_known != NULL) to->owner.peer_known(to->owner.context, &end->hello, &known);
     if (end->owner.self_known != NULL) end->refuses[peer] = end->owner.self_known(end->owner.context, &known, reason);

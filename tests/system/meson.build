@@ -35,6 +35,7 @@ if protoc.found() and grpc_python_plugin.found()
     'machine_crash': ['test_machine.py', ['Crash'], 300],
     'kit': ['test_kit.py', ['Commands'], 300],
     'watch': ['test_watch.py', ['LargeAndSkipped'], 300],
+    'peer_tls': ['test_peer_tls.py', ['Hostile'], 300],
     'restart': ['test_restart.py', [], 300],
     'shared_memory': ['test_shared_memory.py', ['OfOneHost'], 300],
   }
@@ -68,6 +69,7 @@ if protoc.found() and grpc_python_plugin.found()
       'kit_mistakes': ['test_kit.py', ['Mistakes', 'Starters'], 400],
       'members': ['test_members.py', [], 300],
       'access': ['test_access.py', [], 300],
+      'peer_tls_changes': ['test_peer_tls.py', ['Changes'], 400],
       'cert': ['test_cert.py', [], 300],
       'cli': ['test_cli.py', [], 300],
       'demo': ['test_demo.py', [], 300],

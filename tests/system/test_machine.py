@@ -524,6 +524,16 @@ class OtherComputers(BankCase):
         self.lockstep("machine", "upgrade", self.second, **upgrade)
         self.check_replicas("2", b"0")
 
+    def test_code_travels_between_peers_with_certificates(self):  # U8
+        links = network.Network(["n1", "n2"])
+        self.addCleanup(links.close)
+        self.nodes = self.cluster(nodes=2, machine=str(self.first), network=links, sections=STEADY)
+        self.nodes.secure(clients="accept")
+        leader = self.nodes.start().settled()
+        self.refuse_a_transfer()
+        self.lockstep("machine", "upgrade", self.second, prefix=leader.prefix, to=leader.client_endpoint)
+        self.check_replicas("2", b"0")
+
 
 if __name__ == "__main__":
     if len(sys.argv) == 1 or "OtherComputers" in " ".join(sys.argv):

@@ -58,11 +58,17 @@ def receive(connection, count):
     return data
 
 
-def greet(node, hello, seconds):
+def greet(node, hello, seconds, identity=None):
     """Return (connection, accepted, reason for a refusal, the node's hello)."""
     connection = socket.create_connection((node.host, node.peer_port), seconds)
-    connection.sendall(frame(HELLO, hello_write(hello)))
-    reply = receive(connection, REPLY_BYTES)[HEADER_BYTES:]
+    try:
+        if identity:
+            connection = identity.ssl(["lockstep-peer/1"]).wrap_socket(connection, server_hostname=node.host)
+        connection.sendall(frame(HELLO, hello_write(hello)))
+        reply = receive(connection, REPLY_BYTES)[HEADER_BYTES:]
+    except OSError:
+        connection.close()
+        raise
     accepted = struct.unpack_from("<I", reply)[0] == 1
     reason = reply[HELLO_AT + HELLO_FORM.size:].rstrip(b"\0").decode()
     return connection, accepted, reason, hello_read(reply[HELLO_AT:HELLO_AT + HELLO_FORM.size])

@@ -11,6 +11,7 @@
 #include <sys/time.h>
 #include <unistd.h>
 
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "tests/support/unit.h"
 
@@ -58,6 +59,7 @@ void ends_close(struct ends *ends)
         end_close(&ends->end[i]);
         end_forget(&ends->end[i]);
         ring_close(ends->end[i].ring);
+        tls_context_close(ends->end[i].tls.context);
     }
     uv_close((uv_handle_t *)&ends->ticker, NULL);
     ck_assert_int_eq(uv_run(&ends->loop, UV_RUN_DEFAULT), 0);
@@ -93,6 +95,12 @@ static void owner_connected(void *context, unsigned peer)
     ((struct end *)context)->connections[peer]++;
 }
 
+static void owner_log(void *context, const char *text)
+{
+    struct end *end = context;
+    text_append(end->log, sizeof end->log, "%s\n", text);
+}
+
 struct tcp_options end_options(struct end *end)
 {
     static char addresses[ENDS_MAX][64];
@@ -107,6 +115,8 @@ struct tcp_options end_options(struct end *end)
         .self = end->peer,
         .peer_count = end->ends->count,
         .queued_bytes_max = end->ends->queued_bytes_max,
+        .tls = end->tls.context != NULL ? &end->tls : NULL,
+        .reporter = {.context = end, .log = owner_log},
     };
     snprintf(options.hello.name, sizeof options.hello.name, "%s", names[end->peer]);
     for (unsigned i = 0; i < end->ends->count; i++) {

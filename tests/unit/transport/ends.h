@@ -29,9 +29,11 @@ struct end {
     raft_index last_index;
     uint32_t last_crc;
     log_position next_position;
-    const char *refuse; /* if set, refuse every hello with this reason */
-    bool takes_fresh;   /* also accept a hello that names no cluster */
-    bool deaf;          /* take no messages from the transport */
+    const char *refuse;    /* if set, refuse every hello with this reason */
+    bool takes_fresh;      /* also accept a hello that names no cluster */
+    bool deaf;             /* take no messages from the transport */
+    struct tls_policy tls; /* used if it has a context, which ends_close() closes */
+    char log[8192];
     unsigned wakes, connections[ENDS_MAX];
     struct ends_message messages[ENDS_FRAMES_MAX];
     unsigned message_count;

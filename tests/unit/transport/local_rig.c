@@ -13,6 +13,7 @@
 struct rig_node rig[RIG_NODES];
 uint64_t rig_now_ns;
 uint64_t rig_spin_ns;
+bool rig_has_tls;
 void (*rig_clock_looked)(void);
 
 raft_member rig_member(unsigned node)
@@ -327,6 +328,7 @@ void rig_open(void)
             .hello = {.cluster_id = RIG_CLUSTER, .member_id = rig_member(i), .boot = 10 + i},
             .self = i,
             .spin_ns = rig_spin_ns,
+            .inner_has_tls = rig_has_tls,
             .report_context = node,
             .report = report,
         };

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 test('transport_peer_message', executable('test_transport_peer_message', 'test_peer_message.c', dependencies: [dep_transport, dep_unit]),
   suite: 'unit', env: test_env, timeout: 60)
-foreach name : ['tcp', 'fault']
+foreach name : ['tcp', 'tcp_tls', 'fault']
   test('transport_' + name,
-    executable('test_transport_' + name, 'test_' + name + '.c', 'ends.c', dependencies: [dep_transport, dep_unit]),
+    executable('test_transport_' + name, 'test_' + name + '.c', 'ends.c', dependencies: [dep_transport, dep_certificates, dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
 test('transport_local_unix',

@@ -48,6 +48,22 @@ START_TEST(who_is_not_connected_beneath_is_neither_dialled_nor_granted)
 }
 END_TEST
 
+START_TEST(with_tls_shared_memory_ends_with_the_connection_beneath) /* P4 */
+{
+    rig_close();
+    rig_has_tls = true;
+    rig_open();
+    rig_has_tls = false;
+    rig_follow(3);
+    rig[0].status[1].connected_in = false;  /* the leader distrusts node 1 */
+    rig[2].status[0].connected_out = false; /* node 2 distrusts the leader */
+    rig_now_ns += LOCAL_LOOK_MS * MS;
+    rig_settle();
+    ck_assert(!rig_status(0, 1).shared_memory);
+    ck_assert(!rig_status(2, 0).shared_memory);
+}
+END_TEST
+
 START_TEST(another_member_id_or_start_than_beneath_is_refused)
 {
     rig[1].status[0].boot = 99;                  /* node 1 knows a later start of node 0 */
@@ -1057,6 +1073,7 @@ static void add(TCase *tests)
     tcase_set_timeout(tests, 60);
     tcase_add_test(tests, peers_that_the_transport_beneath_knows_find_each_other);
     tcase_add_test(tests, who_is_not_connected_beneath_is_neither_dialled_nor_granted);
+    tcase_add_test(tests, with_tls_shared_memory_ends_with_the_connection_beneath);
     tcase_add_test(tests, another_member_id_or_start_than_beneath_is_refused);
     tcase_add_test(tests, another_cluster_member_start_or_group_is_refused);
     tcase_add_test(tests, before_birth_nobody_is_found_and_nothing_is_touched);

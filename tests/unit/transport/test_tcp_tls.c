@@ -1,0 +1,272 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_tcp_tls.c - the rules P1 to P6 of docs/security.md, between two transports over loopback. */
+#include "tests/unit/transport/ends.h"
+
+#include <fcntl.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "lockstep/errors.h"
+#include "tests/support/certificates.h"
+#include "tests/support/unit.h"
+#include "transport/tcp_internal.h"
+
+static struct ends ends;
+static struct end *const n1 = &ends.end[0], *const n2 = &ends.end[1];
+static struct certificates certificates;
+
+/* Give the end the present files of this node, as a reload does. */
+static void load(struct end *end, const char *name)
+{
+    tls_context_close(end->tls.context);
+    end->tls.context = name != NULL ? certificates_context(&certificates, HOLDER_NODE, name) : NULL;
+}
+
+static void set_up(void)
+{
+    ends_open(&ends, 2);
+    certificates_open(&certificates, "demo");
+    n1->tls.peers = n2->tls.peers = TLS_REQUIRE;
+    load(n1, "n1");
+    load(n2, "n2");
+}
+
+static void tear_down(void)
+{
+    ends_close(&ends);
+    certificates_close(&certificates);
+}
+
+#define RUN_UNTIL(condition)                                                                                           \
+    while (!(condition)) ends_run_ms(&ends, 1)
+
+static struct tcp *inside(struct end *end)
+{
+    return (struct tcp *)end->transport;
+}
+
+static struct peer *other(struct end *end)
+{
+    return &inside(end)->peers[1 - end->peer];
+}
+
+static bool says(struct end *end, const char *reason)
+{
+    return strstr(other(end)->status.reason, reason) != NULL;
+}
+
+static bool is_renewed(struct end *end)
+{
+    const struct peer *peer = other(end);
+    ck_assert(peer->in != NULL && peer->out != NULL);
+    return peer->retired == NULL && !tls_is_old(peer->in->socket.tls, end->tls.context) &&
+           !tls_is_old(peer->out->socket.tls, end->tls.context);
+}
+
+START_TEST(certificate_of_another_member_is_refused_in_both_directions) /* P1, P6 */
+{
+    load(n1, "n3");
+    end_open(n1);
+    end_open(n2);
+    RUN_UNTIL(says(n2, "node n3 of cluster demo, not node n1"));
+    RUN_UNTIL(says(n1, "the hello names n1, but the certificate is of node n3") || n2->connections[0] > 0);
+    ck_assert_uint_eq(n1->connections[1] + n2->connections[0], 0);
+    RUN_UNTIL(inside(n2)->refused >= 3);
+    const char *line = strstr(n2->log, "from 127.0.0.1 failed: the hello names");
+    ck_assert_ptr_nonnull(line);
+    ck_assert_ptr_null(strstr(strchr(line, '\n'), "the hello names"));
+}
+END_TEST
+
+START_TEST(neighbouring_modes_connect) /* P2 */
+{
+    enum outcome { PLAIN, SECURE, REFUSED };
+    static const enum outcome outcomes[4][4] = {
+        /* dialler: acceptor off, accept, prefer, require */
+        [TLS_OFF] = {PLAIN, PLAIN, PLAIN, REFUSED},
+        [TLS_ACCEPT] = {PLAIN, PLAIN, PLAIN, REFUSED},
+        [TLS_PREFER] = {PLAIN, SECURE, SECURE, SECURE},
+        [TLS_REQUIRE] = {REFUSED, SECURE, SECURE, SECURE},
+    };
+    n1->tls.peers = (enum tls_mode)(_i / 4);
+    n2->tls.peers = (enum tls_mode)(_i % 4);
+    for (struct end *end = n1; end <= n2; end++) {
+        if (end->tls.peers == TLS_OFF) load(end, NULL);
+        end_open(end);
+    }
+    const struct peer *peer = other(n1);
+    RUN_UNTIL(peer->out != NULL || peer->status.refuses == LOCKSTEP_EHANDSHAKE);
+    enum outcome outcome = peer->out == NULL ? REFUSED : peer->out->socket.tls != NULL ? SECURE : PLAIN;
+    ck_assert_int_eq(outcome, outcomes[n1->tls.peers][n2->tls.peers]);
+    ck_assert(says(n1, "plain text") == (outcome == REFUSED));
+}
+END_TEST
+
+START_TEST(bad_certificate_does_not_lead_to_plain_text) /* P2 */
+{
+    n1->tls.peers = n2->tls.peers = TLS_PREFER;
+    load(n2, "n3");
+    end_open(n1);
+    end_open(n2);
+    RUN_UNTIL(inside(n2)->refused >= 3 || other(n1)->out != NULL);
+    ck_assert_ptr_null(other(n1)->out);
+}
+END_TEST
+
+/* Connect to n2 from 127.0.0.HOST. */
+static int dial_from(unsigned host)
+{
+    int fd = socket(AF_INET, SOCK_STREAM, 0);
+    struct sockaddr_in at = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK - 1 + host)};
+    ck_assert_int_eq(bind(fd, (struct sockaddr *)&at, sizeof at), 0);
+    at.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+    at.sin_port = htons((uint16_t)n2->port);
+    ck_assert_int_eq(connect(fd, (struct sockaddr *)&at, sizeof at), 0);
+    ck_assert_int_eq(fcntl(fd, F_SETFL, O_NONBLOCK), 0);
+    return fd;
+}
+
+/* Send the first message of a handshake, and nothing more. */
+static void handshake_begin(int fd)
+{
+    struct tls_socket socket;
+    ck_assert_int_eq(tls_socket_dial(&socket, fd, n1->tls.context, TLS_PEER_DIALS, NULL), 0);
+    tls_socket_close(&socket);
+}
+
+static bool is_answered(int fd)
+{
+    uint8_t byte;
+    return recv(fd, &byte, 1, MSG_PEEK) == 1;
+}
+
+/* Accept a connection at n2, without a deadline that a slow host could miss. */
+static int stranger_from(unsigned host)
+{
+    struct tcp *tcp = inside(n2);
+    uint64_t before = tcp->stranger_count + tcp->refused;
+    int fd = dial_from(host);
+    while (tcp->stranger_count + tcp->refused == before) uv_run(&ends.loop, UV_RUN_NOWAIT);
+    tcp->strangers[tcp->stranger_count - 1]->deadline_ms = UINT64_MAX;
+    return fd;
+}
+
+START_TEST(flood_does_not_displace_the_handshake_of_a_member) /* P3 */
+{
+    static const struct {
+        unsigned member_host, first_host, hosts;
+        bool speaks;
+    } floods[] = {{1, 1, 1, false}, {2, 3, 1, true}, {1, 2, 100, true}};
+    int flood[STRANGERS_MAX + 8];
+    end_open(n2);
+    int member = stranger_from(floods[_i].member_host);
+    const struct connection *connection = inside(n2)->strangers[0];
+    handshake_begin(member);
+    RUN_UNTIL(is_answered(member));
+    for (unsigned i = 0; i < sizeof flood / sizeof *flood; i++) {
+        flood[i] = stranger_from(floods[_i].first_host + i % floods[_i].hosts);
+        if (floods[_i].speaks) handshake_begin(flood[i]);
+        ck_assert_ptr_eq(inside(n2)->strangers[0], connection);
+    }
+    for (unsigned i = 0; i < sizeof flood / sizeof *flood; i++) close(flood[i]);
+    close(member);
+}
+END_TEST
+
+START_TEST(handshakes_are_spread_over_turns_and_a_member_comes_first) /* P3 */
+{
+    enum { MEMBER = STRANGERS_MAX - 1 };
+    int fds[STRANGERS_MAX];
+    end_open(n2);
+    for (unsigned i = 0; i < STRANGERS_MAX; i++) fds[i] = stranger_from(i == MEMBER ? 1 : 2);
+    inside(n2)->strangers_rest_until_ms = UINT64_MAX;
+    for (unsigned i = 0; i < STRANGERS_MAX; i++) handshake_begin(fds[i]);
+    for (unsigned i = 0; i < STRANGERS_MAX; i++) RUN_UNTIL(inside(n2)->strangers[i]->stage != STRANGER_SILENT);
+    inside(n2)->strangers_rest_until_ms = 0;
+    tcp_strangers_tick(inside(n2));
+    ck_assert_int_eq(inside(n2)->strangers[MEMBER]->stage, STRANGER_SERVED);
+    ck_assert_int_eq(inside(n2)->strangers[MEMBER - 1]->stage, STRANGER_HEARD);
+    RUN_UNTIL(is_answered(fds[MEMBER - 1]));
+    for (unsigned i = 0; i < STRANGERS_MAX; i++) close(fds[i]);
+}
+END_TEST
+
+START_TEST(failed_renewal_keeps_the_connection_until_the_certificate_is_distrusted) /* P4, P5 */
+{
+    char why[TLS_WHY_BYTES_MAX];
+    ends_connect(&ends);
+    certificates_add(&certificates,
+                     (struct certificate_request){.kind = HOLDER_CA, .cluster = "demo", .new_key = true});
+    certificates_add(&certificates, (struct certificate_request){.kind = HOLDER_NODE, .name = "n1"});
+    load(n1, "n1"); /* n2 does not know the new CA */
+    RUN_UNTIL(says(n1, "old certificates stay in use: the other end does not trust CA"));
+    ck_assert_int_eq(end_send_body(n1, 1, MESSAGE_FORWARD, "put a 1", 7), 0);
+    RUN_UNTIL(n2->message_count > 0);
+    ck_assert_uint_eq(n2->messages[0].type, MESSAGE_FORWARD);
+
+    ck_assert_int_eq(certificate_retire(certificates.folder, why), 0);
+    load(n1, "n1");
+    RUN_UNTIL(other(n1)->in == NULL && other(n1)->out == NULL);
+    ck_assert_ptr_nonnull(strstr(n1->log, "n2 is disconnected: the certificate of node n2"));
+}
+END_TEST
+
+START_TEST(renewal_loses_no_message_and_the_node_notices_nothing) /* P5 */
+{
+    static uint8_t body[100001];
+    struct end *reloaded = _i == 0 ? n1 : n2;
+    unsigned sent = 0;
+    ends_connect(&ends);
+    const unsigned connections = n1->connections[1] + n2->connections[0];
+    tcp_connection_poll(other(n2)->in, 0); /* the old connection is slower than the new connection */
+    load(reloaded, _i == 0 ? "n1" : "n2");
+    for (; sent < 60; sent++) { /* more than the socket takes */
+        memset(body, (int)sent, sizeof body);
+        ck_assert_int_eq(end_send_body(n1, 1, MESSAGE_FORWARD, body, sizeof body), 0);
+    }
+    n1->transport->ops->flush(n1->transport);
+    RUN_UNTIL(other(n1)->retired != NULL || is_renewed(reloaded));
+    ends_run_ms(&ends, 10);
+    ck_assert(ends_connected(&ends, NULL));
+    tcp_connection_poll(other(n2)->in, UV_READABLE);
+    RUN_UNTIL(is_renewed(reloaded) && n2->message_count >= sent);
+    for (unsigned i = 0; i < sent; i++) {
+        ck_assert_uint_eq(n2->messages[i].body_bytes, sizeof body);
+        ck_assert_uint_eq(n2->messages[i].body[0], i);
+    }
+    ck_assert_uint_eq(n1->message_count + n2->message_count, sent); /* no hang-up */
+    ck_assert_uint_eq(n1->connections[1] + n2->connections[0], connections);
+}
+END_TEST
+
+START_TEST(input_that_waits_inside_tls_is_read_without_new_bytes)
+{
+    static uint8_t body[RECEIVE_BYTES / 8]; /* the last message ends just behind a full buffer */
+    ends_connect(&ends);
+    n2->deaf = true;
+    for (unsigned i = 0; i < 8; i++) RUN_UNTIL(end_send_body(n1, 1, MESSAGE_FORWARD, body, sizeof body) == 0);
+    RUN_UNTIL(other(n2)->receive.tail == RECEIVE_BYTES);
+    n2->deaf = false;
+    RUN_UNTIL(n2->message_count == 8);
+    ck_assert_uint_eq(n2->messages[7].body_bytes, sizeof body);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_set_timeout(tests, 60);
+    tcase_add_checked_fixture(tests, set_up, tear_down);
+    tcase_add_test(tests, certificate_of_another_member_is_refused_in_both_directions);
+    tcase_add_loop_test(tests, neighbouring_modes_connect, 0, 16);
+    tcase_add_test(tests, bad_certificate_does_not_lead_to_plain_text);
+    tcase_add_loop_test(tests, flood_does_not_displace_the_handshake_of_a_member, 0, 3);
+    tcase_add_test(tests, handshakes_are_spread_over_turns_and_a_member_comes_first);
+    tcase_add_test(tests, failed_renewal_keeps_the_connection_until_the_certificate_is_distrusted);
+    tcase_add_loop_test(tests, renewal_loses_no_message_and_the_node_notices_nothing, 0, 2);
+    tcase_add_test(tests, input_that_waits_inside_tls_is_read_without_new_bytes);
+}
+
+int main(void)
+{
+    return unit_main("transport tcp tls", add);
+}
