@@ -79,7 +79,9 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
 {
     int code = cli_exit_of(result);
     const char *advice = "";
-    if (code == EXIT_UNREACHABLE) advice = "is it running? --to HOST:PORT or LOCKSTEP_ENDPOINTS says where";
+    if (result->error == LOCKSTEP_EHANDSHAKE) advice = "--ca, --certificate and --key name our files";
+    if (result->error == LOCKSTEP_EUNREACHABLE)
+        advice = "is it running? --to HOST:PORT or LOCKSTEP_ENDPOINTS says where";
     if (code == EXIT_NOT_READY) advice = "nothing was changed; 'lockstep status' says what is missing";
     if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EBARRED || result->error == LOCKSTEP_EMACHINE)
         advice = "repair the machine before you send it again";
@@ -242,16 +244,32 @@ int cli_nearest(const char *word, const char *const *names, int count)
 
 /* --- connecting to a cluster --- */
 
+const struct cli_tls_flag cli_tls_flags[] = {
+    {"ca", "LOCKSTEP_CA", "ca.pem"},
+    {"certificate", "LOCKSTEP_CERTIFICATE", "admin.pem"},
+    {"key", "LOCKSTEP_KEY", "admin.key"},
+};
+
+int cli_fail_open(const struct cli *cli, int error, const char *why)
+{
+    if (error == LOCKSTEP_EINVAL)
+        return cli_fail(cli, EXIT_USAGE, cli->to != NULL ? "--to" : "LOCKSTEP_ENDPOINTS", "", "%s", why);
+    if (error == LOCKSTEP_EHANDSHAKE) return cli_fail(cli, EXIT_USAGE, "TLS", "", "%s", why);
+    return cli_fail(cli, EXIT_FAILED, "client", "", "%s", why);
+}
+
+bool cli_is_shut_out(int error)
+{
+    return error == LOCKSTEP_EUNREACHABLE || error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED;
+}
+
 int cli_connect(const struct cli *cli, struct lockstep_client **ret)
 {
     struct lockstep_client_options options = {
         .size = sizeof options, .endpoints = cli->to, .deadline_ms = cli->timeout_ms, .no_session = cli->no_session};
-    char why[512];
+    char why[1024];
     int rc = lockstep_client_open(&options, ret, why, sizeof why);
-    if (rc == LOCKSTEP_EINVAL)
-        return cli_fail(cli, EXIT_USAGE, cli->to != NULL ? "--to" : "LOCKSTEP_ENDPOINTS", "", "%s", why);
-    if (rc != 0) return cli_fail(cli, EXIT_FAILED, "client", "", "%s", why);
-    return EXIT_OK;
+    return rc == 0 ? EXIT_OK : cli_fail_open(cli, rc, why);
 }
 
 int cli_signals_open(void)

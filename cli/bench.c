@@ -45,6 +45,7 @@ enum {
     DIR,
     MACHINE,
     DURABILITY,
+    TLS,
     NO_SESSION
 };
 static const struct cli_flag flags[] = {
@@ -63,6 +64,7 @@ static const struct cli_flag flags[] = {
     [DIR] = {"dir", "DIR", "where its temporary directory is made; else $TMPDIR, else /var/tmp"},
     [MACHINE] = {"machine", "NAME|FILE.so", "of its own cluster; kv if not given"},
     [DURABILITY] = {"durability", "LEVEL", "of its own cluster: fsync; os, memory: not flushed"},
+    [TLS] = {"tls", NULL, "its own cluster requires TLS of clients and peers"},
     [NO_SESSION] = {"no-session", NULL, "commands without a session: one with an unknown outcome is not sent again"},
     {NULL, NULL, NULL},
 };
@@ -72,6 +74,7 @@ struct report {
     struct bench_options options;
     struct bench_result result;
     bool own; /* the cluster was started by bench */
+    bool tls;
     uint32_t nodes;
     char machine[LOCKSTEP_NAME_BYTES_MAX];
     enum lockstep_durability durability;
@@ -161,6 +164,7 @@ static void bench_print_json(const struct report *r)
     json_number(&json, "inflight", r->options.inflight);
     if (r->options.stream) json_number(&json, "batch", r->options.batch);
     json_bool(&json, "session", !r->options.no_session);
+    json_bool(&json, "tls", r->tls);
     json_number(&json, "bytes", r->options.bytes);
     json_decimal(&json, "seconds", (double)b->window_ns / 1e9, 3);
     json_number(&json, "commands", b->applied);
@@ -218,7 +222,7 @@ static void bench_print_people(const struct report *r)
            levels[r->durability]);
     if (r->file_system[0] != 0) printf(", %s", r->file_system);
     if (r->flush_ns != 0) printf(" (fdatasync %s, median)", show_duration(r->flush_ns));
-    printf(", machine %s\n", r->machine);
+    printf(", machine %s%s\n", r->machine, r->tls ? ", TLS" : "");
     if (r->options.stream)
         printf("%" PRIu32 " %s, %" PRIu32 " %s of %" PRIu32 " commands in flight on each, %s a command\n",
                r->options.connections, r->options.connections == 1 ? "stream" : "streams", r->options.inflight,
@@ -273,9 +277,9 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
         .size = sizeof options, .endpoints = endpoints, .deadline_ms = cli->timeout_ms};
     struct lockstep_client *client;
     struct lockstep_result result;
-    char why[256], leader[LOCKSTEP_ENDPOINT_BYTES_MAX];
-    if (lockstep_client_open(&options, &client, why, sizeof why) != 0)
-        return cli_fail(cli, EXIT_USAGE, "--to", "", "%s", why);
+    char why[1024], leader[LOCKSTEP_ENDPOINT_BYTES_MAX];
+    int error = lockstep_client_open(&options, &client, why, sizeof why);
+    if (error != 0) return cli_fail_open(cli, error, why);
     int rc = lockstep_status_wait(client, 0, &result, &status) == 0 ? EXIT_OK : cli_fail_result(cli, "bench", &result);
     lockstep_client_close(client);
     if (rc != EXIT_OK) return rc;
@@ -318,6 +322,8 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
     if (r->options.command == NULL && strcmp(r->machine, "kv") != 0 && strcmp(r->machine, "counter") != 0)
         return cli_fail(cli, EXIT_USAGE, "bench", "give --command TEXT",
                         "which command does the machine %s understand?", r->machine);
+    const char *ca = getenv("LOCKSTEP_CA");
+    r->tls = ca != NULL && ca[0] != 0;
     r->options.endpoints = endpoints;
     r->options.machine = r->machine;
     struct progress progress = {.cli = cli};
@@ -329,7 +335,7 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
     char why[1024];
     int error = bench_load(&r->options, &r->result, why, sizeof why);
     if (progress.shown) fprintf(stderr, "\r%60s\r", "");
-    if (error == LOCKSTEP_EUNREACHABLE) return cli_fail(cli, EXIT_UNREACHABLE, "bench", "", "%s", why);
+    if (cli_is_shut_out(error)) return cli_fail(cli, cli_error_exit(error), "bench", "", "%s", why);
     if (error != 0) return cli_fail(cli, EXIT_FAILED, "bench", "", "%s", why);
     if (cluster_interrupted()) return cli_fail(cli, EXIT_FAILED, "bench", "", "interrupted");
     rc = bench_look_at_cluster(cli, endpoints, r, &r->after, led_after);
@@ -365,6 +371,7 @@ static int run_own(const struct cli *cli, uint32_t nodes, struct report *r)
         .machine = cli->values[MACHINE],
         .durability = cli->values[DURABILITY],
         .any_port = true,
+        .tls = cli->values[TLS] != NULL,
     };
     static struct local_cluster cluster; /* large */
     uint32_t leader;
@@ -421,7 +428,7 @@ static int bench_run(struct cli *cli)
     uint64_t nodes = 3;
     int rc = read_options(cli, &report.options, &nodes);
     if (rc != EXIT_OK) return rc;
-    static const int own_only[] = {LOCAL, DIR, MACHINE, DURABILITY};
+    static const int own_only[] = {LOCAL, DIR, MACHINE, DURABILITY, TLS};
     for (size_t i = 0; cli->to != NULL && i < sizeof own_only / sizeof own_only[0]; i++)
         if (cli->values[own_only[i]] != NULL)
             return cli_fail(cli, EXIT_USAGE, "bench", "omit one of them",

@@ -321,7 +321,7 @@ static int load_run(struct load *load, int epoll_fd)
         } else if (load->phase == PHASE_DRAINING && (load->running == 0 || now_ns >= phase_ns + LOAD_DRAIN_NS)) {
             return 0;
         }
-        if (load->ever_applied == 0 && load->last_error == LOCKSTEP_EUNREACHABLE) return LOCKSTEP_EUNREACHABLE;
+        if (load->ever_applied == 0 && cli_is_shut_out(load->last_error)) return load->last_error;
         if (load->phase == PHASE_DRAINING || now_ns < shown_ns + LOAD_PROGRESS_NS) continue;
         uint64_t rate = (uint64_t)((double)(load->ever_applied - shown_applied) * 1e9 / (double)(now_ns - shown_ns));
         o->progress(o->progress_context, load->phase == PHASE_WARMING, now_ns - phase_ns, rate);

@@ -44,7 +44,7 @@ struct bench_result {
 
 /* Run the load. Ends early when cluster_interrupted().
  * ret  0, even if no command was applied: `why` then has the client library's last error. Else EUNREACHABLE, ENOMEM,
- * EIO. Allocates at the start. */
+ * EHANDSHAKE, EDENIED, EIO. Allocates at the start. */
 int bench_load(const struct bench_options *options, struct bench_result *ret, char *why, size_t why_room);
 
 #endif

@@ -57,7 +57,7 @@ struct command {
     int words_min, words_max;
     const char *text;             /* one line for help */
     const char *details;          /* NULL, or paragraphs for `help NAME`, ending in a newline */
-    bool talks;                   /* takes --to and --timeout */
+    bool talks;                   /* takes --to, --timeout and cli_tls_flags */
     bool overrides;               /* takes --TABLE.KEY VALUE */
     const char *timeout;          /* the default of --timeout, for help; NULL = 10s */
     const struct cli_flag *flags; /* NULL = none */
@@ -164,6 +164,17 @@ bool cli_help_group(const struct cli *cli, const char *word);
 
 /* --- talking to a cluster --- */
 
+/* Each of these flags sets a variable of the environment, where every client of this process finds the path. */
+enum { CLI_TLS_FLAGS = 3 };
+extern const struct cli_tls_flag {
+    const char *name, *variable;
+    const char *local_file; /* in the folder tls of a cluster that this program makes */
+} cli_tls_flags[CLI_TLS_FLAGS];
+
+/* Write why a client or a tail could not be opened. ret  the exit code */
+int cli_fail_open(const struct cli *cli, int error, const char *why);
+/* Whether waiting is useless: no endpoint can be used, or the client lacks a right. */
+bool cli_is_shut_out(int error);
 /* Open a client for the endpoints in --to. ret  EXIT_OK, or the exit code after writing the error */
 int cli_connect(const struct cli *cli, struct lockstep_client **ret);
 /* Poll the client until all operations have ended. After 900 ms, say once on standard error why it takes so

@@ -22,6 +22,9 @@ static const struct cli_flag *talking_flags(const struct command *command)
     static const struct cli_flag flags[] = {
         {"to", "HOST:PORT,...", "members to ask; else LOCKSTEP_ENDPOINTS, else 127.0.0.1:7401"},
         {"timeout", "TIME", timeout},
+        {"ca", "FILE", "connect with TLS, and trust this CA; else LOCKSTEP_CA"},
+        {"certificate", "FILE", "this client's certificate; else LOCKSTEP_CERTIFICATE"},
+        {"key", "FILE", "the certificate's key; else LOCKSTEP_KEY"},
         {NULL, NULL, NULL},
     };
     snprintf(timeout, sizeof timeout, "give up after this long, such as 500ms; else %s",

@@ -18,7 +18,7 @@
 
 enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_ASK_MS = 2000 };
 
-enum { NODES, DIR, MACHINE, ACCEPT_MACHINE, PORT, DURABILITY, NO_RESTART };
+enum { NODES, DIR, MACHINE, ACCEPT_MACHINE, PORT, DURABILITY, TLS, NO_RESTART };
 static const struct cli_flag flags[] = {
     [NODES] = {"nodes", "N", "how many, 1 to 16; 3 if not given"},
     [DIR] = {"dir", "DIR", "where data and logs live; ./lockstep-data if not given"},
@@ -27,6 +27,7 @@ static const struct cli_flag flags[] = {
                         "this repaired file stands in for the active version, also for old commands"},
     [PORT] = {"port", "BASE", "the first client port; 7401 if not given. Peers are 100 above"},
     [DURABILITY] = {"durability", "LEVEL", "fsync; os or memory: not flushed, so a host that goes down can lose it"},
+    [TLS] = {"tls", NULL, "require TLS; makes a CA, the nodes' certificates, and the client admin"},
     [NO_RESTART] = {"no-restart", NULL, "do not start a node again that died"},
     {NULL, NULL, NULL},
 };
@@ -99,6 +100,20 @@ static void print_first_commands(const struct cli *cli, const struct local_clust
     free(plugin.file.bytes);
 }
 
+static void print_tls_export(void)
+{
+    printf("  export");
+    for (int i = 0; i < CLI_TLS_FLAGS; i++) {
+        printf(" %s='", cli_tls_flags[i].variable);
+        for (const char *at = getenv(cli_tls_flags[i].variable); *at != 0; at++) {
+            if (*at == '\'') printf("'\\'"); /* the shell reads '\'' as a quote */
+            putchar(*at);
+        }
+        putchar('\'');
+    }
+    putchar('\n');
+}
+
 static void print_ready(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader, uint64_t took_ns)
 {
     if (cli->json) {
@@ -107,6 +122,8 @@ static void print_ready(const struct cli *cli, const struct local_cluster *clust
         json_text(&json, "event", "writable");
         json_text(&json, "leader", cluster->nodes[leader].name);
         json_text(&json, "endpoints", cluster->endpoints);
+        for (int i = 0; cluster->tls && i < CLI_TLS_FLAGS; i++)
+            json_text(&json, cli_tls_flags[i].name, getenv(cli_tls_flags[i].variable));
         json_decimal(&json, "seconds", (double)took_ns / 1e9, 3);
         json_end(&json);
         return;
@@ -115,6 +132,7 @@ static void print_ready(const struct cli *cli, const struct local_cluster *clust
            cluster->nodes[leader].name);
     if (strcmp(cluster->nodes[0].client, "127.0.0.1:7401") != 0)
         printf("  export LOCKSTEP_ENDPOINTS=%s\n", cluster->endpoints);
+    if (cluster->tls) print_tls_export();
     printf("  %s status\n", cli->program);
     print_first_commands(cli, cluster);
     printf("  kill -9 %d        # %s leads: another one takes over\n", (int)cluster->nodes[leader].pid,
@@ -221,6 +239,7 @@ static int local_run(struct cli *cli)
         .accept_machine = cli->values[ACCEPT_MACHINE],
         .durability = cli->values[DURABILITY],
         .port = (uint32_t)port,
+        .tls = cli->values[TLS] != NULL,
     };
     static struct local_cluster cluster; /* large */
     char why[CLUSTER_WHY_BYTES_MAX];

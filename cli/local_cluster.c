@@ -9,6 +9,7 @@
 #include <fcntl.h>
 #include <ftw.h>
 #include <inttypes.h>
+#include <limits.h>
 #include <netinet/in.h>
 #include <poll.h>
 #include <signal.h>
@@ -25,6 +26,7 @@
 #include "base/assert.h"
 #include "base/config.h"
 #include "cli/cli.h"
+#include "proto/certificate.h"
 #include "statemachine/plugin.h"
 
 enum { PORT_DEFAULT = 7401, PORT_ANY_FIRST = 10000, PORT_ANY_LAST = 14500, NODES_DEFAULT = 3 };
@@ -108,6 +110,38 @@ static int check_ports(const struct local_cluster *cluster, char why[CLUSTER_WHY
     return 0;
 }
 
+/* --- TLS --- */
+
+/* Make the CA unless it exists, and make or renew the certificates of the nodes and of the client admin. */
+static int cluster_certify(const struct local_cluster *cluster, const char *name, char why[CLUSTER_WHY_BYTES_MAX])
+{
+    char folder[sizeof cluster->directory + 8];
+    text_to(folder, sizeof folder, "%s/tls", cluster->directory);
+    int rc = certificate_make(&(struct certificate_request){.folder = folder, .kind = HOLDER_CA, .cluster = name}, why);
+    if (rc != 0 && rc != LOCKSTEP_EEXIST) return rc;
+    struct certificate_request request = {.folder = folder, .kind = HOLDER_CLIENT, .name = "admin"};
+    rc = certificate_make(&request, why);
+    request.kind = HOLDER_NODE;
+    for (uint32_t i = 0; rc == 0 && i < cluster->count; i++) {
+        request.name = cluster->nodes[i].name;
+        rc = certificate_make(&request, why);
+    }
+    return rc;
+}
+
+/* The inherited variables may be meant for another cluster. */
+static int cluster_set_variables(const struct local_cluster *cluster, char why[CLUSTER_WHY_BYTES_MAX])
+{
+    char directory[PATH_MAX], path[PATH_MAX + 32];
+    bool good = realpath(cluster->directory, directory) != NULL;
+    for (const struct cli_tls_flag *flag = cli_tls_flags; good && flag < cli_tls_flags + CLI_TLS_FLAGS; flag++) {
+        text_to(path, sizeof path, "%s/tls/%s", directory, flag->local_file);
+        good = (cluster->tls ? setenv(flag->variable, path, 1) : unsetenv(flag->variable)) == 0;
+    }
+    if (!good) COMPLAIN("directory %s: %s", cluster->directory, strerror(errno));
+    return good ? 0 : LOCKSTEP_EIO;
+}
+
 /* --- the file --- */
 
 static void write_quoted(FILE *file, const char *text)
@@ -140,6 +174,8 @@ static int write_config(const struct local_cluster *cluster, const struct cluste
         fprintf(file, "\n[node.%s]\nclient = \"%s\"\npeer = \"%s\"\ndata = \"%s\"\n", node->name, node->client,
                 node->peer, node->name);
     }
+    if (cluster->tls)
+        fputs("\n[tls]\n\n[access]\nadmin = [\"monitor\", \"read\", \"write\", \"operate\", \"recover\"]\n", file);
     bool written = ferror(file) == 0;
     if (fclose(file) == 0 && written && rename(path, cluster->config) == 0) return 0;
 fail:
@@ -181,6 +217,7 @@ static int make_config(struct local_cluster *cluster, const struct cluster_optio
                        char why[CLUSTER_WHY_BYTES_MAX])
 {
     cluster->count = options->nodes != 0 ? options->nodes : NODES_DEFAULT;
+    cluster->tls = options->tls;
     if (options->durability != NULL && strcmp(options->durability, "fsync") != 0 &&
         strcmp(options->durability, "os") != 0 && strcmp(options->durability, "memory") != 0) {
         COMPLAIN("durability is \"%s\"; write \"fsync\", \"os\" or \"memory\"", options->durability);
@@ -202,6 +239,7 @@ static int make_config(struct local_cluster *cluster, const struct cluster_optio
         set_node(cluster, i, name, client, peer);
     }
     rc = check_ports(cluster, why);
+    if (rc == 0 && cluster->tls) rc = cluster_certify(cluster, options->name, why);
     return rc != 0 ? rc : write_config(cluster, options, why);
 }
 
@@ -217,6 +255,7 @@ static int read_nodes(struct local_cluster *cluster, const struct config *config
     const struct config_value *nodes = config_find(config_root(config), "node");
     const char *machine = text_of(config_root(config), "machine");
     snprintf(cluster->machine, sizeof cluster->machine, "%s", machine != NULL ? machine : "");
+    cluster->tls = config_find(config_root(config), "tls") != NULL;
     const struct config_value *node = nodes != NULL && nodes->type == CONFIG_TABLE ? nodes->as.children.first : NULL;
     for (; node != NULL && cluster->count < CLUSTER_NODES_MAX; node = node->next) {
         const char *client = node->type == CONFIG_TABLE ? text_of(node, "client") : NULL;
@@ -240,6 +279,10 @@ static int check_agrees(const struct local_cluster *cluster, const struct cluste
     if (options->nodes != 0 && options->nodes != cluster->count) {
         COMPLAIN("%s has %" PRIu32 " nodes, --nodes says %" PRIu32 "; omit the flag, or give another directory",
                  cluster->directory, cluster->count, options->nodes);
+        return LOCKSTEP_EINVAL;
+    }
+    if (options->tls && !cluster->tls) {
+        COMPLAIN("%s was made without --tls; omit the flag, or give another directory", cluster->directory);
         return LOCKSTEP_EINVAL;
     }
     char first[32];
@@ -288,6 +331,7 @@ int cluster_open(const struct cluster_options *options, struct local_cluster *re
     } else {
         rc = make_config(ret, options, why);
     }
+    if (rc == 0) rc = cluster_set_variables(ret, why);
     char *at = ret->endpoints; /* has room for all endpoints */
     for (uint32_t i = 0; rc == 0 && i < ret->count; i++) {
         if (i > 0) *at++ = ',';
@@ -444,13 +488,19 @@ void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char
 
 struct writable {
     struct local_cluster *cluster;
-    int leader;
+    int leader; /* -1 = none */
+    int error;  /* not 0: this process cannot talk to the nodes, and waiting is useless */
+    char *why;
 };
 
 static void cluster_status_came(void *context, const struct lockstep_result *result,
                                 const struct lockstep_status *status)
 {
     struct writable *writable = context;
+    if (result->error == LOCKSTEP_EHANDSHAKE || result->error == LOCKSTEP_EDENIED) {
+        writable->error = result->error;
+        text_to(writable->why, CLUSTER_WHY_BYTES_MAX, "%s", result->text);
+    }
     if (result->error != 0 || strcmp(status->role, "leader") != 0) return;
     /* The last block of a leader is of its own term, so the leader has committed a block of its term. */
     if (status->last_index == 0 || status->commit_index < status->last_index) return;
@@ -458,19 +508,20 @@ static void cluster_status_came(void *context, const struct lockstep_result *res
 }
 
 /* Ask each node with its own client: a client with all endpoints would ask only one of them. */
-static int cluster_ask_all(struct local_cluster *cluster, struct lockstep_client **clients)
+static struct writable cluster_ask_all(struct local_cluster *cluster, struct lockstep_client **clients, char *why)
 {
-    struct writable writable = {.cluster = cluster, .leader = -1};
-    for (uint32_t i = 0; i < cluster->count; i++) {
+    struct writable writable = {.cluster = cluster, .leader = -1, .why = why};
+    for (uint32_t i = 0; writable.error == 0 && i < cluster->count; i++) {
         if (clients[i] == NULL) {
             struct lockstep_client_options options = {.size = sizeof options, .endpoints = cluster->nodes[i].client};
-            if (lockstep_client_open(&options, &clients[i], NULL, 0) != 0) continue;
+            writable.error = lockstep_client_open(&options, &clients[i], why, CLUSTER_WHY_BYTES_MAX);
+            if (writable.error != 0) break;
         }
         if (lockstep_status(clients[i], 300, cluster_status_came, &writable) != 0) continue;
         while (lockstep_client_running(clients[i]) > 0)
             if (lockstep_client_poll(clients[i], -1) != 0) break;
     }
-    return writable.leader;
+    return writable;
 }
 
 int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, uint32_t *ret_leader,
@@ -490,9 +541,11 @@ int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, ui
             rc = LOCKSTEP_EIO;
             break;
         }
-        int leader = cluster_ask_all(cluster, clients);
-        if (leader >= 0) {
-            *ret_leader = (uint32_t)leader;
+        struct writable writable = cluster_ask_all(cluster, clients, why);
+        if (writable.error != 0) {
+            rc = LOCKSTEP_EIO;
+        } else if (writable.leader >= 0) {
+            *ret_leader = (uint32_t)writable.leader;
             rc = 0;
         } else {
             (void)poll(NULL, 0, 10);

@@ -25,6 +25,7 @@ struct cluster_options {
     /* The first client port; peer ports are CLUSTER_PEER_PORTS above. 0 = not given: 7401, or the directory's ports. */
     uint32_t port;
     bool any_port;       /* for a new directory, choose free ports */
+    bool tls;            /* false = not given: plain text, or as the directory has it */
     const char *program; /* the name of this program, for messages */
 };
 
@@ -44,13 +45,14 @@ struct local_cluster {
     char machine[4096];
     const char *accept_machine;
     bool was_there; /* the directory already had a cluster */
+    bool tls;
     uint32_t count;
     struct cluster_node nodes[CLUSTER_NODES_MAX];
     char endpoints[CLUSTER_NODES_MAX * 32]; /* of all nodes, comma-separated, for a client */
 };
 
 /* Create the directory and its lockstep.toml, or read the existing file; check that the ports are free. Starts no
- * process.
+ * process. Sets or removes the variables of cli_tls_flags, so that this process's clients can connect.
  * why     on error `what: why; what to do`
  * EINVAL: the options are wrong or differ from the existing cluster · EEXIST: a port is in use · EIO, ENOMEM */
 int cluster_open(const struct cluster_options *options, struct local_cluster *ret, char why[CLUSTER_WHY_BYTES_MAX]);
@@ -70,7 +72,7 @@ int cluster_stop(struct local_cluster *cluster, int node, uint32_t timeout_ms);
 
 /* Poll until a leader has committed a block of its own term: from then on the cluster takes commands.
  * ret_leader  the leader's number
- * ETIMEDOUT · EIO: a node ended meanwhile; why has its last log line */
+ * ETIMEDOUT · EIO: a node ended meanwhile, and why has its last log line; or this process is refused as a client */
 int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, uint32_t *ret_leader,
                           char why[CLUSTER_WHY_BYTES_MAX]);
 

@@ -76,10 +76,18 @@ static int find_flag(const struct command *command, const char *name, size_t byt
     return -1;
 }
 
+/* The variable that this flag sets, or NULL. */
+static const char *find_tls_variable(const char *name, size_t bytes)
+{
+    for (const struct cli_tls_flag *flag = cli_tls_flags; flag < cli_tls_flags + CLI_TLS_FLAGS; flag++)
+        if (strlen(flag->name) == bytes && memcmp(flag->name, name, bytes) == 0) return flag->variable;
+    return NULL;
+}
+
 static int no_such_flag(const struct cli *cli, const char *given)
 {
     const struct command *command = cli->command;
-    const char *names[CLI_FLAGS_MAX + 4];
+    const char *names[CLI_FLAGS_MAX + 4 + CLI_TLS_FLAGS];
     int count = 0;
     for (; command->flags != NULL && command->flags[count].name != NULL; count++)
         names[count] = command->flags[count].name;
@@ -87,6 +95,7 @@ static int no_such_flag(const struct cli *cli, const char *given)
         bool talking = strcmp(common_names[i], "to") == 0 || strcmp(common_names[i], "timeout") == 0;
         if (command->talks || !talking) names[count++] = common_names[i];
     }
+    for (int i = 0; command->talks && i < CLI_TLS_FLAGS; i++) names[count++] = cli_tls_flags[i].name;
     char advice[128];
     int nearest = cli_nearest(given + strspn(given, "-"), names, count);
     if (nearest >= 0)
@@ -148,8 +157,10 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
     int flag = find_flag(command, name, bytes);
     bool is_output = IS("output"), is_to = command->talks && IS("to"), is_timeout = command->talks && IS("timeout");
 #undef IS
+    const char *variable = command->talks ? find_tls_variable(name, bytes) : NULL;
     bool is_override = flag < 0 && command->overrides && memchr(name, '.', bytes) != NULL;
-    if (flag < 0 && !is_output && !is_to && !is_timeout && !is_override) return no_such_flag(cli, given);
+    if (flag < 0 && !is_output && !is_to && !is_timeout && !is_override && variable == NULL)
+        return no_such_flag(cli, given);
     if (flag >= 0 && command->flags[flag].value == NULL) {
         if (equals != NULL) return cli_fail(cli, EXIT_USAGE, given, "", "this flag takes no value");
         cli->values[flag] = "";
@@ -161,6 +172,8 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
     if (is_timeout) return set_timeout(cli, value);
     if (is_to) {
         cli->to = value;
+    } else if (variable != NULL) {
+        if (setenv(variable, value, 1) != 0) return cli_fail(cli, EXIT_FAILED, given, "", "out of memory");
     } else if (flag >= 0) {
         cli->values[flag] = value;
     } else {

@@ -228,12 +228,12 @@ static void propose_send_lines(struct lines *lines, struct lockstep_stream *stre
 static bool in_vain(struct lines *lines, const struct lockstep_stream *stream, struct lockstep_client *client)
 {
     if (lines->sent > lines->answered || !has_line(lines) || lockstep_stream_room(stream) > 0) return false;
-    bool unreachable = lines->lost_error == LOCKSTEP_EUNREACHABLE;
+    bool is_shut_out = cli_is_shut_out(lines->lost_error);
     uint64_t timeout_ms = lines->cli->timeout_ms != 0 ? lines->cli->timeout_ms : LOCKSTEP_DEADLINE_MS_DEFAULT;
-    if (!unreachable && cli_now_ns() < lines->heard_ns + timeout_ms * 1000000) return false;
-    struct lockstep_result result = {.error = unreachable ? LOCKSTEP_EUNREACHABLE : LOCKSTEP_EUNAVAILABLE,
+    if (!is_shut_out && cli_now_ns() < lines->heard_ns + timeout_ms * 1000000) return false;
+    struct lockstep_result result = {.error = is_shut_out ? lines->lost_error : LOCKSTEP_EUNAVAILABLE,
                                      .fate = LOCKSTEP_NOT_APPENDED,
-                                     .text = unreachable ? lines->lost_text : lockstep_client_trouble(client)};
+                                     .text = is_shut_out ? lines->lost_text : lockstep_client_trouble(client)};
     if (result.text[0] == 0) result.text = "no leader was found in time";
     lines->exit_code = cli_fail_result(lines->cli, "propose", &result);
     return true;

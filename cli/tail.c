@@ -119,7 +119,7 @@ static int tail_print(struct follow *follow, struct lockstep_tail *tail)
 static int tail_by_memory(struct follow *follow)
 {
     const struct cli *cli = follow->cli;
-    char why[512];
+    char why[1024];
     struct lockstep_tail *tail;
     const struct lockstep_tail_options options = {.size = sizeof options,
                                                   .endpoint = cli->to,
@@ -127,9 +127,7 @@ static int tail_by_memory(struct follow *follow)
                                                   .from_position = follow->start.position,
                                                   .cluster_id = follow->start.cluster_id};
     int rc = lockstep_tail_open(&options, &tail, why, sizeof why);
-    if (rc == LOCKSTEP_EINVAL)
-        return cli_fail(cli, EXIT_USAGE, cli->to != NULL ? "--to" : "LOCKSTEP_ENDPOINTS", "", "%s", why);
-    if (rc != 0) return cli_fail(cli, EXIT_FAILED, "tail", "", "%s", why);
+    if (rc != 0) return cli_fail_open(cli, rc, why);
     rc = tail_print(follow, tail);
     lockstep_tail_close(tail);
     return rc;

@@ -40,6 +40,7 @@ struct work {
     struct entity_client *entities;
     struct lockstep_watch *watch; /* closed with the client */
     bool is_watching, has_seen_jobs;
+    bool is_denied; /* running programs may finish, but their results cannot be reported */
     uint64_t parallel, lease_ns, limit_ns;
     uint64_t jobs_left;  /* that may still be taken; 0 = the worker ends with its last task */
     uint64_t look_ns;    /* when the queue is looked at next */
@@ -62,6 +63,11 @@ static bool work_was_answered(struct work *work)
     bool is_broken = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EBARRED;
     bool is_cut_off = result->error != 0 && !is_broken;
     if (is_broken) work->entities->reply = word_of(result->text);
+    if (result->error == LOCKSTEP_EDENIED) { /* K2 */
+        if (!work->is_denied) work_give_up(work, cli_fail_result(work->cli, "work", result));
+        work->is_denied = true;
+        return false;
+    }
     if (is_cut_off && work->unanswered == 0) fprintf(stderr, "lockstep: work: still trying: %s\n", result->text);
     if (!is_cut_off && work->unanswered > 0) fputs("lockstep: work: the cluster answers again\n", stderr);
     work->unanswered = is_cut_off ? work->unanswered + 1 : 0;
@@ -174,10 +180,10 @@ static void task_keep(struct work *work, struct task *task)
 static bool task_advance(struct work *work, struct task *task, bool may_call)
 {
     work_program_advance(&task->program);
-    if (task->program.pid == 0) return may_call && task_report(work, task);
+    if (task->program.pid == 0) return work->is_denied || (may_call && task_report(work, task));
     if (cli_now_ns() - task->started_ns > work->limit_ns)
         work_program_kill(&task->program, "the program ran longer than --limit");
-    if (may_call && cli_now_ns() >= task->keep_ns) task_keep(work, task);
+    if (may_call && !work->is_denied && cli_now_ns() >= task->keep_ns) task_keep(work, task);
     return false;
 }
 

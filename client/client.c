@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "client/internal.h"
 
 uint64_t client_now_ns(void)
@@ -53,6 +54,16 @@ static void say_no_memory(size_t bytes, char *why, size_t why_room)
              bytes / 1024);
 }
 
+static int client_identify(struct lockstep_client *client, char *why, size_t why_room)
+{
+    struct lockstep_client_options *o = &client->options;
+    int rc = client_identity_open(&client->identity, (struct tls_files){o->ca, o->certificate, o->key});
+    o->ca = o->certificate = o->key = NULL; /* the strings belong to the caller */
+    if (rc == 0) rc = client_identity_read(&client->identity);
+    if (rc != 0) snprintf(why, why_room, "%s", rc == LOCKSTEP_ENOMEM ? lockstep_error_text(rc) : client->identity.why);
+    return rc;
+}
+
 int lockstep_client_open(const struct lockstep_client_options *options, struct lockstep_client **ret, char *why,
                          size_t why_room)
 {
@@ -82,6 +93,7 @@ int lockstep_client_open(const struct lockstep_client_options *options, struct l
     session_init(&client->session, client, NULL);
     int rc = add_listed(client, o->endpoints, why, why_room);
     o->endpoints = NULL; /* the string belongs to the caller; its content has been copied */
+    if (rc == 0) rc = client_identify(client, why, why_room);
     if (rc != 0) goto fail;
     rc = LOCKSTEP_ENOMEM;
     client->in = malloc(CLIENT_IO_BYTES);
@@ -122,6 +134,7 @@ void lockstep_client_close(struct lockstep_client *client)
     operation_free_all(client);
     pool_close(&client->pool);
     if (client->epoll_fd >= 0) close(client->epoll_fd);
+    client_identity_close(&client->identity);
     free(client->kept.reply);
     free(client->in);
     free(client);
@@ -206,14 +219,15 @@ uint32_t lockstep_client_running(const struct lockstep_client *client)
 
 const char *lockstep_client_trouble(struct lockstep_client *client)
 {
-    size_t at = 0;
+    const char *previous = "";
     client->trouble[0] = 0;
-    for (uint32_t i = 0; i < client->endpoint_count && at + 1 < sizeof client->trouble; i++) {
+    for (uint32_t i = 0; i < client->endpoint_count; i++) {
         const struct endpoint *e = &client->endpoints[i];
         if (e->cause[0] == 0) continue;
-        int n = snprintf(client->trouble + at, sizeof client->trouble - at, "%s%s: %s", at > 0 ? "; " : "", e->address,
-                         e->cause);
-        if (n > 0) at += (size_t)n;
+        bool repeats = e->handshake_failed && strcmp(e->cause, previous) == 0; /* these sentences are long */
+        text_append(client->trouble, sizeof client->trouble, "%s%s: %s", previous[0] != 0 ? "; " : "", e->address,
+                    repeats ? "the same" : e->cause);
+        previous = e->cause;
     }
     return client->trouble;
 }

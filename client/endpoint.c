@@ -2,13 +2,15 @@
 /* endpoint.c - addresses and connections. Each endpoint has at most one connection, dialled when an operation needs it.
  * Thread: the owner's. Owns: sockets, codecs, send buffers.
  * 1  A connection accepts calls only after the server's settings have arrived. So a port that belongs to another
- *    program is recognised before a command is sent there, and the command is certainly not appended.
+ *    program is recognised before a command is sent there, and the command is certainly not appended. A refusal of our
+ *    certificate also arrives before the settings (K1).
  * 2  If a dial takes long, the next endpoint is dialled as well. The first endpoint that is ready gets the calls.
  * 3  A connection that owes answers and has been silent for a second is avoided while another endpoint is
  *    ready, because the node may hang. Requests on it that may be repeated are sent elsewhere; the rest wait
  *    for their deadlines.
- * 4  Nothing here blocks: a separate thread looks up names. Each endpoint has at most one lookup. If a lookup takes
- *    longer than its dial, the next dial uses the result. */
+ * 4  Nothing here waits for the network: a separate thread looks up names. Each endpoint has at most one lookup. If a
+ *    lookup takes longer than its dial, the next dial uses the result. */
+#include <assert.h>
 #include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -19,7 +21,10 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "client/internal.h"
+
+static_assert((int)CLIENT_IO_BYTES >= TLS_SOCKET_ROOM_BYTES, "a read leaves no decrypted bytes behind");
 
 /* --- addresses --- */
 
@@ -97,7 +102,7 @@ int endpoint_add(struct lockstep_client *client, const char *address, bool liste
         snprintf(why, why_room, "endpoint '%s': more than %d endpoints", address, LOCKSTEP_ENDPOINTS_MAX);
         return listed ? LOCKSTEP_EINVAL : LOCKSTEP_EFULL;
     }
-    *endpoint = (struct endpoint){.client = client, .listed = listed, .fd = -1};
+    *endpoint = (struct endpoint){.client = client, .listed = listed, .socket.fd = -1};
     snprintf(endpoint->address, sizeof endpoint->address, "%s", address);
     *ret = endpoint;
     return 0;
@@ -139,6 +144,7 @@ static void call_end(void *owner, struct grpc_client_call *call, const struct gr
 void endpoint_drain(struct endpoint *endpoint)
 {
     endpoint->draining = true;
+    endpoint->client->fresh = true; /* streams and watches leave in the next turn */
     snprintf(endpoint->cause, sizeof endpoint->cause, "connection: the node is going away");
 }
 
@@ -158,7 +164,7 @@ static const struct grpc_client_ops codec_ops = {
 static void endpoint_watch(struct endpoint *endpoint, int operation, bool for_writing)
 {
     struct epoll_event event = {.events = EPOLLIN | (for_writing ? EPOLLOUT : 0u), .data.ptr = endpoint};
-    int rc = epoll_ctl(endpoint->client->epoll_fd, operation, endpoint->fd, &event);
+    int rc = epoll_ctl(endpoint->client->epoll_fd, operation, endpoint->socket.fd, &event);
     /* another error would mean that the descriptor is wrong */
     lk_assert(rc == 0 || errno == ENOMEM || errno == ENOSPC);
     endpoint->watched_for_writing = for_writing;
@@ -170,8 +176,9 @@ void endpoint_close(struct endpoint *endpoint)
     endpoint->codec = NULL;
     endpoint->state = ENDPOINT_IDLE;
     endpoint->draining = false;
-    if (endpoint->fd >= 0) close(endpoint->fd); /* close() also removes the socket from the epoll set */
-    endpoint->fd = -1;
+    tls_socket_close(&endpoint->socket);
+    if (endpoint->socket.fd >= 0) close(endpoint->socket.fd); /* close() also removes the socket from the epoll set */
+    endpoint->socket.fd = -1;
     free(endpoint->out);
     endpoint->out = NULL;
     endpoint->out_at = endpoint->out_end = 0;
@@ -182,7 +189,8 @@ void endpoint_close(struct endpoint *endpoint)
 void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cause, uint64_t now_ns)
 {
     bool dialled = endpoint->state != ENDPOINT_READY;
-    if (phase != NULL) snprintf(endpoint->cause, sizeof endpoint->cause, "%s: %.200s", phase, cause);
+    if (phase != NULL) snprintf(endpoint->cause, sizeof endpoint->cause, "%s: %.1000s", phase, cause);
+    endpoint->handshake_failed = false;
     if (dialled) {
         uint64_t pause_ms = (uint64_t)CLIENT_DIAL_BACKOFF_MS_MIN << (endpoint->failures < 8 ? endpoint->failures : 8);
         if (pause_ms > CLIENT_DIAL_BACKOFF_MS_MAX) pause_ms = CLIENT_DIAL_BACKOFF_MS_MAX;
@@ -193,6 +201,17 @@ void endpoint_fail(struct endpoint *endpoint, const char *phase, const char *cau
     endpoint_close(endpoint);
     struct lockstep_client *client = endpoint->client;
     if (&client->endpoints[client->current] == endpoint) endpoint_pass(endpoint, (struct grpc_text){NULL, 0});
+}
+
+/* Reading or writing has failed with this errno. */
+static void endpoint_broke(struct endpoint *endpoint, int error, uint64_t now_ns)
+{
+    const char *cause = tls_socket_error(&endpoint->socket, error), *files = endpoint->client->identity.why;
+    bool greeting = endpoint->state == ENDPOINT_GREETING, by_tls = error == EPROTO;
+    endpoint_fail(endpoint, by_tls ? "TLS" : greeting ? "connect" : "connection", cause, now_ns);
+    endpoint->handshake_failed = greeting && by_tls;
+    if (endpoint->handshake_failed && files[0] != 0)
+        text_append(endpoint->cause, sizeof endpoint->cause, "; our files have changed, but %s", files);
 }
 
 static void greet(struct endpoint *endpoint, uint64_t now_ns)
@@ -207,6 +226,10 @@ static void greet(struct endpoint *endpoint, uint64_t now_ns)
     int rc = endpoint->out == NULL ? LOCKSTEP_ENOMEM
                                    : grpc_client_open(&endpoint->client->pool, &limits, &codec_ops, endpoint,
                                                       endpoint->address, &endpoint->codec);
+    struct client_identity *identity = &endpoint->client->identity;
+    (void)client_identity_read(identity); /* K3: the files may have been renewed */
+    if (rc == 0)
+        rc = tls_socket_dial(&endpoint->socket, endpoint->socket.fd, identity->context, TLS_CLIENT_DIALS, NULL);
     if (rc != 0) {
         endpoint_fail(endpoint, "connect", lockstep_error_text(rc), now_ns);
         return;
@@ -223,14 +246,14 @@ static void connect_to(struct endpoint *endpoint, const struct addrinfo *list, u
     const struct addrinfo *to = list;
     for (uint32_t skip = endpoint->failures % count; skip > 0; skip--) to = to->ai_next;
     endpoint->state = ENDPOINT_DIALLING;
-    endpoint->fd = socket(to->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    int rc = endpoint->fd < 0 ? -1 : connect(endpoint->fd, to->ai_addr, to->ai_addrlen);
+    endpoint->socket.fd = socket(to->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+    int rc = endpoint->socket.fd < 0 ? -1 : connect(endpoint->socket.fd, to->ai_addr, to->ai_addrlen);
     if (rc != 0 && errno != EINPROGRESS) {
         endpoint_fail(endpoint, "connect", strerror(errno), now_ns);
         return;
     }
     int on = 1;
-    (void)setsockopt(endpoint->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+    (void)setsockopt(endpoint->socket.fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     endpoint_watch(endpoint, EPOLL_CTL_ADD, true);
 }
 
@@ -281,7 +304,7 @@ static void connected(struct endpoint *endpoint, uint64_t now_ns)
 {
     int cause = 0;
     socklen_t bytes = sizeof cause;
-    (void)getsockopt(endpoint->fd, SOL_SOCKET, SO_ERROR, &cause, &bytes);
+    (void)getsockopt(endpoint->socket.fd, SOL_SOCKET, SO_ERROR, &cause, &bytes);
     if (cause != 0)
         endpoint_fail(endpoint, "connect", strerror(cause), now_ns);
     else
@@ -303,13 +326,11 @@ static void read_socket(struct endpoint *endpoint, uint64_t now_ns)
 {
     struct lockstep_client *client = endpoint->client;
     bool greeting = endpoint->state == ENDPOINT_GREETING;
-    ssize_t n = recv(endpoint->fd, client->in, CLIENT_IO_BYTES, 0);
+    ssize_t n = tls_socket_receive(&endpoint->socket, client->in, CLIENT_IO_BYTES);
     if (n < 0 && (errno == EAGAIN || errno == EINTR)) return;
-    if (n <= 0) {
-        const char *cause = n == 0 ? "closed by the other side" : strerror(errno);
-        endpoint_fail(endpoint, greeting ? "connect" : "connection", cause, now_ns);
-        return;
-    }
+    if (n < 0) endpoint_broke(endpoint, errno, now_ns);
+    if (n == 0) endpoint_fail(endpoint, greeting ? "connect" : "connection", "closed by the other side", now_ns);
+    if (n <= 0) return;
     endpoint->heard_ns = now_ns;
     int rc = grpc_client_receive(endpoint->codec, client->in, (size_t)n);
     if (rc != 0) {
@@ -317,30 +338,37 @@ static void read_socket(struct endpoint *endpoint, uint64_t now_ns)
     } else if (greeting && grpc_client_greeted(endpoint->codec)) {
         endpoint->state = ENDPOINT_READY;
         endpoint->failures = 0;
+        endpoint->handshake_failed = false;
         endpoint->cause[0] = 0;
     }
 }
 
-void endpoint_write(struct endpoint *endpoint)
+/* Send until the codec is empty or the socket is full. Returns false, with errno, if the connection is broken. */
+static bool endpoint_send(struct endpoint *endpoint)
 {
-    if (endpoint->codec == NULL) return;
-    for (;;) {
+    if (tls_socket_flush(&endpoint->socket) != 0) return false;
+    while (tls_socket_is_ready(&endpoint->socket)) {
         if (endpoint->out_at == endpoint->out_end) {
             endpoint->out_at = 0;
             endpoint->out_end = grpc_client_send(endpoint->codec, endpoint->out, CLIENT_IO_BYTES);
             if (endpoint->out_end == 0) break;
         }
-        ssize_t n =
-            send(endpoint->fd, endpoint->out + endpoint->out_at, endpoint->out_end - endpoint->out_at, MSG_NOSIGNAL);
-        if (n < 0 && errno == EINTR) continue;
-        if (n < 0 && errno == EAGAIN) break;
-        if (n < 0) {
-            endpoint_fail(endpoint, "connection", strerror(errno), client_now_ns());
-            return;
-        }
+        const struct iovec rest = {endpoint->out + endpoint->out_at, endpoint->out_end - endpoint->out_at};
+        ssize_t n = tls_socket_send(&endpoint->socket, &rest, 1);
+        if (n < 0) return errno == EAGAIN || errno == EINTR;
         endpoint->out_at += (size_t)n;
     }
-    bool blocked = endpoint->out_at < endpoint->out_end;
+    return true;
+}
+
+void endpoint_write(struct endpoint *endpoint)
+{
+    if (endpoint->codec == NULL) return;
+    if (!endpoint_send(endpoint)) {
+        endpoint_broke(endpoint, errno, client_now_ns());
+        return;
+    }
+    bool blocked = endpoint->out_at < endpoint->out_end || tls_socket_has_output(&endpoint->socket);
     if (blocked != endpoint->watched_for_writing) endpoint_watch(endpoint, EPOLL_CTL_MOD, blocked);
 }
 
@@ -350,14 +378,14 @@ void endpoint_ready(struct endpoint *endpoint, uint32_t events)
         resolved(endpoint, client_now_ns());
         return;
     }
-    if (endpoint->fd < 0) return; /* a callback of an earlier event has closed the connection */
+    if (endpoint->socket.fd < 0) return; /* a callback of an earlier event has closed the connection */
     uint64_t now_ns = client_now_ns();
     if (endpoint->state == ENDPOINT_DIALLING) {
         if ((events & ~(uint32_t)EPOLLIN) != 0) connected(endpoint, now_ns);
         return;
     }
     if ((events & EPOLLOUT) != 0) endpoint_write(endpoint);
-    if (endpoint->fd >= 0 && (events & (EPOLLIN | EPOLLERR | EPOLLHUP)) != 0) read_socket(endpoint, now_ns);
+    if (endpoint->socket.fd >= 0 && (events & (EPOLLIN | EPOLLERR | EPOLLHUP)) != 0) read_socket(endpoint, now_ns);
 }
 
 /* --- choosing an endpoint --- */
@@ -465,6 +493,13 @@ uint64_t endpoint_all_failed_ns(const struct lockstep_client *client)
     return oldest_ns;
 }
 
+int endpoint_all_failed_error(const struct lockstep_client *client)
+{
+    for (uint32_t i = 0; i < client->endpoint_count; i++)
+        if (client->endpoints[i].listed && client->endpoints[i].handshake_failed) return LOCKSTEP_EHANDSHAKE;
+    return LOCKSTEP_EUNREACHABLE;
+}
+
 void endpoint_turn(struct endpoint *endpoint, uint64_t now_ns)
 {
     if (is_dialling(endpoint) && now_ns >= endpoint->dialled_ns + endpoint->client->dial_ms * CLIENT_MS_NS) {
@@ -481,6 +516,7 @@ void endpoint_turn(struct endpoint *endpoint, uint64_t now_ns)
 uint64_t endpoint_deadline_ns(const struct endpoint *endpoint)
 {
     if (is_dialling(endpoint)) return endpoint->dialled_ns + endpoint->client->dial_ms * CLIENT_MS_NS;
+    if (endpoint->codec != NULL && grpc_client_finished(endpoint->codec)) return 0;
     /* Bytes were queued since the last turn. */
     if (endpoint->codec != NULL && !endpoint->watched_for_writing && grpc_client_wants_write(endpoint->codec)) return 0;
     return UINT64_MAX;

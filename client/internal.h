@@ -2,6 +2,7 @@
 /* internal.h - declarations that the files of the client library share. This header is not installed.
  * client.c     open, close and poll; the descriptor and the timeout
  * endpoint.c   addresses and connections; chooses the endpoint for the next call
+ * identity.c   the files for TLS
  * resolve.c    looks up host names in a separate thread
  * session.c    sessions, and the numbers of commands
  * operation.c  a request with one answer: attempts, retries, deadlines, results
@@ -16,11 +17,13 @@
 #include <stdarg.h>
 #include <sys/socket.h>
 
+#include "client/identity.h"
 #include "client/resolve.h"
 #include "lockstep/client.h"
 #include "proto/grpc_client.h"
 #include "proto/pool.h"
 #include "proto/rpc.h"
+#include "proto/tls_socket.h"
 
 #define CLIENT_MS_NS 1000000ull
 
@@ -51,7 +54,7 @@ enum endpoint_state {
     ENDPOINT_IDLE,      /* -> RESOLVING [endpoint_dial] */
     ENDPOINT_RESOLVING, /* looks up a name -> DIALLING [connect_to] · IDLE [endpoint_fail] */
     ENDPOINT_DIALLING,  /* connect() runs -> GREETING [connected] · IDLE [endpoint_fail] */
-    ENDPOINT_GREETING,  /* waits for the server's settings -> READY [read_socket] · IDLE [endpoint_fail] */
+    ENDPOINT_GREETING,  /* the handshake, and the server's settings -> READY [read_socket] · IDLE [endpoint_fail] */
     ENDPOINT_READY,     /* accepts calls -> IDLE [endpoint_fail] */
 };
 
@@ -60,9 +63,10 @@ struct endpoint {
     char address[LOCKSTEP_ENDPOINT_BYTES_MAX]; /* HOST:PORT, as given */
     bool listed;                               /* given by the application. false = learnt from a redirect */
     enum endpoint_state state;
-    bool watched_for_writing; /* epoll reports when the socket can be written */
-    bool draining;            /* the server sent GOAWAY and accepts no new calls */
-    int fd;
+    bool watched_for_writing;  /* epoll reports when the socket can be written */
+    bool draining;             /* the server sent GOAWAY and accepts no new calls */
+    bool handshake_failed;     /* the last dial failed because of TLS */
+    struct tls_socket socket;  /* fd -1 = none */
     struct lookup *lookup;     /* the running lookup. In state IDLE: a lookup that took longer than its dial */
     struct grpc_client *codec; /* in states GREETING and READY */
     uint64_t dialled_ns;
@@ -73,7 +77,7 @@ struct endpoint {
     uint32_t failures;  /* failed dials in a row */
     uint8_t *out;       /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
     size_t out_at, out_end;
-    char cause[LOCKSTEP_TEXT_BYTES_MAX]; /* the current problem, for people. "" = none is known */
+    char cause[CLIENT_WHY_BYTES_MAX]; /* the current problem, for people. "" = none is known */
 };
 
 /* The user pointer of a codec's call points to this value. It is the first member of an operation, a stream and a watch. */
@@ -155,6 +159,7 @@ enum stream_state {
     STREAM_SEEKING, /* looks for the leader -> ASKING [stream_turn] */
     STREAM_ASKING,  /* a status operation is running -> OPEN, SEEKING [found] */
     STREAM_OPEN,    /* a ProposeStream call is running -> SEEKING [stream_call_end] */
+    STREAM_DENIED,  /* the client lacks the right; final [lose] */
 };
 
 struct stream_message {
@@ -192,10 +197,11 @@ struct lockstep_stream {
 
 struct lockstep_client {
     struct lockstep_client_options options;
+    struct client_identity identity;
     int epoll_fd;
     bool polling; /* lk_asserts that no callback calls lockstep_client_poll() */
     bool closing; /* accepts no new operations */
-    bool fresh;   /* an operation was queued since the last turn */
+    bool fresh;   /* an operation was queued, or a connection began to drain, since the last turn */
     bool told;    /* a callback ran during this poll: return soon, because the application may have its answer now */
     uint32_t dial_ms, quiet_ms; /* CLIENT_DIAL_MS and CLIENT_QUIET_MS; tests on slow computers use longer times */
     struct pool pool;
@@ -254,6 +260,8 @@ bool endpoint_is_quiet(const struct endpoint *endpoint, uint64_t now_ns, uint32_
 bool endpoint_any_hope(const struct lockstep_client *client);
 /* All listed endpoints have failed a dial since this time; 0 = some endpoint has not failed yet. */
 uint64_t endpoint_all_failed_ns(const struct lockstep_client *client);
+/* The error if no endpoint works: EHANDSHAKE if TLS is a cause, otherwise EUNREACHABLE. */
+int endpoint_all_failed_error(const struct lockstep_client *client);
 /* Give up a dial that takes too long, and close a connection that has finished. */
 void endpoint_turn(struct endpoint *endpoint, uint64_t now_ns);
 /* When endpoint_turn() or endpoint_write() must run next even if no socket event arrives; UINT64_MAX = never. */
@@ -280,6 +288,9 @@ bool client_may_be_forwarded(const struct lockstep_client *client);
  * Errors  EFULL, ETOOBIG, ECLOSED. Allocates while the number of running operations grows. */
 int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
                     struct operation **ret);
+/* Ask any node for its ids, its role, the leader and the members' addresses. Needs no right to monitor (K4). */
+int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
+                     void *context, struct operation **ret);
 /* End the operation without calling its callback. */
 void operation_drop(struct operation *operation);
 /* Send the waiting operations on the chosen endpoint. */

@@ -208,7 +208,7 @@ static void operation_end(struct operation *operation, const struct lockstep_res
 {
     operation_retire(operation);
     operation->client->told = true;
-    if (operation->rpc == RPC_STATUS && !operation->raw)
+    if ((operation->rpc == RPC_STATUS || operation->rpc == RPC_LOCATE) && !operation->raw)
         operation->callback.status(operation->context, result, status);
     else
         operation->callback.result(operation->context, result);
@@ -346,7 +346,7 @@ static void end_unreachable(struct lockstep_client *client)
     struct operation *operation;
     /* Search from the front each time: a callback may remove any operation, for example by closing a stream. */
     while ((operation = first_unsent(client, all_failed_ns)) != NULL)
-        end_failed(operation, LOCKSTEP_EUNREACHABLE, false, lockstep_client_trouble(client));
+        end_failed(operation, endpoint_all_failed_error(client), false, lockstep_client_trouble(client));
 }
 
 void operation_place(struct lockstep_client *client, uint64_t now_ns)
@@ -409,7 +409,7 @@ static void operation_deadline_passed(struct operation *operation)
         if (client->session.state == SESSION_OPEN) error = LOCKSTEP_EFULL; /* the session's window is full */
     }
     if (operation->may_be_applied) error = LOCKSTEP_ETIMEDOUT;
-    if (error == 0) error = LOCKSTEP_EUNREACHABLE;
+    if (error == 0) error = endpoint_all_failed_error(client);
     const char *trouble = lockstep_client_trouble(client);
     if (trouble[0] == 0) {
         snprintf(text, sizeof text, "no %s within %" PRIu32 " ms",
@@ -456,8 +456,9 @@ int attempt_error(enum grpc_status status)
     case GRPC_DEADLINE_EXCEEDED: return LOCKSTEP_ETIMEDOUT;
     case GRPC_ABORTED:
     case GRPC_CANCELLED: return LOCKSTEP_EUNKNOWN;
+    case GRPC_UNAUTHENTICATED: return LOCKSTEP_EHANDSHAKE; /* we sent plain text */
+    case GRPC_PERMISSION_DENIED: return LOCKSTEP_EDENIED;
     case GRPC_UNIMPLEMENTED:
-    case GRPC_PERMISSION_DENIED:
     case GRPC_INVALID_ARGUMENT: return LOCKSTEP_EINVAL;
     case GRPC_OUT_OF_RANGE: return LOCKSTEP_EWINDOW;
     case GRPC_NOT_FOUND: return LOCKSTEP_ENOTFOUND;
@@ -657,6 +658,7 @@ static int read_answer(const struct operation *operation, struct lockstep_result
     switch (operation->rpc) {
     case RPC_PROPOSE: return message_proposal_read(bytes, n, result);
     case RPC_QUERY: return message_query_read(bytes, n, result);
+    case RPC_LOCATE:
     case RPC_STATUS: return message_status_read(bytes, n, status);
     case RPC_TRANSFER: return message_transfer_read(bytes, n, result);
     case RPC_HEALTH_CHECK: return message_health_read(bytes, n, result);
@@ -716,6 +718,17 @@ int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *req
     operation->raw = true;
     operation->callback.result = callback;
     operation->context = context;
+    return 0;
+}
+
+int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
+                     void *context, struct operation **ret)
+{
+    /* In plain text Status needs no right, and the node may be of a build without Locate. */
+    int rc = operation_start(client, client->identity.context != NULL ? RPC_LOCATE : RPC_STATUS, 0, deadline_ms, ret);
+    if (rc != 0) return rc;
+    (*ret)->callback.status = callback;
+    (*ret)->context = context;
     return 0;
 }
 

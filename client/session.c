@@ -72,7 +72,7 @@ static void kept(void *context, const struct lockstep_result *result)
     if (result->error == 0) {
         session->touched_ns = client_now_ns();
         session->pause_ms = 0;
-    } else if (result->error == LOCKSTEP_ENOTFOUND) {
+    } else if (result->error == LOCKSTEP_ENOTFOUND || result->error == LOCKSTEP_EDENIED) {
         session_ended(session, session->id);
     } else {
         pause_session(session);

@@ -2,7 +2,7 @@
 /* stream.c - streams: many commands in a message, on a long call, answered in order.
  * Thread: the owner's. Owns: the ring of unanswered messages, and room for the results of a message.
  *
- *   SEEKING -> ASKING [stream_turn] -> OPEN [found] -> SEEKING [stream_call_end, stream_give_up]
+ *   SEEKING -> ASKING [stream_turn] -> OPEN [found] -> SEEKING [stream_call_end, stream_give_up, stream_leave_draining]
  *                                   -> SEEKING [found: this node does not lead]
  *
  * 1  Before a stream opens its call, it looks for the leader with a status request, because other nodes would refuse
@@ -96,7 +96,7 @@ static void fail_message(struct lockstep_stream *stream, int error, enum lockste
 }
 
 /* The call was lost: go back to SEEKING. Without a session, all unanswered messages end; in a session, only the
- * messages that are past their deadline. */
+ * messages that are past their deadline. K2: a denial ends all messages, and the stream does not try again. */
 static void lose(struct lockstep_stream *stream, int error, enum lockstep_fate fate, const char *text, bool at_once)
 {
     uint64_t now_ns = client_now_ns();
@@ -108,9 +108,10 @@ static void lose(struct lockstep_stream *stream, int error, enum lockstep_fate f
     stream->seek_ns = now_ns + stream->pause_ms * CLIENT_MS_NS;
     if (stream->state == STREAM_OPEN) endpoint_paid(stream->at, stream->sent_count);
     stream->sent_count = 0;
-    stream->state = STREAM_SEEKING;
+    stream->state = error == LOCKSTEP_EDENIED ? STREAM_DENIED : STREAM_SEEKING;
     stream->call = NULL;
-    while (stream->message_count > 0 && (!stream->in_session || message_at(stream, 0)->deadline_ns <= now_ns))
+    bool repeats = stream->in_session && stream->state != STREAM_DENIED;
+    while (stream->message_count > 0 && (!repeats || message_at(stream, 0)->deadline_ns <= now_ns))
         fail_message(stream, error, fate, text);
     stream->client->told = true;
     if (stream->options.lost != NULL) stream->options.lost(stream->options.context, error, text);
@@ -229,25 +230,33 @@ static bool stream_give_up(struct lockstep_stream *stream, uint64_t now_ns)
     return true;
 }
 
+/* K3: the endpoint can get a new connection only after all calls have left the old connection. */
+static void stream_leave_draining(struct lockstep_stream *stream)
+{
+    if (stream->state != STREAM_OPEN || !stream->at->draining || stream->sent_count > 0) return;
+    grpc_client_cancel(stream->call);
+    stream->call = NULL;
+    stream->state = STREAM_SEEKING;
+}
+
 void stream_turn(struct lockstep_stream *stream, uint64_t now_ns)
 {
+    if (stream->state == STREAM_DENIED) return;
     if (stream->in_session) session_turn(&stream->session, true, now_ns);
     if (stream_give_up(stream, now_ns)) return;
+    stream_leave_draining(stream);
     send_again(stream, now_ns);
     if (stream->state != STREAM_SEEKING || now_ns < stream->seek_ns) return;
-    struct operation *operation;
-    if (operation_start(stream->client, RPC_STATUS, 0, stream->options.deadline_ms, &operation) != 0) {
+    if (operation_locate(stream->client, stream->options.deadline_ms, found, stream, &stream->asking) != 0) {
         stream->seek_ns = now_ns + CLIENT_RETRY_MS_MIN * CLIENT_MS_NS; /* operations_max is reached */
         return;
     }
-    operation->callback.status = found;
-    operation->context = stream;
-    stream->asking = operation;
     stream->state = STREAM_ASKING;
 }
 
 uint64_t stream_deadline_ns(const struct lockstep_stream *stream)
 {
+    if (stream->state == STREAM_DENIED) return UINT64_MAX;
     uint64_t deadline_ns = stream->state == STREAM_SEEKING ? stream->seek_ns : UINT64_MAX;
     uint64_t session_ns = stream->in_session ? session_deadline_ns(&stream->session, true) : UINT64_MAX;
     if (session_ns < deadline_ns) deadline_ns = session_ns;
@@ -265,7 +274,7 @@ uint64_t stream_deadline_ns(const struct lockstep_stream *stream)
 static bool takes(const struct lockstep_stream *stream, uint32_t count)
 {
     if (stream->state != STREAM_OPEN || stream->sent_count < stream->message_count) return false;
-    if (stream->message_count == stream->options.messages_max) return false;
+    if (stream->at->draining || stream->message_count == stream->options.messages_max) return false;
     if (!stream->in_session) return true;
     return stream->session.state == SESSION_OPEN && stream->command_count + count <= stream->session.window;
 }
@@ -384,7 +393,12 @@ void stream_answer(struct lockstep_stream *stream, const uint8_t *bytes, size_t 
 void stream_refused(struct lockstep_stream *stream, int error, const char *text)
 {
     if (stream->state != STREAM_OPEN) return; /* without a call, the search for the leader reports the problem */
-    if (stream->options.lost != NULL) stream->options.lost(stream->options.context, error, text);
+    if (error == LOCKSTEP_EDENIED) {
+        grpc_client_cancel(stream->call);
+        lose(stream, error, LOCKSTEP_UNKNOWN, text, false);
+    } else if (stream->options.lost != NULL) {
+        stream->options.lost(stream->options.context, error, text);
+    }
 }
 
 void stream_call_end(struct lockstep_stream *stream, const struct grpc_client_result *result)

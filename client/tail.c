@@ -61,6 +61,7 @@ struct lockstep_tail {
     uint64_t find_deadline_ns; /* applies until the node was found the first time */
     bool found;                /* at least once */
 
+    struct client_identity identity; /* only the paths, for each new client */
     struct lockstep_client *client;
     /* knows_member: the ids are known, so no status request is needed (tail_open_member) */
     bool asked_status, knows_member;
@@ -78,7 +79,7 @@ struct lockstep_tail {
     uint8_t *packet; /* LOCAL_ANSWER_BYTES_MAX bytes */
     struct lockstep_tail_status status;
     int error;
-    char text[LOCKSTEP_TEXT_BYTES_MAX * 2];
+    char text[CLIENT_WHY_BYTES_MAX];
 };
 
 /* --- errors ------------------------------------------------------------------------------------------------------- */
@@ -175,7 +176,10 @@ static void tail_status_came(void *context, const struct lockstep_result *result
     tail->asked_status = false;
     if (result->error == LOCKSTEP_ECLOSED) return; /* the tail is being closed */
     if (result->error != 0 || status->cluster_id == 0) tail->patience_ns = 0;
-    if (result->error != 0) {
+    if (result->error == LOCKSTEP_EHANDSHAKE || result->error == LOCKSTEP_EDENIED) {
+        tail_say(tail, "%s", result->text);
+        tail_fail(tail, result->error);
+    } else if (result->error != 0) {
         tail_say(tail, "%s; is the node running, and is this its client address?", result->text);
         if (tail->found || result->error == LOCKSTEP_ETIMEDOUT || result->error == LOCKSTEP_EUNAVAILABLE)
             pause_then_look(tail);
@@ -202,8 +206,12 @@ static void tail_status_came(void *context, const struct lockstep_result *result
  * from the epoll set. */
 static int client_open(struct lockstep_tail *tail, char *why, size_t why_room)
 {
-    const struct lockstep_client_options options = {
-        .size = sizeof options, .endpoints = tail->endpoint, .no_session = true};
+    const struct lockstep_client_options options = {.size = sizeof options,
+                                                    .endpoints = tail->endpoint,
+                                                    .no_session = true,
+                                                    .ca = tail->identity.ca,
+                                                    .certificate = tail->identity.certificate,
+                                                    .key = tail->identity.key};
     struct epoll_event event = {.events = EPOLLIN};
     int rc = lockstep_client_open(&options, &tail->client, why, why_room);
     if (rc != 0) return rc;
@@ -214,14 +222,15 @@ static int client_open(struct lockstep_tail *tail, char *why, size_t why_room)
 
 static void tail_look(struct lockstep_tail *tail)
 {
-    char why[256] = "";
+    char why[CLIENT_WHY_BYTES_MAX] = "";
+    struct operation *asking;
     if (tail->knows_member) {
         tail_dial(tail);
         return;
     }
     if (!tail->asked_status) {
         int rc = tail->client != NULL ? 0 : client_open(tail, why, sizeof why);
-        if (rc == 0) rc = lockstep_status(tail->client, STATUS_MS, tail_status_came, tail);
+        if (rc == 0) rc = operation_locate(tail->client, STATUS_MS, tail_status_came, tail, &asking);
         if (rc != 0) {
             tail_say(tail, "%s: %s", tail->endpoint, why[0] != 0 ? why : lockstep_error_text(rc));
             tail_fail(tail, rc);
@@ -515,7 +524,8 @@ int lockstep_tail_open(const struct lockstep_tail_options *given, struct lockste
     tail->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
     if (tail_reader_open(&tail->reader, options.from_position) != 0 || tail->packet == NULL || tail->epoll_fd < 0)
         goto fail;
-    rc = endpoint_read(tail, options.endpoint, why, why_room);
+    rc = client_identity_open(&tail->identity, (struct tls_files){options.ca, options.certificate, options.key});
+    if (rc == 0) rc = endpoint_read(tail, options.endpoint, why, why_room);
     if (rc != 0) goto fail;
     rc = client_open(tail, why, why_room); /* already here, because the client checks the address */
     if (rc != 0) goto fail;
@@ -545,6 +555,7 @@ void lockstep_tail_close(struct lockstep_tail *tail)
     lockstep_client_close(tail->client);
     if (tail->epoll_fd >= 0) close(tail->epoll_fd);
     tail_reader_close(&tail->reader);
+    client_identity_close(&tail->identity);
     free(tail->packet);
     free(tail);
 }

@@ -90,7 +90,8 @@ static void watch_pause(struct lockstep_watch *watch, int error, const char *tex
     uint64_t now_ns = client_now_ns();
     bool has_tried_all = ++watch->failures > watch->client->endpoint_count;
     watch->due_ns = now_ns + (has_tried_all ? CLIENT_RETRY_MS_MAX : CLIENT_RETRY_MS_MIN) * CLIENT_MS_NS;
-    if (now_ns >= watch->give_up_ns) watch_finish(watch, error, text);
+    bool is_final = error == LOCKSTEP_EHANDSHAKE || error == LOCKSTEP_EDENIED; /* K1, K2 */
+    if (is_final || now_ns >= watch->give_up_ns) watch_finish(watch, error, text);
 }
 
 /* The member does not serve this watch: go to the next member. */
@@ -113,7 +114,8 @@ void watch_call_end(struct lockstep_watch *watch, const struct grpc_client_resul
         watch->gone = attempt;
     if (watch->gone_count >= watch->client->endpoint_count)
         watch_finish(watch, LOCKSTEP_EGONE, watch->gone.text);
-    else if (attempt.error == LOCKSTEP_ENOTFOUND || attempt.error == LOCKSTEP_EINVAL)
+    else if (attempt.error == LOCKSTEP_ENOTFOUND || attempt.error == LOCKSTEP_EINVAL ||
+             attempt.error == LOCKSTEP_EDENIED)
         watch_finish(watch, attempt.error, attempt.text);
     else
         watch_move(watch, LOCKSTEP_EUNAVAILABLE, attempt.text);
@@ -230,19 +232,16 @@ static void watch_found(void *context, const struct lockstep_result *result, con
 
 static void watch_seek(struct lockstep_watch *watch)
 {
-    int rc = operation_start(watch->client, RPC_STATUS, 0, watch->options.deadline_ms, &watch->asking);
-    if (rc != 0) {
-        watch_pause(watch, rc, lockstep_error_text(rc));
-        return;
-    }
-    watch->asking->callback.status = watch_found;
-    watch->asking->context = watch;
     watch->due_ns = UINT64_MAX;
+    int rc = operation_locate(watch->client, watch->options.deadline_ms, watch_found, watch, &watch->asking);
+    if (rc != 0) watch_pause(watch, rc, lockstep_error_text(rc));
 }
 
 void watches_turn(struct lockstep_client *client, uint64_t now_ns)
 {
     for (struct lockstep_watch *watch = client->watches; watch != NULL; watch = watch->next) {
+        if (watch->call != NULL && watch->at->draining) /* K3: let the connection end */
+            watch_move(watch, LOCKSTEP_EUNAVAILABLE, "the node ends this connection");
         if (now_ns < watch->due_ns) continue;
         if (watch->call != NULL)
             watch_move(watch, LOCKSTEP_ETIMEDOUT, "no response to the watch in time: the node hangs, or has no leader");

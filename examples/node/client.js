@@ -10,6 +10,7 @@ const fs = require('fs');
 const path = require('path');
 const grpc = require('@grpc/grpc-js');
 const loader = require('@grpc/proto-loader');
+const { Identity } = require('./identity');
 
 // The proto files are beside this file if the example was copied, and otherwise in lockstep's tree.
 const proto = ['proto', '../../proto'].map((folder) => path.join(__dirname, folder)).find(fs.existsSync);
@@ -25,6 +26,7 @@ const definition = loader.loadSync('lockstep/v1/lockstep.proto', {
 });
 const v1 = grpc.loadPackageDefinition(definition).lockstep.v1;
 
+const OPTIONS = { 'grpc.enable_retries': 0 }; // this client does its own retries
 const ATTEMPT = 2000; // milliseconds to wait for an answer before trying another node
 const SILENCE = 3000; // milliseconds after which a watch leaves a node that sends nothing
 const FINAL = [grpc.status.INVALID_ARGUMENT, grpc.status.UNIMPLEMENTED, grpc.status.OUT_OF_RANGE,
@@ -32,6 +34,8 @@ const FINAL = [grpc.status.INVALID_ARGUMENT, grpc.status.UNIMPLEMENTED, grpc.sta
 
 class NotApplied extends Error {} // the command was surely not applied, or the query was not answered
 class Skipped extends NotApplied {} // the command breaks the machine, so no replica applies it: do not send it again
+class HandshakeFailed extends NotApplied {} // no endpoint can be used, and TLS is a cause
+class Denied extends NotApplied {} // the name in the client's certificate lacks a right
 class OutcomeUnknown extends Error {} // timeout or end of session: the command may be applied, now or later
 class ReplyGone extends Error {} // the command was applied once, but the cluster no longer keeps the reply
 class Refused extends Error { // the machine refused the request with its own code
@@ -42,6 +46,9 @@ class Refused extends Error { // the machine refused the request with its own co
   }
 }
 
+const SHUT_OUT = { [grpc.status.PERMISSION_DENIED]: Denied,
+  [grpc.status.UNAUTHENTICATED]: HandshakeFailed }; // we sent plain text
+
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 class Gone extends Error { // no node keeps the next event of a watch: read the state anew, and begin another watch
@@ -49,6 +56,13 @@ class Gone extends Error { // no node keeps the next event of a watch: read the 
     super(`the events are no longer kept; the oldest position is ${oldest}`);
     this.oldest = String(oldest);
   }
+}
+
+class Attempts { // the result of the attempts to send one request so far
+  unsure = false; // an attempt may have been appended
+  lost = 0; // how many nodes were lost while they had the request
+  failed = new Map(); // endpoints that failed since the last connection, each with its problem with TLS, if any
+  why = 'no endpoint answers';
 }
 
 // Events for one `for await`, in order and each once. `bookmark` is the place behind the last event that was taken.
@@ -78,10 +92,10 @@ class Watch {
   }
 
   // Resolves to the next response of the running call, or of a new call to the next node; to nothing if that node fails.
-  async receive() {
+  async receive(attempts) {
     if (this.call === null) {
       const { endpoints } = this.client;
-      const stub = await this.client.connected(endpoints[this.attempts++ % endpoints.length], 1000);
+      const stub = await this.client.connected(endpoints[this.attempts++ % endpoints.length], 1000, attempts);
       if (stub === null || this.closed) return null;
       this.call = stub.Watch({ ...this.request, start: this.bookmark });
       this.responses = this.call[Symbol.asyncIterator]();
@@ -92,21 +106,23 @@ class Watch {
 
   // Resolves to the next response from any node; to null if the watch was closed.
   async response(end) {
-    let why = 'no endpoint answers';
+    const attempts = new Attempts();
     const oldest = []; // of the nodes that have refused the position; another node may keep more
     while (!this.closed) {
       try {
-        const response = await this.receive();
+        const response = await this.receive(attempts);
         if (response && response.events.length === 0) this.bookmark = response.next;
         if (response) return response;
       } catch (error) {
-        why = error.message;
+        if (error instanceof HandshakeFailed) throw error;
+        if (error.code in SHUT_OUT) throw new SHUT_OUT[error.code](error.details);
+        attempts.why = error.message;
         if (error.code === grpc.status.OUT_OF_RANGE) oldest.push(BigInt(error.metadata.get('lockstep-position')[0]));
-        else if (FINAL.includes(error.code)) throw new NotApplied(why);
+        else if (FINAL.includes(error.code)) throw new NotApplied(attempts.why);
       }
       this.call = null;
       if (oldest.length === this.client.endpoints.length) throw new Gone(oldest.reduce((a, b) => (a < b ? a : b)));
-      if (Date.now() >= end) throw new NotApplied(why);
+      if (Date.now() >= end) throw new NotApplied(attempts.why);
       await sleep(50);
     }
     return null;
@@ -115,11 +131,14 @@ class Watch {
 
 class Client {
   // endpoints: ['HOST:PORT', ...]; timeout: milliseconds for one call, everything included
-  constructor(endpoints, timeout = 10000) {
+  // files: the paths {ca, certificate, key} for TLS; else $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE, $LOCKSTEP_KEY
+  constructor(endpoints, timeout = 10000, files = {}) {
+    this.identity = new Identity(files);
     this.endpoints = endpoints;
     this.timeout = timeout;
     this.current = endpoints[0];
     this.stubs = new Map();
+    this.retired = []; // the stubs with the previous certificate, which may still carry calls
     this.watches = new Set();
     this.named = null; // the leader that a node named most recently
     this.forwards = false; // true if the leader is unreachable, so another node must forward requests
@@ -130,7 +149,7 @@ class Client {
   async propose(command) {
     const end = Date.now() + this.timeout;
     for (;;) {
-      const attempts = { unsure: false, why: 'no endpoint answers' };
+      const attempts = new Attempts();
       const { session, seq } = await this.number(end);
       try {
         const request = { command: Buffer.from(command), session: session.id, seq: String(seq) };
@@ -138,7 +157,7 @@ class Client {
         session.used = Date.now();
         return this.answer(response);
       } catch (error) {
-        if (error instanceof Refused || error instanceof Skipped) throw error;
+        if (error instanceof Refused || error instanceof NotApplied) throw error;
         if (error.code === grpc.status.ALREADY_EXISTS) throw new ReplyGone(attempts.why);
         if (error.code === grpc.status.NOT_FOUND) {
           this.ended(session);
@@ -157,13 +176,13 @@ class Client {
   // state at least as new, even on a node that lags. Throws NotApplied if the cluster was recovered or restored since
   // that answer, because earlier writes may be missing.
   async query(text, consistency = 'CONSISTENCY_LINEARIZABLE', maxStalenessMs = 0, after = {}) {
-    const attempts = { unsure: false, why: 'no endpoint answers' };
+    const attempts = new Attempts();
     try {
       const request = { query: Buffer.from(text), consistency, maxStalenessMs,
         minIndex: after.index, clusterId: after.clusterId }; // an index is valid in one cluster only
       return this.answer(await this.run('Query', request, Date.now() + this.timeout, attempts));
     } catch (error) {
-      throw error instanceof Refused ? error : new NotApplied(attempts.why);
+      throw error instanceof Refused || error instanceof NotApplied ? error : new NotApplied(attempts.why);
     }
   }
 
@@ -181,9 +200,9 @@ class Client {
     const session = await Promise.resolve(this.session).catch(() => null);
     if (session) {
       this.ended(session);
-      await this.run('CloseSession', { session: session.id }, Date.now() + 1000, {}).catch(() => {}); // or it expires
+      await this.run('CloseSession', { session: session.id }, Date.now() + 1000, new Attempts()).catch(() => {}); // or it expires
     }
-    for (const stub of this.stubs.values()) stub.close();
+    for (const stub of [...this.stubs.values(), ...this.retired]) stub.close();
   }
 
   answer(response) {
@@ -201,7 +220,7 @@ class Client {
         session = await opening;
       } catch (error) {
         if (this.session === opening) this.session = null;
-        throw new NotApplied(error.message);
+        throw error;
       }
       const [lowest] = session.running; // seqs are added in ascending order
       if (lowest === undefined || session.next - lowest < session.window) {
@@ -215,15 +234,15 @@ class Client {
 
   // Open a session. A retry may open two, which is harmless: the unused session expires.
   async open(end) {
-    const attempts = { unsure: false, why: 'no endpoint answers' };
-    const opened = await this.run('OpenSession', {}, end, attempts).catch(() => {
-      throw new Error(attempts.why);
+    const attempts = new Attempts();
+    const opened = await this.run('OpenSession', {}, end, attempts).catch((error) => {
+      throw error instanceof NotApplied ? error : new NotApplied(attempts.why);
     });
     const session = { id: opened.session, window: opened.window, next: 1, running: new Set(), waiting: [], used: Date.now() };
     const third = opened.expiryMs / 3;
     session.timer = setInterval(() => {
       if (Date.now() < session.used + third) return;
-      this.run('KeepAlive', { session: session.id }, Date.now() + third, {})
+      this.run('KeepAlive', { session: session.id }, Date.now() + third, new Attempts())
         .then(() => { session.used = Date.now(); }, () => {}); // the next propose notices the failure
     }, third / 4);
     session.timer.unref();
@@ -237,13 +256,42 @@ class Client {
     this.session = null;
   }
 
-  // Resolves to a stub with a ready channel, or to null. After a failure here, the request was surely not sent.
-  connected(endpoint, ms) {
-    if (!this.stubs.has(endpoint))
-      this.stubs.set(endpoint, new v1.Lockstep(endpoint, grpc.credentials.createInsecure(),
-        { 'grpc.enable_retries': 0 })); // this client does its own retries
+  renewed(ageMs) {
+    if (!this.identity.renew(ageMs)) return false;
+    for (const stub of this.retired) stub.close();
+    this.retired = [...this.stubs.values()];
+    this.stubs.clear();
+    return true;
+  }
+
+  // Resolves to a stub with a ready channel, or to null. A channel that has failed keeps dialling for the next attempt.
+  async dial(endpoint, end) {
+    if (!this.stubs.has(endpoint)) this.stubs.set(endpoint, this.identity.stub(v1.Lockstep, endpoint, OPTIONS));
     const stub = this.stubs.get(endpoint);
-    return new Promise((resolve) => stub.waitForReady(Date.now() + ms, (error) => resolve(error ? null : stub)));
+    const { IDLE, CONNECTING, READY } = grpc.connectivityState;
+    for (;;) {
+      const state = stub.getChannel().getConnectivityState(true);
+      if (state !== IDLE && state !== CONNECTING) return state === READY ? stub : null;
+      const late = await new Promise((resolve) => stub.getChannel().watchConnectivityState(state, end, resolve));
+      if (late) return null;
+    }
+  }
+
+  // Like dial(), but may throw HandshakeFailed. After a failure here, the request was surely not sent.
+  async connected(endpoint, ms, attempts) {
+    const end = Date.now() + ms;
+    this.renewed(1000);
+    const stub = await this.dial(endpoint, end);
+    if (stub || this.renewed(0)) {
+      attempts.failed.clear();
+      return stub;
+    }
+    const left = end - Date.now();
+    attempts.failed.set(endpoint, left > 0 && await this.identity.diagnose(endpoint, left));
+    const cause = [...attempts.failed].find(([, why]) => why)?.join(': TLS: ');
+    attempts.why = cause ?? `${endpoint}: cannot be reached`;
+    if (cause && this.endpoints.every((e) => attempts.failed.has(e)) && !attempts.unsure) throw new HandshakeFailed(cause);
+    return null;
   }
 
   // Switch to the named leader, or else to the next node. Does nothing if `from` is no longer the current node.
@@ -258,11 +306,11 @@ class Client {
     let pause = 10;
     while (Date.now() < end) {
       const endpoint = this.current;
-      const stub = await this.connected(endpoint, Math.min(1000, end - Date.now()));
+      const stub = await this.connected(endpoint, Math.min(1000, end - Date.now()), attempts);
       if (stub === null) {
-        attempts.why = `${endpoint}: cannot be reached`;
         if (endpoint === this.named) this.forwards = true;
         this.pass(endpoint);
+        await sleep(50);
         continue;
       }
       const metadata = new grpc.Metadata();
@@ -278,8 +326,9 @@ class Client {
       if (trailer('lockstep-outcome') !== 'not-appended') {
         attempts.unsure = true;
         const isLost = [grpc.status.UNAVAILABLE, grpc.status.ABORTED].includes(error.code);
-        if (isLost) attempts.lost = (attempts.lost || 0) + 1;
+        if (isLost) attempts.lost++;
       }
+      if (error.code in SHUT_OUT) throw attempts.unsure ? error : new SHUT_OUT[error.code](attempts.why);
       if (method === 'Query' && attempts.lost === 2) {
         attempts.why = 'two nodes were lost while they had this query: it may be what ends them';
         throw error;
@@ -298,4 +347,4 @@ class Client {
   }
 }
 
-module.exports = { Client, Gone, NotApplied, OutcomeUnknown, ReplyGone, Refused, Skipped };
+module.exports = { Client, Denied, Gone, HandshakeFailed, NotApplied, OutcomeUnknown, ReplyGone, Refused, Skipped };

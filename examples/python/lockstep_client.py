@@ -1,18 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
 """A small client of a lockstep cluster on grpcio: propose, query and watch, redirects followed, every command applied once.
 
-Copy this file into your project. You need python3-grpcio, python3-protobuf (Debian) and the stubs (see stubs.py).
+Copy this file and lockstep_tls.py into your project. You need python3-grpcio, python3-protobuf (Debian) and the stubs
+(see stubs.py).
 
 The client opens a session and numbers the commands. A command with an unknown outcome is resent with the same number to
 the current leader; the cluster applies the command once and repeats the first answer. So OutcomeUnknown is left for
 commands that have no answer at the timeout. Only the trailer `lockstep-outcome: not-appended` proves that an attempt is
 in no log. Use a client from one thread at a time. A background thread keeps the session alive."""
+import queue
 import threading
 import time
 
 import grpc
 
 import stubs
+from lockstep_tls import Identity
 
 pb, rpc = stubs.load()
 
@@ -30,6 +33,14 @@ class Error(Exception):
 
 class Skipped(Error):
     """The command breaks the machine, so no replica applies it. Do not send it again."""
+
+
+class HandshakeFailed(Error):
+    """No endpoint can be used, and TLS is a cause."""
+
+
+class Denied(Error):
+    """The name in the client's certificate lacks a right."""
 
 
 class OutcomeUnknown(Exception):
@@ -54,6 +65,10 @@ class Gone(Error):
     def __init__(self, oldest):
         super().__init__(f"the events are no longer kept; the oldest position is {oldest}")
         self.oldest = oldest
+
+
+SHUT_OUT = {grpc.StatusCode.PERMISSION_DENIED: Denied,
+            grpc.StatusCode.UNAUTHENTICATED: HandshakeFailed}  # we sent plain text
 
 
 class Watch:
@@ -86,11 +101,11 @@ class Watch:
             self.bookmark = response.next
             response = self._response(float("inf"))
 
-    def _receive(self):
+    def _receive(self, attempts):
         """Return the next response of the running call, or of a new call to the next node. None: that node has failed."""
         if self._call is None:
             endpoints = self._client.endpoints
-            channel = self._client._connected(endpoints[self._attempts % len(endpoints)], 1.0)
+            channel = self._client._connected(endpoints[self._attempts % len(endpoints)], 1.0, attempts)
             self._attempts += 1
             if channel is None:
                 return None
@@ -105,24 +120,26 @@ class Watch:
 
     def _response(self, end):
         """Return the next response from any node; None if the watch or its client was closed."""
-        why, oldest = "no endpoint answers", []
+        attempts, oldest = Attempts(), []
         while not (self._closed or self._client.closed.is_set()):
             try:
-                if response := self._receive():
+                if response := self._receive(attempts):
                     if not response.events:
                         self.bookmark = response.next
                     return response
             except grpc.RpcError as error:
-                why = error.details()
+                attempts.why = error.details()
                 if error.code() == grpc.StatusCode.OUT_OF_RANGE:  # another node may keep more
                     oldest.append(int(dict(error.trailing_metadata())["lockstep-position"]))
+                elif error.code() in SHUT_OUT:
+                    raise SHUT_OUT[error.code()](attempts.why) from error
                 elif error.code() in FINAL:
-                    raise Error(why) from error
+                    raise Error(attempts.why) from error
             self._call = None
             if len(oldest) == len(self._client.endpoints):
                 raise Gone(min(oldest))
             if time.monotonic() >= end:
-                raise Error(why)
+                raise Error(attempts.why)
             time.sleep(0.05)
         return None
 
@@ -133,16 +150,20 @@ class Attempts:
     def __init__(self):
         self.unsure = False  # an attempt may have been appended
         self.lost = 0  # how many nodes were lost while they had the request
+        self.failed = {}  # endpoints that failed since the last connection: the problem with TLS, or None
         self.why = "no endpoint answers"
 
 
 class Client:
-    def __init__(self, endpoints, timeout=10.0):
-        """endpoints: ["HOST:PORT", ...]; timeout: seconds for one call, everything included."""
+    def __init__(self, endpoints, timeout=10.0, ca=None, certificate=None, key=None):
+        """endpoints: ["HOST:PORT", ...]; timeout: seconds for one call, everything included. ca, certificate, key: paths
+        for TLS; None = $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE, $LOCKSTEP_KEY. Raises ValueError for unusable files."""
+        self.identity = Identity(ca, certificate, key)
         self.endpoints = list(endpoints)
         self.timeout = timeout
         self.current = self.endpoints[0]
         self.channels = {}
+        self.retired = {}  # the channels with the previous certificate, which may still carry calls
         self.session = None  # an OpenSessionResponse
         self.named = None  # the leader that a node named most recently
         self.forwards = False  # true if the leader is unreachable, so another node must forward requests
@@ -201,7 +222,7 @@ class Client:
             except (grpc.RpcError, Error, OutcomeUnknown):
                 pass  # the session will expire
         time.sleep(0.25)  # grpcio's channel watcher complains if the channel is closed within 0.2 s
-        for channel in list(self.channels.values()):
+        for channel in [*self.channels.values(), *self.retired.values()]:
             channel.close()
 
     @staticmethod
@@ -234,18 +255,41 @@ class Client:
             except (grpc.RpcError, Error, OutcomeUnknown):
                 pass  # the next propose notices the failure
 
-    def _connected(self, endpoint, seconds):
-        """Return a ready channel, or None. After a failure here, the request was surely not sent."""
-        if endpoint not in self.channels:
-            self.channels[endpoint] = grpc.insecure_channel(endpoint, options=OPTIONS)
-        ready = grpc.channel_ready_future(self.channels[endpoint])
+    def _renewed(self, age):
+        if renewed := self.identity.renew(age):
+            self.retired, self.channels = self.channels, {}
+        return renewed
+
+    def _dial(self, endpoint, seconds):
+        """Return a ready channel, or None. A channel that has failed keeps dialling for the next attempt."""
+        channel = self.channels.get(endpoint) or self.channels.setdefault(endpoint, self.identity.channel(endpoint, OPTIONS))
+        states, end = queue.SimpleQueue(), time.monotonic() + seconds
+        channel.subscribe(states.put, try_to_connect=True)
         try:
-            ready.result(timeout=seconds)
-            return self.channels[endpoint]
-        except grpc.FutureTimeoutError:
-            return None  # the channel keeps dialling for the next attempt
+            while (state := states.get(timeout=max(0, end - time.monotonic()))) != grpc.ChannelConnectivity.READY:
+                if state == grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+                    return None
+            return channel
+        except queue.Empty:
+            return None
         finally:
-            ready.cancel()
+            channel.unsubscribe(states.put)
+
+    def _connected(self, endpoint, seconds, attempts):
+        """Return a ready channel or None, or raise HandshakeFailed. After a failure here, the request was surely not sent."""
+        end = time.monotonic() + seconds
+        self._renewed(age=1.0)
+        channel = self._dial(endpoint, seconds)
+        if channel or self._renewed(age=0):
+            attempts.failed.clear()
+            return channel
+        left = end - time.monotonic()
+        attempts.failed[endpoint] = self.identity.diagnose(endpoint, left) if left > 0 else None
+        cause = next((f"{where}: TLS: {why}" for where, why in attempts.failed.items() if why), None)
+        attempts.why = cause or f"{endpoint}: cannot be reached"
+        if cause and attempts.failed.keys() >= set(self.endpoints) and not attempts.unsure:
+            raise HandshakeFailed(attempts.why)
+        return None
 
     def _pass(self, leader):
         """Switch to the named leader, or else to the next node."""
@@ -261,11 +305,11 @@ class Client:
         pause = 0.01
         while (left := end - time.monotonic()) > 0:
             endpoint = self.current
-            channel = self._connected(endpoint, min(1.0, left))
+            channel = self._connected(endpoint, min(1.0, left), attempts)
             if channel is None:
-                attempts.why = f"{endpoint}: cannot be reached"
                 self.forwards = self.forwards or endpoint == self.named
                 self._pass(None)
+                time.sleep(0.05)
                 continue
             try:
                 return getattr(rpc.LockstepStub(channel), method)(request, timeout=min(ATTEMPT, left),
@@ -280,6 +324,8 @@ class Client:
                 if trailers.get("lockstep-outcome") != "not-appended":
                     attempts.unsure = True
                     attempts.lost += error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.ABORTED)
+                if error.code() in SHUT_OUT:
+                    raise (OutcomeUnknown if attempts.unsure else SHUT_OUT[error.code()])(attempts.why) from error
                 if method == "Query" and attempts.lost == 2:
                     attempts.why = "two nodes were lost while they had this query: it may be what ends them"
                     raise

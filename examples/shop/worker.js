@@ -5,7 +5,7 @@
 const { randomInt } = require('crypto');
 const fs = require('fs/promises');
 const { setTimeout: sleep } = require('timers/promises');
-const { Client } = require('./client');
+const { Client, Denied, HandshakeFailed } = require('./client');
 
 // Do a job. Resolves to the answer as [message, fields], or to null. After an exception the job is tried again later.
 async function pay(job) {
@@ -44,9 +44,14 @@ async function attemptJob(client, job, handler) {
   console.log(job.entity, command, String((await client.propose(command)).reply));
 }
 
+// A job without an answer is offered again when its lease ends.
+function report(error) {
+  console.error(error.message);
+  if (error instanceof Denied || error instanceof HandshakeFailed) process.exit(1); // only an operator can help
+}
+
 // Do jobs for ever, up to `count` at a time. A job that takes longer than leaseMs is offered to another worker, too.
 async function work(client, queue, handler, { count = 64, leaseMs = 30000 } = {}) {
-  const report = (error) => console.error(error.message); // a job without an answer is offered again when its lease ends
   for (;;) {
     const jobs = await take(client, queue, count, leaseMs).catch(report) ?? [];
     await Promise.all(jobs.map((job) => attemptJob(client, job, handler).catch(report)));

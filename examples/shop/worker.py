@@ -8,7 +8,7 @@ import random
 import sys
 import time
 
-from lockstep_client import Client, Error, OutcomeUnknown, Refused, ReplyGone
+from lockstep_client import Client, Denied, Error, HandshakeFailed, OutcomeUnknown, Refused, ReplyGone
 
 Job = collections.namedtuple("Job", "id attempt entity message fields")
 TROUBLES = (Error, OutcomeUnknown, Refused, ReplyGone)
@@ -49,6 +49,8 @@ def work(client, queue, handler, lease_ms=30000):
                 while job := take(client, queue, lease_ms):
                     command = attempt_job(job, handler)
                     print(job.entity, command, client.propose(command.encode()).reply.decode(), flush=True)
+        except (Denied, HandshakeFailed) as error:  # only an operator can help
+            sys.exit(str(error))
         except TROUBLES as error:  # a job without an answer is offered again when its lease ends
             print(error, file=sys.stderr)
         time.sleep(0.2)

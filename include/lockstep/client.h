@@ -23,7 +23,7 @@
  * C3  stream-order: a stream has its own session. After the loss of its server, a stream sends all unanswered commands
  *     again, in order, to the new leader. Without a session, a stream repeats nothing, because later commands may be in
  *     the log already, and reports each unanswered command with its fate.
- * C4  named-cause: the text of a failure names the cause for each endpoint: resolve, connect, protocol, no leader.
+ * C4  named-cause: the text of a failure names the cause for each endpoint: resolve, connect, TLS, protocol, no leader.
  * C5  ended-session: the cluster ends a session after a minute without a command or a keep-alive, or when the
  *     cluster begins again. Commands that may have been applied in the ended session then fail with ENOTFOUND. The
  *     rest get a new session.
@@ -69,12 +69,17 @@ struct lockstep_client_options {
     uint32_t operations_max; /* how many operations may run at the same time. 0 = 65,536 */
     bool no_session;         /* open no sessions; the application may set session and seq of a proposal */
     size_t memory_bytes_max; /* for copies of commands and for connections. 0 = 256 MiB */
+    /* Paths of PEM files; they are read again for each connection. NULL = $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE,
+     * $LOCKSTEP_KEY; "" = none. Without any file, the client connects in plain text. An operation ends with EHANDSHAKE
+     * if no endpoint works and a handshake has failed, and with EDENIED if the certificate's name lacks a right. */
+    const char *ca, *certificate, *key;
 };
 
 /* Make a client. This call does not connect yet.
  * options  NULL = all defaults
  * why      on failure: the reason, for people. May be NULL
- * Errors   EINVAL: an endpoint is not HOST:PORT; ENOMEM: no memory, or no free file descriptor. Allocates. */
+ * Errors   EINVAL: an endpoint is not HOST:PORT; EHANDSHAKE: a file for TLS cannot be used; ENOMEM: no memory, or no
+ *          free file descriptor. Allocates. */
 int lockstep_client_open(const struct lockstep_client_options *options, struct lockstep_client **ret, char *why,
                          size_t why_room);
 
@@ -216,7 +221,7 @@ struct lockstep_stream_options {
     void (*answered)(void *context, uint64_t tag, const struct lockstep_result *results, uint32_t count);
     /* The stream lost the connection to the leader, or the cluster refused to open a session (called for every
      * refusal). The stream accepts no messages until both are there again, and retries without your help. text gives
-     * the reason. May be NULL. */
+     * the reason. Only EDENIED is final: all messages have ended, so close the stream. May be NULL. */
     void (*lost)(void *context, int error, const char *text);
 };
 
@@ -393,6 +398,7 @@ struct lockstep_tail_options {
     uint64_t from_position; /* of the first command wanted, from 1, or LOCKSTEP_TAIL_NOW */
     /* the cluster that from_position belongs to (C6). 0 = any, allowed only for a from_position up to 1 */
     uint64_t cluster_id;
+    const char *ca, *certificate, *key; /* for the client port, as in lockstep_client_options */
 };
 
 enum lockstep_command_kind {
@@ -515,6 +521,7 @@ struct lockstep_watch_options {
      * EGONE      no member that answers keeps the next event; the result's position is the oldest that is kept
      * ENOTFOUND  the position belongs to another cluster (C6)
      * EINVAL     the request was refused, or the member is too old for watches
+     * EDENIED, EHANDSHAKE  see lockstep_client_options
      * Before the first call of progress(), also the errors of a query that finds no member. */
     void (*ended)(void *context, const struct lockstep_result *result);
 };

@@ -89,6 +89,30 @@ static void fill_member(struct front *front, unsigned peer, Lockstep__V1__Member
     ret->lapped = status->members[peer].lapped;
 }
 
+/* K4: the part of the status that a client needs to find its way. */
+static void locate_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    (void)bytes, (void)n; /* StatusRequest has no fields */
+    struct front *front = call->connection->front;
+    const struct node_options *options = node_options_of(front->node);
+    Lockstep__V1__StatusResponse response = LOCKSTEP__V1__STATUS_RESPONSE__INIT;
+    Lockstep__V1__MemberStatus members[RAFT_MEMBERS_MAX], *member_pointers[RAFT_MEMBERS_MAX];
+    node_status_read(front->node, &front->status);
+    response.cluster_id = node_cluster_id(front->node);
+    response.member_id = front->status.identity.member_id;
+    response.role = response_text(role_text(&front->status));
+    response.members = member_pointers;
+    for (unsigned peer = 0; peer < options->member_count; peer++) {
+        if (options->members[peer].name[0] == 0) continue;
+        Lockstep__V1__MemberStatus *member = member_pointers[response.n_members++] = &members[peer];
+        lockstep__v1__member_status__init(member);
+        member->name = response_text(options->members[peer].name);
+        member->client = response_text(options->members[peer].client);
+        if (peer == front->status.leader_peer) response.leader_client = member->client;
+    }
+    call_respond(call, &response.base);
+}
+
 static void hash_bytes(struct lockstep_hash hash, uint8_t to[16])
 {
     for (int i = 0; i < 8; i++) {
@@ -239,5 +263,6 @@ void transfer_answered(struct front *front, struct work *work, int error)
         transfer_tell(call);
 }
 
+const struct method method_locate = {.message = locate_message};
 const struct method method_status = {.message = status_message};
 const struct method method_transfer = {.message = transfer_message};

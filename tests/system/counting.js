@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Counts with the client of examples/node until standard input ends: node counting.js CLIENT.js ENDPOINTS WORKERS
+// Counts with the client of examples/node until standard input ends: node counting.js CLIENT.js ENDPOINTS WORKERS [PAUSE_MS]
 // Each worker has a separate counter. Prints one line of JSON: the reply to every increment, by worker.
 'use strict';
 
@@ -19,6 +19,7 @@ async function worker(client, number) {
       errors.push(`${error.constructor.name}: ${error.message}`);
     }
     if (number === 0 && replies.length % 100 === 0) console.log(JSON.stringify({ done: replies.length }));
+    if (process.argv[5]) await new Promise((resolve) => setTimeout(resolve, Number(process.argv[5])));
   }
   return { replies, errors };
 }

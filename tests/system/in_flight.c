@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* in_flight.c - `in_flight ENDPOINTS` keeps 64 commands in flight through the client library: 32 calls, and 32 messages
- * of a stream. Prints "ready" when answers come. At the end of standard input it waits for all answers, and prints how
- * many commands were applied and the longest wait in ms. Any failure ends the program with exit code 1. */
+/* in_flight.c - `in_flight ENDPOINTS [CA CERTIFICATE KEY]` keeps 64 commands in flight through the client library: 32
+ * calls, and 32 messages of a stream. Prints "ready" when answers come. At the end of standard input it waits for all
+ * answers, and prints how many commands were applied and the longest wait in ms. Any failure ends the program with exit
+ * code 1. */
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
@@ -56,7 +57,12 @@ int main(int argc, char **argv)
     struct lockstep_client *client;
     struct lockstep_stream *stream;
     setlinebuf(stdout);
-    if (argc != 2 || lockstep_client_open(&options, &client, NULL, 0) != 0) return 2;
+    if (argc == 5) {
+        options.ca = argv[2];
+        options.certificate = argv[3];
+        options.key = argv[4];
+    }
+    if (argc < 2 || lockstep_client_open(&options, &client, NULL, 0) != 0) return 2;
     if (lockstep_stream_open(client, &messages, &stream) != 0) return 2;
     /* The pause between rounds leaves processor time to other tests. */
     while (poll(&(struct pollfd){.fd = 0, .events = POLLIN}, 1, ROUND_MS) == 0) {

@@ -38,6 +38,7 @@ if protoc.found() and grpc_python_plugin.found()
     'peer_tls': ['test_peer_tls.py', ['Hostile'], 300],
     'restart': ['test_restart.py', [], 300],
     'shared_memory': ['test_shared_memory.py', ['OfOneHost'], 300],
+    'tls_library': ['test_tls_clients.py', ['Library'], 300],
   }
   if get_option('b_sanitize') == 'none' # the remaining tests are too slow with sanitizers
     system_tests += {
@@ -77,6 +78,7 @@ if protoc.found() and grpc_python_plugin.found()
       'entities_guide': ['test_guide.py', [], 300],
       'entities_shop': ['test_shop.py', [], 400],
       'examples': ['test_examples.py', [], 300],
+      'tls_clients': ['test_tls_clients.py', ['Refusals', 'Renewal', 'Commands'], 400],
       'sessions': ['test_sessions.py', [], 400],
       'snapshot': ['test_snapshot.py', [], 400],
       'offline': ['test_offline.py', [], 300],

@@ -27,6 +27,11 @@ class Identity:
             context.load_cert_chain(self.certificate, self.key)
         return context
 
+    def environment(self):
+        """For the commands of lockstep and the clients of examples/."""
+        files = {"LOCKSTEP_CA": self.ca, "LOCKSTEP_CERTIFICATE": self.certificate, "LOCKSTEP_KEY": self.key}
+        return {name: str(file) for name, file in files.items() if file}
+
     def flags(self):
         """For the commands of lockstep."""
         return ["--ca", self.ca, *(["--certificate", self.certificate, "--key", self.key] if self.name else [])]

@@ -1,0 +1,48 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* identity.c - see identity.h. */
+#include "client/identity.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "lockstep/errors.h"
+
+static char *identity_path_copy(const char *given, const char *variable)
+{
+    const char *path = given != NULL ? given : getenv(variable);
+    return strdup(path != NULL ? path : "");
+}
+
+static const char *identity_path_or_null(const char *path)
+{
+    return path[0] != 0 ? path : NULL;
+}
+
+int client_identity_open(struct client_identity *identity, struct tls_files given)
+{
+    *identity = (struct client_identity){.ca = identity_path_copy(given.ca, "LOCKSTEP_CA"),
+                                         .certificate = identity_path_copy(given.certificate, "LOCKSTEP_CERTIFICATE"),
+                                         .key = identity_path_copy(given.key, "LOCKSTEP_KEY")};
+    return identity->ca != NULL && identity->certificate != NULL && identity->key != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+int client_identity_read(struct client_identity *identity)
+{
+    const struct tls_files files = {identity_path_or_null(identity->ca), identity_path_or_null(identity->certificate),
+                                    identity_path_or_null(identity->key)};
+    struct tls_context *context;
+    if (files.ca == NULL && files.certificate == NULL && files.key == NULL) return 0;
+    if (tls_context_open(&files, &context, identity->why) != 0) return LOCKSTEP_EHANDSHAKE;
+    tls_context_close(identity->context);
+    identity->context = context;
+    identity->why[0] = 0;
+    return 0;
+}
+
+void client_identity_close(struct client_identity *identity)
+{
+    tls_context_close(identity->context);
+    free(identity->key);
+    free(identity->certificate);
+    free(identity->ca);
+}

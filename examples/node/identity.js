@@ -1,0 +1,102 @@
+// SPDX-License-Identifier: Apache-2.0
+// TLS for client.js: reads the certificate files, and finds out why a handshake fails. grpc-js hides the cause, so
+// diagnose() repeats the handshake with the module tls.
+'use strict';
+
+const { X509Certificate } = require('crypto');
+const fs = require('fs');
+const net = require('net');
+const tls = require('tls');
+const { isDeepStrictEqual } = require('util');
+const grpc = require('@grpc/grpc-js');
+
+const PREFACE = 'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n';
+const CAUSES = { // by the end of OpenSSL's name for the error
+  WRONG_VERSION_NUMBER: 'the other end answered TLS with plain text; turn TLS on at both ends or at neither',
+  UNKNOWN_CA: "the other end does not trust the CA of our certificate ({}); make one with the cluster's CA",
+  CERTIFICATE_EXPIRED: "the other end refused our certificate ({}) as expired; renew it with 'lockstep cert'",
+  HANDSHAKE_FAILURE: 'the other end expects another cluster than our certificate names ({}); check the address',
+  BAD_CERTIFICATE: 'the other end refused our certificate ({}); check the clocks',
+  UNSUPPORTED_CERTIFICATE: "the other end refused our certificate ({}); make one with 'lockstep cert client'",
+};
+
+function describe(bytes) {
+  const { subjectAltName, validFrom, validTo } = new X509Certificate(bytes);
+  const name = subjectAltName?.match(/lockstep:[^,]*/)?.[0] ?? 'no lockstep name';
+  const date = (text) => `${new Date(text).toISOString().slice(0, 19).replace('T', ' ')} UTC`;
+  return `${name}, valid ${date(validFrom)} to ${date(validTo)}`;
+}
+
+function split(endpoint) {
+  const [, host, port] = endpoint.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];
+  return { host, port };
+}
+
+// The files of a client. A path that is not given comes from the environment. Without any file: plain text.
+class Identity {
+  constructor({ ca = process.env.LOCKSTEP_CA, certificate = process.env.LOCKSTEP_CERTIFICATE, key = process.env.LOCKSTEP_KEY }) {
+    if ((certificate || key) && !(ca && certificate && key))
+      throw new Error('TLS: a certificate needs its key and the CA; name all three files');
+    Object.assign(this, { ca, certificate, key, diagnoses: new Map() });
+    try {
+      this.read();
+    } catch (error) {
+      throw new Error(`TLS: ${ca}, ${certificate} and ${key} cannot be used: ${error.message}`);
+    }
+  }
+
+  read() {
+    this.readAt = performance.now();
+    const [ca, cert, key] = [this.ca, this.certificate, this.key].map((path) => (path ? fs.readFileSync(path) : undefined));
+    if (!ca || isDeepStrictEqual({ ca, cert, key }, this.content)) return false;
+    describe(ca); // throws if the file has no certificate, which createSecureContext() would accept
+    this.context = tls.createSecureContext({ ca, cert, key });
+    this.content = { ca, cert, key };
+    return true;
+  }
+
+  // Read the files if they were last read `ageMs` ago or earlier. Returns whether there is new content.
+  renew(ageMs) {
+    try {
+      return performance.now() >= this.readAt + ageMs && this.read();
+    } catch {
+      return false; // the files are half replaced, so the previous content stays
+    }
+  }
+
+  stub(Service, endpoint, options) {
+    if (!this.ca) return new Service(endpoint, grpc.credentials.createInsecure(), options);
+    // grpc-js would send an IP address as the server's name, which TLS forbids. The dialled host is still checked.
+    const { host } = split(endpoint);
+    const checkServerIdentity = (_, certificate) => tls.checkServerIdentity(host, certificate);
+    return new Service(endpoint, grpc.credentials.createFromSecureContext(this.context, { checkServerIdentity }),
+      net.isIP(host) ? { ...options, 'grpc.ssl_target_name_override': 'lockstep' } : options);
+  }
+
+  // Resolves to the reason why the handshake with this endpoint fails; to nothing if TLS is not the problem.
+  // All requests that wait for the endpoint share one handshake.
+  diagnose(endpoint, timeout) {
+    if (this.ca && !this.diagnoses.has(endpoint))
+      this.diagnoses.set(endpoint, this.shakeHands(endpoint, timeout).finally(() => this.diagnoses.delete(endpoint)));
+    return this.diagnoses.get(endpoint);
+  }
+
+  shakeHands(endpoint, timeout) {
+    const socket = tls.connect({ ...split(endpoint), timeout, secureContext: this.context, ALPNProtocols: ['h2'],
+      rejectUnauthorized: false }); // to see the refused certificate; no request uses this socket
+    return new Promise((resolve) => {
+      socket.on('secureConnect', () => { // in TLS 1.3, a refusal of our certificate arrives later, as an error
+        if (socket.authorized) return socket.write(PREFACE);
+        return resolve(`we do not trust the other end's certificate (${describe(socket.getPeerCertificate().raw)}) `
+          + `with the CA file ${this.ca}: ${socket.authorizationError}`);
+      });
+      socket.on('error', ({ code }) => {
+        const name = Object.keys(CAUSES).find((end) => code?.endsWith(end));
+        resolve(CAUSES[name]?.replace('{}', this.certificate ? describe(this.content.cert) : 'none'));
+      });
+      for (const event of ['data', 'timeout', 'close']) socket.on(event, () => resolve(null));
+    }).finally(() => socket.destroy());
+  }
+}
+
+module.exports = { Identity };

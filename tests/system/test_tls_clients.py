@@ -1,0 +1,241 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The rules K1 to K4 of docs/security.md, for the C library, the command line, and the clients of examples/."""
+import copy
+import json
+import pathlib
+import re
+import signal
+import subprocess
+import sys
+import threading
+import time
+from concurrent import futures
+
+from harness import node, process, settings
+from harness.case import Case, main, say
+from harness.cluster import STEADY
+from harness.tls import Authority
+from harness.waiting import until
+from test_cli import free_base
+from test_machine import build
+
+EXAMPLES = settings.SOURCE / "examples"
+sys.path.insert(0, str(EXAMPLES / "python"))
+import lockstep_client  # noqa: E402
+
+IN_FLIGHT = settings.BUILD / "tests" / "system" / "in_flight"
+DEAD = "127.0.0.1:1"
+FOR_EVER_S = 3600  # a client that retried until this deadline would hang its test
+DATE = r"20\d\d-\d\d-\d\d \d\d:\d\d:\d\d UTC"
+NODE_REFUSED = """
+const client = new (require('./client').Client)(process.argv[1].split(','), 3600000), began = Date.now();
+Promise.all(['propose', 'query', 'watch'].map((call) => client[call]('get a').then(
+  () => 'served', (error) => `${error.constructor.name}: ${error.message}`,
+))).then((texts) => { console.log(JSON.stringify([Date.now() - began, texts])); process.exit(); });
+"""
+
+
+def lockstep(identity, to, *words, stdin=b""):
+    return process.run([settings.PROGRAM, *words, "--to", to, "--timeout", f"{FOR_EVER_S}s", *(identity.flags() if identity else [])],
+                       settings.patience(60), stdin=stdin)
+
+
+def files(identity):
+    return [identity.ca, identity.certificate, identity.key] if identity else ["", "", ""]
+
+
+def expiry(identity):
+    out = process.run([settings.PROGRAM, "cert", "show", identity.certificate, "-o", "json"])[1]
+    return json.loads(out)["certificates"][0]["expires_s"]
+
+
+def sleep_until(moment):
+    time.sleep(max(0, moment - time.time()))
+
+
+def trusting(ca, identity):
+    changed = copy.copy(identity)
+    changed.ca = ca
+    return changed
+
+
+class ClientCase(Case):
+    def spawn(self, command, identity=None):
+        child = self.enterContext(subprocess.Popen(
+            process.dies_with_us(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+            bufsize=1, env=process.clean_environment(identity and identity.environment())))
+        self.addCleanup(process.end, child)
+        return child
+
+    def finish(self, child, code=0):
+        out = child.communicate(timeout=settings.patience(60))[0]
+        self.assertEqual(child.returncode, code, out)
+        return out
+
+    def succeed(self, *arguments, **options):
+        code, out, err = lockstep(*arguments, **options)
+        self.assertEqual(code, 0, err)
+        return out
+
+
+class Library(ClientCase):
+    def test_large_messages_pass_and_a_failed_handshake_is_reported(self):
+        cluster = self.cluster(nodes=1, tls=True)
+        to, value = cluster.start().settled().client_endpoint, "x" * 60000
+        self.succeed(cluster.identity, to, "propose", "-", stdin=f"put a {value}\n".encode() * 100)
+        self.assertEqual(self.succeed(cluster.identity, to, "query", "get a").strip(), value)
+        self.succeed(cluster.identity, to, "tail", "--from", "1", "--count", "1")
+        code, _, err = lockstep(Authority(cluster.directory / "other", "other").nobody, to, "status")
+        self.assertEqual(code, 4, err)
+
+
+class Refusals(ClientCase):
+    def check_c(self, identity, to, sentence, denied):
+        for words in (["propose", "get a"], ["propose", "-"], ["status"], ["watch", "a"], ["tail"]):
+            code, _, err = lockstep(identity, to.split(",")[-1] if words == ["tail"] else to, *words, stdin=b"get a\n")
+            self.assertRegex(err, sentence, words)
+            self.assertEqual(code, 5 if denied else 4, err)
+        say(err.strip())
+        self.assertRegex(self.spawn([IN_FLIGHT, to, *files(identity)]).stdout.readline(),
+                         f"^{'permission denied' if denied else 'the TLS handshake failed'}.*{sentence}")
+
+    def check_python(self, identity, to, sentence, error):
+        client, began = lockstep_client.Client(to.split(","), FOR_EVER_S, *files(identity)), time.monotonic()
+        for call in (client.propose, client.query, client.watch):
+            with self.assertRaisesRegex(getattr(lockstep_client, error), sentence) as caught:
+                call(b"get a")
+        say(f"python, three calls in {time.monotonic() - began:.2f} s: {caught.exception}")
+        client.close()
+
+    def check_node(self, identity, to, sentence, error):
+        code, out, err = process.run(["node", "-e", NODE_REFUSED, to], settings.patience(60), identity and identity.environment(),
+                                     node.example())
+        self.assertEqual((code, err), (0, ""))
+        ms, texts = json.loads(out)
+        for text in texts:
+            self.assertRegex(text, f"^{error}: .*{sentence}")
+        say(f"node, three calls in {ms} ms: {texts[0]}")
+
+    def test_every_client_names_each_cause_without_waiting_for_its_deadline(self):
+        cluster = self.cluster(nodes=1, tls=True)
+        ours, other = cluster.authority, Authority(cluster.directory / "other", cluster.name)
+        expired = cluster.grant("late", ["read", "write"], "--valid", "1s")
+        secure = cluster.start().settled().client_endpoint
+        plain = self.cluster(nodes=1, directory=cluster.directory / "plain").start().settled().client_endpoint
+        sleep_until(expiry(expired) + 1)
+        for cause, identity, to, sentence in [
+            ("wrong CA file", trusting(other.nobody.ca, cluster.identity), secure, "node.n1.*CA file"),
+            ("signed by another CA", trusting(ours.nobody.ca, other.client("eve")), secure, "does not trust.*client.eve"),
+            ("expired", expired, secure, f"client.late(?=.*expired).*{DATE}"),
+            ("another cluster", ours.client("guest", "--cluster", "elsewhere"), secure, "cluster.*elsewhere"),
+            ("no rights", ours.client("idle"), secure, "client idle lacks the right"),
+            ("plain text to TLS", None, secure, "requires TLS"),
+            ("TLS to plain text", cluster.identity, plain, "answered TLS with plain text"),
+        ]:
+            with self.subTest(cause):
+                denied = cause == "no rights"
+                self.check_c(identity, f"{DEAD},{to}", sentence, denied)
+                for check in (self.check_python, self.check_node):
+                    check(identity, f"{DEAD},{to}", sentence, "Denied" if denied else "HandshakeFailed")
+        with self.subTest("a host that the node's certificate does not name"):
+            for check in (self.check_python, self.check_node):
+                check(cluster.identity, secure.replace("127.0.0.1", "0.0.0.0"), "(mismatch|ALTNAME)", "HandshakeFailed")
+        with self.subTest("another endpoint works"):
+            for command in ([settings.PROGRAM, "propose", "put a 1", "--to"], ["node", node.example() / "example.js"],
+                            ["/usr/bin/python3", EXAMPLES / "python" / "example.py"]):
+                self.finish(self.spawn([*command, f"{plain},{secure}"], cluster.identity))
+
+
+class Renewal(ClientCase):
+    def count_in_python(self, identity, to, stopped):
+        client, count = lockstep_client.Client(to.split(","), 60, *files(identity)), 0
+        while not stopped.wait(0.05):
+            count += 1
+            self.assertEqual(int(client.propose(b"incr python 1").reply), count)
+        client.close()
+        return count
+
+    def test_no_call_fails_while_all_certificates_are_replaced_and_the_old_ones_expire(self):
+        client_js, short = node.example() / "client.js", ("--valid", f"{settings.patience(5):.0f}s")
+        cluster = self.cluster(tls=True, sections={**STEADY, "transport": {"shared_memory": "off"}})
+        cluster.grant("app", ["read", "write"])
+        cluster.start().settled()
+        for member in cluster.nodes:
+            cluster.authority.node(member.name, *short)
+            member.popen.send_signal(signal.SIGHUP)
+        app, to, stopped = cluster.authority.client("app", *short), ",".join(cluster.endpoints()), threading.Event()
+        old_expiry = expiry(app)
+        in_c = self.spawn([IN_FLIGHT, to, *files(app)])
+        in_node = self.spawn(["node", settings.SOURCE / "tests" / "system" / "counting.js", client_js, to, 2, 50], app)
+        unnumbered = self.spawn([settings.PROGRAM, "propose", "-", "--no-session", "--to", to], app)
+        watch = self.spawn([settings.PROGRAM, "watch", "last", "--count", "1", "--to", to], app)
+        in_python = self.enterContext(futures.ThreadPoolExecutor()).submit(self.count_in_python, app, to, stopped)
+        self.addCleanup(stopped.set)
+        self.assertEqual(in_c.stdout.readline(), "ready\n")
+        until(lambda: all(cluster.nodes[0].read(b"get " + key).code == 0 for key in (b"python", b"node0")),
+              settings.patience(30), "all clients count")
+
+        cluster.authority.client("app", "--new-key")
+        for member in cluster.nodes:
+            cluster.authority.node(member.name, "--new-key")
+        while time.time() < old_expiry + 5:  # nodes close the last old connections after 4 s
+            print("incr lines 1", file=unnumbered.stdin)
+            self.assertRegex(unnumbered.stdout.readline(), r"^\d+$")
+            time.sleep(0.01)
+
+        stopped.set()
+        self.succeed(app, to, "propose", "put last 1")
+        self.assertIn("last", self.finish(watch))
+        self.finish(unnumbered)
+        say("C: {} commands, the longest wait {} ms".format(*self.finish(in_c).split()))
+        say(f"python: {in_python.result()} commands")
+        for worker in json.loads(self.finish(in_node).splitlines()[-1])["workers"]:
+            self.assertEqual(worker, {"errors": [], "replies": list(range(1, len(worker["replies"]) + 1))})
+
+
+class Commands(ClientCase):
+    def test_read_and_write_suffice_for_all_work_and_a_denial_ends_a_worker(self):
+        cluster = self.cluster(tls=True, machine=build(EXAMPLES / "shop" / "order.c", pathlib.Path(self.directory, "order.so")))
+        app, reader = cluster.grant("app", ["read", "write"]), cluster.grant("reader", ["read"])
+        leader, to = cluster.start().settled(), ",".join(cluster.endpoints())
+        self.succeed(app, to, "ask", "order/1", "place", "customer=7", "cents=1")
+        watch = self.spawn([settings.PROGRAM, "watch", "order/", "--from", "1", "--to", leader.client_endpoint], reader)
+        self.assertIn("order/1", watch.stdout.readline())
+        reader.key.write_bytes(app.key.read_bytes())  # half replaced: the watch must keep its previous files
+        leader.kill()
+        self.succeed(app, to, "propose", "-", stdin=b'order/2 place {"customer":7,"cents":2}\n')
+        self.assertTrue(any("order/2" in line for line in watch.stdout), "the watch goes on at a member that it has learnt")
+        cluster.authority.client("reader", "--new-key")
+        work = ["work", "payments", "--drain", "--exec", "echo charged payment=1"]
+        for words in (work, ["propose", "-"], ["status"]):
+            code, _, err = lockstep(reader, to, *words, stdin=b"x\n")
+            self.assertEqual((code, err.count("lacks the right")), (5, 1), err)
+        self.assertEqual(self.succeed(app, to, *work).count("-> charged"), 2)
+
+    def test_local_prints_the_variables_that_a_shell_needs(self):
+        for flags in (["--tls", "--nodes", 1, "--port", free_base()], []):  # the directory remembers TLS
+            local = self.spawn([settings.PROGRAM, "local", "--dir", f"{self.directory}/it's here", *flags])
+            exports = filter(re.compile(" +export").match, local.stdout)
+            endpoints, identity, propose = next(exports), next(exports), f"{settings.PROGRAM} propose put a 1"
+            self.finish(self.spawn(["sh", "-c", endpoints + identity + propose]))
+            self.assertIn("requires TLS", self.finish(self.spawn(["sh", "-c", endpoints + propose]), 4))
+            local.terminate()
+            self.finish(local)
+
+    def test_bench_ignores_the_certificates_of_another_cluster(self):
+        stranger = Authority(f"{self.directory}/tls", "other").client("eve")
+        for flags in (["--tls"], []):
+            bench = self.spawn([settings.PROGRAM, "bench", "--local", 1, "--durability", "memory", "--inflight", 1, "--warmup", "0s",
+                                "--duration", "1s", "--dir", self.directory, "-o", "json", *flags], stranger)
+            self.assertEqual(json.loads(self.finish(bench))["tls"], bool(flags))
+
+    def test_unusable_files_are_an_error_of_usage(self):
+        for flags, sentence in ((["--ca", "absent.pem"], "absent.pem"), (["--key", "a.key"], "needs a CA file")):
+            for command in ("status", "tail", "bench"):
+                code, _, err = lockstep(None, DEAD, command, *flags)
+                self.assertRegex(err, f"^lockstep: TLS: .*{sentence}")
+                self.assertEqual(code, 2)
+
+
+if __name__ == "__main__":
+    main()
