@@ -243,8 +243,7 @@ size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n
 /* service.c */
 extern const struct grpc_conn_ops service_ops; /* owner: the connection */
 void service_tick(struct front *front, uint64_t now_ns);
-/* Whether this connection or its client has used up its share of the node's room for commands, which leaves room for other
- * clients. */
+/* Whether this connection's streams must wait, because the connection or its client has its share of the node's room. */
 bool has_its_share(const struct connection *connection);
 /* Register a request to the node and count it in the connection's share; the commands of a WORK_BATCH are counted
  * separately.

@@ -17,10 +17,14 @@ static const struct method *const methods[] = {RPCS(METHOD)};
 
 /* ---- work ---- */
 
+static bool connection_has_its_commands(const struct connection *connection)
+{
+    return connection->asked >= connection->front->options.proposals_max / FRONT_CONN_SHARE;
+}
+
 bool has_its_share(const struct connection *connection)
 {
-    return connection->asked >= connection->front->options.proposals_max / FRONT_CONN_SHARE ||
-           share_reached(connection, false) != SHARE_NONE;
+    return connection_has_its_commands(connection) || share_holds_streams(connection);
 }
 
 static bool is_query(enum work_kind kind)
@@ -38,7 +42,7 @@ uint32_t work_take(struct front *front, enum work_kind kind, struct call *call)
         connection->asked_queries++;
         connection->share->used[SHARE_QUERIES]++;
     } else if (kind != WORK_BATCH) {
-        if (has_its_share(connection)) return WORK_NONE;
+        if (connection_has_its_commands(connection)) return WORK_NONE;
         connection->asked++;
         connection->share->used[SHARE_COMMANDS]++;
     }
@@ -56,7 +60,7 @@ static uint64_t *work_bytes_used(const struct work *work)
 uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
 {
     struct front *front = call->connection->front;
-    enum share_kind reached = share_reached(call->connection, is_query(kind));
+    enum share_kind reached = share_reached(call->connection, is_query(kind), bytes);
     if (reached != SHARE_NONE) {
         call_fail_share(call, reached);
         return WORK_NONE;

@@ -60,16 +60,34 @@ uint64_t share_limit(const struct front *front, enum share_kind kind)
     return share_of(front, share_of(front, node_sessions(front->node)->sessions_max));
 }
 
-enum share_kind share_reached(const struct connection *connection, bool is_query)
+static bool share_forwards_reach(const struct connection *connection, uint64_t limit)
 {
-    const struct front *front = connection->front;
-    const uint64_t *used = connection->share->used, *limits = front->shares.limits;
+    const struct node *node = connection->front->node;
+    const uint64_t *used = connection->share->used;
+    return used[SHARE_COMMANDS] + used[SHARE_QUERIES] >= limit && node_leader(node) != node_options_of(node)->self;
+}
+
+enum share_kind share_reached(const struct connection *connection, bool is_query, size_t request_bytes)
+{
+    const uint64_t *used = connection->share->used, *limits = connection->front->shares.limits;
     enum share_kind count = is_query ? SHARE_QUERIES : SHARE_COMMANDS;
     enum share_kind bytes = is_query ? SHARE_QUERY_BYTES : SHARE_COMMAND_BYTES;
     if (used[count] >= limits[count]) return count;
-    if (used[bytes] >= limits[bytes]) return bytes;
-    if (used[SHARE_COMMANDS] + used[SHARE_QUERIES] < limits[SHARE_FORWARDS]) return SHARE_NONE;
-    return node_leader(front->node) != node_options_of(front->node)->self ? SHARE_FORWARDS : SHARE_NONE;
+    if (used[bytes] >= limits[bytes] && request_bytes > 0) return bytes;
+    return share_forwards_reach(connection, limits[SHARE_FORWARDS]) ? SHARE_FORWARDS : SHARE_NONE;
+}
+
+static uint64_t share_for_streams(uint64_t limit)
+{
+    return limit - limit / 8;
+}
+
+bool share_holds_streams(const struct connection *connection)
+{
+    const uint64_t *used = connection->share->used, *limits = connection->front->shares.limits;
+    return used[SHARE_COMMANDS] >= share_for_streams(limits[SHARE_COMMANDS]) ||
+           used[SHARE_COMMAND_BYTES] >= share_for_streams(limits[SHARE_COMMAND_BYTES]) ||
+           share_forwards_reach(connection, share_for_streams(limits[SHARE_FORWARDS]));
 }
 
 struct share_text share_refusal(const struct connection *connection, enum share_kind kind)

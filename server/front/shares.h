@@ -68,8 +68,10 @@ const char *share_name(const struct share *share);
 
 /* How much a client may use; UINT64_MAX = only the node's own limit applies. */
 uint64_t share_limit(const struct front *front, enum share_kind kind);
-/* The limit that forbids another command or query of the connection's client, or SHARE_NONE. */
-enum share_kind share_reached(const struct connection *connection, bool is_query);
+/* The limit that forbids another command or query of this size for the connection's client, or SHARE_NONE. */
+enum share_kind share_reached(const struct connection *connection, bool is_query, size_t request_bytes);
+/* Whether the client's streams must wait. They leave an eighth of the share to unary calls, which cannot wait. */
+bool share_holds_streams(const struct connection *connection);
 /* Count a refusal, and return a sentence that names the client and the limit. */
 struct share_text share_refusal(const struct connection *connection, enum share_kind kind);
 

@@ -98,6 +98,16 @@ START_TEST(a_stream_waits_for_its_share_which_a_closed_connection_still_uses)
 }
 END_TEST
 
+START_TEST(streams_leave_room_for_the_same_clients_unary_calls)
+{
+    set_up();
+    rig.front->shares.limits[SHARE_COMMANDS] = 8;
+    for (unsigned i = 0; i < 8; i++) ask(greedy, i, LOCKSTEP "ProposeStream");
+    ck_assert_uint_eq(ask(twin, 0, LOCKSTEP "Propose")->ends, 0);
+    rig_close(&rig);
+}
+END_TEST
+
 START_TEST(the_memory_of_a_clients_connections_has_a_common_limit)
 {
     set_up();
@@ -183,6 +193,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, a_limit_counts_all_connections_of_a_client_and_no_others, 0,
                         sizeof kinds / sizeof *kinds);
     tcase_add_loop_test(tests, a_stream_waits_for_its_share_which_a_closed_connection_still_uses, 0, 2);
+    tcase_add_test(tests, streams_leave_room_for_the_same_clients_unary_calls);
     tcase_add_test(tests, the_memory_of_a_clients_connections_has_a_common_limit);
     tcase_add_loop_test(tests, a_connection_over_the_share_replaces_only_an_idle_one_of_the_same_client, 0, 2);
     tcase_add_test(tests, a_full_table_closes_the_longest_idle_connection);
