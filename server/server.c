@@ -267,12 +267,10 @@ static int writers_check(const char *what, const char *path, char *why, size_t w
     struct stat about;
     if (stat(path, &about) != 0) return 0;
     if ((about.st_mode & S_IWOTH) == 0 && ((about.st_mode & S_IWGRP) == 0 || group_is_private(&about))) return 0;
-    if ((about.st_mode & S_ISVTX) != 0) /* like /tmp, which must stay as it is */
-        (void)snprintf(why, why_room, "%s %.400s: other users may write it; use a folder of your own inside it", what,
-                       path);
-    else
-        (void)snprintf(why, why_room, "%s %.400s: other users may write it; forbid that: chmod go-w %.400s", what, path,
-                       path);
+    bool is_public = (about.st_mode & S_ISVTX) != 0; /* like /tmp, which must stay as it is */
+    (void)snprintf(why, why_room, "%s %.400s: other users may write it; %s: chmod go-w %.400s", what, path,
+                   is_public ? "use a folder of your own, or if no other program uses this folder" : "forbid that",
+                   path);
     return LOCKSTEP_EINVAL;
 }
 

@@ -49,6 +49,7 @@ if protoc.found() and grpc_python_plugin.found()
       'pause': ['test_pause.py', [], 200],
       'links': ['test_links.py', [], 300],
       'leases': ['test_leases.py', [], 300],
+      'shares': ['test_shares.py', [], 300],
       'limits': ['test_limits.py', [], 200],
       'fault': ['test_fault.py', [], 300],
       'input': ['test_input.py', [], 300],

@@ -39,7 +39,7 @@ class NoExec(Case):
         cluster = self.cluster(nodes=1)
         node = cluster.nodes[0]
         node.data.mkdir()
-        mount("-t", "tmpfs", "-o", "noexec", "tmpfs", str(node.data))
+        mount("-t", "tmpfs", "-o", "mode=700,noexec", "tmpfs", str(node.data))
         self.addCleanup(subprocess.run, ["umount", "--lazy", str(node.data)], check=False)
         cluster.start()
         self.assertEqual(cluster.leader().client.propose(b"put a 1").code, 0)
@@ -141,7 +141,7 @@ class SmallDisks(Case):
         cluster = self.cluster(nodes=3, ring=8 << 20, journal=32 << 20, sections={"storage": {"snapshot_after": "512KiB"}})
         away = cluster["n2"]
         away.data.mkdir()
-        mount("-t", "tmpfs", "-o", "size=37m", "tmpfs", str(away.data))
+        mount("-t", "tmpfs", "-o", "mode=700,size=37m", "tmpfs", str(away.data))
         self.addCleanup(subprocess.run, ["umount", "--lazy", str(away.data)], check=False)
         cluster.start().leader().write(b"put a 1")
         cluster.wait_equal()
@@ -166,7 +166,7 @@ class SmallDisks(Case):
         cluster = self.cluster(nodes=1, ring=8 << 20, journal=32 << 20, sections={"storage": {"snapshot_after": "64MiB"}})
         [node] = cluster.nodes
         node.data.mkdir()
-        mount("-t", "tmpfs", "-o", "size=100m", "tmpfs", str(node.data))
+        mount("-t", "tmpfs", "-o", "mode=700,size=100m", "tmpfs", str(node.data))
         self.addCleanup(subprocess.run, ["umount", "--lazy", str(node.data)], check=False)
         cluster.start().leader()
         values = [self.random.randbytes(30000).hex().encode() for _ in range(8)]
@@ -189,7 +189,7 @@ class FullDisks(Case):
         for node in cluster.nodes:
             if node.name in small:
                 node.data.mkdir()
-                mount("-t", "tmpfs", "-o", "size=64m", "tmpfs", str(node.data))
+                mount("-t", "tmpfs", "-o", "mode=700,size=64m", "tmpfs", str(node.data))
                 self.addCleanup(subprocess.run, ["umount", "--lazy", str(node.data)], check=False)
         return cluster.start()
 
@@ -270,7 +270,7 @@ class FullDisks(Case):
         cluster = self.cluster(nodes=1, ring=8 << 20, journal=32 << 20)
         [node] = cluster.nodes
         node.data.mkdir()
-        mount("-t", "tmpfs", "-o", "size=1m", "tmpfs", str(node.data))
+        mount("-t", "tmpfs", "-o", "mode=700,size=1m", "tmpfs", str(node.data))
         self.addCleanup(subprocess.run, ["umount", "--lazy", str(node.data)], check=False)
         node.start()
         self.assertEqual(node.wait_exit(), 1, node.tail())
