@@ -78,6 +78,7 @@ struct report {
     uint32_t nodes;
     char machine[LOCKSTEP_NAME_BYTES_MAX];
     enum lockstep_durability durability;
+    char endpoints[LOCKSTEP_ENDPOINTS_MAX * LOCKSTEP_ENDPOINT_BYTES_MAX]; /* first the leader, if it answers */
     char file_system[32];
     uint64_t flush_ns; /* median fdatasync; 0 = unknown */
     uint64_t server_cpu_ns, client_cpu_ns;
@@ -290,10 +291,14 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
     memcpy(leader, status.leader_client, sizeof leader);
     if (leader[0] == 0)
         return cli_fail(cli, EXIT_NOT_READY, "bench", "'lockstep status' says what is missing", "there is no leader");
+    snprintf(r->endpoints, sizeof r->endpoints, "%s", endpoints);
     options.endpoints = leader;
     /* The leader's address cannot be used from here: go on without counters. */
     if (lockstep_client_open(&options, &client, why, sizeof why) != 0) return EXIT_OK;
-    if (lockstep_status_wait(client, 2000, &result, &status) == 0) *ret_counters = status.counters;
+    if (lockstep_status_wait(client, 2000, &result, &status) == 0) {
+        *ret_counters = status.counters;
+        snprintf(r->endpoints, sizeof r->endpoints, "%s,%s", leader, endpoints);
+    }
     lockstep_client_close(client);
     return EXIT_OK;
 }
@@ -324,7 +329,7 @@ static int run_against(const struct cli *cli, const char *endpoints, struct loca
                         "which command does the machine %s understand?", r->machine);
     const char *ca = getenv("LOCKSTEP_CA");
     r->tls = ca != NULL && ca[0] != 0;
-    r->options.endpoints = endpoints;
+    r->options.endpoints = r->endpoints;
     r->options.machine = r->machine;
     struct progress progress = {.cli = cli};
     struct cpu_mark mark = {.report = r, .cluster = cluster};

@@ -4,6 +4,7 @@ import copy
 import json
 import pathlib
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -210,6 +211,11 @@ class Commands(ClientCase):
         for words in (work, ["propose", "-"], ["status"]):
             code, _, err = lockstep(reader, to, *words, stdin=b"x\n")
             self.assertEqual((code, err.count("lacks the right")), (5, 1), err)
+        shop = shutil.copytree(EXAMPLES / "shop", cluster.directory / "shop")
+        (shop / "client.js").symlink_to(node.example() / "client.js")
+        for worker in (["node", "worker.js"], ["env", f"PYTHONPATH={EXAMPLES / 'python'}", "/usr/bin/python3", "worker.py"]):
+            code, _, err = process.run([*worker, to], settings.patience(60), reader.environment(), shop)
+            self.assertEqual((code, err.count('reader lacks the right "write"')), (1, 1), err)
         self.assertEqual(self.succeed(app, to, *work).count("-> charged"), 2)
 
     def test_local_prints_the_variables_that_a_shell_needs(self):
