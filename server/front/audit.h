@@ -6,11 +6,11 @@
 
 #include <limits.h>
 
-#include <protobuf-c/protobuf-c.h>
 #include <uv.h>
 
 #include "base/buffer.h"
 #include "proto/grpc.h"
+#include "proto/unpack.h"
 
 struct call;
 struct connection;

@@ -864,6 +864,7 @@ void front_close(struct front *front)
     front_stop(front);
     front->closing = true;
     while (front->connections != NULL) front_connection_close(front->connections);
+    audit_second(&front->audit); /* writes the last count of omitted refusals */
     uv_close((uv_handle_t *)&front->tick, on_front_handle_closed);
     uv_close((uv_handle_t *)&front->busy, on_front_handle_closed);
 }

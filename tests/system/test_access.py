@@ -88,6 +88,8 @@ class Access(Case):
     def test_tls_to_a_plain_port_is_explained_in_the_log(self):
         self.start(self.cluster(nodes=1))
         self.assertIn("wrong version number", self.curl("/livez"))
+        stranger = Authority(pathlib.Path(self.directory, "other"), "other").nobody
+        self.assertEqual(self.grpc_error(stranger).code(), grpc.StatusCode.UNAVAILABLE)
         self.logged("the other end began TLS, but this node has no [tls]")
 
     def test_an_operator_is_served_warned_and_audited(self):
@@ -116,12 +118,14 @@ class Access(Case):
         cluster.grant("brief", ["read", "write"])
         self.start(cluster)
         self.node.write(b"put a 0")
-        last_call = time.time() + 6
-        with Client(self.node.client_endpoint, identity=cluster.authority.client("brief", "--valid", "9s")) as client:
+        valid_until = int(time.time()) + 8
+        with Client(self.node.client_endpoint, identity=cluster.authority.client("brief", "--valid", "8s")) as client:
             watch = client.lockstep.Watch(pb.WatchRequest(), timeout=settings.patience(60))
-            while time.time() < last_call:  # GOAWAY comes at half time
-                client.propose(b"put a 1")
-                time.sleep(0.02)
+            with self.assertRaises(grpc.RpcError):
+                while time.time() < valid_until + settings.patience(30):  # with a GOAWAY at each half of the time
+                    client.propose(b"put a 1")
+                    time.sleep(0.02)
+            self.assertGreaterEqual(time.time(), valid_until)
             self.assertRaises(grpc.RpcError, list, watch)
             self.assertRegex(watch.details(), "client brief .* expired on")
         cluster.stop()

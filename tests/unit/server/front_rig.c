@@ -84,9 +84,11 @@ bool client_pump(struct client *client)
     static uint8_t bytes[65536];
     bool moved = false;
     if (client->fd < 0 || client->grpc == NULL) return false;
-    for (size_t n; (n = grpc_client_send(client->grpc, bytes, sizeof bytes)) > 0; moved = true)
+    for (size_t n;
+         tls_socket_is_ready(&client->socket) && (n = grpc_client_send(client->grpc, bytes, sizeof bytes)) > 0;
+         moved = true)
         for (size_t at = 0; at < n;) {
-            ssize_t sent = send(client->fd, bytes + at, n - at, MSG_NOSIGNAL);
+            ssize_t sent = tls_socket_send(&client->socket, &(struct iovec){bytes + at, n - at}, 1);
             if (sent < 0) { /* the socket is closed, or a test has filled it on purpose */
                 client->closed |= errno != EAGAIN;
                 return moved;
@@ -94,7 +96,7 @@ bool client_pump(struct client *client)
             at += (size_t)sent;
         }
     while (!client->deaf && !client->closed) {
-        ssize_t n = recv(client->fd, bytes, sizeof bytes, 0);
+        ssize_t n = tls_socket_receive(&client->socket, bytes, sizeof bytes);
         if (n < 0 && errno == EAGAIN) break;
         client->closed = n <= 0;
         if (n > 0) grpc_client_receive(client->grpc, bytes, (size_t)n);
@@ -196,6 +198,7 @@ struct client *client_open(struct rig *rig, unsigned index)
                                               .messages_bytes_max = 64 << 20};
     struct client *client = &rig->clients[index];
     client->fd = rig_connect(rig);
+    ck_assert_int_eq(tls_socket_dial(&client->socket, client->fd, rig->tls, TLS_CLIENT_DIALS, NULL), 0);
     ck_assert_int_eq(grpc_client_open(&rig->pool, &limits, &ops, client, rig->address, &client->grpc), 0);
     rig_settle(rig);
     return client;
@@ -206,6 +209,7 @@ void client_close(struct client *client)
     if (client->fd < 0) return;
     grpc_client_close(client->grpc);
     client->grpc = NULL;
+    tls_socket_close(&client->socket);
     close(client->fd);
     client->fd = -1;
 }

@@ -5,6 +5,7 @@
 #define LOCKSTEP_TESTS_UNIT_SERVER_FRONT_RIG_H
 
 #include "proto/grpc_client.h"
+#include "proto/tls_socket.h"
 #include "server/front/front.h"
 #include "tests/unit/server/fake_node.h"
 
@@ -26,6 +27,7 @@ struct client {
     int fd;      /* -1: none */
     bool closed; /* by the server */
     bool deaf;   /* does not read */
+    struct tls_socket socket;
     struct grpc_client *grpc;
     unsigned drains;
     struct client_call calls[CLIENT_CALLS_MAX];
@@ -37,6 +39,7 @@ struct rig {
     char address[32];
     int port;
     unsigned host;                /* new connections come from 127.0.0.1 + host */
+    struct tls_context *tls;      /* for new clients; NULL = plain text */
     struct front_options options; /* change between rig_init and rig_open */
     struct front *front;
     struct node node;

@@ -1,0 +1,328 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_front_access.c - handshakes, rights and the audit log of the client port (F1 to F8), with a fake node. */
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "proto/lockstep.pb-c.h"
+#include "server/front/front_internal.h"
+#include "tests/support/certificates.h"
+#include "tests/support/unit.h"
+#include "tests/unit/server/front_rig.h"
+
+#define WAIT_UNTIL(condition)                                                                                          \
+    for (int waits = 0; !(condition); rig_wait(&rig, 10)) ck_assert_msg(waits++ < 2000, "never true: %s", #condition)
+
+static struct rig rig;
+static struct certificates certificates;
+static struct tls_policy policy;
+static struct access_row ann;
+static struct access table = {.rows = &ann, .count = 1};
+static struct history *history;
+static unsigned lines_logged;
+
+static void log_count(void *context, enum node_log_level level, const char *part, const char *text)
+{
+    (void)context, (void)level, (void)text;
+    lines_logged += strcmp(part, "audit") == 0;
+}
+
+static void set_up(void)
+{
+    certificates_open(&certificates, "demo");
+    policy =
+        (struct tls_policy){.context = certificates_context(&certificates, HOLDER_NODE, "n1"), .clients = TLS_REQUIRE};
+    ann = (struct access_row){"ann", RIGHTS_ALL};
+    lines_logged = 0;
+    rig_init(&rig);
+    rig.tls = certificates_context(&certificates, HOLDER_CLIENT, "ann");
+    rig.options.tls = &policy;
+    rig.options.access = &table;
+    rig.options.audit_folder = certificates.folder;
+    rig.options.log = log_count;
+    rig.options.handshake_ns_max = rig.options.silence_ns_max = UINT64_MAX;
+    history = history_open(1 << 20);
+rig.node.status.identity.birth.cluster_id = 77;
+    rig.node.view = (struct node_watch_view){.history = history, .is_current = true};
+rig_open(&rig);
+}
+
+static void tear_down(void)
+{
+    rig_close(&rig);
+history_close(history);
+    tls_context_close(rig.tls);
+    tls_context_close(policy.context);
+    certificates_close(&certificates);
+}
+
+/* Make a unary call and wait for its end. request  NULL = empty */
+static const struct client_call *ask(struct client *client, enum rpc rpc, const ProtobufCMessage *request)
+{
+    uint8_t bytes[4096] = {0};
+    client_call(client, 0, rpc_path(rpc), bytes, request != NULL ? protobuf_c_message_pack(request, bytes) : 0, false);
+    for (; client->calls[0].ends == 0; client_pump(client)) {
+        ck_assert(!client->closed);
+        rig_turn(&rig);
+    }
+    return &client->calls[0];
+}
+
+static const char *path_of(const char *name)
+{
+    static char path[128];
+    snprintf(path, sizeof path, "%s/%s", certificates.folder, name);
+    return path;
+}
+
+static unsigned lines_with(const char *name, const char *words)
+{
+    char line[AUDIT_LINE_BYTES_MAX];
+    unsigned count = 0;
+    WAIT_UNTIL(buffer_count(&rig.front->audit.calls.writing) + buffer_count(&rig.front->audit.refusals.writing) == 0);
+    FILE *file = fopen(path_of(name), "r");
+    if (file == NULL) return 0;
+    while (fgets(line, sizeof line, file) != NULL) count += strstr(line, words) != NULL;
+    fclose(file);
+    return count;
+}
+
+/* --- handshakes --- */
+
+static int handshake_stall(unsigned host)
+{
+    rig.host = host;
+    int fd = rig_connect(&rig);
+    ck_assert_int_eq(send(fd, "\x16", 1, 0), 1);
+    rig.host = 0;
+    return fd;
+}
+
+START_TEST(stalled_handshakes_of_one_address_leave_room_for_others) /* F2 */
+{
+    int fds[2 * GATE_HANDSHAKES_MAX];
+    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) fds[i] = handshake_stall(1);
+    WAIT_UNTIL(rig.front->gate.handshakes >= GATE_HANDSHAKES_MAX / 2);
+    struct client *client = client_open(&rig, 0);
+    WAIT_UNTIL(tls_socket_is_ready(&client->socket));
+    ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
+    ck_assert_uint_eq(rig.front->gate.handshakes, GATE_HANDSHAKES_MAX / 2);
+    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) close(fds[i]);
+    WAIT_UNTIL(rig.front->connection_count == 1);
+    ck_assert_uint_eq(rig.front->gate.handshakes, 0);
+}
+END_TEST
+
+START_TEST(the_65th_handshake_waits_until_another_is_late) /* F2 */
+{
+    int fds[GATE_HANDSHAKES_MAX];
+    for (unsigned i = 0; i < GATE_HANDSHAKES_MAX; i++) fds[i] = handshake_stall(1 + i);
+    WAIT_UNTIL(rig.front->gate.handshakes == GATE_HANDSHAKES_MAX);
+    struct client *client = client_open(&rig, 0);
+    WAIT_UNTIL(!TAILQ_EMPTY(&rig.front->gate.waiting));
+    ck_assert(!tls_socket_is_ready(&client->socket));
+    rig.front->options.handshake_ns_max = 1;
+    for (; rig.front->counters.handshakes_failed == 0; rig_turn(&rig)) usleep(10000);
+    rig.front->options.handshake_ns_max = UINT64_MAX;
+    ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
+    ck_assert_uint_gt(lines_with("refusals.log", "did not finish the handshake in time"), 0);
+    for (unsigned i = 0; i < GATE_HANDSHAKES_MAX; i++) close(fds[i]);
+}
+END_TEST
+
+/* --- rights --- */
+
+START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
+{
+    static const char *const needs[] = {[RPC_PROPOSE] = "write",
+                                        [RPC_PROPOSE_STREAM] = "write",
+                                        [RPC_OPEN_SESSION] = "write",
+                                        [RPC_KEEP_ALIVE] = "write",
+                                        [RPC_CLOSE_SESSION] = "write",
+                                        [RPC_QUERY] = "read",
+                                        [RPC_WATCH] = "read",
+                                        [RPC_OUTCOME] = "read",
+                                        [RPC_TRANSFER] = "operate",
+                                        [RPC_CHANGE_MEMBER] = "operate",
+                                        [RPC_CHANGE_MACHINE] = "operate",
+                                        [RPC_RECOVER] = "recover",
+                                        [RPC_STATUS] = "monitor",
+                                        [RPC_DESCRIBE_MACHINE] = "monitor",
+                                        [RPC_HEALTH_CHECK] = "monitor",
+                                        [RPC_HEALTH_WATCH] = "monitor",
+                                        [RPC_REFLECTION] = "monitor",
+                                        [RPC_REFLECTION_ALPHA] = "monitor"};
+    const char *granted = access_right_name(ann.rights = 1u << _i);
+    struct client *client = client_open(&rig, 0);
+    for (enum rpc rpc = 0; rpc < sizeof needs / sizeof *needs; rpc++) {
+        char sentence[64];
+        struct client_call *call = &client->calls[rpc];
+        uint32_t open = rig.front->call_count;
+        ck_assert_int_eq(grpc_client_start(client->grpc, rpc_path(rpc), 0, NULL, 0, call, &call->call), 0);
+        WAIT_UNTIL(call->ends > 0 || rig.front->call_count > open);
+        ck_assert_msg((call->ends == 0) == (strcmp(needs[rpc], granted) == 0), "%s with %s", rpc_path(rpc), granted);
+        if (call->ends == 0) continue;
+        snprintf(sentence, sizeof sentence, "client ann lacks the right \"%s\"", needs[rpc]);
+        ck_assert_int_eq(call->status, GRPC_PERMISSION_DENIED);
+        ck_assert_ptr_nonnull(strstr(call->message, sentence));
+        ck_assert_str_eq(call->outcome, "not-appended");
+    }
+}
+END_TEST
+
+START_TEST(plain_text_has_rights_only_while_it_is_accepted) /* F4 */
+{
+    struct client *named = client_open(&rig, 0);
+    tls_context_close(rig.tls);
+    rig.tls = NULL;
+    struct client *plain = client_open(&rig, 1);
+    ck_assert_int_eq(ask(plain, RPC_STATUS, NULL)->status, GRPC_UNAUTHENTICATED);
+    policy.clients = TLS_ACCEPT;
+    ann.rights = 0;
+    ck_assert_int_eq(ask(plain, RPC_STATUS, NULL)->status, GRPC_OK);
+    ck_assert_ptr_nonnull(memmem(plain->calls[0].last, CLIENT_LAST_BYTES, "have all rights", 15));
+    ck_assert_int_eq(ask(named, RPC_STATUS, NULL)->status, GRPC_PERMISSION_DENIED);
+    ck_assert_int_eq(rig_metric(&rig, "client_plain_connections"), 1);
+    rig.front->options.silence_ns_max = 1;
+    WAIT_UNTIL(named->closed); /* a client without rights may not stay */
+    ck_assert(!plain->closed);
+}
+END_TEST
+
+START_TEST(a_lost_right_ends_only_the_open_calls_that_need_it) /* F5 */
+{
+    static const uint8_t one_command[] = {0x0a, 3, 0x0a, 1, 'x'};
+    struct client *client = client_open(&rig, 0);
+    client_call(client, 0, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
+    client_call(client, 1, rpc_path(RPC_WATCH), "", 0, false);
+    client_call(client, 2, rpc_path(RPC_PROPOSE_STREAM), one_command, sizeof one_command, true);
+    WAIT_UNTIL(rig.node.asked_count == 1);
+    ann.rights = RIGHT_MONITOR;
+    table.generation++;
+    WAIT_UNTIL(client->calls[1].ends + client->calls[2].ends == 2);
+    ck_assert_uint_eq(client->calls[0].ends, 0);
+    ck_assert_int_eq(client->calls[1].status, GRPC_PERMISSION_DENIED);
+    ck_assert_int_eq(client->calls[2].status, GRPC_PERMISSION_DENIED);
+    ck_assert_str_eq(client->calls[2].outcome, "");
+    fake_answer(&rig.node, 1, 0);
+}
+END_TEST
+
+START_TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6 */
+{
+    struct certificates next;
+    struct client *client = client_open(&rig, 0);
+    client_call(client, 1, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
+    WAIT_UNTIL(client->calls[1].messages == 1);
+    certificates_open(&next, "demo");
+    tls_context_close(policy.context);
+    policy.context = certificates_context(&next, HOLDER_NODE, "n1");
+    certificates_close(&next);
+    client->deaf = true; /* so that the next call crosses the GOAWAY */
+    WAIT_UNTIL(rig.front->connections->pass.invalid_seconds > 0);
+    client->deaf = false;
+    ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
+    ck_assert_uint_eq(client->drains, 1);
+    WAIT_UNTIL(client->closed);
+    ck_assert_int_eq(client->calls[1].status, GRPC_UNAVAILABLE);
+    ck_assert_ptr_nonnull(strstr(client->calls[1].message, "no longer in our CA file"));
+}
+END_TEST
+
+START_TEST(a_client_is_asked_to_leave_before_its_certificate_expires) /* F6 */
+{
+    const int64_t expires_s = time(NULL) + 3600;
+    certificates_add(&certificates,
+                     (struct certificate_request){.kind = HOLDER_CLIENT, .name = "ann", .expires_s = expires_s});
+    tls_context_close(rig.tls);
+    rig.tls = certificates_context(&certificates, HOLDER_CLIENT, "ann");
+    struct client *client = client_open(&rig, 0);
+    ask(client, RPC_STATUS, NULL);
+    ck_assert_int_eq(rig.front->connections->pass.renew_s, expires_s - 600);
+    rig.front->connections->pass.renew_s -= 3000;
+    WAIT_UNTIL(client->drains == 1);
+}
+END_TEST
+
+/* --- audit --- */
+
+START_TEST(a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator) /* F8 */
+{
+    struct client *client = client_open(&rig, 0);
+    ann.rights = RIGHT_RECOVER;
+    for (int i = 0; i < 4 * AUDIT_REFUSALS_BURST; i++) ask(client, RPC_TRANSFER, NULL);
+    ask(client, RPC_RECOVER, NULL);
+    WAIT_UNTIL(lines_with("refusals.log", "\"omitted\":") > 0);
+    ck_assert_uint_lt(lines_with("refusals.log", "PERMISSION_DENIED"), 2 * AUDIT_REFUSALS_BURST);
+    ck_assert_uint_eq(lines_with("audit.log", ""), 1);
+    ck_assert_uint_eq(lines_with("audit.log", "Recover"), 1);
+}
+END_TEST
+
+START_TEST(an_operator_who_hangs_up_is_recorded) /* F7 */
+{
+    client_call(client_open(&rig, 0), 0, rpc_path(RPC_TRANSFER), "\n\003\xff\"\n", 5, false);
+    WAIT_UNTIL(rig.node.asked_count == 1);
+    client_close(&rig.clients[0]);
+    WAIT_UNTIL(rig.front->call_count == 0);
+    ck_assert_uint_eq(lines_with("audit.log", "{\"target\":\"\\u00ff\\\"\\u000a\"},\"outcome\":\"CANCELLED\""), 1);
+}
+END_TEST
+
+START_TEST(a_polled_action_gets_a_first_and_a_last_line_and_a_full_file_is_rotated) /* F7 */
+{
+    Lockstep__V1__ChangeMachineRequest request = LOCKSTEP__V1__CHANGE_MACHINE_REQUEST__INIT;
+    request.action = LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_SKIP;
+    request.position = 7;
+    struct client *client = client_open(&rig, 0);
+    for (int i = 0; i < 5; i++) ask(client, RPC_CHANGE_MACHINE, &request.base);
+    ck_assert_uint_eq(lines_with("audit.log", "{\"action\":\"MACHINE_ACTION_SKIP\",\"position\":\"7\"}"), 1);
+    ck_assert_int_eq(truncate(path_of("audit.log"), AUDIT_FILE_BYTES_MAX), 0);
+    rig.node.machine_result.done = true;
+    ask(client, RPC_CHANGE_MACHINE, &request.base);
+    ck_assert_uint_eq(lines_with("audit.log", "\"result\":{\"done\":\"true\"}"), 1);
+    ck_assert_uint_eq(lines_with("audit.log.1", "SKIP"), 1);
+}
+END_TEST
+
+START_TEST(a_hanging_audit_file_stops_only_operators_and_loses_no_line) /* F7 */
+{
+    char name[2000] = "";
+    unsigned served = 0;
+    Lockstep__V1__RecoverRequest request = LOCKSTEP__V1__RECOVER_REQUEST__INIT;
+    request.cluster = memset(name, 'x', sizeof name - 1);
+    ck_assert_int_eq(mkfifo(path_of("audit.log"), 0600), 0); /* blocks the writer, and cannot be flushed */
+    struct client *client = client_open(&rig, 0);
+    while (ask(client, RPC_RECOVER, &request.base)->status != GRPC_RESOURCE_EXHAUSTED)
+        ck_assert_uint_lt(served++, 2000);
+    ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
+    int reader = open(path_of("audit.log"), O_RDWR);
+    ck_assert_int_eq(unlink(path_of("audit.log")), 0);
+    unsigned written = lines_with("audit.log", "xxx...\"}");
+    ck_assert_uint_eq(written + lines_logged, served);
+    close(reader);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, set_up, tear_down);
+    tcase_add_test(tests, stalled_handshakes_of_one_address_leave_room_for_others);
+    tcase_add_test(tests, the_65th_handshake_waits_until_another_is_late);
+    tcase_add_loop_test(tests, each_rpc_needs_exactly_its_right_before_any_message, 0, 5);
+    tcase_add_test(tests, plain_text_has_rights_only_while_it_is_accepted);
+    tcase_add_test(tests, a_lost_right_ends_only_the_open_calls_that_need_it);
+    tcase_add_test(tests, a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed);
+    tcase_add_test(tests, a_client_is_asked_to_leave_before_its_certificate_expires);
+    tcase_add_test(tests, a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator);
+    tcase_add_test(tests, an_operator_who_hangs_up_is_recorded);
+    tcase_add_test(tests, a_polled_action_gets_a_first_and_a_last_line_and_a_full_file_is_rotated);
+    tcase_add_test(tests, a_hanging_audit_file_stops_only_operators_and_loses_no_line);
+}
+
+int main(void)
+{
+    return unit_main("front access", add);
+}
