@@ -44,15 +44,15 @@ static void set_up(void)
     rig.options.log = log_count;
     rig.options.handshake_ns_max = rig.options.silence_ns_max = UINT64_MAX;
     history = history_open(1 << 20);
-rig.node.status.identity.birth.cluster_id = 77;
+    rig.node.status.identity.birth.cluster_id = 77;
     rig.node.view = (struct node_watch_view){.history = history, .is_current = true};
-rig_open(&rig);
+    rig_open(&rig);
 }
 
 static void tear_down(void)
 {
     rig_close(&rig);
-history_close(history);
+    history_close(history);
     tls_context_close(rig.tls);
     tls_context_close(policy.context);
     certificates_close(&certificates);
@@ -63,8 +63,8 @@ static const struct client_call *ask(struct client *client, enum rpc rpc, const 
 {
     uint8_t bytes[4096] = {0};
     client_call(client, 0, rpc_path(rpc), bytes, request != NULL ? protobuf_c_message_pack(request, bytes) : 0, false);
-    for (; client->calls[0].ends == 0; client_pump(client)) {
-        ck_assert(!client->closed);
+    for (time_t end_s = time(NULL) + 30; client->calls[0].ends == 0; client_pump(client)) {
+        if (time(NULL) > end_s) ck_abort_msg("no answer to %s", rpc_path(rpc));
         rig_turn(&rig);
     }
     return &client->calls[0];
@@ -252,7 +252,8 @@ START_TEST(a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator) /* F
 {
     struct client *client = client_open(&rig, 0);
     ann.rights = RIGHT_RECOVER;
-    for (int i = 0; i < 4 * AUDIT_REFUSALS_BURST; i++) ask(client, RPC_TRANSFER, NULL);
+    for (int i = 0; i < 4 * AUDIT_REFUSALS_BURST; i++)
+        ck_assert_int_eq(ask(client, RPC_CHANGE_MACHINE, NULL)->status, GRPC_PERMISSION_DENIED);
     ask(client, RPC_RECOVER, NULL);
     WAIT_UNTIL(lines_with("refusals.log", "\"omitted\":") > 0);
     ck_assert_uint_lt(lines_with("refusals.log", "PERMISSION_DENIED"), 2 * AUDIT_REFUSALS_BURST);
