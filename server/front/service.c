@@ -70,6 +70,7 @@ uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
         call_fail(call, LOCKSTEP_EFULL, "the request");
         return WORK_NONE;
     }
+    share_note_request(call->connection);
     front->works[work].bytes = bytes;
     *work_bytes_used(&front->works[work]) += bytes;
     return work;

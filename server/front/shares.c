@@ -12,6 +12,7 @@
 
 enum {
     SHARE_QUANTUM_NS = 250000,
+    SHARE_ASKING_NS = 1000 * FRONT_MS,
     /* A longer visit means that the thread was not running, which is not the client's fault. */
     SHARE_DEBT_NS_MAX = 10 * FRONT_MS,
 };
@@ -77,6 +78,21 @@ enum share_kind share_reached(const struct connection *connection, bool is_query
     return share_forwards_reach(connection, limits[SHARE_FORWARDS]) ? SHARE_FORWARDS : SHARE_NONE;
 }
 
+void share_note_request(const struct connection *connection)
+{
+    struct shares *all = &connection->front->shares;
+    if (all->asker != connection->share) all->others_until_ns = all->asker_until_ns;
+    all->asker = connection->share;
+    all->asker_until_ns = front_now_ns(connection->front) + SHARE_ASKING_NS;
+}
+
+static bool share_others_ask(const struct connection *connection)
+{
+    const struct shares *all = &connection->front->shares;
+    return front_now_ns(connection->front) <
+           (all->asker == connection->share ? all->others_until_ns : all->asker_until_ns);
+}
+
 static uint64_t share_for_streams(uint64_t limit)
 {
     return limit - limit / 8;
@@ -85,6 +101,7 @@ static uint64_t share_for_streams(uint64_t limit)
 bool share_holds_streams(const struct connection *connection)
 {
     const uint64_t *used = connection->share->used, *limits = connection->front->shares.limits;
+    if (used[SHARE_COMMANDS] > limits[SHARE_COMMANDS] / 4 && share_others_ask(connection)) return true;
     return used[SHARE_COMMANDS] >= share_for_streams(limits[SHARE_COMMANDS]) ||
            used[SHARE_COMMAND_BYTES] >= share_for_streams(limits[SHARE_COMMAND_BYTES]) ||
            share_forwards_reach(connection, share_for_streams(limits[SHARE_FORWARDS]));
@@ -150,6 +167,7 @@ void share_leave(struct connection *connection)
 {
     struct share *share = connection->share;
     if (share == NULL || --share->references > 0) return;
+    if (connection->front->shares.asker == share) connection->front->shares.asker = NULL;
     tdelete(share, &connection->front->shares.tree, share_compare);
     pool_close(&share->memory);
     free(share);

@@ -45,6 +45,9 @@ struct shares {
     TAILQ_HEAD(, share) due;
     TAILQ_HEAD(, connection) idle; /* of all clients, the oldest first */
     uint64_t quiet_until_ns;       /* no refused connection is logged before this time */
+    /* The client of the newest unary request, and until when that client and any other client count as asking. */
+    const struct share *asker;
+    uint64_t asker_until_ns, others_until_ns;
 };
 
 enum connection_queue {
@@ -70,8 +73,11 @@ const char *share_name(const struct share *share);
 uint64_t share_limit(const struct front *front, enum share_kind kind);
 /* The limit that forbids another command or query of this size for the connection's client, or SHARE_NONE. */
 enum share_kind share_reached(const struct connection *connection, bool is_query, size_t request_bytes);
-/* Whether the client's streams must wait. They leave an eighth of the share to unary calls, which cannot wait. */
+/* Whether the client's streams must wait. They leave an eighth of the share to unary calls, which cannot wait.
+ * Z6: while other clients ask, the streams get a quarter of the commands. */
 bool share_holds_streams(const struct connection *connection);
+/* Z6: note that the client has made a unary command or query. */
+void share_note_request(const struct connection *connection);
 /* Count a refusal, and return a sentence that names the client and the limit. */
 struct share_text share_refusal(const struct connection *connection, enum share_kind kind);
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Shares, clients' names in the log, and folders that others may write: Z1 to Z5 of docs/security.md."""
+"""Shares, clients' names in the log, and folders that others may write: Z1 to Z6 of docs/security.md."""
 import json
 import shutil
 import subprocess

@@ -108,6 +108,19 @@ START_TEST(streams_leave_room_for_the_same_clients_unary_calls)
 }
 END_TEST
 
+START_TEST(streams_yield_only_while_another_client_asks) /* Z6 */
+{
+    set_up();
+    rig.front->shares.limits[SHARE_COMMANDS] = 8;
+    ask(_i == 0 ? twin : honest, 0, LOCKSTEP "Query");
+    rig.front->shares.asker_until_ns = UINT64_MAX; /* however slow this host is */
+    ask(twin, 1, LOCKSTEP "Query");
+    for (unsigned i = 0; i < 8; i++) ask(greedy, i, LOCKSTEP "ProposeStream");
+    ck_assert_uint_eq(rig.node.asked_count - 2, _i == 0 ? 7 : 3);
+    rig_close(&rig);
+}
+END_TEST
+
 START_TEST(the_memory_of_a_clients_connections_has_a_common_limit)
 {
     set_up();
@@ -194,6 +207,7 @@ static void add(TCase *tests)
                         sizeof kinds / sizeof *kinds);
     tcase_add_loop_test(tests, a_stream_waits_for_its_share_which_a_closed_connection_still_uses, 0, 2);
     tcase_add_test(tests, streams_leave_room_for_the_same_clients_unary_calls);
+    tcase_add_loop_test(tests, streams_yield_only_while_another_client_asks, 0, 2);
     tcase_add_test(tests, the_memory_of_a_clients_connections_has_a_common_limit);
     tcase_add_loop_test(tests, a_connection_over_the_share_replaces_only_an_idle_one_of_the_same_client, 0, 2);
     tcase_add_test(tests, a_full_table_closes_the_longest_idle_connection);
