@@ -144,6 +144,7 @@ START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
                                         [RPC_QUERY] = "read",
                                         [RPC_WATCH] = "read",
                                         [RPC_OUTCOME] = "read",
+                                        [RPC_LOCATE] = "read or write",
                                         [RPC_TRANSFER] = "operate",
                                         [RPC_CHANGE_MEMBER] = "operate",
                                         [RPC_CHANGE_MACHINE] = "operate",
@@ -157,14 +158,16 @@ START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
     const char *granted = access_right_name(ann.rights = 1u << _i);
     struct client *client = client_open(&rig, 0);
     for (enum rpc rpc = 0; rpc < sizeof needs / sizeof *needs; rpc++) {
+        ck_assert_msg(needs[rpc] != NULL, "add %s to this test", rpc_path(rpc));
         char sentence[64];
         struct client_call *call = &client->calls[rpc];
         uint32_t open = rig.front->call_count;
         ck_assert_int_eq(grpc_client_start(client->grpc, rpc_path(rpc), 0, NULL, 0, call, &call->call), 0);
         WAIT_UNTIL(call->ends > 0 || rig.front->call_count > open);
-        ck_assert_msg((call->ends == 0) == (strcmp(needs[rpc], granted) == 0), "%s with %s", rpc_path(rpc), granted);
+        ck_assert_msg((call->ends == 0) == (strstr(needs[rpc], granted) != NULL), "%s with %s", rpc_path(rpc), granted);
         if (call->ends == 0) continue;
-        snprintf(sentence, sizeof sentence, "client ann lacks the right \"%s\"", needs[rpc]);
+        snprintf(sentence, sizeof sentence, "client ann lacks the right \"%.*s\"", (int)strcspn(needs[rpc], " "),
+                 needs[rpc]);
         ck_assert_int_eq(call->status, GRPC_PERMISSION_DENIED);
         ck_assert_ptr_nonnull(strstr(call->message, sentence));
         ck_assert_str_eq(call->outcome, "not-appended");
