@@ -635,6 +635,8 @@ static void look_at(struct connection *connection, uint64_t now_ns)
         connection->drained = true;
         grpc_conn_drain(connection->grpc); /* no call is open, so the connection closes when GOAWAY is sent */
         connection_touch(connection);
+    } else if (quiet_ns > idle_ns_max + front->options.silence_ns_max) {
+        front_connection_close(connection); /* headers that never end would keep the codec waiting */
     }
 }
 

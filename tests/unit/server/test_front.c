@@ -981,6 +981,25 @@ static void allow_many_descriptors(void)
     }
 }
 
+START_TEST(unfinished_headers_do_not_keep_a_connection_open)
+{
+    static const char begun[] = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0" /* preface, SETTINGS */
+                                "\0\0\1\1\0\0\0\0\1\x83";                            /* HEADERS without END_HEADERS */
+    char bytes[256];
+    rig_init(&rig);
+    rig.options.silence_ns_max = rig.options.idle_ns_max = 200000000;
+    rig_open(&rig);
+    int fd = rig_connect(&rig);
+    ck_assert_int_eq(send(fd, begun, sizeof begun - 1, MSG_NOSIGNAL), sizeof begun - 1);
+    for (int i = 0; recv(fd, bytes, sizeof bytes, MSG_DONTWAIT) != 0; i++) {
+        ck_assert_int_lt(i, 60);
+        rig_wait(&rig, 100);
+    }
+    close(fd);
+    rig_close(&rig);
+}
+END_TEST
+
 START_TEST(a_thousand_idle_connections_cost_little)
 {
     allow_many_descriptors();
@@ -1154,6 +1173,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, garbage_is_refused_and_counted_and_nobody_else_notices);
     tcase_add_test(tests, connections_over_the_limit_are_closed_and_counted);
     tcase_add_test(tests, silent_and_idle_connections_are_closed);
+    tcase_add_test(tests, unfinished_headers_do_not_keep_a_connection_open);
     tcase_add_test(tests, a_deaf_client_is_closed_and_the_others_go_on);
     tcase_add_test(tests, a_thousand_idle_connections_cost_little);
     tcase_add_test(tests, connections_take_turns_when_time_is_short);
