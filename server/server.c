@@ -292,10 +292,11 @@ static int server_files_prepare(struct server *server, char *why, size_t why_roo
     const struct server_options *o = &server->options;
     const char *data = o->node.data_directory;
     char path[4096];
-    int rc = credentials_open(o, &server->credentials, why, why_room);
-    if (rc == 0) rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_room);
+    int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_room);
     if (rc == 0) rc = server_folders_check(&o->node, path, why, why_room);
     if (rc == 0) rc = plugin_describe(path, &server->plugin, why, why_room);
+    /* Only now, because plugin_describe() runs the machine's file in a copy of this process. */
+    if (rc == 0) rc = credentials_open(o, &server->credentials, why, why_room);
     if (rc != 0) return rc;
     rc = folder_make("data directory", data, why, why_room);
     if (rc == 0 && o->node.journal_directory[0] != 0) {

@@ -214,6 +214,9 @@ size_t gate_warnings(const struct front *front, struct gate_text ret[GATE_WARNIN
     if (tls->clients != TLS_REQUIRE)
         ret[count++] = (struct gate_text){"clients without TLS have all rights; set tls.clients = \"require\" when all "
                                           "clients have certificates"};
+    if (tls->peers != TLS_REQUIRE)
+        ret[count++] = (struct gate_text){"anybody can act as a node without TLS; set tls.peers = \"require\" when all "
+                                          "nodes run with \"prefer\""};
     return count;
 }
 

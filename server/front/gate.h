@@ -13,7 +13,7 @@
 struct connection;
 struct front;
 
-enum { GATE_HANDSHAKES_MAX = 64, GATE_WARNINGS_MAX = 3 };
+enum { GATE_HANDSHAKES_MAX = 64, GATE_WARNINGS_MAX = 4 };
 
 struct gate {
     TAILQ_HEAD(, connection) waiting; /* for a handshake, the oldest first */

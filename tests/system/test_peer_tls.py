@@ -54,6 +54,7 @@ class Changes(PeerCase):
                     load.wait_writable(time.monotonic(), settings.patience(30))  # needs both other nodes
                     node.start()
                     wait_connected(cluster)
+                self.assertEqual("tls.peers" in " ".join(node.status_now().warnings), mode != "require")
         times = sorted(c.ended for c in load.commands if c.outcome == APPLIED)
         say(f"longest time without an acknowledgement: {max(b - a for a, b in zip(times, times[1:])) * 1e3:.0f} ms")
         self.judge(cluster, load)
