@@ -87,6 +87,11 @@ void front_flush(struct front *front)
     (void)front;
 }
 
+void front_audit_peer(struct front *front, const char *host, const char *why)
+{
+    (void)front, (void)host, (void)why;
+}
+
 void front_stop(struct front *front)
 {
     (void)front;
