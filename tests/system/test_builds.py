@@ -145,6 +145,8 @@ class TwoBuilds(Builds):
     def found(self, **sections):
         build_old()
         cluster = self.cluster(machine=str(OLD.with_name("kv.so")), sections=sections)
+        del cluster.sections["limits"]["events"]  # the older build has no such setting
+        cluster.write_config()
         cluster.machine_may_fail = False
         for node in cluster.nodes:
             node.program = OLD
