@@ -19,6 +19,8 @@ enum { LOOK_AGAIN_S = 1 };
 
 static volatile sig_atomic_t ended;
 
+static volatile sig_atomic_t exit_if_blocked;
+
 /* SIGINT or SIGTERM: finish printing the current record, then end. on_alarm() ends the process if the output is
  * blocked. */
 static void on_end(int number)
@@ -36,16 +38,17 @@ static void on_alarm(int number)
     (void)number;
     const int error = errno;
     struct pollfd fds[] = {{.fd = STDOUT_FILENO, .events = POLLOUT}, {.fd = STDERR_FILENO, .events = POLLOUT}};
-    if (poll(fds, 2, 0) < 2) _exit(EXIT_OK);
+    if (poll(fds, 2, 0) < 2) _exit(exit_if_blocked);
     (void)alarm(LOOK_AGAIN_S); /* the output is not blocked, only slow: look again later */
     errno = error;
 }
 
 /* SA_RESTART: interrupted calls go on, except those that wait. */
-void follow_take_signals(void)
+void follow_take_signals(const struct follow *follow)
 {
     const struct sigaction end = {.sa_handler = on_end, .sa_flags = SA_RESTART};
     const struct sigaction look = {.sa_handler = on_alarm, .sa_flags = SA_RESTART};
+    exit_if_blocked = follow->exit_if_blocked;
     (void)sigaction(SIGALRM, &look, NULL);
     (void)sigaction(SIGINT, &end, NULL);
     (void)sigaction(SIGTERM, &end, NULL);
@@ -196,7 +199,7 @@ void follow_watch(struct follow *follow, struct lockstep_client *client, struct 
     options.ended = follow_failed;
     follow->failure.error = 0;
     follow->heard_ns = 0;
-    follow_take_signals();
+    follow_take_signals(follow);
     int rc = lockstep_watch_open(client, &options, &watch);
     while (rc == 0 && !follow_watch_is_over(follow)) {
         bool is_quiet = cli_now_ns() - (follow->heard_ns != 0 ? follow->heard_ns : begun_ns) > FOLLOW_QUIET_NS;

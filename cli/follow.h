@@ -16,6 +16,8 @@ struct follow {
     uint64_t left;   /* lines to print; 0 = end now */
     uint64_t end_ns; /* of --timeout */
     char said[512];  /* the last reason for waiting that was printed */
+    /* The exit code after a signal, if nobody reads the output. */
+    int exit_if_blocked;
 
     /* For follow_watch(). */
     uint64_t heard_ns; /* of the last response; 0 = none has come */
@@ -26,7 +28,7 @@ struct follow {
 /* Read the flags. ret  EXIT_OK, or EXIT_USAGE after writing the error */
 int follow_begin(const struct cli *cli, const char *things, struct follow *ret);
 /* From now on SIGINT and SIGTERM only make follow_goes_on() false. follow_watch() calls this function. */
-void follow_take_signals(void);
+void follow_take_signals(const struct follow *follow);
 bool follow_goes_on(const struct follow *follow);
 /* Print bytes on a single line: newlines and bytes that are not text are escaped. */
 void follow_print_bytes(const void *text, size_t count);

@@ -94,7 +94,7 @@ static int tail_print(struct follow *follow, struct lockstep_tail *tail)
 {
     struct lockstep_tail_record record;
     struct lockstep_tail_status status;
-    follow_take_signals();
+    follow_take_signals(follow);
     while (follow_goes_on(follow)) {
         /* Read before the library looks for the node, so that its last error is known when the time is over. */
         bool is_over = cli_now_ns() >= follow->end_ns;

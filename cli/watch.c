@@ -193,6 +193,7 @@ static int watching_look(struct watching *w)
 static int watching_until(struct watching *w)
 {
     const struct cli *cli = w->follow.cli;
+    w->follow.exit_if_blocked = EXIT_NOT_READY; /* a script takes 0 to mean that the phase was reached */
     int rc = watching_check_phases(w);
     while (rc == EXIT_OK && (rc = watching_look(w)) == EXIT_OK) {
         watching_follow(w);

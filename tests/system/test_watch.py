@@ -1,8 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Watch with real processes: the three clients, `lockstep watch`, and `lockstep tail` over the client port."""
+import fcntl
 import itertools
 import json
+import os
 import pathlib
+import re
+import signal
+import subprocess
 import sys
 
 import grpc
@@ -146,6 +151,22 @@ class Commands(WatchCase):
         self.assertEqual(self.records("watch", "order/42", "--until", "cancelled")[0]["phase"], "cancelled")
         self.lockstep("watch", "order/42", "--until", "paid", "--timeout", f"{settings.patience(500):.0f}ms", code=3)
         self.assertIn("its phases are new placed", self.lockstep("watch", "order/42", "--until", "paid,payed", code=2))
+
+    def test_until_fails_at_a_signal_even_if_nobody_reads_its_output(self):
+        self.begin(settings.SOURCE / "examples/shop/order.c", nodes=1)
+        self.leader.write(b'order/42 place {"customer":7,"cents":1}')
+        unread, full = os.pipe()
+        self.addCleanup(os.close, unread)
+        self.addCleanup(os.close, full)
+        os.write(full, bytes(fcntl.fcntl(full, fcntl.F_GETPIPE_SZ)))
+        popen = subprocess.Popen(process.dies_with_us(self.command("watch", "order/42", "--until", "paid")), stdout=full,
+                                 env=process.clean_environment())
+        self.addCleanup(process.end, popen)
+        status = pathlib.Path(f"/proc/{popen.pid}/status")
+        until(lambda: int(re.search(r"SigCgt:\s*(\w+)", status.read_text())[1], 16) >> signal.SIGTERM - 1 & 1,
+              settings.patience(30), "a handler for SIGTERM")
+        popen.terminate()
+        self.assertEqual(popen.wait(settings.patience(30)), 3)
 
     def test_until_ends_with_its_entity(self):
         self.begin(settings.SOURCE / "tests/sandbox/zoo.c", events="64KiB", nodes=1)
