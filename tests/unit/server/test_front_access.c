@@ -296,7 +296,7 @@ START_TEST(a_hanging_audit_file_stops_only_operators_and_loses_no_line) /* F7 */
     char name[2000] = "";
     unsigned served = 0;
     Lockstep__V1__RecoverRequest request = LOCKSTEP__V1__RECOVER_REQUEST__INIT;
-    request.cluster = memset(name, 'x', sizeof name - 1);
+    request.cluster = memset(name, 'n', sizeof name - 1);
     ck_assert_int_eq(mkfifo(path_of("audit.log"), 0600), 0); /* blocks the writer, and cannot be flushed */
     struct client *client = client_open(&rig, 0);
     while (ask(client, RPC_RECOVER, &request.base)->status != GRPC_RESOURCE_EXHAUSTED)
@@ -304,7 +304,7 @@ START_TEST(a_hanging_audit_file_stops_only_operators_and_loses_no_line) /* F7 */
     ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
     int reader = open(path_of("audit.log"), O_RDWR);
     ck_assert_int_eq(unlink(path_of("audit.log")), 0);
-    unsigned written = lines_with("audit.log", "xxx...\"}");
+    unsigned written = lines_with("audit.log", "nnn...\"}"); /* the long name is cut */
     ck_assert_uint_eq(written + lines_logged, served);
     close(reader);
 }
