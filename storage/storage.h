@@ -168,7 +168,8 @@ int storage_failed(const struct storage *storage, const char **why);
 uint64_t storage_journal_work(struct storage *storage, uint64_t now_ns);
 uint64_t storage_log_work(struct storage *storage, uint64_t now_ns);
 /* Move the committed blocks to data.mdb, as far as there is space. The journal does not tell that its newest blocks are
- * committed, so a backup would lack them otherwise. Call after the threads have ended. Waits for the disk. */
+ * committed, so a backup would lack them otherwise. Call after the threads have ended, and not during an install.
+ * Waits for the disk. storage_failed() reports a failure; the blocks then stay in the journal. */
 void storage_finish(struct storage *storage, uint64_t now_ns);
 
 struct storage_status {
