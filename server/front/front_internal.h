@@ -285,6 +285,9 @@ bool error_is_not_appended(int error);
 /* The cluster's durability, as enum Durability of the client API. */
 uint32_t front_durability(const struct front *front);
 
+/* front_metrics.c */
+void front_metrics_write(struct front *front, struct buffer *to);
+
 /* service_lockstep.c */
 void propose_answered(struct front *front, struct work *work, const struct reply *outcome);
 void query_answered(struct front *front, struct work *work, const struct reply *answer);

@@ -1,0 +1,270 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* front_metrics.c - the body of /metrics, in Prometheus' text format. Thread: loop.
+ * Values have base units, and counters end in _total. Labels are limited by the number of members and by METRICS_MAX. */
+#include <inttypes.h>
+#include <string.h>
+#include <time.h>
+
+#include "server/front/front_internal.h"
+
+static void line(struct buffer *to, const char *type, const char *name, const char *help, uint64_t value)
+{
+    buffer_print(to, "# HELP lockstep_%s %s\n# TYPE lockstep_%s %s\nlockstep_%s %" PRIu64 "\n", name, help, name, type,
+                 name, value);
+}
+
+static void counter(struct buffer *to, const char *name, const char *help, uint64_t value)
+{
+    line(to, "counter", name, help, value);
+}
+
+static void gauge(struct buffer *to, const char *name, const char *help, uint64_t value)
+{
+    line(to, "gauge", name, help, value);
+}
+
+static void node_metrics(struct front *front, struct buffer *to)
+{
+    const struct node_status *s = &front->status;
+    gauge(to, "is_leader", "1 while this node leads.", s->raft.role == RAFT_LEADER);
+    gauge(to, "ready", "1 while commands and queries can be served from here.", s->ready);
+    gauge(to, "term", "Current term.", s->raft.term);
+    gauge(to, "last_index", "Last block in this node's log.", s->raft.last_index);
+    gauge(to, "commit_index", "Last committed block.", s->raft.commit);
+    gauge(to, "durable_index", "Last block that is durable here.", s->raft.durable_index);
+    gauge(to, "stored_index", "Last block in LMDB.", s->storage.stored);
+    gauge(to, "applied_index", "Last block that the machine has applied.", s->runner.applied_index);
+    gauge(to, "applied_position", "Last command that the machine has applied.", s->runner.applied_position);
+    gauge(to, "machine_stopped", "1 while no machine runs.", !s->runner.started);
+    gauge(to, "machine_slow", "1 while a call into the machine has lasted 5 s or more.", s->machine_is_slow);
+    counter(to, "state_differs_total", "Alarms because another member's hashes differ from this node's.",
+            s->counters.state_differs);
+    gauge(to, "journal_bytes", "Size of the journal.", s->storage.journal_bytes);
+    gauge(to, "journal_used_bytes", "Bytes of the journal that cannot be reused yet.", s->storage.journal_used_bytes);
+    counter(to, "commands_appended_total", "Commands that this node appended as leader.",
+            s->counters.commands_appended);
+    counter(to, "blocks_appended_total", "Blocks that this node appended as leader.", s->counters.blocks_appended);
+    counter(to, "appended_bytes_total", "Bytes of those blocks.", s->counters.bytes_appended);
+    counter(to, "appends_sent_total", "Append messages sent to peers.", s->counters.appends_sent);
+    counter(to, "elections_total", "Elections that this node started.", s->counters.elections);
+    counter(to, "rejected_full_total", "Commands and queries refused for want of room.", s->counters.rejected_full);
+    counter(to, "frames_refused_total", "Damaged or malformed frames of peers.", s->counters.frames_refused);
+    counter(to, "terms_refused_total", "Messages of peers whose term was too far above this node's.",
+            s->counters.terms_refused);
+    counter(to, "flushes_total", "Flushes of the journal.", s->storage.flushes);
+    counter(to, "journal_written_bytes_total", "Bytes written to the journal.", s->storage.bytes);
+    counter(to, "lmdb_transactions_total", "Transactions of LMDB.", s->storage.transactions);
+    counter(to, "commands_applied_total", "Commands that the machine applied.", s->runner.commands);
+    counter(to, "commands_repeated_total", "Commands dropped because they had been applied before.",
+            s->runner.repeated);
+    gauge(to, "sessions", "Open sessions.", s->runner.sessions);
+    counter(to, "queries_total", "Queries that the machine answered.", s->runner.queries);
+}
+
+struct label {
+    char text[2 * TRANSPORT_NAME_BYTES_MAX];
+};
+
+/* A label's value, escaped for Prometheus' text format: a quote in a name would make all metrics unreadable. */
+static struct label label_of(const char *name)
+{
+    struct label ret = {0};
+    for (size_t at = 0; *name != 0 && at + 2 < sizeof ret.text; name++) {
+        if (*name == '"' || *name == '\\') ret.text[at++] = '\\';
+        ret.text[at++] = *name; /* printable: storage/configuration.c */
+    }
+    return ret;
+}
+
+static void machine_metrics(const struct front *front, struct buffer *to)
+{
+    const struct node_status *s = &front->status;
+    buffer_print(to,
+                 "# HELP lockstep_problem 1 while this node has the problem; `lockstep status` says what to do.\n"
+                 "# TYPE lockstep_problem gauge\n"
+                 "lockstep_problem{code=\"machine_slow\"} %d\n"
+                 "lockstep_problem{code=\"machine_stands\"} %d\n"
+                 "lockstep_problem{code=\"state_differs\"} %d\n",
+                 s->machine_is_slow, s->machine_stands, s->state_differs);
+    buffer_print(to,
+                 "# HELP lockstep_machine_info The version of the machine that runs here.\n"
+                 "# TYPE lockstep_machine_info gauge\n"
+                 "lockstep_machine_info{name=\"%s\",version=\"%s\",sha256=\"%s\"} 1\n",
+                 label_of(node_options_of(front->node)->plugin->name).text, label_of(s->version.text).text,
+                 version_hex(&s->version.id).text);
+    counter(to, "commands_skipped_total", "Commands skipped since the cluster was founded.", s->commands_skipped);
+    counter(to, "machine_faults_total", "Times that the machine's process ended for a fault.",
+            s->counters.machine_faults);
+    counter(to, "states_taken_total", "Times that this node took another member's state.", s->counters.states_taken);
+    gauge(to, "format_level", "Level of the formats that the cluster writes.", s->format_level);
+}
+
+static void app_metric_head(struct buffer *to, const char *name)
+{
+    const char *last_word = strrchr(name, '_');
+    buffer_print(to, "# HELP lockstep_app_%s Set by the machine.\n# TYPE lockstep_app_%s %s\n", name, name,
+                 last_word != NULL && strcmp(last_word, "_total") == 0 ? "counter" : "gauge");
+}
+
+/* The numbers that the machine has set with host->metric. */
+static void app_metrics(const struct front *front, struct buffer *to)
+{
+    struct metric metrics[METRICS_MAX];
+    size_t count = node_machine_metrics(front->node, metrics);
+    for (size_t i = 0; i < count; i++) {
+        const struct metric_key *key = &metrics[i].key;
+        if (i == 0 || strcmp(key->name, metrics[i - 1].key.name) != 0) app_metric_head(to, key->name);
+        buffer_print(to, "lockstep_app_%s", key->name);
+        if (key->type[0] != 0) buffer_print(to, "{type=\"%s\"}", key->type);
+        buffer_print(to, " %" PRIu64 "\n", metrics[i].value);
+    }
+}
+
+static void member_metrics(struct front *front, struct buffer *to)
+{
+    const struct node_options *options = node_options_of(front->node);
+    buffer_print(to, "# HELP lockstep_peer_connected 1 while the peer is connected.\n"
+                     "# TYPE lockstep_peer_connected gauge\n");
+    for (unsigned peer = 0; peer < options->member_count; peer++)
+        if (peer != options->self && options->members[peer].name[0] != 0)
+            buffer_print(to, "lockstep_peer_connected{peer=\"%s\"} %d\n", label_of(options->members[peer].name).text,
+                         front->status.members[peer].connected);
+}
+
+static void peer_metric(struct front *front, struct buffer *to, const char *type, const char *name, const char *help,
+                        uint64_t (*value)(const struct node_status *status, unsigned peer))
+{
+    const struct node_options *options = node_options_of(front->node);
+    buffer_print(to, "# HELP lockstep_%s %s\n# TYPE lockstep_%s %s\n", name, help, name, type);
+    for (unsigned peer = 0; peer < options->member_count; peer++)
+        if (peer != options->self && options->members[peer].name[0] != 0)
+            buffer_print(to, "lockstep_%s{peer=\"%s\"} %" PRIu64 "\n", name, label_of(options->members[peer].name).text,
+                         value(&front->status, peer));
+}
+
+static uint64_t peer_shares(const struct node_status *status, unsigned peer)
+{
+    return status->members[peer].shared_memory;
+}
+
+static uint64_t peer_lag(const struct node_status *status, unsigned peer)
+{
+    return status->members[peer].lag_bytes;
+}
+
+static uint64_t peer_lapped(const struct node_status *status, unsigned peer)
+{
+    return status->members[peer].lapped;
+}
+
+static uint64_t peer_bells(const struct node_status *status, unsigned peer)
+{
+    return status->members[peer].bells;
+}
+
+static uint64_t peer_bells_spared(const struct node_status *status, unsigned peer)
+{
+    return status->members[peer].bells_spared;
+}
+
+static void ring_metrics(struct front *front, struct buffer *to)
+{
+    static const char *const holders[NODE_HOLDERS] = {
+        [NODE_HOLDER_JOURNAL] = "journal", [NODE_HOLDER_LOG] = "log", [NODE_HOLDER_PEERS] = "peers"};
+    const struct node_status *s = &front->status;
+    gauge(to, "ring_size_bytes", "Size of the ring.", s->ring.bytes);
+    gauge(to, "ring_bytes", "Bytes in the ring that are not flushed and in LMDB yet.", s->ring.live_bytes);
+    gauge(to, "ring_dead_bytes", "Bytes in the ring of blocks that were cut.", s->ring.dead_bytes);
+    buffer_print(to, "# HELP lockstep_ring_held_bytes Bytes from the oldest block that is held to the newest.\n"
+                     "# TYPE lockstep_ring_held_bytes gauge\n");
+    for (unsigned i = 0; i < NODE_HOLDERS; i++)
+        buffer_print(to, "lockstep_ring_held_bytes{by=\"%s\"} %" PRIu64 "\n", holders[i], s->holds[i].bytes);
+    buffer_print(to, "# HELP lockstep_ring_held_seconds How long the oldest block that is held has been that.\n"
+                     "# TYPE lockstep_ring_held_seconds gauge\n");
+    for (unsigned i = 0; i < NODE_HOLDERS; i++)
+        buffer_print(to, "lockstep_ring_held_seconds{by=\"%s\"} %" PRIu64 ".%03" PRIu64 "\n", holders[i],
+                     s->holds[i].held_ns / 1000000000, s->holds[i].held_ns / 1000000 % 1000);
+}
+
+static void shared_memory_metrics(struct front *front, struct buffer *to)
+{
+    peer_metric(front, to, "gauge", "peer_shared_memory", "1 while one of the two reads the other's ring.",
+                peer_shares);
+    peer_metric(front, to, "gauge", "peer_lag_bytes", "Bytes of the ring that its reader has not read.", peer_lag);
+    peer_metric(front, to, "counter", "peer_lapped_total", "Times that the reader came too late for the ring.",
+                peer_lapped);
+    peer_metric(front, to, "counter", "peer_bells_total", "Bells rung, to wake the peer.", peer_bells);
+    peer_metric(front, to, "counter", "peer_bells_spared_total",
+                "Bells not rung: the peer was awake, or was rung already.", peer_bells_spared);
+}
+
+static void observer_metrics(const struct front *front, struct buffer *to)
+{
+    const struct transport_observers *o = &front->status.observers;
+    gauge(to, "observers", "Processes of this host that follow what is committed.", o->count);
+    gauge(to, "observer_lag_bytes", "Bytes of the ring that the last of them has not read.", o->lag_bytes);
+    counter(to, "observer_lapped_total", "Times that observers came too late for the ring.", o->lapped);
+    counter(to, "observer_blocks_total", "Blocks told to observers out of the log.",
+            front->status.counters.observer_blocks);
+    counter(to, "observer_bells_total", "Bells rung, to wake observers.", o->bells);
+    counter(to, "observer_bells_spared_total", "Bells not rung: the observer was awake, or was rung already.",
+            o->bells_spared);
+}
+
+static void client_metrics(struct front *front, struct buffer *to)
+{
+    const struct front_counters *c = &front->counters;
+    gauge(to, "client_connections", "Open client connections.", front->connection_count);
+    gauge(to, "client_calls", "Open gRPC calls.", front->call_count);
+    gauge(to, "client_memory_bytes", "Memory that clients hold.", front->pool.bytes);
+    counter(to, "client_connections_total", "Client connections accepted.", c->accepted);
+    counter(to, "client_connections_refused_total", "Client connections over the limit.", c->refused);
+    counter(to, "client_connections_replaced_total", "Idle client connections closed to make room.", c->replaced);
+    counter(to, "client_over_share_total", "Calls and connections refused because their client had its share.",
+            c->over_share);
+    counter(to, "client_protocol_errors_total", "Client connections closed for what they sent.", c->protocol_errors);
+    counter(to, "client_silent_closed_total", "Client connections closed because nothing was asked.", c->closed_silent);
+    counter(to, "client_idle_closed_total", "Client connections closed after a long time without calls.",
+            c->closed_idle);
+    counter(to, "client_deaf_closed_total", "Client connections closed because they did not read.", c->closed_deaf);
+    counter(to, "client_calls_total", "gRPC calls.", c->calls);
+    counter(to, "client_http_requests_total", "HTTP/1.1 requests.", c->http_requests);
+}
+
+static uint64_t seconds_until(int64_t time_s)
+{
+    int64_t left_s = time_s - time(NULL);
+    return left_s > 0 ? (uint64_t)left_s : 0;
+}
+
+static void tls_metrics(const struct front *front, struct buffer *to)
+{
+    const struct tls_policy *tls = front->options.tls;
+    const struct front_counters *c = &front->counters;
+    uint32_t plain = 0;
+    if (tls == NULL) return;
+    for (const struct connection *connection = front->connections; connection != NULL; connection = connection->next)
+        plain += connection->kind == CONNECTION_GRPC && connection->tls == NULL;
+    gauge(to, "certificate_expiry_seconds", "Time until this node's certificate expires.",
+          seconds_until(tls->expires_s));
+    gauge(to, "ca_expiry_seconds", "Time until the CA of that certificate expires.", seconds_until(tls->ca_expires_s));
+    gauge(to, "client_plain_connections", "Open gRPC connections without TLS.", plain);
+    gauge(to, "client_handshakes_running", "TLS handshakes with clients that run now.", front->gate.handshakes);
+    counter(to, "client_handshakes_total", "Completed TLS handshakes with clients.", c->handshakes);
+    counter(to, "client_handshakes_failed_total", "Failed TLS handshakes with clients.", c->handshakes_failed);
+    counter(to, "client_denied_total", "Requests refused for a missing right.", c->denied);
+}
+
+void front_metrics_write(struct front *front, struct buffer *to)
+{
+    node_status_read(front->node, &front->status);
+    node_metrics(front, to);
+    machine_metrics(front, to);
+    app_metrics(front, to);
+    member_metrics(front, to);
+    ring_metrics(front, to);
+    shared_memory_metrics(front, to);
+    observer_metrics(front, to);
+    client_metrics(front, to);
+    tls_metrics(front, to);
+}
