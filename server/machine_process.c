@@ -125,7 +125,7 @@ static void machine_process_limit(void *context, bool snapshotting)
 void machine_process_main(int argc, char **argv)
 {
     struct memory_limit limit = {0};
-    const struct runner_env env = {&limit, page_wake_node, page_wake, page_wait, machine_process_limit};
+    const struct runner_env env = {&limit, page_wake_node, page_wake, page_wait, machine_process_limit, uv_hrtime};
     struct stat memory;
     struct plugin plugin;
     struct runner *runner = NULL;

@@ -155,6 +155,8 @@ bool channel_peek_answer(struct channel *channel, struct runner_answer *ret)
         .echo = body + body_bytes,
         .echo_bytes = head.echo_bytes,
     };
+    if (record.type == RECORD_QUERIED && head.echo_bytes == sizeof ret->query_ns)
+        memcpy(&ret->query_ns, ret->echo, sizeof ret->query_ns);
     return true;
 }
 

@@ -124,7 +124,7 @@ enum record_type {
     RECORD_STATE_ABORT, /* the machine could not take the snapshot */
     RECORD_QUERY,       /* struct query_record, then the query */
     RECORD_APPLIED,     /* struct answer_record, the reply, then the beginning of the command */
-    RECORD_QUERIED,     /* struct answer_record, then the reply to the oldest query without an answer */
+    RECORD_QUERIED,     /* struct answer_record, the reply to the oldest open query, then query_ns if known */
     RECORD_LINE,
     RECORD_EVENT,   /* struct event_record, the name, then the content */
     RECORD_COMMAND, /* struct command_record, the payload, the client's name, the reply; one for every position */
@@ -148,7 +148,7 @@ struct answer_record {
     log_position position;
     int32_t code;
     int16_t error;
-    uint16_t echo_bytes;
+    uint16_t echo_bytes; /* behind the reply */
 };
 
 /* A record in `events` counts only when applied_position has reached the record's position (W2). */
@@ -209,6 +209,7 @@ struct runner_answer {
     struct reply reply;
     const uint8_t *echo; /* in a trial: the beginning of the command */
     size_t echo_bytes;
+    uint64_t query_ns; /* how long the runner needed for a query; 0 = not known */
 };
 /* mailbox_peek() for `answers`. A malformed answer breaks the mailbox. */
 bool channel_peek_answer(struct channel *channel, struct runner_answer *ret);

@@ -111,3 +111,18 @@ bool mailbox_release(struct mailbox *box)
     atomic_store(&box->counters->wanted, 0);
     return true;
 }
+
+/* The counters alone would include a gap, which can be most of a nearly empty mailbox. So the first records are added up. */
+uint64_t mailbox_unread_bytes(const struct mailbox *box)
+{
+    enum { RECORDS_MAX = 4096 };
+    struct mailbox view = *box;
+    struct mailbox_record record;
+    uint64_t bytes = 0;
+    for (unsigned i = 0; i < RECORDS_MAX; i++) {
+        if (!mailbox_peek(&view, &record)) return bytes;
+        bytes += record_bytes(record.count);
+        mailbox_pass(&view);
+    }
+    return bytes + atomic_load_explicit(&box->counters->tail, memory_order_relaxed) - view.position;
+}

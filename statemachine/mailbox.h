@@ -71,5 +71,7 @@ bool mailbox_peek(struct mailbox *box, struct mailbox_record *ret);
 void mailbox_pass(struct mailbox *box);
 /* Give the passed records' room back. true = the producer waits and now has room: wake the producer. */
 bool mailbox_release(struct mailbox *box);
+/* About how much memory the records take that were not passed yet. Any number, if the producer writes garbage. */
+uint64_t mailbox_unread_bytes(const struct mailbox *box);
 
 #endif

@@ -574,6 +574,15 @@ static bool is_within_block(const struct runner *runner)
     return runner->setup.first_position > runner->base.next_position;
 }
 
+/* Append the duration of a query to its answer of so many bytes. Returns the new size. */
+static size_t answer_add_duration(uint8_t *room, size_t bytes, uint64_t query_ns)
+{
+    const uint16_t added = sizeof query_ns;
+    memcpy(room + offsetof(struct answer_record, echo_bytes), &added, sizeof added);
+    memcpy(room + bytes, &query_ns, added);
+    return bytes + added;
+}
+
 /* Answer the oldest query. false = there is none, or the query has to wait. */
 static bool step_query(struct runner *runner)
 {
@@ -586,6 +595,7 @@ static bool step_query(struct runner *runner)
     uint8_t *room = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
     if (room == NULL) return false;
     struct reply reply = {.index = runner->base.index};
+    uint64_t began_ns = runner->env.now_ns != NULL ? runner->env.now_ns() : 0;
     if (!reached)
         reply.error = LOCKSTEP_EUNAVAILABLE;
     else if (query.session != 0)
@@ -594,7 +604,9 @@ static bool step_query(struct runner *runner)
         run_query(runner, query.entity, record.bytes + sizeof query, record.count - sizeof query, room, &reply);
     mailbox_pass(&runner->channel.queries);
     (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
-    push_answer(runner, RECORD_QUERIED, answer_write(runner, room, &reply, NULL));
+    size_t bytes = answer_write(runner, room, &reply, NULL);
+    if (began_ns != 0) bytes = answer_add_duration(room, bytes, runner->env.now_ns() - began_ns);
+    push_answer(runner, RECORD_QUERIED, bytes);
     return true;
 }
 

@@ -22,6 +22,8 @@ struct runner_env {
     void (*wait)(void *context, enum runner_thread thread);
     /* A snapshot begins (true) or has ended (false). Only the machine's thread calls this. May be NULL. */
     void (*snapshotting)(void *context, bool active);
+    /* A monotonic clock, only to measure queries. May be NULL. */
+    uint64_t (*now_ns)(void);
 };
 
 /* Make a runner; the first runner_work() opens the machine. `memory` is a prepared channel. The channel and the table

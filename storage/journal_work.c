@@ -247,6 +247,15 @@ static uint64_t idle_work(struct storage *s, uint64_t now_ns)
     return rc == 0 ? 0 : frame_result(s, rc, now_ns);         /* after each step, check the queue again */
 }
 
+static int frame_write_timed(struct storage *s)
+{
+    if (s->flush_times == NULL) return storage_frame_write(s);
+    uint64_t began_ns = s->clock_ns(s->wake_context);
+    int rc = storage_frame_write(s);
+    if (rc == 0) durations_add(s->flush_times, s->clock_ns(s->wake_context) - began_ns, 1);
+    return rc;
+}
+
 uint64_t storage_journal_work(struct storage *s, uint64_t now_ns)
 {
     if (atomic_load_explicit(&s->failed, memory_order_acquire) != 0) return UINT64_MAX;
@@ -260,7 +269,7 @@ uint64_t storage_journal_work(struct storage *s, uint64_t now_ns)
             s->wake(s->wake_context, STORAGE_LOG);
             return UINT64_MAX; /* the log thread wakes us when Q has moved */
         }
-        uint64_t wait_ns = frame_result(s, storage_frame_write(s), now_ns);
+        uint64_t wait_ns = frame_result(s, frame_write_timed(s), now_ns);
         if (wait_ns != 0) return wait_ns;
         s->wake(s->wake_context, STORAGE_LOOP);
         wake_log_under_pressure(s, end_before);

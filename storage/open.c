@@ -733,6 +733,8 @@ static void counters_start(struct opening *o)
     atomic_store(&s->stored, s->stored_base.index);
     atomic_store(&s->commit, s->stored_base.index);
     atomic_store(&s->base_index, s->table.base.index);
+    atomic_store(&s->snapshot_bytes, s->table.snapshot.bytes);
+    atomic_store(&s->snapshot_ns, s->table.snapshot.base.time_ns);
     atomic_store(&s->snapshot_index, s->table.snapshot.base.index);
     atomic_store(&s->blocks_bytes, s->table.blocks_bytes);
     atomic_store(&s->reclaimed, journal_linear(&s->shape, s->table.q.lap, s->table.q.offset));
@@ -853,6 +855,8 @@ int storage_open(const struct storage_options *options, struct storage **ret, st
     o.storage->group = options->group;
     o.storage->wake = options->wake;
     o.storage->wake_context = options->wake_context;
+    o.storage->flush_times = options->flush_times;
+    o.storage->clock_ns = options->clock_ns;
     o.storage->piece_bytes = options->piece_bytes != 0 ? options->piece_bytes : SNAPSHOT_PIECE_BYTES;
     o.storage->keep_bytes = options->keep_bytes;
     o.storage->keep_ns = options->keep_ns;

@@ -298,6 +298,8 @@ static int transact(struct storage *s, uint64_t bytes, fill *fill_it, void *cont
 static void show_snapshot(struct storage *s)
 {
     atomic_store_explicit(&s->base_index, s->table.base.index, memory_order_release);
+    atomic_store_explicit(&s->snapshot_bytes, s->table.snapshot.bytes, memory_order_relaxed);
+    atomic_store_explicit(&s->snapshot_ns, s->table.snapshot.base.time_ns, memory_order_relaxed);
     atomic_store_explicit(&s->snapshot_index, s->table.snapshot.base.index, memory_order_relaxed);
     atomic_store_explicit(&s->blocks_bytes, s->table.blocks_bytes, memory_order_relaxed);
     s->wake(s->wake_context, STORAGE_LOOP);

@@ -107,6 +107,8 @@ struct storage {
     uint64_t keep_ns;            /* but none that is older than the snapshot by more log time; 0 = no limit */
     void (*wake)(void *context, enum storage_part part);
     void *wake_context;
+    struct durations *flush_times;
+    uint64_t (*clock_ns)(void *wake_context);
     struct storage_term_run *runs; /* from recovery, for the caller; until close */
     struct storage_configuration *configurations;
     uint32_t configuration_count;
@@ -205,7 +207,7 @@ struct storage {
     _Atomic bool pack_wanted;
     _Atomic bool log_stalled;
     _Atomic uint64_t base_index; /* blocks at or below are removed, or are being removed */
-    _Atomic uint64_t snapshot_index, blocks_bytes;
+    _Atomic uint64_t snapshot_index, snapshot_bytes, snapshot_ns, blocks_bytes;
     _Atomic bool snapshot_failed; /* no space for the newest snapshot that this node tried to take */
     _Atomic bool install_full;    /* no space for the newest piece or install of a leader's snapshot */
 

@@ -267,6 +267,8 @@ void storage_status_read(const struct storage *s, struct storage_status *ret)
         .packs = atomic_load_explicit(&s->packs, memory_order_relaxed),
         .base = atomic_load_explicit(&s->base_index, memory_order_relaxed),
         .snapshot = atomic_load_explicit(&s->snapshot_index, memory_order_relaxed),
+        .snapshot_bytes = atomic_load_explicit(&s->snapshot_bytes, memory_order_relaxed),
+        .snapshot_ns = atomic_load_explicit(&s->snapshot_ns, memory_order_relaxed),
         .log_bytes = atomic_load_explicit(&s->blocks_bytes, memory_order_relaxed),
         .snapshots = atomic_load_explicit(&s->snapshots, memory_order_relaxed),
         .installs = atomic_load_explicit(&s->installs, memory_order_relaxed),

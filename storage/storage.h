@@ -12,6 +12,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/durations.h"
 #include "base/ids.h"
 #include "proto/block.h"
 #include "storage/configuration.h"
@@ -64,6 +65,9 @@ struct storage_options {
     /* Wakes a thread: JOURNAL or LOG have a new request, or LOOP has a completion. Called from any thread. */
     void (*wake)(void *context, enum storage_part part);
     void *wake_context;
+    /* The journal's thread adds how long each frame took to write and flush, by this clock. NULL = not measured. */
+    struct durations *flush_times;
+    uint64_t (*clock_ns)(void *wake_context);
     const struct storage_patch *patches; /* blocks from other nodes that replace damaged blocks */
     uint32_t patch_count;
     /* Begin the cluster's next life, with this member alone; all blocks here then count as committed. NULL = no new
@@ -177,6 +181,7 @@ struct storage_status {
     uint64_t flushes, frames, blocks, bytes; /* journal, since start */
     uint64_t transactions;                   /* LMDB, since start */
     raft_index base, snapshot;               /* last compacted block; block of the newest snapshot, 0 = none */
+    uint64_t snapshot_bytes, snapshot_ns;    /* its size on the disk; the log time of its block */
     uint64_t log_bytes;                      /* of blocks in LMDB */
     uint64_t snapshots, installs;            /* since start */
     bool snapshot_failed;                    /* no space for the newest snapshot that this node tried to take */

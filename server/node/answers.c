@@ -9,6 +9,7 @@
 
 #include "server/node/divergence.h"
 #include "server/node/machine.h"
+#include "server/node/measures.h"
 #include "server/node/proposals.h"
 #include "server/node/reads.h"
 
@@ -169,6 +170,7 @@ static void answer_hand_out(struct node *node, struct runner_answer *answer)
         reply.body = (const uint8_t *)why.text;
         reply.body_bytes = strlen(why.text);
     }
+    if (answer->query_ns != 0) durations_add(&node_durations_of(node)->query, answer->query_ns, 1);
     if (answer->position != 0)
         node_proposals_answer(node, answer->position, &reply);
     else if (node->answers->open.position != node->answers->given.position)

@@ -442,6 +442,7 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
         child_give_up(node, child, CAUSE_PROCESS, rc, "");
         return;
     }
+    node->counters.machine_starts++;
     child->channel = channel_at(child->process->memory, &setup);
     child_answer_from(child, child->plan.answer_from);
     child_set_end(node, child);

@@ -89,6 +89,7 @@ struct node {
     struct node_limits *limits;
     struct node_loads *loads;
     struct node_machine *machine;
+    struct node_measures *measures;
     struct node_messages *messages;
     struct node_observers *observers;
     struct node_peers *peers;
@@ -128,8 +129,8 @@ extern const struct node_part node_answers_part, node_birth_part, node_blocks_pa
     node_change_part, node_children_part, node_clock_part, node_configurations_part, node_decisions_part,
     node_disk_part, node_divergence_part, node_effects_part, node_events_part, node_forwards_part, node_hello_part,
     node_holds_part, node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part,
-    node_machine_part, node_messages_part, node_observers_part, node_peers_part, node_pledges_part, node_promise_part,
-    node_proposals_part, node_read_round_part, node_reads_part, node_repair_part, node_reports_part,
+    node_machine_part, node_measures_part, node_messages_part, node_observers_part, node_peers_part, node_pledges_part,
+    node_promise_part, node_proposals_part, node_read_round_part, node_reads_part, node_repair_part, node_reports_part,
     node_snapshots_part, node_stop_part, node_takeover_part, node_ticks_part, node_trial_part, node_upgrade_part,
     node_versions_part, node_watchdog_part;
 

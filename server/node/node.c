@@ -62,6 +62,7 @@ static const struct node_part *const parts[] = {
     /* 4. Run the machine. */
     &node_children_part,   /* give committed blocks to the machine's processes, and notice their end */
     &node_answers_part,    /* report the machine's replies */
+    &node_measures_part,   /* note how far the sealed blocks have come */
     &node_events_part,     /* keep the machine's events for watchers */
     &node_machine_part,    /* start the machine, again after a fault, and at a new version */
     &node_pledges_part,    /* decide about a command that no replica can apply */

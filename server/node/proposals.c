@@ -21,6 +21,7 @@
 #include "server/node/forwards.h"
 #include "server/node/limits.h"
 #include "server/node/machine.h"
+#include "server/node/measures.h"
 #include "server/node/ticks.h"
 #include "server/node/upgrade.h"
 #include "server/node/watchdog.h"
@@ -48,11 +49,17 @@ struct node_proposals {
     uint32_t open_bytes;
     uint32_t open_count;
     log_position open_first; /* position of the first command in the open block */
+    uint64_t open_came_ns;   /* when that command came */
     bool term_block_due;     /* this leader still has to publish the first block of its term */
     uint64_t log_ns;         /* M8: log time; kept only while this node leads */
     uint64_t log_at_ns;      /* the now_ns at which log_ns was computed */
     bool log_is_late;        /* log time is more than NODE_LOG_LATE_NS behind the wall clock */
 };
+
+uint64_t node_proposals_waiting(const struct node *node)
+{
+    return node->proposals->next - node->proposals->answered;
+}
 
 bool node_proposals_idle(const struct node *node)
 {
@@ -145,6 +152,7 @@ static void proposals_seal(struct node *node, enum block_type type)
     lk_assert(p->open_first == ring_last(node->ring).next_position);
     p->open = NULL;
     proposals_publish(node, block, type, p->open_bytes, p->open_count, NULL);
+    if (p->open_count > 0) node_measures_sealed(node, p->open_count, p->open_came_ns);
 }
 
 static bool may_seal(const struct node *node)
@@ -224,6 +232,7 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     lk_assert(p->open_bytes <= node_block_bytes_max(node));
     lk_assert(p->next == p->open_first + p->open_count);
     *pending_at(node, p->next) = (struct node_pending){.tag = tag, .origin = origin};
+    if (p->open_count == 0) p->open_came_ns = node_clock_ns(node);
     p->open_count++;
     p->next++;
     return 0;
@@ -324,6 +333,7 @@ void node_proposals_lose(struct node *node)
         ring_abandon(node->ring);
         p->open = NULL;
     }
+    node_measures_lose(node);
     node_machine_answer_from(node, UINT64_MAX);
     while (p->answered != p->next) {
         struct reply outcome = {.error = p->answered < sealed_end ? LOCKSTEP_EUNKNOWN : LOCKSTEP_ENOTLEADER};

@@ -28,6 +28,8 @@ log_position node_proposals_unanswered(const struct node *node);
 void node_proposals_give_up(struct node *node, log_position position);
 /* M8: a leader's log time. No later block has an earlier time. */
 uint64_t node_proposals_log_ns(const struct node *node);
+/* How many accepted proposals wait for their outcome. */
+uint64_t node_proposals_waiting(const struct node *node);
 /* Whether every accepted proposal has had its outcome. */
 bool node_proposals_idle(const struct node *node);
 

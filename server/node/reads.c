@@ -61,6 +61,7 @@ struct node_read_queue {
 struct node_reads {
     struct node_query_entry *table; /* queries_max entries */
     uint32_t free;                  /* first free entry, UINT32_MAX = none */
+    uint32_t taken;                 /* entries that are not free */
     struct node_read_queue queues[NODE_READ_QUEUES];
     uint64_t index_ticket; /* ticket of the newest request for the leader's index */
     /* When to repeat that request, because a message may be lost; UINT64_MAX = no request is open. */
@@ -99,11 +100,17 @@ void node_reads_connected(void *context, unsigned peer)
     if (node->leader == 0 || node->leader == node_peer_at(node, peer)->id) node->reads->connections++;
 }
 
+uint32_t node_reads_waiting(const struct node *node)
+{
+    return node->reads->taken;
+}
+
 static uint32_t read_entry_take(struct node *node, uint8_t origin, uint64_t tag)
 {
     struct node_reads *r = node->reads;
     uint32_t query = r->free;
     r->free = r->table[query].next_free;
+    r->taken++;
     r->table[query] = (struct node_query_entry){.tag = tag,
                                                 .era = node_reads_era(node),
                                                 .shows_max = UINT64_MAX,
@@ -117,6 +124,7 @@ static void read_entry_free(struct node *node, uint32_t query)
     node->reads->table[query].state = NODE_QUERY_FREE;
     node->reads->table[query].next_free = node->reads->free;
     node->reads->free = query;
+    node->reads->taken--;
 }
 
 static void read_settle(struct node *node, uint32_t query, const struct reply *answer)

@@ -15,6 +15,8 @@ void node_reads_index(struct node *node, uint64_t ticket, int error, raft_index 
 void node_reads_release(struct node *node, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index);
 /* Cancel a query that still waits. Returns false if it no longer waits, or if another query has its place by now. */
 bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64_t tag);
+/* How many of the queries_max places are taken. */
+uint32_t node_reads_waiting(const struct node *node);
 /* X5: a number that rises whenever this node may have missed a request for a pledge. */
 uint64_t node_reads_era(const struct node *node);
 /* `connected` of struct transport_owner. The context is the node. */

@@ -18,6 +18,7 @@
 #include "server/node/divergence.h"
 #include "server/node/install.h"
 #include "server/node/machine.h"
+#include "server/node/measures.h"
 #include "server/node/pace.h"
 #include "server/node/peers.h"
 #include "storage/snapshot_file.h"
@@ -54,6 +55,7 @@ struct node_taking {
     struct disk_file *evidence;
     uint64_t offset;
     int error;
+    uint64_t began_ns;
     uint64_t since_ns; /* start of the present stretch of work without a pause */
 };
 
@@ -142,6 +144,7 @@ static void taking_begin(struct node *node, struct node_taking *t, const struct 
                            : storage_snapshot_begin(node->storage, &t->begin.base);
     t->is_open = !is_evidence && t->error == 0;
     t->offset = 0;
+    t->began_ns = t->since_ns;
 }
 
 /* ECLOSED: the process ends, so the rest of the work is not worth doing. */
@@ -165,6 +168,8 @@ static int taking_write(struct node *node, struct node_taking *t, const struct m
 static void taking_end(struct node *node, struct node_taking *t, bool is_whole)
 {
     int rc = t->is_open ? storage_snapshot_end(node->storage, is_whole && t->error == 0) : 0;
+    if (t->is_open && is_whole && t->error == 0 && rc == 0)
+        durations_add(&node_durations_of(node)->snapshot, node_clock_ns(node) - t->began_ns, 1);
     node->options.disk->close(t->evidence);
     t->evidence = NULL;
     t->is_open = false;

@@ -16,6 +16,7 @@
 #include "server/node/configurations.h"
 #include "server/node/decisions.h"
 #include "server/node/machine.h"
+#include "server/node/measures.h"
 #include "server/node/promise.h"
 #include "server/node/proposals.h"
 #include "server/node/repair.h"
@@ -30,6 +31,11 @@ static void storage_wake(void *context, enum storage_part part)
         [STORAGE_LOOP] = NODE_LOOP, [STORAGE_JOURNAL] = NODE_JOURNAL, [STORAGE_LOG] = NODE_LOG};
     struct node *node = context;
     node_wake(node, threads[part]);
+}
+
+static uint64_t storage_clock_ns(void *context)
+{
+    return node_clock_ns(context);
 }
 
 static uint64_t pack_from_ring(void *context, raft_index first, raft_index last, uint64_t budget_bytes,
@@ -113,6 +119,8 @@ void node_storage_options(struct node *node, struct storage_options *ret)
         .keep_ns = o->snapshot_age_ns,
         .wake = storage_wake,
         .wake_context = node,
+        .flush_times = &node_durations_of(node)->flush,
+        .clock_ns = storage_clock_ns,
     };
     ret->patches = node_repair_patches(node, &ret->patch_count);
 }
