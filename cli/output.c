@@ -9,6 +9,7 @@
 #include "base/assert.h"
 #include "base/text.h"
 #include "lockstep/client.h"
+#include "proto/json.h"
 
 /* --- UTF-8 --- */
 
@@ -34,24 +35,8 @@ static void write_string(FILE *to, const uint8_t *bytes, size_t count)
 {
     fputc('"', to);
     const uint8_t *end = bytes + count;
-    while (bytes < end) {
-        size_t n = text_utf8_bytes(bytes, (size_t)(end - bytes));
-        if (n > 1) {
-            fwrite(bytes, n, 1, to);
-        } else if (n == 0) {
-            /* U+FFFD for invalid bytes: names and texts from other nodes may contain any byte. */
-            fputs("\xef\xbf\xbd", to);
-        } else if (bytes[0] == '"' || bytes[0] == '\\') {
-            fprintf(to, "\\%c", bytes[0]);
-        } else if (bytes[0] == '\n') {
-            fputs("\\n", to);
-        } else if (bytes[0] < 0x20 || bytes[0] == 0x7f) {
-            fprintf(to, "\\u%04x", bytes[0]);
-        } else {
-            fputc(bytes[0], to);
-        }
-        bytes += n > 0 ? n : 1;
-    }
+    char character[JSON_CHARACTER_BYTES_MAX];
+    while (bytes < end) fwrite(character, 1, json_escape(&bytes, end, character), to);
     fputc('"', to);
 }
 

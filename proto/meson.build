@@ -34,6 +34,7 @@ proto_sources = files(
   'grpc_server.c',
   'grpc_session.c',
   'http1.c',
+  'json.c',
   'local_dial.c',
   'local_packet.c',
   'messages.c',

@@ -44,6 +44,7 @@ enum { RIGHTS_ALL = 2 * RIGHT_RECOVER - 1 };
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
     X(RPC_OUTCOME, method_outcome, "/lockstep.v1.Lockstep/Outcome", RIGHT_READ, RPC_FORWARDED | RPC_IDEMPOTENT)        \
     X(RPC_STATUS, method_status, "/lockstep.v1.Admin/Status", RIGHT_MONITOR, RPC_IDEMPOTENT)                           \
+    X(RPC_OVERVIEW, method_overview, "/lockstep.v1.Admin/Overview", RIGHT_MONITOR, RPC_IDEMPOTENT)                     \
     X(RPC_TRANSFER, method_transfer, "/lockstep.v1.Admin/TransferLeader", RIGHT_OPERATE, RPC_AT_MOST_ONCE)             \
     X(RPC_CHANGE_MEMBER, method_change_member, "/lockstep.v1.Admin/ChangeMember", RIGHT_OPERATE, 0)                    \
     X(RPC_RECOVER, method_recover, "/lockstep.v1.Admin/Recover", RIGHT_RECOVER, RPC_AT_MOST_ONCE)                      \

@@ -151,6 +151,7 @@ START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
                                         [RPC_RECOVER] = "recover",
                                         [RPC_STATUS] = "monitor",
                                         [RPC_DESCRIBE_MACHINE] = "monitor",
+                                        [RPC_OVERVIEW] = "monitor",
                                         [RPC_HEALTH_CHECK] = "monitor",
                                         [RPC_HEALTH_WATCH] = "monitor",
                                         [RPC_REFLECTION] = "monitor",

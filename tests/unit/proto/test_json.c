@@ -1,0 +1,54 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_json.c - protobuf messages as JSON. */
+#include "proto/json.h"
+#include "proto/lockstep.pb-c.h"
+#include "tests/support/unit.h"
+
+/* Also checks that every smaller buffer is reported as full. */
+static void expect_json(const ProtobufCMessage *message, const char *expected)
+{
+    size_t bytes = strlen(expected);
+    for (size_t room = 1; room <= bytes; room++) {
+        struct buffer json;
+        buffer_open(&json, room);
+        ck_assert_int_eq(json_write_message(&json, message), room == bytes);
+        if (room == bytes) ck_assert_mem_eq(buffer_bytes(&json), expected, bytes);
+        buffer_close(&json);
+    }
+}
+
+START_TEST(numbers_are_numbers_and_no_field_is_left_out)
+{
+    Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    request.history = true;
+    request.since = UINT64_MAX;
+    expect_json(&request.base, "{\"history\":true,\"since\":18446744073709551615,\"clients\":false}\n");
+}
+END_TEST
+
+START_TEST(messages_nest_and_any_text_becomes_a_valid_string)
+{
+    char hostile[] = "\"\\\n\033\xff\xc3\xa4", plain[] = "a", *notes[] = {hostile, plain};
+    Lockstep__V1__Verdict verdict = LOCKSTEP__V1__VERDICT__INIT;
+    Lockstep__V1__OverviewResponse response = LOCKSTEP__V1__OVERVIEW_RESPONSE__INIT;
+    response.verdict = &verdict;
+    response.notes = notes;
+    response.n_notes = 2;
+    expect_json(
+        &response.base,
+        "{\"format\":0,\"time_ms\":0,\"node\":\"\",\"verdict\":{\"level\":\"\",\"text\":\"\",\"sentence\":\"\"},"
+        "\"cluster\":null,\"problems\":[],\"notes\":[\"\\\"\\\\\\n\\u001b\xef\xbf\xbd\xc3\xa4\",\"a\"],"
+        "\"nodes\":[],\"events\":[],\"history\":null,\"clients\":[]}\n");
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_test(tests, numbers_are_numbers_and_no_field_is_left_out);
+    tcase_add_test(tests, messages_nest_and_any_text_becomes_a_valid_string);
+}
+
+int main(void)
+{
+    return unit_main("proto json", add);
+}
