@@ -71,11 +71,17 @@ void buffer_commit(struct buffer *buffer, size_t count)
     lk_assert(buffer_count(buffer) <= buffer->limit_bytes);
 }
 
+static bool buffer_refuse(struct buffer *buffer)
+{
+    buffer->incomplete = true;
+    return false;
+}
+
 bool buffer_append(struct buffer *buffer, const void *bytes, size_t count)
 {
     if (count == 0) return true;
     uint8_t *at = buffer_claim(buffer, count);
-    if (at == NULL) return false;
+    if (at == NULL) return buffer_refuse(buffer);
     memcpy(at, bytes, count);
     buffer_commit(buffer, count);
     return true;
@@ -87,12 +93,12 @@ bool buffer_print(struct buffer *buffer, const char *format, ...)
     va_start(arguments, format);
     int length = vsnprintf(NULL, 0, format, arguments);
     va_end(arguments);
-    if (length < 0) return false;
+    if (length < 0) return buffer_refuse(buffer);
     size_t count = (size_t)length;
-    if (count > buffer->limit_bytes - buffer_count(buffer)) return false;
+    if (count > buffer->limit_bytes - buffer_count(buffer)) return buffer_refuse(buffer);
     /* one byte more for the NUL that vsnprintf writes; the NUL is not committed */
     uint8_t *at = buffer_make_room(buffer, count + 1);
-    if (at == NULL) return false;
+    if (at == NULL) return buffer_refuse(buffer);
     va_start(arguments, format);
     vsnprintf((char *)at, count + 1, format, arguments);
     va_end(arguments);
@@ -117,4 +123,5 @@ void buffer_clear(struct buffer *buffer)
 {
     buffer->first = 0;
     buffer->end = 0;
+    buffer->incomplete = false;
 }

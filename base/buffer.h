@@ -13,6 +13,7 @@ struct buffer {
     uint8_t *memory;
     size_t first, end; /* the valid bytes are memory[first..end) */
     size_t capacity_bytes, limit_bytes;
+    bool incomplete; /* an append or a print has failed since the buffer was opened or cleared */
 };
 
 /* limit_bytes  the largest number of bytes that the buffer may hold; > 0
@@ -27,7 +28,7 @@ const uint8_t *buffer_bytes(const struct buffer *buffer);
 size_t buffer_count(const struct buffer *buffer);
 
 /* Add bytes at the end.
- * ret  false: over the limit, or no memory; the buffer is unchanged. May allocate. */
+ * ret  false: over the limit, or no memory; the bytes are unchanged. May allocate. */
 bool buffer_append(struct buffer *buffer, const void *bytes, size_t count);
 bool buffer_print(struct buffer *buffer, const char *format, ...) __attribute__((format(printf, 2, 3)));
 

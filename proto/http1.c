@@ -7,6 +7,7 @@
 #include <strings.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 
 static const char PREFACE[] = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -93,6 +94,7 @@ struct head {
     unsigned hosts, lengths;
     bool close, keep_alive, encoded, expects;
     size_t length;
+    struct text host;
 };
 
 static int parse_request_line(struct text line, struct head *head, struct http1_request *ret)
@@ -115,9 +117,12 @@ static int parse_request_line(struct text line, struct head *head, struct http1_
         ret->method = HTTP1_POST;
     else
         return 501;
-    const char *question = memchr(target.at, '?', target.bytes);
-    ret->path = target.at;
-    ret->path_bytes = question == NULL ? target.bytes : (size_t)(question - target.at);
+    struct text path = target;
+    bool has_query = http1_split(&target, '?', &path);
+    ret->path = path.at;
+    ret->path_bytes = path.bytes;
+    ret->query = target.at;
+    ret->query_bytes = has_query ? target.bytes : 0;
     return 0;
 }
 
@@ -153,10 +158,12 @@ static int http1_parse_header(struct text line, struct head *head)
     struct text value = http1_trimmed(line);
     if (!is_value(value)) return 400;
     if (http1_word_equals(name, "content-length")) return parse_length(value, head);
+    if (http1_word_equals(name, "host")) {
+        head->host = value;
+        head->hosts++;
+    }
     if (http1_word_equals(name, "connection"))
         parse_connection(value, head);
-    else if (http1_word_equals(name, "host"))
-        head->hosts++;
     else if (http1_word_equals(name, "transfer-encoding"))
         head->encoded = true;
     else if (http1_word_equals(name, "expect"))
@@ -177,7 +184,7 @@ static int http1_head_check(const struct head *head, enum http1_method method)
 
 int http1_parse(const uint8_t *bytes, size_t n, struct http1_request *ret, size_t *used)
 {
-    struct head head = {0};
+    struct head head = {.host = {"", 0}};
     struct http1_request request = {0};
     struct text line, rest = {(const char *)bytes, n < HTTP1_HEAD_BYTES_MAX ? n : HTTP1_HEAD_BYTES_MAX};
     const char *end = rest.bytes > 0 ? memmem(rest.at, rest.bytes, "\r\n\r\n", 4) : NULL;
@@ -194,12 +201,38 @@ int http1_parse(const uint8_t *bytes, size_t n, struct http1_request *ret, size_
     if (status == 0) status = http1_head_check(&head, request.method);
     if (status != 0) return status;
     if (n - head_bytes < head.length) return 0;
+    request.host = head.host.at;
+    request.host_bytes = head.host.bytes;
     request.body = bytes + head_bytes;
     request.body_bytes = head.length;
     request.keep_alive = !head.close && (head.minor > 0 || head.keep_alive);
     *ret = request;
     *used = head_bytes + head.length;
     return 200;
+}
+
+bool http1_query_number(const struct http1_request *request, const char *name, uint64_t *ret)
+{
+    struct text rest = {request->query, request->query_bytes}, value, key;
+    for (bool more = true; more;) {
+        more = http1_split(&rest, '&', &value);
+        if (!more) value = rest;
+        if (!http1_split(&value, '=', &key) || !http1_text_equals(key, name)) continue;
+        char digits[24];
+        text_printable(digits, sizeof digits, value.at, value.bytes);
+        return value.bytes < sizeof digits && text_parse_u64(digits, ret);
+    }
+    return true;
+}
+
+bool http1_host_is_public(const struct http1_request *request)
+{
+    struct text rest = {request->host, request->host_bytes}, name = rest, label;
+    (void)http1_split(&rest, ':', &name); /* of an IPv6 address, this leaves a part without a dot */
+    if (!http1_split(&name, '.', &label)) return false;
+    while (http1_split(&name, '.', &label)) continue;
+    bool is_address = name.bytes > 0 && name.at[0] >= '0' && name.at[0] <= '9'; /* no top-level domain begins so */
+    return !is_address && !http1_word_equals(name, "localhost") && !http1_word_equals(name, "internal");
 }
 
 const char *http1_reason(int status)
@@ -214,6 +247,7 @@ const char *http1_reason(int status)
     case 413: return "Content Too Large";
     case 417: return "Expectation Failed";
     case 431: return "Request Header Fields Too Large";
+    case 500: return "Internal Server Error";
     case 501: return "Not Implemented";
     case 503: return "Service Unavailable";
     case 505: return "HTTP Version Not Supported";
@@ -221,11 +255,12 @@ const char *http1_reason(int status)
     }
 }
 
-size_t http1_response_head(char *to, int status, const char *content_type, size_t body_bytes, bool keep_alive)
+size_t http1_response_head(char *to, int status, const char *content_type, const char *headers, size_t body_bytes,
+                           bool keep_alive)
 {
-    int used = snprintf(to, HTTP1_RESPONSE_HEAD_BYTES_MAX,
-                        "HTTP/1.1 %d %s\r\nContent-Type: %s\r\nContent-Length: %zu\r\n%s\r\n", status,
-                        http1_reason(status), content_type, body_bytes, keep_alive ? "" : "Connection: close\r\n");
+    int used = snprintf(
+        to, HTTP1_RESPONSE_HEAD_BYTES_MAX, "HTTP/1.1 %d %s\r\nContent-Type: %s\r\nContent-Length: %zu\r\n%s%s\r\n",
+        status, http1_reason(status), content_type, body_bytes, headers, keep_alive ? "" : "Connection: close\r\n");
     lk_assert(used > 0);
     lk_assert(used < HTTP1_RESPONSE_HEAD_BYTES_MAX);
     return (size_t)used;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* http1.h - the part of HTTP/1.1 that /metrics and the health probes need: GET, HEAD and POST with Content-Length.
+/* http1.h - the part of HTTP/1.1 that the page, /metrics and probes need: GET, HEAD and POST with Content-Length.
  * Pure functions; any thread. The parser keeps no state: each call gets all received bytes of a request.
  * Requests that two parsers could understand differently (request smuggling) are refused, and the connection is
  * closed: a bare CR or LF, a folded line, white space before the colon, two Content-Length or Host lines,
@@ -12,7 +12,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { HTTP1_HEAD_BYTES_MAX = 8192, HTTP1_BODY_BYTES_MAX = 65536, HTTP1_RESPONSE_HEAD_BYTES_MAX = 256 };
+enum { HTTP1_HEAD_BYTES_MAX = 8192, HTTP1_BODY_BYTES_MAX = 65536, HTTP1_RESPONSE_HEAD_BYTES_MAX = 768 };
 
 enum sniff { SNIFF_MORE, SNIFF_HTTP1, SNIFF_HTTP2 };
 
@@ -27,6 +27,10 @@ struct http1_request {
     enum http1_method method;
     const char *path; /* begins with '/' and ends before a '?'; not terminated */
     size_t path_bytes;
+    const char *query; /* the part behind the '?' */
+    size_t query_bytes;
+    const char *host; /* the value of the header Host */
+    size_t host_bytes;
     const uint8_t *body;
     size_t body_bytes;
     bool keep_alive;
@@ -38,9 +42,20 @@ struct http1_request {
  *      the beginning of the next request is not known. */
 int http1_parse(const uint8_t *bytes, size_t n, struct http1_request *ret, size_t *used);
 
+/* Read the number of `name=123` in the request's query. Without that name, *ret is unchanged.
+ * Returns false if the value is no decimal number. */
+bool http1_query_number(const struct http1_request *request, const char *name, uint64_t *ret);
+
+/* Whether the request's host is a name that somebody could own in the public DNS. Addresses, names without a dot, and
+ * names under .localhost and .internal are not. */
+bool http1_host_is_public(const struct http1_request *request);
+
 /* Write the head of a response. The body follows, except after a HEAD request.
- * to  HTTP1_RESPONSE_HEAD_BYTES_MAX bytes. Returns the number of bytes written. */
-size_t http1_response_head(char *to, int status, const char *content_type, size_t body_bytes, bool keep_alive);
+ * to       HTTP1_RESPONSE_HEAD_BYTES_MAX bytes
+ * headers  further lines, each with its CR LF
+ * Returns the number of bytes written. */
+size_t http1_response_head(char *to, int status, const char *content_type, const char *headers, size_t body_bytes,
+                           bool keep_alive);
 
 /* For example "Not Found" for 404. Static text, never NULL. */
 const char *http1_reason(int status);

@@ -130,11 +130,12 @@ uint64_t credentials_look(struct credentials *credentials, struct diagnostics *l
 static int credentials_check_exposure(const struct server_options *o, char *why, size_t why_room)
 {
     const char *address = tcp_address_is_loopback(o->listen_client) ? o->listen_peer : o->listen_client;
+    if (tcp_address_is_loopback(address) && o->listen_monitor[0] != 0) address = o->listen_monitor;
     if (o->insecure || tcp_address_is_loopback(address)) return 0;
     (void)snprintf(why, why_room,
-                   "%s is no loopback address, and without TLS anybody who reaches it controls the cluster; add [tls] "
+                   "%s is no loopback address, and without TLS anybody who reaches it %s the cluster; add [tls] "
                    "(see 'lockstep help cert ca'), or write insecure = true before the first table of %.300s",
-                   address, o->config_path);
+                   address, address == o->listen_monitor ? "can watch" : "controls", o->config_path);
     return LOCKSTEP_EINVAL;
 }
 

@@ -87,6 +87,7 @@ enum {
     DATA,
     LISTEN_CLIENT,
     LISTEN_PEER,
+    LISTEN_MONITOR,
     SETTINGS,
     SETTINGS_IN_FILE = DATA, /* the last three are in the node's own table of the file */
 };
@@ -133,6 +134,7 @@ static const struct setting settings[SETTINGS] = {
     [DATA] = {"data", KIND_TEXT, PLACE(node.data_directory), 0, 0, NULL},
     [LISTEN_CLIENT] = {"listen_client", KIND_ADDRESS, PLACE(listen_client), 0, 0, NULL},
     [LISTEN_PEER] = {"listen_peer", KIND_ADDRESS, PLACE(listen_peer), 0, 0, NULL},
+    [LISTEN_MONITOR] = {"listen_monitor", KIND_ADDRESS, PLACE(listen_monitor), 0, 0, NULL},
 };
 static_assert(RAFT_MEMBERS_MAX == 16, "said so in a message");
 
@@ -425,7 +427,8 @@ static int table_read(struct reader *reader, const struct config_value *table)
 
 static int options_node_read(struct reader *reader, const struct config_value *table)
 {
-    static const char *const keys[] = {"client", "peer", "data", "listen_client", "listen_peer"};
+    static const char *const keys[] = {"client", "peer", "data", "listen_client", "listen_peer", "listen_monitor"};
+    const size_t key_count = sizeof keys / sizeof *keys;
     struct node_options *node = &reader->options->node;
     struct source source = in_file(table->key_place);
     if (table->type != CONFIG_TABLE)
@@ -441,11 +444,11 @@ static int options_node_read(struct reader *reader, const struct config_value *t
     (void)snprintf(member->name, sizeof member->name, "%s", table->key);
     for (const struct config_value *value = table->as.children.first; value != NULL; value = value->next) {
         size_t i = 0;
-        while (i < 5 && strcmp(keys[i], value->key) != 0) i++;
+        while (i < key_count && strcmp(keys[i], value->key) != 0) i++;
         source = in_file(value->key_place);
-        if (i == 5)
+        if (i == key_count)
             return complain(reader, &source, "[node.%s] has no key \"%.64s\"; %s", table->key, value->key,
-                            hint_of(value->key, keys, 5).text);
+                            hint_of(value->key, keys, key_count).text);
         source = in_file(value->place);
         if (value->type != CONFIG_STRING)
             return complain(reader, &source, "%s is %s; write a string", value->key, config_type_name(value->type));
@@ -592,7 +595,7 @@ static int self_find(struct reader *reader, const char *name)
             rc = setting_apply(reader, i, value->as.string.text, in_file(value->place));
         else if (i == LISTEN_CLIENT)
             rc = setting_apply(reader, i, self->client, reader->client[node->self]);
-        else
+        else if (i == LISTEN_PEER)
             rc = setting_apply(reader, i, self->peer, reader->peer[node->self]);
     }
     return rc;

@@ -86,8 +86,11 @@ static void on_reload_signal(int number)
 
 /* Set up signals and the limit of open files. Returns how many clients may connect: `connections`, or fewer if the
  * process may not open enough files. */
-static uint32_t process_prepare(uint32_t connections)
+static uint32_t process_prepare(const struct server_options *options)
 {
+    const uint32_t connections = options->connections_max;
+    const rlim_t besides =
+        FILES_BESIDES_CONNECTIONS + (options->listen_monitor[0] != 0 ? FRONT_MONITOR_CONNECTIONS_MAX : 0);
     const struct sigaction bus = {.sa_handler = on_bus_error, .sa_flags = (int)SA_RESETHAND};
     const struct sigaction ignore = {.sa_handler = SIG_IGN};
     const struct sigaction reload = {.sa_handler = on_reload_signal, .sa_flags = SA_RESTART};
@@ -96,14 +99,14 @@ static uint32_t process_prepare(uint32_t connections)
     (void)sigaction(SIGPIPE, &ignore, NULL);
     struct rlimit files;
     if (getrlimit(RLIMIT_NOFILE, &files) != 0) return connections;
-    rlim_t wanted = connections + FILES_BESIDES_CONNECTIONS;
+    rlim_t wanted = connections + besides;
     if (files.rlim_cur >= wanted) return connections;
     rlim_t before = files.rlim_cur;
     files.rlim_cur = wanted < files.rlim_max ? wanted : files.rlim_max;
     if (setrlimit(RLIMIT_NOFILE, &files) != 0) files.rlim_cur = before;
     if (files.rlim_cur >= wanted) return connections;
-    bool few = files.rlim_cur < 2 * FILES_BESIDES_CONNECTIONS;
-    return (uint32_t)(few ? files.rlim_cur / 2 : files.rlim_cur - FILES_BESIDES_CONNECTIONS);
+    bool few = files.rlim_cur < 2 * besides;
+    return (uint32_t)(few ? files.rlim_cur / 2 : files.rlim_cur - besides);
 }
 
 /* --- turns --- */
@@ -314,6 +317,7 @@ static int client_port_open(struct server *server, char *why, size_t why_room)
     const struct front_options options = {
         .loop = loop_uv(server->loop),
         .listen = o->listen_client,
+        .listen_monitor = o->listen_monitor[0] != 0 ? o->listen_monitor : NULL,
         .connections_max = o->connections_max,
         .share_percent = o->client_share_percent,
         .grpc_message_bytes_max = o->grpc_message_bytes_max,
@@ -505,7 +509,7 @@ int server_run(const struct server_options *options)
     server->options = *options;
     const struct node_options *o = &server->options.node;
     const char *debug = getenv("LOCKSTEP_DEBUG");
-    server->options.connections_max = process_prepare(options->connections_max);
+    server->options.connections_max = process_prepare(options);
 
     int rc = server_files_prepare(server, why, sizeof why);
     if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM)

@@ -30,6 +30,7 @@ struct server_options {
     bool insecure; /* T5: any address may be bound without TLS */
     char listen_client[NODE_ADDRESS_BYTES_MAX];
     char listen_peer[NODE_ADDRESS_BYTES_MAX];
+    char listen_monitor[NODE_ADDRESS_BYTES_MAX]; /* "" = no monitor port */
     uint32_t grpc_message_bytes_max;
     uint32_t connections_max;
     uint32_t client_share_percent;

@@ -7,6 +7,7 @@
  *                 -> WAITING -> HANDSHAKE -+->          -> HTTP1 (http_answer) ->
  *                    (TLS, gate.h)         +-> REFUSED
  *
+ *   - O6: a connection of the monitor port is HTTP1 from the start, so it reaches neither TLS nor gRPC.
  *   - Input goes through the codec at once. The codec's callbacks copy commands into the node's open block;
  *     consensus starts later, in the node's turn. All output is written by front_flush(), once a turn.
  *   - Consensus runs on the same thread. So reading and writing for clients end after turn_ns_max each, and continue
@@ -27,6 +28,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "server/front/front_internal.h"
 #include "transport/tcp.h"
 
@@ -57,6 +59,7 @@ void front_handle_closed(struct front *front)
     }
     audit_close(&front->audit);
     pool_close(&front->pool);
+    pool_close(&front->shares.monitor.memory);
     arena_close(&front->unpack);
     free(front->works);
     free(front);
@@ -109,11 +112,15 @@ static void front_connection_close(struct connection *connection)
     connection->grpc = NULL;
     gate_leave(connection);
     pool_give(&connection->budget, connection->in);
+    pool_give(&connection->budget, connection->http.bytes);
     lk_assert(connection->held.bytes == 0 && connection->answers.bytes == 0);
     share_enqueue(connection, QUEUE_NONE);
     if (connection->share != NULL) connection->share->used[SHARE_CONNECTIONS]--;
     list_remove(&front->connections, connection);
-    front->connection_count--;
+    if (connection->port == PORT_MONITOR)
+        TAILQ_REMOVE(&front->monitors, connection, monitor_link);
+    else
+        front->connection_count--;
     uv_close((uv_handle_t *)&connection->tcp, on_connection_closed);
 }
 
@@ -367,16 +374,17 @@ static bool reading_catch_up(struct connection *connection)
 
 /* ---- writing ---- */
 
-/* The next bytes for the client. For HTTP/1.1, a single answer. */
+/* The next bytes for the client. For HTTP/1.1, a piece of a single answer. */
 static size_t produce(struct connection *connection, uint8_t *to, size_t room)
 {
     if (connection->kind == CONNECTION_GRPC) return grpc_conn_send(connection->grpc, to, room);
-    if (connection->kind != CONNECTION_HTTP1 || connection->last_answer || in_count(connection) == 0) return 0;
-    size_t used, n = http_answer(connection, connection->in + connection->in_first, in_count(connection), to, &used);
-    if (n > 0) in_drop(connection, used);
+    if (connection->kind != CONNECTION_HTTP1) return 0;
+    if (connection->http.bytes == NULL && !connection->last_answer && in_count(connection) > 0)
+        in_drop(connection, http_answer(connection, connection->in + connection->in_first, in_count(connection)));
+    size_t n = http_send(connection, to, room);
     /* An incomplete request does not count as activity: a slow client gets silence_ns_max for the whole request. Nor
      * do HTTP/2 frames, since a client could send PINGs for ever without a request. Calls count. */
-    if (in_count(connection) == 0) connection->active_ns = front_now_ns(connection->front);
+    if (n > 0 && in_count(connection) == 0) connection->active_ns = front_now_ns(connection->front);
     return n;
 }
 
@@ -414,7 +422,7 @@ static void connection_linger(struct connection *connection)
 
 static bool has_output(const struct connection *connection)
 {
-    if (connection->writing) return true;
+    if (connection->writing || connection->http.bytes != NULL) return true;
     return connection->kind == CONNECTION_GRPC && grpc_conn_queued_bytes(connection->grpc) > 0;
 }
 
@@ -566,16 +574,48 @@ static bool connection_admit_by_address(struct connection *connection)
     return connection_admit(connection, host, false);
 }
 
+static bool connection_accept_client(struct connection *connection, uv_stream_t *listener)
+{
+    connection->front->connection_count++;
+    if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0 || !connection_admit_by_address(connection))
+        return false;
+    share_enqueue(connection, QUEUE_IDLE);
+    connection->front->counters.accepted++;
+    return true;
+}
+
+/* O6: the oldest connection makes room, busy or not, so that nobody keeps a probe out by holding connections. */
+static bool connection_accept_monitor(struct connection *connection, uv_stream_t *listener)
+{
+    struct front *front = connection->front;
+    connection->kind = CONNECTION_HTTP1;
+    share_join_monitor(connection);
+    TAILQ_INSERT_TAIL(&front->monitors, connection, monitor_link);
+    if (connection->share->used[SHARE_CONNECTIONS] > FRONT_MONITOR_CONNECTIONS_MAX)
+        front_connection_close(TAILQ_FIRST(&front->monitors));
+    return uv_accept(listener, (uv_stream_t *)&connection->tcp) == 0;
+}
+
+static const struct {
+    const char *name;
+    bool (*accept)(struct connection *connection, uv_stream_t *listener); /* false: close the connection */
+} port_kinds[PORTS] = {
+    [PORT_CLIENT] = {"client", connection_accept_client},
+    [PORT_MONITOR] = {"monitor", connection_accept_monitor},
+};
+
 static void on_connection(uv_stream_t *listener, int status)
 {
     struct front *front = listener->data;
+    enum port_kind port = listener == (uv_stream_t *)&front->ports[PORT_CLIENT].listener ? PORT_CLIENT : PORT_MONITOR;
     if (status != 0 || front->stopping) return;
     /* libuv offers a connection once and waits for uv_accept(). Without time or memory for the connection now,
      * front_flush() accepts it later. */
     bool may_take = front->attached && !turn_is_over(front);
     struct connection *connection = may_take ? calloc(1, sizeof *connection) : NULL;
-    front->offered = connection == NULL;
-    if (front->offered) return;
+    front->ports[port].offered = connection == NULL;
+    if (connection == NULL) return;
+    connection->port = port;
     connection->front = front;
     uv_tcp_init(front->options.loop, &connection->tcp);
     front->handles++;
@@ -586,17 +626,26 @@ static void on_connection(uv_stream_t *listener, int status)
     connection->answers = (struct pool_budget){.pool = &front->pool, .bytes_max = FRONT_CONN_ANSWER_BYTES_MAX};
     connection->active_ns = connection->moved_ns = front_now_ns(front);
     connection_list_add(&front->connections, connection);
-    front->connection_count++;
-    if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0 || !connection_admit_by_address(connection)) {
+    if (!port_kinds[port].accept(connection, listener)) {
         front_connection_close(connection);
         return;
     }
-    share_enqueue(connection, QUEUE_IDLE);
-    front->counters.accepted++;
     uv_tcp_nodelay(&connection->tcp, 1);
     uv_tcp_keepalive(&connection->tcp, 1, KEEPALIVE_SECONDS);
     if (uv_read_start((uv_stream_t *)&connection->tcp, on_read_buffer, on_read) != 0)
         front_connection_close(connection);
+}
+
+/* Accept the connections for which on_connection() had no time. Returns whether a connection still waits. */
+static bool ports_catch_up(struct front *front)
+{
+    bool offered = false;
+    for (struct port *port = front->ports; port < front->ports + PORTS && !front->stopping; port++) {
+        front->begun_ns = 0;
+        if (port->offered) on_connection((uv_stream_t *)&port->listener, 0);
+        offered |= port->offered;
+    }
+    return offered;
 }
 
 /* ---- time ---- */
@@ -733,29 +782,34 @@ static void on_front_handle_closed(uv_handle_t *handle)
     front_handle_closed(handle->data);
 }
 
-static int bind_to(struct front *front, const char *address, char *why, size_t why_room)
+static int bind_to(struct front *front, enum port_kind kind, const char *address, char *why, size_t why_room)
 {
+    const char *name = port_kinds[kind].name;
+    uv_tcp_t *listener = &front->ports[kind].listener;
     char host[256], port[8];
     struct addrinfo *found = NULL;
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
     if (!tcp_address_split(address, host, port)) {
-        (void)snprintf(why, why_room, "client address %s: not HOST:PORT; write it like 127.0.0.1:7401", address);
+        (void)snprintf(why, why_room, "%s address %s: not HOST:PORT; write it like 127.0.0.1:7401", name, address);
         return LOCKSTEP_EINVAL;
     }
     int error = getaddrinfo(host, port, &hints, &found);
     if (error != 0) {
         (void)snprintf(why, why_room,
-                       "client address %s: cannot resolve it: %s; write listen_client with an address of this host",
-                       address, gai_strerror(error));
+                       "%s address %s: cannot resolve it: %s; write listen_%s with an address of this host", name,
+                       address, gai_strerror(error), name);
         return LOCKSTEP_EINVAL;
     }
-    int rc = uv_tcp_bind(&front->listener, found->ai_addr, 0);
+    front->ports[kind].is_loopback = tcp_address_is_loopback(address);
+    int rc = uv_tcp_bind(listener, found->ai_addr, 0);
     freeaddrinfo(found);
-    if (rc == 0) rc = uv_listen((uv_stream_t *)&front->listener, BACKLOG, on_connection);
+    if (rc == 0) rc = uv_listen((uv_stream_t *)listener, BACKLOG, on_connection);
     if (rc == 0) return 0;
-    (void)snprintf(why, why_room, "client address %s: cannot listen: %s; %s", address, uv_strerror(rc),
-                   rc == UV_EADDRINUSE ? "end the process that has it, or give this node another port"
-                                       : "write listen_client with an address of this host");
+    (void)snprintf(why, why_room, "%s address %s: cannot listen: %s; ", name, address, uv_strerror(rc));
+    if (rc == UV_EADDRINUSE)
+        text_append(why, why_room, "end the process that has it, or give this node another port");
+    else
+        text_append(why, why_room, "write listen_%s with an address of this host", name);
     return rc == UV_EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
 }
 
@@ -766,6 +820,7 @@ static void defaults(struct front_options *options)
     if (options->handshake_ns_max == 0) options->handshake_ns_max = 3 * second_ns;
     if (options->idle_ns_max == 0) options->idle_ns_max = 900 * second_ns;
     if (options->stall_ns_max == 0) options->stall_ns_max = 30 * second_ns;
+    if (options->http_body_bytes_max == 0) options->http_body_bytes_max = 4 << 20;
     if (options->share_percent == 0) options->share_percent = 100;
     if (options->turn_ns_max == 0) options->turn_ns_max = 2 * FRONT_MS;
 }
@@ -778,6 +833,7 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
     defaults(&front->options);
     TAILQ_INIT(&front->watchers.queue);
     TAILQ_INIT(&front->gate.waiting);
+    TAILQ_INIT(&front->monitors);
     audit_open(front);
     pool_open(&front->pool, FRONT_POOL_BYTES_MAX);
     front->work_count = options->proposals_max + options->queries_max +
@@ -790,12 +846,17 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
     }
     for (uint32_t i = 0; i < front->work_count; i++)
         front->works[i].next_free = i + 1 < front->work_count ? i + 1 : WORK_NONE;
-    uv_tcp_init(options->loop, &front->listener); /* these cannot fail: no socket is created yet */
+    for (struct port *port = front->ports; port < front->ports + PORTS; port++) {
+        uv_tcp_init(options->loop, &port->listener); /* cannot fail: no socket is created yet */
+        port->listener.data = front;
+    }
     uv_timer_init(options->loop, &front->tick);
     uv_idle_init(options->loop, &front->busy);
-    front->listener.data = front->tick.data = front->busy.data = front;
-    front->handles = 3;
-    int rc = bind_to(front, options->listen, why, why_room);
+    front->tick.data = front->busy.data = front;
+    front->handles = PORTS + 2;
+    int rc = bind_to(front, PORT_CLIENT, options->listen, why, why_room);
+    if (rc == 0 && options->listen_monitor != NULL)
+        rc = bind_to(front, PORT_MONITOR, options->listen_monitor, why, why_room);
     if (rc != 0) {
         front_close(front);
         return rc;
@@ -829,11 +890,10 @@ void front_flush(struct front *front)
         health_tell(front);
     }
     connections_serve(front);
-    front->begun_ns = 0;
-    if (front->offered) on_connection((uv_stream_t *)&front->listener, 0);
+    bool offered = ports_catch_up(front);
     front->begun_ns = 0; /* the next read starts the time for reading */
     gate_admit(front);
-    if (!TAILQ_EMPTY(&front->shares.due) || front->watchers.due > 0 || (front->offered && !front->stopping))
+    if (!TAILQ_EMPTY(&front->shares.due) || front->watchers.due > 0 || offered)
         uv_idle_start(&front->busy, on_busy);
     else
         uv_idle_stop(&front->busy);
@@ -844,7 +904,10 @@ void front_stop(struct front *front)
     if (front->stopping) return;
     front->stopping = true;
     front->changed = true; /* tell watchers that this node stops serving */
-    uv_close((uv_handle_t *)&front->listener, on_front_handle_closed);
+    for (struct port *port = front->ports; port < front->ports + PORTS; port++)
+        uv_close((uv_handle_t *)&port->listener, on_front_handle_closed);
+    /* Nobody on the monitor port may delay the stop. */
+    while (!TAILQ_EMPTY(&front->monitors)) front_connection_close(TAILQ_FIRST(&front->monitors));
     for (struct connection *connection = front->connections; connection != NULL; connection = connection->next) {
         if (connection->grpc != NULL) grpc_conn_drain(connection->grpc);
         connection->drained = true;

@@ -22,12 +22,16 @@
 
 struct front;
 
+enum { FRONT_MONITOR_CONNECTIONS_MAX = 64 };
+
 struct front_options {
     uv_loop_t *loop;
     const char *listen;              /* HOST:PORT to bind */
+    const char *listen_monitor;      /* O6: the same for the monitor port; NULL: there is none */
     uint32_t connections_max;        /* a further connection replaces an idle connection, or is closed at once */
     uint32_t share_percent;          /* how much of the node's room a single client may use; 0: 100 */
     uint32_t grpc_message_bytes_max; /* larger messages get RESOURCE_EXHAUSTED, before memory is allocated */
+    uint32_t http_body_bytes_max;    /* a larger answer becomes the status 500; 0: 4 MiB */
     uint32_t proposals_max; /* commands waiting for their outcome, over all connections: node_options.proposals_max */
     uint32_t queries_max;   /* queries waiting for their answer, over all connections */
     /* How long a connection may stay open before its first request, or an HTTP/1.1 connection between two requests.

@@ -63,14 +63,29 @@ enum connection_kind {
     CONNECTION_GRPC,
 };
 
+enum port_kind { PORT_CLIENT, PORT_MONITOR, PORTS };
+
+struct port {
+    uv_tcp_t listener;
+    bool is_loopback;
+    bool offered; /* a connection waits to be accepted */
+};
+
+/* An HTTP/1.1 answer, of which bytes[first..end) are still to be sent. */
+struct http_output {
+    uint8_t *bytes; /* memory of the pool; NULL: no answer waits */
+    size_t first, end;
+};
+
 /* A client connection. An idle gRPC connection holds this struct, nghttp2's session (about 40 KiB) and no buffers. */
 struct connection {
     uv_tcp_t tcp;
     struct front *front;
+    enum port_kind port;
     struct connection *previous, *next;
     struct share *share; /* of the connection's client */
     enum connection_queue queue;
-    TAILQ_ENTRY(connection) share_link, idle_link;
+    TAILQ_ENTRY(connection) share_link, idle_link, monitor_link;
     enum connection_kind kind;
     bool writing;     /* libuv is still writing; the next write waits */
     bool last_answer; /* close the connection when everything is written */
@@ -86,6 +101,7 @@ struct connection {
     struct tls *tls;   /* NULL: plain text */
     struct gate_pass pass;
     struct grpc_conn *grpc;
+    struct http_output http;
     uint8_t *in; /* input that was read and not handled yet; memory of the pool */
     size_t in_first, in_end, in_room;
     struct pool_budget budget;  /* memory of input, writes, calls and batches */
@@ -188,12 +204,11 @@ struct watchers {
 
 struct front {
     struct front_options options;
-    uv_tcp_t listener;
+    struct port ports[PORTS];
     uv_timer_t tick;
     /* Open libuv handles of the front and its connections; closing the last handle frees the front. */
     unsigned handles;
     bool attached, stopping, closing;
-    bool offered;      /* a connection waits to be accepted */
     uv_idle_t busy;    /* active while work is left for the next turn, so that the loop does not sleep */
     uint64_t begun_ns; /* when this turn's reading or writing began; 0: not yet */
     struct node *node;
@@ -202,7 +217,8 @@ struct front {
     struct gate gate;
     struct audit audit;
     struct connection *connections, *closed;
-    uint32_t connection_count;
+    uint32_t connection_count;                 /* of the client port */
+    TAILQ_HEAD(, connection) monitors;         /* the connections of the monitor port, the oldest first */
     struct call *calls[FRONT_TICKS_AHEAD_MAX]; /* calls with a deadline, by its tick: waiting calls cost no time */
     uint64_t ticked;                           /* the last tick that was checked */
     uint32_t call_count;
@@ -234,11 +250,12 @@ bool connection_name(struct connection *connection, const char *name);
 /* The node has finished a request of this connection. Frees a closed connection after its last request. */
 void connection_answered(struct connection *connection);
 
-/* front_http.c: answer the first request in bytes.
- * to        room of FRONT_OUT_BYTES for the answer
- * ret_used  size of the request; 0 with an answer: the request is refused, and the connection ends
- * ret       size of the answer; 0: the request is not complete yet */
-size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n, uint8_t *to, size_t *ret_used);
+/* front_http.c */
+/* Make the answer to the first request in these bytes; no earlier answer may wait. Returns the number of bytes used, or 0
+ * if the request is not complete yet. */
+size_t http_answer(struct connection *connection, const uint8_t *bytes, size_t n);
+/* Take the next piece of the waiting answer. Returns its size; 0: no answer waits. */
+size_t http_send(struct connection *connection, uint8_t *to, size_t room);
 
 /* service.c */
 extern const struct grpc_conn_ops service_ops; /* owner: the connection */

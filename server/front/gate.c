@@ -104,6 +104,7 @@ void gate_leave(struct connection *connection)
 unsigned gate_rights(const struct connection *connection)
 {
     const struct front_options *options = &connection->front->options;
+    if (connection->port == PORT_MONITOR) return RIGHT_MONITOR; /* O6 */
     if (connection->tls != NULL) return access_rights(options->access, tls_other(connection->tls));
     return options->tls != NULL && options->tls->clients == TLS_REQUIRE ? 0 : RIGHTS_ALL; /* F4 */
 }

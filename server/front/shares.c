@@ -11,6 +11,7 @@
 #include "server/front/front_internal.h"
 
 enum {
+    SHARE_MONITOR_BYTES_MAX = 64 << 20,
     SHARE_QUANTUM_NS = 250000,
     SHARE_ASKING_NS = 1000 * FRONT_MS,
     /* A longer visit means that the thread was not running, which is not the client's fault. */
@@ -53,6 +54,8 @@ void shares_open(struct front *front)
     for (unsigned kind = 0; kind < SHARE_SESSIONS; kind++) front->shares.limits[kind] = share_of(front, wholes[kind]);
     TAILQ_INIT(&front->shares.due);
     TAILQ_INIT(&front->shares.idle);
+    TAILQ_INIT(&front->shares.monitor.dirty);
+    pool_open(&front->shares.monitor.memory, SHARE_MONITOR_BYTES_MAX);
 }
 
 uint64_t share_limit(const struct front *front, enum share_kind kind)
@@ -163,10 +166,17 @@ bool share_join(struct connection *connection, const char *client, bool is_named
     return true;
 }
 
+void share_join_monitor(struct connection *connection)
+{
+    connection->share = &connection->front->shares.monitor;
+    connection->share->used[SHARE_CONNECTIONS]++;
+    connection->budget.pool = &connection->share->memory;
+}
+
 void share_leave(struct connection *connection)
 {
     struct share *share = connection->share;
-    if (share == NULL || --share->references > 0) return;
+    if (share == NULL || connection->port == PORT_MONITOR || --share->references > 0) return;
     if (connection->front->shares.asker == share) connection->front->shares.asker = NULL;
     tdelete(share, &connection->front->shares.tree, share_compare);
     pool_close(&share->memory);
@@ -179,6 +189,8 @@ void share_enqueue(struct connection *connection, enum connection_queue queue)
 {
     struct shares *all = &connection->front->shares;
     struct share *share = connection->share;
+    /* Idle connections make room for clients, and a connection of the monitor port has none of their room. */
+    if (queue == QUEUE_IDLE && connection->port == PORT_MONITOR) queue = QUEUE_NONE;
     if (connection->queue == queue) return;
     if (connection->queue == QUEUE_DIRTY) {
         TAILQ_REMOVE(&share->dirty, connection, share_link);

@@ -40,7 +40,8 @@ struct share {
 };
 
 struct shares {
-    void *tree; /* of tsearch() */
+    void *tree;           /* of tsearch() */
+    struct share monitor; /* O6: of all connections of the monitor port; not in the tree */
     uint64_t limits[SHARE_SESSIONS];
     TAILQ_HEAD(, share) due;
     TAILQ_HEAD(, connection) idle; /* of all clients, the oldest first */
@@ -64,6 +65,8 @@ struct share_text {
 void shares_open(struct front *front);
 /* Count a connection and its memory for this client, instead of its previous client. Returns false without memory. */
 bool share_join(struct connection *connection, const char *client, bool is_named);
+/* Count a new connection of the monitor port, whose memory is not a part of the clients' pool. */
+void share_join_monitor(struct connection *connection);
 /* Call this before a closed connection is freed. */
 void share_leave(struct connection *connection);
 /* The name for the client's commands; NULL = the client has only an address. */

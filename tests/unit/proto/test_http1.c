@@ -141,11 +141,44 @@ END_TEST
 START_TEST(a_response_head_is_written)
 {
     char head[HTTP1_RESPONSE_HEAD_BYTES_MAX];
-    size_t n = http1_response_head(head, 404, "text/plain", 3, false);
+    size_t n = http1_response_head(head, 404, "text/plain", "Allow: GET\r\n", 3, false);
     const char *expected = "HTTP/1.1 404 Not Found\r\nContent-Type: text/plain\r\nContent-Length: 3\r\n"
-                           "Connection: close\r\n\r\n";
+                           "Allow: GET\r\nConnection: close\r\n\r\n";
     ck_assert_uint_eq(n, strlen(expected));
     ck_assert_mem_eq(head, expected, n);
+}
+END_TEST
+
+static bool since_of(const char *text, uint64_t *ret)
+{
+    ck_assert_int_eq(parse(text), 200);
+    return http1_query_number(&request, "since", ret);
+}
+
+START_TEST(a_number_is_read_from_the_query)
+{
+    uint64_t since = 7;
+    ck_assert(since_of("GET /&since=1 HTTP/1.0\r\n\r\n", &since));
+    ck_assert(since_of("GET /?a&&ever_since=1 HTTP/1.0\r\n\r\n", &since));
+    ck_assert(!since_of("GET /?since= HTTP/1.0\r\n\r\n", &since));
+    ck_assert(!since_of("GET /?since=-1 HTTP/1.0\r\n\r\n", &since));
+    ck_assert(!since_of("GET /?since=000000000000000000000000001 HTTP/1.0\r\n\r\n", &since));
+    ck_assert_uint_eq(since, 7);
+    ck_assert(since_of("GET /?a=1&since=42&b HTTP/1.0\r\n\r\n", &since));
+    ck_assert_uint_eq(since, 42);
+}
+END_TEST
+
+START_TEST(public_host_names_are_told_from_addresses_and_local_names)
+{
+    static const char *const local[] = {"",           "n1",     "localhost:1", "a.LOCALHOST", "host.docker.internal:1",
+                                        "10.0.0.1:1", "[::1]:1"};
+    static const char *const public[] = {"a.example", "a.example.:1", "localhost.example", "127.0.0.1.example:1",
+                                         "a.notlocalhost"};
+    for (size_t i = 0; i < sizeof local / sizeof *local; i++)
+        ck_assert(!http1_host_is_public(&(struct http1_request){.host = local[i], .host_bytes = strlen(local[i])}));
+    for (size_t i = 0; i < sizeof public / sizeof *public; i++)
+        ck_assert(http1_host_is_public(&(struct http1_request){.host = public[i], .host_bytes = strlen(public[i])}));
 }
 END_TEST
 
@@ -159,6 +192,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_head_over_8_KiB_is_refused_without_waiting_for_its_end);
     tcase_add_test(tests, a_connection_is_told_by_its_first_bytes);
     tcase_add_test(tests, a_response_head_is_written);
+    tcase_add_test(tests, a_number_is_read_from_the_query);
+    tcase_add_test(tests, public_host_names_are_told_from_addresses_and_local_names);
 }
 
 int main(void)

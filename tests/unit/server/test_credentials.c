@@ -65,6 +65,7 @@ START_TEST(a_wrong_start_is_refused_with_the_reason)
     static const char *const wrong[][2] = {
         {NODE "listen_peer = '0.0.0.0:2'\n", "0.0.0.0:2 is no loopback"},
         {NODE "listen_client = '[::]:1'\n", "insecure = true"},
+        {NODE "listen_monitor = '0.0.0.0:3'\n", "can watch the cluster"},
         {NODE "[access]\n", "add [tls]"},
         {NODE "[tls]\n", "/tls/ca.pem cannot be read"},
         {NODE TLS_OF("n2"), "of node n2 of cluster demo, but the node needs the name lockstep://demo/node/n1"},

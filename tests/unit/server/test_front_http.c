@@ -1,0 +1,120 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_front_http.c - the limits of HTTP answers, and the monitor port, over real sockets, with a fake node. */
+#include <stdio.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "server/front/front_internal.h"
+#include "tests/support/unit.h"
+#include "tests/unit/server/front_rig.h"
+
+#define GET(path) "GET " path " HTTP/1.1\r\nHost: localhost\r\n\r\n"
+
+static struct rig rig;
+static int client_port, monitor_port;
+
+/* A front with room for a single client. New connections go to its monitor port. */
+static void ports_set_up(void)
+{
+    static char address[32];
+    rig_init(&rig);
+    client_port = rig.port;
+    do monitor_port = unit_free_port();
+    while (monitor_port == client_port);
+    snprintf(address, sizeof address, "127.0.0.1:%d", monitor_port);
+    rig.options.listen_monitor = address;
+    rig.options.connections_max = 1;
+    rig_open(&rig);
+    rig.port = monitor_port;
+}
+
+static void answer_has(const char *request, const char *part)
+{
+    const char *answer = rig_http(&rig, request, NULL);
+    ck_assert_msg(strstr(answer, part) != NULL, "no \"%s\" in: %.900s", part, answer);
+}
+
+static struct client *only_client_open(void)
+{
+    rig.port = client_port;
+    struct client *client = client_open(&rig, 0);
+    rig_settle(&rig);
+    rig.port = monitor_port;
+    return client;
+}
+
+START_TEST(an_answer_without_room_is_an_error_and_never_cut)
+{
+    ports_set_up();
+    rig.front->shares.monitor.memory.bytes_max = 4096;
+    answer_has(GET("/metrics"), "HTTP/1.1 503");
+    rig.front->options.http_body_bytes_max = 1000;
+    answer_has(GET("/metrics"), "HTTP/1.1 500");
+    answer_has(GET("/livez"), "HTTP/1.1 200");
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_loopback_port_tells_a_public_name_nothing) /* O5 */
+{
+    ports_set_up();
+    rig.port = _i == 0 ? client_port : monitor_port;
+    answer_has("GET /metrics HTTP/1.1\r\nHost: evil.example:7401\r\n\r\n", "HTTP/1.1 403");
+    answer_has("GET /livez HTTP/1.1\r\nHost: evil.example:7401\r\n\r\n", "HTTP/1.1 200");
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(the_monitor_port_speaks_neither_grpc_nor_tls) /* O6 */
+{
+    ports_set_up();
+    answer_has("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "HTTP/1.1 505");
+    answer_has("\x16\x03\x01", "HTTP/1.1 400");
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(probes_are_answered_when_clients_have_all_connections_and_memory) /* O6 */
+{
+    ports_set_up();
+    const struct client *client = only_client_open();
+    rig.front->pool.bytes_max = rig.front->pool.bytes;
+    answer_has(GET("/metrics"), "\nlockstep_client_connections 1\n");
+    ck_assert(!client->closed);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out) /* O6 */
+{
+    int fds[2 * FRONT_MONITOR_CONNECTIONS_MAX];
+    ports_set_up();
+    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) {
+        fds[i] = rig_connect(&rig);
+        ck_assert_int_eq(send(fds[i], "GET /", 5, MSG_NOSIGNAL), 5);
+        rig_settle(&rig);
+    }
+    ck_assert_uint_eq(rig.front->shares.monitor.used[SHARE_CONNECTIONS], FRONT_MONITOR_CONNECTIONS_MAX);
+    ck_assert_uint_eq(rig.front->pool.bytes, 0);
+    ck_assert(TAILQ_EMPTY(&rig.front->shares.idle));
+    ck_assert(!only_client_open()->closed);
+    answer_has(GET("/livez"), "HTTP/1.1 200");
+    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) close(fds[i]);
+    rig_close(&rig);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_test(tests, an_answer_without_room_is_an_error_and_never_cut);
+    tcase_add_loop_test(tests, a_loopback_port_tells_a_public_name_nothing, 0, 2);
+    tcase_add_test(tests, the_monitor_port_speaks_neither_grpc_nor_tls);
+    tcase_add_test(tests, probes_are_answered_when_clients_have_all_connections_and_memory);
+    tcase_add_test(tests, strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out);
+}
+
+int main(void)
+{
+    return unit_main("front_http", add);
+}
