@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -24,6 +25,8 @@ enum { CLOSE_MS = 500 };
 
 struct line {
     uint16_t bytes;
+    uint16_t node_at; /* where the text goes on behind time and level */
+    enum node_log_level level;
     char text[DIAGNOSTICS_LINE_BYTES_MAX + 1];
 };
 
@@ -33,6 +36,7 @@ struct diagnostics {
     pthread_t thread;
     int fd;
     bool debug;
+    bool to_journal; /* fd leads to systemd's journal */
     char node[64];
     _Atomic uint64_t dropped;
     _Atomic bool closing;
@@ -51,6 +55,29 @@ static void log_write_all(int fd, const char *text, size_t bytes)
     }
 }
 
+/* The journal records the time itself, and takes the level from a prefix with the number of syslog. */
+static void log_line_write(const struct diagnostics *log, struct line *line)
+{
+    static const char *const prefixes[] = {"<3>", "<4>", "<6>", "<7>"};
+    size_t from = 0;
+    if (log->to_journal) {
+        from = line->node_at - strlen(prefixes[line->level]);
+        memcpy(line->text + from, prefixes[line->level], line->node_at - from);
+    }
+    log_write_all(log->fd, line->text + from, line->bytes - from);
+}
+
+/* A process inherits the variable even if its stderr is redirected, so the variable names device and inode. */
+static bool log_is_journal(int fd)
+{
+    const char *stream = getenv("JOURNAL_STREAM");
+    struct stat about;
+    char own[48];
+    if (stream == NULL || fstat(fd, &about) != 0) return false;
+    (void)snprintf(own, sizeof own, "%ju:%ju", (uintmax_t)about.st_dev, (uintmax_t)about.st_ino);
+    return strcmp(stream, own) == 0;
+}
+
 static void line_make(const struct diagnostics *log, struct line *line, enum node_log_level level, const char *part,
                       const char *text)
 {
@@ -60,8 +87,11 @@ static void line_make(const struct diagnostics *log, struct line *line, enum nod
     clock_gettime(CLOCK_REALTIME, &now);
     gmtime_r(&now.tv_sec, &utc);
     size_t at = strftime(line->text, sizeof line->text, "%Y-%m-%dT%H:%M:%S", &utc);
-    int more = snprintf(line->text + at, sizeof line->text - at, ".%03ldZ %s %s %s: %s", now.tv_nsec / 1000000,
-                        levels[level], log->node, part, text);
+    at +=
+        (size_t)snprintf(line->text + at, sizeof line->text - at, ".%03ldZ %s ", now.tv_nsec / 1000000, levels[level]);
+    line->node_at = (uint16_t)at;
+    line->level = level;
+    int more = snprintf(line->text + at, sizeof line->text - at, "%s %s: %s", log->node, part, text);
     size_t bytes = at + (size_t)more;
     if (bytes > DIAGNOSTICS_LINE_BYTES_MAX) bytes = DIAGNOSTICS_LINE_BYTES_MAX;
     for (size_t i = 0; i < bytes; i++) {
@@ -84,7 +114,7 @@ static void *log_thread_run(void *context)
     uint64_t told = 0;
     for (;;) {
         struct line line;
-        while (mpsc_try_pop(&log->lines, &line)) log_write_all(log->fd, line.text, line.bytes);
+        while (mpsc_try_pop(&log->lines, &line)) log_line_write(log, &line);
         uint64_t dropped = atomic_load_explicit(&log->dropped, memory_order_relaxed);
         if (dropped != told) {
             char text[64];
@@ -92,14 +122,14 @@ static void *log_thread_run(void *context)
                            (unsigned long long)(dropped - told), (unsigned long long)dropped);
             told = dropped;
             line_make(log, &line, NODE_LOG_WARN, "log", text);
-            log_write_all(log->fd, line.text, line.bytes);
+            log_line_write(log, &line);
             continue;
         }
         /* acquire: pairs with the release in diagnostics_close(); all earlier lines are in the queue. */
         bool closing = atomic_load_explicit(&log->closing, memory_order_acquire);
         if (closing && !mpsc_try_pop(&log->lines, &line)) break;
         if (closing) {
-            log_write_all(log->fd, line.text, line.bytes);
+            log_line_write(log, &line);
             continue;
         }
         park_sleep(&log->park, UINT64_MAX);
@@ -114,6 +144,7 @@ int diagnostics_open(const char *node, int fd, bool debug, struct diagnostics **
     if (log == NULL) return LOCKSTEP_ENOMEM;
     log->fd = fd;
     log->debug = debug;
+    log->to_journal = log_is_journal(fd);
     (void)snprintf(log->node, sizeof log->node, "%s", node);
     if (!mpsc_open(&log->lines, DIAGNOSTICS_LINES_MAX, sizeof(struct line))) goto fail;
     park_open(&log->park);

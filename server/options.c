@@ -157,9 +157,10 @@ struct reader {
     char *why;
 };
 
+/* A key in capitals is a variable's name already. */
 static void environment_name(const char *key, char ret[64])
 {
-    int at = snprintf(ret, 64, "LOCKSTEP_");
+    int at = isupper((unsigned char)*key) ? 0 : snprintf(ret, 64, "LOCKSTEP_");
     for (; *key != 0; key++) ret[at++] = *key == '.' ? '_' : (char)toupper((unsigned char)*key);
     ret[at] = 0;
 }
@@ -471,8 +472,6 @@ static int options_node_read(struct reader *reader, const struct config_value *t
         return complain(reader, &source, "[node.%s] has no client; write client = \"HOST:PORT\"", table->key);
     if (member->peer[0] == 0)
         return complain(reader, &source, "[node.%s] has no peer; write peer = \"HOST:PORT\"", table->key);
-    if (config_find(table, "data") == NULL)
-        return complain(reader, &source, "[node.%s] has no data; write data = \"FOLDER\"", table->key);
     return 0;
 }
 
@@ -671,6 +670,24 @@ static int together_check(struct reader *reader)
 
 /* --- paths --- */
 
+/* Without `data`, the node uses the first folder that the service manager or the image has made for it. */
+static int data_default_apply(struct reader *reader)
+{
+    const struct source variable = {.origin = ORIGIN_ENVIRONMENT, .key = "STATE_DIRECTORY"};
+    const struct config_value *table = reader->nodes[reader->options->node.self];
+    const struct source source = in_file(table->place);
+    const char *folders = getenv(variable.key);
+    if (reader->sources[DATA].origin != ORIGIN_USUAL) return 0;
+    if (folders == NULL || folders[0] != '/')
+        return complain(reader, &source,
+                        "[node.%s] has no data; write data = \"FOLDER\", or set STATE_DIRECTORY=/var/lib/lockstep/%s "
+                        "as the systemd unit does",
+                        table->key, table->key);
+    int rc = setting_apply(reader, DATA, folders, variable);
+    *strchrnul(reader->options->node.data_directory, ':') = 0;
+    return rc;
+}
+
 static int path_join(struct reader *reader, const struct source *source, char *path, size_t room)
 {
     char joined[2 * 4096];
@@ -782,6 +799,7 @@ int server_options_read(const char *path, const char *node_name, const struct se
     if (rc == 0) rc = required_check(reader);
     if (rc == 0) rc = addresses_check(reader);
     if (rc == 0) rc = together_check(reader);
+    if (rc == 0) rc = data_default_apply(reader);
     if (rc == 0) rc = paths_resolve(reader, path);
     if (rc == 0) rc = tls_options_finish(reader);
     if (rc != 0) goto out;

@@ -17,8 +17,9 @@ static char why[SERVER_WHY_BYTES_MAX];
 static void set_up(void)
 {
     snprintf(path, sizeof path, "/tmp/lockstep-options-%ld.toml", (long)getpid());
-    static const char *const names[] = {"LOCKSTEP_NODE", "LOCKSTEP_LIMITS_RING", "LOCKSTEP_DURABILITY",
-                                        "LOCKSTEP_DATA", "LOCKSTEP_FAULTS",      "LOCKSTEP_CLUSTER"};
+    static const char *const names[] = {"LOCKSTEP_NODE",  "LOCKSTEP_LIMITS_RING", "LOCKSTEP_DURABILITY",
+                                        "LOCKSTEP_DATA",  "LOCKSTEP_FAULTS",      "LOCKSTEP_CLUSTER",
+                                        "STATE_DIRECTORY"};
     for (size_t i = 0; i < sizeof names / sizeof *names; i++) unsetenv(names[i]);
 }
 
@@ -296,7 +297,8 @@ START_TEST(missing_things_are_named)
         {HEAD "[node.n1]\nclient = \"a:2\"\ndata = \"d\"\n", ":3:1",
          "[node.n1] has no peer; write peer = \"HOST:PORT\""},
         {HEAD "[node.n1]\nclient = \"a:1\"\npeer = \"a:2\"\n", ":3:1",
-         "[node.n1] has no data; write data = \"FOLDER\""},
+         "[node.n1] has no data; write data = \"FOLDER\", or set STATE_DIRECTORY=/var/lib/lockstep/n1 as the systemd "
+         "unit does"},
     };
     fails_so(errors, sizeof errors / sizeof *errors);
 }
@@ -324,6 +326,22 @@ START_TEST(values_that_do_not_go_together_are_named)
          "h:1 is the client address of node n1 too; give each its own"},
     };
     fails_so(errors, sizeof errors / sizeof *errors);
+}
+END_TEST
+
+START_TEST(state_directory_counts_only_where_no_data_is_set)
+{
+    static const char without[] = HEAD "[node.n1]\nclient = \"a:1\"\npeer = \"a:2\"\n";
+    setenv("STATE_DIRECTORY", "/var/first:/var/second", 1);
+    ck_assert_int_eq(read_text(without), 0);
+    ck_assert_str_eq(options.node.data_directory, "/var/first");
+    ck_assert_int_eq(read_with(HEAD NODES, "n2", NULL, 0), 0);
+    ck_assert_str_eq(options.node.data_directory, "/var/n2");
+    setenv("STATE_DIRECTORY", "", 1);
+    ck_assert_int_eq(read_text(without), LOCKSTEP_EINVAL);
+    setenv("LOCKSTEP_DATA", "/var/own", 1);
+    ck_assert_int_eq(read_text(without), 0);
+    ck_assert_str_eq(options.node.data_directory, "/var/own");
 }
 END_TEST
 
@@ -402,6 +420,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, wrong_values_are_named_with_what_to_write);
     tcase_add_test(tests, missing_things_are_named);
     tcase_add_test(tests, values_that_do_not_go_together_are_named);
+    tcase_add_test(tests, state_directory_counts_only_where_no_data_is_set);
     tcase_add_test(tests, seventeenth_node_is_refused);
     tcase_add_test(tests, environment_and_flags_are_named_as_the_place);
     tcase_add_test(tests, a_setting_like_no_other_is_answered_by_all_there_are);
