@@ -169,6 +169,19 @@ void text_append(char *text, size_t room, const char *format, ...)
     va_end(arguments);
 }
 
+struct text_error text_split_error(const char *text)
+{
+    int at = 0, depth = 0;
+    for (bool is_quoted = false; text[at] != 0; at++) {
+        if (text[at] == '"') is_quoted = !is_quoted;
+        if (is_quoted) continue;
+        depth += (text[at] == '(') - (text[at] == ')');
+        if (depth <= 0 && text[at] == ';' && text[at + 1] == ' ')
+            return (struct text_error){at, TEXT_ADVICE_BREAK, text + at + 2};
+    }
+    return (struct text_error){at, "", ""};
+}
+
 size_t text_utf8_bytes(const uint8_t *at, size_t room)
 {
     if (at[0] < 0x80) return 1;

@@ -37,6 +37,16 @@ void text_printable(char *to, size_t room, const void *bytes, size_t count);
 /* Add to the end of a text; the part without room is cut off. */
 void text_append(char *text, size_t room, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
+/* Inside the program an error is one line, "problem; advice". People see two lines, with this break between them. */
+#define TEXT_ADVICE_BREAK "\n  "
+/* The parts of such an error, for printf("%.*s%s%s"). Without advice, the last two parts are "". */
+struct text_error {
+    int problem_bytes;
+    const char *line_break, *advice;
+};
+/* Split at the first "; " outside of double quotes and parentheses. */
+struct text_error text_split_error(const char *text);
+
 /* The size of the UTF-8 character that begins these bytes; 0 = they are not UTF-8. room > 0. */
 size_t text_utf8_bytes(const uint8_t *at, size_t room);
 /* Write a code point as UTF-8, and return its size: 1 to 4 bytes. */

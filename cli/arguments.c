@@ -17,11 +17,17 @@
 
 /* --- errors --- */
 
+void cli_complain(const char *what, const char *why, const char *advice)
+{
+    struct text_error parts = {(int)strlen(why), TEXT_ADVICE_BREAK, advice};
+    if (advice == NULL || advice[0] == 0) parts = text_split_error(why);
+    fprintf(stderr, "lockstep: %s: %.*s%s%s\n", what, parts.problem_bytes, why, parts.line_break, parts.advice);
+}
+
 static int error_print(const struct cli *cli, int code, const char *error, const char *what, const char *advice,
                        const char *why)
 {
-    bool has_advice = advice != NULL && advice[0] != 0;
-    fprintf(stderr, "lockstep: %s: %s%s%s\n", what, why, has_advice ? "; " : "", has_advice ? advice : "");
+    cli_complain(what, why, advice);
     if (!cli->json) return code;
     struct json json = json_to(stdout);
     json_object(&json, NULL);

@@ -47,7 +47,7 @@ static void backup_summary_show(const struct cli *cli, struct json *json, const 
     printf("%s: cluster %s, id %016" PRIx64 ", machine %s\n", file, head->birth.cluster, backup_cluster_id(s),
            head->birth.machine);
     printf("made      %s, from %s\n", offline_time(head->made_ns), head->node);
-    printf("holds     all that was committed up to block %" PRIu64 ", %s\n", head->last, offline_time(s->base.time_ns));
+    printf("holds     all committed blocks up to %" PRIu64 ", %s\n", head->last, offline_time(s->base.time_ns));
     if (head->snapshot.base.index != 0)
         printf("          a snapshot of block %" PRIu64 ", %s, and the %" PRIu64 " blocks behind it\n",
                head->snapshot.base.index, show_bytes(head->snapshot.bytes), s->blocks);
@@ -202,7 +202,7 @@ const struct command command_backup_restore = {
                "node of the old\n"
                "one is listened to any more; the others are added to it with empty directories.\n"
                "Exit: 5 the directory holds a node's files, 7 the backup is damaged: nothing was made.\n\n"
-               "  lockstep backup restore /backup/demo-2026-11-21 --config lockstep.toml --node n1\n",
+               "  lockstep backup restore demo-2026-11-21 --config lockstep.toml --node n1\n",
     .flags = restore_flags,
     .run = restore_run,
 };

@@ -102,16 +102,16 @@ static void cert_print_next(const struct cli *cli, const struct certificate_requ
 {
     const char *name = request->name;
     if (request->kind == HOLDER_NODE)
-        printf("Copy ca.pem, %s.pem and %s.key to the node. A running node reads them by itself.\n", name, name);
+        printf("Copy ca.pem, %s.pem and %s.key to the node.\nA running node reads them by itself.\n", name, name);
     else if (request->kind == HOLDER_CLIENT)
-        printf("Give ca.pem, %s.pem and %s.key to the client, and list its rights under [access] on every node.\n",
+        printf("Give ca.pem, %s.pem and %s.key to the client,\nand list its rights under [access] on every node.\n",
                name, name);
     else if (cli->values[ROTATE] != NULL)
-        printf("Copy ca.pem to all nodes and clients. Then renew every certificate, and run 'cert ca --retire'.\n");
+        printf("Copy ca.pem to all nodes and clients.\nThen renew every certificate, and run 'cert ca --retire'.\n");
     else if (cli->values[RETIRE] != NULL)
-        printf("Copy ca.pem to all nodes and clients. They then refuse the certificates of the old CA.\n");
+        printf("Copy ca.pem to all nodes and clients.\nThey then refuse the certificates of the old CA.\n");
     else
-        printf("Keep %s/ca.key secret; no node needs it. Next: 'cert node NAME' and 'cert client NAME'.\n",
+        printf("Keep %s/ca.key secret; no node needs it.\nNext: 'cert node NAME' and 'cert client NAME'.\n",
                request->folder);
 }
 

@@ -55,8 +55,8 @@ struct command {
     const char *name;  /* one or two words */
     const char *words; /* the arguments' names in help; "" = takes none */
     int words_min, words_max;
-    const char *text;             /* one line for help */
-    const char *details;          /* NULL, or paragraphs for `help NAME`, ending in a newline */
+    const char *text;             /* one line for help, at most 60 characters */
+    const char *details;          /* NULL, or paragraphs for `help NAME` (prose.h), ending in a newline */
     bool talks;                   /* takes --to, --timeout and cli_tls_flags */
     bool overrides;               /* takes --TABLE.KEY VALUE */
     const char *timeout;          /* the default of --timeout, for help; NULL = 10s */
@@ -122,9 +122,10 @@ extern const struct command *const cli_commands[];
 
 /* --- errors --- */
 
-/* Write `lockstep: what: why; advice` to standard error, and with -o json an object {"error", "text", "exit"} to
- * standard output.
- * advice  what the user can do; NULL or "" = none
+/* Write `lockstep: what: why` to standard error, and the advice indented on a second line.
+ * advice  what the user can do; NULL or "" = the part of `why` behind its first "; ", if any */
+void cli_complain(const char *what, const char *why, const char *advice);
+/* The same, and with -o json also an object {"error", "text", "exit"} to standard output.
  * ret  code */
 int cli_fail(const struct cli *cli, int code, const char *what, const char *advice, const char *why, ...)
     __attribute__((format(printf, 5, 6)));

@@ -5,10 +5,13 @@
 
 #include "cli/cli.h"
 #include "cli/output.h"
+#include "cli/prose.h"
 
 #ifndef LOCKSTEP_VERSION
 #error "the build says which version this is"
 #endif
+
+enum { COMMAND_TEXT_COLUMN = 20, FLAG_TEXT_COLUMN = 26 };
 
 static const struct cli_flag common_flags[] = {
     {"output", "json|table", "or -o: for programs, or for people (the default)"},
@@ -36,9 +39,9 @@ static void print_flags(const struct cli_flag *flags)
 {
     for (; flags != NULL && flags->name != NULL; flags++) {
         char left[64];
-        snprintf(left, sizeof left, "--%s%s%s", flags->name, flags->value != NULL ? " " : "",
+        snprintf(left, sizeof left, "  --%s%s%s", flags->name, flags->value != NULL ? " " : "",
                  flags->value != NULL ? flags->value : "");
-        printf("  %-24s %s\n", left, flags->text);
+        prose_print_beside(left, FLAG_TEXT_COLUMN, flags->text);
     }
 }
 
@@ -73,8 +76,8 @@ static void command_json(struct json *json, const struct command *command)
 static void print_command(const struct command *command)
 {
     char left[64];
-    snprintf(left, sizeof left, "%s %s", command->name, command->words);
-    printf("  %-28s %s\n", left, command->text);
+    snprintf(left, sizeof left, "  %s", command->name);
+    prose_print_beside(left, COMMAND_TEXT_COLUMN, command->text);
 }
 
 static void help_all(void)
@@ -82,11 +85,10 @@ static void help_all(void)
     printf("lockstep keeps a deterministic state machine running, in step, on 3 or 5 nodes.\n\n"
            "usage: lockstep COMMAND [FLAGS] [WORDS]\n");
     for (int i = 0; cli_commands[i] != NULL; i++) print_command(cli_commands[i]);
-    printf(
-        "\nA cluster on this host, to try it: lockstep local\n"
-        "Every command takes -o json. 'lockstep help COMMAND' says more.\n"
-        "Exit: 0 ok, 1 failed, 2 usage, 3 not ready, 4 unreachable, 5 refused by a precondition, 6 outcome unknown,\n"
-        "7 damage or divergence.\n");
+    printf("\nA cluster on this host, to try it: lockstep local\n"
+           "Every command takes -o json. 'lockstep help COMMAND' says more.\n"
+           "Exit: 0 ok, 1 failed, 2 usage, 3 not ready, 4 unreachable, 5 refused,\n"
+           "6 outcome unknown, 7 damage or divergence.\n");
 }
 
 void cli_help(const struct cli *cli, const struct command *command)
@@ -106,14 +108,17 @@ void cli_help(const struct cli *cli, const struct command *command)
         help_all();
         return;
     }
-    printf("lockstep %s - %s\n\nusage: lockstep %s [FLAGS]%s%s\n", command->name, command->text, command->name,
-           command->words[0] != 0 ? " " : "", command->words);
+    char title[256];
+    snprintf(title, sizeof title, "%s - %s", command->name, command->text);
+    prose_print_beside("", 0, title);
+    printf("\nusage: lockstep %s [FLAGS]%s%s\n", command->name, command->words[0] != 0 ? " " : "", command->words);
     print_flags(command->flags);
     if (command->overrides)
-        printf("  %-24s %s\n", "--TABLE.KEY VALUE", "a setting that overrides the file, such as --limits.ring 32MiB");
+        prose_print_beside("  --TABLE.KEY VALUE", FLAG_TEXT_COLUMN,
+                           "a setting that overrides the file, such as --limits.ring 32MiB");
     if (command->talks) print_flags(talking_flags(command));
     print_flags(common_flags);
-    if (command->details != NULL) printf("\n%s", command->details);
+    prose_print(command->details);
 }
 
 bool cli_help_group(const struct cli *cli, const char *word)

@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* list.c - `lockstep show` and `lockstep list`: print entities, a line each. */
 #include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
 #include <time.h>
 
 #include "cli/entity_client.h"
+#include "cli/prose.h"
 
 enum { PHASE, STOPPED, COUNT, TYPES };
 static const struct cli_flag flags[] = {
@@ -72,7 +75,10 @@ static void list_print_type(const struct cli *cli, struct word line)
     struct scan scan = scan_of(line.text, line.bytes, NULL);
     struct word type = scan_word(&scan), count = scan_word(&scan);
     if (!cli->json) {
-        printf("%-16.*s %9.*s %.*s\n", WORD_WHOLE(type), WORD_WHOLE(count), (int)(scan.end - scan.at), scan.at);
+        char left[128], *phases = strndup(scan.at, (size_t)(scan.end - scan.at));
+        int bytes = snprintf(left, sizeof left, "%-16.*s %9.*s", WORD_WHOLE(type), WORD_WHOLE(count));
+        prose_print_beside(left, bytes + 2, phases != NULL ? phases : "?");
+        free(phases);
         return;
     }
     struct json json = json_to(stdout);

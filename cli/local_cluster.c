@@ -25,6 +25,7 @@
 
 #include "base/assert.h"
 #include "base/config.h"
+#include "base/text.h"
 #include "cli/cli.h"
 #include "proto/certificate.h"
 #include "statemachine/plugin.h"
@@ -381,7 +382,8 @@ static void become_node(const struct local_cluster *cluster, const struct cluste
         words[count++] = cluster->accept_machine;
     }
     execv(program, (char *const *)words);
-    dprintf(2, "lockstep: %s: cannot be run: %s; was it replaced since 'local' began?\n", program, strerror(errno));
+    dprintf(2, "lockstep: %s: cannot be run: %s" TEXT_ADVICE_BREAK "was it replaced since 'local' began?\n", program,
+            strerror(errno));
     _exit(127);
 }
 
@@ -481,7 +483,14 @@ void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char
     while (bytes > 0 && tail[bytes - 1] == '\n') bytes--;
     tail[bytes] = 0;
     char *newline = strrchr(tail, '\n');
+    const char *advice = "";
+    if (newline != NULL && strncmp(newline, TEXT_ADVICE_BREAK, strlen(TEXT_ADVICE_BREAK)) == 0) {
+        advice = newline + strlen(TEXT_ADVICE_BREAK);
+        *newline = 0;
+        newline = strrchr(tail, '\n');
+    }
     snprintf(ret, room, "%s", newline != NULL ? newline + 1 : tail);
+    if (advice[0] != 0) text_append(ret, room, "; %s", advice);
 }
 
 /* --- waiting until the cluster takes commands --- */

@@ -8,6 +8,8 @@
 #include "cli/offline.h"
 #include "lockstep/errors.h"
 
+enum { INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS, INSPECT_FRAMES, INSPECT_WIDE };
+
 /* The cluster id of the newest configuration; before the birth, the id that was drawn for the new cluster. */
 static uint64_t log_cluster_id(const struct inspect_view *v)
 {
@@ -103,7 +105,7 @@ static void log_show(const struct inspect_view *v)
         printf(", voted for nobody\n");
     if (v->last >= v->first)
         printf("log       blocks %" PRIu64 "..%" PRIu64 ", the last of term %" PRIu64
-               ", known to be committed up to %" PRIu64 "\n",
+               "\n          known to be committed up to %" PRIu64 "\n",
                v->first, v->last, v->last_term, v->commit);
     else
         printf("log       no block behind %" PRIu64 " of term %" PRIu64 "\n", v->last, v->last_term);
@@ -134,7 +136,7 @@ static void log_summary_show(struct inspection *inspection, const char *director
         if (is->state == IDENTITY_FRESH)
             printf("cluster   none: it was never part of one\n");
         else
-            printf("cluster   %s%s, id %016" PRIx64 ", machine %s, durable by %s\n", is->birth.cluster,
+            printf("cluster   %s%s, id %016" PRIx64 "\n          machine %s, durable by %s\n", is->birth.cluster,
                    is->state == IDENTITY_PENDING ? " (not born yet)" : "", log_cluster_id(v), is->birth.machine,
                    offline_level_name(is->birth.configuration.level));
     }
@@ -166,7 +168,7 @@ static void commands_show(const struct cli *cli, struct json *json, const uint8_
             json_end(json);
             continue;
         }
-        printf("             %12" PRIu64 "  %s", view.position, show_command_kind(c->kind));
+        printf("%16" PRIu64 "  %s", view.position, show_command_kind(c->kind));
         if (view.client[0] != 0) printf(" client=%s", view.client);
         if (c->session != 0) printf(" session=%016" PRIx64 " seq=%" PRIu64, c->session, c->seq);
         if (c->entity != 0) printf(" entity=%" PRIu64, c->entity);
@@ -201,10 +203,10 @@ static void decision_show(const struct cli *cli, struct json *json, const uint8_
             offline_version_json(json, "version", &record->active);
         json_end(json);
     } else if (skips) {
-        printf("%19sdecision: command %" PRIu64 " is skipped: %s\n", "", record->skipped[0].position,
+        printf("%4sdecision: command %" PRIu64 " is skipped: %s\n", "", record->skipped[0].position,
                fault_text(record->skipped[0].fault).text);
     } else {
-        printf("%19sdecision: %sversion %s (%.12s) from position %" PRIu64 " on\n", "",
+        printf("%4sdecision: %sversion %s (%.12s) from position %" PRIu64 " on\n", "",
                record->newest.kind == DECISION_RETURN ? "back to " : "", record->active.text,
                version_hex(&record->active.id).text, record->active_from);
     }
@@ -241,12 +243,15 @@ static int block_show(const struct cli *cli, struct inspection *inspection, raft
     } else if (rc != 0) {
         printf("%10" PRIu64 "  %s (in %s)\n", index, lockstep_error_text(rc), file);
     } else {
-        char place[64];
-        snprintf(place, sizeof place, "%s@%" PRIu64, file, offset);
-        printf("%10" PRIu64 " %6" PRIu64 "  %-13s %8" PRIu32 " %12" PRIu64 " %9" PRIu32 "  %s  %s%s\n", index,
-               header.term, offline_block_type_name(header.type), header.count, header.first_position, header.bytes,
-               offline_time(header.time_ns), place,
-               index > inspect_view(inspection)->commit ? "  not known committed" : "");
+        char content[32];
+        if (header.type == BLOCK_COMMANDS)
+            snprintf(content, sizeof content, "%" PRIu32 " command%s", header.count, header.count == 1 ? "" : "s");
+        else
+            snprintf(content, sizeof content, "%s", offline_block_type_name(header.type));
+        printf("%10" PRIu64 " %5" PRIu64 "  %-14s %12" PRIu64 " %8" PRIu32 "  %s", index, header.term, content,
+               header.first_position, header.bytes, offline_time(header.time_ns));
+        if (cli->values[INSPECT_WIDE] != NULL) printf("  %s@%" PRIu64, file, offset);
+        printf("\n");
         decision_show(cli, &json, block, &header);
         if (commands && header.type == BLOCK_COMMANDS) commands_show(cli, &json, block, &header);
     }
@@ -261,9 +266,11 @@ static int blocks_show(const struct cli *cli, struct inspection *inspection, uin
     if (to > v->last) to = v->last;
     if (!v->has_table || from > to) return EXIT_OK;
     if (!cli->json)
-        printf("\n%10s %6s  %-13s %8s %12s %9s  %-24s  %s\n", "BLOCK", "TERM", "TYPE", "COMMANDS", "POSITION", "BYTES",
-               "TIME", "WHERE");
+        printf("\n%10s %5s  %-14s %12s %8s  TIME%s\n", "BLOCK", "TERM", "CONTENT", "POSITION", "BYTES",
+               cli->values[INSPECT_WIDE] != NULL ? "                      WHERE" : "");
     for (uint64_t index = from; index <= to; index++) {
+        bool is_first_uncertain = index > v->commit && (index == from || index == v->commit + 1);
+        if (is_first_uncertain && !cli->json) printf("not known to be committed:\n");
         int now = block_show(cli, inspection, index, commands);
         if (now != EXIT_OK) code = now;
     }
@@ -279,7 +286,7 @@ static void frame_show(void *context, const struct inspect_frame *frame)
     const struct cli *cli = context;
     const struct frame_header *h = &frame->header;
     if (!cli->json) {
-        printf("%10" PRIu64 "  %-8s %6" PRIu64 " %12" PRIu64 " %9" PRIu64 " %7" PRIu32 " %8" PRIu64 " %10" PRIu64
+        printf("%10" PRIu64 "  %-7s %5" PRIu64 " %10" PRIu64 " %8" PRIu64 " %6" PRIu32 " %5" PRIu64 " %10" PRIu64
                " %10" PRIu64 "\n",
                h->seq, types[h->type], h->lap, frame->offset, frame->bytes, h->block_count, h->group.term,
                h->group.last_index, h->group.commit);
@@ -304,8 +311,6 @@ static void frame_show(void *context, const struct inspect_frame *frame)
 }
 
 /* --- the commands ------------------------------------------------------------------------------------------------------- */
-
-enum { INSPECT_JOURNAL, INSPECT_FROM, INSPECT_TO, INSPECT_COMMANDS, INSPECT_FRAMES };
 
 static int inspect_run(struct cli *cli)
 {
@@ -334,7 +339,7 @@ static int inspect_run(struct cli *cli)
     }
     if (cli->values[INSPECT_FRAMES] != NULL) {
         if (!cli->json)
-            printf("\n%10s  %-8s %6s %12s %9s %7s %8s %10s %10s\n", "FRAME", "TYPE", "LAP", "BYTE", "BYTES", "BLOCKS",
+            printf("\n%10s  %-7s %5s %10s %8s %6s %5s %10s %10s\n", "FRAME", "TYPE", "LAP", "BYTE", "BYTES", "BLOCKS",
                    "TERM", "LAST", "COMMIT");
         int rc = inspect_frames(inspection, frame_show, cli);
         if (rc != 0) code = offline_fail(cli, rc, "the journal cannot be read; look at the disk");
@@ -386,6 +391,7 @@ static const struct cli_flag inspect_flags[] = {
     [INSPECT_TO] = {"to", "INDEX", "list blocks, up to this one"},
     [INSPECT_COMMANDS] = {"commands", NULL, "list blocks with the commands in them"},
     [INSPECT_FRAMES] = {"frames", NULL, "list the journal's frames that the next start replays"},
+    [INSPECT_WIDE] = {"wide", NULL, "add the file and the byte of each listed block"},
     {NULL, NULL, NULL},
 };
 
@@ -410,7 +416,7 @@ const struct command command_log_verify = {
     .words = "DIR",
     .words_min = 1,
     .words_max = 1,
-    .text = "check every block, term, configuration, snapshot and version in it",
+    .text = "check every byte of a stopped node's data directory",
     .details = OFFLINE_DETAILS "\n"
                                "  lockstep log verify /var/lib/lockstep\n"
                                "  lockstep log verify data/n1 --journal /fast/n1 -o json\n",

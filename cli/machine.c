@@ -45,8 +45,9 @@ static void follow_on_signal(int number)
 
 static void upgrade_on_signal(int number)
 {
-    static const char text[] = "lockstep: machine upgrade: interrupted, but an upgrade that has begun goes on; "
-                               "'lockstep machine versions' shows the active version\n";
+    static const char text[] =
+        "lockstep: machine upgrade: interrupted, but an upgrade that has begun goes on" TEXT_ADVICE_BREAK
+        "'lockstep machine versions' shows the active version\n";
     ssize_t written = write(STDERR_FILENO, text, sizeof text - 1);
     (void)written;
     signal(number, SIG_DFL);

@@ -102,7 +102,7 @@ static void versions_print(const struct cli *cli, const void *response)
         printf("previous  %s %s (%.12s)\n", d->machine, d->previous_version, sha256_text(d->previous_sha256).text);
     printf("stored    on %s:", d->name);
     for (size_t i = 0; i < d->n_stored_sha256; i++)
-        printf(" %.12s%s", sha256_text(d->stored_sha256[i]).text,
+        printf("%s %.12s%s", i > 0 && i % 3 == 0 ? "\n         " : "", sha256_text(d->stored_sha256[i]).text,
                sha256_compare(&d->stored_sha256[i], &d->active_sha256) == 0 ? " (active)" : "");
     printf("\n");
     versions_print_members(d);
@@ -117,7 +117,8 @@ static void skipped_print(const struct cli *cli, const void *response)
         printf("%s %s skipped since the cluster was founded\n", show_count(d->skipped_count),
                d->skipped_count == 1 ? "command was" : "commands were");
         if (d->n_skipped > 0)
-            printf("to see a command's bytes: lockstep tail --from %" PRIu64 " --count 1 --cluster-id %016" PRIx64 "\n",
+            printf("to see a command's bytes:\n  lockstep tail --from %" PRIu64 " --count 1 --cluster-id %016" PRIx64
+                   "\n",
                    d->skipped[0]->position, d->cluster_id);
         return;
     }

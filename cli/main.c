@@ -35,7 +35,7 @@ static bool is_named(const struct command *command, char **argv, int argc, int *
     return false;
 }
 
-/* A wrong word gets an error of a single line, not the whole help. */
+/* A wrong word gets a short error, not the whole help. */
 static int no_such_command(const struct cli *cli, char **argv, int argc)
 {
     const char *names[CLI_COMMANDS_MAX];
@@ -248,9 +248,9 @@ int main(int argc, char **argv)
     machine_process_main(argc, argv);
     guest_process_main(argc, argv);
     if (!standard_descriptors_hold()) {
-        fputs(
-            "lockstep: a standard descriptor is closed, and /dev/null cannot be opened in its place; open all three\n",
-            stderr);
+        fputs("lockstep: a standard descriptor is closed, and /dev/null cannot be opened in its place" TEXT_ADVICE_BREAK
+              "open all three\n",
+              stderr);
         return EXIT_FAILED;
     }
     signal(SIGPIPE, SIG_IGN); /* if the reader of our output has left, the write fails; it must not kill the process */

@@ -12,25 +12,21 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/advice.h"
+
+#define BAD_PAGE "data.mdb: damaged: one of its inner pages points out of the file"
 
 static bool signals_json;
 
 static void on_bad_page(int number)
 {
-    static const char text[] = "data.mdb: damaged: one of its inner pages points out of the file; " ADVICE_LOST;
-    static const char before[] = "lockstep: ", json_before[] = "{\"error\": \"ECORRUPT\", \"text\": \"",
-                      json_after[] = "\", \"exit\": 7}\n";
+    static const char text[] = "lockstep: " BAD_PAGE TEXT_ADVICE_BREAK ADVICE_LOST "\n";
+    static const char json[] = "{\"error\": \"ECORRUPT\", \"text\": \"" BAD_PAGE "; " ADVICE_LOST "\", \"exit\": 7}\n";
     (void)number;
-    (void)!write(STDERR_FILENO, before, sizeof before - 1);
     (void)!write(STDERR_FILENO, text, sizeof text - 1);
-    (void)!write(STDERR_FILENO, "\n", 1);
-    if (signals_json) {
-        (void)!write(STDOUT_FILENO, json_before, sizeof json_before - 1);
-        (void)!write(STDOUT_FILENO, text, sizeof text - 1);
-        (void)!write(STDOUT_FILENO, json_after, sizeof json_after - 1);
-    }
+    if (signals_json) (void)!write(STDOUT_FILENO, json, sizeof json - 1);
     _exit(EXIT_DIVERGED);
 }
 
@@ -91,11 +87,12 @@ int offline_findings(const struct cli *cli, const struct inspection *inspection,
                 json_null(json, "index");
             json_text(json, "text", f->text);
             json_end(json);
-        } else if (f->offset != UINT64_MAX && f->offset != 0) {
-            fprintf(stderr, "lockstep: %s: %s at byte %" PRIu64 ": %s\n", cli->command->name, f->file, f->offset,
-                    f->text);
         } else {
-            fprintf(stderr, "lockstep: %s: %s: %s\n", cli->command->name, f->file, f->text);
+            char place[4096] = "";
+            text_append(place, sizeof place, "%s: %s", cli->command->name, f->file);
+            if (f->offset != UINT64_MAX && f->offset != 0)
+                text_append(place, sizeof place, " at byte %" PRIu64, f->offset);
+            cli_complain(place, f->text, NULL);
         }
     }
     if (cli->json) json_end(json);

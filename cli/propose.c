@@ -13,6 +13,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/text.h"
 #include "cli/cli.h"
 #include "cli/output.h"
 
@@ -130,7 +131,7 @@ static void line_ended(struct lines *lines, const struct lockstep_result *result
         int code = cli_exit_of(result);
         if (!lines->stopped || code == EXIT_UNKNOWN) {
             lines->exit_code = code;
-            fprintf(stderr, "lockstep: propose: line %" PRIu64 ": %s; %s\n", line, result->text,
+            fprintf(stderr, "lockstep: propose: line %" PRIu64 ": %s" TEXT_ADVICE_BREAK "%s\n", line, result->text,
                     code == EXIT_UNKNOWN ? "it may have been applied: look before you send it again"
                                          : "it was surely not applied");
         }
@@ -321,6 +322,7 @@ const struct command command_propose = {
         "machine; a single one is sent as it is. With the machine kv, these two do the same:\n"
         "  lockstep propose put \"my colour\" blue\n"
         "  lockstep propose 'put \"my colour\" blue'\n"
+        "For entities use 'lockstep ask', or give the command as a single word.\n"
         "- reads commands from standard input, one a line, and streams them: they are applied in that order. At\n"
         "the first line that is not applied nothing more is sent, and its number is said.\n"
         "A command whose outcome is unknown is sent again until --timeout, and applied once (a session).\n"

@@ -29,11 +29,12 @@ static void show(const struct cli *cli, struct json *json, enum storage_which wh
         json_end(json);
         return;
     }
-    printf("%-29s %10" PRIu64 " %6" PRIu64 "  %-24s  %10s  %08" PRIx32 "  %s", file, is->base.index, is->base.term,
-           offline_time(is->base.time_ns), show_bytes(is->bytes), is->checksum, state);
+    printf("%s: %s", file, state);
     if (held != is->bytes) printf(", %s of it", show_bytes(held));
-    if (version != NULL) printf(", written by version %s (%.12s)", version->text, version_hex(&version->id).text);
-    printf("\n");
+    printf("\n  block     %" PRIu64 " of term %" PRIu64 ", %s\n", is->base.index, is->base.term,
+           offline_time(is->base.time_ns));
+    printf("  size      %s, checksum %08" PRIx32 "\n", show_bytes(is->bytes), is->checksum);
+    if (version != NULL) printf("  version   %s (%.12s)\n", version->text, version_hex(&version->id).text);
 }
 
 static int snapshots_run(struct cli *cli, bool check)
@@ -55,9 +56,7 @@ static int snapshots_run(struct cli *cli, bool check)
         uint64_t held;
         inspect_snapshot(inspection, both[i], &is, &held);
         if (is.base.index == 0) continue;
-        if (count++ == 0 && !cli->json)
-            printf("%-29s %10s %6s  %-24s  %10s  %-8s  %s\n", "FILE", "BLOCK", "TERM", "TIME", "SIZE", "CHECKSUM",
-                   "STATE");
+        count++;
         struct storage_configuration there;
         inspect_configuration(inspection, is.base.index, &there);
         bool has_version = both[i] == STORAGE_SNAPSHOT_NEWEST && there.configuration.has_machine;

@@ -575,8 +575,8 @@ static int self_find(struct reader *reader, const char *name)
     }
     if (name == NULL && node->member_count == 1) name = node->members[0].name;
     if (name == NULL) {
-        (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "%s: which node is this? say --node NAME, one of %s", file,
-                       member_names(node).text);
+        (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "%s: the file has several nodes; say --node NAME, one of %s",
+                       file, member_names(node).text);
         return LOCKSTEP_EINVAL;
     }
     while (node->self < node->member_count && strcmp(node->members[node->self].name, name) != 0) node->self++;

@@ -4,7 +4,7 @@
  *
  *   machine's file -> log -> loop -> client port -> node -> peer port (-> fault filter | shared memory) -> threads -> turns
  *
- * Start: on an error, a line on stderr, `lockstep: what: why; what to do`, and everything opened is closed again.
+ * Start: an error goes to stderr, with the advice on a second line, and everything opened is closed again.
  * Stop (SIGTERM, SIGINT): the node hands leadership over and finishes the appended commands, and the front answers
  * them. Then everything is closed in reverse order and the process exits with 0. A second signal, or STOP_MS, ends
  * the waiting. Recover (a client's call): stop as above. Then the storage begins a new life of the cluster with this
@@ -29,6 +29,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "server/credentials.h"
 #include "server/front/front.h"
@@ -66,9 +67,9 @@ struct server {
  * a crash of lockstep. */
 static void on_bus_error(int number)
 {
-    static const char text[] =
-        "lockstep: a mapped file could not be read (SIGBUS): it was truncated by somebody, or its disk failed; look at "
-        "the kernel's log and the data directory, then start again\n";
+    static const char text[] = "lockstep: a mapped file could not be read (SIGBUS): it was truncated by somebody, or "
+                               "its disk failed" TEXT_ADVICE_BREAK "look at "
+                               "the kernel's log and the data directory, then start again\n";
     (void)number;
     (void)!write(STDERR_FILENO, text, sizeof text - 1);
     _exit(SERVER_EXIT_DAMAGED);
@@ -451,7 +452,8 @@ static int failed_to_start(struct server *server, int code, const char *why)
     /* Removes only an empty folder, which may be the mount point of a missing disk. */
     if (server->journal_folder_made) (void)rmdir(server->options.node.journal_directory);
     diagnostics_close(server->log);
-    (void)fprintf(stderr, "lockstep: %s\n", why);
+    const struct text_error parts = text_split_error(why);
+    (void)fprintf(stderr, "lockstep: %.*s%s%s\n", parts.problem_bytes, why, parts.line_break, parts.advice);
     credentials_close(server->credentials);
     free(server->plugin.file.bytes);
     free(server);

@@ -62,7 +62,7 @@ int server_options_read(const char *path, const char *node_name, const struct se
 void server_epoch_options(const struct server_options *options, uint64_t cluster_id, uint64_t random_id,
                           struct epoch_options *ret);
 
-/* Run the node until it is stopped or fails. Writes errors to stderr as `lockstep: what: why; what to do`.
+/* Run the node until it is stopped or fails. Writes errors to stderr as `lockstep: what: why`, and the advice below.
  * ret  the exit code of the process */
 int server_run(const struct server_options *options);
 

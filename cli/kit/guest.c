@@ -102,7 +102,8 @@ static bool guest_load(struct guest *guest, const struct subject *subject, bool 
     pid_t pid = socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) == 0 ? fork() : -1;
     if (pid == 0) guest_execute(ends[1], subject->is_heard, is_dirty);
     if (pid < 0) { /* not the machine's failure, so no caller may report it as such */
-        fprintf(stderr, "lockstep: no process can be started: %s; raise the limits of this user\n", strerror(errno));
+        fprintf(stderr, "lockstep: no process can be started: %s" TEXT_ADVICE_BREAK "raise the limits of this user\n",
+                strerror(errno));
         exit(EXIT_FAILED);
     }
     (void)close(ends[1]);

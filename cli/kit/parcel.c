@@ -10,6 +10,7 @@
 #include <string.h>
 #include <sys/socket.h>
 
+#include "base/text.h"
 #include "cli/cli.h"
 
 enum { KIT_BUFFER_BYTES_MAX = 1 << 30 };
@@ -31,7 +32,9 @@ bool word_equal(struct word a, struct word b)
 
 _Noreturn static void kit_out_of_memory(void)
 {
-    fputs("lockstep: out of memory, or more than 1 GiB of replies or state; use fewer or smaller commands\n", stderr);
+    fputs("lockstep: out of memory, or more than 1 GiB of replies or state" TEXT_ADVICE_BREAK
+          "use fewer or smaller commands\n",
+          stderr);
     exit(EXIT_FAILED);
 }
 

@@ -9,10 +9,10 @@
 
 #define LINES_HELP                                                                                                     \
     "  COMMAND            for entities: ADDRESS MESSAGE NAME=VALUE...\n"                                               \
-    "  ? QUERY            for entities: ADDRESS, .list, .letters, .types, .queue QUEUE\n"                              \
+    "  ? QUERY            for entities: ADDRESS .list .letters .types .queue QUEUE\n"                                  \
     "  + 15m              let this time pass; each timer goes off at its moment\n"                                     \
     "  ++ 15m             jump over this time, as in an outage; timers go off late\n"                                  \
-    "  .work QUEUE REPLY  answer the oldest job, as a worker does: MESSAGE NAME=VALUE...\n"                            \
+    "  .work QUEUE REPLY  answer the oldest job with MESSAGE NAME=VALUE...\n"                                          \
     "  % 01 ff            bytes in hexadecimal, as a command or behind ?\n"                                            \
     "  # a comment\n"
 

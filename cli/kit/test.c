@@ -298,7 +298,7 @@ const struct command command_machine_test = {
     .words = "FILE.so [LINES]",
     .words_min = 1,
     .words_max = 2,
-    .text = "search for commands that crash a machine or make replicas differ",
+    .text = "find commands that crash a machine or make replicas differ",
     .details =
         "Gives the same commands to processes with other memory, batches, queries and snapshots, and compares\n"
         "replies, events and hashes. A failure is cut down to a few lines (exit 1).\n"

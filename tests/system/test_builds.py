@@ -122,7 +122,7 @@ class OlderLevel(Builds):
             self.assertEqual(node.terminate(), 0)
             node.start(["--machine", other])  # U7
             self.assertEqual(node.wait_exit(), 2, node.tail())
-            self.assertIn("--accept-machine", node.tail(1))
+            self.assertIn("--accept-machine", node.last_message())
             hello = peer.overhear(node.host, node.peer_port, settings.patience(20))
             connection, _, reason, _ = peer.greet(cluster.leader(), dict(hello, name=node.name, member_id=77, machine_version="7"),
                                                   settings.patience(10))
@@ -233,8 +233,8 @@ class TwoBuilds(Builds):
         old.program = OLD
         old.start()
         self.assertNotEqual(old.wait_exit(), 0)
-        say(old.tail(1))
-        self.assertRegex(old.tail(1), "newer|version")
+        say(old.last_message())
+        self.assertRegex(old.last_message(), "newer|version")
         self.restart(old, NEW)
         self.assertEqual(old.read(b"get by").reply, b"new")
 

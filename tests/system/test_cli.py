@@ -42,7 +42,7 @@ class WithoutCluster(Case):
         self.assertRegex(run("help", "machine", "upgrade")[1], "--timeout .*else no limit")
         self.assertEqual(run("machine")[:2], (2, run("help", "machine")[1]))
 
-    def test_a_mistyped_word_gets_one_line_with_the_nearest(self):
+    def test_a_mistyped_word_gets_two_lines_with_the_nearest(self):
         for words, wanted in ((["statsu"], "'status'"), (["querry", "get x"], "'query'"), (["leader", "x"], "'leader transfer'"),
                               (["member", "replcae", "n2"], "'member replace'"),
                               (["status", "--tu", "x"], "--to"), (["bench", "--conections=3"], "--connections"),
@@ -50,13 +50,13 @@ class WithoutCluster(Case):
             code, out, err = run(*words)
             self.assertEqual(code, 2, words)
             self.assertEqual(out, "")
-            self.assertRegex(err, r"^lockstep: [^\n]+\n$")
+            self.assertRegex(err, r"^lockstep: [^\n]+\n  did you mean [^\n]+\n$")
             self.assertIn(wanted, err)
 
     def test_usage_errors_say_what_instead(self):
-        for words, wanted in ((["propose"], "COMMAND... is missing; 'lockstep help propose' shows how"),
+        for words, wanted in ((["propose"], "COMMAND... is missing\n  'lockstep help propose' shows how"),
                               (["-o", "json", "status"], "flags stand behind the command, as in 'lockstep status -o json'"),
-                              (["status", "--timeout"], "its value is missing; 'lockstep help status' shows how"),
+                              (["status", "--timeout"], "its value is missing\n  'lockstep help status' shows how"),
                               (["query", "q", "--max-staleness", "1s"], "add --consistency bounded-stale"),
                               (["status", "now"], "one word too many"),
                               (["status", "--timeout", "5"], "such as"), (["status", "-o", "yaml"], "json or table"),
@@ -175,7 +175,7 @@ class WithCluster(ToAll, SharedCase):
         self.assertEqual(answer["leader"], target)
         code, _, err = self.run_to("leader", "transfer", "n9")
         self.assertEqual(code, 5)
-        self.assertIn("no other voter has this name; `lockstep status`", err)
+        self.assertIn("no other voter has this name\n  `lockstep status`", err)
 
 
 class WithTrouble(ToAll, Case):
@@ -225,7 +225,7 @@ class WithTrouble(ToAll, Case):
             client.stdin.flush()
             self.assertEqual(client.wait(settings.patience(20)), 6)
             error = client.stderr.read().decode()
-        self.assertIn("line 2: no answer within 5000 ms; it may have been applied", error)
+        self.assertIn("line 2: no answer within 5000 ms\n  it may have been applied", error)
 
 
 class Local(Case):

@@ -65,10 +65,10 @@ class Damage(Case):
             text = node.output.read_text(errors="replace")
             if code is not None:
                 self.assertEqual(code, 7, f"{what}\n{text}")
-                self.assertIn(str(node.data), text.strip().splitlines()[-1], what)
+                self.assertIn(str(node.data), node.last_message(), what)
                 self.assertNotIn(" alive: ", text, what)  # the node promised nothing, so the copy may be put back
                 seen["named"] += 1
-                say(f"{what}: {text.strip().splitlines()[-1][:200]}")
+                say(f"{what}: {node.last_message()[:200]}")
                 shutil.rmtree(node.data)
                 shutil.copytree(copy, node.data)
                 continue

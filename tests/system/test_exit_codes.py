@@ -61,7 +61,7 @@ class ExitCodes(Case):
         node.prefix += ("setpriv", "--bounding-set", "-dac_override,-dac_read_search")
         node.start()
         self.assertEqual(node.wait_exit(), 1)
-        self.assertIn(f"{file} belongs to nobody, and this node runs as root; give it its files: chown -R root {node.data}",
+        self.assertIn(f"{file} belongs to nobody, and this node runs as root\n  give it its files: chown -R root {node.data}",
                       node.output.read_text())
 
     def test_a_refused_line_is_exit_5_as_a_refused_command_is(self):

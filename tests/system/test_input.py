@@ -39,7 +39,7 @@ class BadConfiguration(Case):
         self.file = pathlib.Path(self.directory) / "lockstep.toml"
 
     def refuses(self, text, pattern, *arguments, environment=None, place=None, file=None):
-        """Expect exit 2, one line `lockstep: file:line:column: problem; remedy`, and no new files."""
+        """Expect exit 2, `lockstep: file:line:column: problem`, the remedy on a second line, and no new files."""
         if text is not None:
             self.file.write_bytes(text if isinstance(text, bytes) else text.encode())
         before = picture(self.directory)
@@ -47,10 +47,8 @@ class BadConfiguration(Case):
                                      seconds=settings.patience(30), environment=environment)
         self.assertEqual(code, 2, err)
         self.assertEqual(out, "")
-        self.assertRegex(err, pattern)
-        self.assertEqual(err.count("\n"), 1, err)
-        self.assertTrue(err.startswith("lockstep: "), err)
-        self.assertRegex(err, "; |[?] ", "it does not say what to do")
+        self.assertRegex(err, "(?s)" + pattern)
+        self.assertRegex(err, r"\Alockstep: .+\n  \S.+\n\Z")
         if place:  # line, or line:column
             self.assertRegex(err, rf"lockstep\.toml:{place}:{'' if ':' in place else r'[0-9]+:'} ")
         self.assertEqual(picture(self.directory), before, "something was created")
@@ -125,7 +123,7 @@ class BadPlugins(Case):
         file.write_text(GOOD.format(client=free_port(), peer=free_port()).replace('"kv"', f'"{machine}"'))
         code, out, err = process.run([settings.PROGRAM, "serve", "--config", file], seconds=settings.patience(30))
         self.assertEqual(code, 2, err)
-        self.assertRegex(err.splitlines()[-1], "^lockstep: .*" + pattern)
+        self.assertRegex(err.replace("\n  ", "; ").splitlines()[-1], "^lockstep: .*" + pattern)
         self.assertFalse((pathlib.Path(self.directory) / "n1" / "identity").exists(), "the node was born")
 
     def compile(self, name, source):

@@ -52,7 +52,7 @@ class Limits(Case):
         self.assertEqual(first.terminate(), 0)
         first.start()
         self.assertEqual(first.wait_exit(), 2)
-        self.assertIn("at least 16MiB, and limits.ring is 8MiB; set it to 16MiB or more", first.output.read_text())
+        self.assertIn("at least 16MiB, and limits.ring is 8MiB\n  set it to 16MiB or more", first.output.read_text())
         self.set(cluster, NEW)
         first.start()
         cluster.wait_equal()

@@ -471,8 +471,8 @@ class Versions(BankCase):
         for words in ([], [], ["--accept-machine", sha256(self.first)], ["--accept-machine", new[:4]]):
             node.start(["--machine", self.second, *words])
             self.assertEqual(node.wait_exit(), 2, node.tail())
-            self.assertIn(str(copy), node.tail(1))
-            self.assertIn(f"--accept-machine {new[:12]}", node.tail(1))
+            self.assertIn(str(copy), node.last_message())
+            self.assertIn(f"--accept-machine {new[:12]}", node.last_message())
         for words, version, balance in (([copy], "1", b"0"), ([self.second, "--accept-machine", new[:12]], "2", b"500")):
             node.start(["--machine", *words])
             self.check_replicas(version, balance)

@@ -53,7 +53,7 @@ class FailingMeta(Case):
                     node.kill()
                     trigger.touch()
                     node.start()
-                    self.ended(node, r"data\.mdb cannot be written.*check the disk")
+                    self.ended(node, r"data\.mdb cannot be written.*\n  check the disk")
                     trigger.unlink()
                     node.start()
                     load.wait_acknowledged(200, settings.patience(60))

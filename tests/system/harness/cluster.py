@@ -154,6 +154,11 @@ class Node:
         """The memory of the node and its machine."""
         return sum(map(process.resident_bytes, [self.pid, *process.machines(self.data)]))
 
+    def last_message(self):
+        """The last log line, or both lines of the error with which the start failed."""
+        both = self.output.read_text(errors="replace").splitlines()[-2:]
+        return "\n".join(both if both[-1].startswith("  ") else both[-1:])
+
     def tail(self, lines=40):
         try:
             text = self.output.read_bytes().decode("utf-8", "replace").splitlines()[-lines:]

@@ -9,6 +9,17 @@
 #include <stdlib.h>
 #include <string.h>
 
+START_TEST(an_error_is_split_at_its_first_free_semicolon)
+{
+    struct text_error parts = text_split_error("x is \"a; b\" (c; d); do this; or that");
+    ck_assert_int_eq(parts.problem_bytes, 18);
+    ck_assert_str_eq(parts.advice, "do this; or that");
+    parts = text_split_error("a;b");
+    ck_assert_int_eq(parts.problem_bytes, 3);
+    ck_assert_str_eq(parts.line_break, "");
+}
+END_TEST
+
 START_TEST(crc32c_has_the_standard_values) /* RFC 3720 B.4 and the usual check value */
 {
     uint8_t bytes[32];
@@ -303,6 +314,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
+    tcase_add_test(tests, an_error_is_split_at_its_first_free_semicolon);
     tcase_add_test(tests, names_need_no_quotes_anywhere);
     tcase_add_test(tests, untrusted_bytes_become_a_printable_text_that_fits);
     tcase_add_test(tests, appended_text_is_cut_where_the_room_ends);

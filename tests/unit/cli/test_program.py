@@ -65,6 +65,18 @@ class Program(unittest.TestCase):
             self.assertEqual(run(noun, "--help")[:2], (0, out))
             self.assertEqual([c["name"] for c in json.loads(run("help", noun, "-o", "json")[1])], [f"{noun} {v}" for v in verbs])
 
+    def test_every_help_text_fits_into_80_columns(self):
+        names = [command["name"].split() for command in json.loads(run("help", "-o", "json")[1])]
+        nouns = {(name[0],) for name in names if len(name) > 1}
+        for words in ((), *nouns, *names):
+            code, out, _ = run("help", *words)
+            self.assertEqual((code, [line for line in out.splitlines() if len(line) > 80]), (0, []), words)
+
+    def test_an_error_has_its_advice_on_a_second_line(self):
+        self.assertEqual(run("statsu")[2], "lockstep: statsu: there is no such command\n  did you mean 'status'?\n")
+        self.assertRegex(run("status", "--to", "127.0.0.1:1,127.0.0.1:2")[2],
+                         r"\Alockstep: status: .*:1: .*:2: .*\n  is it running\?.*\n\Z")
+
     def test_a_wrong_file_or_position_is_refused_before_a_node_is_asked(self):
         for words in (("upgrade", __file__), ("try", "/nowhere/bank.so"), ("skip", "last")):
             code, _, err = run("machine", *words, "--to", "127.0.0.1:1")

@@ -184,7 +184,7 @@ END_TEST
 START_TEST(node_is_named_by_flag_environment_or_being_alone)
 {
     ck_assert_int_eq(read_with(HEAD NODES, NULL, NULL, 0), LOCKSTEP_EINVAL);
-    ck_assert_ptr_nonnull(strstr(why, "which node is this? say --node NAME, one of n1, n2"));
+    ck_assert_ptr_nonnull(strstr(why, "the file has several nodes; say --node NAME, one of n1, n2"));
     setenv("LOCKSTEP_NODE", "n2", 1);
     ck_assert_int_eq(read_with(HEAD NODES, NULL, NULL, 0), 0);
     ck_assert_uint_eq(options.node.self, 1);

@@ -277,7 +277,7 @@ END_TEST
 START_TEST(data_directory_that_cannot_be_made_exits_1)
 {
     snprintf(options.node.data_directory, sizeof options.node.data_directory, "%s/no/where", folder);
-    ends_with(start("log"), "log", 1, "cannot be made: No such file or directory; make the folder above it");
+    ends_with(start("log"), "log", 1, "cannot be made: No such file or directory\n  make the folder above it");
 }
 END_TEST
 
@@ -294,7 +294,7 @@ START_TEST(second_process_on_a_directory_exits_1_and_the_first_goes_on)
     pid_t first = start("first");
     wait_until_said("first", "leader=n1");
     ends_with(start("second"), "second", 1,
-              "in use by another process, which holds its file 'lock'; stop that one first");
+              "in use by another process, which holds its file 'lock'\n  stop that one first");
     ck_assert_int_eq(waitpid(first, NULL, WNOHANG), 0);
     kill(first, SIGTERM);
     ends_with(first, "first", 0, "stopped");
