@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* options.c - reads and checks a node's configuration from its file, its environment and its flags.
  * Thread: the starting thread, before any other. Owns: nothing that outlives the call.
- * O1  flags > environment > file > defaults, for each key. Each value remembers its source, so that an error about
+ *   - flags > environment > file > defaults, for each key. Each value remembers its source, so that an error about
  *     two conflicting values also names a place.
- * O2  Nothing is created, opened or resolved here: an error leaves no trace.
- * O3  The same file serves every node; only the node's name differs. Paths are relative to the file. */
+ *   - Nothing is created, opened or resolved here: an error leaves no trace.
+ *   - The same file serves every node; only the node's name differs. Paths are relative to the file. */
 #include "server/server.h"
 
 #include <ctype.h>
@@ -719,7 +719,7 @@ static int paths_resolve(struct reader *reader, const char *config_path)
     return path_join(reader, &reader->sources[JOURNAL_DIR], n->journal_directory, sizeof n->journal_directory);
 }
 
-/* O3: each {node} in a path of [tls] stands for this node's name. */
+/* Each {node} in a path of [tls] stands for this node's name. */
 static int tls_path_resolve(struct reader *reader, unsigned number)
 {
     static const char mark[] = "{node}";

@@ -21,6 +21,7 @@
 #include "lockstep/errors.h"
 #include "raft/raft.h"
 #include "server/node/node_env.h"
+#include "server/node/problems.h"
 #include "statemachine/history.h"
 #include "statemachine/plugin.h"
 #include "statemachine/runner.h"

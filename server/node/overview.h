@@ -1,0 +1,99 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* overview.h - the whole cluster as one node sees it: verdict (O2), problems (O3), members, history and events.
+ * A reader only draws these values and judges nothing. All texts are printable ASCII. The clocks of hosts differ, so
+ * every time is an age: so many milliseconds before the call. Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_OVERVIEW_H
+#define LOCKSTEP_SERVER_NODE_OVERVIEW_H
+
+#include "server/node/node.h"
+
+enum {
+    OVERVIEW_PROBLEMS_MAX = 64, /* the worst are kept */
+    OVERVIEW_EVENTS_MAX = 32,
+    OVERVIEW_ROWS_MAX = 600,
+    OVERVIEW_TEXT_BYTES = 512,
+    OVERVIEW_NOBODY = RAFT_MEMBERS_MAX,
+};
+
+/* O1: the figures that a member reports about itself; 0 = not known. This is a part of the report's wire format. */
+struct overview_figures {
+    char version[48], machine_version[32]; /* of the build, and of the machine that runs */
+    char queue[16];                        /* the name of the fullest queue */
+    uint64_t running_ms;
+    uint64_t leading_ms; /* 0 = the member does not lead */
+    raft_term term;
+    raft_index commit, durable;
+    uint64_t behind; /* commands that the leader had applied by its last report, and this member has not */
+    uint64_t disk_free_bytes, disk_total_bytes, memory_bytes;
+    /* Of the last second. */
+    uint32_t commands_per_second, commit_p50_us, commit_p99_us, flush_p99_us, processor_percent;
+    uint32_t queue_percent;
+};
+
+struct overview_node {
+    struct node_member_options listed; /* name and addresses */
+    raft_member id;                    /* 0 = not known yet */
+    uint8_t member, priority;          /* member: enum configuration_role; 0 = not a member yet */
+    bool is_heard;                     /* otherwise the fields from `role` on are old, or empty */
+    bool is_present;                   /* O2: the member is a voter that counts for may_fail */
+    uint64_t heard_ms;                 /* the age of the last report; UINT64_MAX = none has come */
+    /* To show in place of the role: the worst problem, or "catching up", "stopping"; "" = show the role. */
+    const char *state;
+    enum problem_level level;              /* of `state` */
+    char note[TRANSPORT_REASON_BYTES_MAX]; /* about the connection, or a snapshot on its way; "" = none */
+    const char *role;                      /* "leader", "candidate", "follower", "unborn"; "" = not known */
+    const char *path;                      /* from the leader: "memory", "tcp"; "" = none, or not known */
+    raft_index applied;
+    struct runner_hashes hashes;
+    bool is_same;                    /* false: the member's state differs from that of others */
+    struct overview_figures figures; /* an older build reports none */
+};
+
+struct overview_problem {
+    enum problem_code code;
+    enum problem_level level;
+    unsigned node; /* a place in `nodes`; OVERVIEW_NOBODY = the whole cluster */
+    uint64_t age_ms;
+    char text[OVERVIEW_TEXT_BYTES], advice[OVERVIEW_TEXT_BYTES]; /* whole sentences; `text` names the node */
+    char command[OVERVIEW_TEXT_BYTES];                           /* "" = none */
+};
+
+struct overview_event {
+    uint64_t seq, age_ms; /* seq counts from 1 in each process */
+    enum problem_level level;
+    char node[IDENTITY_NAME_BYTES_MAX]; /* "" = the whole cluster */
+    char text[OVERVIEW_TEXT_BYTES];     /* a whole sentence that names the node */
+};
+
+/* One second of the whole cluster. In the three times, 0 means that nothing was measured. */
+struct overview_row {
+    uint32_t commands, commit_p50_us, commit_p99_us; /* at the leader */
+    uint32_t flush_p99_us;                           /* this field and the next: the highest of all members */
+    uint64_t behind;
+    raft_term leader; /* the leader's term; 0 = no leader */
+};
+
+struct overview {
+    /* BAD: commands are refused. WARN: there is a problem above INFO. INFO: the cluster is not founded yet. */
+    enum problem_level level;
+    char headline[OVERVIEW_TEXT_BYTES]; /* "Working, with a problem" */
+    char sentence[OVERVIEW_TEXT_BYTES]; /* "n1 has led for 2 h. If one more node fails, commands are refused." */
+    uint32_t voters, may_fail;
+    unsigned self, leader;   /* places in `nodes`; OVERVIEW_NOBODY = no leader */
+    uint64_t leader_ms;      /* for how long the leader has led */
+    uint64_t leader_changes; /* that this process has seen; its first leader is no change */
+    uint64_t
+        own_problems; /* bit `code`: this node or the whole cluster has the problem, or this node misses a member */
+    uint32_t node_count, problem_count, event_count;
+    struct overview_node nodes[RAFT_MEMBERS_MAX];
+    struct overview_problem problems[OVERVIEW_PROBLEMS_MAX]; /* the worst first */
+    struct overview_event events[OVERVIEW_EVENTS_MAX];       /* the newest first */
+    /* Row n, for rows_first <= n < rows_next, is rows[n % OVERVIEW_ROWS_MAX]. Each process counts from 0. */
+    const struct overview_row *rows;
+    uint64_t rows_first, rows_next;
+};
+
+/* Judge the cluster now. The node owns the result, which is valid until the next call or turn. Never allocates. */
+const struct overview *node_overview(struct node *node);
+
+#endif

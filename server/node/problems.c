@@ -1,0 +1,440 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* problems.c - see problems.h. docs/operate.md lists the rows, and tests/sim/test_problems.c raises each of them. */
+#include "server/node/problems.h"
+
+#include <assert.h>
+
+static_assert(PROBLEM_CODES <= 64, "a set of codes is a uint64_t");
+
+const char *const problem_level_names[] = {"ok", "info", "warn", "bad"};
+
+const struct problem_kind problem_kinds[] = {
+    [PROBLEM_NO_LEADER] =
+        {
+            .code = "no_leader",
+            .level = LEVEL_BAD,
+            .cell = "no leader",
+            .sentence = "NODE knows no leader.",
+            .advice = "Start the missing nodes. If they run, check the network between the nodes.",
+            .command = "",
+            .meaning = "The node has known no leader for two election timeouts. A leader needs a majority of the "
+                       "voters that run, reach each other and can write to their disks. A node that is cut off "
+                       "reports the same, although the others may work: ask another node, too.",
+            .by_itself = "Commands and linearizable queries are refused. No acknowledged command is lost by waiting. "
+                         "The voters elect a leader as soon as a majority is back.",
+            .to_do = "Mend the other problems that `lockstep status` shows. Only if a majority is lost for good, read "
+                     "`lockstep help recover`.",
+        },
+    [PROBLEM_MEMBER_SILENT] =
+        {
+            .code = "member_silent",
+            .level = LEVEL_WARN,
+            .cell = "does not answer",
+            .sentence = "NODE does not answer.",
+            .advice = "Look at the node on its computer.",
+            .command = "systemctl status lockstep@NODE",
+            .meaning = "The member's connections have ended, or no report has come from the member for 2 s (an "
+                       "election timeout, if that is longer). Its process has ended or hangs, its computer is down, "
+                       "or the network is cut.",
+            .by_itself = "The other members go on while a majority of the voters is left. The member catches up when "
+                         "it returns.",
+            .to_do = "Start the node, or mend the network. If its data is lost for good, start it with an empty "
+                     "directory and run `lockstep member replace`.",
+        },
+    [PROBLEM_LINK_CUT] =
+        {
+            .code = "link_cut",
+            .level = LEVEL_WARN,
+            .cell = "link cut",
+            .sentence = "NODE does not hear a member that runs.",
+            .advice = "Check routes and firewalls between the peer addresses, in both directions.",
+            .command = "",
+            .meaning = "The asked node hears two members, but one of them does not hear the other. Two such voters "
+                       "cannot elect each other, so only one of them counts as present.",
+            .by_itself = "The members dial each other at least once a second.",
+            .to_do = "Each member must reach the peer address of every other member. The log lines of the two members "
+                     "say why a connection fails.",
+        },
+    [PROBLEM_NOT_FOUNDED] =
+        {
+            .code = "not_founded",
+            .level = LEVEL_INFO,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "waits",
+            .sentence = "NODE waits for the cluster to be founded.",
+            .advice = "Start all nodes of the configuration file.",
+            .command = "",
+            .meaning = "The node's data directory is new, and the node has heard of no cluster.",
+            .by_itself = "The cluster is founded 2 s after all nodes of the configuration file run and reach each "
+                         "other.",
+            .to_do = "Start the other nodes. A node that is listed alone needs `lockstep serve --bootstrap`, once.",
+        },
+    [PROBLEM_NOT_ADMITTED] =
+        {
+            .code = "not_admitted",
+            .level = LEVEL_WARN,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "not admitted",
+            .sentence = "NODE has an empty directory and does not vote.",
+            .advice = "Admit the node to the cluster.",
+            .command = "lockstep member replace NODE",
+            .meaning = "The cluster exists, but does not know the node's data directory. A node whose directory was "
+                       "emptied has forgotten its votes and its blocks, so it must not count as the old member.",
+            .by_itself = "The node waits. At level memory the leader replaces the old member unasked.",
+            .to_do = "If the directory is only not mounted, mount it and restart the node. Otherwise run `lockstep "
+                     "member replace`, or `lockstep member add` for a new name.",
+        },
+    [PROBLEM_REPAIRING] =
+        {
+            .code = "repairing",
+            .level = LEVEL_WARN,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "repairing",
+            .sentence = "NODE found damaged data at its start.",
+            .advice = "Keep the other members running, and check that disk.",
+            .command = "",
+            .meaning = "A block or the snapshot on the node's disk has a wrong checksum. The node neither votes nor "
+                       "leads without that data.",
+            .by_itself = "The node gets the data back from the other members, and then goes on. No leader is needed "
+                         "for that.",
+            .to_do = "Check the disk. If no member has the data, start the node with an empty directory and run "
+                     "`lockstep member replace`.",
+        },
+    [PROBLEM_DISK_FULL] =
+        {
+            .code = "disk_full",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "disk full",
+            .sentence = "NODE cannot write: its disk is full.",
+            .advice = "Free some space. NODE then goes on by itself.",
+            .command = "",
+            .meaning = "A write to the journal, the log or a snapshot found no space. The node stores new commands "
+                       "only while its ring and its journal have room.",
+            .by_itself = "A leader offers leadership to the other voters. The node looks for space once a second, and "
+                         "goes on when there is some.",
+            .to_do = "Free some space, or enlarge the file system. Never delete a file in the data directory.",
+        },
+    [PROBLEM_DISK_STALLED] =
+        {
+            .code = "disk_stalled",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "disk hangs",
+            .sentence = "The disk of NODE does not complete a write.",
+            .advice = "Look for errors of that disk in the kernel's log.",
+            .command = "",
+            .meaning = "The journal or the log has completed no write for ten election timeouts.",
+            .by_itself = "A leader hands leadership over. The node goes on when the write returns.",
+            .to_do = "Look for errors of the disk in the kernel's log. If the disk is broken, start the node on a new "
+                     "disk and run `lockstep member replace`.",
+        },
+    [PROBLEM_DISK_LOW] =
+        {
+            .code = "disk_low",
+            .level = LEVEL_WARN,
+            .cell = "disk low",
+            .sentence = "NODE has little disk space left.",
+            .advice = "Free some space, or move its directory.",
+            .command = "",
+            .meaning = "Less than 10 % of the disk of the data directory or of the journal is free, or less than the "
+                       "next snapshot needs.",
+            .by_itself = "The node works normally until a write finds no space. Without space for a snapshot, the log "
+                         "grows.",
+            .to_do = "Free some space. Or stop the node, move its directory to a larger disk, and start it again.",
+        },
+    [PROBLEM_DISK_SLOW] =
+        {
+            .code = "disk_slow",
+            .level = LEVEL_WARN,
+            .cell = "disk slow",
+            .sentence = "NODE needs more than 100 ms to flush.",
+            .advice = "See what else uses that disk.",
+            .command = "",
+            .meaning = "For a minute, the slowest flushes (p99) of every second have taken more than 100 ms.",
+            .by_itself = "A command waits only for the fastest majority. So clients may notice nothing until another "
+                         "voter fails.",
+            .to_do = "See what else uses the disk, or give the journal a disk of its own with journal_dir.",
+        },
+    [PROBLEM_DISK_DAMAGED] =
+        {
+            .code = "disk_damaged",
+            .level = LEVEL_WARN,
+            .cell = "disk damaged",
+            .sentence = "NODE could not read data back from its disk.",
+            .advice = "Check that disk, then restart NODE.",
+            .command = "",
+            .meaning = "The running node has found a damaged block or snapshot on its disk.",
+            .by_itself = "The machine still has the state, so the node replaces the damaged data by a new snapshot. "
+                         "The problem is shown until the node restarts, because the disk may fail again.",
+            .to_do = "Check the disk, and replace it if it reports errors. Then restart the node.",
+        },
+    [PROBLEM_BEHIND] =
+        {
+            .code = "behind",
+            .level = LEVEL_WARN,
+            .cell = "behind",
+            .sentence = "NODE stays far behind the leader.",
+            .advice = "Compare its processor, disk and network with the leader's.",
+            .command = "lockstep top",
+            .meaning = "For 30 s, the node has lacked commands that the leader had applied 10 s earlier. Its local "
+                       "queries see an old state, and a failover to this node takes long.",
+            .by_itself = "The leader goes on sending blocks, or a snapshot if its log no longer has them.",
+            .to_do = "Wait if the node is new and the number falls. Otherwise give the node a computer as fast as the "
+                     "leader's, or lower the load.",
+        },
+    [PROBLEM_SNAPSHOT_REFUSED] =
+        {
+            .code = "snapshot_refused",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "snapshot fails",
+            .sentence = "NODE cannot take the leader's snapshot.",
+            .advice = "See the log lines of NODE for the reason.",
+            .command = "",
+            .meaning = "The node needs the leader's snapshot to catch up, but its machine does not start from that "
+                       "snapshot.",
+            .by_itself = "The node tries again.",
+            .to_do = "Give the node the memory or the machine's file that it lacks. If the machine cannot read its "
+                     "own snapshots, upgrade to a repaired machine.",
+        },
+    [PROBLEM_MACHINE_SLOW] =
+        {
+            .code = "machine_slow",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_MACHINE,
+            .cell = "machine hangs",
+            .sentence = "The machine of NODE does not return from a call.",
+            .advice = "NODE starts the machine again after runner.patience.",
+            .command = "",
+            .meaning = "A call into the machine has lasted 5 s. The node applies no commands meanwhile, but it still "
+                       "stores blocks and votes.",
+            .by_itself = "Leadership moves to a member that has come further. After runner.patience (30 s), the node "
+                         "ends the machine's process and starts it again.",
+            .to_do = "Look for an endless loop in the machine. If the call is meant to take so long, raise "
+                     "runner.patience.",
+        },
+    [PROBLEM_MACHINE_STANDS] =
+        {
+            .code = "machine_stands",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_MACHINE,
+            .cell = "machine stands",
+            .sentence = "The machine of NODE cannot apply a command.",
+            .advice = "Skip the command, or upgrade to a repaired machine.",
+            .command = "",
+            .meaning = "The machine has failed twice at the same place in the log. The node applies nothing behind "
+                       "that place, but it still stores blocks and votes.",
+            .by_itself = "The node tries again, and takes over the state of a member that has passed the command. If "
+                         "no member can apply the command, the leader skips it, unless the configuration forbids that "
+                         "or a client may have seen a result.",
+            .to_do = "Run `lockstep machine upgrade` with a repaired machine, or `lockstep machine skip` with the "
+                     "position that `lockstep status` shows.",
+        },
+    [PROBLEM_MACHINE_DELAYED] =
+        {
+            .code = "machine_delayed",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_MACHINE,
+            .cell = "machine waits",
+            .sentence = "NODE was killed three times while its machine started.",
+            .advice = "Give NODE more memory, or set runner.memory.",
+            .command = "",
+            .meaning = "The node's process was killed three times before its machine had caught up. The usual cause "
+                       "is a lack of memory.",
+            .by_itself = "The node only stores blocks and votes for a minute. Then it starts the machine again.",
+            .to_do = "Give the node more memory. Or set runner.memory, so that only the machine's process ends.",
+        },
+    [PROBLEM_MACHINE_IMPAIRED] =
+        {
+            .code = "machine_impaired",
+            .level = LEVEL_WARN,
+            .cell = "machine impaired",
+            .sentence = "The machine of NODE runs without its hash, its snapshots or its timers.",
+            .advice = "Upgrade to a repaired machine.",
+            .command = "",
+            .meaning = "The machine has failed in hash(), in a snapshot call or at a timer. Or the machine has "
+                       "timers, and the cluster's format level has none.",
+            .by_itself = "Commands are applied as usual. Without hash() only replies are compared, without snapshots "
+                         "the log grows, and timers pause for up to a minute.",
+            .to_do = "Repair the machine. `lockstep status` names the failed call and the next step.",
+        },
+    [PROBLEM_SKIP_IN_DOUBT] =
+        {
+            .code = "skip_in_doubt",
+            .level = LEVEL_WARN,
+            .cell = "needs a decision",
+            .sentence = "NODE does not skip a failing command, because a client may have seen a result.",
+            .advice = "Bring all members back, or skip the command yourself.",
+            .command = "",
+            .meaning = "The leader's machine stands in front of a command, and the leader cannot prove that no member "
+                       "has applied that command.",
+            .by_itself = "The leader decides when the reports of the members remove the doubt.",
+            .to_do = "Start the missing members. Otherwise run `lockstep machine skip`, which says what is at stake.",
+        },
+    [PROBLEM_STATE_DIFFERS] =
+        {
+            .code = "state_differs",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_MACHINE,
+            .cell = "state differs",
+            .sentence = "NODE's state differs from that of the majority.",
+            .advice = "NODE refuses requests and takes over a state. Check that the machine is deterministic.",
+            .command = "",
+            .meaning = "After the same commands, the node has other hashes than a majority of the voters. The machine "
+                       "is not deterministic, or the computer's memory is faulty.",
+            .by_itself = "The node stops its machine, keeps the evidence in its data directory, and takes over the "
+                         "state of another member. After a second difference within an hour, the machine stays "
+                         "stopped.",
+            .to_do = "Read the evidence in the folder divergence-N, make the machine deterministic, and restart the "
+                     "node.",
+        },
+    [PROBLEM_STATES_DISAGREE] =
+        {
+            .code = "states_disagree",
+            .level = LEVEL_BAD,
+            .cell = "states disagree",
+            .sentence = "The states of the members differ, and no majority agrees.",
+            .advice = "Check that the machine and its hash() are deterministic.",
+            .command = "",
+            .meaning = "After the same commands, members have different hashes, and no majority of the voters shares "
+                       "one hash. Clients may get different answers from different nodes.",
+            .by_itself = "All members go on, because none can tell which state is right.",
+            .to_do = "Start the missing voters, so that a majority can form. Make the machine and its hash() "
+                     "deterministic.",
+        },
+    [PROBLEM_ADDRESS_DIFFERS] =
+        {
+            .code = "address_differs",
+            .level = LEVEL_WARN,
+            .cell = "has moved",
+            .sentence = "NODE runs at another address than the cluster knows.",
+            .advice = "Tell the cluster the new address.",
+            .command = "",
+            .meaning = "The addresses in the node's configuration file differ from those in the cluster's log. "
+                       "Clients are sent to the addresses in the log.",
+            .by_itself = "A member whose own file has the new address dials both addresses in turns.",
+            .to_do = "Run the `lockstep member move` that `lockstep status` shows, or correct the node's file and "
+                     "restart the node.",
+        },
+    [PROBLEM_FILE_DIFFERS] =
+        {
+            .code = "file_differs",
+            .level = LEVEL_INFO,
+            .cell = "file differs",
+            .sentence = "The configuration file of NODE differs from the cluster.",
+            .advice = "Bring the configuration files up to date before the next restart.",
+            .command = "",
+            .meaning = "The file lists other members or addresses than the cluster's log, or allows larger blocks "
+                       "than the ring of another member.",
+            .by_itself = "The log decides, so the cluster works normally.",
+            .to_do = "Give all nodes the same file, with the members that `lockstep member list` shows. The problem "
+                     "ends at the node's next start.",
+        },
+    [PROBLEM_CLOCK_BEHIND] =
+        {
+            .code = "clock_behind",
+            .level = LEVEL_WARN,
+            .cell = "clock differs",
+            .sentence = "Log time is ahead of the clock of NODE.",
+            .advice = "Run NTP on all hosts.",
+            .command = "",
+            .meaning = "Log time is more than 10 s ahead of the host's clock. This clock is behind, or the clock of a "
+                       "leader was ahead.",
+            .by_itself = "Log time never goes back. It runs a tenth slower until it agrees with the leader's clock.",
+            .to_do = "Set the clocks of all hosts, and run NTP.",
+        },
+    [PROBLEM_CERTIFICATE_ENDS] =
+        {
+            .code = "certificate_ends",
+            .level = LEVEL_WARN,
+            .cell = "certificate ends",
+            .sentence = "The certificate of NODE or its CA expires soon.",
+            .advice = "Renew the certificate.",
+            .command = "lockstep cert node NODE",
+            .meaning = "The node's certificate or the CA expires soon, or has expired. Members and clients refuse an "
+                       "expired certificate.",
+            .by_itself = "Nothing renews a certificate. The node takes new files without a restart.",
+            .to_do = "Run `lockstep cert node` and copy the files to the node. For the CA, run `lockstep cert ca "
+                     "--rotate`.",
+        },
+    [PROBLEM_TLS_OPTIONAL] =
+        {
+            .code = "tls_optional",
+            .level = LEVEL_INFO,
+            .cell = "TLS optional",
+            .sentence = "NODE accepts connections without TLS.",
+            .advice = "Set tls.clients and tls.peers to \"require\".",
+            .command = "",
+            .meaning = "The node has certificates, but still accepts clients or peers without TLS. Such a connection "
+                       "has all rights.",
+            .by_itself = "Nothing changes. The setting is meant for the time in which a running cluster moves to TLS.",
+            .to_do = "When all clients and nodes have certificates, set tls.clients and tls.peers to \"require\".",
+        },
+    [PROBLEM_CLIENTS_FULL] =
+        {
+            .code = "clients_full",
+            .level = LEVEL_WARN,
+            .cell = "many clients",
+            .sentence = "NODE is near a limit for clients.",
+            .advice = "See which clients hold the most, or raise the limit.",
+            .command = "lockstep top --clients",
+            .meaning = "More than 90 % of the node's connections, file descriptors or sessions are in use.",
+            .by_itself = "At the limit, further clients are refused. A session that is not kept alive expires.",
+            .to_do = "Look for a client that opens connections or sessions and never closes them. Otherwise raise the "
+                     "limit.",
+        },
+    [PROBLEM_VERSIONS_DIFFER] =
+        {
+            .code = "versions_differ",
+            .level = LEVEL_INFO,
+            .cell = "other build",
+            .sentence = "The members have run different builds for an hour.",
+            .advice = "Restart the nodes with the same build, one after the other.",
+            .command = "",
+            .meaning = "A rolling upgrade of lockstep was begun and not finished.",
+            .by_itself = "The builds work together, so the cluster works normally.",
+            .to_do = "Restart the remaining nodes with the new build. Wait for /readyz of each node before you stop "
+                     "the next.",
+        },
+    [PROBLEM_BUILD_TOO_OLD] =
+        {
+            .code = "build_too_old",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_MACHINE,
+            .cell = "build too old",
+            .sentence = "NODE runs a build that cannot read the cluster's log.",
+            .advice = "Restart NODE with the newest build.",
+            .command = "",
+            .meaning = "The log has a format level or a type of block that the node's build does not know.",
+            .by_itself = "The node applies nothing from that block on, and does not lead.",
+            .to_do = "Restart the node with the build that the other members run.",
+        },
+    [PROBLEM_UPGRADE_WAITS] =
+        {
+            .code = "upgrade_waits",
+            .level = LEVEL_INFO,
+            .cell = "upgrade waits",
+            .sentence = "An upgrade at NODE is not finished.",
+            .advice = "Finish the upgrade, or restart NODE with the active version.",
+            .command = "",
+            .meaning = "The node's configured machine is not the active version, or the cluster still writes an older "
+                       "format level.",
+            .by_itself = "The cluster works as before. A new machine becomes active when all members offer it and it "
+                         "passes its trial.",
+            .to_do = "For a machine, restart all members with it, or run `lockstep machine upgrade`. For the format "
+                     "level, run `lockstep cluster raise` when no member will return to an older build.",
+        },
+    [PROBLEM_UNKNOWN] =
+        {
+            .code = "unknown",
+            .level = LEVEL_WARN,
+            .cell = "has a problem",
+            .sentence = "NODE reports a problem that this build does not know.",
+            .advice = "Ask NODE itself for its status.",
+            .command = "",
+            .meaning = "The member runs a newer build, which knows more problems than the asked node.",
+            .by_itself = "The asked node shows the member's own words, and counts the member as the member says.",
+            .to_do = "Run `lockstep status` and `lockstep explain` of the newer build against that member.",
+        },
+};

@@ -1,0 +1,65 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* problems.h - O3: the table of all that can be wrong with a member. Constant data; needs no node. Thread: any. */
+#ifndef LOCKSTEP_SERVER_NODE_PROBLEMS_H
+#define LOCKSTEP_SERVER_NODE_PROBLEMS_H
+
+#include <stdint.h>
+
+enum problem_level { LEVEL_OK, LEVEL_INFO, LEVEL_WARN, LEVEL_BAD };
+extern const char *const problem_level_names[LEVEL_BAD + 1]; /* "ok", "info", "warn", "bad" */
+
+/* Reports carry these numbers, so a new code goes to the end. */
+enum problem_code {
+    PROBLEM_NO_LEADER,
+    PROBLEM_MEMBER_SILENT,
+    PROBLEM_LINK_CUT,
+    PROBLEM_NOT_FOUNDED,
+    PROBLEM_NOT_ADMITTED,
+    PROBLEM_REPAIRING,
+    PROBLEM_DISK_FULL,
+    PROBLEM_DISK_STALLED,
+    PROBLEM_DISK_LOW,
+    PROBLEM_DISK_SLOW,
+    PROBLEM_DISK_DAMAGED,
+    PROBLEM_BEHIND,
+    PROBLEM_SNAPSHOT_REFUSED,
+    PROBLEM_MACHINE_SLOW,
+    PROBLEM_MACHINE_STANDS,
+    PROBLEM_MACHINE_DELAYED,
+    PROBLEM_MACHINE_IMPAIRED,
+    PROBLEM_SKIP_IN_DOUBT,
+    PROBLEM_STATE_DIFFERS,
+    PROBLEM_STATES_DISAGREE,
+    PROBLEM_ADDRESS_DIFFERS,
+    PROBLEM_FILE_DIFFERS,
+    PROBLEM_CLOCK_BEHIND,
+    PROBLEM_CERTIFICATE_ENDS,
+    PROBLEM_TLS_OPTIONAL,
+    PROBLEM_CLIENTS_FULL,
+    PROBLEM_VERSIONS_DIFFER,
+    PROBLEM_BUILD_TOO_OLD,
+    PROBLEM_UPGRADE_WAITS,
+    PROBLEM_UNKNOWN,
+    PROBLEM_CODES
+};
+
+/* What a member with a problem cannot do. A member with any of these effects is not ready. */
+enum problem_effect {
+    PROBLEM_STOPS_LOG = 1,     /* store blocks and vote: the member is not present (O2) */
+    PROBLEM_STOPS_MACHINE = 2, /* apply commands: as the leader, the member could answer no client */
+};
+
+/* In `sentence`, `advice` and `command`, the word NODE stands for the member's name. No text has line breaks. */
+struct problem_kind {
+    const char *code; /* "disk_full" */
+    enum problem_level level;
+    unsigned effects;     /* enum problem_effect */
+    const char *cell;     /* at most 16 bytes, for a table of nodes: "disk full" */
+    const char *sentence; /* without the facts of a case */
+    const char *advice;
+    const char *command;                     /* "" = none */
+    const char *meaning, *by_itself, *to_do; /* the paragraphs of `lockstep explain` */
+};
+extern const struct problem_kind problem_kinds[PROBLEM_CODES];
+
+#endif
