@@ -156,6 +156,11 @@ fail:
     return LOCKSTEP_ENOMEM;
 }
 
+uint64_t diagnostics_dropped(const struct diagnostics *log)
+{
+    return atomic_load_explicit(&log->dropped, memory_order_relaxed);
+}
+
 void diagnostics_close(struct diagnostics *log)
 {
     if (log == NULL) return;

@@ -17,7 +17,6 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
-#include "server/processes.h"
 
 enum { SLEEP_MS_MAX = 3600 * 1000 };
 
@@ -181,6 +180,11 @@ int loop_open(struct diagnostics *log, struct loop **ret)
     else
         loop_close(loop);
     return rc;
+}
+
+struct processes *loop_processes(struct loop *loop)
+{
+    return loop->processes;
 }
 
 uv_loop_t *loop_uv(struct loop *loop)

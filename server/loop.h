@@ -10,6 +10,7 @@
 
 #include "server/diagnostics.h"
 #include "server/node/node_env.h"
+#include "server/processes.h"
 #include "server/threads.h"
 
 struct loop;
@@ -25,6 +26,7 @@ struct loop_owner {
 /* Allocates. ENOMEM, EIO (no epoll, no eventfd). */
 int loop_open(struct diagnostics *log, struct loop **ret);
 uv_loop_t *loop_uv(struct loop *loop);
+struct processes *loop_processes(struct loop *loop);
 /* Valid until loop_close. Wake-ups for parts are dropped until their threads run: each thread begins by looking for
  * work. */
 const struct node_env *loop_env(struct loop *loop);

@@ -2,10 +2,16 @@
 subdir('node')
 subdir('front')
 
+# --git-dir keeps git from finding another repository above unpacked sources.
+build_c = vcs_tag(input: 'build.c.in', output: 'build.c', fallback: 'unknown',
+  command: ['sh', '-c', 'git --git-dir="$0/.git" rev-parse --short=12 HEAD 2>/dev/null', meson.project_source_root()])
+
 # The process around a node and its client port.
 lib_server = static_library('server',
+  build_c,
   'credentials.c',
   'diagnostics.c',
+  'host.c',
   'loop.c',
   'machine_process.c',
   'options.c',
@@ -14,6 +20,7 @@ lib_server = static_library('server',
   'server.c',
   'strikes.c',
   'threads.c',
+  c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   include_directories: inc,
   dependencies: [dep_node, dep_front, dep_uv])
 dep_server = declare_dependency(include_directories: inc, link_with: lib_server, dependencies: [dep_node, dep_front, dep_uv])

@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <sys/eventfd.h>
 #include <sys/mman.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "lockstep/errors.h"
@@ -19,6 +20,7 @@ struct process {
     uv_process_t handle;
     struct machine_page *page;
     size_t bytes;
+    uint64_t cpu_ns;       /* counted so far */
     unsigned owners;       /* the node and libuv; the last of them frees the struct */
     struct processes *all; /* NULL: the process is no longer in the list */
     struct process *next;
@@ -164,6 +166,21 @@ bool processes_let_sleep(struct processes *all)
         if (process->page->loop_woken) return false;
     }
     return true;
+}
+
+uint64_t processes_spent_ns(struct processes *all)
+{
+    uint64_t spent_ns = 0;
+    for (struct process *process = all->first; process != NULL; process = process->next) {
+        clockid_t clock;
+        struct timespec used;
+        if (process->face.ended != CAUSE_NONE) continue; /* another process may have the pid by now */
+        if (clock_getcpuclockid(process->handle.pid, &clock) != 0 || clock_gettime(clock, &used) != 0) continue;
+        uint64_t cpu_ns = (uint64_t)used.tv_sec * 1000000000 + (uint64_t)used.tv_nsec;
+        spent_ns += cpu_ns - process->cpu_ns;
+        process->cpu_ns = cpu_ns;
+    }
+    return spent_ns;
 }
 
 static void processes_rung(uv_poll_t *poll, int status, int events)

@@ -21,6 +21,8 @@ int processes_start(struct processes *all, const char *directory, const struct r
 void processes_awake(struct processes *all);
 /* Call this before the loop sleeps. false = a process has news since processes_awake(), so do not sleep. */
 bool processes_let_sleep(struct processes *all);
+/* The processor time that the running processes have used since the previous call. */
+uint64_t processes_spent_ns(struct processes *all);
 
 struct process_memory {
     uint64_t resident_bytes; /* without shared memory and files */

@@ -33,6 +33,7 @@
 #include "lockstep/errors.h"
 #include "server/credentials.h"
 #include "server/front/front.h"
+#include "server/host.h"
 #include "server/loop.h"
 #include "server/strikes.h"
 #include "transport/fault.h"
@@ -50,6 +51,8 @@ struct server {
     struct strikes strikes;
     struct credentials *credentials; /* NULL without [tls] */
     struct diagnostics *log;
+    struct host *host;
+    uint64_t host_due_ns; /* when the node is next told about its host */
     struct loop *loop;
     struct front *front;
     struct node *node;
@@ -140,6 +143,22 @@ static void stop_begin(struct server *server, const char *why)
     front_stop(server->front);
 }
 
+/* Once a second, give the node the facts that the node cannot find out itself. */
+static void server_host_tell(struct server *server)
+{
+    const struct node_env *env = loop_env(server->loop);
+    const struct tls_policy *tls = credentials_policy(server->credentials);
+    struct node_host facts = host_read(server->host, processes_spent_ns(loop_processes(server->loop)));
+    facts.machine_memory_bytes = node_machine_resident_bytes(server->node);
+    facts.connections = front_connection_count(server->front);
+    facts.connections_max = server->options.connections_max;
+    facts.certificate_ends_s = tls != NULL ? tls->expires_s : 0;
+    facts.ca_ends_s = tls != NULL ? tls->ca_expires_s : 0;
+    facts.log_lines_dropped = diagnostics_dropped(server->log);
+    node_host_set(server->node, &facts);
+    server->host_due_ns = env->now_ns(env->context) + HOST_LOOK_NS;
+}
+
 static uint64_t server_turn(void *context)
 {
     struct server *server = context;
@@ -151,6 +170,8 @@ static uint64_t server_turn(void *context)
     const struct node_env *env = loop_env(server->loop);
     uint64_t deadline = node_deadline_ns(server->node);
     uint64_t now_ns = env->now_ns(env->context);
+    if (now_ns >= server->host_due_ns) server_host_tell(server);
+    if (server->host_due_ns < deadline) deadline = server->host_due_ns;
     uint64_t look_ns = strikes_look(&server->strikes, server->node, now_ns);
     if (look_ns < deadline) deadline = look_ns;
     look_ns = credentials_look(server->credentials, server->log, atomic_exchange(&reload_asked, false), now_ns);
@@ -421,6 +442,7 @@ static int parts_open(struct server *server, char *why, size_t why_room)
     if (rc == 0) rc = peer_port_open(server, why, why_room);
     if (rc != 0) return rc;
     node_attach(server->node, server->transport);
+    server_host_tell(server);
     rc = threads_open(server_thread_work, server->node, loop_threads(server->loop));
     server->threads = *loop_threads(server->loop);
     if (rc != 0) (void)snprintf(why, why_room, "threads: the system refused to start another thread");
@@ -454,6 +476,7 @@ static int failed_to_start(struct server *server, int code, const char *why)
     diagnostics_close(server->log);
     const struct text_error parts = text_split_error(why);
     (void)fprintf(stderr, "lockstep: %.*s%s%s\n", parts.problem_bytes, why, parts.line_break, parts.advice);
+    host_close(server->host);
     credentials_close(server->credentials);
     free(server->plugin.file.bytes);
     free(server);
@@ -518,6 +541,7 @@ int server_run(const struct server_options *options)
         return failed_to_start(server, SERVER_EXIT_FAILED, why);
     if (rc != 0) return failed_to_start(server, SERVER_EXIT_USAGE, why); /* a wrong configuration or machine */
     rc = diagnostics_open(o->members[o->self].name, STDERR_FILENO, debug != NULL && *debug != 0, &server->log);
+    if (rc == 0) rc = host_open(o, &server->host);
     if (rc != 0) return failed_to_start(server, server_exit_code(rc), why);
     if (server->options.connections_max < options->connections_max)
         diagnostics_format(
@@ -543,6 +567,7 @@ int server_run(const struct server_options *options)
     diagnostics_line(server->log, NODE_LOG_INFO, "server", "stopped");
     parts_close(server);
     diagnostics_close(server->log);
+    host_close(server->host);
     credentials_close(server->credentials);
     free(server->plugin.file.bytes);
     free(server);

@@ -29,6 +29,9 @@
 
 enum { BACKUP_SNAPSHOT_PIECE_BYTES_MAX = SNAPSHOT_PIECE_BYTES_MAX };
 
+/* An empty file in a data directory, as old as the newest backup of that directory. Only a metric depends on the file. */
+#define BACKUP_MARK "backed-up"
+
 struct backup_head {
     uint32_t version;                   /* the only field that is set after EVERSION */
     uint64_t made_ns;                   /* wall clock */

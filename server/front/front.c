@@ -915,6 +915,11 @@ void front_stop(struct front *front)
     }
 }
 
+uint32_t front_connection_count(const struct front *front)
+{
+    return front->connection_count;
+}
+
 bool front_drained(const struct front *front)
 {
     if (front->works_waiting > 0 || !TAILQ_EMPTY(&front->shares.due)) return false;

@@ -64,6 +64,8 @@ struct node_owner front_node_owner(struct front *front);
 void front_attach(struct front *front, struct node *node);
 /* Write the answers. Call once a turn, after node_drain(). */
 void front_flush(struct front *front);
+/* How many connections count towards connections_max. */
+uint32_t front_connection_count(const struct front *front);
 /* P6: record a failed handshake of the peer port among the refusals. */
 void front_audit_peer(struct front *front, const char *host, const char *why);
 /* Begin to stop: refuse new connections and commands (UNAVAILABLE), send GOAWAY, let running calls finish. */

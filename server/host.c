@@ -1,0 +1,147 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* host.c - see host.h. */
+#include "server/host.h"
+
+#include <dirent.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/resource.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <time.h>
+
+#include <uv.h>
+
+#include "server/build.h"
+#include "server/park.h"
+#include "storage/backup.h"
+
+enum { LISTED_A_LOOK = 1000 }; /* descriptors, on average; listing them takes about a millisecond */
+
+struct host_disk {
+    char path[4096]; /* "" = none */
+    _Atomic uint64_t free_bytes, size_bytes;
+};
+
+struct host {
+    struct node_host facts; /* as host_read() returned them at read_ns */
+    uint64_t read_ns;
+    pthread_t thread;
+    struct park park;
+    _Atomic bool closing;
+
+    /* Written by the thread. */
+    struct host_disk data, journal;
+    _Atomic uint32_t descriptors;
+    uint32_t looks_unlisted;
+};
+
+static uint64_t host_clock_ns(clockid_t clock)
+{
+    struct timespec time = {0};
+    (void)clock_gettime(clock, &time);
+    return (uint64_t)time.tv_sec * 1000000000 + (uint64_t)time.tv_nsec;
+}
+
+static void host_disk_look(struct host_disk *disk)
+{
+    struct statvfs about;
+    if (disk->path[0] == 0 || statvfs(disk->path, &about) != 0) return;
+    disk->free_bytes = (uint64_t)about.f_bavail * about.f_frsize;
+    disk->size_bytes = (uint64_t)about.f_blocks * about.f_frsize;
+}
+
+/* Linux 6.2 and later tell the count as the size of the folder. With older kernels the folder has to be listed. */
+static void host_descriptors_look(struct host *host)
+{
+    struct stat about;
+    if (stat("/proc/self/fd", &about) == 0 && about.st_size > 0) {
+        host->descriptors = (uint32_t)about.st_size;
+        return;
+    }
+    if (host->looks_unlisted++ < host->descriptors / LISTED_A_LOOK) return;
+    DIR *folder = opendir("/proc/self/fd");
+    if (folder == NULL) return;
+    uint32_t count = 0;
+    for (const struct dirent *entry; (entry = readdir(folder)) != NULL;) count += entry->d_name[0] != '.';
+    (void)closedir(folder);
+    host->descriptors = count - 1; /* without the descriptor of the folder */
+    host->looks_unlisted = 0;
+}
+
+static void host_look(struct host *host)
+{
+    host_descriptors_look(host);
+    host_disk_look(&host->data);
+    host_disk_look(&host->journal);
+}
+
+static void *host_thread_run(void *context)
+{
+    struct host *host = context;
+    for (; !host->closing; park_sleep(&host->park, HOST_LOOK_NS)) host_look(host);
+    return NULL;
+}
+
+/* A backup is made of a stopped node, so this time does not change while the process runs. */
+static int64_t host_backup_s(const struct host_disk *data)
+{
+    char path[sizeof data->path + sizeof BACKUP_MARK];
+    struct stat about;
+    (void)snprintf(path, sizeof path, "%s/" BACKUP_MARK, data->path);
+    return stat(path, &about) == 0 ? about.st_mtime : 0;
+}
+
+int host_open(const struct node_options *options, struct host **ret)
+{
+    struct host *host = calloc(1, sizeof *host);
+    if (host == NULL) return LOCKSTEP_ENOMEM;
+    (void)snprintf(host->data.path, sizeof host->data.path, "%s", options->data_directory);
+    (void)snprintf(host->journal.path, sizeof host->journal.path, "%s", options->journal_directory);
+    (void)snprintf(host->facts.version, sizeof host->facts.version, "%s", build_version);
+    (void)snprintf(host->facts.commit, sizeof host->facts.commit, "%s", build_commit);
+    host->facts.started_ns = host_clock_ns(CLOCK_REALTIME);
+    host->facts.backup_s = host_backup_s(&host->data);
+    host_look(host);
+    park_open(&host->park);
+    if (park_thread_start(&host->thread, "ls-host", host_thread_run, host) != 0) {
+        free(host);
+        return LOCKSTEP_ENOMEM;
+    }
+    *ret = host;
+    return 0;
+}
+
+void host_close(struct host *host)
+{
+    if (host == NULL) return;
+    host->closing = true;
+    park_wake(&host->park);
+    if (pthread_timedjoin_np(host->thread, NULL, &(struct timespec){.tv_sec = time(NULL) + 5}) == 0) free(host);
+}
+
+static void host_cpu_read(struct host *host, uint64_t machine_spent_ns)
+{
+    struct node_host *facts = &host->facts;
+    uint64_t now_ns = host_clock_ns(CLOCK_MONOTONIC), cpu_ns = host_clock_ns(CLOCK_PROCESS_CPUTIME_ID);
+    uint64_t spent_ns = cpu_ns - facts->cpu_ns + machine_spent_ns;
+    if (host->read_ns != 0 && now_ns > host->read_ns)
+        facts->cpu_permille = (uint32_t)(spent_ns * 1000 / (now_ns - host->read_ns));
+    facts->cpu_ns = cpu_ns;
+    facts->machine_cpu_ns += machine_spent_ns;
+    host->read_ns = now_ns;
+}
+
+struct node_host host_read(struct host *host, uint64_t machine_spent_ns)
+{
+    struct node_host *facts = &host->facts;
+    struct rlimit files;
+    size_t resident_bytes;
+    host_cpu_read(host, machine_spent_ns);
+    if (uv_resident_set_memory(&resident_bytes) == 0) facts->memory_bytes = resident_bytes;
+    if (getrlimit(RLIMIT_NOFILE, &files) == 0) facts->descriptors_max = (uint32_t)files.rlim_cur;
+    facts->descriptors = host->descriptors;
+    facts->data = (struct disk_space){host->data.free_bytes, host->data.size_bytes};
+    facts->journal = (struct disk_space){host->journal.free_bytes, host->journal.size_bytes};
+    return *facts;
+}
