@@ -13,6 +13,7 @@
 
 #include "base/text.h"
 #include "cli/cli.h"
+#include "cli/explain.h"
 #include "cli/output.h"
 
 /* --- errors --- */
@@ -41,14 +42,12 @@ static int error_print(const struct cli *cli, int code, const char *error, const
 
 int cli_fail(const struct cli *cli, int code, const char *what, const char *advice, const char *why, ...)
 {
-    static const char *const names[] = {"ok",          "failed",  "usage",   "not-ready",
-                                        "unreachable", "refused", "unknown", "diverged"};
     char text[4096];
     va_list arguments;
     va_start(arguments, why);
     vsnprintf(text, sizeof text, why, arguments);
     va_end(arguments);
-    return error_print(cli, code, names[code], what, advice, text);
+    return error_print(cli, code, explain_exit_name(code), what, advice, text);
 }
 
 const char *cli_error_name(int error)

@@ -111,6 +111,7 @@ struct command {
     X(command_backup_verify)                                                                                           \
     X(command_backup_restore)                                                                                          \
     X(command_recover)                                                                                                 \
+    X(command_explain)                                                                                                 \
     X(command_help)                                                                                                    \
     X(command_version)
 

@@ -82,6 +82,23 @@ class WithoutCluster(Case):
         self.assertEqual(code, 4)
         say(f"nobody is there: five programs in {time.monotonic() - begin:.2f} s")
 
+    def test_explain_knows_every_problem_error_and_exit_code(self):
+        everything = lines(run("explain", "-o", "json")[1])
+        rows = {row["code"]: row for row in everything}
+        errors = re.findall(r"X\(LOCKSTEP_(\w+),", (settings.SOURCE / "include/lockstep/errors.h").read_text())
+        self.assertLessEqual({"no_leader", "disk_full", "not-ready", *errors}, rows.keys())
+        self.assertEqual([row["exit_code"] for row in everything if row["kind"] == "exit"], list(range(8)))
+        listed = run("explain")[1]
+        for code, row in rows.items():
+            self.assertTrue(row["meaning"] and row["to_do"] and f" {code} " in listed, code)
+        for word, code in (("disk_full", "disk_full"), ("efull", "EFULL"), ("LOCKSTEP_EIO", "EIO"), ("3", "not-ready")):
+            out = run("explain", word)[1]
+            self.assertIn(rows[code]["to_do"], " ".join(out.split()))
+            self.assertLessEqual(max(map(len, (listed + out).splitlines())), 80)
+        code, _, err = run("explain", "disk_ful")
+        self.assertEqual(code, 2)
+        self.assertIn("did you mean 'disk_full'?", err)
+
     def test_endpoints_come_from_the_environment_and_flags_beat_it(self):
         self.assertIn("127.0.0.1:3", run("status", LOCKSTEP_ENDPOINTS="127.0.0.1:3")[2])
         self.assertIn("127.0.0.1:4", run("status", "--to", "127.0.0.1:4", LOCKSTEP_ENDPOINTS="127.0.0.1:3")[2])
