@@ -1,9 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* backup.c - `lockstep backup create | verify | restore`: writes all that a cluster has committed to a file, and
  * starts a new cluster from that file. */
+#include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
+#include <string.h>
 #include <time.h>
+#include <unistd.h>
 
 #include "cli/offline.h"
 #include "lockstep/errors.h"
@@ -61,7 +65,17 @@ static void backup_summary_show(const struct cli *cli, struct json *json, const 
 
 /* --- create ----------------------------------------------------------------------------------------------------------- */
 
-enum { CREATE_JOURNAL, CREATE_TO };
+enum { CREATE_JOURNAL, CREATE_TO, CREATE_MARK };
+
+/* The mark is always a new file, so that root follows no link in a directory of the node's user. */
+static bool backup_mark(const char *directory)
+{
+    char path[4096 + sizeof BACKUP_MARK];
+    snprintf(path, sizeof path, "%s/" BACKUP_MARK, directory);
+    if (unlink(path) != 0 && errno != ENOENT) return false;
+    int fd = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0644);
+    return fd >= 0 && close(fd) == 0;
+}
 
 static int create_run(struct cli *cli)
 {
@@ -78,6 +92,9 @@ static int create_run(struct cli *cli)
     int rc = backup_create(inspection, disk_posix(), path, now_ns, &summary, why, sizeof why);
     inspect_close(inspection);
     if (rc != 0) return offline_fail(cli, rc, why);
+    if (cli->values[CREATE_MARK] != NULL && !backup_mark(cli->words[0]))
+        return cli_fail(cli, EXIT_FAILED, cli->words[0], "make the directory writable, or leave --mark out",
+                        "the backup is complete, but its mark cannot be written: %s", strerror(errno));
     struct json json = json_to(stdout);
     if (cli->json) json_object(&json, NULL);
     backup_summary_show(cli, &json, path, &summary);
@@ -158,6 +175,7 @@ static int restore_run(struct cli *cli)
 static const struct cli_flag create_flags[] = {
     [CREATE_JOURNAL] = OFFLINE_JOURNAL_FLAG,
     [CREATE_TO] = {"to", "FILE", "the backup; it is not there yet"},
+    [CREATE_MARK] = {"mark", NULL, "as an exception, write to DIR: the time, for the node's metrics"},
     {NULL, NULL, NULL},
 };
 

@@ -2,15 +2,34 @@
 /* front_metrics.c - the body of /metrics, in Prometheus' text format. Thread: loop.
  * Values have base units, and counters end in _total. Labels are limited by the number of members and by METRICS_MAX. */
 #include <inttypes.h>
+#include <stdio.h>
 #include <string.h>
 #include <time.h>
 
 #include "server/front/front_internal.h"
+#include "server/node/measures.h"
+
+static void metric_head(struct buffer *to, const char *type, const char *name, const char *help)
+{
+    buffer_print(to, "# HELP lockstep_%s %s\n# TYPE lockstep_%s %s\n", name, help, name, type);
+}
 
 static void line(struct buffer *to, const char *type, const char *name, const char *help, uint64_t value)
 {
-    buffer_print(to, "# HELP lockstep_%s %s\n# TYPE lockstep_%s %s\nlockstep_%s %" PRIu64 "\n", name, help, name, type,
-                 name, value);
+    metric_head(to, type, name, help);
+    buffer_print(to, "lockstep_%s %" PRIu64 "\n", name, value);
+}
+
+static void line_of_seconds(struct buffer *to, const char *type, const char *name, const char *help, uint64_t ns)
+{
+    metric_head(to, type, name, help);
+    buffer_print(to, "lockstep_%s %.3f\n", name, (double)ns / 1e9);
+}
+
+/* A value under a metric_head(). `key` is the label's value, and needs no escaping. */
+static void labelled(struct buffer *to, const char *name, const char *label, const char *key, double value)
+{
+    buffer_print(to, "lockstep_%s{%s=\"%s\"} %.15g\n", name, label, key, value);
 }
 
 static void counter(struct buffer *to, const char *name, const char *help, uint64_t value)
@@ -41,6 +60,9 @@ static void node_metrics(struct front *front, struct buffer *to)
             s->counters.state_differs);
     gauge(to, "journal_bytes", "Size of the journal.", s->storage.journal_bytes);
     gauge(to, "journal_used_bytes", "Bytes of the journal that cannot be reused yet.", s->storage.journal_used_bytes);
+    gauge(to, "snapshot_bytes", "Size of the newest snapshot on the disk; 0 = none.", s->storage.snapshot_bytes);
+    line_of_seconds(to, "gauge", "snapshot_timestamp_seconds", "Log time of the state in that snapshot; 0 = none.",
+                    s->storage.snapshot_ns);
     counter(to, "commands_appended_total", "Commands that this node appended as leader.",
             s->counters.commands_appended);
     counter(to, "blocks_appended_total", "Blocks that this node appended as leader.", s->counters.blocks_appended);
@@ -95,6 +117,8 @@ static void machine_metrics(const struct front *front, struct buffer *to)
     counter(to, "commands_skipped_total", "Commands skipped since the cluster was founded.", s->commands_skipped);
     counter(to, "machine_faults_total", "Times that the machine's process ended for a fault.",
             s->counters.machine_faults);
+    counter(to, "machine_starts_total", "Processes started for the machine, also for trials.",
+            s->counters.machine_starts);
     counter(to, "states_taken_total", "Times that this node took another member's state.", s->counters.states_taken);
     gauge(to, "format_level", "Level of the formats that the cluster writes.", s->format_level);
 }
@@ -135,7 +159,7 @@ static void peer_metric(struct front *front, struct buffer *to, const char *type
                         uint64_t (*value)(const struct node_status *status, unsigned peer))
 {
     const struct node_options *options = node_options_of(front->node);
-    buffer_print(to, "# HELP lockstep_%s %s\n# TYPE lockstep_%s %s\n", name, help, name, type);
+    metric_head(to, type, name, help);
     for (unsigned peer = 0; peer < options->member_count; peer++)
         if (peer != options->self && options->members[peer].name[0] != 0)
             buffer_print(to, "lockstep_%s{peer=\"%s\"} %" PRIu64 "\n", name, label_of(options->members[peer].name).text,
@@ -175,15 +199,12 @@ static void ring_metrics(struct front *front, struct buffer *to)
     gauge(to, "ring_size_bytes", "Size of the ring.", s->ring.bytes);
     gauge(to, "ring_bytes", "Bytes in the ring that are not flushed and in LMDB yet.", s->ring.live_bytes);
     gauge(to, "ring_dead_bytes", "Bytes in the ring of blocks that were cut.", s->ring.dead_bytes);
-    buffer_print(to, "# HELP lockstep_ring_held_bytes Bytes from the oldest block that is held to the newest.\n"
-                     "# TYPE lockstep_ring_held_bytes gauge\n");
+    metric_head(to, "gauge", "ring_held_bytes", "Bytes from the oldest block that is held to the newest.");
     for (unsigned i = 0; i < NODE_HOLDERS; i++)
-        buffer_print(to, "lockstep_ring_held_bytes{by=\"%s\"} %" PRIu64 "\n", holders[i], s->holds[i].bytes);
-    buffer_print(to, "# HELP lockstep_ring_held_seconds How long the oldest block that is held has been that.\n"
-                     "# TYPE lockstep_ring_held_seconds gauge\n");
+        labelled(to, "ring_held_bytes", "by", holders[i], (double)s->holds[i].bytes);
+    metric_head(to, "gauge", "ring_held_seconds", "How long the oldest block that is held has been that.");
     for (unsigned i = 0; i < NODE_HOLDERS; i++)
-        buffer_print(to, "lockstep_ring_held_seconds{by=\"%s\"} %" PRIu64 ".%03" PRIu64 "\n", holders[i],
-                     s->holds[i].held_ns / 1000000000, s->holds[i].held_ns / 1000000 % 1000);
+        labelled(to, "ring_held_seconds", "by", holders[i], (double)s->holds[i].held_ns / 1e9);
 }
 
 static void shared_memory_metrics(struct front *front, struct buffer *to)
@@ -248,11 +269,100 @@ static void tls_metrics(const struct front *front, struct buffer *to)
     gauge(to, "certificate_expiry_seconds", "Time until this node's certificate expires.",
           seconds_until(tls->expires_s));
     gauge(to, "ca_expiry_seconds", "Time until the CA of that certificate expires.", seconds_until(tls->ca_expires_s));
+    metric_head(to, "gauge", "certificate_expiry_timestamp_seconds", "When the certificate expires.");
+    labelled(to, "certificate_expiry_timestamp_seconds", "role", "node", (double)tls->expires_s);
+    labelled(to, "certificate_expiry_timestamp_seconds", "role", "ca", (double)tls->ca_expires_s);
     gauge(to, "client_plain_connections", "Open gRPC connections without TLS.", plain);
     gauge(to, "client_handshakes_running", "TLS handshakes with clients that run now.", front->gate.handshakes);
     counter(to, "client_handshakes_total", "Completed TLS handshakes with clients.", c->handshakes);
     counter(to, "client_handshakes_failed_total", "Failed TLS handshakes with clients.", c->handshakes_failed);
     counter(to, "client_denied_total", "Requests refused for a missing right.", c->denied);
+}
+
+/* label  such as `until="sealed"`, or "" */
+static void histogram_lines(struct buffer *to, const char *name, const char *label, const struct durations *durations)
+{
+    static const uint64_t limits_us[] = {50,    100,   250,    500,    1000,    2500,    5000,
+                                         10000, 25000, 100000, 250000, 1000000, 2500000, 10000000};
+    const char *comma = label[0] != 0 ? "," : "";
+    char braced[32] = "";
+    if (label[0] != 0) (void)snprintf(braced, sizeof braced, "{%s}", label);
+    for (size_t i = 0; i < sizeof limits_us / sizeof limits_us[0]; i++)
+        buffer_print(to, "lockstep_%s_bucket{%s%sle=\"%g\"} %" PRIu64 "\n", name, label, comma,
+                     (double)limits_us[i] / 1e6, durations_up_to(durations, limits_us[i] * 1000));
+    uint64_t count = durations_up_to(durations, UINT64_MAX);
+    buffer_print(to, "lockstep_%s_bucket{%s%sle=\"+Inf\"} %" PRIu64 "\n", name, label, comma, count);
+    buffer_print(to, "lockstep_%s_sum%s %.9f\n", name, braced, atomic_load(&durations->sum_s));
+    buffer_print(to, "lockstep_%s_count%s %" PRIu64 "\n", name, braced, count);
+}
+
+static void histogram(struct buffer *to, const char *name, const char *help, const struct durations *durations)
+{
+    metric_head(to, "histogram", name, help);
+    histogram_lines(to, name, "", durations);
+}
+
+static void duration_metrics(const struct node_durations *durations, struct buffer *to)
+{
+    static const char *const stages[] = {
+        [NODE_STAGE_SEALED] = "until=\"sealed\"",       [NODE_STAGE_DURABLE] = "until=\"durable\"",
+        [NODE_STAGE_COMMITTED] = "until=\"committed\"", [NODE_STAGE_APPLIED] = "until=\"applied\"",
+        [NODE_STAGE_ANSWERED] = "until=\"answered\"",
+    };
+    static_assert(sizeof stages / sizeof stages[0] == NODE_STAGES, "every stage has a label");
+    metric_head(to, "histogram", "commit_seconds", "Time since this leader accepted a command.");
+    for (unsigned i = 0; i < NODE_STAGES; i++) histogram_lines(to, "commit_seconds", stages[i], &durations->commit[i]);
+    histogram(to, "journal_flush_seconds", "Time to write and flush a frame of the journal.", &durations->flush);
+    histogram(to, "snapshot_seconds", "Time to write a snapshot.", &durations->snapshot);
+    histogram(to, "query_seconds", "Time of a query in the machine's process.", &durations->query);
+}
+
+static void queue_metrics(const struct front *front, struct buffer *to)
+{
+    struct node_gauges gauges = node_gauges_read(front->node);
+    metric_head(to, "gauge", "queue_used_ratio", "The part of a limit that is in use.");
+    for (unsigned i = 0; i < NODE_QUEUES; i++)
+        labelled(to, "queue_used_ratio", "queue", node_queue_names[i], gauges.queues[i].ratio);
+    line_of_seconds(to, "gauge", "machine_call_seconds",
+                    "How long the present call into the machine has run; 0 = none.", gauges.machine_call_ns);
+}
+
+static void disk_metrics(const struct node_host *host, struct buffer *to)
+{
+    bool has_data = host->data.size_bytes != 0, has_journal = host->journal.size_bytes != 0;
+    metric_head(to, "gauge", "disk_free_bytes", "Free space on the file system of the directory.");
+    if (has_data) labelled(to, "disk_free_bytes", "use", "data", (double)host->data.free_bytes);
+    if (has_journal) labelled(to, "disk_free_bytes", "use", "journal", (double)host->journal.free_bytes);
+    metric_head(to, "gauge", "disk_size_bytes", "Size of that file system.");
+    if (has_data) labelled(to, "disk_size_bytes", "use", "data", (double)host->data.size_bytes);
+    if (has_journal) labelled(to, "disk_size_bytes", "use", "journal", (double)host->journal.size_bytes);
+    gauge(to, "backup_timestamp_seconds", "When the newest backup was made of this node; 0 = never.",
+          (uint64_t)host->backup_s);
+}
+
+/* These names are the same in all programs, so they have no prefix. */
+static void process_line(struct buffer *to, const char *type, const char *name, const char *help, double value)
+{
+    buffer_print(to, "# HELP process_%s %s\n# TYPE process_%s %s\nprocess_%s %.15g\n", name, help, name, type, name,
+                 value);
+}
+
+static void process_metrics(const struct node_host *host, struct buffer *to)
+{
+    metric_head(to, "gauge", "build_info", "The build of lockstep that runs here.");
+    buffer_print(to, "lockstep_build_info{version=\"%s\",commit=\"%s\"} 1\n", host->version, host->commit);
+    counter(to, "log_lines_dropped_total", "Log lines dropped because stderr did not take them.",
+            host->log_lines_dropped);
+    line_of_seconds(to, "counter", "machine_seconds_total", "Processor time of the machine's processes.",
+                    host->machine_cpu_ns);
+    gauge(to, "machine_memory_bytes", "Private resident memory of the machine's process.", host->machine_memory_bytes);
+    process_line(to, "counter", "cpu_seconds_total", "Processor time, without the machine.",
+                 (double)host->cpu_ns / 1e9);
+    process_line(to, "gauge", "resident_memory_bytes", "Resident memory, without the machine.",
+                 (double)host->memory_bytes);
+    process_line(to, "gauge", "open_fds", "Open file descriptors.", host->descriptors);
+    process_line(to, "gauge", "max_fds", "Limit of open file descriptors.", host->descriptors_max);
+    process_line(to, "gauge", "start_time_seconds", "When the process started.", (double)host->started_ns / 1e9);
 }
 
 void front_metrics_write(struct front *front, struct buffer *to)
@@ -267,4 +377,8 @@ void front_metrics_write(struct front *front, struct buffer *to)
     observer_metrics(front, to);
     client_metrics(front, to);
     tls_metrics(front, to);
+    duration_metrics(node_durations_of(front->node), to);
+    queue_metrics(front, to);
+    disk_metrics(node_host_of(front->node), to);
+    process_metrics(node_host_of(front->node), to);
 }

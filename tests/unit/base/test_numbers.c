@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_numbers.c - checksums, randomness, histograms, and numbers as people write them. */
 #include "base/crc32c.h"
+#include "base/durations.h"
 #include "base/histogram.h"
 #include "base/random.h"
 #include "base/text.h"
@@ -312,6 +313,42 @@ START_TEST(appended_text_is_cut_where_the_room_ends)
 }
 END_TEST
 
+START_TEST(duration_is_rounded_up_to_two_digits)
+{
+    static const uint64_t rows[][2] = {{0, 0},
+                                       {1, 100},
+                                       {10000, 10000},
+                                       {10001, 11000},
+                                       {99001, 100000},
+                                       {250000000, 250000000},
+                                       {250000001, 260000000},
+                                       {DURATIONS_NS_MAX - 1, DURATIONS_NS_MAX},
+                                       {UINT64_MAX, DURATIONS_NS_MAX}};
+    static struct durations durations;
+    static struct durations_seen seen;
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        durations_add(&durations, rows[i][0], 1);
+        ck_assert_uint_eq(durations_since(&durations, &seen).p50_ns, rows[i][1]);
+    }
+    ck_assert_uint_eq(durations_up_to(&durations, 250000000), 6);
+    ck_assert_uint_eq(durations_up_to(&durations, UINT64_MAX), 9);
+    ck_assert_double_eq_tol(durations.sum_s, 2000.5, 0.001);
+}
+END_TEST
+
+START_TEST(summary_has_the_quantiles_of_the_new_durations)
+{
+    static struct durations durations;
+    static struct durations_seen seen;
+    for (uint64_t ms = 1; ms <= 100; ms++) durations_add(&durations, ms * 1000000, 3);
+    struct durations_summary first = durations_since(&durations, &seen), second = durations_since(&durations, &seen);
+    ck_assert_uint_eq(first.count, 300);
+    ck_assert_uint_eq(first.p50_ns, 50000000);
+    ck_assert_uint_eq(first.p99_ns, 99000000);
+    ck_assert_uint_eq(second.count + second.p50_ns + second.p99_ns, 0);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_test(tests, an_error_is_split_at_its_first_free_semicolon);
@@ -328,6 +365,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, histogram_quantiles_are_within_one_percent_of_the_exact_ones);
     tcase_add_test(tests, histogram_is_exact_for_small_values_and_at_the_edges);
     tcase_add_test(tests, merged_histograms_answer_as_one);
+    tcase_add_test(tests, duration_is_rounded_up_to_two_digits);
+    tcase_add_test(tests, summary_has_the_quantiles_of_the_new_durations);
     tcase_add_test(tests, sizes_and_durations_are_read_as_written);
     tcase_add_test(tests, numbers_that_are_not_quite_right_are_refused_and_change_nothing);
 }

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "server/node/measures.h"
 
 void fake_node_init(struct node *node)
 {
@@ -123,6 +124,28 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
 bool node_machine_refuses(const struct node *node)
 {
     return node->status.machine_stands;
+}
+
+const char *const node_queue_names[NODE_QUEUES] = {"a", "b", "c", "d", "e", "f", "g", "h"};
+
+const struct node_host *node_host_of(const struct node *node)
+{
+    static const struct node_host host;
+    (void)node;
+    return &host;
+}
+
+struct node_durations *node_durations_of(const struct node *node)
+{
+    static struct node_durations durations;
+    (void)node;
+    return &durations;
+}
+
+struct node_gauges node_gauges_read(const struct node *node)
+{
+    (void)node;
+    return (struct node_gauges){.fullest = NODE_QUEUE_RING};
 }
 
 size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_MAX])
