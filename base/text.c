@@ -99,6 +99,41 @@ bool text_parse_duration(const char *text, uint64_t *ret_ns)
     return parse_with_unit(text, durations, sizeof durations / sizeof durations[0], ret_ns);
 }
 
+struct text_bytes text_write_count(uint64_t count)
+{
+    struct text_bytes ret;
+    uint64_t unit = 1;
+    while (count / unit >= 1000) unit *= 1000;
+    snprintf(ret.text, sizeof ret.text, "%" PRIu64, count / unit);
+    for (unit /= 1000; unit > 0; unit /= 1000)
+        text_append(ret.text, sizeof ret.text, ",%03" PRIu64, count / unit % 1000);
+    return ret;
+}
+
+struct text_bytes text_about_bytes(uint64_t bytes)
+{
+    static const char *const names[] = {"B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"};
+    struct text_bytes ret = {""};
+    double value = (double)bytes;
+    unsigned unit = 0;
+    for (; value >= 999.5; value /= 1024) unit++;
+    text_append(ret.text, sizeof ret.text, "%.*f %s", unit > 0 && value < 9.95, value, names[unit]);
+    return ret;
+}
+
+struct text_bytes text_about_duration(uint64_t ms)
+{
+    static const struct {
+        uint64_t ms;
+        const char *name;
+    } spans[] = {{86400000, "days"}, {3600000, "h"}, {60000, "min"}, {1000, "s"}};
+    struct text_bytes ret = {""};
+    size_t i = 0;
+    while (i + 1 < sizeof spans / sizeof spans[0] && ms < 2 * spans[i].ms) i++;
+    text_append(ret.text, sizeof ret.text, "%" PRIu64 " %s", ms / spans[i].ms, spans[i].name);
+    return ret;
+}
+
 bool text_is_name(const char *text)
 {
     size_t length = strlen(text);

@@ -19,7 +19,7 @@ bool text_parse_bytes(const char *text, uint64_t *ret_bytes);
 
 /* The text that text_parse_bytes() reads as this number, with the largest unit that needs no fraction: "64MiB", "1000B". */
 struct text_bytes {
-    char text[24];
+    char text[32];
 };
 struct text_bytes text_write_bytes(uint64_t bytes);
 
@@ -27,6 +27,11 @@ struct text_bytes text_write_bytes(uint64_t bytes);
 bool text_parse_duration(const char *text, uint64_t *ret_ns);
 /* Like text_write_bytes(), for a duration: "15m", "1500ms". */
 struct text_bytes text_write_duration(uint64_t ns);
+
+/* For sentences, and not to be read back: "48,211", "1.2 GiB", "95 s", "9 days". */
+struct text_bytes text_write_count(uint64_t count);
+struct text_bytes text_about_bytes(uint64_t bytes);
+struct text_bytes text_about_duration(uint64_t ms);
 
 /* Whether the text may name a cluster or a node. Such a name needs no quotes in files, metric labels and log lines. */
 bool text_is_name(const char *text);

@@ -772,7 +772,8 @@ struct node_owner front_node_owner(struct front *front)
                                .queried = on_queried,
                                .transferred = on_transferred,
                                .member_changed = on_member_changed,
-                               .changed = on_changed};
+                               .changed = on_changed,
+                               .warnings = gate_warnings};
 }
 
 /* ---- open, turn, stop, close ---- */

@@ -194,17 +194,19 @@ void gate_review(struct connection *connection)
 /* --- warnings --- */
 
 /* Returns false if the date is still far away. */
-static bool gate_expiry_warning(const char *what, int64_t expires_s, const char *advice, struct gate_text *ret)
+static bool gate_expiry_warning(const char *what, int64_t expires_s, const char *advice, struct node_owner_warning *ret)
 {
     int64_t left_s = expires_s - time(NULL);
     if (left_s > GATE_WARN_S) return false;
-    snprintf(ret->text, sizeof ret->text, "%s %s on %s; %s", what, left_s > 0 ? "expires" : "expired",
+    ret->code = PROBLEM_CERTIFICATE_ENDS;
+    snprintf(ret->line, sizeof ret->line, "%s %s on %s; %s", what, left_s > 0 ? "expires" : "expired",
              certificate_date(expires_s).text, advice);
     return true;
 }
 
-size_t gate_warnings(const struct front *front, struct gate_text ret[GATE_WARNINGS_MAX])
+size_t gate_warnings(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX])
 {
+    const struct front *front = context;
     const struct tls_policy *tls = front->options.tls;
     size_t count = 0;
     if (tls == NULL) return 0;
@@ -213,20 +215,22 @@ size_t gate_warnings(const struct front *front, struct gate_text ret[GATE_WARNIN
     count +=
         gate_expiry_warning("the CA", tls->ca_expires_s, "replace it with 'lockstep cert ca --rotate'", &ret[count]);
     if (tls->clients != TLS_REQUIRE)
-        ret[count++] = (struct gate_text){"clients without TLS have all rights; set tls.clients = \"require\" when all "
-                                          "clients have certificates"};
+        ret[count++] = (struct node_owner_warning){
+            PROBLEM_TLS_OPTIONAL, "clients without TLS have all rights; set tls.clients = \"require\" when all "
+                                  "clients have certificates"};
     if (tls->peers != TLS_REQUIRE)
-        ret[count++] = (struct gate_text){"anybody can act as a node without TLS; set tls.peers = \"require\" when all "
-                                          "nodes run with \"prefer\""};
+        ret[count++] = (struct node_owner_warning){
+            PROBLEM_TLS_OPTIONAL, "anybody can act as a node without TLS; set tls.peers = \"require\" when all "
+                                  "nodes run with \"prefer\""};
     return count;
 }
 
 void gate_warn(struct front *front)
 {
-    struct gate_text warnings[GATE_WARNINGS_MAX];
+    struct node_owner_warning warnings[NODE_OWNER_WARNINGS_MAX];
     size_t count = gate_warnings(front, warnings);
     if (count > 0 && time(NULL) - front->gate.warned_s < CERTIFICATE_DAY_S) return;
     front->gate.warned_s = count > 0 ? time(NULL) : 0;
     for (size_t i = 0; i < count; i++)
-        front->options.log(front->options.log_context, NODE_LOG_WARN, "tls", warnings[i].text);
+        front->options.log(front->options.log_context, NODE_LOG_WARN, "tls", warnings[i].line);
 }

@@ -9,11 +9,12 @@
 #include "proto/grpc.h"
 #include "proto/rpc.h"
 #include "proto/tls.h"
+#include "server/node/node.h"
 
 struct connection;
 struct front;
 
-enum { GATE_HANDSHAKES_MAX = 64, GATE_WARNINGS_MAX = 4 };
+enum { GATE_HANDSHAKES_MAX = 64 };
 
 struct gate {
     TAILQ_HEAD(, connection) waiting; /* for a handshake, the oldest first */
@@ -64,8 +65,8 @@ struct gate_denial gate_deny(struct connection *connection, const char *path, en
 
 /* End a late handshake, and the calls that a client may no longer make. Call once a second. */
 void gate_review(struct connection *connection);
-/* Sentences about this node's use of TLS that need the operator's attention. Returns their number. */
-size_t gate_warnings(const struct front *front, struct gate_text ret[GATE_WARNINGS_MAX]);
+/* `warnings` of struct node_owner: the problems of this node's use of TLS. The context is the front. */
+size_t gate_warnings(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX]);
 /* Log these warnings once a day. */
 void gate_warn(struct front *front);
 

@@ -133,8 +133,7 @@ static void status_message(struct call *call, const uint8_t *bytes, size_t n)
     Lockstep__V1__StatusResponse response;
     Lockstep__V1__Counters counters;
     Lockstep__V1__MemberStatus members[RAFT_MEMBERS_MAX], *member_pointers[RAFT_MEMBERS_MAX];
-    char *warnings[sizeof status->warnings / sizeof status->warnings[0] + GATE_WARNINGS_MAX];
-    struct gate_text tls_warnings[GATE_WARNINGS_MAX];
+    char *warnings[NODE_WARNINGS_MAX];
     uint8_t state_hash[16], reply_hash[16];
     lockstep__v1__status_response__init(&response);
     response.cluster = response_text(options->cluster);
@@ -174,8 +173,6 @@ static void status_message(struct call *call, const uint8_t *bytes, size_t n)
     response.version = response_text(LOCKSTEP_VERSION);
     for (uint32_t i = 0; i < status->warning_count; i++) warnings[i] = status->warnings[i];
     response.n_warnings = status->warning_count;
-    for (size_t i = 0, count = gate_warnings(front, tls_warnings); i < count; i++)
-        warnings[response.n_warnings++] = tls_warnings[i].text;
     response.warnings = warnings;
     response.base_index = status->raft.base_index;
     response.snapshot_index = status->storage.snapshot;

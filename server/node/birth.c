@@ -495,8 +495,9 @@ static uint64_t birth_deadline_ns(const struct node *node)
 
 static void birth_status(const struct node *node, struct node_status *ret)
 {
-    if (!node_is_alive(node)) ret->not_ready = node->birth->waits;
-    if (node->birth->waits[0] != 0) node_warn(ret, "%s", node->birth->waits);
+    bool exists = node->birth->heard || node->birth->old_cluster_id != 0;
+    if (node->birth->waits[0] != 0)
+        node_warn(ret, exists ? PROBLEM_NOT_ADMITTED : PROBLEM_NOT_FOUNDED, "%s", node->birth->waits);
 }
 
 static int birth_open(struct node *node)

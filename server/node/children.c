@@ -661,11 +661,12 @@ static void children_status(const struct node *node, struct node_status *ret)
     if (child == NULL) return;
     if (child_fails_hash(node, child))
         node_warn(
-            ret,
+            ret, PROBLEM_MACHINE_IMPAIRED,
             "the machine has failed twice in hash(), so only its replies are compared; upgrade to a repaired machine");
     if (node_child_fails_snapshots(node, child))
-        node_warn(ret, "the machine has failed twice in a snapshot call, so it takes no snapshots and the log grows; "
-                       "start this node with a repaired file and --accept-machine");
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+                  "the machine has failed twice in a snapshot call, so it takes no snapshots and the log grows; "
+                  "start this node with a repaired file and --accept-machine");
 }
 
 static void children_close(struct node *node)

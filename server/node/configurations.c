@@ -8,6 +8,7 @@
  * configuration does not name it and is newer than every configuration that did.
  * A restored or recovered cluster has a new cluster id. Nodes with the same cluster id therefore share one history, and compare
  * configurations by index. Only identity.joined, which a node stored before it had a log, may come from an older history. */
+#include "server/node/chronicle.h"
 #include "server/node/configurations.h"
 
 #include <stdlib.h>
@@ -122,6 +123,7 @@ void node_configurations_commit(struct node *node, raft_index commit)
     uint32_t old = 0;
     while (old + 1 < c->count && c->list[old + 1].index <= commit) node_decisions_commit(node, &c->list[++old]);
     if (old == 0) return;
+    if (node_is_alive(node)) node_chronicle_members(node, &c->list[0].configuration, &c->list[old].configuration);
     memmove(c->list, c->list + old, (c->count - old) * sizeof *c->list);
     c->count -= old;
     node->changed = true;

@@ -41,13 +41,21 @@ void node_fail(struct node *node, int error, const char *format, ...)
     node->failed = error;
 }
 
-void node_warn(struct node_status *ret, const char *format, ...)
+void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *line)
 {
-    if (ret->warning_count == sizeof ret->warnings / sizeof ret->warnings[0]) return;
+    if (ret->warning_count == NODE_WARNINGS_MAX) return;
+    ret->warned[ret->warning_count] = (struct node_warned){.code = code, .peer = peer};
+    snprintf(ret->warnings[ret->warning_count++], NODE_WARNING_BYTES, "%s", line);
+}
+
+void node_warn(struct node_status *ret, enum problem_code code, const char *format, ...)
+{
+    char line[NODE_WARNING_BYTES];
     va_list args;
     va_start(args, format);
-    vsnprintf(ret->warnings[ret->warning_count++], sizeof ret->warnings[0], format, args);
+    vsnprintf(line, sizeof line, format, args);
     va_end(args);
+    node_warn_about(ret, NODE_WARNING_OWN, code, line);
 }
 
 void *node_alloc(struct node *node, size_t bytes)

@@ -21,7 +21,7 @@ enum {
     NODE_ORIGIN_HERE = 0xff,   /* the request came from a client of this node, not from a peer */
     NODE_ORIGIN_TICKS = 0xfe,  /* the command is this leader's own tick */
     NODE_ORIGIN_EVENTS = 0xfd, /* the read index is for this node's watchers */
-    NODE_ALLOCATIONS_MAX = 48, /* calls of node_alloc() */
+    NODE_ALLOCATIONS_MAX = 64, /* calls of node_alloc() */
 };
 
 #define NODE_MS UINT64_C(1000000)
@@ -76,12 +76,16 @@ struct node {
     struct node_blocks *blocks;
     struct node_change *change;
     struct node_children *children;
+    struct node_chronicle *chronicle;
+    struct node_conditions *conditions;
     struct node_configurations *configurations;
     struct node_decisions *decisions;
     struct node_disk *disk;
     struct node_divergence *divergence;
     struct node_events *events;
+    struct node_findings *findings;
     struct node_forwards *forwards;
+    struct node_health *health;
     struct node_hello *hello;
     struct node_holds *holds;
     struct node_install *install;
@@ -92,6 +96,7 @@ struct node {
     struct node_measures *measures;
     struct node_messages *messages;
     struct node_observers *observers;
+    struct node_overview *overview;
     struct node_peers *peers;
     struct node_pledges *pledges;
     struct node_promise *promise;
@@ -126,10 +131,11 @@ struct node_part {
 };
 
 extern const struct node_part node_answers_part, node_birth_part, node_blocks_part, node_change_begin_part,
-    node_change_part, node_children_part, node_clock_part, node_configurations_part, node_decisions_part,
-    node_disk_part, node_divergence_part, node_effects_part, node_events_part, node_forwards_part, node_hello_part,
-    node_holds_part, node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part,
-    node_machine_part, node_measures_part, node_messages_part, node_observers_part, node_peers_part, node_pledges_part,
+    node_change_part, node_children_part, node_clock_part, node_chronicle_part, node_conditions_part,
+    node_configurations_part, node_decisions_part, node_disk_part, node_divergence_part, node_effects_part,
+    node_events_part, node_findings_part, node_forwards_part, node_health_part, node_hello_part, node_holds_part,
+    node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part, node_machine_part,
+    node_measures_part, node_messages_part, node_observers_part, node_overview_part, node_peers_part, node_pledges_part,
     node_promise_part, node_proposals_part, node_read_round_part, node_reads_part, node_repair_part, node_reports_part,
     node_snapshots_part, node_stop_part, node_takeover_part, node_ticks_part, node_trial_part, node_upgrade_part,
     node_versions_part, node_watchdog_part;
@@ -158,8 +164,12 @@ void node_log(struct node *node, enum node_log_level level, const char *format, 
     __attribute__((format(printf, 3, 4)));
 /* Let the process end after this turn, with this error and sentence. Only the first failure is kept. */
 void node_fail(struct node *node, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
-/* Add a warning to the status. Warnings without room are dropped. */
-void node_warn(struct node_status *ret, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* O3: this node has a problem. The line is "FACT", "FACT; ADVICE" or "FACT: lockstep member ...". Other nodes show the
+ * line with this node's name in place of the words "this node". Warnings without room are dropped. */
+void node_warn(struct node_status *ret, enum problem_code code, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+/* The same for a problem of the member with this peer number. */
+void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *line);
 
 /* Give an event to the core, and tell the parts if leadership began or ended or the log was cut. */
 void node_step(struct node *node, const struct raft_event *event, struct raft_result *ret);

@@ -3,6 +3,7 @@
  * Owns: the committed decisions behind the newest snapshot.
  * A configuration holds only the newest decision, which names the block of the decision before. A start follows this
  * chain back to the snapshot, so the node knows every decision before the machine applies a block (X6). */
+#include "server/node/chronicle.h"
 #include "server/node/decisions.h"
 
 #include <inttypes.h>
@@ -170,12 +171,16 @@ void node_decisions_commit(struct node *node, const struct storage_configuration
         node_bar_command(node, &record->skipped[0].mark);
         node_log(node, NODE_LOG_WARN, "command %" PRIu64 " is skipped: %s", record->skipped[0].position,
                  fault_text(record->skipped[0].fault).text);
+        node_chronicle_add(node, LEVEL_WARN, "", "Command %" PRIu64 " is skipped: %s.", record->skipped[0].position,
+                           fault_text(record->skipped[0].fault).text);
     } else {
         node_bars_lift(node);
         node_ticks_forget_skips(node);
         node_log(node, NODE_LOG_INFO, "%s %s (%.12s) applies the commands from position %" PRIu64 " on",
                  node->options.plugin->name, record->active.text, version_hex(&record->active.id).text,
                  record->active_from);
+        node_chronicle_add(node, LEVEL_INFO, "", "Machine %s %s is active from command %" PRIu64 " on.",
+                           node->options.plugin->name, record->active.text, record->active_from);
     }
 }
 

@@ -277,7 +277,8 @@ const char *node_disk_trouble(const struct node *node)
 
 static void disk_status(const struct node *node, struct node_status *ret)
 {
-    if (node->disk->trouble != TROUBLE_NONE) node_warn(ret, "%s", node->disk->why);
+    enum problem_code code = node->disk->full != TROUBLE_NONE ? PROBLEM_DISK_FULL : PROBLEM_DISK_STALLED;
+    if (node->disk->trouble != TROUBLE_NONE) node_warn(ret, code, "%s", node->disk->why);
 }
 
 static int disk_open(struct node *node)

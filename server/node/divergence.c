@@ -119,8 +119,7 @@ static void divergence_status(const struct node *node, struct node_status *ret)
 {
     ret->state_differs = node_state_differs(node);
     if (!ret->state_differs) return;
-    ret->not_ready = node->divergence->why;
-    node_warn(ret, "%s", node->divergence->why);
+    node_warn(ret, PROBLEM_STATE_DIFFERS, "%s", node->divergence->why);
 }
 
 static int divergence_open(struct node *node)

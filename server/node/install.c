@@ -242,8 +242,7 @@ uint64_t node_install_bytes(const struct node *node)
 static void install_status(const struct node *node, struct node_status *ret)
 {
     if (node->install->why[0] == 0 || ret->raft.last_index >= node->install->snapshot.index) return;
-    ret->not_ready = node->install->why;
-    node_warn(ret, "this node cannot take the leader's snapshot: %s", node->install->why);
+    node_warn(ret, PROBLEM_SNAPSHOT_REFUSED, "this node cannot take the leader's snapshot: %s", node->install->why);
 }
 
 static int install_open(struct node *node)

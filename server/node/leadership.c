@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* leadership.c - follows which member leads, logs why that changed, and hands leadership over on request.
  * Thread: loop. Owns: node->leader, and the transfer that a caller waits for. */
+#include "server/node/chronicle.h"
 #include "server/node/leadership.h"
 
 #include <stdio.h>
+#include <string.h>
 
 #include "server/node/change.h"
 #include "server/node/disk.h"
@@ -20,6 +22,10 @@ struct node_leadership {
     bool transfer_left;
     raft_member transfer_target; /* 0 = the most caught-up member */
     uint64_t transfer_tag;
+    /* The newest term with a known leader, since when that leader is known, and the count of such terms before. */
+    raft_term led_term;
+    uint64_t led_since_ns, changes;
+    char ended[NODE_WHY_BYTES_MAX]; /* ": NAME REASON" of the leader that was lost last */
 };
 
 unsigned node_leader(const struct node *node)
@@ -42,6 +48,33 @@ static const char *leader_end(const struct node *node, const struct raft_effects
     return higher_term ? "gave way to a higher term" : "was silent for an election timeout";
 }
 
+uint64_t node_leader_age_ns(const struct node *node)
+{
+    return node->leader != 0 ? node->now_ns - node->leadership->led_since_ns : 0;
+}
+
+uint64_t node_leader_changes(const struct node *node)
+{
+    return node->leadership->changes;
+}
+
+/* A leader that is heard again in the same term is no new leader. */
+static void leader_note(struct node *node, raft_term term)
+{
+    struct node_leadership *l = node->leadership;
+    unsigned peer = node_leader(node);
+    if (peer == RAFT_MEMBERS_MAX) return;
+    if (term != l->led_term) {
+        const char *name = node->options.members[peer].name;
+        node_chronicle_add(node, LEVEL_INFO, name, "%s leads in term %llu%s.", name, (unsigned long long)term,
+                           l->ended);
+        l->changes += l->led_term != 0;
+        l->led_term = term;
+        l->led_since_ns = node->now_ns;
+    }
+    l->ended[0] = 0;
+}
+
 void node_leader_changed(struct node *node, const struct raft_effects *effects)
 {
     const struct node_options *o = &node->options;
@@ -55,11 +88,13 @@ void node_leader_changed(struct node *node, const struct raft_effects *effects)
         node_log(node, NODE_LOG_INFO, "leader: term=%llu leader=%s%s", (unsigned long long)effects->term,
                  peer < RAFT_MEMBERS_MAX ? o->members[peer].name : "none", why);
         node->leadership->leader_hung_up = false;
+        if (why[0] != 0) memcpy(node->leadership->ended, why, sizeof why);
     }
     node->leader = effects->leader;
     node->leadership->leader_term = effects->term;
     if (other) node_forwards_leader_changed(node);
     if (other) node_reports_soon(node); /* X5: the leader must know this process before a command fails */
+    leader_note(node, effects->term);
     node->changed = true;
 }
 

@@ -12,4 +12,8 @@ void node_leader_hangup(struct node *node);
 /* Answer the caller of node_transfer() if these effects end the transfer. */
 void node_transfer_follow(struct node *node, const struct raft_effects *effects);
 
+/* For how long this node has known the present leader, and how many leaders the node has seen after its first. */
+uint64_t node_leader_age_ns(const struct node *node);
+uint64_t node_leader_changes(const struct node *node);
+
 #endif

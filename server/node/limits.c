@@ -114,7 +114,7 @@ void node_limits_look(struct node *node)
 static void limits_status(const struct node *node, struct node_status *ret)
 {
     char why[TRANSPORT_REASON_BYTES_MAX];
-    if (node_is_alive(node) && node_limits_why(node, why)) node_warn(ret, "%s", why);
+    if (node_is_alive(node) && node_limits_why(node, why)) node_warn(ret, PROBLEM_FILE_DIFFERS, "%s", why);
 }
 
 static int limits_open(struct node *node)

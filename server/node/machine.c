@@ -8,6 +8,7 @@
  *   the child reaches the end of its version ──> a successor starts from the child's snapshot ──> replaces the child (U3)
  *
  * Nothing here is stored. After a restart the node meets the same faults again. */
+#include "server/node/chronicle.h"
 #include "server/node/machine.h"
 
 #include <inttypes.h>
@@ -268,6 +269,8 @@ static void machine_child_ended(struct node *node, const struct child *child)
         snprintf(command, sizeof command, " at command %" PRIu64, child->status.call.at.position);
     node_log(node, NODE_LOG_WARN, "machine %s %s failed%s: %s", node->options.plugin->name, child->version.text,
              command, child->why);
+    node_chronicle_add(node, LEVEL_WARN, node->identity.name, "The machine of %s failed%s: %s.", node->identity.name,
+                       command, child->why);
     node->counters.machine_faults++;
     if (child->fault.call != CALL_QUERY || !node_queries_blame(node, child->fault)) machine_count_fault(node, child);
 }
@@ -380,13 +383,13 @@ static void machine_status(const struct node *node, struct node_status *ret)
                        : node_version_of(node, ret->born ? &node_configuration_committed(node)->configuration : &none);
     ret->machine_stands = m->stand.at.index != 0;
     if (ret->machine_stands)
-        ret->not_ready = m->advice;
+        node_warn(ret, PROBLEM_MACHINE_STANDS, "%s", m->advice);
     else if (m->faults == 0 && m->child == NULL && node->now_ns < m->retry_ns)
-        ret->not_ready = "this node was killed three times while its machine started, so it only votes for a minute; "
-                         "give it more memory, or set runner.memory";
-    else
-        return;
-    node_warn(ret, "%s", ret->not_ready);
+        node_warn(ret, PROBLEM_MACHINE_DELAYED,
+                  "this node was killed three times while its machine started, so it only votes for a minute; "
+                  "give it more memory, or set runner.memory");
+    else if (ret->runner.parked)
+        node_warn(ret, PROBLEM_BUILD_TOO_OLD, "the machine is parked at a block it does not know; upgrade this node");
 }
 
 static int machine_open(struct node *node)

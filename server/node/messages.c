@@ -242,7 +242,7 @@ static const struct message_handler {
     [MESSAGE_BLOCK] = {.handle = node_repair_block_message, .before_alive = true},
     [MESSAGE_PIECE_GET] = {.handle = node_question_message},
     [MESSAGE_PIECE] = {.handle = messages_piece, .before_alive = true},
-    [MESSAGE_REPORT] = {.handle = node_report_message},
+    [MESSAGE_REPORT] = {.handle = node_report_message, .before_alive = true},
     [MESSAGE_FILE_GET] = {.handle = node_file_get_message},
     [MESSAGE_FILE] = {.handle = node_file_message},
 };

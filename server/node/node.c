@@ -9,9 +9,8 @@
 
 #include "server/node/birth.h"
 #include "server/node/children.h"
-#include "server/node/configurations.h"
 #include "server/node/core.h"
-#include "server/node/disk.h"
+#include "server/node/health.h"
 #include "server/node/hello.h"
 #include "server/node/machine.h"
 #include "server/node/messages.h"
@@ -21,10 +20,7 @@
 #include "server/node/snapshots.h"
 #include "server/node/start.h"
 
-enum {
-    NODE_QUEUE_BYTES = 16 << 20,  /* the usual size of the machine's queues */
-    NODE_READY_LAG_BLOCKS = 4096, /* a ready node has applied all but the last 4096 committed blocks */
-};
+enum { NODE_QUEUE_BYTES = 16 << 20 }; /* the usual size of the machine's queues */
 
 static const struct node_part *const parts[] = {
     /* These parts have no turn in a node that is alive. */
@@ -34,6 +30,9 @@ static const struct node_part *const parts[] = {
     &node_repair_part,         /* gets damaged data back at a start */
     &node_leadership_part,     /* follows the leader; transfers */
     &node_decisions_part,      /* the versions and the skipped commands, by the log */
+    &node_conditions_part,     /* how each member is, by its reports */
+    &node_findings_part,       /* the problems of all members */
+    &node_chronicle_part,      /* recent events and figures */
 
     /* 1. Tell the core what has happened since the last turn. */
     &node_change_begin_part, /* change.c: a change of members was requested */
@@ -77,6 +76,8 @@ static const struct node_part *const parts[] = {
     &node_promise_part,  /* end the previous process's lease promise */
     &node_holds_part,    /* free space in the ring */
     &node_ticks_part,    /* propose a tick that is due, before clients can take that space */
+    &node_health_part,   /* follow this node's figures */
+    &node_overview_part, /* judge the cluster */
     &node_reports_part,  /* compare the machine's hashes with those of the other members */
     &node_peers_part,    /* update the transport's connections */
 };
@@ -167,6 +168,8 @@ static void node_waiting_turn(struct node *node)
         node_birth_turn(node);
     if (node_is_alive(node)) node->effects.deadline_ns = node->now_ns; /* the core's first turn is due */
     node_peers_turn(node);
+    node_health_part.turn(node);
+    node_overview_part.turn(node);
 }
 
 void node_drain(struct node *node)
@@ -237,19 +240,6 @@ const struct node_options *node_options_of(const struct node *node)
     return &node->options;
 }
 
-static const char *why_not_ready(const struct node *node, const struct node_status *status)
-{
-    if (node_removal_is_known(node)) return "no member of the cluster any more: it was removed";
-    if (node->stopping) return "draining";
-    if (node_disk_trouble(node) != NULL) return node_disk_trouble(node);
-    if (node->leader == 0)
-        return node_peers_move_advice(node) != NULL ? node_peers_move_advice(node) : "no leader is known";
-    if (status->runner.parked) return "the machine is parked at a block it does not know; upgrade this node";
-    if (!status->runner.started) return "the machine is starting";
-    if (status->runner.applied_index + NODE_READY_LAG_BLOCKS < status->raft.commit) return "catching up";
-    return NULL;
-}
-
 void node_status_read(struct node *node, struct node_status *ret)
 {
     memset(ret, 0, sizeof *ret);
@@ -265,10 +255,9 @@ void node_status_read(struct node *node, struct node_status *ret)
         ret->leader_peer = node_leader(node);
         ret->last_term = ring_last(node->ring).term;
         ret->counters.appends_inflight_max = ret->raft.appends_inflight_max;
-        ret->not_ready = why_not_ready(node, ret);
     }
     for (unsigned i = 0; i < PART_COUNT; i++)
         if (parts[i]->status != NULL) parts[i]->status(node, ret);
-    if (node->failed != 0) ret->not_ready = node->failed_why;
+    ret->not_ready = node_health_not_ready(node, ret);
     ret->ready = ret->not_ready == NULL;
 }

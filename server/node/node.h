@@ -32,6 +32,10 @@
 enum {
     NODE_ADDRESS_BYTES_MAX = 272,
     NODE_WHY_BYTES_MAX = 1024,
+    NODE_WARNINGS_MAX = 16,
+    NODE_WARNING_BYTES = 512,
+    NODE_WARNING_OWN = RAFT_MEMBERS_MAX,
+    NODE_OWNER_WARNINGS_MAX = 4,
     NODE_FORWARDS_MAX = 4096, /* commands and queries of a follower that wait for the leader's answer */
     /* The map of data.mdb has this many times the size of the blocks that are kept behind a snapshot, because it
      * must never become full. */
@@ -128,6 +132,11 @@ struct node_change_result {
     char why[NODE_WHY_BYTES_MAX];
 };
 
+struct node_owner_warning {
+    enum problem_code code;
+    char line[NODE_WARNING_BYTES]; /* "FACT; ADVICE" */
+};
+
 /* The callbacks of the client front. All are called from node_drain(). A callback only notes what happened. It may
  * call functions that read, like node_leader() and node_status_read(), but it proposes and queries nothing before
  * the turn has ended. */
@@ -154,6 +163,8 @@ struct node_owner {
     void (*member_changed)(void *context, uint64_t tag, const struct node_change_result *result);
     /* The leader or the readiness of this node has changed. */
     void (*changed)(void *context);
+    /* O3: the problems that only the owner can see; returns their count. Called whenever the status is read. May be NULL. */
+    size_t (*warnings)(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX]);
 };
 
 struct node;
@@ -368,11 +379,11 @@ enum node_holder { NODE_HOLDER_JOURNAL, NODE_HOLDER_LOG, NODE_HOLDER_PEERS, NODE
 
 struct node_status {
     bool born;
-    bool ready;            /* /readyz: a leader is known, and this node has applied nearly all committed blocks */
-    const char *not_ready; /* the reason if ready is false; owned by the node */
-    bool machine_is_slow;  /* X9: a call into the machine has lasted 5 s */
-    bool machine_stands;   /* X4 */
-    bool state_differs;    /* D2: this replica is stopped, because a majority has other hashes */
+    bool ready;                     /* /readyz: the cluster serves commands, and this node works and has caught up */
+    const char *not_ready;          /* the reason if ready is false; owned by the node */
+    bool machine_is_slow;           /* X9: a call into the machine has lasted 5 s */
+    bool machine_stands;            /* X4 */
+    bool state_differs;             /* D2: this replica is stopped, because a majority has other hashes */
     struct machine_version version; /* the version that runs; the active version if none runs */
     uint64_t commands_skipped;      /* since the cluster's birth */
     uint32_t format_level;
@@ -404,7 +415,12 @@ struct node_status {
     bool joint;
     /* What the running change of members does; "" = no change runs here. */
     char change[TRANSPORT_REASON_BYTES_MAX];
-    char warnings[8][TRANSPORT_REASON_BYTES_MAX];
+    /* O3: the problems that this node's parts have found. node_overview() has those of the whole cluster. */
+    char warnings[NODE_WARNINGS_MAX][NODE_WARNING_BYTES];
+    struct node_warned {
+        enum problem_code code;
+        unsigned peer; /* the member that has the problem; NODE_WARNING_OWN = this node */
+    } warned[NODE_WARNINGS_MAX];
     uint32_t warning_count;
 };
 void node_status_read(struct node *node, struct node_status *ret);

@@ -594,24 +594,26 @@ static void warn_of_differences(const struct node *node, struct node_status *ret
         char move[NODE_WHY_BYTES_MAX];
         uint32_t k = 0;
         if (peer != RAFT_MEMBERS_MAX && advise_move(node, peer, move, sizeof move)) {
-            node_warn(ret, "%s", move);
+            node_warn_about(ret, peer == node->options.self ? NODE_WARNING_OWN : peer, PROBLEM_ADDRESS_DIFFERS, move);
             continue;
         }
         while (k < node->listed_count && strcmp(node->peers->listed[k].name, m->name) != 0) k++;
         if (k == node->listed_count)
-            node_warn(ret, "member %.63s is not in the configuration file", m->name);
+            node_warn(ret, PROBLEM_FILE_DIFFERS, "member %.63s is not in the configuration file", m->name);
         else if (strcmp(node->peers->listed[k].peer, m->peer) != 0)
-            node_warn(ret, "the file says that %.63s has peer address %.80s, the cluster says %.80s", m->name,
+            node_warn(ret, PROBLEM_FILE_DIFFERS,
+                      "the file says that %.63s has peer address %.80s, the cluster says %.80s", m->name,
                       node->peers->listed[k].peer, m->peer);
         else if (strcmp(node->peers->listed[k].client, m->client) != 0)
-            node_warn(ret, "the file says that %.63s has client address %.80s, the cluster says %.80s", m->name,
+            node_warn(ret, PROBLEM_FILE_DIFFERS,
+                      "the file says that %.63s has client address %.80s, the cluster says %.80s", m->name,
                       node->peers->listed[k].client, m->client);
     }
     for (uint32_t k = 0; k < node->listed_count; k++) {
         uint32_t i = 0;
         while (i < known->member_count && strcmp(known->members[i].name, node->peers->listed[k].name) != 0) i++;
         if (i == known->member_count)
-            node_warn(ret, "%.63s is in the configuration file, but no member of the cluster",
+            node_warn(ret, PROBLEM_FILE_DIFFERS, "%.63s is in the configuration file, but no member of the cluster",
                       node->peers->listed[k].name);
     }
 }

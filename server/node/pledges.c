@@ -220,7 +220,8 @@ static void pledges_turn(struct node *node)
 static void pledges_status(const struct node *node, struct node_status *ret)
 {
     if (node->pledges->verdict == VERDICT_DOUBT)
-        node_warn(ret, "the leader does not decide by itself, because a client may have seen a result: %s",
+        node_warn(ret, PROBLEM_SKIP_IN_DOUBT,
+                  "the leader does not decide by itself, because a client may have seen a result: %s",
                   node->pledges->why);
 }
 

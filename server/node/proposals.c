@@ -383,7 +383,7 @@ static void proposals_status(const struct node *node, struct node_status *ret)
     uint64_t wall_ns = node->env.wall_ns(node->env.context), log_ns = ring_last(node->ring).time_ns;
     if (log_ns <= wall_ns + NODE_LOG_AHEAD_NS) return;
     node_warn(
-        ret,
+        ret, PROBLEM_CLOCK_BEHIND,
         "log time is %llu s ahead of this host's clock: this clock is behind, or a leader's was ahead; set the clocks "
         "of all hosts; log time never goes back, it runs a tenth slower until it is right",
         (unsigned long long)((log_ns - wall_ns) / (1000 * NODE_MS)));

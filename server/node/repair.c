@@ -397,8 +397,7 @@ static uint64_t repair_deadline_ns(const struct node *node)
 static void repair_status(const struct node *node, struct node_status *ret)
 {
     if (!node->repair->opening) return;
-    ret->not_ready = node->repair->why;
-    node_warn(ret, "%s", node->repair->why);
+    node_warn(ret, PROBLEM_REPAIRING, "%s", node->repair->why);
 }
 
 static void repair_close(struct node *node)

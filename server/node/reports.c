@@ -7,6 +7,7 @@
  *   - A replica reports no hash from before the newest decision that it knows. So equal indexes mean equal versions
  *     and equal skipped commands (U3, X6).
  *   - A report says how things are, not what has changed. A lost report only delays. */
+#include "server/node/conditions.h"
 #include "server/node/reports.h"
 
 #include <inttypes.h>
@@ -61,19 +62,13 @@ static bool report_comes_too_early(const struct node *node, const struct report 
            reached < newer->hashes[REPORT_HASHES - 1].index && reached < old->hashes[1].index;
 }
 
-void node_report_message(struct node *node, const struct transport_message *message)
+static void report_take(struct node *node, const struct transport_message *message, const struct report_body *body)
 {
-    struct report report = {.format_level = 1, .flags = REPORT_HEALTHY};
-    if (message->partial) return;
-    if (message->body_bytes < offsetof(struct report, format_level)) {
-        node->counters.frames_refused++;
-        return;
-    }
+    struct report report = body->report;
     struct report_peer *peer = &node->reports->peers[message->peer];
     if (peer->from != message->member_id) *peer = (struct report_peer){.from = message->member_id};
-    memcpy(&report, message->body, message->body_bytes < sizeof report ? message->body_bytes : sizeof report);
-    if (report.format_level == 1) report.applied_index = report.hashes[0].index;
     if (report.boot == peer->report.boot && report.number < peer->report.number) return;
+    node_condition_take(node, message, body);
     if (report.boot != peer->report.boot) peer->known_since = raft_last_index(node->raft);
     /* A new process has heard nothing yet, and a member that stands needs to know how far this node is. */
     if (report.boot != peer->report.boot || log_point_compare(report.stands, peer->report.stands) != 0)
@@ -85,6 +80,34 @@ void node_report_message(struct node *node, const struct transport_message *mess
     peer->report = report;
     peer->heard_ns = node->now_ns;
     peer->boot_seen = node_peer_at(node, message->peer)->boot_seen;
+}
+
+void node_report_message(struct node *node, const struct transport_message *message)
+{
+    static const struct report empty;
+    struct report_body body = {.report = {.format_level = 1, .flags = REPORT_HEALTHY}};
+    if (message->partial) return;
+    if (message->body_bytes < offsetof(struct report, format_level)) {
+        node->counters.frames_refused++;
+        return;
+    }
+    memcpy(&body.report, message->body, message->body_bytes < sizeof empty ? message->body_bytes : sizeof empty);
+    if (body.report.format_level == 1) body.report.applied_index = body.report.hashes[0].index;
+    condition_read(message->body, message->body_bytes, &body);
+    enum condition_role role = body.condition.news.role;
+    if (node_is_alive(node) && role != ROLE_UNBORN) {
+        report_take(node, message, &body);
+        return;
+    }
+    /* A node in repair has no machine, but a condition. The node only answers reports that have a condition, because an
+     * older build would take the empty report for that of a machine. */
+    node_condition_take(node, message, &body);
+    if (role != ROLE_UNKNOWN && role != ROLE_UNBORN) node_condition_send(node, message->peer, &empty);
+}
+
+bool node_report_is_due(const struct node *node)
+{
+    return node_is_alive(node) && node->now_ns >= node->reports->due_ns;
 }
 
 void node_reports_soon(struct node *node)
@@ -339,14 +362,12 @@ static void reports_turn(struct node *node)
         memmove(&hashes[2], &hashes[1], (REPORT_HASHES - 2) * sizeof *hashes);
         hashes[1] = checkpoint;
     }
-    if (node->now_ns < r->due_ns) return; /* peers.c asks for several turns a second */
+    if (!node_report_is_due(node)) return; /* peers.c asks for several turns a second */
     report_make(node, &r->own);
     r->due_ns = node->now_ns + (r->own.stands.index != 0 ? REPORT_URGENT_NS : REPORT_NS);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         if (peer == node->options.self || node_peer_at(node, peer)->kind != NODE_PEER_MEMBER) continue;
-        const struct transport_send send = {
-            .peer = peer, .type = MESSAGE_REPORT, .body = &r->own, .body_bytes = sizeof r->own};
-        (void)node->transport->ops->send(node->transport, &send);
+        node_condition_send(node, peer, &r->own);
     }
     if (!node_state_differs(node)) reports_judge(node);
 }
@@ -354,14 +375,20 @@ static void reports_turn(struct node *node)
 static void reports_status(const struct node *node, struct node_status *ret)
 {
     const struct node_reports *r = node->reports;
-    if (r->differing != 0 && !node_state_differs(node)) node_warn(ret, "%s", r->why);
+    uint32_t differing = node_state_differs(node) ? 0 : r->differing;
+    if (differing != 0 && r->majority == MAJORITY_HERE)
+        node_warn_about(ret, (unsigned)__builtin_ctz(differing), PROBLEM_STATE_DIFFERS, r->why);
+    else if (differing != 0)
+        node_warn(ret, PROBLEM_STATES_DISAGREE, "%s", r->why);
     /* U9: an older build refuses the hello of a raised cluster, but it may have connected just before the raise. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct report *report = node_report_of(node, node_peer_at(node, peer)->id);
-        if (report != NULL && report->format_level < node_format_level(node))
-            node_warn(
-                ret, "%s runs a build that cannot read format level %u, so it stays behind; restart it with this build",
-                node->options.members[peer].name, node_format_level(node));
+        if (report == NULL || report->format_level >= node_format_level(node)) continue;
+        char line[NODE_WARNING_BYTES];
+        snprintf(line, sizeof line,
+                 "%s runs a build that cannot read format level %u, so it stays behind; restart it with this build",
+                 node->options.members[peer].name, node_format_level(node));
+        node_warn_about(ret, peer, PROBLEM_BUILD_TOO_OLD, line);
     }
 }
 

@@ -14,7 +14,7 @@ enum report_flag {
     REPORT_HAS_ACTIVE = 4, /* the active version's file is stored */
 };
 
-/* The body of MESSAGE_REPORT. A newer build may add fields at the end. */
+/* The beginning of a MESSAGE_REPORT, and all that an older build sends or reads. conditions.h has the rest. */
 struct report {
     log_position applied_position;
     struct runner_hashes hashes[REPORT_HASHES]; /* the newest hashes, then checkpoints, newest first; index 0 = none */
@@ -35,6 +35,7 @@ static_assert(sizeof(struct report) == 8 + REPORT_HASHES * 40 + 136 + sizeof(str
 void node_report_message(struct node *node, const struct transport_message *message);
 /* Send a report in this turn or the next, because other members wait for the news. */
 void node_reports_soon(struct node *node);
+bool node_report_is_due(const struct node *node);
 /* The machine's process has ended. A report holds the hashes of one process only, because a majority that agrees with a
  * later hash is taken to agree with the earlier hashes, too. */
 void node_reports_drop_hashes(struct node *node);

@@ -389,7 +389,7 @@ const char *node_snapshots_healing(const struct node *node)
 
 static void snapshots_status(const struct node *node, struct node_status *ret)
 {
-    if (node->snapshots->heal.why[0] != 0) node_warn(ret, "%s", node->snapshots->heal.why);
+    if (node->snapshots->heal.why[0] != 0) node_warn(ret, PROBLEM_DISK_DAMAGED, "%s", node->snapshots->heal.why);
 }
 
 static void snapshots_close(struct node *node)

@@ -84,10 +84,12 @@ static uint64_t ticks_deadline_ns(const struct node *node)
 static void ticks_status(const struct node *node, struct node_status *ret)
 {
     if (node_machine_status(node)->tick_due_ns != UINT64_MAX && node_format_level(node) == 1)
-        node_warn(ret, "the machine's timers do not run at format level 1; run `lockstep cluster raise`");
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+                  "the machine's timers do not run at format level 1; run `lockstep cluster raise`");
     if (ticks_follow_skip(node) && node->now_ns < node->ticks->resume_ns)
-        node_warn(ret, "a timer has broken the machine, so all timers wait for up to a minute; see `lockstep machine "
-                       "skipped`, and upgrade to a repaired machine");
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+                  "a timer has broken the machine, so all timers wait for up to a minute; see `lockstep machine "
+                  "skipped`, and upgrade to a repaired machine");
 }
 
 static int ticks_open(struct node *node)

@@ -261,17 +261,18 @@ static void upgrade_status(const struct node *node, struct node_status *ret)
     const struct plugin_file *configured = node->options.plugin;
     if (!node_is_alive(node)) return;
     if (node_format_level(node) < FORMAT_LEVEL && raft_is_leader(node->raft))
-        node_warn(ret, "the cluster writes format level 1, without upgrades and skipped commands; when all members run "
-                       "this build for good, run `lockstep cluster raise`");
+        node_warn(ret, PROBLEM_UPGRADE_WAITS,
+                  "the cluster writes format level 1, without upgrades and skipped commands; when all members run "
+                  "this build for good, run `lockstep cluster raise`");
     if (!node_version_is_offered(node)) return;
     const struct configuration_member *other = upgrade_not_offering(node);
     if (other != NULL)
-        node_warn(ret,
+        node_warn(ret, PROBLEM_UPGRADE_WAITS,
                   "%s %s (%.12s) is offered here but not by %s, so it is not active; restart all members with it, or "
                   "run `lockstep machine upgrade`",
                   configured->name, configured->version, version_hex(&configured->file.id).text, other->name);
     else if (u->result.error == LOCKSTEP_EINVAL)
-        node_warn(ret, "the offered version is not active: %s", u->result.text);
+        node_warn(ret, PROBLEM_UPGRADE_WAITS, "the offered version is not active: %s", u->result.text);
 }
 
 static int upgrade_open(struct node *node)

@@ -142,8 +142,7 @@ static void watchdog_status(const struct node *node, struct node_status *ret)
 {
     ret->machine_is_slow = node->watchdog->why[0] != 0;
     if (!ret->machine_is_slow) return;
-    ret->not_ready = node->watchdog->why;
-    node_warn(ret, "%s", node->watchdog->why);
+    node_warn(ret, PROBLEM_MACHINE_SLOW, "%s", node->watchdog->why);
 }
 
 static int watchdog_open(struct node *node)

@@ -1,0 +1,293 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* findings.c - see findings.h. A problem has one of three sources, and the first source that names it wins:
+ *   1. The member's own report.
+ *   2. This node's warnings about another member.
+ *   3. Facts that no member can see alone: silence, cut links, different builds, the lack of a leader. */
+#include "server/node/findings.h"
+
+#include <ctype.h>
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/chronicle.h"
+#include "server/node/conditions.h"
+#include "server/node/peers.h"
+
+#define FINDINGS_VERSIONS_NS (3600000 * NODE_MS) /* the time that a rolling upgrade may take */
+
+/* A member, or the whole cluster. The sets have a bit for each problem code. */
+struct subject {
+    raft_member id;
+    struct {
+        uint64_t holds; /* the condition is true */
+        uint64_t shown; /* and has been true for long enough */
+    } now, before;      /* in this look and in the previous look */
+    uint64_t age_ms[PROBLEM_CODES];
+};
+
+struct node_findings {
+    struct subject subjects[OVERVIEW_NOBODY + 1]; /* by peer number */
+    uint64_t looked_ms, passed_ms;                /* the time of this look, and the time since the previous look */
+    struct overview *overview;                    /* of this look */
+};
+
+static const char *findings_name(const struct node *node, unsigned peer)
+{
+    return peer != OVERVIEW_NOBODY ? node->options.members[peer].name : "";
+}
+
+/* --- from a warning's line to sentence, advice and command --- */
+
+/* Append `from` to `to`, with `name` in place of each `word`. */
+static void findings_expand(char to[OVERVIEW_TEXT_BYTES], const char *from, const char *word, const char *name)
+{
+    for (const char *at; (at = strstr(from, word)) != NULL; from = at + strlen(word))
+        text_append(to, OVERVIEW_TEXT_BYTES, "%.*s%s", (int)(at - from), from, name);
+    text_append(to, OVERVIEW_TEXT_BYTES, "%s", from);
+}
+
+static bool findings_has_name_first(const char *text, const char *name)
+{
+    size_t bytes = strlen(name);
+    return bytes == 0 || (strncmp(text, name, bytes) == 0 && (text[bytes] == ' ' || text[bytes] == '\''));
+}
+
+/* People paste the command into a shell, and the line may come from another host. */
+static bool findings_is_plain_command(const char *command)
+{
+    for (; *command != 0; command++)
+        if (!isalnum((unsigned char)*command) && strchr(" _-.:[]", *command) == NULL) return false;
+    return true;
+}
+
+/* node_warn() gives the form of a line. The table supplies the parts that the line lacks. */
+static void findings_word(const struct node *node, const char *line, unsigned teller, struct overview_problem *p)
+{
+    const struct problem_kind *kind = &problem_kinds[p->code];
+    const char *name = findings_name(node, p->node), *teller_name = findings_name(node, teller);
+    char fact[OVERVIEW_TEXT_BYTES] = "";
+    findings_expand(fact, line, "this node", teller_name);
+    text_printable(fact, sizeof fact, fact, strlen(fact));
+
+    char *command = strstr(fact, ": lockstep member ");
+    if (command != NULL && findings_is_plain_command(command)) {
+        text_append(p->command, sizeof p->command, "%s", command + 2);
+        *command = 0;
+    } else if (strstr(fact, "lockstep ") == NULL && findings_is_plain_command(name)) {
+        findings_expand(p->command, kind->command, "NODE", name);
+    }
+
+    char *advice = strstr(fact, "; ");
+    if (advice != NULL) {
+        text_append(p->advice, sizeof p->advice, "%s.", advice + 2);
+        if (!findings_has_name_first(p->advice, teller_name)) p->advice[0] = (char)toupper(p->advice[0]);
+        *advice = 0;
+    } else {
+        findings_expand(p->advice, kind->advice, "NODE", name);
+    }
+    if (!findings_has_name_first(fact, name)) text_append(p->text, sizeof p->text, "%s: ", teller_name);
+    text_append(p->text, sizeof p->text, "%s.", fact);
+}
+
+/* --- the list --- */
+
+static bool findings_comes_before(const struct overview_problem *a, const struct overview_problem *b)
+{
+    return a->level != b->level ? a->level > b->level : a->code < b->code;
+}
+
+static void findings_insert(struct overview *o, const struct overview_problem *problem)
+{
+    unsigned at = o->problem_count;
+    while (at > 0 && findings_comes_before(problem, &o->problems[at - 1])) at--;
+    if (at == OVERVIEW_PROBLEMS_MAX) return;
+    if (o->problem_count < OVERVIEW_PROBLEMS_MAX) o->problem_count++;
+    memmove(&o->problems[at + 1], &o->problems[at], (o->problem_count - 1 - at) * sizeof *problem);
+    o->problems[at] = *problem;
+}
+
+/* List a problem of `peer`, in the words of `teller`. */
+static void findings_show(struct node *node, unsigned peer, unsigned teller, const struct condition_problem *told)
+{
+    struct subject *subject = &node->findings->subjects[peer];
+    struct overview_problem p = {.code = told->code, .level = told->level, .node = peer, .age_ms = told->age_ms};
+    findings_word(node, told->line, teller, &p);
+    log_position stands = node_news_of(node, teller)->said.report.stands.position;
+    if (p.code == PROBLEM_MACHINE_STANDS && stands != 0)
+        snprintf(p.command, sizeof p.command, "lockstep machine skip %" PRIu64, stands);
+    findings_insert(node->findings->overview, &p);
+    if (((subject->before.shown | subject->now.shown) >> p.code & 1) == 0 && problem_kinds[p.code].level > LEVEL_INFO)
+        node_chronicle_add(node, p.level, findings_name(node, peer), "%s", p.text);
+    subject->now.holds |= UINT64_C(1) << p.code;
+    subject->now.shown |= UINT64_C(1) << p.code;
+    subject->age_ms[p.code] = p.age_ms;
+}
+
+/* This node sees that a problem's condition is true. The problem is listed when that has lasted for `after_ns`. */
+__attribute__((format(printf, 5, 6))) static void findings_see(struct node *node, unsigned peer, enum problem_code code,
+                                                               uint64_t after_ns, const char *format, ...)
+{
+    struct subject *subject = &node->findings->subjects[peer];
+    if (subject->now.holds >> code & 1) return;
+    subject->now.holds |= UINT64_C(1) << code;
+    subject->age_ms[code] = subject->before.holds >> code & 1 ? subject->age_ms[code] + node->findings->passed_ms : 0;
+    if (subject->age_ms[code] < after_ns / NODE_MS) return;
+    struct condition_problem told = {.code = code, .level = problem_kinds[code].level, .age_ms = subject->age_ms[code]};
+    va_list args;
+    va_start(args, format);
+    vsnprintf(told.line, sizeof told.line, format, args);
+    va_end(args);
+    findings_show(node, peer, node->options.self, &told);
+}
+
+/* --- the sources --- */
+
+static void findings_reported(struct node *node, unsigned peer)
+{
+    const struct member_news *news = node_news_of(node, peer);
+    for (uint32_t i = 0; i < news->said.condition.problem_count; i++) {
+        struct condition_problem told = news->said.problems[i];
+        told.age_ms += (node->now_ns - news->heard_ns) / NODE_MS;
+        findings_show(node, peer, peer, &told);
+    }
+}
+
+/* A member that hears `silent` although this node has not for a long time; RAFT_MEMBERS_MAX = none. */
+static unsigned findings_witness(const struct node *node, const struct member_news *silent)
+{
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct member_news *news = node_news_of(node, peer);
+        if (news->is_heard && news->heard_ns > silent->heard_ns + 2 * node_silence_ns(node) &&
+            news->said.condition.news.role != ROLE_UNKNOWN && !node_news_misses(news, silent->id))
+            return peer;
+    }
+    return RAFT_MEMBERS_MAX;
+}
+
+static void findings_silent(struct node *node, unsigned peer)
+{
+    const struct member_news *news = node_news_of(node, peer);
+    const char *name = findings_name(node, peer);
+    unsigned witness = findings_witness(node, news);
+    struct transport_peer_status link;
+    node->transport->ops->peer_status(node->transport, peer, &link);
+    const char *why = link.connected_out    ? "it is connected, but sends nothing"
+                      : link.reason[0] != 0 ? link.reason
+                                            : "there is no connection";
+    if (link.connected_out && link.member_id != news->id && node_peer_at(node, peer)->hello_cluster_id == 0)
+        findings_see(node, peer, PROBLEM_NOT_ADMITTED, 0, "%s has an empty directory and does not vote", name);
+    else if (witness < RAFT_MEMBERS_MAX)
+        findings_see(node, peer, PROBLEM_MEMBER_SILENT, 0,
+                     "%s reaches %s, but not this node: %s; check the network between %s and this node", name,
+                     findings_name(node, witness), why, name);
+    else
+        findings_see(node, peer, PROBLEM_MEMBER_SILENT, 0, "%s does not answer: %s", name, why);
+}
+
+/* Members notice at different times that another member has left or returned, so a cut link must last. */
+static void findings_links(struct node *node, unsigned peer)
+{
+    const struct member_news *news = node_news_of(node, peer);
+    char names[OVERVIEW_TEXT_BYTES] = "";
+    if (news->said.condition.news.effects & PROBLEM_STOPS_LOG) return; /* such a member may read no messages */
+    for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++)
+        if (node_news_of(node, other)->is_heard && node_news_misses(news, node_news_of(node, other)->id))
+            text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", findings_name(node, other));
+    if (names[0] != 0)
+        findings_see(node, peer, PROBLEM_LINK_CUT, node_silence_ns(node), "%s does not hear %s",
+                     findings_name(node, peer), names);
+}
+
+static void findings_build(struct node *node, unsigned peer)
+{
+    const char *own = node_news_of(node, node->options.self)->said.condition.figures.version;
+    const char *other = node_news_of(node, peer)->said.condition.figures.version;
+    if (strcmp(own, other) != 0)
+        findings_see(node, OVERVIEW_NOBODY, PROBLEM_VERSIONS_DIFFER, FINDINGS_VERSIONS_NS,
+                     "this node runs %s, and %s runs %s", own, findings_name(node, peer),
+                     other[0] != 0 ? other : "an older build");
+}
+
+static void findings_no_leader(struct node *node, const struct presence *presence)
+{
+    /* A node in repair learns of the leader only by a report. */
+    uint64_t after_ns = node_is_alive(node) ? 2 * node->options.election_timeout_ns : node_silence_ns(node);
+    unsigned needed = presence->voters / 2 + 1;
+    if (presence->here < needed)
+        findings_see(node, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
+                     "Commands are refused: %u of %u voters %s here, %u %s needed", presence->here, presence->voters,
+                     presence->here == 1 ? "is" : "are", needed, needed == 1 ? "is" : "are");
+    else
+        findings_see(node, OVERVIEW_NOBODY, PROBLEM_NO_LEADER, after_ns,
+                     "Commands are refused: this node hears no leader; if that lasts, check the network between the "
+                     "nodes, and their disks");
+}
+
+/* The problems of a silent member have not ended; nothing is known about them. */
+static void findings_note_ends(struct node *node, unsigned peer)
+{
+    const struct subject *subject = &node->findings->subjects[peer];
+    const char *name = findings_name(node, peer);
+    uint64_t ended = node_news_of(node, peer)->is_heard ? subject->before.shown & ~subject->now.shown : 0;
+    for (unsigned code = 0; ended >> code != 0; code++) {
+        if ((ended >> code & 1) == 0 || problem_kinds[code].level == LEVEL_INFO) continue;
+        const struct text_bytes age = text_about_duration(subject->age_ms[code] + node->findings->passed_ms);
+        if (code == PROBLEM_MEMBER_SILENT)
+            node_chronicle_add(node, LEVEL_OK, name, "%s answers again, after %s.", name, age.text);
+        else
+            node_chronicle_add(node, LEVEL_OK, name, "%s: \"%s\" has ended, after %s.", name, problem_kinds[code].cell,
+                               age.text);
+    }
+}
+
+static void findings_begin(struct node *node, struct overview *overview)
+{
+    struct node_findings *f = node->findings;
+    f->overview = overview;
+    f->passed_ms = node->now_ns / NODE_MS - f->looked_ms;
+    f->looked_ms += f->passed_ms;
+    overview->problem_count = 0;
+    overview->own_problems = 0;
+    for (unsigned peer = 0; peer <= OVERVIEW_NOBODY; peer++) {
+        struct subject *subject = &f->subjects[peer];
+        raft_member id = peer != OVERVIEW_NOBODY ? node_news_of(node, peer)->id : 0;
+        if (subject->id != id) *subject = (struct subject){.id = id};
+        subject->before = subject->now;
+        subject->now.holds = subject->now.shown = 0;
+    }
+}
+
+void node_findings_collect(struct node *node, const struct node_status *status, const struct presence *presence,
+                           struct overview *ret)
+{
+    const struct subject *subjects = node->findings->subjects;
+    findings_begin(node, ret);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        if (node_news_of(node, peer)->is_silent) findings_silent(node, peer);
+        if (!node_news_of(node, peer)->is_heard) continue;
+        findings_reported(node, peer);
+        findings_links(node, peer);
+        findings_build(node, peer);
+    }
+    for (uint32_t i = 0; i < status->warning_count; i++)
+        if (status->warned[i].peer != NODE_WARNING_OWN)
+            findings_see(node, status->warned[i].peer, status->warned[i].code, 0, "%s", status->warnings[i]);
+    if (node->identity.state == IDENTITY_COMPLETE && node_verdict_leader(node) == RAFT_MEMBERS_MAX)
+        findings_no_leader(node, presence);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        findings_note_ends(node, peer);
+        ret->own_problems |= subjects[peer].now.shown & UINT64_C(1) << PROBLEM_MEMBER_SILENT;
+    }
+    ret->own_problems |= subjects[node->options.self].now.shown | subjects[OVERVIEW_NOBODY].now.shown;
+}
+
+static int findings_open(struct node *node)
+{
+    node->findings = node_alloc(node, sizeof *node->findings);
+    return node->findings != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_findings_part = {.open = findings_open};

@@ -1,0 +1,189 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* health.c - see health.h. */
+#include "server/node/health.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/conditions.h"
+#include "server/node/configurations.h"
+#include "server/node/leadership.h"
+#include "server/node/machine.h"
+#include "server/node/measures.h"
+#include "server/node/peers.h"
+
+#define HEALTH_SECOND_NS     (1000 * NODE_MS)
+#define HEALTH_SLOW_FLUSH_NS (100 * NODE_MS)
+
+enum {
+    HEALTH_SLOW_S = 60,       /* flushes that are slow for so long are a problem */
+    HEALTH_IDLE_S = 10,       /* a disk without a flush for so long no longer counts as slow */
+    HEALTH_LAG_S = 10,        /* a node lags if it lacks commands that the leader had applied so long ago */
+    HEALTH_BEHIND_S = 30,     /* a lag that lasts so long is a problem */
+    HEALTH_LAG_BLOCKS = 4096, /* a ready node has applied all but so many of the blocks that it knows as committed */
+};
+
+struct node_health {
+    uint64_t opened_ns;
+    raft_index goal; /* covers all that was committed before this process started; 0 = not known yet */
+    /* The fields below change once a second. */
+    uint64_t second; /* since opened_ns */
+    struct node_interval interval;
+    uint64_t flush_ns;                           /* p99 of the last second that had a flush */
+    uint64_t slow_s, idle_s, lags_s;             /* for how long each has been true */
+    log_position leader_positions[HEALTH_LAG_S]; /* by second, in a circle */
+    char not_ready[NODE_WARNING_BYTES];
+};
+
+/* The newest report of the leader, which may be this node; NULL = there is none. */
+static const struct report_body *health_leader_said(const struct node *node)
+{
+    unsigned peer = node_leader(node);
+    return peer < RAFT_MEMBERS_MAX && node_news_of(node, peer)->is_heard ? &node_news_of(node, peer)->said : NULL;
+}
+
+static uint64_t health_commands_behind(const struct node *node)
+{
+    const struct report_body *leader = health_leader_said(node);
+    log_position own = node_machine_status(node)->applied_position;
+    return leader != NULL && leader->report.applied_position > own ? leader->report.applied_position - own : 0;
+}
+
+/* A follower's commit index ends with its own log, so the leader's report must tell how far the cluster is. A new leader
+ * knows that only when a block of its own term is committed. */
+static void health_find_goal(struct node *node)
+{
+    const struct report_body *leader = health_leader_said(node);
+    raft_index goal = raft_commit_index(node->raft);
+    if (leader == NULL || raft_term_at(node->raft, goal) != raft_current_term(node->raft)) return;
+    if (leader->condition.figures.commit > goal) goal = leader->condition.figures.commit;
+    if (leader->report.applied_index > goal) goal = leader->report.applied_index; /* all that an older build tells */
+    /* Any such index will do, so the lowest is kept: one false report does not last. */
+    if (node->health->goal == 0 || goal < node->health->goal) node->health->goal = goal;
+}
+
+static void health_turn(struct node *node)
+{
+    struct node_health *h = node->health;
+    if (node_is_alive(node) && (h->goal == 0 || h->goal > raft_commit_index(node->raft))) health_find_goal(node);
+    if (node->now_ns < h->opened_ns + (h->second + 1) * HEALTH_SECOND_NS) return;
+    h->second = (node->now_ns - h->opened_ns) / HEALTH_SECOND_NS;
+
+    h->interval = node_interval_take(node);
+    h->idle_s = h->interval.flush.count == 0 ? h->idle_s + 1 : 0;
+    if (h->idle_s == 0) h->flush_ns = h->interval.flush.p99_ns;
+    h->slow_s = h->flush_ns > HEALTH_SLOW_FLUSH_NS && h->idle_s < HEALTH_IDLE_S ? h->slow_s + 1 : 0;
+
+    const struct report_body *leader = health_leader_said(node);
+    log_position *earlier = &h->leader_positions[h->second % HEALTH_LAG_S];
+    h->lags_s = node_machine_status(node)->applied_position < *earlier ? h->lags_s + 1 : 0;
+    *earlier = leader != NULL ? leader->report.applied_position : 0;
+}
+
+struct overview_figures node_health_figures(const struct node *node, const struct node_status *status)
+{
+    const struct node_health *h = node->health;
+    const struct node_host *host = node_host_of(node);
+    const struct node_gauges gauges = node_gauges_read(node);
+    struct overview_figures ret = {
+        .running_ms = node->now_ns > h->opened_ns ? (node->now_ns - h->opened_ns) / NODE_MS : 0,
+        .leading_ms = status->raft.role == RAFT_LEADER ? node_leader_age_ns(node) / NODE_MS : 0,
+        .term = status->raft.term,
+        .commit = status->raft.commit,
+        .durable = status->raft.durable_index,
+        .behind = health_commands_behind(node),
+        .disk_free_bytes = host->data.free_bytes,
+        .disk_total_bytes = host->data.size_bytes,
+        .memory_bytes = host->memory_bytes + host->machine_memory_bytes,
+        .commands_per_second = (uint32_t)h->interval.commands_per_s,
+        .commit_p50_us = (uint32_t)((h->interval.commit.p50_ns + 999) / 1000),
+        .commit_p99_us = (uint32_t)((h->interval.commit.p99_ns + 999) / 1000),
+        .flush_p99_us = (uint32_t)((h->interval.flush.p99_ns + 999) / 1000),
+        .processor_percent = (host->cpu_permille + 5) / 10,
+        .queue_percent = (uint32_t)(gauges.queues[gauges.fullest].ratio * 100),
+    };
+    const char *queue = node_queue_names[gauges.fullest];
+    text_printable(ret.version, sizeof ret.version, host->version, strlen(host->version));
+    text_printable(ret.machine_version, sizeof ret.machine_version, status->version.text, strlen(status->version.text));
+    text_printable(ret.queue, sizeof ret.queue, queue, strlen(queue));
+    return ret;
+}
+
+bool node_health_catches_up(const struct node *node, const struct node_status *status)
+{
+    const struct node_health *h = node->health;
+    raft_index applied = status->runner.applied_index;
+    if (h->goal == 0 || applied < h->goal || status->raft.durable_index < h->goal) return true;
+    return applied + HEALTH_LAG_BLOCKS < status->raft.commit || (h->lags_s > 0 && health_commands_behind(node) > 0);
+}
+
+/* The last warning of a problem that stops this node's log or machine; NULL = there is none. */
+static const char *health_stopped_by(const struct node_status *status)
+{
+    for (uint32_t i = status->warning_count; i-- > 0;)
+        if (status->warned[i].peer == NODE_WARNING_OWN && problem_kinds[status->warned[i].code].effects != 0)
+            return status->warnings[i];
+    return NULL;
+}
+
+const char *node_health_not_ready(struct node *node, const struct node_status *status)
+{
+    const char *problem = health_stopped_by(status);
+    const struct report_body *leader = health_leader_said(node);
+    if (node->failed != 0) return node->failed_why;
+    if (problem != NULL) return memcpy(node->health->not_ready, problem, NODE_WARNING_BYTES);
+    if (node_removal_is_known(node)) return "no member of the cluster any more: it was removed";
+    if (node->stopping) return "draining";
+    if (node->leader == 0)
+        return node_peers_move_advice(node) != NULL ? node_peers_move_advice(node) : "no leader is known";
+    if (!status->runner.started) return "the machine is starting";
+    if (node_health_catches_up(node, status)) return "catching up";
+    if (leader != NULL && leader->condition.news.refuses)
+        return "the leader cannot serve commands; see `lockstep status`";
+    return NULL;
+}
+
+static void health_check_space(struct node_status *ret, struct disk_space space, uint64_t needed_bytes,
+                               const char *directory)
+{
+    if (space.size_bytes == 0 || (space.free_bytes >= space.size_bytes / 10 && space.free_bytes >= needed_bytes))
+        return;
+    node_warn(ret, PROBLEM_DISK_LOW, "this node has %s of disk left in %s%s", text_about_bytes(space.free_bytes).text,
+              directory, space.free_bytes < needed_bytes ? ", less than a snapshot needs" : "");
+}
+
+static void health_status(const struct node *node, struct node_status *ret)
+{
+    static const enum node_queue limits[] = {NODE_QUEUE_CONNECTIONS, NODE_QUEUE_DESCRIPTORS, NODE_QUEUE_SESSIONS};
+    const struct node_health *h = node->health;
+    const struct node_gauges gauges = node_gauges_read(node);
+    struct node_owner_warning owners[NODE_OWNER_WARNINGS_MAX];
+    size_t count = node->owner.warnings != NULL ? node->owner.warnings(node->owner.context, owners) : 0;
+    for (size_t i = 0; i < count; i++) node_warn(ret, owners[i].code, "%s", owners[i].line);
+    for (size_t i = 0; i < sizeof limits / sizeof limits[0]; i++) {
+        const struct queue_use *use = &gauges.queues[limits[i]];
+        if (use->ratio > 0.9)
+            node_warn(ret, PROBLEM_CLIENTS_FULL, "this node has %s of %s %s", text_write_count(use->used).text,
+                      text_write_count(use->limit).text, node_queue_names[limits[i]]);
+    }
+    if (health_stopped_by(ret) != NULL) return; /* the problems below would only repeat that problem */
+    health_check_space(ret, node_host_of(node)->data, ret->storage.snapshot_bytes, node->options.data_directory);
+    health_check_space(ret, node_host_of(node)->journal, 0, node->options.journal_directory);
+    if (h->slow_s >= HEALTH_SLOW_S)
+        node_warn(ret, PROBLEM_DISK_SLOW, "this node needs %" PRIu64 " ms to flush", h->flush_ns / NODE_MS);
+    if (h->lags_s >= HEALTH_BEHIND_S && health_commands_behind(node) > 0)
+        node_warn(ret, PROBLEM_BEHIND, "this node is %s commands and more than %d s behind the leader",
+                  text_write_count(health_commands_behind(node)).text, HEALTH_LAG_S);
+}
+
+static int health_open(struct node *node)
+{
+    node->health = node_alloc(node, sizeof *node->health);
+    if (node->health == NULL) return LOCKSTEP_ENOMEM;
+    node->health->opened_ns = node_clock_ns(node);
+    return 0;
+}
+
+const struct node_part node_health_part = {.open = health_open, .turn = health_turn, .status = health_status};
