@@ -64,6 +64,14 @@ if cli_sources.length() > 0
     dependencies: dep_cli, install: true, export_dynamic: false)
 endif
 
+# The program writes its own manual.
+if meson.can_run_host_binaries() and get_option('b_sanitize') == 'none'
+  foreach page, section : {'lockstep': '1', 'lockstep.toml': '5'}
+    custom_target(output: page + '.' + section, command: [lockstep_exe, 'help', '--man', page], capture: true,
+      install: true, install_dir: get_option('mandir') / 'man' + section)
+  endforeach
+endif
+
 if dep_check.found()
   subdir('tests')
 endif

@@ -113,6 +113,7 @@ struct command {
     X(command_recover)                                                                                                 \
     X(command_explain)                                                                                                 \
     X(command_help)                                                                                                    \
+    X(command_complete)                                                                                                \
     X(command_version)
 
 #define COMMAND(name) extern const struct command name;

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "cli/cli.h"
+#include "cli/help.h"
 #include "cli/output.h"
 #include "cli/prose.h"
 
@@ -13,31 +14,30 @@
 
 enum { COMMAND_TEXT_COLUMN = 20, FLAG_TEXT_COLUMN = 26 };
 
-static const struct cli_flag common_flags[] = {
-    {"output", "json|table", "or -o: for programs, or for people (the default)"},
-    {NULL, NULL, NULL},
-};
-
-/* The list is valid until the next call. */
-static const struct cli_flag *talking_flags(const struct command *command)
+const struct cli_flag *help_flags(const struct command *command)
 {
     static char timeout[128];
-    static const struct cli_flag flags[] = {
+    static const struct cli_flag talking[] = {
         {"to", "HOST:PORT,...", "members to ask; else LOCKSTEP_ENDPOINTS, else 127.0.0.1:7401"},
         {"timeout", "TIME", timeout},
         {"ca", "FILE", "connect with TLS, and trust this CA; else LOCKSTEP_CA"},
         {"certificate", "FILE", "this client's certificate; else LOCKSTEP_CERTIFICATE"},
         {"key", "FILE", "the certificate's key; else LOCKSTEP_KEY"},
-        {NULL, NULL, NULL},
     };
+    static struct cli_flag flags[CLI_FLAGS_MAX + sizeof talking / sizeof talking[0] + 2];
+    size_t count = 0;
     snprintf(timeout, sizeof timeout, "give up after this long, such as 500ms; else %s",
              command->timeout != NULL ? command->timeout : "10s");
+    for (; command->flags != NULL && command->flags[count].name != NULL; count++) flags[count] = command->flags[count];
+    for (size_t i = 0; command->talks && i < sizeof talking / sizeof talking[0]; i++) flags[count++] = talking[i];
+    flags[count++] = (struct cli_flag){"output", "json|table", "or -o: for programs, or for people (the default)"};
+    flags[count] = (struct cli_flag){NULL, NULL, NULL};
     return flags;
 }
 
 static void print_flags(const struct cli_flag *flags)
 {
-    for (; flags != NULL && flags->name != NULL; flags++) {
+    for (; flags->name != NULL; flags++) {
         char left[64];
         snprintf(left, sizeof left, "  --%s%s%s", flags->name, flags->value != NULL ? " " : "",
                  flags->value != NULL ? flags->value : "");
@@ -47,7 +47,7 @@ static void print_flags(const struct cli_flag *flags)
 
 static void flags_json(struct json *json, const struct cli_flag *flags)
 {
-    for (; flags != NULL && flags->name != NULL; flags++) {
+    for (; flags->name != NULL; flags++) {
         json_object(json, NULL);
         json_text(json, "name", flags->name);
         if (flags->value != NULL)
@@ -66,9 +66,7 @@ static void command_json(struct json *json, const struct command *command)
     json_text(json, "words", command->words);
     json_text(json, "text", command->text);
     json_array(json, "flags");
-    flags_json(json, command->flags);
-    if (command->talks) flags_json(json, talking_flags(command));
-    flags_json(json, common_flags);
+    flags_json(json, help_flags(command));
     json_end(json);
     json_end(json);
 }
@@ -112,12 +110,10 @@ void cli_help(const struct cli *cli, const struct command *command)
     snprintf(title, sizeof title, "%s - %s", command->name, command->text);
     prose_print_beside("", 0, title);
     printf("\nusage: lockstep %s [FLAGS]%s%s\n", command->name, command->words[0] != 0 ? " " : "", command->words);
-    print_flags(command->flags);
+    print_flags(help_flags(command));
     if (command->overrides)
         prose_print_beside("  --TABLE.KEY VALUE", FLAG_TEXT_COLUMN,
                            "a setting that overrides the file, such as --limits.ring 32MiB");
-    if (command->talks) print_flags(talking_flags(command));
-    print_flags(common_flags);
     prose_print(command->details);
 }
 
@@ -146,8 +142,29 @@ bool cli_help_group(const struct cli *cli, const char *word)
     return count > 0;
 }
 
+enum { HELP_MAN };
+static const struct cli_flag own_flags[] = {
+    [HELP_MAN] = {"man", NULL, "print the manual page of lockstep or of lockstep.toml"},
+    {NULL, NULL, NULL},
+};
+
+static int help_manual(const struct cli *cli)
+{
+    const char *page = cli->word_count > 0 ? cli->words[0] : "lockstep";
+    if (cli->json) return cli_fail(cli, EXIT_USAGE, "help", "leave out --man or -o json", "a manual page is not JSON");
+    if (strcmp(page, "lockstep") == 0)
+        manual_print_program();
+    else if (strcmp(page, "lockstep.toml") == 0)
+        manual_print_file();
+    else
+        return cli_fail(cli, EXIT_USAGE, "help", "the pages are lockstep and lockstep.toml",
+                        "there is no manual page '%.60s'", page);
+    return EXIT_OK;
+}
+
 static int help_run(struct cli *cli)
 {
+    if (cli->values[HELP_MAN] != NULL) return help_manual(cli);
     if (cli->word_count == 0) {
         cli_help(cli, NULL);
         return EXIT_OK;
@@ -186,5 +203,14 @@ static int version_run(struct cli *cli)
 }
 
 const struct command command_help = {
-    .name = "help", .words = "[COMMAND]", .words_max = 2, .text = "list all commands, or explain one", .run = help_run};
+    .name = "help",
+    .words = "[COMMAND]",
+    .words_max = 2,
+    .text = "list all commands, or explain one",
+    .details = "  lockstep help member\n"
+               "  lockstep help member add\n"
+               "  lockstep help --man lockstep.toml | man -l -\n",
+    .flags = own_flags,
+    .run = help_run,
+};
 const struct command command_version = {.name = "version", .words = "", .text = "the version", .run = version_run};

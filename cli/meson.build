@@ -10,9 +10,13 @@ lib_cli = static_library('cli',
   'admin.c', 'arguments.c', 'backup.c', 'bench.c', 'bench_load.c', 'local_cluster.c', 'demo.c', 'demo_load.c', 'help.c', 'local.c',
   'log.c', 'machine.c', 'machine_show.c', 'member.c', 'members.c', 'offline.c', 'output.c', 'propose.c', 'query.c', 'recover.c', 'recover_online.c', 'serve.c', 'snapshot.c', 'status.c', 'tail.c',
   'machine_build.c', embedded_build_files,
-  'prose.c',
+  'complete.c', 'manual.c', 'prose.c',
   kit_sources,
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   dependencies: [dep_server, dep_client], include_directories: inc)
 cli_sources = files('main.c')
 dep_cli = declare_dependency(include_directories: inc, link_with: lib_cli, dependencies: [dep_server, dep_client])
+
+install_data('completion/lockstep.bash', rename: 'lockstep', install_dir: get_option('datadir') / 'bash-completion/completions')
+install_data('completion/lockstep.zsh', rename: '_lockstep', install_dir: get_option('datadir') / 'zsh/vendor-completions')
+install_data('completion/lockstep.fish', install_dir: get_option('datadir') / 'fish/vendor_completions.d')

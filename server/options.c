@@ -5,6 +5,8 @@
  *     two conflicting values also names a place.
  *   - Nothing is created, opened or resolved here: an error leaves no trace.
  *   - The same file serves every node; only the node's name differs. Paths are relative to the file. */
+#include "base/buffer.h"
+#include "server/front/access.h"
 #include "server/server.h"
 
 #include <ctype.h>
@@ -33,6 +35,18 @@ enum kind {
     KIND_TLS_MODE,
 };
 
+enum { CHOICES_MAX = 4 };
+
+/* The words of the kinds that are a choice, by the number that is stored. */
+static const char *const choices[][CHOICES_MAX] = {
+    [KIND_LEVEL] =
+        {[DURABILITY_LEVEL_FSYNC] = "fsync", [DURABILITY_LEVEL_OS] = "os", [DURABILITY_LEVEL_MEMORY] = "memory"},
+    [KIND_SWITCH] = {"false", "true"},
+    [KIND_AUTO] = {"off", "auto"},
+    [KIND_ON_FAULT] = {"skip", "stop"},
+    [KIND_TLS_MODE] = {[TLS_ACCEPT] = "accept", [TLS_PREFER] = "prefer", [TLS_REQUIRE] = "require"},
+};
+
 /* A setting: TABLE.KEY, or KEY before the first table. */
 struct setting {
     const char *key;
@@ -40,7 +54,8 @@ struct setting {
     size_t offset; /* the value's place in struct server_options */
     size_t room;   /* size of the text, or of the number: 4 or 8 */
     uint64_t min, max;
-    const char *usual; /* the default; NULL = the file must contain the setting */
+    const char *usual; /* the default; NULL = none, or not a constant */
+    const char *text;  /* for the manual */
 };
 
 #define PLACE(member) offsetof(struct server_options, member), sizeof(((struct server_options *)NULL)->member)
@@ -93,50 +108,91 @@ enum {
 };
 
 static const struct setting settings[SETTINGS] = {
-    [CLUSTER] = {"cluster", KIND_NAME, PLACE(node.cluster), 0, 0, NULL},
-    [MACHINE] = {"machine", KIND_TEXT, PLACE(machine), 0, 0, NULL},
-    [DURABILITY] = {"durability", KIND_LEVEL, PLACE(node.level), 0, 0, "fsync"},
-    [INSECURE] = {"insecure", KIND_SWITCH, PLACE(insecure), 0, 1, "false"},
+    [CLUSTER] = {"cluster", KIND_NAME, PLACE(node.cluster), 0, 0, NULL, "The cluster's name."},
+    [MACHINE] = {"machine", KIND_TEXT, PLACE(machine), 0, 0, NULL,
+                 "The state machine: a name such as kv, or the path of a .so file."},
+    [DURABILITY] = {"durability", KIND_LEVEL, PLACE(node.level), 0, 0, "fsync",
+                    "When a member counts a command as stored. fsync: flushed to its disk. os: written, but not "
+                    "flushed, so a node whose computer crashes must be replaced. memory: as os, and the leader "
+                    "replaces that node by itself. Fixed when the cluster is founded."},
+    [INSECURE] = {"insecure", KIND_SWITCH, PLACE(insecure), 0, 1, "false",
+                  "Allow addresses other than loopback without [tls]. Anybody who reaches them controls the cluster."},
     [ELECTION_TIMEOUT] = {"raft.election_timeout", KIND_DURATION, PLACE(node.election_timeout_ns), 10 * MS, 60000 * MS,
-                          "300ms"},
-    [HEARTBEAT] = {"raft.heartbeat", KIND_DURATION, PLACE(node.heartbeat_ns), MS, 30000 * MS, "60ms"},
-    [LEASE_READS] = {"raft.lease_reads", KIND_SWITCH, PLACE(node.lease_reads), 0, 1, "false"},
-    [COMMAND] = {"limits.command", KIND_BYTES, PLACE(node.command_bytes_max), KIB, BLOCK_BYTES_MAX, "1MiB"},
-    [BLOCK] = {"limits.block", KIND_BYTES, PLACE(node.block_bytes_max), 4 * KIB, BLOCK_BYTES_MAX, "2MiB"},
-    [GRPC_MESSAGE] = {"limits.grpc_message", KIND_BYTES, PLACE(grpc_message_bytes_max), 8 * KIB, 64 * MIB, "4MiB"},
-    [RING] = {"limits.ring", KIND_BYTES, PLACE(node.ring_bytes), 8 * MIB, TIB / 4, "64MiB"},
+                          "300ms", "A follower that hears no leader for at least this long begins an election."},
+    [HEARTBEAT] = {"raft.heartbeat", KIND_DURATION, PLACE(node.heartbeat_ns), MS, 30000 * MS, "60ms",
+                   "How often an idle leader sends to its followers. A fifth of the election timeout is usual."},
+    [LEASE_READS] = {"raft.lease_reads", KIND_SWITCH, PLACE(node.lease_reads), 0, 1, "false",
+                     "Let the leader answer queries without asking a majority, which relies on the speed of clocks. "
+                     "Must be the same on all nodes; change it while no node runs."},
+    [COMMAND] = {"limits.command", KIND_BYTES, PLACE(node.command_bytes_max), KIB, BLOCK_BYTES_MAX, "1MiB",
+                 "The largest command. Must fit into a block."},
+    [BLOCK] = {"limits.block", KIND_BYTES, PLACE(node.block_bytes_max), 4 * KIB, BLOCK_BYTES_MAX, "2MiB",
+               "The largest block of commands. Must be below grpc_message, and at most a quarter of the ring."},
+    [GRPC_MESSAGE] = {"limits.grpc_message", KIND_BYTES, PLACE(grpc_message_bytes_max), 8 * KIB, 64 * MIB, "4MiB",
+                      "The largest message that a client may send."},
+    [RING] = {"limits.ring", KIND_BYTES, PLACE(node.ring_bytes), 8 * MIB, TIB / 4, "64MiB",
+              "Memory for the newest blocks; a power of two. The smallest ring in the cluster counts."},
     [APPEND_INFLIGHT] = {"limits.append_inflight", KIND_BYTES, PLACE(node.append_inflight_bytes_max), 64 * KIB, TIB,
-                         "16MiB"},
-    [CONNECTIONS] = {"limits.connections", KIND_COUNT, PLACE(connections_max), 1, 1000000, "10000"},
-    [CLIENT_SHARE] = {"limits.client_share", KIND_COUNT, PLACE(client_share_percent), 1, 100, "25"},
-    [SESSIONS] = {"limits.sessions", KIND_COUNT, PLACE(node.sessions.sessions_max), 1, SESSIONS_MAX, "65536"},
+                         "16MiB", "How much the leader sends to a follower ahead of the follower's answers."},
+    [CONNECTIONS] = {"limits.connections", KIND_COUNT, PLACE(connections_max), 1, 1000000, "10000",
+                     "Connections of clients at a time; fewer if the process may not open so many files."},
+    [CLIENT_SHARE] =
+        {"limits.client_share", KIND_COUNT, PLACE(client_share_percent), 1, 100, "25",
+         "The percentage of the node that one client may use. Without [tls] and insecure, the default is 100."},
+    [SESSIONS] = {"limits.sessions", KIND_COUNT, PLACE(node.sessions.sessions_max), 1, SESSIONS_MAX, "65536",
+                  "Open sessions at a time. Fixed when the cluster is founded."},
     [SESSION_EXPIRY] = {"limits.session_expiry", KIND_DURATION, PLACE(node.sessions.expiry_ns), 100 * MS, 86400000 * MS,
-                        "60s"},
-    [EVENTS] = {"limits.events", KIND_BYTES, PLACE(node.events_bytes), 64 * KIB, TIB, "64MiB"},
-    [MAP] = {"storage.map", KIND_BYTES, PLACE(node.map_bytes), TIB / 64, 64 * TIB, "1TiB"},
-    [JOURNAL] = {"storage.journal", KIND_BYTES, PLACE(node.journal_bytes), 32 * MIB, TIB, "256MiB"},
-    [JOURNAL_DIR] = {"storage.journal_dir", KIND_TEXT, PLACE(node.journal_directory), 0, 0, ""},
+                        "60s", "A session ends after this long without use. Fixed when the cluster is founded."},
+    [EVENTS] = {"limits.events", KIND_BYTES, PLACE(node.events_bytes), 64 * KIB, TIB, "64MiB",
+                "Memory for the newest events and commands, which watchers read; a power of two."},
+    [MAP] = {"storage.map", KIND_BYTES, PLACE(node.map_bytes), TIB / 64, 64 * TIB, "1TiB",
+             "Address space for the log. This reserves neither memory nor disk space."},
+    [JOURNAL] = {"storage.journal", KIND_BYTES, PLACE(node.journal_bytes), 32 * MIB, TIB, "256MiB",
+                 "The size of the journal's file; at least four times limits.ring."},
+    [JOURNAL_DIR] =
+        {"storage.journal_dir", KIND_TEXT, PLACE(node.journal_directory), 0, 0, "",
+         "Keep the journal here instead of in the data directory. Each node makes a folder with its own name."},
     [SNAPSHOT_AFTER] = {"storage.snapshot_after", KIND_BYTES, PLACE(node.snapshot_after_bytes), 4 * KIB, 64 * TIB,
-                        "64MiB"},
+                        "64MiB",
+                        "Take a snapshot after so many bytes of blocks, or after four times the last snapshot's size "
+                        "if that is more."},
     [SNAPSHOT_AGE] = {"storage.snapshot_age", KIND_DURATION, PLACE(node.snapshot_age_ns), 1000 * MS,
-                      UINT64_C(365) * 86400000 * MS, "24h"},
-    [FORMAT] = {"storage.format_level", KIND_COUNT, PLACE(node.format_level), FORMAT_LEVEL_MIN, FORMAT_LEVEL, "2"},
-    [SHARED_MEMORY] = {"transport.shared_memory", KIND_AUTO, PLACE(shared_memory), 0, 1, "auto"},
-    [SPIN] = {"transport.spin", KIND_DURATION, PLACE(spin_ns), 0, MS, "0us"},
-    [PATIENCE] = {"runner.patience", KIND_DURATION, PLACE(node.patience_ns), 1000 * MS, 86400000 * MS, "30s"},
-    [MEMORY] = {"runner.memory", KIND_BYTES, PLACE(node.memory_bytes), 16 * MIB, 64 * TIB, "64TiB"},
-    [ON_FAULT] = {"runner.on_fault", KIND_ON_FAULT, PLACE(node.stops_on_fault), 0, 1, "skip"},
-    [TLS_CA] = {"tls.ca", KIND_TEXT, PLACE(tls.ca), 0, 0, "tls/ca.pem"},
-    [TLS_CERTIFICATE] = {"tls.certificate", KIND_TEXT, PLACE(tls.certificate), 0, 0, "tls/{node}.pem"},
-    [TLS_KEY] = {"tls.key", KIND_TEXT, PLACE(tls.key), 0, 0, "tls/{node}.key"},
-    [TLS_PEERS] = {"tls.peers", KIND_TLS_MODE, PLACE(tls.peers), 0, 0, "require"},
-    [TLS_CLIENTS] = {"tls.clients", KIND_TLS_MODE, PLACE(tls.clients), 0, 0, "require"},
-    [DATA] = {"data", KIND_TEXT, PLACE(node.data_directory), 0, 0, NULL},
-    [LISTEN_CLIENT] = {"listen_client", KIND_ADDRESS, PLACE(listen_client), 0, 0, NULL},
-    [LISTEN_PEER] = {"listen_peer", KIND_ADDRESS, PLACE(listen_peer), 0, 0, NULL},
-    [LISTEN_MONITOR] = {"listen_monitor", KIND_ADDRESS, PLACE(listen_monitor), 0, 0, NULL},
+                      UINT64_C(365) * 86400000 * MS, "24h",
+                      "When the last snapshot is this old, the next block causes a new snapshot."},
+    [FORMAT] = {"storage.format_level", KIND_COUNT, PLACE(node.format_level), FORMAT_LEVEL_MIN, FORMAT_LEVEL, "2",
+                "The formats that a new cluster writes. A lower level lets older builds take part."},
+    [SHARED_MEMORY] = {"transport.shared_memory", KIND_AUTO, PLACE(shared_memory), 0, 1, "auto",
+                       "Let members of the same computer and user replicate through shared memory instead of TCP."},
+    [SPIN] = {"transport.spin", KIND_DURATION, PLACE(spin_ns), 0, MS, "0us",
+              "How long a node polls the shared memory before it sleeps. Polling costs a processor."},
+    [PATIENCE] = {"runner.patience", KIND_DURATION, PLACE(node.patience_ns), 1000 * MS, 86400000 * MS, "30s",
+                  "End the machine's process after this long in one call. Choose more than the slowest command needs."},
+    [MEMORY] = {"runner.memory", KIND_BYTES, PLACE(node.memory_bytes), 16 * MIB, 64 * TIB, "64TiB",
+                "Beyond this much memory, malloc() fails in the machine."},
+    [ON_FAULT] =
+        {"runner.on_fault", KIND_ON_FAULT, PLACE(node.stops_on_fault), 0, 1, "skip",
+         "Whether this node, as the leader, skips a command that breaks the machine, or leaves that to the operator."},
+    [TLS_CA] = {"tls.ca", KIND_TEXT, PLACE(tls.ca), 0, 0, "tls/ca.pem",
+                "The file with the trusted CAs. The table [tls] turns TLS on, even if the table is empty."},
+    [TLS_CERTIFICATE] = {"tls.certificate", KIND_TEXT, PLACE(tls.certificate), 0, 0, "tls/{node}.pem",
+                         "The file with this node's certificate. {node} stands for the node's name."},
+    [TLS_KEY] = {"tls.key", KIND_TEXT, PLACE(tls.key), 0, 0, "tls/{node}.key",
+                 "The file with the certificate's private key."},
+    [TLS_PEERS] = {"tls.peers", KIND_TLS_MODE, PLACE(tls.peers), 0, 0, "require",
+                   "TLS between members. accept and prefer also allow plain text, while TLS is being turned on."},
+    [TLS_CLIENTS] = {"tls.clients", KIND_TLS_MODE, PLACE(tls.clients), 0, 0, "require",
+                     "TLS for clients. accept and prefer also allow plain text, while TLS is being turned on."},
+    [DATA] = {"data", KIND_TEXT, PLACE(node.data_directory), 0, 0, NULL,
+              "The node's data directory. The default is $STATE_DIRECTORY, which the systemd unit sets."},
+    [LISTEN_CLIENT] = {"listen_client", KIND_ADDRESS, PLACE(listen_client), 0, 0, NULL,
+                       "The address to bind for clients, such as 0.0.0.0:7401. The default is the value of client."},
+    [LISTEN_PEER] = {"listen_peer", KIND_ADDRESS, PLACE(listen_peer), 0, 0, NULL,
+                     "The address to bind for members. The default is the value of peer."},
+    [LISTEN_MONITOR] = {"listen_monitor", KIND_ADDRESS, PLACE(listen_monitor), 0, 0, NULL,
+                        "A further port, without TLS, that serves only the page, the metrics and the probes."},
 };
 static_assert(RAFT_MEMBERS_MAX == 16, "said so in a message");
+static_assert((int)SETTINGS <= SERVER_SETTINGS_MAX, "each setting has an origin");
 
 enum { PROPOSALS_MAX = 65536, QUERIES_MAX = 16384 };
 
@@ -209,9 +265,9 @@ static struct number_text number_write(enum kind kind, uint64_t value)
     static const struct {
         const char *name;
         uint64_t factor;
-    } durations[] = {{"s", 1000 * MS}, {"ms", MS}, {"us", 1000}, {"ns", 1}};
+    } durations[] = {{"h", 3600000 * MS}, {"s", 1000 * MS}, {"ms", MS}, {"us", 1000}, {"ns", 1}};
     struct number_text ret;
-    size_t i = 0;
+    size_t i = value == 0; /* 0s, not 0h */
     if (kind == KIND_COUNT) {
         (void)snprintf(ret.text, sizeof ret.text, "%llu", (unsigned long long)value);
     } else if (kind == KIND_BYTES) {
@@ -275,23 +331,16 @@ static int number_store(struct reader *reader, const struct source *source, cons
 
 static int level_store(struct reader *reader, const struct source *source, const char *text, enum durability_level *to)
 {
-    if (strcmp(text, "fsync") == 0)
-        *to = DURABILITY_LEVEL_FSYNC;
-    else if (strcmp(text, "os") == 0)
-        *to = DURABILITY_LEVEL_OS;
-    else if (strcmp(text, "memory") == 0)
-        *to = DURABILITY_LEVEL_MEMORY;
-    else
-        return complain(reader, source, "durability is \"%s\"; write \"fsync\", \"os\" or \"memory\"", text);
-    return 0;
+    for (*to = DURABILITY_LEVEL_FSYNC; *to <= DURABILITY_LEVEL_MEMORY; (*to)++)
+        if (strcmp(text, choices[KIND_LEVEL][*to]) == 0) return 0;
+    return complain(reader, source, "durability is \"%s\"; write \"fsync\", \"os\" or \"memory\"", text);
 }
 
 static int tls_mode_store(struct reader *reader, const struct source *source, const char *key, const char *text,
                           enum tls_mode *to)
 {
-    static const char *const words[] = {[TLS_ACCEPT] = "accept", [TLS_PREFER] = "prefer", [TLS_REQUIRE] = "require"};
     for (*to = TLS_ACCEPT; *to <= TLS_REQUIRE; (*to)++)
-        if (strcmp(text, words[*to]) == 0) return 0;
+        if (strcmp(text, choices[KIND_TLS_MODE][*to]) == 0) return 0;
     return complain(reader, source, "%s is \"%s\"; write \"accept\", \"prefer\" or \"require\"", key, text);
 }
 
@@ -304,8 +353,9 @@ static int switch_store(struct reader *reader, const struct source *source, cons
 
 /* A choice between two words. */
 static int choice_store(struct reader *reader, const struct source *source, const char *key, const char *text,
-                        const char *yes, const char *no, bool *to)
+                        enum kind kind, bool *to)
 {
+    const char *yes = choices[kind][true], *no = choices[kind][false];
     *to = strcmp(text, yes) == 0;
     if (*to || strcmp(text, no) == 0) return 0;
     return complain(reader, source, "%s is \"%s\"; write \"%s\" or \"%s\"", key, text, yes, no);
@@ -331,8 +381,8 @@ static int setting_apply(struct reader *reader, unsigned number, const char *tex
         rc = text_store(reader, &source, setting->key, text, to, setting->room);
         break;
     case KIND_LEVEL: rc = level_store(reader, &source, text, to); break;
-    case KIND_AUTO: rc = choice_store(reader, &source, setting->key, text, "auto", "off", to); break;
-    case KIND_ON_FAULT: rc = choice_store(reader, &source, setting->key, text, "stop", "skip", to); break;
+    case KIND_AUTO:
+    case KIND_ON_FAULT: rc = choice_store(reader, &source, setting->key, text, setting->kind, to); break;
     case KIND_TLS_MODE: rc = tls_mode_store(reader, &source, setting->key, text, to); break;
     case KIND_SWITCH: rc = switch_store(reader, &source, setting->key, text, to); break;
     default: rc = number_store(reader, &source, setting, text, to); break;
@@ -750,6 +800,103 @@ static int tls_options_finish(struct reader *reader)
     return rc;
 }
 
+/* --- the settings, for people --- */
+
+static struct server_origin origin_of(const struct source *source)
+{
+    struct server_origin ret = {"default"};
+    switch (source->origin) {
+    case ORIGIN_USUAL: break;
+    case ORIGIN_FILE: (void)snprintf(ret.text, sizeof ret.text, "line %u", source->place.line); break;
+    case ORIGIN_ENVIRONMENT: environment_name(source->key, ret.text); break;
+    case ORIGIN_FLAG: (void)snprintf(ret.text, sizeof ret.text, "flag"); break;
+    }
+    return ret;
+}
+
+static void origins_keep(const struct reader *reader)
+{
+    struct server_origins *origins = &reader->options->origins;
+    for (unsigned i = 0; i < SETTINGS; i++) origins->settings[i] = origin_of(&reader->sources[i]);
+    for (unsigned i = 0; i < reader->options->node.member_count; i++) {
+        origins->client[i] = origin_of(&reader->client[i]);
+        origins->peer[i] = origin_of(&reader->peer[i]);
+    }
+}
+
+static bool setting_is_text(const struct setting *setting)
+{
+    return setting->kind == KIND_TEXT || setting->kind == KIND_NAME || setting->kind == KIND_ADDRESS;
+}
+
+static bool setting_is_number(const struct setting *setting)
+{
+    return setting->kind == KIND_BYTES || setting->kind == KIND_DURATION || setting->kind == KIND_COUNT;
+}
+
+/* The result may be in `room`. */
+static const char *setting_value(const struct setting *setting, const struct server_options *options,
+                                 struct number_text *room)
+{
+    const void *at = (const uint8_t *)options + setting->offset;
+    if (setting_is_text(setting)) return at;
+    if (setting->room == sizeof(bool)) return choices[setting->kind][*(const bool *)at];
+    uint64_t number = setting->room == sizeof(uint32_t) ? *(const uint32_t *)at : *(const uint64_t *)at;
+    if (!setting_is_number(setting)) return choices[setting->kind][number];
+    *room = number_write(setting->kind, number);
+    return room->text;
+}
+
+void server_values_visit(const struct server_options *options, const struct access *access, server_value_visitor *visit,
+                         void *context)
+{
+    char key[128];
+    for (unsigned i = 0; i < SETTINGS; i++) {
+        struct number_text room;
+        if (i >= TLS_CA && i <= TLS_CLIENTS && !options->tls.on) continue;
+        visit(context, settings[i].key, setting_value(&settings[i], options, &room), options->origins.settings[i].text);
+    }
+    for (unsigned i = 0; i < options->node.member_count; i++) {
+        const struct node_member_options *member = &options->node.members[i];
+        (void)snprintf(key, sizeof key, "node.%s.client", member->name);
+        visit(context, key, member->client, options->origins.client[i].text);
+        (void)snprintf(key, sizeof key, "node.%s.peer", member->name);
+        visit(context, key, member->peer, options->origins.peer[i].text);
+    }
+    for (size_t i = 0; access != NULL && i < access->count; i++) {
+        char rights[64] = "";
+        for (unsigned right = 1; right <= RIGHTS_ALL; right *= 2)
+            if ((access->rows[i].rights & right) != 0)
+                text_append(rights, sizeof rights, "%s%s", rights[0] != 0 ? "," : "", access_right_name(right));
+        (void)snprintf(key, sizeof key, "access.%s", access->rows[i].name);
+        visit(context, key, rights, "file");
+    }
+}
+
+void server_value_print(void *buffer, const char *key, const char *value, const char *origin)
+{
+    (void)buffer_print(buffer, "%-23s  %-21s  %s\n", key, value[0] != 0 ? value : "-", origin);
+}
+
+bool server_setting_describe(unsigned number, struct server_setting *ret)
+{
+    if (number >= SETTINGS) return false;
+    const struct setting *setting = &settings[number];
+    const char *quote = setting->kind == KIND_COUNT || setting->kind == KIND_SWITCH ? "" : "\"";
+    *ret =
+        (struct server_setting){.key = setting->key, .text = setting->text, .is_of_node = number >= SETTINGS_IN_FILE};
+    if (setting->usual != NULL && setting->usual[0] != 0)
+        text_append(ret->usual, sizeof ret->usual, "%s%s%s", quote, setting->usual, quote);
+    if (setting_is_number(setting))
+        text_append(ret->range, sizeof ret->range, "%s to %s", number_write(setting->kind, setting->min).text,
+                    number_write(setting->kind, setting->max).text);
+    for (unsigned i = 0; i < CHOICES_MAX; i++)
+        if (choices[setting->kind][i] != NULL)
+            text_append(ret->range, sizeof ret->range, "%s%s", ret->range[0] != 0 ? ", " : "",
+                        choices[setting->kind][i]);
+    return true;
+}
+
 /* --- the whole configuration --- */
 
 static int required_check(struct reader *reader)
@@ -806,6 +953,7 @@ int server_options_read(const char *path, const char *node_name, const struct se
     /* Such a node has only local clients, which all have the same address. */
     if (!options->tls.on && !options->insecure && reader->sources[CLIENT_SHARE].origin == ORIGIN_USUAL)
         options->client_share_percent = 100;
+    origins_keep(reader);
     why[0] = 0;
     *ret = *options;
 out:

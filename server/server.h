@@ -20,6 +20,17 @@ struct server_tls_options {
     enum tls_mode peers, clients;
 };
 
+enum { SERVER_SETTINGS_MAX = 48 };
+
+/* Where a value comes from: "default", "line 7", the name of a variable, or "flag". */
+struct server_origin {
+    char text[64];
+};
+
+struct server_origins {
+    struct server_origin settings[SERVER_SETTINGS_MAX], client[RAFT_MEMBERS_MAX], peer[RAFT_MEMBERS_MAX];
+};
+
 struct server_options {
     struct node_options node; /* without plugin, disk and kv: server_run() fills them in */
     char machine[4096];       /* a name, or a path relative to base_directory */
@@ -37,6 +48,7 @@ struct server_options {
     bool shared_memory; /* peers on this host may read this node's ring; off where a test injects faults */
     uint64_t spin_ns;   /* how long to poll the shared memory before sleeping; 0 = do not poll */
     char faults[4096];  /* for tests, from LOCKSTEP_FAULTS: rules of the fault filter, or @FILE; "" = no filter */
+    struct server_origins origins;
 };
 
 /* A setting that overrides the environment and the file: `--limits.ring 32MiB` is {"limits.ring", "32MiB"}. Keys are
@@ -57,6 +69,24 @@ enum { SERVER_WHY_BYTES_MAX = 1024 };
  * starts. */
 int server_options_read(const char *path, const char *node_name, const struct server_override *overrides,
                         size_t override_count, struct server_options *ret, char why[SERVER_WHY_BYTES_MAX]);
+
+/* Visit every value that is in force; "" = not set. Paths are resolved. access  NULL = leave out [access] */
+struct access;
+typedef void server_value_visitor(void *context, const char *key, const char *value, const char *origin);
+void server_values_visit(const struct server_options *options, const struct access *access, server_value_visitor *visit,
+                         void *context);
+/* A visitor that adds a line of a table to a struct buffer. */
+server_value_visitor server_value_print;
+
+/* A setting as the manual describes it. */
+struct server_setting {
+    const char *key, *text;
+    bool is_of_node; /* the key stands in [node.NAME] */
+    char usual[32];  /* the default as written in the file; "" = none */
+    char range[80];  /* "" = any text */
+};
+/* number  from 0 on. ret  false: there are no more settings */
+bool server_setting_describe(unsigned number, struct server_setting *ret);
 
 /* The options for beginning a new epoch (epoch.h) with this node. ret  points into *options */
 void server_epoch_options(const struct server_options *options, uint64_t cluster_id, uint64_t random_id,

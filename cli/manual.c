@@ -1,0 +1,194 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* manual.c - `lockstep help --man`: the manual pages, made from the tables of commands, problems and settings. The
+ * pages have no date, so that every build gives the same bytes. */
+#include <stdio.h>
+#include <string.h>
+
+#include "cli/help.h"
+#include "cli/prose.h"
+#include "server/node/problems.h"
+#include "server/server.h"
+
+/* --- roff --- */
+
+/* Dashes and quotes are escaped, or a formatter may print other characters, which no shell understands. */
+static void roff_lines(const char *text, size_t bytes)
+{
+    for (size_t i = 0; i < bytes; i++) {
+        if (text[i] == '.' && (i == 0 || text[i - 1] == '\n')) printf("\\&");
+        switch (text[i]) {
+        case '\\': printf("\\e"); break;
+        case '-': printf("\\-"); break;
+        case '\'': printf("\\(aq"); break;
+        case '"': printf("\\(dq"); break;
+        case '`': printf("\\(ga"); break;
+        default: putchar(text[i]);
+        }
+    }
+    putchar('\n');
+}
+
+/* Print markup as it is, and then a text up to the end of the line. */
+static void roff_put(const char *markup, const char *text)
+{
+    fputs(markup, stdout);
+    roff_lines(text, strlen(text));
+}
+
+static void roff_paragraphs(const char *text)
+{
+    for (struct paragraph paragraph; prose_next(&text, &paragraph);) {
+        printf(".PP\n%s", paragraph.is_example ? ".EX\n" : "");
+        roff_lines(paragraph.text, paragraph.bytes);
+        if (paragraph.is_example) puts(".EE");
+    }
+}
+
+static void roff_section(const char *title, const char *text)
+{
+    roff_put(".SH ", title);
+    roff_paragraphs(text);
+}
+
+/* value  NULL = none */
+static void roff_item(const char *name, const char *value, const char *text)
+{
+    char tag[256];
+    snprintf(tag, sizeof tag, "%s%s%s", name, value != NULL ? " " : "", value != NULL ? value : "");
+    roff_put(".TP\n.B ", tag);
+    roff_put("", text);
+}
+
+static void roff_begin(const char *title, const char *summary)
+{
+    printf(".TH %s \"\" \"lockstep " LOCKSTEP_VERSION "\"\n.nh\n.ad l\n", title);
+    roff_put(".SH NAME\n", summary);
+}
+
+/* --- lockstep(1) --- */
+
+static void manual_flags(const struct cli_flag *flags)
+{
+    for (; flags != NULL && flags->name != NULL; flags++) {
+        char name[64];
+        snprintf(name, sizeof name, "--%s", flags->name);
+        roff_item(name, flags->value, flags->text);
+    }
+}
+
+static void manual_command(const struct command *command)
+{
+    char usage[128];
+    snprintf(usage, sizeof usage, "lockstep %s %s", command->name, command->words);
+    roff_put(".SS ", usage);
+    roff_put("", command->text);
+    manual_flags(command->flags);
+    if (command->overrides)
+        roff_item("--TABLE.KEY", "VALUE", "a setting that overrides the file; see lockstep.toml(5)");
+    if (command->timeout != NULL) {
+        roff_item("--timeout", "TIME", "the default is");
+        roff_put("", command->timeout);
+    }
+    roff_paragraphs(command->details);
+}
+
+static void manual_exit_codes(void)
+{
+    static const char *const meanings[] = {
+        [EXIT_OK] = "Success.",
+        [EXIT_FAILED] = "Any failure that has no other code.",
+        [EXIT_USAGE] = "The command line or the configuration is wrong. Nothing was created.",
+        [EXIT_NOT_READY] = "A node answers, but has no leader, starts, stops or is full.",
+        [EXIT_UNREACHABLE] = "No endpoint could be reached.",
+        [EXIT_REFUSED] = "Refused by the machine, for lack of a right, or because of the cluster's state.",
+        [EXIT_UNKNOWN] = "The outcome is unknown: the command may have been applied or not.",
+        [EXIT_DIVERGED] = "Damaged data, or nodes with different states.",
+    };
+    roff_section("EXIT STATUS", NULL);
+    for (size_t code = 0; code < sizeof meanings / sizeof meanings[0]; code++) {
+        printf(".TP\n.B %zu\n", code);
+        roff_put("", meanings[code]);
+    }
+}
+
+static void manual_problems(void)
+{
+    roff_section("PROBLEMS", "'lockstep status', the page and the metrics name problems by these codes.");
+    for (const struct problem_kind *kind = problem_kinds; kind < problem_kinds + PROBLEM_CODES; kind++) {
+        printf(".SS %s (%s)\n", kind->code, problem_level_names[kind->level]);
+        roff_put("", kind->meaning);
+        roff_put(".PP\n.I What happens by itself:\n", kind->by_itself);
+        roff_put(".PP\n.I What to do:\n", kind->to_do);
+    }
+}
+
+void manual_print_program(void)
+{
+    roff_begin("LOCKSTEP 1", "lockstep - run and operate a replicated state machine");
+    roff_section("SYNOPSIS", "lockstep COMMAND [FLAGS] [WORDS]");
+    roff_section("DESCRIPTION",
+                 "lockstep keeps a deterministic state machine running, in step, on 3 or 5 nodes. The same program is "
+                 "the server, the client and the operator's tool. 'lockstep local' starts a cluster on this computer.\n"
+                 "An error has two lines on standard error: what went wrong, and what to do.");
+    roff_section("OPTIONS", "Flags stand behind the command; -- ends them. Every command takes --help and --output. "
+                            "The commands that talk to a cluster take all of these:");
+    manual_flags(help_flags(&(struct command){.talks = true}));
+    roff_section("COMMANDS", NULL);
+    for (int i = 0; cli_commands[i] != NULL; i++) manual_command(cli_commands[i]);
+    manual_exit_codes();
+    manual_problems();
+    roff_section("SEE ALSO", "lockstep.toml(5)");
+}
+
+/* --- lockstep.toml(5) --- */
+
+/* Print the heading of the setting's table, if the previous setting is in another table. */
+static void manual_table(const struct server_setting *setting, const struct server_setting *previous)
+{
+    size_t bytes = strcspn(setting->key, ".");
+    if (setting->key[bytes] == '.' && strncmp(setting->key, previous->key, bytes + 1) != 0)
+        printf(".SS [%.*s]\n", (int)bytes, setting->key);
+    if (!setting->is_of_node || previous->is_of_node) return;
+    roff_put(".SS [node.NAME]\n", "One table for each of 1 to 16 nodes.");
+    roff_item("client", NULL, "HOST:PORT at which clients reach the node.");
+    roff_item("peer", NULL, "HOST:PORT at which the other members reach the node.");
+}
+
+static void manual_settings(void)
+{
+    struct server_setting setting, previous = {.key = ""};
+    for (unsigned i = 0; server_setting_describe(i, &setting); i++, previous = setting) {
+        const char *dot = strchr(setting.key, '.');
+        char usual[sizeof setting.usual + 2];
+        snprintf(usual, sizeof usual, "= %s", setting.usual);
+        manual_table(&setting, &previous);
+        roff_item(dot != NULL ? dot + 1 : setting.key, setting.usual[0] != 0 ? usual : NULL, setting.text);
+        if (setting.range[0] != 0) roff_put(".br\nValues: ", setting.range);
+    }
+    puts(".SS [access]");
+    roff_item(
+        "NAME", "= [\"monitor\", \"read\", \"write\", \"operate\", \"recover\"]",
+        "The rights of the client whose certificate has this name. No right includes another right. Needs [tls].");
+}
+
+void manual_print_file(void)
+{
+    roff_begin("LOCKSTEP.TOML 5", "lockstep.toml - the configuration of a lockstep cluster");
+    roff_section("DESCRIPTION",
+                 "All nodes of a cluster use the same file, written in TOML; each is started with its own --node NAME. "
+                 "Paths are relative to the file. Sizes and durations are strings with a unit: B, KiB, MiB, GiB, TiB; "
+                 "ns, us, ms, s, m, h, d.\n"
+                 "A flag such as --limits.ring 32MiB overrides the variable LOCKSTEP_LIMITS_RING, which overrides the "
+                 "file. A running node reads certificates and [access] again; other changes need a restart.\n"
+                 "'lockstep config check' tries a file, and 'lockstep config show' prints each value with its origin.");
+    roff_section("SETTINGS", "A key is shown with its default. These keys stand before the first table:");
+    manual_settings();
+    roff_section("EXAMPLE", "  cluster = \"demo\"\n"
+                            "  machine = \"kv\"\n"
+                            "\n"
+                            "  [node.n1]\n"
+                            "  client = \"127.0.0.1:7401\"\n"
+                            "  peer = \"127.0.0.1:7501\"\n"
+                            "  data = \"n1\"\n");
+    roff_section("SEE ALSO", "lockstep(1)");
+}

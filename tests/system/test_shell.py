@@ -1,0 +1,123 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a person meets in a terminal: the manual pages, the Tab key in three real shells, and tables in 80 columns."""
+import json
+import os
+import pathlib
+import pty
+import re
+import select
+import socket
+import subprocess
+
+from harness import process, settings
+from harness.case import Case, main
+from harness.waiting import until
+
+SCRIPTS = pathlib.Path(__file__).resolve().parents[2] / "cli" / "completion"
+
+
+class Terminal(Case):
+    def output(self, *command, stdin="", **environment):
+        code, out, err = process.run(command, settings.patience(60), environment, self.directory, stdin=stdin.encode())
+        self.assertEqual((code, err), (0, ""), command)
+        return out
+
+    def lockstep(self, *words, **options):
+        return self.output(settings.PROGRAM, *words, **options)
+
+
+class Manual(Terminal):
+    def page(self, name):
+        return self.output("man", "--warnings=w", "-l", "-", stdin=self.lockstep("help", "--man", name), MANWIDTH="80",
+                           LC_ALL="C.UTF-8")
+
+    def test_the_program_s_page_has_every_command_flag_and_problem(self):
+        page = " ".join(self.page("lockstep").split())
+        for command in json.loads(self.lockstep("help", "-o", "json")):
+            self.assertIn(" ".join("lockstep {name} {words} {text}".format(**command).split()), page)
+            for flag in command["flags"]:
+                self.assertIn(f"--{flag['name']} ", page)
+        self.assertIn("6 The outcome is unknown", page)
+        self.assertIn("disk_full (bad)", page)
+
+    def test_the_file_s_page_has_defaults_ranges_and_an_example_that_works(self):
+        page = self.page("lockstep.toml")
+        self.assertRegex(page, r'(?s)\[limits\].*ring = "64MiB".*Values: 8MiB to 256GiB.*\[storage\]')
+        pathlib.Path(self.directory, "lockstep.toml").write_text(re.search(r"(?s)EXAMPLE(.*)SEE ALSO", page)[1])
+        for key in json.loads(self.lockstep("config", "show", "-o", "json"))["settings"]:
+            self.assertRegex(page, rf"\n {{7}}{key.split('.')[-1]}\b")
+
+
+class Completion(Terminal):
+    def offers(self, line):
+        return self.lockstep("complete", "--", *line.split(" ")).split()
+
+    def test_each_kind_of_word_is_offered(self):
+        to = self.cluster(nodes=1).start().settled().client_endpoint
+        for line, wanted in [("me", "member"), ("member re", "remove replace"), ("help log ", "inspect verify"),
+                             ("status --t", "--to --timeout"), ("status -o ", "json table"), ("serve --limits.r", "--limits.ring"),
+                             ("serve --node ", "n1"), ("serve --config ", ""), ("log inspect ", ""), ("no such thing ", ""),
+                             ("member remove --to 127.0.0.1:1 ", ""), ("serve --config absent --node ", "")]:
+            self.assertEqual(self.offers(line), wanted.split(), line)
+        until(lambda: self.offers(f"member remove --to={to} ") == ["n1"], settings.patience(30), "the member's name")
+        self.assertEqual(json.loads(self.lockstep("complete", "-o", "json", "me")), ["member"])
+
+    def test_neither_a_silent_node_nor_a_blocking_file_makes_it_hang(self):
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            self.assertEqual(self.offers(f"member remove --to 127.0.0.1:{silent.getsockname()[1]} "), [])
+        os.mkfifo(f"{self.directory}/lockstep.toml")
+        self.assertEqual(self.offers("serve --node "), [])
+
+    def type_into(self, shell, setup):
+        """Type a line with tabs, then let the shell echo the completed line."""
+        ours, theirs = pty.openpty()
+        self.addCleanup(os.close, ours)
+        environment = {"HOME": self.directory, "TERM": "xterm", "PATH": f"{pathlib.Path(settings.PROGRAM).parent}:/usr/bin:/bin"}
+        child = subprocess.Popen(process.dies_with_us(["setsid", "--ctty", *shell]), stdin=theirs, stdout=theirs, stderr=theirs,
+                                 cwd=self.directory, env=environment)
+        self.addCleanup(process.end, child)
+        os.close(theirs)
+        screen = bytearray()
+
+        def shows(text):
+            while select.select([ours], [], [], 0)[0]:
+                screen.extend(os.read(ours, 4096))
+            return text in screen
+        os.write(ours, f"{setup}\rlockstep mem\tprom\t--to a:1 --time\t1s --ca some\t\x01printf %s, \r".encode())
+        until(lambda: shows(b"lockstep,member,promote,--to,a:1,--timeout,1s,--ca,some.pem,"), settings.patience(30),
+              lambda: f"{shell}: {screen}")
+
+    def test_the_tab_key_completes_commands_flags_and_files(self):
+        home = pathlib.Path(self.directory)
+        (home / "some.pem").touch()
+        (home / "_lockstep").symlink_to(SCRIPTS / "lockstep.zsh")
+        (home / ".local/share/fish/generated_completions").mkdir(parents=True)  # or fish reads all manual pages
+        self.type_into(["bash", "--norc"], f". '{SCRIPTS}/lockstep.bash'")
+        self.type_into(["zsh", "-f"], "bindkey -e; fpath=(~ $fpath); autoload compinit; compinit -u -D")
+        self.type_into(["fish"], f"source '{SCRIPTS}/lockstep.fish'")
+
+
+class Tables(Terminal):
+    def fits(self, *words):
+        lines = self.lockstep(*words).splitlines()
+        self.assertGreater(len(lines), 1, words)
+        self.assertEqual([line for line in lines if len(line) > 80], [], words)
+
+    def test_every_table_fits_into_80_columns(self):
+        cluster = self.cluster(nodes=1, sections={"storage": {"snapshot_after": "4KiB"}}).start()
+        node = cluster.settled()
+        to = ("--to", node.client_endpoint)
+        self.lockstep("propose", "-", *to, stdin="incr a 1\n" * 500)
+        until(lambda: node.status_now().snapshot_index > 0, settings.patience(30), "a snapshot")
+        self.fits("machine", "versions", *to)
+        self.fits("config", "show", "--machine", "kv")
+        self.fits("bench", "--warmup", "0s", "--duration", "100ms", "--inflight", "1", *to)
+        node.kill()
+        for line in ("log inspect n1 --from 1 --frames", "snapshot list n1", "backup create n1 --to copy", "cert ca",
+                     "cert node n1", "cert client ops", "cert show tls/n1.pem"):
+            self.fits(*line.split())
+        self.assertRegex(self.lockstep("log", "inspect", "n1", "--from", "1", "--wide"), r"Z  (data.mdb|journal)@\d+\n")
+
+
+if __name__ == "__main__":
+    main()
