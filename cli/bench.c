@@ -7,7 +7,6 @@
  * command is the time from its send to its answer; in a stream, the time of its message. Only answers after the
  * warm-up count. */
 #include <errno.h>
-#include <fcntl.h>
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
@@ -22,6 +21,7 @@
 #include "cli/cli.h"
 #include "cli/local_cluster.h"
 #include "cli/output.h"
+#include "server/folders.h"
 #include "storage/disk.h"
 
 enum {
@@ -90,39 +90,11 @@ struct report {
 
 /* --- the disk --- */
 
-static int compare_u64(const void *a, const void *b)
-{
-    uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
-    return (x > y) - (x < y);
-}
-
-/* The median time of an fdatasync after writing a 4 KiB page to a file that was filled with zeros before, like a
- * journal. */
+/* The median time of a flush; 0 = unknown. */
 static uint64_t measure_flush(const char *directory)
 {
-    enum { PAGE = 4096 };
-    static uint8_t page[PAGE];
     uint64_t took_ns[BENCH_FLUSHES];
-    char path[4200];
-    snprintf(path, sizeof path, "%s/flush", directory);
-    int fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-    if (fd < 0) return 0;
-    uint64_t median_ns = 0;
-    for (int i = 0; i < BENCH_FLUSHES; i++)
-        if (pwrite(fd, page, PAGE, (off_t)i * PAGE) != PAGE) goto done;
-    if (fsync(fd) != 0) goto done;
-    memset(page, 0xa5, sizeof page);
-    for (int i = 0; i < BENCH_FLUSHES; i++) {
-        uint64_t begin_ns = cli_now_ns();
-        if (pwrite(fd, page, PAGE, (off_t)i * PAGE) != PAGE || fdatasync(fd) != 0) goto done;
-        took_ns[i] = cli_now_ns() - begin_ns;
-    }
-    qsort(took_ns, BENCH_FLUSHES, sizeof took_ns[0], compare_u64);
-    median_ns = took_ns[BENCH_FLUSHES / 2];
-done:
-    close(fd);
-    unlink(path);
-    return median_ns;
+    return folder_time_flushes(directory, took_ns, BENCH_FLUSHES) == 0 ? took_ns[BENCH_FLUSHES / 2] : 0;
 }
 
 static uint64_t own_cpu_ns(void)

@@ -103,6 +103,8 @@ struct command {
     X(command_cert_client)                                                                                             \
     X(command_cert_show)                                                                                               \
     X(command_serve)                                                                                                   \
+    X(command_config_check)                                                                                            \
+    X(command_config_show)                                                                                             \
     X(command_log_inspect)                                                                                             \
     X(command_log_verify)                                                                                              \
     X(command_snapshot_list)                                                                                           \

@@ -1,40 +1,38 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* serve.c - `lockstep serve`: runs a node in the foreground until SIGTERM. */
+#include "cli/serve.h"
+
 #include <stdio.h>
-#include <string.h>
 
-#include "cli/cli.h"
-#include "server/server.h"
-
-enum { CONFIG, NODE, BOOTSTRAP, CLUSTER, MACHINE, ACCEPT_MACHINE, DURABILITY };
+enum { BOOTSTRAP = SERVE_FLAG_COUNT, ACCEPT_MACHINE };
 static const struct cli_flag flags[] = {
-    [CONFIG] = {"config", "FILE", "the cluster's file, the same on every node; lockstep.toml if not given"},
-    [NODE] = {"node", "NAME", "which [node.NAME] of the file this is; else LOCKSTEP_NODE"},
+    SERVE_FLAGS,
     [BOOTSTRAP] = {"bootstrap", NULL, "the cluster is new, and this node may found it; for its first start alone"},
-    [CLUSTER] = {"cluster", "NAME", "as in the file"},
-    [MACHINE] = {"machine", "NAME|FILE.so", "as in the file"},
     [ACCEPT_MACHINE] = {"accept-machine", "SHA256",
                         "this repaired file stands in for the active version, also for old commands"},
-    [DURABILITY] = {"durability", "LEVEL", "as in the file"},
     {NULL, NULL, NULL},
 };
 
-static int serve_run(struct cli *cli)
+int serve_options_read(const struct cli *cli, struct server_options *ret)
 {
     struct server_override overrides[CLI_OVERRIDES_MAX + 3];
     size_t count = 0;
-    static const int alone[] = {CLUSTER, MACHINE, DURABILITY};
-    for (size_t i = 0; i < sizeof alone / sizeof alone[0]; i++)
-        if (cli->values[alone[i]] != NULL)
-            overrides[count++] = (struct server_override){flags[alone[i]].name, cli->values[alone[i]]};
+    for (int i = SERVE_CLUSTER; i <= SERVE_DURABILITY; i++)
+        if (cli->values[i] != NULL) overrides[count++] = (struct server_override){flags[i].name, cli->values[i]};
     for (int i = 0; i < cli->override_count; i++)
         overrides[count++] = (struct server_override){cli->overrides[i].key, cli->overrides[i].value};
-    static struct server_options options; /* large */
-    const char *config = cli->values[CONFIG] != NULL ? cli->values[CONFIG] : "lockstep.toml";
+    const char *config = cli->values[SERVE_CONFIG] != NULL ? cli->values[SERVE_CONFIG] : "lockstep.toml";
     char why[SERVER_WHY_BYTES_MAX];
-    int rc = server_options_read(config, cli->values[NODE], overrides, count, &options, why);
-    if (rc == LOCKSTEP_ENOMEM) return cli_fail(cli, EXIT_FAILED, "serve", "", "%s", why);
-    if (rc != 0) return cli_fail(cli, EXIT_USAGE, "serve", "", "%s", why);
+    int rc = server_options_read(config, cli->values[SERVE_NODE], overrides, count, ret, why);
+    if (rc == 0) return EXIT_OK;
+    return cli_fail(cli, rc == LOCKSTEP_ENOMEM ? EXIT_FAILED : EXIT_USAGE, cli->command->name, "", "%s", why);
+}
+
+static int serve_run(struct cli *cli)
+{
+    static struct server_options options; /* large */
+    int code = serve_options_read(cli, &options);
+    if (code != EXIT_OK) return code;
     options.node.bootstrap = cli->values[BOOTSTRAP] != NULL;
     if (cli->values[ACCEPT_MACHINE] != NULL)
         snprintf(options.accept_machine, sizeof options.accept_machine, "%s", cli->values[ACCEPT_MACHINE]);

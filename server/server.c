@@ -15,9 +15,6 @@
 #include "server/server.h"
 
 #include <errno.h>
-#include <grp.h>
-#include <libgen.h>
-#include <pwd.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -32,6 +29,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "server/credentials.h"
+#include "server/folders.h"
 #include "server/front/front.h"
 #include "server/host.h"
 #include "server/loop.h"
@@ -250,75 +248,14 @@ static int folder_make(const char *what, const char *path, char *why, size_t why
     return LOCKSTEP_EIO;
 }
 
-static const char *user_name(uid_t id)
-{
-    static char number[16];
-    const struct passwd *user = getpwuid(id);
-    (void)snprintf(number, sizeof number, "%u", (unsigned)id);
-    return user != NULL ? user->pw_name : number;
-}
-
-/* An earlier start by another user, often root, leaves files that this user cannot open. Name the first of them and
- * its owner. */
-static int owner_check(const char *directory, char *why, size_t why_room)
-{
-    static const char *const names[] = {"",          "/lock",          "/identity", "/boot",
-                                        "/data.mdb", "/data.mdb-lock", "/journal",  "/plugins"};
-    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
-        char path[4096 + 16], self[33];
-        struct stat about;
-        (void)snprintf(path, sizeof path, "%s%s", directory, names[i]);
-        if (access(path, R_OK | W_OK) == 0 || errno != EACCES) continue;
-        if (stat(path, &about) != 0 || about.st_uid == geteuid()) continue;
-        (void)snprintf(self, sizeof self, "%s", user_name(geteuid()));
-        (void)snprintf(why, why_room,
-                       "%.300s belongs to %s, and this node runs as %s; give it its files: chown -R %s %.300s", path,
-                       user_name(about.st_uid), self, self, directory);
-        return LOCKSTEP_EIO;
-    }
-    return 0;
-}
-
-/* Many systems give each user a group with the user's name and no other members, and let that group write. */
-static bool group_is_private(const struct stat *about)
-{
-    const struct group *group = getgrgid(about->st_gid);
-    return group != NULL && group->gr_mem[0] == NULL && strcmp(group->gr_name, user_name(about->st_uid)) == 0;
-}
-
-/* A user who may write the node's data or plugins can run code as the node. */
-static int writers_check(const char *what, const char *path, char *why, size_t why_room)
-{
-    struct stat about;
-    if (stat(path, &about) != 0) return 0;
-    if ((about.st_mode & S_IWOTH) == 0 && ((about.st_mode & S_IWGRP) == 0 || group_is_private(&about))) return 0;
-    bool is_public = (about.st_mode & S_ISVTX) != 0; /* like /tmp, which must stay as it is */
-    (void)snprintf(why, why_room, "%s %.400s: other users may write it; %s: chmod go-w %.400s", what, path,
-                   is_public ? "use a folder of your own, or if no other program uses this folder" : "forbid that",
-                   path);
-    return LOCKSTEP_EINVAL;
-}
-
-static int server_folders_check(const struct node_options *o, const char *plugin, char *why, size_t why_room)
-{
-    char copy[4096], stored[4096 + 16];
-    (void)snprintf(copy, sizeof copy, "%s", plugin);
-    (void)snprintf(stored, sizeof stored, "%s/plugins", o->data_directory);
-    int rc = writers_check("plug-in folder", dirname(copy), why, why_room);
-    if (rc == 0) rc = writers_check("machine", plugin, why, why_room);
-    if (rc == 0) rc = writers_check("data directory", o->data_directory, why, why_room);
-    if (rc == 0) rc = writers_check("plug-in folder", stored, why, why_room);
-    if (rc == 0) rc = writers_check("journal directory", o->journal_directory, why, why_room);
-    return rc;
-}
-
 static int server_files_prepare(struct server *server, char *why, size_t why_room)
 {
     const struct server_options *o = &server->options;
     const char *data = o->node.data_directory;
     char path[4096];
     int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_room);
-    if (rc == 0) rc = server_folders_check(&o->node, path, why, why_room);
+    if (rc == 0) rc = folders_check_plugin(path, why, why_room);
+    if (rc == 0) rc = folders_check_writers(&o->node, why, why_room);
     if (rc == 0) rc = plugin_describe(path, &server->plugin, why, why_room);
     /* Only now, because plugin_describe() runs the machine's file in a copy of this process. */
     if (rc == 0) rc = credentials_open(o, &server->credentials, why, why_room);
@@ -328,8 +265,8 @@ static int server_files_prepare(struct server *server, char *why, size_t why_roo
         server->journal_folder_made = access(o->node.journal_directory, F_OK) != 0;
         rc = folder_make("journal directory", o->node.journal_directory, why, why_room);
     }
-    if (rc == 0) rc = owner_check(data, why, why_room);
-    if (rc == 0 && o->node.journal_directory[0] != 0) rc = owner_check(o->node.journal_directory, why, why_room);
+    if (rc == 0) rc = folder_check_owner(data, why, why_room);
+    if (rc == 0 && o->node.journal_directory[0] != 0) rc = folder_check_owner(o->node.journal_directory, why, why_room);
     return rc;
 }
 

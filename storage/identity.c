@@ -205,8 +205,7 @@ static int others_absent(const struct identity_directory *directory, const char 
 }
 
 /* There is no identity file. The directory is new only if it has no other files of a node either. */
-static int identity_create(struct identity_directory *directory, const char *name, uint64_t random_id,
-                           struct identity *ret, char *why, size_t why_room)
+static int identity_check_new(const struct identity_directory *directory, char *why, size_t why_room)
 {
     const char *other = NULL;
     int rc = others_absent(directory, &other, why, why_room);
@@ -216,6 +215,13 @@ static int identity_create(struct identity_directory *directory, const char *nam
                  directory->path, other, ADVICE_LOST);
         return LOCKSTEP_ECORRUPT;
     }
+    return rc;
+}
+
+static int identity_create(struct identity_directory *directory, const char *name, uint64_t random_id,
+                           struct identity *ret, char *why, size_t why_room)
+{
+    int rc = identity_check_new(directory, why, why_room);
     if (rc != 0) return rc;
     struct identity identity = {.member_id = random_id, .state = IDENTITY_FRESH};
     memcpy(identity.name, name, strlen(name) + 1);
@@ -228,6 +234,17 @@ static int identity_create(struct identity_directory *directory, const char *nam
     }
     *ret = identity;
     return 0;
+}
+
+static int identity_check_name(const struct identity_directory *directory, const struct identity *identity,
+                               const char *name, char *why, size_t why_room)
+{
+    if (strcmp(identity->name, name) == 0) return 0;
+    snprintf(why, why_room,
+             "data directory %s: belongs to node '%s', but this is node '%s'; start with --node %s, or name "
+             "another directory",
+             directory->path, identity->name, name, identity->name);
+    return LOCKSTEP_EFOREIGN;
 }
 
 /* ret_alike  false: one of the file's two copies is damaged
@@ -269,13 +286,8 @@ static int identity_of(struct identity_directory *directory, const char *name, u
     int rc = identity_load(directory, &identity, &alike, why, why_room);
     if (rc == LOCKSTEP_ENOTFOUND) return identity_create(directory, name, random_id, ret, why, why_room);
     if (rc != 0) return rc;
-    if (strcmp(identity.name, name) != 0) {
-        snprintf(why, why_room,
-                 "data directory %s: belongs to node '%s', but this is node '%s'; start with --node %s, or name "
-                 "another directory",
-                 directory->path, identity.name, name, identity.name);
-        return LOCKSTEP_EFOREIGN;
-    }
+    rc = identity_check_name(directory, &identity, name, why, why_room);
+    if (rc != 0) return rc;
     directory->state = identity.state;
     if (!alike) rc = identity_renew(directory, &identity); /* repair the damaged copy while the other copy is good */
     if (rc != 0) {
@@ -409,6 +421,21 @@ int identity_look(const struct disk *disk, const char *path, struct identity_dir
     bool is_one = rc == 0 || rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EVERSION || rc == LOCKSTEP_EIO;
     if (!is_one) identity_close(directory);
     *ret = is_one ? directory : NULL;
+    return rc;
+}
+
+int identity_peek(const struct disk *disk, const char *path, const char *name, struct identity *ret, char *why,
+                  size_t why_room)
+{
+    struct identity_directory *directory;
+    bool alike;
+    int rc = directory_make(disk, path, &directory, why, why_room);
+    if (rc != 0) return rc;
+    *ret = (struct identity){.state = IDENTITY_FRESH};
+    rc = identity_load(directory, ret, &alike, why, why_room);
+    if (rc == 0) rc = identity_check_name(directory, ret, name, why, why_room);
+    if (rc == LOCKSTEP_ENOTFOUND) rc = identity_check_new(directory, why, why_room);
+    free(directory);
     return rc;
 }
 

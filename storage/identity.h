@@ -63,6 +63,10 @@ int identity_open(const struct disk *disk, const char *path, const char *name, u
  * ELOCKED, ENOTFOUND (no data directory), ECORRUPT, EVERSION, EIO, EINVAL, ENOMEM. */
 int identity_look(const struct disk *disk, const char *path, struct identity_directory **ret,
                   struct identity *ret_identity, char *why, size_t why_room);
+/* Read and check the identity as identity_open() does, but take no lock and write nothing: a node may run or start
+ * meanwhile. A new or missing directory gives IDENTITY_FRESH. */
+int identity_peek(const struct disk *disk, const char *path, const char *name, struct identity *ret, char *why,
+                  size_t why_room);
 void identity_close(struct identity_directory *directory); /* releases the lock; takes NULL */
 
 /* Lock a directory that has never belonged to a node; created if missing. Only identity_store() gives the directory to

@@ -175,6 +175,8 @@ struct node;
  * Returns 0, EINVAL, or an error of storage_open() or identity_open(). */
 int node_open(const struct node_options *options, const struct node_env *env, const struct node_owner *owner,
               struct node **ret, char *why, size_t why_room);
+/* The options must name the cluster, machine and durability that the directory was born with. EFOREIGN. */
+int node_check_birth(const struct node_options *options, const struct birth_record *birth, char *why, size_t why_room);
 /* The caller owns the transport. It opens the transport after node_open(), with this owner and this hello, and
  * attaches it before the first node_drain(). It closes the transport after the last node_drain() and before
  * node_close(). */

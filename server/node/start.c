@@ -199,11 +199,8 @@ static const char *level_name(uint32_t level)
     }
 }
 
-/* The configuration must name the cluster, machine and durability that the directory was born with. */
-static int start_check_birth(const struct node *node, char *why, size_t why_room)
+int node_check_birth(const struct node_options *options, const struct birth_record *birth, char *why, size_t why_room)
 {
-    const struct node_options *options = &node->options;
-    const struct birth_record *birth = &node->identity.birth;
     if (strcmp(birth->cluster, options->cluster) != 0) {
         snprintf(why, why_room,
                  "%s: belongs to cluster \"%s\", the configuration says \"%s\"; give it its own configuration",
@@ -238,7 +235,7 @@ int node_start(struct node *node, char *why, size_t why_room)
         if (rc == 0) node_birth_begin(node);
         return rc;
     }
-    rc = start_check_birth(node, why, why_room);
+    rc = node_check_birth(options, &node->identity.birth, why, why_room);
     if (rc == 0) rc = node_come_alive(node, why, why_room);
     if (rc != 0 && rc != LOCKSTEP_EUNAVAILABLE) return rc;
     if (options->bootstrap)

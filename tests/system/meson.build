@@ -74,6 +74,7 @@ if protoc.found() and grpc_python_plugin.found()
       'access': ['test_access.py', [], 300],
       'peer_tls_changes': ['test_peer_tls.py', ['Changes'], 400],
       'cert': ['test_cert.py', [], 300],
+      'config': ['test_config.py', [], 300],
       'shell': ['test_shell.py', [], 300],
       'cli': ['test_cli.py', [], 300],
       'demo': ['test_demo.py', [], 300],

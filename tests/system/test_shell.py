@@ -13,7 +13,7 @@ from harness import process, settings
 from harness.case import Case, main
 from harness.waiting import until
 
-SCRIPTS = pathlib.Path(__file__).resolve().parents[2] / "cli" / "completion"
+SCRIPTS = settings.SOURCE / "cli/completion"
 
 
 class Terminal(Case):
@@ -72,7 +72,7 @@ class Completion(Terminal):
         """Type a line with tabs, then let the shell echo the completed line."""
         ours, theirs = pty.openpty()
         self.addCleanup(os.close, ours)
-        environment = {"HOME": self.directory, "TERM": "xterm", "PATH": f"{pathlib.Path(settings.PROGRAM).parent}:/usr/bin:/bin"}
+        environment = {"HOME": self.directory, "TERM": "xterm", "PATH": f"{settings.PROGRAM.parent}:/usr/bin:/bin"}
         child = subprocess.Popen(process.dies_with_us(["setsid", "--ctty", *shell]), stdin=theirs, stdout=theirs, stderr=theirs,
                                  cwd=self.directory, env=environment)
         self.addCleanup(process.end, child)
@@ -107,11 +107,13 @@ class Tables(Terminal):
         cluster = self.cluster(nodes=1, sections={"storage": {"snapshot_after": "4KiB"}}).start()
         node = cluster.settled()
         to = ("--to", node.client_endpoint)
-        self.lockstep("propose", "-", *to, stdin="incr a 1\n" * 500)
+        node.write(b"put a " + 5000 * b"x")
         until(lambda: node.status_now().snapshot_index > 0, settings.patience(30), "a snapshot")
         self.fits("machine", "versions", *to)
-        self.fits("config", "show", "--machine", "kv")
+        self.fits("config", "show")
+        self.fits("config", "check")
         self.fits("bench", "--warmup", "0s", "--duration", "100ms", "--inflight", "1", *to)
+        node.write(b"put b 1")
         node.kill()
         for line in ("log inspect n1 --from 1 --frames", "snapshot list n1", "backup create n1 --to copy", "cert ca",
                      "cert node n1", "cert client ops", "cert show tls/n1.pem"):

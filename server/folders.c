@@ -1,0 +1,129 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* folders.c - see folders.h. */
+#include "server/folders.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <grp.h>
+#include <libgen.h>
+#include <pwd.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <uv.h>
+
+#include "lockstep/errors.h"
+
+static const char *user_name(uid_t id)
+{
+    static char number[16];
+    const struct passwd *user = getpwuid(id);
+    (void)snprintf(number, sizeof number, "%u", (unsigned)id);
+    return user != NULL ? user->pw_name : number;
+}
+
+int folder_check_owner(const char *directory, char *why, size_t why_room)
+{
+    static const char *const names[] = {"",          "/lock",          "/identity", "/boot",
+                                        "/data.mdb", "/data.mdb-lock", "/journal",  "/plugins"};
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+        char path[4096 + 16], self[33];
+        struct stat about;
+        (void)snprintf(path, sizeof path, "%s%s", directory, names[i]);
+        if (access(path, R_OK | W_OK) == 0 || errno != EACCES) continue;
+        if (stat(path, &about) != 0 || about.st_uid == geteuid()) continue;
+        (void)snprintf(self, sizeof self, "%s", user_name(geteuid()));
+        (void)snprintf(why, why_room,
+                       "%.300s belongs to %s, and this node runs as %s; give it its files: chown -R %s %.300s", path,
+                       user_name(about.st_uid), self, self, directory);
+        return LOCKSTEP_EIO;
+    }
+    return 0;
+}
+
+/* Many systems give each user a group with the user's name and no other members, and let that group write. */
+static bool group_is_private(const struct stat *about)
+{
+    const struct group *group = getgrgid(about->st_gid);
+    return group != NULL && group->gr_mem[0] == NULL && strcmp(group->gr_name, user_name(about->st_uid)) == 0;
+}
+
+/* A user who may write the node's data or plugins can run code as the node. */
+static int writers_check(const char *what, const char *path, char *why, size_t why_room)
+{
+    struct stat about;
+    if (stat(path, &about) != 0) return 0;
+    if ((about.st_mode & S_IWOTH) == 0 && ((about.st_mode & S_IWGRP) == 0 || group_is_private(&about))) return 0;
+    bool is_public = (about.st_mode & S_ISVTX) != 0; /* like /tmp, which must stay as it is */
+    (void)snprintf(why, why_room, "%s %.400s: other users may write it; %s: chmod go-w %.400s", what, path,
+                   is_public ? "use a folder of your own, or if no other program uses this folder" : "forbid that",
+                   path);
+    return LOCKSTEP_EINVAL;
+}
+
+int folders_check_plugin(const char *path, char *why, size_t why_room)
+{
+    char copy[4096];
+    (void)snprintf(copy, sizeof copy, "%s", path);
+    int rc = writers_check("plug-in folder", dirname(copy), why, why_room);
+    return rc != 0 ? rc : writers_check("machine", path, why, why_room);
+}
+
+int folders_check_writers(const struct node_options *o, char *why, size_t why_room)
+{
+    char stored[4096 + 16];
+    (void)snprintf(stored, sizeof stored, "%s/plugins", o->data_directory);
+    int rc = writers_check("data directory", o->data_directory, why, why_room);
+    if (rc == 0) rc = writers_check("plug-in folder", stored, why, why_room);
+    if (rc == 0) rc = writers_check("journal directory", o->journal_directory, why, why_room);
+    return rc;
+}
+
+/* --- flushes --- */
+
+static int nameless_file_open(const char *directory)
+{
+    char path[4096 + 16];
+    int fd = open(directory, O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600);
+    if (fd >= 0 || errno != EOPNOTSUPP) return fd;
+    (void)snprintf(path, sizeof path, "%s/flush-XXXXXX", directory);
+    fd = mkostemp(path, O_CLOEXEC);
+    if (fd >= 0) (void)unlink(path);
+    return fd;
+}
+
+static bool flushes_run(int fd, uint64_t *took_ns, unsigned count)
+{
+    enum { PAGE_BYTES = 4096 };
+    uint8_t page[PAGE_BYTES] = {0};
+    errno = ENOSPC; /* a short write sets no errno */
+    for (unsigned i = 0; i < count; i++)
+        if (write(fd, page, PAGE_BYTES) != PAGE_BYTES) return false;
+    if (fsync(fd) != 0) return false;
+    memset(page, 0xa5, sizeof page);
+    for (unsigned i = 0; i < count; i++) {
+        uint64_t begin_ns = uv_hrtime();
+        if (pwrite(fd, page, PAGE_BYTES, (off_t)i * PAGE_BYTES) != PAGE_BYTES || fdatasync(fd) != 0) return false;
+        took_ns[i] = uv_hrtime() - begin_ns;
+    }
+    return true;
+}
+
+static int flush_time_compare(const void *a, const void *b)
+{
+    uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
+    return (x > y) - (x < y);
+}
+
+int folder_time_flushes(const char *directory, uint64_t *took_ns, unsigned count)
+{
+    int fd = nameless_file_open(directory);
+    if (fd < 0) return errno;
+    int error = flushes_run(fd, took_ns, count) ? 0 : errno;
+    (void)close(fd);
+    if (error == 0) qsort(took_ns, count, sizeof *took_ns, flush_time_compare);
+    return error;
+}

@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`config check` and `config show`."""
+import json
+import pathlib
+import socket
+
+from harness import process, settings
+from harness.case import Case, main
+
+CHECKS = ["file", "machine", "addresses", "directory", "certificates", "disk"]
+
+
+class Config(Case):
+    def config(self, *words, prefix=(), **environment):
+        code, out, _ = process.run([settings.PROGRAM, "config", *words, "-o", "json"], settings.patience(120), environment,
+                                   self.directory, prefix)
+        return code, json.loads(out)
+
+    def files(self):
+        return sorted(pathlib.Path(self.directory).rglob("*"))
+
+    def finds(self, name, result, text, *words, **options):
+        """Only this check may fail."""
+        code, checks = self.config("check", *words, **options)
+        self.assertEqual(checks[name]["result"], result, checks)
+        self.assertRegex(checks[name]["text"], text)
+        self.assertEqual(bool(checks[name]["advice"]), result != "ok")
+        self.assertEqual([other for other in CHECKS if other != name and checks[other]["result"] == "failed"], [])
+        self.assertEqual(code, 2 if result == "failed" else 0)
+
+    def test_each_mistake_is_named_and_nothing_is_left_behind(self):
+        cluster = self.cluster(nodes=1, tls=True)
+        before = self.files()
+        self.finds("directory", "ok", "no data yet")
+        self.finds("machine", "failed", "absent", "--machine", "absent")
+        self.finds("addresses", "failed", "192.0.2.1:1 cannot be bound", LOCKSTEP_LISTEN_PEER="192.0.2.1:1")
+        with socket.create_server(("127.0.0.1", cluster["n1"].peer_port)):
+            self.finds("addresses", "failed", "already in use")
+        self.finds("directory", "failed", "a/b cannot be written", LOCKSTEP_DATA="a/b/c")
+        self.finds("directory", "failed", "Not a directory", LOCKSTEP_DATA="lockstep.toml")
+        self.finds("certificates", "failed", "admin.key", "--tls.key", "tls/admin.key")
+        self.assertEqual(self.config("check", "--limits.ring", "1")[0], 2)
+        self.assertEqual(self.files(), before)
+        cluster.authority.node("n1", "--valid", "3d")
+        self.finds("certificates", "warning", "valid only until")
+
+    def test_a_disk_that_is_too_small_or_in_memory_is_named(self):
+        self.cluster(nodes=1)["n1"].data.mkdir()
+        for size, result, text in [("1m", "failed", "the journal needs 64"), ("100m", "warning", "in memory")]:
+            mount = f'mount -t tmpfs -o size={size},mode=700 none n1 && exec "$@"'
+            self.finds("disk", result, text, prefix=["unshare", "--mount", "sh", "-c", mount, "sh"])
+
+    def test_a_running_node_s_directory_is_compared_with_the_file(self):
+        cluster = self.cluster(nodes=1).start()
+        node = cluster.settled()
+        self.finds("addresses", "ok", "the node runs")
+        self.finds("directory", "failed", 'belongs to cluster "system"', "--cluster", "other")
+        cluster.config.write_text(cluster.config.read_text().replace("node.n1", "node.n7"))
+        self.finds("directory", "failed", "belongs to node 'n1'")
+        node.write(b"put a 1")
+
+    def test_each_value_is_shown_with_its_origin(self):
+        self.cluster(nodes=2, tls=True)
+        code, shown = self.config("show", "--node", "n2", "--limits.ring", "8192KiB", LOCKSTEP_LIMITS_RING="32MiB",
+                                  LOCKSTEP_DURABILITY="os")
+        self.assertEqual(code, 0)
+        for key, value, origin in [("machine", "kv", "line 2"), ("limits.ring", "8MiB", "flag"), ("data", "./n2", "line 10"),
+                                   ("durability", "os", "LOCKSTEP_DURABILITY"), ("runner.on_fault", "skip", "default"),
+                                   ("tls.key", "./tls/n2.key", "default"), ("storage.snapshot_age", "24h", "default"),
+                                   ("access.admin", "monitor,read,write,operate,recover", "file")]:
+            self.assertEqual(shown["settings"][key], {"value": value, "origin": origin})
+
+
+if __name__ == "__main__":
+    main()
