@@ -56,13 +56,14 @@ static void work_give_up(struct work *work, int exit_code)
     work->exit_code = exit_code;
 }
 
-/* Whether the last call has ended for good. A command that breaks the machine has, and its reply is the reason. */
+/* Whether the last call has ended for good. After an error that would come again, the reply is the error's text. */
 static bool work_was_answered(struct work *work)
 {
     const struct lockstep_result *result = &work->entities->result;
-    bool is_broken = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EBARRED;
-    bool is_cut_off = result->error != 0 && !is_broken;
-    if (is_broken) work->entities->reply = word_of(result->text);
+    bool is_final = result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EBARRED ||
+                    result->error == LOCKSTEP_EINVAL; /* such as an answer over limits.command */
+    bool is_cut_off = result->error != 0 && !is_final;
+    if (is_final) work->entities->reply = word_of(result->text);
     if (result->error == LOCKSTEP_EDENIED) { /* K2 */
         if (!work->is_denied) work_give_up(work, cli_fail_result(work->cli, "work", result));
         work->is_denied = true;
@@ -130,9 +131,9 @@ static bool task_report_failure(struct work *work, const struct task *task)
     else
         snprintf(end.why, sizeof end.why, "%s; the next attempt is in %" PRIu64 " s", why, again_ms / 1000);
     task_print(work->cli, &task->job, &end);
-    if (task->program.is_hopeless && work->exit_code == EXIT_OK)
-        work_give_up(work, cli_fail(work->cli, EXIT_FAILED, "--exec", "check its path and its permissions",
-                                    "'%.200s' cannot be run", work->cli->values[EXEC]));
+    if (task->program.advice != NULL && work->exit_code == EXIT_OK)
+        work_give_up(work, cli_fail(work->cli, EXIT_FAILED, "--exec", task->program.advice, "'%.200s' cannot be run",
+                                    work->cli->values[EXEC]));
     return true;
 }
 
@@ -228,8 +229,10 @@ static int work_take_jobs(struct work *work)
     struct entity_client *entities = work->entities;
     int rc = entity_call(entities, ENTITY_COMMAND, NULL, ".take %s {\"count\":%" PRIu64 ",\"lease_ms\":%" PRIu64 "}",
                          work->cli->words[0], work_room(work), work->lease_ns / LOCKSTEP_MILLISECONDS(1));
-    if (!work_was_answered(work) || rc != EXIT_OK)
-        return EXIT_OK; /* jobs in a lost reply return when their lease ends */
+    if (!work_was_answered(work)) return EXIT_OK; /* jobs in a lost reply return when their lease ends */
+    if (rc != EXIT_OK)
+        return cli_fail(work->cli, rc, "work", "see 'lockstep status'", "no job could be taken: %.*s",
+                        WORD_WHOLE(entities->reply));
     work->look_ns = 0;
     for (struct word line; rc == EXIT_OK && work_room(work) > 0 && entity_text_next_line(&entities->reply, &line);)
         rc = task_start(work, line);

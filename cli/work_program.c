@@ -87,11 +87,12 @@ void work_program_start(struct work_program *program, const char *command, const
     pid_t parent = getpid();
     pid_t pid = pipe2(ends, O_CLOEXEC) == 0 && fcntl(ends[0], F_SETFL, O_NONBLOCK) == 0 ? fork() : -1;
     if (pid == 0) program_become(command, job, ends[1], parent);
-    *program = (struct work_program){.pid = pid > 0 ? pid : 0, .output_fd = ends[0], .is_hopeless = pid < 0};
+    *program = (struct work_program){.pid = pid > 0 ? pid : 0, .output_fd = ends[0]};
     if (pid > 0) {
         (void)setpgid(pid, pid); /* also here, so that the group exists before a kill */
     } else {
         why_say(program->failure, "no process could be started: %s", strerror(errno));
+        program->advice = "lower --parallel, or allow more processes and open files";
         program_close_output(program);
     }
     if (ends[1] >= 0) close(ends[1]);
@@ -130,7 +131,8 @@ void work_program_advance(struct work_program *program)
         why_say(program->failure, "the program was ended by signal %d", WTERMSIG(status));
     } else if (WEXITSTATUS(status) != 0) {
         why_say(program->failure, "the program ended with exit code %d", WEXITSTATUS(status));
-        program->is_hopeless = WEXITSTATUS(status) == SHELL_CANNOT_RUN || WEXITSTATUS(status) == SHELL_NOT_FOUND;
+        if (WEXITSTATUS(status) == SHELL_CANNOT_RUN || WEXITSTATUS(status) == SHELL_NOT_FOUND)
+            program->advice = "check its path and its permissions";
     } else if (strlen(program->output) != program->output_bytes) {
         why_say(program->failure, "the program printed a zero byte");
     }

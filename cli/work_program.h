@@ -12,7 +12,7 @@ struct work_program {
     pid_t pid;               /* 0 = the program has ended */
     int output_fd;           /* readable when work_program_advance() has work; -1 = closed */
     char failure[WHY_BYTES]; /* "" = none */
-    bool is_hopeless;        /* the program could not be run at all */
+    const char *advice;      /* for the user, if the program could not be run at all; otherwise NULL */
     size_t output_bytes;
     char output[LINE_BYTES_MAX + 1]; /* ends with a 0 */
 };

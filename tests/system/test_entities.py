@@ -198,6 +198,20 @@ class Faults(EntityCase):
         self.assertIn("-> set level=9", self.output_of(worker))
         self.assertEqual(self.fields("pump/1")["level"], 9)
 
+    def test_an_answer_over_the_command_limit_fails_its_job(self):
+        self.start(nodes=1, sections={"limits": {"command": "1KiB"}})
+        self.lockstep("ask", "pump/1", "service")
+        job = self.json("work", "1", "--exec", "printf 'service note=x%02000d' 0", "--count", "1")
+        self.assertEqual(job["outcome"], "failed")
+        self.assertIn("over the limit", job["why"])
+
+    def test_a_worker_without_descriptors_blames_its_limits(self):
+        self.start(nodes=1)
+        self.propose_all(["pump/1 service"] * 32)
+        command = self.command("work", "1", "--exec", "true", "--parallel", "32")
+        worker = self.background(["prlimit", "--nofile=24", *command], stderr=subprocess.STDOUT)
+        self.assertIn("lower --parallel", self.output_of(worker, code=1))
+
     def test_a_crash_costs_one_message_one_answer_or_one_timer(self):  # X5, Y12
         self.start(sections=STEADY)
         self.wait_level()
