@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: Apache-2.0
+# Alert rules for Prometheus. Give each cluster a job of its own, with a name that begins with "lockstep".
+# A node reports its own problems. A dead node reports nothing, so the first four rules ask the others and Prometheus.
+groups:
+- name: lockstep
+  rules:
+  # One node that sees the cluster work is enough, because the other nodes may only be cut off.
+  - alert: LockstepUnavailable
+    expr: |
+      group by (job) (up{job=~"lockstep.*"} or lockstep_cluster_works) unless on (job) lockstep_cluster_works == 1
+      or absent(up{job=~"lockstep.*"} or lockstep_cluster_works)
+    for: 30s
+    labels: {severity: critical}
+    annotations:
+      summary: The cluster refuses commands, or no node can be scraped.
+      description: >-
+        Start the missing nodes. If they run, check the network between the nodes. See `lockstep status`.
+
+  # Only the leader is asked, because a node that is cut off misses all others.
+  - alert: LockstepMemberSilent
+    expr: min by (job, peer) (lockstep_peer_heard and on (job, instance) lockstep_is_leader == 1) == 0
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: '{{ $labels.peer }} does not answer.'
+      description: Look at the node on its computer. See `lockstep explain member_silent`.
+
+  # A cluster of one or two voters never has a spare node.
+  - alert: LockstepNoSpareNode
+    expr: max by (job) (lockstep_nodes_may_fail and lockstep_voters > 2 and lockstep_cluster_works == 1) == 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: If one more node fails, commands are refused.
+      description: Stop no further node. `lockstep status` names the nodes that do not count.
+
+  - alert: LockstepNotScraped
+    expr: up == 0 and on (job) min by (job) (lockstep_peer_heard) == 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: 'All members run, but the problems of {{ $labels.instance }} raise no alert.'
+      description: Check the target's address, and the certificate of Prometheus.
+
+  # Left out: the two codes that have a rule above, and the codes of level info.
+  - alert: LockstepProblem
+    expr: |
+      lockstep_problem{code!~"no_leader|member_silent",
+                       code!~"not_founded|file_differs|tls_optional|versions_differ|upgrade_waits"}
+        * on (job, instance) group_left (node) lockstep_node_info == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: '{{ $labels.node }} has the problem {{ $labels.code }}.'
+      description: >-
+        {{ $code := $labels.code }}{{ $node := $labels.node }}
+        {{- if eq $code "link_cut" -}} Check routes and firewalls between the peer addresses, in both directions.
+        {{- else if eq $code "not_admitted" -}} Admit the node to the cluster.
+        {{- else if eq $code "repairing" -}} Keep the other members running, and check that disk.
+        {{- else if eq $code "disk_full" -}} Free some space. {{ $node }} then goes on by itself.
+        {{- else if eq $code "disk_stalled" -}} Look for errors of that disk in the kernel's log.
+        {{- else if eq $code "disk_low" -}} Free some space, or move its directory.
+        {{- else if eq $code "disk_slow" -}} See what else uses that disk.
+        {{- else if eq $code "disk_damaged" -}} Check that disk, then restart {{ $node }}.
+        {{- else if eq $code "behind" -}} Compare its processor, disk and network with the leader's.
+        {{- else if eq $code "snapshot_refused" -}} See the log lines of {{ $node }} for the reason.
+        {{- else if eq $code "machine_slow" -}} {{ $node }} starts the machine again after runner.patience.
+        {{- else if eq $code "machine_stands" -}} Skip the command, or upgrade to a repaired machine.
+        {{- else if eq $code "machine_delayed" -}} Give {{ $node }} more memory, or set runner.memory.
+        {{- else if eq $code "machine_impaired" -}} Upgrade to a repaired machine.
+        {{- else if eq $code "skip_in_doubt" -}} Bring all members back, or skip the command yourself.
+        {{- else if eq $code "state_differs" -}}
+            {{ $node }} refuses requests and takes over a state. Check that the machine is deterministic.
+        {{- else if eq $code "states_disagree" -}} Check that the machine and its hash() are deterministic.
+        {{- else if eq $code "address_differs" -}} Tell the cluster the new address.
+        {{- else if eq $code "clock_behind" -}} Run NTP on all hosts.
+        {{- else if eq $code "certificate_ends" -}} Renew the certificate.
+        {{- else if eq $code "clients_full" -}} See which clients hold the most, or raise the limit.
+        {{- else if eq $code "build_too_old" -}} Restart {{ $node }} with the newest build.
+        {{- else if eq $code "unknown" -}} Ask {{ $node }} itself for its status.
+        {{- end }} See `lockstep explain {{ $code }}`.
+
+  - alert: LockstepSlowCommit
+    expr: |
+      histogram_quantile(0.99, sum by (job, le) (rate(lockstep_commit_seconds_bucket{until="answered"}[5m]))) > 0.25
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: More than 1 of 100 commands takes longer than 250 ms.
+      description: Compare the stages in the dashboard. They tell disk, network and machine apart.
+
+  - alert: LockstepLeaderChanges
+    expr: max by (job) (round(increase(lockstep_leader_changes_total[15m]))) > 4
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: 'The leader has changed {{ $value }} times in 15 minutes.'
+      description: Look for slow disks, busy processors, or an election_timeout near the network's delay.
+
+  - alert: LockstepDiskFillsSoon
+    expr: |
+      predict_linear(lockstep_disk_free_bytes[6h], 86400) < 0
+        and lockstep_disk_free_bytes / lockstep_disk_size_bytes < 0.3
+    for: 30m
+    labels: {severity: warning}
+    annotations:
+      summary: 'The {{ $labels.use }} disk of {{ $labels.instance }} will be full within a day.'
+      description: Free some space, or move its directory.

@@ -1,0 +1,69 @@
+# SPDX-License-Identifier: Apache-2.0
+# For `promtool test rules`: which alerts fire in which situation. test_metrics.py runs this, and checks the texts.
+rule_files: [../../dist/alerts.yml]
+evaluation_interval: 1m
+tests:
+- name: a cluster of one node is quiet until the node is gone, also beside another cluster
+  interval: 1m
+  input_series:
+  - {series: 'up{job="lockstep", instance="a"}', values: 1x10 0x10}
+  - {series: 'lockstep_cluster_works{job="lockstep", instance="a"}', values: 1x10 stale}
+  - {series: 'lockstep_voters{job="lockstep", instance="a"}', values: 1x10 stale}
+  - {series: 'lockstep_nodes_may_fail{job="lockstep", instance="a"}', values: 0x10 stale}
+  - {series: 'lockstep_cluster_works{job="lockstep-other", instance="x"}', values: 1x20}
+  promql_expr_test:
+  - expr: &firing count by (alertname, instance, peer) (ALERTS{alertstate="firing"})
+    eval_time: 10m
+  - {expr: *firing, eval_time: 20m, exp_samples: [{labels: '{alertname="LockstepUnavailable"}', value: 1}]}
+
+- name: no target is left
+  interval: 1m
+  promql_expr_test:
+  - {expr: *firing, eval_time: 2m, exp_samples: [{labels: '{alertname="LockstepUnavailable"}', value: 1}]}
+
+- name: a node that is cut off is named and blames nobody; then the leader is lost, too
+  interval: 1m
+  input_series:
+  - {series: 'lockstep_is_leader{job="lockstep", instance="a"}', values: 1x10 0x10}
+  - {series: 'lockstep_cluster_works{job="lockstep", instance="a"}', values: 1x10 0x10}
+  - {series: 'lockstep_voters{job="lockstep", instance="a"}', values: 3x20}
+  - {series: 'lockstep_nodes_may_fail{job="lockstep", instance="a"}', values: 0x20}
+  - {series: 'lockstep_peer_heard{job="lockstep", instance="a", peer="n3"}', values: 0x20}
+  - {series: 'lockstep_is_leader{job="lockstep", instance="c"}', values: 0x20}
+  - {series: 'lockstep_cluster_works{job="lockstep", instance="c"}', values: 0x20}
+  - {series: 'lockstep_peer_heard{job="lockstep", instance="c", peer="n1"}', values: 0x20}
+  promql_expr_test:
+  - expr: *firing
+    eval_time: 10m
+    exp_samples:
+    - {labels: '{alertname="LockstepMemberSilent", peer="n3"}', value: 1}
+    - {labels: '{alertname="LockstepNoSpareNode"}', value: 1}
+  - {expr: *firing, eval_time: 20m, exp_samples: [{labels: '{alertname="LockstepUnavailable"}', value: 1}]}
+
+- name: a leader that only Prometheus cannot reach is no outage
+  interval: 1m
+  input_series:
+  - {series: 'up{job="lockstep", instance="a"}', values: 0x10}
+  - {series: 'lockstep_cluster_works{job="lockstep", instance="b"}', values: 1x10}
+  - {series: 'lockstep_peer_heard{job="lockstep", instance="b", peer="n1"}', values: 1x10}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="LockstepNotScraped", instance="a"}', value: 1}]}
+
+- name: trends stay below their limits for 40 minutes, and then pass them
+  interval: 1m
+  input_series:
+  - {series: 'lockstep_cluster_works{job="lockstep", instance="a"}', values: 1x80}
+  - {series: 'lockstep_leader_changes_total{job="lockstep", instance="a"}', values: 0x30 4x9 5+1x40}
+  - {series: 'lockstep_commit_seconds_bucket{job="lockstep", until="answered", le="0.25"}', values: 0+995x40 40780+980x40}
+  - {series: 'lockstep_commit_seconds_bucket{job="lockstep", until="answered", le="1"}', values: 0+1000x80}
+  - {series: 'lockstep_commit_seconds_bucket{job="lockstep", until="answered", le="+Inf"}', values: 0+1000x80}
+  - {series: 'lockstep_disk_free_bytes{job="lockstep", instance="a", use="data"}', values: 340-1x80}
+  - {series: 'lockstep_disk_size_bytes{job="lockstep", instance="a", use="data"}', values: 1000x80}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 40m}
+  - expr: *firing
+    eval_time: 80m
+    exp_samples:
+    - {labels: '{alertname="LockstepSlowCommit"}', value: 1}
+    - {labels: '{alertname="LockstepLeaderChanges"}', value: 1}
+    - {labels: '{alertname="LockstepDiskFillsSoon", instance="a"}', value: 1}
