@@ -9,9 +9,9 @@
 
 #include "base/config.h"
 #include "base/text.h"
+#include "cli/explain.h"
 #include "cli/help.h"
 #include "cli/output.h"
-#include "server/node/problems.h"
 #include "server/server.h"
 
 enum { COMPLETE_ASK_MS = 700, COMPLETE_ALARM_S = 2 };
@@ -74,9 +74,10 @@ static void complete_commands(const struct completion *c)
     }
 }
 
-static void complete_problems(const struct completion *c)
+static void complete_codes(const struct completion *c)
 {
-    for (int code = 0; code < PROBLEM_CODES; code++) completion_offer(c, "", problem_kinds[code].code);
+    struct explanation e;
+    for (int i = 0; explanation_at(i, &e); i++) completion_offer(c, "", e.code);
 }
 
 static void complete_nodes_of_file(const struct completion *c)
@@ -131,7 +132,7 @@ static const struct {
     const char *command;
     void (*complete)(const struct completion *c);
 } arguments[] = {
-    {"help", complete_commands},           {"explain", complete_problems},       {"cert node", complete_nodes_of_file},
+    {"help", complete_commands},           {"explain", complete_codes},          {"cert node", complete_nodes_of_file},
     {"leader transfer", complete_members}, {"member promote", complete_members}, {"member remove", complete_members},
     {"member replace", complete_members},  {"member move", complete_members},
 };

@@ -4,9 +4,9 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cli/explain.h"
 #include "cli/help.h"
 #include "cli/prose.h"
-#include "server/node/problems.h"
 #include "server/server.h"
 
 /* --- roff --- */
@@ -92,33 +92,17 @@ static void manual_command(const struct command *command)
     roff_paragraphs(command->details);
 }
 
-static void manual_exit_codes(void)
+static void manual_explanations(enum explanation_kind kind)
 {
-    static const char *const meanings[] = {
-        [EXIT_OK] = "Success.",
-        [EXIT_FAILED] = "Any failure that has no other code.",
-        [EXIT_USAGE] = "The command line or the configuration is wrong. Nothing was created.",
-        [EXIT_NOT_READY] = "A node answers, but has no leader, starts, stops or is full.",
-        [EXIT_UNREACHABLE] = "No endpoint could be reached.",
-        [EXIT_REFUSED] = "Refused by the machine, for lack of a right, or because of the cluster's state.",
-        [EXIT_UNKNOWN] = "The outcome is unknown: the command may have been applied or not.",
-        [EXIT_DIVERGED] = "Damaged data, or nodes with different states.",
-    };
-    roff_section("EXIT STATUS", NULL);
-    for (size_t code = 0; code < sizeof meanings / sizeof meanings[0]; code++) {
-        printf(".TP\n.B %zu\n", code);
-        roff_put("", meanings[code]);
-    }
-}
-
-static void manual_problems(void)
-{
-    roff_section("PROBLEMS", "'lockstep status', the page and the metrics name problems by these codes.");
-    for (const struct problem_kind *kind = problem_kinds; kind < problem_kinds + PROBLEM_CODES; kind++) {
-        printf(".SS %s (%s)\n", kind->code, problem_level_names[kind->level]);
-        roff_put("", kind->meaning);
-        roff_put(".PP\n.I What happens by itself:\n", kind->by_itself);
-        roff_put(".PP\n.I What to do:\n", kind->to_do);
+    struct explanation e;
+    for (int i = 0; explanation_at(i, &e); i++) {
+        if (e.kind != kind) continue;
+        printf(".TP\n.B ");
+        if (kind == EXPLAIN_EXIT) printf("%d ", e.exit_code);
+        roff_put("", e.code);
+        roff_put("", e.meaning);
+        if (e.by_itself[0] != 0) roff_put(".br\n.I What happens by itself:\n", e.by_itself);
+        roff_put(".br\n.I What to do:\n", e.to_do);
     }
 }
 
@@ -135,8 +119,12 @@ void manual_print_program(void)
     manual_flags(help_flags(&(struct command){.talks = true}));
     roff_section("COMMANDS", NULL);
     for (int i = 0; cli_commands[i] != NULL; i++) manual_command(cli_commands[i]);
-    manual_exit_codes();
-    manual_problems();
+    roff_section("EXIT STATUS", NULL);
+    manual_explanations(EXPLAIN_EXIT);
+    roff_section("PROBLEMS", "'lockstep status', the page and the metrics name problems by these codes.");
+    manual_explanations(EXPLAIN_PROBLEM);
+    roff_section("ERRORS", "With -o json, the error of a request has one of these names.");
+    manual_explanations(EXPLAIN_ERROR);
     roff_section("SEE ALSO", "lockstep.toml(5)");
 }
 

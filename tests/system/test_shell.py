@@ -37,8 +37,9 @@ class Manual(Terminal):
             self.assertIn(" ".join("lockstep {name} {words} {text}".format(**command).split()), page)
             for flag in command["flags"]:
                 self.assertIn(f"--{flag['name']} ", page)
-        self.assertIn("6 The outcome is unknown", page)
-        self.assertIn("disk_full (bad)", page)
+        for code in map(json.loads, self.lockstep("explain", "-o", "json").splitlines()):
+            for text in ("{code} {meaning}", "{by_itself} What to do: {to_do}"):
+                self.assertIn(text.format(**code), page)
 
     def test_the_file_s_page_has_defaults_ranges_and_an_example_that_works(self):
         page = self.page("lockstep.toml")
@@ -54,7 +55,8 @@ class Completion(Terminal):
 
     def test_each_kind_of_word_is_offered(self):
         to = self.cluster(nodes=1).start().settled().client_endpoint
-        for line, wanted in [("me", "member"), ("member re", "remove replace"), ("help log ", "inspect verify"),
+        for line, wanted in [("me", "member"), ("explain disk_f", "disk_full"),
+                             ("member re", "remove replace"), ("help log ", "inspect verify"),
                              ("status --t", "--to --timeout"), ("status -o ", "json table"), ("serve --limits.r", "--limits.ring"),
                              ("serve --node ", "n1"), ("serve --config ", ""), ("log inspect ", ""), ("no such thing ", ""),
                              ("member remove --to 127.0.0.1:1 ", ""), ("serve --config absent --node ", "")]:
