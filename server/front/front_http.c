@@ -47,6 +47,7 @@ static const struct http_route {
     /* Write the body, and return the status. */
     int (*handler)(struct front *front, const struct http1_request *request, struct buffer *body);
 } http_routes[] = {
+    {"/status.json", RIGHT_MONITOR, "application/json", http_status_json},
     {"/metrics", RIGHT_MONITOR, "text/plain; version=0.0.4; charset=utf-8", http_metrics},
     {"/livez", 0, HTTP_TEXT, http_livez},
     {"/readyz", 0, HTTP_TEXT, http_readyz},

@@ -231,6 +231,7 @@ struct front {
     uint8_t health[3]; /* the last status sent to watchers, by service */
     bool changed;      /* the node's status may have changed: tell the watchers at the next flush */
     uint64_t scanned_ns;
+    uint64_t history_base; /* see view_history(); 0: not chosen yet */
     struct arena unpack;
     struct front_counters counters;
     struct node_status status; /* scratch memory, because the struct is large */
@@ -322,6 +323,8 @@ void stream_forget(struct front *front);
 /* service_admin.c */
 /* A text as a field of a response. protobuf-c only reads the text, but its structs have non-const pointers. */
 char *response_text(const char *text);
+/* role  enum configuration_role; 0 gives "" */
+const char *member_role_text(unsigned role);
 void transfer_answered(struct front *front, struct work *work, int error);
 
 /* service_machine.c */
@@ -332,6 +335,9 @@ bool client_is_on_this_computer(const struct sockaddr_storage *client, const str
 
 /* service_members.c */
 void change_answered(struct front *front, struct work *work, const struct node_change_result *result);
+
+/* service_overview.c: the route /status.json. Returns the HTTP status. */
+int http_status_json(struct front *front, const struct http1_request *request, struct buffer *body);
 
 /* service_watch.c */
 void watchers_wake(struct front *front);  /* every watcher needs a visit */

@@ -49,10 +49,9 @@ static void fill_counters(const struct front *front, Lockstep__V1__Counters *ret
     ret->sessions = front->status.runner.sessions;
 }
 
-static const char *member_role_text(const struct node_status *status, unsigned peer)
+const char *member_role_text(unsigned role)
 {
-    if (status->members[peer].joining) return "dialled";
-    switch (status->members[peer].role) {
+    switch (role) {
     case CONFIGURATION_VOTER: return "voter";
     case CONFIGURATION_LEARNER: return "learner";
     case CONFIGURATION_INCOMING: return "joining";
@@ -82,7 +81,7 @@ static void fill_member(struct front *front, unsigned peer, Lockstep__V1__Member
     ret->connected = peer == options->self || status->members[peer].connected;
     ret->match = status->members[peer].match;
     ret->note = response_text(status->members[peer].note);
-    ret->role = response_text(member_role_text(status, peer));
+    ret->role = response_text(status->members[peer].joining ? "dialled" : member_role_text(status->members[peer].role));
     ret->priority = status->members[peer].priority;
     ret->path = response_text(path_text(front, peer));
     ret->lag_bytes = status->members[peer].lag_bytes;

@@ -1,14 +1,306 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* service_overview.c - the RPC Overview. Thread: loop. */
+/* service_overview.c - the node's overview as one message: the RPC Overview, and GET /status.json. Thread: loop.
+ * This file judges nothing. The message is on the stack and points into the node's overview, so it must be written out
+ * before the next call into the node. */
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/param.h>
+#include <time.h>
+
+#include "base/text.h"
+#include "proto/json.h"
 #include "proto/lockstep.pb-c.h"
 #include "server/front/front_internal.h"
+#include "server/node/overview.h"
+
+enum { VIEW_FORMAT = 1, VIEW_CLIENTS_MAX = 30, VIEW_NOTES_MAX = RAFT_MEMBERS_MAX + 1, VIEW_HEX_BYTES = 33 };
+
+/* A response, and all that it points to. */
+struct view {
+    struct front *front;
+    const struct overview *overview;
+    Lockstep__V1__OverviewResponse response;
+    Lockstep__V1__Verdict verdict;
+    Lockstep__V1__ClusterView cluster;
+    Lockstep__V1__Problem problems[OVERVIEW_PROBLEMS_MAX], *problem_list[OVERVIEW_PROBLEMS_MAX];
+    Lockstep__V1__NodeView nodes[RAFT_MEMBERS_MAX], *node_list[RAFT_MEMBERS_MAX];
+    Lockstep__V1__Happening events[OVERVIEW_EVENTS_MAX], *event_list[OVERVIEW_EVENTS_MAX];
+    Lockstep__V1__ClientView clients[VIEW_CLIENTS_MAX], *client_list[VIEW_CLIENTS_MAX];
+    Lockstep__V1__History history;
+    uint64_t columns[6][OVERVIEW_ROWS_MAX];
+    char notes[VIEW_NOTES_MAX][192], *note_list[VIEW_NOTES_MAX];
+    char client_names[VIEW_CLIENTS_MAX][SHARE_CLIENT_BYTES];
+    char hex[1 + 3 * RAFT_MEMBERS_MAX][VIEW_HEX_BYTES]; /* the cluster's id; each node's id and two hashes */
+    unsigned hex_count;
+};
+
+/* --- values --- */
+
+static char *view_id(struct view *view, uint64_t id)
+{
+    char *text = view->hex[view->hex_count++];
+    if (id != 0) snprintf(text, VIEW_HEX_BYTES, "%016" PRIx64, id);
+    return text;
+}
+
+static char *view_hash(struct view *view, struct lockstep_hash hash)
+{
+    char *text = view->hex[view->hex_count++];
+    if ((hash.high | hash.low) != 0) snprintf(text, VIEW_HEX_BYTES, "%016" PRIx64 "%016" PRIx64, hash.high, hash.low);
+    return text;
+}
+
+static uint64_t view_time_ms(const struct view *view, uint64_t age_ms)
+{
+    return view->response.time_ms - MIN(age_ms, view->response.time_ms);
+}
+
+static char *view_name(const struct view *view, unsigned node)
+{
+    return response_text(node != OVERVIEW_NOBODY ? view->overview->nodes[node].listed.name : "");
+}
+
+static char *view_level(enum problem_level level)
+{
+    return response_text(problem_level_names[level]);
+}
+
+/* --- parts --- */
+
+static void view_verdict(struct view *view)
+{
+    Lockstep__V1__Verdict *to = view->response.verdict = &view->verdict;
+    lockstep__v1__verdict__init(to);
+    to->level = view_level(view->overview->level);
+    to->text = response_text(view->overview->headline);
+    to->sentence = response_text(view->overview->sentence);
+}
+
+static void view_cluster(struct view *view)
+{
+    static const char *const durabilities[] = {"", "fsync", "os", "memory"};
+    const struct overview *from = view->overview;
+    const struct node_options *options = node_options_of(view->front->node);
+    struct node_status *status = &view->front->status;
+    Lockstep__V1__ClusterView *to = view->response.cluster = &view->cluster;
+    lockstep__v1__cluster_view__init(to);
+    to->name = response_text(options->cluster);
+    to->id = view_id(view, node_cluster_id(view->front->node));
+    to->machine = response_text(options->plugin->name);
+    to->machine_version = status->version.text;
+    to->durability = response_text(durabilities[front_durability(view->front)]);
+    to->version = response_text(LOCKSTEP_VERSION);
+    to->term = status->raft.term;
+    to->leader = view_name(view, from->leader);
+    if (from->leader != OVERVIEW_NOBODY) to->leader_since_ms = view_time_ms(view, from->leader_ms);
+    to->voters = from->voters;
+    to->may_fail = from->may_fail;
+    to->configuration = status->configuration_index;
+    to->joint = status->joint;
+    to->change = status->change;
+}
+
+static void view_problems(struct view *view)
+{
+    view->response.problems = view->problem_list;
+    view->response.n_problems = view->overview->problem_count;
+    for (size_t i = 0; i < view->response.n_problems; i++) {
+        const struct overview_problem *from = &view->overview->problems[i];
+        Lockstep__V1__Problem *to = view->problem_list[i] = &view->problems[i];
+        lockstep__v1__problem__init(to);
+        to->code = response_text(problem_kinds[from->code].code);
+        to->level = view_level(from->level);
+        to->node = view_name(view, from->node);
+        to->since_ms = view_time_ms(view, from->age_ms);
+        to->text = response_text(from->text);
+        to->advice = response_text(from->advice);
+        to->command = response_text(from->command);
+    }
+}
+
+static char *view_note(struct view *view)
+{
+    size_t i = view->response.n_notes++;
+    return view->note_list[i] = view->notes[i];
+}
+
+static void view_notes(struct view *view)
+{
+    const struct node_status *status = &view->front->status;
+    const struct node_options *options = node_options_of(view->front->node);
+    const struct transport_observers *observers = &status->observers;
+    view->response.notes = view->note_list;
+    for (unsigned peer = 0; peer < options->member_count; peer++) {
+        if (status->members[peer].lag_bytes == 0 && status->members[peer].lapped == 0) continue;
+        const char *reader = peer == status->leader_peer ? view->response.node : options->members[peer].name;
+        snprintf(view_note(view), sizeof *view->notes,
+                 "%s: %" PRIu64 " bytes behind in shared memory, lapped %" PRIu64 " times", reader,
+                 status->members[peer].lag_bytes, status->members[peer].lapped);
+    }
+    if (observers->count == 0) return;
+    snprintf(view_note(view), sizeof *view->notes,
+             "%s: %" PRIu32 " %s, at most %" PRIu64 " bytes behind, lapped %" PRIu64 " times", view->response.node,
+             observers->count, observers->count == 1 ? "observer" : "observers", observers->lag_bytes,
+             observers->lapped);
+}
+
+static void view_figures(const struct view *view, const struct overview_figures *from, Lockstep__V1__NodeView *to)
+{
+    to->version = response_text(from->version);
+    to->machine_version = response_text(from->machine_version);
+    if (from->running_ms != 0) to->started_ms = view_time_ms(view, from->running_ms);
+    to->term = from->term;
+    to->commit = from->commit;
+    to->durable = from->durable;
+    to->behind = from->behind;
+    to->disk_free_bytes = from->disk_free_bytes;
+    to->disk_total_bytes = from->disk_total_bytes;
+    to->memory_bytes = from->memory_bytes;
+    to->commands_per_second = from->commands_per_second;
+    to->flush_p99_us = from->flush_p99_us;
+    to->processor_percent = from->processor_percent;
+    to->queue = response_text(from->queue);
+    to->queue_percent = from->queue_percent;
+}
+
+static void view_nodes(struct view *view)
+{
+    view->response.nodes = view->node_list;
+    view->response.n_nodes = view->overview->node_count;
+    for (size_t i = 0; i < view->response.n_nodes; i++) {
+        const struct overview_node *from = &view->overview->nodes[i];
+        Lockstep__V1__NodeView *to = view->node_list[i] = &view->nodes[i];
+        lockstep__v1__node_view__init(to);
+        to->name = response_text(from->listed.name);
+        to->id = view_id(view, from->id);
+        to->client = response_text(from->listed.client);
+        to->peer = response_text(from->listed.peer);
+        to->member = response_text(member_role_text(from->member));
+        to->priority = from->priority;
+        to->state = response_text(from->state);
+        to->level = view_level(from->level);
+        to->note = response_text(from->note);
+        to->reachable = from->is_heard;
+        to->heard_ms = view_time_ms(view, from->heard_ms);
+        to->role = response_text(from->role);
+        to->path = response_text(from->path);
+        to->applied = from->applied;
+        to->state_hash = view_hash(view, from->hashes.state);
+        to->reply_hash = view_hash(view, from->hashes.replies);
+        to->hash_index = from->hashes.index;
+        to->same = from->is_same;
+        view_figures(view, &from->figures, to);
+    }
+}
+
+static void view_events(struct view *view)
+{
+    view->response.events = view->event_list;
+    view->response.n_events = view->overview->event_count;
+    for (size_t i = 0; i < view->response.n_events; i++) {
+        const struct overview_event *from = &view->overview->events[i];
+        Lockstep__V1__Happening *to = view->event_list[i] = &view->events[i];
+        lockstep__v1__happening__init(to);
+        to->seq = from->seq;
+        to->time_ms = view_time_ms(view, from->age_ms);
+        to->level = view_level(from->level);
+        to->node = response_text(from->node);
+        to->text = response_text(from->text);
+    }
+}
+
+/* Each process counts its rows from 0. Clients get these numbers plus a base, so that a `since` from another process
+ * names no row here. The base is a time in microseconds, which JavaScript can still hold exactly. */
+static void view_history(struct view *view, uint64_t since)
+{
+    const struct overview *from = view->overview;
+    uint64_t *base = &view->front->history_base;
+    if (*base == 0) *base = view->response.time_ms * 1000;
+    uint64_t first = since - *base;
+    if (first < from->rows_first || first > from->rows_next) first = from->rows_first;
+    size_t count = from->rows_next - first;
+    Lockstep__V1__History *to = view->response.history = &view->history;
+    lockstep__v1__history__init(to);
+    to->first = *base + first;
+    to->next = to->first + count;
+#define COLUMN(number, name)                                                                                           \
+    for (to->name = view->columns[number]; to->n_##name < count; to->n_##name++)                                       \
+    to->name[to->n_##name] = from->rows[(first + to->n_##name) % OVERVIEW_ROWS_MAX].name
+    COLUMN(0, commands);
+    COLUMN(1, commit_p50_us);
+    COLUMN(2, commit_p99_us);
+    COLUMN(3, flush_p99_us);
+    COLUMN(4, behind);
+    COLUMN(5, leader);
+#undef COLUMN
+}
+
+static void view_clients(struct view *view)
+{
+    struct share_use largest[VIEW_CLIENTS_MAX];
+    view->response.clients = view->client_list;
+    view->response.n_clients = shares_largest(&view->front->shares, largest, VIEW_CLIENTS_MAX);
+    for (size_t i = 0; i < view->response.n_clients; i++) {
+        const struct share *from = largest[i].share;
+        Lockstep__V1__ClientView *to = view->client_list[i] = &view->clients[i];
+        lockstep__v1__client_view__init(to);
+        to->name = view->client_names[i];
+        text_printable(to->name, SHARE_CLIENT_BYTES, from->client, strlen(from->client));
+        to->connections = from->used[SHARE_CONNECTIONS];
+        to->streams = from->used[SHARE_STREAMS];
+        to->commands = from->used[SHARE_COMMANDS];
+        to->queries = from->used[SHARE_QUERIES];
+        to->memory_bytes = from->memory.bytes;
+        to->share = response_text(largest[i].limit);
+        to->share_percent = largest[i].percent;
+    }
+}
+
+static void view_fill(struct front *front, const Lockstep__V1__OverviewRequest *request, struct view *ret)
+{
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    node_status_read(front->node, &front->status);
+    *ret = (struct view){.front = front, .overview = node_overview(front->node)};
+    lockstep__v1__overview_response__init(&ret->response);
+    ret->response.format = VIEW_FORMAT;
+    ret->response.time_ms = (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / FRONT_MS;
+    ret->response.node = view_name(ret, ret->overview->self);
+    view_verdict(ret);
+    view_cluster(ret);
+    view_problems(ret);
+    view_notes(ret);
+    view_nodes(ret);
+    view_events(ret);
+    if (request->history) view_history(ret, request->since);
+    if (request->clients) view_clients(ret);
+}
+
+/* --- the two ways to ask --- */
 
 static void overview_message(struct call *call, const uint8_t *bytes, size_t n)
 {
-    if (call_request(call, &lockstep__v1__overview_request__descriptor, bytes, n) == NULL) return;
-    Lockstep__V1__OverviewResponse response = LOCKSTEP__V1__OVERVIEW_RESPONSE__INIT;
-    response.format = 1;
-    call_respond(call, &response.base);
+    const Lockstep__V1__OverviewRequest *request =
+        call_request(call, &lockstep__v1__overview_request__descriptor, bytes, n);
+    if (request == NULL) return;
+    struct view view;
+    view_fill(call->connection->front, request, &view);
+    call_respond(call, &view.response.base);
 }
 
 const struct method method_overview = {.message = overview_message};
+
+int http_status_json(struct front *front, const struct http1_request *http, struct buffer *body)
+{
+    Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    request.since = UINT64_MAX;
+    if (!http1_query_number(http, "since", &request.since)) {
+        buffer_print(body, "since must be 0, or history.next of the previous answer\n");
+        return 400;
+    }
+    request.history = request.since != UINT64_MAX;
+    struct view view;
+    view_fill(front, &request, &view);
+    return json_write_message(body, &view.response.base) ? 200 : 500;
+}

@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "server/front/front_internal.h"
 
@@ -52,6 +53,7 @@ void shares_open(struct front *front)
         [SHARE_MEMORY] = FRONT_POOL_BYTES_MAX,
     };
     for (unsigned kind = 0; kind < SHARE_SESSIONS; kind++) front->shares.limits[kind] = share_of(front, wholes[kind]);
+    memcpy(front->shares.wholes, wholes, sizeof wholes);
     TAILQ_INIT(&front->shares.due);
     TAILQ_INIT(&front->shares.idle);
     TAILQ_INIT(&front->shares.monitor.dirty);
@@ -181,6 +183,59 @@ void share_leave(struct connection *connection)
     tdelete(share, &connection->front->shares.tree, share_compare);
     pool_close(&share->memory);
     free(share);
+}
+
+/* --- the largest clients --- */
+
+static struct share_use share_use_of(const struct shares *shares, const struct share *share)
+{
+    static const char *const names[] = {[SHARE_CONNECTIONS] = "connections",
+                                        [SHARE_STREAMS] = "streams",
+                                        [SHARE_COMMANDS] = "commands",
+                                        [SHARE_COMMAND_BYTES] = "command bytes",
+                                        [SHARE_QUERIES] = "queries",
+                                        [SHARE_QUERY_BYTES] = "query bytes",
+                                        [SHARE_MEMORY] = "memory"};
+    struct share_use use = {.share = share, .limit = ""};
+    for (unsigned kind = 0; kind <= SHARE_MEMORY; kind++) {
+        if (kind == SHARE_FORWARDS) continue;
+        uint64_t used = kind == SHARE_MEMORY ? share->memory.bytes : share->used[kind];
+        uint32_t percent = used > 0 ? (uint32_t)(100 * used / MIN(shares->limits[kind], shares->wholes[kind])) : 0;
+        if (percent > use.percent) use = (struct share_use){share, names[kind], percent};
+    }
+    return use;
+}
+
+static bool share_use_exceeds(struct share_use a, struct share_use b)
+{
+    if (a.percent != b.percent) return a.percent > b.percent;
+    return a.share->used[SHARE_CONNECTIONS] > b.share->used[SHARE_CONNECTIONS];
+}
+
+struct share_ranking {
+    const struct shares *shares;
+    struct share_use *uses; /* the largest first */
+    size_t count, room;
+};
+
+static void share_rank(const void *tree_node, VISIT visit, void *context)
+{
+    if (visit != postorder && visit != leaf) return; /* an inner node is visited three times */
+    struct share_ranking *ranking = context;
+    struct share_use use = share_use_of(ranking->shares, *(struct share *const *)tree_node);
+    size_t at = ranking->count;
+    while (at > 0 && share_use_exceeds(use, ranking->uses[at - 1])) at--;
+    if (at == ranking->room) return;
+    if (ranking->count < ranking->room) ranking->count++;
+    memmove(&ranking->uses[at + 1], &ranking->uses[at], (ranking->count - 1 - at) * sizeof use);
+    ranking->uses[at] = use;
+}
+
+size_t shares_largest(const struct shares *shares, struct share_use *ret, size_t room)
+{
+    struct share_ranking ranking = {.shares = shares, .uses = ret, .room = room};
+    twalk_r(shares->tree, share_rank, &ranking);
+    return ranking.count;
 }
 
 /* --- queues --- */

@@ -42,7 +42,7 @@ struct share {
 struct shares {
     void *tree;           /* of tsearch() */
     struct share monitor; /* O6: of all connections of the monitor port; not in the tree */
-    uint64_t limits[SHARE_SESSIONS];
+    uint64_t limits[SHARE_SESSIONS], wholes[SHARE_SESSIONS]; /* for one client, and for all together */
     TAILQ_HEAD(, share) due;
     TAILQ_HEAD(, connection) idle; /* of all clients, the oldest first */
     uint64_t quiet_until_ns;       /* no refused connection is logged before this time */
@@ -83,6 +83,16 @@ bool share_holds_streams(const struct connection *connection);
 void share_note_request(const struct connection *connection);
 /* Count a refusal, and return a sentence that names the client and the limit. */
 struct share_text share_refusal(const struct connection *connection, enum share_kind kind);
+
+/* How near a client is to its nearest limit, which is the node's limit if there are no shares. */
+struct share_use {
+    const struct share *share;
+    const char *limit; /* "connections"; "" = the client is below 1 % of every limit */
+    uint32_t percent;
+};
+/* Find the clients with the highest percentages, and among equals those with the most connections. Returns their number.
+ * Visits every client, so call this only when an operator asks. */
+size_t shares_largest(const struct shares *shares, struct share_use *ret, size_t room);
 
 /* Move a connection to the end of a queue, unless the connection is in that queue already. O(1). */
 void share_enqueue(struct connection *connection, enum connection_queue queue);

@@ -205,6 +205,11 @@ void node_status_read(struct node *node, struct node_status *ret)
     ret->leader_peer = node->leader;
 }
 
+const struct overview *node_overview(struct node *node)
+{
+    return &node->overview;
+}
+
 const struct node_options *node_options_of(const struct node *node)
 {
     return &node->options;

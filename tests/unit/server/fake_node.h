@@ -4,7 +4,7 @@
 #ifndef LOCKSTEP_TESTS_UNIT_SERVER_FAKE_NODE_H
 #define LOCKSTEP_TESTS_UNIT_SERVER_FAKE_NODE_H
 
-#include "server/node/node.h"
+#include "server/node/overview.h"
 
 enum { FAKE_ASKED_MAX = 4096 };
 
@@ -25,6 +25,7 @@ struct node {
     struct plugin_file plugin;
     struct node_owner owner;
     struct node_status status;
+    struct overview overview;
     struct node_watch_view view;
     unsigned leader; /* slot */
     int refuse;      /* the result of node_propose, node_query and node_transfer; 0 = accepted */

@@ -56,6 +56,21 @@ START_TEST(an_answer_without_room_is_an_error_and_never_cut)
 }
 END_TEST
 
+START_TEST(history_wraps_around_and_an_unknown_since_gets_all_rows) /* O4 */
+{
+    static const struct overview_row rows[OVERVIEW_ROWS_MAX] = {
+        {.commands = 3}, [598] = {.commands = 1}, {.commands = 2}};
+    ports_set_up();
+    rig.front->node->overview = (struct overview){.rows = rows, .rows_first = 598, .rows_next = 601};
+    rig.front->history_base = 1000;
+    answer_has(GET("/status.json?since=1599"), "\"first\":1599,\"next\":1601,\"commands\":[2,3],");
+    answer_has(GET("/status.json?since=1601"), "\"first\":1601,\"next\":1601,\"commands\":[],");
+    answer_has(GET("/status.json?since=1597"), "\"first\":1598,\"next\":1601,\"commands\":[1,2,3],");
+    answer_has(GET("/status.json?since=1602"), "\"first\":1598,\"next\":1601,\"commands\":[1,2,3],");
+    rig_close(&rig);
+}
+END_TEST
+
 START_TEST(a_loopback_port_tells_a_public_name_nothing) /* O5 */
 {
     ports_set_up();
@@ -108,6 +123,7 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_test(tests, an_answer_without_room_is_an_error_and_never_cut);
+    tcase_add_test(tests, history_wraps_around_and_an_unknown_since_gets_all_rows);
     tcase_add_loop_test(tests, a_loopback_port_tells_a_public_name_nothing, 0, 2);
     tcase_add_test(tests, the_monitor_port_speaks_neither_grpc_nor_tls);
     tcase_add_test(tests, probes_are_answered_when_clients_have_all_connections_and_memory);
