@@ -70,6 +70,7 @@ struct command {
     X(command_demo)                                                                                                    \
     X(command_bench)                                                                                                   \
     X(command_status)                                                                                                  \
+    X(command_top)                                                                                                     \
     X(command_propose)                                                                                                 \
     X(command_query)                                                                                                   \
     X(command_ask)                                                                                                     \
@@ -92,6 +93,7 @@ struct command {
     X(command_machine_skipped)                                                                                         \
     X(command_machine_skip)                                                                                            \
     X(command_leader_transfer)                                                                                         \
+    X(command_member_list)                                                                                             \
     X(command_member_add)                                                                                              \
     X(command_member_promote)                                                                                          \
     X(command_member_remove)                                                                                           \

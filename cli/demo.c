@@ -7,6 +7,7 @@
  * acknowledged command must be in the log at the position that its answer named, byte for byte. Running nodes could
  * only show their states, which are compared by their hashes. */
 #include <inttypes.h>
+#include <poll.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,14 +16,15 @@
 #include "cli/cli.h"
 #include "cli/local_cluster.h"
 #include "cli/demo_load.h"
-#include "cli/members.h"
 #include "cli/output.h"
+#include "cli/status.h"
 #include "storage/inspect.h"
 
 enum {
     DEMO_START_MS = 30000,
     DEMO_WAIT_MS = 30000, /* for all other steps; much longer than they take */
     DEMO_STOP_MS = 12000,
+    DEMO_ASK_AGAIN_MS = 5,
     DEMO_IN_FLIGHT_MIN = 64,
 };
 
@@ -39,11 +41,11 @@ struct demo {
     const struct cli *cli;
     struct local_cluster cluster;
     struct demo_load *load;
-    struct members members;
+    Lockstep__V1__OverviewResponse *overview; /* the last that came */
     uint64_t total;
     uint64_t began_ns;
     int line;
-    uint32_t first_leader;
+    uint32_t leader, first_leader;
     uint64_t first_term;
     uint64_t writable_again_ns;
     uint64_t repeated; /* commands that are in the logs twice */
@@ -91,20 +93,32 @@ static const char *name_of(const struct demo *demo, uint32_t node)
     return demo->cluster.nodes[node].name;
 }
 
-/* Ask every node for its status. */
-static int ask_members(struct demo *demo)
+/* Fetch an overview. Returns the asked node's own row, which alone is up to the moment; NULL: no answer. */
+static const Lockstep__V1__NodeView *demo_ask(struct demo *demo, uint32_t node)
 {
-    static struct lockstep_status status; /* large */
     struct lockstep_client_options options = {
-        .size = sizeof options, .endpoints = demo->cluster.endpoints, .deadline_ms = 2000};
+        .size = sizeof options, .endpoints = demo->cluster.nodes[node].client, .deadline_ms = STATUS_TIMEOUT_MS};
     struct lockstep_client *client;
-    struct lockstep_result result;
-    int rc = lockstep_client_open(&options, &client, NULL, 0);
-    if (rc != 0) return rc;
-    rc = lockstep_status_wait(client, 0, &result, &status);
+    struct admin_failure failure;
+    if (lockstep_client_open(&options, &client, NULL, 0) != 0) return NULL;
+    Lockstep__V1__OverviewResponse *overview = status_ask(demo->cli, client, &failure);
     lockstep_client_close(client);
-    if (rc == 0) members_ask(&status, 1000, &demo->members);
-    return rc;
+    if (overview == NULL) return NULL;
+    admin_free(demo->overview);
+    demo->overview = overview;
+    for (size_t i = 0; i < overview->n_nodes; i++)
+        if (strcmp(overview->nodes[i]->name, overview->node) == 0) return overview->nodes[i];
+    return NULL;
+}
+
+/* Find the node that says itself that it leads, and set demo->leader. Returns its row, or NULL. */
+static const Lockstep__V1__NodeView *demo_ask_leader(struct demo *demo)
+{
+    for (demo->leader = 0; demo->leader < demo->cluster.count; demo->leader++) {
+        const Lockstep__V1__NodeView *own = demo_ask(demo, demo->leader);
+        if (own != NULL && strcmp(own->role, "leader") == 0) return own;
+    }
+    return NULL;
 }
 
 /* --- the chapters: each returns an exit code --- */
@@ -120,13 +134,9 @@ static int demo_start(struct demo *demo)
     if (rc != 0) return untrue(demo, "%s", why);
     demo_say(demo, "%" PRIu32 " nodes run as processes of their own on this host, %s to %s, data in %s", cluster->count,
              cluster->nodes[0].client, cluster->nodes[cluster->count - 1].client, cluster->directory);
-    if (ask_members(demo) != 0 || demo->members.leader == NULL) return untrue(demo, "no node says that it leads");
-    demo->first_term = demo->members.leader->status.term;
-    int leader = cluster_find(cluster, demo->members.leader->listed.name);
-    if (leader < 0)
-        return untrue(demo, "the leader is not a node of this cluster: %s", demo->members.leader->listed.name);
-    demo->first_leader = (uint32_t)leader;
-    demo_say(demo, "%s was elected and leads in term %" PRIu64, name_of(demo, demo->first_leader), demo->first_term);
+    if (demo_ask_leader(demo) == NULL) return untrue(demo, "no node says that it leads");
+    demo_say(demo, "%s was elected and leads in term %" PRIu64, name_of(demo, demo->leader),
+             demo->overview->cluster->term);
     return EXIT_OK;
 }
 
@@ -163,11 +173,9 @@ static int kill_leader(struct demo *demo)
 {
     uint64_t until_ns = cli_now_ns() + DEMO_WAIT_MS * 1000000ull;
     /* Leadership may have moved since the beginning, so ask again which node leads. */
-    if (ask_members(demo) != 0 || demo->members.leader == NULL) return untrue(demo, "nobody leads before the kill");
-    int leader = cluster_find(&demo->cluster, demo->members.leader->listed.name);
-    if (leader < 0) return untrue(demo, "the leader is not a node of this cluster");
-    demo->first_leader = (uint32_t)leader;
-    demo->first_term = demo->members.leader->status.term;
+    if (demo_ask_leader(demo) == NULL) return untrue(demo, "nobody leads before the kill");
+    demo->first_leader = demo->leader;
+    demo->first_term = demo->overview->cluster->term;
     /* All commands in flight may have been answered meanwhile. The first turn takes the answers, the next turn fills
      * and flushes the streams: its commands are on their way to the leader or in work there. */
     uint64_t in_flight;
@@ -187,13 +195,12 @@ static int kill_leader(struct demo *demo)
             return untrue(demo, "no command was acknowledged after the kill: %s", demo_load_trouble(demo->load));
     }
     demo->writable_again_ns = demo_load_marked_ns(demo->load) - killed_ns;
-    if (ask_members(demo) != 0 || demo->members.leader == NULL) return untrue(demo, "nobody leads after the kill");
-    const struct member_view *leader_now = demo->members.leader;
-    if (strcmp(leader_now->listed.name, name_of(demo, demo->first_leader)) == 0 ||
-        leader_now->status.term <= demo->first_term)
-        return untrue(demo, "%s leads in term %" PRIu64, leader_now->listed.name, leader_now->status.term);
+    if (demo_ask_leader(demo) == NULL) return untrue(demo, "nobody leads after the kill");
+    uint64_t term = demo->overview->cluster->term;
+    if (demo->leader == demo->first_leader || term <= demo->first_term)
+        return untrue(demo, "%s leads in term %" PRIu64, name_of(demo, demo->leader), term);
     demo_say(demo, "%s was elected and leads in term %" PRIu64 ": %s after the kill a new command was acknowledged",
-             leader_now->listed.name, leader_now->status.term, show_duration(demo->writable_again_ns));
+             name_of(demo, demo->leader), term, show_duration(demo->writable_again_ns));
     return EXIT_OK;
 }
 
@@ -220,20 +227,22 @@ static int load_after(struct demo *demo)
     return EXIT_OK;
 }
 
-/* Whether all nodes have the same applied position and show hashes of the same index. */
-static bool are_level(const struct members *members)
+/* Whether all nodes have applied the same blocks, and show hashes of the last block. */
+static bool are_level(const Lockstep__V1__OverviewResponse *overview)
 {
-    for (uint32_t i = 0; i < members->count; i++) {
-        const struct lockstep_status *s = &members->members[i].status, *first = &members->members[0].status;
-        if (!members->members[i].reachable || s->hash_index == 0) return false;
-        if (s->applied_position != first->applied_position || s->applied_index != first->applied_index) return false;
-        if (s->hash_index != first->hash_index || s->hash_index != s->applied_index) return false;
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = overview->nodes[i];
+        if (!node->reachable || node->applied != overview->nodes[0]->applied || node->hash_index != node->applied)
+            return false;
     }
-    return members->count > 0;
+    return true;
 }
 
 static int take_back(struct demo *demo)
 {
+    const Lockstep__V1__NodeView *own = demo_ask_leader(demo);
+    if (own == NULL) return untrue(demo, "nobody leads before the restart");
+    uint64_t applied = own->applied, caught_up_ns = 0;
     uint64_t begin_ns = cli_now_ns(), until_ns = begin_ns + DEMO_WAIT_MS * 1000000ull;
     int rc = cluster_start(&demo->cluster, demo->first_leader);
     if (rc != 0) return untrue(demo, "%s cannot be started again", name_of(demo, demo->first_leader));
@@ -245,26 +254,33 @@ static int take_back(struct demo *demo)
             return untrue(demo, "%s ended: %s", name_of(demo, (uint32_t)gone), words);
         }
         if (cli_now_ns() > until_ns || cluster_interrupted()) {
-            if (!demo->cli->json) members_print(&demo->members, stderr);
+            if (!demo->cli->json) status_print_positions(demo->overview, stderr);
             return untrue(demo, "%s does not catch up", name_of(demo, demo->first_leader));
         }
-    } while (ask_members(demo) != 0 || !are_level(&demo->members));
+        (void)poll(NULL, 0, DEMO_ASK_AGAIN_MS);
+        own = demo_ask(demo, demo->first_leader);
+        if (caught_up_ns == 0 && own != NULL && own->applied >= applied) caught_up_ns = cli_now_ns();
+    } while (caught_up_ns == 0 || !are_level(demo->overview));
     demo_say(demo, "%s is back as a follower, and has caught up after %s", name_of(demo, demo->first_leader),
-             show_duration(cli_now_ns() - begin_ns));
+             show_duration(caught_up_ns - begin_ns));
     return EXIT_OK;
 }
 
+/* The demo compares the hashes itself, because it must not trust the verdict that it demonstrates. */
 static int compare_states(struct demo *demo)
 {
-    const struct lockstep_status *first = &demo->members.members[0].status;
-    if (demo->members.diverged[0] != 0) return untrue(demo, "%s", demo->members.diverged);
-    if (first->state_hash_bytes == 0 || first->reply_hash_bytes == 0) return untrue(demo, "a node shows no hash");
-    demo_say(demo, "at index %" PRIu64 " all %" PRIu32 " nodes have the state hash %s and the reply hash %s",
-             first->hash_index, demo->members.count, show_hex(first->state_hash, first->state_hash_bytes),
-             show_hex(first->reply_hash, first->reply_hash_bytes));
+    const Lockstep__V1__NodeView *first = demo->overview->nodes[0];
+    for (size_t i = 1; i < demo->overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = demo->overview->nodes[i];
+        if (strcmp(node->state_hash, first->state_hash) != 0 || strcmp(node->reply_hash, first->reply_hash) != 0)
+            return untrue(demo, "%s and %s differ at index %" PRIu64, first->name, node->name, first->hash_index);
+    }
+    if (first->state_hash[0] == 0 || first->reply_hash[0] == 0) return untrue(demo, "a node shows no hash");
+    demo_say(demo, "at index %" PRIu64 " all %zu nodes have the state hash %s and the reply hash %s", first->hash_index,
+             demo->overview->n_nodes, first->state_hash, first->reply_hash);
     if (!demo->cli->json) {
         printf("\n");
-        members_print(&demo->members, stdout);
+        status_print_positions(demo->overview, stdout);
         printf("\n");
         fflush(stdout);
     }
@@ -444,6 +460,7 @@ static int demo_run(struct cli *cli)
         rc = cli_fail(cli, EXIT_FAILED, "demo", "", "%s", why);
     } else {
         rc = play(&demo);
+        admin_free(demo.overview);
         demo_load_close(demo.load);
         (void)cluster_stop(&demo.cluster, -1, DEMO_STOP_MS); /* after a failed check, nodes may still run */
     }

@@ -96,7 +96,7 @@ int follow_begin(const struct cli *cli, const char *things, struct follow *ret)
     if (ret->start.position > 1 && ret->start.cluster_id == 0)
         return cli_fail(cli, EXIT_USAGE, "--from", "",
                         "a restored or recovered cluster has other commands at its positions; add --cluster-id with "
-                        "the id that was shown beside this one ('lockstep status' has that of today's cluster)");
+                        "the id that was shown beside this one ('lockstep status --wide' has that of today's cluster)");
     return EXIT_OK;
 }
 

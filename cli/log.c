@@ -80,10 +80,7 @@ static void members_show(const struct inspect_view *v)
                c->index > v->commit ? ", not known to be committed" : "");
     else
         printf("\nmembers, by the birth record\n");
-    table_clear(&table, 5);
-    static const char *const heading[] = {"NODE", "MEMBER", "ROLE", "CLIENT", "PEER"};
-    table_row(&table);
-    for (size_t i = 0; i < 5; i++) table_cell(&table, "%s", heading[i]);
+    table_begin(&table, "NODE|MEMBER|ROLE|CLIENT|PEER");
     for (uint32_t i = 0; i < c->configuration.member_count; i++) {
         const struct configuration_member *m = &c->configuration.members[i];
         table_row(&table);

@@ -72,10 +72,7 @@ static void versions_print_json(const Lockstep__V1__DescribeMachineResponse *d)
 static void versions_print_members(const Lockstep__V1__DescribeMachineResponse *d)
 {
     static struct table table;
-    static const char *const heads[] = {"NODE", "HAS ACTIVE VERSION", "STARTED WITH", "HIGHEST FORMAT LEVEL"};
-    table_clear(&table, sizeof heads / sizeof heads[0]);
-    table_row(&table);
-    for (int i = 0; i < table.columns; i++) table_cell(&table, "%s", heads[i]);
+    table_begin(&table, "NODE|HAS ACTIVE VERSION|STARTED WITH|HIGHEST FORMAT LEVEL");
     for (size_t i = 0; i < d->n_members && i < LOCKSTEP_MEMBERS_MAX; i++) {
         const Lockstep__V1__MachineMember *member = d->members[i];
         table_row(&table);

@@ -274,7 +274,7 @@ const struct command command_member_remove = {
     .words_max = 1,
     .text = "remove a member; its process ends by itself",
     .details =
-        "NAME or the id that 'lockstep status -o json' shows. A voter that is not heard is removed with --force only,\n"
+        "NAME or the id that 'lockstep member list' shows. A voter that is not heard is removed with --force only,\n"
         "and nothing is removed that would lose the quorum. Its directory is of no more use afterwards.\n" DETAILS_ENDS,
     .talks = true,
     .timeout = "60s",

@@ -5,6 +5,7 @@
 #include <inttypes.h>
 #include <stdarg.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/assert.h"
 #include "base/text.h"
@@ -168,13 +169,6 @@ void json_hash(struct json *json, const char *key, const uint8_t *bytes, size_t 
 
 /* --- tables --- */
 
-void table_clear(struct table *table, int columns)
-{
-    lk_assert(columns <= TABLE_COLUMNS_MAX);
-    memset(table, 0, sizeof *table);
-    table->columns = columns;
-}
-
 void table_row(struct table *table)
 {
     lk_assert(table->rows < TABLE_ROWS_MAX);
@@ -196,21 +190,68 @@ void table_cell(struct table *table, const char *format, ...)
     if (cell[0] == 0) memcpy(cell, "-", 2);
 }
 
+void table_begin(struct table *table, const char *headings)
+{
+    memset(table, 0, sizeof *table);
+    table_row(table);
+    for (int bytes; (bytes = (int)strcspn(headings, "|")) > 0; headings += bytes + (headings[bytes] == '|')) {
+        lk_assert(table->columns < TABLE_COLUMNS_MAX);
+        table->columns++;
+        table_cell(table, "%.*s", bytes, headings);
+    }
+}
+
+static int table_column_width(const struct table *table, int column)
+{
+    size_t width = 0;
+    for (int row = 0; row < table->rows; row++) width = MAX(width, strlen(table->cells[row][column]));
+    return (int)width;
+}
+
+int table_width(const struct table *table)
+{
+    int width = 2 * (table->columns - 1);
+    for (int column = 0; column < table->columns; column++) width += table_column_width(table, column);
+    return width;
+}
+
+void table_drop_column(struct table *table, int column)
+{
+    table->columns--;
+    for (int row = 0; row < table->rows; row++)
+        memmove(&table->cells[row][column], &table->cells[row][column + 1],
+                (size_t)(table->columns - column) * TABLE_CELL_BYTES_MAX);
+}
+
+void table_shorten(struct table *table, int column, int width)
+{
+    int room = table_column_width(table, column) + width - table_width(table);
+    size_t kept = (size_t)MAX(room, 8), head = (kept - 2) / 2, tail = kept - 2 - head;
+    for (int row = 0; row < table->rows; row++) {
+        char *cell = table->cells[row][column];
+        if (strlen(cell) <= kept) continue;
+        memset(cell + head, '.', 2);
+        memmove(cell + head + 2, cell + strlen(cell) - tail, tail + 1);
+    }
+}
+
 void table_print(const struct table *table, FILE *to)
 {
-    int widths[TABLE_COLUMNS_MAX] = {0};
-    for (int row = 0; row < table->rows; row++)
-        for (int column = 0; column < table->columns; column++) {
-            int width = (int)strlen(table->cells[row][column]);
-            if (width > widths[column]) widths[column] = width;
-        }
-    for (int row = 0; row < table->rows; row++)
-        for (int column = 0; column < table->columns; column++) {
-            if (column + 1 < table->columns)
-                fprintf(to, "%-*s  ", widths[column], table->cells[row][column]);
-            else
-                fprintf(to, "%s\n", table->cells[row][column]);
-        }
+    for (int row = 0; row < table->rows; row++) {
+        int column = 0;
+        for (; column + 1 < table->columns && table->cells[row][column + 1][0] != 0; column++)
+            fprintf(to, "%-*s  ", table_column_width(table, column), table->cells[row][column]);
+        fprintf(to, "%s\n", table->cells[row][column]);
+    }
+}
+
+void table_print_blocks(const struct table *table, FILE *to)
+{
+    for (int row = 1; row < table->rows; row++) {
+        if (row > 1) fputc('\n', to);
+        for (int column = 0; column < table->columns; column++)
+            fprintf(to, "%-9s %s\n", table->cells[0][column], table->cells[row][column]);
+    }
 }
 
 /* --- numbers --- */

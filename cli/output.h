@@ -41,18 +41,26 @@ void json_hash(struct json *json, const char *key, const uint8_t *bytes, size_t 
 
 /* --- tables: columns as wide as their widest cell --- */
 
-enum { TABLE_COLUMNS_MAX = 16, TABLE_ROWS_MAX = 32, TABLE_CELL_BYTES_MAX = 64 };
+enum { TABLE_COLUMNS_MAX = 16, TABLE_ROWS_MAX = 32, TABLE_CELL_BYTES_MAX = 272 };
 
 struct table {
     int columns, rows; /* the first row is the heading */
     char cells[TABLE_ROWS_MAX][TABLE_COLUMNS_MAX][TABLE_CELL_BYTES_MAX];
 };
 
-void table_clear(struct table *table, int columns);
+/* Clear the table, and fill its first row from a text such as "NODE|ROLE". */
+void table_begin(struct table *table, const char *headings);
 void table_row(struct table *table);
 /* Add a cell to the last row. */
 void table_cell(struct table *table, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* A row may have fewer cells than the table has columns. */
 void table_print(const struct table *table, FILE *to);
+/* Print each cell on its own line, behind its heading. */
+void table_print_blocks(const struct table *table, FILE *to);
+int table_width(const struct table *table);
+void table_drop_column(struct table *table, int column);
+/* Put ".." for the middle of a column's long cells, so that the table fits this width. Each keeps 8 bytes or more. */
+void table_shorten(struct table *table, int column, int width);
 
 /* --- numbers for people; the result is in one of a few static buffers, used in turn --- */
 

@@ -1,328 +1,388 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* status.c - `lockstep status`: shows the status of every member side by side.
- * The first node that answers lists the members. Then each member is asked by its own client, all at the same time,
- * so that several dead members cost a second together and not a second each. Exit 3 without a leader, 7 if two nodes
- * show different hashes for the same index. */
+/* status.c - `lockstep status` and `lockstep member list`; see also status.h. */
+#include "cli/status.h"
+
+#include <ctype.h>
 #include <inttypes.h>
-#include <poll.h>
-#include <stdio.h>
+#include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "cli/cli.h"
-#include "cli/members.h"
-#include "cli/output.h"
+#include "base/text.h"
+#include "cli/prose.h"
+#include "proto/json.h"
 
-enum { STATUS_MEMBER_MS = 1000 };
+enum { STATUS_TEXT_BYTES = 1024, STATUS_INDENT = 3 };
 
-static void member_status_came(void *context, const struct lockstep_result *result,
-                               const struct lockstep_status *status)
+/* --- asking --- */
+
+/* A copy for admin_free(); NULL without memory. */
+static void *status_copy(const ProtobufCMessage *message)
 {
-    struct member_view *member = context;
-    if (result->error != 0) {
-        snprintf(member->trouble, sizeof member->trouble, "%s", result->text);
-        return;
+    uint8_t *bytes = malloc(protobuf_c_message_get_packed_size(message));
+    if (bytes == NULL) return NULL;
+    void *copy = protobuf_c_message_unpack(message->descriptor, NULL, protobuf_c_message_pack(message, bytes), bytes);
+    free(bytes);
+    return copy;
+}
+
+/* During a rolling upgrade, a node may lack the RPC Overview. Its status has the members, the leader and its warnings. */
+static Lockstep__V1__OverviewResponse *status_of_older_build(const Lockstep__V1__StatusResponse *old)
+{
+    Lockstep__V1__OverviewResponse overview = LOCKSTEP__V1__OVERVIEW_RESPONSE__INIT;
+    Lockstep__V1__Verdict verdict = LOCKSTEP__V1__VERDICT__INIT;
+    Lockstep__V1__ClusterView cluster = LOCKSTEP__V1__CLUSTER_VIEW__INIT;
+    Lockstep__V1__NodeView nodes[LOCKSTEP_MEMBERS_MAX], *list[LOCKSTEP_MEMBERS_MAX];
+    char level[] = "info", text[] = "No verdict", sentence[STATUS_TEXT_BYTES], ids[LOCKSTEP_MEMBERS_MAX][17];
+    snprintf(sentence, sizeof sentence,
+             "%s runs an older build, which does not judge the cluster. Ask a node with this build, or use the older "
+             "program.",
+             old->name);
+    verdict.level = level;
+    verdict.text = text;
+    verdict.sentence = sentence;
+    cluster.name = old->cluster;
+    cluster.machine = old->machine;
+    cluster.machine_version = old->machine_version;
+    cluster.version = old->version;
+    cluster.term = old->term;
+    cluster.leader = old->leader;
+    for (size_t i = 0; i < old->n_members && i < LOCKSTEP_MEMBERS_MAX; i++) {
+        const Lockstep__V1__MemberStatus *member = old->members[i];
+        lockstep__v1__node_view__init(list[overview.n_nodes++] = &nodes[i]);
+        snprintf(nodes[i].id = ids[i], sizeof *ids, "%016" PRIx64, member->id);
+        nodes[i].name = member->name;
+        nodes[i].client = member->client;
+        nodes[i].peer = member->peer;
+        nodes[i].member = member->role;
+        nodes[i].priority = member->priority;
+        nodes[i].note = member->note;
+        nodes[i].same = true;
+        if (member->id == old->member_id) nodes[i].role = old->role;
     }
-    member->reachable = true;
-    member->status = *status;
+    overview.node = old->name;
+    overview.verdict = &verdict;
+    overview.cluster = &cluster;
+    overview.nodes = list;
+    overview.notes = old->warnings;
+    overview.n_notes = old->n_warnings;
+    return status_copy(&overview.base);
 }
 
-static void poll_all(struct lockstep_client **clients, uint32_t count)
+bool status_is_whole(const Lockstep__V1__OverviewResponse *overview)
 {
-    struct pollfd fds[LOCKSTEP_MEMBERS_MAX];
-    for (;;) {
-        nfds_t running = 0;
-        int wait_ms = -1;
-        for (uint32_t i = 0; i < count; i++) {
-            if (clients[i] == NULL || lockstep_client_running(clients[i]) == 0) continue;
-            int ms = lockstep_client_timeout_ms(clients[i]);
-            if (ms >= 0 && (wait_ms < 0 || ms < wait_ms)) wait_ms = ms;
-            fds[running++] = (struct pollfd){.fd = lockstep_client_fd(clients[i]), .events = POLLIN};
-        }
-        if (running == 0) return;
-        (void)poll(fds, running, wait_ms); /* after an interruption, the clients check their own deadlines */
-        for (uint32_t i = 0; i < count; i++)
-            if (clients[i] != NULL) (void)lockstep_client_poll(clients[i], 0);
+    return overview->verdict != NULL && overview->cluster != NULL && overview->n_nodes <= LOCKSTEP_MEMBERS_MAX;
+}
+
+Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockstep_client *client,
+                                           struct admin_failure *ret_failure)
+{
+    const Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    Lockstep__V1__OverviewResponse *overview =
+        admin_ask(cli, client, RPC_OVERVIEW, &request.base, &lockstep__v1__overview_response__descriptor, ret_failure);
+    if (overview == NULL && ret_failure->error == LOCKSTEP_EINVAL) { /* "there is no such method" */
+        const Lockstep__V1__StatusRequest old_request = LOCKSTEP__V1__STATUS_REQUEST__INIT;
+        void *old = admin_ask(cli, client, RPC_STATUS, &old_request.base, &lockstep__v1__status_response__descriptor,
+                              ret_failure);
+        if (old != NULL) overview = status_of_older_build(old);
+        admin_free(old);
     }
+    if (overview == NULL || status_is_whole(overview)) return overview;
+    admin_free(overview);
+    *ret_failure = (struct admin_failure){LOCKSTEP_EPROTO, "the node's overview is malformed"};
+    return NULL;
 }
 
-void members_ask(const struct lockstep_status *from, uint32_t deadline_ms, struct members *ret)
+/* Ask the cluster of --to, and return the exit code of `show`. */
+static int status_call(struct cli *cli, int (*show)(const struct cli *, const Lockstep__V1__OverviewResponse *))
 {
-    memset(ret, 0, sizeof *ret);
-    struct lockstep_client *clients[LOCKSTEP_MEMBERS_MAX] = {NULL};
-    ret->count = from->member_count;
-    for (uint32_t i = 0; i < ret->count; i++) {
-        struct member_view *member = &ret->members[i];
-        member->listed = from->members[i];
-        if (member->listed.id == from->member_id) { /* this member has already answered */
-            member->reachable = true;
-            member->status = *from;
-            continue;
-        }
-        if (member->listed.client[0] == 0) { /* the asked node has only just met this member */
-            snprintf(member->trouble, sizeof member->trouble, "%s does not know where its client port is", from->name);
-            continue;
-        }
-        struct lockstep_client_options options = {
-            .size = sizeof options, .endpoints = member->listed.client, .deadline_ms = deadline_ms};
-        int rc = lockstep_client_open(&options, &clients[i], member->trouble, sizeof member->trouble);
-        if (rc == 0) rc = lockstep_status(clients[i], 0, member_status_came, member);
-        if (rc != 0 && member->trouble[0] == 0)
-            snprintf(member->trouble, sizeof member->trouble, "%s", lockstep_error_text(rc));
-    }
-    poll_all(clients, ret->count);
-    for (uint32_t i = 0; i < ret->count; i++) lockstep_client_close(clients[i]);
-    members_judge(ret, from);
+    struct lockstep_client *client;
+    struct admin_failure failure;
+    if (cli->timeout_ms == 0) cli->timeout_ms = STATUS_TIMEOUT_MS;
+    int code = cli_connect(cli, &client);
+    if (code != EXIT_OK) return code;
+    Lockstep__V1__OverviewResponse *overview = status_ask(cli, client, &failure);
+    lockstep_client_close(client);
+    code = overview != NULL ? show(cli, overview) : admin_fail(cli, &failure);
+    admin_free(overview);
+    return code;
 }
 
-/* --- printing --- */
+/* --- parts that several commands show --- */
 
-static void member_json(struct json *json, const struct members *members, const struct member_view *m)
+int status_print_json(const struct cli *cli, const ProtobufCMessage *message)
 {
-    const struct lockstep_status *s = &m->status;
-    json_object(json, NULL);
-    json_text(json, "name", m->listed.name);
-    json_id(json, "id", m->listed.id);
-    json_text(json, "client", m->listed.client);
-    json_text(json, "peer", m->listed.peer);
-    json_bool(json, "voter", m->listed.voter);
-    json_text(json, "member", m->listed.role);
-    json_number(json, "priority", m->listed.priority);
-    json_bool(json, "leader", m == members->leader || m == members->followed);
-    json_bool(json, "reachable", m->reachable);
-    json_bool(json, "connected", m->listed.connected); /* connected to the node that was asked first */
-    if (!m->reachable) {
-        json_text(json, "trouble", m->trouble);
-        json_end(json);
-        return;
-    }
-    json_text(json, "role", s->role);
-    json_number(json, "term", s->term);
-    json_number(json, "last", s->last_index);
-    json_number(json, "commit", s->commit_index);
-    json_number(json, "applied", s->applied_index);
-    json_number(json, "applied_position", s->applied_position);
-    json_number(json, "durable", s->durable_index);
-    json_number(json, "stored", s->stored_index);
-    json_number(json, "base", s->base_index);
-    json_number(json, "snapshot", s->snapshot_index);
-    json_text(json, "note", m->listed.note);
-    json_hash(json, "state_hash", s->state_hash, s->state_hash_bytes);
-    json_hash(json, "reply_hash", s->reply_hash, s->reply_hash_bytes);
-    json_number(json, "hash_index", s->hash_index);
-    json_text(json, "version", s->version);
-    json_text(json, "machine_version", s->machine_version);
-    json_array(json, "peers"); /* as this node sees them */
-    for (uint32_t i = 0; i < s->member_count; i++) {
-        const struct lockstep_member *peer = &s->members[i];
-        if (strcmp(peer->name, s->name) == 0) continue;
-        json_object(json, NULL);
-        json_text(json, "name", peer->name);
-        json_text(json, "path", peer->path);
-        json_number(json, "lag_bytes", peer->lag_bytes);
-        json_number(json, "lapped", peer->lapped);
-        json_end(json);
-    }
-    json_end(json);
-    json_object(json, "observers");
-    json_number(json, "count", s->observers);
-    json_number(json, "lag_bytes", s->observer_lag_bytes);
-    json_number(json, "lapped", s->observer_lapped);
-    json_end(json);
-    json_array(json, "warnings");
-    for (uint32_t i = 0; i < s->warning_count; i++) json_text(json, NULL, s->warnings[i]);
-    json_end(json);
-    const struct lockstep_counters *c = &s->counters;
-    json_object(json, "counters");
-    json_number(json, "commands_appended", c->commands_appended);
-    json_number(json, "blocks_appended", c->blocks_appended);
-    json_number(json, "bytes_appended", c->bytes_appended);
-    json_number(json, "flushes", c->flushes);
-    json_number(json, "appends_sent", c->appends_sent);
-    json_number(json, "appends_inflight_max", c->appends_inflight_max);
-    json_number(json, "elections", c->elections);
-    json_number(json, "connections", c->connections);
-    json_number(json, "connections_refused", c->connections_refused);
-    json_number(json, "protocol_errors", c->protocol_errors);
-    json_number(json, "rejected_full", c->rejected_full);
-    json_number(json, "frames_refused", c->frames_refused);
-    json_number(json, "commands_repeated", c->commands_repeated);
-    json_number(json, "sessions", c->sessions);
-    json_end(json);
-    json_end(json);
+    struct buffer json;
+    buffer_open(&json, LOCKSTEP_MESSAGE_BYTES_MAX);
+    bool fits = json_write_message(&json, message);
+    if (fits) fwrite(buffer_bytes(&json), 1, buffer_count(&json), stdout);
+    buffer_close(&json);
+    return fits ? EXIT_OK : cli_fail(cli, EXIT_FAILED, cli->command->name, "", "the answer is too large");
 }
 
-static void status_print_json(const struct lockstep_status *from, const struct members *members, int exit_code)
+const char *status_headline(const Lockstep__V1__OverviewResponse *overview)
 {
-    static const char *const levels[] = {"unspecified", "fsync", "os", "memory"};
-    struct json json = json_to(stdout);
-    json_object(&json, NULL);
-    json_text(&json, "cluster", from->cluster);
-    json_id(&json, "cluster_id", from->cluster_id);
-    json_text(&json, "machine", from->machine);
-    json_text(&json, "machine_version", from->machine_version);
-    json_text(&json, "durability", levels[from->durability]);
-    const struct member_view *leader = members->leader != NULL ? members->leader : members->followed;
-    if (leader != NULL)
-        json_text(&json, "leader", leader->listed.name);
-    else
-        json_null(&json, "leader");
-    json_number(&json, "term", members->leader != NULL ? members->leader->status.term : from->term);
-    json_number(&json, "may_lose", members->may_lose);
-    const struct lockstep_status *known = members->leader != NULL ? &members->leader->status : from;
-    json_number(&json, "configuration", known->configuration_index);
-    json_bool(&json, "joint", known->joint);
-    json_text(&json, "change", known->change);
-    if (members->diverged[0] != 0)
-        json_text(&json, "diverged", members->diverged);
-    else
-        json_null(&json, "diverged");
-    json_array(&json, "nodes");
-    for (uint32_t i = 0; i < members->count; i++) member_json(&json, members, &members->members[i]);
-    json_end(&json);
-    json_number(&json, "exit", (uint64_t)exit_code);
-    json_end(&json);
+    static char line[STATUS_TEXT_BYTES];
+    char *verdict = line + snprintf(line, sizeof line, "%.63s: ", overview->cluster->name);
+    snprintf(verdict, sizeof line - (size_t)(verdict - line), "%s", overview->verdict->text);
+    verdict[0] = (char)tolower((unsigned char)verdict[0]);
+    return line;
 }
 
-/* How a member follows the leader, as the leader reports; without a leader, as the first asked node reports. */
-static const struct lockstep_member *following(const struct members *members, const struct member_view *m)
+void status_row(struct table *table, const Lockstep__V1__OverviewResponse *overview, const Lockstep__V1__NodeView *node)
 {
-    const struct lockstep_status *s = members->leader != NULL ? &members->leader->status : NULL;
-    for (uint32_t i = 0; s != NULL && i < s->member_count; i++)
-        if (s->members[i].id == m->listed.id) return &s->members[i];
-    return &m->listed;
+    table_row(table);
+    table_cell(table, "%s", strcmp(node->name, overview->cluster->leader) == 0 ? "*" : " ");
+    table_cell(table, "%s", node->name);
 }
 
-static const char *path_of(const struct members *members, const struct member_view *m)
+const char *status_role(const Lockstep__V1__NodeView *node)
 {
-    const char *path = following(members, m)->path;
-    if (path[0] == 0) return "-";
-    return strcmp(path, "shared memory") == 0 ? "memory" : path;
+    if (node->state[0] != 0) return node->state;
+    bool is_special = node->member[0] != 0 && strcmp(node->member, "voter") != 0;
+    return is_special && strcmp(node->role, "leader") != 0 ? node->member : node->role;
 }
 
-void members_print(const struct members *members, FILE *to)
+void status_print_positions(const Lockstep__V1__OverviewResponse *overview, FILE *to)
 {
     static struct table table;
-    table_clear(&table, 12);
-    table_row(&table);
-    static const char *const heads[] = {"",       "NODE",    "CLIENT",  "MEMBER", "ROLE",       "TERM",
-                                        "COMMIT", "APPLIED", "DURABLE", "PATH",   "STATE HASH", "REPLY HASH"};
-    for (size_t i = 0; i < sizeof heads / sizeof heads[0]; i++) table_cell(&table, "%s", i == 0 ? " " : heads[i]);
-    for (uint32_t i = 0; i < members->count; i++) {
-        const struct member_view *m = &members->members[i];
-        const struct lockstep_status *s = &m->status;
-        table_row(&table);
-        table_cell(&table, "%s", m == members->leader || m == members->followed ? "*" : " ");
-        table_cell(&table, "%s", m->listed.name);
-        table_cell(&table, "%s", m->listed.client);
-        table_cell(&table, "%s", m->listed.role[0] != 0 ? m->listed.role : "-");
-        const char *role = m == members->followed ? "leader" : m->listed.connected ? "connected" : "unreachable";
-        table_cell(&table, "%s", m->reachable ? s->role : role);
-        if (!m->reachable) {
-            for (int rest = 0; rest < 7; rest++) table_cell(&table, "-");
-            continue;
-        }
-        table_cell(&table, "%" PRIu64, s->term);
-        table_cell(&table, "%" PRIu64, s->commit_index);
-        table_cell(&table, "%" PRIu64, s->applied_index);
-        table_cell(&table, "%" PRIu64, s->durable_index);
-        table_cell(&table, "%s", path_of(members, m));
+    table_begin(&table, " |NODE|VERSION|TERM|COMMIT|APPLIED|DURABLE|PATH|STATE HASH|REPLY HASH");
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = overview->nodes[i];
+        status_row(&table, overview, node);
+        if (!node->reachable) continue;
+        table_cell(&table, "%s", node->version);
+        table_cell(&table, "%" PRIu64, node->term);
+        table_cell(&table, "%" PRIu64, node->commit);
+        table_cell(&table, "%" PRIu64, node->applied);
+        table_cell(&table, "%" PRIu64, node->durable);
+        table_cell(&table, "%s", node->path);
         /* Eight digits are enough for people; -o json has all. */
-        char at[24] = "";
-        snprintf(at, sizeof at, "@%" PRIu64, s->hash_index);
-        table_cell(&table, "%.8s%s", s->state_hash_bytes > 0 ? show_hex(s->state_hash, s->state_hash_bytes) : "none",
-                   at);
-        table_cell(&table, "%.8s%s", s->reply_hash_bytes > 0 ? show_hex(s->reply_hash, s->reply_hash_bytes) : "none",
-                   at);
+        table_cell(&table, "%.8s@%" PRIu64, node->state_hash[0] != 0 ? node->state_hash : "none", node->hash_index);
+        table_cell(&table, "%.8s@%" PRIu64, node->reply_hash[0] != 0 ? node->reply_hash : "none", node->hash_index);
     }
     table_print(&table, to);
 }
 
-static void status_print_people(const struct lockstep_status *from, const struct members *members)
+/* --- status --- */
+
+enum { WIDE };
+static const struct cli_flag status_flags[] = {
+    [WIDE] = {"wide", NULL, "add terms, positions, hashes and paths, and shorten nothing"},
+    {NULL, NULL, NULL},
+};
+
+/* Print a paragraph in 80 columns. */
+__attribute__((format(printf, 1, 2))) static void status_say(const char *format, ...)
 {
-    static const char *const levels[] = {"", ", durable by fsync", ", durable by the page cache",
-                                         ", in the memory of its hosts"};
-    printf("cluster %s", from->cluster[0] != 0 ? from->cluster : "(not born yet)");
-    if (from->cluster_id != 0) printf(", id %016" PRIx64, from->cluster_id);
-    printf(", machine %s %s%s\n", from->machine, from->machine_version, levels[from->durability]);
-    if (members->leader != NULL)
-        printf("%s leads in term %" PRIu64 "; %" PRIu32 " more %s may be lost\n", members->leader->listed.name,
-               members->leader->status.term, members->may_lose, members->may_lose == 1 ? "node" : "nodes");
-    if (members->followed != NULL)
-        printf("%s leads in term %" PRIu64 ", says %s; %" PRIu32 " more %s may be lost\n",
-               members->followed->listed.name, from->term, from->name, members->may_lose,
-               members->may_lose == 1 ? "node" : "nodes");
-    const struct lockstep_status *known = members->leader != NULL ? &members->leader->status : from;
-    if (known->change[0] != 0) printf("members are being changed: %s\n", known->change);
-    if (known->joint)
-        printf("configuration %" PRIu64 " is joint: old and new voters have to agree\n", known->configuration_index);
-    members_print(members, stdout);
-    for (uint32_t i = 0; i < members->count; i++) {
-        const struct member_view *m = &members->members[i];
-        if (!m->reachable && m->listed.connected)
-            printf("%s: is connected to %s, but does not answer here: %s\n", m->listed.name, from->name, m->trouble);
-        else if (!m->reachable)
-            printf("%s: %s\n", m->listed.name, m->trouble);
-        if (m->listed.note[0] != 0 && m->reachable) printf("%s: %s\n", m->listed.name, m->listed.note);
-        if (m->reachable && strcmp(m->status.machine_version, from->machine_version) != 0)
-            printf("%s: runs %s %s\n", m->listed.name, m->status.machine, m->status.machine_version);
-        const struct lockstep_member *f = following(members, m);
-        if (f->lag_bytes > 0 || f->lapped > 0)
-            printf("%s: %" PRIu64 " bytes behind in shared memory, lapped %" PRIu64 " times\n", m->listed.name,
-                   f->lag_bytes, f->lapped);
-        if (m->status.observers > 0)
-            printf("%s: %" PRIu32 " %s, at most %" PRIu64 " bytes behind, lapped %" PRIu64 " times\n", m->listed.name,
-                   m->status.observers, m->status.observers == 1 ? "observer" : "observers",
-                   m->status.observer_lag_bytes, m->status.observer_lapped);
-        for (uint32_t w = 0; w < m->status.warning_count; w++)
-            printf("%s: %s\n", m->listed.name, m->status.warnings[w]);
+    char text[STATUS_TEXT_BYTES];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(text, sizeof text, format, arguments);
+    va_end(arguments);
+    prose_print_beside("", 0, text);
+}
+
+static const char *status_durability(const char *level)
+{
+    if (strcmp(level, "fsync") == 0) return ", durable by fsync";
+    if (strcmp(level, "os") == 0) return ", durable by the page cache";
+    return strcmp(level, "memory") == 0 ? ", in the memory of its hosts" : "";
+}
+
+static void status_print_verdict(const Lockstep__V1__OverviewResponse *overview)
+{
+    const Lockstep__V1__ClusterView *cluster = overview->cluster;
+    const char *headline = status_headline(overview);
+    char about[STATUS_TEXT_BYTES];
+    int room = PROSE_COLUMNS - snprintf(about, sizeof about, "machine %s %s%s", cluster->machine,
+                                        cluster->machine_version, status_durability(cluster->durability));
+    if ((int)strlen(headline) + 2 <= room) {
+        printf("%-*s%s\n", room, headline, about);
+    } else {
+        status_say("%s", headline);
+        status_say("%s", about);
     }
+    if (overview->verdict->sentence[0] != 0) status_say("%s", overview->verdict->sentence);
+    if (cluster->change[0] != 0) status_say("Members are being changed: %s.", cluster->change);
+    if (cluster->joint)
+        status_say("Configuration %" PRIu64 " is joint: old and new voters have to agree.", cluster->configuration);
+}
+
+static void status_print_nodes(const Lockstep__V1__OverviewResponse *overview, bool is_wide)
+{
+    enum { NAME = 1, ADDRESS = 2 };
+    static struct table table;
+    table_begin(&table, " |NODE|ADDRESS|ROLE|LOG|COPY|DISK FREE|UP");
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = overview->nodes[i];
+        status_row(&table, overview, node);
+        table_cell(&table, "%s", node->client);
+        table_cell(&table, "%s", status_role(node));
+        if (!node->reachable || node->started_ms == 0) continue; /* an older build reports no figures */
+        if (node->behind > 0)
+            table_cell(&table, "%s behind", show_count(node->behind));
+        else
+            table_cell(&table, "%s", node->applied > 0 ? "up to date" : "");
+        table_cell(&table, "%s", !node->same ? "differs" : node->hash_index > 0 ? "same" : "");
+        table_cell(&table, "%s", text_about_bytes(node->disk_free_bytes).text);
+        table_cell(&table, "%s", text_about_duration(overview->time_ms - node->started_ms).text);
+    }
+    if (!is_wide && table_width(&table) > PROSE_COLUMNS) {
+        table_drop_column(&table, ADDRESS); /* a part of an address is of no use */
+        table_shorten(&table, NAME, PROSE_COLUMNS);
+    }
+    table_print(&table, stdout);
+}
+
+/* A long command is continued with backslashes, so that it can still be copied into a shell. */
+static void status_print_command(const char *command)
+{
+    int column = printf("%*s$", STATUS_INDENT, "");
+    for (int bytes; (bytes = (int)strcspn(command, " ")) > 0; command += bytes + (command[bytes] == ' ')) {
+        if (column + bytes + (command[bytes] != 0 ? 3 : 1) > PROSE_COLUMNS) {
+            puts(" \\");
+            column = printf("%*s ", STATUS_INDENT, "");
+        }
+        column += printf(" %.*s", bytes, command);
+    }
+    putchar('\n');
+}
+
+static void status_print_problem(const Lockstep__V1__Problem *problem, uint64_t now_ms)
+{
+    putchar('\n');
+    status_say("%s (%s, for %s)", problem->text, problem->code, text_about_duration(now_ms - problem->since_ms).text);
+    if (problem->advice[0] != 0) prose_print_beside("", STATUS_INDENT, problem->advice);
+    if (problem->command[0] != 0) status_print_command(problem->command);
+}
+
+static void status_print_notes(const Lockstep__V1__OverviewResponse *overview)
+{
+    bool is_apart = overview->n_notes > 0;
+    if (is_apart) putchar('\n');
+    for (size_t i = 0; i < overview->n_notes; i++) status_say("%s", overview->notes[i]);
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = overview->nodes[i];
+        bool has_note = node->note[0] != 0;
+        for (size_t k = 0; has_note && k < overview->n_problems; k++)
+            has_note = strcasestr(overview->problems[k]->text, node->note) == NULL;
+        bool runs_other = node->reachable && node->machine_version[0] != 0 &&
+                          strcmp(node->machine_version, overview->cluster->machine_version) != 0;
+        if (!has_note && !runs_other) continue;
+        if (!is_apart) putchar('\n');
+        is_apart = true;
+        if (has_note) status_say("%s: %s", node->name, node->note);
+        if (runs_other) status_say("%s: runs %s %s", node->name, overview->cluster->machine, node->machine_version);
+    }
+}
+
+static int status_exit(const Lockstep__V1__OverviewResponse *overview)
+{
+    for (size_t i = 0; i < overview->n_nodes; i++)
+        if (overview->nodes[i]->reachable && !overview->nodes[i]->same) return EXIT_DIVERGED;
+    return overview->cluster->leader[0] != 0 ? EXIT_OK : EXIT_NOT_READY;
+}
+
+static int status_show(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
+{
+    int code = status_exit(overview);
+    if (cli->json) return status_print_json(cli, &overview->base) == EXIT_OK ? code : EXIT_FAILED;
+    bool is_wide = cli->values[WIDE] != NULL;
+    status_print_verdict(overview);
+    putchar('\n');
+    status_print_nodes(overview, is_wide);
+    if (is_wide) {
+        printf("\nCluster %s, as %s sees it:\n",
+               overview->cluster->id[0] != 0 ? overview->cluster->id : "without an id", overview->node);
+        status_print_positions(overview, stdout);
+    }
+    for (size_t i = 0; i < overview->n_problems; i++) status_print_problem(overview->problems[i], overview->time_ms);
+    status_print_notes(overview);
+    fflush(stdout);
+    if (code == EXIT_DIVERGED)
+        cli_complain("status", "the states of the nodes differ", "if this lasts, the machine is not deterministic");
+    if (code == EXIT_NOT_READY)
+        cli_complain("status", "there is no leader",
+                     "the lines above say what the asked node waits for; --to asks another node");
+    return code;
 }
 
 static int status_run(struct cli *cli)
 {
-    struct lockstep_client *client;
-    int rc = cli_connect(cli, &client);
-    if (rc != EXIT_OK) return rc;
-    static struct members members; /* large */
-    static struct lockstep_status from;
-    struct lockstep_result result;
-    uint32_t deadline_ms = cli->timeout_ms != 0 ? cli->timeout_ms : 2000;
-    if (lockstep_status_wait(client, deadline_ms, &result, &from) != 0) {
-        rc = cli_fail_result(cli, "status", &result);
-        lockstep_client_close(client);
-        return rc;
-    }
-    lockstep_client_close(client);
-    members_ask(&from, deadline_ms < STATUS_MEMBER_MS ? deadline_ms : STATUS_MEMBER_MS, &members);
-    if (members.diverged[0] != 0)
-        rc = EXIT_DIVERGED;
-    else if (members.leader == NULL && members.followed == NULL)
-        rc = EXIT_NOT_READY;
-    if (cli->json) {
-        status_print_json(&from, &members, rc);
-        return rc;
-    }
-    status_print_people(&from, &members);
-    fflush(stdout);
-    if (rc == EXIT_DIVERGED)
-        return cli_fail(cli, EXIT_DIVERGED, "status",
-                        "a replica in the minority repairs itself; if this lasts, the machine is not deterministic",
-                        "%s", members.diverged);
-    if (rc == EXIT_NOT_READY)
-        return cli_fail(cli, EXIT_NOT_READY, "status", "the lines above say what the nodes wait for",
-                        "there is no leader");
-    return EXIT_OK;
+    return status_call(cli, status_show);
 }
 
 const struct command command_status = {
     .name = "status",
     .words = "",
-    .text = "every member, side by side; who leads, how many may be lost",
+    .text = "whether the cluster works, what may fail, and what to do",
     .details =
-        "Asks one node for the members, then each of them. * marks the leader. A hash is shown with the index it is\n"
-        "of: equal indexes and versions must show equal hashes. Exit: 3 without a leader, 7 where hashes differ.\n",
+        "Asks one node, which answers for all members; its figures of the others are up to a second old. * marks the\n"
+        "leader. 'lockstep explain CODE' says more about a problem. -o json prints the object of /status.json.\n"
+        "Exit: 3 without a leader, 7 if states differ; other problems do not change the exit code.\n",
     .talks = true,
     .timeout = "2s",
+    .flags = status_flags,
     .run = status_run,
+};
+
+/* --- member list --- */
+
+static void member_list_json(const Lockstep__V1__OverviewResponse *overview)
+{
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_array(&json, "members");
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = overview->nodes[i];
+        json_object(&json, NULL);
+        json_text(&json, "name", node->name);
+        json_text(&json, "id", node->id);
+        json_text(&json, "client", node->client);
+        json_text(&json, "peer", node->peer);
+        json_text(&json, "member", node->member);
+        json_number(&json, "priority", node->priority);
+        json_end(&json);
+    }
+    json_end(&json);
+    json_end(&json);
+}
+
+static void member_list_print(const Lockstep__V1__OverviewResponse *overview)
+{
+    static struct table table;
+    table_begin(&table, "NODE|ID|CLIENT|PEER|MEMBER|PRIORITY");
+    for (size_t i = 0; i < overview->n_nodes; i++) {
+        const Lockstep__V1__NodeView *node = overview->nodes[i];
+        table_row(&table);
+        table_cell(&table, "%s", node->name);
+        table_cell(&table, "%s", node->id);
+        table_cell(&table, "%s", node->client);
+        table_cell(&table, "%s", node->peer);
+        table_cell(&table, "%s", node->member);
+        table_cell(&table, "%" PRIu32, node->priority);
+    }
+    (table_width(&table) <= PROSE_COLUMNS ? table_print : table_print_blocks)(&table, stdout);
+}
+
+static int member_list_show(const struct cli *cli, const Lockstep__V1__OverviewResponse *overview)
+{
+    (cli->json ? member_list_json : member_list_print)(overview);
+    return EXIT_OK;
+}
+
+static int member_list_run(struct cli *cli)
+{
+    return status_call(cli, member_list_show);
+}
+
+const struct command command_member_list = {
+    .name = "member list",
+    .words = "",
+    .text = "names, ids, addresses, voter or learner, priority",
+    .details = "Any node answers, also without a leader.\n",
+    .talks = true,
+    .timeout = "2s",
+    .run = member_list_run,
 };

@@ -37,6 +37,7 @@ if protoc.found() and grpc_python_plugin.found()
     'watch': ['test_watch.py', ['LargeAndSkipped'], 300],
     'peer_tls': ['test_peer_tls.py', ['Hostile'], 300],
     'restart': ['test_restart.py', [], 300],
+    'status': ['test_status.py', [], 300],
     'service': ['test_service.py', [], 300],
     'shared_memory': ['test_shared_memory.py', ['OfOneHost'], 300],
     'tls_library': ['test_tls_clients.py', ['Library'], 300],

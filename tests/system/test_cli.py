@@ -108,6 +108,9 @@ class ToAll:
     def run_to(self, *words, **options):
         return run(*words, "--to", ",".join(self.nodes.endpoints()), **options)
 
+    def status(self):
+        return json.loads(self.run_to("status", "-o", "json")[1])
+
 
 class WithCluster(ToAll, SharedCase):
     def test_proposals_and_queries(self):
@@ -132,8 +135,7 @@ class WithCluster(ToAll, SharedCase):
         self.assertGreater(following["position"], answer["position"])
 
         def sessions():
-            nodes = lines(self.run_to("status", "-o", "json")[1])[0]["nodes"]
-            return [n["counters"]["sessions"] for n in nodes]
+            return [n.status_now().counters.sessions for n in self.nodes.nodes]
         until(lambda: sessions() == [0, 0, 0], settings.patience(20), "every program has said goodbye to its session")
         answer = lines(self.run_to("query", "get n", "-o", "json")[1])[0]
         self.assertEqual((answer["code"], answer["reply"]), (0, "7"))
@@ -186,7 +188,7 @@ class WithCluster(ToAll, SharedCase):
         self.assertEqual(answer["reply_base64"], "/wBh")
 
     def test_leadership_is_moved_by_name(self):
-        leader = lines(self.run_to("status", "-o", "json")[1])[0]["leader"]
+        leader = self.status()["cluster"]["leader"]
         target = next(n.name for n in self.nodes.nodes if n.name != leader)
         answer = lines(self.run_to("leader", "transfer", target, "-o", "json")[1])[0]
         self.assertEqual(answer["leader"], target)
@@ -202,24 +204,25 @@ class WithTrouble(ToAll, Case):
         self.nodes.settled()
 
     def test_status_marks_the_leader_and_says_how_many_may_be_lost(self):
+        until(lambda: self.status()["cluster"]["may_fail"] == 1, settings.patience(20), "every node has reported")
         code, out, _ = self.run_to("status")
         self.assertEqual(code, 0)
-        self.assertIn("1 more node may be lost", out)
+        self.assertIn("Any 1 of the 3 nodes may fail", out)
         self.assertEqual(sum(line.startswith("*") for line in out.splitlines()), 1)
-        status = lines(self.run_to("status", "-o", "json")[1])[0]
-        self.assertEqual(status["may_lose"], 1)
-        self.assertEqual(status["durability"], "fsync")
+        status = self.status()
+        self.assertEqual(status["cluster"]["may_fail"], 1)
+        self.assertEqual(status["cluster"]["durability"], "fsync")
         for node in status["nodes"]:
             self.assertLessEqual({"name", "client", "role", "term", "commit", "applied", "durable", "state_hash",
                                   "reply_hash", "reachable"}, node.keys())
-        follower = next(n for n in self.nodes.nodes if n.name != status["leader"])
+        follower = next(n for n in self.nodes.nodes if n.name != status["cluster"]["leader"])
         follower.kill()
-        until(lambda: lines(self.run_to("status", "-o", "json")[1])[0]["may_lose"] == 0, settings.patience(20), "may_lose 0")
+        until(lambda: self.status()["cluster"]["may_fail"] == 0, settings.patience(20), "may_fail 0")
         code, out, _ = self.run_to("status")
         self.assertEqual(code, 0)
-        self.assertIn("unreachable", out)
-        self.assertIn("Connection refused", out)
-        self.nodes[status["leader"]].kill()
+        self.assertIn("does not answer", out)
+        until(lambda: "connection refused" in " ".join(self.run_to("status")[1].lower().split()), settings.patience(20), "the reason")
+        self.nodes[status["cluster"]["leader"]].kill()
         until(lambda: self.run_to("status")[0] == 3, settings.patience(20), "exit 3")
         code, _, err = self.run_to("propose", "put a 1", "--timeout", "2s")
         self.assertEqual(code, 3)
@@ -227,8 +230,8 @@ class WithTrouble(ToAll, Case):
 
     def test_an_unknown_outcome_exits_6_and_names_the_line(self):
         """The leader hangs when the second line is sent, so the client cannot know that line's outcome."""
-        status = lines(self.run_to("status", "-o", "json")[1])[0]
-        leader = self.nodes[status["leader"]]
+        status = self.status()
+        leader = self.nodes[status["cluster"]["leader"]]
         with subprocess.Popen([LOCKSTEP, "propose", "-", "--timeout", "5s", "--to", leader.client_endpoint],
                               stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
                               env=process.clean_environment()) as client:

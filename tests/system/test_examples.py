@@ -10,6 +10,7 @@ import grpc
 from harness import node, process, settings
 from harness.api import pb, rpc
 from harness.case import Case, main
+from harness.cluster import until
 
 EXAMPLES = settings.SOURCE / "examples"
 
@@ -87,9 +88,9 @@ class BehindAForwardedPort(Case):
         self.assertEqual(out.splitlines()[-1], "".join(f"{number}." for number in range(300)))
 
     def test_status_shows_what_the_follower_knows(self):
-        out = self.run_to(settings.PROGRAM, "status", "--to")
-        self.assertRegex(out, rf"(?m)^{self.leader.name} leads in term \d+, says {self.follower.name}; 1 more node may be lost$")
-        self.assertNotIn("unreachable", out)
+        wanted = rf"(?m)^{self.leader.name} has led for .*\. Any 1 of the 3 nodes may fail"
+        found = until(lambda: re.search(wanted, self.run_to(settings.PROGRAM, "status", "--to")), settings.patience(20), wanted)
+        self.assertNotIn("does not answer", found.string)
 
 
 class Counter(rpc.LockstepServicer):

@@ -295,7 +295,7 @@ class OneReplica(SharedFaulty):
                 self.wait_warning(self.follower, f"{call}() {SEGV}")
                 self.assertEqual((metric(self.follower, STANDS), self.follower.readyz()[0]), (1, 503))
                 self.follower.write(b"add")
-                self.assertIsNone(self.json("status")["diverged"])
+                self.assertEqual([node["same"] for node in self.json("status")["nodes"]], [True] * 3)
             self.wait_level()
 
     def test_a_replica_that_crashes_in_hash_or_a_snapshot_goes_on_without_them(self):  # X8

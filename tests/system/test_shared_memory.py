@@ -132,8 +132,8 @@ class OfOneHost(SharedMemory):
 
 class WhereNot(SharedMemory):
     def shown(self, node):
-        """Return the PATH column of `lockstep status` at this node, by member name."""
-        _, out, _ = process.run([settings.PROGRAM, "status", "--to", node.client_endpoint], seconds=settings.patience(30))
+        """Return the PATH column of `lockstep status --wide` at this node, by member name."""
+        _, out, _ = process.run([settings.PROGRAM, "status", "--wide", "--to", node.client_endpoint], seconds=settings.patience(30))
         return dict(re.findall(r"^[* ] +(n\d) .* (memory|tcp|-) +\S+@\d+ +\S+@\d+$", out, re.M))
 
     def test_nodes_of_one_host_use_it_by_themselves_and_those_that_are_told_not_to_do_not(self):

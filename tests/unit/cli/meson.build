@@ -1,5 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
-test('cli_members', executable('test_cli_members', 'test_members.c', dependencies: [dep_cli, dep_unit]), suite: 'unit', env: test_env)
 test('cli_entity_text', executable('test_cli_entity_text', 'test_entity_text.c', dependencies: [dep_cli, dep_unit]), suite: 'unit', env: test_env)
 # Under TSan the default map of 1 TiB finds no place wherever the kernel puts the libraries low.
 program_env = test_env

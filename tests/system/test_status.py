@@ -1,0 +1,221 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The overview, as /status.json, `status`, `top` and `member list` show it."""
+import concurrent.futures
+import contextlib
+import json
+import os
+import re
+import shlex
+import signal
+import socket
+import subprocess
+import termios
+import time
+
+import grpc
+
+from harness import process, settings
+from harness.api import pb, rpc
+from harness.case import Case, main, say
+from harness.cluster import STEADY, until
+
+TAKEN, GIVEN_BACK = "\033[?1049h", "\033[?25h\033[?1049l"
+
+
+def run(to, *words, **environment):
+    return process.run([settings.PROGRAM, *words, "--to", to, "--timeout", f"{settings.patience(10)}s"],
+                       seconds=settings.patience(30), environment=environment)
+
+
+def fetch(node, query=""):
+    code, text = node.get("/status.json" + query)
+    return json.loads(text) if code == 200 else None
+
+
+def wait(condition, what):
+    return until(condition, settings.patience(30), what)
+
+
+def shape(value):
+    """The keys and types of a JSON value."""
+    if isinstance(value, dict):
+        return {key: shape(inner) for key, inner in value.items()}
+    return [shape(inner) for inner in value[:1]] if isinstance(value, list) else type(value)
+
+
+class Terminal:
+    """`lockstep top` on a pseudo-terminal."""
+
+    def __init__(self, case, to):
+        self.master, self.slave = os.openpty()
+        case.addCleanup(os.close, self.master)
+        case.addCleanup(os.close, self.slave)
+        os.set_blocking(self.master, False)
+        self.modes, self.unread = termios.tcgetattr(self.slave), ""
+        self.top = subprocess.Popen(process.dies_with_us([settings.PROGRAM, "top", "--to", to, "--timeout", "20s"]), stdin=self.slave,
+                                    stdout=self.slave, env=process.clean_environment() | {"TERM": "xterm", "LC_ALL": "C"})
+        case.addCleanup(process.end, self.top)
+
+    def shows(self, text):
+        def has_come():
+            with contextlib.suppress(BlockingIOError):
+                self.unread += os.read(self.master, 65536).decode()
+            return text in self.unread
+        wait(has_come, lambda: f"{text!r} in {self.unread!r}")
+        self.unread = self.unread.partition(text)[2]
+
+    def is_given_back(self):
+        self.shows(GIVEN_BACK)
+        wait(lambda: termios.tcgetattr(self.slave) == self.modes, "the terminal has its modes again")
+
+
+class RealNodes(Case):
+    def test_all_agree_that_no_node_may_fail_while_one_is_stopped(self):  # O2
+        cluster = self.cluster(sections=STEADY).start()
+        leader = cluster.settled()
+        follower, stopped = cluster.followers(leader)
+        for node in (leader, follower):
+            wait(lambda: fetch(node)["cluster"]["may_fail"] == 1, "one node may fail")
+        stopped.pause()
+        for node in (leader, follower):
+            wait(lambda: ("member_silent", stopped.name) in [(p["code"], p["node"]) for p in fetch(node)["problems"]], "it is missed")
+            begin = time.monotonic()
+            code, out, err = run(f"{stopped.client_endpoint},{node.client_endpoint}", "status")
+            say(f"{out}with the stopped node as the first endpoint: {time.monotonic() - begin:.2f} s")
+            self.assertEqual(code, 0, err)
+            self.assertIn("If one more node fails, commands are refused.", out)
+            self.assertRegex(out, rf"(?m)^ +{stopped.name} +\S+ +does not answer$")
+            served, printed = fetch(node), json.loads(run(node.client_endpoint, "status", "-o", "json")[1])
+            self.assertEqual(shape(served), shape(printed))
+            for status in (served, printed):
+                self.assertEqual(list(status), [field.name for field in pb.OverviewResponse.DESCRIPTOR.fields])
+                self.assertEqual((status["node"], status["verdict"]["level"]), (node.name, "warn"))
+                self.assertEqual((status["cluster"]["leader"], status["cluster"]["may_fail"]), (leader.name, 0))
+                self.assertEqual(status["cluster"]["id"], f"{node.status_now().cluster_id:016x}")
+            self.assertEqual(node.readyz()[0], 200)
+        follower.pause()  # that was one too many
+        wait(lambda: fetch(leader)["verdict"]["level"] == "bad", "commands are refused")
+        self.assertEqual((run(leader.client_endpoint, "status")[0], leader.readyz()[0]), (3, 503))
+
+    def test_history_goes_on_at_since_and_begins_anew_after_a_restart(self):  # O4
+        node = self.cluster(nodes=1).start().leader()
+
+        def rows(since, count):
+            history = (fetch(node, f"?since={since}") or {}).get("history")
+            return history if history and len(history["commands"]) >= count else None
+        self.assertIsNone(fetch(node)["history"])
+        self.assertEqual(node.get("/status.json?since=x")[0], 400)
+        first = wait(lambda: rows(0, 1), "a row")
+        second = wait(lambda: rows(first["next"], 1), "another row")
+        self.assertEqual(second["first"], first["next"])
+        self.assertLess(second["next"], 2 ** 53)
+        self.assertEqual({len(c) for c in second.values() if isinstance(c, list)}, {second["next"] - second["first"]})
+        node.kill()
+        node.start()
+        anew = wait(lambda: rows(0, len(first["commands"])), "as many rows as before")
+        self.assertEqual(rows(first["next"], 0)["first"], anew["first"])
+        self.assertNotEqual(anew["first"], first["next"])
+
+    def test_top_names_the_clients_with_the_most_connections(self):
+        node = self.cluster(nodes=1, sections={"limits": {"connections": 200}}).start().leader()
+        for host in [*range(10, 50), *[30] * 19, *[45] * 9]:
+            self.enterContext(socket.create_connection((node.host, node.client_port), source_address=(f"127.0.0.{host}", 0)))
+        rows = run(node.client_endpoint, "top", "--clients")[1].partition("SHARE USED\n")[2].splitlines()
+        self.assertEqual(len(rows), 30)
+        self.assertRegex(rows[0], r"^127.0.0.30 +20 .* 10% connections$")
+        self.assertRegex(rows[1], r"^127.0.0.45 +10 ")
+
+    def test_top_goes_to_another_member_when_its_node_is_lost(self):
+        cluster = self.cluster().start()
+        cluster.settled()
+        members = json.loads(run(cluster["n1"].client_endpoint, "member", "list", "-o", "json")[1])["members"]
+        self.assertEqual(members, [{"name": n.name, "id": f"{n.status_now().member_id:016x}", "client": n.client_endpoint,
+                                    "peer": n.peer_endpoint, "member": "voter", "priority": 0} for n in cluster.nodes])
+        terminal = Terminal(self, cluster["n1"].client_endpoint)
+        terminal.shows("as n1 sees it")
+        cluster["n1"].kill()
+        terminal.shows("No answer: this picture is")
+        terminal.shows("n1 does not answer")
+        terminal.top.terminate()
+        terminal.is_given_back()
+        self.assertEqual(terminal.top.wait(settings.patience(10)), 0)
+
+
+class FakeNode(Case):
+    def serve(self, **responses):
+        """Return the address of a node that knows only these RPCs."""
+        admin = rpc.AdminServicer()
+        for name, response in responses.items():
+            setattr(admin, name, lambda request, context, response=response: response)
+        server = grpc.server(concurrent.futures.ThreadPoolExecutor(1))
+        rpc.add_AdminServicer_to_server(admin, server)
+        port = server.add_insecure_port("127.0.0.1:0")
+        server.start()
+        self.addCleanup(server.stop, 0)
+        return f"127.0.0.1:{port}"
+
+    def overview(self, name="demo", **fields):
+        return self.serve(Overview=pb.OverviewResponse(time_ms=10 ** 10, node="n1", verdict={"text": "Working normally"},
+                                                       cluster={"name": name, "leader": "n1"}, **fields))
+
+    def test_long_names_fit_into_80_columns(self):
+        name, address = "n" * 62, "lockstep-0.lockstep.a-long-namespace.svc.cluster.local:7401"
+        command = f"lockstep member move {name}1 --client {address} --peer {address}"
+        nodes = [{"name": f"{name}{i}", "client": address, "peer": address, "state": "machine impaired", "reachable": True, "same": True,
+                  "started_ms": 1, "behind": 123456789, "note": "a note " * 20} for i in (1, 2)]
+        to = self.overview(name, nodes=nodes, problems=[{"text": f"{name}1 is at {address}.", "advice": "Move it. " * 20, "command": command}])
+        status, members, top = (run(to, *words)[1] for words in (["status"], ["member", "list"], ["top"]))
+        self.assertLessEqual(max(map(len, (status + members + top).splitlines())), 80, status + members + top)
+        self.assertRegex(status, r"\n +n+\.\.n+2 +machine impaired +123,456,789 behind")
+        self.assertEqual(shlex.split(re.search(r"\$ (.*)", status.replace("\\\n", ""))[1]), command.split())
+        for whole in (members, run(to, "status", "--wide")[1]):
+            self.assertRegex(whole, rf"(?s){name}2\s.{{,40}}{address}")
+
+    def test_differing_states_are_exit_7(self):
+        to = self.overview(nodes=[{"name": "n1", "reachable": True, "same": False}])
+        self.assertEqual([run(to, "status", "-o", form)[0] for form in ("table", "json")], [7, 7])
+
+    def test_a_malformed_overview_is_an_error(self):
+        for to in (self.serve(Overview=pb.OverviewResponse()), self.overview(nodes=[{}] * 100)):
+            self.assertEqual([run(to, command)[0] for command in ("status", "top")], [1, 1])
+
+    def test_an_older_build_shows_members_and_leader_without_a_verdict(self):
+        old = pb.StatusResponse(cluster="demo", name="n1", leader="n2", warnings=["the disk is full"],
+                                members=[{"name": "n1", "id": 1}, {"name": "n2", "id": 2}])
+        to = self.serve(Status=old)
+        code, out, _ = run(to, "status")
+        self.assertEqual(code, 0)
+        self.assertRegex(out, r"(?s)^demo: no verdict.*n1 runs an older build.*\n\*  n2.*the disk is full")
+        self.assertIn("n2    0000000000000002", run(to, "member", "list")[1])
+        self.assertIn("too old", run(to, "top")[2])
+        old.leader = ""
+        code, out, _ = run(to, "status", "-o", "json")
+        self.assertEqual((code, json.loads(out)["format"]), (3, 0))
+
+    def test_top_without_a_terminal_prints_one_picture(self):
+        to = self.overview(history={"commands": [0, 1, 1000, 500], "commit_p99_us": [200, 0, 3000, 9000000]})
+        code, out, _ = run(to, "top", LC_ALL="C.UTF-8")
+        self.assertEqual((code, out.count("demo: working normally"), "\033" in out), (0, 1, False))
+        self.assertRegex(out, r"commands/s +▁▂█▅ +500 +1,000\n")
+        self.assertRegex(out, r"commit p99 +▁ ▃█ +9.00 s +9.00 s\n")
+        self.assertTrue(run(to, "top", LC_ALL="C")[1].isascii())
+        self.assertEqual([json.loads(line)["node"] for line in run(to, "top", "--count", "2", "-o", "json")[1].splitlines()], ["n1"] * 2)
+
+    def test_top_follows_the_size_of_the_terminal_and_gives_it_back(self):
+        terminal = Terminal(self, self.overview(history={}))
+        terminal.shows("LAST 49 s")
+        termios.tcsetwinsize(terminal.slave, (24, 120))
+        terminal.top.send_signal(signal.SIGWINCH)
+        terminal.shows("LAST 89 s")
+        terminal.top.send_signal(signal.SIGTSTP)
+        terminal.is_given_back()
+        wait(lambda: process.is_stopped(terminal.top.pid), "top is suspended")
+        terminal.top.send_signal(signal.SIGCONT)
+        terminal.shows(TAKEN)
+        os.write(terminal.master, b"q")
+        terminal.is_given_back()
+        self.assertEqual(terminal.top.wait(settings.patience(10)), 0)
+
+
+if __name__ == "__main__":
+    main()
