@@ -8,6 +8,7 @@
 
 #include "server/front/front_internal.h"
 #include "server/node/measures.h"
+#include "server/node/overview.h"
 
 static void metric_head(struct buffer *to, const char *type, const char *name, const char *help)
 {
@@ -98,16 +99,28 @@ static struct label label_of(const char *name)
     return ret;
 }
 
+static void overview_metrics(const struct overview *o, struct buffer *to)
+{
+    gauge(to, "cluster_works", "0 while the cluster refuses commands, as this node sees it.",
+          o->level == LEVEL_OK || o->level == LEVEL_WARN);
+    gauge(to, "voters", "Members that vote.", o->voters);
+    gauge(to, "nodes_may_fail", "Voters that may fail before commands are refused.", o->may_fail);
+    counter(to, "leader_changes_total", "Changes of leader that this node has seen.", o->leader_changes);
+    gauge(to, "behind_commands", "Commands that the leader has applied, and this node has not.",
+          o->self < o->node_count ? o->nodes[o->self].figures.behind : 0);
+    gauge(to, "behind_seconds", "The same lag as a time; beyond 10, how long such a lag has lasted.", o->behind_s);
+    metric_head(to, "gauge", "problem", "1 while this node has the problem; `lockstep explain CODE` says what to do.");
+    for (unsigned code = 0; code < PROBLEM_CODES; code++)
+        labelled(to, "problem", "code", problem_kinds[code].code, (double)(o->own_problems >> code & 1));
+    metric_head(to, "gauge", "peer_heard", "1 while the member's reports arrive here.");
+    for (unsigned i = 0; i < o->node_count; i++)
+        if (i != o->self && o->nodes[i].member != 0)
+            labelled(to, "peer_heard", "peer", label_of(o->nodes[i].listed.name).text, o->nodes[i].is_heard);
+}
+
 static void machine_metrics(const struct front *front, struct buffer *to)
 {
     const struct node_status *s = &front->status;
-    buffer_print(to,
-                 "# HELP lockstep_problem 1 while this node has the problem; `lockstep status` says what to do.\n"
-                 "# TYPE lockstep_problem gauge\n"
-                 "lockstep_problem{code=\"machine_slow\"} %d\n"
-                 "lockstep_problem{code=\"machine_stands\"} %d\n"
-                 "lockstep_problem{code=\"state_differs\"} %d\n",
-                 s->machine_is_slow, s->machine_stands, s->state_differs);
     buffer_print(to,
                  "# HELP lockstep_machine_info The version of the machine that runs here.\n"
                  "# TYPE lockstep_machine_info gauge\n"
@@ -147,8 +160,10 @@ static void app_metrics(const struct front *front, struct buffer *to)
 static void member_metrics(struct front *front, struct buffer *to)
 {
     const struct node_options *options = node_options_of(front->node);
-    buffer_print(to, "# HELP lockstep_peer_connected 1 while the peer is connected.\n"
-                     "# TYPE lockstep_peer_connected gauge\n");
+    metric_head(to, "gauge", "node_info", "The names of this node and its cluster.");
+    buffer_print(to, "lockstep_node_info{cluster=\"%s\",node=\"%s\"} 1\n", label_of(options->cluster).text,
+                 label_of(options->members[options->self].name).text);
+    metric_head(to, "gauge", "peer_connected", "1 while the peer is connected.");
     for (unsigned peer = 0; peer < options->member_count; peer++)
         if (peer != options->self && options->members[peer].name[0] != 0)
             buffer_print(to, "lockstep_peer_connected{peer=\"%s\"} %d\n", label_of(options->members[peer].name).text,
@@ -368,6 +383,7 @@ static void process_metrics(const struct node_host *host, struct buffer *to)
 void front_metrics_write(struct front *front, struct buffer *to)
 {
     node_status_read(front->node, &front->status);
+    overview_metrics(node_overview(front->node), to);
     node_metrics(front, to);
     machine_metrics(front, to);
     app_metrics(front, to);

@@ -111,6 +111,14 @@ struct overview_figures node_health_figures(const struct node *node, const struc
     return ret;
 }
 
+uint64_t node_health_behind_s(const struct node *node)
+{
+    uint64_t seconds = 0;
+    for (unsigned i = 0; i < HEALTH_LAG_S; i++)
+        seconds += node->health->leader_positions[i] > node_machine_status(node)->applied_position;
+    return seconds < HEALTH_LAG_S ? seconds : seconds + node->health->lags_s;
+}
+
 bool node_health_catches_up(const struct node *node, const struct node_status *status)
 {
     const struct node_health *h = node->health;

@@ -81,6 +81,7 @@ struct overview {
     uint32_t voters, may_fail;
     unsigned self, leader;   /* places in `nodes`; OVERVIEW_NOBODY = no leader */
     uint64_t leader_ms;      /* for how long the leader has led */
+    uint64_t behind_s;       /* how far this node is behind the leader */
     uint64_t leader_changes; /* that this process has seen; its first leader is no change */
     uint64_t
         own_problems; /* bit `code`: this node or the whole cluster has the problem, or this node misses a member */

@@ -24,7 +24,7 @@ def example():
 
 
 def install(tree):
-    """Install from npm's registry, once per build folder. No other test step needs a network beyond loopback."""
+    """Install from npm's registry, once per build folder. No test itself needs a network beyond loopback."""
     for last in (False, True):
         try:
             code, _, err = process.run(["npm", "ci", "--no-audit", "--no-fund", "--ignore-scripts"], seconds=120,

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_measures.c - what simulated nodes measure. */
 #include "server/node/measures.h"
+#include "server/node/overview.h"
 #include "tests/unit/server/machines.h"
 
 static uint64_t commands_above(enum node_stage stage, uint64_t ms)
@@ -65,6 +66,22 @@ START_TEST(call_that_does_not_return_shows_in_gauges_and_stages)
 }
 END_TEST
 
+START_TEST(overview_has_the_rate_of_the_leader_and_the_lag_of_a_follower)
+{
+    begin();
+    cluster_machine_fault(cluster, follower, (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    for (unsigned k = 0; k < 250; k++) {
+        cluster_propose_to(cluster, leader, CLUSTER_FAULTY, 0, 0);
+        cluster_run(cluster, 20 * CLUSTER_MS);
+    }
+    const struct overview *o = node_overview(cluster_node(cluster, follower));
+    ck_assert_double_eq_tol(o->nodes[o->leader].figures.commands_per_second, 50, 1.5);
+    ck_assert_uint_gt(o->nodes[o->leader].figures.commit_p50_us, 0);
+    ck_assert_double_eq_tol((double)o->behind_s, 5, 1.5);
+    ck_assert_uint_eq(node_overview(cluster_node(cluster, other))->behind_s, 0);
+}
+END_TEST
+
 START_TEST(fullest_queue_is_found_and_is_at_most_full)
 {
     begin();
@@ -99,6 +116,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, stages_tell_the_leaders_disk_from_the_majority);
     tcase_add_test(tests, commands_of_a_lost_leadership_are_not_counted_as_committed);
     tcase_add_test(tests, call_that_does_not_return_shows_in_gauges_and_stages);
+    tcase_add_test(tests, overview_has_the_rate_of_the_leader_and_the_lag_of_a_follower);
     tcase_add_test(tests, fullest_queue_is_found_and_is_at_most_full);
     tcase_add_test(tests, gap_of_a_mailbox_does_not_count_as_unread);
 }
