@@ -73,7 +73,7 @@ static void changed(void *context)
 
 struct node_owner front_node_owner(struct front *front)
 {
-    return (struct node_owner){front, proposed, queried, transferred, member_changed, changed};
+    return (struct node_owner){front, proposed, queried, transferred, member_changed, changed, NULL};
 }
 
 void front_attach(struct front *front, struct node *node)
@@ -95,6 +95,12 @@ void front_audit_peer(struct front *front, const char *host, const char *why)
 void front_stop(struct front *front)
 {
     (void)front;
+}
+
+uint32_t front_connection_count(const struct front *front)
+{
+    (void)front;
+    return 0;
 }
 
 bool front_drained(const struct front *front)
