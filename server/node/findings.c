@@ -14,6 +14,7 @@
 #include "base/text.h"
 #include "server/node/chronicle.h"
 #include "server/node/conditions.h"
+#include "server/node/decisions.h"
 #include "server/node/peers.h"
 
 #define FINDINGS_VERSIONS_NS (3600000 * NODE_MS) /* the time that a rolling upgrade may take */
@@ -116,7 +117,7 @@ static void findings_show(struct node *node, unsigned peer, unsigned teller, con
     struct overview_problem p = {.code = told->code, .level = told->level, .node = peer, .age_ms = told->age_ms};
     findings_word(node, told->line, teller, &p);
     log_position stands = node_news_of(node, teller)->said.report.stands.position;
-    if (p.code == PROBLEM_MACHINE_STANDS && stands != 0)
+    if (p.code == PROBLEM_MACHINE_STANDS && stands != 0 && node_format_level(node) > 1)
         snprintf(p.command, sizeof p.command, "lockstep machine skip %" PRIu64, stands);
     findings_insert(node->findings->overview, &p);
     if (((subject->before.shown | subject->now.shown) >> p.code & 1) == 0 && problem_kinds[p.code].level > LEVEL_INFO)
@@ -266,11 +267,13 @@ void node_findings_collect(struct node *node, const struct node_status *status, 
     const struct subject *subjects = node->findings->subjects;
     findings_begin(node, ret);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        if (node_news_of(node, peer)->is_silent) findings_silent(node, peer);
+        if (node_news_of(node, peer)->is_silent)
+            findings_silent(node, peer);
+        else if (node_news_of(node, peer)->has_reported)
+            findings_build(node, peer);
         if (!node_news_of(node, peer)->is_heard) continue;
         findings_reported(node, peer);
         findings_links(node, peer);
-        findings_build(node, peer);
     }
     for (uint32_t i = 0; i < status->warning_count; i++)
         if (status->warned[i].peer != NODE_WARNING_OWN)

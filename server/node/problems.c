@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* problems.c - see problems.h. docs/operate.md lists the rows, and tests/sim/test_problems.c raises each of them. */
+/* problems.c - see problems.h. docs/operate.md lists the rows, and test_node_problems.c raises each of them. */
 #include "server/node/problems.h"
 
 #include <assert.h>
@@ -62,7 +62,7 @@ const struct problem_kind problem_kinds[] = {
             .effects = PROBLEM_STOPS_LOG,
             .cell = "waits",
             .sentence = "NODE waits for the cluster to be founded.",
-            .advice = "Start all nodes of the configuration file.",
+            .advice = "Start all nodes of the configuration file, or a single node with --bootstrap.",
             .command = "",
             .meaning = "The node's data directory is new, and the node has heard of no cluster.",
             .by_itself = "The cluster is founded 2 s after all nodes of the configuration file run and reach each "

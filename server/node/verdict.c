@@ -105,10 +105,25 @@ static void verdict_set(struct overview *o, enum problem_level level, const char
     snprintf(o->sentence, sizeof o->sentence, "%s", sentence);
 }
 
+static unsigned verdict_unheard(const struct overview *o)
+{
+    unsigned count = 0;
+    for (unsigned i = 0; i < o->node_count; i++) count += !o->nodes[i].is_heard;
+    return count;
+}
+
+static void verdict_say_leaderless(struct overview *o)
+{
+    verdict_set(o, LEVEL_BAD, "No leader", "A leader needs a majority of the voters.");
+    if (o->node_count > 2 && verdict_unheard(o) == o->node_count - 1)
+        snprintf(o->sentence, sizeof o->sentence,
+                 "%s hears no other node. If they run, it is cut off, and they may still work.",
+                 o->nodes[o->self].listed.name);
+}
+
 static void verdict_say_unfounded(struct overview *o)
 {
-    unsigned missing = 0;
-    for (unsigned i = 0; i < o->node_count; i++) missing += !o->nodes[i].is_heard;
+    unsigned missing = verdict_unheard(o);
     verdict_set(o, LEVEL_INFO, missing > 0 ? "Waiting for " : "Not founded yet",
                 "Commands are refused until the cluster is founded.");
     for (unsigned i = 0; i < o->node_count; i++) {
@@ -158,7 +173,7 @@ void node_verdict_say(const struct node *node, const struct presence *presence, 
     else if (node->identity.state != IDENTITY_COMPLETE)
         verdict_set(o, LEVEL_BAD, "Not a member", "This node refuses commands. Ask a member how the cluster is.");
     else if (o->own_problems >> PROBLEM_NO_LEADER & 1)
-        verdict_set(o, LEVEL_BAD, "No leader", "A leader needs a majority of the voters.");
+        verdict_say_leaderless(o);
     else if (o->leader == OVERVIEW_NOBODY)
         verdict_set(o, LEVEL_WARN, "Electing a leader", "Commands go on when a leader is known.");
     else if (o->nodes[o->leader].is_heard && verdict_news(node, node_verdict_leader(node))->refuses)

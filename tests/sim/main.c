@@ -278,6 +278,7 @@ static void summary(uint64_t real_us)
         [COUNT_TICKS] = "ticks",
         [COUNT_TICKS_AFTER_SKIP] = "ticks after a skip",
         [COUNT_WATCHED] = "entries watched",
+        [COUNT_PROMISES] = "tests of may_fail",
     };
     static_assert(sizeof names / sizeof names[0] == COUNTS, "every count needs a name");
     for (unsigned i = 0; i < COUNTS; i++)

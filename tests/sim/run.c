@@ -3,7 +3,8 @@
  *   birth      the nodes become a cluster; without faults, in most seeds
  *   safety     the planned faults happen; every rule must hold, but no progress is required
  *   liveness   the faults stop for a majority, which must take and apply new commands within a bound
- *   end        the faults stop for all nodes, which must catch up; then the histories are judged
+ *   end        the faults stop for all nodes, which must catch up and see no problem
+ *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
  *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it
  *   outage     at level memory, in half of the seeds instead: all hosts go down, and nothing may be deleted */
 #include <string.h>
@@ -127,14 +128,19 @@ static void run_safety(struct world *world)
     }
 }
 
+static void run_wake_clients(struct world *world)
+{
+    world->clients_rest = false;
+    for (unsigned c = 0; c < world->plan.clients; c++)
+        if (world->clients[c].due_ns == SIM_NEVER) world->clients[c].due_ns = world->now_ns;
+}
+
 /* Run until a new command is applied and the members that are not given up have caught up. */
 static void run_until_progress(struct world *world, const char *whose)
 {
     uint64_t begin_ns = world->now_ns, end_ns = begin_ns + bound_ns(world);
     log_position applied_before = checks_applied_last(world);
-    world->clients_rest = false;
-    for (unsigned c = 0; c < world->plan.clients; c++)
-        if (world->clients[c].due_ns == SIM_NEVER) world->clients[c].due_ns = world->now_ns;
+    run_wake_clients(world);
     while (world->newest_known_call_ns < begin_ns && world_step(world, end_ns)) {
     }
     if (world->newest_known_call_ns < begin_ns)
@@ -163,6 +169,22 @@ static void run_until_progress(struct world *world, const char *whose)
     if (timers_wait(world))
         world_violated(world, "L8: a timer of %s is still due after %llu s", whose,
                        (unsigned long long)(bound_ns(world) / SIM_S));
+}
+
+/* A22: commands go on without may_fail voters, and not without one more. The voters go in several steps, so that
+ * the promises of a cluster that has lost voters are tested, too. */
+static void run_promise(struct world *world)
+{
+    phase(world, "promise", 6);
+    for (unsigned may_fail; (may_fail = verdicts_settle(world, true, bound_ns(world))) > 0;) {
+        verdicts_take_voters(world, (unsigned)random_between(&world->random, 1, may_fail));
+        run_until_progress(world, "A22: the nodes that may_fail leaves");
+    }
+    verdicts_take_voters(world, 1);
+    run_wake_clients(world);
+    verdicts_expect_refusal(world, bound_ns(world));
+    faults_end(world);
+    run_until_progress(world, "the nodes");
 }
 
 /* I2: no second cluster is founded if one emptied node hears of the existing cluster. That node must be a member,
@@ -243,6 +265,8 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     phase(world, "end", 3);
     faults_end(world);
     run_until_progress(world, "the nodes");
+    (void)verdicts_settle(world, true, bound_ns(world));
+    if (random_chance(&world->random, 1, 5) && !members_change_runs(world) && !checks_joint(world)) run_promise(world);
     world->admin.due_ns = SIM_NEVER;
     clients_judge(world);
     checks_observed_all(world);

@@ -246,6 +246,7 @@ enum count {
     COUNT_TICKS,
     COUNT_TICKS_AFTER_SKIP,
     COUNT_WATCHED,
+    COUNT_PROMISES,
     COUNTS,
 };
 
@@ -536,6 +537,14 @@ void checks_attempt(struct world *world, uint64_t payload_hash, int change);
 /* Check the answer that a client got for a command. */
 void checks_told(struct world *world, log_position position, raft_index index, uint64_t payload_hash, int32_t code,
                  const void *reply, size_t reply_bytes);
+
+/* verdicts.c */
+/* Run until each node's verdict fits the world, in which the cluster `works` or not. Returns the highest may_fail. */
+unsigned verdicts_settle(struct world *world, bool works, uint64_t bound_ns);
+/* Kill or stop so many voters, until faults_end(). */
+void verdicts_take_voters(struct world *world, unsigned count);
+/* Check that no new block is committed, and that every node says so. */
+void verdicts_expect_refusal(struct world *world, uint64_t bound_ns);
 
 /* run.c */
 struct run_result {

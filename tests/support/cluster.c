@@ -168,6 +168,13 @@ static void owner_member_changed(void *context, uint64_t tag, const struct node_
     change->result = *result;
 }
 
+static size_t owner_warnings(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX])
+{
+    const struct member *m = context;
+    if (m->warning != NULL) ret[0] = *m->warning;
+    return m->warning != NULL;
+}
+
 static void owner_changed(void *context)
 {
     (void)context;
@@ -280,6 +287,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .sessions = cluster->options.sessions,
         .plugin = &cluster->files[m->configured],
         .accepts_plugin = m->accepts,
+        .machine_delay_ns = m->machine_delay_ns,
         .format_level = cluster->options.format_level,
         .stops_on_fault = cluster->options.stops_on_fault,
     };
@@ -296,7 +304,8 @@ bool cluster_start(struct cluster *cluster, unsigned i)
                                .queried = owner_queried,
                                .transferred = owner_transferred,
                                .member_changed = owner_member_changed,
-                               .changed = owner_changed};
+                               .changed = owner_changed,
+                               .warnings = owner_warnings};
     m->paused = false;
     if (sim_host_start(&m->host, &options, &env, &owner, cluster->why) != 0) return false;
     node_attach(m->host.node, m->host.transport);
@@ -470,6 +479,16 @@ void cluster_log_full(struct cluster *cluster, unsigned i, bool full)
 void cluster_files_full(struct cluster *cluster, unsigned i, bool full)
 {
     sim_disk_capacity(cluster->members[i].host.disk, full ? 0 : UINT64_MAX);
+}
+
+void cluster_machine_delay(struct cluster *cluster, unsigned i, uint64_t ns)
+{
+    cluster->members[i].machine_delay_ns = ns;
+}
+
+void cluster_owner_warns(struct cluster *cluster, unsigned i, const struct node_owner_warning *warning)
+{
+    cluster->members[i].warning = warning;
 }
 
 void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns)

@@ -124,6 +124,10 @@ void cluster_log_full(struct cluster *cluster, unsigned i, bool full);
 void cluster_files_full(struct cluster *cluster, unsigned i, bool full);
 /* Set the election timeout of node i, from its next start on. */
 void cluster_election_timeout(struct cluster *cluster, unsigned i, uint64_t ns);
+/* Set the machine_delay_ns of node i, from its next start on. */
+void cluster_machine_delay(struct cluster *cluster, unsigned i, uint64_t ns);
+/* Let the owner of node i report this warning; NULL = none. The warning must stay valid. */
+void cluster_owner_warns(struct cluster *cluster, unsigned i, const struct node_owner_warning *warning);
 /* Set how long the flushes of node i take. */
 void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns);
 

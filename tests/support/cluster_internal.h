@@ -32,8 +32,10 @@ struct member {
     struct sim_disk *copied_disk; /* cluster_copy() */
     struct sim_kv *copied_kv;
     bool paused;
-    unsigned port;                /* of the peer address, from the next start on */
-    bool port_listed;             /* all files name the port; otherwise peers' files have SIM_PEER_PORT */
+    unsigned port;    /* of the peer address, from the next start on */
+    bool port_listed; /* all files name the port; otherwise peers' files have SIM_PEER_PORT */
+    const struct node_owner_warning *warning;
+    uint64_t machine_delay_ns;
     uint64_t election_timeout_ns; /* from the next start on; 0 = as the options say */
     uint64_t turn_late_ns;
     uint64_t clock_read_at_ns; /* a late turn begins no earlier, because a clock never goes back */

@@ -44,6 +44,7 @@ struct sim_net {
     const uint64_t *now_ns;
     struct sim_net_faults faults;
     struct sim_net_watch watch;
+    void (*edit_report[RAFT_MEMBERS_MAX])(uint8_t *body, size_t *bytes);
     struct end ends[RAFT_MEMBERS_MAX];
     bool judging; /* a hello is being checked; the callback may ask for a peer's status */
     bool cut[RAFT_MEMBERS_MAX][RAFT_MEMBERS_MAX];
@@ -117,6 +118,11 @@ static struct packet *packet_copy(const struct packet *packet)
 void sim_net_mute(struct sim_net *net, unsigned peer)
 {
     net->ends[peer].mute = true;
+}
+
+void sim_net_edit_reports(struct sim_net *net, unsigned from, void (*edit)(uint8_t *body, size_t *bytes))
+{
+    net->edit_report[from] = edit;
 }
 
 void sim_net_watch_set(struct sim_net *net, const struct sim_net_watch *watch)
@@ -239,6 +245,8 @@ static struct packet *packet_of(const struct end *end, const struct transport_se
         memcpy(to, ring_at(end->owner.ring(end->owner.context), send->ring_from), send->ring_bytes);
     else if (send->blocks_bytes > 0)
         memcpy(to, send->blocks, send->blocks_bytes);
+    if (send->type == MESSAGE_REPORT && end->net->edit_report[end->peer] != NULL)
+        end->net->edit_report[end->peer](packet->body, &packet->bytes);
     return packet;
 }
 

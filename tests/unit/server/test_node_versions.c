@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_versions.c - U1 to U10 on whole simulated nodes. cluster_check() demands one version at each position. */
+#include "server/node/trial.h"
 #include "tests/unit/server/machines.h"
 
 /* The stored file of a version at node i; NULL = the node has none. */
@@ -182,8 +183,11 @@ START_TEST(version_that_starts_nowhere_is_taken_back_also_after_a_later_skip) /*
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    for (unsigned i = 0; i < node_count; i++) expect_done(store(i, CLUSTER_V2));
     upgrade_ask(CLUSTER_V2);
-    cluster_run(cluster, CLUSTER_MS / 4);
+    /* The command comes after the trials, which need a running machine, and before the decision. */
+    for (unsigned i = 0; i < node_count; i++)
+        run_until(node_trial_report(cluster_node(cluster, i))->state == TRIAL_PASSED, SECOND);
     uint32_t faulty = propose_to(CLUSTER_FAULTY);
     run_until(record_at(leader).active_index != 0, SECOND);
     cluster_run(cluster, 45 * SECOND); /* the second try hangs */

@@ -1,0 +1,100 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* verdicts.c - A22: compares the nodes' verdicts (O2) with the world, and takes voters away. run.c gives the order. */
+#include "server/node/core.h"
+#include "server/node/overview.h"
+#include "tests/sim/world.h"
+
+/* The problems that outlast their fault, or that come from the plan's small limits . */
+static bool problem_may_last(const struct world *world, const struct overview_problem *problem)
+{
+    switch (problem->code) {
+    case PROBLEM_ADDRESS_DIFFERS: /* members.c moves members, and leaves their files as they are */
+    case PROBLEM_DISK_DAMAGED:
+    case PROBLEM_MACHINE_IMPAIRED:
+    case PROBLEM_CLOCK_BEHIND:
+    case PROBLEM_CLIENTS_FULL: return true;
+    case PROBLEM_STATES_DISAGREE: return world->tainted != 0;
+    default: return problem->level == LEVEL_INFO;
+    }
+}
+
+static bool is_serving_voter(const struct member *m)
+{
+    return world_serves(m) && checks_role(m->world, m->i) != RAFT_LEARNER;
+}
+
+/* Whether the member with this id runs, and has not been taken away. */
+static bool member_serves(const struct world *world, raft_member id)
+{
+    for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
+        if (m->id == id && world_serves(m)) return true;
+    return false;
+}
+
+/* What is wrong with this node's verdict while nothing is broken but the members that are gone; NULL = nothing. */
+static const char *verdict_flaw(const struct member *m, bool works)
+{
+    static struct node_status status;
+    const struct overview *o = node_overview(m->host.node);
+    node_status_read(m->host.node, &status);
+    if (status.ready != works) return works ? status.not_ready : "ready";
+    if ((o->level != LEVEL_BAD) != works) return o->headline;
+    for (const struct overview_node *n = o->nodes; n < o->nodes + o->node_count; n++) {
+        bool serves = member_serves(m->world, n->id);
+        if (n->is_present != (serves && n->member != CONFIGURATION_LEARNER)) return "the wrong voters are present";
+        if (!serves && n->level < LEVEL_WARN) return "a member that is gone has no problem";
+    }
+    for (const struct overview_problem *p = o->problems; works && p < o->problems + o->problem_count; p++)
+        if (!problem_may_last(m->world, p) &&
+            (p->node == OVERVIEW_NOBODY || member_serves(m->world, o->nodes[p->node].id)))
+            return p->text;
+    return NULL;
+}
+
+static void verdicts_pass(struct world *world, uint64_t ns)
+{
+    for (uint64_t end_ns = world->now_ns + ns; world_step(world, end_ns);) {
+    }
+}
+
+unsigned verdicts_settle(struct world *world, bool works, uint64_t bound_ns)
+{
+    uint64_t end_ns = world->now_ns + bound_ns;
+    unsigned may_fail = 0;
+    for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
+        for (const char *flaw; world_serves(m) && (flaw = verdict_flaw(m, works)) != NULL;) {
+            if (world->now_ns >= end_ns) world_violated(world, "A22: n%u still says: %s", m->i + 1, flaw);
+            verdicts_pass(world, 100 * SIM_MS);
+        }
+        if (world_serves(m) && node_overview(m->host.node)->may_fail > may_fail)
+            may_fail = node_overview(m->host.node)->may_fail;
+    }
+    return may_fail;
+}
+
+void verdicts_take_voters(struct world *world, unsigned count)
+{
+    for (; count > 0; count--) {
+        unsigned voters[SIM_NODES_MAX], left = 0;
+        for (unsigned i = 0; i < world->plan.nodes; i++)
+            if (is_serving_voter(&world->members[i])) voters[left++] = i;
+        if (left == 0) world_violated(world, "A22: may_fail has promised that all voters may fail");
+        unsigned i = voters[random_below(&world->random, left)];
+        world->members[i].given_up = true;
+        if (random_chance(&world->random, 1, 2))
+            world_crash(world, i, false, SIM_NEVER);
+        else
+            world_pause(world, i, 3600 * SIM_S);
+    }
+}
+
+void verdicts_expect_refusal(struct world *world, uint64_t bound_ns)
+{
+    raft_index last = checks_committed(world);
+    for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
+        if (world_serves(m) && raft_last_index(m->host.node->raft) > last) last = raft_last_index(m->host.node->raft);
+    verdicts_pass(world, SIM_S);
+    if (verdicts_settle(world, false, bound_ns) != 0 || checks_committed(world) > last)
+        world_violated(world, "A22: the cluster goes on, although one voter more than may_fail is gone");
+    world->counts[COUNT_PROMISES]++;
+}

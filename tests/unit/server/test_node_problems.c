@@ -1,0 +1,344 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* O3: a simulated cluster meets every problem of the table, shows it, and gets rid of it. */
+#include "tests/unit/server/overviews.h"
+
+/* Each function brings a problem about, or with `on` = false does what the advice says. */
+
+static void restart(unsigned i)
+{
+    cluster_kill(cluster, i);
+    start_node(i);
+}
+
+static void change(enum node_change_kind kind)
+{
+    int number = cluster_change_kind(cluster, leader_of(cluster), kind, follower, 10 * SECOND);
+    ck_assert_int_eq(cluster_change_wait(cluster, number, 10 * SECOND), 0);
+}
+
+static void cut_off(bool on)
+{
+    isolate(other, on);
+}
+
+static void stopped(bool on)
+{
+    cluster_pause(cluster, follower, on);
+}
+
+static void cut_one_way(bool on)
+{
+    sim_net_cut(cluster_net(cluster), other, follower, on);
+}
+
+static void started_alone(bool on)
+{
+    if (on) {
+        finish();
+        cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = 1});
+    }
+    for (unsigned i = 0; i < node_count; i++)
+        if ((i == other) == on) start_node(i);
+}
+
+static void emptied(bool on)
+{
+    if (on) {
+        cluster_kill(cluster, follower);
+        cluster_wipe(cluster, follower);
+        start_node(follower);
+    } else {
+        change(NODE_CHANGE_REPLACE);
+    }
+}
+
+/* The slow network makes the repair last. */
+static void damaged_at_start(bool on)
+{
+    if (on) {
+        fill_log();
+        damage_snapshot(cluster, follower);
+        restart(follower);
+    }
+    uint64_t delay_ns = on ? 50 * CLUSTER_MS : 50000;
+    sim_net_faults_set(cluster_net(cluster),
+                       &(struct sim_net_faults){.delay_ns_min = delay_ns, .delay_ns_max = delay_ns});
+}
+
+static void damaged_while_running(bool on)
+{
+    if (on) {
+        fill_log();
+        damage_snapshot(cluster, follower);
+    } else {
+        cluster_run(cluster, 5 * SECOND);
+        restart(follower);
+    }
+}
+
+static void log_full(bool on)
+{
+    cluster_log_full(cluster, follower, on);
+    trickle(1);
+}
+
+static void flush_hangs(bool on)
+{
+    cluster_disk_delay(cluster, follower, on ? 10 * SECOND : 0);
+    trickle(2);
+}
+
+static void little_space(bool on)
+{
+    set_host(follower, (struct node_host){.data = {(on ? 1229u : 2048u) << 20, UINT64_C(20) << 30}});
+}
+
+/* Simulated time stands still inside a flush, so the test adds the measurements. */
+static void flush_slow(bool on)
+{
+    for (unsigned half_s = 0; on && half_s < 124; half_s++) {
+        ck_assert(half_s > 116 || shown(other, PROBLEM_DISK_SLOW) == NULL);
+        durations_add(&node_durations_of(cluster_node(cluster, follower))->flush, 140 * CLUSTER_MS, 1);
+        cluster_run(cluster, SECOND / 2);
+    }
+}
+
+static void report_far_ahead(uint8_t *body, size_t *bytes)
+{
+    (void)bytes;
+    memcpy(body + offsetof(struct report, applied_position), &(log_position){48212}, sizeof(log_position));
+}
+
+static void leader_far_ahead(bool on)
+{
+    sim_net_edit_reports(cluster_net(cluster), leader, on ? report_far_ahead : NULL);
+    if (!on) return;
+    cluster_run(cluster, 38 * SECOND);
+    ck_assert_ptr_null(shown(other, PROBLEM_BEHIND));
+}
+
+static void cannot_restore(bool on)
+{
+    cluster_machine_fault(cluster, follower, on ? (struct cluster_fault){.call = CALL_RESTORE} : no_fault);
+    if (!on) return;
+    cluster_kill(cluster, follower);
+    fill_log();
+    start_node(follower);
+}
+
+static void machine_loops(bool on)
+{
+    cluster_machine_fault(cluster, follower,
+                          on ? (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS} : no_fault);
+    propose_to(CLUSTER_FAULTY);
+}
+
+static void command_crashes(bool on)
+{
+    fault_everywhere(apply_crashes);
+    if (on)
+        propose_to(CLUSTER_FAULTY);
+    else
+        expect_done(skip(2, true));
+}
+
+static void command_crashes_unheard(bool on)
+{
+    raft_index last = status_of(cluster, follower).raft.last_index;
+    if (on) command_crashes(true);
+    run_until(!on || status_of(cluster, follower).raft.last_index > last, SECOND);
+    isolate(follower, on);
+}
+
+static void killed_thrice(bool on)
+{
+    cluster_machine_delay(cluster, follower, 5 * SECOND);
+    if (on) restart(follower);
+}
+
+static void hash_crashes(bool on)
+{
+    cluster_machine_fault(cluster, follower, on ? (struct cluster_fault){.call = CALL_HASH} : no_fault);
+    if (!on) restart(follower);
+    trickle(3);
+}
+
+static void one_differs(bool on)
+{
+    if (on) cluster_machine_skew(cluster, follower, 1);
+    propose_to(0);
+    for (unsigned step = 0; on && step < 30000 && !status_of(cluster, follower).state_differs; step++)
+        cluster_run(cluster, 100000);
+}
+
+static void all_differ(bool on)
+{
+    for (unsigned i = 0; i < node_count; i++) cluster_machine_skew(cluster, i, on ? i : 0);
+    trickle(1);
+}
+
+static void moved(bool on)
+{
+    cluster_port(cluster, follower, 9, true);
+    if (on) {
+        restart(follower);
+    } else {
+        change(NODE_CHANGE_MOVE);
+    }
+}
+
+static void moved_with_old_files(bool on)
+{
+    if (on) {
+        moved(true);
+        moved(false);
+    } else {
+        power_cut_everywhere();
+    }
+}
+
+static void clock_late(bool on)
+{
+    cluster_wall_clock(cluster, follower, on ? -(int64_t)HOUR : 0);
+}
+
+static void certificate_old(bool on)
+{
+    static const struct node_owner_warning warning = {PROBLEM_CERTIFICATE_ENDS, "this node's certificate expires"};
+    cluster_owner_warns(cluster, follower, on ? &warning : NULL);
+}
+
+static void plain_text(bool on)
+{
+    static const struct node_owner_warning warning = {PROBLEM_TLS_OPTIONAL, "clients need no TLS; require it"};
+    cluster_owner_warns(cluster, follower, on ? &warning : NULL);
+}
+
+static void many_clients(bool on)
+{
+    set_host(follower, (struct node_host){.connections = on ? 9412 : 9000, .connections_max = 10000});
+}
+
+static void two_builds(bool on)
+{
+    for (unsigned i = 0; i < node_count; i++) set_host(i, (struct node_host){.version = "0.2.0"});
+    if (!on) return;
+    set_host(follower, (struct node_host){.version = "0.1.0"});
+    cluster_run(cluster, 2 * SECOND);
+    sleep_through(59 * MINUTE);
+    ck_assert_ptr_null(shown(other, PROBLEM_VERSIONS_DIFFER));
+    sleep_through(MINUTE);
+}
+
+static void report_of_level_1(uint8_t *body, size_t *bytes)
+{
+    (void)body;
+    *bytes = offsetof(struct report, format_level);
+}
+
+static void old_build(bool on)
+{
+    sim_net_edit_reports(cluster_net(cluster), follower, on ? report_of_level_1 : NULL);
+}
+
+static void other_file(bool on)
+{
+    restart_with(follower, on ? CLUSTER_V2 : CLUSTER_V1, false);
+}
+
+static void report_of_new_problem(uint8_t *body, size_t *bytes)
+{
+    if (*bytes > offsetof(struct report_body, problems)) body[offsetof(struct report_body, problems)] = 200;
+}
+
+static void new_build(bool on)
+{
+    sim_net_edit_reports(cluster_net(cluster), follower, report_of_new_problem);
+    many_clients(on);
+}
+
+/* The words are a part of "TEXT|ADVICE|COMMAND" at the node `other`; F and O stand for `follower` and `other`. */
+static const struct {
+    void (*set)(bool on);
+    enum problem_level verdict;
+    unsigned may_fail;
+    const char *words;
+} cases[PROBLEM_CODES] = {
+    [PROBLEM_NO_LEADER] = {cut_off, LEVEL_BAD, 0, "Commands are refused: "},
+    [PROBLEM_MEMBER_SILENT] = {stopped, LEVEL_WARN, 0, "|systemctl status lockstep@nF"},
+    [PROBLEM_LINK_CUT] = {cut_one_way, LEVEL_WARN, 0, "nF does not hear nO.|"},
+    [PROBLEM_NOT_FOUNDED] = {started_alone, LEVEL_INFO, 0, "nO: no cluster yet"},
+    [PROBLEM_NOT_ADMITTED] = {emptied, LEVEL_WARN, 0, "|lockstep member replace nF"},
+    [PROBLEM_REPAIRING] = {damaged_at_start, LEVEL_WARN, 0, "nF neither votes nor leads"},
+    [PROBLEM_DISK_FULL] = {log_full, LEVEL_WARN, 0, "nF: the disk is full"},
+    [PROBLEM_DISK_STALLED] = {flush_hangs, LEVEL_WARN, 0, "does not complete a write.|Until it does nF neither"},
+    [PROBLEM_DISK_LOW] = {little_space, LEVEL_WARN, 1, "nF has 1.2 GiB of disk left"},
+    [PROBLEM_DISK_SLOW] = {flush_slow, LEVEL_WARN, 1, "nF needs 140 ms to flush.|See what else"},
+    [PROBLEM_DISK_DAMAGED] = {damaged_while_running, LEVEL_WARN, 1, "cannot be read from the disk of nF"},
+    [PROBLEM_BEHIND] = {leader_far_ahead, LEVEL_WARN, 1, "is 48,211 commands and more than 10 s behind"},
+    [PROBLEM_SNAPSHOT_REFUSED] = {cannot_restore, LEVEL_WARN, 0, "nF cannot take the leader's snapshot"},
+    [PROBLEM_MACHINE_SLOW] = {machine_loops, LEVEL_WARN, 1, "does not return from apply() at command 2.|nF still"},
+    [PROBLEM_MACHINE_STANDS] = {command_crashes, LEVEL_BAD, 0, "|lockstep machine skip 2"},
+    [PROBLEM_MACHINE_DELAYED] = {killed_thrice, LEVEL_WARN, 1, "nF was killed three times"},
+    [PROBLEM_MACHINE_IMPAIRED] = {hash_crashes, LEVEL_WARN, 1, "nF: the machine has failed twice in hash()"},
+    [PROBLEM_SKIP_IN_DOUBT] = {command_crashes_unheard, LEVEL_BAD, 0, "does not decide by itself"},
+    [PROBLEM_STATE_DIFFERS] = {one_differs, LEVEL_WARN, 1, "nF"},
+    [PROBLEM_STATES_DISAGREE] = {all_differ, LEVEL_WARN, 1, "no majority agrees.|Check that"},
+    [PROBLEM_ADDRESS_DIFFERS] = {moved, LEVEL_WARN, 0, "|lockstep member move nF --client nF:1 --peer "},
+    [PROBLEM_FILE_DIFFERS] = {moved_with_old_files, LEVEL_OK, 1, "the file says that nF has peer address"},
+    [PROBLEM_CLOCK_BEHIND] = {clock_late, LEVEL_WARN, 1, "nF: log time is 359"},
+    [PROBLEM_CERTIFICATE_ENDS] = {certificate_old, LEVEL_WARN, 1, "nF's certificate expires.|"},
+    [PROBLEM_TLS_OPTIONAL] = {plain_text, LEVEL_OK, 1, "nF: clients need no TLS.|Require it.|"},
+    [PROBLEM_CLIENTS_FULL] = {many_clients, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections."},
+    [PROBLEM_VERSIONS_DIFFER] = {two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
+    [PROBLEM_BUILD_TOO_OLD] = {old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
+    [PROBLEM_UPGRADE_WAITS] = {other_file, LEVEL_OK, 1, "is offered here but not by"},
+    [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
+};
+
+static void expect_said(const struct overview_problem *problem, const char *pattern)
+{
+    char said[3 * OVERVIEW_TEXT_BYTES], words[OVERVIEW_TEXT_BYTES];
+    snprintf(said, sizeof said, "%s|%s|%s", problem->text, problem->advice, problem->command);
+    printf("%s: %s\n", problem_kinds[problem->code].code, said);
+    snprintf(words, sizeof words, "%s", pattern);
+    for (char *at = words; *at != 0; at++)
+        if (at[0] == 'n' && (at[1] == 'F' || at[1] == 'O')) at[1] = (char)('1' + (at[1] == 'F' ? follower : other));
+    expect_words(said, words);
+}
+
+START_TEST(every_problem_is_shown_and_ends)
+{
+    enum problem_code code = (enum problem_code)_i;
+    const struct problem_kind *kind = &problem_kinds[code];
+    ck_assert_msg(kind->code != NULL && cases[code].set != NULL, "problem %d needs a row and a case", _i);
+    ck_assert(strlen(kind->cell) <= 16 && kind->meaning[0] != 0 && kind->by_itself[0] != 0 && kind->to_do[0] != 0);
+    begin_with((struct cluster_options){.stops_on_fault = code == PROBLEM_MACHINE_STANDS,
+                                        .snapshot_look_ns = code == PROBLEM_DISK_DAMAGED ? SECOND : 0});
+    ck_assert_uint_eq(view(other)->problem_count, 0);
+
+    cases[code].set(true);
+    run_until(shown(other, code) != NULL && view(other)->level == cases[code].verdict &&
+                  view(other)->may_fail == cases[code].may_fail,
+              10 * SECOND);
+    expect_said(shown(other, code), cases[code].words);
+    if (cases[code].verdict == LEVEL_BAD) ck_assert(!status_of(cluster, other).ready);
+
+    cases[code].set(false);
+    for (unsigned i = 0; i < node_count; i++)
+        run_until(shown(i, code) == NULL && view(i)->level == LEVEL_OK && view(i)->may_fail == 1 &&
+                      status_of(cluster, i).ready,
+                  MINUTE);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, NULL, finish);
+    tcase_add_loop_test(tests, every_problem_is_shown_and_ends, 0, PROBLEM_CODES);
+}
+
+int main(void)
+{
+    return unit_main("node problems", add);
+}
