@@ -107,6 +107,7 @@ struct command {
     X(command_serve)                                                                                                   \
     X(command_config_check)                                                                                            \
     X(command_config_show)                                                                                             \
+    X(command_support_bundle)                                                                                          \
     X(command_log_inspect)                                                                                             \
     X(command_log_verify)                                                                                              \
     X(command_snapshot_list)                                                                                           \

@@ -40,7 +40,7 @@ static void roff_paragraphs(const char *text)
     for (struct paragraph paragraph; prose_next(&text, &paragraph);) {
         printf(".PP\n%s", paragraph.is_example ? ".EX\n" : "");
         roff_lines(paragraph.text, paragraph.bytes);
-        if (paragraph.is_example) puts(".EE");
+        if (paragraph.is_example) puts(".EE\n.nh"); /* .EE turns hyphenation on again */
     }
 }
 

@@ -10,7 +10,7 @@ lib_cli = static_library('cli',
   'admin.c', 'arguments.c', 'backup.c', 'bench.c', 'bench_load.c', 'local_cluster.c', 'demo.c', 'demo_load.c', 'help.c', 'local.c',
   'log.c', 'machine.c', 'machine_show.c', 'member.c', 'offline.c', 'output.c', 'propose.c', 'query.c', 'recover.c', 'recover_online.c', 'serve.c', 'snapshot.c', 'status.c', 'tail.c', 'top.c', 'screen.c',
   'machine_build.c', embedded_build_files,
-  'complete.c', 'config.c', 'manual.c', 'prose.c',
+  'complete.c', 'config.c', 'manual.c', 'prose.c', 'support.c',
   kit_sources,
   c_args: '-DLOCKSTEP_VERSION="' + meson.project_version() + '"',
   dependencies: [dep_server, dep_client], include_directories: inc)

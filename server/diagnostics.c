@@ -27,6 +27,7 @@ struct line {
     uint16_t bytes;
     uint16_t node_at; /* where the text goes on behind time and level */
     enum node_log_level level;
+    bool is_of_machine;
     char text[DIAGNOSTICS_LINE_BYTES_MAX + 1];
 };
 
@@ -42,6 +43,9 @@ struct diagnostics {
     _Atomic bool closing;
     /* How many of two have left: the thread at its end, diagnostics_close() when it gives up. The second frees the memory. */
     _Atomic unsigned left;
+    pthread_mutex_t kept_lock;
+    uint64_t kept_count; /* since the start */
+    struct line kept[DIAGNOSTICS_LINES_KEPT];
 };
 
 static void log_write_all(int fd, const char *text, size_t bytes)
@@ -55,11 +59,31 @@ static void log_write_all(int fd, const char *text, size_t bytes)
     }
 }
 
+static void log_line_keep(struct diagnostics *log, const struct line *line)
+{
+    pthread_mutex_lock(&log->kept_lock);
+    log->kept[log->kept_count++ % DIAGNOSTICS_LINES_KEPT] = *line;
+    pthread_mutex_unlock(&log->kept_lock);
+}
+
+bool diagnostics_copy_kept(struct diagnostics *log, struct buffer *to)
+{
+    if (pthread_mutex_trylock(&log->kept_lock) != 0) return false;
+    uint64_t first = log->kept_count > DIAGNOSTICS_LINES_KEPT ? log->kept_count - DIAGNOSTICS_LINES_KEPT : 0;
+    for (uint64_t i = first; i < log->kept_count; i++) {
+        const struct line *line = &log->kept[i % DIAGNOSTICS_LINES_KEPT];
+        (void)buffer_append(to, line->text, line->bytes);
+    }
+    pthread_mutex_unlock(&log->kept_lock);
+    return true;
+}
+
 /* The journal records the time itself, and takes the level from a prefix with the number of syslog. */
-static void log_line_write(const struct diagnostics *log, struct line *line)
+static void log_line_write(struct diagnostics *log, struct line *line)
 {
     static const char *const prefixes[] = {"<3>", "<4>", "<6>", "<7>"};
     size_t from = 0;
+    if (!line->is_of_machine) log_line_keep(log, line);
     if (log->to_journal) {
         from = line->node_at - strlen(prefixes[line->level]);
         memcpy(line->text + from, prefixes[line->level], line->node_at - from);
@@ -91,6 +115,7 @@ static void line_make(const struct diagnostics *log, struct line *line, enum nod
         (size_t)snprintf(line->text + at, sizeof line->text - at, ".%03ldZ %s ", now.tv_nsec / 1000000, levels[level]);
     line->node_at = (uint16_t)at;
     line->level = level;
+    line->is_of_machine = strcmp(part, NODE_PART_MACHINE) == 0 || strcmp(part, NODE_PART_TRIAL) == 0;
     int more = snprintf(line->text + at, sizeof line->text - at, "%s %s: %s", log->node, part, text);
     size_t bytes = at + (size_t)more;
     if (bytes > DIAGNOSTICS_LINE_BYTES_MAX) bytes = DIAGNOSTICS_LINE_BYTES_MAX;
@@ -105,6 +130,7 @@ static void line_make(const struct diagnostics *log, struct line *line, enum nod
 static void log_free(struct diagnostics *log)
 {
     mpsc_close(&log->lines);
+    pthread_mutex_destroy(&log->kept_lock);
     free(log);
 }
 
@@ -142,6 +168,7 @@ int diagnostics_open(const char *node, int fd, bool debug, struct diagnostics **
 {
     struct diagnostics *log = calloc(1, sizeof *log);
     if (log == NULL) return LOCKSTEP_ENOMEM;
+    pthread_mutex_init(&log->kept_lock, NULL);
     log->fd = fd;
     log->debug = debug;
     log->to_journal = log_is_journal(fd);

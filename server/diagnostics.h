@@ -10,9 +10,10 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/buffer.h"
 #include "server/node/node_env.h"
 
-enum { DIAGNOSTICS_LINE_BYTES_MAX = 1000, DIAGNOSTICS_LINES_MAX = 1024 };
+enum { DIAGNOSTICS_LINE_BYTES_MAX = 1000, DIAGNOSTICS_LINES_MAX = 1024, DIAGNOSTICS_LINES_KEPT = 2000 };
 
 struct diagnostics;
 
@@ -32,5 +33,9 @@ uint64_t diagnostics_dropped(const struct diagnostics *log);
 void diagnostics_line(struct diagnostics *log, enum node_log_level level, const char *part, const char *text);
 void diagnostics_format(struct diagnostics *log, enum node_log_level level, const char *part, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
+
+/* Copy the last DIAGNOSTICS_LINES_KEPT lines, the oldest first. Lines of the machine and dropped lines are not kept.
+ * Never waits. ret  false: a line is being added; try again. Thread: any. */
+bool diagnostics_copy_kept(struct diagnostics *log, struct buffer *to);
 
 #endif

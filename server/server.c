@@ -34,6 +34,7 @@
 #include "server/host.h"
 #include "server/loop.h"
 #include "server/strikes.h"
+#include "server/system.h"
 #include "transport/fault.h"
 #include "transport/local.h"
 #include "transport/local_unix.h"
@@ -60,6 +61,7 @@ struct server {
     bool stopping, signalled;
     uint64_t stop_deadline_ns;
     uint64_t recover_id; /* the new cluster id, if the stop was begun for a recovery; 0 = no recovery */
+    char system[SYSTEM_TEXT_BYTES_MAX];
 };
 
 /* --- signals and limits of the process --- */
@@ -238,6 +240,15 @@ static void front_log(void *context, enum node_log_level level, const char *part
     diagnostics_line(context, level, part, text);
 }
 
+static bool server_file_write(void *context, enum front_file file, struct buffer *to)
+{
+    const struct server *server = context;
+    if (file == FRONT_FILE_LOG) return diagnostics_copy_kept(server->log, to);
+    if (file == FRONT_FILE_SYSTEM) return buffer_append(to, server->system, strlen(server->system));
+    server_values_visit(&server->options, credentials_access(server->credentials), server_value_print, to);
+    return true;
+}
+
 /* --- opening the parts; each fills `why` with a message for the user --- */
 
 static int folder_make(const char *what, const char *path, char *why, size_t why_room)
@@ -287,6 +298,8 @@ static int client_port_open(struct server *server, char *why, size_t why_room)
         .audit_folder = o->tls.on ? o->node.data_directory : NULL,
         .recover_context = server,
         .recover = begin_recover,
+        .file_context = server,
+        .file_write = server_file_write,
         .log_context = server->log,
         .log = front_log,
     };
@@ -472,6 +485,7 @@ int server_run(const struct server_options *options)
     const struct node_options *o = &server->options.node;
     const char *debug = getenv("LOCKSTEP_DEBUG");
     server->options.connections_max = process_prepare(options);
+    system_describe(server->system);
 
     int rc = server_files_prepare(server, why, sizeof why);
     if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM)

@@ -16,6 +16,7 @@
 
 #include <uv.h>
 
+#include "base/buffer.h"
 #include "proto/tls.h"
 #include "server/front/access.h"
 #include "server/node/node.h"
@@ -23,6 +24,9 @@
 struct front;
 
 enum { FRONT_MONITOR_CONNECTIONS_MAX = 64 };
+
+/* The files of a support bundle that only the process around the front can write. */
+enum front_file { FRONT_FILE_LOG, FRONT_FILE_SETTINGS, FRONT_FILE_SYSTEM, FRONT_FILES };
 
 struct front_options {
     uv_loop_t *loop;
@@ -49,6 +53,9 @@ struct front_options {
      * after this turn. */
     void *recover_context;
     uint64_t (*recover)(void *context);
+    /* Write such a file, without waiting. Returns false if the client should ask again. NULL: the files stay empty. */
+    void *file_context;
+    bool (*file_write)(void *context, enum front_file file, struct buffer *to);
     /* Write a log line; contract as node_env.log. */
     void *log_context;
     void (*log)(void *context, enum node_log_level level, const char *part, const char *text);

@@ -231,7 +231,8 @@ struct front {
     uint8_t health[3]; /* the last status sent to watchers, by service */
     bool changed;      /* the node's status may have changed: tell the watchers at the next flush */
     uint64_t scanned_ns;
-    uint64_t history_base; /* see view_history(); 0: not chosen yet */
+    uint64_t history_base;    /* see view_history(); 0: not chosen yet */
+    uint64_t support_next_ns; /* Support is refused before this time */
     struct arena unpack;
     struct front_counters counters;
     struct node_status status; /* scratch memory, because the struct is large */
@@ -338,6 +339,8 @@ void change_answered(struct front *front, struct work *work, const struct node_c
 
 /* service_overview.c: the route /status.json. Returns the HTTP status. */
 int http_status_json(struct front *front, const struct http1_request *request, struct buffer *body);
+/* The same object with all history and the clients. */
+void overview_write_whole(struct front *front, struct buffer *to);
 
 /* service_watch.c */
 void watchers_wake(struct front *front);  /* every watcher needs a visit */

@@ -277,7 +277,7 @@ static void view_fill(struct front *front, const Lockstep__V1__OverviewRequest *
     if (request->clients) view_clients(ret);
 }
 
-/* --- the two ways to ask --- */
+/* --- the ways to ask --- */
 
 static void overview_message(struct call *call, const uint8_t *bytes, size_t n)
 {
@@ -303,4 +303,13 @@ int http_status_json(struct front *front, const struct http1_request *http, stru
     struct view view;
     view_fill(front, &request, &view);
     return json_write_message(body, &view.response.base) ? 200 : 500;
+}
+
+void overview_write_whole(struct front *front, struct buffer *to)
+{
+    Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
+    struct view view;
+    request.history = request.clients = true;
+    view_fill(front, &request, &view);
+    (void)json_write_message(to, &view.response.base);
 }

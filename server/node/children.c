@@ -146,7 +146,12 @@ static void child_end(struct node *node, struct child *child, struct machine_fau
 {
     if (child_has_ended(child)) return;
     child->fault = fault;
-    snprintf(child->why, sizeof child->why, "%s%s%.380s", fault_text(fault).text, details[0] != 0 ? ": " : "", details);
+    bool is_quote = fault.cause == CAUSE_FATAL || fault.cause == CAUSE_POISON || fault.cause == CAUSE_RETURNED;
+    snprintf(child->why, sizeof child->why, "%s", fault_text(fault).text);
+    if (details[0] != 0)
+        text_append(child->why, sizeof child->why, "%s%.380s", is_quote ? NODE_MACHINE_SAYS : ": ", details);
+    /* Texts are split at a semicolon, and the second part would no longer be known as the machine's words. */
+    for (char *at = child->why; is_quote && (at = strchr(at, ';')) != NULL;) *at = ',';
     node_wake(node, NODE_LOOP);
 }
 
@@ -273,7 +278,8 @@ static void child_log_lines(struct node *node, struct child *child)
         size_t bytes = record.count < sizeof line ? record.count : sizeof line - 1;
         memcpy(line, record.bytes, bytes);
         line[bytes] = 0;
-        node->env.log(node->env.context, NODE_LOG_INFO, child->plan.is_trial ? "trial" : "machine", line);
+        node->env.log(node->env.context, NODE_LOG_INFO, child->plan.is_trial ? NODE_PART_TRIAL : NODE_PART_MACHINE,
+                      line);
         mailbox_pass(&child->channel.lines);
         (void)mailbox_release(&child->channel.lines);
     }

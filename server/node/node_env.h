@@ -15,6 +15,12 @@ enum node_thread { NODE_LOOP, NODE_JOURNAL, NODE_LOG, NODE_MACHINE, NODE_CONTROL
 
 enum node_log_level { NODE_LOG_ERROR, NODE_LOG_WARN, NODE_LOG_INFO, NODE_LOG_DEBUG };
 
+/* A machine's own words may quote commands or state, so a support bundle must recognise them. They are whole log lines
+ * of these two parts, or they follow NODE_MACHINE_SAYS in a log line, a problem or an event. */
+#define NODE_PART_MACHINE "machine"
+#define NODE_PART_TRIAL   "trial"
+#define NODE_MACHINE_SAYS ", saying: "
+
 /* X1: a child process with a runner in it. Thread: loop. The env wakes the loop for the runner, and when the process
  * has ended. */
 struct node_process {

@@ -23,6 +23,8 @@ struct faulty {
     char *ballast; /* never changed or freed, so a snapshot needs no copy */
 };
 
+static const struct lockstep_host *the_host;
+
 static bool is_on(const char *name)
 {
     char path[4096];
@@ -45,7 +47,7 @@ static char *allocate_or_crash(size_t bytes)
 
 static int faulty_open(const struct lockstep_host *host, void **ret_machine)
 {
-    (void)host;
+    the_host = host;
     crash_if(is_on("open"));
     if (is_on("slow-start")) usleep(500000);
     if (is_on("hog")) allocate_or_crash(136 * MIB);
@@ -66,6 +68,8 @@ static int faulty_apply(void *machine, struct lockstep_batch *batch, struct lock
         crash_if(IS("null") || (IS("fragile") && is_on("fragile")));
         while (IS("loop") || (IS("wait") && is_on("wait"))) usleep(10000);
         if (IS("overflow")) ((volatile uint8_t *)command->payload)[command->payload_bytes] = 0;
+        if (IS("quote")) the_host->log(the_host->context, text);
+        if (IS("quote")) replies->answer(replies, LOCKSTEP_FATAL, 1, text, strlen(text));
         if (IS("exit")) exit(0);
         if (IS("return")) return -1;
         if (IS("long")) replies->answer(replies, LOCKSTEP_OK, 0, allocate_or_crash(2000000), 2000000);

@@ -39,6 +39,7 @@ if protoc.found() and grpc_python_plugin.found()
     'peer_tls': ['test_peer_tls.py', ['Hostile'], 300],
     'restart': ['test_restart.py', [], 300],
     'status': ['test_status.py', [], 300],
+    'support': ['test_support.py', [], 300],
     'service': ['test_service.py', [], 300],
     'shared_memory': ['test_shared_memory.py', ['OfOneHost'], 300],
     'tls_library': ['test_tls_clients.py', ['Library'], 300],

@@ -148,6 +148,7 @@ START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
                                         [RPC_TRANSFER] = "operate",
                                         [RPC_CHANGE_MEMBER] = "operate",
                                         [RPC_CHANGE_MACHINE] = "operate",
+                                        [RPC_SUPPORT] = "operate",
                                         [RPC_RECOVER] = "recover",
                                         [RPC_STATUS] = "monitor",
                                         [RPC_DESCRIBE_MACHINE] = "monitor",

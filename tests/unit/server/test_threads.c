@@ -426,6 +426,31 @@ START_TEST(long_line_is_cut_and_stays_one_line)
 }
 END_TEST
 
+START_TEST(the_last_lines_are_kept_but_none_of_the_machine)
+{
+    int ends[2];
+    char text[256];
+    struct diagnostics *log;
+    struct buffer kept;
+    ck_assert_int_eq(pipe(ends), 0);
+    ck_assert_int_eq(diagnostics_open("n2", ends[1], false, &log), 0);
+    for (int i = 0; i < DIAGNOSTICS_LINES_KEPT + 6; i++) {
+        diagnostics_format(log, NODE_LOG_INFO, i == 77 ? NODE_PART_MACHINE : "node", "number %d", i);
+        ck_assert_int_gt(read(ends[0], text, sizeof text), 0);
+    }
+    buffer_open(&kept, 1 << 20);
+    ck_assert(diagnostics_copy_kept(log, &kept) && buffer_append(&kept, "", 1));
+    const char *lines = (const char *)buffer_bytes(&kept);
+    ck_assert_ptr_eq(strstr(lines, "number"), strstr(lines, "number 5\n"));
+    ck_assert_ptr_null(strstr(lines, "number 77\n"));
+    ck_assert_str_eq(strrchr(lines, ' '), " 2005\n");
+    buffer_close(&kept);
+    diagnostics_close(log);
+    close(ends[0]);
+    close(ends[1]);
+}
+END_TEST
+
 START_TEST(blocked_stderr_drops_lines_counts_them_and_stalls_nobody)
 {
     int ends[2];
@@ -495,6 +520,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_pause_takes_its_time_and_says_when_the_threads_end);
     tcase_add_test(tests, line_has_time_level_node_part_and_text);
     tcase_add_test(tests, long_line_is_cut_and_stays_one_line);
+    tcase_add_test(tests, the_last_lines_are_kept_but_none_of_the_machine);
     tcase_add_test(tests, blocked_stderr_drops_lines_counts_them_and_stalls_nobody);
     tcase_add_test(tests, closing_a_log_that_nobody_reads_does_not_hang);
 }
