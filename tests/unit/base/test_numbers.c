@@ -349,6 +349,20 @@ START_TEST(summary_has_the_quantiles_of_the_new_durations)
 }
 END_TEST
 
+START_TEST(numbers_in_sentences_are_short)
+{
+#define expect_text(call, expected) ck_assert(strcmp((call).text, expected) == 0)
+    expect_text(text_write_count(999), "999");
+    expect_text(text_write_count(UINT64_MAX), "18,446,744,073,709,551,615");
+    expect_text(text_about_bytes(0), "0 B");
+    expect_text(text_about_bytes(1000), "1.0 KiB");
+    expect_text(text_about_bytes(UINT64_MAX), "16 EiB");
+    expect_text(text_about_duration(119999), "119 s");
+    expect_text(text_about_duration(120000), "2 min");
+    expect_text(text_about_duration(UINT64_C(9) * 86400000), "9 days");
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_test(tests, an_error_is_split_at_its_first_free_semicolon);
@@ -369,6 +383,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, summary_has_the_quantiles_of_the_new_durations);
     tcase_add_test(tests, sizes_and_durations_are_read_as_written);
     tcase_add_test(tests, numbers_that_are_not_quite_right_are_refused_and_change_nothing);
+    tcase_add_test(tests, numbers_in_sentences_are_short);
 }
 
 int main(void)
