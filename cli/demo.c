@@ -137,6 +137,10 @@ static int demo_start(struct demo *demo)
     if (demo_ask_leader(demo) == NULL) return untrue(demo, "no node says that it leads");
     demo_say(demo, "%s was elected and leads in term %" PRIu64, name_of(demo, demo->leader),
              demo->overview->cluster->term);
+    if (!demo->cli->json) /* the page of a follower, because the leader will be killed */
+        printf("\n    Watch in a browser while the demo runs: %s\n\n",
+               cluster_page_of(cluster, (demo->leader + 1) % cluster->count).url);
+    fflush(stdout);
     return EXIT_OK;
 }
 

@@ -25,7 +25,8 @@ static const struct cli_flag flags[] = {
     [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; kv if not given"},
     [ACCEPT_MACHINE] = {"accept-machine", "SHA256",
                         "this repaired file stands in for the active version, also for old commands"},
-    [PORT] = {"port", "BASE", "the first client port; 7401 if not given. Peers are 100 above"},
+    [PORT] = {"port", "BASE",
+              "the first client port; 7401 if not given. Peers are 100 above; with --tls, pages 200 above"},
     [DURABILITY] = {"durability", "LEVEL", "fsync; os or memory: not flushed, so a host that goes down can lose it"},
     [TLS] = {"tls", NULL, "require TLS; makes a CA, the nodes' certificates, and the client admin"},
     [NO_RESTART] = {"no-restart", NULL, "do not start a node again that died"},
@@ -116,20 +117,23 @@ static void print_tls_export(void)
 
 static void print_ready(const struct cli *cli, const struct local_cluster *cluster, uint32_t leader, uint64_t took_ns)
 {
+    /* The page of a follower, because the user is invited to kill the leader. */
+    const struct cluster_page page = cluster_page_of(cluster, (leader + 1) % cluster->count);
     if (cli->json) {
         struct json json = json_to(stdout);
         json_object(&json, NULL);
         json_text(&json, "event", "writable");
         json_text(&json, "leader", cluster->nodes[leader].name);
         json_text(&json, "endpoints", cluster->endpoints);
+        json_text(&json, "page", page.url);
         for (int i = 0; cluster->tls && i < CLI_TLS_FLAGS; i++)
             json_text(&json, cli_tls_flags[i].name, getenv(cli_tls_flags[i].variable));
         json_decimal(&json, "seconds", (double)took_ns / 1e9, 3);
         json_end(&json);
         return;
     }
-    printf("writable after %s: %s leads\n\nTry, in another terminal:\n", show_duration(took_ns),
-           cluster->nodes[leader].name);
+    printf("writable after %s: %s leads\n\n", show_duration(took_ns), cluster->nodes[leader].name);
+    printf("Watch the cluster in a browser:\n  %s\n\nTry, in another terminal:\n", page.url);
     if (strcmp(cluster->nodes[0].client, "127.0.0.1:7401") != 0)
         printf("  export LOCKSTEP_ENDPOINTS=%s\n", cluster->endpoints);
     if (cluster->tls) print_tls_export();
@@ -229,7 +233,7 @@ static int local_run(struct cli *cli)
 {
     uint64_t nodes = 0, port = 0;
     int rc = cli_number(cli, NODES, 1, CLUSTER_NODES_MAX, &nodes);
-    if (rc == EXIT_OK) rc = cli_number(cli, PORT, 1024, 65535 - CLUSTER_PEER_PORTS - CLUSTER_NODES_MAX, &port);
+    if (rc == EXIT_OK) rc = cli_number(cli, PORT, 1024, 65535 - CLUSTER_MONITOR_PORTS - CLUSTER_NODES_MAX, &port);
     if (rc != EXIT_OK) return rc;
     struct cluster_options options = {
         .directory = cli->values[DIR] != NULL ? cli->values[DIR] : "./lockstep-data",

@@ -89,7 +89,9 @@ static uint32_t any_ports(uint32_t nodes)
     for (uint32_t tried = 0; tried < span; tried += 7) {
         uint32_t port = PORT_ANY_FIRST + (begin + tried) % span;
         uint32_t i = 0;
-        while (i < nodes && port_is_free(port + i) && port_is_free(port + CLUSTER_PEER_PORTS + i)) i++;
+        while (i < nodes && port_is_free(port + i) && port_is_free(port + CLUSTER_PEER_PORTS + i) &&
+               port_is_free(port + CLUSTER_MONITOR_PORTS + i))
+            i++;
         if (i == nodes) return port;
     }
     return 0;
@@ -98,10 +100,10 @@ static uint32_t any_ports(uint32_t nodes)
 static int check_ports(const struct local_cluster *cluster, char why[CLUSTER_WHY_BYTES_MAX])
 {
     for (uint32_t i = 0; i < cluster->count; i++) {
-        const char *const addresses[] = {cluster->nodes[i].client, cluster->nodes[i].peer};
-        for (int k = 0; k < 2; k++) {
+        const char *const addresses[] = {cluster->nodes[i].client, cluster->nodes[i].peer, cluster->nodes[i].monitor};
+        for (int k = 0; k < 3; k++) {
             const char *colon = strrchr(addresses[k], ':');
-            if (port_is_free((uint32_t)strtoul(colon + 1, NULL, 10))) continue;
+            if (colon == NULL || port_is_free((uint32_t)strtoul(colon + 1, NULL, 10))) continue;
             COMPLAIN("%s of %s: the port is in use by another process; %s", addresses[k], cluster->nodes[i].name,
                      cluster->was_there ? "end that process first: it may be this very cluster"
                                         : "choose others with --port");
@@ -174,6 +176,7 @@ static int write_config(const struct local_cluster *cluster, const struct cluste
         const struct cluster_node *node = &cluster->nodes[i];
         fprintf(file, "\n[node.%s]\nclient = \"%s\"\npeer = \"%s\"\ndata = \"%s\"\n", node->name, node->client,
                 node->peer, node->name);
+        if (node->monitor[0] != 0) fprintf(file, "listen_monitor = \"%s\"\n", node->monitor);
     }
     if (cluster->tls)
         fputs("\n[tls]\n\n[access]\nadmin = [\"monitor\", \"read\", \"write\", \"operate\", \"recover\"]\n", file);
@@ -205,12 +208,14 @@ static int set_machine(struct local_cluster *cluster, const char *machine, char 
     return 0;
 }
 
-static void set_node(struct local_cluster *cluster, uint32_t at, const char *name, const char *client, const char *peer)
+static void set_node(struct local_cluster *cluster, uint32_t at, const char *name, const char *client, const char *peer,
+                     const char *monitor)
 {
     struct cluster_node *node = &cluster->nodes[at];
     snprintf(node->name, sizeof node->name, "%s", name);
     snprintf(node->client, sizeof node->client, "%s", client);
     snprintf(node->peer, sizeof node->peer, "%s", peer);
+    snprintf(node->monitor, sizeof node->monitor, "%s", monitor != NULL ? monitor : "");
     text_to(node->log, sizeof node->log, "%s/%s.log", cluster->directory, node->name);
 }
 
@@ -233,11 +238,12 @@ static int make_config(struct local_cluster *cluster, const struct cluster_optio
         return LOCKSTEP_EEXIST;
     }
     for (uint32_t i = 0; i < cluster->count; i++) {
-        char name[8], client[32], peer[32];
+        char name[8], client[32], peer[32], monitor[32];
         snprintf(name, sizeof name, "n%" PRIu32, (i + 1) % 100);
         snprintf(client, sizeof client, "127.0.0.1:%" PRIu32, port + i);
         snprintf(peer, sizeof peer, "127.0.0.1:%" PRIu32, port + CLUSTER_PEER_PORTS + i);
-        set_node(cluster, i, name, client, peer);
+        snprintf(monitor, sizeof monitor, "127.0.0.1:%" PRIu32, port + CLUSTER_MONITOR_PORTS + i);
+        set_node(cluster, i, name, client, peer, cluster->tls ? monitor : NULL);
     }
     rc = check_ports(cluster, why);
     if (rc == 0 && cluster->tls) rc = cluster_certify(cluster, options->name, why);
@@ -267,7 +273,7 @@ static int read_nodes(struct local_cluster *cluster, const struct config *config
                      node->key);
             return LOCKSTEP_EINVAL;
         }
-        set_node(cluster, cluster->count++, node->key, client, peer);
+        set_node(cluster, cluster->count++, node->key, client, peer, text_of(node, "listen_monitor"));
     }
     if (cluster->count > 0) return 0;
     COMPLAIN("%s: names no nodes; give another directory", cluster->config);
@@ -340,6 +346,16 @@ int cluster_open(const struct cluster_options *options, struct local_cluster *re
     }
     if (rc != 0 && made) rmdir(options->directory); /* after an error, no new directory is left */
     return rc;
+}
+
+struct cluster_page cluster_page_of(const struct local_cluster *cluster, uint32_t node)
+{
+    struct cluster_page page;
+    if (cluster->nodes[node].monitor[0] != 0)
+        text_to(page.url, sizeof page.url, "http://%s/", cluster->nodes[node].monitor);
+    else
+        text_to(page.url, sizeof page.url, "%s://%s/", cluster->tls ? "https" : "http", cluster->nodes[node].client);
+    return page;
 }
 
 /* --- processes --- */

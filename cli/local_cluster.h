@@ -12,7 +12,13 @@
 
 #include "lockstep/client.h"
 
-enum { CLUSTER_NODES_MAX = 16, CLUSTER_PEER_PORTS = 100, CLUSTER_RESTART_MS = 2000, CLUSTER_WHY_BYTES_MAX = 1024 };
+enum {
+    CLUSTER_NODES_MAX = 16,
+    CLUSTER_PEER_PORTS = 100,
+    CLUSTER_MONITOR_PORTS = 200,
+    CLUSTER_RESTART_MS = 2000,
+    CLUSTER_WHY_BYTES_MAX = 1024
+};
 
 struct cluster_options {
     const char *directory;      /* created if missing; its parent must exist */
@@ -32,9 +38,10 @@ struct cluster_options {
 struct cluster_node {
     char name[8];
     char client[32], peer[32];
-    char log[4096]; /* the file that takes its log lines */
-    pid_t pid;      /* 0 = not running */
-    int exit_code;  /* of its last run; negative: the signal that ended the process */
+    char monitor[32]; /* "" = no monitor port; a new cluster gets such ports with TLS */
+    char log[4096];   /* the file that takes its log lines */
+    pid_t pid;        /* 0 = not running */
+    int exit_code;    /* of its last run; negative: the signal that ended the process */
     uint64_t started_ns, ended_ns;
     uint32_t lives;
 };
@@ -78,6 +85,12 @@ int cluster_wait_writable(struct local_cluster *cluster, uint32_t timeout_ms, ui
 
 /* The number of the node with this name or client address; -1 = none. */
 int cluster_find(const struct local_cluster *cluster, const char *name_or_client);
+
+/* The address of a node's page, for a browser. */
+struct cluster_page {
+    char url[48];
+};
+struct cluster_page cluster_page_of(const struct local_cluster *cluster, uint32_t node);
 
 /* The last line in the node's log file. */
 void cluster_last_words(const struct local_cluster *cluster, uint32_t node, char *ret, size_t room);

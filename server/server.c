@@ -155,6 +155,8 @@ static void server_host_tell(struct server *server)
     facts.certificate_ends_s = tls != NULL ? tls->expires_s : 0;
     facts.ca_ends_s = tls != NULL ? tls->ca_expires_s : 0;
     facts.log_lines_dropped = diagnostics_dropped(server->log);
+    size_t monitor_bytes = strlen(server->options.listen_monitor) + 1;
+    if (monitor_bytes <= sizeof facts.monitor) memcpy(facts.monitor, server->options.listen_monitor, monitor_bytes);
     node_host_set(server->node, &facts);
     server->host_due_ns = env->now_ns(env->context) + HOST_LOOK_NS;
 }

@@ -8,12 +8,36 @@
 #include <sys/param.h>
 
 #include "server/front/front_internal.h"
+#include "server/front/page_policy.h"
 
 enum { HTTP_PIECE_BYTES = 16384 };
 
 #define HTTP_TEXT "text/plain; charset=utf-8"
 
+/* O5: the page runs its own script alone, cannot turn text into markup, and talks only to this node. No other site may
+ * frame or load an answer. */
+static const char http_headers[] =
+    "Content-Security-Policy: default-src 'none'; connect-src 'self'; img-src data:; "
+    "style-src " PAGE_STYLE_HASH "; script-src " PAGE_SCRIPT_HASH "; require-trusted-types-for 'script'; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'\r\n"
+    "Cross-Origin-Resource-Policy: same-origin\r\n"
+    "X-Content-Type-Options: nosniff\r\n"
+    "Cache-Control: no-store\r\n"
+    "Allow: GET, HEAD\r\n";
+static_assert(sizeof http_headers + 256 <= HTTP1_RESPONSE_HEAD_BYTES_MAX, "room for the other lines of the head");
+
+/* page.html, embedded by the build */
+extern const uint8_t front_page[];
+extern const size_t front_page_bytes;
+
 /* --- routes --- */
+
+static int http_page(struct front *front, const struct http1_request *request, struct buffer *body)
+{
+    (void)front, (void)request;
+    buffer_append(body, front_page, front_page_bytes);
+    return 200;
+}
 
 /* Succeeds while the loop runs, whether there is a quorum or not. */
 static int http_livez(struct front *front, const struct http1_request *request, struct buffer *body)
@@ -47,6 +71,7 @@ static const struct http_route {
     /* Write the body, and return the status. */
     int (*handler)(struct front *front, const struct http1_request *request, struct buffer *body);
 } http_routes[] = {
+    {"/", RIGHT_MONITOR, "text/html; charset=utf-8", http_page},
     {"/status.json", RIGHT_MONITOR, "application/json", http_status_json},
     {"/metrics", RIGHT_MONITOR, "text/plain; version=0.0.4; charset=utf-8", http_metrics},
     {"/livez", 0, HTTP_TEXT, http_livez},
@@ -117,7 +142,7 @@ static bool http_keep(struct connection *connection, const struct http1_request 
     size_t body_bytes = request->method == HTTP1_HEAD ? 0 : buffer_count(&response->body);
     uint8_t *bytes = pool_take(&connection->budget, HTTP1_RESPONSE_HEAD_BYTES_MAX + body_bytes);
     if (bytes == NULL) return false;
-    size_t head_bytes = http1_response_head((char *)bytes, response->status, response->content_type, "",
+    size_t head_bytes = http1_response_head((char *)bytes, response->status, response->content_type, http_headers,
                                             buffer_count(&response->body), request->keep_alive);
     memcpy(bytes + head_bytes, buffer_bytes(&response->body), body_bytes);
     connection->http = (struct http_output){.bytes = bytes, .end = head_bytes + body_bytes};

@@ -13,8 +13,10 @@
 #include "proto/lockstep.pb-c.h"
 #include "server/front/front_internal.h"
 #include "server/node/overview.h"
+#include "transport/tcp.h"
 
 enum { VIEW_FORMAT = 1, VIEW_CLIENTS_MAX = 30, VIEW_NOTES_MAX = RAFT_MEMBERS_MAX + 1, VIEW_HEX_BYTES = 33 };
+enum { VIEW_URL_BYTES = NODE_ADDRESS_BYTES_MAX + 16 };
 
 /* A response, and all that it points to. */
 struct view {
@@ -30,6 +32,7 @@ struct view {
     Lockstep__V1__History history;
     uint64_t columns[6][OVERVIEW_ROWS_MAX];
     char notes[VIEW_NOTES_MAX][192], *note_list[VIEW_NOTES_MAX];
+    char pages[RAFT_MEMBERS_MAX][VIEW_URL_BYTES];
     char client_names[VIEW_CLIENTS_MAX][SHARE_CLIENT_BYTES];
     char hex[1 + 3 * RAFT_MEMBERS_MAX][VIEW_HEX_BYTES]; /* the cluster's id; each node's id and two hashes */
     unsigned hex_count;
@@ -164,6 +167,23 @@ static void view_figures(const struct view *view, const struct overview_figures 
     to->queue_percent = from->queue_percent;
 }
 
+/* O6: prefer the monitor port, unless it is on the loopback of another computer. */
+static char *view_page(const struct view *view, const struct overview_node *node, char url[VIEW_URL_BYTES])
+{
+    const struct tls_policy *tls = view->front->options.tls;
+    const char *monitor = node->figures.monitor, *monitor_port = strrchr(monitor, ':');
+    const char *client = node->listed.client, *client_port = strrchr(client, ':');
+    if (client_port == NULL) return url;
+    if (monitor_port == NULL || (tcp_address_is_loopback(monitor) && !tcp_address_is_loopback(client)))
+        text_append(url, VIEW_URL_BYTES, "%s://%s/", tls != NULL && tls->clients == TLS_REQUIRE ? "https" : "http",
+                    client);
+    else if (tcp_address_is_any(monitor))
+        text_append(url, VIEW_URL_BYTES, "http://%.*s%s/", (int)(client_port - client), client, monitor_port);
+    else
+        text_append(url, VIEW_URL_BYTES, "http://%s/", monitor);
+    return url;
+}
+
 static void view_nodes(struct view *view)
 {
     view->response.nodes = view->node_list;
@@ -176,6 +196,7 @@ static void view_nodes(struct view *view)
         to->id = view_id(view, from->id);
         to->client = response_text(from->listed.client);
         to->peer = response_text(from->listed.peer);
+        to->page = view_page(view, from, view->pages[i]);
         to->member = response_text(member_role_text(from->member));
         to->priority = from->priority;
         to->state = response_text(from->state);

@@ -76,6 +76,7 @@ void condition_read(const uint8_t *bytes, size_t count, struct report_body *ret)
     condition_clean_text(c.figures.version, sizeof c.figures.version);
     condition_clean_text(c.figures.machine_version, sizeof c.figures.machine_version);
     condition_clean_text(c.figures.queue, sizeof c.figures.queue);
+    condition_clean_text(c.figures.monitor, sizeof c.figures.monitor);
     condition_clean_age(&c.figures.running_ms);
     condition_clean_age(&c.figures.leading_ms);
     ret->condition = c;

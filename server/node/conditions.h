@@ -26,7 +26,7 @@ struct condition {
     } news;
     struct overview_figures figures;
 };
-static_assert(sizeof(struct condition) == 24 + 8 * RAFT_MEMBERS_MAX + 192, "no padding on the wire");
+static_assert(sizeof(struct condition) == 24 + 8 * RAFT_MEMBERS_MAX + 256, "no padding on the wire");
 
 struct condition_problem {
     uint32_t code, level;

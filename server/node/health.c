@@ -108,6 +108,7 @@ struct overview_figures node_health_figures(const struct node *node, const struc
     text_printable(ret.version, sizeof ret.version, host->version, strlen(host->version));
     text_printable(ret.machine_version, sizeof ret.machine_version, status->version.text, strlen(status->version.text));
     text_printable(ret.queue, sizeof ret.queue, queue, strlen(queue));
+    text_printable(ret.monitor, sizeof ret.monitor, host->monitor, strlen(host->monitor));
     return ret;
 }
 

@@ -15,6 +15,7 @@ struct disk_space {
 /* The facts that only the process around a node can find out. 0 or "" = not known, or there is none. */
 struct node_host {
     char version[24], commit[16];                /* of this build */
+    char monitor[64];                            /* listen_monitor; "" = none, or too long */
     uint64_t started_ns;                         /* of the process, by the wall clock */
     struct disk_space data, journal;             /* journal: only with a journal_dir */
     uint64_t memory_bytes, machine_memory_bytes; /* resident */

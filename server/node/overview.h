@@ -19,6 +19,7 @@ enum {
 struct overview_figures {
     char version[48], machine_version[32]; /* of the build, and of the machine that runs */
     char queue[16];                        /* the name of the fullest queue */
+    char monitor[64];                      /* the address to which the monitor port is bound */
     uint64_t running_ms;
     uint64_t leading_ms; /* 0 = the member does not lead */
     raft_term term;

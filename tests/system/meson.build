@@ -50,6 +50,7 @@ if protoc.found() and grpc_python_plugin.found()
       'kill_5': ['test_kill.py', ['KillsOfFive', 'TwoOfFive'], 400],
       'shared_memory_where_not': ['test_shared_memory.py', ['WhereNot'], 300],
       'sandbox': ['test_sandbox.py', [], 300],
+      'page': ['test_page.py', [], 400],
       'pause': ['test_pause.py', [], 200],
       'links': ['test_links.py', [], 300],
       'leases': ['test_leases.py', [], 300],

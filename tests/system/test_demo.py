@@ -25,8 +25,9 @@ class Demo(Case):
         self.assertFalse([name for name in os.listdir(self.directory) if name.startswith("lockstep-")])
 
     def test_five_nodes(self):
-        code, _, err = run("demo", "--nodes", "5", "--commands", "20000", "--dir", self.directory)
+        code, out, err = run("demo", "--nodes", "5", "--commands", "20000", "--dir", self.directory)
         self.assertEqual(code, 0, err)
+        self.assertRegex(out, r"in a browser .*: http://127.0.0.1:\d+/\n")
 
     def test_a_false_line_is_noticed(self):
         """Falsify the demo's record of one acknowledged command. The demo's check of the logs must then fail."""

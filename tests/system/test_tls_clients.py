@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+import urllib.request
 from concurrent import futures
 
 from harness import node, process, settings
@@ -218,9 +219,11 @@ class Commands(ClientCase):
             self.assertEqual((code, err.count('reader lacks the right "write"')), (1, 1), err)
         self.assertEqual(self.succeed(app, to, *work).count("-> charged"), 2)
 
-    def test_local_prints_the_variables_that_a_shell_needs(self):
+    def test_local_prints_the_page_and_the_variables_that_a_shell_needs(self):
         for flags in (["--tls", "--nodes", 1, "--port", free_base()], []):  # the directory remembers TLS
             local = self.spawn([settings.PROGRAM, "local", "--dir", f"{self.directory}/it's here", *flags])
+            with urllib.request.urlopen(next(line for line in local.stdout if "http://" in line).strip()) as page:
+                self.assertIn(b"<title>lockstep</title>", page.read())
             exports = filter(re.compile(" +export").match, local.stdout)
             endpoints, identity, propose = next(exports), next(exports), f"{settings.PROGRAM} propose put a 1"
             self.finish(self.spawn(["sh", "-c", endpoints + identity + propose]))

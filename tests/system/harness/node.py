@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Installs the client of examples/node and its dependencies."""
+"""Installs the programs in JavaScript with their dependencies: the client of examples/node, and the browser's driver."""
 import fcntl
 import shutil
 import subprocess
@@ -9,15 +9,23 @@ from harness import process, settings
 
 
 def example():
-    """Return the client's directory: a copy in the build folder, installed once for all tests and runs."""
+    return installed("examples/node", "proto")
+
+
+def browser():
+    return installed("tests/system/browser")
+
+
+def installed(program, *needs):
+    """Return the program's directory: a copy in the build folder, installed once for all tests and runs."""
     root = settings.BUILD / "tests" / "system" / "node"
     root.mkdir(parents=True, exist_ok=True)
-    tree = root / "examples" / "node"
+    tree = root / program
     with open(root / "lock", "w", encoding="utf-8") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # tests run beside each other
-        shutil.copytree(settings.SOURCE / "examples" / "node", tree, dirs_exist_ok=True,
-                        ignore=shutil.ignore_patterns("node_modules"))
-        shutil.copytree(settings.SOURCE / "proto", root / "proto", dirs_exist_ok=True)
+        for folder in (program, *needs):
+            shutil.copytree(settings.SOURCE / folder, root / folder, dirs_exist_ok=True,
+                            ignore=shutil.ignore_patterns("node_modules"))
         if not (tree / "node_modules" / ".package-lock.json").exists():
             install(tree)
     return tree
@@ -41,3 +49,4 @@ def install(tree):
 
 if __name__ == "__main__":  # before the tests, so that none of them waits for the network
     example()
+    browser()

@@ -35,5 +35,5 @@ def free_port(others=()):
 
 
 def free_base():
-    """For `lockstep local`: three client ports from here on, and three peer ports 100 above."""
-    return free_port((1, 2, 100, 101, 102))
+    """For `lockstep local`: three client ports from here on, three peer ports 100 above, monitor ports 200 above."""
+    return free_port((1, 2, 100, 101, 102, 200, 201, 202))

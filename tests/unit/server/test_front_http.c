@@ -44,6 +44,28 @@ static struct client *only_client_open(void)
     return client;
 }
 
+START_TEST(an_answer_of_several_pieces_is_complete_before_the_next_begins_or_the_connection_ends)
+{
+    bool closed;
+    ports_set_up();
+    const char *answers = rig_http(&rig, GET("/") "GET / HTTP/1.0\r\n\r\n", &closed);
+    ck_assert_ptr_nonnull(strstr(answers, "</html>\nHTTP/1.1 200 OK\r\n"));
+    ck_assert_str_eq(strrchr(answers, '<'), "</html>\n");
+    ck_assert(closed);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(the_page_comes_with_its_policy) /* O5 */
+{
+    ports_set_up();
+    answer_has(GET("/"), "\r\nContent-Security-Policy: default-src 'none'; connect-src 'self'; ");
+    answer_has(GET("/"), "; script-src 'sha256-");
+    answer_has(GET("/"), "; frame-ancestors 'none'\r\n");
+    rig_close(&rig);
+}
+END_TEST
+
 START_TEST(an_answer_without_room_is_an_error_and_never_cut)
 {
     ports_set_up();
@@ -120,14 +142,40 @@ START_TEST(strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out) /*
 }
 END_TEST
 
+START_TEST(a_link_leads_to_the_monitor_port_if_others_can_reach_it) /* O6 */
+{
+    static const struct {
+        const char *client, *monitor, *page;
+    } links[] = {
+        {"a:1", "", "\"http://a:1/\""},
+        {"a:1", "127.0.0.1:2", "\"http://a:1/\""},
+        {"a:1", "0.0.0.0:2", "\"http://a:2/\""},
+        {"a:1", "10.0.0.1:2", "\"http://10.0.0.1:2/\""},
+        {"[fd00::1]:1", "[::]:2", "\"http://[fd00::1]:2/\""},
+        {"localhost:1", "127.0.0.1:2", "\"http://127.0.0.1:2/\""},
+    };
+    ports_set_up();
+    rig.node.overview = (struct overview){.node_count = 1, .nodes = {{.state = "", .role = "", .path = ""}}};
+    for (size_t i = 0; i < sizeof links / sizeof *links; i++) {
+        strcpy(rig.node.overview.nodes[0].listed.client, links[i].client);
+        strcpy(rig.node.overview.nodes[0].figures.monitor, links[i].monitor);
+        answer_has(GET("/status.json"), links[i].page);
+    }
+    rig_close(&rig);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
+    tcase_add_test(tests, an_answer_of_several_pieces_is_complete_before_the_next_begins_or_the_connection_ends);
+    tcase_add_test(tests, the_page_comes_with_its_policy);
     tcase_add_test(tests, an_answer_without_room_is_an_error_and_never_cut);
     tcase_add_test(tests, history_wraps_around_and_an_unknown_since_gets_all_rows);
     tcase_add_loop_test(tests, a_loopback_port_tells_a_public_name_nothing, 0, 2);
     tcase_add_test(tests, the_monitor_port_speaks_neither_grpc_nor_tls);
     tcase_add_test(tests, probes_are_answered_when_clients_have_all_connections_and_memory);
     tcase_add_test(tests, strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out);
+    tcase_add_test(tests, a_link_leads_to_the_monitor_port_if_others_can_reach_it);
 }
 
 int main(void)

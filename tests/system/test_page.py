@@ -1,0 +1,188 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The page in Chromium, beside real clusters. Leaves screenshots of every state in the build folder, under screenshots/."""
+import json
+import math
+import re
+import subprocess
+import types
+
+from harness import settings
+from harness.browser import Browser
+from harness.case import Case, main, say
+from harness.cluster import Node, until
+from harness.ports import free_port
+from test_disk import enter, mount
+from test_machine import start_faulty, switched_on
+
+SCREENSHOTS = settings.BUILD / "screenshots"
+SILENT = ["does not answer", "", "", "", "", ""]
+HOSTILE = "javascript:alert(1)//\"'><img src=//evil.example/ onerror=alert(1)></script>"
+
+
+def page_of(node):
+    return f"http://{node.client_endpoint}/"
+
+
+def with_hostile_texts(value):
+    if isinstance(value, dict):
+        return {key: with_hostile_texts(part) for key, part in value.items()}
+    if isinstance(value, list):
+        return [with_hostile_texts(part) for part in value]
+    return HOSTILE + value if isinstance(value, str) else value
+
+
+class Page(Case):
+    @classmethod
+    def setUpClass(cls):
+        SCREENSHOTS.mkdir(exist_ok=True)
+        say(f"screenshots: {SCREENSHOTS}")
+        cls.browser = Browser()
+        cls.addClassCleanup(cls.browser.close)
+
+    def view(self):
+        return types.SimpleNamespace(**self.browser.do("view"))
+
+    def see(self, condition, screenshot=None):
+        """Wait until the page's view meets the condition, and return that view."""
+        seen = until(lambda: condition(view := self.view()) and view, settings.patience(40), lambda: self.view().text, pause=0.3)
+        if screenshot:
+            self.browser.do("photograph", str(SCREENSHOTS / screenshot))
+        return seen
+
+    def see_health(self, screenshot=None):
+        return self.see(lambda view: (view.level, view.headline) == ("ok", "Working normally") and
+                        all(cells[0] in ("leader", "follower") for cells in view.nodes.values()), screenshot)
+
+    def see_problem(self, node, cell, screenshot):
+        return self.see(lambda view: (view.level, view.headline) == ("warn", "Working, with a problem") and
+                        view.nodes[node.name][0] == cell and node.name in view.problems[0], screenshot)
+
+    def open(self, node, answer=None):
+        node.status_now()
+        self.assertEqual(self.browser.do("open", page_of(node), answer), 200)
+
+    def test_a_cluster_is_born_and_loses_one_node_after_another(self):
+        cluster = self.cluster(name="orders")
+        n1, n2, n3 = cluster.nodes
+        n1.start()
+        self.open(n1)
+        self.see(lambda view: (view.level, view.headline) == ("info", "Waiting for n2 and n3"), "not-born")
+
+        cluster.start().hand_over(n3)
+        self.see(lambda view: n3.write(b"put a 1") and re.search(r"median \d", view.captions[1]))
+        healthy = self.see_health("healthy")
+        self.assertEqual(healthy.links, [page_of(n2), page_of(n3)])
+
+        cluster.hand_over(n3)
+        n3.kill()
+        self.assertEqual(self.see_problem(n3, SILENT[0], "killed").nodes["n3"], SILENT)
+        self.see(lambda view: view.changes > healthy.changes and any("n3 does not answer" in event for event in view.events))
+
+        n3.start()
+        self.see_health()
+        n2.pause()
+        self.assertIn("If one more node fails", self.see_problem(n2, SILENT[0], "stopped").text)
+
+        n3.pause()
+        self.see(lambda view: (view.level, view.headline, len(view.problems)) == ("bad", "No leader", 3), "no-leader")
+        self.browser.do("click", "#verdict li:last-child code")
+        seconds = self.view().seconds
+        self.assertRegex(self.see(lambda view: view.seconds > seconds).selection, "^systemctl status lockstep@n[23]$")
+
+        n1.pause()
+        old = self.see(lambda view: view.stale and view.headline == "This node does not answer", "serving-node-silent")
+        self.assertRegex(old.text, r"What you see is \d+ s old. The others may work: n2 n3")
+
+        n1.kill()
+        n1.start()
+        n2.resume()
+        n3.resume()
+        fresh = self.see(lambda view: not view.stale)
+        self.assertLessEqual(fresh.seconds, len(json.loads(n1.get("/status.json?since=0")[1])["history"]["commands"]))
+        self.see_health("restarted")
+
+    def test_a_full_disk_a_hanging_machine_and_a_differing_replica_are_red(self):
+        cluster = self.cluster(name="orders", machine="./faulty.so", ring=8 << 20, journal=32 << 20)
+        n1, n2, n3 = cluster.nodes
+        n2.data.mkdir()
+        mount("-t", "tmpfs", "-o", "mode=700,size=1g", "tmpfs", str(n2.data))
+        self.addCleanup(subprocess.run, ["umount", "--lazy", str(n2.data)], check=False)
+        start_faulty(cluster).hand_over(n1)
+        self.open(n1)
+
+        with switched_on("wait", n3):
+            n1.write(b"wait")
+            self.assertIn("machine hangs", self.see_problem(n3, "machine hangs", "machine-hangs").red)
+
+        with switched_on("differ", n3), switched_on("wait-1", n3):  # the second switch holds the repair up
+            n1.write(b"differ")
+            self.see(lambda view: view.level == "warn" and view.nodes["n3"][2] == "differs" and "differs" in view.red,
+                     "replicas-differ")
+        self.see_health()
+
+        mount("-o", "remount,size=64m", str(n2.data))
+        subprocess.run(["cp", "/dev/zero", n2.data / "ballast"], capture_output=True, check=False)
+        self.see(lambda view: all(n1.write(b"add " + bytes(200000)) for _ in range(10)) and "disk full" in view.red)
+        self.assertIn("full", self.see_problem(n2, "disk full", "disk-full").red)
+
+    def test_five_nodes_with_tls_and_long_names_link_to_their_monitor_ports(self):  # O6
+        cluster = self.cluster(name="payments_" * 7)
+        cluster.nodes = [Node(cluster, f"lockstep_payments_production_europe_west_availability_zone_{i}") for i in range(5)]
+        cluster.identity = cluster.secure()
+        ports = [free_port() for _ in cluster.nodes]
+        for node, port in zip(cluster.nodes, ports):
+            node.environment["LOCKSTEP_LISTEN_MONITOR"] = f"127.0.0.1:{port}"
+        cluster.start().settled()
+        pages = [f"http://127.0.0.1:{port}/" for port in ports]
+
+        self.assertEqual(self.browser.do("open", f"https://{cluster.nodes[0].client_endpoint}/"), 403)  # F1: not h2
+        self.assertIn("listen_monitor", self.view().text)
+        self.assertEqual(self.browser.do("open", f"http://rebound.example:{ports[0]}/status.json"), 403)  # O5
+
+        self.browser.do("open", pages[0])
+        self.see_health()
+        cluster.nodes[4].kill()
+        self.assertEqual(self.see_problem(cluster.nodes[4], SILENT[0], "five-long-names").links, pages[1:])
+
+    def test_a_single_idle_node_works_normally(self):
+        self.open(self.cluster(name="notes", nodes=1).start().leader())
+        self.see(lambda view: view.seconds > 2 and view.captions[0] == "Commands per second 0")
+        self.assertEqual(self.see_health("one-idle-node").nodes["n1"][:3], ["leader", "up to date", "only copy"])
+
+    def test_pointer_and_keys_choose_a_second_in_all_charts(self):
+        node = self.cluster(name="invented-history", nodes=1).start().leader()
+        answer = json.loads(node.get("/status.json?since=0")[1])
+        wave = [2 + math.sin(second / 40) + self.random.random() / 2 for second in range(600)]
+        for column, factor in {"commands": 3e5, "commit_p50_us": 400, "commit_p99_us": 9e3, "flush_p99_us": 300}.items():
+            answer["history"][column] = [round(factor * value) for value in wave]
+        answer["history"].update(first=0, next=600, behind=list(range(599, -1, -1)), leader=[1] * 400 + [0] + [2] * 199)
+        self.open(node, answer)
+        self.assertEqual(self.see(lambda view: view.seconds == 600, "ten-minutes").changes, 1)
+
+        def pointed_age():
+            return int(self.view().captions[3].split()[2])
+        self.browser.do("click", ".plot")
+        age = pointed_age()
+        self.assertAlmostEqual(age, 300, delta=2)
+        self.browser.do("press", "ArrowLeft")
+        self.assertEqual(pointed_age(), age + 1)
+
+    def test_hostile_text_stays_text(self):  # O5
+        cluster = self.cluster().start()
+        n1, _, n3 = cluster.nodes
+        cluster.settled()
+        n3.kill()
+
+        def with_problem():
+            answer = json.loads(n1.get("/status.json?since=0")[1])
+            return answer["problems"] and answer["events"] and answer
+        self.open(n1, with_hostile_texts(until(with_problem, settings.patience(30), n1.tail, pause=0.2)))
+        view = self.see(lambda view: view.problems)
+        for text in (view.headline, *view.problems, *view.nodes, *view.events):
+            self.assertIn(HOSTILE, text)
+        self.assertEqual((view.images, view.links), (0, []))
+
+
+if __name__ == "__main__":
+    enter()
+    main()
