@@ -851,7 +851,7 @@ END_TEST
 START_TEST(a_client_that_closes_its_side_behind_the_request_gets_its_answer)
 {
     static const char request[] = "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n";
-    char answer[256];
+    char answer[1024];
     set_up();
     int fd = rig_connect(&rig);
     ck_assert_int_eq(send(fd, request, sizeof request - 1, MSG_NOSIGNAL), sizeof request - 1);
