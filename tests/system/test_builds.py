@@ -241,7 +241,7 @@ class TwoBuilds(Builds):
         code, errors = self.replace(old, OLD)
         say(errors)
         self.assertNotEqual(code, 0)
-        self.assertRegex(errors, f"{old.name}.*level 2")
+        self.assertRegex(errors.replace("\n  ", "; "), f"{old.name}.*level 2")
 
 
 if not settings.FULL:

@@ -55,7 +55,7 @@ class Program(unittest.TestCase):
         self.assertEqual(run("help")[0], 0)
 
     def test_help_of_a_noun_lists_its_commands(self):
-        for noun, verbs in (("member", ("add", "promote", "remove", "replace", "move")), ("log", ("inspect", "verify")),
+        for noun, verbs in (("member", ("list", "add", "promote", "remove", "replace", "move")), ("log", ("inspect", "verify")),
                             ("backup", ("create", "verify", "restore")),
                             ("machine", ("new", "build", "run", "check", "test", "graph",
                                          "try", "upgrade", "store", "versions", "skipped", "skip"))):
