@@ -147,13 +147,10 @@ static void stop_begin(struct server *server, const char *why)
 static void server_host_tell(struct server *server)
 {
     const struct node_env *env = loop_env(server->loop);
-    const struct tls_policy *tls = credentials_policy(server->credentials);
     struct node_host facts = host_read(server->host, processes_spent_ns(loop_processes(server->loop)));
     facts.machine_memory_bytes = node_machine_resident_bytes(server->node);
     facts.connections = front_connection_count(server->front);
     facts.connections_max = server->options.connections_max;
-    facts.certificate_ends_s = tls != NULL ? tls->expires_s : 0;
-    facts.ca_ends_s = tls != NULL ? tls->ca_expires_s : 0;
     facts.log_lines_dropped = diagnostics_dropped(server->log);
     size_t monitor_bytes = strlen(server->options.listen_monitor) + 1;
     if (monitor_bytes <= sizeof facts.monitor) memcpy(facts.monitor, server->options.listen_monitor, monitor_bytes);

@@ -23,8 +23,7 @@ struct node_host {
     uint32_t cpu_permille;                       /* both together in the last second; 1000 = one processor */
     uint32_t connections, connections_max;       /* of clients */
     uint32_t descriptors, descriptors_max;
-    int64_t certificate_ends_s, ca_ends_s; /* since 1970 */
-    int64_t backup_s;                      /* when the newest backup was made of the data directory */
+    int64_t backup_s; /* when the newest backup was made of the data directory */
     uint64_t log_lines_dropped;
 };
 /* The server calls this once a second. The simulator makes the facts up. */
