@@ -4,7 +4,7 @@
 #include "server/node/overview.h"
 #include "tests/sim/world.h"
 
-/* The problems that outlast their fault, or that come from the plan's small limits . */
+/* The problems that outlast their fault, or that come from the plan's small limits. */
 static bool problem_may_last(const struct world *world, const struct overview_problem *problem)
 {
     switch (problem->code) {
@@ -18,16 +18,22 @@ static bool problem_may_last(const struct world *world, const struct overview_pr
     }
 }
 
-static bool is_serving_voter(const struct member *m)
+/* Whether the member runs and has not been taken away. Unlike world_serves(), this is also true during the few
+ * microseconds that a turn lasts. */
+static bool member_is_left(const struct member *m)
 {
-    return world_serves(m) && checks_role(m->world, m->i) != RAFT_LEARNER;
+    return m->host.node != NULL && m->seen.alive && !m->given_up && checks_role(m->world, m->i) != 0;
 }
 
-/* Whether the member with this id runs, and has not been taken away. */
+static bool is_serving_voter(const struct member *m)
+{
+    return member_is_left(m) && checks_role(m->world, m->i) != RAFT_LEARNER;
+}
+
 static bool member_serves(const struct world *world, raft_member id)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
-        if (m->id == id && world_serves(m)) return true;
+        if (m->id == id && member_is_left(m)) return true;
     return false;
 }
 
@@ -62,11 +68,11 @@ unsigned verdicts_settle(struct world *world, bool works, uint64_t bound_ns)
     uint64_t end_ns = world->now_ns + bound_ns;
     unsigned may_fail = 0;
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
-        for (const char *flaw; world_serves(m) && (flaw = verdict_flaw(m, works)) != NULL;) {
+        for (const char *flaw; member_is_left(m) && (flaw = verdict_flaw(m, works)) != NULL;) {
             if (world->now_ns >= end_ns) world_violated(world, "A22: n%u still says: %s", m->i + 1, flaw);
             verdicts_pass(world, 100 * SIM_MS);
         }
-        if (world_serves(m) && node_overview(m->host.node)->may_fail > may_fail)
+        if (member_is_left(m) && node_overview(m->host.node)->may_fail > may_fail)
             may_fail = node_overview(m->host.node)->may_fail;
     }
     return may_fail;
@@ -92,7 +98,7 @@ void verdicts_expect_refusal(struct world *world, uint64_t bound_ns)
 {
     raft_index last = checks_committed(world);
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
-        if (world_serves(m) && raft_last_index(m->host.node->raft) > last) last = raft_last_index(m->host.node->raft);
+        if (member_is_left(m) && raft_last_index(m->host.node->raft) > last) last = raft_last_index(m->host.node->raft);
     verdicts_pass(world, SIM_S);
     if (verdicts_settle(world, false, bound_ns) != 0 || checks_committed(world) > last)
         world_violated(world, "A22: the cluster goes on, although one voter more than may_fail is gone");
