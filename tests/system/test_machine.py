@@ -176,7 +176,7 @@ class Crash(SharedFaulty):
 
     def test_a_command_that_crashes_every_replica_costs_one_error(self):
         self.check_costs_one_error("null at fsync", SEGV)
-        advice = self.lockstep("machine", "skipped").rpartition(": lockstep ")[2].split()
+        advice = self.lockstep("machine", "skipped").rpartition("\n  lockstep ")[2].split()
         self.assertIn("null at fsync", self.lockstep(*advice, to=self.leader.client_endpoint))
 
     def test_a_repetition_is_skipped_again_and_the_same_bytes_are_barred(self):  # X7
