@@ -14,21 +14,25 @@ const browser = await puppeteer.launch({
          '--host-resolver-rules=MAP rebound.example 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1',
          ...process.getuid() === 0 ? ['--no-sandbox'] : []],
 });
-const [page] = await browser.pages();
 const faults = [];
-let origin = null, forged = null;
+let page = null;
 
-page.on('pageerror', error => faults.push(`script error: ${error.stack}`));
-page.on('console', message => { // Chromium reports violations of the policy here, and also nodes that are down
-  if (message.type() === 'error' && !message.text().startsWith('Failed to load resource')) faults.push(message.text());
-});
-page.on('request', request => {
-  const url = new URL(request.url());
-  if (url.protocol !== 'data:' && url.origin !== origin) faults.push(`a request elsewhere: ${url}`);
-  if (forged && url.pathname === '/status.json') request.respond({ body: JSON.stringify(forged) });
-  else request.continue();
-});
-await page.setRequestInterception(true);
+// Each address gets a new tab, so that a late request of the previous page is not blamed on this one.
+async function openTab(origin, forged) {
+  const tab = await browser.newPage();
+  tab.on('pageerror', error => faults.push(`script error: ${error.stack}`));
+  tab.on('console', message => { // Chromium reports violations of the policy here, and also nodes that are down
+    if (message.type() === 'error' && !message.text().startsWith('Failed to load resource')) faults.push(message.text());
+  });
+  tab.on('request', request => {
+    const url = new URL(request.url());
+    if (url.protocol !== 'data:' && url.origin !== origin) faults.push(`a request elsewhere: ${url}`);
+    if (forged && url.pathname === '/status.json') request.respond({ body: JSON.stringify(forged) });
+    else request.continue();
+  });
+  await tab.setRequestInterception(true);
+  return tab;
+}
 
 // Runs in the page.
 function view() {
@@ -63,8 +67,8 @@ const resize = width => page.setViewport({ width, height: 800 });
 const actions = {
   // With an answer, the page gets that object instead of the node's status.json.
   async open(url, answer = null) {
-    await page.goto('about:blank');
-    [origin, forged] = [new URL(url).origin, answer];
+    await page?.close();
+    page = await openTab(new URL(url).origin, answer);
     await resize(WIDE);
     return (await page.goto(url)).status();
   },
