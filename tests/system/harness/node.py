@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Installs the programs in JavaScript with their dependencies: the client of examples/node, and the browser's driver."""
 import fcntl
+import filecmp
+import os
 import shutil
 import subprocess
 import time
@@ -16,6 +18,12 @@ def browser():
     return installed("tests/system/browser")
 
 
+def copy_if_changed(source, target):
+    """Copying truncates the target first, and another test may be running that file."""
+    if not (os.path.exists(target) and filecmp.cmp(source, target, shallow=False)):
+        shutil.copy2(source, target)
+
+
 def installed(program, *needs):
     """Return the program's directory: a copy in the build folder, installed once for all tests and runs."""
     root = settings.BUILD / "tests" / "system" / "node"
@@ -24,7 +32,7 @@ def installed(program, *needs):
     with open(root / "lock", "w", encoding="utf-8") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # tests run beside each other
         for folder in (program, *needs):
-            shutil.copytree(settings.SOURCE / folder, root / folder, dirs_exist_ok=True,
+            shutil.copytree(settings.SOURCE / folder, root / folder, dirs_exist_ok=True, copy_function=copy_if_changed,
                             ignore=shutil.ignore_patterns("node_modules"))
         if not (tree / "node_modules" / ".package-lock.json").exists():
             install(tree)
