@@ -33,6 +33,7 @@
 #include "server/front/front.h"
 #include "server/host.h"
 #include "server/loop.h"
+#include "server/notify.h"
 #include "server/strikes.h"
 #include "server/system.h"
 #include "transport/fault.h"
@@ -48,6 +49,7 @@ struct server {
     struct server_options options; /* a copy, with plugin, disk and kv filled in */
     struct plugin_file plugin;
     struct strikes strikes;
+    struct notify notify;
     struct credentials *credentials; /* NULL without [tls] */
     struct diagnostics *log;
     struct host *host;
@@ -138,6 +140,7 @@ static void stop_begin(struct server *server, const char *why)
     const struct node_env *env = loop_env(server->loop);
     diagnostics_format(server->log, NODE_LOG_INFO, "server", "stopping: %s", why);
     server->stopping = true;
+    if (server->recover_id == 0) notify_stop(&server->notify);
     server->stop_deadline_ns = env->now_ns(env->context) + STOP_MS * UINT64_C(1000000);
     node_stop(server->node);
     front_stop(server->front);
@@ -174,6 +177,8 @@ static uint64_t server_turn(void *context)
     uint64_t look_ns = strikes_look(&server->strikes, server->node, now_ns);
     if (look_ns < deadline) deadline = look_ns;
     look_ns = credentials_look(server->credentials, server->log, atomic_exchange(&reload_asked, false), now_ns);
+    if (look_ns < deadline) deadline = look_ns;
+    look_ns = notify_look(&server->notify, server->node, now_ns);
     if (look_ns < deadline) deadline = look_ns;
     if (!server->stopping && node_removed(server->node)) {
         diagnostics_line(server->log, NODE_LOG_WARN, "server",
@@ -459,6 +464,7 @@ static int server_recover(struct server *server, char *why, size_t why_room)
     int rc = node_recover_check(server->node, why, why_room);
     server_epoch_options(&server->options, server->recover_id, env->random(env->context), &options);
     server->recover_id = 0;
+    notify_pause(&server->notify, "Recovering as a new cluster");
     parts_close(server);
     if (rc == 0) rc = epoch_recover(&options, &result, why, why_room);
     if (rc != 0)
@@ -506,6 +512,7 @@ int server_run(const struct server_options *options)
         server->log, NODE_LOG_INFO, "server", "started: cluster=%s client=%s peer=%s machine=%s/%s data=%s", o->cluster,
         options->listen_client, options->listen_peer, server->plugin.name, server->plugin.version, o->data_directory);
 
+    notify_open(&server->notify, server->log);
     const struct loop_owner owner = {.context = server, .turn = server_turn, .stop = server_stop_signal};
     for (;;) {
         loop_run(server->loop, &owner);
@@ -513,6 +520,7 @@ int server_run(const struct server_options *options)
         rc = server_recover(server, why, sizeof why);
         if (rc != 0) end_failed(server, rc, why);
     }
+    notify_close(&server->notify);
     strikes_clear(&server->strikes);
     diagnostics_line(server->log, NODE_LOG_INFO, "server", "stopped");
     parts_close(server);

@@ -1,6 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """A node under a service manager. The test plays systemd's part; tests/package boots the real systemd."""
-from harness import settings
+import os
+import signal
+import socket
+
+from harness import process, settings
 from harness.case import Case, main
 from harness.waiting import until
 
@@ -9,7 +13,76 @@ def wait_for_line(node, text):
     until(lambda: text in node.output.read_text(), settings.patience(30), node.tail)
 
 
+class Manager:
+    """The socket to which a node sends its notifications."""
+
+    def __init__(self, node, name, **variables):
+        self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self.socket.bind(name.replace("@", "\0"))
+        self.socket.settimeout(settings.patience(30))
+        node.environment = {"NOTIFY_SOCKET": name, **variables}
+
+    def receive(self):
+        return dict(line.split("=", 1) for line in self.socket.recv(4096).decode().splitlines())
+
+    def wait(self, status):
+        """Return the first message whose status begins like this."""
+        return until(lambda: (message := self.receive())["STATUS"].startswith(status) and message, settings.patience(30), status)
+
+
 class Service(Case):
+    def manager(self, node, name=None, **variables):
+        manager = Manager(node, name or f"@lockstep-test-{os.getpid()}", **variables)
+        self.addCleanup(manager.socket.close)
+        return manager
+
+    def test_a_node_is_ready_without_a_leader_and_then_tells_its_verdict(self):
+        cluster = self.cluster()
+        n1, n2, n3 = cluster.nodes
+        manager = self.manager(n1, WATCHDOG_USEC="600000")
+        n1.start()
+        self.assertEqual(manager.receive(),
+                         {"READY": "1", "STATUS": "Waiting for n2 and n3", "WATCHDOG": "1", "WATCHDOG_USEC": "600000"})
+        self.assertEqual(n1.get("/livez")[0], 200)
+
+        cluster.start().hand_over(n2)
+        manager.wait("Working normally; n1 follows n")
+        n1.popen.send_signal(signal.SIGHUP)  # systemctl reload; there is nothing to read again without TLS
+        n3.kill()
+        self.assertIn(". n3 does not answer", manager.wait("Working, with a problem")["STATUS"])
+
+        self.assertEqual(n1.terminate(), 0)
+        self.assertEqual(manager.wait("Stopping")["STOPPING"], "1")
+
+    def test_the_watchdog_is_off_during_a_recovery_and_the_service_goes_on(self):
+        cluster = self.cluster(nodes=2)
+        n1, n2 = cluster.nodes
+        manager = self.manager(n1, WATCHDOG_USEC="30000000")
+        cluster.start().settled()
+        n2.kill()
+        manager.wait("No leader")
+        code, _, errors = process.run([settings.PROGRAM, "recover", "--online", "--confirm", cluster.name, "--to",
+                                       n1.client_endpoint], seconds=settings.patience(90))
+        self.assertEqual(code, 0, errors)
+        self.assertEqual(manager.wait("Recovering")["WATCHDOG_USEC"], "0")
+        self.assertEqual(manager.wait("Working normally; n1 leads")["WATCHDOG_USEC"], "30000000")
+
+    def test_a_manager_that_does_not_read_or_cannot_be_reached_holds_no_node_up(self):
+        cluster = self.cluster(nodes=2)
+        n1, n2 = cluster.nodes
+        self.manager(n1, WATCHDOG_USEC="3000")  # a message each millisecond fills the queue before there is a leader
+        n2.environment = {"NOTIFY_SOCKET": "vsock:2:1234"}
+        cluster.start().settled().write(b"put a 1")
+        wait_for_line(n2, "the service manager will not learn that this node is ready")
+
+    def test_the_watchdog_of_another_process_is_not_fed(self):
+        node = self.cluster(nodes=1)["n1"]
+        folder = os.open(self.directory, os.O_PATH)  # the whole path may be too long for a socket
+        self.addCleanup(os.close, folder)
+        manager = self.manager(node, f"/proc/{os.getpid()}/fd/{folder}/notify", WATCHDOG_USEC="600000", WATCHDOG_PID="1")
+        node.start()
+        self.assertEqual(sorted(manager.receive()), ["READY", "STATUS"])
+
     def test_only_lines_for_the_journal_have_a_priority_and_no_time(self):
         direct, redirected = self.cluster(nodes=2).nodes
         direct.output.touch()
