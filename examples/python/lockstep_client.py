@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A small client of a lockstep cluster on grpcio: propose, query and watch, redirects followed, every command applied once.
 
-Copy this file and lockstep_tls.py into your project. You need python3-grpcio, python3-protobuf (Debian) and the stubs
-(see stubs.py).
+Install the package python3-lockstep, or copy the three files lockstep_*.py into your project. You need python3-grpcio
+and python3-protobuf (Debian).
 
 The client opens a session and numbers the commands. A command with an unknown outcome is resent with the same number to
 the current leader; the cluster applies the command once and repeats the first answer. So OutcomeUnknown is left for
@@ -14,10 +14,10 @@ import time
 
 import grpc
 
-import stubs
+import lockstep_stubs
 from lockstep_tls import Identity
 
-pb, rpc = stubs.load()
+pb, rpc = lockstep_stubs.load()
 
 OPTIONS = [("grpc.enable_retries", 0)]  # this client does its own retries
 NO_FORWARD = [("lockstep-forward", "no")]  # a follower names the leader instead

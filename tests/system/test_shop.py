@@ -56,7 +56,8 @@ class Campaign(EntityCase):
     def setUp(self):
         super().setUp()
         self.shop = shutil.copytree(EXAMPLES / "shop", pathlib.Path(self.directory, "shop"))
-        for file in ("python/lockstep_client.py", "python/lockstep_tls.py", "python/stubs.py", "node/client.js", "node/identity.js"):
+        for file in ("python/lockstep_client.py", "python/lockstep_tls.py", "python/lockstep_stubs.py",
+                     "node/client.js", "node/identity.js"):
             shutil.copy(EXAMPLES / file, self.shop)
         (self.shop / "proto").symlink_to(settings.SOURCE / "proto")
         (self.shop / "node_modules").symlink_to(node.example() / "node_modules")
