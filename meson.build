@@ -65,13 +65,12 @@ if cli_sources.length() > 0
 endif
 
 # The program writes its own manual.
-if meson.can_run_host_binaries() and get_option('b_sanitize') == 'none'
+writes_manuals = meson.can_run_host_binaries() and get_option('b_sanitize') == 'none'
+if writes_manuals
   foreach page, section : {'lockstep': '1', 'lockstep.toml': '5'}
     custom_target(output: page + '.' + section, command: [lockstep_exe, 'help', '--man', page], capture: true,
       install: true, install_dir: get_option('mandir') / 'man' + section)
   endforeach
 endif
 
-if dep_check.found()
-  subdir('tests')
-endif
+subdir('tests')

@@ -8,7 +8,7 @@ import('pkgconfig').generate(
   name: 'lockstep-machine',
   filebase: 'lockstep-machine',
   description: 'The plugin ABI of lockstep: replicated state machines in C',
-  extra_cflags: ['-fvisibility=hidden', '-ffp-contract=off'],
+  extra_cflags: ['-ffp-contract=off'],
   variables: ['machinesdir=${libdir}/lockstep/machines'])
 
 subdir('entities')

@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 # Suites: unit, scenario, explore, mutants, conformance, sim, fuzz, powercut, system. Run one with: meson test -C build --suite unit
+
+# The simulator is installed for the authors of machines, so it is built without check, too.
+subdir('support')
+if not dep_check.found()
+  subdir('sim')
+  subdir_done()
+endif
+
 python3 = import('python').find_installation('/usr/bin/python3')
 test_env = environment({'CK_FORK': 'no', 'MALLOC_PERTURB_': '165'})
 
@@ -7,7 +15,6 @@ test_env = environment({'CK_FORK': 'no', 'MALLOC_PERTURB_': '165'})
 # other builds that it has no more.
 threads_alone = get_option('b_sanitize') == 'thread'
 
-subdir('support')
 subdir('unit')
 subdir('entities')
 if not threads_alone

@@ -5,6 +5,13 @@ lib_simulator = static_library('simulator', 'admin.c', 'audit.c', 'checks.c', 'c
   dependencies: [dep_sim_host, dep_client], include_directories: inc)
 dep_simulator = declare_dependency(include_directories: inc, link_with: lib_simulator, dependencies: [dep_sim_host, dep_client])
 lockstep_sim = executable('lockstep-sim', 'main.c', dependencies: dep_simulator, install: true, export_dynamic: false)
+if writes_manuals
+  custom_target(output: 'lockstep-sim.1', command: [find_program('manual.sh'), lockstep_sim, meson.project_version()], capture: true,
+    install: true, install_dir: get_option('mandir') / 'man1')
+endif
+if not dep_check.found()
+  subdir_done()
+endif
 
 test('sim', find_program('short.sh'), args: ['100', lockstep_sim, '--machine', machine_kv], suite: 'sim', timeout: 300)
 sim_accounts = []

@@ -1,4 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
+# The simulated doors: disk, map, network. What runs over them is the real code.
+dep_sim = declare_dependency(include_directories: inc, dependencies: [dep_base, dep_storage],
+  link_with: static_library('sim', 'sim_disk.c', 'sim_kv.c', 'sim_link.c', 'sim_net.c',
+    dependencies: [dep_base, dep_storage], include_directories: inc))
+# Whole nodes over the simulated doors.
+dep_sim_host = declare_dependency(include_directories: inc, dependencies: [dep_sim, dep_node],
+  link_with: static_library('sim_host', 'sim_host.c', 'sim_process.c', dependencies: [dep_sim, dep_node], include_directories: inc))
+if not dep_check.found() # only the simulator is built
+  subdir_done()
+endif
+
 dep_unit = declare_dependency(include_directories: inc, dependencies: dep_check,
   link_with: static_library('unit', 'unit.c', dependencies: dep_check, include_directories: inc))
 # For a program that is said to have one thread: if it begins another, it ends.
@@ -7,10 +18,6 @@ dep_blocks = declare_dependency(include_directories: inc, dependencies: dep_prot
   link_with: static_library('blocks', 'blocks.c', dependencies: dep_proto, include_directories: inc))
 dep_certificates = declare_dependency(include_directories: inc, dependencies: dep_proto,
   link_with: static_library('certificates', 'certificates.c', dependencies: dep_proto, include_directories: inc))
-# The simulated doors: disk, map, network. What runs over them is the real code.
-dep_sim = declare_dependency(include_directories: inc, dependencies: [dep_base, dep_storage],
-  link_with: static_library('sim', 'sim_disk.c', 'sim_kv.c', 'sim_link.c', 'sim_net.c',
-    dependencies: [dep_base, dep_storage], include_directories: inc))
 # A machine without a runner around it, and kv not as a plugin but linked in: `lockstep_machine` is kv's.
 dep_kv_inside = declare_dependency(include_directories: inc,
   link_with: static_library('kv_inside', machine_sources['kv'], include_directories: inc))
@@ -24,8 +31,5 @@ dep_workers = declare_dependency(include_directories: inc, dependencies: dep_sto
   link_with: static_library('workers', 'workers.c', dependencies: dep_storage, include_directories: inc))
 dep_lives = declare_dependency(include_directories: inc, dependencies: dep_store,
   link_with: static_library('lives', 'lives.c', dependencies: dep_store, include_directories: inc))
-# Whole nodes over the simulated doors.
-dep_sim_host = declare_dependency(include_directories: inc, dependencies: [dep_sim, dep_node],
-  link_with: static_library('sim_host', 'sim_host.c', 'sim_process.c', dependencies: [dep_sim, dep_node], include_directories: inc))
 dep_cluster = declare_dependency(include_directories: inc, dependencies: [dep_sim_host, dep_threads],
   link_with: static_library('cluster', 'cluster.c', 'cluster_machine.c', dependencies: dep_sim_host, include_directories: inc))

@@ -80,6 +80,7 @@ if protoc.found() and grpc_python_plugin.found()
       'peer_tls_changes': ['test_peer_tls.py', ['Changes'], 400],
       'cert': ['test_cert.py', [], 300],
       'config': ['test_config.py', [], 300],
+      'kubernetes': ['test_kubernetes.py', ['Manifest'], 300],
       'shell': ['test_shell.py', [], 300],
       'cli': ['test_cli.py', [], 300],
       'demo': ['test_demo.py', [], 300],

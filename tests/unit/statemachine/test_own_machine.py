@@ -113,7 +113,7 @@ class OwnMachine(unittest.TestCase):
         self.assertEqual(len(found), 1)
         environment = dict(os.environ, PKG_CONFIG_LIBDIR=found[0], PKG_CONFIG_PATH="", PKG_CONFIG_SYSROOT_DIR=root)
         flags = run(["pkg-config", "--cflags", "lockstep-machine"], env=environment)
-        self.assertIn("-fvisibility=hidden", flags)
+        self.assertIn("-fvisibility=hidden", build_line())  # not in the flags: lintian forbids that in a .pc file
         self.assertIn("-ffp-contract=off", flags)
         where = os.path.join(self.folder, "elsewhere", "bank")
         self.check(self.build_example(where, environment))

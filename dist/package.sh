@@ -1,0 +1,62 @@
+#!/usr/bin/env bash
+# SPDX-License-Identifier: Apache-2.0
+# package.sh FOLDER [debs] - builds the Debian packages and the image into FOLDER; with "debs", only the packages.
+# `./dev package` installs the tools and calls this script. The image needs root, and apt's sources, but no registry.
+set -euo pipefail
+
+tree=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+mkdir -p "$1"
+out=$(cd "$1" && pwd)
+work=$(mktemp -d "$out/work.XXXXXX")
+trap 'rm -rf "$work"' EXIT
+umask 022
+
+tree_git() { git -c "safe.directory=$tree" -C "$tree" "$@"; }
+
+release=$(sed -n "s/^  version: '\(.*\)',$/\1/p" "$tree/meson.build")
+# A later commit has a higher version, so that apt takes its packages for an upgrade.
+version=$release+$(TZ=UTC tree_git log -1 --date=format-local:%Y%m%d%H%M%S --format=%cd.%h)
+
+# dpkg-buildpackage wants debian/ at the top of the sources, and writes beside them. So it gets a copy.
+build_debs() {
+    local source=$work/lockstep
+    mkdir "$source"
+    tree_git ls-files -z --cached --others --exclude-standard | tar -C "$tree" --null --ignore-failed-read -T - -c | tar -C "$source" -x
+    ln -s "$(tree_git rev-parse --absolute-git-dir)" "$source/.git" # for the commit in lockstep_build_info
+    mv "$source/dist/debian" "$source"
+    cat >"$source/debian/changelog" <<END
+lockstep ($version) bookworm; urgency=medium
+
+  * Built from commit $(tree_git rev-parse HEAD).
+
+ -- $(sed -n 's/^Maintainer: //p' "$source/debian/control")  $(tree_git log -1 --format=%cD)
+END
+    (cd "$source" && PATH=/usr/sbin:/usr/bin:/sbin:/bin dpkg-buildpackage --build=binary --no-sign)
+    rm -f "$out"/*.deb "$out"/*.changes "$out"/*.buildinfo "$out/lockstep-image.tar"
+    mv "$work"/*.deb "$work"/*.changes "$work"/*.buildinfo "$out"
+}
+
+# These options let buildah work without a daemon, and inside a container.
+image_tool() { BUILDAH_ISOLATION=chroot buildah --storage-driver vfs --root "$work/storage" --runroot "$work/run" "$@"; }
+
+# The base is the smallest Debian 12, without manuals and translations, like debian:12-slim.
+build_image() {
+    local base
+    # shellcheck disable=SC2016 # mmdebstrap sets $1 to the new root
+    mmdebstrap --variant=minbase --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
+        --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-include=/usr/share/doc/*/copyright' \
+        --customize-hook='rm -f "$1/etc/hostname" "$1/etc/resolv.conf"' bookworm "$work/base.tar"
+    base=$(image_tool from scratch)
+    image_tool add --quiet "$base" "$work/base.tar" /
+    image_tool commit --quiet --rm "$base" base >/dev/null
+    mkdir "$work/context"
+    cp "$out"/lockstep_*.deb "$work/context"
+    image_tool build --pull-never --build-arg BASE=localhost/base --file "$tree/dist/Containerfile" --tag lockstep "$work/context"
+    image_tool push --quiet lockstep "docker-archive:$work/image.tar:lockstep:$release"
+    mv "$work/image.tar" "$out/lockstep-image.tar"
+}
+
+build_debs
+[ "${2:-}" = debs ] || build_image
+echo
+find "$1" -maxdepth 1 \( -name '*.deb' -o -name '*.tar' \) -print0 | sort -z | xargs -0 du -h --apparent-size

@@ -1,0 +1,185 @@
+# SPDX-License-Identifier: Apache-2.0
+"""dist/kubernetes.yaml. The class Pods needs the image of `./dev package`, so only `./dev test --full` runs that class.
+No Kubernetes runs here: the test does the kubelet's work, as the manifest and the image describe it."""
+import json
+import pathlib
+import re
+import shutil
+import sys
+import tarfile
+
+import kubernetes.client
+import yaml
+
+from harness import network, process, settings
+from harness.case import Case, main, say
+from harness.waiting import until
+
+DOCUMENTS = list(yaml.safe_load_all((settings.SOURCE / "dist/kubernetes.yaml").read_text()))
+CONFIG_MAP, STATEFUL_SET = (next(d for d in DOCUMENTS if d["kind"] == kind) for kind in ("ConfigMap", "StatefulSet"))
+POD = STATEFUL_SET["spec"]["template"]["spec"]
+CONTAINER, = POD["containers"]
+NAMES = [f"{STATEFUL_SET['metadata']['name']}-{number}" for number in range(STATEFUL_SET["spec"]["replicas"])]
+SERVICE = STATEFUL_SET["spec"]["serviceName"]
+
+
+def flaws(value, kind, path):
+    """Yield each unknown key and wrong type. kind: a type as the models of Kubernetes' client write it."""
+    if match := re.fullmatch(r"list\[(.*)\]", kind):
+        for part in value:
+            yield from flaws(part, match[1], path)
+    elif match := re.fullmatch(r"dict\(str, (.*)\)", kind):
+        for key, part in value.items():
+            yield from flaws(part, match[1], f"{path}.{key}")
+    elif model := getattr(kubernetes.client, kind, None):
+        kinds = {key: model.openapi_types[field] for field, key in model.attribute_map.items()}
+        for key, part in value.items():
+            yield from flaws(part, kinds[key], f"{path}.{key}") if key in kinds else [f"{path}.{key} is unknown"]
+    elif kind not in ("object", type(value).__name__):
+        yield f"{path} is no {kind}"
+
+
+def environment_of(name):
+    """The only valueFrom is the pod's name."""
+    return {variable["name"]: variable.get("value", name) for variable in CONTAINER["env"]}
+
+
+class Manifest(Case):
+    def test_every_key_is_known_and_has_its_type(self):
+        for document in DOCUMENTS:
+            self.assertEqual(list(flaws(document, "V1" + document["kind"], document["kind"])), [])
+        self.assertEqual(list(flaws({"spec": {"replica": 3, "replicas": "3"}}, "V1StatefulSet", "")),
+                         [".spec.replica is unknown", ".spec.replicas is no int"])
+
+    def test_the_image_has_this_version(self):
+        version = process.run([settings.PROGRAM, "version"])[1].split()[1]
+        self.assertEqual(CONTAINER["image"], f"lockstep:{version}")
+
+    def test_each_pod_finds_itself_in_the_configuration(self):
+        file = pathlib.Path(self.directory, "lockstep.toml")
+        file.write_text(CONFIG_MAP["data"]["lockstep.toml"])
+        for name in NAMES:
+            code, out, errors = process.run([settings.PROGRAM, "config", "show", "--config", file],
+                                            environment={**environment_of(name), "STATE_DIRECTORY": "/data"})
+            self.assertEqual(code, 0, errors)
+            self.assertIn(f"{name}.{SERVICE}:7501", out)
+            for port in CONTAINER["ports"]:
+                self.assertRegex(out, rf"listen_{port['name']} +0\.0\.0\.0:{port['containerPort']} ")
+
+
+class Image:
+    """The unpacked image: its files in `root`, and its settings in `config`."""
+
+    def __init__(self, folder):
+        self.root = folder / "root"
+        with tarfile.open(settings.BUILD / "package/lockstep-image.tar") as archive:
+            manifest, = json.load(archive.extractfile("manifest.json"))
+            self.tags = manifest["RepoTags"]
+            self.config = json.load(archive.extractfile(manifest["Config"]))["config"]
+            for name in manifest["Layers"]:
+                with tarfile.open(fileobj=archive.extractfile(name)) as layer:
+                    layer.extractall(self.root, numeric_owner=True)
+        (self.root / "etc/hosts").touch()
+
+
+# Arguments: root, volume, configuration, hosts, command. The command becomes process 1 of a read-only root.
+CONTAIN = """
+root=$1 volume=$2 config=$3 hosts=$4
+shift 4
+mount --bind -o ro "$root" "$root"
+mount --bind "$volume" "$root/var/lib/lockstep"
+mount --bind -o ro "$config" "$root/etc/lockstep"
+mount --bind -o ro "$hosts" "$root/etc/hosts"
+mount -t proc proc "$root/proc"
+exec chroot "$root" "$@"
+"""
+
+
+class Pods(Case):
+    def setUp(self):
+        super().setUp()
+        self.folder = pathlib.Path(self.directory)
+        self.image = Image(self.folder)
+        self.network = network.Network(["a", "b", "c", "d"])
+        self.addCleanup(self.network.close)
+        self.hosts, self.pods = {}, {}  # by the pod's name
+        self.addCleanup(lambda: [process.end(pod) for pod in self.pods.values()])
+        self.addCleanup(lambda: [say(log.read_text()) for log in self.folder.glob("*.log") if self.failed()])
+        (self.folder / "config").mkdir()
+        (self.folder / "config/lockstep.toml").write_text(CONFIG_MAP["data"]["lockstep.toml"])
+
+    def contained(self, name, *words):
+        security, config = POD["securityContext"], self.image.config
+        variables = [*config["Env"], *map("=".join, environment_of(name).items())]
+        return [*self.network.prefix(self.hosts[name]), "unshare", "--mount", "--pid", "--kill-child", "sh", "-ec", CONTAIN, "sh",
+                self.image.root, self.folder / name, self.folder / "config", self.folder / "hosts",
+                "setpriv", f"--reuid={security['runAsUser']}", f"--regid={security['runAsGroup']}", "--clear-groups",
+                "--no-new-privs", "--pdeathsig=keep", "env", "-i", *variables, *config["Entrypoint"], *words]
+
+    def start(self, name, host):
+        """fsGroup gives the volume to a group. Some drivers do that for every file, and at every start."""
+        volume = self.folder / name
+        volume.mkdir(exist_ok=True)
+        for path in (volume, *volume.rglob("*")):
+            shutil.chown(path, group=POD["securityContext"]["fsGroup"])
+            path.chmod(path.stat().st_mode | (0o2070 if path.is_dir() else 0o060))
+        self.hosts[name] = host
+        (self.folder / "hosts").write_text("127.0.0.1 localhost\n" + "".join(
+            f"{self.network.address(place)} {pod}.{SERVICE}\n" for pod, place in self.hosts.items()))
+        self.pods[name] = process.start(self.contained(name, *self.image.config["Cmd"]), self.folder / f"{name}.log")
+
+    def stop(self, name):
+        pod = self.pods.pop(name)
+        first = pathlib.Path(f"/proc/{pod.pid}/task/{pod.pid}/children").read_text().strip()
+        process.run(["kill", first])
+        self.assertEqual(pod.wait(settings.patience(30)), 0)
+
+    def probe(self, name, kind):
+        get = CONTAINER[kind + "Probe"]["httpGet"]
+        port, = (port["containerPort"] for port in CONTAINER["ports"] if port["name"] == get["port"])
+        url = f"http://{self.network.address(self.hosts[name])}:{port}{get['path']}"
+        return process.run(["curl", "--noproxy", "*", "--fail", "--max-time", "2", url])[0] == 0
+
+    def wait(self, name, kind):
+        until(lambda: self.probe(name, kind), settings.patience(60), f"the {kind} probe of {name} passes", pause=0.1)
+
+    def execute(self, *words):
+        """kubectl exec, in the first pod."""
+        code, out, errors = process.run(self.contained(NAMES[0], *words), seconds=settings.patience(60))
+        self.assertEqual(code, 0, errors)
+        return out.strip()
+
+    def test_pods_found_a_cluster_and_get_new_addresses_and_a_new_volume(self):
+        self.assertIn("docker.io/library/" + CONTAINER["image"], self.image.tags)
+        self.start(NAMES[0], "a")  # the other pods' names are not known yet
+        self.wait(NAMES[0], "startup")
+        self.assertFalse(self.probe(NAMES[0], "readiness"))
+        self.start(NAMES[1], "b")
+        self.start(NAMES[2], "c")
+        for name in NAMES:
+            self.wait(name, "readiness")
+
+        free = "d"
+        for name in reversed(NAMES):  # a rolling restart
+            self.execute("propose", "incr", "restarts", "1")
+            host, free = free, self.hosts[name]
+            self.stop(name)
+            self.start(name, host)
+            self.wait(name, "readiness")
+        self.assertEqual(self.execute("query", "get", "restarts"), "3")
+
+        self.stop(NAMES[2])
+        shutil.rmtree(self.folder / NAMES[2])
+        self.start(NAMES[2], free)
+        self.wait(NAMES[2], "liveness")
+        advice = f"lockstep member replace {NAMES[2]}"
+        until(lambda: advice in self.execute("status"), settings.patience(30), advice, pause=0.2)
+        self.assertFalse(self.probe(NAMES[2], "readiness"))
+        self.execute(*advice.split()[1:])
+        self.wait(NAMES[2], "readiness")
+
+
+if __name__ == "__main__":
+    if sys.argv[1:] != ["Manifest"]:
+        network.enter()
+    main()

@@ -1,0 +1,224 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The packages of `./dev package`, in a new Debian root that systemd boots. `./dev test --full` runs this file, because it
+needs apt's sources and some minutes."""
+import json
+import os
+import pathlib
+import re
+import shutil
+import signal
+import tempfile
+import unittest
+
+from harness import process, settings
+from harness.case import Case, main, say
+from harness.waiting import until
+
+PACKAGES = settings.BUILD / "package"
+UNITS = ["lockstep@n1", "lockstep@n2", "lockstep@n3"]
+ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin", "DEBIAN_FRONTEND": "noninteractive", "LC_ALL": "C.UTF-8"}
+
+
+def succeed(*command, code=0):
+    ended, out, errors = process.run(command, seconds=600, environment=ENVIRONMENT)
+    assert ended == code, f"{command}: exit {ended}\n{out}{errors}"
+    return out + errors
+
+
+def package(name):
+    found = list(PACKAGES.glob(f"{name}_*.deb"))
+    assert len(found) == 1, f"there is no package {name}; run ./dev package"
+    return found[0]
+
+
+def make_older(path):
+    """Write the package lockstep with a lower version, and with another build of the machine kv."""
+    with tempfile.TemporaryDirectory() as folder:
+        tree = pathlib.Path(folder, "tree")
+        succeed("dpkg-deb", "--raw-extract", package("lockstep"), tree)
+        control = tree / "DEBIAN/control"
+        control.write_text(re.sub(r"(?m)^Version: .*", "Version: 0.0.1", control.read_text()))
+        with open(next(tree.rglob("kv.so")), "ab") as machine:
+            machine.write(b"older")
+        succeed("dpkg-deb", "--build", tree, path)
+
+
+class Debian:
+    """A new root. Once booted, it has its own loopback network and no other."""
+
+    def __init__(self, folder):
+        self.root, self.console = pathlib.Path(folder, "root"), pathlib.Path(folder, "console")
+        self.nspawn = self.init = None
+        succeed("mmdebstrap", "--variant=minbase", "--include=systemd,systemd-sysv,curl,man-db", "bookworm", self.root)
+        shutil.copytree(PACKAGES, self.root / "packages", ignore=shutil.ignore_patterns("*.tar"))
+        succeed("chroot", self.root, "apt-get", "update")
+
+    def install(self, *names):
+        """Install from outside, because only the host reaches apt's sources."""
+        succeed("chroot", self.root, "apt-get", "install", "--yes", "--no-install-recommends", *names)
+
+    def boot(self):
+        self.nspawn = process.start(["systemd-nspawn", "--boot", "--private-network", "--register=no", "--keep-unit",
+                                     "--link-journal=no", "--directory", self.root], self.console)
+        self.init = until(self._find_init, settings.patience(60), self.console.read_text, pause=0.2)
+        self.wait("systemctl is-active multi-user.target")
+
+    def _find_init(self):
+        children = pathlib.Path(f"/proc/{self.nspawn.pid}/task/{self.nspawn.pid}/children").read_text().split()
+        return next((pid for pid in children if os.path.exists(f"/proc/{pid}/root/run/systemd/private")), None)
+
+    def halt(self):
+        if self.nspawn is not None:
+            self.nspawn.send_signal(signal.SIGTERM)
+            self.nspawn.wait(settings.patience(60))
+            self.nspawn = None
+
+    def _shell(self, line):
+        return ["nsenter", "--all", "--target", self.init, "bash", "-e", "-o", "pipefail", "-c", line]
+
+    def sh(self, line, code=0):
+        return succeed(*self._shell(line), code=code).strip()
+
+    def wait(self, line):
+        until(lambda: process.run(self._shell(line), 60, ENVIRONMENT)[0] == 0, settings.patience(60),
+              lambda: line + "\n" + self.sh("journalctl --lines 30"), pause=0.2)
+
+    def unit(self, name, field):
+        return self.sh(f"systemctl show --value --property {field} {name}")
+
+
+class Lintian(unittest.TestCase):
+    def test_there_are_no_errors_and_no_warnings(self):
+        succeed("lintian", "--fail-on", "error,warning", *PACKAGES.glob("*.changes"))
+
+
+class Installed(Case):
+    def setUp(self):
+        super().setUp()
+        self.debian = Debian(self.directory)
+        self.sh, self.wait, self.unit = self.debian.sh, self.debian.wait, self.debian.unit
+        self.addCleanup(self.debian.halt)
+
+    def wait_healthy(self):
+        for port in (7601, 7602, 7603):
+            self.wait(f"curl --fail --silent 127.0.0.1:{port}/readyz")
+        for unit in UNITS:
+            self.wait(f"systemctl status {unit} | grep 'Status: \"Working normally; '")
+
+    def pids(self):
+        return [self.unit(unit, "MainPID") for unit in UNITS]
+
+    def active_machine(self):
+        return re.search(r'lockstep_machine_info{.*sha256="(\w+)"', self.sh("curl --silent 127.0.0.1:7601/metrics"))[1]
+
+    def test_a_cluster_lives_from_its_installation_to_the_purge(self):
+        make_older(self.debian.root / "packages/older.deb")
+        self.debian.install("/packages/older.deb")
+        self.debian.boot()
+        for step in (self.refuse_to_start, self.start, self.show_manuals, self.confine, self.survive_kills, self.upgrade,
+                     self.serve_libraries, self.reboot, self.recover_alone, self.purge):
+            say(step.__name__.replace("_", " "))
+            step()
+
+    def refuse_to_start(self):
+        self.sh("systemctl start lockstep@n1", code=1)
+        self.wait("journalctl --unit lockstep@n1 | grep 'lockstep: serve: /etc/lockstep/lockstep.toml'")
+        self.assertEqual([self.unit("lockstep@n1", field) for field in ("ExecMainStatus", "SubState")], ["2", "failed"])
+
+    def start(self):
+        self.sh("cp /usr/share/lockstep/lockstep.toml /etc/lockstep/")
+        self.sh("runuser -u lockstep -- env STATE_DIRECTORY=/var/lib/lockstep/n1 "
+                "lockstep config check --config /etc/lockstep/lockstep.toml --node n1")
+        self.sh("systemctl enable --now lockstep@n1")  # returns without a leader
+        self.assertRegex(self.unit("lockstep@n1", "StatusText"), "^Waiting for n2 and n3")
+        self.sh("systemctl enable --now lockstep@n2 lockstep@n3")
+        self.wait_healthy()
+        self.assertEqual(self.sh("lockstep propose put greeting hello"), "ok")
+        self.assertEqual(self.sh("stat --format '%U %a' /var/lib/lockstep/n1"), "lockstep 700")
+        lines = map(json.loads, self.sh("journalctl --identifier lockstep --unit lockstep@n1 --output json").splitlines())
+        self.assertEqual([line["PRIORITY"] for line in lines if line["MESSAGE"].startswith("n1 server: started")], ["6"])
+
+    def show_manuals(self):
+        for page in ("lockstep", "lockstep.toml", "lockstep-sim"):
+            self.assertIn("SEE ALSO", self.sh(f"man {page}"))
+        self.assertIn("lockstep", self.sh(". /usr/share/bash-completion/completions/lockstep; complete -p lockstep"))
+
+    def confine(self):
+        self.assertEqual(self.sh("systemd-analyze verify lockstep@n1.service"), "")
+        say(self.sh("systemd-analyze security --threshold=20 lockstep@n1 | tail -n 1"))
+        self.assertIn("Seccomp:\t2", self.sh(f"cat /proc/{self.pids()[0]}/status"))
+        self.wait("test $(lockstep status --wide | grep -c -w memory) = 2")  # the followers still share memory
+
+    def survive_kills(self):
+        before = self.pids()
+        self.sh("systemctl reload lockstep@n1")
+        self.sh(f"kill -9 $(cat /proc/{before[0]}/task/*/children)")  # only the machine
+        self.sh(f"kill -9 {before[1]}")
+        self.wait("test $(systemctl show --value --property NRestarts lockstep@n2) = 1")
+        self.wait_healthy()
+        self.sh(f"kill -STOP {before[2]}")
+        self.wait("journalctl --unit lockstep@n3 | grep 'Watchdog timeout'")
+        self.wait("test $(systemctl show --value --property NRestarts lockstep@n3) = 1")
+        self.wait_healthy()
+        self.assertEqual(self.pids()[0], before[0])  # n1 has fed its watchdog all the time
+        self.sh("systemctl stop lockstep@n1")
+        self.assertEqual(self.unit("lockstep@n1", "Result"), "success")
+        self.sh("systemctl start lockstep@n1")
+        self.wait_healthy()
+
+    def upgrade(self):
+        pids, machine = self.pids(), self.active_machine()
+        self.assertIn("Restart one node", self.sh(f"dpkg --install /packages/{package('lockstep').name}"))
+        self.assertEqual(self.pids(), pids)
+        self.sh(f"kill -9 $(cat /proc/{pids[0]}/task/*/children)")  # a node can still start a machine of its old build
+        for unit in UNITS:
+            self.wait_healthy()
+            self.sh(f"systemctl restart {unit} && lockstep propose incr restarts 1")
+        until(lambda: self.active_machine() != machine, settings.patience(60), "the new kv is active", pause=0.5)
+        self.assertEqual(self.sh("lockstep query get restarts"), "3")
+
+    def serve_libraries(self):
+        names = ("liblockstep-client1", "liblockstep-dev", "python3-lockstep")
+        self.debian.install("gcc", "libc6-dev", "pkg-config", *(f"/packages/{package(name).name}" for name in names))
+        self.assertIn("the cluster says: 1", self.sh("python3 /usr/share/doc/python3-lockstep/examples/example.py"))
+        (self.debian.root / "srv/ask.c").write_text(CLIENT)
+        self.assertEqual(self.sh("cd /srv; cc ask.c -o ask $(pkg-config --cflags --libs lockstep-client); ./ask"), "")
+        self.assertEqual(self.sh("lockstep query get from"), "C")
+        self.sh("cd /srv; cp /usr/share/doc/liblockstep-dev/examples/own-machine/* .; grep '^cc ' README.md | sh -e; "
+                "lockstep-sim --machine ./bank.so --seeds 2")
+
+    def reboot(self):
+        self.debian.halt()
+        self.debian.boot()
+        self.wait_healthy()
+        self.assertEqual(self.sh("lockstep query get greeting"), "hello")
+
+    def recover_alone(self):
+        pid = self.pids()[0]
+        self.sh("systemctl stop lockstep@n2 lockstep@n3")
+        self.wait("lockstep recover --online --confirm demo")
+        self.wait("systemctl status lockstep@n1 | grep 'Working normally; n1 leads'")
+        self.assertEqual([self.unit("lockstep@n1", field) for field in ("MainPID", "WatchdogUSec")], [pid, "30s"])
+
+    def purge(self):
+        self.assertIn("data stays in /var/lib/lockstep", self.sh("apt-get purge --yes lockstep"))
+        self.sh("curl --silent 127.0.0.1:7601/livez", code=7)
+        self.assertEqual(self.sh("find /etc/systemd /lib/systemd /usr/bin -name 'lockstep*'"), "")
+        self.sh("test -s /var/lib/lockstep/n1/data.mdb -a -s /etc/lockstep/lockstep.toml")
+
+
+CLIENT = """
+#include <lockstep/client.h>
+int main(void)
+{
+    struct lockstep_client_options options = {.size = sizeof options, .endpoints = "127.0.0.1:7401"};
+    struct lockstep_proposal proposal = {.command = "put from C", .command_bytes = 10};
+    struct lockstep_client *client;
+    struct lockstep_result result;
+    char why[256];
+    return lockstep_client_open(&options, &client, why, sizeof why) || lockstep_propose_wait(client, &proposal, &result);
+}
+"""
+
+if __name__ == "__main__":
+    main()
