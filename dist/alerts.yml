@@ -46,7 +46,7 @@ groups:
   - alert: LockstepProblem
     expr: |
       lockstep_problem{code!~"no_leader|member_silent",
-                       code!~"not_founded|file_differs|tls_optional|versions_differ|upgrade_waits"}
+                       code!~"not_founded|needs_snapshot|file_differs|tls_optional|versions_differ|upgrade_waits"}
         * on (job, instance) group_left (node) lockstep_node_info == 1
     for: 1m
     labels: {severity: warning}

@@ -117,7 +117,7 @@ static void findings_show(struct node *node, unsigned peer, unsigned teller, con
     struct subject *subject = &node->findings->subjects[peer];
     struct overview_problem p = {.code = told->code, .level = told->level, .node = peer, .age_ms = told->age_ms};
     findings_word(node, told->line, teller, &p);
-    log_position stands = node_news_of(node, teller)->said.report.stands.position;
+    log_position stands = peer != OVERVIEW_NOBODY ? node_news_of(node, peer)->said.report.stands.position : 0;
     if (p.code == PROBLEM_MACHINE_STANDS && stands != 0 && node_format_level(node) > 1)
         snprintf(p.command, sizeof p.command, "lockstep machine skip %" PRIu64, stands);
     findings_insert(node->findings->overview, &p);
@@ -155,6 +155,10 @@ static void findings_reported(struct node *node, unsigned peer)
         told.age_ms += (node->now_ns - news->heard_ns) / NODE_MS;
         findings_show(node, peer, peer, &told);
     }
+    if (news->said.condition.news.role == ROLE_UNKNOWN && news->said.report.stands.index != 0)
+        findings_see(node, peer, PROBLEM_MACHINE_STANDS, 0,
+                     "%s runs an older build, and its machine stands; the log lines of %s say why",
+                     findings_name(node, peer), findings_name(node, peer));
 }
 
 /* A member that hears `silent` although this node has not for a long time; RAFT_MEMBERS_MAX = none. */

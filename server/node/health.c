@@ -28,6 +28,7 @@ enum {
 struct node_health {
     uint64_t opened_ns;
     raft_index goal; /* covers all that was committed before this process started; 0 = not known yet */
+    bool was_linked; /* health_is_linked() has been true since this process started */
     /* The fields below change once a second. */
     uint64_t second; /* since opened_ns */
     struct node_interval interval;
@@ -64,10 +65,27 @@ static void health_find_goal(struct node *node)
     if (node->health->goal == 0 || goal < node->health->goal) node->health->goal = goal;
 }
 
+/* Whether this node and each member that the leader hears also hear each other. Otherwise the two could not elect each
+ * other, and a rolling restart must not go on. The leader must be known. */
+static bool health_is_linked(const struct node *node)
+{
+    const struct member_news *own = node_news_of(node, node->options.self);
+    const struct member_news *leader = node_news_of(node, node_leader(node));
+    if (leader == own || leader->said.condition.news.role == ROLE_UNKNOWN) return true;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct member_news *other = node_news_of(node, peer);
+        if (other == own || other->id == 0 || node_news_misses(leader, other->id)) continue;
+        bool reads_messages = (other->said.condition.news.effects & PROBLEM_STOPS_LOG) == 0;
+        if (!other->is_heard || (reads_messages && node_news_misses(other, own->id))) return false;
+    }
+    return true;
+}
+
 static void health_turn(struct node *node)
 {
     struct node_health *h = node->health;
     if (node_is_alive(node) && (h->goal == 0 || h->goal > raft_commit_index(node->raft))) health_find_goal(node);
+    if (!h->was_linked && h->goal != 0 && health_leader_said(node) != NULL) h->was_linked = health_is_linked(node);
     if (node->now_ns < h->opened_ns + (h->second + 1) * HEALTH_SECOND_NS) return;
     h->second = (node->now_ns - h->opened_ns) / HEALTH_SECOND_NS;
 
@@ -149,9 +167,13 @@ const char *node_health_not_ready(struct node *node, const struct node_status *s
         return node_peers_move_advice(node) != NULL ? node_peers_move_advice(node) : "no leader is known";
     if (!status->runner.started) return "the machine is starting";
     if (node_health_catches_up(node, status)) return "catching up";
-    if (leader != NULL && leader->condition.news.refuses)
-        return "the leader cannot serve commands; see `lockstep status`";
-    return NULL;
+    /* Only once after a start: a link that breaks later must not take two working nodes from their clients. */
+    if (!node->health->was_linked)
+        return "this node and another running member do not hear each other yet; see `lockstep status`";
+    if (leader == NULL) return NULL;
+    if (node_news_misses(node_news_of(node, node_leader(node)), node->identity.member_id))
+        return "the leader does not hear this node; check the network to the leader's peer address";
+    return leader->condition.news.refuses ? "the leader cannot serve commands; see `lockstep status`" : NULL;
 }
 
 static void health_check_space(struct node_status *ret, struct disk_space space, uint64_t needed_bytes,

@@ -13,7 +13,9 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "server/node/configurations.h"
+#include "server/node/disk.h"
 #include "server/node/machine.h"
 #include "server/node/proposals.h"
 #include "server/node/snapshots.h"
@@ -241,8 +243,13 @@ uint64_t node_install_bytes(const struct node *node)
 
 static void install_status(const struct node *node, struct node_status *ret)
 {
-    if (node->install->why[0] == 0 || ret->raft.last_index >= node->install->snapshot.index) return;
-    node_warn(ret, PROBLEM_SNAPSHOT_REFUSED, "this node cannot take the leader's snapshot: %s", node->install->why);
+    const struct node_install *install = node->install;
+    if (ret->raft.commit >= install->snapshot.index) return;
+    if (install->why[0] != 0)
+        node_warn(ret, PROBLEM_SNAPSHOT_REFUSED, "this node cannot take the leader's snapshot: %s", install->why);
+    else if (!node_disk_refuses(node)) /* otherwise the disk is the problem to name */
+        node_warn(ret, PROBLEM_NEEDS_SNAPSHOT, "this node stores no commands until it has the leader's snapshot of %s",
+                  text_about_bytes(install->snapshot.bytes).text);
 }
 
 static int install_open(struct node *node)

@@ -425,6 +425,21 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "For a machine, restart all members with it, or run `lockstep machine upgrade`. For the format "
                      "level, run `lockstep cluster raise` when no member will return to an older build.",
         },
+    [PROBLEM_NEEDS_SNAPSHOT] =
+        {
+            .code = "needs_snapshot",
+            .level = LEVEL_INFO,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "needs snapshot",
+            .sentence = "NODE stores no commands until it has the leader's snapshot.",
+            .advice = "Wait for NODE before you stop another node.",
+            .command = "",
+            .meaning = "The node is new or was away, and the leader's log no longer has the blocks that the node "
+                       "lacks. The node does not count for the majority that a command needs.",
+            .by_itself = "The leader sends its snapshot. The node's machine starts from that snapshot, and then the "
+                         "node takes blocks again.",
+            .to_do = "Wait. A large state takes as long as the network, the disk and the machine's restore() need.",
+        },
     [PROBLEM_UNKNOWN] =
         {
             .code = "unknown",

@@ -95,6 +95,8 @@ void node_report_message(struct node *node, const struct transport_message *mess
     if (body.report.format_level == 1) body.report.applied_index = body.report.hashes[0].index;
     condition_read(message->body, message->body_bytes, &body);
     enum condition_role role = body.condition.news.role;
+    if (role == ROLE_UNKNOWN && (body.report.flags & REPORT_HEALTHY) == 0)
+        body.condition.news.effects |= PROBLEM_STOPS_MACHINE;
     if (node_is_alive(node) && role != ROLE_UNBORN) {
         report_take(node, message, &body);
         return;

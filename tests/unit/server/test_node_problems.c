@@ -52,6 +52,13 @@ static void emptied(bool on)
     }
 }
 
+static void network_slow(bool on)
+{
+    uint64_t delay_ns = on ? 50 * CLUSTER_MS : 50000;
+    sim_net_faults_set(cluster_net(cluster),
+                       &(struct sim_net_faults){.delay_ns_min = delay_ns, .delay_ns_max = delay_ns});
+}
+
 /* The slow network makes the repair last. */
 static void damaged_at_start(bool on)
 {
@@ -60,9 +67,7 @@ static void damaged_at_start(bool on)
         damage_snapshot(cluster, follower);
         restart(follower);
     }
-    uint64_t delay_ns = on ? 50 * CLUSTER_MS : 50000;
-    sim_net_faults_set(cluster_net(cluster),
-                       &(struct sim_net_faults){.delay_ns_min = delay_ns, .delay_ns_max = delay_ns});
+    network_slow(on);
 }
 
 static void damaged_while_running(bool on)
@@ -124,6 +129,17 @@ static void cannot_restore(bool on)
     cluster_kill(cluster, follower);
     fill_log();
     start_node(follower);
+}
+
+/* The slow network makes the snapshot's way last. */
+static void far_behind(bool on)
+{
+    if (on) {
+        cluster_kill(cluster, follower);
+        fill_log();
+        start_node(follower);
+    }
+    network_slow(on);
 }
 
 static void machine_loops(bool on)
@@ -293,6 +309,7 @@ static const struct {
     [PROBLEM_VERSIONS_DIFFER] = {two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
     [PROBLEM_BUILD_TOO_OLD] = {old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
     [PROBLEM_UPGRADE_WAITS] = {other_file, LEVEL_OK, 1, "is offered here but not by"},
+    [PROBLEM_NEEDS_SNAPSHOT] = {far_behind, LEVEL_OK, 0, "nF stores no commands until it has the leader's snapshot"},
     [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
 };
 

@@ -46,6 +46,13 @@ static void report_without_condition(uint8_t *body, size_t *bytes)
     *bytes = sizeof(struct report);
 }
 
+static void report_of_standing_machine(uint8_t *body, size_t *bytes)
+{
+    memset(body + offsetof(struct report, flags), 0, sizeof(uint32_t));
+    memcpy(body + offsetof(struct report, stands), &(struct log_point){1000, 1000}, sizeof(struct log_point));
+    report_without_condition(body, bytes);
+}
+
 enum { NO_HARM, STOPPED, EMPTIED, FLUSH_HANGS, HEARS_NOBODY, IS_NOT_HEARD, OLDER_BUILD, MACHINES_WAIT, HARMS };
 
 static void harm_follower(int harm)
@@ -155,6 +162,52 @@ START_TEST(restarted_node_is_ready_only_when_it_has_caught_up)
     run_until(status_of(cluster, follower).ready, 10 * SECOND);
     ck_assert_uint_ge(status_of(cluster, follower).runner.applied_index, commit);
     ck_assert_uint_ge(status_of(cluster, follower).raft.durable_index, commit);
+}
+END_TEST
+
+/* _i: the cut link leads 0 = to the leader, 1 = to the other follower, 2 = from the other follower */
+START_TEST(restarted_node_is_ready_only_when_it_is_linked_with_the_others)
+{
+    begin();
+    unsigned from = _i == 2 ? other : follower, to = _i == 0 ? leader : _i == 1 ? other : follower;
+    cluster_kill(cluster, follower);
+    cluster_run(cluster, 3 * SECOND);
+    sim_net_cut(cluster_net(cluster), from, to, true);
+    start_node(follower);
+    for (unsigned ms = 0; ms < 6000; ms += 10) {
+        cluster_run(cluster, 10 * CLUSTER_MS);
+        ck_assert(!status_of(cluster, follower).ready);
+    }
+    sim_net_cut(cluster_net(cluster), from, to, false);
+    run_until(status_of(cluster, follower).ready, 3 * SECOND);
+
+    sim_net_cut(cluster_net(cluster), from, to, true); /* later on, only the link with the leader counts */
+    trickle(5);
+    ck_assert(status_of(cluster, follower).ready == (_i != 0));
+    ck_assert(status_of(cluster, other).ready);
+}
+END_TEST
+
+START_TEST(harmed_member_does_not_keep_a_restarted_node_from_being_ready)
+{
+    static const int harms[] = {STOPPED, EMPTIED, FLUSH_HANGS, IS_NOT_HEARD, OLDER_BUILD};
+    begin_with((struct cluster_options){.nodes = 5});
+    harm_follower(harms[_i]);
+    trickle(6);
+    cluster_kill(cluster, other);
+    start_node(other);
+    run_until(status_of(cluster, other).ready, 5 * SECOND);
+}
+END_TEST
+
+START_TEST(older_build_whose_machine_stands_is_named_and_cannot_be_the_last_machine)
+{
+    begin_with((struct cluster_options){.stops_on_fault = true});
+    sim_net_edit_reports(cluster_net(cluster), follower, report_of_standing_machine);
+    sim_net_edit_reports(cluster_net(cluster), other, report_of_standing_machine);
+    cluster_run(cluster, 2 * SECOND);
+    expect_words(shown(leader, PROBLEM_MACHINE_STANDS)->text, "runs an older build, and its machine stands");
+    ck_assert_uint_eq(view(leader)->may_fail, 0);
 }
 END_TEST
 
@@ -275,6 +328,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, leader_without_a_majority_of_disks_is_not_ready);
     tcase_add_test(tests, node_without_a_cluster_names_the_nodes_that_it_waits_for);
     tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_has_caught_up, 0, 2);
+    tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_is_linked_with_the_others, 0, 3);
+    tcase_add_loop_test(tests, harmed_member_does_not_keep_a_restarted_node_from_being_ready, 0, 5);
+    tcase_add_test(tests, older_build_whose_machine_stands_is_named_and_cannot_be_the_last_machine);
     tcase_add_test(tests, beginning_and_end_of_a_problem_are_reported_at_once);
     tcase_add_test(tests, ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks);
     tcase_add_test(tests, events_tell_why_the_leader_changed);
