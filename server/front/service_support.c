@@ -17,17 +17,13 @@ static const struct {
     [SUPPORT_METRICS] = {"metrics.txt", 512 << 10},
 };
 
-/* Overwrite the machine's own words, which may quote a command or the state.
- * last  the byte that ends a text in this file: a newline, or the quote of JSON */
-static void support_hide_machine_words(struct buffer *file, char last)
+/* Overwrite the machine's own words, which may quote a command or the state. */
+static void support_hide_machine_words(struct buffer *log)
 {
-    if (buffer_count(file) == 0) return;
-    uint8_t *at = file->memory + file->first, *end = file->memory + file->end;
-    while ((at = memmem(at, (size_t)(end - at), NODE_MACHINE_SAYS, strlen(NODE_MACHINE_SAYS))) != NULL) {
-        at += strlen(NODE_MACHINE_SAYS);
-        for (bool is_escaped = false; at < end && (is_escaped || *at != last); *at++ = '*')
-            is_escaped = last == '"' && *at == '\\' && !is_escaped;
-    }
+    if (buffer_count(log) == 0) return;
+    uint8_t *at = log->memory + log->first, *end = log->memory + log->end;
+    while ((at = memmem(at, (size_t)(end - at), NODE_MACHINE_SAYS, strlen(NODE_MACHINE_SAYS))) != NULL)
+        for (at += strlen(NODE_MACHINE_SAYS); at < end && *at != '\n'; at++) *at = '*';
 }
 
 static bool support_write_files(struct front *front, struct buffer contents[SUPPORT_FILES])
@@ -37,8 +33,7 @@ static bool support_write_files(struct front *front, struct buffer contents[SUPP
         if (!o->file_write(o->file_context, file, &contents[file])) return false;
     overview_write_whole(front, &contents[SUPPORT_STATUS]);
     front_metrics_write(front, &contents[SUPPORT_METRICS]);
-    support_hide_machine_words(&contents[FRONT_FILE_LOG], '\n');
-    support_hide_machine_words(&contents[SUPPORT_STATUS], '"');
+    support_hide_machine_words(&contents[FRONT_FILE_LOG]);
     return true;
 }
 

@@ -28,6 +28,7 @@ void node_chronicle_add(struct node *node, enum problem_level level, const char 
     va_start(args, format);
     vsnprintf(event->text, sizeof event->text, format, args);
     va_end(args);
+    if (node_drop_machine_words(event->text, sizeof event->text)) text_append(event->text, sizeof event->text, ".");
     text_printable(event->text, sizeof event->text, event->text, strlen(event->text));
     text_printable(event->node, sizeof event->node, name, strlen(name));
 }

@@ -11,8 +11,10 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "server/node/configurations.h"
+#include "base/text.h"
 #include "server/node/core.h"
 #include "server/node/disk.h"
 #include "server/node/leadership.h"
@@ -41,11 +43,21 @@ void node_fail(struct node *node, int error, const char *format, ...)
     node->failed = error;
 }
 
+bool node_drop_machine_words(char *text, size_t room)
+{
+    char *words = strstr(text, NODE_MACHINE_SAYS);
+    if (words == NULL) return false;
+    *words = 0;
+    text_append(text, room, " (the log lines have the details)");
+    return true;
+}
+
 void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *line)
 {
     if (ret->warning_count == NODE_WARNINGS_MAX) return;
     ret->warned[ret->warning_count] = (struct node_warned){.code = code, .peer = peer};
-    snprintf(ret->warnings[ret->warning_count++], NODE_WARNING_BYTES, "%s", line);
+    snprintf(ret->warnings[ret->warning_count], NODE_WARNING_BYTES, "%s", line);
+    (void)node_drop_machine_words(ret->warnings[ret->warning_count++], NODE_WARNING_BYTES);
 }
 
 void node_warn(struct node_status *ret, enum problem_code code, const char *format, ...)

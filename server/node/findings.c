@@ -73,8 +73,7 @@ static void findings_word(const struct node *node, const char *line, unsigned te
     findings_expand(fact, line, "this node", teller_name);
     text_printable(fact, sizeof fact, fact, strlen(fact));
 
-    /* A machine may quote a client, whose words must not become a command for the operator. */
-    char *command = strstr(fact, NODE_MACHINE_SAYS) == NULL ? strstr(fact, ": lockstep member ") : NULL;
+    char *command = strstr(fact, ": lockstep member ");
     if (command != NULL && findings_is_plain_command(command)) {
         text_append(p->command, sizeof p->command, "%s", command + 2);
         *command = 0;

@@ -15,8 +15,8 @@ enum node_thread { NODE_LOOP, NODE_JOURNAL, NODE_LOG, NODE_MACHINE, NODE_CONTROL
 
 enum node_log_level { NODE_LOG_ERROR, NODE_LOG_WARN, NODE_LOG_INFO, NODE_LOG_DEBUG };
 
-/* A machine's own words may quote commands or state, so a support bundle must recognise them. They are whole log lines
- * of these two parts, or they follow NODE_MACHINE_SAYS in a log line, a problem or an event. */
+/* A machine's own words may quote commands or state. So problems and events leave them out, and a support bundle must
+ * recognise them in the log. They are whole log lines of these two parts, or all that follows NODE_MACHINE_SAYS. */
 #define NODE_PART_MACHINE "machine"
 #define NODE_PART_TRIAL   "trial"
 #define NODE_MACHINE_SAYS ", saying: "

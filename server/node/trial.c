@@ -191,7 +191,9 @@ static void trial_compare(struct node *node)
 
     if (t->differences > 0 && !t->is_try) {
         t->lines[strcspn(t->lines, "\n")] = 0;
-        trial_fail(node, "a machine without snapshots must keep all its answers: ", t->lines);
+        trial_fail(node,
+                   "a machine without snapshots must keep all its answers, but the comparison failed" NODE_MACHINE_SAYS,
+                   t->lines);
     } else if (a->status.at_end && log_point_compare(a->end, t->end) != 0) {
         trial_fail(node, "", "the active version has changed since the newest snapshot; try again in a moment");
     }

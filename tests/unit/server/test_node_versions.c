@@ -461,7 +461,8 @@ START_TEST(machine_without_snapshots_is_replaced_only_by_a_version_with_the_same
     begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
     fill_log();
     ck_assert_int_eq(outcome_of(propose_to(CLUSTER_OVERDRAFT)).code, 4);
-    expect_refusal(upgrade(CLUSTER_V2), "must keep all its answers: position 1502");
+    expect_refusal(upgrade(CLUSTER_V2),
+                   "must keep all its answers, but the comparison failed" NODE_MACHINE_SAYS "position 1502");
     ck_assert_uint_eq(status_of(cluster, leader).storage.base, 0);
 
     cluster_crash(cluster, follower);
