@@ -15,10 +15,44 @@ struct admin_question {
     struct admin_failure *failure;
 };
 
-static void admin_failure_set(struct admin_failure *failure, int error, const char *text)
+/* Replace the control characters but the newline, also those of U+0080 to U+009F: a terminal would obey them. */
+static void admin_text_clean(char *text)
+{
+    for (uint8_t *at = (uint8_t *)text; *at != 0; at++) {
+        if (at[0] == 0xc2 && at[1] >= 0x80 && at[1] < 0xa0) at[0] = at[1] = '?';
+        if ((*at < ' ' && *at != '\n') || *at == 0x7f) *at = '?';
+    }
+}
+
+/* Clean every string of a response, so that no command has to think of it. Messages do not nest without end. */
+static void admin_message_clean(ProtobufCMessage *message)
+{
+    for (unsigned f = 0; message != NULL && f < message->descriptor->n_fields; f++) {
+        const ProtobufCFieldDescriptor *field = &message->descriptor->fields[f];
+        const void *quantifier = (char *)message + field->quantifier_offset;
+        void *member = (char *)message + field->offset;
+        if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) && *(const uint32_t *)quantifier != field->id) continue;
+        bool is_list = field->label == PROTOBUF_C_LABEL_REPEATED;
+        void *values = is_list ? *(void **)member : member;
+        for (size_t i = 0; i < (is_list ? *(const size_t *)quantifier : 1); i++) {
+            if (field->type == PROTOBUF_C_TYPE_STRING) admin_text_clean(((char **)values)[i]);
+            if (field->type == PROTOBUF_C_TYPE_MESSAGE) admin_message_clean(((ProtobufCMessage **)values)[i]);
+        }
+    }
+}
+
+void *admin_unpack(const ProtobufCMessageDescriptor *type, const struct lockstep_result *result)
+{
+    ProtobufCMessage *response = protobuf_c_message_unpack(type, NULL, result->reply_bytes, result->reply);
+    admin_message_clean(response);
+    return response;
+}
+
+void admin_failure_set(struct admin_failure *failure, int error, const char *text)
 {
     failure->error = error;
     snprintf(failure->text, sizeof failure->text, "%s", text != NULL ? text : lockstep_error_text(error));
+    admin_text_clean(failure->text);
 }
 
 static void admin_question_ended(void *context, const struct lockstep_result *result)
@@ -28,7 +62,7 @@ static void admin_question_ended(void *context, const struct lockstep_result *re
         admin_failure_set(question->failure, result->error, result->text);
         return;
     }
-    question->response = protobuf_c_message_unpack(question->response_type, NULL, result->reply_bytes, result->reply);
+    question->response = admin_unpack(question->response_type, result);
     if (question->response == NULL) admin_failure_set(question->failure, LOCKSTEP_EPROTO, NULL);
 }
 

@@ -12,6 +12,11 @@ struct admin_failure {
     char text[2048];
 };
 
+/* text  NULL = the error's usual text */
+void admin_failure_set(struct admin_failure *failure, int error, const char *text);
+/* Decode a reply, and make its strings safe for a terminal. Returns a response for admin_free(); NULL = malformed. */
+void *admin_unpack(const ProtobufCMessageDescriptor *type, const struct lockstep_result *result);
+
 /* Send the request and wait. Returns the decoded response, for admin_free(); or NULL, with the reason in ret_failure. */
 void *admin_ask(const struct cli *cli, struct lockstep_client *client, enum rpc rpc, const ProtobufCMessage *request,
                 const ProtobufCMessageDescriptor *response_type, struct admin_failure *ret_failure);

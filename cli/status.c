@@ -223,7 +223,7 @@ static void status_print_nodes(const Lockstep__V1__OverviewResponse *overview, b
         if (node->behind > 0)
             table_cell(&table, "%s behind", show_count(node->behind));
         else
-            table_cell(&table, "%s", node->applied > 0 ? "up to date" : "");
+            table_cell(&table, "%s", node->applied > 0 && overview->cluster->leader[0] != 0 ? "up to date" : "");
         table_cell(&table, "%s", !node->same ? "differs" : node->hash_index > 0 ? "same" : "");
         table_cell(&table, "%s", text_about_bytes(node->disk_free_bytes).text);
         table_cell(&table, "%s", text_about_duration(overview->time_ms - node->started_ms).text);
@@ -249,12 +249,23 @@ static void status_print_command(const char *command)
     putchar('\n');
 }
 
-static void status_print_problem(const Lockstep__V1__Problem *problem, uint64_t now_ms)
+static bool status_problems_are_alike(const Lockstep__V1__Problem *a, const Lockstep__V1__Problem *b)
 {
-    putchar('\n');
-    status_say("%s (%s, for %s)", problem->text, problem->code, text_about_duration(now_ms - problem->since_ms).text);
-    if (problem->advice[0] != 0) prose_print_beside("", STATUS_INDENT, problem->advice);
-    if (problem->command[0] != 0) status_print_command(problem->command);
+    return strcmp(a->code, b->code) == 0 && strcmp(a->advice, b->advice) == 0 && strcmp(a->command, b->command) == 0;
+}
+
+/* Problems that differ only in their facts share a heading and their advice. */
+static void status_print_problems(const Lockstep__V1__OverviewResponse *overview)
+{
+    Lockstep__V1__Problem *const *problems = overview->problems;
+    for (size_t i = 0; i < overview->n_problems;) {
+        const Lockstep__V1__Problem *first = problems[i];
+        printf("\n%.32s, for %s:\n", first->code, text_about_duration(overview->time_ms - first->since_ms).text);
+        for (; i < overview->n_problems && status_problems_are_alike(first, problems[i]); i++)
+            prose_print_beside("", STATUS_INDENT, problems[i]->text);
+        if (first->advice[0] != 0) prose_print_beside("", STATUS_INDENT, first->advice);
+        if (first->command[0] != 0) status_print_command(first->command);
+    }
 }
 
 static void status_print_notes(const Lockstep__V1__OverviewResponse *overview)
@@ -297,7 +308,7 @@ static int status_show(const struct cli *cli, const Lockstep__V1__OverviewRespon
                overview->cluster->id[0] != 0 ? overview->cluster->id : "without an id", overview->node);
         status_print_positions(overview, stdout);
     }
-    for (size_t i = 0; i < overview->n_problems; i++) status_print_problem(overview->problems[i], overview->time_ms);
+    status_print_problems(overview);
     status_print_notes(overview);
     fflush(stdout);
     if (code == EXIT_DIVERGED)

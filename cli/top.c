@@ -197,8 +197,7 @@ static void top_question_ended(struct top *top, int error, const char *text)
     if (error == LOCKSTEP_EINVAL)
         text = "the node's build is too old for this command; ask another node, or use 'lockstep status'";
     top->has_news = true;
-    top->failure.error = error;
-    snprintf(top->failure.text, sizeof top->failure.text, "%s", text != NULL ? text : lockstep_error_text(error));
+    admin_failure_set(&top->failure, error, text);
 }
 
 static void top_answered(void *context, const struct lockstep_result *result)
@@ -206,8 +205,7 @@ static void top_answered(void *context, const struct lockstep_result *result)
     struct top *top = context;
     top_question_ended(top, result->error, result->text);
     if (result->error != 0) return;
-    Lockstep__V1__OverviewResponse *overview =
-        lockstep__v1__overview_response__unpack(NULL, result->reply_bytes, result->reply);
+    Lockstep__V1__OverviewResponse *overview = admin_unpack(&lockstep__v1__overview_response__descriptor, result);
     if (overview == NULL || !status_is_whole(overview)) {
         admin_free(overview);
         top_question_ended(top, LOCKSTEP_EPROTO, NULL);

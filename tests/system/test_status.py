@@ -171,6 +171,20 @@ class FakeNode(Case):
         for whole in (members, run(to, "status", "--wide")[1]):
             self.assertRegex(whole, rf"(?s){name}2\s.{{,40}}{address}")
 
+    def test_control_characters_of_a_node_do_not_reach_the_terminal(self):
+        text = "a\033]0;title\007\x9b2Jz"
+        to = self.overview(text, nodes=[{"name": text}], notes=[text], problems=[{"text": text, "command": text}],
+                           events=[{"text": text}])
+        for words in (["status"], ["member", "list"], ["top"]):
+            out = run(to, *words)[1]
+            self.assertIn("a?]0;title???2Jz", out)
+            self.assertTrue(out.replace("\n", "").isprintable(), out)
+
+    def test_alike_problems_share_their_advice(self):
+        to = self.overview(problems=[{"code": "disk_low", "text": text, "advice": advice, "since_ms": 10 ** 10 - 5000}
+                                     for text, advice in [("A.", "Free."), ("B.", "Free."), ("C.", "Move.")]])
+        self.assertIn("\ndisk_low, for 5 s:\n   A.\n   B.\n   Free.\n\ndisk_low, for 5 s:\n   C.\n   Move.\n", run(to, "status")[1])
+
     def test_differing_states_are_exit_7(self):
         to = self.overview(nodes=[{"name": "n1", "reachable": True, "same": False}])
         self.assertEqual([run(to, "status", "-o", form)[0] for form in ("table", "json")], [7, 7])
