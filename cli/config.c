@@ -107,6 +107,19 @@ static int address_try_bind(const struct addrinfo *address)
     return error;
 }
 
+/* Whether two addresses would take the same port, as 127.0.0.1:7401 and localhost:7401 or 0.0.0.0:7401 do. */
+static bool checker_addresses_collide(struct checker *c, const char *one, const char *other)
+{
+    if (strcmp(strrchr(one, ':'), strrchr(other, ':')) != 0) return false;
+    struct addrinfo *a = checker_resolve(c, one), *b = checker_resolve(c, other);
+    bool collide =
+        a != NULL && b != NULL && a->ai_family == b->ai_family &&
+        (tcp_address_is_any(one) || tcp_address_is_any(other) || memcmp(a->ai_addr, b->ai_addr, a->ai_addrlen) == 0);
+    if (a != NULL) freeaddrinfo(a);
+    if (b != NULL) freeaddrinfo(b);
+    return collide;
+}
+
 static enum check_result config_check_addresses(struct checker *c)
 {
     const struct server_options *o = &c->options;
@@ -114,8 +127,9 @@ static enum check_result config_check_addresses(struct checker *c)
     bool runs = directory_is_in_use(o->node.data_directory);
     for (size_t i = 0; i < sizeof own / sizeof own[0] && own[i][0] != 0; i++) {
         for (size_t k = 0; k < i; k++)
-            if (strcmp(own[i], own[k]) == 0)
-                return checker_say(c, CHECK_FAILED, "%s is named twice; give each port its own address", own[i]);
+            if (checker_addresses_collide(c, own[k], own[i]))
+                return checker_say(c, CHECK_FAILED, "%s and %s are the same port; give each its own number", own[k],
+                                   own[i]);
         struct addrinfo *found = checker_resolve(c, own[i]);
         if (found == NULL) return CHECK_FAILED;
         int error = address_try_bind(found);
@@ -149,9 +163,45 @@ static bool checker_find_place(struct checker *c, const char *folder, char ret_p
     snprintf(ret_place, 4096, "%s", is_missing ? dirname(copy) : folder);
     snprintf(inside, sizeof inside, "%s/.", ret_place);
     if (folder_check_owner(folder, c->text, sizeof c->text) != 0) return false;
+    if (folder_check_mount(folder, c->text, sizeof c->text) != 0) return false;
     if (access(inside, W_OK) == 0) return true;
     checker_say(c, CHECK_FAILED, "%s cannot be written: %s; make it a folder that the node's user may write", ret_place,
                 strerror(errno));
+    return false;
+}
+
+static bool folder_has(const char *folder, const char *name)
+{
+    char path[4096 + 16];
+    snprintf(path, sizeof path, "%s/%s", folder, name);
+    return access(path, F_OK) == 0;
+}
+
+static const char *journal_folder(const struct node_options *o)
+{
+    return o->journal_directory[0] != 0 ? o->journal_directory : o->data_directory;
+}
+
+/* Whether a member's files are there, and its ring is large enough (R10). The log is not read, so the ring is compared
+ * with the members' agreement at the time when this member came. */
+static bool checker_fits_member(struct checker *c, const struct identity *identity)
+{
+    const struct node_options *o = &c->options.node;
+    const struct configuration *first =
+        identity->joined.index != 0 ? &identity->joined.configuration : &identity->birth.configuration;
+    uint64_t ring_bytes_min = RING_PER_UNCOMMITTED * first->uncommitted_bytes_max;
+    if (!folder_has(o->data_directory, "data.mdb"))
+        checker_say(c, CHECK_FAILED, "%s has lost data.mdb; empty the directory, and run 'lockstep member replace'",
+                    o->data_directory);
+    else if (!folder_has(journal_folder(o), "journal"))
+        checker_say(c, CHECK_FAILED,
+                    "there is no journal in %s; mount its disk, or stop the node and move its journal there",
+                    journal_folder(o));
+    else if (o->ring_bytes < ring_bytes_min)
+        checker_say(c, CHECK_FAILED, "the members agreed on rings of at least %s; raise limits.ring again",
+                    text_write_bytes(ring_bytes_min).text);
+    else
+        return true;
     return false;
 }
 
@@ -170,15 +220,10 @@ static enum check_result config_check_directory(struct checker *c)
     if (rc != 0) return CHECK_FAILED;
     if (identity.state == IDENTITY_FRESH) return checker_say(c, CHECK_OK, "%s has no data yet", o->data_directory);
     if (o->plugin != NULL && node_check_birth(o, &identity.birth, c->text, sizeof c->text) != 0) return CHECK_FAILED;
+    if (identity.state == IDENTITY_COMPLETE && !identity.has_old_files && !checker_fits_member(c, &identity))
+        return CHECK_FAILED;
     return checker_say(c, CHECK_OK, "%s belongs to %s of cluster %s", o->data_directory, identity.name,
                        identity.birth.cluster);
-}
-
-static bool journal_is_made(const struct node_options *o)
-{
-    char path[4096 + 16];
-    snprintf(path, sizeof path, "%s/journal", o->journal_directory[0] != 0 ? o->journal_directory : o->data_directory);
-    return access(path, F_OK) == 0;
 }
 
 static enum check_result config_check_disk(struct checker *c)
@@ -188,7 +233,7 @@ static enum check_result config_check_disk(struct checker *c)
     struct statfs disk;
     if (statfs(c->journal_place, &disk) != 0) return checker_say(c, CHECK_SKIPPED, "needs the directory");
     uint64_t free_bytes = disk.f_bavail * (uint64_t)disk.f_frsize;
-    if (free_bytes < o->journal_bytes && !journal_is_made(o))
+    if (free_bytes < o->journal_bytes && !folder_has(journal_folder(o), "journal"))
         return checker_say(c, CHECK_FAILED,
                            "%s are free, and the journal needs %s; free space, or lower storage.journal",
                            show_bytes(free_bytes), show_bytes(o->journal_bytes));

@@ -44,6 +44,20 @@ int folder_check_owner(const char *directory, char *why, size_t why_room)
     return 0;
 }
 
+int folder_check_mount(const char *directory, char *why, size_t why_room)
+{
+    char copy[4096];
+    (void)snprintf(copy, sizeof copy, "%s", directory);
+    const char *existing = access(directory, F_OK) == 0 ? directory : dirname(copy);
+    if (access(existing, W_OK) == 0 || errno != EROFS) return 0;
+    (void)snprintf(
+        why, why_room,
+        "%.300s is on a read-only file system; mount it for writing, or under systemd add ReadWritePaths=%.300s "
+        "to the unit",
+        existing, existing);
+    return LOCKSTEP_EIO;
+}
+
 /* Many systems give each user a group with the user's name and no other members, and let that group write. */
 static bool group_is_private(const struct stat *about)
 {

@@ -257,6 +257,8 @@ static bool server_file_write(void *context, enum front_file file, struct buffer
 
 static int folder_make(const char *what, const char *path, char *why, size_t why_room)
 {
+    int rc = folder_check_mount(path, why, why_room);
+    if (rc != 0) return rc;
     if (mkdir(path, 0700) == 0 || errno == EEXIST) return 0;
     (void)snprintf(why, why_room, "%s %.800s: cannot be made: %s; make the folder above it", what, path,
                    strerror(errno));

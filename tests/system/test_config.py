@@ -36,6 +36,7 @@ class Config(Case):
         self.finds("addresses", "failed", "192.0.2.1:1 cannot be bound", LOCKSTEP_LISTEN_PEER="192.0.2.1:1")
         with socket.create_server(("127.0.0.1", cluster["n1"].peer_port)):
             self.finds("addresses", "failed", "already in use")
+        self.finds("addresses", "failed", "are the same port", LOCKSTEP_LISTEN_MONITOR=f"0.0.0.0:{cluster['n1'].client_port}")
         self.finds("directory", "failed", "a/b cannot be written", LOCKSTEP_DATA="a/b/c")
         self.finds("directory", "failed", "Not a directory", LOCKSTEP_DATA="lockstep.toml")
         self.finds("certificates", "failed", "admin.key", "--tls.key", "tls/admin.key")
@@ -50,11 +51,21 @@ class Config(Case):
             mount = f'mount -t tmpfs -o size={size},mode=700 none n1 && exec "$@"'
             self.finds("disk", result, text, prefix=["unshare", "--mount", "sh", "-c", mount, "sh"])
 
+    def test_a_read_only_folder_is_named_with_the_setting_of_systemd(self):
+        self.cluster(nodes=1)
+        read_only = ["unshare", "--mount", "sh", "-c", 'mount --bind -o ro . . && cd "$PWD" && exec "$@"', "sh"]
+        self.assertIn("ReadWritePaths=", self.config("check", prefix=read_only)[1]["directory"]["advice"])
+        code, _, errors = process.run([settings.PROGRAM, "serve"], directory=self.directory, prefix=read_only)
+        self.assertEqual((code, "ReadWritePaths=" in errors), (1, True), errors)
+
     def test_a_running_node_s_directory_is_compared_with_the_file(self):
         cluster = self.cluster(nodes=1).start()
         node = cluster.settled()
         self.finds("addresses", "ok", "the node runs")
         self.finds("directory", "failed", 'belongs to cluster "system"', "--cluster", "other")
+        self.finds("directory", "failed", "agreed on rings of at least 16MiB", "--limits.ring", "8MiB")
+        (cluster.directory / "unmounted").mkdir()
+        self.finds("directory", "failed", "there is no journal in .*unmounted", "--storage.journal_dir", "unmounted")
         cluster.config.write_text(cluster.config.read_text().replace("node.n1", "node.n7"))
         self.finds("directory", "failed", "belongs to node 'n1'")
         node.write(b"put a 1")
