@@ -196,7 +196,7 @@ class Installed(Case):
     def recover_alone(self):
         pid = self.pids()[0]
         self.sh("systemctl stop lockstep@n2 lockstep@n3")
-        self.wait("lockstep recover --online --confirm demo")
+        self.wait("lockstep recover --online --to 127.0.0.1:7401 --confirm demo")
         self.wait("systemctl status lockstep@n1 | grep 'Working normally; n1 leads'")
         self.assertEqual([self.unit("lockstep@n1", field) for field in ("MainPID", "WatchdogUSec")], [pid, "30s"])
 
