@@ -65,7 +65,7 @@ groups:
         {{- else if eq $code "behind" -}} Compare its processor, disk and network with the leader's.
         {{- else if eq $code "snapshot_refused" -}} See the log lines of {{ $node }} for the reason.
         {{- else if eq $code "machine_slow" -}} {{ $node }} starts the machine again after runner.patience.
-        {{- else if eq $code "machine_stands" -}} Skip the command, or upgrade to a repaired machine.
+        {{- else if eq $code "machine_stands" -}} Mend the cause that `lockstep status` names, or upgrade to a repaired machine.
         {{- else if eq $code "machine_delayed" -}} Give {{ $node }} more memory, or set runner.memory.
         {{- else if eq $code "machine_impaired" -}} Upgrade to a repaired machine.
         {{- else if eq $code "skip_in_doubt" -}} Bring all members back, or skip the command yourself.

@@ -139,11 +139,9 @@ void node_birth_begin(struct node *node)
     if (node->birth->heard)
         birth_exists(node, NODE_LOG_WARN, "a member");
     else if (node->listed_count > 1)
-        birth_waits(
-            node, NODE_LOG_INFO,
-            "no cluster yet: \"%s\" is founded when all %u nodes of the configuration file run and have heard of "
-            "no living cluster for 2 s",
-            o->cluster, node->listed_count);
+        birth_waits(node, NODE_LOG_INFO,
+                    "no cluster yet: \"%s\" is founded when all %u nodes of the configuration file have met",
+                    o->cluster, node->listed_count);
     else if (o->bootstrap)
         birth_waits(node, NODE_LOG_INFO,
                     "no cluster yet: \"%s\" is founded in 2 s, unless a member of a living one speaks to %s",

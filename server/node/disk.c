@@ -147,23 +147,23 @@ static void disk_trouble_say(struct node *node, enum trouble trouble)
     switch (trouble) {
     case TROUBLE_NONE: break;
     case TROUBLE_LOG_FULL:
-        snprintf(
-            why, sizeof why,
-            "the disk is full: the log in %.512s cannot grow, and commands are refused once ring and journal are full; "
-            "free some space, it goes on by itself",
-            o->data_directory);
+        snprintf(why, sizeof why,
+                 "the disk is full: the log in %.512s cannot grow, so this node stores commands only while its ring "
+                 "and journal have room; "
+                 "free some space, and this node goes on by itself",
+                 o->data_directory);
         break;
     case TROUBLE_JOURNAL_FULL:
         snprintf(
             why, sizeof why,
             "the disk is full: the journal in %.512s cannot be written, so this node refuses commands and casts no "
-            "vote; free some space, it goes on by itself",
+            "vote; free some space, and this node goes on by itself",
             journal);
         break;
     case TROUBLE_SNAPSHOT_FULL:
         snprintf(why, sizeof why,
                  "the disk is full: the snapshot of %llu bytes that the leader sends finds no room in %.512s; free so "
-                 "much, it goes on by itself",
+                 "much, and this node goes on by itself",
                  (unsigned long long)node_install_bytes(node), o->data_directory);
         break;
     case TROUBLE_JOURNAL_STALLED:

@@ -152,6 +152,8 @@ static void findings_reported(struct node *node, unsigned peer)
     for (uint32_t i = 0; i < news->said.condition.problem_count; i++) {
         struct condition_problem told = news->said.problems[i];
         told.age_ms += (node->now_ns - news->heard_ns) / NODE_MS;
+        /* Most differences begin like this: two members have compared, and the deciding report is still on its way. */
+        if (told.code == PROBLEM_STATES_DISAGREE && told.age_ms < node_silence_ns(node) / NODE_MS) continue;
         findings_show(node, peer, peer, &told);
     }
     if (news->said.condition.news.role == ROLE_UNKNOWN && news->said.report.stands.index != 0)

@@ -62,7 +62,7 @@ const struct problem_kind problem_kinds[] = {
             .effects = PROBLEM_STOPS_LOG,
             .cell = "waits",
             .sentence = "NODE waits for the cluster to be founded.",
-            .advice = "Start all nodes of the configuration file, or a single node with --bootstrap.",
+            .advice = "Start all nodes of the configuration file.",
             .command = "",
             .meaning = "The node's data directory is new, and the node has heard of no cluster.",
             .by_itself = "The cluster is founded 2 s after all nodes of the configuration file run and reach each "
@@ -221,7 +221,7 @@ const struct problem_kind problem_kinds[] = {
             .effects = PROBLEM_STOPS_MACHINE,
             .cell = "machine stands",
             .sentence = "The machine of NODE cannot apply a command.",
-            .advice = "Skip the command, or upgrade to a repaired machine.",
+            .advice = "Mend the cause that `lockstep status` names, or upgrade to a repaired machine.",
             .command = "",
             .meaning = "The machine has failed twice at the same place in the log. The node applies nothing behind "
                        "that place, but it still stores blocks and votes.",

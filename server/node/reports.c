@@ -378,10 +378,15 @@ static void reports_status(const struct node *node, struct node_status *ret)
 {
     const struct node_reports *r = node->reports;
     uint32_t differing = node_state_differs(node) ? 0 : r->differing;
-    if (differing != 0 && r->majority == MAJORITY_HERE)
-        node_warn_about(ret, (unsigned)__builtin_ctz(differing), PROBLEM_STATE_DIFFERS, r->why);
-    else if (differing != 0)
-        node_warn(ret, PROBLEM_STATES_DISAGREE, "%s", r->why);
+    if (differing != 0 && r->majority != MAJORITY_HERE) node_warn(ret, PROBLEM_STATES_DISAGREE, "%s", r->why);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX && r->majority == MAJORITY_HERE; peer++) {
+        if ((differing >> peer & 1) == 0) continue;
+        char line[NODE_WARNING_BYTES];
+        snprintf(line, sizeof line,
+                 "%s's state or replies differ at block %" PRIu64 ": a majority agrees with this node",
+                 node->options.members[peer].name, r->peers[peer].ours.index);
+        node_warn_about(ret, peer, PROBLEM_STATE_DIFFERS, line);
+    }
     /* U9: an older build refuses the hello of a raised cluster, but it may have connected just before the raise. */
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct report *report = node_report_of(node, node_peer_at(node, peer)->id);

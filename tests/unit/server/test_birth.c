@@ -123,7 +123,8 @@ START_TEST(listed_nodes_found_a_cluster_without_the_operators_word_once_they_hav
     cluster_bootstrap(cluster, false);
     for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
     ck_assert_int_eq(cluster_run_until_writable(cluster, 19 * SECOND / 10), -1);
-    for (unsigned i = 0; i < 3; i++) check_says(cluster, i, "founded when all 3 nodes of the configuration file run");
+    for (unsigned i = 0; i < 3; i++)
+        check_says(cluster, i, "founded when all 3 nodes of the configuration file have met");
     ck_assert_int_ge(cluster_run_until_writable(cluster, 2 * SECOND), 0);
     cluster_close(cluster);
 }

@@ -250,6 +250,20 @@ START_TEST(events_tell_why_the_leader_changed)
 }
 END_TEST
 
+START_TEST(events_blame_only_the_replica_that_differs)
+{
+    char words[32];
+    begin();
+    cluster_machine_skew(cluster, (unsigned)_i, 1);
+    trickle(5);
+    snprintf(words, sizeof words, "\nn%d's state ", _i + 1);
+    for (unsigned i = 0; i < node_count; i++) {
+        expect_words(events_of(i), words);
+        ck_assert_msg(strstr(events_of(i), "no majority") == NULL, "%s", events_of(i));
+    }
+}
+END_TEST
+
 START_TEST(history_has_a_row_for_each_of_the_last_600_seconds)
 {
     begin();
@@ -334,6 +348,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, beginning_and_end_of_a_problem_are_reported_at_once);
     tcase_add_test(tests, ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks);
     tcase_add_test(tests, events_tell_why_the_leader_changed);
+    tcase_add_loop_test(tests, events_blame_only_the_replica_that_differs, 0, 3);
     tcase_add_test(tests, history_has_a_row_for_each_of_the_last_600_seconds);
     tcase_add_test(tests, hostile_condition_yields_only_printable_text_and_plain_commands);
     tcase_add_test(tests, problems_are_found_behind_the_fields_of_a_newer_build);
