@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the commands of docs/entities.md in an empty folder, and compares their output and the quoted C with the page."""
+"""Runs the commands of docs/entities.md and of the README in an empty folder, and compares their output with the text."""
 import os
 import pathlib
 import re
+import signal
 
 from harness import ports, process, settings
 from harness.case import Case, main, say
@@ -13,6 +14,16 @@ STEP = re.compile(r"^\$ (.*?)(?: +# .*)?\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
 LETTER = re.compile(r"(?<=^letter )[\d.]+")
 # Ids, hashes, payments and times differ from run to run.
 VARYING = re.compile(r"\d+\.\d+(-\d+)?|\([0-9a-f]{12}\)|(payment|closed_ns)=[1-9]\d*|timer in \w+")
+
+
+def readme_steps(heading):
+    section = (settings.SOURCE / "README.md").read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    return re.findall(r"(?m)^\$ build/(.*)\n((?:(?!\$ |```).*\n)*)", section)
+
+
+def blurred(text):
+    """Leave out what differs from run to run: numbers, units of space, the node that leads, and the widths of columns."""
+    return " ".join(re.sub(r"[0-9a-f]{16}|[\d.]*\d+|[KMGT]iB|leader|follower", "#", text.replace("\n* ", "\n")).split())
 
 
 class Guide(Case):
@@ -40,6 +51,24 @@ class Guide(Case):
         code, out, _ = process.run(["bash", "-c", f"{command} 2>&1"], settings.patience(60), self.environment, self.directory)
         self.assertEqual(code, 5 if "(code " in out else 0, out)
         return out
+
+    def test_the_readme_shows_what_a_new_user_sees(self):
+        def check(command, shown):
+            def output():
+                return process.run(command.split(), settings.patience(60), self.environment, self.directory)[1]
+            until(lambda: blurred(output()) == blurred(shown), settings.patience(20), lambda: f"{shown}\n{output()}", pause=0.5)
+
+        (local, shown), *steps = readme_steps("A cluster on this host")
+        started = self.start_local(local)
+        self.assertIn(blurred(shown.removesuffix("...\n")), blurred(started))
+        for step in steps:
+            check(*step)
+        pid = int(re.search(r"n3 .* pid (\d+)", started)[1])
+        os.kill(pid, signal.SIGSTOP)
+        (status,) = readme_steps("Operating it")
+        check(*status)
+        os.kill(pid, signal.SIGCONT)
+        self.stop_local()
 
     def test_the_guide_shows_what_happens(self):
         letters = {}  # the real id for each id of the page

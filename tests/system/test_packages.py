@@ -2,7 +2,6 @@
 """The packages of `./dev package`, in a new Debian root that systemd boots. `./dev test --full` runs this file, because it
 needs apt's sources and some minutes."""
 import json
-import os
 import pathlib
 import re
 import shutil
@@ -43,6 +42,11 @@ def make_older(path):
         succeed("dpkg-deb", "--build", tree, path)
 
 
+def by_hand(command, node):
+    return (f"runuser -u lockstep -- env STATE_DIRECTORY=/var/lib/lockstep/{node} "
+            f"lockstep {command} --config /etc/lockstep/lockstep.toml --node {node}")
+
+
 class Debian:
     """A new root. Once booted, it has its own loopback network and no other."""
 
@@ -65,7 +69,7 @@ class Debian:
 
     def _find_init(self):
         children = pathlib.Path(f"/proc/{self.nspawn.pid}/task/{self.nspawn.pid}/children").read_text().split()
-        return next((pid for pid in children if os.path.exists(f"/proc/{pid}/root/run/systemd/private")), None)
+        return next((pid for pid in children if pathlib.Path("/proc", pid, "root", "run/systemd/private").exists()), None)
 
     def halt(self):
         if self.nspawn is not None:
@@ -116,7 +120,7 @@ class Installed(Case):
         self.debian.install("/packages/older.deb")
         self.debian.boot()
         for step in (self.refuse_to_start, self.start, self.show_manuals, self.confine, self.survive_kills, self.upgrade,
-                     self.serve_libraries, self.reboot, self.recover_alone, self.purge):
+                     self.serve_libraries, self.reboot, self.recover_alone, self.found_own_cluster, self.purge):
             say(step.__name__.replace("_", " "))
             step()
 
@@ -127,8 +131,7 @@ class Installed(Case):
 
     def start(self):
         self.sh("cp /usr/share/lockstep/lockstep.toml /etc/lockstep/")
-        self.sh("runuser -u lockstep -- env STATE_DIRECTORY=/var/lib/lockstep/n1 "
-                "lockstep config check --config /etc/lockstep/lockstep.toml --node n1")
+        self.sh(by_hand("config check", "n1"))
         self.sh("systemctl enable --now lockstep@n1")  # returns without a leader
         self.assertRegex(self.unit("lockstep@n1", "StatusText"), "^Waiting for n2 and n3")
         self.sh("systemctl enable --now lockstep@n2 lockstep@n3")
@@ -200,12 +203,41 @@ class Installed(Case):
         self.wait("systemctl status lockstep@n1 | grep 'Working normally; n1 leads'")
         self.assertEqual([self.unit("lockstep@n1", field) for field in ("MainPID", "WatchdogUSec")], [pid, "30s"])
 
+    def found_own_cluster(self):
+        """A single node, with the user's own machine, with TLS, and with a journal outside the unit's folders."""
+        self.sh("systemctl stop lockstep@n1")
+        (self.debian.root / "etc/lockstep/lockstep.toml").write_text(OWN_CLUSTER)
+        self.sh("cd /etc/lockstep; cp /srv/bank.so .; lockstep cert ca; lockstep cert node solo; lockstep cert client ops; "
+                "chown -R lockstep: tls; install -d -o lockstep /srv/journals")
+        self.sh(by_hand("serve --bootstrap", "solo") + " & "
+                "curl --fail --retry 60 --retry-delay 1 --retry-all-errors 127.0.0.1:7601/readyz; kill $!; wait")
+        self.sh("systemctl start lockstep@solo", code=1)
+        self.wait("journalctl --unit lockstep@solo | grep ReadWritePaths=/srv/journals")
+        self.sh("mkdir /etc/systemd/system/lockstep@.service.d; cd $_; "
+                "printf '[Service]\\nReadWritePaths=/srv/journals\\n' >override.conf; systemctl daemon-reload")
+        self.wait("cd /etc/lockstep/tls; lockstep propose open alice --ca ca.pem --certificate ops.pem --key ops.key")
+        self.sh("rm -r /etc/systemd/system/lockstep@.service.d")
+
     def purge(self):
         self.assertIn("data stays in /var/lib/lockstep", self.sh("apt-get purge --yes lockstep"))
         self.sh("curl --silent 127.0.0.1:7601/livez", code=7)
         self.assertEqual(self.sh("find /etc/systemd /lib/systemd /usr/bin -name 'lockstep*'"), "")
         self.sh("test -s /var/lib/lockstep/n1/data.mdb -a -s /etc/lockstep/lockstep.toml")
 
+
+OWN_CLUSTER = """
+cluster = "bank"
+machine = "/etc/lockstep/bank.so"
+[node.solo]
+client = "127.0.0.1:7401"
+peer = "127.0.0.1:7501"
+listen_monitor = "127.0.0.1:7601"
+[storage]
+journal_dir = "/srv/journals"
+[tls]
+[access]
+ops = ["write"]
+"""
 
 CLIENT = """
 #include <lockstep/client.h>
