@@ -119,6 +119,9 @@ static void findings_show(struct node *node, unsigned peer, unsigned teller, con
     log_position stands = peer != OVERVIEW_NOBODY ? node_news_of(node, peer)->said.report.stands.position : 0;
     if (p.code == PROBLEM_MACHINE_STANDS && stands != 0 && node_format_level(node) > 1)
         snprintf(p.command, sizeof p.command, "lockstep machine skip %" PRIu64, stands);
+    if (p.code == PROBLEM_CLIENTS_FULL && p.command[0] != 0 &&
+        findings_is_plain_command(node->options.members[peer].client))
+        text_append(p.command, sizeof p.command, " --to %s", node->options.members[peer].client);
     findings_insert(node->findings->overview, &p);
     if (((subject->before.shown | subject->now.shown) >> p.code & 1) == 0 && problem_kinds[p.code].level > LEVEL_INFO)
         node_chronicle_add(node, p.level, findings_name(node, peer), "%s", p.text);

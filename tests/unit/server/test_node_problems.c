@@ -305,7 +305,9 @@ static const struct {
     [PROBLEM_CLOCK_BEHIND] = {clock_late, LEVEL_WARN, 1, "nF: log time is 359"},
     [PROBLEM_CERTIFICATE_ENDS] = {certificate_old, LEVEL_WARN, 1, "nF's certificate expires.|"},
     [PROBLEM_TLS_OPTIONAL] = {plain_text, LEVEL_OK, 1, "nF: clients need no TLS.|Require it.|"},
-    [PROBLEM_CLIENTS_FULL] = {many_clients, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections."},
+    [PROBLEM_CLIENTS_FULL] = {many_clients, LEVEL_WARN, 1,
+                              "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise the "
+                              "limit.|lockstep top --clients --to nF:1"},
     [PROBLEM_VERSIONS_DIFFER] = {two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
     [PROBLEM_BUILD_TOO_OLD] = {old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
     [PROBLEM_UPGRADE_WAITS] = {other_file, LEVEL_OK, 1, "is offered here but not by"},
