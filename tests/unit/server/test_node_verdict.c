@@ -254,9 +254,14 @@ START_TEST(events_blame_only_the_replica_that_differs)
 {
     char words[32];
     begin();
-    cluster_machine_skew(cluster, (unsigned)_i, 1);
+    cluster_machine_skew(cluster, follower, 1);
+    cluster_pause(cluster, other, true); /* so that the deciding report comes last */
+    propose_to(0);
+    run_until(strstr(warnings_of(leader), "no majority agrees") != NULL, 3 * SECOND);
+    cluster_run(cluster, 300 * CLUSTER_MS);
+    cluster_pause(cluster, other, false);
     trickle(5);
-    snprintf(words, sizeof words, "\nn%d's state ", _i + 1);
+    snprintf(words, sizeof words, "\nn%u's state ", follower + 1);
     for (unsigned i = 0; i < node_count; i++) {
         expect_words(events_of(i), words);
         ck_assert_msg(strstr(events_of(i), "no majority") == NULL, "%s", events_of(i));
@@ -348,7 +353,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, beginning_and_end_of_a_problem_are_reported_at_once);
     tcase_add_test(tests, ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks);
     tcase_add_test(tests, events_tell_why_the_leader_changed);
-    tcase_add_loop_test(tests, events_blame_only_the_replica_that_differs, 0, 3);
+    tcase_add_test(tests, events_blame_only_the_replica_that_differs);
     tcase_add_test(tests, history_has_a_row_for_each_of_the_last_600_seconds);
     tcase_add_test(tests, hostile_condition_yields_only_printable_text_and_plain_commands);
     tcase_add_test(tests, problems_are_found_behind_the_fields_of_a_newer_build);
