@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* notify.c - see notify.h. Each periodic message repeats the whole state. So a message that finds the manager's queue
- * full is simply dropped, and the next message makes up for it. */
+ * full is simply dropped, and the next message makes up for it. Only a pause is said once: if that message is
+ * dropped, the watchdog may end a recovery, which is safe at any moment. */
 #include "server/notify.h"
 
 #include <errno.h>

@@ -486,7 +486,7 @@ static int listen_on(const char *address, int *ret, char *why, size_t why_room)
         (void)snprintf(why, why_room,
                        "peer address %s: cannot resolve it: %s; write listen_peer with an address of this host",
                        address, gai_strerror(error));
-        return LOCKSTEP_EINVAL;
+        return LOCKSTEP_EIO; /* the name service may be late, so a service manager should try again */
     }
     fd = socket(found->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0) goto fail;

@@ -37,8 +37,8 @@ struct tcp_options {
 /* Listen for peers and begin to dial them. Call before the loop runs, because resolving the listen address blocks.
  * Allocates.
  * why     on error: a sentence for people
- * Errors  EINVAL: an address cannot be parsed or resolved; EEXIST: the address is in use; EIO: another error of the
- *         system; ENOMEM
+ * Errors  EINVAL: an address cannot be parsed; EEXIST: the address is in use; EIO: the name is not resolved, or
+ *         another error of the system; ENOMEM
  * ret     closed by its `close`; the loop must then run until the handles are closed. Closing calls no owner
  *         function and does not touch the ring, so the node may be freed before. */
 int tcp_open(const struct tcp_options *options, struct transport **ret, char *why, size_t why_room);

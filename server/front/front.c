@@ -799,7 +799,7 @@ static int bind_to(struct front *front, enum port_kind kind, const char *address
         (void)snprintf(why, why_room,
                        "%s address %s: cannot resolve it: %s; write listen_%s with an address of this host", name,
                        address, gai_strerror(error), name);
-        return LOCKSTEP_EINVAL;
+        return LOCKSTEP_EIO; /* the name service may be late, so a service manager should try again */
     }
     front->ports[kind].is_loopback = tcp_address_is_loopback(address);
     int rc = uv_tcp_bind(listener, found->ai_addr, 0);

@@ -63,7 +63,7 @@ struct front_options {
 
 /* Bind and listen. Blocks while the address is resolved. Allocates.
  * why  filled on error with a sentence for people
- * EINVAL: the address is wrong · EEXIST: the address is in use · EIO: the system refused · ENOMEM */
+ * EINVAL: the address is malformed · EEXIST: it is in use · EIO: it is not resolved, or the system refused · ENOMEM */
 int front_open(const struct front_options *options, struct front **ret, char *why, size_t why_room);
 /* The callbacks for node_open(), with this front as their context. */
 struct node_owner front_node_owner(struct front *front);

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node under a service manager. The test plays systemd's part; tests/package boots the real systemd."""
+"""A node under a service manager. The test plays systemd's part; test_packages.py boots the real systemd."""
 import os
 import signal
 import socket
@@ -61,9 +61,9 @@ class Service(Case):
         cluster.start().settled()
         n2.kill()
         manager.wait("No leader")
-        code, _, errors = process.run([settings.PROGRAM, "recover", "--online", "--confirm", cluster.name, "--to",
-                                       n1.client_endpoint], seconds=settings.patience(90))
-        self.assertEqual(code, 0, errors)
+        recover = process.start([settings.PROGRAM, "recover", "--online", "--confirm", cluster.name, "--to", n1.client_endpoint],
+                                cluster.directory / "recover.out")
+        self.addCleanup(process.end, recover)
         self.assertEqual(manager.wait("Recovering")["WATCHDOG_USEC"], "0")
         self.assertEqual(manager.wait("Working normally; n1 leads")["WATCHDOG_USEC"], "30000000")
 
@@ -82,6 +82,15 @@ class Service(Case):
         manager = self.manager(node, f"/proc/{os.getpid()}/fd/{folder}/notify", WATCHDOG_USEC="600000", WATCHDOG_PID="1")
         node.start()
         self.assertEqual(sorted(manager.receive()), ["READY", "STATUS"])
+
+    def test_an_unknown_own_name_is_a_failure_after_which_systemd_tries_again(self):
+        node = self.cluster(nodes=1)["n1"]
+        for variable in ("LOCKSTEP_LISTEN_CLIENT", "LOCKSTEP_LISTEN_PEER"):
+            # A label has at most 63 letters, so no name server is asked.
+            node.environment = {variable: "x" * 64 + ".invalid:7401", "LOCKSTEP_INSECURE": "true"}
+            node.start()
+            self.assertEqual(node.wait_exit(), 1)
+            self.assertIn("cannot resolve it", node.last_message())
 
     def test_only_lines_for_the_journal_have_a_priority_and_no_time(self):
         direct, redirected = self.cluster(nodes=2).nodes
