@@ -150,7 +150,7 @@ static void child_end(struct node *node, struct child *child, struct machine_fau
     snprintf(child->why, sizeof child->why, "%s", fault_text(fault).text);
     if (details[0] != 0)
         text_append(child->why, sizeof child->why, "%s%.380s", is_quote ? NODE_MACHINE_SAYS : ": ", details);
-    /* Texts are split at a semicolon, and the second part would no longer be known as the machine's words. */
+    /* An error is split at a semicolon, and the machine's words must not pass for our advice. */
     for (char *at = child->why; is_quote && (at = strchr(at, ';')) != NULL;) *at = ',';
     node_wake(node, NODE_LOOP);
 }

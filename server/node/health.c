@@ -65,16 +65,22 @@ static void health_find_goal(struct node *node)
     if (node->health->goal == 0 || goal < node->health->goal) node->health->goal = goal;
 }
 
-/* Whether this node and each member that the leader hears also hear each other. Otherwise the two could not elect each
+static bool health_votes(const struct node *node, raft_member id)
+{
+    const struct configuration_member *member = configuration_find(&node_configuration(node)->configuration, id);
+    return member != NULL && member->role != CONFIGURATION_LEARNER;
+}
+
+/* Whether this voter and each voter that the leader hears also hear each other. Otherwise the two could not elect each
  * other, and a rolling restart must not go on. The leader must be known. */
 static bool health_is_linked(const struct node *node)
 {
     const struct member_news *own = node_news_of(node, node->options.self);
     const struct member_news *leader = node_news_of(node, node_leader(node));
-    if (leader == own || leader->said.condition.news.role == ROLE_UNKNOWN) return true;
+    if (leader == own || leader->said.condition.news.role == ROLE_UNKNOWN || !health_votes(node, own->id)) return true;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct member_news *other = node_news_of(node, peer);
-        if (other == own || other->id == 0 || node_news_misses(leader, other->id)) continue;
+        if (other == own || !health_votes(node, other->id) || node_news_misses(leader, other->id)) continue;
         bool reads_messages = (other->said.condition.news.effects & PROBLEM_STOPS_LOG) == 0;
         if (!other->is_heard || (reads_messages && node_news_misses(other, own->id))) return false;
     }
@@ -169,7 +175,7 @@ const char *node_health_not_ready(struct node *node, const struct node_status *s
     if (node_health_catches_up(node, status)) return "catching up";
     /* Only once after a start: a link that breaks later must not take two working nodes from their clients. */
     if (!node->health->was_linked)
-        return "this node and another running member do not hear each other yet; see `lockstep status`";
+        return "this node and another running voter do not hear each other yet; see `lockstep status`";
     if (leader == NULL) return NULL;
     if (node_news_misses(node_news_of(node, node_leader(node)), node->identity.member_id))
         return "the leader does not hear this node; check the network to the leader's peer address";

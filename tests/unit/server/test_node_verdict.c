@@ -104,7 +104,8 @@ START_TEST(followers_that_do_not_hear_each_other_need_their_leader)
 }
 END_TEST
 
-START_TEST(learner_does_not_count_and_joint_configuration_counts_its_weaker_side) /* R6 */
+/* Two voters, and the learner n3. */
+static void begin_with_learner(void)
 {
     begin_with((struct cluster_options){.nodes = 3, .listed = 2});
     struct node_change_request add = {.kind = NODE_CHANGE_ADD,
@@ -115,6 +116,11 @@ START_TEST(learner_does_not_count_and_joint_configuration_counts_its_weaker_side
                                       .timeout_ns = 10 * SECOND};
     ck_assert_int_eq(cluster_change_wait(cluster, cluster_change(cluster, leader, &add), 10 * SECOND), 0);
     trickle(2);
+}
+
+START_TEST(learner_does_not_count_and_joint_configuration_counts_its_weaker_side) /* R6 */
+{
+    begin_with_learner();
     ck_assert(view(leader)->node_count == 3 && view(leader)->voters == 2 && view(leader)->may_fail == 0);
     for (unsigned voters = 3; voters >= 2; voters--) {
         int change =
@@ -197,6 +203,18 @@ START_TEST(harmed_member_does_not_keep_a_restarted_node_from_being_ready)
     cluster_kill(cluster, other);
     start_node(other);
     run_until(status_of(cluster, other).ready, 5 * SECOND);
+}
+END_TEST
+
+START_TEST(cut_link_between_a_voter_and_a_learner_keeps_neither_from_being_ready)
+{
+    begin_with_learner();
+    unsigned voter = 1 - leader, learner = 2;
+    sim_net_cut(cluster_net(cluster), voter, learner, true);
+    unsigned restarted = _i == 0 ? voter : learner;
+    cluster_kill(cluster, restarted);
+    start_node(restarted);
+    run_until(status_of(cluster, restarted).ready, 10 * SECOND);
 }
 END_TEST
 
@@ -349,6 +367,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_has_caught_up, 0, 2);
     tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_is_linked_with_the_others, 0, 3);
     tcase_add_loop_test(tests, harmed_member_does_not_keep_a_restarted_node_from_being_ready, 0, 5);
+    tcase_add_loop_test(tests, cut_link_between_a_voter_and_a_learner_keeps_neither_from_being_ready, 0, 2);
     tcase_add_test(tests, older_build_whose_machine_stands_is_named_and_cannot_be_the_last_machine);
     tcase_add_test(tests, beginning_and_end_of_a_problem_are_reported_at_once);
     tcase_add_test(tests, ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks);
