@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 # package.sh FOLDER [debs] - builds the Debian packages and the image into FOLDER; with "debs", only the packages.
-# `./dev package` installs the tools and calls this script. The image needs root, and apt's sources, but no registry.
+# `./dev package` installs the tools and calls this script. The image needs root and Debian's servers, but no registry.
 set -euo pipefail
 
 tree=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The packages of `./dev package`, in a new Debian root that systemd boots. `./dev test --full` runs this file, because it
-needs apt's sources and some minutes."""
+needs Debian's servers and some minutes."""
 import json
 import pathlib
 import re
@@ -58,7 +58,7 @@ class Debian:
         succeed("chroot", self.root, "apt-get", "update")
 
     def install(self, *names):
-        """Install from outside, because only the host reaches apt's sources."""
+        """Install from outside, because only the host reaches Debian's servers."""
         succeed("chroot", self.root, "apt-get", "install", "--yes", "--no-install-recommends", *names)
 
     def boot(self):
@@ -173,7 +173,8 @@ class Installed(Case):
         pids, machine = self.pids(), self.active_machine()
         self.assertIn("Restart one node", self.sh(f"dpkg --install /packages/{package('lockstep').name}"))
         self.assertEqual(self.pids(), pids)
-        self.sh(f"kill -9 $(cat /proc/{pids[0]}/task/*/children)")  # a node can still start a machine of its old build
+        self.sh(f"kill -9 $(cat /proc/{pids[0]}/task/*/children)")  # the next machine must be of the node's old build
+        self.wait(f"readlink /proc/$(cat /proc/{pids[0]}/task/*/children | tr -d ' ')/exe | grep deleted")
         for unit in UNITS:
             self.wait_healthy()
             self.sh(f"systemctl restart {unit} && lockstep propose incr restarts 1")
@@ -208,7 +209,7 @@ class Installed(Case):
         self.sh("systemctl stop lockstep@n1")
         (self.debian.root / "etc/lockstep/lockstep.toml").write_text(OWN_CLUSTER)
         self.sh("cd /etc/lockstep; cp /srv/bank.so .; lockstep cert ca; lockstep cert node solo; lockstep cert client ops; "
-                "chown -R lockstep: tls; install -d -o lockstep /srv/journals")
+                "chown lockstep: tls/solo.key; install -d -o lockstep /srv/journals")
         self.sh(by_hand("serve --bootstrap", "solo") + " & "
                 "curl --fail --retry 60 --retry-delay 1 --retry-all-errors 127.0.0.1:7601/readyz; kill $!; wait")
         self.sh("systemctl start lockstep@solo", code=1)
