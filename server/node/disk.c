@@ -149,8 +149,7 @@ static void disk_trouble_say(struct node *node, enum trouble trouble)
     case TROUBLE_LOG_FULL:
         snprintf(why, sizeof why,
                  "the disk is full: the log in %.512s cannot grow, so this node stores commands only while its ring "
-                 "and journal have room; "
-                 "free some space, and this node goes on by itself",
+                 "and journal have room; free some space, and this node goes on by itself",
                  o->data_directory);
         break;
     case TROUBLE_JOURNAL_FULL:

@@ -247,7 +247,7 @@ static void install_status(const struct node *node, struct node_status *ret)
     if (ret->raft.commit >= install->snapshot.index) return;
     if (install->why[0] != 0)
         node_warn(ret, PROBLEM_SNAPSHOT_REFUSED, "this node cannot take the leader's snapshot: %s", install->why);
-    else if (!node_disk_refuses(node)) /* otherwise the disk is the problem to name */
+    else if (node_disk_trouble(node) == NULL) /* otherwise the disk is the problem to name */
         node_warn(ret, PROBLEM_NEEDS_SNAPSHOT, "this node stores no commands until it has the leader's snapshot of %s",
                   text_about_bytes(install->snapshot.bytes).text);
 }
