@@ -1113,8 +1113,8 @@ START_TEST(an_http_answer_is_made_when_the_one_before_was_taken)
     rig_settle(&rig);
     ck_assert_uint_lt(rig.front->counters.http_requests, REQUESTS / 2);
     ck_assert_uint_lt(rig.front->pool.bytes, 1 << 20);
-    for (unsigned i = 0; i < 5000 && rig.front->counters.http_requests < REQUESTS; i++) {
-        while (recv(fd, answers, sizeof answers, 0) > 0) continue;
+    for (unsigned idle_ms = 0; idle_ms < 5000 && rig.front->counters.http_requests < REQUESTS; idle_ms++) {
+        while (recv(fd, answers, sizeof answers, 0) > 0) idle_ms = 0;
         rig_wait(&rig, 1);
     }
     ck_assert_uint_eq(rig.front->counters.http_requests, REQUESTS);
