@@ -2,7 +2,7 @@
 """A node's log lines must say which peer is lost, which is back, and why leadership moved."""
 from harness import settings
 from harness.case import Case, main
-from harness.cluster import until
+from harness.cluster import STEADY, until
 
 
 class Log(Case):
@@ -22,8 +22,8 @@ class Log(Case):
         self.says(leader, f"member {follower.name} is back: after_ms=")
 
     def test_a_change_of_leader_says_why(self):
-        cluster = self.cluster(nodes=3).start()
-        before = cluster.leader()
+        cluster = self.cluster(nodes=3, sections=STEADY).start()  # a transfer has only one election timeout
+        before = cluster.settled()
         target = cluster.followers(before)[0]
         before.client.transfer(target.name)
         for node in (before, target):

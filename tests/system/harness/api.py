@@ -70,14 +70,19 @@ OUTCOMES = {pb.OUTCOME_APPLIED: APPLIED, pb.OUTCOME_NOT_APPENDED: NOT_APPENDED, 
 PASSING = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.ABORTED, grpc.StatusCode.RESOURCE_EXHAUSTED)
 
 
-def again(call, seconds=30, codes=PASSING):
+def is_passing(error):
+    """A follower that has lost its link to the leader cannot forward, and names that leader until the next election."""
+    return error.code() in PASSING or "lockstep-leader" in trailers(error)
+
+
+def again(call, seconds=30, may_repeat=is_passing):
     """Retry the call across leader changes and full rings, within a time limit. The request may take effect twice."""
     end = time.monotonic() + settings.patience(seconds)
     while True:
         try:
             return call()
         except grpc.RpcError as error:
-            if error.code() not in codes or time.monotonic() > end:
+            if not may_repeat(error) or time.monotonic() > end:
                 raise
         time.sleep(0.05)
 
@@ -115,4 +120,4 @@ class Client:
     def transfer(self, target="", timeout=CALL_SECONDS):
         """Retries on UNAVAILABLE: the leader is not established yet, or has not heard from the target lately."""
         return again(lambda: self.admin.TransferLeader(pb.TransferLeaderRequest(target=target), timeout=timeout),
-                     codes=(grpc.StatusCode.UNAVAILABLE,))
+                     may_repeat=lambda error: error.code() == grpc.StatusCode.UNAVAILABLE)
