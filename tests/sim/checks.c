@@ -480,6 +480,9 @@ void checks_dies(struct member *m)
     m->lost_pledge |= node_pledge(m->host.node)->at.index != 0;
     m->died_durable = status.durable_index;
     raft_configuration_read(m->host.node->raft, false, &m->died_configuration);
+    struct raft_configuration committed;
+    raft_configuration_read(m->host.node->raft, true, &committed);
+    m->died_alone_on_disk = committed.count < 2 && status.configuration_index > status.durable_index;
     /* A leader has promised all durable blocks. A follower has promised only those that the leader validated. */
     m->died_promised = status.durable_index;
     if (status.role != RAFT_LEADER && status.validated_index < m->died_promised)
@@ -511,6 +514,7 @@ void checks_wiped(struct member *m)
     m->died_term = 0;
     m->died_durable = m->died_promised = 0;
     m->died_configuration.count = 0;
+    m->died_alone_on_disk = false;
     m->id = 0;
     m->was_member = false;
 }

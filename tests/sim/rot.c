@@ -145,7 +145,7 @@ void rot_happen(struct world *world, struct member *m, uint64_t until_ns)
 bool rot_excuses(const struct member *m, int error)
 {
     const struct rot *rot = &m->world->rot;
-    bool alone = m->died_configuration.count < 2;
+    bool alone = m->died_configuration.count < 2 || m->died_alone_on_disk;
     return rot->on && rot->i == m->i && (error == LOCKSTEP_ECORRUPT || error == LOCKSTEP_EVERSION) &&
            (rot->where != ROT_SNAPSHOT || alone);
 }

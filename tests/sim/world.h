@@ -95,7 +95,8 @@ struct member {
     raft_index died_durable;                      /* the last durable index */
     raft_index died_promised;                     /* the last index reported durable to the leader of died_term */
     struct raft_configuration died_configuration; /* the newest in its log, committed or not */
-    bool lost_pledge;                             /* a process of this node has died while it held a pledge */
+    bool died_alone_on_disk; /* it was the only member, and the block that adds another was not durable yet */
+    bool lost_pledge;        /* a process of this node has died while it held a pledge */
     uint64_t starts;
 
     raft_member id;  /* the id that the directory has had since it was first opened */
