@@ -52,6 +52,7 @@ struct node_versions {
     struct version_file arriving;
     uint64_t arrived_bytes, piece_ns;
     int store_error; /* of the file arriving.id; 0 = none */
+    bool has_asked;  /* until then `wanted` is all zeros, and a forged piece could name that id */
     struct version_id wanted;
     uint64_t ask_ns;
     unsigned giver; /* the peer to ask next */
@@ -252,6 +253,7 @@ static void versions_ask(struct node *node, const struct version_id *id)
 {
     struct node_versions *v = node->versions;
     const struct file_piece piece = {.id = *id, .offset = arriving_offset(v, id)};
+    v->has_asked = true;
     v->wanted = *id;
     v->ask_ns = node->now_ns + FILE_ASK_NS;
     for (unsigned k = 0; k < RAFT_MEMBERS_MAX; k++) {
@@ -303,7 +305,7 @@ void node_file_message(struct node *node, const struct transport_message *messag
 {
     struct node_versions *v = node->versions;
     struct file_piece piece;
-    if (!file_piece_read(node, message, &piece) || !version_same(&piece.id, &v->wanted) ||
+    if (!file_piece_read(node, message, &piece) || !v->has_asked || !version_same(&piece.id, &v->wanted) ||
         node_version_is_stored(node, &piece.id))
         return;
     if (arriving_add(node, &piece, message->body + sizeof piece, message->body_bytes - sizeof piece) != 0) return;

@@ -385,6 +385,9 @@ class ForgedPeers(SharedCase):
     def setUp(self):
         super().setUp()
         self.member_id = self.follower.status_now().member_id
+        # R12: a leader keeps its term against a forged term only if it has lately heard the member in question.
+        until(lambda: all(member.match for member in self.leader.status_now().members if member.name == self.follower.name),
+              settings.patience(20), "the follower has answered the leader")
         self.follower.kill()
         self.known = peer.overhear(self.follower.host, self.follower.peer_port, settings.patience(20))
         self.nodes.check_alive()
@@ -437,6 +440,20 @@ class ForgedPeers(SharedCase):
         self.nodes.wait_equal()
         for node in self.nodes.nodes:
             self.assertLess(node.status_now().term, self.office.term + 100)
+
+    def test_a_file_that_nobody_has_asked_for_gets_no_memory(self):
+        def data_bytes():
+            with open(f"/proc/{self.leader.pid}/statm", encoding="ascii") as statm:
+                return int(statm.read().split()[5]) * 4096
+
+        connection, accepted, reason, _ = self.greet(member_id=self.member_id, name=self.follower.name, boot=(1 << 64) - 1)
+        self.assertTrue(accepted, reason)
+        before, refused = data_bytes(), self.leader.status_now().counters.frames_refused
+        piece = peer.frame(peer.FILE, body=peer.FILE_PIECE.pack(bytes(32), 0, 1 << 30) + b"code")
+        connection.sendall(piece + peer.frame(peer.FILE))
+        until(lambda: self.leader.status_now().counters.frames_refused > refused, settings.patience(20),
+              "the empty message behind the piece is counted")
+        self.assertLess(data_bytes() - before, 1 << 29)
 
     def test_garbage_about_machines_changes_nothing(self):
         connection, accepted, reason, _ = self.greet(member_id=self.member_id, name=self.follower.name, boot=(1 << 64) - 1)
