@@ -221,8 +221,11 @@ class Conformance(SharedCase):
             self.assertTrue(s.machine_version)
             self.assertGreater(s.counters.flushes, 0)
             self.assertGreaterEqual(s.durable_index, s.stored_index)
-        leader = seen[self.leader.name]
-        self.assertEqual({m.match for m in leader.members if m.name != leader.name}, {leader.last_index})
+
+        def all_match():  # a follower may apply a block before its own flush, and acknowledges only after the flush
+            leader = self.leader.status_now()
+            return {m.match for m in leader.members if m.name != leader.name} == {leader.last_index}
+        until(all_match, settings.patience(20), self.leader.status_now)
 
     def test_leadership_goes_to_the_member_that_is_named(self):
         answer = self.leader.client.transfer(self.follower.name)
