@@ -191,7 +191,8 @@ static bool checker_fits_member(struct checker *c, const struct identity *identi
         identity->joined.index != 0 ? &identity->joined.configuration : &identity->birth.configuration;
     uint64_t ring_bytes_min = RING_PER_UNCOMMITTED * first->uncommitted_bytes_max;
     if (!folder_has(o->data_directory, "data.mdb"))
-        checker_say(c, CHECK_FAILED, "%s has lost data.mdb; empty the directory, and run 'lockstep member replace'",
+        checker_say(c, CHECK_FAILED,
+                    "%s has no data.mdb; unless the node is in its first start, see what 'lockstep log verify' says",
                     o->data_directory);
     else if (!folder_has(journal_folder(o), "journal"))
         checker_say(c, CHECK_FAILED,

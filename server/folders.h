@@ -13,8 +13,8 @@ int folders_check_writers(const struct node_options *o, char *why, size_t why_ro
 /* An earlier start by another user, often root, leaves files that this user cannot open. Name the first of them and
  * its owner. EIO. */
 int folder_check_owner(const char *directory, char *why, size_t why_room);
-/* The directory, or the folder in which it is to be made, is not mounted read-only. systemd does that to all folders that
- * the unit does not name. EIO. */
+/* The directory, or the folder in which it is to be made, must not be mounted read-only. Under systemd, all folders that
+ * the unit does not name are read-only. EIO. */
 int folder_check_mount(const char *directory, char *why, size_t why_room);
 /* Time `count` flushes of 4 KiB each, into a file without a name that was filled before, like a journal.
  * took_ns  the times, the shortest first

@@ -13,8 +13,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/configurations.h"
 #include "base/text.h"
+#include "server/node/configurations.h"
 #include "server/node/core.h"
 #include "server/node/disk.h"
 #include "server/node/leadership.h"

@@ -70,6 +70,20 @@ class Config(Case):
         self.finds("directory", "failed", "belongs to node 'n1'")
         node.write(b"put a 1")
 
+    def test_a_journal_is_moved_as_advised_and_a_missing_log_is_named(self):
+        cluster = self.cluster(nodes=1).start()
+        node, journals = cluster.settled(), cluster.directory / "journals"
+        node.write(b"put a 1")
+        cluster.stop()
+        (journals / "n1").mkdir(parents=True)
+        (node.data / "journal").rename(journals / "n1/journal")
+        self.finds("directory", "ok", "belongs to n1", "--storage.journal_dir", "journals")
+        node.start(["--storage.journal_dir", "journals"])
+        self.assertEqual(cluster.settled().read(b"get a").reply, b"1")
+        cluster.stop()
+        (node.data / "data.mdb").unlink()
+        self.finds("directory", "failed", "has no data.mdb", "--storage.journal_dir", "journals")
+
     def test_each_value_is_shown_with_its_origin(self):
         self.cluster(nodes=2, tls=True)
         code, shown = self.config("show", "--node", "n2", "--limits.ring", "8192KiB", LOCKSTEP_LIMITS_RING="32MiB",
