@@ -4,7 +4,7 @@ import json
 import pathlib
 import socket
 
-from harness import process, settings
+from harness import privileges, process, settings
 from harness.case import Case, main
 
 CHECKS = ["file", "machine", "addresses", "directory", "certificates", "disk"]
@@ -48,14 +48,13 @@ class Config(Case):
     def test_a_disk_that_is_too_small_or_in_memory_is_named(self):
         self.cluster(nodes=1)["n1"].data.mkdir()
         for size, result, text in [("1m", "failed", "the journal needs 64"), ("100m", "warning", "in memory")]:
-            mount = f'mount -t tmpfs -o size={size},mode=700 none n1 && exec "$@"'
-            self.finds("disk", result, text, prefix=["unshare", "--mount", "sh", "-c", mount, "sh"])
+            self.finds("disk", result, text, prefix=privileges.with_mounts(f"mount -t tmpfs -o size={size},mode=700 none n1"))
 
     def test_a_read_only_folder_is_named_with_the_setting_of_systemd(self):
         self.cluster(nodes=1)
-        read_only = ["unshare", "--mount", "sh", "-c", 'mount --bind -o ro . . && cd "$PWD" && exec "$@"', "sh"]
+        read_only = privileges.with_mounts('mount --bind -o ro . . && cd "$PWD"')
         self.assertIn("ReadWritePaths=", self.config("check", prefix=read_only)[1]["directory"]["advice"])
-        code, _, errors = process.run([settings.PROGRAM, "serve"], directory=self.directory, prefix=read_only)
+        code, _, errors = process.run([settings.PROGRAM, "serve"], settings.patience(30), directory=self.directory, prefix=read_only)
         self.assertEqual((code, "ReadWritePaths=" in errors), (1, True), errors)
 
     def test_a_running_node_s_directory_is_compared_with_the_file(self):

@@ -9,35 +9,21 @@ Nothing outside is touched.
                                  -- veth -- [n2 10.77.0.2] ...
 A cut n1 -> n2 is a rule in n2 that drops all packets from n1, including TCP's acknowledgements.
 """
-import ctypes
-import os
 import subprocess
-import threading
 
-from harness import process
+from harness import privileges, process
 
-os.environ["PATH"] = os.environ.get("PATH", "/usr/bin:/bin") + ":/usr/sbin:/sbin"
-CLONE_NEWNET = 0x40000000
 PREFIX = "10.77.0."
 CLIENT = PREFIX + "254"
 
 
 def _command(*words):
-    done = subprocess.run(words, capture_output=True, check=False, timeout=20)
-    if done.returncode != 0:
-        raise AssertionError(f"network namespaces cannot be used here, and this test is nothing without them: "
-                             f"{' '.join(words)}: {done.stderr.decode('utf-8', 'replace').strip()}; run it as root on "
-                             f"a kernel with net namespaces, veth, bridge and netfilter")
+    privileges.run(*words, network=True)
 
 
 def enter():
     """Move this process into a new namespace. Call once, before starting any thread."""
-    assert threading.active_count() == 1
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.unshare(CLONE_NEWNET) != 0:
-        raise AssertionError(f"network namespaces cannot be used here, and this test is nothing without them: unshare: "
-                             f"{os.strerror(ctypes.get_errno())}; run it as root")
-    _command("ip", "link", "set", "lo", "up")
+    privileges.enter(network=True)
 
 
 class Network:
@@ -48,6 +34,7 @@ class Network:
         Network.made += 1  # keeps link names unique: an old namespace's link disappears only after a delay
         self.names = list(names)
         self._holders = {}
+        _command("ip", "link", "add", "bridge", "type", "bridge")
         try:
             self._make()
         except BaseException:
@@ -55,7 +42,6 @@ class Network:
             raise
 
     def _make(self):
-        _command("ip", "link", "add", "bridge", "type", "bridge")
         _command("ip", "address", "add", CLIENT + "/24", "dev", "bridge")
         _command("ip", "link", "set", "bridge", "up")
         for name in self.names:
@@ -106,4 +92,4 @@ class Network:
             holder.stdin.close()
             holder.stdout.close()
         self._holders.clear()
-        subprocess.run(["ip", "link", "delete", "bridge"], capture_output=True, check=False, timeout=20)
+        _command("ip", "link", "delete", "bridge")
