@@ -6,6 +6,9 @@ commands) and readers (linearizable queries for the register, which one more wor
 nodes. After a failure a worker follows lockstep-leader or tries the next node. One more unary worker is pinned to each
 node, so the load continues when a paused leader holds all other workers' commands. No command is ever sent twice: after
 a failure the worker records the outcome and sends a new command.
+
+A load at full speed takes a whole core. So the workers rest between calls, except at full length and while the test waits
+for commands in flight or for a number of acknowledgements.
 """
 import asyncio
 import collections
@@ -23,13 +26,16 @@ from harness.history import REGISTER, Command, Read
 from harness.waiting import until
 
 COMMAND_SECONDS = 5.0  # deadline of a unary command; a stream's answer may take twice as long
+WAIT_SECONDS = settings.patience(60)  # detects only a hang
+REST_SECONDS = 0.05
+HURRY_SECONDS = 0.05  # full speed outlasts a wait by this time, so that the fault that follows meets commands in flight
 PAUSE_SECONDS = 0.005  # after a failure, to avoid a busy loop while there is no leader
 
 
 class Load:
     """with Load(cluster.endpoints(), seed) as load: ...; afterwards the caller owns load.commands and load.reads."""
 
-    def __init__(self, endpoints, seed, unary=24, streams=4, messages=3, per_message=8, readers=3, bytes_min=0,
+    def __init__(self, endpoints, seed, unary=4, streams=2, messages=3, per_message=16, readers=2, bytes_min=0,
                  bytes_max=512, forward=True, tag=b"", deadline=COMMAND_SECONDS, identity=None):
         self.identity = identity
         self.endpoints = list(endpoints)
@@ -47,6 +53,7 @@ class Load:
         self._workers = unary + streams + len(self.endpoints) + (readers > 0)  # workers that propose
         self._found = set()  # workers that have had an acknowledgement
         self._newest_began = 0.0  # the latest send time of any acknowledged command
+        self._hurry_until = 0.0
         self._stopping = False
         self._trouble = None
         self._thread = threading.Thread(target=self._run, name="load", daemon=True)
@@ -70,28 +77,34 @@ class Load:
         if self._trouble is not None:
             raise self._trouble
 
-    def wait(self, condition, seconds, what):
+    def wait(self, condition, seconds, what, hurry=False):
         def so():
             if self._trouble is not None:
                 raise self._trouble
+            if hurry:
+                self._hurry_until = time.monotonic() + HURRY_SECONDS
             return condition()
         until(so, seconds, lambda: f"{what}; in flight {self.in_flight}, acknowledged {self.acknowledged}, last trouble: "
-                                   f"{self.last_trouble}", pause=0.002)
+                                   f"{self.last_trouble}", pause=0.005)
 
-    def wait_in_flight(self, count=64, seconds=30):
+    def wait_in_flight(self, count=64, seconds=WAIT_SECONDS):
         """Wait until `count` commands are in flight and acknowledgements are arriving."""
         before = self.acknowledged
-        self.wait(lambda: self.in_flight >= count and self.acknowledged > before, seconds, f"{count} commands in flight")
+        self.wait(lambda: self.in_flight >= count and self.acknowledged > before, seconds, f"{count} commands in flight", hurry=True)
 
-    def wait_found(self, seconds=30):
+    def wait_found(self, seconds=WAIT_SECONDS):
         """Wait until every proposing worker has had an acknowledgement, and so has found the leader."""
         self.wait(lambda: len(self._found) == self._workers, seconds, f"{self._workers} workers find the leader")
 
-    def wait_acknowledged(self, more, seconds=30):
+    def wait_acknowledged(self, more, seconds=WAIT_SECONDS):
         goal = self.acknowledged + more
-        self.wait(lambda: self.acknowledged >= goal, seconds, f"{more} acknowledgements")
+        self.wait(lambda: self.acknowledged >= goal, seconds, f"{more} acknowledgements", hurry=True)
 
-    def wait_writable(self, since, seconds=30):
+    def wait_reads(self, more, seconds=WAIT_SECONDS):
+        goal = len(self.reads) + more
+        self.wait(lambda: len(self.reads) >= goal, seconds, f"{more} reads")
+
+    def wait_writable(self, since, seconds=WAIT_SECONDS):
         """Wait until a command sent after `since` is acknowledged. Returns the seconds from `since` until then."""
         self.wait(lambda: self._newest_began > since, seconds, "a command sent after the fault is acknowledged")
         return min(c.ended for c in list(self.commands) if c.outcome == APPLIED and c.began > since) - since
@@ -118,6 +131,10 @@ class Load:
         finally:
             for channel in channels:
                 await channel.close()
+
+    async def _rest(self):
+        if not settings.FULL and time.monotonic() > self._hurry_until:
+            await asyncio.sleep(REST_SECONDS)
 
     def _command(self, worker, number, rng):
         """Make the worker's next command, with a unique payload."""
@@ -163,8 +180,10 @@ class Load:
         except grpc.aio.AioRpcError as error:
             self._failed(command, api.fate(error), f"{self.endpoints[at]}: {error.code().name}: {error.details()}")
             await asyncio.sleep(PAUSE_SECONDS)
-            return self._next(at, api.trailers(error))
-        self._applied(command, response)
+            at = self._next(at, api.trailers(error))
+        else:
+            self._applied(command, response)
+        await self._rest()
         return at
 
     async def _unary(self, worker):
@@ -193,10 +212,11 @@ class Load:
         """Read from each node in turn, followers too, so that a stale node is noticed."""
         at = worker
         while not self._stopping:
+            await self._rest()
             at = (at + 1) % len(self.endpoints)
             began = time.monotonic()
             try:
-                response = await self._stubs[at].Query(pb.QueryRequest(query=b"get " + REGISTER), timeout=0.5)
+                response = await self._stubs[at].Query(pb.QueryRequest(query=b"get " + REGISTER), timeout=1)
             except grpc.aio.AioRpcError:
                 await asyncio.sleep(PAUSE_SECONDS)
                 continue
@@ -222,6 +242,7 @@ class Load:
                     waiting.append(batch)
                     await call.write(pb.ProposeStreamRequest(
                         commands=[pb.ProposeRequest(command=c.payload) for c in batch]))
+                    await self._rest()
             writer = asyncio.create_task(write())
             error = None
             try:
@@ -262,4 +283,5 @@ class Load:
         if code == grpc.StatusCode.OK and not waiting:
             return at
         await asyncio.sleep(PAUSE_SECONDS)
+        await self._rest()
         return self._next(at, found)

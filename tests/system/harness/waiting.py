@@ -4,9 +4,11 @@ import threading
 import time
 
 
-def until(condition, seconds, what, pause=0.01):
-    """Poll until condition() gives a true value, and return that value. what: a text, or a function making one."""
-    end = time.monotonic() + seconds
+def until(condition, seconds, what, pause=None):
+    """Poll until condition() gives a true value, and return that value. what: a text, or a function making one.
+    pause: seconds between polls; None = 10 to 100 ms, growing with the time waited, because polls cost processor time."""
+    began = time.monotonic()
+    end = began + seconds
     while True:
         last = time.monotonic() > end  # poll once more after the deadline, in case this process stalled
         answer = condition()
@@ -14,7 +16,7 @@ def until(condition, seconds, what, pause=0.01):
             return answer
         if last:
             raise AssertionError(f"not within {seconds} s: {what() if callable(what) else what}")
-        time.sleep(pause)
+        time.sleep(min(0.01 + (time.monotonic() - began) / 8, 0.1) if pause is None else pause)
 
 
 class Stillness:
