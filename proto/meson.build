@@ -3,7 +3,6 @@
 # made in the build folder and never committed. protoc-c is given the file's own folder, so that its output has no path.
 protoc = find_program('protoc')
 python = find_program('python3')
-grpc_proto = '/usr/share/grpc-proto'   # Debian's package grpc-proto
 
 lockstep_pb = custom_target('lockstep_pb',
   input: 'lockstep/v1/lockstep.proto',
@@ -11,12 +10,15 @@ lockstep_pb = custom_target('lockstep_pb',
   command: [protoc_c, '--proto_path=@CURRENT_SOURCE_DIR@/lockstep/v1', '--c_out=@OUTDIR@', '@INPUT@'])
 lib_lockstep_pb = static_library('lockstep_pb', lockstep_pb, dependencies: dep_protobuf_c, c_args: '-w')
 
+reflection_v1alpha = custom_target(input: 'grpc/reflection/v1/reflection.proto', output: 'reflection_v1alpha.proto',
+  command: ['sed', 's/^package grpc.reflection.v1;/package grpc.reflection.v1alpha;/', '@INPUT@'], capture: true)
+served_protos = [files('lockstep/v1/lockstep.proto', 'grpc/health/v1/health.proto', 'grpc/reflection/v1/reflection.proto'),
+  reflection_v1alpha]
 descriptor_set = custom_target('descriptor_set',
-  input: 'lockstep/v1/lockstep.proto',
+  input: served_protos,
   output: 'descriptors.pb',
-  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--proto_path=' + grpc_proto, '--include_imports',
-    '--descriptor_set_out=@OUTPUT@', 'lockstep/v1/lockstep.proto', 'grpc/health/v1/health.proto',
-    'grpc/reflection/v1/reflection.proto', 'grpc/reflection/v1alpha/reflection.proto'])
+  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--proto_path=grpc/reflection/v1alpha/reflection.proto=@INPUT3@',
+    '--descriptor_set_out=@OUTPUT@', '@INPUT@'])
 descriptor_source = custom_target('descriptor_source',
   input: ['embed.py', descriptor_set],
   output: 'descriptors.c',

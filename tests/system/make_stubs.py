@@ -1,22 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Makes the Python stubs in the build folder: make_stubs.py PROTOC PLUGIN SOURCE OUT STAMP
+"""Makes the Python stubs in the build folder: make_stubs.py PROTOC PLUGIN STAMP LOCKSTEP HEALTH REFLECTION REFLECTION_V1ALPHA
 
-Also makes the health and reflection stubs from Debian's grpc-proto. Their folder is named so that they become the
-packages `health` and `reflection`: a package `grpc` would hide grpcio.
+gRPC's own services become the packages `health` and `reflection`, because a package `grpc` would hide grpcio.
 """
 import pathlib
 import shutil
 import subprocess
 import sys
 
-protoc, plugin, source, out, stamp = sys.argv[1:]
-GRPC_PROTO = "/usr/share/grpc-proto/grpc"
+NAMES = ("lockstep/v1/lockstep.proto", "health/v1/health.proto", "reflection/v1/reflection.proto",
+         "reflection/v1alpha/reflection.proto")
+protoc, plugin, stamp, *files = sys.argv[1:]
+out = pathlib.Path(stamp).with_name("stubs")
 
 shutil.rmtree(out, ignore_errors=True)
-pathlib.Path(out).mkdir(parents=True)
-for root, files in ((f"{source}/proto", ["lockstep/v1/lockstep.proto"]),
-                    (GRPC_PROTO, ["health/v1/health.proto", "reflection/v1/reflection.proto",
-                                  "reflection/v1alpha/reflection.proto"])):
-    subprocess.run([protoc, f"-I{root}", f"--python_out={out}", f"--grpc_python_out={out}",
-                    f"--plugin=protoc-gen-grpc_python={plugin}", *files], check=True)
+out.mkdir()
+subprocess.run([protoc, *(f"-I{name}={file}" for name, file in zip(NAMES, files)), f"--python_out={out}",
+                f"--grpc_python_out={out}", f"--plugin=protoc-gen-grpc_python={plugin}", *NAMES], check=True)
 pathlib.Path(stamp).write_text("made\n", encoding="utf-8")

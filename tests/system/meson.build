@@ -11,9 +11,8 @@ failing_meta = shared_module('failing_meta', 'failing_meta.c', name_prefix: '')
 
 if protoc.found() and grpc_python_plugin.found()
   system_stubs = custom_target('system_stubs', output: 'stubs.stamp',
-    input: ['make_stubs.py', '../../proto/lockstep/v1/lockstep.proto'],
-    command: [python3, '@INPUT0@', protoc, grpc_python_plugin, meson.project_source_root(),
-              meson.current_build_dir() / 'stubs', '@OUTPUT@'],
+    input: served_protos,
+    command: [python3, files('make_stubs.py'), protoc, grpc_python_plugin, '@OUTPUT@', '@INPUT@'],
     build_by_default: true)
 
   system_env = environment({
