@@ -111,8 +111,8 @@ static void skipped_print(const struct cli *cli, const void *response)
     if (!cli->json) {
         for (size_t i = 0; i < d->n_skipped; i++)
             printf("position %" PRIu64 ": %s\n", d->skipped[i]->position, d->skipped[i]->reason);
-        printf("%s %s skipped since the cluster was founded\n", show_count(d->skipped_count),
-               d->skipped_count == 1 ? "command was" : "commands were");
+        printf("%s %s skipped since the cluster was founded\n", show_count(d->skipped_total),
+               d->skipped_total == 1 ? "command was" : "commands were");
         if (d->n_skipped > 0)
             printf("to see a command's bytes:\n  lockstep tail --from %" PRIu64 " --count 1 --cluster-id %016" PRIx64
                    "\n",
@@ -121,7 +121,7 @@ static void skipped_print(const struct cli *cli, const void *response)
     }
     struct json json = json_to(stdout);
     json_object(&json, NULL);
-    json_number(&json, "count", d->skipped_count);
+    json_number(&json, "count", d->skipped_total);
     json_array(&json, "skipped");
     for (size_t i = 0; i < d->n_skipped; i++) {
         json_object(&json, NULL);

@@ -160,7 +160,7 @@ static void description_add_members(struct machine_description *d, const struct 
 static void description_add_skipped(struct machine_description *d)
 {
     const struct machine_record *record = &d->overview.record;
-    d->response.skipped_count = record->skipped_count;
+    d->response.skipped_total = record->skipped_count;
     d->response.skipped = d->skipped_pointers;
     d->response.n_skipped = machine_record_skipped(record);
     for (size_t i = 0; i < d->response.n_skipped; i++) {

@@ -24,3 +24,5 @@ foreach name : ['tls', 'tls_socket']
   test('proto_' + name, executable('test_proto_' + name, 'test_' + name + '.c', dependencies: [dep_certificates, dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
+test('proto_java_names', python3, args: [files('test_java_names.py'), protoc.full_path(), meson.project_source_root() / 'proto'],
+  suite: 'unit')
