@@ -392,7 +392,11 @@ static void become_node(const struct local_cluster *cluster, const struct cluste
     if (out > 2) close(out);
     const char *words[10] = {"lockstep", "serve", "--config", cluster->config, "--node", node->name};
     size_t count = 6;
-    if (is_new(cluster)) words[count++] = "--bootstrap";
+    if (is_new(cluster)) {
+        words[count++] = "--bootstrap";
+        /* No earlier cluster can belong to a configuration file that this process has just written. */
+        if (!cluster->was_there) setenv("LOCKSTEP_RAFT_BOOTSTRAP_WAIT", "0s", 0);
+    }
     if (cluster->accept_machine != NULL) {
         words[count++] = "--accept-machine";
         words[count++] = cluster->accept_machine;

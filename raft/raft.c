@@ -43,6 +43,7 @@ struct raft *raft_open(void *memory, const struct raft_options *options, const s
     r->configuration_before = start->configuration_before;
     r->configuration_before_index = start->configuration_before_index;
     raft_election_open(r, start->promise_ns);
+    if (start->campaigns_at_once && r->hard.term == 0) r->election_deadline_ns = r->now_ns;
     r->shown.role = r->role;
     r->shown.term = r->hard.term;
     return r;

@@ -102,6 +102,7 @@ struct raft_start {
     /* R5: for this time the node neither votes nor campaigns, because its previous process may have promised so with a
      * longer election timeout. 0 = no such promise. */
     uint64_t promise_ns;
+    bool campaigns_at_once; /* skip the first election timeout; only in term 0, when no leader can have a promise */
     const struct raft_term_run *runs; /* the terms of blocks base_index + 1 to last_index, ascending; copied */
     uint32_t run_count;
     /* R6: the newest configuration up to last_index, from a block, the base record or the birth record; and the

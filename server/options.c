@@ -73,6 +73,7 @@ enum {
     ELECTION_TIMEOUT,
     HEARTBEAT,
     LEASE_READS,
+    BOOTSTRAP_WAIT,
     COMMAND,
     BLOCK,
     GRPC_MESSAGE,
@@ -124,6 +125,9 @@ static const struct setting settings[SETTINGS] = {
     [LEASE_READS] = {"raft.lease_reads", KIND_SWITCH, PLACE(node.lease_reads), 0, 1, "false",
                      "Let the leader answer queries without asking a majority, which relies on the speed of clocks. "
                      "Must be the same on all nodes; change it while no node runs."},
+    [BOOTSTRAP_WAIT] = {"raft.bootstrap_wait", KIND_DURATION, PLACE(node.bootstrap_wait_ns), 0, 3600000 * MS, "2s",
+                        "How long an empty node listens for an existing cluster before it bootstraps a new one. 0s "
+                        "also skips the first election timeout. Lower this only for throwaway clusters, as in tests."},
     [COMMAND] = {"limits.command", KIND_BYTES, PLACE(node.command_bytes_max), KIB, BLOCK_BYTES_MAX, "1MiB",
                  "The largest command. Must fit into a block."},
     [BLOCK] = {"limits.block", KIND_BYTES, PLACE(node.block_bytes_max), 4 * KIB, BLOCK_BYTES_MAX, "2MiB",
@@ -740,7 +744,7 @@ static int data_default_apply(struct reader *reader)
 
 static int path_join(struct reader *reader, const struct source *source, char *path, size_t room)
 {
-    char joined[2 * 4096];
+    char joined[2 * 4096 + 1];
     if (path[0] == '/') return 0;
     (void)snprintf(joined, sizeof joined, "%s/%s", reader->options->base_directory, path);
     return text_store(reader, source, "path", joined, path, room);

@@ -30,8 +30,7 @@
 #include "server/node/repair.h"
 #include "server/node/start.h"
 
-#define NODE_BIRTH_RETRY_NS  (50 * NODE_MS)
-#define NODE_BIRTH_LISTEN_NS (2000 * NODE_MS) /* a member dials each peer once a second: transport/tcp_dial.c */
+#define NODE_BIRTH_RETRY_NS (50 * NODE_MS)
 
 struct node_birth {
     uint64_t retry_ns;
@@ -50,7 +49,6 @@ struct node_birth {
     } peers[RAFT_MEMBERS_MAX];
 };
 
-enum { LISTEN_ROUNDS = NODE_BIRTH_LISTEN_NS / NODE_BIRTH_RETRY_NS };
 enum birth_refusal {
     REFUSED_UNKNOWN, /* from a member: no configuration has the id or the name of the asking node */
     REFUSED_WIPED,   /* from a member: the name of the asking node belongs to another id */
@@ -134,7 +132,7 @@ void node_birth_begin(struct node *node)
 {
     const struct node_options *o = &node->options;
     const struct node_member_options *self = &o->members[o->self];
-    node->birth->listen_rounds = LISTEN_ROUNDS;
+    node->birth->listen_rounds = (unsigned)(o->bootstrap_wait_ns / NODE_BIRTH_RETRY_NS);
     node->birth->heard = node->identity.has_heard;
     if (node->birth->heard)
         birth_exists(node, NODE_LOG_WARN, "a member");
@@ -144,8 +142,8 @@ void node_birth_begin(struct node *node)
                     o->cluster, node->listed_count);
     else if (o->bootstrap)
         birth_waits(node, NODE_LOG_INFO,
-                    "no cluster yet: \"%s\" is founded in 2 s, unless a member of a living one speaks to %s",
-                    o->cluster, self->name);
+                    "no cluster yet: \"%s\" is founded in %g s, unless a member of a living one speaks to %s",
+                    o->cluster, (double)o->bootstrap_wait_ns / 1e9, self->name);
     else
         birth_waits(
             node, NODE_LOG_WARN,

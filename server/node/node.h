@@ -69,6 +69,9 @@ struct node_options {
     char journal_directory[4096]; /* "" = the same as data_directory */
     uint64_t election_timeout_ns, heartbeat_ns;
     bool bootstrap; /* I2: the operator allows this node to found a new cluster */
+    /* I2: how long an empty node listens first. Members dial each peer once a second (transport/tcp_dial.c). With 0, the
+     * first listed node of a new cluster does not wait for an election timeout either. */
+    uint64_t bootstrap_wait_ns;
     /* R5: linearizable reads need no round, as long as the clocks drift apart by less than 5 %. */
     bool lease_reads;
     uint32_t command_bytes_max, block_bytes_max;

@@ -70,6 +70,7 @@ static int core_open(struct node *node, const struct storage_recovered *recovere
         .commit = recovered->commit,
         .run_count = recovered->run_count,
         .promise_ns = node_promise_inherit(node, recovered->promise_ns),
+        .campaigns_at_once = o->bootstrap_wait_ns == 0 && o->self == 0,
     };
     const struct storage_configuration *newest = node_configuration(node);
     node_configuration_core(&newest->configuration, &start.configuration);

@@ -125,6 +125,7 @@ static void options_of(const struct member *m, struct node_options *options)
     const unsigned growth = world_growth(m->world);
     *options = (struct node_options){
         .cluster = "sim",
+        .bootstrap_wait_ns = 2 * SIM_S,
         .election_timeout_ns = plan->election_timeout_ns,
         .heartbeat_ns = plan->heartbeat_ns,
         .bootstrap = plan->keeps_word || checks_committed(m->world) == 0,

@@ -265,6 +265,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
     uint64_t ring_bytes = cluster->options.rings != NULL ? cluster->options.rings[i] : cluster->options.ring_bytes;
     struct node_options options = {
         .cluster = "test",
+        .bootstrap_wait_ns = cluster->options.bootstraps_at_once ? 0 : 2000 * CLUSTER_MS,
         .election_timeout_ns = m->election_timeout_ns != 0
                                    ? m->election_timeout_ns
                                    : ((cluster->options.longer_timeouts >> i & 1) != 0 ? 500 : 300) * CLUSTER_MS,

@@ -47,6 +47,7 @@ struct cluster_options {
     struct session_limits sessions; /* 0 = the defaults */
     enum cluster_version version;   /* the configured file; 0 = CLUSTER_V1 */
     uint32_t format_level;          /* 0 = the newest */
+    bool bootstraps_at_once;        /* raft.bootstrap_wait is 0, and not 2 s */
     bool stops_on_fault;            /* X5 */
     bool files_stay;                /* U8: versions' files do not travel */
 };

@@ -10,7 +10,7 @@ import tempfile
 import unittest
 
 from harness import settings
-from harness.cluster import STEADY, Cluster
+from harness.cluster import Cluster
 from harness.history import judge
 from harness.load import Load
 
@@ -80,9 +80,9 @@ class SharedCase(Case):
         if kind.shared is None:
             directory = tempfile.mkdtemp(prefix=f"{kind.__name__}-", dir=settings.TEMPORARY)
             kind.addClassCleanup(shutil.rmtree, directory, ignore_errors=True)
-            kind.shared = Cluster(directory, sections=STEADY)
+            kind.shared = Cluster(directory)
             kind.addClassCleanup(kind.shared.close)
-            kind.shared.start()
+            kind.shared.start_steady()
         self.nodes = kind.shared
         self.leader = self.nodes.settled()
         self.follower = self.nodes.followers(self.leader)[0]
@@ -90,9 +90,12 @@ class SharedCase(Case):
 
 
 def main():
-    """Run the tests and exit without waiting for library threads. On meson's SIGTERM, print the stacks."""
+    """Run the tests and exit without waiting for library threads. On meson's SIGTERM, print the stacks. If a test was
+    skipped and none has failed, the exit code is 77, which meson reports as a skip."""
     faulthandler.register(signal.SIGTERM, all_threads=True, chain=True)
     result = unittest.main(verbosity=2, exit=False).result
+    for test, reason in result.skipped:
+        say(f"skipped: {test.id().removeprefix('__main__.')}: {reason}")
     sys.stdout.flush()
     sys.stderr.flush()
-    os._exit(not result.wasSuccessful())
+    os._exit(1 if not result.wasSuccessful() else 77 if result.skipped else 0)

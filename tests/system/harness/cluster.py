@@ -11,14 +11,14 @@ import uuid
 
 import grpc
 
-from harness import process, settings
+from harness import privileges, process, settings
 from harness.api import Client, again
 from harness.history import parse_dump
 from harness.ports import free_port
 from harness.tls import ALL_RIGHTS, Authority
 from harness.waiting import Stillness, until
 
-# With these timeouts the leader stays even if the host stalls for seconds.
+# With these timeouts the leader stays even if the host stalls for seconds. A new cluster still elects n1 at once.
 STEADY_SECONDS = 8 if settings.SLOW else 3
 STEADY = {"raft": {"election_timeout": f"{STEADY_SECONDS}s", "heartbeat": "60ms"}}
 # A node survives a fault of its machine, and only logs this line.
@@ -92,10 +92,10 @@ class Node:
     def restart_host(self):
         """Simulate a reboot of the host: the node's next process sees a different boot id."""
         assert self.popen is None, f"{self.name} runs still"
-        boot_id = self.cluster.directory / f"boot-{uuid.uuid4()}"
+        boot_id = self.cluster.directory / f"{self.name}.boot_id"
+        if not boot_id.exists():
+            self.prefix += privileges.with_mounts(f'mount --bind "{boot_id}" /proc/sys/kernel/random/boot_id')
         boot_id.write_text(f"{uuid.uuid4()}\n")
-        self.prefix += ("unshare", "--mount", "sh", "-c",
-                        f'mount --bind "{boot_id}" /proc/sys/kernel/random/boot_id && exec "$@"', "sh")
 
     def pause(self):
         """Send SIGSTOP and wait until every thread has stopped."""
@@ -220,7 +220,7 @@ class Cluster:
         else:
             self.nodes = [Node(self, n, network.address(n), network.prefix(n), (7401, 7501)) for n in names]
         self.sections = {
-            "raft": {"election_timeout": "1000ms", "heartbeat": "200ms"} if settings.SLOW else {},
+            "raft": {"bootstrap_wait": "0s", **({"election_timeout": "1000ms", "heartbeat": "200ms"} if settings.SLOW else {})},
             "limits": {"ring": f"{self.ring}B", "events": "8MiB"},
             # judge() needs whole logs; test_snapshot.py turns compaction on.
             "storage": {"journal": f"{self.journal}B", "map": "16GiB", "snapshot_after": "1TiB"},
@@ -290,6 +290,13 @@ class Cluster:
             if not node.running():
                 node.start()
         return self
+
+    def start_steady(self):
+        """Start with a leader that outlasts a stall of several seconds, and return that leader. The long timeout costs
+        no time: with bootstrap_wait = 0, the first node of a new cluster campaigns at once."""
+        self.sections["raft"].update(election_timeout=f"{settings.patience(5)}s", heartbeat="200ms")
+        self.write_config()
+        return self.start().settled()
 
     def tails(self):
         return "\n".join(n.tail() for n in self.nodes)

@@ -66,6 +66,16 @@ START_TEST(three_nodes_are_born_once_and_elect_a_leader) /* I2 */
 }
 END_TEST
 
+START_TEST(without_a_bootstrap_wait_a_new_cluster_is_writable_before_any_election_timeout)
+{
+    struct cluster *cluster =
+        cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(2), .bootstraps_at_once = true});
+    for (unsigned i = 0; i < 3; i++) ck_assert(cluster_start(cluster, i));
+    ck_assert_int_eq(cluster_run_until_writable(cluster, 290 * CLUSTER_MS), 0);
+    cluster_close(cluster);
+}
+END_TEST
+
 START_TEST(no_cluster_is_born_while_a_listed_node_is_missing) /* I2: all listed nodes are asked */
 {
     struct cluster *cluster = cluster_open(&(struct cluster_options){.nodes = 3, .seed = unit_seed(2)});
@@ -222,6 +232,7 @@ static void add(TCase *tests)
 {
     tcase_set_timeout(tests, 0); /* meson's timeout applies */
     tcase_add_test(tests, three_nodes_are_born_once_and_elect_a_leader);
+    tcase_add_test(tests, without_a_bootstrap_wait_a_new_cluster_is_writable_before_any_election_timeout);
     tcase_add_test(tests, no_cluster_is_born_while_a_listed_node_is_missing);
     tcase_add_test(tests, birth_survives_a_crash_of_any_node_at_any_moment);
     tcase_add_test(tests, a_wiped_node_is_no_voter_and_is_told_so);
