@@ -37,7 +37,8 @@ dep_crypto = dependency('libcrypto', version: '>=3.0', include_type: 'system')
 dep_ssl = dependency('libssl', version: '>=3.0', include_type: 'system')
 dep_check = dependency('check', version: '>=0.15', include_type: 'system', required: get_option('tests'))
 
-protoc_c = find_program('protoc-c')
+protoc = find_program('protoc')
+protoc_gen_c = find_program('protoc-gen-c')
 
 subdir('base')
 subdir('raft')

@@ -7,7 +7,7 @@
 #endif
 
 #define NIBBLE(n)      NIBBLE_STEP(NIBBLE_STEP(NIBBLE_STEP(NIBBLE_STEP((uint32_t)(n)))))
-#define NIBBLE_STEP(c) (((c) >> 1) ^ (((c)&1u) != 0 ? 0x82f63b78u : 0u)) /* the polynomial 0x1edc6f41, bits reversed */
+#define NIBBLE_STEP(c) (((c) >> 1) ^ ((1u & (c)) ? 0x82f63b78u : 0u)) /* the polynomial 0x1edc6f41, bits reversed */
 
 /* The table for half a byte at a time. It has only 64 bytes, and the compiler fills it, so no
  * initialisation is needed. */

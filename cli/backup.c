@@ -173,7 +173,7 @@ static int restore_run(struct cli *cli)
 }
 
 static const struct cli_flag create_flags[] = {
-    [CREATE_JOURNAL] = OFFLINE_JOURNAL_FLAG,
+    [CREATE_JOURNAL] = {OFFLINE_JOURNAL_FLAG},
     [CREATE_TO] = {"to", "FILE", "the backup; it is not there yet"},
     [CREATE_MARK] = {"mark", NULL, "as an exception, write to DIR: the time, for the node's metrics"},
     {NULL, NULL, NULL},

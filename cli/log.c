@@ -383,7 +383,7 @@ static int log_verify_run(struct cli *cli)
 }
 
 static const struct cli_flag inspect_flags[] = {
-    [INSPECT_JOURNAL] = OFFLINE_JOURNAL_FLAG,
+    [INSPECT_JOURNAL] = {OFFLINE_JOURNAL_FLAG},
     [INSPECT_FROM] = {"from", "INDEX", "list blocks, from this one on"},
     [INSPECT_TO] = {"to", "INDEX", "list blocks, up to this one"},
     [INSPECT_COMMANDS] = {"commands", NULL, "list blocks with the commands in them"},
@@ -392,7 +392,7 @@ static const struct cli_flag inspect_flags[] = {
     {NULL, NULL, NULL},
 };
 
-static const struct cli_flag verify_flags[] = {OFFLINE_JOURNAL_FLAG, {NULL, NULL, NULL}};
+static const struct cli_flag verify_flags[] = {{OFFLINE_JOURNAL_FLAG}, {NULL, NULL, NULL}};
 
 const struct command command_log_inspect = {
     .name = "log inspect",

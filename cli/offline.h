@@ -10,10 +10,7 @@
 #include "storage/epoch.h"
 #include "storage/inspect.h"
 
-#define OFFLINE_JOURNAL_FLAG                                                                                           \
-    {                                                                                                                  \
-        "journal", "DIR", "the folder of its journal, if the configuration names a journal_dir"                        \
-    }
+#define OFFLINE_JOURNAL_FLAG "journal", "DIR", "the folder of its journal, if the configuration names a journal_dir"
 #define OFFLINE_DETAILS                                                                                                \
     "DIR is a node's data directory; the node is stopped. Nothing in it is written.\n"                                 \
     "Exit: 5 in use by a running node, 7 damaged, with each place; 1 of a newer version, or it cannot be read.\n"

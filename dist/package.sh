@@ -13,6 +13,8 @@ umask 022
 
 tree_git() { git -c "safe.directory=$tree" -C "$tree" "$@"; }
 
+# The packages are for the Debian release of this host, whose libraries they link.
+codename=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
 release=$(sed -n "s/^  version: '\(.*\)',$/\1/p" "$tree/meson.build")
 # A later commit has a higher version, so that apt takes its packages for an upgrade.
 version=$release+$(TZ=UTC tree_git log -1 --date=format-local:%Y%m%d%H%M%S --format=%cd.%h)
@@ -25,7 +27,7 @@ build_debs() {
     ln -s "$(tree_git rev-parse --absolute-git-dir)" "$source/.git" # for the commit in lockstep_build_info
     mv "$source/dist/debian" "$source"
     cat >"$source/debian/changelog" <<END
-lockstep ($version) bookworm; urgency=medium
+lockstep ($version) $codename; urgency=medium
 
   * Built from commit $(tree_git rev-parse HEAD).
 
@@ -39,13 +41,13 @@ END
 # These options let buildah work without a daemon, and inside a container.
 image_tool() { BUILDAH_ISOLATION=chroot buildah --storage-driver vfs --root "$work/storage" --runroot "$work/run" "$@"; }
 
-# The base is the smallest Debian 12, without manuals and translations, like debian:12-slim.
+# The base is the smallest Debian, without manuals and translations, like Debian's slim images.
 build_image() {
     local base
     # shellcheck disable=SC2016 # mmdebstrap sets $1 to the new root
     mmdebstrap --variant=minbase --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
         --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-include=/usr/share/doc/*/copyright' \
-        --customize-hook='rm -f "$1/etc/hostname" "$1/etc/resolv.conf"' bookworm "$work/base.tar"
+        --customize-hook='rm -f "$1/etc/hostname" "$1/etc/resolv.conf"' "$codename" "$work/base.tar"
     base=$(image_tool from scratch)
     image_tool add --quiet "$base" "$work/base.tar" /
     image_tool commit --quiet --rm "$base" base >/dev/null

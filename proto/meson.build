@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 # The .proto files become protobuf-c code for the cold messages, and one descriptor set for server reflection. Both are
-# made in the build folder and never committed. protoc-c is given the file's own folder, so that its output has no path.
-protoc = find_program('protoc')
+# made in the build folder and never committed. protoc is given the file's own folder, so that its output has no path.
 python = find_program('python3')
 
 lockstep_pb = custom_target('lockstep_pb',
   input: 'lockstep/v1/lockstep.proto',
   output: ['lockstep.pb-c.h', 'lockstep.pb-c.c'],
-  command: [protoc_c, '--proto_path=@CURRENT_SOURCE_DIR@/lockstep/v1', '--c_out=@OUTDIR@', '@INPUT@'])
+  command: [protoc, '--plugin=' + protoc_gen_c.full_path(), '--proto_path=@CURRENT_SOURCE_DIR@/lockstep/v1',
+    '--c_out=@OUTDIR@', '@INPUT@'])
 lib_lockstep_pb = static_library('lockstep_pb', lockstep_pb, dependencies: dep_protobuf_c, c_args: '-w')
 
 reflection_v1alpha = custom_target(input: 'grpc/reflection/v1/reflection.proto', output: 'reflection_v1alpha.proto',

@@ -744,9 +744,9 @@ static int data_default_apply(struct reader *reader)
 
 static int path_join(struct reader *reader, const struct source *source, char *path, size_t room)
 {
-    char joined[2 * 4096 + 1];
+    char joined[2 * 4096];
     if (path[0] == '/') return 0;
-    (void)snprintf(joined, sizeof joined, "%s/%s", reader->options->base_directory, path);
+    (void)snprintf(joined, sizeof joined, "%s/%.4095s", reader->options->base_directory, path);
     return text_store(reader, source, "path", joined, path, room);
 }
 

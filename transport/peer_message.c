@@ -21,10 +21,10 @@ enum {
 struct field {
     uint8_t offset, bytes, wire_bytes;
 };
-#define PADDED(member, wire_bytes)                                                                                     \
-    {                                                                                                                  \
-        offsetof(struct raft_message, as.member), sizeof((struct raft_message *)0)->as.member, wire_bytes              \
-    }
+/* clang-format off */
+#define PADDED(member, wire_bytes) \
+    {offsetof(struct raft_message, as.member), sizeof((struct raft_message *)0)->as.member, wire_bytes}
+/* clang-format on */
 #define FIELD(member) PADDED(member, sizeof((struct raft_message *)0)->as.member)
 
 enum { NUMBERS_MAX = 9, FLAGS_MAX = 2 };

@@ -8,12 +8,14 @@
 #include <stddef.h>
 #include <stdint.h>
 
+struct intern_item {
+    const uint8_t *bytes;
+    uint32_t length;
+};
+
 struct intern {
     uint32_t count;
-    struct intern_item {
-        const uint8_t *bytes;
-        uint32_t length;
-    } * items;
+    struct intern_item *items;
     uint32_t items_max;
     uint32_t *table; /* number + 1; 0 = free */
     uint32_t table_size;

@@ -29,14 +29,16 @@ struct tried {
     bool used;
 };
 
+struct choice {
+    struct moment *call;
+    struct state before;
+};
+
 struct search {
     const struct linearizable_operation *operations;
     uint32_t count;
     struct moment head, *moments;
-    struct {
-        struct moment *call;
-        struct state before;
-    } * stack;
+    struct choice *stack;
     uint64_t done[SET_WORDS];
     struct tried *table;
     uint64_t table_room, table_used; /* room is a power of two */

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The packages of `./dev package`, in a new Debian root that systemd boots. `./dev test --full` runs this file, because it
+"""The packages of `./dev package`, in a new Debian root that systemd boots. `./dev test long` runs this file, because it
 needs Debian's servers and some minutes."""
 import json
 import pathlib
+import platform
 import re
 import shutil
 import signal
@@ -53,7 +54,8 @@ class Debian:
     def __init__(self, folder):
         self.root, self.console = pathlib.Path(folder, "root"), pathlib.Path(folder, "console")
         self.nspawn = self.init = None
-        succeed("mmdebstrap", "--variant=minbase", "--include=systemd,systemd-sysv,curl,man-db", "bookworm", self.root)
+        release = platform.freedesktop_os_release()["VERSION_CODENAME"]
+        succeed("mmdebstrap", "--variant=minbase", "--include=systemd,systemd-sysv,curl,man-db", release, self.root)
         shutil.copytree(PACKAGES, self.root / "packages", ignore=shutil.ignore_patterns("*.tar"))
         succeed("chroot", self.root, "apt-get", "update")
 

@@ -18,7 +18,7 @@ static void fill(uint64_t seed)
     random_seed(&random, seed);
     random_fill(&random, content, BYTES);
     for (size_t i = 0; i < BYTES; i++)
-        if (i / 40000 % 2 == 1) content[i] = (uint8_t) "lockstep"[i % 8];
+        if (i / 40000 % 2 == 1) content[i] = (uint8_t)("lockstep"[i % 8]);
 }
 
 /* Compress `content` in input parts up to `most_in` and output parts up to `most_out`. Returns the compressed size. */
