@@ -74,7 +74,7 @@ NODE_NEVER = ("uv.h", "pthread.h", "nghttp2/")
 
 LINES_MAX = 1200
 SOURCES = (".c", ".h", ".proto", ".py", ".sh", ".js", "meson.build", "meson_options.txt")
-NOT_TEXT = ("tests/fuzz/corpus/",)  # inputs of parsers: any bytes
+NOT_TEXT = ("tests/fuzz/corpus/", "docs/page.png")  # inputs of parsers, and the README's screenshot
 
 # In pieces, so that this file does not find itself.
 FORBIDDEN = [

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the commands of docs/entities.md and of the README in an empty folder, and compares their output with the text."""
+"""Runs the commands that the documents show in an empty folder, and compares their output with the text."""
 import os
 import pathlib
 import re
@@ -9,27 +9,32 @@ from harness import ports, process, settings
 from harness.case import Case, main, say
 from harness.waiting import until
 
-GUIDE = (settings.SOURCE / "docs/entities.md").read_text()
-STEP = re.compile(r"^\$ (.*?)(?: +# .*)?\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
-LETTER = re.compile(r"(?<=^letter )[\d.]+")
+STEP = re.compile(r"^\$ (?:build/)?(.*?)(?: +# .*)?\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
+ID = re.compile(r"\d+\.\d+(?:-\d+)?")  # of a job or a dead letter
 # Ids, hashes, payments and times differ from run to run.
-VARYING = re.compile(r"\d+\.\d+(-\d+)?|\([0-9a-f]{12}\)|(payment|closed_ns)=[1-9]\d*|timer in \w+")
+VARYING = re.compile(ID.pattern + r"|\([0-9a-f]{12}\)|(payment|closed_ns)=[1-9]\d*|timer in \w+")
+REFUSAL = re.compile(r"code \d+[):]")
 
 
-def readme_steps(heading):
-    section = (settings.SOURCE / "README.md").read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    return re.findall(r"(?m)^\$ build/(.*)\n((?:(?!\$ |```).*\n)*)", section)
+def steps(document, heading=None):
+    """Return (command, output) for each command of the document, or of one section."""
+    text = (settings.SOURCE / document).read_text()
+    found = STEP.findall(text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0] if heading else text)
+    assert found, f"{document} shows no commands under {heading}"
+    return found
 
 
 def blurred(text):
-    """Leave out what differs from run to run: numbers, units of space, the node that leads, and the widths of columns."""
-    return " ".join(re.sub(r"[0-9a-f]{16}|[\d.]*\d+|[KMGT]iB|leader|follower", "#", text.replace("\n* ", "\n")).split())
+    """Leave out what differs from run to run: numbers with their units, the node that leads, and the widths of columns."""
+    varying = r"[0-9a-f]{16}|[\d.]*\d+( ([KMGT]iB|[um]?s|min)\b)?|leader|follower"
+    return " ".join(re.sub(varying, "#", text.replace("\n* ", "\n")).split())
 
 
 class Guide(Case):
     def setUp(self):
         super().setUp()
-        self.environment = {"TREE": str(settings.SOURCE), "PATH": f"{settings.BUILD}:{os.environ['PATH']}"}
+        self.environment = {"TREE": str(settings.SOURCE), "PATH": f"{settings.BUILD}:{os.environ['PATH']}",
+                            "LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{settings.patience(5)}s"}  # the leader outlasts a stall of the host
         self.local = None
 
     def stop_local(self):
@@ -47,41 +52,47 @@ class Guide(Case):
         until(lambda: "Ctrl-C" in output.read_text(), settings.patience(30), output.read_text)
         return output.read_text()
 
-    def run_in_shell(self, command):
-        code, out, _ = process.run(["bash", "-c", f"{command} 2>&1"], settings.patience(60), self.environment, self.directory)
-        self.assertEqual(code, 5 if "(code " in out else 0, out)
-        return out
-
-    def test_the_readme_shows_what_a_new_user_sees(self):
-        def check(command, shown):
-            def output():
-                return process.run(command.split(), settings.patience(60), self.environment, self.directory)[1]
-            until(lambda: blurred(output()) == blurred(shown), settings.patience(20), lambda: f"{shown}\n{output()}", pause=0.5)
-
-        (local, shown), *steps = readme_steps("A cluster on this host")
-        started = self.start_local(local)
-        self.assertIn(blurred(shown.removesuffix("...\n")), blurred(started))
-        for step in steps:
-            check(*step)
-        pid = int(re.search(r"n3 .* pid (\d+)", started)[1])
-        os.kill(pid, signal.SIGSTOP)
-        (status,) = readme_steps("Operating it")
-        check(*status)
-        os.kill(pid, signal.SIGCONT)
-        self.stop_local()
-
-    def test_the_guide_shows_what_happens(self):
-        letters = {}  # the real id for each id of the page
-        for command, shown in STEP.findall(GUIDE):
-            command = " ".join(letters.get(word, word) for word in command.split(" "))
-            out = self.start_local(command) if command.startswith("lockstep local") else self.run_in_shell(command)
+    def follow(self, shown_steps):
+        """Run each command in a shell. In the text, `...` stands for any output."""
+        ids = {}  # the real id for each id of the text
+        for command, shown in shown_steps:
+            command = ID.sub(lambda match: ids.get(match[0], match[0]), command)
+            if command.startswith("lockstep local"):
+                code, out = 0, self.start_local(command)
+            else:
+                code, out, _ = process.run(["bash", "-c", f"{command} 2>&1"], settings.patience(60), self.environment, self.directory)
             say(f"$ {command}\n{out.rstrip()}")
             pattern = ".*".join(map(re.escape, VARYING.sub("#", shown.rstrip()).split("...")))
             self.assertRegex(VARYING.sub("#", out.rstrip()), rf"(?s)\A{pattern}\Z")
-            letters.update(zip(LETTER.findall(shown), LETTER.findall(out)))
+            self.assertEqual(code, 5 if REFUSAL.search(out) else 0, out)
+            ids.update(zip(ID.findall(shown), ID.findall(out)))
+
+    def wait_for_output(self, command, shown):
+        """For an output that needs time to become true, such as the status of all members."""
+        def output():
+            return process.run(command.split(), settings.patience(60), self.environment, self.directory)[1]
+        until(lambda: blurred(output()) == blurred(shown), settings.patience(60), lambda: f"{shown}\n{output()}", pause=0.5)
+
+    def test_the_guides_show_what_a_cluster_of_kv_does(self):
+        (local, shown), *first_steps = steps("docs/start.md")
+        started = self.start_local(local)
+        self.assertIn(blurred(shown.removesuffix("...\n")), blurred(started))
+        for step in first_steps:
+            self.wait_for_output(*step)
+        self.follow(steps("docs/commands.md", "kv"))
+        pid = int(re.search(r"n3 .* pid (\d+)", started)[1])
+        os.kill(pid, signal.SIGSTOP)
+        self.wait_for_output(*steps("docs/operate.md", "status and top")[0])
+        os.kill(pid, signal.SIGCONT)
+        self.stop_local()
+
+    def test_the_guides_show_what_entities_do(self):
+        guide = steps("docs/entities.md")
+        self.assertLessEqual(set(steps("README.md")), set(guide))
+        self.follow(guide + steps("docs/commands.md", "Entities"))
         self.stop_local()
         sources = "".join(source.read_text() for source in pathlib.Path(self.directory).glob("*.c"))
-        for quoted in re.findall(r"```c\n(.*?)```", GUIDE, re.DOTALL):
+        for quoted in re.findall(r"```c\n(.*?)```", (settings.SOURCE / "docs/entities.md").read_text(), re.DOTALL):
             self.assertIn(quoted, sources)
 
 
