@@ -1,0 +1,109 @@
+#!/usr/bin/env python3
+# SPDX-License-Identifier: Apache-2.0
+"""Checks the Markdown files of the tree.
+
+  1. Each relative link leads to a file or a folder, and its anchor to a heading.
+  2. docs/README.md links to every guide in docs/.
+  3. README.md has at most README_LINES_MAX lines.
+  4. The C code in README.md is a verbatim part of EXAMPLE, which the tests build and run.
+
+Prints `file:line: what` for each violation and exits with 1. First it proves that it finds planted violations.
+"""
+import os
+import pathlib
+import posixpath
+import re
+import sys
+
+ROOT = pathlib.Path(__file__).resolve().parents[1]
+INDEX = "docs/README.md"
+EXAMPLE = "examples/shop/order.c"
+README_LINES_MAX = 130
+
+FENCED = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
+CODE = re.compile(r"`[^`\n]*`")
+LINK = re.compile(r"\]\((?![a-z]+:)([^)#\s]*)(?:#([^)\s]*))?\)")
+
+
+def without(pattern, text):
+    """Remove the matches, but keep the line numbers."""
+    return pattern.sub(lambda match: "\n" * match[0].count("\n"), text)
+
+
+def anchors(text):
+    """The anchors that GitHub makes of the headings."""
+    headings = re.findall(r"(?m)^#+ (.*)", without(FENCED, text))
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def links(path, text):
+    """Yields (line number, target from the tree's root, anchor)."""
+    for number, line in enumerate(without(CODE, without(FENCED, text)).splitlines(), 1):
+        for target, anchor in LINK.findall(line):
+            yield number, posixpath.normpath(posixpath.join(posixpath.dirname(path), target)) if target else path, anchor
+
+
+def check(tree):
+    """tree: {path: text} of all files and folders; only Markdown files and EXAMPLE need their text. Yields the violations."""
+    indexed = {target for _, target, _ in links(INDEX, tree[INDEX])}
+    for path in sorted(path for path in tree if path.endswith(".md")):
+        for number, target, anchor in links(path, tree[path]):
+            if target not in tree:
+                yield f"{path}:{number}: there is no {target}"
+            elif anchor and anchor not in anchors(tree[target]):
+                yield f"{path}:{number}: {target} has no heading #{anchor}"
+        if path.startswith("docs/") and path != INDEX and path not in indexed:
+            yield f"{path}:1: {INDEX} does not link to this guide"
+    readme = tree["README.md"]
+    if readme.count("\n") > README_LINES_MAX:
+        yield f"README.md:{README_LINES_MAX + 1}: more than {README_LINES_MAX} lines; move details to docs/"
+    quotes = re.findall(r"```c\n(.*?)```", readme, re.DOTALL)
+    if not quotes or any(quote not in tree[EXAMPLE] for quote in quotes):
+        yield f"README.md:1: the handler must be a copy from {EXAMPLE}"
+
+
+def read_tree():
+    tree = {}
+    for folder, below, names in os.walk(ROOT):
+        below[:] = [name for name in below if name not in (".git", "build", "install", "node_modules")
+                    and not os.path.exists(os.path.join(folder, name, "build.ninja"))]
+        for name in [".", *names]:
+            file = pathlib.Path(folder, name)
+            path = file.relative_to(ROOT).as_posix()
+            tree[path] = file.read_text(encoding="utf-8") if path.endswith(".md") or path == EXAMPLE else ""
+    return tree
+
+
+def self_test():
+    """A small clean tree passes, and each planted violation is the only finding."""
+    clean = {
+        "README.md": "[a](docs/a.md#one-two) [site](https://example.org) `[code](none)`\n```c\nf[0](x);\n```\n",
+        INDEX: "[a](a.md)\n",
+        "docs/a.md": "# One, `two`\n[up](../README.md) [here](#one-two)\n```\n# comment\n```\n",
+        EXAMPLE: "int x;\nf[0](x);\n",
+    }
+    planted = [
+        ("docs/a.md", clean["docs/a.md"] + "![picture](b.png)\n", "docs/a.md:6: there is no docs/b.png"),
+        (INDEX, "[a](a.md#comment)\n", "has no heading #comment"),
+        ("docs/b.md", "text\n", "does not link to this guide"),
+        ("README.md", clean["README.md"] + "\n" * README_LINES_MAX, "more than"),
+        ("README.md", "no code\n", "must be a copy"),
+        (EXAMPLE, "f[1](x);\n", "must be a copy"),
+    ]
+    assert not list(check(clean)), list(check(clean))
+    for path, text, expected in planted:
+        found = list(check({**clean, path: text}))
+        assert len(found) == 1 and expected in found[0], (path, text, found)
+    return len(planted)
+
+
+def main():
+    planted = self_test()
+    found = list(check(read_tree()))
+    for violation in found:
+        print(violation)
+    print(f"links: {len(found)} violations; {planted} planted ones were found")
+    return 1 if found else 0
+
+
+sys.exit(main())
