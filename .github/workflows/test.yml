@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+# The three levels of tests that CONTRIBUTING.md describes. ./dev installs the packages that each level needs.
+#
+# The tests make namespaces, mounts and loop devices, so the containers are privileged, and share the host's /dev, where new
+# loop devices appear. --init reaps the processes that lose their parent when a test kills a node.
+name: test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+env:
+  CI: "true" # a skipped test is a failure
+
+jobs:
+  short:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    strategy:
+      fail-fast: false
+      matrix:
+        debian: [12, 13]
+    container:
+      image: debian:${{ matrix.debian }}
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - &git
+        name: Install git, without which the checkout has no commit
+        run: |
+          apt-get update -q
+          apt-get install -y -q --no-install-recommends ca-certificates git
+          git config --system safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v5
+      - run: ./dev test
+
+  all:
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    container:
+      image: debian:12
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - *git
+      - uses: actions/checkout@v5
+      - run: .ci/run
+
+  long:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [mutants, seeds, loops, soak, fuzz, packages, debian13]
+    container:
+      image: debian:12
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - *git
+      - uses: actions/checkout@v5
+      - run: ./dev test long ${{ matrix.part }}
