@@ -61,8 +61,8 @@ static_assert(sizeof concerns / sizeof concerns[0] == CONCERNS, "each concern ha
 
 /* Variables that compilers add. */
 #define COMPILER_VARIABLES "completed.* __* DW.ref.* _ZStL8__ioinit _ZGV*"
-/* wasm2c gives these names to the functions of a sandbox, whose other symbols are lockstep's own. */
-#define SANDBOX_FUNCTIONS "Z_guest*"
+/* Only a sandbox has this symbol, and its other symbols are lockstep's own. */
+#define SANDBOX_SYMBOL "lockstep_sandbox_fault"
 
 struct remarks {
     char symbols[CONCERNS][256]; /* "" = no remark */
@@ -132,7 +132,7 @@ static void remarks_read_symbols(struct remarks *remarks, const struct version_f
     for (uint64_t at = 0; at < table.sh_size && at < file->count; at += sizeof symbol) {
         elf_copy(file, table.sh_offset + at, &symbol, sizeof symbol);
         struct elf_name name = elf_name_at(file, table.sh_link, symbol.st_name);
-        remarks->is_sandboxed |= symbol_is_among(name.text, SANDBOX_FUNCTIONS);
+        remarks->is_sandboxed |= symbol_is_among(name.text, SANDBOX_SYMBOL);
         if (table.sh_type == SHT_SYMTAB && elf_is_variable(file, &symbol) &&
             !symbol_is_among(name.text, COMPILER_VARIABLES))
             remarks_add(remarks, CONCERN_STATICS, name.text);

@@ -78,8 +78,6 @@ static const void *bridge_message(const struct lockstep_layout *layout, uint32_t
 
 /* --- the functions that guest.c imports --- */
 
-#define IMPORTED(name, ...) Z_lockstepZ_##name(struct Z_lockstep_instance_t *unused, __VA_ARGS__)
-
 /* Begin a call of lockstep, and return the real turn. */
 static struct lockstep_turn *bridge_call(void)
 {
@@ -184,7 +182,7 @@ __attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void
     };
     uint32_t message_at = message != NULL ? bridge_pass(message, route->message_bytes) : 0;
     uint32_t record_at = bridge_pass(record, route->record_bytes); /* last, so that running over the end is a fault */
-    uint32_t result = Z_guestZ_lockstep_guest_turn(&sandbox.guest, route->handler, turn_at, record_at, message_at);
+    uint32_t result = EXPORTED(lockstep_guest_turn, route->handler, turn_at, record_at, message_at);
     memcpy(record, sandbox_memory + record_at, route->record_bytes);
     return (int)result;
 }
@@ -266,12 +264,12 @@ __attribute__((visibility("default"))) char lockstep_sandbox_fault[FAULT_BYTES];
 static void bridge_export(void)
 {
     static const struct lockstep_behaviour *behaviours[LOCKSTEP_TYPES_MAX + 2];
-    struct guest_entities all = GUEST_READ(struct guest_entities, *Z_guestZ_lockstep_entities(&sandbox.guest));
+    struct guest_entities all = GUEST_READ(struct guest_entities, *EXPORTED(lockstep_entities));
     for (size_t i = 0; i <= LOCKSTEP_TYPES_MAX; i++) {
         behaviours[i] = bridge_behaviour(GUEST_READ(uint32_t, all.behaviours + i * sizeof(uint32_t)), i);
         if (behaviours[i] == NULL) break;
     }
-    guest_calls = *Z_guestZ_lockstep_guest_calls(&sandbox.guest);
+    guest_calls = *EXPORTED(lockstep_guest_calls);
     lockstep_entities = (struct lockstep_entities){sizeof lockstep_entities, all.abi, bridge_text(all.name),
                                                    bridge_text(all.version), behaviours};
 }

@@ -29,37 +29,39 @@ language_of() {
 
 # ---- tools ----
 
-# Columns: the mode and the language that need a Debian package, its name, and a command or a file of the package.
-needs="
-native  c    gcc                       cc
-native  cxx  g++                       c++
-sandbox c    gcc                       cc
-sandbox c    clang-14                  clang-14
-sandbox c    lld-14                    wasm-ld-14
-sandbox c    wabt                      wasm2c
-sandbox c    wasi-libc                 /usr/lib/wasm32-wasi/libc.a
-sandbox c    libclang-rt-14-dev-wasm32 /usr/lib/llvm-14/lib/clang/14.0.6/lib/wasi
-sandbox cxx  libc++-14-dev-wasm32      /usr/lib/wasm32-wasi/libc++.a
-sandbox cxx  libc++abi-14-dev-wasm32   /usr/lib/wasm32-wasi/libc++abi.a
-sandbox rust rustc                     $rustc
-sandbox rust libstd-rust-dev-wasm32    /usr/lib/rustlib/wasm32-unknown-unknown"
-
 uses() {
     case " $languages " in *" $1 "*) ;; *) return 1 ;; esac
 }
 
-is_there() {
-    case $1 in /*) [ -e "$1" ] ;; *) command -v "$1" >/dev/null ;; esac
+# need PACKAGE COMMAND... - the Debian package is missing if the command fails.
+need() {
+    package=$1
+    shift
+    "$@" >/dev/null 2>&1 || missing="$missing $package"
+}
+
+prints_a_path() {
+    path=$("$@") && [ -e "$path" ]
 }
 
 check_tools() {
-    missing=$(echo "$needs" | while read -r for_mode language package proof; do
-        if [ "$for_mode" = "$mode" ] && uses "$language" && ! is_there "$proof"; then printf ' %s' "$package"; fi
-    done)
+    missing=
+    need gcc cc --version
+    if [ "$mode" = native ]; then
+        if uses cxx; then need g++ c++ --version; fi
+    else
+        need clang command -v clang
+        need lld clang $wasm -nostdlib -Wl,--version
+        need wabt wasm2c --version
+        need wasi-libc prints_a_path clang $wasm -print-file-name=libc.a
+        need libclang-rt-dev-wasm32 prints_a_path clang $wasm -print-libgcc-file-name
+        if uses cxx; then need libc++-dev-wasm32 prints_a_path clang $wasm -print-file-name=libc++.a; fi
+        if uses rust; then
+            need rustc $rustc --version
+            need libstd-rust-dev-wasm32 prints_a_path $rustc --target wasm32-unknown-unknown --print target-libdir
+        fi
+    fi
     [ -z "$missing" ] || refuse "tools for a $mode build are missing; install them with: sudo apt install$missing"
-    # add_checks() depends on the exact text that wasm2c writes.
-    [ "$mode" = native ] || [ "$(wasm2c --version)" = 1.0.32 ] ||
-        refuse "the sandbox needs wasm2c 1.0.32, as in Debian 12, not $(wasm2c --version); install that, or add --native"
 }
 
 # ---- compile_MODE_LANGUAGE SOURCE -o OBJECT ----
@@ -69,8 +71,11 @@ compile() {
 }
 
 # The optimiser may not remove an endless loop or the use of NULL: both shall be faults.
+# A clang that knows -fstrict-flex-arrays would otherwise not check an array at the end of a struct.
 compile_guest() {
-    compile clang-14 $wasm -O2 -fno-finite-loops -fno-delete-null-pointer-checks \
+    arrays=-fstrict-flex-arrays=1
+    clang $arrays -E - </dev/null >/dev/null 2>&1 || arrays=
+    compile clang $wasm -O2 -fno-finite-loops -fno-delete-null-pointer-checks $arrays \
         -fsanitize=array-bounds,integer-divide-by-zero -fsanitize-minimal-runtime -fno-sanitize-recover=all "$@"
 }
 
@@ -98,40 +103,40 @@ link_native() {
 # The sizes are those of runtime.h. The usual snprintf() would print a complaint about long double, and so need a file.
 link_guest() {
     if uses cxx; then libraries='-lc++ -lc++abi'; else libraries=; fi
-    clang-14 $wasm -O2 -mbulk-memory -fno-builtin -I. -c sandbox/guest.c -o 100.o
-    clang-14 $wasm -nostartfiles ./*.o $libraries -lc-printscan-long-double -o module.wasm \
+    clang $wasm -O2 -mbulk-memory -mmutable-globals -fno-builtin -I. -c sandbox/guest.c -o 100.o
+    clang $wasm -nostartfiles ./*.o $libraries -lc-printscan-long-double -o guest.wasm \
         -Wl,--no-entry,--fatal-warnings,--global-base=$((64 << 10)),-z,stack-size=$((1 << 20)),--max-memory=$((16 << 20)) \
         -Wl,--export=lockstep_guest_turn,--export=lockstep_guest_calls,--export-if-defined=lockstep_entities \
-        -Wl,--export=__wasm_call_ctors,--export=__heap_base,--export=errno
+        -Wl,--export=__wasm_call_ctors,--export=__heap_base,--export=__stack_pointer,--export=errno
 }
 
 check_guest() {
-    grep -q "export: 'lockstep_entities'" sandbox/module.h ||
+    grep -q '^ *(export "lockstep_entities"' guest.wat ||
         refuse "the sandbox is for entities, and no source has LOCKSTEP_ENTITIES; for a machine of machine.h, add --native"
-    outside=$(sed -n "/import: 'lockstep'/d; s/.* import: '.*' '\(.*\)'.*/\1/p" sandbox/module.h | paste -sd ' ')
+    outside=$(awk -F '"' '/^ *\(import / && $2 != "lockstep" { print $4 }' guest.wat | sort | paste -sd ' ')
     [ -z "$outside" ] || refuse "the code needs the operating system ($outside); a handler has no clock, files, printf()," \
         "environment or exit(): use turn->time_ns for the time, and a job for the world outside"
 }
 
-# Put the checks of runtime.h at every access to memory, every call and every loop. Only a loop's label ends in a blank.
 add_checks() {
-    sed -E -e 's/^DEFINE_(LOAD|STORE)\(/SANDBOX_\1(/' \
-        -e 's/^ +memory_(fill|copy)\((&instance->\w+, )+/sandbox_\1(/' \
-        -e 's/^ +FUNC_PROLOGUE;/sandbox_enter(__func__);/' \
-        -e 's/^ +FUNC_EPILOGUE;/sandbox.depth--;/' \
-        -e 's/^ +w2c_\w+: $/& sandbox_spend(1);/'
+    wasm2wat guest.wasm -o named.wat
+    awk -f sandbox/checks.awk named.wat guest.wat >checked.wat
+    wat2wasm checked.wat -o checked.wasm ||
+        refuse "the code has an instruction that the sandbox cannot check; leave out flags such as -msimd128"
 }
 
 link_sandbox() {
     cd "$work"
+    export LC_ALL=C
     link_guest
-    wasm2c module.wasm -n guest -o sandbox/module.c
+    wasm2wat guest.wasm --no-debug-names --generate-names -o guest.wat
     check_guest
-    add_checks <sandbox/module.c >sandbox/checked.c
+    add_checks
+    wasm2c checked.wasm -n guest -o sandbox/module.c
     ln -s . statemachine # includes are written from the root of lockstep's tree
-    cc $shared -shared -I. -include sandbox/runtime.h -DNDEBUG -fno-math-errno -fno-strict-aliasing \
+    cc $shared -shared -I. -DNDEBUG -fno-math-errno -fno-strict-aliasing -Wno-trigraphs \
         -Werror=frame-larger-than=4096 -ffunction-sections -Wl,--gc-sections,--no-undefined,--as-needed \
-        sandbox/checked.c sandbox/runtime.c sandbox/bridge.c -lm -o machine.so
+        sandbox/runtime.c sandbox/bridge.c -lm -o machine.so
 }
 
 languages=c count=100 # all objects have three digits, so *.o has the order of the sources

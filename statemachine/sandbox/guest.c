@@ -112,6 +112,12 @@ __attribute__((weak)) void abort_message(const char *format, ...)
     lockstep_host_fault(format);
 }
 
+/* std::__libcpp_verbose_abort(), which a newer C++ library calls in place of throwing. The library's own version prints. */
+__attribute__((weak)) void _ZNSt3__222__libcpp_verbose_abortEPKcz(const char *format, ...)
+{
+    abort();
+}
+
 /* The checks that build.sh asks clang for. Without them the optimiser may turn these mistakes into arbitrary results. */
 void __ubsan_handle_divrem_overflow_minimal_abort(void)
 {

@@ -209,7 +209,14 @@ impl Turn {
 
 #[panic_handler]
 fn panic(info: &core::panic::PanicInfo) -> ! {
-    unsafe { fault(&Text::new(info)) }
+    // Newer compilers put the place first, in a line of its own. A fault has a single line, the same with every compiler.
+    let text = Text::<512>::new(info);
+    let two_lines = text.as_str().strip_prefix("panicked at ").filter(|rest| !rest.starts_with('\''));
+    let why = match two_lines.and_then(|rest| rest.split_once('\n')) {
+        Some((place, message)) => Text::new(format_args!("panicked at '{message}', {}", place.trim_end_matches(':'))),
+        None => Text::new(text),
+    };
+    unsafe { fault(&why) }
 }
 
 // --- behaviours ---

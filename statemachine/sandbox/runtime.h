@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runtime.h - the guest's memory and limits, and the checks that build.sh puts into the guest's code.
+/* runtime.h - the guest's memory and limits.
  *
  *   0      NULL_BYTES    constant_end       low                              end         MEMORY_BYTES
  *   | NULL | static data |          <- stack | stack in use | arguments, heap | ->        |
@@ -17,7 +17,7 @@
 #include <stdint.h>
 #include <string.h>
 
-#include "statemachine/sandbox/module.h" /* made by wasm2c */
+#include "statemachine/sandbox/wasm2c.h"
 
 enum {
     NULL_BYTES = 64 << 10, /* build.sh gives the linker these three sizes, too */
@@ -37,9 +37,9 @@ struct sandbox {
     bool is_short; /* the turn began with SHORT_STEPS_MAX */
     uint32_t depth;
     uint32_t errno_at; /* the only static variable that a turn may write */
-    Z_guest_instance_t guest;
+    GUEST_INSTANCE guest;
     jmp_buf on_fault;
-    const char *functions[DEPTH_MAX]; /* the names of the guest's running functions */
+    uint32_t functions[DEPTH_MAX]; /* the numbers of the guest's running functions */
     char why[FAULT_BYTES];
 };
 
@@ -66,13 +66,6 @@ static inline void sandbox_spend(uint64_t steps)
     if (sandbox.steps_left < 0) sandbox_fault_steps();
 }
 
-static inline void sandbox_enter(const char *function)
-{
-    if (sandbox.depth == DEPTH_MAX) sandbox_fault("more than 256 nested calls");
-    sandbox.functions[sandbox.depth++] = function;
-    sandbox_spend(1);
-}
-
 /* Addresses and sizes are sums of a few 32-bit numbers, so the checks cannot overflow. */
 static inline const void *sandbox_readable(uint64_t address, uint64_t bytes)
 {
@@ -95,33 +88,5 @@ static inline uint32_t sandbox_allocate(uint64_t bytes)
     sandbox.end += (bytes + 15) / 16 * 16;
     return (uint32_t)address;
 }
-
-/* --- replacements for wasm2c's own access to memory --- */
-
-static inline void sandbox_fill(uint32_t to, uint32_t value, uint32_t bytes)
-{
-    if (bytes != 0) memset(sandbox_writable(to, bytes), (int)value, bytes);
-    sandbox_spend(bytes / STEP_BYTES);
-}
-
-static inline void sandbox_copy(uint32_t to, uint32_t from, uint32_t bytes)
-{
-    if (bytes != 0) memmove(sandbox_writable(to, bytes), sandbox_readable(from, bytes), bytes);
-    sandbox_spend(bytes / STEP_BYTES);
-}
-
-#define SANDBOX_LOAD(name, stored, extended, result)                                                                   \
-    static inline result name(wasm_rt_memory_t *unused, uint64_t address)                                              \
-    {                                                                                                                  \
-        stored value;                                                                                                  \
-        memcpy(&value, sandbox_readable(address, sizeof value), sizeof value);                                         \
-        return (result)(extended)value;                                                                                \
-    }
-
-#define SANDBOX_STORE(name, stored, given)                                                                             \
-    static inline void name(wasm_rt_memory_t *unused, uint64_t address, given value)                                   \
-    {                                                                                                                  \
-        memcpy(sandbox_writable(address, sizeof(stored)), &(stored){(stored)value}, sizeof(stored));                   \
-    }
 
 #endif

@@ -10,9 +10,15 @@ LOCKSTEP_LAYOUT_EMPTY(wake);
 
 static const std::vector<int16_t> prices = {-5, -7};
 
+/* These two operators have the same name in WebAssembly's text format. */
+struct shelf {
+    [[gnu::noinline]] int operator()(int at) const { return at + 1; }
+    [[gnu::noinline]] int operator[](int at) const { return at - 1; }
+};
+
 static int child_poke(lockstep_turn *turn, void *record, const void *message)
 {
-    static_cast<child *>(record)->list[1] = prices.at(static_cast<const poke *>(message)->at);
+    static_cast<child *>(record)->list[1] = prices.at(shelf()(shelf()[static_cast<const poke *>(message)->at]));
     LOCKSTEP_TELL(turn, "child", 0, wake, 0);
     LOCKSTEP_TELL(turn, "child", "twin", wake, 0);
     return 0;

@@ -47,11 +47,33 @@ APART uint64_t spy(void)
     return hash;
 }
 
+/* A hash of the results of each kind of store and load. The bytes need escapes in WebAssembly's text format and in C. */
+APART uint64_t widths(uint32_t narrow)
+{
+    static const volatile char text[] = "\"\\a\0f\377\n0\?\?/%s));;";
+    uint64_t hash = 0, wide = narrow * 0x100000001;
+#define MIX(as, stored, given)                                                                                         \
+    {                                                                                                                  \
+        volatile stored cells[3] = {1, 2, 3};                                                                          \
+        cells[1] = (stored)given;                                                                                      \
+        volatile as results[2] = {cells[1], cells[2]};                                                                 \
+        hash = hash * 1000003 + (uint64_t)results[0] + (uint64_t)results[1];                                           \
+    }
+    /* clang-format off */
+    MIX(uint32_t, int8_t, narrow) MIX(uint32_t, uint8_t, narrow) MIX(uint32_t, int16_t, narrow) MIX(uint32_t, uint16_t, narrow)
+    MIX(uint64_t, int8_t, wide)   MIX(uint64_t, uint8_t, wide)   MIX(uint64_t, int16_t, wide)   MIX(uint64_t, uint16_t, wide)
+    MIX(uint64_t, int32_t, wide)  MIX(uint64_t, uint32_t, wide)  MIX(float, float, narrow)      MIX(double, double, narrow)
+    for (size_t i = 0; i < sizeof text; i++) hash = hash * 1000003 + (uint8_t)text[i];
+    /* clang-format on */
+    return hash;
+}
+
 APART uint64_t with_memory(const struct act *act, void *record)
 {
     void *volatile at = (void *)(uintptr_t)act->at;
     if (AS("where")) return (uintptr_t)record;
     if (AS("spy")) return spy();
+    if (AS("widths")) return widths(act->n);
     if (AS("read")) return *(volatile uint64_t *)at;
     if (AS("write")) *(volatile uint64_t *)at = UINT64_MAX;
     if (AS("fill")) memset(at, 7, act->n);

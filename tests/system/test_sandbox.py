@@ -38,6 +38,8 @@ class Build(MachineCase):
             (folder / name).write_text(text)
         command = ["env", "TMPDIR=tmp", *map("=".join, environment.items()), settings.PROGRAM, "machine", "build", *files, *words]
         ended, out, errors = process.run(command, seconds=120, directory=folder)
+        if "build are missing" in errors and "PATH" not in environment:
+            self.skipTest(errors.strip())
         self.assertEqual(ended, code, out + errors)
         self.assertEqual(list((folder / "tmp").iterdir()), [])
         return out + errors
@@ -66,14 +68,16 @@ class Build(MachineCase):
             ("one.go", "", 2, "one.go is no source"),
         ]:
             self.assertIn(expected, self.build({name: text}, code=code))
+        vector = source(result="(*(volatile __attribute__((vector_size(16))) int *)record)[turn->phase]")
+        self.assertIn("an instruction that the sandbox cannot check", self.build({"one.c": vector}, "--flags=-msimd128", code=2))
         self.assertIn("there is no file two.c", self.build({}, "two.c", code=2))
         self.assertIn("ends in .so", self.build({}, "one.c", "--out", "one.c", code=2))
         self.assertEqual(sha256(self.directory / "project/one.so"), before)
 
     def test_missing_tools_are_named_with_the_command_that_installs_them(self):
-        for tool in ("cc", "clang-14"):
+        for tool, packages in [("cc", "clang lld wabt wasi-libc libclang-rt-dev-wasm32"), ("clang", "wabt")]:
             (self.directory / tool).symlink_to(shutil.which(tool))
-        self.assertIn("sudo apt install lld-14 wabt\n", self.build({"one.c": source()}, code=2, PATH=str(self.directory)))
+            self.assertIn(f"sudo apt install {packages}\n", self.build({"one.c": source()}, code=2, PATH=str(self.directory)))
 
     def test_faults_end_no_process_and_leave_the_replicas_equal(self):  # Y15
         self.nodes = self.cluster(machine="./vandal.so")
