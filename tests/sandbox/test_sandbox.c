@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_sandbox.c - builds entities with `lockstep machine build`, and runs them in this process (Y15). */
+/* test_sandbox.c - builds entities with `lockstep machine build`, and runs them in this process (Y15).
+ * Without an argument the entities are in C; with the argument `languages` they are in C++ and Rust. */
 #include <signal.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -9,21 +11,34 @@
 #include "tests/entities/zoo.h"
 #include "tests/support/unit.h"
 
-#define BUILT BUILD "/tests/sandbox/built.so"
+static char folder[] = "/tmp/lockstep-sandbox-XXXXXX";
+
+/* Returns whether the build has succeeded. The result is built.so in the folder. */
+static bool build(const char *arguments, char *output, size_t output_bytes)
+{
+    char command[8192];
+    snprintf(command, sizeof command,
+             "cd '%s' && '%s/lockstep' machine build --flags '-I. -Werror' --out %s/built.so %s 2>&1", SOURCE, BUILD,
+             folder, arguments);
+    FILE *pipe = popen(command, "r");
+    if (pipe == NULL) abort();
+    output[fread(output, 1, output_bytes - 1, pipe)] = 0;
+    while (fgetc(pipe) != EOF) continue;
+    return pclose(pipe) == 0;
+}
 
 /* Each call loads a new copy of the plugin, at another address. */
 static struct lockstep_machine build_and_load(const char *arguments)
 {
     static const char *built = "";
-    char text[8192];
+    char path[64], text[2048];
     struct version_file file;
     struct plugin plugin;
-    snprintf(text, sizeof text, "cd '%s' && '%s/lockstep' machine build --flags '-I. -Werror' --out '%s' %s", SOURCE,
-             BUILD, BUILT, arguments);
-    if (strcmp(built, arguments) != 0) ck_assert_int_eq(system(text), 0);
+    if (strcmp(built, arguments) != 0) ck_assert_msg(build(arguments, text, sizeof text), "%s", text);
     built = arguments;
-    ck_assert_msg(plugin_read(BUILT, &file, text, sizeof text) == 0, "%s", text);
-    ck_assert_msg(plugin_load(&file, BUILT, NULL, &plugin, text, sizeof text) == 0, "%s", text);
+    snprintf(path, sizeof path, "%s/built.so", folder);
+    ck_assert_msg(plugin_read(path, &file, text, sizeof text) == 0, "%s", text);
+    ck_assert_msg(plugin_load(&file, path, NULL, &plugin, text, sizeof text) == 0, "%s", text);
     free((void *)file.bytes);
     return plugin.machine;
 }
@@ -124,17 +139,32 @@ START_TEST(a_turn_knows_the_name_of_its_client)
 }
 END_TEST
 
-static void add(TCase *tests)
+static void add_c(TCase *tests)
 {
     tcase_add_test(tests, each_bad_behaviour_costs_one_message_and_no_signal);
     tcase_add_test(tests, restored_replica_sees_the_same_memory_as_one_that_has_misbehaved);
-    if (getenv("LOCKSTEP_SHORT") != NULL) return; /* the other tests spend their time in compilers */
+    if (getenv("LOCKSTEP_SHORT") != NULL) return; /* the other test spends its time in compilers */
     tcase_add_test(tests, transcripts_of_native_entities_hold_in_the_sandbox);
+}
+
+static void add_languages(TCase *tests)
+{
     tcase_add_loop_test(tests, entities_work_in_other_languages, 0, sizeof languages / sizeof languages[0]);
     tcase_add_loop_test(tests, a_turn_knows_the_name_of_its_client, 0, 2);
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
-    return unit_main("sandbox", add);
+    char output[2048];
+    bool is_c = argc < 2 || strcmp(argv[1], "languages") != 0;
+    if (mkdtemp(folder) == NULL) abort();
+    /* This build looks for its tools, and then ends at once at the wrong flag. */
+    (void)build(is_c ? "tests/sandbox/vandal.c --flags --wrong"
+                     : "tests/sandbox/siblings.cpp tests/sandbox/family.rs --flags --wrong",
+                output, sizeof output);
+    bool is_skipped = strstr(output, "build are missing") != NULL;
+    if (is_skipped) printf("skipped: %s", output);
+    int code = is_skipped ? 77 : unit_main("sandbox", is_c ? add_c : add_languages);
+    unit_folder_remove(folder);
+    return code;
 }
