@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-# Suites: unit, scenario, explore, mutants, conformance, sim, fuzz, powercut, system. Run one with: meson test -C build --suite unit
+# Suites: unit, scenario, explore, mutants, conformance, sim, fuzz, powercut, smoke, system. `./dev test` runs all but the last.
+# Run one with: meson test -C build --suite unit
 
 # The simulator is installed for the authors of machines, so it is built without check, too.
 subdir('support')
@@ -30,4 +31,5 @@ subdir('powercut')
 subdir('system')
 if get_option('b_sanitize') == 'none'
   subdir('bench')
+  test('dev', python3, args: files('test_dev.py'), suite: 'unit')
 endif

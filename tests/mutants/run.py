@@ -2,9 +2,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Plants small deliberate bugs and reports which test finds each.
 
-  run.py              every mutant: apply to a copy of the tree, build, run the finders; exit 1 if one survives
+  run.py              every mutant: apply to a copy of the tree, build, run the finders; exit 1 if one survives, or if
+                      a harmless change does not
   run.py NAME...      only the named mutants
-  run.py --few        the five that ./dev test runs, and a harmless change that must survive
   run.py --check      only check that every patch still applies
   run.py --by LIST    use these finders, in this order, instead of those that the patch names
   run.py --seeds N    try at most N seeds (60)
@@ -31,7 +31,6 @@ HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 README = HERE / "README.md"
 HARMLESS = HERE / "harmless" / "words.patch"
-FEW = ["grant-before-disk", "ack-before-flush", "old-term-counted", "commit-not-capped", "configuration-late"]
 ACCOUNTS = ["tests/sim/accounts1.so", "tests/sim/accounts2.so"]
 NOT_COPIED = {".git", "build", "install", "node_modules", "__pycache__"}
 
@@ -342,19 +341,18 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*")
     parser.add_argument("--check", action="store_true")
-    parser.add_argument("--few", action="store_true")
     parser.add_argument("--by", type=lambda text: text.split(","), default=[])
     parser.add_argument("--seeds", type=int, default=60)
     parser.add_argument("--record", action="store_true")
     parser.add_argument("--transcripts", action="store_true")
     options = parser.parse_args()
-    mutants = read_mutants(FEW if options.few else options.names)
+    mutants = read_mutants(options.names)
     if options.check:
         return check(mutants + [Mutant(HARMLESS)])
     if options.transcripts:
         return transcripts(mutants)
     result = hunt(mutants, options.by, options.seeds, options.record)
-    if options.few and result == 0:
+    if not options.names and result == 0:
         print("a change that is no bug, which nobody may find:")
         result = 0 if hunt([Mutant(HARMLESS)], [], options.seeds, False) == 1 else 1
     return result
