@@ -75,7 +75,7 @@ class Build(MachineCase):
         self.assertEqual(sha256(self.directory / "project/one.so"), before)
 
     def test_missing_tools_are_named_with_the_command_that_installs_them(self):
-        for tool, packages in [("cc", "clang lld wabt wasi-libc libclang-rt-dev-wasm32"), ("clang", "wabt")]:
+        for tool, packages in [("cc", "clang lld wabt wasi-libc libclang-rt-dev-wasm32"), ("clang", "lld wabt")]:
             (self.directory / tool).symlink_to(shutil.which(tool))
             self.assertIn(f"sudo apt install {packages}\n", self.build({"one.c": source()}, code=2, PATH=str(self.directory)))
 
