@@ -368,8 +368,9 @@ void node_proposals_answer(struct node *node, log_position position, const struc
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
 {
     lk_assert(!node->in_turn);
-    node_wake(node, NODE_LOOP);
     int rc = node_propose_from(node, command, NODE_ORIGIN_HERE, tag);
+    /* A stream repeats a refused command after every turn. A full disk may last for hours, so the loop must sleep. */
+    if (rc != LOCKSTEP_EFULL || node_disk_trouble(node) == NULL) node_wake(node, NODE_LOOP);
     if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
     if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
     return node_forward_command(node, command, tag);

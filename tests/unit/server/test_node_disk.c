@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "server/node/core.h"
 #include "tests/unit/server/nodes.h"
 
 static struct cluster *start(unsigned nodes, uint64_t seed)
@@ -157,6 +158,32 @@ START_TEST(full_disk_that_has_a_little_space_now_and_then_counts_as_full) /* J8:
 }
 END_TEST
 
+static bool loop_was_woken;
+
+static void wake_note(void *context, enum node_thread thread)
+{
+    (void)context;
+    loop_was_woken |= thread == NODE_LOOP;
+}
+
+/* A stream repeats its command after every turn. If the refusal asked for a turn, the loop would never sleep. */
+START_TEST(command_that_a_full_disk_refuses_lets_the_loop_sleep)
+{
+    static const uint8_t payload[8000];
+    const struct node_command command = {.payload = payload, .payload_bytes = sizeof payload, .waits = true};
+    struct cluster *cluster = start(1, 35);
+    cluster_log_full(cluster, leader_of(cluster), true);
+    for (int i = 0; i < 100 && propose(cluster, 20) > 0; i++) continue;
+    struct node *node = cluster_node(cluster, 0);
+    const struct node_env env = node->env;
+    node->env.wake = wake_note;
+    ck_assert_int_eq(node_propose(node, &command, false, 0), LOCKSTEP_EFULL);
+    ck_assert(!loop_was_woken);
+    node->env = env;
+    cluster_close(cluster);
+}
+END_TEST
+
 START_TEST(all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_room) /* J8, T55 */
 {
     struct cluster *cluster = start(3, 34);
@@ -197,6 +224,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_command_during_a_handover_is_refused_as_such_and_counts_as_none_that_found_no_room);
     tcase_add_test(tests, leader_with_a_full_disk_hands_over_to_who_has_room);
     tcase_add_test(tests, full_disk_that_has_a_little_space_now_and_then_counts_as_full);
+    tcase_add_test(tests, command_that_a_full_disk_refuses_lets_the_loop_sleep);
     tcase_add_test(tests, all_disks_full_refuse_commands_answer_queries_elect_and_go_on_with_room);
 }
 
