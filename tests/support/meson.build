@@ -14,6 +14,8 @@ dep_unit = declare_dependency(include_directories: inc, dependencies: dep_check,
   link_with: static_library('unit', 'unit.c', dependencies: dep_check, include_directories: inc))
 # For a program that is said to have one thread: if it begins another, it ends.
 dep_one_thread = declare_dependency(link_whole: static_library('one_thread', 'one_thread.c', dependencies: dep_threads))
+# Replaces the monotonic clock of the whole program with a clock that the test moves.
+dep_clock = declare_dependency(link_whole: static_library('clock', 'clock.c', include_directories: inc))
 dep_blocks = declare_dependency(include_directories: inc, dependencies: dep_proto,
   link_with: static_library('blocks', 'blocks.c', dependencies: dep_proto, include_directories: inc))
 dep_certificates = declare_dependency(include_directories: inc, dependencies: dep_proto,

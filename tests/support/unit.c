@@ -13,6 +13,7 @@
 #include <sys/random.h>
 #include <sys/socket.h>
 #include <sys/un.h>
+#include <time.h>
 #include <unistd.h>
 
 int unit_main(const char *suite_name, void (*add)(TCase *tests))
@@ -29,6 +30,13 @@ int unit_main(const char *suite_name, void (*add)(TCase *tests))
     int run = srunner_ntests_run(runner);
     srunner_free(runner);
     return failed == 0 && run > 0 ? EXIT_SUCCESS : EXIT_FAILURE;
+}
+
+uint64_t unit_real_seconds(void)
+{
+    struct timespec now;
+    clock_gettime(CLOCK_BOOTTIME, &now);
+    return (uint64_t)now.tv_sec;
 }
 
 uint64_t unit_seed(uint64_t usual)
@@ -92,6 +100,21 @@ int unit_listen(int port)
     ck_assert_int_ge(fd, 0);
     ck_assert_int_eq(listen(fd, 8), 0);
     return fd;
+}
+
+/* Loopback packets wait in one queue for each processor, so a datagram to ourselves arrives after earlier packets. */
+void unit_loopback_flush(void)
+{
+    static int fd = -1;
+    static struct sockaddr_in self;
+    if (fd < 0) {
+        self = (struct sockaddr_in){.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+        fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+        ck_assert_int_eq(bind(fd, (struct sockaddr *)&self, sizeof self), 0);
+        ck_assert_int_eq(getsockname(fd, (struct sockaddr *)&self, &(socklen_t){sizeof self}), 0);
+    }
+    if (sendto(fd, "", 1, 0, (struct sockaddr *)&self, sizeof self) != 1 || recv(fd, &(char){0}, 1, 0) != 1)
+        ck_abort_msg("loopback does not carry a datagram");
 }
 
 uint64_t unit_cluster_id(void)

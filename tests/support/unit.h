@@ -7,6 +7,23 @@
 #include <check.h>
 #include <stdint.h>
 
+/* check writes the place of each passing assertion to a file, for the parent of a forked test. These tests do not fork,
+ * and the system call costs more than most of the code under test. */
+#define _mark_point(file, line) ((void)0)
+
+/* How long a test waits for an event. The limit only ends a test that has failed, so no host is too slow for it. */
+enum { UNIT_WAIT_SECONDS = 100 };
+
+/* Run the statement `step` until `condition` holds. Fails the test after UNIT_WAIT_SECONDS of real time. */
+#define UNIT_WAIT_UNTIL(condition, step)                                                                               \
+    for (uint64_t unit_end_s = unit_real_seconds() + UNIT_WAIT_SECONDS; !(condition);) {                               \
+        if (unit_real_seconds() > unit_end_s) ck_abort_msg("waited in vain: %s", #condition);                          \
+        step;                                                                                                          \
+    }
+
+/* Real time, even in a program that runs on the clock of clock.h. */
+uint64_t unit_real_seconds(void);
+
 /* Run the tests that add() puts into one case: `int main(void) { return unit_main("raft log", add); }`.
  * Without the fork that check makes by default: sanitizers and debuggers see one process.
  * ret     EXIT_SUCCESS or EXIT_FAILURE */
@@ -27,6 +44,9 @@ int unit_free_port(void);
 /* Listen on the port as the server does, even if an earlier process left connections in TIME_WAIT. The caller closes
  * the returned socket. */
 int unit_listen(int port);
+
+/* Wait until the kernel has delivered what this thread has sent over loopback. A busy kernel may defer that work. */
+void unit_loopback_flush(void);
 
 /* A cluster id that is unique in this network namespace, because abstract socket names are made from it. A process id
  * would not do: two containers may share the socket names but not the process ids. */
