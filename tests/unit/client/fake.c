@@ -7,10 +7,9 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
-#include <time.h>
 #include <unistd.h>
 
-#include "client/internal.h"
+#include "proto/grpc_client.h"
 
 struct fake fake;
 
@@ -58,11 +57,10 @@ void fake_stop(void)
     waitpid(fake.pid, NULL, 0);
 }
 
-uint64_t now_ms(void)
+void poll_once(struct lockstep_client *client)
 {
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return (uint64_t)t.tv_sec * 1000 + (uint64_t)t.tv_nsec / 1000000;
+    ck_assert_int_eq(lockstep_client_poll(client, 20), 0);
+    callbacks_were_right();
 }
 
 struct lockstep_client *client_with(const char *endpoints, bool session)
@@ -71,24 +69,7 @@ struct lockstep_client *client_with(const char *endpoints, bool session)
     struct lockstep_client *client;
     char why[256] = "";
     ck_assert_msg(lockstep_client_open(&options, &client, why, sizeof why) == 0, "%s", why);
-    client->dial_ms = client->quiet_ms = 60000;
     return client;
-}
-
-void as_it_ships(struct lockstep_client *client)
-{
-    client->dial_ms = CLIENT_DIAL_MS;
-    client->quiet_ms = CLIENT_QUIET_MS;
-}
-
-bool one_in_ten_takes_less(uint32_t ms, void (*what)(void))
-{
-    for (int i = 0; i < 10; i++) {
-        uint64_t begin_ms = now_ms();
-        what();
-        if (now_ms() - begin_ms < ms) return true;
-    }
-    return false;
 }
 
 struct lockstep_client *client_of(const char *endpoints)
@@ -157,6 +138,44 @@ int seen(const char *command)
 int applied(const char *command)
 {
     return count_of("applied", command);
+}
+
+static struct hang {
+    const char *command;
+    int copies_before;
+    bool has_begun;
+} hang;
+
+static bool hang_has_begun(const struct lockstep_client *client)
+{
+    (void)client;
+    return hang.has_begun = seen(hang.command) > hang.copies_before;
+}
+
+void expect_hang(const char *command)
+{
+    hang = (struct hang){.command = command, .copies_before = seen(command)};
+    client_clock_silence(hang_has_begun);
+}
+
+__typeof__(grpc_client_cancel) __real_grpc_client_cancel, __wrap_grpc_client_cancel;
+
+void __wrap_grpc_client_cancel(struct grpc_client_call *call)
+{
+    if (hang.has_begun) client_clock_silence(NULL);
+    hang.has_begun = false;
+    __real_grpc_client_cancel(call);
+}
+
+__typeof__(grpc_client_start) __real_grpc_client_start, __wrap_grpc_client_start;
+
+/* Calls carry no grpc-timeout, because the fake cluster would enforce that timeout on the real clock. */
+int __wrap_grpc_client_start(struct grpc_client *client, const char *path, uint64_t timeout_ns,
+                             const struct grpc_pair *pairs, size_t pair_count, void *user,
+                             struct grpc_client_call **ret)
+{
+    (void)timeout_ns;
+    return __real_grpc_client_start(client, path, 0, pairs, pair_count, user, ret);
 }
 
 static char broken[256];

@@ -222,6 +222,7 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
         if len(cluster.sessions) >= cluster.sessions_max:
             cluster.refusals -= 1
             if cluster.refusals < 0:
+                cluster.see(b"unanswered OpenSession")
                 self.hang(context)
             self.refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, "too many sessions",
                         ("lockstep-retry-after-ms", "5"), NOT_APPENDED)
@@ -375,7 +376,7 @@ def obey(order):
     elif word == "stop":
         cluster.nodes[int(rest)].server.stop(0).wait()
     elif word == "drain":
-        cluster.nodes[int(rest)].server.stop(30)
+        cluster.nodes[int(rest)].server.stop(3600)
     elif word == "start":
         cluster.nodes[int(rest)].start()
     elif word == "sessions":

@@ -1,21 +1,28 @@
 # SPDX-License-Identifier: Apache-2.0
-# The fake cluster needs grpcio and the stub generator; where the generator is missing, these tests are not there.
+dep_client_clock = declare_dependency(dependencies: [dep_client, dep_clock, dep_unit],
+  link_whole: static_library('client_clock', 'client_clock.c', dependencies: dep_client),
+  link_args: ['-Wl,--wrap=epoll_wait', '-Wl,--wrap=lockstep_client_poll'])
+
+# The fake cluster needs grpcio and the stub generator; without the generator these tests are skipped.
 protoc = find_program('protoc', required: false)
 grpc_python_plugin = find_program('grpc_python_plugin', required: false)
 if protoc.found() and grpc_python_plugin.found()
   fake = static_library('fake', 'fake.c', dependencies: [dep_client, dep_unit])
   foreach name : ['client', 'client_sessions']
-    test(name, executable('test_' + name, 'test_' + name + '.c', link_with: fake, dependencies: [dep_client, dep_unit]),
+    test(name, executable('test_' + name, 'test_' + name + '.c', link_with: fake, dependencies: dep_client_clock,
+        link_args: ['-Wl,--wrap=grpc_client_start', '-Wl,--wrap=grpc_client_cancel']),
       args: [files('fake_cluster.py'), meson.project_source_root() / 'proto'],
       suite: 'unit', env: test_env, timeout: 120)
   endforeach
+else
+  test('client', python3, args: ['-c', 'print("skipped: protoc or grpc_python_plugin is missing"); exit(77)'], suite: 'unit')
 endif
 
-test('client_resolve', executable('test_client_resolve', 'test_resolve.c', dependencies: [dep_client, dep_unit],
+test('client_resolve', executable('test_client_resolve', 'test_resolve.c', dependencies: dep_client_clock,
     link_args: '-Wl,--wrap=getaddrinfo'),
   suite: 'unit', env: test_env, timeout: 60)
 
-test('client_tail', executable('test_client_tail', 'test_tail.c', dependencies: [dep_client, dep_storage, dep_blocks, dep_unit]),
+test('client_tail', executable('test_client_tail', 'test_tail.c', dependencies: [dep_client_clock, dep_storage, dep_blocks]),
   suite: 'unit', env: test_env, timeout: 120)
 
 # A sanitizer's runtime would have to be there in the user's program too.

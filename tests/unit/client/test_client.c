@@ -10,9 +10,9 @@
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
-#include <time.h>
 #include <unistd.h>
 
+#include "client/internal.h"
 #include "tests/support/unit.h"
 #include "tests/unit/client/fake.h"
 
@@ -79,13 +79,9 @@ END_TEST
 START_TEST(proposal_ends_not_appended_when_the_deadline_comes_first) /* C1, C4 */
 {
     struct lockstep_client *client = client_of_node(0); /* any other node would answer "not the leader" */
-    struct lockstep_result result;
-    int tries = 0;
-    do { /* try again if the proposal was answered after the deadline or never sent */
-        uint64_t begin = now_ms();
-        result = propose(client, "unavailable 100000", 300);
-        ck_assert_uint_ge(now_ms() - begin, 290);
-    } while ((result.error == LOCKSTEP_ETIMEDOUT || result.error == LOCKSTEP_EUNREACHABLE) && ++tries < 10);
+    uint64_t begin_ms = clock_now_ms();
+    struct lockstep_result result = propose(client, "unavailable 100000", 300);
+    ck_assert_uint_eq(clock_now_ms() - begin_ms, 300);
     ck_assert_int_eq(result.error, LOCKSTEP_EUNAVAILABLE);
     ck_assert_int_eq(result.fate, LOCKSTEP_NOT_APPENDED);
     ck_assert_ptr_nonnull(strstr(result.text, "no leader is known"));
@@ -98,19 +94,12 @@ END_TEST
 START_TEST(no_attempt_begins_just_before_the_deadline) /* C1 */
 {
     struct lockstep_client *client = client_of(fake.all);
-    struct lockstep_result result;
-    uint64_t began;
-    int tries = 0;
-    do { /* try again if the proposal was refused after the deadline or never sent */
-        char command[16];
-        snprintf(command, sizeof command, "later %d", 1960 + tries); /* a second copy would never be answered */
-        began = now_ms();
-        result = propose(client, command, 2000);
-        ck_assert_int_le(seen(command), 1);
-    } while (result.error != LOCKSTEP_EFULL && ++tries < 10);
+    uint64_t begin_ms = clock_now_ms();
+    struct lockstep_result result = propose(client, "later 1960", 2000);
+    ck_assert_int_eq(seen("later 1960"), 1);
     ck_assert_int_eq(result.error, LOCKSTEP_EFULL);
     ck_assert_int_eq(result.fate, LOCKSTEP_NOT_APPENDED);
-    ck_assert_uint_ge(now_ms() - began, 1990);
+    ck_assert_uint_eq(clock_now_ms() - begin_ms, 2000);
     lockstep_client_close(client);
 }
 END_TEST
@@ -142,6 +131,7 @@ START_TEST(unanswered_proposal_is_unknown_at_its_deadline) /* C1 */
 {
     struct lockstep_client *client = client_of(fake.all);
     propose(client, "echo connect", 0);
+    expect_hang("hang 1");
     struct lockstep_result result = propose(client, "hang 1", 200);
     ck_assert_int_eq(result.error, LOCKSTEP_ETIMEDOUT);
     ck_assert_int_eq(result.fate, LOCKSTEP_UNKNOWN);
@@ -221,8 +211,7 @@ START_TEST(client_runs_in_a_foreign_loop_by_descriptor_and_timeout)
     ck_assert_int_eq(lockstep_client_timeout_ms(client), 0);
     int polls = 0;
     while (lockstep_client_running(client) > 0) {
-        struct pollfd p = {.fd = lockstep_client_fd(client), .events = POLLIN};
-        ck_assert_int_ge(poll(&p, 1, lockstep_client_timeout_ms(client)), 0);
+        client_clock_wait(client, lockstep_client_timeout_ms(client));
         ck_assert_int_eq(lockstep_client_poll(client, 0), 0);
         ck_assert_int_lt(polls++, 1000); /* the client does not busy-wait */
     }
@@ -342,11 +331,7 @@ START_TEST(leader_hint_that_is_no_address_is_passed_over)
 {
     tell("hint nonsense");
     struct lockstep_client *client = client_of_node(1);
-    struct lockstep_result result;
-    int tries = 0;
-    do {
-        result = propose(client, "echo nowhere", 400);
-    } while ((result.error == LOCKSTEP_ETIMEDOUT || result.error == LOCKSTEP_EUNREACHABLE) && ++tries < 10);
+    struct lockstep_result result = propose(client, "echo nowhere", 400);
     ck_assert_int_eq(result.error, LOCKSTEP_ENOTLEADER);
     ck_assert_int_eq(result.fate, LOCKSTEP_NOT_APPENDED);
     tell("hint ");
@@ -417,60 +402,70 @@ static int listen_on(int *ret_fd)
     return ntohs(address.sin_port);
 }
 
-static void connect_to_nobody(void)
+START_TEST(refused_connections_are_named_one_by_one_in_under_a_second) /* C4 */
 {
-    struct lockstep_client *client = client_of("127.0.0.1:1,127.0.0.1:2,no-such-host.invalid:7401");
+    struct lockstep_client *client = client_of("127.0.0.1:1,127.0.0.1:2");
+    uint64_t begin_ms = clock_now_ms();
     struct lockstep_result result = propose(client, "echo x", 0);
+    ck_assert_uint_lt(clock_now_ms() - begin_ms, 1000);
     ck_assert_int_eq(result.error, LOCKSTEP_EUNREACHABLE);
     ck_assert_int_eq(result.fate, LOCKSTEP_NOT_APPENDED);
     ck_assert_ptr_nonnull(strstr(result.text, "127.0.0.1:1: connect: Connection refused"));
     ck_assert_ptr_nonnull(strstr(result.text, "127.0.0.1:2: connect: Connection refused"));
-    ck_assert_ptr_nonnull(strstr(result.text, "no-such-host.invalid:7401: resolve: "));
     lockstep_client_close(client);
-}
-
-START_TEST(refused_connections_are_named_one_by_one_in_under_a_second) /* C4 */
-{
-    ck_assert(one_in_ten_takes_less(1000, connect_to_nobody));
 }
 END_TEST
 
 /* connect() to 255.255.255.255 fails at once, so the client never polls a socket. */
-static void connect_to_everybody(void)
+START_TEST(what_fails_at_once_ends_the_poll_that_found_it)
 {
     struct lockstep_client *client = client_of("255.255.255.255:7401");
     struct count count = {0};
     const struct lockstep_proposal proposal = {.command = "echo x", .command_bytes = 6};
+    uint64_t begin_ms = clock_now_ms();
     ck_assert_int_eq(lockstep_propose(client, &proposal, count_result, &count), 0);
     ck_assert_int_eq(lockstep_client_poll(client, 5000), 0);
     ck_assert_uint_eq(lockstep_client_running(client), 0);
+    ck_assert_uint_eq(clock_now_ms(), begin_ms);
     lockstep_client_close(client);
-}
-
-START_TEST(what_fails_at_once_ends_the_poll_that_found_it)
-{
-    ck_assert(one_in_ten_takes_less(1000, connect_to_everybody));
 }
 END_TEST
 
-static void connect_to_a_deaf_one(void)
+static bool only_the_first_endpoint_owes_a_greeting(const struct lockstep_client *client)
+{
+    return client->endpoints[0].state == ENDPOINT_GREETING &&
+           (client->endpoint_count == 1 || client->endpoints[1].state == ENDPOINT_IDLE);
+}
+
+START_TEST(deaf_server_is_named_in_about_a_second_and_got_no_command) /* C1, C4 */
 {
     int fd;
     char endpoint[32];
     snprintf(endpoint, sizeof endpoint, "127.0.0.1:%d", listen_on(&fd));
     struct lockstep_client *client = client_of(endpoint);
-    as_it_ships(client);
+    uint64_t begin_ms = clock_now_ms();
+    client_clock_silence(only_the_first_endpoint_owes_a_greeting);
     struct lockstep_result result = propose(client, "echo x", 0);
+    client_clock_silence(NULL);
+    ck_assert_uint_lt(clock_now_ms() - begin_ms, 1000);
     ck_assert_int_eq(result.error, LOCKSTEP_EUNREACHABLE);
     ck_assert_int_eq(result.fate, LOCKSTEP_NOT_APPENDED);
     ck_assert_ptr_nonnull(strstr(result.text, "protocol: connected, but no greeting"));
     lockstep_client_close(client);
     close(fd);
 }
+END_TEST
 
-START_TEST(deaf_server_is_named_in_about_a_second_and_got_no_command) /* C1, C4 */
+START_TEST(a_long_deadline_gives_a_dial_more_time) /* C4 */
 {
-    ck_assert(one_in_ten_takes_less(1500, connect_to_a_deaf_one));
+    static const uint32_t deadline_and_dial_ms[][2] = {{0, 900}, {100, 900}, {60000, 5000}, {3600000, 10000}};
+    for (size_t i = 0; i < sizeof deadline_and_dial_ms / sizeof deadline_and_dial_ms[0]; i++) {
+        struct lockstep_client_options options = {.size = sizeof options, .deadline_ms = deadline_and_dial_ms[i][0]};
+        struct lockstep_client *client;
+        ck_assert_int_eq(lockstep_client_open(&options, &client, NULL, 0), 0);
+        ck_assert_uint_eq(client->dial_ms, deadline_and_dial_ms[i][1]);
+        lockstep_client_close(client);
+    }
 }
 END_TEST
 
@@ -499,21 +494,19 @@ START_TEST(server_of_another_protocol_is_named_and_got_no_command) /* C1, C4 */
 }
 END_TEST
 
-static void connect_to_a_deaf_and_a_good_one(void)
+START_TEST(slow_endpoint_does_not_hold_up_a_good_one)
 {
     int fd;
     char endpoints[64];
     snprintf(endpoints, sizeof endpoints, "127.0.0.1:%d,127.0.0.1:%d", listen_on(&fd), fake.ports[0]);
     struct lockstep_client *client = client_of(endpoints);
-    as_it_ships(client);
+    uint64_t begin_ms = clock_now_ms();
+    client_clock_silence(only_the_first_endpoint_owes_a_greeting);
     check_reply(propose(client, "echo x", 0), "x");
+    client_clock_silence(NULL);
+    ck_assert_uint_lt(clock_now_ms() - begin_ms, 800);
     lockstep_client_close(client);
     close(fd);
-}
-
-START_TEST(slow_endpoint_does_not_hold_up_a_good_one)
-{
-    ck_assert(one_in_ten_takes_less(800, connect_to_a_deaf_and_a_good_one));
 }
 END_TEST
 
@@ -620,17 +613,24 @@ START_TEST(status_is_read_whole)
 }
 END_TEST
 
-/* Waits until the tail reports `text`. Returns whether the tail still retries then. */
-static bool tail_goes_on(struct lockstep_tail *tail, const char *text)
+/* Runs the tail, which must not give up. Its pauses pass at once, but the deadline of its status request never comes. */
+static void tail_run_once(struct lockstep_tail *tail)
 {
     struct lockstep_tail_record record;
-    int rc = LOCKSTEP_EUNAVAILABLE;
-    while (rc == LOCKSTEP_EUNAVAILABLE && strstr(lockstep_tail_text(tail), text) == NULL)
-        rc = lockstep_tail_next(tail, &record, 5);
-    return rc == LOCKSTEP_EUNAVAILABLE;
+    ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), LOCKSTEP_EUNAVAILABLE);
+    int timeout_ms = lockstep_tail_timeout_ms(tail);
+    if (timeout_ms <= 100)
+        clock_advance_ms((uint64_t)timeout_ms);
+    else
+        ck_assert_int_eq(poll(&(struct pollfd){.fd = lockstep_tail_fd(tail), .events = POLLIN}, 1, -1), 1);
 }
 
-static bool tail_is_patient_anew(void)
+static void tail_says(struct lockstep_tail *tail, const char *text)
+{
+    UNIT_WAIT_UNTIL(strstr(lockstep_tail_text(tail), text) != NULL, tail_run_once(tail));
+}
+
+START_TEST(tail_is_patient_anew_with_a_node_that_was_not_ready_meanwhile)
 {
     static const uint32_t patience_ms = 2000; /* how long a tail looks for a node that it has never found */
     char endpoint[32], why[256];
@@ -638,22 +638,13 @@ static bool tail_is_patient_anew(void)
     const struct lockstep_tail_options options = {.size = sizeof options, .endpoint = endpoint, .deadline_ms = 60000};
     struct lockstep_tail *tail;
     ck_assert_int_eq(lockstep_tail_open(&options, &tail, why, sizeof why), 0);
-    bool goes_on = tail_goes_on(tail, "shares no memory");
-    uint64_t begin_ms = now_ms();
+    tail_says(tail, "shares no memory");
     tell("cluster 0");
-    goes_on = goes_on && tail_goes_on(tail, "waits for the other nodes");
-    while (goes_on && now_ms() - begin_ms <= patience_ms) usleep(10000);
+    tail_says(tail, "waits for the other nodes");
+    clock_advance_ms(patience_ms);
     tell("cluster %llu", 1ull << 63);
-    goes_on = goes_on && tail_goes_on(tail, "shares no memory");
+    tail_says(tail, "shares no memory");
     lockstep_tail_close(tail);
-    return goes_on;
-}
-
-START_TEST(tail_is_patient_anew_with_a_node_that_was_not_ready_meanwhile)
-{
-    bool is = false; /* a stalled host can make the tail time out, so one success in ten is enough */
-    for (int i = 0; i < 10 && !is; i++) is = tail_is_patient_anew();
-    ck_assert(is);
 }
 END_TEST
 
@@ -846,6 +837,7 @@ START_TEST(stream_message_without_an_answer_is_unknown_at_the_deadline)
     struct stream_test t;
     stream_test_open(&t, 0, 200);
     until_room(&t, 4);
+    expect_hang("hang stream");
     send_one(&t, 0, "hang stream");
     POLL_UNTIL(t.client, t.losses > 0);
     ck_assert_int_eq(t.last_error, LOCKSTEP_ETIMEDOUT);
@@ -930,6 +922,7 @@ START_TEST(a_stream_may_be_closed_when_another_one_has_no_answer_in_time)
     POLL_UNTIL(client, lockstep_stream_room(other) > 0 && lockstep_stream_room(pair.stream) > 0);
     pair = (struct pair){.stream = pair.stream, .other = other};
     const struct lockstep_proposal proposal = {.command = "hang pair", .command_bytes = 9};
+    expect_hang("hang pair");
     ck_assert_int_eq(lockstep_stream_send(pair.stream, &proposal, 1, 0), 0);
     POLL_UNTIL(client, pair.losses > 0);
     POLL_UNTIL(client, lockstep_stream_room(pair.stream) > 0);
@@ -987,6 +980,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, refused_connections_are_named_one_by_one_in_under_a_second);
     tcase_add_test(tests, what_fails_at_once_ends_the_poll_that_found_it);
     tcase_add_test(tests, deaf_server_is_named_in_about_a_second_and_got_no_command);
+    tcase_add_test(tests, a_long_deadline_gives_a_dial_more_time);
     tcase_add_test(tests, server_of_another_protocol_is_named_and_got_no_command);
     tcase_add_test(tests, slow_endpoint_does_not_hold_up_a_good_one);
     tcase_add_test(tests, endpoint_that_is_no_address_is_refused_with_the_form_it_should_have);

@@ -4,7 +4,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
 #include "tests/support/unit.h"
 #include "tests/unit/client/fake.h"
@@ -21,6 +20,7 @@ static void set_up(void)
 static void tear_down(void)
 {
     lockstep_client_close(client);
+    client_clock_silence(NULL);
     tell("sessions 1000");
     tell("refusals 1000000");
     callbacks_were_right();
@@ -64,24 +64,21 @@ END_TEST
 
 START_TEST(a_node_that_hangs_is_left_for_another_try) /* before the proposal's deadline */
 {
-    as_it_ships(client);
-    uint64_t begin_ms = now_ms();
+    uint64_t begin_ms = clock_now_ms();
+    expect_hang("hang1 x");
     check_reply(propose(client, "hang1 x", 0), "once");
     ck_assert_int_eq(applied("hang1 x"), 1);
-    ck_assert_uint_ge(now_ms() - begin_ms, 900);
+    ck_assert_uint_ge(clock_now_ms() - begin_ms, 900);
 }
 END_TEST
 
 START_TEST(unknown_is_left_for_the_deadline) /* C2 */
 {
     check_reply(propose(client, "echo a", 0), "a");
-    struct lockstep_result result;
-    do {
-        result = propose(client, "lost", 700);
-        ck_assert_int_eq(result.fate, LOCKSTEP_UNKNOWN);
-        ck_assert_int_eq(result.error, LOCKSTEP_ETIMEDOUT);
-        ck_assert_str_ne(result.text, "");
-    } while (seen("lost") <= 2 && result.seq < 10);
+    struct lockstep_result result = propose(client, "lost", 700);
+    ck_assert_int_eq(result.fate, LOCKSTEP_UNKNOWN);
+    ck_assert_int_eq(result.error, LOCKSTEP_ETIMEDOUT);
+    ck_assert_str_ne(result.text, "");
     ck_assert_int_gt(seen("lost"), 2);
     struct lockstep_result what;
     lockstep_outcome_wait(client, result.session, result.seq, 0, &what);
@@ -107,7 +104,7 @@ START_TEST(a_connection_that_breaks_loses_nothing)
     check_reply(propose(client, "echo moved", 0), "moved"); /* the client is connected to node 1 now */
     tell("leader 0");
     tell("stop 1");
-    as_it_ships(client);
+    expect_hang("hang1 break");
     ck_assert_int_eq(lockstep_propose_wait(client, &proposal, &result), 0);
     ck_assert_int_eq(applied("hang1 break"), 1);
     tell("start 1");
@@ -169,32 +166,25 @@ START_TEST(an_idle_session_is_kept) /* a keep-alive is sent after a third of the
     tell("expiry 60000");
     uint64_t session = result.session;
     sessions_are(&opened, &before, &closed);
-    uint64_t until_ms = now_ms() + 20000;
-    do {
-        ck_assert_uint_lt(now_ms(), until_ms);
-        for (uint64_t end_ms = now_ms() + 300; now_ms() < end_ms;) lockstep_client_poll(client, 50);
-        sessions_are(&opened, &after, &closed);
-    } while (after < before + 3);
+    uint64_t begin_ms = clock_now_ms();
+    POLL_UNTIL(client, (sessions_are(&opened, &after, &closed), after >= before + 3));
+    ck_assert_uint_eq(clock_now_ms() - begin_ms, 600);
     ck_assert_uint_eq(lockstep_client_running(client), 0); /* keep-alives do not count */
     ck_assert_uint_eq(propose(client, "echo b", 0).session, session);
 }
 END_TEST
 
-/* Tries up to ten times, because on a stalled host the deadline may pass before the first refusal arrives. */
-static int ends_with_full_once_in_ten(void)
+static void expect_no_session(void)
 {
-    struct lockstep_result result = {0};
-    for (int i = 0; i < 10 && result.error != LOCKSTEP_EFULL; i++) {
-        result = propose(client, "echo a", 300);
-        ck_assert_int_eq(result.fate, LOCKSTEP_NOT_APPENDED);
-    }
-    return result.error;
+    struct lockstep_result result = propose(client, "echo a", 300);
+    ck_assert_int_eq(result.fate, LOCKSTEP_NOT_APPENDED);
+    ck_assert_int_eq(result.error, LOCKSTEP_EFULL);
 }
 
 START_TEST(no_more_sessions_is_waited_for_and_told_at_the_deadline)
 {
     tell("sessions 0");
-    ck_assert_int_eq(ends_with_full_once_in_ten(), LOCKSTEP_EFULL);
+    expect_no_session();
     tell("sessions 1000");
     check_reply(propose(client, "echo a", 0), "a");
 }
@@ -204,7 +194,8 @@ START_TEST(no_more_sessions_is_told_even_while_it_is_asked_again) /* the error i
 {
     tell("sessions 0");
     tell("refusals 1"); /* after one refusal, requests for a session get no answer */
-    ck_assert_int_eq(ends_with_full_once_in_ten(), LOCKSTEP_EFULL);
+    expect_hang("unanswered OpenSession");
+    expect_no_session();
 }
 END_TEST
 
@@ -353,15 +344,15 @@ END_TEST
 START_TEST(a_streams_message_that_is_late_is_unknown_and_the_others_go_on)
 {
     struct stream_test t;
-    as_it_ships(client);
     stream_open(&t, 1200);
+    expect_hang("hang");
     send_two(&t, 0, "hang", "echo l1"); /* every copy of this message hangs */
+    POLL_UNTIL(client, t.losses == 1);
+    expect_hang("hang");
     POLL_UNTIL(client, t.next_tag == 1);
     ck_assert_int_eq(t.unknown, 2);
-    for (uint64_t tag = 1; tag < 10 && t.applied == 0; tag++) {
-        send_two(&t, tag, "echo l2", "echo l3");
-        POLL_UNTIL(client, t.next_tag == tag + 1);
-    }
+    send_two(&t, 1, "echo l2", "echo l3");
+    POLL_UNTIL(client, t.next_tag == 2);
     ck_assert_int_eq(t.applied, 2);
     lockstep_stream_close(t.stream);
 }
@@ -408,10 +399,7 @@ START_TEST(a_closed_stream_says_goodbye)
     POLL_UNTIL(client, t.next_tag == 1);
     sessions_are(&opened, &kept, &before);
     lockstep_stream_close(t.stream);
-    for (int i = 0; i < 300 && after != before + 1; i++) {
-        lockstep_client_poll(client, 10);
-        sessions_are(&opened, &kept, &after);
-    }
+    POLL_UNTIL(client, (sessions_are(&opened, &kept, &after), after > before));
     ck_assert_int_eq(after, before + 1);
 }
 END_TEST
@@ -464,7 +452,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 110);
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, a_session_is_opened_for_the_first_proposal_and_serves_all);
     tcase_add_test(tests, what_is_unknown_is_sent_again_and_applied_once);

@@ -1,11 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_resolve.c - a slow or hanging name lookup does not block the client. getaddrinfo is wrapped: the lookup of a
- * name that ends in .hangs waits for the test and then returns 127.0.0.1. */
+ * name that ends in .hangs waits for the test and then returns 127.0.0.1. A name that ends in .invalid is unknown. */
 #include <netdb.h>
 #include <semaphore.h>
 #include <stdatomic.h>
 #include <string.h>
-#include <time.h>
 
 #include "lockstep/client.h"
 #include "tests/support/unit.h"
@@ -18,6 +17,7 @@ int __wrap_getaddrinfo(const char *host, const char *port, const struct addrinfo
 
 int __wrap_getaddrinfo(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **ret)
 {
+    if (strstr(host, ".invalid") != NULL) return EAI_NONAME;
     if (strstr(host, ".hangs") == NULL) return __real_getaddrinfo(host, port, hints, ret);
     if ((hints->ai_flags & AI_NUMERICHOST) != 0) return EAI_NONAME;
     atomic_fetch_add(&lookups, 1);
@@ -77,9 +77,9 @@ START_TEST(name_that_is_not_resolved_in_time_is_named_and_asked_for_once) /* C4 
         ck_assert_ptr_nonnull(strstr(result.text, "node.hangs:1: resolve: no answer in time"));
         ck_assert_ptr_nonnull(strstr(result.text, "127.0.0.1:1: connect: Connection refused"));
     }
-    ck_assert_int_eq(atomic_load(&lookups), 1);
     lockstep_client_close(client);
     answer_lookup();
+    ck_assert_int_eq(atomic_load(&lookups), 1);
 }
 END_TEST
 
@@ -89,12 +89,19 @@ START_TEST(answer_that_comes_after_its_dial_serves_the_next)
     struct lockstep_result result = propose(client, 5000);
     ck_assert_ptr_nonnull(strstr(result.text, "node.hangs:1: resolve: no answer in time"));
     answer_lookup();
-    const struct timespec pause = {.tv_nsec = 1000000};
-    for (int i = 0; i < 1000 && strstr(result.text, "resolve") != NULL; i++) {
-        result = propose(client, 5000);
-        nanosleep(&pause, NULL);
-    }
+    UNIT_WAIT_UNTIL(strstr(result.text, "resolve") == NULL, result = propose(client, 5000));
     ck_assert_ptr_nonnull(strstr(result.text, "node.hangs:1: connect: Connection refused"));
+    lockstep_client_close(client);
+}
+END_TEST
+
+START_TEST(unknown_name_is_named) /* C4 */
+{
+    struct lockstep_client *client = client_of("node.invalid:7401");
+    struct lockstep_result result;
+    UNIT_WAIT_UNTIL(strstr((result = propose(client, 5000)).text, "no answer in time") == NULL, continue);
+    ck_assert_int_eq(result.error, LOCKSTEP_EUNREACHABLE);
+    ck_assert_ptr_nonnull(strstr(result.text, "node.invalid:7401: resolve: "));
     lockstep_client_close(client);
 }
 END_TEST
@@ -105,6 +112,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, resolver_that_hangs_holds_up_neither_poll_nor_deadline);
     tcase_add_test(tests, name_that_is_not_resolved_in_time_is_named_and_asked_for_once);
     tcase_add_test(tests, answer_that_comes_after_its_dial_serves_the_next);
+    tcase_add_test(tests, unknown_name_is_named);
 }
 
 int main(void)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_tail.c - tests a tail against a fake node with a real ring, a socket and a scripted log. Tail and node take
- * turns in one thread. tests/system/test_tail.py tests real processes. */
+ * turns in one thread, on the test's clock (client_clock.h). tests/system/test_tail.py tests real processes. */
 #include <fcntl.h>
 #include <signal.h>
 #include <stdio.h>
@@ -400,13 +400,9 @@ START_TEST(who_sleeps_says_so_and_looks_once_more) /* S7 */
     while (lockstep_tail_next(tail, &record, 0) == 0) {
     }
     const uint8_t bell = LOCAL_BELL;
-    int soon = -1;
-    for (int i = 0; i < 10000 && soon == -1; i++) { /* a bell starts a 1 ms pause; a slow host may miss it */
-        ck_assert_int_eq(fds_send(node.connection, &bell, 1, NULL, 0), 0);
-        ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), LOCKSTEP_EUNAVAILABLE);
-        soon = lockstep_tail_timeout_ms(tail);
-    }
-    ck_assert_int_eq(soon, 1);
+    ck_assert_int_eq(fds_send(node.connection, &bell, 1, NULL, 0), 0);
+    ck_assert_int_eq(lockstep_tail_next(tail, &record, 0), LOCKSTEP_EUNAVAILABLE);
+    ck_assert_int_eq(lockstep_tail_timeout_ms(tail), 1); /* a bell starts a 1 ms pause */
     ck_assert_uint_eq(ring_word_load(&node.page->sleeps) % 2, 0);
 }
 END_TEST
@@ -678,16 +674,10 @@ START_TEST(a_node_that_is_not_on_this_host_is_named_with_what_to_do)
     const struct lockstep_tail_options options = {.size = sizeof options, .endpoint = NOWHERE, .deadline_ms = 50};
     struct lockstep_tail_record record;
     char why[256];
-    uint64_t from_ns;
-    int rc;
-    do { /* try again if the host stalled so long that the tail reported the node as unreachable */
-        from_ns = client_now_ns();
-        ck_assert_int_eq(tail_open_member(&options, cluster_id, member_id + 1, &tail, why, sizeof why), 0);
-        rc = lockstep_tail_next(tail, &record, -1);
-        ck_assert_ptr_nonnull(strstr(lockstep_tail_text(tail), "run this on the node's host"));
-        lockstep_tail_close(tail);
-    } while (rc == LOCKSTEP_EUNREACHABLE && client_now_ns() - from_ns > 1000 * CLIENT_MS_NS);
-    ck_assert_int_eq(rc, LOCKSTEP_ETIMEDOUT);
+    ck_assert_int_eq(tail_open_member(&options, cluster_id, member_id + 1, &tail, why, sizeof why), 0);
+    ck_assert_int_eq(lockstep_tail_next(tail, &record, -1), LOCKSTEP_ETIMEDOUT);
+    ck_assert_ptr_nonnull(strstr(lockstep_tail_text(tail), "run this on the node's host"));
+    lockstep_tail_close(tail);
     const struct lockstep_tail_options patient = {.size = sizeof patient, .endpoint = NOWHERE};
     ck_assert_int_eq(tail_open_member(&patient, cluster_id, member_id + 1, &tail, why, sizeof why), 0);
     ck_assert_int_eq(lockstep_tail_next(tail, &record, -1), LOCKSTEP_EUNREACHABLE);
@@ -992,7 +982,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 100);
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, what_is_committed_is_handed_out_once_in_order_and_nothing_above_it);
     tcase_add_test(tests, without_a_position_it_begins_behind_what_is_committed);
