@@ -392,7 +392,6 @@ END_TEST
 void conformance_link_add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_set_timeout(tests, 120);
     tcase_add_test(tests, who_dials_is_granted_memory_that_both_see);
     tcase_add_test(tests, bells_go_both_ways_and_wake);
     tcase_add_test(tests, many_bells_at_once_are_as_good_as_one);

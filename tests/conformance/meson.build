@@ -13,6 +13,6 @@ endforeach
 suite_link = static_library('conformance_link', 'link.c', dependencies: [dep_transport, dep_unit], include_directories: inc)
 foreach part : ['unix', 'sim']
   test('conformance_link_' + part, executable('test_conformance_link_' + part, 'link_' + part + '.c', link_with: suite_link,
-      dependencies: [dep_transport, dep_sim, dep_unit]),
+      dependencies: [dep_transport, dep_sim, dep_clock, dep_unit]),
     suite: 'conformance', env: test_env, timeout: 120)
 endforeach

@@ -4,11 +4,11 @@
 
 #include <arpa/inet.h>
 #include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
-#include <sys/time.h>
 #include <unistd.h>
 
 #include "base/text.h"
@@ -22,17 +22,28 @@ raft_member end_member(unsigned peer)
     return 0x1000 + peer;
 }
 
-static void nothing(uv_timer_t *timer)
+struct ends_user_timeout ends_user_timeout;
+
+int __real_setsockopt(int fd, int level, int name, const void *value, socklen_t bytes);
+int __wrap_setsockopt(int fd, int level, int name, const void *value, socklen_t bytes);
+
+int __wrap_setsockopt(int fd, int level, int name, const void *value, socklen_t bytes)
 {
-    (void)timer;
+    if (level != IPPROTO_TCP || name != TCP_USER_TIMEOUT) return __real_setsockopt(fd, level, name, value, bytes);
+    ends_user_timeout = (struct ends_user_timeout){.fd = fd, .ms = *(const int *)value};
+    return 0;
+}
+
+void ends_user_timeout_expire(void)
+{
+    const int ms = 1;
+    ck_assert_int_eq(__real_setsockopt(ends_user_timeout.fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &ms, sizeof ms), 0);
 }
 
 void ends_open(struct ends *ends, unsigned count)
 {
     memset(ends, 0, sizeof *ends);
     ck_assert_int_eq(uv_loop_init(&ends->loop), 0);
-    ck_assert_int_eq(uv_timer_init(&ends->loop, &ends->ticker), 0);
-    ck_assert_int_eq(uv_timer_start(&ends->ticker, nothing, 2, 2), 0);
     ends->count = count;
     ends->queued_bytes_max = 16 << 20;
     for (unsigned i = 0; i < count; i++) {
@@ -61,7 +72,6 @@ void ends_close(struct ends *ends)
         ring_close(ends->end[i].ring);
         tls_context_close(ends->end[i].tls.context);
     }
-    uv_close((uv_handle_t *)&ends->ticker, NULL);
     ck_assert_int_eq(uv_run(&ends->loop, UV_RUN_DEFAULT), 0);
     ck_assert_int_eq(uv_loop_close(&ends->loop), 0);
 }
@@ -164,8 +174,7 @@ static void take_messages(struct end *end)
 
 bool ends_run(struct ends *ends, bool (*condition)(struct ends *ends, const void *context), const void *context)
 {
-    uint64_t end_ns = uv_hrtime() + UINT64_C(60000000000); /* in case the condition never holds */
-    while (uv_hrtime() < end_ns) {
+    for (uint64_t end_s = unit_real_seconds() + UNIT_WAIT_SECONDS; unit_real_seconds() <= end_s; clock_tick()) {
         for (unsigned i = 0; i < ends->count; i++) {
             struct end *end = &ends->end[i];
             if (end->transport == NULL) continue;
@@ -173,29 +182,21 @@ bool ends_run(struct ends *ends, bool (*condition)(struct ends *ends, const void
             end->transport->ops->flush(end->transport);
         }
         if (condition(ends, context)) return true;
-        uv_run(&ends->loop, UV_RUN_ONCE);
+        unit_loopback_flush();
+        uv_run(&ends->loop, UV_RUN_NOWAIT);
     }
     return false;
 }
 
-struct span {
-    uint64_t end_ns;
-    unsigned *turns_left;
-};
-
-static bool span_is_over(struct ends *ends, const void *context)
+static bool time_is_past(struct ends *ends, const void *end_ms)
 {
     (void)ends;
-    const struct span *span = context;
-    if (*span->turns_left > 0) (*span->turns_left)--;
-    return *span->turns_left == 0 && uv_hrtime() >= span->end_ns;
+    return clock_now_ms() > *(const uint64_t *)end_ms;
 }
 
 void ends_run_ms(struct ends *ends, unsigned ms)
 {
-    unsigned turns_left = ms / 4 + 2;
-    const struct span span = {.end_ns = uv_hrtime() + ms * UINT64_C(1000000), .turns_left = &turns_left};
-    ends_run(ends, span_is_over, &span);
+    ends_run(ends, time_is_past, &(uint64_t){clock_now_ms() + ms});
 }
 
 struct transport_peer_status end_status(struct end *end, unsigned peer)
@@ -290,9 +291,7 @@ int end_dial_raw(const struct end *end)
     int fd = socket(AF_INET, SOCK_STREAM, 0);
     struct sockaddr_in at = {
         .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK), .sin_port = htons((uint16_t)end->port)};
-    const struct timeval patience = {.tv_sec = 3};
-    ck_assert_int_eq(setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience), 0);
-    ck_assert_int_eq(setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience), 0);
+    ck_assert_int_eq(setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int)), 0);
     ck_assert_int_eq(connect(fd, (struct sockaddr *)&at, sizeof at), 0);
     return fd;
 }

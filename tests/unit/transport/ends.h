@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* ends.h - several nodes' ends of the peer transport, for the tests of tcp and the fault filter. They use one loop,
- * loopback, and a real ring each. Received messages are copied and kept in order. Thread: the test's main thread. */
+ * loopback, a real ring each, and the test's clock, which each turn advances by 1 ms. Received messages are copied and
+ * kept in order. Thread: the test's main thread. */
 #ifndef LOCKSTEP_TESTS_UNIT_TRANSPORT_ENDS_H
 #define LOCKSTEP_TESTS_UNIT_TRANSPORT_ENDS_H
 
+#include "tests/support/clock.h"
 #include "transport/tcp.h"
 
 enum { ENDS_MAX = 3, ENDS_FRAMES_MAX = 4096, ENDS_BLOCK_BYTES_MAX = 256 << 10 };
@@ -41,11 +43,17 @@ struct end {
 
 struct ends {
     uv_loop_t loop;
-    uv_timer_t ticker; /* bounds the sleep of a turn */
     unsigned count;
     uint64_t queued_bytes_max;
     struct end end[ENDS_MAX];
 };
+
+/* TCP_USER_TIMEOUT runs on the kernel's clock, so the transport's requests for it have no effect. The last request: */
+extern struct ends_user_timeout {
+    int fd, ms;
+} ends_user_timeout;
+/* Let the last request take effect, with a timeout of 1 ms. */
+void ends_user_timeout_expire(void);
 
 /* Pick the ports. No transport is opened yet. */
 void ends_open(struct ends *ends, unsigned count);
@@ -55,9 +63,9 @@ void end_open(struct end *end);
 void end_close(struct end *end);
 struct tcp_options end_options(struct end *end);
 
-/* Run the loop, taking and flushing messages, until the condition holds. Returns false after 60 s. */
+/* Run the loop, taking and flushing messages, until the condition holds. Returns false after UNIT_WAIT_SECONDS. */
 bool ends_run(struct ends *ends, bool (*condition)(struct ends *ends, const void *context), const void *context);
-/* Run for `ms` and for a minimum of turns, in case the process was paused. To wait for an event, use ends_run(). */
+/* Run for `ms` of the test's clock, and for at least one turn. To wait for an event, use ends_run(). */
 void ends_run_ms(struct ends *ends, unsigned ms);
 bool ends_connected(struct ends *ends, const void *unused); /* all ends, in both directions */
 void ends_connect(struct ends *ends);                       /* open all, run until connected */
@@ -73,7 +81,7 @@ int end_append(struct end *end, unsigned to, raft_index first, raft_index last);
 int end_send(struct end *end, unsigned to, const struct raft_message *message);
 int end_send_body(struct end *end, unsigned to, uint8_t type, const void *body, size_t bytes);
 
-/* Connect a plain blocking socket to an end's listener. Reads and writes time out after 3 s. */
+/* Connect a plain blocking socket to an end's listener. */
 int end_dial_raw(const struct end *end);
 
 raft_member end_member(unsigned peer);

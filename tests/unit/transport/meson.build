@@ -3,11 +3,12 @@ test('transport_peer_message', executable('test_transport_peer_message', 'test_p
   suite: 'unit', env: test_env, timeout: 60)
 foreach name : ['tcp', 'tcp_tls', 'fault']
   test('transport_' + name,
-    executable('test_transport_' + name, 'test_' + name + '.c', 'ends.c', dependencies: [dep_transport, dep_certificates, dep_unit]),
+    executable('test_transport_' + name, 'test_' + name + '.c', 'ends.c', dependencies: [dep_transport, dep_certificates, dep_clock, dep_unit],
+      link_args: '-Wl,--wrap=setsockopt'),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
 test('transport_local_unix',
-  executable('test_transport_local_unix', 'test_local_unix.c', dependencies: [dep_transport, dep_unit]),
+  executable('test_transport_local_unix', 'test_local_unix.c', dependencies: [dep_transport, dep_clock, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
 test('transport_local',
   executable('test_transport_local', 'test_local.c', 'local_rig.c', dependencies: [dep_transport, dep_unit]),

@@ -324,7 +324,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 60);
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, without_rules_messages_pass_both_ways);
     tcase_add_test(tests, delay_out_holds_messages_in_order_for_its_time);

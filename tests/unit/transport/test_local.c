@@ -1070,7 +1070,6 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, rig_open, rig_close);
-    tcase_set_timeout(tests, 60);
     tcase_add_test(tests, peers_that_the_transport_beneath_knows_find_each_other);
     tcase_add_test(tests, who_is_not_connected_beneath_is_neither_dialled_nor_granted);
     tcase_add_test(tests, with_tls_shared_memory_ends_with_the_connection_beneath);

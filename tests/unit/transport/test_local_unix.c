@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_local_unix.c - the link to processes on this host: a process that breaks the protocol does no harm.
- * tests/conformance/link.c tests processes that follow the protocol. */
+ * tests/conformance/link.c tests processes that follow the protocol. Each turn advances the test's clock by 1 ms. */
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -14,6 +14,7 @@
 
 #include "base/fds.h"
 #include "lockstep/errors.h"
+#include "tests/support/clock.h"
 #include "tests/support/unit.h"
 #include "transport/local_unix.h"
 
@@ -27,15 +28,9 @@ struct side {
 };
 
 static uv_loop_t loop;
-static uv_timer_t ticker;
 static struct side sides[2];
 static int memory[2]; /* the descriptors to grant */
 static uint64_t cluster;
-
-static void nothing(uv_timer_t *timer)
-{
-    (void)timer;
-}
 
 static void on_wake(void *context)
 {
@@ -90,8 +85,6 @@ static void on_ended(void *context, unsigned connection, const char *why)
 static void set_up(void)
 {
     ck_assert_int_eq(uv_loop_init(&loop), 0);
-    ck_assert_int_eq(uv_timer_init(&loop, &ticker), 0);
-    ck_assert_int_eq(uv_timer_start(&ticker, nothing, 2, 2), 0);
     cluster = unit_cluster_id();
     memset(sides, 0, sizeof sides);
     for (unsigned i = 0; i < 2; i++) {
@@ -118,29 +111,28 @@ static void tear_down(void)
         }
         close(memory[i]);
     }
-    uv_close((uv_handle_t *)&ticker, NULL);
     ck_assert_int_eq(uv_run(&loop, UV_RUN_DEFAULT), 0);
     ck_assert_int_eq(uv_loop_close(&loop), 0);
 }
 
+static void run_turns(unsigned turns)
+{
+    for (; turns > 0; turns--, clock_tick()) uv_run(&loop, UV_RUN_NOWAIT);
+}
+
+enum { TURNS_MAX = 5000 }; /* more than any timer of the link needs; Unix sockets deliver at once */
+
 /* Run the loop until *count is at least `enough`. */
 static bool run_until(const unsigned *count, unsigned enough)
 {
-    uint64_t end_ns = uv_hrtime() + UINT64_C(60000000000);
-    while (*count < enough && uv_hrtime() < end_ns) uv_run(&loop, UV_RUN_ONCE);
+    for (unsigned i = 0; i < TURNS_MAX && *count < enough; i++) run_turns(1);
     return *count >= enough;
 }
 
 static bool run_until_refused(const struct side *side, uint64_t enough)
 {
-    uint64_t end_ns = uv_hrtime() + UINT64_C(60000000000);
-    while (side->link->ops->refused(side->link) < enough && uv_hrtime() < end_ns) uv_run(&loop, UV_RUN_ONCE);
+    for (unsigned i = 0; i < TURNS_MAX && side->link->ops->refused(side->link) < enough; i++) run_turns(1);
     return side->link->ops->refused(side->link) >= enough;
-}
-
-static void run_turns(unsigned turns)
-{
-    while (turns-- > 0) uv_run(&loop, UV_RUN_ONCE);
 }
 
 static struct local_hello hello(void)
@@ -261,7 +253,7 @@ START_TEST(who_says_nothing_is_turned_away_after_a_while)
 }
 END_TEST
 
-/* Both sides run in this process, so the sleep pauses both. */
+/* Both sides run in this process, so the jump of the clock pauses both. */
 START_TEST(who_stood_still_itself_waits_anew)
 {
     const struct local_hello h = hello();
@@ -273,7 +265,7 @@ START_TEST(who_stood_still_itself_waits_anew)
     uint8_t packet[LOCAL_HELLO_BYTES];
     local_hello_write(&h, packet);
     ck_assert_int_eq(fds_send(fd, packet, sizeof packet, NULL, 0), 0);
-    uv_sleep(2200);
+    clock_advance_ms(2200);
     ck_assert(run_until(&sides[1].judged, 2));
     ck_assert(run_until(&sides[0].granted, 1));
     close(fd);
@@ -309,12 +301,8 @@ START_TEST(where_no_descriptor_is_free_the_listener_rests_and_goes_on)
     ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &low), 0);
     /* The loop must be able to sleep although a connection waits in the listener. */
     struct pollfd waits = {.fd = uv_backend_fd(&loop), .events = POLLIN};
-    uint64_t end_ns = uv_hrtime() + UINT64_C(60000000000);
-    bool rests = false;
-    while (!rests && uv_hrtime() < end_ns) {
-        run_turns(1);
-        rests = poll(&waits, 1, 0) == 0;
-    }
+    run_turns(3);
+    bool rests = poll(&waits, 1, 0) == 0;
     ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &before), 0);
     ck_assert(rests);
     ck_assert_uint_eq(sides[1].judged, 0);
@@ -333,12 +321,8 @@ START_TEST(a_flood_of_bells_ends_the_connection_and_a_few_do_not)
     for (unsigned i = 0; i < 20; i++) ck_assert_int_eq(fds_send(fd, &bell, 1, NULL, 0), 0);
     run_turns(3);
     ck_assert_uint_eq(sides[1].ended, 0);
-    uint64_t end_ns = uv_hrtime() + UINT64_C(60000000000);
-    while (sides[1].ended == 0 && uv_hrtime() < end_ns) { /* repeat: a slow host reads few bells at once */
-        while (fds_send(fd, &bell, 1, NULL, 0) == 0) {
-        }
-        run_turns(1);
-    }
+    while (fds_send(fd, &bell, 1, NULL, 0) == 0) continue;
+    for (unsigned i = 0; i < 100; i++) uv_run(&loop, UV_RUN_NOWAIT); /* no time passes */
     ck_assert_uint_eq(sides[1].ended, 1);
     ck_assert_str_eq(sides[1].why, "it sent too many bells");
     close(fd);
@@ -444,7 +428,6 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_set_timeout(tests, 120);
     tcase_add_test(tests, garbage_as_hello_is_turned_away_and_the_owner_never_hears_of_it);
     tcase_add_test(tests, descriptors_in_a_hello_are_refused);
     tcase_add_test(tests, who_says_nothing_is_turned_away_after_a_while);

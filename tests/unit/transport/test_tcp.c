@@ -299,10 +299,9 @@ START_TEST(peer_that_stops_reading_is_given_up_within_seconds)
         ends_run_ms(&ends, 0);
     }
     ck_assert_int_eq(rc, LOCKSTEP_EFULL);
-    uint64_t from_ns = uv_hrtime();
-    while (end_status(&ends.end[0], 1).connected_out && uv_hrtime() - from_ns < UINT64_C(15000000000))
-        ends_run_ms(&ends, 20);
-    ck_assert(!end_status(&ends.end[0], 1).connected_out);
+    ck_assert(ends_user_timeout.ms > 0 && ends_user_timeout.ms <= 5000);
+    ends_user_timeout_expire();
+    ck_assert(ends_run(&ends, not_connected, NULL));
     ck_assert_ptr_nonnull(strstr(end_status(&ends.end[0], 1).reason, "timed out"));
     ck_assert_uint_eq(ends.end[0].transport->ops->queued_bytes(ends.end[0].transport, 1), 0);
     close(fd);
@@ -397,8 +396,7 @@ START_TEST(address_where_another_node_answers_is_named)
     ck_assert_int_eq(tcp_open(&options, &ends.end[0].transport, why, sizeof why), 0);
     end_open(&ends.end[1]);
     ck_assert(ends_run(&ends, ends_connected, NULL));
-    struct transport_peer_status status = end_status(&ends.end[0], 2);
-    ck_assert_ptr_nonnull(strstr(status.reason, "answers as node n2, not n3"));
+    UNIT_WAIT_UNTIL(strstr(end_status(&ends.end[0], 2).reason, "answers as node n2, not n3"), ends_run_ms(&ends, 0));
 }
 END_TEST
 
@@ -851,7 +849,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 60);
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, both_ends_connect_and_know_each_others_member_id);
     tcase_add_test(tests, messages_of_all_types_arrive_in_order_with_their_sender);

@@ -37,8 +37,7 @@ static void tear_down(void)
     certificates_close(&certificates);
 }
 
-#define RUN_UNTIL(condition)                                                                                           \
-    while (!(condition)) ends_run_ms(&ends, 1)
+#define RUN_UNTIL(condition) UNIT_WAIT_UNTIL(condition, ends_run_ms(&ends, 0))
 
 static struct tcp *inside(struct end *end)
 {
@@ -140,14 +139,13 @@ static bool is_answered(int fd)
     return recv(fd, &byte, 1, MSG_PEEK) == 1;
 }
 
-/* Accept a connection at n2, without a deadline that a slow host could miss. */
+/* Accept a connection at n2. No time passes. */
 static int stranger_from(unsigned host)
 {
     struct tcp *tcp = inside(n2);
     uint64_t before = tcp->stranger_count + tcp->refused;
     int fd = dial_from(host);
     while (tcp->stranger_count + tcp->refused == before) uv_run(&ends.loop, UV_RUN_NOWAIT);
-    tcp->strangers[tcp->stranger_count - 1]->deadline_ms = UINT64_MAX;
     return fd;
 }
 
@@ -159,6 +157,7 @@ START_TEST(flood_does_not_displace_the_handshake_of_a_member) /* P3 */
     } floods[] = {{1, 1, 1, false}, {2, 3, 1, true}, {1, 2, 100, true}};
     int flood[STRANGERS_MAX + 8];
     end_open(n2);
+    ends_run_ms(&ends, 1); /* n2 dials n1, and so learns the member's host */
     int member = stranger_from(floods[_i].member_host);
     const struct connection *connection = inside(n2)->strangers[0];
     handshake_begin(member);
@@ -183,7 +182,9 @@ START_TEST(handshakes_are_spread_over_turns_and_a_member_comes_first) /* P3 */
     for (unsigned i = 0; i < STRANGERS_MAX; i++) handshake_begin(fds[i]);
     for (unsigned i = 0; i < STRANGERS_MAX; i++) RUN_UNTIL(inside(n2)->strangers[i]->stage != STRANGER_SILENT);
     inside(n2)->strangers_rest_until_ms = 0;
+    clock_charge_readings(500000); /* the cost of a handshake */
     tcp_strangers_tick(inside(n2));
+    clock_charge_readings(0);
     ck_assert_int_eq(inside(n2)->strangers[MEMBER]->stage, STRANGER_SERVED);
     ck_assert_int_eq(inside(n2)->strangers[MEMBER - 1]->stage, STRANGER_HEARD);
     RUN_UNTIL(is_answered(fds[MEMBER - 1]));
@@ -254,7 +255,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 60);
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, certificate_of_another_member_is_refused_in_both_directions);
     tcase_add_loop_test(tests, neighbouring_modes_connect, 0, 16);
