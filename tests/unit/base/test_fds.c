@@ -154,17 +154,23 @@ START_TEST(an_empty_packet_counts_as_an_end)
 }
 END_TEST
 
-START_TEST(the_other_side_is_of_our_user_or_it_is_not) /* only root can test with a second user */
+/* Only root could make a socket of another user, so this process pretends to be the other user. */
+static uid_t user_offset;
+
+uid_t __real_geteuid(void);
+uid_t __wrap_geteuid(void);
+
+uid_t __wrap_geteuid(void)
 {
-    int others[2];
-    uid_t us = geteuid(), other = us == 0 ? 65534 : us;
+    return __real_geteuid() + user_offset;
+}
+
+START_TEST(the_other_side_is_of_our_user_or_it_is_not)
+{
     ck_assert(fds_is_same_user(ends[0]));
-    if (seteuid(other) != 0) other = us; /* a container with one user */
-    ck_assert_int_eq(socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, others), 0);
-    ck_assert_int_eq(seteuid(us), 0);
-    ck_assert_int_eq(fds_is_same_user(others[0]), other == us);
-    close(others[0]);
-    close(others[1]);
+    user_offset = 1;
+    ck_assert(!fds_is_same_user(ends[0]));
+    user_offset = 0;
     ck_assert(!fds_is_same_user(-1));
 }
 END_TEST
