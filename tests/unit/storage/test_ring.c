@@ -349,7 +349,8 @@ static _Atomic bool writer_done;
 struct reader {
     pthread_t thread;
     unsigned owner;
-    uint64_t seed, read, lapped, torn;
+    uint64_t seed, lapped;
+    _Atomic uint64_t read, torn;
 };
 
 static void *reader_main(void *argument)
@@ -368,9 +369,9 @@ static void *reader_main(void *argument)
             continue;
         }
         if (block_is_whole(&slot))
-            reader->read++;
+            atomic_fetch_add_explicit(&reader->read, 1, memory_order_relaxed);
         else
-            reader->torn++;
+            atomic_fetch_add_explicit(&reader->torn, 1, memory_order_relaxed);
         ring_unpin(ring, reader->owner);
     }
     return NULL;
@@ -425,14 +426,12 @@ START_TEST(readers_on_other_threads_see_whole_blocks_or_none)
             atomic_store_explicit(&shared_commit, last - 2, memory_order_release);
         }
     }
+    for (unsigned i = 0; i < READERS; i++) UNIT_WAIT_UNTIL(readers[i].read + readers[i].torn > 0, usleep(1000));
     atomic_store(&writer_done, true);
-    uint64_t read = 0;
     for (unsigned i = 0; i < READERS; i++) {
         pthread_join(readers[i].thread, NULL);
         ck_assert_uint_eq(readers[i].torn, 0);
-        read += readers[i].read;
     }
-    ck_assert_uint_gt(read, 0);
     ck_assert_uint_lt(full, rounds);
 }
 END_TEST
