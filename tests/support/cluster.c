@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "server/node/core.h"
 #include "storage/epoch.h"
 #include "storage/table.h"
 #include "tests/support/cluster_internal.h"
@@ -628,14 +629,20 @@ void cluster_run(struct cluster *cluster, uint64_t ns)
     cluster_check(cluster);
 }
 
+/* Whether a running node leads. Called after each step, for which node_status_read() would be too costly. */
+static bool member_leads(const struct member *m, struct raft_status *ret)
+{
+    if (m->host.node == NULL || !node_is_alive(m->host.node)) return false;
+    raft_status_read(m->host.node->raft, ret);
+    return ret->role == RAFT_LEADER;
+}
+
 static int writable(struct cluster *cluster)
 {
     for (unsigned i = 0; i < cluster->options.nodes; i++) {
-        struct member *m = &cluster->members[i];
-        if (m->host.node == NULL || m->paused) continue;
-        struct node_status status;
-        node_status_read(m->host.node, &status);
-        if (status.born && status.raft.role == RAFT_LEADER && status.raft.writable) return (int)i;
+        struct raft_status status;
+        if (!cluster->members[i].paused && member_leads(&cluster->members[i], &status) && status.writable)
+            return (int)i;
     }
     return -1;
 }
@@ -891,11 +898,9 @@ enum cluster_version cluster_applied_by(const struct cluster *cluster, unsigned 
 static void check_leaders(struct cluster *cluster)
 {
     for (unsigned i = 0; i < cluster->options.nodes; i++) {
-        if (cluster->members[i].host.node == NULL) continue;
-        struct node_status status;
-        node_status_read(cluster->members[i].host.node, &status);
-        if (!status.born || status.raft.role != RAFT_LEADER) continue;
-        raft_term term = status.raft.term;
+        struct raft_status status;
+        if (!member_leads(&cluster->members[i], &status)) continue;
+        raft_term term = status.term;
         uint64_t cluster_id = node_cluster_id(cluster->members[i].host.node);
         if (cluster->cluster_id != 0 && cluster->cluster_id != cluster_id)
             violated(cluster, "a second cluster was founded");
@@ -909,7 +914,7 @@ static void check_leaders(struct cluster *cluster)
                    (room - cluster->terms_room) * sizeof *cluster->leader_of_term);
             cluster->terms_room = room;
         }
-        uint64_t id = status.identity.member_id;
+        uint64_t id = cluster->members[i].host.node->identity.member_id;
         if (cluster->leader_of_term[term] != 0 && cluster->leader_of_term[term] != id)
             violated(cluster, "two leaders in one term");
         cluster->leader_of_term[term] = id;
