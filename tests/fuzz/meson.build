@@ -30,10 +30,12 @@ fuzz_link_args = {
 }
 
 # These targets reserve so much, anew for each input, that filling it with a pattern would be most of the time.
+# An input of tail or observer costs many system calls, so these two run all their mutations only with LOCKSTEP_FULL.
 fuzz_env = {
   'entity_text': environment({'MALLOC_PERTURB_': '0'}),
   'entity_state': environment({'MALLOC_PERTURB_': '0'}),
-  'tail': environment({'MALLOC_PERTURB_': '0'}),
+  'tail': environment({'MALLOC_PERTURB_': '0', 'LOCKSTEP_SHORT': '1'}),
+  'observer': environment({'MALLOC_PERTURB_': '165', 'LOCKSTEP_SHORT': '1'}),
 }
 
 foreach name, deps : fuzz_targets
