@@ -13,14 +13,16 @@ import tempfile
 import unittest
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "system"))
-from harness import ports, process
+from harness import ports, process, settings
 from harness.waiting import until
 
 LOCKSTEP = sys.argv.pop(1)
+WAIT_SECONDS = settings.patience(50)
+os.environ["LOCKSTEP_RAFT_BOOTSTRAP_WAIT"] = "0s"
 
 
 def run(*words):
-    done = subprocess.run([LOCKSTEP, *words], capture_output=True, text=True, timeout=30)
+    done = subprocess.run([LOCKSTEP, *words], capture_output=True, text=True, timeout=WAIT_SECONDS)
     return done.returncode, done.stdout, done.stderr
 
 
@@ -37,7 +39,7 @@ class Program(unittest.TestCase):
             if local.poll() is None:
                 local.send_signal(signal.SIGINT)
             try:
-                local.wait(60)
+                local.wait(WAIT_SECONDS)
             finally:
                 process.end(local)
         self.addCleanup(end)
@@ -93,9 +95,9 @@ class Program(unittest.TestCase):
 
     def test_local_that_finds_no_leader_ends_when_it_is_told_to(self):
         local, events = self.start_local(environment={"LOCKSTEP_FAULTS": "cut"})
-        until(lambda: len(events()) == 3, 60, lambda: f"three nodes: {events()}")
+        until(lambda: len(events()) == 3, WAIT_SECONDS, lambda: f"three nodes: {events()}")
         local.send_signal(signal.SIGINT)
-        self.assertEqual(local.wait(60), 0, events())
+        self.assertEqual(local.wait(WAIT_SECONDS), 0, events())
         self.assertEqual([e["event"] for e in events()], ["started"] * 3)
 
     def test_local_exits_as_the_node_whose_file_is_wrong(self):
@@ -110,7 +112,7 @@ class Program(unittest.TestCase):
     def test_what_could_not_be_written_is_an_error_in_every_form(self):
         for words in (("version",), ("version", "-o", "json"), ("help", "status")):
             with open("/dev/full", "w", encoding="utf-8") as full:
-                done = subprocess.run([LOCKSTEP, *words], stdout=full, stderr=subprocess.PIPE, text=True, timeout=30)
+                done = subprocess.run([LOCKSTEP, *words], stdout=full, stderr=subprocess.PIPE, text=True, timeout=WAIT_SECONDS)
             self.assertEqual((done.returncode, done.stderr), (1, "lockstep: standard output: cannot be written\n"), words)
 
     def test_closed_standard_descriptors_are_taken_by_nothing_else(self):
@@ -124,28 +126,33 @@ class Program(unittest.TestCase):
             node = subprocess.Popen(process.dies_with_us(
                 ["sh", "-c", 'exec "$0" serve --config "$1" --node n1 --bootstrap <&- >&- 2>&-', LOCKSTEP, config]))
             self.addCleanup(process.end, node)
-            until(lambda: run("status", "--to", client)[0] == 0 or node.poll() is not None, 60, "it leads")
+            until(lambda: run("status", "--to", client)[0] == 0 or node.poll() is not None, WAIT_SECONDS, "it leads")
             self.assertIsNone(node.poll())
             self.assertEqual([os.readlink(f"/proc/{node.pid}/fd/{fd}") for fd in range(3)], ["/dev/null"] * 3)
             node.send_signal(signal.SIGTERM)
-            self.assertEqual(node.wait(60), 0)
+            self.assertEqual(node.wait(WAIT_SECONDS), 0)
 
     def test_a_line_that_is_too_long_does_not_hide_an_unknown_outcome(self):
         _, events = self.start_local("--nodes", "1")
-        until(lambda: [e["event"] for e in events()] == ["started", "writable"], 60, lambda: f"it leads: {events()}")
+        until(lambda: [e["event"] for e in events()] == ["started", "writable"], WAIT_SECONDS, lambda: f"it leads: {events()}")
         node = events()[0]
-        with subprocess.Popen([LOCKSTEP, "propose", "-", "--to", node["client"], "--timeout", "5s"],
+        with subprocess.Popen([LOCKSTEP, "propose", "-", "--to", node["client"], "--no-session", "--timeout", "10m"],
                               stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as propose:
             self.addCleanup(process.end, propose)
             propose.stdin.write(b"put a 1\n")
             propose.stdin.flush()
-            self.assertTrue(select.select([propose.stdout], [], [], 30)[0], "no answer while the input is open")
+            self.assertTrue(select.select([propose.stdout], [], [], WAIT_SECONDS)[0], "no answer while the input is open")
             self.assertEqual(propose.stdout.readline(), b"ok\n")
             os.kill(node["pid"], signal.SIGSTOP)
-            self.addCleanup(os.kill, node["pid"], signal.SIGCONT)
-            until(lambda: process.is_stopped(node["pid"]), 10, "the node stands still")
-            propose.stdin.write(b"put b 2\n")  # The program sends this line before reading more.
-            err = propose.communicate(b"x" * (2 << 20), timeout=60)[1].decode()
+            try:
+                until(lambda: process.is_stopped(node["pid"]), WAIT_SECONDS, "the node stands still")
+                propose.stdin.write(b"put b 2\n")  # The program sends this line before reading more.
+                propose.stdin.write(b"x" * ((1 << 20) + 4096))  # The pipe takes what the program does not read.
+                propose.stdin.flush()
+                self.assertTrue(select.select([propose.stderr], [], [], WAIT_SECONDS)[0], "the long line is not refused")
+            finally:
+                os.kill(node["pid"], signal.SIGKILL)
+            err = propose.communicate(timeout=WAIT_SECONDS)[1].decode()
         self.assertIn("line 3 is longer", err)
         self.assertIn("line 2: ", err)
         self.assertEqual(propose.returncode, 6, err)

@@ -11,9 +11,9 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
-#include <time.h>
 #include <unistd.h>
 
+#include "tests/support/clock.h"
 #include "tests/support/unit.h"
 
 static void before_sleep(uv_prepare_t *prepare)
@@ -41,6 +41,7 @@ static uint64_t recover(void *context)
 void rig_init(struct rig *rig)
 {
     memset(rig, 0, sizeof *rig);
+    clock_charge_readings(1000);
     for (int i = 0; i < 4; i++) rig->clients[i].fd = -1;
     ck_assert_int_eq(uv_loop_init(&rig->loop), 0);
     uv_prepare_init(&rig->loop, &rig->prepare);
@@ -107,15 +108,14 @@ bool client_pump(struct client *client)
 
 void rig_turn(struct rig *rig)
 {
+    unit_loopback_flush();
     uv_run(&rig->loop, UV_RUN_NOWAIT);
+    unit_loopback_flush();
 }
 
-/* Even loopback is slow on a busy host, so wait until nothing has arrived for a few short pauses. */
 void rig_settle(struct rig *rig)
 {
     for (int quiet = 0; quiet < 8; quiet++) {
-        const struct timespec pause = {.tv_nsec = 200000};
-        if (quiet > 3) nanosleep(&pause, NULL);
         rig_turn(rig);
         for (int i = 0; i < 4; i++)
             if (client_pump(&rig->clients[i])) quiet = 0;
@@ -124,12 +124,16 @@ void rig_settle(struct rig *rig)
 
 void rig_wait(struct rig *rig, unsigned ms)
 {
-    uint64_t end_ns = uv_hrtime() + ms * UINT64_C(1000000);
-    while (uv_hrtime() < end_ns) {
-        const struct timespec pause = {.tv_nsec = 2000000};
+    rig_settle(rig);
+    for (unsigned passed = 0; passed < ms; passed += 10) {
+        clock_advance_ms(ms - passed < 10 ? ms - passed : 10);
         rig_settle(rig);
-        nanosleep(&pause, NULL);
     }
+}
+
+void rig_idle(struct rig *rig)
+{
+    usleep(1000);
     rig_settle(rig);
 }
 

@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* front_rig.h - a client front on a real loop and real sockets, between a fake node and test clients.
- * Everything runs in one thread; rig_settle() runs all pending work. */
+ * Everything runs in one thread; rig_settle() runs all pending work. The front runs on the test's clock, which moves
+ * in rig_wait(), and by 1 us at each reading. */
 #ifndef LOCKSTEP_TESTS_UNIT_SERVER_FRONT_RIG_H
 #define LOCKSTEP_TESTS_UNIT_SERVER_FRONT_RIG_H
 
 #include "proto/grpc_client.h"
 #include "proto/tls_socket.h"
 #include "server/front/front.h"
+#include "tests/support/unit.h"
 #include "tests/unit/server/fake_node.h"
 
 enum { CLIENT_CALLS_MAX = 64, CLIENT_LAST_BYTES = 8192, CLIENT_TAIL_BYTES = 192 };
@@ -54,8 +56,16 @@ void rig_close(struct rig *rig);
 void rig_turn(struct rig *rig);
 bool client_pump(struct client *client); /* Send and receive pending bytes without a turn of the server. */
 void rig_settle(struct rig *rig);
-/* Run turns for `ms` milliseconds. */
+/* Let `ms` pass on the test's clock, with turns in between. */
 void rig_wait(struct rig *rig, unsigned ms);
+/* Settle, after a moment of real time. */
+void rig_idle(struct rig *rig);
+
+/* Wait for one of the front's timers: up to 20 s pass on the test's clock. */
+#define RIG_RUN_UNTIL(rig, condition)                                                                                  \
+    for (int waits = 0; !(condition); rig_wait(rig, 10)) ck_assert_msg(waits++ < 2000, "never true: %s", #condition)
+/* Wait for the kernel or for another thread: no timer expires meanwhile. */
+#define RIG_IDLE_UNTIL(rig, condition) UNIT_WAIT_UNTIL(condition, rig_idle(rig))
 
 /* A connected socket, non-blocking. */
 int rig_connect(struct rig *rig);

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 foreach name : ['options', 'threads']
-  test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c', dependencies: [dep_server, dep_unit]),
+  test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c', dependencies: [dep_server, dep_unit],
+      link_args: name == 'threads' ? '-Wl,--wrap=nanosleep' : []),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach
 test('server_credentials', executable('test_server_credentials', 'test_credentials.c',
@@ -28,5 +29,5 @@ front_rig = static_library('front_rig', 'front_rig.c', 'fake_node.c', '../../../
   dependencies: [dep_front, dep_unit])
 foreach name : ['front', 'front_access', 'front_http', 'front_machine', 'front_shares', 'front_watch', 'stream']
   test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c', link_with: front_rig,
-    dependencies: [dep_front, dep_certificates, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
+    dependencies: [dep_front, dep_certificates, dep_clock, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
 endforeach

@@ -230,7 +230,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 0); /* meson's timeout applies */
     tcase_add_test(tests, three_nodes_are_born_once_and_elect_a_leader);
     tcase_add_test(tests, without_a_bootstrap_wait_a_new_cluster_is_writable_before_any_election_timeout);
     tcase_add_test(tests, no_cluster_is_born_while_a_listed_node_is_missing);

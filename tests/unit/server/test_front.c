@@ -284,7 +284,7 @@ START_TEST(a_message_over_the_limit_was_surely_not_appended)
     uint8_t *bytes = calloc(1, (4 << 20) + 1);
     ck_assert_ptr_nonnull(bytes);
     client_call(client, 0, LOCKSTEP "Propose", bytes, (4 << 20) + 1, false);
-    for (int i = 0; i < 20 && seen(0)->ends == 0; i++) rig_settle(&rig);
+    RIG_IDLE_UNTIL(&rig, seen(0)->ends > 0);
     ck_assert_int_eq(seen(0)->status, GRPC_RESOURCE_EXHAUSTED);
     ck_assert_str_eq(seen(0)->outcome, "not-appended");
     ck_assert_uint_eq(rig.node.asked_count, 0);
@@ -961,7 +961,7 @@ START_TEST(a_deaf_client_is_closed_and_the_others_go_on)
         for (int k = 0; k < 10; k++) grpc_client_message(call, bytes, n);
         if (i % 50 == 49) rig_settle(&rig);
     }
-    for (int i = 0; i < 40 && rig_metric(&rig, "client_deaf_closed_total") == 0; i++) rig_wait(&rig, 100);
+    RIG_RUN_UNTIL(&rig, rig.front->counters.closed_deaf > 0);
     ck_assert_int_eq(rig_metric(&rig, "client_deaf_closed_total"), 1);
     propose(0, "x");
     rig_settle(&rig);
@@ -1012,7 +1012,7 @@ START_TEST(a_thousand_idle_connections_cost_little)
         ck_assert_int_eq(send(fds[i], preface, sizeof preface, MSG_NOSIGNAL), sizeof preface);
         if (i % 100 == 99) rig_settle(&rig);
     }
-    rig_settle(&rig);
+    UNIT_WAIT_UNTIL(rig.front->connection_count > CONNECTIONS, rig_settle(&rig)); /* libuv may accept one a turn */
     ck_assert_int_eq(rig_metric(&rig, "client_connections"), CONNECTIONS + 2);
     ck_assert_int_lt(rig_metric(&rig, "client_memory_bytes"), CONNECTIONS * 65536);
     propose(0, "x");
@@ -1113,10 +1113,8 @@ START_TEST(an_http_answer_is_made_when_the_one_before_was_taken)
     rig_settle(&rig);
     ck_assert_uint_lt(rig.front->counters.http_requests, REQUESTS / 2);
     ck_assert_uint_lt(rig.front->pool.bytes, 1 << 20);
-    for (unsigned idle_ms = 0; idle_ms < 5000 && rig.front->counters.http_requests < REQUESTS; idle_ms++) {
-        while (recv(fd, answers, sizeof answers, 0) > 0) idle_ms = 0;
-        rig_wait(&rig, 1);
-    }
+    UNIT_WAIT_UNTIL(rig.front->counters.http_requests >= REQUESTS,
+                    if (recv(fd, answers, sizeof answers, 0) <= 0) rig_idle(&rig));
     ck_assert_uint_eq(rig.front->counters.http_requests, REQUESTS);
     close(fd);
     rig_close(&rig);

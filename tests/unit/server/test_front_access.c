@@ -9,11 +9,9 @@
 #include "proto/lockstep.pb-c.h"
 #include "server/front/front_internal.h"
 #include "tests/support/certificates.h"
+#include "tests/support/clock.h"
 #include "tests/support/unit.h"
 #include "tests/unit/server/front_rig.h"
-
-#define WAIT_UNTIL(condition)                                                                                          \
-    for (int waits = 0; !(condition); rig_wait(&rig, 10)) ck_assert_msg(waits++ < 2000, "never true: %s", #condition)
 
 static struct rig rig;
 static struct certificates certificates;
@@ -63,10 +61,8 @@ static const struct client_call *ask(struct client *client, enum rpc rpc, const 
 {
     uint8_t bytes[4096] = {0};
     client_call(client, 0, rpc_path(rpc), bytes, request != NULL ? protobuf_c_message_pack(request, bytes) : 0, false);
-    for (time_t end_s = time(NULL) + 30; client->calls[0].ends == 0; client_pump(client)) {
-        if (time(NULL) > end_s) ck_abort_msg("no answer to %s", rpc_path(rpc));
-        rig_turn(&rig);
-    }
+    rig_settle(&rig);
+    RIG_IDLE_UNTIL(&rig, client->calls[0].ends > 0);
     return &client->calls[0];
 }
 
@@ -81,7 +77,8 @@ static unsigned lines_with(const char *name, const char *words)
 {
     char line[AUDIT_LINE_BYTES_MAX];
     unsigned count = 0;
-    WAIT_UNTIL(buffer_count(&rig.front->audit.calls.writing) + buffer_count(&rig.front->audit.refusals.writing) == 0);
+    RIG_IDLE_UNTIL(
+        &rig, buffer_count(&rig.front->audit.calls.writing) + buffer_count(&rig.front->audit.refusals.writing) == 0);
     FILE *file = fopen(path_of(name), "r");
     if (file == NULL) return 0;
     while (fgets(line, sizeof line, file) != NULL) count += strstr(line, words) != NULL;
@@ -104,13 +101,13 @@ START_TEST(stalled_handshakes_of_one_address_leave_room_for_others) /* F2 */
 {
     int fds[2 * GATE_HANDSHAKES_MAX];
     for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) fds[i] = handshake_stall(1);
-    WAIT_UNTIL(rig.front->gate.handshakes >= GATE_HANDSHAKES_MAX / 2);
+    RIG_RUN_UNTIL(&rig, rig.front->gate.handshakes >= GATE_HANDSHAKES_MAX / 2);
     struct client *client = client_open(&rig, 0);
-    WAIT_UNTIL(tls_socket_is_ready(&client->socket));
+    RIG_RUN_UNTIL(&rig, tls_socket_is_ready(&client->socket));
     ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
     ck_assert_uint_eq(rig.front->gate.handshakes, GATE_HANDSHAKES_MAX / 2);
     for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) close(fds[i]);
-    WAIT_UNTIL(rig.front->connection_count == 1);
+    RIG_RUN_UNTIL(&rig, rig.front->connection_count == 1);
     ck_assert_uint_eq(rig.front->gate.handshakes, 0);
 }
 END_TEST
@@ -119,12 +116,12 @@ START_TEST(the_65th_handshake_waits_until_another_is_late) /* F2 */
 {
     int fds[GATE_HANDSHAKES_MAX];
     for (unsigned i = 0; i < GATE_HANDSHAKES_MAX; i++) fds[i] = handshake_stall(1 + i);
-    WAIT_UNTIL(rig.front->gate.handshakes == GATE_HANDSHAKES_MAX);
+    RIG_RUN_UNTIL(&rig, rig.front->gate.handshakes == GATE_HANDSHAKES_MAX);
     struct client *client = client_open(&rig, 0);
-    WAIT_UNTIL(!TAILQ_EMPTY(&rig.front->gate.waiting));
+    RIG_RUN_UNTIL(&rig, !TAILQ_EMPTY(&rig.front->gate.waiting));
     ck_assert(!tls_socket_is_ready(&client->socket));
     rig.front->options.handshake_ns_max = 1;
-    for (; rig.front->counters.handshakes_failed == 0; rig_turn(&rig)) usleep(10000);
+    UNIT_WAIT_UNTIL(rig.front->counters.handshakes_failed > 0, (clock_advance_ms(10), rig_turn(&rig)));
     rig.front->options.handshake_ns_max = UINT64_MAX;
     ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
     ck_assert_uint_gt(lines_with("refusals.log", "did not finish the handshake in time"), 0);
@@ -165,7 +162,7 @@ START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
         struct client_call *call = &client->calls[rpc];
         uint32_t open = rig.front->call_count;
         ck_assert_int_eq(grpc_client_start(client->grpc, rpc_path(rpc), 0, NULL, 0, call, &call->call), 0);
-        WAIT_UNTIL(call->ends > 0 || rig.front->call_count > open);
+        RIG_RUN_UNTIL(&rig, call->ends > 0 || rig.front->call_count > open);
         ck_assert_msg((call->ends == 0) == (strstr(needs[rpc], granted) != NULL), "%s with %s", rpc_path(rpc), granted);
         if (call->ends == 0) continue;
         snprintf(sentence, sizeof sentence, "client ann lacks the right \"%.*s\"", (int)strcspn(needs[rpc], " "),
@@ -191,7 +188,7 @@ START_TEST(plain_text_has_rights_only_while_it_is_accepted) /* F4 */
     ck_assert_int_eq(ask(named, RPC_STATUS, NULL)->status, GRPC_PERMISSION_DENIED);
     ck_assert_int_eq(rig_metric(&rig, "client_plain_connections"), 1);
     rig.front->options.silence_ns_max = 1;
-    WAIT_UNTIL(named->closed); /* a client without rights may not stay */
+    RIG_RUN_UNTIL(&rig, named->closed); /* a client without rights may not stay */
     ck_assert(!plain->closed);
 }
 END_TEST
@@ -203,10 +200,10 @@ START_TEST(a_lost_right_ends_only_the_open_calls_that_need_it) /* F5 */
     client_call(client, 0, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
     client_call(client, 1, rpc_path(RPC_WATCH), "", 0, false);
     client_call(client, 2, rpc_path(RPC_PROPOSE_STREAM), one_command, sizeof one_command, true);
-    WAIT_UNTIL(rig.node.asked_count == 1);
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
     ann.rights = RIGHT_MONITOR;
     table.generation++;
-    WAIT_UNTIL(client->calls[1].ends + client->calls[2].ends == 2);
+    RIG_RUN_UNTIL(&rig, client->calls[1].ends + client->calls[2].ends == 2);
     ck_assert_uint_eq(client->calls[0].ends, 0);
     ck_assert_int_eq(client->calls[1].status, GRPC_PERMISSION_DENIED);
     ck_assert_int_eq(client->calls[2].status, GRPC_PERMISSION_DENIED);
@@ -220,17 +217,17 @@ START_TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6
     struct certificates next;
     struct client *client = client_open(&rig, 0);
     client_call(client, 1, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
-    WAIT_UNTIL(client->calls[1].messages == 1);
+    RIG_RUN_UNTIL(&rig, client->calls[1].messages == 1);
     certificates_open(&next, "demo");
     tls_context_close(policy.context);
     policy.context = certificates_context(&next, HOLDER_NODE, "n1");
     certificates_close(&next);
     client->deaf = true; /* so that the next call crosses the GOAWAY */
-    WAIT_UNTIL(rig.front->connections->pass.invalid_seconds > 0);
+    RIG_RUN_UNTIL(&rig, rig.front->connections->pass.invalid_seconds > 0);
     client->deaf = false;
     ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
     ck_assert_uint_eq(client->drains, 1);
-    WAIT_UNTIL(client->closed);
+    RIG_RUN_UNTIL(&rig, client->closed);
     ck_assert_int_eq(client->calls[1].status, GRPC_UNAVAILABLE);
     ck_assert_ptr_nonnull(strstr(client->calls[1].message, "no longer in our CA file"));
 }
@@ -247,7 +244,7 @@ START_TEST(a_client_is_asked_to_leave_before_its_certificate_expires) /* F6 */
     ask(client, RPC_STATUS, NULL);
     ck_assert_int_eq(rig.front->connections->pass.renew_s, expires_s - 600);
     rig.front->connections->pass.renew_s -= 3000;
-    WAIT_UNTIL(client->drains == 1);
+    RIG_RUN_UNTIL(&rig, client->drains == 1);
 }
 END_TEST
 
@@ -260,7 +257,7 @@ START_TEST(a_flood_of_refusals_is_counted_and_costs_no_line_of_an_operator) /* F
     for (int i = 0; i < 4 * AUDIT_REFUSALS_BURST; i++)
         ck_assert_int_eq(ask(client, RPC_CHANGE_MACHINE, NULL)->status, GRPC_PERMISSION_DENIED);
     ask(client, RPC_RECOVER, NULL);
-    WAIT_UNTIL(lines_with("refusals.log", "\"omitted\":") > 0);
+    RIG_RUN_UNTIL(&rig, lines_with("refusals.log", "\"omitted\":") > 0);
     ck_assert_uint_lt(lines_with("refusals.log", "PERMISSION_DENIED"), 2 * AUDIT_REFUSALS_BURST);
     ck_assert_uint_eq(lines_with("audit.log", ""), 1);
     ck_assert_uint_eq(lines_with("audit.log", "Recover"), 1);
@@ -270,9 +267,9 @@ END_TEST
 START_TEST(an_operator_who_hangs_up_is_recorded) /* F7 */
 {
     client_call(client_open(&rig, 0), 0, rpc_path(RPC_TRANSFER), "\n\003\xff\"\n", 5, false);
-    WAIT_UNTIL(rig.node.asked_count == 1);
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
     client_close(&rig.clients[0]);
-    WAIT_UNTIL(rig.front->call_count == 0);
+    RIG_RUN_UNTIL(&rig, rig.front->call_count == 0);
     ck_assert_uint_eq(lines_with("audit.log", "{\"target\":\"\\u00ff\\\"\\u000a\"},\"outcome\":\"CANCELLED\""), 1);
 }
 END_TEST

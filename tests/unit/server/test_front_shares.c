@@ -113,7 +113,6 @@ START_TEST(streams_yield_only_while_another_client_asks) /* Z6 */
     set_up();
     rig.front->shares.limits[SHARE_COMMANDS] = 8;
     ask(_i == 0 ? twin : honest, 0, LOCKSTEP "Query");
-    rig.front->shares.asker_until_ns = UINT64_MAX; /* however slow this host is */
     ask(twin, 1, LOCKSTEP "Query");
     for (unsigned i = 0; i < 8; i++) ask(greedy, i, LOCKSTEP "ProposeStream");
     ck_assert_uint_eq(rig.node.asked_count - 2, _i == 0 ? 7 : 3);

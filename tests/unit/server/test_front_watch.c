@@ -52,9 +52,6 @@ static struct client_call *watch(struct client *client, unsigned index, size_t p
     return &client->calls[index];
 }
 
-#define wait_until(condition)                                                                                          \
-    for (unsigned rounds = 0; !(condition); rig_wait(&rig, 2)) ck_assert_msg(++rounds < 10000, "%s", #condition)
-
 START_TEST(wrong_request_is_refused)
 {
     struct client *client = client_open(&rig, 0);
@@ -70,14 +67,14 @@ START_TEST(watcher_without_events_hears_of_progress_until_the_node_is_cut_off) /
     struct client_call *call = watch(client_open(&rig, 0), 0, 2, 0, 0);
     unsigned before = call->messages;
     add_events(10);
-    wait_until(call->messages > before);
+    RIG_RUN_UNTIL(&rig, call->messages > before);
     Lockstep__V1__WatchResponse *response = lockstep__v1__watch_response__unpack(NULL, call->last_bytes, call->last);
     ck_assert_uint_eq(response->n_events, 0);
     ck_assert_uint_eq(response->next->position, 11);
     lockstep__v1__watch_response__free_unpacked(response, NULL);
 
     rig.node.view.is_current = false;
-    wait_until(call->ends == 1);
+    RIG_RUN_UNTIL(&rig, call->ends == 1);
     ck_assert_int_eq(call->status, GRPC_UNAVAILABLE);
 }
 END_TEST
@@ -89,13 +86,13 @@ START_TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap)
     slow->deaf = true;
     while (rig.node.view.last < 2 * CAPACITY / EVENT_BYTES) {
         add_events(1000);
-        wait_until(call->bytes >= rig.node.view.last * EVENT_BYTES);
+        RIG_IDLE_UNTIL(&rig, call->bytes >= rig.node.view.last * EVENT_BYTES);
     }
     for (struct connection *c = rig.front->connections; c != NULL; c = c->next)
         ck_assert_uint_le(grpc_conn_queued_bytes(c->grpc), FRONT_CALL_SEND_BYTES_MAX);
-    wait_until(rig.front->watchers.due == 0); /* the loop may sleep */
+    RIG_IDLE_UNTIL(&rig, rig.front->watchers.due == 0); /* the loop may sleep */
     slow->deaf = false;
-    wait_until(slow_call->ends == 1);
+    RIG_IDLE_UNTIL(&rig, slow_call->ends == 1);
     ck_assert_int_eq(slow_call->status, GRPC_OUT_OF_RANGE);
     ck_assert_uint_eq(call->ends, 0);
 }
@@ -108,9 +105,9 @@ START_TEST(watchers_share_the_budget_of_a_turn) /* W5 */
     add_events(50);
     watchers_serve(rig.front);
     ck_assert_uint_lt(grpc_conn_queued_bytes(rig.front->connections->grpc), 2 << 20);
-    for (unsigned i = 0; i < CLIENT_CALLS_MAX; i++) wait_until(client->calls[i].bytes >= 50 * EVENT_BYTES);
+    for (unsigned i = 0; i < CLIENT_CALLS_MAX; i++) RIG_IDLE_UNTIL(&rig, client->calls[i].bytes >= 50 * EVENT_BYTES);
     front_stop(rig.front);
-    wait_until(client->calls[0].ends == 1);
+    RIG_IDLE_UNTIL(&rig, client->calls[0].ends == 1);
     ck_assert_int_eq(client->calls[0].status, GRPC_UNAVAILABLE);
 }
 END_TEST

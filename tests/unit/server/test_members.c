@@ -957,7 +957,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 240);
     tcase_add_test(tests, new_node_waits_and_tries_no_birth);
     tcase_add_test(tests, added_node_learns_catches_up_and_votes);
     tcase_add_test(tests, learner_holds_the_log_and_counts_for_nothing);

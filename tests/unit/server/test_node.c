@@ -808,7 +808,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 0); /* meson's timeout applies */
     tcase_add_test(tests, blocks_grow_while_the_disk_is_busy);
     tcase_add_test(tests, a_lone_command_waits_for_nothing);
     tcase_add_test(tests, more_than_one_append_is_in_flight_over_a_slow_link);

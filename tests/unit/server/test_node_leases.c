@@ -240,7 +240,6 @@ static void add(TCase *tests)
     tcase_add_test(tests, nodes_that_differ_in_lease_reads_refuse_each_other);
     tcase_add_test(tests, with_leases_nodes_that_differ_in_their_election_timeout_refuse_each_other);
     tcase_add_test(tests, without_leases_every_node_may_have_its_own_election_timeout);
-    tcase_set_timeout(tests, 0);
 }
 
 int main(void)

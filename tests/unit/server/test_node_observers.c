@@ -214,7 +214,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 300);
     tcase_add_test(tests, the_log_is_told_from_any_position_to_its_end);
     tcase_add_test(tests, what_is_above_the_log_is_in_the_ring);
     tcase_add_test(tests, what_is_compacted_is_refused_with_the_oldest_position);

@@ -321,7 +321,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 240);
     tcase_add_test(tests, killed_processes_go_on_as_the_members_that_they_were);
     tcase_add_test(tests, restarted_node_takes_its_own_place_as_a_new_member);
     tcase_add_test(tests, restarted_leader_takes_its_own_place_as_a_new_member);

@@ -130,6 +130,7 @@ static void set_up(void)
     fprintf(file,
             "cluster = \"test\"\nmachine = \"kv\"\n"
             "[node.n1]\nclient = \"127.0.0.1:%d\"\npeer = \"127.0.0.1:%d\"\ndata = \"n1\"\n"
+            "[raft]\nbootstrap_wait = \"0s\"\n"
             "[limits]\nring = \"8MiB\"\n[storage]\njournal = \"32MiB\"\nmap = \"16GiB\"\n",
             unit_free_port(), unit_free_port());
     fclose(file);
@@ -184,7 +185,8 @@ static void sleep_ms(long ms)
 
 static void wait_until_said(const char *name, const char *words)
 {
-    for (int i = 0; i < 10000 && strstr(said(name), words) == NULL; i++) sleep_ms(1);
+    uint64_t end_s = unit_real_seconds() + UNIT_WAIT_SECONDS;
+    while (strstr(said(name), words) == NULL && unit_real_seconds() <= end_s) sleep_ms(5);
     ck_assert_msg(strstr(said(name), words) != NULL, "\"%s\" not in: %s", words, said(name));
 }
 
@@ -216,7 +218,8 @@ static pid_t machine_of(pid_t node)
 {
     char path[64];
     int machine = 0, score = 0, halfway = (atoi(file_text("/proc/self/oom_score_adj")) + 1000) / 2;
-    for (int i = 0; i < 10000 && (machine == 0 || score != halfway); i++) {
+    for (uint64_t end_s = unit_real_seconds() + UNIT_WAIT_SECONDS;
+         (machine == 0 || score != halfway) && unit_real_seconds() <= end_s;) {
         sleep_ms(1);
         snprintf(path, sizeof path, "/proc/%d/task/%d/children", (int)node, (int)node);
         machine = atoi(file_text(path));
@@ -356,7 +359,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 120);
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, single_node_is_born_leads_and_exits_0_on_sigterm);
     tcase_add_test(tests, node_outlives_its_machine_but_no_machine_outlives_its_node);

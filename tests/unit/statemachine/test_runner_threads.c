@@ -279,7 +279,6 @@ END_TEST
 
 static void add(TCase *tests)
 {
-    tcase_set_timeout(tests, 120);
     tcase_add_test(tests, two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one);
     tcase_add_test(tests, a_machine_that_hangs_shows_its_command_and_catches_up_behind_a_full_inbox);
     tcase_add_test(tests, a_snapshot_larger_than_the_mailboxes_streams_from_one_runner_into_another);
