@@ -3,7 +3,9 @@
  *   BAD_DISK_FLUSH_US   every fdatasync takes this many microseconds longer, always
  *   BAD_DISK_HANG       path: no fdatasync returns while this file exists
  *   BAD_DISK_FAIL       path: fdatasync fails with EIO while this file exists
- *   BAD_DISK_FAIL_WRITE path: writes at an offset fail likewise, except on a descriptor that was opened O_DSYNC */
+ *   BAD_DISK_FAIL_WRITE path: writes at an offset fail likewise, except those of LMDB's meta pages
+ *   BAD_DISK_FAIL_META  path: only the writes of meta pages fail likewise; LMDB makes them on a descriptor with O_DSYNC
+ *   BAD_DISK_FULL_META  path: the same with ENOSPC */
 #undef _FILE_OFFSET_BITS /* both names of each call are wanted, with and without 64 */
 #include <errno.h>
 #include <fcntl.h>
@@ -28,8 +30,9 @@ static bool is_on(const char *name)
 
 static bool write_fails(int descriptor)
 {
-    if (!is_on("BAD_DISK_FAIL_WRITE") || (fcntl(descriptor, F_GETFL) & O_DSYNC) != 0) return false;
-    errno = EIO;
+    bool is_meta = (fcntl(descriptor, F_GETFL) & O_DSYNC) != 0, is_full = is_meta && is_on("BAD_DISK_FULL_META");
+    if (!is_full && !is_on(is_meta ? "BAD_DISK_FAIL_META" : "BAD_DISK_FAIL_WRITE")) return false;
+    errno = is_full ? ENOSPC : EIO;
     return true;
 }
 

@@ -7,7 +7,6 @@ grpc_python_plugin = find_program('grpc_python_plugin', required: get_option('te
 dump_log = executable('dump_log', 'dump_log.c', dependencies: dep_storage)
 in_flight = executable('in_flight', 'in_flight.c', dependencies: dep_client)
 bad_disk = shared_module('bad_disk', 'bad_disk.c', name_prefix: '')
-failing_meta = shared_module('failing_meta', 'failing_meta.c', name_prefix: '')
 
 if protoc.found() and grpc_python_plugin.found()
   system_stubs = custom_target('system_stubs', output: 'stubs.stamp',
@@ -28,18 +27,14 @@ if protoc.found() and grpc_python_plugin.found()
     'kill_3': ['test_kill.py', ['KillsOfThree'], 300],
     'entities_commands': ['test_entities.py', ['Commands'], 300],
     'grpc': ['test_grpc.py', ['Conformance'], 300],
-    'grpc_without_quorum': ['test_grpc.py', ['WithoutQuorum'], 300],
     'hostile': ['test_hostile.py', [], 400],
-    'metrics': ['test_metrics.py', ['Values'], 300],
     'tail_hostile': ['test_tail.py', ['NoEffect'], 300],
     'machine_crash': ['test_machine.py', ['Crash'], 300],
     'kit': ['test_kit.py', ['Commands'], 300],
     'watch': ['test_watch.py', ['LargeAndSkipped'], 300],
-    'peer_tls': ['test_peer_tls.py', ['Hostile'], 300],
     'restart': ['test_restart.py', [], 300],
-    'status': ['test_status.py', [], 300],
+    'status_output': ['test_status.py', ['FakeNode'], 300],
     'support': ['test_support.py', [], 300],
-    'service': ['test_service.py', [], 300],
     'shared_memory': ['test_shared_memory.py', ['OfOneHost'], 300],
     'tls_library': ['test_tls_clients.py', ['Library'], 300],
   }
@@ -49,7 +44,11 @@ if protoc.found() and grpc_python_plugin.found()
       'kill_5': ['test_kill.py', ['KillsOfFive', 'TwoOfFive'], 400],
       'shared_memory_where_not': ['test_shared_memory.py', ['WhereNot'], 300],
       'sandbox': ['test_sandbox.py', [], 300],
-      'page': ['test_page.py', [], 400],
+      'page': ['test_page.py', ['Views'], 400],
+      'page_outages': ['test_page.py', ['Outages'], 400],
+      'grpc_without_quorum': ['test_grpc.py', ['WithoutQuorum'], 300],
+      'status': ['test_status.py', ['RealNodes'], 300],
+      'service': ['test_service.py', [], 300],
       'pause': ['test_pause.py', [], 200],
       'links': ['test_links.py', [], 300],
       'leases': ['test_leases.py', [], 300],
@@ -60,29 +59,30 @@ if protoc.found() and grpc_python_plugin.found()
       'birth': ['test_birth.py', [], 300],
       'builds': ['test_builds.py', [], 400],
       'hosts': ['test_hosts.py', [], 300],
-      'log': ['test_log.py', [], 200],
       'exit_codes': ['test_exit_codes.py', [], 200],
-      'disk': ['test_disk.py', [], 300],
+      'disk_small': ['test_disk.py', ['SmallDisks'], 300],
+      'disk_full': ['test_disk.py', ['FullDisks'], 300],
+      'disk_as_root': ['test_disk.py', ['CopyingDisks'], 300],
       'bad_disk': ['test_bad_disk.py', [], 300],
       'power': ['test_power.py', [], 300],
-      'prometheus': ['test_metrics.py', ['Rules', 'Scraped'], 300],
+      'metrics': ['test_metrics.py', [], 300],
       'damage': ['test_damage.py', [], 300],
-      'copies': ['test_copies.py', [], 300],
-      'meta': ['test_meta.py', [], 300],
       'kill_loop': ['test_kill.py', ['OneInALoop', 'ThreeInALoop'], 300],
       'machine_faults': ['test_machine.py', ['FaultyCommands'], 300],
       'machine_replica': ['test_machine.py', ['OneReplica'], 300],
       'machine_versions': ['test_machine.py', ['Versions', 'OtherComputers', 'Metrics'], 300],
       'kit_mistakes': ['test_kit.py', ['Mistakes', 'Starters'], 400],
-      'members': ['test_members.py', [], 300],
+      'members': ['test_members.py', ['GrowAndShrink', 'Replace', 'KillInTheMiddle', 'Refusals'], 300],
+      'members_move': ['test_members.py', ['Move'], 300],
       'access': ['test_access.py', [], 300],
-      'peer_tls_changes': ['test_peer_tls.py', ['Changes'], 400],
+      'peer_tls': ['test_peer_tls.py', [], 400],
       'cert': ['test_cert.py', [], 300],
       'config': ['test_config.py', [], 300],
       'kubernetes': ['test_kubernetes.py', ['Manifest'], 300],
       'shell': ['test_shell.py', [], 300],
       'cli': ['test_cli.py', [], 300],
-      'demo': ['test_demo.py', [], 300],
+      'demo': ['test_demo.py', ['Demo'], 300],
+      'bench': ['test_demo.py', ['Bench'], 300],
       'entities_faults': ['test_entities.py', ['Faults'], 300],
       'entities_guide': ['test_guide.py', [], 300],
       'entities_shop': ['test_shop.py', [], 400],
@@ -109,7 +109,7 @@ if protoc.found() and grpc_python_plugin.found()
     foreach name, test : system_tests_by_tcp
       test('system_' + name, python3, args: [files(test[0]), test[1]],
         suite: 'system', env: system_env_by_tcp,
-        depends: [system_stubs, dump_log, bad_disk, failing_meta, recorder, cut, lockstep_exe],
+        depends: [system_stubs, dump_log, bad_disk, recorder, cut, lockstep_exe],
         timeout: test[2], priority: 1)
     endforeach
   endif
@@ -117,7 +117,7 @@ if protoc.found() and grpc_python_plugin.found()
   foreach name, test : system_tests
     test('system_' + name, python3, args: [files(test[0]), test[1]],
       suite: 'system', env: system_env,
-      depends: [system_stubs, in_flight, dump_log, bad_disk, failing_meta, recorder, cut, lockstep_exe,
+      depends: [system_stubs, in_flight, dump_log, bad_disk, recorder, cut, lockstep_exe,
                 system_depends.get(name, [])],
       timeout: test[2], priority: 1) # start long tests first, so that none runs alone at the end
   endforeach

@@ -1,12 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
 """Disks that hang or fail under a real node: bad_disk.so is preloaded and controlled through files."""
-import time
+import contextlib
 
 from harness import settings
-from harness.case import Case, main, say
+from harness.case import Case, main
 from harness.cluster import until
 
-FAULTS = ("HANG", "FAIL", "FAIL_WRITE")
+FAILURES = {"FAIL": "could not be written or flushed",
+            "FAIL_WRITE": "could not be written or flushed",
+            "FAIL_META": r"data\.mdb could not be written or flushed.*replace the disk",
+            "FULL_META": r"data\.mdb could not be written or flushed.*replace the disk"}
+
+
+@contextlib.contextmanager
+def bad_disk(node, fault):
+    switch = node.data.with_suffix(f".{fault}")
+    switch.touch()
+    yield
+    switch.unlink()
 
 
 class BadDisks(Case):
@@ -14,65 +25,60 @@ class BadDisks(Case):
         cluster = self.cluster(nodes=nodes)
         for node in cluster.nodes:
             node.environment["LD_PRELOAD"] = str(settings.BAD_DISK)
-            for fault in FAULTS:
-                node.environment[f"BAD_DISK_{fault}"] = str(self.switch(cluster, node, fault))
+            node.environment.update({f"BAD_DISK_{fault}": f"{node.data}.{fault}" for fault in ("HANG", *FAILURES)})
         return cluster.start()
 
-    @staticmethod
-    def switch(cluster, node, fault):
-        return cluster.directory / f"{node.name}.{fault}"
+    def check_exit(self, node, text):
+        self.assertEqual(node.wait_exit(60), 1, node.tail())
+        self.assertRegex(node.tail(10), text)
+        self.assertIn(str(node.data), node.tail(10))
 
     def test_a_leader_whose_flush_hangs_is_replaced_and_comes_back(self):
         cluster = self.make()
-        old = cluster.leader()
-        others = cluster.followers(old)
         with self.load(cluster) as load:
-            load.wait_acknowledged(200, settings.patience(30))
-            began = time.monotonic()
-            self.switch(cluster, old, "HANG").touch()
-            new = until(lambda: next((n for n in others if (s := n.status()) and s.role == "leader"), None),
-                        settings.patience(60), lambda: f"another leader\n{cluster.tails()}")
-            say(f"{new.name} leads {time.monotonic() - began:.1f} s after the flush of {old.name} began to hang")
-            load.wait_acknowledged(200, settings.patience(30))
-            code, text = until(lambda: "does not complete a write" in (answer := old.readyz())[1] and answer,
-                               settings.patience(30), lambda: f"{old.readyz()}")
-            self.assertEqual(code, 503)
-            self.assertIn(str(old.data), text)
-            self.assertTrue(any("does not complete a write" in w for w in old.status_now().warnings), old.status())
-            self.assertNotEqual(old.status_now().role, "leader")
-            self.switch(cluster, old, "HANG").unlink()
-            until(lambda: old.readyz()[0] == 200, settings.patience(60), lambda: f"{old.readyz()}\n{old.tail()}")
-            load.wait_acknowledged(200, settings.patience(30))
-        self.assertIn("the disk is well again", old.tail(200))
+            load.wait_acknowledged(100)
+            old = cluster.leader()
+            with bad_disk(old, "HANG"):
+                code, text = until(lambda: "does not complete a write" in (answer := old.readyz())[1] and answer,
+                                   settings.patience(60), lambda: f"{old.readyz()}")
+                self.assertEqual(code, 503)
+                self.assertIn(str(old.data), text)
+                until(lambda: (s := old.status_now()).role != "leader" and "does not complete a write" in str(s.warnings),
+                      settings.patience(60), old.tail)
+                cluster.leader(among=cluster.followers(old))
+                load.wait_acknowledged(100)
+            until(lambda: old.readyz()[0] == 200 and "the disk is well again" in old.tail(200), settings.patience(60), old.tail)
+            load.wait_acknowledged(100)
         self.judge(cluster, load)
 
-    def ends(self, fault, text):
-        """Fail a follower's disk, then the leader's. Each node exits with `text` and restarts; the others go on."""
+    def test_a_failed_flush_or_write_ends_the_node_and_nothing_acknowledged_is_lost(self):
         cluster = self.make()
-        cluster.leader()
-        cluster.check_alive = lambda: None  # the faulty node is expected to exit
         with self.load(cluster) as load:
-            for leads in (False, True):
-                leader = cluster.leader()
-                node = leader if leads else cluster.followers(leader)[0]
-                load.wait_acknowledged(100, settings.patience(30))
-                switch = self.switch(cluster, node, fault)
-                switch.touch()
-                until(lambda: not node.running(), settings.patience(60), lambda: f"it ends\n{node.tail()}")
-                self.assertEqual(node.wait_exit(), 1, node.tail())
-                self.assertRegex(node.tail(10), text)
-                self.assertIn(str(node.data), node.tail(10))
-                switch.unlink()
-                load.wait_acknowledged(100, settings.patience(60))
-                node.start()
-                load.wait_acknowledged(100, settings.patience(60))
+            for fault, text in FAILURES.items():
+                for leads in (False, True) if settings.FULL else (self.random.random() < 0.5,):
+                    leader = cluster.settled()
+                    node = leader if leads else cluster.followers(leader)[0]
+                    load.wait_in_flight()
+                    with bad_disk(node, fault):
+                        self.check_exit(node, text)
+                    load.wait_acknowledged(100)
+                    node.start()
+            load.wait_acknowledged(100)
         self.judge(cluster, load)
 
-    def test_a_failed_flush_ends_the_node_and_nothing_acknowledged_is_lost(self):
-        self.ends("FAIL", "could not be written or flushed")
-
-    def test_a_failed_write_ends_the_node_and_nothing_acknowledged_is_lost(self):
-        self.ends("FAIL_WRITE", "could not be written or flushed")
+    def test_a_start_whose_meta_page_fails_is_refused_and_the_next_one_finds_everything(self):
+        cluster = self.make(nodes=1)
+        node = cluster.leader()
+        with self.load(cluster) as load:
+            for fault in ("FAIL_META", "FULL_META"):
+                load.wait_acknowledged(100)
+                node.kill()
+                with bad_disk(node, fault):
+                    node.start()
+                    self.check_exit(node, r"data\.mdb cannot be written.*\n  check the disk")
+                node.start()
+            load.wait_acknowledged(100)
+        self.judge(cluster, load)
 
 
 if __name__ == "__main__":

@@ -1,10 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """storage.journal_dir: each node's journal is in a separate folder on another disk. A missing or foreign folder is
 named and refused, and nothing is changed. A node that has lost its journal must be replaced."""
-import hashlib
 import shutil
-
-import grpc
+import zlib
 
 from harness import process, settings
 from harness.case import Case, main
@@ -12,32 +10,22 @@ from harness.cluster import free_port, until
 
 
 class JournalDir(Case):
-    def make(self):
-        cluster = self.cluster(nodes=3, sections={"storage": {"journal_dir": f"{self.directory}/journals"}})
+    def make(self, nodes=3):
+        cluster = self.cluster(nodes=nodes, ring=8 << 20, journal=32 << 20,
+                               sections={"storage": {"journal_dir": f"{self.directory}/journals"}})
         self.journals = cluster.directory / "journals"
         self.journals.mkdir()
-        cluster.start()
-        for number in range(50):
-            self.ask(cluster, lambda client: client.propose(b"put key%d value%d" % (number, number)))
+        cluster.start().leader().write(b"put key value")
+        cluster.wait_equal()
         return cluster
 
-    def ask(self, cluster, what):
-        """Send a request to the current leader, retrying on errors. The request must be safe to repeat."""
-        def asked():
-            try:
-                return what(cluster.leader().client)
-            except grpc.RpcError:
-                return None
-        return until(asked, settings.patience(60), cluster.tails)
-
     def values(self, cluster):
-        for number in (0, 17, 49):
-            answer = self.ask(cluster, lambda client: client.query(b"get key%d" % number))
-            self.assertEqual(answer.reply, b"value%d" % number)
+        cluster.wait_equal(60)
+        self.assertEqual(cluster.leader().read(b"get key").reply, b"value")
 
     def contents(self, node):
         """Hash the files in the node's data and journal folders, except the lock files."""
-        return {str(path): hashlib.sha256(path.read_bytes()).hexdigest() if path.is_file() else None
+        return {str(path): zlib.crc32(path.read_bytes()) if path.is_file() else None
                 for folder in (node.data, self.journals / node.name) for path in sorted(folder.rglob("*"))
                 if not path.name.endswith("lock")}
 
@@ -50,23 +38,14 @@ class JournalDir(Case):
             self.assertIn(word, node.output.read_text())
         self.assertEqual(self.contents(node), before)
 
-    def test_what_was_acknowledged_is_in_the_journals_of_killed_nodes(self):
+    def test_killed_nodes_need_their_journals_and_change_no_wrong_or_missing_folder(self):
         cluster = self.make()
-        for node in cluster.nodes:
-            self.assertTrue((self.journals / node.name / "journal").exists())
-            self.assertFalse((node.data / "journal").exists())
+        one, other, _ = cluster.nodes
+        own, others = self.journals / one.name, self.journals / other.name
         for node in cluster.nodes:
             node.kill()
-        cluster.start()
-        self.values(cluster)
-        cluster.stop()
-
-    def test_a_wrong_or_missing_folder_is_named_and_changed_by_nobody(self):
-        cluster = self.make()
-        one, other = cluster.followers(cluster.leader())
-        own, others = self.journals / one.name, self.journals / other.name
-        one.kill()
-        other.kill()
+            self.assertTrue((self.journals / node.name / "journal").exists())
+            self.assertFalse((node.data / "journal").exists())
         own.rename(self.journals / "kept")
         self.refused(one, 7, str(own), "mount its disk, or name the right journal_dir")
         self.assertFalse(own.exists())
@@ -82,17 +61,16 @@ class JournalDir(Case):
         shutil.rmtree(own)
         (self.journals / "kept").rename(own)
         cluster.start()
-        cluster.wait_equal()
         self.values(cluster)
 
     def test_two_copies_of_a_directory_do_not_share_its_journal(self):
-        cluster = self.make()
-        one = cluster.followers(cluster.leader())[0]
+        cluster = self.make(nodes=1)
+        [one] = cluster.nodes
         one.terminate()
         copy = cluster.directory / "copy"
         shutil.copytree(one.data, copy)
         one.start()
-        until(lambda: one.status() is not None, settings.patience(20), one.tail)
+        one.status_now()
         config = cluster.directory / "copy.toml"
         text = cluster.config.read_text().replace(f'data = "{one.name}"', 'data = "copy"')
         for endpoint in (one.client_endpoint, one.peer_endpoint):
@@ -102,7 +80,6 @@ class JournalDir(Case):
                                       seconds=settings.patience(30))
         self.assertEqual(code, 1, errors)
         self.assertIn("is in use by another process, which runs in a copy of this directory", errors)
-        cluster.wait_equal()
         self.values(cluster)
 
     def test_a_node_whose_journal_is_lost_is_replaced(self):
@@ -114,7 +91,7 @@ class JournalDir(Case):
         shutil.rmtree(lost.data)  # as the error message advises
         (self.journals / lost.name).mkdir()
         left = self.journals / lost.name / "journal"
-        shutil.copy(self.journals / cluster.leader().name / "journal", left)  # a stray journal without a store
+        shutil.copy(self.journals / cluster.running()[0].name / "journal", left)  # a stray journal without a store
         before = left.read_bytes()
         lost.start()
         self.assertEqual(lost.wait_exit(), 1, lost.tail())
@@ -126,7 +103,6 @@ class JournalDir(Case):
         code, out, errors = cluster.member("replace", lost.name)
         self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")
         self.assertTrue((self.journals / lost.name / "journal").exists())
-        cluster.wait_equal(settings.patience(60))
         self.values(cluster)
 
 

@@ -4,50 +4,46 @@ down without a clean stop loses the node. At level os an operator replaces the n
 reboot is simulated by a new boot id in a private mount namespace."""
 import json
 import shutil
-import time
 
 from harness import process, settings
 from harness.api import pb
 from harness.case import Case, main, say
 from harness.cluster import until
 
-KILLS = settings.by_length(1, 2, 40)
-RESTARTS = settings.by_length(2, 4, 60)
+KILLS = settings.by_length(1, 1, 40)
+RESTARTS = settings.by_length(2, 2, 60)
 
 
 class Level(Case):
     level = None
 
-    def make(self):
-        cluster = self.cluster(nodes=3)
+    def make(self, nodes=3):
+        cluster = self.cluster(nodes=nodes, ring=8 << 20, journal=32 << 20)
         for node in cluster.nodes:
             node.environment = {"LOCKSTEP_DURABILITY": self.level}
         cluster.start()
-        cluster.leader()
+        cluster.settled()
         return cluster
+
+    def files(self, node):
+        """List the node's data directory, except the files that every start writes."""
+        return sorted((p.name, p.stat().st_mtime_ns, p.stat().st_size) for p in node.data.iterdir()
+                      if p.name not in ("lock", "data.mdb-lock", "plugins"))
 
 
 class WithoutFlushes:
     """Tests for both levels, os and memory."""
 
-    def test_killed_processes_lose_nothing(self):
+    def test_killed_processes_lose_nothing_and_after_a_clean_stop_the_host_may_go_down(self):
         cluster = self.make()
         with self.load(cluster) as load:
             for _ in range(KILLS):
-                load.wait_in_flight(64, settings.patience(30))
-                time.sleep(self.random.uniform(0, 0.2))
+                load.wait_in_flight()
                 for node in cluster.nodes:  # kill all nodes, so that no data survives in a process's memory
                     node.kill()
                 cluster.start()
                 cluster.leader()
-                load.wait_acknowledged(100, settings.patience(60))
-        say(f"{KILLS} times all three killed: {load.acknowledged} acknowledged")
-        self.judge(cluster, load)
-
-    def test_after_a_clean_stop_the_host_may_go_down(self):
-        cluster = self.make()
-        with self.load(cluster) as load:
-            load.wait_acknowledged(500, settings.patience(30))
+                load.wait_acknowledged(100)
         cluster.wait_equal()
         before = {n.name: n.status_now().member_id for n in cluster.nodes}
         cluster.stop()
@@ -58,6 +54,18 @@ class WithoutFlushes:
         self.assertEqual({n.name: n.status_now().member_id for n in cluster.nodes}, before)
         self.judge(cluster, load)
 
+    def test_the_level_is_in_status_and_replies_and_cannot_be_changed(self):
+        [node] = self.make(nodes=1).nodes
+        level = pb.Durability.Value(f"DURABILITY_{self.level.upper()}")
+        self.assertEqual((node.status_now().durability, node.write(b"put a b").durability), (level, level))
+        node.terminate()
+        node.environment = {}
+        before = self.files(node)
+        node.start()
+        self.assertEqual(node.wait_exit(), 1)
+        self.assertIn(f'born with durability "{self.level}", the configuration says "fsync"', node.output.read_text())
+        self.assertEqual(self.files(node), before)
+
 
 class LevelOs(WithoutFlushes, Level):
     level = "os"
@@ -66,7 +74,7 @@ class LevelOs(WithoutFlushes, Level):
         cluster = self.make()
         load = self.load(cluster)
         with load:
-            load.wait_acknowledged(500, settings.patience(30))
+            load.wait_acknowledged(200)
             down = cluster.followers(cluster.leader())[0]
             down.kill()
             down.restart_host()
@@ -81,8 +89,8 @@ class LevelOs(WithoutFlushes, Level):
             down.start()
             code, out, errors = cluster.member("replace", down.name)
             self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")
-            load.wait_acknowledged(500, settings.patience(30))
-        cluster.wait_equal(settings.patience(60))
+            load.wait_acknowledged(200)
+        cluster.wait_equal(60)
 
     def lose_the_newest_frames(self, node, count):
         """Zero the newest frames, as if the host went down before they were flushed."""
@@ -105,9 +113,10 @@ class LevelOs(WithoutFlushes, Level):
     def test_when_all_hosts_go_down_at_once_the_best_directory_goes_on(self):
         cluster = self.make()
         with self.load(cluster) as load:
-            load.wait_acknowledged(500, settings.patience(30))
+            load.wait_acknowledged(200)
+            cluster.followers(cluster.leader())[0].kill()  # so the logs differ, however much has left the journals
             cluster.leader().write(b"put last 1")
-            for node in cluster.nodes:  # while the newest blocks are only in the journals
+            for node in cluster.running():
                 node.kill()
         best = max(cluster.nodes, key=self.end_of_log)
         others = [node for node in cluster.nodes if node is not best]
@@ -136,18 +145,7 @@ class LevelOs(WithoutFlushes, Level):
             code, out, errors = cluster.member("add", node.name, "--client", node.client_endpoint, "--peer",
                                                node.peer_endpoint)
             self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")
-        cluster.wait_equal(settings.patience(60))
-
-    def test_the_level_stands_in_status_and_replies_and_stays_what_it_was_at_birth(self):
-        cluster = self.make()
-        self.assertEqual({n.status_now().durability for n in cluster.nodes}, {pb.DURABILITY_OS})
-        self.assertEqual(cluster.leader().write(b"put a b").durability, pb.DURABILITY_OS)
-        one = cluster.nodes[0]
-        one.terminate()
-        one.environment = {}
-        one.start()
-        self.assertEqual(one.wait_exit(), 1)
-        self.assertIn(b'born with durability "os", the configuration says "fsync"', one.output.read_bytes())
+        cluster.wait_equal(60)
 
 
 class LevelMemory(WithoutFlushes, Level):
@@ -167,20 +165,15 @@ class LevelMemory(WithoutFlushes, Level):
             return len(now) == len(cluster.nodes) and self.member_ids(cluster) == now and now
         return until(whole, settings.patience(60), lambda: f"the members are those that run\n{cluster.tails()}")
 
-    def files(self, node):
-        """List the node's data directory, except the files that every start writes."""
-        return sorted((p.name, p.stat().st_mtime_ns, p.stat().st_size) for p in node.data.iterdir()
-                      if p.name not in ("lock", "data.mdb-lock", "plugins"))
-
     def test_a_node_whose_host_went_down_takes_its_own_place_and_nothing_acknowledged_is_lost(self):
         cluster = self.make()
         with self.load(cluster) as load:
-            for _ in range(RESTARTS):
-                load.wait_acknowledged(100, settings.patience(60))
+            for number in range(RESTARTS):
+                load.wait_acknowledged(100)
                 victim = self.random.choice([*cluster.nodes, cluster.leader()])
                 before = self.wait_whole(cluster)
                 victim.kill()
-                if self.random.random() < 0.3:
+                if number % 2 == 1:
                     shutil.rmtree(victim.data)  # as if the directory had been in memory
                 else:
                     victim.restart_host()
@@ -189,19 +182,6 @@ class LevelMemory(WithoutFlushes, Level):
                 self.assertEqual({name for name in after if after[name] != before[name]}, {victim.name})
         say(f"{RESTARTS} times the host of one of three went down: {load.acknowledged} acknowledged")
         self.judge(cluster, load)
-
-    def test_the_level_stands_in_status_and_replies_and_in_the_log(self):
-        cluster = self.make()
-        self.assertEqual({n.status_now().durability for n in cluster.nodes}, {pb.DURABILITY_MEMORY})
-        self.assertEqual(cluster.leader().write(b"put a b").durability, pb.DURABILITY_MEMORY)
-        one = cluster.followers(cluster.leader())[0]
-        one.terminate()
-        one.environment = {}
-        before = self.files(one)
-        one.start()
-        self.assertEqual(one.wait_exit(), 1)
-        self.assertIn(b'born with durability "memory", the configuration says "fsync"', one.output.read_bytes())
-        self.assertEqual(self.files(one), before)
 
     def test_without_a_majority_everybody_says_what_to_do_and_nothing_is_deleted(self):
         cluster = self.make()

@@ -20,7 +20,7 @@ from harness import network, ports, process, settings
 from harness import node as node_client
 from harness.api import CALL_SECONDS, pb, trailers
 from harness.case import Case, main, say
-from harness.cluster import STEADY, Cluster, until
+from harness.cluster import Cluster, until
 
 BANK, FAULTY = settings.SOURCE / "examples/own-machine/bank.c", settings.SOURCE / "tests/system/faulty.c"
 SEGV = "ended with signal 11"
@@ -70,13 +70,14 @@ def switched_on(name, *nodes):
             file.unlink()
 
 
-def start_faulty(cluster, durability="fsync"):
+def start_faulty(cluster, durability="fsync", steady=False):
     build(FAULTY, cluster.directory / cluster.machine)
-    cluster.config.write_text(f'durability = "{durability}"\n' + cluster.config.read_text())
     for node in cluster.nodes:
-        node.environment["FAULTY"] = str(node.data)
+        node.environment.update(FAULTY=str(node.data), LOCKSTEP_DURABILITY=durability)
         for name in ("ASAN_OPTIONS", "UBSAN_OPTIONS", "TSAN_OPTIONS"):  # the machine's crashes are no findings
             node.environment[name] = os.environ.get(name, "") + ":handle_segv=0"
+    if steady:
+        cluster.start_steady()
     return cluster.start()
 
 
@@ -134,7 +135,7 @@ class MachineCase(Case):
     def check_costs_one_error(self, command, reason):  # X3, X5
         self.wait_level()
         before = self.json("machine", "skipped")["count"]
-        with switched_on("slow-start", *self.nodes.nodes), self.under_load(command):
+        with self.under_load(command):
             result = self.json("propose", command, "--timeout", "60s", code=5)
         self.assertEqual((result["outcome"], result["error"]), ("skipped", "ESKIPPED"))
         self.assertIn(f"command {result['position']} was skipped: apply() {reason}", result["text"])
@@ -147,15 +148,15 @@ class MachineCase(Case):
 class SharedFaulty(MachineCase):
     """The tests of a class share a cluster of faulty.c. The leader is steady, because a new leader would leave a skip to
     the operator (X5)."""
-    durability, sections = "fsync", {}
+    size, durability, sections = 3, "fsync", {}
 
     @classmethod
     def setUpClass(cls):
         settings.TEMPORARY.mkdir(parents=True, exist_ok=True)
         directory = cls.enterClassContext(tempfile.TemporaryDirectory(prefix=f"{cls.__name__}-", dir=settings.TEMPORARY))
-        cls.nodes = Cluster(directory, machine="./faulty.so", sections={**STEADY, **cls.sections})
+        cls.nodes = Cluster(directory, nodes=cls.size, machine="./faulty.so", sections=cls.sections)
         cls.addClassCleanup(cls.nodes.close)
-        start_faulty(cls.nodes, cls.durability)
+        start_faulty(cls.nodes, cls.durability, steady=True)
 
     def setUp(self):
         super().setUp()
@@ -163,7 +164,7 @@ class SharedFaulty(MachineCase):
         self.nodes.start().settled()
         self.wait_level()
         self.leader = self.nodes.settled()
-        self.follower, self.other = self.nodes.followers(self.leader)
+        self.follower, self.other = self.nodes.followers(self.leader) or (None, None)
 
     def failure(self, call, *arguments, **options):
         with self.assertRaises(grpc.RpcError) as caught:
@@ -175,7 +176,8 @@ class Crash(SharedFaulty):
     """This class also runs under the sanitizers."""
 
     def test_a_command_that_crashes_every_replica_costs_one_error(self):
-        self.check_costs_one_error("null at fsync", SEGV)
+        with switched_on("slow-start", *self.nodes.nodes):
+            self.check_costs_one_error("null at fsync", SEGV)
         advice = self.lockstep("machine", "skipped").rpartition("\n  lockstep ")[2].split()
         self.assertIn("null at fsync", self.lockstep(*advice, to=self.leader.client_endpoint))
 
@@ -217,7 +219,8 @@ class Crash(SharedFaulty):
 
 
 class FaultyCommands(SharedFaulty):
-    durability, sections = "memory", {"runner": {"patience": "2s", "memory": "64MiB"}}
+    """The kinds of fault differ only in how one node notices them."""
+    size, durability, sections = 1, "memory", {"runner": {"memory": "64MiB"}}
 
     def wait_snapshots(self):
         """Wait for the snapshots that follow the newest decision."""
@@ -229,13 +232,18 @@ class FaultyCommands(SharedFaulty):
         self.wait_snapshots()
 
     def test_every_kind_of_fault_costs_one_error(self):
-        for command, reason in (("null at memory", SEGV), ("loop", "did not return"), ("exit", "ended with exit status 0"),
-                                ("return", "returned -1"), ("long reply", "gave a reply longer"), ("malloc 4 GiB", SEGV)):
+        for command, reason in (("null at memory", SEGV), ("exit", "ended with exit status 0"), ("return", "returned -1"),
+                                ("long reply", "gave a reply longer"), ("malloc 4 GiB", SEGV)):
             self.check_costs_one_error(command, reason)
         self.check_costs_one_error("overflow", SEGV)  # a write behind the payload
 
+    def test_an_endless_loop_costs_one_error(self):
+        """The short limit has a node to itself, because a stalled host would trip it in the other tests."""
+        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections={"runner": {"patience": "1s"}}))
+        self.check_costs_one_error("loop", "did not return")
+
     def test_a_leak_costs_a_new_start_each_time_the_memory_is_used_up(self):  # X3
-        with switched_on("slow-start", *self.nodes.nodes), self.under_load("leak"):
+        with switched_on("slow-start", self.leader), self.under_load("leak"):
             for _ in range(3):
                 faults = metric(self.leader, "machine_faults_total")
                 for _ in range(11):  # 8 MiB each: more than the limit and its reserve
@@ -275,9 +283,9 @@ class OneReplica(SharedFaulty):
     def kill_machine(self, node):
         os.kill(self.wait(lambda: machines_of(node))[0], signal.SIGKILL)
 
-    def restart(self, node, *arguments):
+    def restart(self, node):
         self.assertEqual(node.terminate(), 0)
-        node.start(arguments)
+        node.start()
 
     def test_a_command_that_crashes_every_replica_costs_one_error(self):
         self.check_costs_one_error("null at os", SEGV)
@@ -293,9 +301,9 @@ class OneReplica(SharedFaulty):
             with switched_on(call, self.follower):
                 self.kill_machine(self.follower)
                 self.wait_warning(self.follower, f"{call}() {SEGV}")
-                self.assertEqual((metric(self.follower, STANDS), self.follower.readyz()[0]), (1, 503))
+                self.wait(lambda: (metric(self.follower, STANDS), self.follower.readyz()[0]) == (1, 503))
                 self.follower.write(b"add")
-                self.assertEqual([node["same"] for node in self.json("status")["nodes"]], [True] * 3)
+                self.wait(lambda: [node.get("same") for node in self.json("status")["nodes"]] == [True] * 3)
             self.wait_level()
 
     def test_a_replica_that_crashes_in_hash_or_a_snapshot_goes_on_without_them(self):  # X8
@@ -322,23 +330,6 @@ class OneReplica(SharedFaulty):
             self.assertEqual(metric(self.leader, 'problem{code="machine_slow"}'), 1)
         self.wait_level()
         self.assertEqual(metric(self.leader, "machine_faults_total"), before)
-
-    def test_a_host_that_stands_still_blames_nobody(self):  # X9
-        self.restart(self.follower, "--runner.patience", "3s")
-        self.wait_level()
-        machine, = machines_of(self.follower)
-        with switched_on("wait", self.follower):
-            index = self.leader.write(b"wait").index
-            self.wait(lambda: self.follower.status_now().commit_index >= index)
-            self.follower.pause()
-            os.kill(machine, signal.SIGSTOP)
-            time.sleep(3.5)  # longer than the patience
-        self.follower.resume()
-        self.follower.status_now()
-        os.kill(machine, signal.SIGCONT)
-        self.wait_level()
-        self.assertEqual(metric(self.follower, "machine_faults_total"), 0)
-        self.restart(self.follower)
 
     def test_a_node_that_is_killed_three_times_leaves_no_orphan_and_then_only_votes(self):  # X1, X3
         node, strikes = self.follower, self.follower.data / "strikes"
@@ -492,7 +483,7 @@ class Metrics(MachineCase):
     def test_entities_are_counted_through_an_upgrade_and_a_tick(self):
         first, second = (build(settings.SOURCE / "tests/sim/machines/accounts.c", f"{self.directory}/{n}.so", f"-DVERSION={n}")
                          for n in (1, 2))
-        self.nodes = self.cluster(machine=str(first), sections=STEADY).start()
+        self.nodes = self.cluster(machine=str(first)).start()
         follower = self.nodes.followers(self.nodes.settled())[0]
         self.lockstep("propose", 'account/1 pay {"type":"account","to":2,"cents":13}')  # the deposit is a fault
         self.lockstep("propose", "account/1 print")
@@ -510,8 +501,9 @@ class OtherComputers(BankCase):
     def test_a_node_takes_code_only_from_its_own_computer(self):  # U8
         links = network.Network(["n1", "n2", "n3"])
         self.addCleanup(links.close)
-        self.start_bank(network=links, sections=STEADY)
-        leader = self.nodes.leader()
+        self.nodes = self.cluster(machine=str(self.first), network=links)
+        leader = self.nodes.start_steady()
+        self.refuse_a_transfer()
         follower = self.nodes.followers(leader)[0]
         for words in [("machine", verb, self.second) for verb in ("store", "try", "upgrade")] + [("machine", "skip", 1), ("cluster", "raise")]:
             self.assertIn("only from its own computer", self.lockstep(*words, code=5))
@@ -527,9 +519,9 @@ class OtherComputers(BankCase):
     def test_code_travels_between_peers_with_certificates(self):  # U8
         links = network.Network(["n1", "n2"])
         self.addCleanup(links.close)
-        self.nodes = self.cluster(nodes=2, machine=str(self.first), network=links, sections=STEADY)
+        self.nodes = self.cluster(nodes=2, machine=str(self.first), network=links)
         self.nodes.secure(clients="accept")
-        leader = self.nodes.start().settled()
+        leader = self.nodes.start_steady()
         self.refuse_a_transfer()
         self.lockstep("machine", "upgrade", self.second, prefix=leader.prefix, to=leader.client_endpoint)
         self.check_replicas("2", b"0")

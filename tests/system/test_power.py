@@ -48,14 +48,14 @@ class PowerCuts(Case):
         [node] = cluster.nodes
         trace, kill = recorded(node)
         cluster.start().leader()
-        with self.load(cluster, unary=16, streams=2) as load:
+        with self.load(cluster) as load:
             for _ in range(KILLS):
-                load.wait_acknowledged(self.random.randrange(1, 500), settings.patience(60))
+                load.wait_acknowledged(self.random.randrange(1, 500))
                 kill.touch()
                 self.assertEqual(node.wait_exit(), -signal.SIGKILL, node.tail())
                 kill.unlink()
                 node.start()
-            load.wait_writable(time.monotonic(), settings.patience(60))
+            load.wait_writable(time.monotonic())
         node.kill()
         say(f"{load.acknowledged} acknowledged, {KILLS} kills; a trace of {trace.stat().st_size >> 20} MiB")
         born = self.look_at_images(node, load.commands, trace)
@@ -69,16 +69,16 @@ class PowerCuts(Case):
             traces = {node.name: recorded(node)[0] for node in cluster.nodes}
             cluster.start().leader()
             with self.load(cluster) as load:
-                load.wait_acknowledged(self.random.randrange(1, 1000), settings.patience(60))
-                load.wait_in_flight(64, settings.patience(30))
+                load.wait_acknowledged(self.random.randrange(1, 1000))
+                load.wait_in_flight()
                 moment = time.monotonic_ns()
-                load.wait_acknowledged(100, settings.patience(60))
+                load.wait_acknowledged(100)
             for node in cluster.nodes:
                 node.kill()
                 self.put_image(node, traces[node.name], moment)
             cluster.start().leader()
             with self.load(cluster, tag=b"b") as more:
-                more.wait_acknowledged(100, settings.patience(60))
+                more.wait_acknowledged(100)
             load.commands = known_by(load.commands, moment / 1e9) + more.commands
             load.reads = [read for read in load.reads if read.ended <= moment / 1e9] + more.reads
             self.judge(cluster, load)

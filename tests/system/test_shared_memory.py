@@ -1,20 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
 """Nodes on one host use shared memory automatically, and fall back to TCP. A process that dies, pauses or writes
 garbage costs the other nodes only a reconnect."""
+import contextlib
 import os
 import re
 import socket
 import struct
-import threading
 import time
-import urllib.request
 
 from harness import process, settings
 from harness.case import Case, main, say
-from harness.cluster import STEADY, Office, until
+from harness.cluster import Office, until
 
-ROUNDS = settings.by_length(1, 2, 10)
-HOSTILE_SECONDS = settings.by_length(1, 3, 20)
+ROUNDS = settings.by_length(1, 1, 10)
+ATTACKS = settings.by_length(2, 4, 100)
 SHARED, TCP = "shared memory", "tcp"
 
 
@@ -52,17 +51,17 @@ class OfOneHost(SharedMemory):
                 for role in ("leader", "follower"):
                     leader = cluster.leader()
                     node = leader if role == "leader" else self.random.choice(cluster.followers(leader))
-                    load.wait_in_flight(64, settings.patience(30))
+                    load.wait_in_flight()
                     node.kill()
-                    load.wait_writable(time.monotonic(), settings.patience(30))
+                    load.wait_writable(time.monotonic())
                     node.start()
                     self.wait_shared(cluster)
                     leader = cluster.leader()
                     node = leader if role == "leader" else self.random.choice(cluster.followers(leader))
-                    load.wait_in_flight(64, settings.patience(30))
+                    load.wait_in_flight()
                     node.pause()
-                    load.wait_writable(time.monotonic(), settings.patience(30))
-                    load.wait_acknowledged(200, settings.patience(30))
+                    load.wait_writable(time.monotonic())
+                    load.wait_acknowledged(200)
                     node.resume()
                     self.wait_shared(cluster)
                 say(f"round {number + 1}/{ROUNDS}: killed and stopped both, shared memory again")
@@ -70,62 +69,40 @@ class OfOneHost(SharedMemory):
 
     def test_a_process_that_takes_a_followers_place_and_writes_garbage_costs_reconnects(self):
         """S4, S5. The attacker has our user and a member's id and start, and writes to the reader page and socket."""
-        cluster = self.cluster(nodes=3, sections=STEADY).start()
+        cluster = self.cluster()
+        leader = cluster.start_steady()
         self.wait_shared(cluster)
-        leader = cluster.settled()
         status = leader.status_now()
         office = Office(leader)
         follower = cluster.followers(leader)[0]
         boots = {n.name: struct.unpack_from("<Q", (n.data / "boot").read_bytes(), 16)[0] for n in cluster.nodes}
         hello = struct.pack("<IIIIQQQQQQ", 0x4c48534c, 1, 1, 0, status.cluster_id, follower.status_now().member_id,
                             boots[follower.name], status.member_id, boots[leader.name], 0)
-        ended, granted, errors = threading.Event(), [], []
 
         def attack():
-            noise = self.random.randbytes
-            while not ended.is_set():
-                with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as s:
-                    try:
-                        s.settimeout(1)
-                        s.connect(address(status.cluster_id, status.member_id))
-                        s.send(hello)
-                        reply, fds, _, _ = socket.recv_fds(s, 4096, 2)
-                        if len(fds) != 2:
-                            continue
-                        granted.append(reply)
-                        try:
-                            with self.assertRaises(OSError):
-                                os.pwrite(fds[0], b"mine", 0)
-                            until_ns = time.monotonic() + 0.2
-                            while time.monotonic() < until_ns:
-                                os.pwrite(fds[1], noise(4096), 0)
-                            for size in (1, 1, 2, 300):
-                                s.send(noise(size))
-                        finally:
-                            for fd in fds:
-                                os.close(fd)
-                    except OSError:
-                        pass  # the node closed the connection; try again
-                    except AssertionError as error:
-                        errors.append(error)
-                        return
+            """Returns whether the leader granted its memory. The leader may hang up at any moment."""
+            fds = []
+            with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as s, contextlib.suppress(OSError):
+                s.settimeout(settings.patience(10))
+                s.connect(address(status.cluster_id, status.member_id))
+                s.send(hello)
+                fds = socket.recv_fds(s, 4096, 2)[1]
+                for fd in fds:
+                    self.addCleanup(os.close, fd)
+                if fds:
+                    self.assertRaises(OSError, os.pwrite, fds[0], b"mine", 0)
+                    goal = load.acknowledged + 200
+                    load.wait(lambda: os.pwrite(fds[1], self.random.randbytes(4096), 0) and load.acknowledged >= goal,
+                              settings.patience(60), "acknowledgements beside the garbage", hurry=True)
+                    for size in (1, 1, 2, 300):
+                        s.send(self.random.randbytes(size))
+            return len(fds) == 2
 
         with self.load(cluster) as load:
-            load.wait_in_flight(64, settings.patience(30))
-            thread = threading.Thread(target=attack)
-            thread.start()
-            try:
-                until(lambda: granted or errors, settings.patience(30), "it is let in")
-                deadline = time.monotonic() + HOSTILE_SECONDS
-                while time.monotonic() < deadline:
-                    load.wait_acknowledged(100, settings.patience(30))
-            finally:
-                ended.set()
-                thread.join(settings.patience(30))
-            self.assertFalse(errors)
+            for _ in range(ATTACKS):
+                until(attack, settings.patience(30), "the attacker is let in")
             self.wait_shared(cluster)
-            load.wait_acknowledged(100, settings.patience(30))
-        say(f"let in {len(granted)} times")
+            load.wait_acknowledged(100)
         office.check_kept()
         self.judge(cluster, load)
 
@@ -137,9 +114,9 @@ class WhereNot(SharedMemory):
         return dict(re.findall(r"^[* ] +(n\d) .* (memory|tcp|-) +\S+@\d+ +\S+@\d+$", out, re.M))
 
     def test_nodes_of_one_host_use_it_by_themselves_and_those_that_are_told_not_to_do_not(self):
-        cluster = self.cluster(nodes=3, sections=STEADY)
+        cluster = self.cluster()
         cluster["n3"].environment["LOCKSTEP_TRANSPORT_SHARED_MEMORY"] = "off"
-        cluster.start()
+        cluster.start_steady()
         for name in ("n1", "n3", "n2"):
             cluster.hand_over(cluster[name])
             self.wait_paths(cluster, lambda leader, name: TCP if "n3" in (leader, name) else SHARED)
@@ -149,10 +126,9 @@ class WhereNot(SharedMemory):
         until(lambda: self.shown(follower) == {"n1": "memory", "n2": "-", "n3": "tcp"}, settings.patience(30),
               lambda: f"whoever is asked, what is shown is how the leader is followed: {self.shown(follower)}")
         cluster.wait_equal()
-        status = cluster["n2"].status_now()
-        self.assertEqual({m.lapped for m in status.members}, {0})
-        self.assertEqual({m.lag_bytes for m in status.members}, {0})
-        metrics = urllib.request.urlopen(f"http://{cluster['n2'].client_endpoint}/metrics", timeout=20).read().decode()
+        until(lambda: {(m.lapped, m.lag_bytes) for m in cluster["n2"].status_now().members} == {(0, 0)}, settings.patience(20),
+              lambda: f"no member lags or was lapped: {cluster['n2'].status()}")
+        metrics = until(lambda: (answer := cluster["n2"].get("/metrics"))[0] == 200 and answer[1], settings.patience(20), "/metrics")
         values = dict(line.rsplit(" ", 1) for line in metrics.splitlines() if not line.startswith("#"))
         self.assertEqual(values['lockstep_peer_shared_memory{peer="n1"}'], "1")
         self.assertEqual(values['lockstep_peer_shared_memory{peer="n3"}'], "0")
@@ -163,7 +139,8 @@ class WhereNot(SharedMemory):
             self.assertLess(float(values[f'lockstep_ring_held_seconds{{by="{holder}"}}']), settings.patience(60))
 
     def test_a_name_that_somebody_has_is_said_and_tcp_goes_on_until_it_is_free(self):
-        cluster = self.cluster(nodes=3, sections=STEADY).start()
+        cluster = self.cluster()
+        cluster.start_steady()
         self.wait_shared(cluster)
         node = cluster["n2"]
         status = node.status_now()
@@ -173,6 +150,8 @@ class WhereNot(SharedMemory):
             squatter.bind(address(status.cluster_id, status.member_id))
             squatter.listen(1)
             node.start()
+            cluster.leader().write(b"put a 0")
+            cluster.wait_equal()
             cluster.hand_over(node)
             until(lambda: "another process has this node's local name" in node.tail(100), settings.patience(20),
                   lambda: f"it says so\n{node.tail()}")

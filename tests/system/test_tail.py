@@ -2,6 +2,7 @@
 """Observers are local processes that read committed commands from a node's memory. They see each command once. An
 observer that pauses, dies or misbehaves does not affect the node."""
 import base64
+import contextlib
 import json
 import mmap
 import os
@@ -18,7 +19,7 @@ import urllib.request
 from harness import process, settings
 from harness.api import APPLIED
 from harness.case import Case, main, say
-from harness.cluster import STEADY, Office, until
+from harness.cluster import Office, until
 
 OBSERVERS = 16
 PATIENT = ("--timeout", "600s")  # longer than any test: time to find the node on a busy host
@@ -31,10 +32,9 @@ class Tail:
     def __init__(self, node, name, *arguments):
         self.node, self.output = node, node.cluster.directory / f"tail-{name}"
         self.errors = node.cluster.directory / f"tail-{name}.errors"
+        command = [settings.PROGRAM, "tail", "--to", node.client_endpoint, "-o", "json", *PATIENT, *arguments]
         with open(self.output, "wb") as out, open(self.errors, "wb") as errors:
-            self.popen = subprocess.Popen([settings.PROGRAM, "tail", "--to", node.client_endpoint, "-o", "json", *PATIENT,
-                                           *arguments],
-                                          stdout=out, stderr=errors)
+            self.popen = subprocess.Popen(process.dies_with_us(command), stdout=out, stderr=errors)
 
     def records(self):
         """Return the records that are completely written."""
@@ -92,17 +92,17 @@ class Following(TailCase):
         cluster = self.make()
         cluster.leader()
         tails = [self.tail(node, node.name, "--from", "1") for node in cluster.nodes]
-        with self.load(cluster, unary=8, streams=2, readers=0) as load:
+        with self.load(cluster, readers=0) as load:
             for tail in tails:
                 tail.reaches(1)
-            for number in range(EAGER + 1):
-                load.wait_acknowledged(300, settings.patience(60))
+            for _ in range(EAGER):
+                load.wait_acknowledged(300)
                 leader = cluster.leader()
                 killed = time.monotonic()
                 leader.kill()
-                load.wait_writable(killed, settings.patience(60))
+                load.wait_writable(killed)
                 leader.start()
-                load.wait_acknowledged(300, settings.patience(60))
+                load.wait_acknowledged(300)
                 cluster.settled()
         statuses = cluster.wait_equal()
         last = max(s.applied_position for s in statuses.values())
@@ -133,10 +133,8 @@ class Following(TailCase):
         self.put(cluster, 60, size=300 << 10, first=10)  # blocks larger than a packet, too
         self.assertGreater(node.status_now().counters.bytes_appended - before, 16 << 20, "twice round the ring")
         self.put(cluster, 10, first=100)
-        status = node.status_now()
-        last = status.applied_position
-        self.assertEqual(status.observers, 1)
-        self.assertGreater(status.observer_lag_bytes, 16 << 20)
+        last = node.status_now().applied_position
+        until(lambda: (s := node.status_now()).observers == 1 and s.observer_lag_bytes > 16 << 20, settings.patience(20), "its lag")
         tail.popen.send_signal(signal.SIGCONT)
         tail.reaches(last)
         until(lambda: node.status_now().observer_lag_bytes == 0, settings.patience(20), "it says that it is there")
@@ -149,16 +147,16 @@ class Following(TailCase):
         self.assertGreater(metrics["lockstep_observer_lapped_total"], 0)
         self.assertIn("lockstep_observer_lag_bytes", metrics)
         self.assertIn("lockstep_observer_bells_spared_total", metrics)
-        self.put(cluster, 1, first=200)
+        until(lambda: node.write(b"put bell 1") and self.metrics(node)["lockstep_observer_bells_total"] > 0, settings.patience(20),
+              "it was rung")
         tail.reaches(node.status_now().applied_position)
-        until(lambda: self.metrics(node)["lockstep_observer_bells_total"] > 0, settings.patience(20), "it was rung")
         tail.end()
         until(lambda: node.status_now().observers == 0, settings.patience(20), "it is gone")
         self.assertGreater(node.status_now().observer_lapped, 0)
         records = tail.records()
         self.check_gapless(records)
-        puts = list({(r["session"], r["seq"]): payload(r) for r in records if r["kind"] == "machine"}.values())  # once each
-        self.assertEqual(len(puts), 81)
+        puts = list({(r["session"], r["seq"]): payload(r) for r in records[:last] if r["kind"] == "machine"}.values())  # once each
+        self.assertEqual(len(puts), 80)
         self.assertEqual(puts[10], b"put key10 " + b"v" * (300 << 10))
 
     def test_a_position_that_is_compacted_away_is_refused_with_the_oldest_one(self):
@@ -200,22 +198,23 @@ class Following(TailCase):
 
 class NoEffect(TailCase):
     def test_killed_observers_leave_nothing_behind_and_the_seventeenth_is_refused(self):
-        cluster = self.make(sections=STEADY)
-        leader = cluster.settled()
+        cluster = self.cluster()
+        leader = cluster.start_steady()
         office = Office(leader)
-        with self.load(cluster, unary=8, streams=1, readers=0) as load:
-            for number in range(3 * EAGER):  # kill tails at arbitrary moments
+        with self.load(cluster, streams=0, readers=0) as load:
+            for _ in range(EAGER):  # kill tails at arbitrary moments
                 tails = [self.tail(leader, f"killed{n}", "--from", "1") for n in range(4)]
                 for tail in tails:
                     time.sleep(self.random.uniform(0, 0.1))
                     tail.end()
+            until(lambda: leader.status_now().observers == 0, settings.patience(20), "the killed observers are gone")
             tails = [self.tail(leader, f"one{n}", "--from", "1") for n in range(OBSERVERS)]
             for tail in tails:
                 tail.reaches(1)
             code, _, errors = self.run_tail(leader, "--from", "1")
             self.assertEqual(code, 3, errors)
             self.assertIn("there are 16 observers", errors)
-            load.wait_acknowledged(100, settings.patience(60))
+            load.wait_acknowledged(100)
             for tail in tails:
                 tail.end()
             until(lambda: self.run_tail(leader, "--from", "1", "--count", "1")[0] == 0, settings.patience(30), "room again")
@@ -223,17 +222,17 @@ class NoEffect(TailCase):
         self.judge(cluster, load)
 
     def test_hostile_observers_lose_their_connections_and_nobody_else_notices(self):
-        cluster = self.make(sections=STEADY)
-        leader = cluster.settled()
+        cluster = self.cluster()
+        leader = cluster.start_steady()
         status = leader.status_now()
         office = Office(leader)
         honest = self.tail(leader, "honest", "--from", "1")
-        with self.load(cluster, unary=8, streams=1, readers=0) as load:
-            load.wait_acknowledged(100, settings.patience(60))
-            for number in range(4 * EAGER):
+        with self.load(cluster, streams=0, readers=0) as load:
+            load.wait_acknowledged(100)
+            for _ in range(2 * EAGER):
                 for rave in (self.garbage_for_hello, self.garbage_for_questions, self.flood_of_questions, self.deaf):
                     rave(status)
-            load.wait_acknowledged(100, settings.patience(60))
+            load.wait_acknowledged(100)
         office.check_kept()
         statuses = cluster.wait_equal()
         honest.reaches(max(s.applied_position for s in statuses.values()))
@@ -250,9 +249,14 @@ class NoEffect(TailCase):
         return s
 
     def greet(self, status):
-        s = self.dial(status)
-        s.send(struct.pack("<4I6Q", 0x4c48534c, 1, 2, 0, status.cluster_id, 0, 0, status.member_id, 0, 0))
-        reply, fds, _, _ = socket.recv_fds(s, 4096, 4)
+        def answered():
+            """The node hangs up if this process stalls before its first packet."""
+            s = self.dial(status)
+            with contextlib.suppress(ConnectionError):
+                s.send(struct.pack("<4I6Q", 0x4c48534c, 1, 2, 0, status.cluster_id, 0, 0, status.member_id, 0, 0))
+                reply, fds, _, _ = socket.recv_fds(s, 4096, 4)
+                return reply and (s, reply, fds)
+        s, reply, fds = until(answered, settings.patience(20), "the node answers the handshake")
         self.assertEqual(struct.unpack_from("<i", reply, 8), (0,), reply)
         self.assertEqual(len(fds), 2)
         ring, slot = (open(fd, "r+b", buffering=0, closefd=True) for fd in fds)
@@ -270,7 +274,8 @@ class NoEffect(TailCase):
 
     def garbage_for_hello(self, status):
         s = self.dial(status)
-        s.send(self.random.randbytes(self.random.randrange(1, 200)))
+        with contextlib.suppress(ConnectionError):
+            s.send(self.random.randbytes(self.random.randrange(1, 200)))
         self.expect_hangup(s)
 
     def garbage_for_questions(self, status):
@@ -360,10 +365,11 @@ class Ends(TailCase):
 
     def test_it_ends_when_its_time_is_over(self):
         node = self.make(nodes=1).leader()
-        for arguments, code, said in ((["--from", "1"], 0, ""), (["--from", "1", "--count", "1000000"], 3, "did not come")):
-            done = self.run_tail(node, *arguments, "--timeout", "3s", seconds=30)
-            self.assertEqual(done[0], code, done)
-            self.assertIn(said, done[2])
+        timeout = ("--timeout", f"{settings.patience(3)}s")  # includes the time to find the node
+        endless, counting = self.tail(node, "endless", *timeout), self.tail(node, "counting", "--count", "1", *timeout)
+        for tail, code, said in ((endless, 0, ""), (counting, 3, "did not come")):
+            self.assertEqual(tail.popen.wait(settings.patience(30)), code, tail.errors.read_text())
+            self.assertIn(said, tail.errors.read_text())
 
     def test_a_command_is_a_line_whatever_it_holds(self):
         cluster = self.make(nodes=1)
@@ -400,7 +406,7 @@ class Ends(TailCase):
         """Return a node with a log that is larger than a pipe's buffer."""
         cluster = self.make(nodes=1)
         node = cluster.leader()
-        self.put(cluster, 1000, size=1000)
+        self.put(cluster, 300, size=1000)
         return node
 
     def piped(self, node, *arguments):

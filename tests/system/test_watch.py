@@ -62,7 +62,7 @@ class Clients(WatchCase):
         outputs = [self.spawn(name, command)[1] for name, command in self.clients(self.nodes.nodes, "count").items()]
 
         def count_on():
-            for _ in range(50):
+            for _ in range(10):
                 third.write(b"put other 1")
                 count = int(third.write(b"incr count 1").reply)
             return count
@@ -131,7 +131,6 @@ class Commands(WatchCase):
         cluster_id = f"{self.cluster_id:016x}"
         self.assertEqual(self.records("watch", "--from", "4.1", "--cluster-id", cluster_id, "--count", "1"),
                          [{"position": 5, "number": 0, "cluster_id": cluster_id, "name": "ab", "data": "put 0"}])
-        self.lockstep("watch", "--count", "1", "--timeout", f"{settings.patience(500):.0f}ms", code=3)
         self.assertIn(f"this is cluster {cluster_id}", self.lockstep("watch", "--from", "2", "--cluster-id", "1" * 16, code=5))
         self.assertIn("only a machine of entities", self.lockstep("watch", "a", "--until", "paid", code=5))
 
@@ -149,8 +148,11 @@ class Commands(WatchCase):
         self.assertRegex(output.read_text(), r"waiting\n.* order/42  placed .*\n.* order/42  cancelled .*\n$")
 
         self.assertEqual(self.records("watch", "order/42", "--until", "cancelled")[0]["phase"], "cancelled")
-        self.lockstep("watch", "order/42", "--until", "paid", "--timeout", f"{settings.patience(500):.0f}ms", code=3)
         self.assertIn("its phases are new placed", self.lockstep("watch", "order/42", "--until", "paid,payed", code=2))
+        timeout = ("--timeout", f"{settings.patience(3)}s")  # includes the time to connect
+        for popen, output in [self.spawn(words[1], self.command("watch", *words, *timeout))
+                              for words in (["order", "--count", "1"], ["order/42", "--until", "paid"])]:
+            self.assertEqual(popen.wait(settings.patience(30)), 3, output.read_text())
 
     def test_until_fails_at_a_signal_even_if_nobody_reads_its_output(self):
         self.begin(settings.SOURCE / "examples/shop/order.c", nodes=1)

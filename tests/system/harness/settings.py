@@ -18,7 +18,6 @@ PROGRAM = BUILD / "lockstep"
 DUMP_LOG = BUILD / "tests" / "system" / "dump_log"
 IN_FLIGHT = BUILD / "tests" / "system" / "in_flight"  # a load through the C client
 BAD_DISK = BUILD / "tests" / "system" / "bad_disk.so"  # preloaded: makes the disk slow, hang or fail
-FAILING_META = BUILD / "tests" / "system" / "failing_meta.so"  # preloaded: LMDB's meta page cannot be written
 RECORDER = BUILD / "tests" / "powercut" / "recorder.so"  # preloaded: records every call that changes a file
 CUT = BUILD / "tests" / "powercut" / "cut"  # makes crash images from a recording
 TEMPORARY = BUILD / "tests" / "system" / "tmp"  # not /tmp, which may be in memory instead of on a disk
