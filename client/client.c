@@ -88,7 +88,9 @@ int lockstep_client_open(const struct lockstep_client_options *options, struct l
     pool_open(&client->pool, o->memory_bytes_max);
     client->requests = (struct pool_budget){.pool = &client->pool, .bytes_max = o->memory_bytes_max};
     client->epoll_fd = -1;
-    client->dial_ms = CLIENT_DIAL_MS;
+    client->dial_ms = o->deadline_ms / 12; /* C4 */
+    if (client->dial_ms < CLIENT_DIAL_MS) client->dial_ms = CLIENT_DIAL_MS;
+    if (client->dial_ms > CLIENT_DIAL_MS_MAX) client->dial_ms = CLIENT_DIAL_MS_MAX;
     client->quiet_ms = CLIENT_QUIET_MS;
     session_init(&client->session, client, NULL);
     int rc = add_listed(client, o->endpoints, why, why_room);

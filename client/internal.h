@@ -30,8 +30,10 @@
 enum {
     CLIENT_WHY_BYTES_MAX = 1024,
     CLIENT_IO_BYTES = 256 << 10, /* size of a read, and of a connection's send buffer */
-    /* a connection without the server's settings by then has failed, so that causes are known in under 1 s */
+    /* A connection without the server's settings by then has failed, so that causes are known in under 1 s. A client
+     * with a long deadline allows a twelfth of that deadline instead, up to the maximum. */
     CLIENT_DIAL_MS = 900,
+    CLIENT_DIAL_MS_MAX = 10000,
     CLIENT_DIAL_NEXT_MS = 200,       /* after this time, the next endpoint is dialled as well */
     CLIENT_DIAL_BACKOFF_MS_MIN = 20, /* pause between dials of the same endpoint; doubles */
     CLIENT_DIAL_BACKOFF_MS_MAX = 500,
