@@ -3,7 +3,7 @@
 #include "cli/kit/shrink.h"
 
 #define SHRINK_NS_MAX LOCKSTEP_SECONDS(30)
-enum { HURRY = 10, BLAME_ATTEMPTS = 4 };
+enum { HURRY = 10, HURRY_ATTEMPTS = 3, BLAME_ATTEMPTS = 4 };
 
 struct shrinker {
     struct failure *failure;
@@ -49,8 +49,8 @@ static void shrink_blame(struct shrinker *s, uint32_t wanted)
 }
 
 /* Each attempt at a hanging machine costs the whole patience, so that search has less of it. A busy host may then look like
- * a hanging machine. Therefore the result counts only if it also fails with the whole patience. */
-static void shrink_in_a_hurry(struct shrinker *s)
+ * a hanging machine. Therefore the result counts only if it also fails with the whole patience. Returns whether it does. */
+static bool shrink_in_a_hurry(struct shrinker *s)
 {
     struct failure whole = {s->failure->probe, s->failure->finding, {0}};
     uint64_t patience_ns = s->subject->patience_ns;
@@ -61,11 +61,16 @@ static void shrink_in_a_hurry(struct shrinker *s)
     bool is_confirmed = shrink_try(s, whole.probe, 0, 0);
     buffer_close(is_confirmed ? &whole.lines : &s->failure->lines);
     if (!is_confirmed) *s->failure = whole;
+    return is_confirmed;
 }
 
 void failure_shrink(struct failure *failure, struct subject *recorded, struct subject *subject, uint32_t wanted)
 {
     struct shrinker s = {failure, recorded, subject};
-    (strstr(failure->finding.text, GUEST_HANGS) != NULL ? shrink_in_a_hurry : shrink_search)(&s);
+    if (strstr(failure->finding.text, GUEST_HANGS) == NULL)
+        shrink_search(&s);
+    else
+        for (unsigned attempt = 0; attempt < HURRY_ATTEMPTS; attempt++)
+            if (shrink_in_a_hurry(&s)) break;
     shrink_blame(&s, wanted);
 }

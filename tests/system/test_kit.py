@@ -59,7 +59,7 @@ class Commands(KitCase):
 
     def test_run_keeps_the_state_after_a_crash_or_a_hang(self):
         self.build("machine")
-        out = self.machine("run machine.so --patience 2s", 1, "add 1\nmark\nrecall\n", "hang")
+        out = self.machine("run machine.so --patience 4s", 1, "add 1\nmark\nrecall\n", "hang")
         self.assertIn("> recall\n0\nlockstep: line 2: apply() hangs", out)
         self.build("entities")
         out = self.machine("run entities.so", 1, "poll/1 start\n+ 2h\n? poll/1\n", "timer")
@@ -126,7 +126,7 @@ class Commands(KitCase):
 class Mistakes(KitCase):
     def test_each_mistake_of_a_plain_machine_is_found_and_named(self):
         self.build("machine")
-        self.finds("machine.so - --patience 2s", "hang", "crashes", "apply() hangs", 4)
+        self.finds("machine.so - --patience 4s", "hang", "crashes", "apply() hangs", 4)
         for row in [("open", "crashes", "open() returned -3", 0), ("exit", "crashes", "exit(3)", 2),
                     ("fatal", "crashes", "FATAL, code 9: broken", 2), ("code", "crashes", "REJECT 1 or more", 2),
                     ("twice", "crashes", "answered twice", 2), ("early", "crashes", "returned before", 1),
