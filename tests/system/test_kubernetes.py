@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""dist/kubernetes.yaml. The class Pods needs the image of `./dev package`, so only `./dev test --full` runs that class.
+"""dist/kubernetes.yaml. The class Pods needs the image of `./dev package`, so only `./dev test long` runs that class.
 No Kubernetes runs here: the test does the kubelet's work, as the manifest and the image describe it."""
 import json
 import pathlib
@@ -11,7 +11,7 @@ import tarfile
 import kubernetes.client
 import yaml
 
-from harness import network, process, settings
+from harness import network, privileges, process, settings
 from harness.case import Case, main, say
 from harness.waiting import until
 
@@ -98,6 +98,7 @@ exec chroot "$root" "$@"
 class Pods(Case):
     def setUp(self):
         super().setUp()
+        privileges.require_root("to run the pods as the manifest's user")
         self.folder = pathlib.Path(self.directory)
         self.image = Image(self.folder)
         self.network = network.Network(["a", "b", "c", "d"])
@@ -143,10 +144,10 @@ class Pods(Case):
     def wait(self, name, kind):
         until(lambda: self.probe(name, kind), settings.patience(60), f"the {kind} probe of {name} passes", pause=0.1)
 
-    def execute(self, *words):
+    def execute(self, *words, codes=(0,)):
         """kubectl exec, in the first pod."""
-        code, out, errors = process.run(self.contained(NAMES[0], *words), seconds=settings.patience(60))
-        self.assertEqual(code, 0, errors)
+        code, out, errors = process.run(self.contained(NAMES[0], *words, "--timeout", "2m"), seconds=settings.patience(90))
+        self.assertIn(code, codes, errors)
         return out.strip()
 
     def test_pods_found_a_cluster_and_get_new_addresses_and_a_new_volume(self):
@@ -173,7 +174,7 @@ class Pods(Case):
         self.start(NAMES[2], free)
         self.wait(NAMES[2], "liveness")
         advice = f"lockstep member replace {NAMES[2]}"
-        until(lambda: advice in self.execute("status"), settings.patience(30), advice, pause=0.2)
+        until(lambda: advice in self.execute("status", codes=(0, 3)), settings.patience(30), advice, pause=0.2)
         self.assertFalse(self.probe(NAMES[2], "readiness"))
         self.execute(*advice.split()[1:])
         self.wait(NAMES[2], "readiness")

@@ -10,7 +10,7 @@ import time
 
 from harness import process, settings
 from harness.case import Case, main
-from harness.cluster import STEADY, until
+from harness.cluster import until
 from harness.prometheus import DIST, Prometheus, promtool
 
 
@@ -40,8 +40,8 @@ class Values(Case):
             self.assertEqual(found[name % "count"], 5, name)
             self.assertTrue(0 < found[name % "sum"] < passed, name)
         self.assertEqual(stages, sorted(stages, key=lambda name: found[name % "sum"]))
-        self.assertGreaterEqual(found["journal_flush_seconds_count"], 5)
-        self.assertGreater(found["journal_flush_seconds_sum"], 0)
+        wait_for(node, "journal_flush_seconds_count", lambda count: count >= 5)
+        wait_for(node, "journal_flush_seconds_sum", lambda seconds: seconds > 0)
 
     def test_process_and_disks_agree_with_the_kernel(self):
         began = time.time()
@@ -119,17 +119,20 @@ class Scraped(Case):
         rest = re.sub(grouping + r"|\[.*?\]|\b(?:and|or|unless)\b", "", expression)
         known = set()
         for name, matchers in re.findall(r"\b([a-z_]\w*)\b(?!\s*\()(\{.*?\})?", rest):
-            found = self.prometheus.labels(name + matchers)
+            found = self.prometheus.series(name + matchers)
             self.assertTrue(found, f"no series {name}{matchers}")
             known.update(*found)
             for label, values in re.findall(r'(\w+)(?:=~|!~|!=)"(.*?)"', matchers):
                 for value in values.split("|"):
-                    self.assertTrue(self.prometheus.labels(f'{name}{{{label}=~"{value}"}}'), f"no {name} with {label} {value}")
+                    self.assertTrue(self.prometheus.series(f'{name}{{{label}=~"{value}"}}'), f"no {name} with {label} {value}")
         self.assertLessEqual(set(re.findall(r"\w+", " ".join(re.findall(grouping, expression)))), known, expression)
         return known
 
     def check_rules(self):
-        for rule in self.prometheus.get("rules")["groups"][0]["rules"]:
+        def evaluated():
+            rules = self.prometheus.get("rules")["groups"][0]["rules"]
+            return all(rule["health"] != "unknown" for rule in rules) and rules
+        for rule in until(evaluated, settings.patience(30), "every rule is evaluated"):
             self.assertEqual(rule["health"], "ok", rule)
             shown = set(re.findall(r"\$labels\.(\w+)", str(rule["annotations"])))
             self.assertLessEqual(shown, self.check_names(rule["query"]), rule["name"])
@@ -145,7 +148,7 @@ class Scraped(Case):
             self.assertLessEqual(shown, set(self.prometheus.wait(expression)[0]), expression)
 
     def test_every_expression_works_and_alerts_follow_a_real_cluster(self):
-        cluster = self.cluster(tls=True, sections=STEADY)
+        cluster = self.cluster(tls=True)
         cluster.grant("prometheus", ["monitor"])
         cluster.authority.node("n2", "--valid", "1h")
         self.prometheus = Prometheus(cluster.start(), "1s")

@@ -1,17 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The page in Chromium, beside real clusters. Leaves screenshots of every state in the build folder, under screenshots/."""
+"""The page in Chromium, beside real clusters. At full length, leaves screenshots of every state in build/screenshots."""
 import json
 import math
 import re
 import subprocess
 import types
 
-from harness import settings
+from harness import privileges, settings
 from harness.browser import Browser
-from harness.case import Case, main, say
+from harness.case import Case, main
 from harness.cluster import Node, until
 from harness.ports import free_port
-from test_disk import enter, mount
 from test_machine import start_faulty, switched_on
 
 SCREENSHOTS = settings.BUILD / "screenshots"
@@ -31,11 +30,10 @@ def with_hostile_texts(value):
     return HOSTILE + value if isinstance(value, str) else value
 
 
-class Page(Case):
+class PageCase(Case):
     @classmethod
     def setUpClass(cls):
         SCREENSHOTS.mkdir(exist_ok=True)
-        say(f"screenshots: {SCREENSHOTS}")
         cls.browser = Browser()
         cls.addClassCleanup(cls.browser.close)
 
@@ -43,10 +41,10 @@ class Page(Case):
         return types.SimpleNamespace(**self.browser.do("view"))
 
     def see(self, condition, screenshot=None):
-        """Wait until the page's view meets the condition, and return that view."""
+        """Wait until the page's view meets the condition, and return that view. A view with a name must fit the screen."""
         seen = until(lambda: condition(view := self.view()) and view, settings.patience(40), lambda: self.view().text, pause=0.3)
         if screenshot:
-            self.browser.do("photograph", str(SCREENSHOTS / screenshot))
+            self.browser.do("layOut", settings.FULL and str(SCREENSHOTS / screenshot))
         return seen
 
     def see_health(self, screenshot=None):
@@ -61,6 +59,8 @@ class Page(Case):
         node.status_now()
         self.assertEqual(self.browser.do("open", page_of(node), answer), 200)
 
+
+class Outages(PageCase):
     def test_a_cluster_is_born_and_loses_one_node_after_another(self):
         cluster = self.cluster(name="orders")
         n1, n2, n3 = cluster.nodes
@@ -101,12 +101,12 @@ class Page(Case):
         self.assertLessEqual(fresh.seconds, len(json.loads(n1.get("/status.json?since=0")[1])["history"]["commands"]))
         self.see_health("restarted")
 
+
+class Views(PageCase):
     def test_a_full_disk_a_hanging_machine_and_a_differing_replica_are_red(self):
         cluster = self.cluster(name="orders", machine="./faulty.so", ring=8 << 20, journal=32 << 20)
         n1, n2, n3 = cluster.nodes
-        n2.data.mkdir()
-        mount("-t", "tmpfs", "-o", "mode=700,size=1g", "tmpfs", str(n2.data))
-        self.addCleanup(subprocess.run, ["umount", "--lazy", str(n2.data)], check=False)
+        privileges.mount_tmpfs(self, n2.data, "size=1g")
         start_faulty(cluster).hand_over(n1)
         self.open(n1)
 
@@ -120,7 +120,7 @@ class Page(Case):
                      "replicas-differ")
         self.see_health()
 
-        mount("-o", "remount,size=64m", str(n2.data))
+        privileges.resize_tmpfs(n2.data, "64m")
         subprocess.run(["cp", "/dev/zero", n2.data / "ballast"], capture_output=True, check=False)
         self.see(lambda view: all(n1.write(b"add " + bytes(200000)) for _ in range(10)) and "disk full" in view.red)
         self.assertIn("full", self.see_problem(n2, "disk full", "disk-full").red)
@@ -168,10 +168,10 @@ class Page(Case):
         self.assertEqual(pointed_age(), age + 1)
 
     def test_hostile_text_stays_text(self):  # O5
-        cluster = self.cluster().start()
-        n1, _, n3 = cluster.nodes
+        cluster = self.cluster(nodes=2).start()
+        n1, n2 = cluster.nodes
         cluster.settled()
-        n3.kill()
+        n2.kill()
 
         def with_problem():
             answer = json.loads(n1.get("/status.json?since=0")[1])
@@ -184,5 +184,5 @@ class Page(Case):
 
 
 if __name__ == "__main__":
-    enter()
+    privileges.enter()
     main()

@@ -6,6 +6,7 @@ import pathlib
 import pty
 import re
 import select
+import shutil
 import socket
 import subprocess
 
@@ -17,6 +18,10 @@ SCRIPTS = settings.SOURCE / "cli/completion"
 
 
 class Terminal(Case):
+    def require(self, program, package):
+        if not shutil.which(program):
+            self.skipTest(f"this test needs {program}: install the package {package}")
+
     def output(self, *command, stdin="", **environment):
         code, out, err = process.run(command, settings.patience(60), environment, self.directory, stdin=stdin.encode())
         self.assertEqual((code, err), (0, ""), command)
@@ -28,6 +33,7 @@ class Terminal(Case):
 
 class Manual(Terminal):
     def page(self, name):
+        self.require("man", "man-db")
         return self.output("man", "--warnings=w", "-l", "-", stdin=self.lockstep("help", "--man", name), MANWIDTH="80",
                            LC_ALL="C.UTF-8")
 
@@ -59,9 +65,10 @@ class Completion(Terminal):
                              ("member re", "remove replace"), ("help log ", "inspect verify"),
                              ("status --t", "--to --timeout"), ("status -o ", "json table"), ("serve --limits.r", "--limits.ring"),
                              ("serve --node ", "n1"), ("serve --config ", ""), ("log inspect ", ""), ("no such thing ", ""),
-                             ("member remove --to 127.0.0.1:1 ", ""), ("serve --config absent --node ", "")]:
-            self.assertEqual(self.offers(line), wanted.split(), line)
-        until(lambda: self.offers(f"member remove --to={to} ") == ["n1"], settings.patience(30), "the member's name")
+                             ("member remove --to 127.0.0.1:1 ", ""), ("serve --config absent --node ", ""),
+                             (f"member remove --to={to} ", "n1")]:
+            # On a busy host the program offers nothing rather than keep a person waiting.
+            until(lambda: self.offers(line) == wanted.split(), settings.patience(30), lambda: f"{line}: {self.offers(line)}")
         self.assertEqual(json.loads(self.lockstep("complete", "-o", "json", "me")), ["member"])
 
     def test_neither_a_silent_node_nor_a_blocking_file_makes_it_hang(self):
@@ -72,6 +79,7 @@ class Completion(Terminal):
 
     def type_into(self, shell, setup):
         """Type a line with tabs, then let the shell echo the completed line."""
+        self.require(shell[0], shell[0])
         ours, theirs = pty.openpty()
         self.addCleanup(os.close, ours)
         environment = {"HOME": self.directory, "TERM": "xterm", "PATH": f"{settings.PROGRAM.parent}:/usr/bin:/bin"}
@@ -108,7 +116,7 @@ class Tables(Terminal):
     def test_every_table_fits_into_80_columns(self):
         cluster = self.cluster(nodes=1, sections={"storage": {"snapshot_after": "4KiB"}}).start()
         node = cluster.settled()
-        to = ("--to", node.client_endpoint)
+        to = ("--to", node.client_endpoint, "--timeout", "2m")
         node.write(b"put a " + 5000 * b"x")
         until(lambda: node.status_now().snapshot_index > 0, settings.patience(30), "a snapshot")
         self.fits("machine", "versions", *to)

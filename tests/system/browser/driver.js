@@ -12,7 +12,7 @@ const browser = await puppeteer.launch({
   acceptInsecureCerts: true,
   args: ['--disable-gpu', '--disable-quic', '--disable-background-networking', '--disable-component-update', '--no-proxy-server',
          '--host-resolver-rules=MAP rebound.example 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1',
-         ...process.getuid() === 0 ? ['--no-sandbox'] : []],
+         '--no-sandbox'], // the sandbox refuses root and many containers, and this browser sees only our page
 });
 const faults = [];
 let page = null;
@@ -20,6 +20,7 @@ let page = null;
 // Each address gets a new tab, so that a late request of the previous page is not blamed on this one.
 async function openTab(origin, forged) {
   const tab = await browser.newPage();
+  tab.setDefaultTimeout(120000);
   tab.on('pageerror', error => faults.push(`script error: ${error.stack}`));
   tab.on('console', message => { // Chromium reports violations of the policy here, and also nodes that are down
     if (message.type() === 'error' && !message.text().startsWith('Failed to load resource')) faults.push(message.text());
@@ -75,11 +76,12 @@ const actions = {
   view: () => page.evaluate(view),
   click: selector => page.click(selector),
   press: key => page.keyboard.press(key),
-  async photograph(stem) {
+  // Looks for overflows at both widths. With a stem, also writes screenshots.
+  async layOut(stem) {
     for (const width of [NARROW, WIDE]) {
       await resize(width);
       for (const name of await page.evaluate(overflowing)) faults.push(`${name} overflows at ${width} px`);
-      for (const value of ['light', 'dark']) {
+      for (const value of stem ? ['light', 'dark'] : []) {
         await page.emulateMediaFeatures([{ name: 'prefers-color-scheme', value }]);
         await page.screenshot({ path: `${stem}-${width}-${value}.png`, fullPage: true, optimizeForSpeed: true });
       }

@@ -4,6 +4,7 @@ import json
 import shutil
 import subprocess
 import tempfile
+import unittest
 
 from harness import node, process, settings
 
@@ -11,7 +12,8 @@ from harness import node, process, settings
 class Browser:
     def __init__(self):
         chromium = shutil.which("chromium")
-        assert chromium, "there is no chromium in PATH; install Debian's package chromium"
+        if not chromium:
+            raise unittest.SkipTest("this test needs a browser: install the package chromium")
         self._profile = tempfile.mkdtemp(prefix="lockstep-chromium-")
         command = process.dies_with_us(["node", node.browser() / "driver.js", chromium, self._profile])
         self._driver = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8")

@@ -4,8 +4,7 @@ import fcntl
 import filecmp
 import os
 import shutil
-import subprocess
-import time
+import unittest
 
 from harness import process, settings
 
@@ -26,6 +25,8 @@ def copy_if_changed(source, target):
 
 def installed(program, *needs):
     """Return the program's directory: a copy in the build folder, installed once for all tests and runs."""
+    if not shutil.which("npm"):
+        raise unittest.SkipTest("this test needs Node.js: install the packages nodejs and npm")
     root = settings.BUILD / "tests" / "system" / "node"
     root.mkdir(parents=True, exist_ok=True)
     tree = root / program
@@ -41,18 +42,8 @@ def installed(program, *needs):
 
 def install(tree):
     """Install from npm's registry, once per build folder. No test itself needs a network beyond loopback."""
-    for last in (False, True):
-        try:
-            code, _, err = process.run(["npm", "ci", "--no-audit", "--no-fund", "--ignore-scripts"], seconds=120,
-                                       directory=tree)
-        except subprocess.TimeoutExpired as late:
-            code, err = 1, str(late)
-        if code == 0:
-            return
-        if last:
-            raise AssertionError(f"npm's registry cannot be reached, or gives not what package-lock.json names: `npm ci` in "
-                                 f"{tree}: {err}")
-        time.sleep(5)
+    code, _, err = process.run(["npm", "ci", "--no-audit", "--no-fund", "--ignore-scripts"], seconds=600, directory=tree)
+    assert code == 0, f"`npm ci` failed in {tree}: {err}"
 
 
 if __name__ == "__main__":  # before the tests, so that none of them waits for the network

@@ -6,6 +6,7 @@ import pathlib
 import re
 import shutil
 import tempfile
+import unittest
 import urllib.parse
 import urllib.request
 
@@ -14,6 +15,7 @@ from harness.ports import free_port
 from harness.waiting import until
 
 DIST = settings.SOURCE / "dist"
+PACKAGES = "^(prometheus|promtool)$"  # promtool is a separate package since Debian 13
 
 
 def program(name):
@@ -29,18 +31,22 @@ def program(name):
 
 
 def unpack(folder):
+    if not shutil.which("apt-get"):
+        raise unittest.SkipTest("this test fetches Prometheus with apt-get, which this host does not have")
+
     def run(*command):
         code, _, errors = process.run(command, seconds=300, directory=folder)
         assert code == 0, f"Debian's package prometheus cannot be fetched: {errors}"
 
     try:
-        run("apt-get", "download", "prometheus")
+        run("apt-get", "download", PACKAGES)
     except AssertionError:  # the host's lists of packages are missing or old; private lists need no root
         (folder / "lists" / "partial").mkdir(parents=True)
         private = ["-o", f"Dir::State::Lists={folder}/lists", "-o", f"Dir::Cache={folder}"]
         run("apt-get", *private, "update")
-        run("apt-get", *private, "download", "prometheus")
-    run("dpkg-deb", "--extract", *folder.glob("*.deb"), ".")
+        run("apt-get", *private, "download", PACKAGES)
+    for package in folder.glob("*.deb"):
+        run("dpkg-deb", "--extract", package, ".")
     return folder / "usr"
 
 
@@ -70,6 +76,10 @@ class Prometheus:
         url = f"http://{self.endpoint}/api/v1/{path}?{urllib.parse.urlencode(fields)}"
         with urllib.request.urlopen(url, timeout=settings.patience(15)) as answer:
             return json.load(answer)["data"]
+
+    def series(self, selector):
+        """The labels of each matching series that was ever scraped. A query would miss a node whose last scrape was late."""
+        return self.get("series", **{"match[]": selector})
 
     def labels(self, expression):
         """The labels of each series for which the expression has a number now."""
