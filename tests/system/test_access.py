@@ -118,13 +118,14 @@ class Access(Case):
         cluster.grant("brief", ["read", "write"])
         self.start(cluster)
         self.node.write(b"put a 0")
-        valid_until = int(time.time()) + 8
+        valid_until = int(time.time()) + 8  # time for the first handshake
         with Client(self.node.client_endpoint, identity=cluster.authority.client("brief", "--valid", "8s")) as client:
             watch = client.lockstep.Watch(pb.WatchRequest(), timeout=settings.patience(60))
+            next(watch)
             with self.assertRaises(grpc.RpcError):
                 while time.time() < valid_until + settings.patience(30):  # with a GOAWAY at each half of the time
                     client.propose(b"put a 1")
-                    time.sleep(0.02)
+                    time.sleep(0.05)
             self.assertGreaterEqual(time.time(), valid_until)
             self.assertRaises(grpc.RpcError, list, watch)
             self.assertRegex(watch.details(), "client brief .* expired on")

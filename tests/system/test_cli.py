@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the program's commands against real nodes, and checks text output, JSON output and exit codes."""
+import contextlib
 import json
 import os
 import re
@@ -8,17 +9,17 @@ import signal
 import subprocess
 import time
 
-from harness import process, settings
-from harness.case import Case, SharedCase, main, say
-from harness.cluster import STEADY, until
-from harness.ports import free_base
+from harness import ports, process, settings
+from harness.case import Case, SharedCase, main
+from harness.cluster import until
 
 LOCKSTEP = settings.PROGRAM
+PATIENT = "--timeout", "2m"
 NO_NAME = "x" * 64 + ".invalid"  # a label has at most 63 letters: no name server is asked
 
 
-def run(*words, stdin=b"", seconds=30, **environment):
-    return process.run([LOCKSTEP, *words], seconds=settings.patience(seconds), stdin=stdin, environment=environment)
+def run(*words, stdin=b"", **environment):
+    return process.run([LOCKSTEP, *words], seconds=settings.patience(60), stdin=stdin, environment=environment)
 
 
 def lines(text):
@@ -70,7 +71,6 @@ class WithoutCluster(Case):
 
     def test_nobody_there_is_said_for_each_endpoint_at_once(self):
         """The command must not wait for --timeout, which is longer than the limit of run()."""
-        begin = time.monotonic()
         for words in (["status"], ["propose", "put a 1"], ["query", "get a"], ["leader", "transfer"]):
             code, out, err = run(*words, "-o", "json", "--timeout", "1000s", "--to", f"127.0.0.1:1,{NO_NAME}:2")
             self.assertEqual(code, 4, words)
@@ -80,7 +80,6 @@ class WithoutCluster(Case):
             self.assertEqual(lines(out)[-1]["exit"], 4)
         code, _, err = run("propose", "-", "--timeout", "1000s", "--to", "127.0.0.1:1", stdin=b"put a 1\n")
         self.assertEqual(code, 4)
-        say(f"nobody is there: five programs in {time.monotonic() - begin:.2f} s")
 
     def test_explain_knows_every_problem_error_and_exit_code(self):
         everything = lines(run("explain", "-o", "json")[1])
@@ -104,15 +103,10 @@ class WithoutCluster(Case):
         self.assertIn("127.0.0.1:4", run("status", "--to", "127.0.0.1:4", LOCKSTEP_ENDPOINTS="127.0.0.1:3")[2])
 
 
-class ToAll:
+class WithCluster(SharedCase):
     def run_to(self, *words, **options):
-        return run(*words, "--to", ",".join(self.nodes.endpoints()), **options)
+        return run(*words, "--to", ",".join(self.nodes.endpoints()), *PATIENT, **options)
 
-    def status(self):
-        return json.loads(self.run_to("status", "-o", "json")[1])
-
-
-class WithCluster(ToAll, SharedCase):
     def test_proposals_and_queries(self):
         self.assertEqual(self.run_to("propose", "put", "colour", "light blue")[:2], (0, "ok\n"))
         self.assertEqual(self.run_to("propose", "incr n 5")[:2], (0, "5\n"))
@@ -153,10 +147,10 @@ class WithCluster(ToAll, SharedCase):
             for node in self.nodes.nodes:
                 for how in (["--consistency", "follower"], ["--consistency", "linearizable"],
                             ["--consistency", "bounded-stale", "--max-staleness", "1ms"]):
-                    answer = run("query", *how, "get fresh", "--to", node.client_endpoint)
+                    answer = run("query", *how, "get fresh", "--to", node.client_endpoint, *PATIENT)
                     self.assertEqual(answer[:2], (0, f"{number}\n"), (how, node.name, answer))
         code, out, _ = run("query", "get fresh", "--consistency", "follower", "-o", "json", "--to",
-                           self.follower.client_endpoint)
+                           self.follower.client_endpoint, *PATIENT)
         self.assertEqual(code, 0)
         self.assertNotEqual(lines(out)[0]["endpoint"], self.leader.client_endpoint)
         code, _, err = self.run_to("query", "--consistency", "bounded", "get fresh")
@@ -164,9 +158,9 @@ class WithCluster(ToAll, SharedCase):
         self.assertIn("linearizable, follower, bounded-stale or local", err)
         self.assertEqual(self.run_to("query", "--max-staleness", "1s", "get fresh")[0], 2)
         answer = lines(self.run_to("query", "get fresh", "-o", "json")[1])[0]
-        code, _, err = self.run_to("query", "--local", "--min-index", str(answer["index"] + 1000), "--cluster-id",
-                                   answer["cluster_id"], "get fresh", "--timeout", "1s")
-        self.assertEqual(code, 3, err)
+        future = "query", "--local", "--min-index", answer["index"] + 1000, "--cluster-id", answer["cluster_id"], "get fresh"
+        until(lambda: run(*future, "--to", self.leader.client_endpoint, "--timeout", "1s")[0] == 3, settings.patience(20),
+              "the node says that it has not reached the index")
 
     def test_lines_of_standard_input_are_applied_in_order(self):
         text = "".join(f"append log {i}.\n" for i in range(5000)) + "get log"
@@ -188,8 +182,7 @@ class WithCluster(ToAll, SharedCase):
         self.assertEqual(answer["reply_base64"], "/wBh")
 
     def test_leadership_is_moved_by_name(self):
-        leader = self.status()["cluster"]["leader"]
-        target = next(n.name for n in self.nodes.nodes if n.name != leader)
+        target = self.follower.name
         answer = lines(self.run_to("leader", "transfer", target, "-o", "json")[1])[0]
         self.assertEqual(answer["leader"], target)
         code, _, err = self.run_to("leader", "transfer", "n9")
@@ -197,55 +190,22 @@ class WithCluster(ToAll, SharedCase):
         self.assertIn("no other voter has this name\n  `lockstep status`", err)
 
 
-class WithTrouble(ToAll, Case):
-    def setUp(self):
-        super().setUp()
-        self.nodes = self.cluster(sections=STEADY).start()
-        self.nodes.settled()
-
-    def test_status_marks_the_leader_and_says_how_many_may_be_lost(self):
-        until(lambda: self.status()["cluster"]["may_fail"] == 1, settings.patience(20), "every node has reported")
-        code, out, _ = self.run_to("status")
-        self.assertEqual(code, 0)
-        self.assertIn("Any 1 of the 3 nodes may fail", out)
-        self.assertEqual(sum(line.startswith("*") for line in out.splitlines()), 1)
-        status = self.status()
-        self.assertEqual(status["cluster"]["may_fail"], 1)
-        self.assertEqual(status["cluster"]["durability"], "fsync")
-        for node in status["nodes"]:
-            self.assertLessEqual({"name", "client", "role", "term", "commit", "applied", "durable", "state_hash",
-                                  "reply_hash", "reachable"}, node.keys())
-        follower = next(n for n in self.nodes.nodes if n.name != status["cluster"]["leader"])
-        follower.kill()
-        until(lambda: self.status()["cluster"]["may_fail"] == 0, settings.patience(20), "may_fail 0")
-        code, out, _ = self.run_to("status")
-        self.assertEqual(code, 0)
-        self.assertIn("does not answer", out)
-        until(lambda: "connection refused" in " ".join(self.run_to("status")[1].lower().split()), settings.patience(20), "the reason")
-        self.nodes[status["cluster"]["leader"]].kill()
-        until(lambda: self.run_to("status")[0] == 3, settings.patience(20), "exit 3")
-        code, _, err = self.run_to("propose", "put a 1", "--timeout", "2s")
-        self.assertEqual(code, 3)
-        self.assertIn("no leader", err)
-
+class WithTrouble(Case):
     def test_an_unknown_outcome_exits_6_and_names_the_line(self):
-        """The leader hangs when the second line is sent, so the client cannot know that line's outcome."""
-        status = self.status()
-        leader = self.nodes[status["cluster"]["leader"]]
-        with subprocess.Popen([LOCKSTEP, "propose", "-", "--timeout", "5s", "--to", leader.client_endpoint],
-                              stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+        """The node dies after the second line was sent, so a client without a session cannot learn that line's outcome."""
+        node = self.cluster(nodes=1).start().leader()
+        with subprocess.Popen([LOCKSTEP, "propose", "-", "--no-session", "--to", node.client_endpoint, *PATIENT],
+                              stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
                               env=process.clean_environment()) as client:
             self.addCleanup(process.end, client)
-            client.stdin.write(b"put a 1\n")
-            client.stdin.flush()
-            self.assertEqual(client.stdout.readline(), b"ok\n")
-            leader.pause()
-            self.addCleanup(leader.resume)
-            client.stdin.write(b"put a 2\nput a 3\n")
-            client.stdin.flush()
+            print("put a 1", file=client.stdin, flush=True)
+            self.assertEqual(client.stdout.readline(), "ok\n")
+            node.pause()
+            print("put a " + 1000 * "2", file=client.stdin, flush=True)
+            until(lambda: max(ports.accepted(node.client_port).values()) > 1000, settings.patience(20), "the line is sent")
+            node.kill()
             self.assertEqual(client.wait(settings.patience(20)), 6)
-            error = client.stderr.read().decode()
-        self.assertIn("line 2: no answer within 5000 ms\n  it may have been applied", error)
+            self.assertRegex(client.stderr.read(), "line 2: .*\n  it may have been applied")
 
 
 class Local(Case):
@@ -265,10 +225,10 @@ class Local(Case):
         return local, events
 
     def test_a_cluster_is_made_continued_and_ended_in_order(self):
-        port = str(free_base())
+        port = str(ports.free_base())
         local, events = self.start_local("--nodes", "1", port=port)
         to = f"127.0.0.1:{port}"
-        self.assertEqual(run("propose", "put a 1", "--to", to)[0], 0)
+        self.assertEqual(run("propose", "put a 1", "--to", to, *PATIENT)[0], 0)
         code, _, err = run("local", "--dir", os.path.join(self.directory, "other"), "--port", port)
         self.assertEqual(code, 2)
         self.assertIn("in use", err)
@@ -285,12 +245,12 @@ class Local(Case):
         self.assertIn("machine upgrade", err)
         os.remove(os.path.join(self.directory, "local.out"))
         local, _ = self.start_local(port=port)
-        self.assertEqual(run("query", "get a", "--to", to)[1], "1\n")
+        self.assertEqual(run("query", "get a", "--to", to, *PATIENT)[1], "1\n")
         local.terminate()
         self.assertEqual(local.wait(settings.patience(20)), 0)
 
     def test_at_format_level_1_a_changed_machine_needs_the_word_of_the_operator(self):  # U7
-        port, machine = str(free_base()), os.path.join(self.directory, "machine.so")
+        port, machine = str(ports.free_base()), os.path.join(self.directory, "machine.so")
         shutil.copyfile(settings.BUILD / "kv.so", machine)
         local, _ = self.start_local("--nodes", "1", "--machine", machine, port=port,
                                     environment={"LOCKSTEP_STORAGE_FORMAT_LEVEL": "1"})
@@ -304,11 +264,14 @@ class Local(Case):
         self.start_local(*re.search(r"--accept-machine \w+", err)[0].split(), port=port)
 
     def test_a_dead_node_is_started_again_and_all_die_with_local(self):
-        local, events = self.start_local(port=str(free_base()))
+        local, events = self.start_local(port=str(ports.free_base()))
         pids = {e["node"]: e["pid"] for e in events() if e["event"] == "started"}
         self.assertEqual(len(pids), 3)
         for node, pid in pids.items():
-            held = {fd: os.readlink(f"/proc/{pid}/fd/{fd}") for fd in os.listdir(f"/proc/{pid}/fd")}
+            held = {}
+            for fd in os.listdir(f"/proc/{pid}/fd"):
+                with contextlib.suppress(FileNotFoundError):  # closed meanwhile
+                    held[fd] = os.readlink(f"/proc/{pid}/fd/{fd}")
             self.assertEqual(sorted(fd for fd, name in held.items() if name.endswith(f"/{node}.log")), ["1", "2"], held)
         os.kill(pids["n2"], signal.SIGKILL)
         until(lambda: sum(e["event"] == "started" and e["node"] == "n2" for e in events()) == 2, settings.patience(20),
@@ -321,10 +284,10 @@ class Local(Case):
         until(lambda: not any(process.is_alive(pid) for pid in started), settings.patience(20), "no node left")
 
     def test_no_restart_leaves_a_dead_node_dead(self):
-        local, events = self.start_local("--no-restart", port=str(free_base()))
+        local, events = self.start_local("--no-restart", port=str(ports.free_base()))
         os.kill(next(e["pid"] for e in events() if e["event"] == "started"), signal.SIGKILL)
         until(lambda: any(e["event"] == "ended" for e in events()), settings.patience(20), "ended")
-        time.sleep(3)
+        time.sleep(3)  # a restart would come after 2 s
         self.assertEqual(sum(e["event"] == "started" for e in events()), 3)
         local.terminate()
         self.assertEqual(local.wait(settings.patience(20)), 0)

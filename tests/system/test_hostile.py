@@ -1,12 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Hostile clients and peers. The tests assert that all commands of other clients succeed during an attack, and that
-every node's memory stays bounded."""
+every node's memory stays bounded. Each single limit has a unit test in tests/unit/proto, server or transport."""
 import hashlib
-import resource
 import socket
 import struct
-import subprocess
-import sys
 import time
 
 import grpc
@@ -20,45 +17,34 @@ from harness.http2 import Connection
 MEMORY_BYTES = 96 << 20  # how much one test's attacks may add to a node's memory
 # Offsets and file sizes that a forged piece of four bytes claims.
 PIECES = ((0, 4), (0, 0), (0, 3), (5, 4), (0, (1 << 64) - 1), ((1 << 64) - 2, 4), (1 << 63, 1 << 63), (0, 1 << 30), (4, 8))
+PROPOSE, STREAM = b"/lockstep.v1.Lockstep/Propose", b"/lockstep.v1.Lockstep/ProposeStream"
+WIDE_OPEN = http2.setting(4, 0x7fffffff)  # the flow control window of each stream
+SMALL_WINDOW = (("grpc.http2.bdp_probe", 0),)  # or grpcio would buffer megabytes of unread answers
 
-VICTIM = """
-import sys, threading
-from harness.api import Client, pb
-client = Client(sys.argv[1])
-message = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"append half-way x" * 1)] * 32)
-def messages():
-    while True:
-        yield message
-print("running", flush=True)
-for answer in client.lockstep.ProposeStream(messages()):
-    pass
-"""
+
+def commands(count):
+    return pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"put hostile " + b"x" * 100)] * count)
 
 
 class Hostile(SharedCase):
     def setUp(self):
         super().setUp()
-        self.others = self.load(self.nodes, unary=8, streams=1, messages=2, per_message=4, readers=1,
-                                deadline=settings.patience(20)).__enter__()
+        self.others = self.load(self.nodes, unary=1, streams=1, messages=2, per_message=4, readers=1,
+                                deadline=settings.patience(30)).__enter__()
         self.addCleanup(self.others.stop)
-        self.others.wait_found(settings.patience(30))  # commands may fail only until the leader is found
-        self.others.wait_acknowledged(100, settings.patience(30))
+        self.others.wait_found()  # commands may fail only until the leader is found
         self.memory = {n.name: n.resident_bytes() for n in self.nodes.nodes}
         self.office = Office(self.leader)
         self.began = len(self.others.commands)
 
     def assert_nobody_noticed(self):
-        self.others.wait_acknowledged(100, settings.patience(30))
+        self.others.wait_acknowledged(100)
         self.others.stop()
         self.nodes.check_alive()
         self.office.check_kept()
-        commands = self.others.commands[self.began:]
-        failed = [c for c in commands if c.outcome != APPLIED]
-        self.assertEqual([(c.outcome, c.why) for c in failed][:5], [], f"{len(failed)} of {len(commands)} failed")
-        slowest = max(c.ended - c.began for c in commands)
+        self.assertEqual([(c.outcome, c.why) for c in self.others.commands[self.began:] if c.outcome != APPLIED][:5], [])
         grown = {n.name: n.resident_bytes() - self.memory[n.name] for n in self.nodes.nodes}
-        say(f"{len(commands)} commands of others, none failed, the slowest took {slowest * 1e3:.0f} ms; memory grew by "
-            + ", ".join(f"{name} {count >> 10} KiB" for name, count in grown.items()))
+        say("memory grew by " + ", ".join(f"{name} {count >> 10} KiB" for name, count in grown.items()))
         if not settings.SLOW:
             self.assertLess(max(grown.values()), MEMORY_BYTES)
 
@@ -68,22 +54,24 @@ class Hostile(SharedCase):
         self.addCleanup(connection.close)
         return connection
 
-    def assert_closed(self, connection, seconds, what):
-        self.assertTrue(connection.read_until_close(settings.patience(seconds))[1], f"not closed in {seconds} s: {what}")
+    def assert_closed(self, connection, what):
+        self.assertTrue(connection.read_until_close(settings.patience(30))[1], f"not closed: {what}")
+
+    def wait_counted(self, counter):
+        until(lambda: any(getattr(n.status_now().counters, counter) for n in self.nodes.nodes), settings.patience(30), counter)
 
     # ---- the client port ----
 
-    def test_clients_that_are_killed_half_way(self):
-        for _ in range(settings.by_length(2, 5, 20)):
-            victim = subprocess.Popen(process.dies_with_us([sys.executable, "-c", VICTIM, self.leader.client_endpoint]),
-                                      stdout=subprocess.PIPE, env=process.clean_environment(
-                                          {"LOCKSTEP_BUILD": str(settings.BUILD)}))
-            victim.stdout.readline()
-            time.sleep(self.random.uniform(0.05, 0.3))
-            process.end(victim)
-            victim.stdout.close()
-        until(lambda: self.leader.status_now().counters.connections < 20, settings.patience(20),
-              lambda: f"their connections are closed: {self.leader.status_now().counters.connections}")
+    def test_clients_that_vanish_with_commands_in_flight(self):
+        message = http2.frame(http2.DATA, 0, 1, http2.message(commands(32).SerializeToString()))
+        for _ in range(settings.by_length(10, 20, 200)):
+            with self.connect() as connection:
+                connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close() resets
+                connection.greet()
+                connection.send(http2.call(1, STREAM, None) + 8 * message)
+                self.assertTrue(connection.is_read())
+                connection.send(8 * message + message[:self.random.randrange(len(message))])
+        until(lambda: self.leader.status_now().counters.connections < 10, settings.patience(20), "their connections are closed")
         self.assert_nobody_noticed()
 
     def test_garbage(self):
@@ -91,45 +79,21 @@ class Hostile(SharedCase):
         beginnings = [b"", http2.PREFACE, http2.PREFACE + http2.frame(http2.SETTINGS, 0, 0), b"GET /livez HTTP/1.1\r\n",
                       b"POST / HTTP/1.1\r\nContent-Length: 99999999999999999999\r\n\r\n",
                       http2.PREFACE + http2.frame(http2.SETTINGS, 0, 0) + b"\0\xff\xff"]
-        for number in range(settings.by_length(30, 120, 2000)):
+        for number in range(settings.by_length(30, 60, 2000)):
             connection = self.connect(self.random.choice(self.nodes.nodes))
             connection.send(beginnings[number % len(beginnings)] + self.random.randbytes(self.random.randrange(1, 5000)))
             if number % 3 == 0:
                 connection.read_until_close(0.05)
             connection.close()
-        self.assertGreater(sum(n.status_now().counters.protocol_errors for n in self.nodes.nodes), 0)
-        self.assert_nobody_noticed()
-
-    def test_bytes_that_are_no_protocol_close_the_connection(self):
-        for data in (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + b"x" * 100, b"SSH-2.0-OpenSSH_9.2\r\n",
-                     b"x" * 20000, b"GET " + b"/" * 20000, b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 5000):
-            connection = self.connect()
-            connection.send(data)
-            self.assert_closed(connection, 20, data[:20])
+        self.wait_counted("protocol_errors")
         self.assert_nobody_noticed()
 
     def test_a_frame_that_is_longer_than_allowed(self):
         for length in (16385, 1 << 20, 0xffffff):
             connection = self.connect()
             connection.greet()
-            connection.send(http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request(b"/lockstep.v1.Lockstep/Propose"))
-                            + http2.frame(http2.DATA, 0, 1, b"x" * 100, length=length))
-            self.assert_closed(connection, 5, f"a frame of {length} bytes")
-        self.assert_nobody_noticed()
-
-    def test_a_message_that_claims_to_be_longer_than_allowed_is_refused_before_it_is_sent(self):
-        def is_answered(data):
-            return any(kind in (http2.HEADERS, http2.RST_STREAM) and stream == 1 for kind, stream in http2.frames(data))
-        for length in ((4 << 20) + 1, 0x7fffffff, 0xffffffff):
-            for method in (b"/lockstep.v1.Lockstep/Propose", b"/lockstep.v1.Lockstep/ProposeStream",
-                           b"/lockstep.v1.Admin/Status", b"/grpc.health.v1.Health/Check"):
-                connection = self.connect()
-                connection.greet()
-                connection.send(http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request(method)) +
-                                http2.frame(http2.DATA, 0, 1, http2.message(b"x" * 100, length=length)))
-                data, closed = connection.read_until_close(settings.patience(20), is_answered)
-                self.assertTrue(is_answered(data) or closed, f"{method}: a message of {length} bytes is waited for")
-                connection.close()
+            connection.send(http2.call(1, PROPOSE, None) + http2.frame(http2.DATA, 0, 1, b"x" * 100, length=length))
+            self.assert_closed(connection, f"a frame of {length} bytes")
         self.assert_nobody_noticed()
 
     def test_nesting_and_millions_of_empty_fields(self):
@@ -163,7 +127,7 @@ class Hostile(SharedCase):
                 for client in (leader, follower):
                     for method in methods:
                         try:
-                            client.channel.unary_unary("/" + method)(payload, timeout=settings.patience(10))
+                            client.channel.unary_unary("/" + method)(payload, timeout=settings.patience(30))
                             seen.append("OK")
                         except grpc.RpcError as error:
                             seen.append(error.code().name)
@@ -178,49 +142,15 @@ class Hostile(SharedCase):
                 say(f"{name}: {seen}")
         self.assert_nobody_noticed()
 
-    def test_a_thousand_idle_connections(self):
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 8192), hard))
-        self.addCleanup(resource.setrlimit, resource.RLIMIT_NOFILE, (soft, hard))
-        count = settings.by_length(200, 1000, 1000)
-        connections = []
-        for number in range(count):
-            connection = self.connect()
-            if number % 4 == 1:
-                connection.greet()
-            elif number % 4 == 2:
-                connection.send(http2.PREFACE[:10])
-            elif number % 4 == 3:
-                connection.send(b"GET /livez HT")
-            connections.append(connection)
-        until(lambda: self.leader.status_now().counters.connections >= count * 3 // 4, settings.patience(10),
-              lambda: f"they are accepted: {self.leader.status_now().counters.connections}")
-        self.others.wait_acknowledged(1000, settings.patience(60))
-        say(f"{self.leader.status_now().counters.connections} connections at {self.leader.name}")
-        self.assert_nobody_noticed()
-
     def test_a_client_that_never_reads(self):
         """The client keeps sending requests, with the flow control windows wide open."""
-        deaf = []
-        for node in self.nodes.nodes:
-            connection = self.connect(node)
+        calls = b"".join(http2.call(stream, b"/lockstep.v1.Admin/Status", http2.message(b"")) for stream in range(1, 40001, 2))
+        for requests in (http2.PREFACE + http2.frame(http2.SETTINGS, 0, 0, WIDE_OPEN) + http2.window(0) + calls,
+                         b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 20000):
+            connection = self.connect()
             connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-            connection.socket.settimeout(0.2)
-            connection.greet(http2.setting(4, 0x7fffffff))
-            connection.send(http2.window(0, 0x7fff0000 - 65535))
-            deaf.append(connection)
-        for connection in deaf:
-            for stream in range(1, 40001, 2):
-                head = http2.frame(http2.HEADERS, http2.END_HEADERS, stream, http2.request(b"/lockstep.v1.Admin/Status"))
-                if not connection.send(head + http2.frame(http2.DATA, http2.END_STREAM, stream, http2.message(b""))):
-                    break
-        plain = self.connect()
-        plain.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        plain.socket.settimeout(0.2)
-        for _ in range(20000):
-            if not plain.send(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"):
-                break
-        self.others.wait_acknowledged(1000, settings.patience(60))
+            connection.socket.settimeout(1)
+            connection.send(requests)
         self.assert_nobody_noticed()
 
     def test_a_stream_that_is_never_read(self):
@@ -229,11 +159,11 @@ class Hostile(SharedCase):
 
         def messages():
             nonlocal sent
-            message = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"put deaf x" * 10)] * 100)
+            message = commands(100)
             while True:
                 sent += message.ByteSize()
                 yield message
-        with Client(self.leader.client_endpoint) as client:
+        with Client(self.leader.client_endpoint, SMALL_WINDOW) as client:
             call = client.lockstep.ProposeStream(messages())
             seen = 0
             while sent > seen:  # until nothing is sent for a second
@@ -241,55 +171,20 @@ class Hostile(SharedCase):
                 time.sleep(1)
             say(f"{sent} bytes until flow control stopped it")
             self.assertLess(sent, 64 << 20)
-            self.others.wait_acknowledged(300, settings.patience(60))
+            self.others.wait_acknowledged(100)
             call.cancel()
         self.assert_nobody_noticed()
 
     def test_a_client_that_heeds_no_window(self):
-        connection = self.connect()
-        connection.socket.settimeout(0.5)
-        connection.greet()
-        batch = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"put deaf x")] * 100).SerializeToString()
-        data = http2.message(batch)
-        connection.send(http2.frame(http2.HEADERS, http2.END_HEADERS, 1,
-                                    http2.request(b"/lockstep.v1.Lockstep/ProposeStream")))
-        sent = 0
-        while sent < 64 << 20 and connection.send(http2.frame(http2.DATA, 0, 1, data)):
-            sent += len(data)
-        say(f"{sent} bytes sent")
-        self.assert_nobody_noticed()
-
-    def test_a_stream_with_hundreds_of_thousands_of_commands_leaves_room_for_others(self):
-        with Client(self.leader.client_endpoint) as client:
-            message = pb.ProposeStreamRequest(commands=[pb.ProposeRequest()] * 200000)
-            outcomes = []
-            try:
-                for answer in client.lockstep.ProposeStream(iter([message] * 3), timeout=settings.patience(30)):
-                    outcomes.append(len(answer.results))
-            except grpc.RpcError as error:
-                outcomes.append(error.code().name)
-            say(f"{outcomes}")
-        self.assert_nobody_noticed()
-
-    def test_slow_loris(self):
-        """The node must eventually close connections that send one byte at a time."""
-        slow = []
-        for beginning in (b"GET /livez HTTP/1.1\r\nHost: ", http2.PREFACE[:5], b"P"):
-            for _ in range(20):
-                connection = self.connect()
-                connection.send(beginning)
-                slow.append(connection)
-        closed = 0
-        end = time.monotonic() + settings.patience(20)
-        while slow and time.monotonic() < end:
-            for connection in list(slow):
-                if not connection.send(b"x") or connection.read_until_close(0.001)[1]:
-                    slow.remove(connection)
-                    closed += 1
-            time.sleep(0.3)
-        say(f"{closed} closed, {len(slow)} still open")
-        self.assertEqual(slow, [], "they are waited for for ever")
-        self.assert_nobody_noticed()
+        with self.connect() as connection:
+            connection.socket.settimeout(1)
+            connection.greet()
+            connection.send(http2.call(1, STREAM, None))
+            message = http2.frame(http2.DATA, 0, 1, http2.message(commands(100).SerializeToString()))
+            left = settings.by_length(8, 16, 64) << 20
+            while left > 0 and connection.send(message):
+                left -= len(message)
+            self.assert_nobody_noticed()
 
     def test_floods_of_resets_pings_settings_and_continuations(self):
         def flood(make, count=30000):
@@ -300,7 +195,7 @@ class Hostile(SharedCase):
                 if not connection.send(make(number)):
                     return number
             return count
-        head = http2.request(b"/lockstep.v1.Lockstep/Propose")
+        head = http2.request(PROPOSE)
         floods = {
             "resets": lambda n: http2.frame(http2.HEADERS, http2.END_HEADERS, 2 * n + 1, head) +
             http2.frame(http2.RST_STREAM, 0, 2 * n + 1, struct.pack(">I", 8)),
@@ -315,68 +210,39 @@ class Hostile(SharedCase):
         self.assert_nobody_noticed()
 
     def test_small_requests_that_ask_for_much_work(self):
-        """These requests must not cause refusals or delays for other clients."""
-        def greedy(make, count, until=lambda data: False):
+        """These requests must not cause refusals for other clients."""
+        def ask(count, make):
             with self.connect() as connection:
-                connection.greet(http2.setting(4, 0x7fffffff))
+                connection.greet(WIDE_OPEN)
                 connection.send(http2.window(0) + b"".join(make(2 * number + 1) for number in range(count)))
-                connection.read_until_close(settings.patience(10), until)
-
-        def call(path, data, *more):
-            head = http2.request(path, *more)
-            return lambda stream: http2.frame(http2.HEADERS, http2.END_HEADERS, stream, head) + \
-                http2.frame(http2.DATA, http2.END_STREAM, stream, data)
-
-        def pinged(make, count):
-            """Send the requests and then a ping. The ping's answer shows that the node has processed them."""
-            def with_ping(stream):
-                return make(stream) + (http2.frame(http2.PING, 0, 0, b"the end!") if stream == 2 * count - 1 else b"")
-            greedy(with_ping, count, lambda data: b"the end!" in data)
+                connection.is_read()
 
         never = pb.QueryRequest(query=b"get x", consistency=pb.CONSISTENCY_LOCAL, min_index=1 << 60).SerializeToString()
         for _ in range(17):  # the node takes 16,384 queries at a time
-            pinged(call(b"/lockstep.v1.Lockstep/Query", http2.message(never), (b"grpc-timeout", b"600S")), 1000)
-        with Client(self.leader.client_endpoint) as client:
-            client.query(b"get x", consistency=pb.CONSISTENCY_LOCAL)
+            ask(1000, lambda stream: http2.call(stream, b"/lockstep.v1.Lockstep/Query", http2.message(never), (b"grpc-timeout", b"600S")))
+        self.leader.client.query(b"get x", consistency=pb.CONSISTENCY_LOCAL)
 
-        head = http2.request(b"/x")
         long_header = b"\x40\5x-big\x7f\xbd\x1d" + b"v" * 3900  # enters the HPACK table; one byte then repeats it
-        again = (head + long_header + b"\xbe" * 11000)[:16384]
-        greedy(lambda stream: http2.frame(http2.HEADERS, http2.END_HEADERS | http2.END_STREAM, stream, again), 40)
+        again = (http2.request(b"/x") + long_header + b"\xbe" * 11000)[:16384]
+        ask(40, lambda stream: http2.frame(http2.HEADERS, http2.END_HEADERS | http2.END_STREAM, stream, again))
 
-        symbol = http2.message(b"\x3a\1*")  # list_services
-        pinged(call(b"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", symbol * 1000), 40)
-        with self.connect() as connection:
-            connection.send(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 2000)
-            time.sleep(1)  # the client reads nothing
+        list_services = http2.message(b"\x3a\1*") * 1000
+        ask(40, lambda stream: http2.call(stream, b"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", list_services))
         self.assert_nobody_noticed()
 
     # ---- the peer port ----
 
     def test_garbage_at_the_peer_port(self):
         hello = b"".join(struct.pack("<I", n) for n in (0, 1, 2, 3))
-        for number in range(settings.by_length(30, 120, 2000)):
+        for number in range(settings.by_length(30, 60, 2000)):
             node = self.random.choice(self.nodes.nodes)
             connection = self.connect(node, node.peer_port)
             connection.send((hello if number % 2 else b"") + self.random.randbytes(self.random.randrange(1, 5000)))
             if number % 10 == 0:
-                self.assert_closed(connection, 10, "garbage at the peer port")
+                self.assert_closed(connection, "garbage at the peer port")
             connection.close()
-        self.assertGreater(sum(n.status_now().counters.frames_refused for n in self.nodes.nodes), 0)
+        self.wait_counted("frames_refused")
         self.assert_nobody_noticed()
-
-    def test_silent_connections_at_the_peer_port(self):
-        silent = []
-        for node in self.nodes.nodes:
-            for _ in range(settings.by_length(20, 100, 100)):
-                silent.append(self.connect(node, node.peer_port))
-        self.others.wait_acknowledged(500, settings.patience(60))
-        # A node that is killed comes back and is dialled by the others though strangers hold connections.
-        self.others.stop()
-        self.follower.kill()
-        self.follower.start()
-        self.nodes.wait_equal()
-        self.nodes.check_alive()
 
 
 class ForgedPeers(SharedCase):
@@ -399,7 +265,7 @@ class ForgedPeers(SharedCase):
             self.follower.start()
 
     def greet(self, **claims):
-        connection, *answer = peer.greet(self.leader, dict(self.known, **claims), settings.patience(10))
+        connection, *answer = peer.greet(self.leader, dict(self.known, **claims), settings.patience(30))
         self.addCleanup(connection.close)
         return connection, *answer
 

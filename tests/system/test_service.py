@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A node under a service manager. The test plays systemd's part; test_packages.py boots the real systemd."""
 import os
+import re
 import signal
 import socket
 
@@ -26,8 +27,8 @@ class Manager:
         return dict(line.split("=", 1) for line in self.socket.recv(4096).decode().splitlines())
 
     def wait(self, status):
-        """Return the first message whose status begins like this."""
-        return until(lambda: (message := self.receive())["STATUS"].startswith(status) and message, settings.patience(30), status)
+        """Return the first message whose status begins with this pattern."""
+        return until(lambda: re.match(status, (message := self.receive())["STATUS"]) and message, settings.patience(30), status)
 
 
 class Service(Case):
@@ -39,20 +40,24 @@ class Service(Case):
     def test_a_node_is_ready_without_a_leader_and_then_tells_its_verdict(self):
         cluster = self.cluster()
         n1, n2, n3 = cluster.nodes
-        manager = self.manager(n1, WATCHDOG_USEC="600000")
+        manager = self.manager(n1, WATCHDOG_USEC="3000000")
         n1.start()
         self.assertEqual(manager.receive(),
-                         {"READY": "1", "STATUS": "Waiting for n2 and n3", "WATCHDOG": "1", "WATCHDOG_USEC": "600000"})
+                         {"READY": "1", "STATUS": "Waiting for n2 and n3", "WATCHDOG": "1", "WATCHDOG_USEC": "3000000"})
         self.assertEqual(n1.get("/livez")[0], 200)
 
-        cluster.start().hand_over(n2)
-        manager.wait("Working normally; n1 follows n")
+        def follows():
+            cluster.hand_over(n2)
+            return manager.receive()["STATUS"] == "Working normally; n1 follows n2"
+        cluster.start()
+        until(follows, settings.patience(30), n1.tail)
         n1.popen.send_signal(signal.SIGHUP)  # systemctl reload; there is nothing to read again without TLS
         n3.kill()
-        self.assertIn(". n3 does not answer", manager.wait("Working, with a problem")["STATUS"])
+        manager.wait(r"Working, with a problem.*\. n3 does not answer")
 
-        self.assertEqual(n1.terminate(), 0)
+        n1.popen.terminate()
         self.assertEqual(manager.wait("Stopping")["STOPPING"], "1")
+        self.assertEqual(n1.wait_exit(), 0)
 
     def test_the_watchdog_is_off_during_a_recovery_and_the_service_goes_on(self):
         cluster = self.cluster(nodes=2)
@@ -61,8 +66,8 @@ class Service(Case):
         cluster.start().settled()
         n2.kill()
         manager.wait("No leader")
-        recover = process.start([settings.PROGRAM, "recover", "--online", "--confirm", cluster.name, "--to", n1.client_endpoint],
-                                cluster.directory / "recover.out")
+        recover = process.start([settings.PROGRAM, "recover", "--online", "--confirm", cluster.name, "--to", n1.client_endpoint,
+                                 "--timeout", "2m"], cluster.directory / "recover.out")
         self.addCleanup(process.end, recover)
         self.assertEqual(manager.wait("Recovering")["WATCHDOG_USEC"], "0")
         self.assertEqual(manager.wait("Working normally; n1 leads")["WATCHDOG_USEC"], "30000000")

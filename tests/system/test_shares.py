@@ -1,17 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shares, clients' names in the log, and folders that others may write: Z1 to Z6 of docs/security.md."""
+import contextlib
 import json
 import shutil
-import subprocess
-import sys
-import time
 
 import grpc
 
-from harness import process, settings
-from harness.api import Client, pb
-from harness.case import Case, main, say
-from harness.cluster import STEADY, Office, until
+from harness import http2, process, settings
+from harness.api import CALL_SECONDS, Client, pb
+from harness.case import Case, main
+from harness.cluster import until
+
+LOCKSTEP = b"/lockstep.v1.Lockstep/"
+NEVER = pb.QueryRequest(query=b"get x", consistency=pb.CONSISTENCY_LOCAL, min_index=1 << 60).SerializeToString()
+CALLS = [(b"ProposeStream", None), (b"Query", http2.message(NEVER)), (b"OpenSession", http2.message(b""))] * 100
+COMMANDS = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"put greedy x")] * 500).SerializeToString()
 
 
 def refusal(call):
@@ -33,65 +36,63 @@ class Shares(Case):
         self.assertEqual(ended, code, out + errors)
         return out if code == 0 else errors
 
-    def attack(self, node, identity, connections):
-        """Start greedy.py, and return how many connections it has got."""
-        command = [sys.executable, settings.SOURCE / "tests/system/greedy.py", node.host, node.client_port, identity.ca.parent,
-                   identity.name, connections]
-        attacker = subprocess.Popen(process.dies_with_us(list(map(str, command))), stdout=subprocess.PIPE)
-        self.addCleanup(process.end, attacker)
-        with attacker.stdout:
-            return int(attacker.stdout.readline())
-
-    def serve(self, client, seconds, what):
-        """No call is repeated, so a single refusal fails the test."""
-        session = client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=settings.patience(20)).session
-        times = []
-        while sum(times) < seconds:
-            for call in (lambda: client.propose(b"put a b", session=session, seq=len(times) + 1), lambda: client.query(b"get a")):
-                began = time.monotonic()
-                call()
-                times.append(time.monotonic() - began)
-        times.sort()
-        say(f"{what}: {len(times)} calls, p50 {times[len(times) // 2] * 1e3:.1f} ms, p99 {times[len(times) * 99 // 100] * 1e3:.1f} ms")
+    def open_stream(self, node, context):
+        """Return a connection with a stream of commands, number 1. None = the node has refused the connection."""
+        connection = http2.Connection(node.host, node.client_port)
+        self.addCleanup(connection.close)
+        with contextlib.suppress(OSError):
+            connection.socket = context.wrap_socket(connection.socket, server_hostname=node.host)
+            connection.greet(http2.setting(4, 0x7fffffff))
+            connection.send(http2.window(0) + http2.call(1, LOCKSTEP + b"ProposeStream", None))
+            return connection if connection.is_read() else None
+        return None
 
     def test_a_greedy_client_gets_its_share_and_an_honest_client_is_served(self):
-        share = settings.by_length(50, 50, 500)
-        cluster = self.cluster(tls=True, ring=64 << 20, journal=256 << 20,
-                               sections={**STEADY, "limits": {"connections": 4 * share, "sessions": 1600}})
+        share = 50
+        cluster = self.cluster(nodes=1, tls=True, ring=64 << 20, journal=256 << 20,
+                               sections={"limits": {"connections": 4 * share, "sessions": 1600}})
         greedy, honest = (cluster.grant(name, ["read", "write"]) for name in ("greedy", "honest"))
-        leader = cluster.start().settled()
-        office = Office(leader)
-        self.serve(self.connect(leader, honest), 0.3, "alone")
-        near, far = self.connect(leader, greedy), self.connect(cluster.followers(leader)[0], greedy)
-        keeps_busy = near.lockstep.Watch(pb.WatchRequest(prefix=b"nothing"))
+        node = cluster.start().settled()
+        probe = self.connect(node, greedy)
+        keeps_busy = probe.lockstep.Watch(pb.WatchRequest(prefix=b"nothing"))
         next(keeps_busy)
 
-        self.assertEqual(self.attack(leader, greedy, share + 20), share - 1)
+        context = greedy.ssl(["h2"])
+        kept = [connection for _ in range(share + 20) if (connection := self.open_stream(node, context))]
+        self.assertEqual(len(kept), share - 1)
+        until(lambda: f"client greedy has its share of {share} connections" in node.output.read_text(), settings.patience(20), node.tail)
 
-        # Ask only now, because a call of this test must not hold a place that the attacker wants.
-        until(lambda: leader.status_now().counters.commands_appended > 3000 * share, settings.patience(60), "the flood")
+        calls = b"".join(http2.call(2 * number + 3, LOCKSTEP + method, data, (b"grpc-timeout", b"600S"))
+                         for number, (method, data) in enumerate(CALLS))
+        for connection in kept:
+            connection.send(calls)
+            self.assertTrue(connection.is_read())
         for limit, call in {
-            "4096 waiting queries": lambda: near.query(b"get a"),
-            "4096 streams and watchers": lambda: list(near.lockstep.ProposeStream(iter([]))),
-            "100 sessions": lambda: far.lockstep.OpenSession(pb.OpenSessionRequest()),
+            "4096 waiting queries": lambda: probe.query(b"get a"),
+            "4096 streams and watchers": lambda: list(probe.lockstep.ProposeStream(iter([]), timeout=CALL_SECONDS)),
+            "100 sessions": lambda: probe.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS),
         }.items():
             expected = f"RESOURCE_EXHAUSTED: client greedy has its share of {limit};"
             until(lambda: expected in refusal(call), settings.patience(20), lambda: f"{expected} and not {refusal(call)}")
-        self.assertIn(f"client greedy has its share of {share} connections", leader.tail(200))
-        before = leader.status_now().counters.commands_appended
-        self.serve(self.connect(leader, honest), settings.by_length(1, 1.5, 8), "beside the greedy client")
-        say(f"{leader.status_now().counters.commands_appended - before} commands were appended meanwhile")
-        office.check_kept()
+
+        client = self.connect(node, honest)  # no call is repeated, so a single refusal fails the test
+        session = client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS).session
+        for seq in range(1, settings.by_length(6, 6, 100)):
+            for connection in kept:  # together more than the share of waiting commands
+                connection.send(http2.frame(http2.DATA, 0, 1, http2.message(COMMANDS)))
+            client.propose(b"put a b", session=session, seq=seq)
+            client.query(b"get a")
 
     def test_the_log_names_the_client_of_each_command(self):
-        cluster = self.cluster(tls=True, sections=STEADY)
+        cluster = self.cluster(nodes=2, tls=True)
         billing = cluster.grant("billing", ["write"])
-        leader = cluster.start().settled()
+        leader = cluster.start_steady()
         self.connect(cluster.followers(leader)[0], billing).propose(b"put forwarded 1")
         message = pb.ProposeStreamRequest(commands=[pb.ProposeRequest(command=b"put streamed 1")])
         list(leader.client.lockstep.ProposeStream(iter([message])))
 
-        tail = ["tail", "--to", leader.client_endpoint, *cluster.identity.flags(), "--from", "1", "--count", "2", "-o", "json"]
+        tail = ["tail", "--to", leader.client_endpoint, *cluster.identity.flags(), "--from", "1", "--count", "2", "-o", "json",
+                "--timeout", "2m"]
         for words in (tail, [*tail, "--results"]):
             self.assertEqual([json.loads(line)["client"] for line in self.lockstep(*words).splitlines()], ["billing", "admin"])
         cluster.stop()

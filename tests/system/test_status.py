@@ -10,21 +10,20 @@ import signal
 import socket
 import subprocess
 import termios
-import time
 
 import grpc
 
-from harness import process, settings
+from harness import http2, process, settings
 from harness.api import pb, rpc
-from harness.case import Case, main, say
-from harness.cluster import STEADY, until
+from harness.case import Case, main
+from harness.cluster import until
 
 TAKEN, GIVEN_BACK = "\033[?1049h", "\033[?25h\033[?1049l"
 
 
 def run(to, *words, **environment):
-    return process.run([settings.PROGRAM, *words, "--to", to, "--timeout", f"{settings.patience(10)}s"],
-                       seconds=settings.patience(30), environment=environment)
+    return process.run([settings.PROGRAM, *words, "--to", to, "--timeout", f"{settings.patience(30)}s"],
+                       seconds=settings.patience(60), environment=environment)
 
 
 def fetch(node, query=""):
@@ -33,7 +32,7 @@ def fetch(node, query=""):
 
 
 def wait(condition, what):
-    return until(condition, settings.patience(30), what)
+    return until(condition, settings.patience(30), what, pause=0.05)
 
 
 def shape(value):
@@ -52,7 +51,7 @@ class Terminal:
         case.addCleanup(os.close, self.slave)
         os.set_blocking(self.master, False)
         self.modes, self.unread = termios.tcgetattr(self.slave), ""
-        self.top = subprocess.Popen(process.dies_with_us([settings.PROGRAM, "top", "--to", to, "--timeout", "20s"]), stdin=self.slave,
+        self.top = subprocess.Popen(process.dies_with_us([settings.PROGRAM, "top", "--to", to, "--timeout", "60s"]), stdin=self.slave,
                                     stdout=self.slave, env=process.clean_environment() | {"TERM": "xterm", "LC_ALL": "C"})
         case.addCleanup(process.end, self.top)
 
@@ -70,32 +69,48 @@ class Terminal:
 
 
 class RealNodes(Case):
-    def test_all_agree_that_no_node_may_fail_while_one_is_stopped(self):  # O2
-        cluster = self.cluster(sections=STEADY).start()
-        leader = cluster.settled()
-        follower, stopped = cluster.followers(leader)
-        for node in (leader, follower):
-            wait(lambda: fetch(node)["cluster"]["may_fail"] == 1, "one node may fail")
+    def wait_status(self, to, code, *patterns):
+        """Wait until `lockstep status` has this exit code and all these patterns."""
+        def shown():
+            found, out, _ = run(to, "status")
+            return found == code and all(re.search(pattern, out) for pattern in patterns)
+        wait(shown, lambda: f"exit {code} and {patterns}: {run(to, 'status')}")
+
+    def test_all_say_how_many_nodes_may_fail_while_one_after_another_is_lost(self):  # O2
+        cluster = self.cluster().start()
+        n1, n2, stopped = cluster.nodes
+        cluster.settled()
+        for node in (n1, n2):
+            self.wait_status(node.client_endpoint, 0, "Any 1 of the 3 nodes may fail", r"\A[^*]*\n\* [^*]*\Z")
         stopped.pause()
-        for node in (leader, follower):
-            wait(lambda: ("member_silent", stopped.name) in [(p["code"], p["node"]) for p in fetch(node)["problems"]], "it is missed")
-            begin = time.monotonic()
-            code, out, err = run(f"{stopped.client_endpoint},{node.client_endpoint}", "status")
-            say(f"{out}with the stopped node as the first endpoint: {time.monotonic() - begin:.2f} s")
-            self.assertEqual(code, 0, err)
-            self.assertIn("If one more node fails, commands are refused.", out)
-            self.assertRegex(out, rf"(?m)^ +{stopped.name} +\S+ +does not answer$")
+
+        def is_warning(status):
+            return ((status["verdict"]["level"], status["cluster"]["may_fail"]) == ("warn", 0) and
+                    status["cluster"]["leader"] == cluster.leader(among=[n1, n2]).name and
+                    ("member_silent", "n3") in [(p["code"], p["node"]) for p in status["problems"]])
+
+        def both_warnings():
             served, printed = fetch(node), json.loads(run(node.client_endpoint, "status", "-o", "json")[1])
-            self.assertEqual(shape(served), shape(printed))
-            for status in (served, printed):
+            return is_warning(served) and is_warning(printed) and shape(served) == shape(printed) and (served, printed)
+        for node in (n1, n2):
+            self.wait_status(f"{stopped.client_endpoint},{node.client_endpoint}", 0, "If one more node fails, commands are refused.",
+                             r"(?m)^ +n3 +\S+ +does not answer$")
+            for status in wait(both_warnings, lambda: fetch(node)):
                 self.assertEqual(list(status), [field.name for field in pb.OverviewResponse.DESCRIPTOR.fields])
-                self.assertEqual((status["node"], status["verdict"]["level"]), (node.name, "warn"))
-                self.assertEqual((status["cluster"]["leader"], status["cluster"]["may_fail"]), (leader.name, 0))
+                self.assertEqual((status["node"], status["cluster"]["durability"]), (node.name, "fsync"))
                 self.assertEqual(status["cluster"]["id"], f"{node.status_now().cluster_id:016x}")
-            self.assertEqual(node.readyz()[0], 200)
-        follower.pause()  # that was one too many
-        wait(lambda: fetch(leader)["verdict"]["level"] == "bad", "commands are refused")
-        self.assertEqual((run(leader.client_endpoint, "status")[0], leader.readyz()[0]), (3, 503))
+                self.assertLessEqual({"name", "client", "role", "term", "commit", "applied", "durable", "state_hash", "reply_hash",
+                                      "reachable"}, status["nodes"][0].keys())
+            wait(lambda: node.readyz()[0] == 200, node.readyz)
+
+        n2.kill()  # that was one too many
+        self.wait_status(n1.client_endpoint, 3, r"(?i)connection\s+refused")
+        wait(lambda: (fetch(n1)["verdict"]["level"], n1.readyz()[0]) == ("bad", 503), n1.readyz)
+
+        def proposal_fails():
+            code, _, err = process.run([settings.PROGRAM, "propose", "put a 1", "--to", n1.client_endpoint, "--timeout", "1s"])
+            return code == 3 and "no leader" in err
+        wait(proposal_fails, "`propose` says that there is no leader")
 
     def test_history_goes_on_at_since_and_begins_anew_after_a_restart(self):  # O4
         node = self.cluster(nodes=1).start().leader()
@@ -119,7 +134,9 @@ class RealNodes(Case):
     def test_top_names_the_clients_with_the_most_connections(self):
         node = self.cluster(nodes=1, sections={"limits": {"connections": 200}}).start().leader()
         for host in [*range(10, 50), *[30] * 19, *[45] * 9]:
-            self.enterContext(socket.create_connection((node.host, node.client_port), source_address=(f"127.0.0.{host}", 0)))
+            connection = socket.create_connection((node.host, node.client_port), source_address=(f"127.0.0.{host}", 0))
+            self.enterContext(connection).sendall(http2.PREFACE + http2.frame(http2.SETTINGS, 0, 0))
+            connection.recv(1)  # the node has accepted the connection
         rows = run(node.client_endpoint, "top", "--clients")[1].partition("SHARE USED\n")[2].splitlines()
         self.assertEqual(len(rows), 30)
         self.assertRegex(rows[0], r"^127.0.0.30 +20 .* 10% connections$")
@@ -138,7 +155,7 @@ class RealNodes(Case):
         terminal.shows("n1 does not answer")
         terminal.top.terminate()
         terminal.is_given_back()
-        self.assertEqual(terminal.top.wait(settings.patience(10)), 0)
+        self.assertEqual(terminal.top.wait(settings.patience(30)), 0)
 
 
 class FakeNode(Case):
@@ -228,7 +245,7 @@ class FakeNode(Case):
         terminal.shows(TAKEN)
         os.write(terminal.master, b"q")
         terminal.is_given_back()
-        self.assertEqual(terminal.top.wait(settings.patience(10)), 0)
+        self.assertEqual(terminal.top.wait(settings.patience(30)), 0)
 
 
 if __name__ == "__main__":

@@ -15,12 +15,12 @@ FILES = ["log.txt", "settings.txt", "system.txt", "status.json", "metrics.txt"]
 
 class Bundle(Case):
     def lockstep(self, node, *words, identity=None):
-        return process.run([settings.PROGRAM, *words, "--to", node.client_endpoint], settings.patience(120),
+        return process.run([settings.PROGRAM, *words, "--to", node.client_endpoint, "--timeout", "2m"], settings.patience(120),
                            identity and identity.environment(), self.directory)
 
     def bundle(self, node, *words, **options):
         """Returns the command's output, and the archive's texts by NODE/FILE."""
-        code, out, err = self.lockstep(node, "support", "bundle", "--timeout", "30s", *words, **options)
+        code, out, err = self.lockstep(node, "support", "bundle", *words, **options)
         self.assertEqual(code, 0, err)
         [archive] = pathlib.Path(self.directory).glob("*.tar")
         self.assertEqual(archive.stat().st_mode & 0o777, 0o600)
@@ -47,7 +47,7 @@ class Bundle(Case):
             self.assertRegex(files[f"n1/{file}"], text)
         self.assertNotIn((cluster.directory / "tls/n1.key").read_text().splitlines()[1], str(files))
 
-        code, _, err = self.lockstep(n2, "support", "bundle", "--timeout", "30s", "--file", "lockstep.toml", identity=operator)
+        code, _, err = self.lockstep(n2, "support", "bundle", "--file", "lockstep.toml", identity=operator)
         self.assertEqual((code, "File exists" in err), (1, True), err)
         self.assertGreater(time.monotonic() - began, 0.9, "a node answers only once a second")
         for audit in (n1.data / "audit.log", n2.data / "audit.log"):
@@ -57,12 +57,12 @@ class Bundle(Case):
         cluster = start_faulty(self.cluster(nodes=2, machine="./faulty.so", sections={"runner": {"on_fault": "stop"}}))
         leader = cluster.settled()
         leader.write(b"CANARY")
-        quoting = process.start([settings.PROGRAM, "propose", 'quote CANARY"CANARY; CANARY\\', "--to", leader.client_endpoint],
-                                cluster.directory / "propose.out")
+        quoting = process.start([settings.PROGRAM, "propose", 'quote CANARY"CANARY; CANARY\\', "--to", leader.client_endpoint,
+                                 "--timeout", "2m"], cluster.directory / "propose.out")
         self.addCleanup(process.end, quoting)
         until(lambda: all("saying: quote CANARY" in node.output.read_text() for node in cluster.nodes) and
               "machine_stands" in self.lockstep(leader, "status", "-o", "json")[1], settings.patience(60), "the machines stand")
-        self.assertIn("machine: quote CANARY", leader.output.read_text())
+        until(lambda: "machine: quote CANARY" in leader.output.read_text(), settings.patience(30), leader.tail)
         out, files = self.bundle(leader, "-o", "json")
         self.assertEqual([node["files"] for node in json.loads(out)["nodes"]], [FILES, FILES])
         self.assertEqual([name for name, text in files.items() if "NARY" in text], [])

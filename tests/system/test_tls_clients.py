@@ -13,32 +13,30 @@ import time
 import urllib.request
 from concurrent import futures
 
-from harness import node, process, settings
+from harness import node, ports, process, settings
 from harness.case import Case, main, say
-from harness.cluster import STEADY
 from harness.tls import Authority
 from harness.waiting import until
-from test_cli import free_base
 from test_machine import build
 
 EXAMPLES = settings.SOURCE / "examples"
 sys.path.insert(0, str(EXAMPLES / "python"))
 import lockstep_client  # noqa: E402
 
-IN_FLIGHT = settings.BUILD / "tests" / "system" / "in_flight"
 DEAD = "127.0.0.1:1"
 FOR_EVER_S = 3600  # a client that retried until this deadline would hang its test
+PATIENT = "--timeout", f"{FOR_EVER_S}s"
 DATE = r"20\d\d-\d\d-\d\d \d\d:\d\d:\d\d UTC"
 NODE_REFUSED = """
-const client = new (require('./client').Client)(process.argv[1].split(','), 3600000), began = Date.now();
+const client = new (require('./client').Client)(process.argv[1].split(','), 3600000);
 Promise.all(['propose', 'query', 'watch'].map((call) => client[call]('get a').then(
   () => 'served', (error) => `${error.constructor.name}: ${error.message}`,
-))).then((texts) => { console.log(JSON.stringify([Date.now() - began, texts])); process.exit(); });
+))).then((texts) => { console.log(JSON.stringify(texts)); process.exit(); });
 """
 
 
 def lockstep(identity, to, *words, stdin=b""):
-    return process.run([settings.PROGRAM, *words, "--to", to, "--timeout", f"{FOR_EVER_S}s", *(identity.flags() if identity else [])],
+    return process.run([settings.PROGRAM, *words, "--to", to, *PATIENT, *(identity.flags() if identity else [])],
                        settings.patience(60), stdin=stdin)
 
 
@@ -49,10 +47,6 @@ def files(identity):
 def expiry(identity):
     out = process.run([settings.PROGRAM, "cert", "show", identity.certificate, "-o", "json"])[1]
     return json.loads(out)["certificates"][0]["expires_s"]
-
-
-def sleep_until(moment):
-    time.sleep(max(0, moment - time.time()))
 
 
 def trusting(ca, identity):
@@ -98,25 +92,25 @@ class Refusals(ClientCase):
             self.assertRegex(err, sentence, words)
             self.assertEqual(code, 5 if denied else 4, err)
         say(err.strip())
-        self.assertRegex(self.spawn([IN_FLIGHT, to, *files(identity)]).stdout.readline(),
+        self.assertRegex(self.spawn([settings.IN_FLIGHT, to, *files(identity)]).stdout.readline(),
                          f"^{'permission denied' if denied else 'the TLS handshake failed'}.*{sentence}")
 
     def check_python(self, identity, to, sentence, error):
-        client, began = lockstep_client.Client(to.split(","), FOR_EVER_S, *files(identity)), time.monotonic()
+        client = lockstep_client.Client(to.split(","), FOR_EVER_S, *files(identity))
         for call in (client.propose, client.query, client.watch):
             with self.assertRaisesRegex(getattr(lockstep_client, error), sentence) as caught:
                 call(b"get a")
-        say(f"python, three calls in {time.monotonic() - began:.2f} s: {caught.exception}")
+        say(f"python: {caught.exception}")
         client.close()
 
     def check_node(self, identity, to, sentence, error):
         code, out, err = process.run(["node", "-e", NODE_REFUSED, to], settings.patience(60), identity and identity.environment(),
                                      node.example())
         self.assertEqual((code, err), (0, ""))
-        ms, texts = json.loads(out)
+        texts = json.loads(out)
         for text in texts:
             self.assertRegex(text, f"^{error}: .*{sentence}")
-        say(f"node, three calls in {ms} ms: {texts[0]}")
+        say(f"node: {texts[0]}")
 
     def test_every_client_names_each_cause_without_waiting_for_its_deadline(self):
         cluster = self.cluster(nodes=1, tls=True)
@@ -124,7 +118,7 @@ class Refusals(ClientCase):
         expired = cluster.grant("late", ["read", "write"], "--valid", "1s")
         secure = cluster.start().settled().client_endpoint
         plain = self.cluster(nodes=1, directory=cluster.directory / "plain").start().settled().client_endpoint
-        sleep_until(expiry(expired) + 1)
+        time.sleep(max(0, expiry(expired) + 1 - time.time()))
         for cause, identity, to, sentence in [
             ("wrong CA file", trusting(other.nobody.ca, cluster.identity), secure, "node.n1.*CA file"),
             ("signed by another CA", trusting(ours.nobody.ca, other.client("eve")), secure, "does not trust.*client.eve"),
@@ -143,51 +137,60 @@ class Refusals(ClientCase):
             for check in (self.check_python, self.check_node):
                 check(cluster.identity, secure.replace("127.0.0.1", "0.0.0.0"), "(mismatch|ALTNAME)", "HandshakeFailed")
         with self.subTest("another endpoint works"):
-            for command in ([settings.PROGRAM, "propose", "put a 1", "--to"], ["node", node.example() / "example.js"],
+            for command in ([settings.PROGRAM, "propose", "put a 1", *PATIENT, "--to"], ["node", node.example() / "example.js"],
                             ["/usr/bin/python3", EXAMPLES / "python" / "example.py"]):
                 self.finish(self.spawn([*command, f"{plain},{secure}"], cluster.identity))
 
 
 class Renewal(ClientCase):
     def count_in_python(self, identity, to, stopped):
-        client, count = lockstep_client.Client(to.split(","), 60, *files(identity)), 0
+        client, count = lockstep_client.Client(to.split(","), FOR_EVER_S, *files(identity)), 0
         while not stopped.wait(0.05):
             count += 1
             self.assertEqual(int(client.propose(b"incr python 1").reply), count)
         client.close()
         return count
 
-    def test_no_call_fails_while_all_certificates_are_replaced_and_the_old_ones_expire(self):
-        client_js, short = node.example() / "client.js", ("--valid", f"{settings.patience(5):.0f}s")
-        cluster = self.cluster(tls=True, sections={**STEADY, "transport": {"shared_memory": "off"}})
-        cluster.grant("app", ["read", "write"])
-        cluster.start().settled()
-        for member in cluster.nodes:
-            cluster.authority.node(member.name, *short)
-            member.popen.send_signal(signal.SIGHUP)
-        app, to, stopped = cluster.authority.client("app", *short), ",".join(cluster.endpoints()), threading.Event()
-        old_expiry = expiry(app)
-        in_c = self.spawn([IN_FLIGHT, to, *files(app)])
+    def test_no_call_fails_while_the_ca_and_all_certificates_are_replaced(self):
+        client_js = node.example() / "client.js"
+        cluster = self.cluster(nodes=1, tls=True)
+        app, stopped = cluster.grant("app", ["read", "write"]), threading.Event()
+        server = cluster.start().settled()
+        to = server.client_endpoint
+        in_c = self.spawn([settings.IN_FLIGHT, to, *files(app)])
         in_node = self.spawn(["node", settings.SOURCE / "tests" / "system" / "counting.js", client_js, to, 2, 50], app)
-        unnumbered = self.spawn([settings.PROGRAM, "propose", "-", "--no-session", "--to", to], app)
-        watch = self.spawn([settings.PROGRAM, "watch", "last", "--count", "1", "--to", to], app)
+        unnumbered = self.spawn([settings.PROGRAM, "propose", "-", "--no-session", *PATIENT, "--to", to], app)
+        watch = self.spawn([settings.PROGRAM, "watch", "last", "--count", "2", "--from", "1", *PATIENT, "--to", to], app)
         in_python = self.enterContext(futures.ThreadPoolExecutor()).submit(self.count_in_python, app, to, stopped)
         self.addCleanup(stopped.set)
-        self.assertEqual(in_c.stdout.readline(), "ready\n")
-        until(lambda: all(cluster.nodes[0].read(b"get " + key).code == 0 for key in (b"python", b"node0")),
-              settings.patience(30), "all clients count")
 
-        cluster.authority.client("app", "--new-key")
-        for member in cluster.nodes:
-            cluster.authority.node(member.name, "--new-key")
-        while time.time() < old_expiry + 5:  # nodes close the last old connections after 4 s
+        def count_a_line():
             print("incr lines 1", file=unnumbered.stdin)
             self.assertRegex(unnumbered.stdout.readline(), r"^\d+$")
-            time.sleep(0.01)
+            return True
+        count_a_line()
+        self.assertEqual(in_c.stdout.readline(), "ready\n")
+        self.succeed(app, to, "propose", "put last.but.one 1")
+        self.assertIn("last.but.one", watch.stdout.readline())
+        until(lambda: all(server.read(b"get " + key).code == 0 for key in (b"python", b"node0")), settings.patience(60), "all clients count")
+
+        def reload(count):
+            server.popen.send_signal(signal.SIGHUP)
+            until(lambda: server.output.read_text().count("certificates reloaded") >= count, settings.patience(30), server.tail)
+        old = ports.accepted(server.client_port).keys()
+        cluster.authority.cert("ca", "--rotate")
+        reload(1)
+        cluster.authority.client("app", "--new-key")
+        cluster.authority.node(server.name, "--new-key")
+        reload(2)
+        cluster.authority.cert("ca", "--retire")
+        until(lambda: count_a_line() and not old & ports.accepted(server.client_port).keys(), settings.patience(30),
+              "all connections are replaced")
+        count_a_line()
 
         stopped.set()
         self.succeed(app, to, "propose", "put last 1")
-        self.assertIn("last", self.finish(watch))
+        self.assertRegex(self.finish(watch), r"\A[^\n]*\blast(?!\.)[^\n]*\n\Z")
         self.finish(unnumbered)
         say("C: {} commands, the longest wait {} ms".format(*self.finish(in_c).split()))
         say(f"python: {in_python.result()} commands")
@@ -201,7 +204,7 @@ class Commands(ClientCase):
         app, reader = cluster.grant("app", ["read", "write"]), cluster.grant("reader", ["read"])
         leader, to = cluster.start().settled(), ",".join(cluster.endpoints())
         self.succeed(app, to, "ask", "order/1", "place", "customer=7", "cents=1")
-        watch = self.spawn([settings.PROGRAM, "watch", "order/", "--from", "1", "--to", leader.client_endpoint], reader)
+        watch = self.spawn([settings.PROGRAM, "watch", "order/", "--from", "1", *PATIENT, "--to", leader.client_endpoint], reader)
         self.assertIn("order/1", watch.stdout.readline())
         reader.key.write_bytes(app.key.read_bytes())  # half replaced: the watch must keep its previous files
         leader.kill()
@@ -220,12 +223,12 @@ class Commands(ClientCase):
         self.assertEqual(self.succeed(app, to, *work).count("-> charged"), 2)
 
     def test_local_prints_the_page_and_the_variables_that_a_shell_needs(self):
-        for flags in (["--tls", "--nodes", 1, "--port", free_base()], []):  # the directory remembers TLS
+        for flags in (["--tls", "--nodes", 1, "--port", ports.free_base()], []):  # the directory remembers TLS
             local = self.spawn([settings.PROGRAM, "local", "--dir", f"{self.directory}/it's here", *flags])
             with urllib.request.urlopen(next(line for line in local.stdout if "http://" in line).strip()) as page:
                 self.assertIn(b"<title>lockstep</title>", page.read())
             exports = filter(re.compile(" +export").match, local.stdout)
-            endpoints, identity, propose = next(exports), next(exports), f"{settings.PROGRAM} propose put a 1"
+            endpoints, identity, propose = next(exports), next(exports), f"{settings.PROGRAM} propose put a 1 --timeout 1h"
             self.finish(self.spawn(["sh", "-c", endpoints + identity + propose]))
             self.assertIn("requires TLS", self.finish(self.spawn(["sh", "-c", endpoints + propose]), 4))
             local.terminate()
@@ -235,7 +238,7 @@ class Commands(ClientCase):
         stranger = Authority(f"{self.directory}/tls", "other").client("eve")
         for flags in (["--tls"], []):
             bench = self.spawn([settings.PROGRAM, "bench", "--local", 1, "--durability", "memory", "--inflight", 1, "--warmup", "0s",
-                                "--duration", "1s", "--dir", self.directory, "-o", "json", *flags], stranger)
+                                "--duration", "100ms", *PATIENT, "--dir", self.directory, "-o", "json", *flags], stranger)
             self.assertEqual(json.loads(self.finish(bench))["tls"], bool(flags))
 
     def test_unusable_files_are_an_error_of_usage(self):

@@ -13,6 +13,7 @@ from harness import settings
 from harness.cluster import Cluster
 from harness.history import judge
 from harness.load import Load
+from harness.waiting import until
 
 
 def say(text):
@@ -70,8 +71,8 @@ class Case(unittest.TestCase):
 
 
 class SharedCase(Case):
-    """All tests of the class share a cluster of three with a steady leader. Every node knows the leader when a test
-    starts. No test may leave a node down."""
+    """All tests of the class share a cluster of three with a steady leader. Every node is ready and knows the leader when a
+    test starts. No test may leave a node down."""
     shared = None
 
     def setUp(self):
@@ -85,6 +86,7 @@ class SharedCase(Case):
             kind.shared.start_steady()
         self.nodes = kind.shared
         self.leader = self.nodes.settled()
+        until(lambda: all(node.readyz()[0] == 200 for node in self.nodes.nodes), settings.patience(30), self.nodes.tails)
         self.follower = self.nodes.followers(self.leader)[0]
         self.addCleanup(lambda: say(self.nodes.tails()) if self.failed() else None)
 

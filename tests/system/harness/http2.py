@@ -4,6 +4,8 @@ import socket
 import struct
 import time
 
+from harness import settings
+
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
 END_STREAM, ACK, END_HEADERS = 1, 1, 4
@@ -20,8 +22,8 @@ def field(name, value):
     return b"\0" + bytes([len(name)]) + name + bytes([len(value)]) + value
 
 
-def request(path, *more, method=b"POST"):
-    fields = [(b":method", method), (b":scheme", b"http"), (b":path", path), (b":authority", b"x"),
+def request(path, *more):
+    fields = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", path), (b":authority", b"x"),
               (b"content-type", b"application/grpc"), (b"te", b"trailers"), *more]
     return b"".join(field(n, v) for n, v in fields)
 
@@ -39,22 +41,19 @@ def message(data, length=None, flag=0):
     return struct.pack(">BI", flag, len(data) if length is None else length) + data
 
 
-def frames(data):
-    """Return (kind, stream) for each complete frame."""
-    found = []
-    while len(data) >= 9 and len(data) >= (end := 9 + int.from_bytes(data[:3], "big")):
-        found.append((data[3], int.from_bytes(data[5:9], "big") & 0x7fffffff))
-        data = data[end:]
-    return found
+def call(stream, path, data, *fields):
+    """The frames of a gRPC call. data: its messages, or None to send only the headers."""
+    head = frame(HEADERS, END_HEADERS, stream, request(path, *fields))
+    return head if data is None else head + frame(DATA, END_STREAM, stream, data)
 
 
 class Connection:
-    def __init__(self, host, port, seconds=10):
+    def __init__(self, host, port, seconds=settings.patience(30)):
         self.socket = socket.create_connection((host, port), seconds)
         self.socket.settimeout(seconds)
 
-    def greet(self, settings=b""):
-        self.send(PREFACE + frame(SETTINGS, 0, 0, settings))
+    def greet(self, own_settings=b""):
+        self.send(PREFACE + frame(SETTINGS, 0, 0, own_settings))
 
     def send(self, data):
         """Return False if the server has closed the connection or the send timed out."""
@@ -79,6 +78,14 @@ class Connection:
                 return data, True
             data += more
         return data, False
+
+    def is_read(self):
+        """Wait until the server has read all that was sent so far. Return False if it closes the connection instead."""
+        mark = b"all read"
+        self.send(frame(PING, 0, 0, mark))
+        data, closed = self.read_until_close(settings.patience(30), lambda data: mark in data)
+        assert closed or mark in data, "the server does not answer a ping"
+        return not closed
 
     def close(self):
         self.socket.close()

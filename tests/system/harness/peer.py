@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Hand-made peer messages, just enough to break the protocol (proto/peer_header.h, transport/peer_message.h)."""
+import contextlib
 import socket
 import struct
 
@@ -60,11 +61,12 @@ def receive(connection, count):
 
 def greet(node, hello, seconds, identity=None):
     """Return (connection, accepted, reason for a refusal, the node's hello)."""
-    connection = socket.create_connection((node.host, node.peer_port), seconds)
+    context, greeting = identity and identity.ssl(["lockstep-peer/1"]), frame(HELLO, hello_write(hello))
+    connection = socket.create_connection((node.host, node.peer_port), seconds)  # the node waits only 2 s from here on
     try:
-        if identity:
-            connection = identity.ssl(["lockstep-peer/1"]).wrap_socket(connection, server_hostname=node.host)
-        connection.sendall(frame(HELLO, hello_write(hello)))
+        if context:
+            connection = context.wrap_socket(connection, server_hostname=node.host)
+        connection.sendall(greeting)
         reply = receive(connection, REPLY_BYTES)[HEADER_BYTES:]
     except OSError:
         connection.close()
@@ -78,7 +80,7 @@ def overhear(host, port, seconds):
     """Listen at a stopped node's address, and return the hello of the first member that dials."""
     with socket.create_server((host, port)) as listener:
         listener.settimeout(seconds)
-        connection = listener.accept()[0]
-        with connection:
-            connection.settimeout(seconds)
-            return hello_read(receive(connection, HEADER_BYTES + HELLO_FORM.size)[HEADER_BYTES:])
+        while True:  # a member that stalls gives its dial up, and dials again
+            with listener.accept()[0] as connection, contextlib.suppress(ConnectionError):
+                connection.settimeout(seconds)
+                return hello_read(receive(connection, HEADER_BYTES + HELLO_FORM.size)[HEADER_BYTES:])

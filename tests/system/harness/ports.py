@@ -2,6 +2,7 @@
 """Reserves ports, so that tests running in parallel never share a port."""
 import itertools
 import os
+import pathlib
 import socket
 
 FIRST, COUNT = 20000, 9000  # below the kernel's range of ephemeral ports
@@ -37,3 +38,9 @@ def free_port(others=()):
 def free_base():
     """For `lockstep local`: three client ports from here on, three peer ports 100 above, monitor ports 200 above."""
     return free_port((1, 2, 100, 101, 102, 200, 201, 202))
+
+
+def accepted(port):
+    """Return the open connections to this port of 127.0.0.1 as {the other end's address: bytes that wait to be read}."""
+    rows = [line.split() for line in pathlib.Path("/proc/net/tcp").read_text().splitlines()]
+    return {row[2]: int(row[4].partition(":")[2], 16) for row in rows if row[1] == f"0100007F:{port:04X}" and row[3] == "01"}
