@@ -135,7 +135,7 @@ class Node:
         identity = identity or self.cluster.identity
         url = f"{'https' if identity else 'http'}://{self.client_endpoint}{path}"
         try:
-            with urllib.request.urlopen(url, timeout=5, context=identity and identity.ssl()) as answer:
+            with urllib.request.urlopen(url, timeout=settings.patience(10), context=identity and identity.ssl()) as answer:
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()
@@ -353,6 +353,16 @@ class Cluster:
         flags = self.identity.flags() if self.identity else []
         return process.run([settings.PROGRAM, "member", *words, *flags, "--to", endpoints, "--timeout", f"{seconds}s"],
                            seconds=seconds + 20)
+
+    def change(self, *words):
+        """Run a `lockstep member` command that must succeed, and return its output. A leader refuses a change while a
+        stalled member is not heard, so wait until that refusal ends."""
+        def decided():
+            code, out, errors = self.member(*words)
+            return None if code == 5 and "is not heard" in errors else (code, out, errors)
+        code, out, errors = until(decided, settings.patience(60), lambda: f"every member is heard for {words}\n{self.tails()}")
+        assert code == 0, f"{words}: exit {code}: {out}{errors}\n{self.tails()}"
+        return out
 
     def wait_equal(self, seconds=30):
         """Wait until every node has applied the leader's whole log. Returns the statuses by name. No client may propose
