@@ -28,6 +28,7 @@ enum {
     BENCH_CONNECTIONS_MAX = 1024,
     BENCH_INFLIGHT_MAX = 65536,
     BENCH_START_MS = 30000,
+    BENCH_ASK_AGAIN_MS = 10,
     BENCH_STOP_MS = 12000,
     BENCH_FLUSHES = 200,
 };
@@ -253,7 +254,12 @@ static int bench_look_at_cluster(const struct cli *cli, const char *endpoints, s
     char why[1024], leader[LOCKSTEP_ENDPOINT_BYTES_MAX];
     int error = lockstep_client_open(&options, &client, why, sizeof why);
     if (error != 0) return cli_fail_open(cli, error, why);
-    int rc = lockstep_status_wait(client, 0, &result, &status) == 0 ? EXIT_OK : cli_fail_result(cli, "bench", &result);
+    /* On a busy host, bench's own cluster may be in an election, or the asked node may not know the leader yet. */
+    uint64_t until_ns = r->own ? cli_now_ns() + BENCH_START_MS * UINT64_C(1000000) : 0;
+    while ((error = lockstep_status_wait(client, 0, &result, &status)) == 0 && status.leader_client[0] == 0 &&
+           cli_now_ns() < until_ns && !cluster_interrupted())
+        (void)poll(NULL, 0, BENCH_ASK_AGAIN_MS);
+    int rc = error == 0 ? EXIT_OK : cli_fail_result(cli, "bench", &result);
     lockstep_client_close(client);
     if (rc != EXIT_OK) return rc;
     r->nodes = status.member_count;

@@ -300,6 +300,15 @@ static int load_turn(struct load *load, int epoll_fd, int wait_ms)
     return 0;
 }
 
+/* A slow cluster may answer nothing within a short measurement, so the measurement goes on until a command has ended.
+ * Every command ends by its deadline. */
+static bool load_is_measured(const struct load *load, uint64_t measured_ns)
+{
+    const struct bench_result *r = load->result;
+    bool has_outcome = r->applied + r->not_appended + r->unknown > 0 || load->running == 0;
+    return cluster_interrupted() || (measured_ns >= load->options->duration_ns && has_outcome);
+}
+
 static int load_run(struct load *load, int epoll_fd)
 {
     const struct bench_options *o = load->options;
@@ -316,7 +325,7 @@ static int load_run(struct load *load, int epoll_fd)
             o->window(o->window_context, true);
             load->phase = PHASE_MEASURING;
             phase_ns = cli_now_ns();
-        } else if (load->phase == PHASE_MEASURING && (now_ns >= phase_ns + o->duration_ns || cluster_interrupted())) {
+        } else if (load->phase == PHASE_MEASURING && load_is_measured(load, now_ns - phase_ns)) {
             load->result->window_ns = now_ns - phase_ns;
             o->window(o->window_context, false);
             load->phase = PHASE_DRAINING;

@@ -21,9 +21,7 @@
 #include "storage/inspect.h"
 
 enum {
-    DEMO_START_MS = 30000,
-    DEMO_WAIT_MS = 30000, /* for all other steps; much longer than they take */
-    DEMO_STOP_MS = 12000,
+    DEMO_WAIT_MS = 120000, /* for each step; detects a hang, and is much longer than a slow host needs */
     DEMO_ASK_AGAIN_MS = 5,
     DEMO_IN_FLIGHT_MIN = 64,
 };
@@ -111,12 +109,18 @@ static const Lockstep__V1__NodeView *demo_ask(struct demo *demo, uint32_t node)
     return NULL;
 }
 
-/* Find the node that says itself that it leads, and set demo->leader. Returns its row, or NULL. */
-static const Lockstep__V1__NodeView *demo_ask_leader(struct demo *demo)
+/* Wait until a node says itself that it leads in a term after `term`, and set demo->leader. On a busy host an election
+ * may be running at any moment. Returns the leader's row, or NULL. */
+static const Lockstep__V1__NodeView *demo_wait_leader(struct demo *demo, uint64_t term)
 {
-    for (demo->leader = 0; demo->leader < demo->cluster.count; demo->leader++) {
-        const Lockstep__V1__NodeView *own = demo_ask(demo, demo->leader);
-        if (own != NULL && strcmp(own->role, "leader") == 0) return own;
+    uint64_t until_ns = cli_now_ns() + DEMO_WAIT_MS * 1000000ull;
+    while (cli_now_ns() < until_ns && !cluster_interrupted()) {
+        for (demo->leader = 0; demo->leader < demo->cluster.count; demo->leader++) {
+            if (demo->cluster.nodes[demo->leader].pid == 0) continue;
+            const Lockstep__V1__NodeView *own = demo_ask(demo, demo->leader);
+            if (own != NULL && strcmp(own->role, "leader") == 0 && own->term > term) return own;
+        }
+        (void)poll(NULL, 0, DEMO_ASK_AGAIN_MS);
     }
     return NULL;
 }
@@ -130,11 +134,11 @@ static int demo_start(struct demo *demo)
     int rc = 0;
     for (uint32_t i = 0; rc == 0 && i < cluster->count; i++) rc = cluster_start(cluster, i);
     if (rc != 0) return untrue(demo, "a node cannot be started: %s", lockstep_error_text(rc));
-    rc = cluster_wait_writable(cluster, DEMO_START_MS, &demo->first_leader, why);
+    rc = cluster_wait_writable(cluster, DEMO_WAIT_MS, &demo->first_leader, why);
     if (rc != 0) return untrue(demo, "%s", why);
     demo_say(demo, "%" PRIu32 " nodes run as processes of their own on this host, %s to %s, data in %s", cluster->count,
              cluster->nodes[0].client, cluster->nodes[cluster->count - 1].client, cluster->directory);
-    if (demo_ask_leader(demo) == NULL) return untrue(demo, "no node says that it leads");
+    if (demo_wait_leader(demo, 0) == NULL) return untrue(demo, "no node says that it leads");
     demo_say(demo, "%s was elected and leads in term %" PRIu64, name_of(demo, demo->leader),
              demo->overview->cluster->term);
     if (!demo->cli->json) /* the page of a follower, because the leader will be killed */
@@ -144,13 +148,14 @@ static int demo_start(struct demo *demo)
     return EXIT_OK;
 }
 
-/* Send until this many commands are acknowledged. */
+/* Send until this many commands are acknowledged. The time limit begins anew with each acknowledgement. */
 static int load_until(struct demo *demo, uint64_t acknowledged)
 {
-    uint64_t until_ns = cli_now_ns() + DEMO_WAIT_MS * 1000000ull;
-    while (demo_load_counts(demo->load).acknowledged < acknowledged) {
+    uint64_t progress_ns = cli_now_ns();
+    for (uint64_t before; (before = demo_load_counts(demo->load).acknowledged) < acknowledged;) {
         if (demo_load_turn(demo->load, true, 20) != 0 || cluster_interrupted()) return LOCKSTEP_EIO;
-        if (cli_now_ns() > until_ns) return LOCKSTEP_ETIMEDOUT;
+        if (demo_load_counts(demo->load).acknowledged > before) progress_ns = cli_now_ns();
+        if (cli_now_ns() > progress_ns + DEMO_WAIT_MS * 1000000ull) return LOCKSTEP_ETIMEDOUT;
     }
     return 0;
 }
@@ -177,14 +182,14 @@ static int kill_leader(struct demo *demo)
 {
     uint64_t until_ns = cli_now_ns() + DEMO_WAIT_MS * 1000000ull;
     /* Leadership may have moved since the beginning, so ask again which node leads. */
-    if (demo_ask_leader(demo) == NULL) return untrue(demo, "nobody leads before the kill");
+    if (demo_wait_leader(demo, 0) == NULL) return untrue(demo, "nobody leads before the kill");
     demo->first_leader = demo->leader;
     demo->first_term = demo->overview->cluster->term;
     /* All commands in flight may have been answered meanwhile. The first turn takes the answers, the next turn fills
      * and flushes the streams: its commands are on their way to the leader or in work there. */
     uint64_t in_flight;
     do {
-        if (demo_load_turn(demo->load, true, 0) != 0 || cli_now_ns() > until_ns)
+        if (demo_load_turn(demo->load, true, 0) != 0 || cluster_interrupted() || cli_now_ns() > until_ns)
             return untrue(demo, "there are never %d commands in flight", DEMO_IN_FLIGHT_MIN);
         in_flight = demo_load_counts(demo->load).in_flight;
     } while (in_flight < DEMO_IN_FLIGHT_MIN);
@@ -199,10 +204,8 @@ static int kill_leader(struct demo *demo)
             return untrue(demo, "no command was acknowledged after the kill: %s", demo_load_trouble(demo->load));
     }
     demo->writable_again_ns = demo_load_marked_ns(demo->load) - killed_ns;
-    if (demo_ask_leader(demo) == NULL) return untrue(demo, "nobody leads after the kill");
+    if (demo_wait_leader(demo, demo->first_term) == NULL) return untrue(demo, "nobody leads after the kill");
     uint64_t term = demo->overview->cluster->term;
-    if (demo->leader == demo->first_leader || term <= demo->first_term)
-        return untrue(demo, "%s leads in term %" PRIu64, name_of(demo, demo->leader), term);
     demo_say(demo, "%s was elected and leads in term %" PRIu64 ": %s after the kill a new command was acknowledged",
              name_of(demo, demo->leader), term, show_duration(demo->writable_again_ns));
     return EXIT_OK;
@@ -215,7 +218,7 @@ static int load_after(struct demo *demo)
                       show_count(demo_load_counts(demo->load).acknowledged), demo_load_trouble(demo->load));
     uint64_t until_ns = cli_now_ns() + DEMO_WAIT_MS * 1000000ull;
     while (demo_load_counts(demo->load).in_flight > 0)
-        if (demo_load_turn(demo->load, false, 20) != 0 || cli_now_ns() > until_ns)
+        if (demo_load_turn(demo->load, false, 20) != 0 || cluster_interrupted() || cli_now_ns() > until_ns)
             return untrue(demo, "%" PRIu64 " commands were never answered", demo_load_counts(demo->load).in_flight);
     struct demo_counts counts = demo_load_counts(demo->load);
     if (counts.refused > 0) return untrue(demo, "the machine refused %" PRIu64 " commands", counts.refused);
@@ -244,7 +247,7 @@ static bool are_level(const Lockstep__V1__OverviewResponse *overview)
 
 static int take_back(struct demo *demo)
 {
-    const Lockstep__V1__NodeView *own = demo_ask_leader(demo);
+    const Lockstep__V1__NodeView *own = demo_wait_leader(demo, 0);
     if (own == NULL) return untrue(demo, "nobody leads before the restart");
     uint64_t applied = own->applied, caught_up_ns = 0;
     uint64_t begin_ns = cli_now_ns(), until_ns = begin_ns + DEMO_WAIT_MS * 1000000ull;
@@ -297,7 +300,7 @@ static int read_back(struct demo *demo)
     uint32_t read = 0;
     for (uint32_t node = 0; node < demo->cluster.count; node++) {
         struct lockstep_client_options options = {
-            .size = sizeof options, .endpoints = demo->cluster.nodes[node].client, .deadline_ms = 2000};
+            .size = sizeof options, .endpoints = demo->cluster.nodes[node].client, .deadline_ms = DEMO_WAIT_MS};
         struct lockstep_client *client;
         if (lockstep_client_open(&options, &client, NULL, 0) != 0) return untrue(demo, "out of memory");
         for (uint32_t stream = 0; stream < DEMO_STREAMS; stream++) {
@@ -381,7 +384,7 @@ static int read_log(struct demo *demo, uint32_t node, struct log_extent *ret)
 static int read_logs(struct demo *demo)
 {
     struct local_cluster *cluster = &demo->cluster;
-    int rc = cluster_stop(cluster, -1, DEMO_STOP_MS);
+    int rc = cluster_stop(cluster, -1, DEMO_WAIT_MS);
     if (rc != 0) return untrue(demo, "a node did not end in order on SIGTERM: %s", lockstep_error_text(rc));
     demo_say(demo, "all nodes have ended in order");
     const char *broken = getenv("LOCKSTEP_DEMO_BREAK");
@@ -466,7 +469,7 @@ static int demo_run(struct cli *cli)
         rc = play(&demo);
         admin_free(demo.overview);
         demo_load_close(demo.load);
-        (void)cluster_stop(&demo.cluster, -1, DEMO_STOP_MS); /* after a failed check, nodes may still run */
+        (void)cluster_stop(&demo.cluster, -1, DEMO_WAIT_MS); /* after a failed check, nodes may still run */
     }
     if (rc == EXIT_OK && cli->values[KEEP] == NULL)
         cluster_remove(directory);

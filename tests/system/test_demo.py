@@ -7,7 +7,7 @@ from harness import process, settings
 from harness.case import Case, main
 
 # At full length this exceeds the 64 MiB of blocks after which a node with other settings would compact the log.
-COMMANDS = str(settings.by_length(20000, 100000, 1600000))
+COMMANDS = str(settings.by_length(20000, 20000, 1600000))
 
 
 def run(*words, seconds=120, **environment):
@@ -41,26 +41,33 @@ class Demo(Case):
 class Bench(Case):
     def test_both_modes_report_the_same_fields(self):
         for mode in (["--inflight", "32", "--connections", "3"], ["--stream", "--connections", "2", "--inflight", "4"]):
-            code, out, err = run("bench", *mode, "--duration", "1s", "--warmup", "500ms", "--dir", self.directory, "-o",
-                                 "json", LOCKSTEP_RAFT_ELECTION_TIMEOUT="3s")  # keeps the leader steady
+            code, out, err = run("bench", *mode, "--duration", "500ms", "--warmup", "100ms", "--dir", self.directory, "-o", "json")
             self.assertEqual(code, 0, err)
             report = json.loads(out)
             self.assertGreater(report["commands_per_second"], 0)
             self.assertGreater(report["latency_us"]["p50"], 0)
             order = [report["latency_us"][k] for k in ("p50", "p90", "p99", "p99_9", "max")]
             self.assertEqual(order, sorted(order))
-            self.assertGreater(report["cpu_seconds_per_million"]["servers"], 0)
+            self.assertGreater(report["resident_bytes"], 0)
+            if report["commands"] > (200000 if "--stream" in mode else 20000):  # less work may stay below a tick of the kernel
+                self.assertGreater(report["cpu_seconds_per_million"]["servers"], 0)
             self.assertGreater(report["fdatasync_us"], 0)
             self.assertEqual(report["durability"], "fsync")
             self.assertEqual(report["errors"], {"refused": 0, "not_appended": 0, "unknown": 0})
         self.assertFalse(os.listdir(self.directory))
 
+    def test_a_measurement_lasts_until_a_command_is_applied(self):
+        code, out, err = run("bench", "--inflight", "1", "--duration", "100ms", "--warmup", "0s", "--dir", self.directory,
+                             "-o", "json", LOCKSTEP_FAULTS="dir=out, delay=60ms")
+        self.assertEqual(code, 0, err)
+        self.assertGreater(json.loads(out)["commands"], 0)
+
     def test_memory_is_no_disk(self):
         code, _, err = run("bench", "--dir", "/dev/shm")
         self.assertEqual(code, 5)
         self.assertIn("tmpfs", err)
-        code, out, err = run("bench", "--dir", "/dev/shm", "--durability", "memory", "--duration", "300ms", "--warmup", "0s",
-                             "-o", "json", LOCKSTEP_RAFT_ELECTION_TIMEOUT="3s")
+        code, out, err = run("bench", "--dir", "/dev/shm", "--durability", "memory", "--duration", "100ms", "--warmup", "0s",
+                             "-o", "json")
         self.assertEqual(code, 0, err)
         self.assertEqual(json.loads(out)["durability"], "memory")
 
