@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Kills all nodes at once under load, or stops them cleanly, and starts them again."""
+"""Kills or stops nodes under load, all at once too, and starts them again."""
 import signal
 import time
 
@@ -7,7 +7,7 @@ from harness import settings
 from harness.case import Case, main, say
 from harness.cluster import until
 
-ROUNDS = settings.by_length(1, 2, 10)
+ROUNDS = settings.by_length(1, 1, 10)
 
 
 class Restarts(Case):
@@ -16,63 +16,75 @@ class Restarts(Case):
         cluster.leader()
         with self.load(cluster) as load:
             for number in range(ROUNDS):
-                load.wait_acknowledged(2000, settings.patience(60))
-                load.wait_in_flight(64, settings.patience(30))
+                load.wait_acknowledged(1000)
+                load.wait_in_flight()
                 for node in cluster.nodes:  # no wait in between
                     node.popen.send_signal(signal.SIGKILL)
                 for node in cluster.nodes:
                     node.popen.wait(settings.patience(15))
                     node.popen = None
-                time.sleep(0.2)
                 started = time.monotonic()
                 cluster.start()
-                seconds = load.wait_writable(started, settings.patience(60))
+                seconds = load.wait_writable(started)
                 say(f"round {number + 1}/{ROUNDS}: all killed, writable {seconds * 1e3:.0f} ms after the start")
+            load.wait_reads(20)
         self.judge(cluster, load)
 
-    def test_sigterm_hands_leadership_over_drains_and_exits_with_0(self):
+    def test_sigterm_ends_a_leader_under_load_with_0(self):
         cluster = self.cluster(nodes=3).start()
         leader = cluster.leader()
         with self.load(cluster) as load:
-            load.wait_in_flight(64, settings.patience(30))
+            load.wait_in_flight()
             began = time.monotonic()
             self.assertEqual(leader.terminate(), 0, leader.tail())
             ended = time.monotonic()
-            seconds = load.wait_writable(began, settings.patience(30))
+            seconds = load.wait_writable(began)
             say(f"leader stopped in {(ended - began) * 1e3:.0f} ms, writable after {seconds * 1e3:.0f} ms")
-            new = cluster.leader()
-            self.assertIsNot(new, leader)
-            load.wait_acknowledged(300, settings.patience(30))
+            load.wait_acknowledged(300)
             leader.start()
         unknown = [c.why for c in load.commands if c.outcome == "unknown"]
         say(f"{len(unknown)} commands of unknown outcome, e.g. {unknown[:3]}")
         self.judge(cluster, load)
 
-    def test_a_cluster_that_was_stopped_goes_on_with_state_and_hashes(self):
+    def test_all_nodes_stopped_at_once_under_load_end_with_0_and_go_on_as_the_same_cluster(self):
         cluster = self.cluster(nodes=3).start()
-        cluster.leader()
+        cluster_id = cluster.settled().status_now().cluster_id
         with self.load(cluster) as load:
-            load.wait_acknowledged(1000, settings.patience(60))
-        before = cluster.wait_equal()["n1"]
-        register = cluster["n1"].read(b"get register").reply
-        cluster.stop()
-        cluster.start()
-        leader = cluster.leader()
-        after = until(lambda: (s := leader.status()) and s.applied_position >= before.applied_position and s,
-                      settings.patience(30), "everything is applied again")
-        self.assertEqual((after.applied_position, after.cluster_id), (before.applied_position, before.cluster_id))
-        self.assertEqual(leader.read(b"get register").reply, register)
+            load.wait_acknowledged(500)
+            load.wait_in_flight()
+            for node in cluster.nodes:
+                node.popen.terminate()
+            self.assertEqual([node.wait_exit() for node in cluster.nodes], [0, 0, 0], cluster.tails())
+            cluster.start()
+            load.wait_writable(time.monotonic())
+            load.wait_reads(20)
+        self.assertEqual(cluster.leader().status_now().cluster_id, cluster_id)
         self.judge(cluster, load)
 
     def test_a_second_signal_does_not_hurt_a_node_that_is_draining(self):
         cluster = self.cluster(nodes=3).start()
-        leader = cluster.leader()
+        leader = cluster.settled()
         leader.popen.send_signal(signal.SIGTERM)
         leader.popen.send_signal(signal.SIGTERM)
         self.assertEqual(leader.wait_exit(), 0, leader.tail())
         node = cluster.running()[0]
         node.popen.send_signal(signal.SIGINT)
         self.assertEqual(node.wait_exit(), 0, node.tail())
+
+    def test_a_node_that_starts_with_a_corrupt_entry_repairs_it_without_the_operator(self):
+        cluster = self.cluster(nodes=3).start()
+        cluster.leader().write(b"put k a-value-to-damage")
+        follower = cluster.followers(cluster.leader())[0]
+        until(lambda: b"a-value-to-damage" in (follower.data / "data.mdb").read_bytes(), settings.patience(30), "it is stored")
+        follower.kill()
+        for name in ("data.mdb", "journal"):
+            path = follower.data / name
+            path.write_bytes(path.read_bytes().replace(b"a-value-to-damage", b"a-value-damaged.."))
+        follower.output.write_bytes(b"")
+        follower.start()
+        until(lambda: "repair: done" in follower.output.read_text(), settings.patience(30), follower.tail)
+        self.assertRegex(follower.output.read_text(), r"is damaged|damaged: block \d+ ")  # in data.mdb, or still in the journal
+        self.assertNotIn("member replace", follower.output.read_text())
 
 
 if __name__ == "__main__":

@@ -150,6 +150,34 @@ START_TEST(emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_it
 }
 END_TEST
 
+/* The replacement is lost while it is a learner, and the old directory comes back at the same address. The old member
+ * is still a voter, so it forms a majority with the leader. */
+START_TEST(old_directory_that_comes_back_during_its_replacement_is_dialled_again)
+{
+    struct cluster *cluster = start(3, 3, 6);
+    unsigned leader = leader_of(cluster), back = (leader + 1) % 3, other = (leader + 2) % 3;
+    cluster_kill(cluster, back);
+    cluster_copy(cluster, back);
+    cluster_wipe(cluster, back);
+    ck_assert(cluster_start(cluster, back));
+    int number = cluster_change_kind(cluster, leader, NODE_CHANGE_REPLACE, back, 3 * SECOND);
+    while (status_of(cluster, leader).raft.peer_count < 3) { /* until the replacement is a learner */
+        ck_assert(!cluster_change_result(cluster, number)->done);
+        cluster_run(cluster, CLUSTER_MS);
+    }
+    cluster_kill(cluster, back);
+    ck_assert_int_eq(cluster_change_wait(cluster, number, 5 * SECOND), LOCKSTEP_ETIMEDOUT);
+    cluster_put_back(cluster, back);
+    ck_assert_msg(cluster_start(cluster, back), "%s", cluster_why(cluster));
+    cluster_kill(cluster, other);
+    cluster_run(cluster, 5 * SECOND);
+    uint32_t proposal = cluster_propose(cluster, leader_of(cluster), false);
+    cluster_run(cluster, SECOND);
+    ck_assert_int_eq(cluster_proposal(cluster, proposal)->state, PROPOSAL_APPLIED);
+    cluster_close(cluster);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_test(tests, member_at_another_address_is_out_until_it_is_moved);
@@ -157,6 +185,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, member_is_moved_while_it_is_down_and_never_to_where_it_is_not);
     tcase_add_test(tests, lone_node_moves_itself_and_its_learner_finds_it);
     tcase_add_test(tests, emptied_node_is_replaced_under_its_name_at_a_new_address_and_keeps_its_priority);
+    tcase_add_test(tests, old_directory_that_comes_back_during_its_replacement_is_dialled_again);
 }
 
 int main(void)
