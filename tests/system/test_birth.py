@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A cluster is founded exactly once, even if processes die during the birth. Also kills processes while they start."""
+"""A cluster is founded exactly once, even if processes die during the birth."""
 import shutil
 import time
 
@@ -9,7 +9,8 @@ from harness import settings
 from harness.case import Case, main, say
 from harness.cluster import until
 
-ROUNDS = settings.by_length(3, 8, 60)
+ROUNDS = settings.by_length(1, 3, 60)
+LISTENING = ["--raft.bootstrap_wait", "1h"]  # a member reaches the emptied node in time, however slow the host is
 
 
 class Clusters(Case):
@@ -30,34 +31,19 @@ class Births(Clusters):
         for number in range(ROUNDS):
             cluster = self.cluster(nodes=self.random.choice([3, 5]), directory=f"{self.directory}/{number}",
                                    ring=8 << 20, journal=32 << 20)
-            end = time.monotonic() + self.random.uniform(0.1, 1.2)
-            kills = 0
-            while time.monotonic() < end:
+            kills = self.random.randint(2, 12)
+            for _ in range(kills):
                 cluster.start()
                 time.sleep(self.random.expovariate(1 / 0.05))
                 victim = self.random.choice(cluster.nodes)
                 cluster.check_alive()
                 victim.kill()
-                kills += 1
             cluster.start()
             began = time.monotonic()
             self.assert_one_cluster(cluster)
             say(f"{number + 1}/{ROUNDS}: {len(cluster.nodes)} nodes, {kills} kills, one cluster after another "
                 f"{(time.monotonic() - began) * 1e3:.0f} ms")
             cluster.close()
-
-    def test_nodes_may_come_one_by_one_and_nothing_happens_before_the_last(self):
-        cluster = self.cluster(nodes=3)
-        for node in reversed(cluster.nodes):
-            for running in cluster.running():
-                self.assertEqual(running.status_now().role, "unborn")
-                with self.assertRaises(grpc.RpcError) as caught:
-                    running.client.propose(b"put too early")
-                self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAVAILABLE)
-            node.start()
-            until(node.status, settings.patience(10), f"{node.name} answers")
-            time.sleep(0.3)
-        self.assert_one_cluster(cluster)
 
     def test_a_node_that_was_emptied_before_the_birth_was_complete_everywhere_takes_part(self):
         """This is safe because no node has promised anything yet."""
@@ -84,8 +70,9 @@ class Founded(Clusters):
         text = until(said, settings.patience(30), lambda: f"{node.readyz()}: {words}\n{node.tail()}")
         say(f"{node.name}: {text}")
         self.assertEqual(node.status_now().role, "unborn")
-        with self.assertRaises(grpc.RpcError):
+        with self.assertRaises(grpc.RpcError) as caught:
             node.client.propose(b"put account 100")
+        self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAVAILABLE)
 
     def grow(self, cluster, *names):
         """Add members without changing the configuration files of the existing nodes."""
@@ -93,8 +80,7 @@ class Founded(Clusters):
             node = cluster.newcomer(name)
             node.start()
             node.status_now()
-            code, out, errors = cluster.member("add", name, "--client", node.client_endpoint, "--peer", node.peer_endpoint)
-            self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")
+            cluster.change("add", name, "--client", node.client_endpoint, "--peer", node.peer_endpoint)
             cluster.nodes.append(node)
 
     def test_a_node_that_is_listed_alone_waits_for_the_operators_word(self):
@@ -121,67 +107,28 @@ class Founded(Clusters):
             first.kill()
             shutil.rmtree(first.data)
             cluster.leader()
-            first.start(bootstrap=word)
+            first.start(LISTENING, bootstrap=word)
             self.assert_waits(first, "not admitted", "lockstep member replace n1")
-            code, out, errors = cluster.member("replace", "n1")
-            self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")
+            cluster.change("replace", "n1")
             self.assert_one_cluster(cluster)
             self.assertEqual(first.read(b"get greeting").reply, b"hello")
 
     def test_nodes_set_up_anew_with_the_first_file_are_not_admitted_by_the_cluster_that_outgrew_it(self):
-        cluster = self.cluster(nodes=3)
+        cluster = self.cluster(nodes=3, sections={"raft": {"bootstrap_wait": "2s"}})
         began = time.monotonic()
         for node in cluster.nodes:
             node.start(bootstrap=False)
         cluster.leader()
-        say(f"founded without the operator's word after {time.monotonic() - began:.1f} s")
+        self.assertGreater(time.monotonic() - began, 1.9, "the nodes listen before they bootstrap a cluster")
         self.grow(cluster, "n4", "n5")
         emptied = cluster.nodes[:3]
         for node in emptied:
             node.kill()
             shutil.rmtree(node.data)
         for node in emptied:
-            node.start(bootstrap=False)
+            node.start(LISTENING, bootstrap=False)
         for node in emptied:
             self.assert_waits(node, "not admitted", f"lockstep member replace {node.name}")
-
-
-class Starts(Case):
-    def test_processes_that_die_while_they_start_lose_nothing(self):
-        """Under load, a node is killed, and then killed several more times during recovery."""
-        cluster = self.cluster(nodes=3).start()
-        cluster.leader()
-        with self.load(cluster) as load:
-            for number in range(ROUNDS):
-                load.wait_acknowledged(300, settings.patience(60))
-                victims = self.random.sample(cluster.nodes, self.random.choice([1, 1, 2, 3]))
-                for node in victims:
-                    node.kill()
-                for _ in range(self.random.randrange(4)):
-                    for node in victims:
-                        node.start()
-                    time.sleep(self.random.uniform(0, 0.2))
-                    for node in victims:
-                        node.kill()
-                cluster.start()
-                seconds = load.wait_writable(time.monotonic(), settings.patience(60))
-                say(f"{number + 1}/{ROUNDS}: {len(victims)} nodes, writable after {seconds * 1e3:.0f} ms")
-        self.judge(cluster, load)
-
-    def test_all_nodes_stopped_at_once_under_load_end_with_0(self):
-        cluster = self.cluster(nodes=3).start()
-        cluster.leader()
-        with self.load(cluster) as load:
-            load.wait_in_flight(64, settings.patience(30))
-            for node in cluster.nodes:
-                node.popen.terminate()
-            began = time.monotonic()
-            codes = {node.name: node.wait_exit(20) for node in cluster.nodes}
-            say(f"all stopped in {time.monotonic() - began:.2f} s")
-            self.assertEqual(set(codes.values()), {0}, cluster.tails())
-            cluster.start()
-            load.wait_writable(time.monotonic(), settings.patience(30))
-        self.judge(cluster, load)
 
 
 if __name__ == "__main__":

@@ -26,7 +26,7 @@ def build_old():
     OLD_FOLDER.mkdir(parents=True)
     archive = subprocess.run(["git", "-C", settings.SOURCE, "archive", OLD_COMMIT], stdout=subprocess.PIPE, check=True)
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=OLD_FOLDER, check=True)
-    for command in ("meson setup build -Dtests=disabled -Ddebug=false -Doptimization=0", "ninja -C build kv.so",
+    for command in ("meson setup build -Dtests=disabled -Dwerror=false -Ddebug=false -Doptimization=0", "ninja -C build kv.so",
                     "ninja -C build lockstep"):
         code, out, errors = process.run(command.split(), seconds=settings.patience(600), directory=OLD_FOLDER)
         assert code == 0, out + errors
@@ -45,7 +45,7 @@ class Counting:
 
     def _count(self):
         with self._client:
-            while not self._stopping.wait(0.005):
+            while not self._stopping.wait(0.02):
                 self._client.stdin.write(b"incr count 1\n" * IN_FLIGHT)
                 self._client.stdin.flush()
                 self.sent += IN_FLIGHT
@@ -115,6 +115,7 @@ class OlderLevel(Builds):
     def test_a_cluster_of_level_1_is_restarted_raised_and_upgraded_while_a_client_counts(self):
         cluster = self.cluster(sections={"storage": {"format_level": 1}}).start()
         other = self.other_kv()
+        cluster.settled()
         self.wait_warning(cluster.leader, "lockstep cluster raise")
         with Counting(cluster, NEW) as counting:
             self.refused(cluster, "lockstep cluster raise", "machine", "upgrade", other)
@@ -135,7 +136,7 @@ class OlderLevel(Builds):
                     counting.goes_on()
                 self.done(cluster, *words)
                 counting.goes_on()
-        self.assertEqual([warning for node in cluster.nodes for warning in node.status_now().warnings], [])
+        until(lambda: not any(node.status_now().warnings for node in cluster.nodes), settings.patience(30), cluster.tails)
         self.assertIn(hashlib.sha256(other.read_bytes()).hexdigest()[:12], self.lockstep(cluster.nodes, "machine", "versions")[1])
 
 
@@ -145,7 +146,7 @@ class TwoBuilds(Builds):
     def found(self, **sections):
         build_old()
         cluster = self.cluster(machine=str(OLD.with_name("kv.so")), sections=sections)
-        del cluster.sections["limits"]["events"]  # the older build has no such setting
+        del cluster.sections["limits"]["events"], cluster.sections["raft"]["bootstrap_wait"]  # unknown to the older build
         cluster.write_config()
         cluster.machine_may_fail = False
         for node in cluster.nodes:

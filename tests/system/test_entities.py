@@ -11,7 +11,7 @@ import time
 
 from harness import process, settings
 from harness.case import main, say
-from harness.cluster import STEADY, Cluster
+from harness.cluster import Cluster
 from test_machine import MachineCase, build, metric
 
 REFUSED, FAULT, CRASH, TIMER_CRASH = (f"level={level}" for level in (-1, -2, -3, -4))
@@ -164,9 +164,9 @@ class Commands(EntityCase):
 
 
 class Faults(EntityCase):
-    def start(self, **options):
-        self.nodes = self.cluster(**{"machine": pumps(self.directory, 1), **options}).start()
-        return self.nodes.settled()
+    def start(self, steady=False, **options):
+        self.nodes = self.cluster(**{"machine": pumps(self.directory, 1), **options})
+        return self.nodes.start_steady() if steady else self.nodes.start().settled()
 
     def wait_done(self, address):
         self.wait(lambda: b" done " in self.nodes.leader().read(address.encode()).reply, 60)
@@ -213,7 +213,7 @@ class Faults(EntityCase):
         self.assertIn("lower --parallel", self.output_of(worker, code=1))
 
     def test_a_crash_costs_one_message_one_answer_or_one_timer(self):  # X5, Y12
-        self.start(sections=STEADY)
+        self.start(steady=True)
         self.wait_level()
         self.assertEqual(self.json("ask", "pump/1", "set", CRASH, code=5)["error"], "ESKIPPED")
         self.lockstep("ask", "pump/1", "service")

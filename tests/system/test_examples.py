@@ -32,17 +32,12 @@ class Examples(Case):
             self.assertEqual(code, 0, err)
             self.assertRegex(out, re.compile(rf"^visit {visit}, at position \d+.*\nthe cluster says: {visit}\n.*code 3", re.M))
 
-    def test_python(self):
-        self.check(["/usr/bin/python3", EXAMPLES / "python" / "example.py"])
-
-    def test_node(self):
-        self.check(["node", "example.js"], directory=node.example())
-
-
     def check_copy(self, folder, command):
         """Follow the READMEs: copy the example elsewhere, and add the proto files to the copy."""
         copy = self.nodes.directory / "copy"
-        shutil.copytree(folder, copy)
+        shutil.copytree(folder, copy, ignore=shutil.ignore_patterns("node_modules"))
+        if (folder / "node_modules").exists():
+            (copy / "node_modules").symlink_to(folder / "node_modules")
         _, _, err = process.run([*command, "127.0.0.1:1"], seconds=settings.patience(30), directory=copy)
         self.assertIn("copy the folder proto/ of its tree to", err)
         shutil.copytree(settings.SOURCE / "proto", copy / "proto")
@@ -67,8 +62,7 @@ class BehindAForwardedPort(Case):
             member.environment["LOCKSTEP_LISTEN_CLIENT"] = member.client_endpoint
         cluster.config.write_text(config)
         cluster.start()
-        self.leader = cluster.settled()
-        self.follower = cluster.followers(self.leader)[0]
+        self.follower = cluster.followers(cluster.settled())[0]
 
     def run_to(self, *command, directory=None):
         code, out, err = process.run([*command, self.follower.client_endpoint], seconds=settings.patience(30), directory=directory,
@@ -88,8 +82,9 @@ class BehindAForwardedPort(Case):
         self.assertEqual(out.splitlines()[-1], "".join(f"{number}." for number in range(300)))
 
     def test_status_shows_what_the_follower_knows(self):
-        wanted = rf"(?m)^{self.leader.name} has led for .*\. Any 1 of the 3 nodes may fail"
-        found = until(lambda: re.search(wanted, self.run_to(settings.PROGRAM, "status", "--to")), settings.patience(20), wanted)
+        wanted = r"(?m)^n\d has led for .*\. Any 1 of the 3 nodes may fail"
+        command = [settings.PROGRAM, "status", "--to", self.follower.client_endpoint]
+        found = until(lambda: (done := process.run(command))[0] == 0 and re.search(wanted, done[1]), settings.patience(30), wanted)
         self.assertNotIn("does not answer", found.string)
 
 

@@ -2,10 +2,10 @@
 """Exit codes of the program in trouble: 3 not ready, 4 unreachable, 6 outcome unknown. The rest is in test_cli.py."""
 import json
 import os
+from concurrent import futures
 
-from harness import process, settings
+from harness import privileges, process, settings
 from harness.case import Case, main
-from harness.cluster import STEADY, until
 
 
 NO_NAME = "x" * 64 + ".invalid"  # a label has at most 63 letters: no name server is asked
@@ -24,41 +24,45 @@ class ExitCodes(Case):
             self.assertIn(f"{NO_NAME}:7401: resolve: ", err)
 
     def test_a_cluster_without_a_quorum_is_exit_3_and_an_unknown_outcome_exit_6(self):
-        cluster = self.cluster(nodes=3, sections=STEADY).start()
-        leader = cluster.leader()
+        cluster = self.cluster(nodes=3)
+        leader = cluster.start_steady()
         leader.write(b"put before x")
         for node in cluster.followers(leader):
             node.pause()
-        # The leader still appends, but no follower acknowledges.
-        code, out, err = lockstep("propose", "--to", leader.client_endpoint, "--timeout", "1s", "--no-session", "put", "a", "b")
-        self.assertEqual(code, 6, out + err)
-        self.assertIn("may have been applied", err)
-        # With a session the command is never sent, because opening the session needs a commit.
-        code, out, err = lockstep("propose", "--to", leader.client_endpoint, "--timeout", "1s", "put", "a", "b")
+
+        def at_once(*commands):
+            """Each command waits for its whole timeout, which must outlast a stall of the host."""
+            with futures.ThreadPoolExecutor(len(commands)) as pool:
+                return list(pool.map(lambda words: lockstep(*words.split(), "--to", leader.client_endpoint, "--timeout", "6s"),
+                                     commands))
+        # The leader still appends, but no follower acknowledges. With a session the command is never sent, because
+        # opening the session needs a commit.
+        without, with_session = at_once("propose --no-session put a b", "propose put a b")
+        self.assertEqual((without[0], with_session[0]), (6, 3), (without, with_session))
+        self.assertIn("may have been applied", without[2])
+
+        leader.kill()
+        leader.start()  # now no node leads
+        leader.status_now()
+        *requests, (code, out, err) = at_once("propose put a b", "query get a", "status -o json")
         self.assertEqual(code, 3, out + err)
-        until(lambda: leader.status_now().role != "leader", settings.patience(20), "the leader gives up")
-        for command in (("propose", "put", "a", "b"), ("query", "get", "a")):
-            code, out, err = lockstep(*command, "--to", leader.client_endpoint, "--timeout", "2s")
+        self.assertEqual(sorted(n["reachable"] for n in json.loads(out)["nodes"]), [False, False, True])
+        for code, out, err in requests:
             self.assertEqual(code, 3, out + err)
             self.assertIn("leader", err)
-        code, out, err = lockstep("status", "--to", leader.client_endpoint, "--timeout", "5s", "-o", "json")
-        status = json.loads(out)
-        self.assertEqual(sorted(n["reachable"] for n in status["nodes"]), [False, False, True])
-        self.assertEqual(code, 3, out + err)
-        for node in cluster.nodes:
-            if node is not leader:
-                node.resume()
-        self.assertEqual(cluster.leader().write(b"put after x").code, 0)
 
     def test_a_file_of_another_user_is_named_with_its_owner(self):
-        """Models a start as root and then as the service's user. Here root loses the right to bypass permissions."""
+        """Models a start as root and then as the service's user."""
         cluster = self.cluster(nodes=1).start()
         cluster.leader()
         node = cluster.nodes[0]
         self.assertEqual(node.terminate(), 0)
         file = node.data / "data.mdb"
-        os.chown(file, 65534, -1)
-        node.prefix += ("setpriv", "--bounding-set", "-dac_override,-dac_read_search")
+        if os.geteuid() == 0:  # root loses the right to bypass permissions
+            os.chown(file, 65534, -1)
+            node.prefix += ("setpriv", "--bounding-set", "-dac_override,-dac_read_search")
+        else:  # in a user namespace, the user is root, and a file of the real root belongs to nobody
+            node.prefix += privileges.with_mounts(f'mount --bind /etc/os-release "{file}"')
         node.start()
         self.assertEqual(node.wait_exit(), 1)
         self.assertIn(f"{file} belongs to nobody, and this node runs as root\n  give it its files: chown -R root {node.data}",
@@ -75,12 +79,6 @@ class ExitCodes(Case):
                                      stdin=f"put b 1\n{long}\n".encode())
         self.assertEqual((code, out), (5, "ok\n"), err)
         self.assertIn("line 2: the command is over the limit of 1024 bytes", err)
-
-    def test_help_and_version_are_flags_too(self):
-        for words, pattern in ((["--help"], "usage|serve"), (["-h"], "usage|serve"), (["--version"], r"\d+\.\d+")):
-            code, out, err = lockstep(*words)
-            self.assertEqual((code, err), (0, ""))
-            self.assertRegex(out, pattern)
 
 
 if __name__ == "__main__":

@@ -44,7 +44,7 @@ class LoadEnds(Case):
         said, gone = [], threading.Event()
 
         def use():
-            load = kind([self.endpoint], self.seed(), unary=MANY)
+            load = kind([self.endpoint], self.seed(), unary=MANY, deadline=settings.patience(60))
             try:
                 with load:
                     load.wait(lambda: False, settings.patience(20), "never")

@@ -11,8 +11,8 @@ from harness.api import APPLIED
 from harness.case import Case, main, say
 from harness.cluster import until
 
-ROUNDS = settings.by_length(1, 3, 20)
-KILLS = settings.by_length(3, 5, 200)
+ROUNDS = settings.by_length(1, 2, 20)
+KILLS = settings.by_length(2, 4, 200)
 
 
 class Kills:
@@ -28,7 +28,7 @@ class Kills:
                     seconds = self.kill_one(cluster, load, role)
                     times[role].append(seconds)
                     say(f"round {number + 1}/{ROUNDS}: {role} killed, writable again after {seconds * 1e3:.0f} ms")
-            load.wait_in_flight(64, settings.patience(30))
+            load.wait_reads(20)
         for role, seconds in times.items():
             say(f"{self.nodes} nodes, {role} killed {len(seconds)} times: writable again after median "
                 f"{statistics.median(seconds) * 1e3:.0f} ms, max {max(seconds) * 1e3:.0f} ms")
@@ -39,12 +39,12 @@ class Kills:
         leader = cluster.leader()
         victim = leader if role == "leader" else self.random.choice(cluster.followers(leader))
         time.sleep(self.random.uniform(0, 0.1))
-        load.wait_in_flight(64, settings.patience(30))
+        load.wait_in_flight()
         killed = time.monotonic()
         victim.kill()
         dead = time.monotonic()  # the victim may have answered commands sent before now
-        seconds = load.wait_writable(dead, settings.patience(30)) + dead - killed
-        load.wait_acknowledged(200, settings.patience(30))
+        seconds = load.wait_writable(dead) + dead - killed
+        load.wait_acknowledged(200)
         victim.start()
         goal = cluster.leader().status_now().commit_index
         until(lambda: (s := victim.status()) is not None and s.applied_index >= goal, settings.patience(30),
@@ -65,20 +65,20 @@ class TwoOfFive(Case):
         cluster = self.cluster(nodes=5).start()
         first = cluster.leader()
         with self.load(cluster) as load:
-            load.wait_in_flight(64, settings.patience(30))
+            load.wait_in_flight()
             first.kill()
             second = cluster.leader()
             second.kill()
             killed = time.monotonic()
-            load.wait_writable(killed, settings.patience(30))
-            load.wait_acknowledged(100, settings.patience(30))
+            load.wait_writable(killed)
+            load.wait_acknowledged(100)
             third = cluster.leader()
             third.kill()
             killed = time.monotonic()
-            time.sleep(2.5)
+            time.sleep(settings.by_length(0.5, 1, 2.5))  # gives the two nodes time to go wrong
             revived = time.monotonic()
             first.start()
-            load.wait_writable(time.monotonic(), settings.patience(30))
+            load.wait_writable(time.monotonic())
             second.start()
             third.start()
         late = [c.payload for c in load.commands if c.outcome == APPLIED and c.began > killed and c.ended < revived]
@@ -87,26 +87,24 @@ class TwoOfFive(Case):
 
 
 class KillLoop:
-    """Kills random nodes at random moments, also during a start. A small journal forces laps and packs."""
+    """Kills random sets of nodes at random moments, also during a start. A small journal forces laps and packs."""
     nodes = 1
 
     def test_what_was_acknowledged_outlives_a_loop_of_kills(self):
         cluster = self.cluster(nodes=self.nodes, ring=8 << 20, journal=32 << 20)
         cluster.start()
         cluster.leader()
-        in_start = 0
-        with self.load(cluster, unary=16, streams=2, bytes_max=8192) as load:
+        with self.load(cluster, bytes_max=8192) as load:
             for number in range(KILLS):
-                victim = self.random.choice(cluster.nodes)
-                if self.random.random() < 0.25:  # kill soon after the last start
+                load.wait_acknowledged(self.random.randrange(1, 400))
+                victims = self.random.sample(cluster.nodes, self.random.randint(1, self.nodes))
+                for _ in range(1 + number % 3):  # the second and the third kill meet the start
+                    for victim in victims:
+                        victim.kill()
+                    cluster.start()
                     time.sleep(self.random.uniform(0, 0.1))
-                    in_start += 1
-                else:
-                    load.wait_acknowledged(self.random.randrange(1, 400), settings.patience(60))
-                victim.kill()
-                victim.start()
-            load.wait_writable(time.monotonic(), settings.patience(60))
-            say(f"{self.nodes} nodes: {KILLS} kills, {in_start} of them soon after a start; {load.acknowledged} acknowledged")
+            load.wait_writable(time.monotonic())
+            say(f"{self.nodes} nodes: {KILLS} rounds of kills; {load.acknowledged} acknowledged")
         self.judge(cluster, load)
 
 

@@ -1,7 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """A rolling restart raises the limits. R10: a command too large for any one ring is refused, and nothing stops."""
+import re
+
 import grpc
 
+from harness import settings
+from harness.api import is_passing
 from harness.case import Case, main
 from harness.cluster import until
 
@@ -16,36 +20,40 @@ class Limits(Case):
         cluster.sections["limits"] = dict(limits)
         cluster.write_config()
 
-    def taken(self, cluster, command):
-        """Return whether the cluster accepted the command. kv's reply is ignored: kv rejects values this long."""
+    def refusal(self, node):
+        """Propose LARGE at a leader. Returns the reason of a refusal; "" if the command was accepted; None if the node
+        does not lead. kv's reply is ignored: kv rejects values this long."""
         try:
-            cluster.leader().write(command)
-            return True
+            node.client.propose(LARGE, forward=False)
+            return ""
         except grpc.RpcError as error:
+            if is_passing(error):
+                return None
             self.assertEqual(error.code(), grpc.StatusCode.INVALID_ARGUMENT)
-            return False
+            return error.details()
 
     def test_larger_commands_are_taken_once_all_nodes_have_the_new_limits(self):
         cluster = self.cluster(nodes=3, sections={"limits": OLD}).start()
-        cluster.leader()
+        cluster.settled()
         self.set(cluster, NEW)
         first = cluster.nodes[0]
+
+        def first_names_the_smaller_ring():
+            cluster.hand_over(first)
+            reason = self.refusal(first)
+            self.assertNotEqual(reason, "", "a command was accepted that a member's ring cannot hold")
+            return (reason and re.search("limit of 2097056 bytes: .*n[23] has 8MiB, this node 16MiB", reason)
+                    and re.search("n[23] has 8MiB", str(first.status_now().warnings)))
         for node in cluster.nodes:
             self.assertEqual(node.terminate(), 0)
             node.start()
             cluster.wait_equal()
-            if node is cluster.nodes[-1]:
-                break
-            cluster.hand_over(first)
-            with self.assertRaises(grpc.RpcError) as refused:
-                first.write(LARGE)
-            self.assertEqual(refused.exception.code(), grpc.StatusCode.INVALID_ARGUMENT)
-            self.assertRegex(refused.exception.details(), "limit of 2097056 bytes: .*n[23] has 8MiB, this node 16MiB")
-            self.assertRegex(" ".join(first.status_now().warnings), "n[23] has 8MiB")
-            self.assertTrue(self.taken(cluster, b"put small x"))
-        until(lambda: self.taken(cluster, LARGE), 20, "the leader finds that all members have room")
+            if node is not cluster.nodes[-1]:
+                until(first_names_the_smaller_ring, settings.patience(30), cluster.tails)
+                self.assertEqual(first.write(b"put small x").code, 0)
+        until(lambda: self.refusal(cluster.leader()) == "", settings.patience(30), "the leader finds that all members have room")
         cluster.wait_equal()
-        self.assertEqual([w for node in cluster.nodes for w in node.status_now().warnings], [])
+        until(lambda: not any(node.status_now().warnings for node in cluster.nodes), settings.patience(30), cluster.tails)
 
         # Lowering the limits again is refused, and changes nothing.
         self.set(cluster, OLD)

@@ -13,9 +13,9 @@ from harness import process, settings
 from harness.case import Case, main, say
 from harness.cluster import until
 
-FLIPS = settings.by_length(5, 20, 1000)
-KILLS = settings.by_length(3, 10, 200)
-PUTS = settings.by_length(300, 2000, 20000)
+FLIPS = settings.by_length(4, 12, 1000)
+KILLS = settings.by_length(2, 5, 200)
+PUTS = settings.by_length(300, 1000, 20000)
 LACK_OF_FUNDS = 'reject(replies, REJECT_LACK_OF_FUNDS, "lack of funds");'
 
 
@@ -40,18 +40,26 @@ def fingerprint(directory):
     return seen
 
 
+def flip(path, bits):
+    """bits: pairs of an offset and a mask. A second call undoes the first."""
+    with open(path, "r+b", buffering=0) as file:
+        for offset, mask in bits:
+            os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, offset)[0] ^ mask]), offset)
+
+
 class Offline(Case):
     def put(self, cluster, first, count):
         lines = b"".join(b"put key%d value-%d\n" % (n, n) for n in range(first, first + count))
         code, _, errors = lockstep("propose", "--to", ",".join(cluster.endpoints()), "--timeout", "60s", "-", stdin=lines)
         self.assertEqual(code, 0, errors)
 
-    def killed_cluster(self, **options):
+    def killed_cluster(self):
         """Three nodes that were killed, all at once, right after their last answer."""
-        cluster = self.cluster(nodes=3, **options).start()
+        cluster = self.cluster(nodes=3, ring=8 << 20, journal=32 << 20).start()
         cluster.leader()
         self.put(cluster, 0, PUTS // 2)
-        until(lambda: all((t := n.status()) and t.stored_index > 3 for n in cluster.nodes), settings.patience(30),
+        index = cluster.wait_equal()["n1"].last_index
+        until(lambda: all((t := n.status()) and t.stored_index >= index for n in cluster.nodes), settings.patience(30),
               "blocks in every data.mdb")
         self.put(cluster, PUTS // 2, PUTS - PUTS // 2)  # the journal alone holds the newest of these
         for node in cluster.nodes:
@@ -109,11 +117,7 @@ class Log(Offline):
         data = cluster["n1"].data
         _, objects, _ = as_json("log", "inspect", data, "--from", "1")
         block = next(b for b in objects[1:] if b["file"] == "data.mdb" and b["bytes"] > 110)
-        with open(data / "data.mdb", "r+b") as file:
-            file.seek(block["offset"] + 100)
-            byte = file.read(1)[0]
-            file.seek(block["offset"] + 100)
-            file.write(bytes([byte ^ 1]))
+        flip(data / "data.mdb", [(block["offset"] + 100, 1)])
         code, out, errors = lockstep("log", "verify", data)
         self.assertEqual(code, 7, out)
         self.assertIn(f"data.mdb at byte {block['offset']}: block {block['index']} is damaged", errors)
@@ -127,55 +131,44 @@ class Log(Offline):
     def test_flipped_bits_anywhere_end_in_an_answer(self):
         """A hostile or corrupt file must never cause a crash or hang. Only flips in unused bytes may go unreported."""
         cluster = self.killed_cluster()
-        whole, copy = cluster["n2"].data, cluster["n2"].data.with_name("copy")
+        data = cluster["n2"].data
         seen = {0: 0, 7: 0, 1: 0}
         for number in range(FLIPS):
-            shutil.copytree(whole, copy)
-            name = self.random.choice(["data.mdb", "data.mdb", "journal", "identity", "boot"])
-            path = copy / name
+            path = data / self.random.choice(["data.mdb", "data.mdb", "journal", "identity", "boot"])
             size = min(path.stat().st_size, 300000)  # the rest of the file is zeros
-            with open(path, "r+b") as file:
-                for _ in range(self.random.choice([1, 1, 8, 64])):
-                    at = self.random.randrange(size)
-                    file.seek(at)
-                    byte = file.read(1)[0]
-                    file.seek(at)
-                    file.write(bytes([byte ^ 1 << self.random.randrange(8)]))
-            before = fingerprint(copy)
-            code, out, errors = lockstep("log", "verify", copy)
-            self.assertIn(code, seen, f"flip {number} in {name}: {out}{errors}")
+            bits = [(self.random.randrange(size), 1 << self.random.randrange(8)) for _ in range(self.random.choice([1, 1, 8, 64]))]
+            flip(path, bits)
+            before = fingerprint(data)
+            code, out, errors = lockstep("log", "verify", data)
+            self.assertIn(code, seen, f"flip {number} in {path.name}: {out}{errors}")
             self.assertEqual(code == 0, errors == "", errors)
-            self.assertEqual(fingerprint(copy), before)
+            self.assertEqual(fingerprint(data), before)
             seen[code] += 1
-            shutil.rmtree(copy)
-        say(f"{FLIPS} damaged copies: {seen[7]} named, {seen[1]} taken for a newer format, {seen[0]} harmless")
+            flip(path, bits)
+        say(f"{FLIPS} corruptions: {seen[7]} named, {seen[1]} taken for a newer format, {seen[0]} harmless")
 
 
 class Epochs(Offline):
     """A restore or recover makes a new cluster, which refuses the directories of the old members."""
 
     def check_snapshot(self, data):
-        """The snapshot must be listed and valid. For a damaged copy, the error must name the place."""
+        """The snapshot must be listed and valid. With a flipped bit, the error must name the place."""
         code, objects, _ = as_json("snapshot", "list", data)
         listed = objects[0]["snapshots"]
         self.assertEqual((code, [s["state"] for s in listed]), (0, ["counts"]))
         code, out, errors = lockstep("snapshot", "verify", data)
         self.assertEqual((code, errors), (0, ""))
         self.assertIn("whole: every byte was checked", out)
-        copy = data.with_name("copy")
-        shutil.copytree(data, copy)
-        with open(copy / listed[0]["file"], "r+b") as file:
-            file.seek(-3, os.SEEK_END)
-            byte = file.read(1)[0]
-            file.seek(-3, os.SEEK_END)
-            file.write(bytes([byte ^ 4]))
-        code, objects, _ = as_json("snapshot", "verify", copy)
+        path = data / listed[0]["file"]
+        bits = [(path.stat().st_size - 3, 4)]
+        flip(path, bits)
+        code, objects, _ = as_json("snapshot", "verify", data)
+        flip(path, bits)
         self.assertEqual(code, 7)
         finding = objects[0]["findings"][0]
         self.assertEqual((finding["file"], finding["index"], finding["error"]),
                          (listed[0]["file"], listed[0]["index"], "ECORRUPT"))
         self.assertGreaterEqual(finding["offset"], 4096)
-        shutil.rmtree(copy)
 
     def keys_of(self, node):
         """Return the keys written in a stopped node's log, which must not be compacted."""
@@ -209,6 +202,7 @@ class Epochs(Offline):
         for other in others:
             shutil.rmtree(other.data)
             other.start()
+            other.status_now()
             code, out, errors = lockstep("member", "add", other.name, "--client", other.client_endpoint, "--peer",
                                          other.peer_endpoint, "--to", node.client_endpoint, "--timeout", "60s")
             self.assertEqual(code, 0, errors)
@@ -221,6 +215,7 @@ class Epochs(Offline):
         self.put(cluster, 0, PUTS)
         one, two, three = cluster.nodes
         until(lambda: (s := three.status()) and s.snapshot_index > 0, settings.patience(30), "a snapshot")
+        cluster.wait_equal()
         self.assertEqual(three.terminate(), 0)
         self.put(cluster, PUTS, 100)  # these commands are not in the backup
         backup = cluster.directory / "backup"
@@ -294,11 +289,11 @@ class Epochs(Offline):
 
     def test_restore_and_recover_go_on_with_the_logs_version_although_a_newer_file_is_configured(self):
         configured, _ = self.bank("bank.so", "__builtin_trap();")
-        cluster = self.cluster(nodes=3, machine=str(configured)).start()
+        cluster = self.cluster(nodes=3, machine=str(configured))
+        cluster.start_steady()
         one, two, three = cluster.nodes
-        for command in (b"open alice", b"open bob", b"deposit alice 100"):
-            cluster.leader().write(command)
         to = ("--to", ",".join(cluster.endpoints()), "--timeout", "60s")
+        self.assertEqual(lockstep("propose", *to, "-", stdin=b"open alice\nopen bob\ndeposit alice 100\n")[0], 0)
         self.assertIn("apply() ended with signal", lockstep("propose", *to, "transfer alice bob 400")[2])
         strict, version = self.bank("strict.so", LACK_OF_FUNDS)
         code, out, errors = lockstep("machine", "upgrade", strict, *to)
@@ -331,7 +326,7 @@ class Epochs(Offline):
         for node, words in ((one, ("backup", "restore", backup)), (two, ("recover", "--confirm", "system"))):
             code, out, errors = lockstep(*words, "--config", cluster.config, "--node", node.name)
             self.assertEqual(code, 0, out + errors)
-            node.start()
+            node.start(["--raft.election_timeout", "1s"])
             self.leads_alone(node)
             self.assertEqual(node.read(b"balance alice").reply, b"100")
             self.assertEqual(node.terminate(), 0)

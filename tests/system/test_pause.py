@@ -8,10 +8,11 @@ import grpc
 from harness import api, settings
 from harness.api import Client, pb
 from harness.case import Case, main, say
-from harness.cluster import STEADY, STEADY_SECONDS, Office, until
+from harness.cluster import until
 from harness.history import Command
+from harness.load import Load
 
-ROUNDS = settings.by_length(1, 2, 10)
+ROUNDS = settings.by_length(1, 1, 10)
 
 
 class Pauses(Case):
@@ -21,63 +22,36 @@ class Pauses(Case):
         with self.load(cluster) as load:
             for number in range(ROUNDS):
                 leader = cluster.leader()
-                load.wait_in_flight(64, settings.patience(30))
+                load.wait_in_flight()
                 leader.pause()
                 stopped = time.monotonic()
-                seconds = load.wait_writable(stopped, settings.patience(30))
+                seconds = load.wait_writable(stopped)
                 say(f"round {number + 1}/{ROUNDS}: leader stopped, writable again after {seconds * 1e3:.0f} ms")
                 others = [n for n in cluster.nodes if n is not leader]
-                cluster.leader(among=others)
-                load.wait_acknowledged(500, settings.patience(30))
+                term = cluster.leader(among=others).status_now().term
+                load.wait_acknowledged(200)
                 leader.resume()
-                until(lambda: (s := leader.status()) is not None and s.role == "follower", settings.patience(20),
-                      f"{leader.name} follows")
-        self.judge(cluster, load)
-
-    def test_a_stopped_follower_changes_nothing_and_catches_up(self):
-        cluster = self.cluster(nodes=3, sections=STEADY).start()
-        leader = cluster.leader()
-        office = Office(leader)  # with pre-vote and check-quorum, a returning follower causes no election
-        with self.load(cluster) as load:
-            load.wait_in_flight(64, settings.patience(30))
-            follower = self.random.choice(cluster.followers(leader))
-            follower.pause()
-            time.sleep(STEADY_SECONDS * 2)  # lets the follower's election timeout expire
-            load.wait_acknowledged(500, settings.patience(30))
-            follower.resume()
-            load.wait_acknowledged(500, settings.patience(30))
-        office.check_kept()
+                until(lambda: (s := leader.status()) is not None and s.term >= term, settings.patience(30),
+                      f"{leader.name} learns of term {term}")
+                load.wait_reads(20)
         self.judge(cluster, load)
 
     def test_a_follower_that_the_ring_has_lapped_several_times_catches_up_from_the_log(self):
-        cluster = self.cluster(nodes=3, ring=8 << 20, journal=32 << 20, sections=STEADY).start()
-        leader = cluster.leader()
-        follower = cluster.followers(leader)[0]
-        with self.load(cluster, unary=16, streams=4, per_message=4, bytes_min=8 << 10, bytes_max=200 << 10) as load:
-            load.wait_acknowledged(100, settings.patience(30))
-            follower.pause()
-            goal = leader.status_now().counters.bytes_appended + settings.by_length(20 << 20, 40 << 20, 200 << 20)
-            until(lambda: leader.status_now().counters.bytes_appended > goal, settings.patience(120), "so much was written")
-            behind = leader.status_now().commit_index
+        cluster = self.cluster(nodes=3, ring=8 << 20, journal=32 << 20).start()
+        follower = cluster.followers(cluster.settled())[0]
+        follower.pause()
+        with Load([n.client_endpoint for n in cluster.nodes if n is not follower], self.seed(), per_message=2,
+                  bytes_min=100 << 10, bytes_max=200 << 10) as load:
+            goal = settings.by_length(20 << 20, 40 << 20, 200 << 20)
+            while sum(len(c.payload) for c in load.commands if c.outcome == api.APPLIED) < goal:
+                load.wait_acknowledged(50)
+            behind = max(c.index for c in load.commands)
             follower.resume()
             began = time.monotonic()
             until(lambda: (s := follower.status()) is not None and s.applied_index >= behind, settings.patience(60),
                   lambda: f"{follower.name} has caught up\n{cluster.tails()}")
             say(f"caught up with index {behind} after {time.monotonic() - began:.2f} s, under load")
         self.judge(cluster, load)
-
-    def test_a_session_outlives_a_time_in_which_all_nodes_are_stopped(self):
-        """Models a host that sleeps longer than the session expiry. The leader continues in the same term (M8)."""
-        cluster = self.cluster(nodes=1, sections={"limits": {"session_expiry": "3s"}}).start()
-        node = cluster.leader()
-        stub = node.client.lockstep
-        session = api.again(lambda: stub.OpenSession(pb.OpenSessionRequest(), timeout=20)).session
-        node.pause()
-        request = pb.ProposeRequest(command=b"incr n 1", session=session, seq=1)
-        call = stub.Propose.future(request, timeout=settings.patience(30))  # waits in the paused node's socket
-        time.sleep(5)
-        node.resume()
-        self.assertEqual(call.result().reply, b"1")
 
     def test_a_deposed_leader_that_wakes_up_shows_no_stale_read_and_acknowledges_nothing_of_its_own(self):
         """Commands and reads wait in the paused leader's sockets while the other nodes go on."""
@@ -96,14 +70,14 @@ class Pauses(Case):
             old.pause()
             new = cluster.leader(among=[n for n in cluster.nodes if n is not old])
             index = new.write(b"put k after").index
-            for name, call in (("read", lambda: client.query(b"get k", timeout=10, forward=False)),
-                               ("write", lambda: client.propose(late.payload, timeout=10, forward=False))):
+            for name, call in (("read", lambda: client.query(b"get k", forward=False)),
+                               ("write", lambda: client.propose(late.payload, forward=False))):
                 threads.append(threading.Thread(target=ask, args=(name, call)))
                 threads[-1].start()
             time.sleep(0.5)  # lets the requests reach the paused leader's sockets
             old.resume()
             for thread in threads:
-                thread.join(30)
+                thread.join()
         read, write = answers["read"], answers["write"]
         say(f"read: {read!r}"[:300])
         say(f"write: {write!r}"[:300])

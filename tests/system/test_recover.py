@@ -12,12 +12,11 @@ from harness.cluster import until
 
 
 class RecoverOnline(Case):
-    def make(self, level):
+    def make(self, level, steady=False):
         cluster = self.cluster(nodes=3)
         for node in cluster.nodes:
             node.environment = {"LOCKSTEP_DURABILITY": level}
-        cluster.start()
-        leader = cluster.leader()
+        leader = cluster.start_steady() if steady else cluster.start().leader()
         for number in range(50):
             leader.write(b"put key%d value%d" % (number, number))
         cluster.wait_equal()
@@ -57,10 +56,10 @@ class RecoverOnline(Case):
         plan, done = map(json.loads, out.splitlines())
         self.assertEqual((plan["step"], done["step"], keep.pid), ("plan", "done", pid))
         self.assertEqual(plan["last"], before.last_index)
-        after = keep.status_now()  # the recovery closed the node's connections
+        after = until(lambda: (s := keep.status()) is not None and s.role == "leader" and s, settings.patience(30), keep.tail)
         self.assertEqual(f"{after.cluster_id:016x}", done["cluster_id"])
         self.assertNotEqual(after.cluster_id, before.cluster_id)
-        self.assertEqual((after.role, after.member_id), ("leader", before.member_id))
+        self.assertEqual(after.member_id, before.member_id)
         self.assertEqual([m.name for m in after.members if m.role == "voter"], [keep.name])
         self.values(keep)
         return plan, done
@@ -99,6 +98,7 @@ class RecoverOnline(Case):
             node.kill()
             shutil.rmtree(node.data)
             node.start()
+            node.status_now()
         self.admit(cluster, done)
         # The recovered cluster survives a restart.
         keep.kill()
@@ -132,7 +132,7 @@ class RecoverOnline(Case):
         self.assertEqual(keep.status_now().role, "leader")
 
     def test_nothing_is_changed_where_nothing_is_lost_or_nobody_confirmed_it(self):
-        cluster = self.make("os")
+        cluster = self.make("os", steady=True)
         leader = cluster.leader()
         keep, *others = [*cluster.followers(leader), leader]
         before = keep.status_now().cluster_id
@@ -155,8 +155,7 @@ class RecoverOnline(Case):
         self.assertEqual(code, 2, errors)
         self.assertEqual(keep.status_now().cluster_id, before)
         for node in others:
-            node.start()
-        cluster.leader()
+            node.start(["--raft.election_timeout", "1s"])
         cluster.wait_equal()
         self.values(keep)
 

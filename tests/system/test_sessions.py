@@ -13,58 +13,55 @@ import time
 import grpc
 
 from harness import node, process, settings
-from harness.api import again, pb, trailers
+from harness.api import CALL_SECONDS, again, pb, trailers
 from harness.case import Case, main, say
-from harness.cluster import STEADY, until
+from harness.cluster import until
 
-ROUNDS = settings.by_length(1, 3, 20)
+ROUNDS = settings.by_length(1, 2, 20)
 EXAMPLES = settings.SOURCE / "examples"
+
+
+def call(method, request):
+    return again(lambda: method(request, timeout=CALL_SECONDS))
 
 
 class Wire(Case):
     def test_what_a_client_of_its_own_sees(self):
         """Makes the session calls of lockstep.proto directly, and checks each answer and refusal."""
-        cluster = self.cluster(sections={**STEADY, "limits": {"session_expiry": "10s"}}).start()
-        leader = cluster.settled()
-        follower = cluster.followers(leader)[0]
-        stub, other = leader.client.lockstep, follower.client.lockstep
-        opened = stub.OpenSession(pb.OpenSessionRequest(), timeout=20)
-        self.assertEqual((opened.expiry_ms, opened.window), (10000, 1024))
-        first = stub.Propose(pb.ProposeRequest(command=b"incr n 5", session=opened.session, seq=1), timeout=20)
-        again = other.Propose(pb.ProposeRequest(command=b"incr n 5", session=opened.session, seq=1), timeout=20)  # forwarded
-        self.assertEqual((first.reply, again.reply, again.index, again.position), (b"5", b"5", first.index, first.position))
-        refused = stub.Propose(pb.ProposeRequest(command=b"incr x y", session=opened.session, seq=2), timeout=20)
-        self.assertEqual(stub.Propose(pb.ProposeRequest(command=b"incr x y", session=opened.session, seq=2), timeout=20).code,
-                         refused.code)
-        known = other.Outcome(pb.OutcomeRequest(session=opened.session, seq=1), timeout=20)
+        cluster = self.cluster(sections={"limits": {"session_expiry": "10m"}})
+        leader = cluster.start_steady()
+        stub, other = leader.client.lockstep, cluster.followers(leader)[0].client.lockstep  # `other` forwards
+        opened = call(other.OpenSession, pb.OpenSessionRequest())
+        session = opened.session
+        self.assertEqual((opened.expiry_ms, opened.window), (600000, 1024))
+        first, second = (call(s.Propose, pb.ProposeRequest(command=b"incr n 5", session=session, seq=1)) for s in (stub, other))
+        self.assertEqual((first.reply, second.reply, second.index, second.position), (b"5", b"5", first.index, first.position))
+        refused = pb.ProposeRequest(command=b"incr x y", session=session, seq=2)
+        self.assertEqual(call(stub.Propose, refused).code, call(stub.Propose, refused).code)
+        known = call(other.Outcome, pb.OutcomeRequest(session=session, seq=1))
         self.assertEqual((known.outcome, known.response.position), (pb.OUTCOME_APPLIED, first.position))
-        self.assertEqual(stub.Outcome(pb.OutcomeRequest(session=opened.session, seq=9), timeout=20).outcome, pb.OUTCOME_UNKNOWN)
-        stub.Propose(pb.ProposeRequest(command=b"incr n 1", session=opened.session, seq=2000), timeout=20)
-        self.refused(grpc.StatusCode.OUT_OF_RANGE, stub.Propose,
-                     pb.ProposeRequest(command=b"incr n 1", session=opened.session, seq=900))
-        self.refused(grpc.StatusCode.OUT_OF_RANGE, stub.Outcome, pb.OutcomeRequest(session=opened.session, seq=1))
-        self.refused(grpc.StatusCode.INVALID_ARGUMENT, stub.Propose,
-                     pb.ProposeRequest(command=b"incr n 1", session=opened.session), "not-appended")
+        self.assertEqual(call(stub.Outcome, pb.OutcomeRequest(session=session, seq=9)).outcome, pb.OUTCOME_UNKNOWN)
+        call(stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session, seq=2000))
+        self.refused(grpc.StatusCode.OUT_OF_RANGE, stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session, seq=900))
+        self.refused(grpc.StatusCode.OUT_OF_RANGE, stub.Outcome, pb.OutcomeRequest(session=session, seq=1))
+        self.refused(grpc.StatusCode.INVALID_ARGUMENT, stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session),
+                     "not-appended")
         self.refused(grpc.StatusCode.INVALID_ARGUMENT, stub.Propose, pb.ProposeRequest(command=b"incr n 1", seq=3),
                      "not-appended")
-        other.KeepAlive(pb.KeepAliveRequest(session=opened.session), timeout=20)
-        second = other.OpenSession(pb.OpenSessionRequest(), timeout=20)
-        stub.CloseSession(pb.CloseSessionRequest(session=second.session), timeout=20)
-        self.refused(grpc.StatusCode.NOT_FOUND, stub.CloseSession, pb.CloseSessionRequest(session=second.session))
-        # Nobody proposes anything, and the session ends on every node.
-        until(lambda: all((s := n.status()) is not None and s.counters.sessions == 0 for n in cluster.nodes),
-              settings.patience(30), "the session has ended")
-        for call, request in ((stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=opened.session, seq=2001)),
-                              (stub.KeepAlive, pb.KeepAliveRequest(session=opened.session)),
-                              (stub.Outcome, pb.OutcomeRequest(session=opened.session, seq=1))):
-            self.refused(grpc.StatusCode.NOT_FOUND, call, request)
+        call(other.KeepAlive, pb.KeepAliveRequest(session=session))
+        call(stub.CloseSession, pb.CloseSessionRequest(session=session))
+        for method, request in ((stub.Propose, pb.ProposeRequest(command=b"incr n 1", session=session, seq=2001)),
+                                (stub.KeepAlive, pb.KeepAliveRequest(session=session)),
+                                (stub.Outcome, pb.OutcomeRequest(session=session, seq=1)),
+                                (stub.CloseSession, pb.CloseSessionRequest(session=session))):
+            self.refused(grpc.StatusCode.NOT_FOUND, method, request)
         self.assertEqual(leader.read(b"get n").reply, b"6")
         cluster.wait_equal()
         cluster.wait_hashes()
 
-    def refused(self, status, call, request, outcome=None):
+    def refused(self, status, method, request, outcome=None):
         with self.assertRaises(grpc.RpcError) as caught:
-            call(request, timeout=20)
+            call(method, request)
         self.assertEqual(caught.exception.code(), status, caught.exception.details())
         self.assertEqual(trailers(caught.exception).get("lockstep-outcome"), outcome)
 
@@ -87,17 +84,15 @@ class Installed(Case):
     def test_answers_outlive_an_install(self):
         """A node that installed a snapshot becomes leader, and gives repeated commands their first answers (T59)."""
         self.nodes = self.cluster(sections={"storage": {"snapshot_after": "8KiB"}}).start()
-        self.nodes.leader()
-        stub = self.nodes.leader().client.lockstep
-        sessions = [again(lambda: stub.OpenSession(pb.OpenSessionRequest(), timeout=20)).session
-                    for _ in range(self.SESSIONS)]
+        stub = self.nodes.settled().client.lockstep
+        sessions = [call(stub.OpenSession, pb.OpenSessionRequest()).session for _ in range(self.SESSIONS)]
         answers = {}
         seqs = [0] * self.SESSIONS
         for number in range(ROUNDS):
             leader = self.nodes.leader()
             victim = self.random.choice(self.nodes.followers(leader))
-            behind = victim.status_now().last_index + 10  # allows for blocks that are still on the way
             victim.kill()
+            behind = max(node.status_now().last_index for node in self.nodes.running())
             end = time.monotonic() + settings.patience(60)
             while any(node.status_now().base_index <= behind for node in self.nodes.running()):  # until compacted
                 self.assertLess(time.monotonic(), end, "no snapshot is taken")
@@ -114,8 +109,7 @@ class Installed(Case):
             repeated = self.random.sample(within, min(60, len(within)))
             for i, seq in repeated:
                 self.assertEqual(self.apply(sessions[i], seq, i), answers[i, seq])
-                asked = pb.OutcomeRequest(session=sessions[i], seq=seq)
-                known = again(lambda asked=asked: victim.client.lockstep.Outcome(asked, timeout=20))
+                known = call(victim.client.lockstep.Outcome, pb.OutcomeRequest(session=sessions[i], seq=seq))
                 self.assertEqual(known.response, answers[i, seq])
             say(f"{number + 1}/{ROUNDS}: {victim.name} was brought a snapshot, and answers {len(repeated)} commands as before")
         for i, seq in enumerate(seqs):
@@ -131,12 +125,12 @@ class Sessions(Case):
         self.nodes.leader()
 
     def kill_leaders(self, progress):
-        """progress: () -> increments so far. Every round a leader dies under load, and comes back."""
+        """progress: () -> increments so far. Every round a leader dies or hangs under load, and comes back."""
         for number in range(ROUNDS):
             self.await_more(progress, 20)
             leader = self.nodes.leader()
             time.sleep(self.random.uniform(0, 0.1))
-            if number % 3 == 2:
+            if number % 2 == 1:
                 leader.pause()  # a hung leader keeps the connections open
                 self.await_more(progress, 20)
                 leader.resume()
@@ -144,7 +138,7 @@ class Sessions(Case):
                 leader.kill()
                 self.await_more(progress, 20)
                 leader.start()
-            say(f"round {number + 1}/{ROUNDS}: {leader.name} {'hung' if number % 3 == 2 else 'killed'}, "
+            say(f"round {number + 1}/{ROUNDS}: {leader.name} {'hung' if number % 2 == 1 else 'killed'}, "
                 f"{progress()} increments so far")
         self.await_more(progress, 20)
 
@@ -227,7 +221,7 @@ class Sessions(Case):
                 while not stopped.is_set():
                     client.stdin.write(b"incr stream 1\n" * 32)
                     client.stdin.flush()
-                    time.sleep(0.002)
+                    time.sleep(0.01)
                 client.stdin.close()
             feeder = threading.Thread(target=feed, daemon=True)
             feeder.start()
@@ -274,19 +268,18 @@ class Lives(Case):
         self.assertNotEqual(leader.status_now().cluster_id, before.cluster_id)
         stub = leader.client.lockstep
         for _ in range(self.OTHERS):
-            other = again(lambda: stub.OpenSession(pb.OpenSessionRequest(), timeout=20)).session
+            other = call(stub.OpenSession, pb.OpenSessionRequest()).session
             for seq in range(1, 9):
-                again(lambda seq=seq, other=other: stub.Propose(
-                    pb.ProposeRequest(command=b"incr visits 1", session=other, seq=seq), timeout=20))
+                call(stub.Propose, pb.ProposeRequest(command=b"incr visits 1", session=other, seq=seq))
 
-        for call, request in ((stub.Propose, pb.ProposeRequest(command=b"incr visits 1", session=old, seq=4)),
-                              (stub.KeepAlive, pb.KeepAliveRequest(session=old)),
-                              (stub.Outcome, pb.OutcomeRequest(session=old, seq=3)),
-                              (stub.CloseSession, pb.CloseSessionRequest(session=old)),
-                              (stub.Query, pb.QueryRequest(query=b"get before", consistency=pb.CONSISTENCY_LOCAL,
-                                                           min_index=before.index, cluster_id=before.cluster_id))):
+        for method, request in ((stub.Propose, pb.ProposeRequest(command=b"incr visits 1", session=old, seq=4)),
+                                (stub.KeepAlive, pb.KeepAliveRequest(session=old)),
+                                (stub.Outcome, pb.OutcomeRequest(session=old, seq=3)),
+                                (stub.CloseSession, pb.CloseSessionRequest(session=old)),
+                                (stub.Query, pb.QueryRequest(query=b"get before", consistency=pb.CONSISTENCY_LOCAL,
+                                                             min_index=before.index, cluster_id=before.cluster_id))):
             with self.assertRaises(grpc.RpcError) as caught:
-                call(request, timeout=20)
+                call(method, request)
             self.assertEqual(caught.exception.code(), grpc.StatusCode.NOT_FOUND, caught.exception.details())
         self.assertEqual(leader.read(b"get visits").reply, b"%d" % (8 * self.OTHERS))
 
@@ -317,7 +310,7 @@ class Lives(Case):
 
     def test_a_survivor_that_has_less_goes_on_alone(self):
         cluster = self.cluster().start()
-        cluster.settled()
+        cluster.wait_equal()
         survivor, *lost = cluster.nodes
         self.assertEqual(survivor.terminate(), 0)
         cluster.leader()

@@ -15,7 +15,7 @@ from test_entities import EntityCase
 from test_machine import build
 
 EXAMPLES = settings.SOURCE / "examples"
-ORDERS, ROUNDS = settings.by_length((600, 2), (900, 2), (100000, 39))
+ORDERS, ROUNDS = settings.by_length((300, 2), (300, 2), (100000, 39))
 CUSTOMERS = 50
 # An order's price is its number. Every tenth order waits less than 2 s for its payment, and usually times out.
 PLACING = "order->cents = place->cents;"

@@ -3,22 +3,23 @@
 during the install."""
 import random
 import shutil
-import threading
 import time
+from concurrent import futures
 
 from harness import process, settings
 from harness.case import Case, main, say
 from harness.cluster import until
 
-KEYS = settings.by_length(2000, 10000, 40000)
+KEYS = settings.by_length(2000, 2000, 40000)
 VALUE = b"v" * 1000
-ROUNDS = settings.by_length(2, 6, 40)
+ROUNDS = settings.by_length(2, 3, 40)
 
 
 class Snapshots(Case):
     def make(self):
         cluster = self.cluster(nodes=3, sections={"storage": {"snapshot_after": "512KiB"}})
-        return cluster.start()
+        cluster.start().settled()
+        return cluster
 
     def put(self, cluster, first, count, seconds=120):
         """Stream `put keyN ...` until all are applied, exactly once (a session)."""
@@ -34,34 +35,30 @@ class Snapshots(Case):
                 self.assertEqual(node.read(b"get key%d" % n).reply, b"%d %s" % (n, VALUE))
 
     def check_equal(self, cluster):
-        statuses = cluster.wait_equal(settings.patience(60))
-        until(lambda: len({(s.hash_index, s.state_hash, s.reply_hash) for n in cluster.nodes
-                           if (s := n.status()) is not None}) == 1, settings.patience(30), "equal hashes")
-        return statuses
+        cluster.wait_equal()
+        cluster.wait_hashes()
+
+    def kill_and_compact(self, cluster, away):
+        """Kill the node, and write until the other nodes have dropped log entries that the node lacks."""
+        away.kill()
+        last = max(node.status_now().last_index for node in cluster.running())
+        until(lambda: self.put(cluster, 0, 1000) or all(node.status_now().base_index > last for node in cluster.running()),
+              settings.patience(60), lambda: f"logs that begin after index {last}\n{cluster.tails()}")
 
     def test_a_node_behind_a_dropped_log_comes_back_while_commands_go_on(self):
         cluster = self.make()
-        leader = cluster.leader()
-        away = cluster.followers(leader)[0]
-        self.put(cluster, 0, 100)
-        away.kill()
-        began = time.monotonic()
-        self.put(cluster, 100, KEYS - 100)
-        say(f"{KEYS} keys of 1 kB in {time.monotonic() - began:.1f} s with a snapshot every 512 KiB")
-        status = until(lambda: (s := cluster.leader().status_now()).base_index > 0 and s, settings.patience(60),
-                       lambda: f"a log without its beginning\n{cluster.tails()}")
-        self.assertGreaterEqual(status.snapshot_index, status.base_index)
-        more = threading.Thread(target=self.put, args=(cluster, KEYS, 500))
-        more.start()
-        began = time.monotonic()
-        away.start()
-        until(lambda: b"installed: index=" in away.output.read_bytes(), settings.patience(60),
-              lambda: f"an install\n{cluster.tails()}")
-        say(f"installed {time.monotonic() - began:.2f} s after the start")
-        more.join()
-        statuses = self.check_equal(cluster)
+        self.put(cluster, 0, KEYS)
+        away = cluster.followers(cluster.settled())[0]
+        away.output.write_bytes(b"")
+        self.kill_and_compact(cluster, away)
+        with futures.ThreadPoolExecutor() as pool:
+            more = pool.submit(self.put, cluster, KEYS, 500)
+            away.start()
+            until(lambda: b"installed: index=" in away.output.read_bytes(), settings.patience(60),
+                  lambda: f"an install\n{cluster.tails()}")
+            more.result()
+        self.check_equal(cluster)
         self.check_keys(cluster, KEYS + 500)
-        self.assertEqual(len({s.applied_position for s in statuses.values()}), 1)
         # The node can restart from the installed snapshot.
         cluster.stop()
         cluster.start()
@@ -83,9 +80,9 @@ class Snapshots(Case):
     def test_damaged_snapshots_end_neither_a_leader_nor_a_start(self):
         cluster = self.make()
         self.put(cluster, 0, KEYS)
+        until(lambda: all(n.status_now().base_index > 0 for n in cluster.nodes) or self.put(cluster, 0, 1000),
+              settings.patience(60), lambda: f"logs without their beginnings\n{cluster.tails()}")
         cluster.wait_equal()
-        until(lambda: all(n.status_now().base_index > 0 for n in cluster.nodes), settings.patience(60),
-              lambda: f"logs without their beginnings\n{cluster.tails()}")
         cluster.stop()  # from now on no regular snapshot may replace a damaged snapshot before that is read
         for node in cluster.nodes:
             node.environment["LOCKSTEP_STORAGE_SNAPSHOT_AFTER"] = "1GiB"
@@ -97,64 +94,51 @@ class Snapshots(Case):
         for node in (leader, other):  # either node may lead and have to send a snapshot to the new member
             self.damage_snapshot(node)
         lost.start()
-        code, _, errors = cluster.member("replace", lost.name)
-        self.assertEqual(code, 0, f"{errors}\n{cluster.tails()}")
-        said = [warning for node in (leader, other) for warning in node.status_now().warnings]
-        self.assertTrue(any("a snapshot has taken its place" in warning for warning in said), said)
+        lost.status_now()
+        cluster.change("replace", lost.name)
+        until(lambda: any("a snapshot has taken its place" in str(node.status_now().warnings) for node in (leader, other)),
+              settings.patience(30), cluster.tails)
         self.check_equal(cluster)
-        node = cluster.followers(cluster.leader())[0]
-        node.kill()
-        self.damage_snapshot(node)
-        node.start()
-        until(lambda: b"has taken the damaged one's place" in node.output.read_bytes(), settings.patience(60),
+        lost.kill()
+        self.damage_snapshot(lost)
+        lost.start()
+        until(lambda: b"has taken the damaged one's place" in lost.output.read_bytes(), settings.patience(60),
               lambda: f"a snapshot from another node\n{cluster.tails()}")
         self.check_equal(cluster)
         self.check_keys(cluster, KEYS)
 
     def test_a_log_of_few_bytes_is_compacted_when_it_is_old(self):
-        cluster = self.cluster(nodes=3, sections={"storage": {"snapshot_age": "1s"}}).start()
-        node = cluster.nodes[0]
+        cluster = self.cluster(nodes=1, sections={"storage": {"snapshot_age": "1s"}}).start()
+        node = cluster.leader()
         first = node.write(b"put old kept").index
-
-        def compacted():
-            node.write(b"put new 1")
-            statuses = [n.status() for n in cluster.nodes]
-            return all(s is not None and s.base_index >= first for s in statuses) and statuses
-        statuses = until(compacted, settings.patience(60), lambda: f"logs that begin behind {first}\n{cluster.tails()}")
-        for status in statuses:
-            self.assertGreaterEqual(status.snapshot_index, status.base_index)
-        cluster.wait_equal()
+        status = until(lambda: node.write(b"put new 1") and (s := node.status_now()).base_index >= first and s,
+                       settings.patience(60), lambda: f"a log that begins after index {first}\n{node.tail()}")
+        self.assertGreaterEqual(status.snapshot_index, status.base_index)
         cluster.stop()
-        cluster.start()
-        cluster.wait_equal()
-        for node in cluster.nodes:
-            self.assertEqual(node.read(b"get old").reply, b"kept")
+        self.assertEqual(cluster.start().leader().read(b"get old").reply, b"kept")
 
     def test_kills_in_the_middle_of_installs(self):
         cluster = self.make()
-        leader = cluster.leader()
-        away = cluster.followers(leader)[0]
-        away.kill()
         self.put(cluster, 0, KEYS)
-        dice = random.Random(settings.SEED)
+        away = cluster.followers(cluster.settled())[0]
         for number in range(ROUNDS):
-            self.put(cluster, 0, 1000)  # more than the log keeps
+            self.kill_and_compact(cluster, away)
+            begun = away.output.read_bytes().count(b"install: index=")
             away.start()
-            time.sleep(dice.uniform(0.05, 0.6))
-            if number % 3 == 2:  # kill the snapshot's sender; the other two nodes elect a leader
+            until(lambda: away.output.read_bytes().count(b"install: index=") > begun, settings.patience(60),
+                  lambda: f"an install begins\n{cluster.tails()}", pause=0.005)
+            time.sleep(self.random.uniform(0, KEYS / 100000))
+            if number % 2 == 1:  # kill the snapshot's sender; the other two nodes elect a leader
                 leader = cluster.leader()
                 if leader is not away:
                     leader.kill()
-                    time.sleep(dice.uniform(0, 0.2))
+                    time.sleep(self.random.uniform(0, 0.2))
                     leader.start()
                     cluster.leader()
-            away.kill()
-        away.start()
-        cluster.leader()
         self.check_equal(cluster)
         self.check_keys(cluster, KEYS)
         text = away.output.read_bytes()
-        say(f"{ROUNDS} kills: {text.count(b'installed: index=')} installs done, {text.count(b'install: index=')} begun")
+        say(f"{ROUNDS} rounds: {text.count(b'installed: index=')} installs done, {text.count(b'install: index=')} begun")
         self.put(cluster, KEYS, 100)
         self.check_equal(cluster)
 

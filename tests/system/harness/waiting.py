@@ -23,13 +23,13 @@ class Stillness:
     """Measures the longest stall of this process, and so of the host, from now until end()."""
 
     def __init__(self):
-        self._most = 0.0
+        self._most, self._began = 0.0, time.monotonic()
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._watch, name="stillness", daemon=True)
         self._thread.start()
 
     def _watch(self):
-        last = time.monotonic()
+        last = self._began
         while not self._ended.wait(0.05):
             now = time.monotonic()
             self._most = max(self._most, now - last)
