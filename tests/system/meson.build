@@ -1,14 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 # These tests use real processes, real disks and grpcio. Each test prints the seed. The tests run in parallel, so ports
 # are reserved, and measurements are printed, never asserted.
-protoc = find_program('protoc', required: get_option('tests'))
 grpc_python_plugin = find_program('grpc_python_plugin', required: get_option('tests'))
 
 dump_log = executable('dump_log', 'dump_log.c', dependencies: dep_storage)
 in_flight = executable('in_flight', 'in_flight.c', dependencies: dep_client)
 bad_disk = shared_module('bad_disk', 'bad_disk.c', name_prefix: '')
 
-if protoc.found() and grpc_python_plugin.found()
+if grpc_python_plugin.found()
   system_stubs = custom_target('system_stubs', output: 'stubs.stamp',
     input: served_protos,
     command: [python3, files('make_stubs.py'), protoc, grpc_python_plugin, '@OUTPUT@', '@INPUT@'],
@@ -113,10 +112,12 @@ if protoc.found() and grpc_python_plugin.found()
         timeout: test[2], priority: 1)
     endforeach
   endif
+  # `./dev test` runs these, as the suite smoke. They are short, and need neither root nor npm nor a browser.
+  smoke_tests = ['kill_3', 'restart', 'demo', 'entities_commands', 'grpc']
   system_depends = {'kit': [machine_kv], 'kit_mistakes': [machine_kv, threads_alone ? [] : lockstep_sim]}
   foreach name, test : system_tests
     test('system_' + name, python3, args: [files(test[0]), test[1]],
-      suite: 'system', env: system_env,
+      suite: name in smoke_tests ? 'smoke' : 'system', env: system_env,
       depends: [system_stubs, in_flight, dump_log, bad_disk, recorder, cut, lockstep_exe,
                 system_depends.get(name, [])],
       timeout: test[2], priority: 1) # start long tests first, so that none runs alone at the end
