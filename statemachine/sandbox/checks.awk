@@ -51,7 +51,7 @@ NR == FNR {
     if ($1 == "(func") {
         name = substr($2, 2)
         gsub(/[^A-Za-z0-9]/, "_", name)
-        print "\"" name "\"," >"names.inc"
+        print "\"" name "\"," >"sandbox/names.inc"
     } else if ($1 ~ ACCESS) {
         sub(/\)$/, "", $1)
         type = substr($1, 1, 3)
@@ -85,9 +85,9 @@ $1 == "(data" {
     address = substr($0, RSTART + 10, RLENGTH - 10)
     split($0, quoted, "\"")
     chunks = split(quoted[2], chunk, "\\")
-    printf "DATA(%s, \"%s", address, chunk[1] >"data.inc"
-    for (i = 2; i <= chunks; i++) printf "\\x%s\"\"%s", substr(chunk[i], 1, 2), substr(chunk[i], 3) >"data.inc"
-    print "\");" >"data.inc"
+    printf "DATA(%s, \"%s", address, chunk[1] >"sandbox/data.inc"
+    for (i = 2; i <= chunks; i++) printf "\\x%s\"\"%s", substr(chunk[i], 1, 2), substr(chunk[i], 3) >"sandbox/data.inc"
+    print "\");" >"sandbox/data.inc"
     if (quoted[3] == "))") print ")"
     next
 }

@@ -15,7 +15,7 @@ _Alignas(64) uint8_t sandbox_memory[MEMORY_BYTES];
 /* --- faults --- */
 
 static const char *const function_names[] = {
-#include "names.inc" /* made by checks.awk */
+#include "statemachine/sandbox/names.inc" /* made by checks.awk */
 };
 
 static void fault_append(const char *text, size_t bytes_max)
@@ -83,7 +83,7 @@ void sandbox_start(void)
 {
     GUEST_INSTANTIATE(&sandbox.guest);
 #define DATA(address, bytes) memcpy(sandbox_memory + address, bytes, sizeof bytes - 1)
-#include "data.inc" /* made by checks.awk */
+#include "statemachine/sandbox/data.inc" /* made by checks.awk */
     sandbox.errno_at = *EXPORTED(errno);
     sandbox.constant_end = sandbox.low = NULL_BYTES;
     sandbox.end = *EXPORTED(heap_base);
