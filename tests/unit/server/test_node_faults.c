@@ -73,7 +73,8 @@ START_TEST(no_snapshot_lies_between_a_command_and_its_decision) /* X6 */
     cluster_files_full(cluster, 0, true); /* so that the log grows without a snapshot */
     propose_to(CLUSTER_FAULTY);
     fill_log();
-    ck_assert_uint_eq(outcome_of(propose_to(CLUSTER_FAULTY)).position, 1503);
+    fill_log(); /* a replay takes this log in several turns, and a snapshot is due between them */
+    ck_assert_uint_eq(outcome_of(propose_to(CLUSTER_FAULTY)).position, 3003);
     fault_everywhere(apply_crashes);
     cluster_machine_kill(cluster, 0);
     run_until(stands(0), SECOND);
@@ -83,7 +84,7 @@ START_TEST(no_snapshot_lies_between_a_command_and_its_decision) /* X6 */
     cluster_revoke(cluster, 2);
     expect_done(skip(2, true));
     cluster_run(cluster, 20 * SECOND);
-    expect_words(warnings_of(0), "does not return from apply() at command 1503");
+    expect_words(warnings_of(0), "does not return from apply() at command 3003");
     ck_assert_uint_eq(status_of(cluster, 0).storage.snapshot, 0);
     expect_healthy(CLUSTER_V1);
     ck_assert_uint_ge(status_of(cluster, 0).storage.snapshot, status_of(cluster, 0).configuration_index);
