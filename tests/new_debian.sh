@@ -19,6 +19,7 @@ main=$(source_of Debian) security=$(source_of Debian-Security)
 mmdebstrap --variant=minbase --include=sudo,ca-certificates "$release" "$root" \
     ${main:+"deb $main $release main"} ${main:+${security:+"deb $security $release-security main"}}
 cp /etc/hosts "$root/etc"
+cp /etc/ssl/certs/ca-certificates.crt "$root/etc/host-ca.crt" # npm shall trust what this host trusts
 chroot "$root" useradd --create-home --home-dir /user user
 echo 'user ALL=(ALL) NOPASSWD: ALL' >"$root/etc/sudoers.d/user"
 git -c "safe.directory=$PWD" ls-files -z --cached --others --exclude-standard | tar --null --ignore-failed-read -T - -c |
@@ -36,5 +37,5 @@ unshare --mount --pid --fork --kill-child sh -ec '
     pivot_root . mnt
     umount --lazy /mnt
     cd /user/lockstep
-    setpriv --reuid user --regid user --init-groups --reset-env sh -c "$2"
+    setpriv --reuid user --regid user --init-groups --reset-env env NODE_EXTRA_CA_CERTS=/etc/host-ca.crt sh -c "$2"
     exit' sh "$root" "$command"
