@@ -32,7 +32,6 @@ class Node:
         self.data = cluster.directory / name
         self.output = cluster.directory / f"{name}.log"
         self.environment = {}
-        self.program = settings.PROGRAM
         self.config = cluster.config  # a node that joins later has a separate file
         self.popen = None
         self._client = None
@@ -61,7 +60,7 @@ class Node:
         """bootstrap: whether to pass --bootstrap; None = only if no node of the cluster has a log."""
         assert self.popen is None, f"{self.name} runs already"
         word = ["--bootstrap"] if (not self.cluster.has_log() if bootstrap is None else bootstrap) else []
-        command = [self.program, "serve", "--config", self.config, "--node", self.name, *word, *arguments]
+        command = [settings.PROGRAM, "serve", "--config", self.config, "--node", self.name, *word, *arguments]
         self.popen = process.start(command, self.output, self.environment, prefix=self.prefix)
 
     @property
