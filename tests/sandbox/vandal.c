@@ -17,6 +17,8 @@ struct seen { uint64_t n; };                   LOCKSTEP_LAYOUT(seen, n);
 #define APART    __attribute__((noinline)) static
 #define AS(name) (strcmp(act->as, name) == 0)
 
+typedef uint64_t number_function(void);
+
 static volatile uint32_t counter;
 static char *volatile from_constructor;
 
@@ -99,7 +101,7 @@ APART uint64_t with_control(const struct act *act)
         for (char *volatile room = malloc(1 << 20);;) memset(room, 7, 1 << 20);
     if (AS("recurse") || AS("branch")) return descend(act->n, AS("branch"));
     if (AS("divide")) return (uint64_t)((int32_t)act->at / (int32_t)act->n);
-    if (AS("call")) return ((uint64_t(*)(void))(uintptr_t)act->at)();
+    if (AS("call")) return ((number_function *)(uintptr_t)act->at)();
     if (AS("abort")) abort();
     if (AS("assert")) assert(act->n > 0);
     return 0;
