@@ -51,12 +51,12 @@ class Access(Case):
 
     def test_each_bad_certificate_has_its_own_sentence(self):
         cluster = self.cluster(nodes=1, tls=True)
-        expired, expiry = cluster.grant("late", ["monitor"], "--valid", "1s"), time.time() + 2
+        expired = cluster.grant("late", ["monitor"], "--valid", "1s")
         forged = Authority(pathlib.Path(self.directory, "other"), cluster.name).client("admin")
         forged.ca = cluster.identity.ca
         foreign = cluster.authority.client("guest", "--cluster", "elsewhere")
         self.start(cluster)
-        until(lambda: time.time() > expiry, settings.patience(10), "the certificate's end")
+        time.sleep(max(0, expired.expires_s() + 1 - time.time()))
         for identity, alert, sentence in ((forged, "unknown ca", "client admin .* signed by CA"),
                                           (expired, "certificate expired", r"client late .* expired on \d"),
                                           (foreign, "handshake failure", "client guest of cluster elsewhere")):
@@ -118,15 +118,16 @@ class Access(Case):
         cluster.grant("brief", ["read", "write"])
         self.start(cluster)
         self.node.write(b"put a 0")
-        valid_until = int(time.time()) + 8  # time for the first handshake
-        with Client(self.node.client_endpoint, identity=cluster.authority.client("brief", "--valid", "8s")) as client:
+        brief = cluster.authority.client("brief", "--valid", "8s")  # time for the first handshake
+        valid_until = brief.expires_s()
+        with Client(self.node.client_endpoint, identity=brief) as client:
             watch = client.lockstep.Watch(pb.WatchRequest(), timeout=settings.patience(60))
             next(watch)
-            with self.assertRaises(grpc.RpcError):
+            with self.assertRaises(grpc.RpcError) as caught:
                 while time.time() < valid_until + settings.patience(30):  # with a GOAWAY at each half of the time
                     client.propose(b"put a 1")
                     time.sleep(0.05)
-            self.assertGreaterEqual(time.time(), valid_until)
+            self.assertGreaterEqual(time.time(), valid_until, caught.exception)
             self.assertRaises(grpc.RpcError, list, watch)
             self.assertRegex(watch.details(), "client brief .* expired on")
         cluster.stop()

@@ -44,11 +44,6 @@ def files(identity):
     return [identity.ca, identity.certificate, identity.key] if identity else ["", "", ""]
 
 
-def expiry(identity):
-    out = process.run([settings.PROGRAM, "cert", "show", identity.certificate, "-o", "json"])[1]
-    return json.loads(out)["certificates"][0]["expires_s"]
-
-
 def trusting(ca, identity):
     changed = copy.copy(identity)
     changed.ca = ca
@@ -118,7 +113,7 @@ class Refusals(ClientCase):
         expired = cluster.grant("late", ["read", "write"], "--valid", "1s")
         secure = cluster.start().settled().client_endpoint
         plain = self.cluster(nodes=1, directory=cluster.directory / "plain").start().settled().client_endpoint
-        time.sleep(max(0, expiry(expired) + 1 - time.time()))
+        time.sleep(max(0, expired.expires_s() + 1 - time.time()))
         for cause, identity, to, sentence in [
             ("wrong CA file", trusting(other.nobody.ca, cluster.identity), secure, "node.n1.*CA file"),
             ("signed by another CA", trusting(ours.nobody.ca, other.client("eve")), secure, "does not trust.*client.eve"),

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Certificates for the system tests, made by `lockstep cert`, in the form that each kind of client needs."""
+import json
 import pathlib
 import ssl
 
@@ -26,6 +27,11 @@ class Identity:
         if self.name:
             context.load_cert_chain(self.certificate, self.key)
         return context
+
+    def expires_s(self):
+        """By the certificate itself: the clock of time(2) lags a few milliseconds, so "now plus --valid" may be a second off."""
+        out = process.run([settings.PROGRAM, "cert", "show", self.certificate, "-o", "json"])[1]
+        return json.loads(out)["certificates"][0]["expires_s"]
 
     def environment(self):
         """For the commands of lockstep and the clients of examples/."""
