@@ -675,7 +675,7 @@ void operation_call_end(struct operation *operation, const struct grpc_client_re
     operation->call = NULL; /* the codec frees the call when this function returns */
     struct attempt attempt;
     attempt_read(call_result, &attempt);
-    if (call_result->status == GRPC_UNIMPLEMENTED)
+    if (call_result->status == GRPC_UNIMPLEMENTED && operation->rpc != RPC_QUERY) /* a machine may refuse a query so */
         snprintf(attempt.text, sizeof attempt.text,
                  "%.100s may run an older build of lockstep: it does not know this call", operation->at->address);
     bool lost = !call_result->from_server && !call_result->untouched;

@@ -68,6 +68,7 @@ groups:
         {{- else if eq $code "machine_stands" -}} Mend the cause that `lockstep status` names, or upgrade to a repaired machine.
         {{- else if eq $code "machine_delayed" -}} Give {{ $node }} more memory, or set runner.memory.
         {{- else if eq $code "machine_impaired" -}} Upgrade to a repaired machine.
+        {{- else if eq $code "memory_low" -}} Raise runner.memory, or make the state smaller.
         {{- else if eq $code "skip_in_doubt" -}} Bring all members back, or skip the command yourself.
         {{- else if eq $code "state_differs" -}}
             {{ $node }} refuses requests and takes over a state. Check that the machine is deterministic.

@@ -58,6 +58,7 @@ static void machine_process_isolate(pid_t node)
     if (getppid() != node) _exit(1); /* the node died before the line above */
     (void)prctl(PR_SET_NAME, "ls-machine");
     closefrom(MACHINE_FDS);
+    (void)setvbuf(stdout, NULL, _IOLBF, 0); /* the process is always killed, so no exit() would flush a full buffer */
     /* A terminal and systemd signal all processes of a node, but a node that stops still needs its machine. */
     (void)signal(SIGINT, SIG_IGN);
     (void)signal(SIGTERM, SIG_IGN);
@@ -76,14 +77,6 @@ static void machine_process_rank(bool is_trial)
     rewind(score);
     (void)fprintf(score, "%d", is_trial ? SCORE_MAX : (node_score + SCORE_MAX) / 2);
     (void)fclose(score);
-}
-
-/* A write behind a payload would change the next command. This way the write fails, at the command that made it. */
-static void machine_process_protect(struct channel_board *board)
-{
-    struct channel channel = channel_at(board, &board->setup);
-    (void)mprotect(channel.inbox.bytes, channel.inbox.capacity, PROT_READ);
-    (void)mprotect(channel.queries.bytes, channel.queries.capacity, PROT_READ);
 }
 
 static void machine_process_load(struct channel_board *board, const char *directory, struct plugin *ret)
@@ -108,24 +101,37 @@ struct memory_limit {
     struct rlimit inherited;
     uint64_t runner_bytes;  /* in use before the machine was opened */
     uint64_t machine_bytes; /* 0 = no limit */
+    bool has_reserve;
 };
 
-/* X3: beyond the limit, malloc() returns NULL. A snapshot gets a quarter more. Otherwise a machine that has leaked all
- * its memory could never take the snapshot that leaves the leak behind. */
-static void machine_process_limit(void *context, bool snapshotting)
+/* X3: beyond so many quarters of runner.memory, malloc() returns NULL. A leaking machine needs more to reach a snapshot,
+ * and more again to take the snapshot. A start gets the most, so that every state that has run can be restored. */
+enum { QUARTERS_RUNNING = 4, QUARTERS_RESERVE = 5, QUARTERS_SNAPSHOT = 6, QUARTERS_START = 8 };
+
+static void machine_process_limit(const struct memory_limit *memory, unsigned quarters)
 {
-    const struct memory_limit *memory = context;
     struct rlimit limit = memory->inherited;
-    if (memory->machine_bytes == 0) return;
-    rlim_t wanted = memory->runner_bytes + memory->machine_bytes + (snapshotting ? memory->machine_bytes / 4 : 0);
+    rlim_t wanted = memory->runner_bytes + memory->machine_bytes / 4 * quarters;
     if (wanted < limit.rlim_cur) limit.rlim_cur = wanted;
-    (void)setrlimit(RLIMIT_DATA, &limit);
+    if (memory->machine_bytes != 0) (void)setrlimit(RLIMIT_DATA, &limit);
+}
+
+/* A state that has outgrown the limit, here or in another process, keeps the reserve. */
+static void machine_process_snapshotting(void *context, bool active)
+{
+    struct memory_limit *memory = context;
+    if (!active)
+        memory->has_reserve |= process_memory_read(getpid()).data_bytes > memory->runner_bytes + memory->machine_bytes;
+    machine_process_limit(memory, active                ? QUARTERS_SNAPSHOT
+                                  : memory->has_reserve ? QUARTERS_RESERVE
+                                                        : QUARTERS_RUNNING);
 }
 
 void machine_process_main(int argc, char **argv)
 {
     struct memory_limit limit = {0};
-    const struct runner_env env = {&limit, page_wake_node, page_wake, page_wait, machine_process_limit, uv_hrtime};
+    const struct runner_env env = {&limit,   page_wake_node, page_wake, page_wait, machine_process_snapshotting,
+                                   uv_hrtime};
     struct stat memory;
     struct plugin plugin;
     struct runner *runner = NULL;
@@ -138,14 +144,16 @@ void machine_process_main(int argc, char **argv)
     struct channel_board *board = (struct channel_board *)(void *)((uint8_t *)page + MACHINE_PAGE_BYTES);
 
     machine_process_rank(board->setup.is_trial);
-    machine_process_protect(board);
+    channel_protect(board);
+    if (page->dumps_no_core) (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
     machine_process_load(board, argv[2], &plugin);
     int rc = runner_open(board, &plugin.machine, &env, &runner);
     if (rc == 0 && park_thread_start(&writer, "ls-writer", writer_run, runner) != 0) rc = LOCKSTEP_ENOMEM;
     if (rc != 0) machine_process_fail(board, CAUSE_PROCESS, rc, "");
     limit.runner_bytes = process_memory_read(getpid()).data_bytes;
     if (getrlimit(RLIMIT_DATA, &limit.inherited) == 0) limit.machine_bytes = board->setup.memory_bytes;
-    machine_process_limit(&limit, false);
+    limit.has_reserve = board->setup.has_reserve;
+    machine_process_limit(&limit, QUARTERS_START);
     for (;;)
         if (!runner_work(runner)) page_wait(NULL, RUNNER_MACHINE);
 }

@@ -20,6 +20,7 @@ struct process {
     uv_process_t handle;
     struct machine_page *page;
     size_t bytes;
+    struct version_id file;
     uint64_t cpu_ns;       /* counted so far */
     unsigned owners;       /* the node and libuv; the last of them frees the struct */
     struct processes *all; /* NULL: the process is no longer in the list */
@@ -30,6 +31,7 @@ struct processes {
     uv_poll_t poll;
     int bell;
     struct process *first;
+    struct version_id crashed; /* the version of the newest crash */
 };
 
 struct process_memory process_memory_read(pid_t pid)
@@ -62,6 +64,7 @@ static void process_exited(uv_process_t *handle, int64_t status, int signal)
     struct process *process = handle->data;
     process->face.ended = signal != 0 ? CAUSE_SIGNAL : CAUSE_EXIT;
     process->face.detail = signal != 0 ? signal : (int)status;
+    if (signal != 0 && signal != SIGKILL && process->all != NULL) process->all->crashed = process->file;
     uv_close((uv_handle_t *)handle, process_handle_closed);
 }
 
@@ -112,7 +115,7 @@ static bool process_spawn(struct processes *all, struct process *process, int me
     char *arguments[] = {name, flag, (char *)(uintptr_t)directory, pid, NULL};
     uv_stdio_container_t descriptors[MACHINE_FDS] = {
         [STDIN_FILENO] = {.flags = UV_IGNORE},
-        [STDOUT_FILENO] = {.flags = UV_INHERIT_FD, .data.fd = STDOUT_FILENO},
+        [STDOUT_FILENO] = {.flags = UV_INHERIT_FD, .data.fd = STDERR_FILENO},
         [STDERR_FILENO] = {.flags = UV_INHERIT_FD, .data.fd = STDERR_FILENO},
         [MACHINE_FD_MEMORY] = {.flags = UV_INHERIT_FD, .data.fd = memory},
         [MACHINE_FD_BELL] = {.flags = UV_INHERIT_FD, .data.fd = all->bell},
@@ -123,6 +126,7 @@ static bool process_spawn(struct processes *all, struct process *process, int me
                                           .stdio_count = MACHINE_FDS,
                                           .stdio = descriptors};
     snprintf(pid, sizeof pid, "%d", (int)getpid());
+    process->page->dumps_no_core = version_same(&process->file, &all->crashed);
     process->handle.data = process;
     process->owners++;
     if (uv_spawn(all->poll.loop, &process->handle, &options) == 0) return true;
@@ -136,7 +140,9 @@ int processes_start(struct processes *all, const char *directory, const struct r
     struct process *process = malloc(sizeof *process);
     if (process == NULL) return LOCKSTEP_ENOMEM;
     *process = (struct process){
-        .face = {.wake = process_wake, .resident_bytes = process_resident_bytes, .close = process_close}, .owners = 1};
+        .face = {.wake = process_wake, .resident_bytes = process_resident_bytes, .close = process_close},
+        .file = setup->file,
+        .owners = 1};
     int memory = memfd_create("lockstep-channel", MFD_CLOEXEC | MFD_ALLOW_SEALING);
     bool runs = process_map(process, memory, setup) && process_spawn(all, process, memory, directory);
     if (memory >= 0) (void)close(memory);

@@ -4,6 +4,7 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/mman.h>
 
 #include <xxhash.h>
 
@@ -57,6 +58,13 @@ struct channel channel_at(void *memory, const struct runner_setup *setup)
     channel.lines = channel_mailbox(&channel.board->lines, &next, LINES_BYTES);
     channel.inbox.warm_bytes = channel.answers.warm_bytes = channel.events.warm_bytes = WARM_BYTES;
     return channel;
+}
+
+void channel_protect(struct channel_board *board)
+{
+    struct channel channel = channel_at(board, &board->setup);
+    (void)mprotect(channel.inbox.bytes, channel.inbox.capacity, PROT_READ);
+    (void)mprotect(channel.queries.bytes, channel.queries.capacity, PROT_READ);
 }
 
 uint32_t channel_base_crc(const struct block_base *base)

@@ -55,6 +55,7 @@ struct runner_setup {
     /* X3: these commands get a batch each, so that a fault points to one of them. */
     log_position suspects_first, suspects_last;
     bool keeps_events;     /* otherwise `events` stays empty */
+    bool has_reserve;      /* X3: the machine may allocate a quarter more than memory_bytes */
     bool without_hash;     /* X8: hash() is never called */
     bool is_trial;         /* answers carry the beginning of their command, and every run wakes the node */
     bool checks_libraries; /* U6 */
@@ -190,6 +191,9 @@ uint64_t channel_request_hash(uint64_t entity, const uint8_t *bytes, size_t coun
 
 /* --- for the runner --- */
 
+/* Make inbox and queries read-only in this process. A write behind a payload would change the next command; this way the
+ * write fails, at the command that made it. The board must begin on a page. */
+void channel_protect(struct channel_board *board);
 void hash_board_write(struct hash_board *board, struct runner_hashes hashes);
 /* Say that the machine cannot go on, in the call that the board shows. `why` adds details, or is "". Call this once. */
 void channel_fail(struct channel_board *board, enum fault_cause cause, int detail, const char *why);

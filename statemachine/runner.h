@@ -20,7 +20,7 @@ struct runner_env {
     void (*wake)(void *context, enum runner_thread thread);
     /* Sleep until this thread is woken. Called only if a snapshot or one command's events fill their mailbox. */
     void (*wait)(void *context, enum runner_thread thread);
-    /* A snapshot begins (true) or has ended (false). Only the machine's thread calls this. May be NULL. */
+    /* A snapshot begins (true); a snapshot or the start has ended (false). Only on the machine's thread. May be NULL. */
     void (*snapshotting)(void *context, bool active);
     /* A monotonic clock, only to measure queries. May be NULL. */
     uint64_t (*now_ns)(void);

@@ -37,7 +37,7 @@ struct disk {
      * change. ENOSPC. Returns 0 also if the file system cannot allocate ahead. */
     int (*reserve)(struct disk_file *file, uint64_t bytes);
     int (*rename)(void *context, const char *from, const char *to);
-    int (*unlink)(void *context, const char *path);
+    int (*unlink)(void *context, const char *path);         /* a file, or an empty directory */
     int (*make_directory)(void *context, const char *path); /* 0 also if the directory exists */
     int (*flush_directory)(void *context, const char *path);
     int (*exists)(void *context, const char *path, bool *ret);

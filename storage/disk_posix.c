@@ -180,7 +180,7 @@ static int posix_disk_rename(void *context, const char *from, const char *to)
 static int posix_disk_unlink(void *context, const char *path)
 {
     (void)context;
-    return unlink(path) == 0 ? 0 : from_errno(errno);
+    return remove(path) == 0 ? 0 : from_errno(errno);
 }
 
 static int posix_disk_make_directory(void *context, const char *path)

@@ -77,7 +77,8 @@ static void node_metrics(struct front *front, struct buffer *to)
     counter(to, "flushes_total", "Flushes of the journal.", s->storage.flushes);
     counter(to, "journal_written_bytes_total", "Bytes written to the journal.", s->storage.bytes);
     counter(to, "lmdb_transactions_total", "Transactions of LMDB.", s->storage.transactions);
-    counter(to, "commands_applied_total", "Commands that the machine applied.", s->runner.commands);
+    counter(to, "commands_applied_total", "Commands that the machine applied, without replays.",
+            s->counters.commands_applied);
     counter(to, "commands_repeated_total", "Commands dropped because they had been applied before.",
             s->runner.repeated);
     gauge(to, "sessions", "Open sessions.", s->runner.sessions);

@@ -99,7 +99,7 @@ void query_answered(struct front *front, struct work *work, const struct reply *
     uint8_t *to;
     call->work = WORK_NONE;
     if (answer->error == LOCKSTEP_EINVAL) {
-        call_finish(call, GRPC_UNIMPLEMENTED, "this machine does not answer this query");
+        call_finish(call, GRPC_UNIMPLEMENTED, "the machine does not answer this query; check the query's text");
         return;
     }
     if (answer->error == LOCKSTEP_ETIMEDOUT) {

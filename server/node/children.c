@@ -25,6 +25,7 @@ enum {
     CHILDREN_MAX = 6,         /* the machine, its successor, a snapshot's reader, two for a trial, and a spare */
     TURN_BYTES_MAX = 1 << 20, /* copied for a child in one turn, and in one job; a single block is always allowed */
     TURN_LINES_MAX = 64,
+    LAST_LINES_MAX = 8192, /* of a child that has failed: all that its mailbox can hold */
     FAULTS_TO_GIVE_UP = 2, /* X8 */
 };
 
@@ -272,7 +273,8 @@ static void child_judge(struct node *node, struct child_private *c, bool had_sta
 static void child_log_lines(struct node *node, struct child *child)
 {
     struct mailbox_record record;
-    for (unsigned count = 0; count < TURN_LINES_MAX; count++) {
+    bool is_last_look = child->status.failed || child->process->ended != CAUSE_NONE;
+    for (unsigned count = 0; count < (is_last_look ? LAST_LINES_MAX : TURN_LINES_MAX); count++) {
         char line[CHANNEL_TEXT_BYTES_MAX];
         if (!mailbox_peek(&child->channel.lines, &record)) return;
         size_t bytes = record.count < sizeof line ? record.count : sizeof line - 1;
@@ -423,7 +425,8 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
     struct child *child = &c->child;
     struct runner_setup setup = {
         .file = *file,
-        .memory_bytes = o->memory_bytes + (child->plan.follows_fault ? o->memory_bytes / 4 : 0),
+        .memory_bytes = o->memory_bytes,
+        .has_reserve = child->plan.follows_fault || child->plan.is_trial,
         .replies_bytes = o->replies_bytes,
         .queries_bytes = o->queries_bytes,
         .sessions = *node_sessions(node),

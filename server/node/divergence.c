@@ -3,11 +3,12 @@
  *
  *   differs ──> answers nothing ──> writes divergence-INDEX/ ──> its machine ends ──> takeover.c brings another state
  *
- * The folder has `hashes.txt`, and the differing state as an uncompressed snapshot. A full disk costs only the evidence. */
+ * The folder has `hashes.txt`, and `state`, an uncompressed snapshot of the differing state. A full disk costs only the evidence. */
 #include "server/node/divergence.h"
 
 #include <inttypes.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "server/node/machine.h"
@@ -15,6 +16,7 @@
 #include "server/node/snapshots.h"
 
 #define DIVERGENCE_AGAIN_NS (3600 * 1000 * NODE_MS) /* D4 */
+enum { EVIDENCE_FOLDERS_MAX = 3 };
 
 struct node_divergence {
     raft_index index;
@@ -68,6 +70,32 @@ void node_divergence_end(struct node *node)
     node->changed = true;
 }
 
+struct evidence_search {
+    raft_index after, oldest; /* only folders after this index count; the oldest of them */
+    unsigned count;
+};
+
+static void evidence_found(void *context, const char *name)
+{
+    struct evidence_search *search = context;
+    raft_index index = strncmp(name, "divergence-", 11) == 0 ? strtoull(name + 11, NULL, 10) : 0;
+    if (index > search->after && (search->count++ == 0 || index < search->oldest)) search->oldest = index;
+}
+
+/* Make room for another folder. Files that the operator has added stay. */
+static void evidence_delete_old(const struct disk *disk, const char *directory)
+{
+    static const char *const names[] = {"/hashes.txt", "/state", ""};
+    char path[4096 + 64];
+    for (struct evidence_search search = {0};
+         disk->list(disk->context, directory, evidence_found, &search) == 0 && search.count >= EVIDENCE_FOLDERS_MAX;
+         search = (struct evidence_search){.after = search.oldest})
+        for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+            snprintf(path, sizeof path, "%s/divergence-%" PRIu64 "%s", directory, search.oldest, names[i]);
+            (void)disk->unlink(disk->context, path);
+        }
+}
+
 static int evidence_create(const struct disk *disk, const char *folder, const char *name, struct disk_file **ret)
 {
     char path[4096 + 128];
@@ -81,14 +109,16 @@ int node_evidence_open(struct node *node, raft_index index, struct disk_file **r
     struct node_divergence *d = node->divergence;
     const struct disk *disk = node->options.disk;
     struct disk_file *file = NULL;
-    char folder[4096 + 64], name[32];
+    char folder[4096 + 64], line[48];
     snprintf(folder, sizeof folder, "%s/divergence-%" PRIu64, node->options.data_directory, d->evidence_index);
-    snprintf(name, sizeof name, "state-%" PRIu64, index);
+    snprintf(line, sizeof line, "state: index=%" PRIu64 "\n", index);
+    evidence_delete_old(disk, node->options.data_directory);
+    const struct iovec parts[] = {{d->hashes, strlen(d->hashes)}, {line, strlen(line)}};
     int rc = disk->make_directory(disk->context, folder);
     if (rc == 0) rc = evidence_create(disk, folder, "hashes.txt", &file);
-    if (rc == 0) rc = disk->pwritev(file, &(struct iovec){d->hashes, strlen(d->hashes)}, 1, 0);
+    if (rc == 0) rc = disk->pwritev(file, parts, 2, 0);
     disk->close(file);
-    return rc == 0 ? evidence_create(disk, folder, name, ret) : rc;
+    return rc == 0 ? evidence_create(disk, folder, "state", ret) : rc;
 }
 
 void node_evidence_done(struct node *node)

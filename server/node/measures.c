@@ -22,9 +22,9 @@ struct node_measures {
     struct node_durations durations;
     struct followed_block followed[FOLLOWED_MAX];
     uint64_t passed[NODE_STAGES]; /* how many blocks have passed each stage */
+    log_position uncounted;       /* the first command that is new to this node; 0 = not known yet */
     struct {
         uint64_t at_ns, commands;
-        log_position reached;
         struct durations_seen commit, flush;
     } taken; /* by the previous node_interval_take() */
 };
@@ -96,9 +96,22 @@ static bool stage_is_reached(const struct node *node, enum node_stage stage)
     return block->last < node_proposals_unanswered(node);
 }
 
+/* A command is no load if it was in the log at the node's start, came in a snapshot, or is applied again. */
+static void measures_count_applied(struct node *node, struct node_measures *m)
+{
+    const struct child *child = node_machine_child(node);
+    if (m->uncounted == 0) m->uncounted = ring_last(node->ring).next_position;
+    if (!child_runs(child)) return;
+    m->uncounted += measures_rise(m->uncounted, child->base.next_position);
+    uint64_t count = measures_rise(m->uncounted, child->status.applied_position + 1);
+    node->counters.commands_applied += count;
+    m->uncounted += count;
+}
+
 /* Answering is the work of this turn. The other stages were reached by the time that the turn read its input. */
 static void measures_turn(struct node *node)
 {
+    measures_count_applied(node, node->measures);
     for (enum node_stage stage = NODE_STAGE_DURABLE; stage < NODE_STAGES; stage++)
         while (stage_is_reached(node, stage))
             stage_pass(node->measures, stage, stage == NODE_STAGE_ANSWERED ? node_clock_ns(node) : node->now_ns);
@@ -111,15 +124,11 @@ struct node_interval node_interval_take(struct node *node)
     struct node_measures *m = node->measures;
     struct node_interval ret = {.commit = durations_since(&m->durations.commit[NODE_STAGE_ANSWERED], &m->taken.commit),
                                 .flush = durations_since(&m->durations.flush, &m->taken.flush)};
-    /* The machine's count also rises when commands are applied again, and the position also when a state is restored. */
-    uint64_t commands = node_machine_status(node)->commands, reached = node_machine_reached(node).position;
-    uint64_t applied = measures_rise(m->taken.commands, commands), advanced = measures_rise(m->taken.reached, reached);
+    uint64_t commands = node->counters.commands_applied;
     uint64_t passed_ms = measures_rise(m->taken.at_ns, node->now_ns) / NODE_MS;
-    if (passed_ms > 0)
-        ret.commands_per_s = ((applied < advanced ? applied : advanced) * 1000 + passed_ms / 2) / passed_ms;
+    if (passed_ms > 0) ret.commands_per_s = ((commands - m->taken.commands) * 1000 + passed_ms / 2) / passed_ms;
     m->taken.at_ns = node->now_ns;
     m->taken.commands = commands;
-    m->taken.reached = reached;
     return ret;
 }
 

@@ -259,6 +259,18 @@ const struct problem_kind problem_kinds[] = {
                          "the log grows, and timers pause for up to a minute.",
             .to_do = "Repair the machine. `lockstep status` names the failed call and the next step.",
         },
+    [PROBLEM_MEMORY_LOW] =
+        {
+            .code = "memory_low",
+            .level = LEVEL_WARN,
+            .cell = "little memory",
+            .sentence = "The machine of NODE has used most of runner.memory.",
+            .advice = "Raise runner.memory, or make the state smaller.",
+            .command = "",
+            .meaning = "The machine's process holds more than nine tenths of runner.memory.",
+            .by_itself = "At the limit the machine starts again with a quarter more. Beyond that, commands fail.",
+            .to_do = "Raise runner.memory, and restart one node after the other. Or look for a leak in the machine.",
+        },
     [PROBLEM_SKIP_IN_DOUBT] =
         {
             .code = "skip_in_doubt",

@@ -189,6 +189,8 @@ START_TEST(directory_is_made_once_and_may_be_there)
     disk->close(file);
     file = NULL;
     ck_assert_int_eq(disk->unlink(disk->context, path_of("sub/f")), 0);
+    ck_assert_int_eq(disk->unlink(disk->context, path_of("sub")), 0);
+    ck_assert_int_eq(disk->unlink(disk->context, path_of("sub")), LOCKSTEP_ENOTFOUND);
 }
 END_TEST
 

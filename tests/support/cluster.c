@@ -292,6 +292,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .machine_delay_ns = m->machine_delay_ns,
         .format_level = cluster->options.format_level,
         .stops_on_fault = cluster->options.stops_on_fault,
+        .memory_bytes = 1 << 30, /* only for the warning: a simulated process has no limit */
     };
     sim_host_configure(&m->host, cluster->options.listed, &options);
     options.files_travel = !cluster->options.files_stay;

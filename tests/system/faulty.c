@@ -65,6 +65,9 @@ static int faulty_apply(void *machine, struct lockstep_batch *batch, struct lock
         snprintf(text, sizeof text, "%.*s", (int)command->payload_bytes, (const char *)command->payload);
         faulty->head.count++; /* before the fault, so that a half-applied command would be seen */
 #define IS(word) (strncmp(text, word, sizeof word - 1) == 0)
+        for (int left = IS("null after words") ? 200 : -1; left >= 0; left--)
+            the_host->log(the_host->context, left > 0 ? "a word" : "the last word");
+        if (IS("null after words") || IS("quote")) printf("printed %s\n", text);
         crash_if(IS("null") || (IS("fragile") && is_on("fragile")));
         while (IS("loop") || (IS("wait") && is_on("wait"))) usleep(10000);
         if (IS("overflow")) ((volatile uint8_t *)command->payload)[command->payload_bytes] = 0;
@@ -94,6 +97,7 @@ static int faulty_query(void *machine, uint64_t entity, const uint8_t *query, si
     (void)entity;
     char text[24];
     crash_if(query_bytes >= 4 && memcmp(query, "null", 4) == 0);
+    if (query_bytes == 5 && memcmp(query, "minus", 5) == 0) return -1;
     snprintf(text, sizeof text, "%" PRIu64, ((struct faulty *)machine)->head.count);
     replies->answer(replies, LOCKSTEP_OK, 0, text, strlen(text));
     return 0;
@@ -141,7 +145,7 @@ static int faulty_restore(void *machine, struct lockstep_reader *reader)
     while (is_on("wait-" VERSION)) usleep(10000);
     if (!faulty_read(reader, &faulty->head, sizeof faulty->head)) return -1;
     faulty->ballast = malloc(faulty->head.ballast_bytes);
-    return faulty_read(reader, faulty->ballast, faulty->head.ballast_bytes) ? 0 : -1;
+    return faulty->ballast != NULL && faulty_read(reader, faulty->ballast, faulty->head.ballast_bytes) ? 0 : -1;
 }
 
 const struct lockstep_machine lockstep_machine = {

@@ -6,6 +6,7 @@ import hashlib
 import json
 import os
 import pathlib
+import resource
 import shutil
 import signal
 import subprocess
@@ -230,6 +231,34 @@ class FaultyCommands(SharedFaulty):
         self.leader.write(b"fill")
         self.check_costs_one_error("null when full", SEGV)
         self.wait_snapshots()
+
+    def test_a_state_in_the_reserve_is_restored_by_a_restart_and_an_upgrade(self):  # X3
+        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
+        node = self.nodes.settled()
+        index = node.write(b"grow 70").index
+        self.wait(lambda: node.status_now().snapshot_index >= index)
+        self.wait_warning(node, "runner.memory is 64")
+        self.nodes.stop()
+        self.nodes.start().settled()
+        self.lockstep("machine", "upgrade", build(FAULTY, f"{self.directory}/second.so", '-DVERSION="2"'))
+        node.write(b"leak")
+        self.assertEqual(metric(node, "machine_faults_total"), 0)
+
+    def test_the_last_words_before_a_crash_are_logged_and_only_the_first_crash_may_dump_core(self):
+        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so"))
+        node = self.nodes.settled()
+        allowed = (min(1, resource.getrlimit(resource.RLIMIT_CORE)[1] % 2**64),) * 2  # too small for a real dump
+        resource.prlimit(node.pid, resource.RLIMIT_CORE, allowed)
+        os.kill(self.wait(lambda: machines_of(node))[0], signal.SIGKILL)
+        self.count()
+        self.assertEqual(resource.prlimit(min(machines_of(node)), resource.RLIMIT_CORE), allowed)
+        self.check_costs_one_error("null after words", SEGV)
+        self.assertEqual(resource.prlimit(min(machines_of(node)), resource.RLIMIT_CORE), (0, 0))
+        self.wait(lambda: "printed null after words\n" in node.output.read_text())
+        self.wait(lambda: "machine: the last word\n" in node.output.read_text())
+
+    def test_a_query_that_the_machine_does_not_answer_is_named_so(self):
+        self.assertIn("the machine does not answer this query", self.lockstep("query", "minus", code=5))
 
     def test_every_kind_of_fault_costs_one_error(self):
         for command, reason in (("null at memory", SEGV), ("exit", "ended with exit status 0"), ("return", "returned -1"),

@@ -63,6 +63,7 @@ class Bundle(Case):
         until(lambda: all("saying: quote CANARY" in node.output.read_text() for node in cluster.nodes) and
               "machine_stands" in self.lockstep(leader, "status", "-o", "json")[1], settings.patience(60), "the machines stand")
         until(lambda: "machine: quote CANARY" in leader.output.read_text(), settings.patience(30), leader.tail)
+        self.assertIn("printed quote CANARY", leader.output.read_text())
         out, files = self.bundle(leader, "-o", "json")
         self.assertEqual([node["files"] for node in json.loads(out)["nodes"]], [FILES, FILES])
         self.assertEqual([name for name, text in files.items() if "NARY" in text], [])

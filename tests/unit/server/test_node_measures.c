@@ -82,6 +82,27 @@ START_TEST(overview_has_the_rate_of_the_leader_and_the_lag_of_a_follower)
 }
 END_TEST
 
+START_TEST(replayed_commands_are_no_load)
+{
+    begin();
+    for (unsigned k = 0; k < 20; k++) propose_to(0);
+    expect_healthy(CLUSTER_V1);
+    uint64_t applied = status_of(cluster, leader).counters.commands_applied;
+    ck_assert_uint_ge(applied, 20);
+    cluster_machine_kill(cluster, leader);
+    restart_with(follower, CLUSTER_V1, false);
+    for (unsigned k = 0; k < 40; k++) {
+        cluster_run(cluster, SECOND / 10);
+        const struct overview *o = node_overview(cluster_node(cluster, follower));
+        ck_assert_uint_eq(o->nodes[o->self].figures.commands_per_second, 0);
+    }
+    propose_to(0);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_eq(status_of(cluster, leader).counters.commands_applied, applied + 1);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.commands_applied, 1);
+}
+END_TEST
+
 START_TEST(fullest_queue_is_found_and_is_at_most_full)
 {
     begin();
@@ -117,6 +138,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, commands_of_a_lost_leadership_are_not_counted_as_committed);
     tcase_add_test(tests, call_that_does_not_return_shows_in_gauges_and_stages);
     tcase_add_test(tests, overview_has_the_rate_of_the_leader_and_the_lag_of_a_follower);
+    tcase_add_test(tests, replayed_commands_are_no_load);
     tcase_add_test(tests, fullest_queue_is_found_and_is_at_most_full);
     tcase_add_test(tests, gap_of_a_mailbox_does_not_count_as_unread);
 }

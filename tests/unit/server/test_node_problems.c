@@ -98,6 +98,11 @@ static void little_space(bool on)
     set_host(follower, (struct node_host){.data = {(on ? 1229u : 2048u) << 20, UINT64_C(20) << 30}});
 }
 
+static void little_memory(bool on)
+{
+    set_host(follower, (struct node_host){.machine_memory_bytes = (on ? 930u : 920u) << 20});
+}
+
 /* Simulated time stands still inside a flush, so the test adds the measurements. */
 static void flush_slow(bool on)
 {
@@ -297,6 +302,7 @@ static const struct {
     [PROBLEM_MACHINE_STANDS] = {command_crashes, LEVEL_BAD, 0, "|lockstep machine skip 2"},
     [PROBLEM_MACHINE_DELAYED] = {killed_thrice, LEVEL_WARN, 1, "nF was killed three times"},
     [PROBLEM_MACHINE_IMPAIRED] = {hash_crashes, LEVEL_WARN, 1, "nF: the machine has failed twice in hash()"},
+    [PROBLEM_MEMORY_LOW] = {little_memory, LEVEL_WARN, 1, "the machine uses 930 MiB, and runner.memory is 1"},
     [PROBLEM_SKIP_IN_DOUBT] = {command_crashes_unheard, LEVEL_BAD, 0, "does not decide by itself"},
     [PROBLEM_STATE_DIFFERS] = {one_differs, LEVEL_WARN, 1, "nF"},
     [PROBLEM_STATES_DISAGREE] = {all_differ, LEVEL_WARN, 1, "no majority agrees.|Check that"},

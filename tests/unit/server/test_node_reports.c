@@ -66,9 +66,29 @@ START_TEST(leader_that_differs_hands_over_keeps_the_evidence_and_takes_a_state) 
         snprintf(name, sizeof name, "member=n%u index=%" PRIu64 " state=", i + 1, index);
         ck_assert_ptr_nonnull(memmem(hashes, bytes, name, strlen(name)));
     }
-    snprintf(name, sizeof name, "divergence-%" PRIu64 "/state-%" PRIu64, index, index);
+    snprintf(name, sizeof name, "divergence-%" PRIu64 "/state", index);
     ck_assert_ptr_nonnull(cluster_file(cluster, leader, name, &bytes));
     ck_assert_uint_gt(bytes, 0);
+}
+END_TEST
+
+START_TEST(only_the_newest_three_folders_of_evidence_stay) /* D2 */
+{
+    raft_index indexes[4];
+    char name[64];
+    uint64_t bytes;
+    begin();
+    for (unsigned k = 0; k < 4; k++) {
+        indexes[k] = status_of(cluster, leader).raft.last_index + 1;
+        make_differ(follower);
+        expect_repaired(follower, 1);
+        restart_with(follower, CLUSTER_V1, false); /* D4 */
+        expect_repaired(follower, 0);
+    }
+    for (unsigned k = 0; k < 8; k++) {
+        snprintf(name, sizeof name, "divergence-%" PRIu64 "/%s", indexes[k / 2], k % 2 ? "state" : "hashes.txt");
+        ck_assert_msg((cluster_file(cluster, follower, name, &bytes) != NULL) == (k >= 2), "%s", name);
+    }
 }
 END_TEST
 
@@ -159,6 +179,7 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, NULL, finish);
     tcase_add_loop_test(tests, replica_that_differs_from_the_majority_is_not_ready_within_seconds, 0, 4);
     tcase_add_test(tests, leader_that_differs_hands_over_keeps_the_evidence_and_takes_a_state);
+    tcase_add_test(tests, only_the_newest_three_folders_of_evidence_stay);
     tcase_add_test(tests, replica_that_differs_again_within_an_hour_stays_stopped);
     tcase_add_test(tests, replica_without_snapshots_that_differs_applies_the_log_again);
     tcase_add_loop_test(tests, replicas_that_all_differ_warn_and_stay_ready, 2, 4);
