@@ -39,8 +39,47 @@ static void page_wait(void *context, enum runner_thread thread)
     park_sleep(&page->parks[thread], UINT64_MAX);
 }
 
+static uint64_t page_now_ns(void *context)
+{
+    (void)context;
+    return uv_hrtime();
+}
+
+static struct channel_board *page_board(void)
+{
+    return (struct channel_board *)(void *)((uint8_t *)page + MACHINE_PAGE_BYTES);
+}
+
+static _Thread_local bool is_writer;
+static struct sigaction inherited_actions[NSIG];
+
+/* X8: the calling thread ends the process. */
+static void machine_process_confess(void)
+{
+    if (is_writer) page_board()->writer_failed = true;
+}
+
+static void machine_process_crashed(int number)
+{
+    machine_process_confess();
+    (void)sigaction(number, &inherited_actions[number], NULL);
+    (void)raise(number); /* arrives when this handler has returned, so a core dump shows the place of the crash */
+}
+
+static void machine_process_watch_crashes(void)
+{
+    static const int numbers[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT};
+    const struct sigaction action = {.sa_handler = machine_process_crashed, .sa_flags = SA_ONSTACK};
+    for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++)
+        (void)sigaction(numbers[i], &action, &inherited_actions[numbers[i]]);
+    (void)atexit(machine_process_confess);
+}
+
 static void *writer_run(void *runner)
 {
+    static uint8_t signal_stack[64 << 10]; /* for the case that the thread's own stack has overflowed */
+    is_writer = true;
+    (void)sigaltstack(&(stack_t){.ss_sp = signal_stack, .ss_size = sizeof signal_stack}, NULL);
     for (;; page_wait(NULL, RUNNER_WRITER)) runner_write(runner);
     return NULL;
 }
@@ -130,8 +169,8 @@ static void machine_process_snapshotting(void *context, bool active)
 void machine_process_main(int argc, char **argv)
 {
     struct memory_limit limit = {0};
-    const struct runner_env env = {&limit,   page_wake_node, page_wake, page_wait, machine_process_snapshotting,
-                                   uv_hrtime};
+    const struct runner_env env = {&limit,     page_wake_node, page_wake, page_wait, machine_process_snapshotting,
+                                   page_now_ns};
     struct stat memory;
     struct plugin plugin;
     struct runner *runner = NULL;
@@ -141,8 +180,9 @@ void machine_process_main(int argc, char **argv)
     page = mmap(NULL, (size_t)memory.st_size, PROT_READ | PROT_WRITE, MAP_SHARED, MACHINE_FD_MEMORY, 0);
     if (page == MAP_FAILED) _exit(1);
     (void)close(MACHINE_FD_MEMORY);
-    struct channel_board *board = (struct channel_board *)(void *)((uint8_t *)page + MACHINE_PAGE_BYTES);
+    struct channel_board *board = page_board();
 
+    machine_process_watch_crashes();
     machine_process_rank(board->setup.is_trial);
     channel_protect(board);
     if (page->dumps_no_core) (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});

@@ -109,7 +109,8 @@ struct channel_board {
     _Atomic raft_index applied_index;
     _Atomic uint64_t queries_run, batches, session_count, session_due_ns, tick_due_ns, snapshot_interval;
     struct hash_board hashes, checkpoint;
-    _Atomic uint64_t writer_steps; /* odd while the writer's thread is in the machine */
+    _Atomic uint64_t writer_steps;  /* odd while the writer's thread is in the machine */
+    _Atomic uint32_t writer_failed; /* X8: the writer's thread has crashed, or has called exit() */
     /* The fields of struct runner_call. */
     _Atomic uint64_t call, call_number, call_index, call_position, batch_position;
     _Atomic uint64_t suspect_session, suspect_seq, suspect_hash;

@@ -43,6 +43,11 @@ static void board_flag(struct runner *runner, unsigned flags)
     runner->unannounced++;
 }
 
+uint64_t runner_clock_ns(const struct runner *runner)
+{
+    return runner->env.now_ns != NULL ? runner->env.now_ns(runner->env.context) : 0;
+}
+
 /* A line without room is dropped, so that a talkative machine never waits for the node's log. */
 static void machine_log(void *context, const char *line)
 {
@@ -595,7 +600,7 @@ static bool step_query(struct runner *runner)
     uint8_t *room = mailbox_claim(&runner->channel.answers, ANSWER_BYTES_MAX);
     if (room == NULL) return false;
     struct reply reply = {.index = runner->base.index};
-    uint64_t began_ns = runner->env.now_ns != NULL ? runner->env.now_ns() : 0;
+    uint64_t began_ns = runner_clock_ns(runner);
     if (!reached)
         reply.error = LOCKSTEP_EUNAVAILABLE;
     else if (query.session != 0)
@@ -605,7 +610,7 @@ static bool step_query(struct runner *runner)
     mailbox_pass(&runner->channel.queries);
     (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
     size_t bytes = answer_write(runner, room, &reply, NULL);
-    if (began_ns != 0) bytes = answer_add_duration(room, bytes, runner->env.now_ns() - began_ns);
+    if (began_ns != 0) bytes = answer_add_duration(room, bytes, runner_clock_ns(runner) - began_ns);
     push_answer(runner, RECORD_QUERIED, bytes);
     return true;
 }

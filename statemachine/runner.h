@@ -22,8 +22,8 @@ struct runner_env {
     void (*wait)(void *context, enum runner_thread thread);
     /* A snapshot begins (true); a snapshot or the start has ended (false). Only on the machine's thread. May be NULL. */
     void (*snapshotting)(void *context, bool active);
-    /* A monotonic clock, only to measure queries. May be NULL. */
-    uint64_t (*now_ns)(void);
+    /* A monotonic clock, to measure queries and the time of applying. May be NULL. */
+    uint64_t (*now_ns)(void *context);
 };
 
 /* Make a runner; the first runner_work() opens the machine. `memory` is a prepared channel. The channel and the table

@@ -116,6 +116,7 @@ struct runner {
 
 /* runner.c */
 void runner_log(struct runner *runner, const char *format, ...) __attribute__((format(printf, 2, 3)));
+uint64_t runner_clock_ns(const struct runner *runner); /* 0 without a clock */
 /* X9: the machine's thread enters this function of the machine. CALL_NONE: the thread has returned. */
 void runner_enter(struct runner *runner, enum machine_call call);
 /* The machine's hash; zero if the machine has none. */

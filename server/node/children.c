@@ -32,8 +32,6 @@ enum {
 /* A look counts for this long at most, so a host that stood still does not blame the machine. peers.c asks for a turn
  * twice as often. */
 #define CHILD_LOOK_NS_MAX (500 * NODE_MS)
-#define CHILD_PATIENCE_NS (30000 * NODE_MS)
-#define CHILD_DOUBT_NS    (600000 * NODE_MS) /* no snapshots for this long, if the other thread may have crashed */
 
 /* Waking another process costs as much as applying dozens of commands. While no client waits for a child's answers, the
  * child is woken for new blocks only this often. A query wakes the child at once. */
@@ -51,7 +49,6 @@ struct child_private {
     struct machine_version writer; /* the version that wrote the snapshot */
     struct skipped_command *skips;
     size_t skip_count;
-    uint64_t writer_stuck_ns;
     uint64_t woken_ns; /* when the child was last woken for new blocks */
     bool wake_due;     /* the inbox has got blocks since */
     bool has_written;  /* the child has written a whole snapshot */
@@ -77,7 +74,6 @@ struct node_children {
     /* X8: the faults of one version in calls that the node can do without. */
     struct version_id faulty;
     unsigned hash_faults, snapshot_faults;
-    uint64_t snapshots_again_ns; /* snapshots are tried again from then on */
 };
 
 static struct child_private *child_private(struct child *child)
@@ -175,12 +171,15 @@ static void child_job_failed(struct node *node, struct child_private *c)
         child_give_up(node, &c->child, CAUSE_STATE, c->error, "");
 }
 
-/* End a child for a fault of its machine. X8: while a snapshot is being written, either thread may have crashed. */
+/* End a child for a fault of its machine. X8: the writer's thread is to blame if the child says so, or if the
+ * child was killed while only that thread was in the machine. */
 static void child_blame(struct node *node, struct child *child, struct machine_fault fault, const char *details)
 {
     struct node_children *all = node->children;
-    bool writes = child->status.writer_steps % 2 == 1 && (fault.cause == CAUSE_SIGNAL || fault.cause == CAUSE_EXIT);
-    if (writes) fault.call = CALL_SNAPSHOT;
+    bool writes_alone = child->status.writer_steps % 2 == 1 && fault.call == CALL_NONE;
+    if ((fault.cause == CAUSE_SIGNAL || fault.cause == CAUSE_EXIT) &&
+        (child->channel.board->writer_failed || writes_alone))
+        fault.call = CALL_SNAPSHOT;
     if (fault.cause == CAUSE_NONE) fault.cause = CAUSE_GARBAGE;
     if (fault.cause == CAUSE_FILE && (fault.detail == LOCKSTEP_ECORRUPT || fault.detail == LOCKSTEP_ENOTFOUND))
         node_version_lost(node, &child->version);
@@ -188,18 +187,22 @@ static void child_blame(struct node *node, struct child *child, struct machine_f
     if (child->plan.is_trial) return;
     if (!version_same(&all->faulty, &child->version.id)) all->hash_faults = all->snapshot_faults = 0;
     all->faulty = child->version.id;
-    /* A crash that only coincided with a snapshot is forgiven when a later snapshot has worked. */
-    if (child_private(child)->has_written && (writes || fault.call != CALL_SNAPSHOT)) all->snapshot_faults = 0;
+    /* Earlier faults are forgiven when a snapshot has worked, but snapshot_end() fails after the snapshot is whole. */
+    bool failed_to_release = child->status.call.kind == CALL_SNAPSHOT && fault.call == CALL_SNAPSHOT;
+    if (child_private(child)->has_written && !failed_to_release) all->snapshot_faults = 0;
     all->hash_faults += fault.call == CALL_HASH;
     all->snapshot_faults += fault.call == CALL_SNAPSHOT;
-    bool is_doubtful = writes && child->status.call.kind != CALL_NONE;
-    if (fault.call == CALL_SNAPSHOT) all->snapshots_again_ns = is_doubtful ? node->now_ns + CHILD_DOUBT_NS : UINT64_MAX;
 }
 
 bool node_child_fails_snapshots(const struct node *node, const struct child *child)
 {
-    return node->children->snapshot_faults >= FAULTS_TO_GIVE_UP && node->now_ns < node->children->snapshots_again_ns &&
+    return node->children->snapshot_faults >= FAULTS_TO_GIVE_UP &&
            version_same(&node->children->faulty, &child->version.id);
+}
+
+bool node_child_writes_slowly(const struct node *node, const struct child *child)
+{
+    return child->writer_stuck_ns >= node->options.patience_ns;
 }
 
 static bool child_fails_hash(const struct node *node, const struct child *child)
@@ -223,8 +226,8 @@ static void child_look(struct child_private *c, uint64_t passed_ns)
     bool moved = now->call.number != before.call.number || now->commands != before.commands ||
                  now->applied_index != before.applied_index;
     child->stuck_ns = !moved && (has_input || now->call.kind != CALL_NONE) ? child->stuck_ns + passed_ns : 0;
-    c->writer_stuck_ns =
-        now->writer_steps % 2 == 1 && now->writer_steps == before.writer_steps ? c->writer_stuck_ns + passed_ns : 0;
+    bool writer_stalls = now->writer_steps % 2 == 1 && now->writer_steps == before.writer_steps;
+    child->writer_stuck_ns = writer_stalls ? child->writer_stuck_ns + passed_ns : 0;
 }
 
 /* X1: whether the words that only the node writes are unchanged. Otherwise answers could be missing for ever. */
@@ -248,7 +251,6 @@ static void child_judge(struct node *node, struct child_private *c, bool had_sta
 {
     struct child *child = &c->child;
     const struct channel *channel = &child->channel;
-    uint64_t patience_ns = node->options.patience_ns != 0 ? node->options.patience_ns : CHILD_PATIENCE_NS;
     uint16_t call = (uint16_t)child->status.call.kind;
     if (child_shows_garbage(node, child, had_started)) {
         child->status = (struct runner_status){.started = false};
@@ -263,10 +265,11 @@ static void child_judge(struct node *node, struct child_private *c, bool had_sta
     } else if (channel->answers.broken || channel->events.broken || channel->state.broken || channel->lines.broken ||
                !child_orders_are_intact(child)) {
         child_blame(node, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
-    } else if (child->stuck_ns >= patience_ns || c->writer_stuck_ns >= patience_ns) {
-        child_blame(node, child,
-                    (struct machine_fault){child->stuck_ns >= patience_ns ? call : CALL_SNAPSHOT, CAUSE_PATIENCE, 0},
-                    "");
+    } else if (child->stuck_ns >= node->options.patience_ns) {
+        child_blame(node, child, (struct machine_fault){call, CAUSE_PATIENCE, 0}, "");
+    } else if (node_child_writes_slowly(node, child) && (child->status.at_end || child->plan.is_trial)) {
+        /* X9: a slow snapshot is a fault only while a successor or the end of a trial waits for that snapshot. */
+        child_blame(node, child, (struct machine_fault){CALL_SNAPSHOT, CAUSE_PATIENCE, 0}, "");
     }
 }
 
@@ -672,6 +675,11 @@ static void children_status(const struct node *node, struct node_status *ret)
         node_warn(
             ret, PROBLEM_MACHINE_IMPAIRED,
             "the machine has failed twice in hash(), so only its replies are compared; upgrade to a repaired machine");
+    if (node_child_writes_slowly(node, child))
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+                  "the machine's snapshot_write() has written nothing for %s, and the log grows meanwhile; if the call "
+                  "hangs, restart this node",
+                  text_about_duration(child->writer_stuck_ns / NODE_MS).text);
     if (node_child_fails_snapshots(node, child))
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "the machine has failed twice in a snapshot call, so it takes no snapshots and the log grows; "

@@ -41,6 +41,7 @@ struct child {
     struct channel channel;                    /* valid with `process` */
     struct runner_status status;               /* as of this turn */
     uint64_t stuck_ns;                         /* X9: for how long the runner has had work and made no progress */
+    uint64_t writer_stuck_ns;                  /* for how long snapshot_write() has written nothing */
     /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX]; /* the fault with its details, as half a sentence */
@@ -67,6 +68,8 @@ void child_answer_from(struct child *child, log_position first);
 void child_answers_release(struct child *child);
 /* Ask a running child for a snapshot, unless a more urgent request is open. */
 void child_want_state(struct child *child, enum state_purpose purpose);
+/* X9: whether snapshot_write() has written nothing for runner.patience. */
+bool node_child_writes_slowly(const struct node *node, const struct child *child);
 /* X8: whether this child's version has failed twice in snapshot calls. */
 bool node_child_fails_snapshots(const struct node *node, const struct child *child);
 

@@ -94,6 +94,7 @@ int node_open(const struct node_options *options, const struct node_env *env, co
     if (options->sessions.window == 0) node->options.sessions = session_limits_usual();
     if (options->replies_bytes == 0) node->options.replies_bytes = NODE_QUEUE_BYTES;
     if (options->queries_bytes == 0) node->options.queries_bytes = NODE_QUEUE_BYTES;
+    if (options->patience_ns == 0) node->options.patience_ns = 30000 * NODE_MS;
     node->env = *env;
     node->owner = *owner;
     for (; node->parts_open < PART_COUNT; node->parts_open++) {

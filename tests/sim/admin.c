@@ -134,7 +134,7 @@ static void admin_restart_tainted(struct world *world)
 }
 
 /* After the faults, do for a member what the cluster cannot do: bring files that no member has (U5), and restart a node
- * that has given up snapshots (X8), or that differs and can get no state (D4). */
+ * that has given up snapshots (X8) or hangs in one (X9), or that differs and can get no state (D4). */
 static void admin_help_member(struct member *m)
 {
     struct world *world = m->world;
@@ -148,7 +148,7 @@ static void admin_help_member(struct member *m)
     }
     for (unsigned v = 0; v < SIM_VERSIONS; v++)
         if ((files >> v & 1) == 0 && !node_version_is_stored(node, &world->files[v].file.id)) admin_store(m, v);
-    if (child != NULL ? node_child_fails_snapshots(node, child)
+    if (child != NULL ? node_child_fails_snapshots(node, child) || node_child_writes_slowly(node, child)
                       : node_state_differs(node) && (givers == 0 || !node_divergence_wants_state(node))) {
         admin_restart(m);
         admin_restart_tainted(world);

@@ -19,6 +19,7 @@ struct sim_process {
     struct runner *runner;
     bool hangs[RUNNER_THREADS];
     enum runner_thread thread; /* the thread that works */
+    uint64_t spent_ns;         /* in calls of the machine's thread */
     jmp_buf way_out;
 };
 
@@ -48,6 +49,7 @@ const struct node_process *sim_process_self(void)
 
 _Noreturn void sim_process_crash(void)
 {
+    ((struct channel_board *)working->face.memory)->writer_failed = working->thread == RUNNER_WRITER;
     process_end(working, SIGSEGV);
     longjmp(working->way_out, 1);
 }
@@ -56,6 +58,12 @@ _Noreturn void sim_process_hang(void)
 {
     working->hangs[working->thread] = true;
     longjmp(working->way_out, 1);
+}
+
+void sim_process_spend(uint64_t ns)
+{
+    if (working->thread == RUNNER_MACHINE) working->spent_ns += ns;
+    working->host->blocked_ns[working->thread == RUNNER_MACHINE ? NODE_MACHINE : NODE_SNAPSHOTS] += ns;
 }
 
 void sim_processes_kill(struct sim_host *host)
@@ -82,9 +90,15 @@ static void env_wait(void *context, enum runner_thread thread)
     abort();
 }
 
+static uint64_t env_spent_ns(void *context)
+{
+    return ((struct sim_process *)context)->spent_ns;
+}
+
 static void process_load(struct sim_process *process)
 {
-    const struct runner_env env = {.context = process, .wake_node = env_wake_node, .wake = env_wake, .wait = env_wait};
+    const struct runner_env env = {
+        .context = process, .wake_node = env_wake_node, .wake = env_wake, .wait = env_wait, .now_ns = env_spent_ns};
     struct channel_board *board = process->face.memory;
     struct version_file file = {.bytes = NULL};
     int rc = version_file_read(sim_disk(process->host->disk), process->directory, &board->setup.file, &file);

@@ -25,5 +25,8 @@ void sim_processes_kill(struct sim_host *host);
 const struct node_process *sim_process_self(void);
 _Noreturn void sim_process_crash(void);
 _Noreturn void sim_process_hang(void);
+/* The present call takes so much simulated time. The runner's clock shows that at once, and the calling thread of the
+ * host does its next work that much later. */
+void sim_process_spend(uint64_t ns);
 
 #endif

@@ -515,7 +515,6 @@ static const struct {
     {{.call = CALL_HASH}, "failed twice in hash()"},
     {{.call = CALL_SNAPSHOT}, "failed twice in a snapshot call"},
     {{.call = CALL_SNAPSHOT, .in_writer = true}, "failed twice in a snapshot call"},
-    {{.call = CALL_SNAPSHOT, .in_writer = true, .how = CLUSTER_LOOPS}, "failed twice in a snapshot call"},
 };
 
 START_TEST(machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails) /* X8 */
@@ -523,13 +522,27 @@ START_TEST(machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails) /* X8 *
     begin();
     cluster_machine_fault(cluster, leader, optional_calls[_i].fault);
     fill_log();
-    if (optional_calls[_i].fault.how == CLUSTER_LOOPS) cluster_run(cluster, 62 * SECOND);
     expect_words(warnings_of(leader), optional_calls[_i].words);
     expect_healthy(CLUSTER_V1);
     for (uint32_t p = 0; p < cluster_proposal_count(cluster); p++)
         ck_assert_int_eq(outcome_of(p).state, PROPOSAL_APPLIED);
     ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 2);
     ck_assert_uint_eq(status_of(cluster, leader).counters.state_differs, 0);
+}
+END_TEST
+
+START_TEST(slow_snapshot_is_a_warning_and_is_not_blamed_for_a_crash_in_apply) /* X8, X9 */
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .in_writer = true, .how = CLUSTER_LOOPS});
+    fill_log();
+    cluster_run(cluster, 62 * SECOND);
+    expect_words(warnings_of(leader), "snapshot_write() has written nothing");
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
+    fault_everywhere(apply_crashes);
+    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).error, LOCKSTEP_ESKIPPED);
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 2);
+    expect_healthy(CLUSTER_V1);
 }
 END_TEST
 
@@ -606,6 +619,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, install_of_the_leader_replaces_a_takeover, 0, 2);
     tcase_add_loop_test(tests, replica_whose_machine_does_not_start_stands_and_votes, 0, 4);
     tcase_add_loop_test(tests, machine_goes_on_without_a_hash_or_a_snapshot_call_that_fails, 0, ROWS(optional_calls));
+    tcase_add_test(tests, slow_snapshot_is_a_warning_and_is_not_blamed_for_a_crash_in_apply);
     tcase_add_test(tests, query_that_crashes_fails_alone_and_is_refused_for_a_minute);
     tcase_add_test(tests, garbage_in_any_word_of_the_board_neither_ends_nor_blocks_the_node);
 }
