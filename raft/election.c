@@ -125,7 +125,6 @@ static void set_term(struct raft *r, raft_term term, raft_member vote)
     r->commit_floor = r->commit;
     r->validated = 0;
     r->ack = (struct ack_due){0};
-    r->install_ack_due = false;
     r->grant_to = 0;
     r->must_take = true;
 }

@@ -95,9 +95,8 @@ struct raft {
     /* while following */
     raft_index validated; /* R2: the last block that this term's leader has shown to match; 0 = none yet */
     struct ack_due ack;
-    raft_index installing; /* the snapshot between INSTALL and INSTALLED; 0 = none */
-    bool install_ack_due;
-    struct raft_install_ack install_ack;
+    raft_index installing;     /* the snapshot between INSTALL and INSTALLED; 0 = none */
+    raft_index install_commit; /* the highest commit index that an INSTALL has named */
 
     /* while leading */
     raft_index term_first_index; /* this term's first block; last_index + 1 until it is proposed */
@@ -198,15 +197,9 @@ bool raft_lead_established(const struct raft *r);
 /* Whether this peer needs a snapshot, because the next block for it is compacted. */
 bool raft_install_needed(const struct raft *r, const struct progress *p);
 void raft_install_send(struct raft *r, uint32_t i, struct raft_effects *fx);
-void raft_install_piece(struct raft *r, const struct raft_event *event);
-/* A message came from this peer. Call this before heard_ns changes. */
-void raft_install_heard(const struct raft *r, struct progress *p);
-int raft_install_acked(struct raft *r, const struct raft_message *m);
-uint64_t raft_install_deadline(const struct raft *r, uint32_t i);
 int raft_install_receive(struct raft *r, const struct raft_message *m, struct raft_result *ret);
 int raft_install_begin(struct raft *r, const struct raft_event *event);
 void raft_install_end(struct raft *r, const struct raft_event *event);
-void raft_install_take(struct raft *r, struct raft_effects *fx);
 
 /* membership.c */
 /* The block at `index`, with the configuration `next`, was appended. `next` is valid and may follow. */

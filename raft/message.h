@@ -20,8 +20,7 @@ enum raft_message_type {
     RAFT_HEARTBEAT,
     RAFT_ACK, /* answers RAFT_APPEND and RAFT_HEARTBEAT; also sent whenever a flush completes */
     RAFT_TIMEOUT_NOW,
-    RAFT_INSTALL,     /* a piece of a snapshot, for a peer that needs compacted blocks; the bytes follow the message */
-    RAFT_INSTALL_ACK, /* how much of a snapshot the peer has stored */
+    RAFT_INSTALL, /* InstallSnapshot: the peer needs compacted blocks, and has to fetch a snapshot */
     RAFT_MESSAGE_TYPES,
 };
 
@@ -67,30 +66,12 @@ struct raft_ack {
     bool full; /* the follower had no room and dropped blocks; the leader tries again after a pause */
 };
 
-/* Identifies a snapshot by the last block and the contents. Equal records mean equal bytes, even from different
- * nodes. */
-struct raft_snapshot {
-    raft_index index; /* 0 = none */
-    raft_term term;
-    uint32_t block_crc; /* header_crc of the last block */
-    uint32_t checksum;  /* crc32c of all bytes of the snapshot */
-    log_position next_position;
-    uint64_t time_ns;
-    uint64_t bytes;
-};
-
-/* The snapshot's bytes from `offset` on follow the message. With offset = snapshot.bytes no bytes follow: the leader
- * then only asks how far the peer is. */
+/* The leader's log begins after block `index`. A snapshot of that block or a later one lets the follower continue. */
 struct raft_install {
-    struct raft_snapshot snapshot;
-    uint64_t offset;
-    uint64_t round;
-};
-
-struct raft_install_ack {
     raft_index index;
-    uint32_t checksum;
-    uint64_t offset; /* bytes before this offset are durable; the leader continues here */
+    raft_term term;
+    raft_index commit;
+    uint64_t round;
 };
 
 struct raft_message {
@@ -104,7 +85,6 @@ struct raft_message {
         struct raft_heartbeat heartbeat;
         struct raft_ack ack;
         struct raft_install install;
-        struct raft_install_ack install_ack;
     } as;
 };
 

@@ -24,10 +24,8 @@ void raft_progress_open(struct progress *p, raft_index next, uint64_t now_ns)
     p->match = 0;
     p->heard_ns = p->active_since_ns = now_ns;
     p->round = p->born_round = 0;
-    p->pause_until_ns = p->backoff_ns = 0;
-    /* a requested piece or load will still be answered */
-    p->install = (struct progress_install){.piece = p->install.piece == PROGRESS_PIECE_ASKED ? PROGRESS_PIECE_ASKED
-                                                                                             : PROGRESS_PIECE_NONE};
+    p->pause_until_ns = p->backoff_ns = p->install_due_ns = 0;
+    /* A requested load will still be answered. */
     if (p->load == PROGRESS_LOAD_READY) p->load = PROGRESS_LOAD_NONE;
     to_probe(p, next);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* progress.h - a leader's knowledge of a peer's log, and which blocks may be sent next.
- * Thread: the core's. Owns: the window of appends in flight, the state of a snapshot on its way.
+ * Thread: the core's. Owns: the window of appends in flight.
  *
  *   durable on the peer: 1 to match | sent: to next - 1 | not sent yet: to last_index
  *
@@ -31,22 +31,6 @@ enum { PROGRESS_WINDOW_MAX = 256 };
 
 enum progress_load { PROGRESS_LOAD_NONE, PROGRESS_LOAD_ASKED, PROGRESS_LOAD_READY };
 
-enum progress_piece {
-    PROGRESS_PIECE_NONE,  /* the leader has to request a piece */
-    PROGRESS_PIECE_ASKED, /* requested; the server is reading the disk */
-    PROGRESS_PIECE_READY, /* in the load buffer, for the next take */
-    PROGRESS_PIECE_SENT,  /* sent; the leader waits for an ack until resend_ns */
-};
-
-/* A snapshot on its way to the peer, piece by piece. */
-struct progress_install {
-    struct raft_snapshot snapshot; /* index 0 = not chosen yet */
-    uint64_t offset;               /* bytes before this offset are durable on the peer */
-    uint8_t piece;                 /* enum progress_piece */
-    uint64_t resend_ns, resend_after_ns;
-    uint64_t moved_ns; /* when the peer last made progress; 0 = never */
-};
-
 struct progress {
     raft_index match; /* the last block that is durable on the peer */
     raft_index next;  /* the first block that was not sent yet */
@@ -67,7 +51,7 @@ struct progress {
     uint8_t state; /* PROBE or REPLICATE */
     bool probe_sent;
 
-    struct progress_install install;
+    uint64_t install_due_ns; /* the next INSTALL is not sent before this time */
 
     uint32_t window_head, window_count;
     uint64_t window_bytes;

@@ -90,9 +90,9 @@ static bool is_sane(const struct raft *r, const struct raft_message *m)
         return m->as.append.last_index <= RAFT_NUMBER_MAX &&
                (m->as.append.previous_index == 0) == (m->as.append.previous_term == 0);
     case RAFT_INSTALL: {
-        const struct raft_snapshot *s = &m->as.install.snapshot;
-        return s->index > 0 && s->index <= RAFT_NUMBER_MAX && s->term > 0 && s->term <= m->term &&
-               s->bytes <= RAFT_NUMBER_MAX && m->as.install.offset <= s->bytes;
+        const struct raft_install *s = &m->as.install;
+        return s->index > 0 && s->index <= s->commit && s->commit <= RAFT_NUMBER_MAX && s->term > 0 &&
+               s->term <= m->term;
     }
     case RAFT_HEARTBEAT: return (m->as.heartbeat.match_index == 0) == (m->as.heartbeat.match_term == 0);
     default: return true;
@@ -123,10 +123,9 @@ static int step_message(struct raft *r, const struct raft_event *event, struct r
         if (m->type == RAFT_INSTALL) return raft_install_receive(r, m, ret);
         return m->type == RAFT_APPEND ? raft_follow_append(r, event, ret) : raft_follow_heartbeat(r, m);
     case RAFT_ACK:
-    case RAFT_INSTALL_ACK:
         if (m->term > r->hard.term) raft_become_follower(r, m->term, 0);
         if (m->term < r->hard.term || r->role != RAFT_LEADER) return 0;
-        return m->type == RAFT_ACK ? raft_lead_ack(r, m) : raft_install_acked(r, m);
+        return raft_lead_ack(r, m);
     case RAFT_TIMEOUT_NOW: raft_transfer_timeout_now(r, m); return 0;
     case RAFT_MESSAGE_TYPES: break;
     }
@@ -148,7 +147,7 @@ static void step_disk_failed(struct raft *r)
     r->disk_failed = true;
     raft_become_follower(r, r->hard.term, 0);
     r->grant_to = 0;
-    r->ack.due = r->install_ack_due = false;
+    r->ack.due = false;
     r->reply_count = 0;
 }
 
@@ -209,11 +208,6 @@ void raft_step(struct raft *r, const struct raft_event *event, struct raft_resul
         break;
     case RAFT_EVENT_TRANSFER: ret->error = raft_transfer_start(r, event->as.transfer.target); break;
     case RAFT_EVENT_COMPACTED: raft_log_compact(&r->log, event->as.compacted.index); break;
-    case RAFT_EVENT_PIECE: raft_install_piece(r, event); break;
-    case RAFT_EVENT_INSTALL_STORED:
-        r->install_ack = event->as.install_stored;
-        r->install_ack_due = true;
-        break;
     case RAFT_EVENT_INSTALL: ret->error = raft_install_begin(r, event); break;
     case RAFT_EVENT_INSTALLED: raft_install_end(r, event); break;
     case RAFT_EVENT_ABSTAIN: step_abstain(r, event->as.abstain.abstains); break;
@@ -265,7 +259,7 @@ static void check_sends(const struct raft *r, const struct raft_effects *fx)
 void raft_take(struct raft *r, uint64_t now_ns, struct raft_effects *ret)
 {
     if (r->now_ns < now_ns) r->now_ns = now_ns;
-    ret->send_count = ret->load_count = ret->piece_count = 0;
+    ret->send_count = ret->load_count = 0;
     ret->transfer_done = r->transfer.done;
     r->transfer.done = 0;
 
@@ -279,7 +273,6 @@ void raft_take(struct raft *r, uint64_t now_ns, struct raft_effects *ret)
         }
         raft_election_take(r, ret);
         raft_follow_take(r, ret);
-        raft_install_take(r, ret);
         raft_persists_take(&r->persists, &r->hard, r->log.last_index, ret);
     }
     check_sends(r, ret);
@@ -382,12 +375,7 @@ void raft_status_read(const struct raft *r, struct raft_status *ret)
         ret->peers[at].inflight_appends = p->window_count;
         ret->peers[at].inflight_bytes = p->window_bytes;
         ret->peers[at].recently_active = !raft_lead_is_silent(r, p);
-        ret->peers[at].state = p->state;
-        if (!raft_install_needed(r, p)) continue;
-        ret->peers[at].state = RAFT_PROGRESS_SNAPSHOT;
-        ret->peers[at].install_index = p->install.snapshot.index;
-        ret->peers[at].install_offset = p->install.offset;
-        ret->peers[at].install_bytes = p->install.snapshot.bytes;
+        ret->peers[at].state = raft_install_needed(r, p) ? RAFT_PROGRESS_SNAPSHOT : p->state;
     }
 }
 

@@ -134,8 +134,6 @@ enum raft_event_type {
     RAFT_EVENT_READ,      /* a client wants a linearizable read; sets result.read_ticket */
     RAFT_EVENT_TRANSFER,  /* hand leadership to `target`, or to the most caught-up voter if 0; sets result.error */
     RAFT_EVENT_COMPACTED, /* the log now begins after this committed block; earlier blocks exist only in snapshots */
-    RAFT_EVENT_PIECE,     /* answers a piece effect: the piece is in the peer's load buffer, or cannot be read now */
-    RAFT_EVENT_INSTALL_STORED, /* this much of the incoming snapshot is durable; the core tells the leader */
     RAFT_EVENT_INSTALL,   /* the incoming snapshot is complete, checked and restorable; result.error: still needed? */
     RAFT_EVENT_INSTALLED, /* the snapshot is durable as the beginning of the log, and no blocks follow */
     RAFT_EVENT_ABSTAIN,   /* J7, J8: whether this node may lead, campaign and grant votes; it always follows and acks */
@@ -186,12 +184,6 @@ struct raft_event {
             raft_index index; /* at most the commit index */
         } compacted;
         struct {
-            raft_member peer;
-            struct raft_snapshot snapshot; /* the newest; offset is 0 if the peer was receiving an older one */
-            uint64_t offset, bytes;        /* bytes = 0: the piece cannot be read now */
-        } piece;
-        struct raft_install_ack install_stored;
-        struct {
             bool abstains;
         } abstain;
         struct {
@@ -218,7 +210,7 @@ struct raft_result {
      * INSTALL:
      *   0             until INSTALLED, this node accepts no blocks and does not campaign
      *   EEXIST        the snapshot is not needed any more: delete it
-     *   EUNAVAILABLE  ask again when the next disk write is done
+     *   EUNAVAILABLE  ask again after the next disk write or INSTALL message
      * MESSAGE:
      *   EINVAL        the message is malformed or makes no sense here. Dropped; count this error
      *   EPROTO        the message proves that safety was lost somewhere: there are two leaders in a term, a leader
@@ -228,7 +220,7 @@ struct raft_result {
     raft_index cut; /* not 0: the log was cut. Drop all blocks from this index on. raft_must_take() is true */
     raft_index accept_first, accept_last; /* copy these blocks of the message into the ring; 0, 0 = none */
     uint64_t read_ticket;
-    bool install;  /* MESSAGE: store this piece of a snapshot (unless stored before), then step INSTALL_STORED */
+    bool install;  /* MESSAGE, an INSTALL: fetch a snapshot of its block or a later one from the sender */
     bool far_term; /* MESSAGE, with EINVAL, R12: its term is too far above ours; tell the operator */
 };
 
@@ -236,7 +228,7 @@ struct raft_result {
 struct raft_send {
     struct raft_message message;
     raft_index first, last; /* 0, 0 = no blocks */
-    bool loaded;            /* the bytes are in the load buffer: blocks of an APPEND, or the piece of an INSTALL */
+    bool loaded;            /* the blocks are in the load buffer */
 };
 
 /* A request to load old blocks for a peer into its load buffer. Answer with RAFT_EVENT_LOADED. */
@@ -244,15 +236,6 @@ struct raft_load {
     raft_member peer;
     raft_index first, last;
     uint64_t bytes_max;
-};
-
-/* A request to read the piece at `offset` of this snapshot into the peer's load buffer. If there is a newer snapshot by
- * now, read the beginning of the newest. Answer with RAFT_EVENT_PIECE. */
-struct raft_piece {
-    raft_member peer;
-    raft_index index; /* 0 = the newest snapshot */
-    uint32_t checksum;
-    uint64_t offset;
 };
 
 enum {
@@ -275,8 +258,6 @@ struct raft_effects {
     uint32_t send_count;
     struct raft_load loads[RAFT_MEMBERS_MAX];
     uint32_t load_count;
-    struct raft_piece pieces[RAFT_MEMBERS_MAX]; /* at most one for a peer, and none during a load for that peer */
-    uint32_t piece_count;
 
     raft_index commit; /* the commit index now */
 
@@ -305,7 +286,7 @@ struct raft_effects {
 enum raft_progress_state {
     RAFT_PROGRESS_PROBE = 1, /* send one block at a time, until the peer's answer shows where the logs match */
     RAFT_PROGRESS_REPLICATE, /* send appends without waiting for acks, within append_inflight_bytes_max */
-    RAFT_PROGRESS_SNAPSHOT,  /* the peer needs compacted blocks: send a snapshot */
+    RAFT_PROGRESS_SNAPSHOT,  /* the peer needs compacted blocks: tell it to fetch a snapshot */
 };
 
 /* A copy of the state for operators and tests. */
@@ -328,9 +309,7 @@ struct raft_status {
         uint32_t inflight_appends;
         uint64_t inflight_bytes;
         bool recently_active;
-        uint8_t state;            /* enum raft_progress_state */
-        raft_index install_index; /* in state SNAPSHOT: which snapshot, and the peer's progress */
-        uint64_t install_offset, install_bytes;
+        uint8_t state; /* enum raft_progress_state */
     } peers[RAFT_MEMBERS_MAX];
     bool installing; /* this node is between INSTALL and INSTALLED */
     uint32_t appends_inflight_max;
@@ -380,8 +359,7 @@ raft_term raft_term_at(const struct raft *r, raft_index index); /* 0 = not known
 raft_index raft_durable_index(const struct raft *r);
 /* Leader only: the newest committed block that this member has acknowledged; 0 = none. */
 raft_index raft_acked_index(const struct raft *r, raft_member id);
-/* Whether a peer is receiving a snapshot and has made progress lately. A new snapshot and compaction now would make the
- * peer start again. */
+/* Whether this node leads and a peer needs a snapshot. */
 bool raft_installs_run(const struct raft *r);
 /* Copies the configuration in force, or with committed = true the newest that is known to be committed. For tests and
  * the simulator; the server reads configurations from its blocks. */

@@ -129,7 +129,6 @@ int raft_lead_ack(struct raft *r, const struct raft_message *m)
     if (ack->round < p->born_round) return 0; /* R11: the ack is from an earlier membership (T25) */
     raft_index match = p->match;
     uint64_t round = p->round;
-    raft_install_heard(r, p);
     raft_progress_ack(p, ack, &r->log, &r->options, r->now_ns);
     if (p->match > match) {
         raft_lead_commit(r);
@@ -178,7 +177,6 @@ static void send_blocks(struct raft *r, uint32_t i, struct raft_effects *fx)
         raft_install_send(r, i, fx);
         return;
     }
-    if (p->install.piece == PROGRESS_PIECE_READY) p->install.piece = PROGRESS_PIECE_NONE; /* loads need the buffer */
     if (p->load == PROGRESS_LOAD_READY) {
         p->load = PROGRESS_LOAD_NONE;
         if (p->load_first == p->next && raft_progress_may_send(p, r->now_ns))
@@ -192,7 +190,6 @@ static void send_blocks(struct raft *r, uint32_t i, struct raft_effects *fx)
         uint64_t bytes = r->options.blocks_pack(r->options.blocks_context, p->next, r->log.last_index, budget, &last);
         if (bytes == 0) {
             lk_assert(p->next <= r->commit); /* a block leaves the ring only when it is in the log store */
-            if (p->install.piece == PROGRESS_PIECE_ASKED) return; /* the load waits for the piece */
             p->load = PROGRESS_LOAD_ASKED;
             p->load_first = p->next;
             p->load_last = r->commit;
@@ -245,8 +242,6 @@ uint64_t raft_lead_deadline(const struct raft *r)
     for (uint32_t i = 0; i < r->configuration.count; i++) {
         uint64_t pause = r->members[i].progress.pause_until_ns;
         if (pause > r->now_ns && pause < deadline) deadline = pause;
-        uint64_t install = raft_install_deadline(r, i);
-        if (install > r->now_ns && install < deadline) deadline = install;
     }
     return deadline;
 }

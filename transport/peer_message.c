@@ -17,17 +17,15 @@ enum {
     HELLO_CLIENT_AT = HELLO_ADDRESS_AT + TRANSPORT_ADDRESS_BYTES_MAX
 };
 
-/* A member of struct raft_message, and its size in a message. A number that is wider there is padded with zeros. */
+/* A member of struct raft_message. */
 struct field {
-    uint8_t offset, bytes, wire_bytes;
+    uint8_t offset, bytes;
 };
 /* clang-format off */
-#define PADDED(member, wire_bytes) \
-    {offsetof(struct raft_message, as.member), sizeof((struct raft_message *)0)->as.member, wire_bytes}
+#define FIELD(member) {offsetof(struct raft_message, as.member), sizeof((struct raft_message *)0)->as.member}
 /* clang-format on */
-#define FIELD(member) PADDED(member, sizeof((struct raft_message *)0)->as.member)
 
-enum { NUMBERS_MAX = 9, FLAGS_MAX = 2 };
+enum { NUMBERS_MAX = 6, FLAGS_MAX = 2 };
 
 /* The fields of each type of message, in their order on the wire. Both lists end with an empty field. */
 static const struct layout {
@@ -48,12 +46,8 @@ static const struct layout {
                               FIELD(ack.hint_index), FIELD(ack.hint_term), FIELD(ack.round)},
                   .flags = {FIELD(ack.rejected), FIELD(ack.full)}},
     [RAFT_TIMEOUT_NOW] = {.numbers = {{0}}},
-    [RAFT_INSTALL] = {.numbers = {FIELD(install.snapshot.index), FIELD(install.snapshot.term),
-                                  FIELD(install.snapshot.block_crc), FIELD(install.snapshot.checksum),
-                                  FIELD(install.snapshot.next_position), FIELD(install.snapshot.time_ns),
-                                  FIELD(install.snapshot.bytes), FIELD(install.offset), FIELD(install.round)}},
-    [RAFT_INSTALL_ACK] = {.numbers = {FIELD(install_ack.index), PADDED(install_ack.checksum, 8),
-                                      FIELD(install_ack.offset)}},
+    [RAFT_INSTALL] = {.numbers = {FIELD(install.index), FIELD(install.term), FIELD(install.commit),
+                                  FIELD(install.round)}},
 };
 _Static_assert(sizeof layouts / sizeof layouts[0] == RAFT_MESSAGE_TYPES, "every type of message needs its fields");
 
@@ -71,9 +65,9 @@ size_t peer_message_write(const struct raft_message *message, uint8_t to[PEER_RA
     little_put64(to + 16, message->to);
     little_put64(to + 24, message->term);
     for (const struct field *field = layout->numbers; field->bytes != 0; field++) {
-        lk_assert(bytes + field->wire_bytes <= PEER_RAFT_BYTES_MAX);
+        lk_assert(bytes + field->bytes <= PEER_RAFT_BYTES_MAX);
         memcpy(to + bytes, from + field->offset, field->bytes); /* hosts are little-endian: proto/block.c */
-        bytes += field->wire_bytes;
+        bytes += field->bytes;
     }
     return bytes;
 }
@@ -96,10 +90,9 @@ int peer_message_read(const uint8_t *at, size_t bytes, struct raft_message *ret)
 
     size_t used = MESSAGE_HEAD_BYTES;
     for (const struct field *field = layout->numbers; field->bytes != 0; field++) {
-        if (bytes - used < field->wire_bytes) return LOCKSTEP_EPROTO;
-        if (memcmp(at + used + field->bytes, zeros, field->wire_bytes - field->bytes) != 0) return LOCKSTEP_EPROTO;
+        if (bytes - used < field->bytes) return LOCKSTEP_EPROTO;
         memcpy(to + field->offset, at + used, field->bytes);
-        used += field->wire_bytes;
+        used += field->bytes;
     }
     if (used != bytes) return LOCKSTEP_EPROTO;
     *ret = message;

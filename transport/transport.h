@@ -37,14 +37,10 @@ enum transport_message_type {
     MESSAGE_BIRTH = 4,       /* founds the cluster; the node defines the body */
     MESSAGE_FORWARD = 5,     /* a client's command or query, for the leader */
     MESSAGE_FORWARD_REPLY = 6,
-    MESSAGE_BLOCK_GET = 7, /* asks for a block by index and checksum */
-    MESSAGE_BLOCK = 8,
-    MESSAGE_PIECE_GET = 9, /* asks for a piece of a snapshot */
-    MESSAGE_PIECE = 10,
-    MESSAGE_REPORT = 11,   /* the hashes and the condition of the sender's machine */
-    MESSAGE_FILE_GET = 12, /* asks for a piece of a version's file */
-    MESSAGE_FILE = 13,
-    MESSAGE_TYPES, /* number of the types above, which are the types sent between nodes */
+    MESSAGE_FETCH = 7, /* asks for a block, or for a chunk of a snapshot or of a version's file */
+    MESSAGE_FETCH_REPLY = 8,
+    MESSAGE_REPORT = 9, /* the hashes and the condition of the sender's machine */
+    MESSAGE_TYPES,      /* number of the types above, which are the types sent between nodes */
     /* Made by the transport, never sent: the peer closed the connection on which its messages came, or its process
      * died. All complete messages of that connection were handed out before. There is no MESSAGE_HANGUP if this node
      * closed the connection or if a newer connection of the peer replaced it. */

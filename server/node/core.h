@@ -73,7 +73,6 @@ struct node {
     /* Each of these structs is defined in the file of its name, and only there. */
     struct node_answers *answers;
     struct node_birth *birth;
-    struct node_blocks *blocks;
     struct node_change *change;
     struct node_children *children;
     struct node_chronicle *chronicle;
@@ -83,6 +82,7 @@ struct node {
     struct node_disk *disk;
     struct node_divergence *divergence;
     struct node_events *events;
+    struct node_fetch *fetch;
     struct node_findings *findings;
     struct node_forwards *forwards;
     struct node_health *health;
@@ -106,7 +106,6 @@ struct node {
     struct node_reports *reports;
     struct node_snapshots *snapshots;
     struct node_stop *stop;
-    struct node_takeover *takeover;
     struct node_ticks *ticks;
     struct node_trial *trial;
     struct node_upgrade *upgrade;
@@ -130,15 +129,15 @@ struct node_part {
     void (*status)(const struct node *node, struct node_status *ret);
 };
 
-extern const struct node_part node_answers_part, node_birth_part, node_blocks_part, node_change_begin_part,
-    node_change_part, node_children_part, node_clock_part, node_chronicle_part, node_conditions_part,
-    node_configurations_part, node_decisions_part, node_disk_part, node_divergence_part, node_effects_part,
-    node_events_part, node_findings_part, node_forwards_part, node_health_part, node_hello_part, node_holds_part,
-    node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part, node_machine_part,
-    node_measures_part, node_messages_part, node_observers_part, node_overview_part, node_peers_part, node_pledges_part,
-    node_promise_part, node_proposals_part, node_read_round_part, node_reads_part, node_repair_part, node_reports_part,
-    node_snapshots_part, node_stop_part, node_takeover_part, node_ticks_part, node_trial_part, node_upgrade_part,
-    node_versions_part, node_watchdog_part;
+extern const struct node_part node_answers_part, node_birth_part, node_change_begin_part, node_change_part,
+    node_children_part, node_clock_part, node_chronicle_part, node_conditions_part, node_configurations_part,
+    node_decisions_part, node_disk_part, node_divergence_part, node_effects_part, node_events_part, node_fetch_part,
+    node_findings_part, node_forwards_part, node_health_part, node_hello_part, node_holds_part, node_install_part,
+    node_joint_part, node_leadership_part, node_limits_part, node_loads_part, node_machine_part, node_measures_part,
+    node_messages_part, node_observers_part, node_overview_part, node_peers_part, node_pledges_part, node_promise_part,
+    node_proposals_part, node_read_round_part, node_reads_part, node_repair_part, node_reports_part,
+    node_snapshots_part, node_stop_part, node_ticks_part, node_trial_part, node_upgrade_part, node_versions_part,
+    node_watchdog_part;
 
 static inline bool node_is_alive(const struct node *node)
 {

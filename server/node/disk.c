@@ -118,7 +118,7 @@ static void disk_measure(struct node *node, const struct storage_status *status)
 static enum trouble disk_space_judge(const struct node *node, const struct storage_status *status)
 {
     if (status->journal_full) return TROUBLE_JOURNAL_FULL;
-    bool comes = storage_installing(node->storage) || node->now_ns - node_install_piece_ns(node) < disk_stall_ns(node);
+    bool comes = storage_installing(node->storage) || node->now_ns - node_install_chunk_ns(node) < disk_stall_ns(node);
     /* This comes first: the snapshot would replace the log, and then the log has space again. */
     if (status->install_full && comes) return TROUBLE_SNAPSHOT_FULL;
     return status->log_stalled ? TROUBLE_LOG_FULL : TROUBLE_NONE;

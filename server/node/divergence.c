@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* divergence.c - see divergence.h.
  *
- *   differs ──> answers nothing ──> writes divergence-INDEX/ ──> its machine ends ──> takeover.c brings another state
+ *   differs ──> answers nothing ──> writes divergence-INDEX/ ──> its machine ends ──> install.c brings another state
  *
  * The folder has `hashes.txt`, and `state`, an uncompressed snapshot of the differing state. A full disk costs only the evidence. */
 #include "server/node/divergence.h"

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* loads.c - reads old blocks and pieces of snapshots from the disk, for peers that lag behind the ring.
+/* loads.c - reads old blocks from the disk, for peers that lag behind the ring.
  * Thread: loop, except loads_control_work(): a page fault there delays no heartbeat. Owns: a buffer for each such peer.
  *
  *   IDLE -> WANTED [the core asks] -> READING [the transport has sent the buffer] -> DONE [control] -> IDLE [the core is told] */
@@ -9,26 +9,18 @@
 #include <string.h>
 
 #include "server/node/peers.h"
-#include "server/node/snapshots.h"
-#include "storage/snapshot_file.h"
 
 static_assert((int)TRANSPORT_APPEND_BYTES_MAX <= (int)BLOCK_BYTES_MAX, "a load buffer holds one append or one block");
-static_assert((int)SNAPSHOT_PIECE_BYTES_MAX <= (int)BLOCK_BYTES_MAX, "a load buffer holds a piece");
 
-/* Old blocks, or a piece of a snapshot, that the control thread reads from the disk for one peer. */
+/* Old blocks that the control thread reads from the disk for one peer. */
 struct node_load {
     /* enum node_load_state. The loop sets IDLE/DONE -> WANTED -> READING, control sets READING -> DONE (release). */
     _Atomic int state;
     raft_index first, last;
     uint64_t bytes_max;
     uint8_t *buffer; /* allocated at the peer's first load */
-    uint64_t buffer_bytes;
     raft_index ret_last;
     uint64_t ret_bytes;
-    bool is_piece; /* true: a piece of a snapshot; false: blocks */
-    struct raft_piece piece;
-    struct storage_snapshot ret_snapshot;
-    uint64_t ret_offset;
     bool on_its_way; /* the transport still sends from the buffer, until its blocks_idle() returns true */
     /* The core asked for something else during this read. When the read is done, the core is told to ask again. */
     bool dropped;
@@ -60,29 +52,19 @@ void node_loads_want(struct node *node, const struct raft_effects *effects)
         const struct raft_load *wanted = &effects->loads[i];
         struct node_load *load = load_want(node, wanted->peer);
         if (load == NULL) continue;
-        load->is_piece = false;
         load->first = wanted->first;
         load->last = wanted->last;
         load->bytes_max = wanted->bytes_max;
     }
-    for (uint32_t i = 0; i < effects->piece_count; i++) {
-        struct node_load *load = load_want(node, effects->pieces[i].peer);
-        if (load == NULL) continue;
-        load->is_piece = true;
-        load->piece = effects->pieces[i];
-    }
     /* loads_turn() begins to read in the next turn. Without this wake, that turn might only come with the next
      * heartbeat. */
-    if (effects->load_count + effects->piece_count > 0) node_wake(node, NODE_LOOP);
+    if (effects->load_count > 0) node_wake(node, NODE_LOOP);
 }
 
 void node_load_lend(struct node *node, const struct raft_send *s, struct transport_send *send)
 {
     struct node_load *load = &node->loads->of[send->peer];
-    if (load->is_piece)
-        lk_assert(s->message.type == RAFT_INSTALL && s->message.as.install.offset == load->ret_offset);
-    else
-        lk_assert(s->first == load->first && s->last <= load->ret_last);
+    lk_assert(s->first == load->first && s->last <= load->ret_last);
     send->blocks = load->buffer;
     send->blocks_bytes = load->ret_bytes;
     load->on_its_way = true;
@@ -93,11 +75,8 @@ static void load_begin(struct node *node, unsigned peer)
     struct node_load *load = &node->loads->of[peer];
     if (load->on_its_way && !node->transport->ops->blocks_idle(node->transport, peer)) return;
     load->on_its_way = false;
-    if (load->buffer == NULL) {
-        load->buffer_bytes = BLOCK_BYTES_MAX;
-        load->buffer = malloc(load->buffer_bytes);
-        if (load->buffer == NULL) return; /* every turn tries again */
-    }
+    if (load->buffer == NULL) load->buffer = malloc(BLOCK_BYTES_MAX);
+    if (load->buffer == NULL) return; /* every turn tries again */
     /* release: pairs with the acquire load in loads_control_work; the request must be visible before the state. */
     atomic_store_explicit(&load->state, NODE_LOAD_READING, memory_order_release);
     node_wake(node, NODE_CONTROL);
@@ -115,37 +94,6 @@ static void load_blocks_ready(struct node *node, unsigned peer, raft_index first
     node_step(node, &event, &result);
 }
 
-static void load_piece_ready(struct node *node, unsigned peer)
-{
-    const struct node_load *load = &node->loads->of[peer];
-    const struct storage_snapshot *is = &load->ret_snapshot;
-    struct raft_event event = {.type = RAFT_EVENT_PIECE, .now_ns = node->now_ns};
-    struct raft_result result;
-    event.as.piece.peer = node_peer_at(node, peer)->id;
-    event.as.piece.offset = load->ret_offset;
-    event.as.piece.bytes = load->ret_bytes;
-    event.as.piece.snapshot = (struct raft_snapshot){.index = is->base.index,
-                                                     .term = is->base.term,
-                                                     .block_crc = is->base.crc,
-                                                     .checksum = is->checksum,
-                                                     .next_position = is->base.next_position,
-                                                     .time_ns = is->base.time_ns,
-                                                     .bytes = is->bytes};
-    node_step(node, &event, &result);
-}
-
-/* A request came while an earlier load was being read. Tell the core that neither a piece nor blocks are being loaded,
- * so that it asks again. */
-static void load_ask_again(struct node *node, unsigned peer)
-{
-    struct raft_event event = {.type = RAFT_EVENT_PIECE, .now_ns = node->now_ns};
-    struct raft_result result;
-    node->loads->of[peer].dropped = false;
-    event.as.piece.peer = node_peer_at(node, peer)->id;
-    node_step(node, &event, &result);
-    load_blocks_ready(node, peer, 1, 0, 0);
-}
-
 static void loads_turn(struct node *node)
 {
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
@@ -154,11 +102,9 @@ static void loads_turn(struct node *node)
         if (state == NODE_LOAD_WANTED) load_begin(node, peer);
         if (state != NODE_LOAD_DONE) continue;
         atomic_store_explicit(&load->state, NODE_LOAD_IDLE, memory_order_relaxed);
-        if (load->is_piece)
-            load_piece_ready(node, peer);
-        else
-            load_blocks_ready(node, peer, load->first, load->ret_last, load->ret_bytes);
-        if (load->dropped) load_ask_again(node, peer);
+        load_blocks_ready(node, peer, load->first, load->ret_last, load->ret_bytes);
+        if (load->dropped) load_blocks_ready(node, peer, 1, 0, 0);
+        load->dropped = false;
     }
 }
 
@@ -174,7 +120,7 @@ static void load_read(struct node *node, struct node_load *load)
          * damaged block will be removed, and the peer then needs a snapshot (J7). */
         if (storage_read(node->control_reader, index, &block, &header) != 0) break;
         if (load->ret_bytes > 0 && load->ret_bytes + header.bytes > load->bytes_max) break;
-        if (load->ret_bytes + header.bytes > load->buffer_bytes) break;
+        if (load->ret_bytes + header.bytes > BLOCK_BYTES_MAX) break;
         memcpy(load->buffer + load->ret_bytes, block, header.bytes);
         load->ret_bytes += header.bytes;
         load->ret_last = index;
@@ -188,11 +134,7 @@ static void loads_control_work(struct node *node)
         struct node_load *load = &node->loads->of[peer];
         /* acquire: pairs with load_begin()'s release */
         if (atomic_load_explicit(&load->state, memory_order_acquire) != NODE_LOAD_READING) continue;
-        if (load->is_piece)
-            load->ret_bytes =
-                node_snapshot_piece(node, &load->piece, load->buffer, &load->ret_snapshot, &load->ret_offset);
-        else
-            load_read(node, load);
+        load_read(node, load);
         /* release: pairs with the acquire loads on the loop; the blocks must be visible before the state. */
         atomic_store_explicit(&load->state, NODE_LOAD_DONE, memory_order_release);
         node_wake(node, NODE_LOOP);

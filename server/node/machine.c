@@ -25,7 +25,6 @@
 #include "server/node/proposals.h"
 #include "server/node/reports.h"
 #include "server/node/snapshots.h"
-#include "server/node/takeover.h"
 
 #define MACHINE_RETRY_NS_MIN (500 * NODE_MS)
 #define MACHINE_RETRY_NS_MAX (60000 * NODE_MS)
@@ -289,7 +288,7 @@ static struct child *machine_open_child(struct node *node, struct child *parent)
     const struct node_machine *m = node->machine;
     if (node->now_ns < m->retry_ns || node_state_differs(node) || node_install_replaces_log(node)) return NULL;
     /* A standing machine does not try again while a decision is being made, or another state needs the memory. */
-    if (m->stand.at.index != 0 && (node_machine_limit(node) < node->effects.commit || node_takeover_reads(node)))
+    if (m->stand.at.index != 0 && (node_machine_limit(node) < node->effects.commit || node_install_restores(node)))
         return NULL;
     return node_child_open(node, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
                                                       .parent = parent,

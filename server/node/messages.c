@@ -11,17 +11,14 @@
 #include <string.h>
 
 #include "server/node/birth.h"
-#include "server/node/blocks.h"
 #include "server/node/configurations.h"
+#include "server/node/fetch.h"
 #include "server/node/forwards.h"
 #include "server/node/install.h"
 #include "server/node/leadership.h"
 #include "server/node/loads.h"
 #include "server/node/peers.h"
-#include "server/node/repair.h"
 #include "server/node/reports.h"
-#include "server/node/takeover.h"
-#include "server/node/versions.h"
 
 enum {
     NODE_ENTRIES_MAX = 16384, /* blocks in one APPEND */
@@ -205,7 +202,7 @@ static void messages_raft(struct node *node, const struct transport_message *rec
     if (result.far_term) node_peer_term_refused(node, received);
     if (result.error == LOCKSTEP_EPROTO) safety_lost(node, received);
     if (result.accept_first != 0) entries_copy(node, received, result.accept_first, result.accept_last);
-    if (result.install) node_install_piece(node, message, received->body, received->body_bytes);
+    if (result.install) node_install_announced(node, message);
 }
 
 /* A peer's connection has ended. If the peer was the leader, the core soon asks the other members about an election.
@@ -220,14 +217,6 @@ static void messages_hangup(struct node *node, const struct transport_message *m
     node_forwards_hangup(node, message->peer);
 }
 
-static void messages_piece(struct node *node, const struct transport_message *message)
-{
-    if (node_is_alive(node))
-        node_takeover_piece(node, message);
-    else
-        node_repair_piece_message(node, message);
-}
-
 /* The handler of each message that the transport delivers. The transport itself handles the two hellos. */
 static const struct message_handler {
     void (*handle)(struct node *node, const struct transport_message *message);
@@ -238,13 +227,9 @@ static const struct message_handler {
     [MESSAGE_BIRTH] = {.handle = node_birth_message, .before_alive = true, .from_stranger = true},
     [MESSAGE_FORWARD] = {.handle = node_forward_request_message},
     [MESSAGE_FORWARD_REPLY] = {.handle = node_forward_reply_message},
-    [MESSAGE_BLOCK_GET] = {.handle = node_question_message},
-    [MESSAGE_BLOCK] = {.handle = node_repair_block_message, .before_alive = true},
-    [MESSAGE_PIECE_GET] = {.handle = node_question_message},
-    [MESSAGE_PIECE] = {.handle = messages_piece, .before_alive = true},
+    [MESSAGE_FETCH] = {.handle = node_fetch_request_message},
+    [MESSAGE_FETCH_REPLY] = {.handle = node_fetch_reply_message, .before_alive = true},
     [MESSAGE_REPORT] = {.handle = node_report_message, .before_alive = true},
-    [MESSAGE_FILE_GET] = {.handle = node_file_get_message},
-    [MESSAGE_FILE] = {.handle = node_file_message},
 };
 static_assert(sizeof handlers / sizeof handlers[0] == MESSAGE_TYPES, "every type of message needs a handler");
 

@@ -39,9 +39,9 @@ static const struct node_part *const parts[] = {
     &node_disk_part,         /* writes have become durable, or the disk is in trouble */
     &node_messages_part,     /* peers have sent messages */
     &node_loads_part,        /* old blocks were read for a peer that lags */
-    &node_blocks_part,       /* a member in repair asks for data */
+    &node_fetch_part,        /* a member fetches bytes from this node */
     &node_observers_part,    /* an observer asks for old blocks */
-    &node_install_part,      /* the leader's snapshot arrives */
+    &node_install_part,      /* this node needs the snapshot of another member */
     &node_snapshots_part,    /* a snapshot is due, or has shortened the log */
     &node_clock_part,        /* core.c: time has passed */
 
@@ -66,7 +66,6 @@ static const struct node_part *const parts[] = {
     &node_machine_part,    /* start the machine, again after a fault, and at a new version */
     &node_pledges_part,    /* decide about a command that no replica can apply */
     &node_divergence_part, /* stop a replica that differs */
-    &node_takeover_part,   /* take the state of another member */
     &node_trial_part,      /* try another version */
     &node_versions_part,   /* fetch and store the files of versions */
 

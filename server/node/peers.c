@@ -19,6 +19,7 @@
 
 #include "server/node/birth.h"
 #include "server/node/configurations.h"
+#include "server/node/fetch.h"
 #include "server/node/hello.h"
 #include "server/node/limits.h"
 #include "server/node/restarts.h"
@@ -619,15 +620,16 @@ static void warn_of_differences(const struct node *node, struct node_status *ret
 }
 
 /* Add what only the leader knows about a peer. */
-static void peer_progress_status(struct node_status *ret, unsigned number, uint32_t at)
+static void peer_progress_status(const struct node *node, struct node_status *ret, unsigned number, uint32_t at)
 {
+    const struct fetch_progress *given = node_fetch_progress(node, number);
     ret->members[number].match = ret->raft.peers[at].match;
     if (ret->raft.peers[at].state != RAFT_PROGRESS_SNAPSHOT || ret->members[number].note[0] != 0) return;
     snprintf(
         ret->members[number].note, sizeof ret->members[number].note,
         "is behind the log, which begins at block %llu: it is brought the snapshot of block %llu, %llu of %llu bytes",
-        (unsigned long long)ret->raft.base_index + 1, (unsigned long long)ret->raft.peers[at].install_index,
-        (unsigned long long)ret->raft.peers[at].install_offset, (unsigned long long)ret->raft.peers[at].install_bytes);
+        (unsigned long long)ret->raft.base_index + 1, (unsigned long long)given->index,
+        (unsigned long long)given->offset, (unsigned long long)given->bytes);
 }
 
 static void peers_status(const struct node *node, struct node_status *ret)
@@ -667,7 +669,7 @@ static void peers_status(const struct node *node, struct node_status *ret)
         else
             snprintf(ret->members[number].note, sizeof ret->members[number].note, "%s", peer.reason);
         for (uint32_t i = 0; i < ret->raft.peer_count; i++)
-            if (ret->raft.peers[i].id == node->peers->table[number].id) peer_progress_status(ret, number, i);
+            if (ret->raft.peers[i].id == node->peers->table[number].id) peer_progress_status(node, ret, number, i);
     }
     if (node->transport->ops->observers != NULL) node->transport->ops->observers(node->transport, &ret->observers);
     if (newest != NULL) warn_of_differences(node, ret);

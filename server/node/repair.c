@@ -5,9 +5,8 @@
  * is open.
  *
  * The storage says which data is missing, and opens only when all of this data is here. Until then the node is not
- * alive: it neither votes, leads nor acknowledges blocks, and its status says why. The node requests one block or piece
- * at a time and asks the members in turn. blocks.c answers there, and no leader is needed. When all data is here,
- * the node opens the storage again.
+ * alive: it neither votes, leads nor acknowledges blocks, and its status says why. The node fetches the data from any
+ * member; no leader is needed. When all data is here, the node opens the storage again.
  *
  *   blocks    A block is requested by {index, header_crc}, kept in memory and given to the storage as a patch.
  *             Checksums alone prove that the block is right: header_crc covers the header, and the header covers the
@@ -24,15 +23,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/blocks.h"
 #include "server/node/configurations.h"
 #include "server/node/peers.h"
 #include "server/node/snapshots.h"
 #include "server/node/start.h"
 #include "storage/advice.h"
 #include "storage/builder.h"
-
-#define NODE_REPAIR_RETRY_NS (200 * NODE_MS)
 
 struct node_repair {
     bool opening; /* a repair runs: the storage is damaged and not open yet */
@@ -45,9 +41,7 @@ struct node_repair {
     struct storage_patch *patches; /* the blocks that other members gave; each is allocated by itself */
     uint32_t patch_count, patch_room;
     uint64_t repaired; /* blocks and snapshots repaired since the start */
-    uint64_t due_ns;   /* when to send the next request */
-    unsigned peer;     /* the member that was asked last */
-    bool answered;     /* that member gave what it was asked for */
+    uint64_t due_ns;   /* of the next turn */
     char why[NODE_WHY_BYTES_MAX];
 };
 
@@ -129,17 +123,17 @@ int node_repair_begin(struct node *node, const struct storage_recovered *recover
 }
 
 /* Find the next block to ask for. Each received block names the block before it. Returns false if none is missing. */
-static bool next_name(const struct node_repair *repair, struct node_block_name *ret)
+static bool next_name(const struct node_repair *repair, struct fetch_request *ret)
 {
     for (uint32_t i = 0; i < repair->missing_count; i++) {
         const struct storage_missing *missing = &repair->missing[i];
-        *ret = (struct node_block_name){.index = missing->index, .header_crc = missing->crc};
+        *ret = (struct fetch_request){.kind = FETCH_BLOCK, .index = missing->index, .crc = missing->crc};
         while (ret->index >= missing->first) {
-            const struct storage_patch *patch = repair_patch_find(repair, ret->index, ret->header_crc);
+            const struct storage_patch *patch = repair_patch_find(repair, ret->index, ret->crc);
             struct block_header header;
             if (patch == NULL) return true;
             memcpy(&header, patch->block, sizeof header);
-            ret->header_crc = header.previous_crc;
+            ret->crc = header.previous_crc;
             ret->index--;
         }
     }
@@ -165,22 +159,6 @@ static void open_again(struct node *node)
     repair_forget(repair);
     node_peers_hello_update(node); /* the hello contains the number of this start */
     node->changed = true;
-}
-
-/* Ask the member that gave the last block or piece. If the last request brought no data, ask the next member. */
-static void repair_ask(struct node *node, uint8_t type, const void *name, size_t bytes)
-{
-    struct node_repair *repair = node->repair;
-    repair->due_ns = node->now_ns + NODE_REPAIR_RETRY_NS;
-    for (unsigned i = repair->answered ? 0 : 1; i <= RAFT_MEMBERS_MAX; i++) {
-        unsigned peer = (repair->peer + i) % RAFT_MEMBERS_MAX;
-        struct transport_send send = {.peer = peer, .type = type, .body = name, .body_bytes = bytes};
-        if (peer == node->options.self || node->options.members[peer].name[0] == 0) continue;
-        if (node->transport->ops->send(node->transport, &send) != 0) continue;
-        repair->peer = peer;
-        break;
-    }
-    repair->answered = false;
 }
 
 /* --- a snapshot ------------------------------------------------------------------------------------------------ */
@@ -230,7 +208,6 @@ static void snapshot_place(struct node *node)
         node_log(node, NODE_LOG_WARN, "repair: the snapshot of block %llu cannot be used: %s; it is asked for again",
                  (unsigned long long)index, lockstep_error_text(rc));
         rc = builder_snapshot_drop(repair->builder);
-        repair->due_ns = node->now_ns + NODE_REPAIR_RETRY_NS;
         if (rc == 0) return;
     }
     if (rc == 0) rc = builder_heal(repair->builder, &configuration);
@@ -248,65 +225,41 @@ static void snapshot_place(struct node *node)
 
 static void snapshot_turn(struct node *node)
 {
-    struct node_repair *repair = node->repair;
-    struct storage_incoming part = repair_incoming(node);
-    struct node_piece_name name = {.needed = repair->needed};
-    if (node->now_ns < repair->due_ns) return;
-    if (part.snapshot.base.index >= repair->needed) {
-        if (part.complete) {
-            snapshot_place(node);
-            return;
-        }
-        name.index = part.snapshot.base.index;
-        name.checksum = part.snapshot.checksum;
-        name.offset = part.offset;
-    }
-    repair_ask(node, MESSAGE_PIECE_GET, &name, sizeof name);
+    struct storage_incoming held = repair_incoming(node);
+    if (held.complete && held.snapshot.base.index >= node->repair->needed)
+        snapshot_place(node);
+    else
+        node_fetch_snapshot(node, &held, node->repair->needed, 0);
 }
 
-void node_repair_piece_message(struct node *node, const struct transport_message *message)
+int node_repair_chunk(struct node *node, const struct fetch_chunk *chunk)
 {
     struct node_repair *repair = node->repair;
-    struct node_piece_head head;
-    if (repair->builder == NULL || message->partial || node->failed != 0) return;
-    if (message->body_bytes < sizeof head) goto refuse;
-    memcpy(&head, message->body, sizeof head);
-    struct storage_snapshot is = snapshot_from_bytes(&head.is);
-    const uint8_t *bytes = message->body + sizeof head;
-    size_t count = message->body_bytes - sizeof head;
-    if (count == 0) {
+    struct storage_snapshot is = snapshot_from_bytes(&chunk->head.snapshot);
+    if (repair->builder == NULL || node->failed != 0) return 0;
+    if (chunk->count == 0) {
         snprintf(
             repair->why, sizeof repair->why,
             "the snapshot in %.512s is damaged, and %s has none yet that reaches block %" PRIu64
             "; if no member gets one, give the node an empty directory and run member replace, or restore a backup",
-            node->options.data_directory, node->options.members[message->peer].name, repair->needed);
-        return;
+            node->options.data_directory, node->options.members[chunk->peer].name, repair->needed);
+        return 0;
     }
-    struct storage_incoming part = repair_incoming(node);
-    /* Ignore the second answer to a request that was repeated. */
-    if (head.offset != (snapshot_same(&part.snapshot, &is) ? part.offset : 0)) return;
-    if (is.base.index < repair->needed || head.offset >= is.bytes || count > is.bytes - head.offset) goto refuse;
-    int rc = builder_snapshot(repair->builder, &is, bytes, count);
-    if (rc == LOCKSTEP_EIO) {
-        node_fail(node, rc, "%s: %s", node->options.data_directory, builder_why(repair->builder));
-        return;
-    }
+    int rc = builder_snapshot(repair->builder, &is, chunk->bytes, chunk->count);
+    if (rc == LOCKSTEP_EIO) node_fail(node, rc, "%s: %s", node->options.data_directory, builder_why(repair->builder));
     /* There is no space, or the pieces do not belong to this snapshot. In the second case the node asks for the
      * snapshot again, from its first piece. */
     if (rc != 0) {
         node_log(node, NODE_LOG_WARN, "repair: %s", builder_why(repair->builder));
         if (rc == LOCKSTEP_ECORRUPT) (void)builder_snapshot_drop(repair->builder);
-        return;
+        return 0;
     }
-    repair->answered = true;
-    repair->due_ns = node->now_ns; /* ask for the next piece at once */
     snprintf(repair->why, sizeof repair->why,
              "the snapshot in %.512s is damaged: this node neither votes nor leads until %s has given it another one, "
              "%" PRIu64 " of %" PRIu64 " bytes have come",
-             node->options.data_directory, node->options.members[message->peer].name, head.offset + count, is.bytes);
-    return;
-refuse:
-    node->counters.frames_refused++;
+             node->options.data_directory, node->options.members[chunk->peer].name, chunk->head.offset + chunk->count,
+             is.bytes);
+    return 0;
 }
 
 /* --- the turn, and blocks -------------------------------------------------------------------------------------- */
@@ -314,14 +267,15 @@ refuse:
 void node_repair_turn(struct node *node)
 {
     struct node_repair *repair = node->repair;
-    struct node_block_name name;
+    struct fetch_request name;
+    repair->due_ns = node->now_ns + FETCH_RETRY_NS_MIN;
     if (node->failed != 0) return; /* after a disk error the builder cannot go on */
     if (repair->builder != NULL)
         snapshot_turn(node);
     else if (!next_name(repair, &name))
         open_again(node);
-    else if (node->now_ns >= repair->due_ns)
-        repair_ask(node, MESSAGE_BLOCK_GET, &name, sizeof name);
+    else
+        node_fetch(node, &name, 0);
 }
 
 static int add_patch(struct node_repair *repair, const uint8_t *block, const struct block_header *header)
@@ -341,36 +295,25 @@ static int add_patch(struct node_repair *repair, const uint8_t *block, const str
     return 0;
 }
 
-void node_repair_block_message(struct node *node, const struct transport_message *message)
+int node_repair_block(struct node *node, const struct fetch_chunk *chunk)
 {
     struct node_repair *repair = node->repair;
-    struct node_block_name name, wanted;
+    const struct fetch_request *name = &chunk->head.request;
     struct block_header header;
-    if (!repair->opening || message->partial) return;
-    if (message->body_bytes < sizeof name) goto refuse;
-    memcpy(&name, message->body, sizeof name);
-    const uint8_t *block = message->body + sizeof name;
-    size_t bytes = message->body_bytes - sizeof name;
-    /* Ignore the second answer to a request that was repeated. */
-    if (!next_name(repair, &wanted) || memcmp(&name, &wanted, sizeof name) != 0) return;
-    if (bytes == 0) {
+    if (chunk->count == 0) {
         snprintf(repair->why, sizeof repair->why,
                  "block %" PRIu64 " in %.512s is damaged and %s does not have it any more; if none has, give the node "
                  "an empty directory and run member replace",
-                 name.index, node->options.data_directory, node->options.members[message->peer].name);
-        return;
+                 name->index, node->options.data_directory, node->options.members[chunk->peer].name);
+        return 0;
     }
-    if (block_header_read(block, bytes, &header) != 0 || header.bytes != bytes || header.index != name.index ||
-        header.header_crc != name.header_crc || block_body_check(block, &header) != 0)
-        goto refuse;
-    if (add_patch(repair, block, &header) != 0)
+    if (block_header_read(chunk->bytes, chunk->count, &header) != 0 || header.bytes != chunk->count ||
+        header.index != name->index || header.header_crc != name->crc || block_body_check(chunk->bytes, &header) != 0)
+        return LOCKSTEP_EINVAL;
+    if (add_patch(repair, chunk->bytes, &header) != 0)
         node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the blocks that repair %.512s",
                   node->options.data_directory);
-    repair->answered = true;
-    repair->due_ns = node->now_ns; /* ask for the next block at once */
-    return;
-refuse:
-    node->counters.frames_refused++;
+    return 0;
 }
 
 bool node_repair_runs(const struct node *node)

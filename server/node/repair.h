@@ -3,7 +3,7 @@
 #ifndef LOCKSTEP_SERVER_NODE_REPAIR_H
 #define LOCKSTEP_SERVER_NODE_REPAIR_H
 
-#include "server/node/core.h"
+#include "server/node/fetch.h"
 
 /* Begin a repair after storage_open() returned ECORRUPT and the sentence `why`: ask other members for the missing
  * data.
@@ -14,8 +14,7 @@
 int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room);
 bool node_repair_runs(const struct node *node);
 void node_repair_turn(struct node *node); /* during a repair */
-void node_repair_block_message(struct node *node, const struct transport_message *message);
-void node_repair_piece_message(struct node *node, const struct transport_message *message);
+fetch_take node_repair_block, node_repair_chunk;
 /* The blocks that other members have given, for storage_open(). The repair owns them until the node is alive. */
 const struct storage_patch *node_repair_patches(const struct node *node, uint32_t *ret_count);
 /* The number of blocks and snapshots that were repaired since the start. */

@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* snapshots.c - takes this node's snapshots, reads them for peers, and replaces a damaged snapshot or block.
+/* snapshots.c - takes this node's snapshots, and replaces a damaged snapshot or block.
  * Thread: loop, except functions marked control or snapshots. Owns: the log's base as the core knows it.
  *
  *   take     the machine writes ──> mailbox ──> thread snapshots writes a file ──> log thread moves the log's base ──> core gets COMPACTED
- *   send     the core asks for a piece ──> control reads the piece ──> core gets PIECE ──> sent from the load buffer
  *
  * - While a peer receives a snapshot from this node, no new one is taken: the peer still needs the present snapshot and the log
  *   after it. If the log has meanwhile grown to HOLD_MAX snapshot intervals, it is not kept for the peer any longer (T63). */
@@ -13,14 +12,13 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/blocks.h"
 #include "server/node/decisions.h"
 #include "server/node/divergence.h"
+#include "server/node/fetch.h"
 #include "server/node/install.h"
 #include "server/node/machine.h"
 #include "server/node/measures.h"
 #include "server/node/pace.h"
-#include "server/node/peers.h"
 #include "storage/snapshot_file.h"
 
 #define NODE_HEAL_RETRY_NS  (1000 * NODE_MS)
@@ -70,8 +68,6 @@ struct node_snapshots {
     uint64_t space_again_ns;  /* a snapshot that failed for lack of space is not tried again before then */
     raft_index base_told;     /* the start of the log that the core knows */
     raft_index snapshot_told; /* the newest snapshot that a log line has named */
-    /* By peer number: the snapshot that is being sent to this peer, as logged last. */
-    raft_index install_told[RAFT_MEMBERS_MAX];
 };
 
 bool node_base_same(const struct block_base *a, const struct block_base *b)
@@ -198,26 +194,6 @@ static void snapshots_take(struct node *node)
     }
 }
 
-/* --- sending to peers ----------------------------------------------------------------------------------------------- */
-
-/* Thread: control. */
-size_t node_snapshot_piece(struct node *node, const struct raft_piece *held, void *to, struct storage_snapshot *ret,
-                           uint64_t *ret_offset)
-{
-    struct storage_snapshot is = {0};
-    size_t count = 0;
-    uint64_t offset = held->offset;
-    int rc = storage_piece_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, offset, &is, to, &count);
-    bool other = rc == 0 && (is.base.index != held->index || is.checksum != held->checksum);
-    if (offset != 0 && (other || rc == LOCKSTEP_ENOTFOUND)) {
-        offset = 0;
-        rc = storage_piece_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, offset, &is, to, &count);
-    }
-    *ret_offset = offset;
-    *ret = is;
-    return rc == 0 ? count : 0; /* 0 also if the snapshot is damaged: heal_turn() has a new one taken */
-}
-
 /* --- the turn ------------------------------------------------------------------------------------------------------ */
 
 static void snapshots_tell_base(struct node *node, const struct storage_status *status)
@@ -229,34 +205,13 @@ static void snapshots_tell_base(struct node *node, const struct storage_status *
     node_step(node, &event, &result);
 }
 
-/* Log when a new snapshot is complete, and when a peer begins or ends to receive one. */
+/* Log when a new snapshot is complete. */
 static void snapshots_log(struct node *node, const struct storage_status *status)
 {
     if (status->snapshot > node->snapshots->snapshot_told && !node_install_replaces_log(node)) {
         node->snapshots->snapshot_told = status->snapshot;
         node_log(node, NODE_LOG_INFO, "snapshot: index=%llu log_bytes=%llu", (unsigned long long)status->snapshot,
                  (unsigned long long)status->log_bytes);
-    }
-    if (!raft_is_leader(node->raft)) {
-        memset(node->snapshots->install_told, 0, sizeof node->snapshots->install_told);
-        return;
-    }
-    struct raft_status raft;
-    raft_status_read(node->raft, &raft);
-    for (uint32_t i = 0; i < raft.peer_count; i++) {
-        unsigned peer = node_peer_of(node, raft.peers[i].id);
-        if (peer == RAFT_MEMBERS_MAX) continue;
-        raft_index now = raft.peers[i].state == RAFT_PROGRESS_SNAPSHOT ? raft.peers[i].install_index : 0;
-        if (now == node->snapshots->install_told[peer]) continue;
-        const char *name = node->options.members[peer].name;
-        if (now != 0)
-            node_log(node, NODE_LOG_INFO, "snapshot for %s: index=%llu bytes=%llu: it needs blocks up from %llu", name,
-                     (unsigned long long)now, (unsigned long long)raft.peers[i].install_bytes,
-                     (unsigned long long)raft.peers[i].next);
-        else
-            node_log(node, NODE_LOG_INFO, "snapshot for %s: done: it holds block %llu", name,
-                     (unsigned long long)raft.peers[i].match);
-        node->snapshots->install_told[peer] = now;
     }
 }
 
@@ -328,8 +283,7 @@ static void snapshots_turn(struct node *node)
     if (!child_runs(child)) return;
     node_decisions_forget(node, status.snapshot < child->status.applied_index ? status.snapshot
                                                                               : child->status.applied_index);
-    bool is_given = raft_installs_run(node->raft) || node_blocks_gives_snapshot(node);
-    bool needed = is_given && status.log_bytes < HOLD_MAX * child->status.snapshot_interval;
+    bool needed = node_fetch_holds_snapshot(node) && status.log_bytes < HOLD_MAX * child->status.snapshot_interval;
     bool allowed = !needed && !node_snapshots_busy(node) && !node_install_runs(node) && node_machine_may_snapshot(node);
     if (child->channel.board->snapshot_allowed != allowed) child->channel.board->snapshot_allowed = allowed;
 }

@@ -28,11 +28,6 @@ void node_snapshots_abort(struct node *node);
 void node_snapshot_configuration(const struct node *node, const struct runner_configuration *from,
                                  struct configuration *ret);
 bool node_base_same(const struct block_base *a, const struct block_base *b);
-/* Read the next piece of the newest snapshot for a peer. Thread: control.
- * held  the part that the peer has; if it is of another snapshot, the first piece is read
- * Returns the number of bytes in `to`; 0 = no piece could be read, ask again later. */
-size_t node_snapshot_piece(struct node *node, const struct raft_piece *held, void *to, struct storage_snapshot *ret,
-                           uint64_t *ret_offset);
 uint64_t node_snapshots_work(struct node *node); /* thread: snapshots; returns the same as node_work() */
 
 #endif

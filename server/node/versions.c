@@ -2,11 +2,8 @@
 /* versions.c - see versions.h.
  * Thread: loop, except versions_control_work(). Owns: the folder of the files, and the one file that is arriving.
  *
- *   FILE_GET  struct file_piece: asks for the bytes from `offset` on
- *   FILE      struct file_piece, then those bytes
- *
  * A file arrives in memory, from an operator or from any members. It is stored only if its SHA-256 is right. The control
- * thread does one job at a time: it stores, removes, or reads a piece for a member. */
+ * thread does one job at a time: it stores or removes a file. */
 #include "server/node/versions.h"
 
 #include <stdio.h>
@@ -17,13 +14,10 @@
 #include "server/node/configurations.h"
 #include "server/node/decisions.h"
 #include "server/node/machine.h"
-#include "server/node/peers.h"
 #include "server/node/snapshots.h"
 #include "server/node/trial.h"
 #include "storage/record_file.h"
 
-enum { FILE_PIECE_BYTES = 32 << 10 };
-#define FILE_ASK_NS     (100 * NODE_MS)
 #define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a piece, before a file counts as missing */
 #define FILE_UNUSED_NS  (3600 * 1000 * NODE_MS) /* U2: an upgrade that has stored a file is over after this time */
 
@@ -41,7 +35,7 @@ struct offer {
     uint64_t crc;
 };
 
-enum file_job { FILE_JOB_STORE, FILE_JOB_REMOVE, FILE_JOB_READ };
+enum file_job { FILE_JOB_STORE, FILE_JOB_REMOVE };
 
 struct node_versions {
     struct version_list stored;
@@ -52,23 +46,13 @@ struct node_versions {
     struct version_file arriving;
     uint64_t arrived_bytes, piece_ns;
     int store_error; /* of the file arriving.id; 0 = none */
-    bool has_asked;  /* until then `wanted` is all zeros, and a forged piece could name that id */
-    struct version_id wanted;
-    uint64_t ask_ns;
-    unsigned giver; /* the peer to ask next */
-
-    struct file_piece questions[RAFT_MEMBERS_MAX]; /* by peer number */
-    uint32_t asking;                               /* a bit for each open question */
 
     /* enum node_load_state. In state READING the fields below belong to the control thread, which also reads a complete
      * arriving file. */
     _Atomic int state;
     enum file_job job;
-    unsigned peer;
-    struct file_piece piece;
+    struct version_id removed;
     int error;
-    size_t count;
-    uint8_t bytes[FILE_PIECE_BYTES];
 };
 
 const struct version_list *node_versions_stored(const struct node *node)
@@ -249,23 +233,6 @@ void node_version_store_request(struct node *node, const struct node_machine_req
              v->stored.count, lockstep_error_text(rc));
 }
 
-static void versions_ask(struct node *node, const struct version_id *id)
-{
-    struct node_versions *v = node->versions;
-    const struct file_piece piece = {.id = *id, .offset = arriving_offset(v, id)};
-    v->has_asked = true;
-    v->wanted = *id;
-    v->ask_ns = node->now_ns + FILE_ASK_NS;
-    for (unsigned k = 0; k < RAFT_MEMBERS_MAX; k++) {
-        const struct transport_send send = {.peer = v->giver++ % RAFT_MEMBERS_MAX,
-                                            .type = MESSAGE_FILE_GET,
-                                            .body = &piece,
-                                            .body_bytes = sizeof piece};
-        if (send.peer == node->options.self || node_peer_at(node, send.peer)->kind != NODE_PEER_MEMBER) continue;
-        if (node->transport->ops->send(node->transport, &send) == 0) return;
-    }
-}
-
 int node_version_want(struct node *node, const struct version_id *id, uint64_t since_ns, char why[NODE_WHY_BYTES_MAX])
 {
     const struct version_file *configured = &node->options.plugin->file;
@@ -285,39 +252,16 @@ int node_version_want(struct node *node, const struct version_id *id, uint64_t s
         return rc;
     }
     bool is_next = v->arriving.bytes == NULL || (version_same(&v->arriving.id, id) && !arriving_is_complete(v));
-    if (node->options.files_travel && is_next && node->now_ns >= v->ask_ns) versions_ask(node, id);
+    const struct fetch_request request = {.kind = FETCH_FILE, .sha256 = *id, .offset = arriving_offset(v, id)};
+    if (node->options.files_travel && is_next) node_fetch(node, &request, 0); /* U8 */
     return LOCKSTEP_EUNAVAILABLE;
 }
 
-/* U8: read the head of a message about a file, if files may travel. */
-static bool file_piece_read(struct node *node, const struct transport_message *message, struct file_piece *ret)
+int node_version_chunk(struct node *node, const struct fetch_chunk *chunk)
 {
-    if (message->partial || !node->options.files_travel) return false;
-    if (message->body_bytes < sizeof *ret) {
-        node->counters.frames_refused++;
-        return false;
-    }
-    memcpy(ret, message->body, sizeof *ret);
-    return true;
-}
-
-void node_file_message(struct node *node, const struct transport_message *message)
-{
-    struct node_versions *v = node->versions;
-    struct file_piece piece;
-    if (!file_piece_read(node, message, &piece) || !v->has_asked || !version_same(&piece.id, &v->wanted) ||
-        node_version_is_stored(node, &piece.id))
-        return;
-    if (arriving_add(node, &piece, message->body + sizeof piece, message->body_bytes - sizeof piece) != 0) return;
-    /* Ask the same member again at once. If the whole file is damaged, the next member is asked. */
-    v->giver = message->peer + arriving_is_complete(v);
-    v->ask_ns = 0;
-}
-
-void node_file_get_message(struct node *node, const struct transport_message *message)
-{
-    if (file_piece_read(node, message, &node->versions->questions[message->peer]))
-        node->versions->asking |= 1u << message->peer;
+    const struct file_piece piece = {chunk->head.request.sha256, chunk->head.offset, chunk->head.total_bytes};
+    if (chunk->count == 0 || node_version_is_stored(node, &piece.id)) return 0;
+    return arriving_add(node, &piece, chunk->bytes, chunk->count);
 }
 
 /* --- jobs ------------------------------------------------------------------------------------------------------- */
@@ -328,14 +272,8 @@ static void versions_control_work(struct node *node)
     struct node_versions *v = node->versions;
     /* acquire and release: pair with those in versions_turn() */
     if (atomic_load_explicit(&v->state, memory_order_acquire) != NODE_LOAD_READING) return;
-    switch (v->job) {
-    case FILE_JOB_STORE: v->error = version_file_store(o->disk, o->data_directory, &v->arriving); break;
-    case FILE_JOB_REMOVE: v->error = version_file_remove(o->disk, o->data_directory, &v->piece.id); break;
-    case FILE_JOB_READ:
-        v->error = version_file_piece(o->disk, o->data_directory, &v->piece.id, v->piece.offset, v->bytes,
-                                      sizeof v->bytes, &v->count, &v->piece.total_bytes);
-        break;
-    }
+    v->error = v->job == FILE_JOB_STORE ? version_file_store(o->disk, o->data_directory, &v->arriving)
+                                        : version_file_remove(o->disk, o->data_directory, &v->removed);
     atomic_store_explicit(&v->state, NODE_LOAD_DONE, memory_order_release);
     node_wake(node, NODE_LOOP);
 }
@@ -343,13 +281,6 @@ static void versions_control_work(struct node *node)
 static void versions_job_done(struct node *node)
 {
     struct node_versions *v = node->versions;
-    const struct transport_send send = {.peer = v->peer,
-                                        .type = MESSAGE_FILE,
-                                        .body = &v->piece,
-                                        .body_bytes = sizeof v->piece,
-                                        .more = v->bytes,
-                                        .more_bytes = v->count};
-    if (v->job == FILE_JOB_READ && v->error == 0) (void)node->transport->ops->send(node->transport, &send);
     if (v->job != FILE_JOB_STORE) return;
     arriving_drop(v);
     v->store_error = v->error;
@@ -382,15 +313,9 @@ static bool versions_job_choose(struct node *node)
     const struct version_id *unused = versions_unused(node);
     if (arriving_is_complete(v)) {
         v->job = FILE_JOB_STORE;
-    } else if (v->asking != 0) {
-        do v->peer = (v->peer + 1) % RAFT_MEMBERS_MAX;
-        while ((v->asking >> v->peer & 1) == 0);
-        v->asking &= ~(1u << v->peer);
-        v->job = FILE_JOB_READ;
-        v->piece = v->questions[v->peer];
     } else if (unused != NULL) {
         v->job = FILE_JOB_REMOVE;
-        v->piece.id = *unused;
+        v->removed = *unused;
         stored_remove(&v->stored, *unused);
     } else {
         return false;

@@ -3,7 +3,7 @@
 #ifndef LOCKSTEP_SERVER_NODE_VERSIONS_H
 #define LOCKSTEP_SERVER_NODE_VERSIONS_H
 
-#include "server/node/core.h"
+#include "server/node/fetch.h"
 
 /* Store the configured file, before the node is alive. Blocks.
  * Errors  EINVAL: U7 refuses the file; an error of the disk. `why` has a sentence for people. */
@@ -24,7 +24,6 @@ void node_version_lost(struct node *node, const struct machine_version *version)
 
 void node_version_store_request(struct node *node, const struct node_machine_request *request,
                                 struct node_machine_result *ret);
-void node_file_get_message(struct node *node, const struct transport_message *message);
-void node_file_message(struct node *node, const struct transport_message *message);
+fetch_take node_version_chunk;
 
 #endif

@@ -436,7 +436,6 @@ static void copy_message(const struct raft_message *m, struct raft_message *ret)
     case RAFT_HEARTBEAT:
     case RAFT_TIMEOUT_NOW:
     case RAFT_INSTALL: /* nothing is compacted here, so there are no snapshots */
-    case RAFT_INSTALL_ACK:
     case RAFT_MESSAGE_TYPES: ret->as = m->as; break;
     }
 }

@@ -18,9 +18,8 @@ static uint8_t memory[4 << 20] __attribute__((aligned(16)));
 static struct raft_effects effects;
 static uint64_t newest_seq;
 static raft_index ring_first;
-static struct raft_load load;   /* peer 0 = none */
-static struct raft_piece piece; /* likewise */
-static struct raft_snapshot offered;
+static struct raft_load load; /* peer 0 = none */
+static struct raft_install offered;
 static bool installing;
 static struct raft_configuration configurations[ENTRIES_MAX];
 
@@ -116,15 +115,10 @@ static void fill(struct raft_message *m)
         m->as.ack.full = draw(4) == 0;
         break;
     case RAFT_INSTALL:
-        m->as.install.snapshot.index = number();
-        m->as.install.snapshot.term = number();
-        m->as.install.snapshot.bytes = draw(4);
-        m->as.install.offset = draw(5);
+        m->as.install.index = number();
+        m->as.install.term = number();
+        m->as.install.commit = m->as.install.index + draw(3);
         m->as.install.round = number();
-        break;
-    case RAFT_INSTALL_ACK:
-        m->as.install_ack.index = number();
-        m->as.install_ack.offset = draw(5);
         break;
     default: break;
     }
@@ -137,7 +131,6 @@ static void take(struct raft *r, uint64_t now_ns)
     lk_assert(effects.send_count <= RAFT_SENDS_MAX && effects.load_count <= RAFT_MEMBERS_MAX);
     if (effects.persist_seq != 0) newest_seq = effects.persist_seq;
     if (effects.load_count > 0) load = effects.loads[0];
-    if (effects.piece_count > 0) piece = effects.pieces[0];
 }
 
 /* Makes a leader start or continue a membership change. Returns false if that is not allowed now. */
@@ -166,34 +159,18 @@ static bool draw_change(struct raft *r, uint64_t now_ns, struct raft_event *even
     return true;
 }
 
-/* Draws an event that compacts the log, or sends or receives a snapshot. Returns false if none is allowed now. */
+/* Draws an event that compacts the log, or installs a snapshot. Returns false if none is allowed now. */
 static bool draw_snapshot(struct raft *r, struct raft_event *event)
 {
     struct raft_status status;
     static struct raft_configuration installed;
     raft_status_read(r, &status);
-    struct raft_snapshot newest = {.index = status.base_index, .term = raft_term_at(r, status.base_index), .bytes = 3};
-    switch (draw(4)) {
+    switch (draw(2)) {
     case 0:
         if (installing || status.commit == status.base_index || status.durable_index < status.commit) return false;
         event->type = RAFT_EVENT_COMPACTED;
         event->as.compacted.index = status.base_index + 1 + draw(status.commit - status.base_index);
         if (ring_first <= event->as.compacted.index) ring_first = event->as.compacted.index + 1;
-        return true;
-    case 1:
-        if (piece.peer == 0 || newest.index == 0) return false;
-        event->type = RAFT_EVENT_PIECE;
-        event->as.piece.peer = piece.peer;
-        event->as.piece.snapshot = newest;
-        event->as.piece.offset = piece.index == newest.index && piece.offset < 3 ? piece.offset : 0;
-        event->as.piece.bytes = draw(4) != 0;
-        piece.peer = 0;
-        return true;
-    case 2:
-        if (offered.index == 0 || installing) return false;
-        event->type = RAFT_EVENT_INSTALL_STORED;
-        event->as.install_stored.index = offered.index;
-        event->as.install_stored.offset = draw(4);
         return true;
     default:
         if (offered.index == 0) return false;
@@ -219,7 +196,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     at = bytes;
     end = bytes + count;
     newest_seq = 0;
-    load.peer = piece.peer = 0;
+    load.peer = 0;
     offered.index = 0;
     installing = false;
     ring_first = 1;
@@ -353,7 +330,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         raft_step(r, &event, &result);
         if (event.type == RAFT_EVENT_INSTALL) installing = result.error == 0;
         if (event.type == RAFT_EVENT_INSTALL && result.error != 0) offered.index = 0;
-        if (result.install && !installing) offered = message.as.install.snapshot;
+        if (result.install && !installing) offered = message.as.install;
         if (result.error == LOCKSTEP_EPROTO) return 0;
         raft_check(r);
         if (result.cut != 0) lk_assert(result.cut > raft_commit_index(r) || result.cut == result.accept_first);

@@ -28,10 +28,10 @@
  *   change ID LETTERS [forced]      changes the configuration; a letter for each core: V voter, L learner, - no member
  *   leave at-once|later | leave ID  whether leaders end joint configurations by themselves; ends one now
  *   compact ID INDEX                removes the log up to INDEX; only the snapshot has it
- *   piece ID [unreadable] | install ID   reads the requested piece; moves a complete snapshot one step on
+ *   fetch ID | install ID           fetches the snapshot that an INSTALL asked for; moves that snapshot one step on
  *   inject A>B TYPE TERM [...]      APPEND PREV/TERM TERMS commit C; HEARTBEAT MATCH/TERM commit C; VOTE, PREVOTE
- *                                   LAST/TERM; INSTALL INDEX/TERM, a first piece; ACK DURABLE; TIMEOUT_NOW;
- *                                   PREVOTE_REPLY, VOTE_REPLY and INSTALL_ACK, which refuse
+ *                                   LAST/TERM; INSTALL INDEX/TERM; ACK DURABLE; TIMEOUT_NOW;
+ *                                   PREVOTE_REPLY and VOTE_REPLY, which refuse
  *   state | network                 prints the state of the cores, or the network
  *   quiet COMMAND                   runs a command without output */
 #include <inttypes.h>
@@ -280,14 +280,13 @@ static void inject_message(void)
         m.as.vote.transfer = is_next("transfer");
         break;
     case RAFT_INSTALL:
-        next_pair('/', &m.as.install.snapshot.index, &m.as.install.snapshot.term);
-        m.as.install.snapshot.bytes = CORES_SNAPSHOT_PIECES;
+        next_pair('/', &m.as.install.index, &m.as.install.term);
+        m.as.install.commit = m.as.install.index;
         break;
     case RAFT_ACK: m.as.ack.durable_index = m.as.ack.validated_index = next_number(); break;
     case RAFT_TIMEOUT_NOW:
     case RAFT_PREVOTE_REPLY:
-    case RAFT_VOTE_REPLY:
-    case RAFT_INSTALL_ACK: break;
+    case RAFT_VOTE_REPLY: break;
     default: wrong("this message cannot be injected");
     }
     cores_inject(cores_core(c, to), &m, entries, count);
@@ -469,9 +468,8 @@ static void transcript_command(void)
     } else if (strcmp(verb, "compact") == 0) {
         struct cores_core *core = next_running_core();
         cores_compact(core, next_number());
-    } else if (strcmp(verb, "piece") == 0) {
-        struct cores_core *core = next_running_core();
-        if (!cores_piece_done(core, !is_next("unreadable"), false)) wrong("nothing was asked for");
+    } else if (strcmp(verb, "fetch") == 0) {
+        if (!cores_fetch_done(next_running_core())) wrong("nothing was asked for");
     } else if (strcmp(verb, "install") == 0) {
         if (!cores_install_step(next_running_core(), false)) wrong("there is no complete snapshot");
     } else if (strcmp(verb, "inject") == 0) {

@@ -13,7 +13,7 @@ static const char *const type_names[RAFT_MESSAGE_TYPES] = {
     [RAFT_VOTE] = "VOTE",       [RAFT_VOTE_REPLY] = "VOTE_REPLY",
     [RAFT_APPEND] = "APPEND",   [RAFT_HEARTBEAT] = "HEARTBEAT",
     [RAFT_ACK] = "ACK",         [RAFT_TIMEOUT_NOW] = "TIMEOUT_NOW",
-    [RAFT_INSTALL] = "INSTALL", [RAFT_INSTALL_ACK] = "INSTALL_ACK",
+    [RAFT_INSTALL] = "INSTALL",
 };
 static const char *const role_names[] = {
     [RAFT_FOLLOWER] = "follower",
@@ -69,11 +69,7 @@ void show_message(FILE *out, const struct raft_message *m)
         if (m->as.ack.full) fprintf(out, ", full");
         break;
     case RAFT_INSTALL:
-        fprintf(out, ", snapshot %" U "/%" U " from byte %" U " of %" U, m->as.install.snapshot.index,
-                m->as.install.snapshot.term, m->as.install.offset, m->as.install.snapshot.bytes);
-        break;
-    case RAFT_INSTALL_ACK:
-        fprintf(out, ", snapshot %" U " stored up to byte %" U, m->as.install_ack.index, m->as.install_ack.offset);
+        fprintf(out, ", base %" U "/%" U ", commit %" U, m->as.install.index, m->as.install.term, m->as.install.commit);
         break;
     default: break;
     }
@@ -98,7 +94,7 @@ static void show_effects(FILE *out, raft_member id, const struct raft *raft, con
     if (result->cut != 0) fprintf(out, "  %" U " cuts at %" U "\n", id, result->cut);
     if (result->accept_first != 0)
         fprintf(out, "  %" U " accepts %" U "..%" U "\n", id, result->accept_first, result->accept_last);
-    if (result->install) fprintf(out, "  %" U " stores the piece\n", id);
+    if (result->install) fprintf(out, "  %" U " needs a snapshot\n", id);
     if (fx->configuration_changed) {
         struct raft_configuration in_force;
         raft_configuration_read(raft, false, &in_force);
@@ -121,9 +117,6 @@ static void show_effects(FILE *out, raft_member id, const struct raft *raft, con
     for (uint32_t i = 0; i < fx->load_count; i++)
         fprintf(out, "  %" U " loads %" U "..%" U " for %" U "\n", id, fx->loads[i].first, fx->loads[i].last,
                 fx->loads[i].peer);
-    for (uint32_t i = 0; i < fx->piece_count; i++)
-        fprintf(out, "  %" U " reads a piece of snapshot %" U " from byte %" U " for %" U "\n", id, fx->pieces[i].index,
-                fx->pieces[i].offset, fx->pieces[i].peer);
     if (fx->leave_joint) fprintf(out, "  %" U " may leave the joint configuration\n", id);
     if (fx->persist_seq == 0) return;
     fprintf(out, "  %" U " persists #%" U, id, fx->persist_seq);

@@ -333,10 +333,13 @@ class ForgedPeers(SharedCase):
                 self.leader.write(b"put k v")
         for sha256 in (active, bytes(32), hashlib.sha256(b"code").digest()):
             for offset, total in PIECES:
-                piece = peer.FILE_PIECE.pack(sha256, offset, total)
-                connection.sendall(peer.frame(peer.FILE_GET, body=piece) + peer.frame(peer.FILE, body=piece + b"code"))
+                for kind in range(peer.FETCH_KINDS):
+                    request = peer.FETCH_REQUEST.pack(kind, 0, total, total, offset, sha256)
+                    reply = request + peer.FETCH_CHUNK.pack(offset, total) + b"code"
+                    connection.sendall(peer.frame(peer.FETCH, body=request) + peer.frame(peer.FETCH_REPLY, body=reply))
                 self.leader.write(b"put k v")
-        for kind, size in ((peer.REPORT, peer.REPORT_BYTES_MIN), (peer.FILE_GET, peer.FILE_PIECE.size), (peer.FILE, peer.FILE_PIECE.size)):
+        for kind, size in ((peer.REPORT, peer.REPORT_BYTES_MIN), (peer.FETCH, peer.FETCH_REQUEST.size),
+                           (peer.FETCH_REPLY, peer.FETCH_REQUEST.size + peer.FETCH_CHUNK.size)):
             connection.sendall(peer.frame(kind, body=bytes(size - 1)))
         until(lambda: self.leader.status_now().counters.frames_refused == refused + 3, settings.patience(20),
               "the three short messages are counted")

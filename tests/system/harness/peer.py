@@ -4,11 +4,10 @@ import contextlib
 import socket
 import struct
 
-HELLO, HELLO_REPLY, RAFT, REPORT, FILE_GET, FILE = 1, 2, 3, 11, 12, 13  # enum transport_message_type
-(PREVOTE, PREVOTE_REPLY, VOTE, VOTE_REPLY, APPEND, HEARTBEAT, ACK, TIMEOUT_NOW, INSTALL,
- INSTALL_ACK) = range(1, 11)  # enum raft_message_type
+HELLO, HELLO_REPLY, RAFT, FETCH, FETCH_REPLY, REPORT = 1, 2, 3, 7, 8, 9  # enum transport_message_type
+PREVOTE, PREVOTE_REPLY, VOTE, VOTE_REPLY, APPEND, HEARTBEAT, ACK, TIMEOUT_NOW, INSTALL = range(1, 10)  # enum raft_message_type
 NUMBERS = {PREVOTE: 3, PREVOTE_REPLY: 1, VOTE: 3, VOTE_REPLY: 1, APPEND: 5, HEARTBEAT: 4, ACK: 6, TIMEOUT_NOW: 0,
-           INSTALL: 8, INSTALL_ACK: 3}
+           INSTALL: 4}
 HIGHEST_TERM = (1 << 62) - 1
 
 FIELDS = ("protocol format feature_level level cluster_id member_id boot configuration_index promise_ns ring_bytes cluster name "
@@ -18,7 +17,9 @@ HEADER_BYTES, REASON_BYTES = 32, 256
 HELLO_AT = 40  # offset in a reply, after {accepted, code, known start, index and term, the member that knows them}
 REPLY_BYTES = HEADER_BYTES + HELLO_AT + HELLO_FORM.size + REASON_BYTES
 REPORT_BYTES_MIN, REPORT_BYTES = 368, 832  # struct report: of a build that reads only format level 1, and of this build
-FILE_PIECE = struct.Struct("<32sQQ")  # SHA-256, offset, size of the file
+FETCH_REQUEST = struct.Struct("<IIQQQ32s")  # kind, crc, index, needed, offset, SHA-256 (server/node/fetch.h)
+FETCH_CHUNK = struct.Struct("<QQ48x")  # follows the request in a reply: offset, size of the file, a snapshot
+FETCH_KINDS = 3
 
 
 def crc32c(data):

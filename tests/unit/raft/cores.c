@@ -227,7 +227,7 @@ void cores_start(struct cores *c, raft_member id)
     core->up = true;
     core->leads = false;
     memset(core->loads, 0, sizeof core->loads);
-    memset(core->pieces, 0, sizeof core->pieces);
+    core->giver = 0;
     core->reads_ready = core->reads_failed = 0;
     cores_take(core);
 }
@@ -327,7 +327,6 @@ static void check_promise(const struct cores_core *core, const struct raft_messa
         lk_assert(*vote == 0 || *vote == vote_for); /* one vote a term */
         *vote = vote_for;
     }
-    if (m->type == RAFT_INSTALL_ACK) lk_assert(m->as.install_ack.offset <= core->incoming_offset);
     if (m->type == RAFT_ACK && m->as.ack.durable_index > 0) {
         lk_assert(core->disk_hard.term == m->term);
         lk_assert(m->as.ack.durable_index <= core->disk_last); /* R2 */
@@ -465,11 +464,6 @@ void cores_take(struct cores_core *core)
         *load = fx->loads[i];
         lk_assert(load->first <= load->last && load->last <= core->commit);
     }
-    for (uint32_t i = 0; i < fx->piece_count; i++) {
-        struct raft_piece *piece = &core->pieces[fx->pieces[i].peer - 1];
-        lk_assert((piece->peer == 0 || c->configuration_count > 0) && core->base > 0);
-        *piece = fx->pieces[i];
-    }
     core->deadline_ns = fx->deadline_ns;
     if (c->watch != NULL) c->watch(core, &core->last_result, fx);
     core->last_result = (struct raft_result){0};
@@ -481,27 +475,14 @@ void cores_take(struct cores_core *core)
     if (leave_joint && c->leave_at_once) cores_leave_joint(core);
 }
 
-static struct raft_snapshot snapshot_at(const struct cores_core *core, raft_index index)
-{
-    return (struct raft_snapshot){.index = index,
-                                  .term = core->log[index].term,
-                                  .checksum = (uint32_t)core->log[index].chain,
-                                  .bytes = CORES_SNAPSHOT_PIECES};
-}
-
-/* Makes a snapshot piece durable at once. A piece that is out of order is answered with the current offset. */
-static void keep_piece(struct cores_core *core, const struct raft_message *m)
+static void fetch_begin(struct cores_core *core, const struct raft_message *m)
 {
     const struct raft_install *in = &m->as.install;
-    lk_assert(in->snapshot.index > core->commit); /* T38: committed blocks are never replaced */
-    lk_assert(in->snapshot.index > core->last || core->log[in->snapshot.index].term != in->snapshot.term);
-    if (core->installing) return;
-    if (core->incoming.index != in->snapshot.index || core->incoming.checksum != in->snapshot.checksum) {
-        core->incoming = in->snapshot;
-        core->incoming_offset = 0;
-    }
-    if (in->offset == core->incoming_offset && in->offset < in->snapshot.bytes) core->incoming_offset++;
-    core->piece_kept = true;
+    lk_assert(in->index > core->commit); /* T38: committed blocks are never replaced */
+    lk_assert(in->index > core->last || core->log[in->index].term != in->term);
+    if (core->incoming >= in->index) return;
+    core->giver = m->from;
+    core->needed = in->index;
 }
 
 int cores_step(struct cores_core *core, struct raft_event *event, bool merge)
@@ -515,7 +496,7 @@ int cores_step(struct cores_core *core, struct raft_event *event, bool merge)
         lk_assert(result.cut > core->commit && result.cut <= core->last);
         lk_assert(result.accept_first == result.cut);
     }
-    if (result.install) keep_piece(core, event->as.message.message);
+    if (result.install) fetch_begin(core, event->as.message.message);
     if (result.accept_first != 0) {
         const struct raft_entry *entries = event->as.message.entries;
         const struct cores_message *m = (const struct cores_message *)(const void *)event->as.message.message;
@@ -526,14 +507,6 @@ int cores_step(struct cores_core *core, struct raft_event *event, bool merge)
     lk_assert(raft_last_index(core->raft) == core->last || event->type == RAFT_EVENT_PROPOSE);
     raft_check(core->raft);
     if (!merge || raft_must_take(core->raft)) cores_take(core);
-    if (core->piece_kept) {
-        core->piece_kept = false;
-        struct raft_event stored = {.type = RAFT_EVENT_INSTALL_STORED,
-                                    .as.install_stored = {.index = core->incoming.index,
-                                                          .checksum = core->incoming.checksum,
-                                                          .offset = core->incoming_offset}};
-        cores_step(core, &stored, merge);
-    }
     return result.error;
 }
 
@@ -680,40 +653,33 @@ void cores_compact(struct cores_core *core, raft_index index)
     cores_step(core, &event, false);
 }
 
-bool cores_piece_done(struct cores_core *core, bool readable, bool merge)
+bool cores_fetch_done(struct cores_core *core)
 {
-    struct raft_piece piece = {0};
-    for (uint32_t i = 0; i < core->cluster->count && piece.peer == 0; i++) {
-        piece = core->pieces[i];
-        core->pieces[i].peer = 0;
-    }
-    if (piece.peer == 0) return false;
-    struct raft_snapshot newest = snapshot_at(core, core->base);
-    bool same = piece.index == newest.index && piece.checksum == newest.checksum;
-    struct raft_event event = {
-        .type = RAFT_EVENT_PIECE,
-        .as.piece = {
-            .peer = piece.peer, .snapshot = newest, .offset = same ? piece.offset : 0, .bytes = readable ? 1 : 0}};
-    cores_step(core, &event, merge);
+    if (core->giver == 0) return false;
+    const struct cores_core *giver = cores_core(core->cluster, core->giver);
+    core->giver = 0;
+    if (!giver->up || giver->base < core->needed || core->installing) return true;
+    core->incoming = giver->base;
+    core->incoming_block = giver->log[giver->base];
     return true;
 }
 
 bool cores_install_step(struct cores_core *core, bool merge)
 {
     struct cores *c = core->cluster;
-    raft_index index = core->incoming.index;
-    if (index == 0 || core->incoming_offset < core->incoming.bytes) return false;
+    raft_index index = core->incoming;
+    if (index == 0) return false;
     struct raft_event event = {.type = core->installing ? RAFT_EVENT_INSTALLED : RAFT_EVENT_INSTALL,
-                               .as.install = {.index = index, .term = core->incoming.term}};
+                               .as.install = {.index = index, .term = core->incoming_block.term}};
     if (!core->installing) {
         int rc = cores_step(core, &event, merge);
         if (rc == LOCKSTEP_EUNAVAILABLE) return false;
         lk_assert(rc == 0 || rc == LOCKSTEP_EEXIST);
         core->installing = rc == 0;
-        if (rc != 0) core->incoming = (struct raft_snapshot){0};
+        if (rc != 0) core->incoming = 0;
         return true;
     }
-    lk_assert(index <= c->committed_last && core->incoming.checksum == (uint32_t)c->committed[index].chain);
+    lk_assert(index <= c->committed_last && core->incoming_block.chain == c->committed[index].chain);
     uint32_t number = c->committed[index].configuration;
     event.as.install.configuration = cores_configuration(c, number);
     event.as.install.configuration_index = number != 0 ? c->configurations[number].index : 0;
@@ -723,8 +689,7 @@ bool cores_install_step(struct cores_core *core, bool merge)
     core->ring_first = index + 1;
     for (uint32_t i = 0; i < core->pending_count; i++) /* the snapshot makes pending blocks obsolete */
         core->pending[i].first = 0;
-    core->incoming = (struct raft_snapshot){0};
-    core->incoming_offset = 0;
+    core->incoming = 0;
     core->installing = false;
     core->installs++;
     cores_step(core, &event, merge);
@@ -839,7 +804,7 @@ static bool settle_once(struct cores *c)
             return true;
         }
         if (cores_load_done(core, true, false)) return true;
-        if (cores_piece_done(core, true, false)) return true;
+        if (cores_fetch_done(core)) return true;
         if (cores_install_step(core, false)) return true;
     }
     if (c->message_count == 0) return false;

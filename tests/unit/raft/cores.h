@@ -5,7 +5,7 @@
  * A block is (term, bytes, chain). The chain identifies the block and all blocks before it, so equal chains at an index
  * mean equal logs up to that index. Each block also names the configuration in force, by its number in a table of all
  * proposed configurations. A disk is the durable log, the hard state and a FIFO of pending persists. A snapshot stands
- * for the log up to an index. It has CORES_SNAPSHOT_PIECES pieces of one byte, and its checksum names the chain.
+ * for the log up to an index. A core fetches it in one step from the sender of an INSTALL, whatever that core's term is.
  * cores_compact() drops the blocks that the snapshot covers.
  *
  * Every step of a core checks these rules:
@@ -30,7 +30,6 @@ enum {
     CORES_TERMS_MAX = 4096,
     CORES_READS_MAX = 4096,
     CORES_ENTRIES_MAX = 64, /* in one append */
-    CORES_SNAPSHOT_PIECES = 3,
     CORES_CONFIGURATIONS_MAX = 1024,
 };
 
@@ -86,12 +85,12 @@ struct cores_core {
     uint32_t pending_count;
     uint64_t persists; /* the total number of persists */
 
-    raft_index base, disk_base;    /* the newest snapshot's index; the log is compacted up to here */
-    struct raft_snapshot incoming; /* a snapshot of which pieces are durable here; index 0 = none */
-    uint64_t incoming_offset;
-    bool installing, piece_kept;
-    struct raft_piece pieces[CORES_MAX]; /* by peer; peer 0 = none asked */
-    uint64_t installs;                   /* the total number of installs */
+    raft_index base, disk_base;  /* the newest snapshot's index; the log is compacted up to here */
+    raft_member giver;           /* has sent an INSTALL, and its snapshot is to be fetched; 0 = none */
+    raft_index needed, incoming; /* the block of that INSTALL; of a snapshot that is durable here, 0 = none */
+    struct cores_block incoming_block;
+    bool installing;
+    uint64_t installs; /* the total number of installs */
 
     struct raft_load loads[CORES_MAX]; /* by peer; peer 0 = none asked */
 
@@ -178,8 +177,8 @@ void cores_disk_done(struct cores_core *core, bool merge);
 bool cores_load_done(struct cores_core *core, bool readable, bool merge);
 /* Replace the blocks up to `index`, which must be committed, with a snapshot. */
 void cores_compact(struct cores_core *core, raft_index index);
-/* Complete the read of a piece for some peer; the read fails unless `readable`. Returns false if none was pending. */
-bool cores_piece_done(struct cores_core *core, bool readable, bool merge);
+/* Fetch the snapshot that an INSTALL has asked for. Returns false if none was pending. */
+bool cores_fetch_done(struct cores_core *core);
 /* Advance a complete incoming snapshot by one step: INSTALL, then INSTALLED. Returns false if there is none. */
 bool cores_install_step(struct cores_core *core, bool merge);
 /* Deliver c->messages[at]; with `keep` a duplicate stays in flight. A target that is down gets nothing. If the

@@ -306,10 +306,34 @@ START_TEST(an_append_that_begins_below_the_base_is_taken_from_where_it_counts)
 }
 END_TEST
 
+static void announce_snapshot(raft_term term, raft_index commit)
+{
+    const struct raft_message m = {.type = RAFT_INSTALL,
+                                   .from = 2,
+                                   .to = 1,
+                                   .term = term,
+                                   .as.install = {.index = 5, .term = 1, .commit = commit}};
+    struct raft_event event = {.type = RAFT_EVENT_MESSAGE, .as.message = {.message = &m}};
+    ck_assert_int_eq(cores_step(core, &event, false), 0);
+}
+
+/* The giver may have gone on to a later term. The leader of our term must not get an ack for blocks that it lacks. */
+START_TEST(a_snapshot_takes_the_logs_place_only_when_a_leader_has_committed_its_block) /* R2 */
+{
+    open_with((raft_term[]){1}, 1, 1, 1);
+    announce_snapshot(1, 8);
+    struct raft_event event = {.type = RAFT_EVENT_INSTALL, .as.install = {.index = 9, .term = 1}};
+    ck_assert_int_eq(cores_step(core, &event, false), LOCKSTEP_EUNAVAILABLE);
+    announce_snapshot(1, 9);
+    ck_assert_int_eq(cores_step(core, &event, false), 0);
+    cores_close(c);
+}
+END_TEST
+
 START_TEST(a_snapshot_takes_the_logs_place_only_when_its_term_is_durable) /* R1 */
 {
     open_with((raft_term[]){1}, 1, 1, 1);
-    ck_assert_int_eq(heartbeat(5, 0, 0, 0, 1), 0);
+    announce_snapshot(5, 9);
     struct raft_event event = {.type = RAFT_EVENT_INSTALL, .as.install = {.index = 9, .term = 5}};
     ck_assert_int_eq(cores_step(core, &event, false), LOCKSTEP_EUNAVAILABLE);
     ck_assert(!cores_status(c, 1).installing);
@@ -338,6 +362,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, malformed_appends_are_refused_whole);
     tcase_add_test(tests, appends_of_an_old_term_change_nothing);
     tcase_add_test(tests, an_append_that_begins_below_the_base_is_taken_from_where_it_counts);
+    tcase_add_test(tests, a_snapshot_takes_the_logs_place_only_when_a_leader_has_committed_its_block);
     tcase_add_test(tests, a_snapshot_takes_the_logs_place_only_when_its_term_is_durable);
 }
 

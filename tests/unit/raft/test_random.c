@@ -107,8 +107,8 @@ static void schedule(struct world *w)
         for (uint32_t k = core->pending_count; k > 0 && core->pending[k - 1].done_at_ns == 0; k--)
             core->pending[k - 1].done_at_ns = c->now_ns + 1 + draw(w, w->profile.disk_ns_max);
         bool asked = false;
-        for (uint32_t k = 0; k < c->count; k++) asked |= core->loads[k].peer != 0 || core->pieces[k].peer != 0;
-        asked |= core->incoming.index != 0 && core->incoming_offset == core->incoming.bytes;
+        for (uint32_t k = 0; k < c->count; k++) asked |= core->loads[k].peer != 0;
+        asked |= core->giver != 0 || core->incoming != 0;
         if (!asked)
             w->load_at_ns[i] = 0;
         else if (w->load_at_ns[i] == 0)
@@ -304,7 +304,7 @@ static void run_one(struct world *w)
         seen.loads++;
         w->load_at_ns[which] = 0;
         cores_load_done(core, chance(w, 80) || w->healed, false);
-        cores_piece_done(core, chance(w, 80) || w->healed, merges(w, core));
+        cores_fetch_done(core);
         cores_install_step(core, merges(w, core));
         break;
     case RESTART: cores_start(c, core->id); break;

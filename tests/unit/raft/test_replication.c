@@ -236,7 +236,7 @@ START_TEST(a_load_that_outlives_the_leadership_is_dropped)
 }
 END_TEST
 
-START_TEST(a_peer_that_needs_compacted_blocks_is_shown_as_unserved) /* T27, until snapshots are installed */
+START_TEST(a_peer_that_needs_compacted_blocks_is_told_to_fetch_a_snapshot) /* T27 */
 {
     static char memory[4 << 20] __attribute__((aligned(16)));
     static struct raft_effects fx;
@@ -282,7 +282,9 @@ START_TEST(a_peer_that_needs_compacted_blocks_is_shown_as_unserved) /* T27, unti
     raft_step(r, &event, &result);
     raft_take(r, 600 * MS, &fx);
     raft_check(r);
-    ck_assert_uint_eq(fx.send_count, 0);
+    ck_assert_uint_eq(fx.send_count, 1);
+    ck_assert_int_eq(fx.sends[0].message.type, RAFT_INSTALL);
+    ck_assert_uint_eq(fx.sends[0].message.as.install.index, 10);
     ck_assert_uint_eq(fx.load_count, 0);
     struct raft_status status;
     raft_status_read(r, &status);
@@ -344,7 +346,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, heartbeats_leave_on_time_whatever_is_stuck);
     tcase_add_test(tests, a_load_that_fails_is_asked_again_later);
     tcase_add_test(tests, a_load_that_outlives_the_leadership_is_dropped);
-    tcase_add_test(tests, a_peer_that_needs_compacted_blocks_is_shown_as_unserved);
+    tcase_add_test(tests, a_peer_that_needs_compacted_blocks_is_told_to_fetch_a_snapshot);
     tcase_add_test(tests, acks_from_strangers_and_impossible_acks_commit_nothing);
     tcase_add_test(tests, replies_to_many_strangers_close_the_turn_before_they_overflow);
 }

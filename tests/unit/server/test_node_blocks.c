@@ -1,23 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node_blocks.c - requests for single blocks. The test acts as a member and sends hand-made messages to nodes. */
+/* test_node_blocks.c - requests of the fetch protocol, and loads. The test acts as a member and sends hand-made
+ * messages to nodes. */
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/blocks.h"
+#include "server/node/fetch.h"
 #include "server/node/loads.c" /* two tests look at the part's private state */
 #include "tests/unit/server/nodes.h"
 
 enum { ASKER = 2 }; /* the node that the test replaces on the network */
 
-struct name {
-    uint32_t group, header_crc;
-    uint64_t index;
-};
-
 struct asker {
     struct cluster *cluster;
     struct transport *transport;
-    uint8_t answer[sizeof(struct name) + BLOCK_BYTES_MAX];
+    uint8_t answer[sizeof(struct fetch_reply) + BLOCK_BYTES_MAX];
     size_t answer_bytes;
 };
 
@@ -82,17 +78,17 @@ static void asker_close(struct asker *a)
 
 static void send_bytes(struct asker *a, unsigned node, const void *bytes, size_t count)
 {
-    const struct transport_send send = {.peer = node, .type = MESSAGE_BLOCK_GET, .body = bytes, .body_bytes = count};
+    const struct transport_send send = {.peer = node, .type = MESSAGE_FETCH, .body = bytes, .body_bytes = count};
     ck_assert_int_eq(a->transport->ops->send(a->transport, &send), 0);
 }
 
-/* Wait for the next BLOCK message, and skip all other messages. */
+/* Wait for the next FETCH_REPLY, and skip all other messages. */
 static bool receive(struct asker *a, uint64_t ns)
 {
     for (uint64_t waited = 0; waited < ns; waited += CLUSTER_MS) {
         struct transport_message message;
         while (a->transport->ops->next(a->transport, &message)) {
-            bool found = message.type == MESSAGE_BLOCK;
+            bool found = message.type == MESSAGE_FETCH_REPLY;
             if (found) memcpy(a->answer, message.body, a->answer_bytes = message.body_bytes);
             a->transport->ops->consume(a->transport);
             if (found) return true;
@@ -102,15 +98,19 @@ static bool receive(struct asker *a, uint64_t ns)
     return false;
 }
 
-/* Ask for one block. Returns the block's size; 0 = missing. */
+/* Returns the size of the chunk; 0 = missing. */
+static size_t ask_for(struct asker *a, unsigned node, struct fetch_request request)
+{
+    send_bytes(a, node, &request, sizeof request);
+    ck_assert(receive(a, 5 * SECOND));
+    ck_assert_uint_ge(a->answer_bytes, sizeof(struct fetch_reply));
+    ck_assert_mem_eq(a->answer, &request, sizeof request);
+    return a->answer_bytes - sizeof(struct fetch_reply);
+}
+
 static size_t ask(struct asker *a, unsigned node, raft_index index, uint32_t header_crc)
 {
-    const struct name name = {.index = index, .header_crc = header_crc};
-    send_bytes(a, node, &name, sizeof name);
-    ck_assert(receive(a, 5 * SECOND));
-    ck_assert_uint_ge(a->answer_bytes, sizeof name);
-    ck_assert_mem_eq(a->answer, &name, sizeof name);
-    return a->answer_bytes - sizeof name;
+    return ask_for(a, node, (struct fetch_request){.kind = FETCH_BLOCK, .index = index, .crc = header_crc});
 }
 
 /* Fetch blocks from `last` down, each by the checksum in its successor. Returns the first missing index, or 0. */
@@ -119,7 +119,7 @@ static raft_index read_backwards(struct asker *a, unsigned node, raft_index last
     for (raft_index index = last; index > 0; index--) {
         struct block_header header;
         size_t bytes = ask(a, node, index, crc);
-        const uint8_t *block = a->answer + sizeof(struct name);
+        const uint8_t *block = a->answer + sizeof(struct fetch_reply);
         if (bytes == 0) return index;
         ck_assert_int_eq(block_header_read(block, bytes, &header), 0);
         ck_assert_uint_eq(header.bytes, bytes);
@@ -174,6 +174,66 @@ START_TEST(block_that_is_not_held_under_that_name_is_said_to_be_missing)
 }
 END_TEST
 
+START_TEST(snapshot_is_given_from_where_the_asker_is_or_else_from_its_beginning) /* T40, T42 */
+{
+    struct asker *a = ask_as_a_member(8, 10000);
+    struct fetch_request request = {.kind = FETCH_SNAPSHOT, .needed = 1};
+    struct fetch_reply reply;
+    size_t first_bytes = ask_for(a, 0, request);
+    memcpy(&reply, a->answer, sizeof reply);
+    const struct snapshot_bytes is = reply.snapshot;
+    ck_assert(first_bytes > 0 && first_bytes < is.bytes);
+    const struct {
+        uint64_t crc_added, held, offset;
+    } cases[] = {
+        {0, first_bytes, first_bytes}, {0, is.bytes, is.bytes}, {1, first_bytes, 0}, {1, is.bytes, 0}, {0, 1, 0}};
+    for (unsigned i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        request.index = is.base.index;
+        request.crc = (uint32_t)(is.checksum + cases[i].crc_added);
+        request.offset = cases[i].held;
+        ck_assert_int_eq(ask_for(a, 0, request) == 0, cases[i].offset == is.bytes);
+        memcpy(&reply, a->answer, sizeof reply);
+        ck_assert_uint_eq(reply.offset, cases[i].offset);
+        ck_assert_mem_eq(&reply.snapshot, &is, sizeof is);
+    }
+    asker_close(a);
+}
+END_TEST
+
+START_TEST(file_is_given_only_where_files_may_travel) /* U8 */
+{
+    struct asker *a = ask_as_a_member(9, 0);
+    const struct version_file *file = cluster_version_file(a->cluster, CLUSTER_V1);
+    const struct fetch_request request = {.kind = FETCH_FILE, .sha256 = file->id};
+    size_t count = ask_for(a, 0, request);
+    ck_assert_uint_gt(count, 0);
+    ck_assert_mem_eq(a->answer + sizeof(struct fetch_reply), file->bytes, count);
+    cluster_node(a->cluster, 0)->options.files_travel = false;
+    ck_assert_uint_eq(ask_for(a, 0, request), 0);
+    asker_close(a);
+}
+END_TEST
+
+/* Each copy of a request brings a copy of the chunk, which would fill a slow link. */
+START_TEST(request_to_a_silent_member_is_repeated_after_growing_pauses)
+{
+    struct asker *a = ask_as_a_member(10, 0);
+    const struct fetch_request request = {.kind = FETCH_BLOCK, .index = 1};
+    struct node *node = cluster_node(a->cluster, 0);
+    struct transport_message message;
+    unsigned copies = 0;
+    for (unsigned ms = 0; ms < 3000; ms++) {
+        node_fetch(node, &request, node_peer_at(node, ASKER)->id);
+        cluster_run(a->cluster, CLUSTER_MS);
+        for (; a->transport->ops->next(a->transport, &message); a->transport->ops->consume(a->transport))
+            copies += message.type == MESSAGE_FETCH;
+    }
+    ck_assert_uint_ge(copies, 4);
+    ck_assert_uint_le(copies, 8);
+    asker_close(a);
+}
+END_TEST
+
 /* A follower skips a block if index and term match its own block. Here the next block would then break the chain. */
 START_TEST(leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_damage)
 {
@@ -221,16 +281,12 @@ START_TEST(leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_
 }
 END_TEST
 
-/* Start three nodes. One node is down and needs data that has left the leader's ring: old blocks, or a snapshot if
- * snapshot_after_bytes is set. Returns the leader's load for this node. */
-static struct node_load *load_for_lagging_node(uint64_t seed, uint64_t snapshot_after_bytes,
-                                               struct cluster **ret_cluster, unsigned *ret_lagging)
+/* Start three nodes. One node is down and needs data that has left the leader's ring: old blocks.
+ * Returns the leader's load for this node. */
+static struct node_load *load_for_lagging_node(uint64_t seed, struct cluster **ret_cluster, unsigned *ret_lagging)
 {
-    struct cluster *cluster = nodes_start(&(struct cluster_options){.nodes = 3,
-                                                                    .seed = unit_seed(seed),
-                                                                    .ring_bytes = 1 << 20,
-                                                                    .payload_bytes = 4000,
-                                                                    .snapshot_after_bytes = snapshot_after_bytes});
+    struct cluster *cluster = nodes_start(
+        &(struct cluster_options){.nodes = 3, .seed = unit_seed(seed), .ring_bytes = 1 << 20, .payload_bytes = 4000});
     unsigned leader = leader_of(cluster), lagging = (leader + 1) % 3;
     cluster_crash(cluster, lagging);
     propose_many(cluster, leader, 500, 4); /* 2 MB through a ring of 1 MiB */
@@ -244,27 +300,25 @@ static struct node_load *load_for_lagging_node(uint64_t seed, uint64_t snapshot_
 START_TEST(load_begins_as_soon_as_the_core_asks_for_it)
 {
     struct cluster *cluster;
-    unsigned lagging, pieces = 0;
-    const struct node_load *load = load_for_lagging_node(7, _i == 0 ? 0 : 500000, &cluster, &lagging);
+    unsigned lagging;
+    const struct node_load *load = load_for_lagging_node(7, &cluster, &lagging);
     ck_assert(cluster_start(cluster, lagging));
     for (unsigned ms = 0; ms < 5000 && cluster_applied_count(cluster, lagging) < 500; ms++) {
         cluster_run(cluster, CLUSTER_MS);
         ck_assert_int_ne(atomic_load(&load->state), NODE_LOAD_WANTED);
-        pieces += load->is_piece;
     }
     ck_assert_uint_eq(cluster_applied_count(cluster, lagging), 500);
-    ck_assert_int_eq(pieces > 0, _i == 1);
     cluster_close(cluster);
 }
 END_TEST
 
-/* A snapshot piece is still being read when a new leadership begins, so the request for blocks is dropped. */
+/* Blocks are still being read when a new leadership begins, so the new request is dropped. */
 START_TEST(load_that_found_another_one_running_is_asked_for_again)
 {
     struct cluster *cluster;
     unsigned lagging;
-    struct node_load *load = load_for_lagging_node(5, 0, &cluster, &lagging);
-    load->is_piece = true;
+    struct node_load *load = load_for_lagging_node(5, &cluster, &lagging);
+    load->first = 1000;
     load->ret_bytes = 0;
     atomic_store(&load->state, NODE_LOAD_READING);
     ck_assert(cluster_start(cluster, lagging));
@@ -350,26 +404,20 @@ START_TEST(malformed_questions_are_counted_and_many_are_answered_one_by_one)
 {
     struct asker *a = ask_as_a_member(3, 0);
     uint64_t refused = cluster_node(a->cluster, 0)->counters.frames_refused;
-    struct name name = {.index = 5};
+    struct fetch_request name = {.index = 5};
     send_bytes(a, 0, &name, sizeof name - 1);
     send_bytes(a, 0, NULL, 0);
-    name.group = 1;
+    name.kind = FETCH_KINDS;
     send_bytes(a, 0, &name, sizeof name);
-    name = (struct name){0};
-    send_bytes(a, 0, &name, sizeof name);
-    struct node_piece_name piece = {.needed = 0};
-    const struct transport_send pieces[] = {
-        {.peer = 0, .type = MESSAGE_PIECE_GET, .body = &piece, .body_bytes = sizeof piece},
-        {.peer = 0, .type = MESSAGE_PIECE_GET, .body = &name, .body_bytes = sizeof name},
-    };
-    for (unsigned i = 0; i < 2; i++) ck_assert_int_eq(a->transport->ops->send(a->transport, &pieces[i]), 0);
     ck_assert(!receive(a, SECOND));
-    ck_assert_uint_eq(cluster_node(a->cluster, 0)->counters.frames_refused, refused + 6);
+    ck_assert_uint_eq(cluster_node(a->cluster, 0)->counters.frames_refused, refused + 3);
+    for (uint32_t kind = 0; kind < FETCH_KINDS; kind++)
+        ck_assert_uint_eq(ask_for(a, 0, (struct fetch_request){.kind = kind}), 0);
     cluster_crash(a->cluster, 0);
     ck_assert(cluster_start(a->cluster, 0)); /* the ring is empty now, so blocks are read from the log */
     cluster_run(a->cluster, SECOND);
     for (uint64_t index = 1; index <= 100; index++) {
-        name = (struct name){.index = index};
+        name = (struct fetch_request){.index = index};
         send_bytes(a, 0, &name, sizeof name);
     }
     unsigned answers = 0;
@@ -384,8 +432,11 @@ static void add(TCase *tests)
 {
     tcase_add_test(tests, any_member_gives_any_block_by_its_name_also_without_a_leader);
     tcase_add_test(tests, block_that_is_not_held_under_that_name_is_said_to_be_missing);
+    tcase_add_test(tests, snapshot_is_given_from_where_the_asker_is_or_else_from_its_beginning);
+    tcase_add_test(tests, file_is_given_only_where_files_may_travel);
+    tcase_add_test(tests, request_to_a_silent_member_is_repeated_after_growing_pauses);
     tcase_add_test(tests, leader_with_another_block_of_the_same_index_and_term_is_the_proof_of_damage);
-    tcase_add_loop_test(tests, load_begins_as_soon_as_the_core_asks_for_it, 0, 2);
+    tcase_add_test(tests, load_begins_as_soon_as_the_core_asks_for_it);
     tcase_add_test(tests, load_that_found_another_one_running_is_asked_for_again);
     tcase_add_test(tests, forwarded_request_that_says_more_than_is_known_here_is_refused);
     tcase_add_test(tests, node_with_a_block_of_an_unknown_type_votes_and_does_not_lead);

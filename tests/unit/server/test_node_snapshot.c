@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "server/node/fetch.h"
 #include "tests/unit/server/nodes.h"
 
 enum { AFTER_BYTES = 20000 };
@@ -127,10 +128,8 @@ static uint64_t run_until_more_is_held(struct cluster *cluster, unsigned leader,
 {
     for (unsigned step = 0;
          step < 50000 && cluster_applied_count(cluster, peer) < cluster_applied_count(cluster, leader); step++) {
-        struct node_status status = status_of(cluster, leader);
-        for (uint32_t i = 0; i < status.raft.peer_count; i++)
-            if (status.raft.peers[i].state == RAFT_PROGRESS_SNAPSHOT && status.raft.peers[i].install_offset > held)
-                return status.raft.peers[i].install_offset;
+        uint64_t offset = node_fetch_progress(cluster_node(cluster, leader), peer)->offset;
+        if (offset > held) return offset;
         cluster_run(cluster, CLUSTER_MS / 10);
     }
     return 0;
@@ -178,6 +177,36 @@ START_TEST(another_leader_in_the_middle_takes_the_install_over) /* T39, T63 */
         ck_assert(cluster_runs(cluster, away));
         cluster_close(cluster);
     }
+}
+END_TEST
+
+/* _i: the follower 0 = is cut off in the middle of the chunks; 1 = restores for a long time */
+START_TEST(the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed_it) /* T63 */
+{
+    struct cluster *cluster = start(3, 0x54);
+    unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
+    cluster_crash(cluster, away);
+    propose_many(cluster, leader, 2000, 4);
+    cluster_run(cluster, SECOND);
+    raft_index kept = status_of(cluster, leader).storage.snapshot;
+    if (_i == 1)
+        cluster_machine_fault(cluster, away, (struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS});
+    ck_assert(cluster_start(cluster, away));
+    ck_assert_uint_gt(run_until_more_is_held(cluster, leader, away, 0), 0);
+    cluster_pause(cluster, away, _i == 0);
+    cluster_run(cluster, _i == 0 ? 3 * SECOND : 12 * SECOND); /* less and more than 32 election timeouts */
+    while (status_of(cluster, (leader + 2) % 3).storage.snapshot <= kept) propose_many(cluster, leader, 20, 4);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_eq(status_of(cluster, leader).storage.snapshot, kept);
+
+    cluster_pause(cluster, away, false);
+    cluster_machine_fault(cluster, away, (struct cluster_fault){0});
+    cluster_machine_kill(cluster, away);
+    check_level(cluster);
+    ck_assert_uint_eq(status_of(cluster, away).storage.installs, 1);
+    propose_many(cluster, leader, 2000, 4);
+    ck_assert_uint_gt(status_of(cluster, leader).storage.snapshot, kept);
+    cluster_close(cluster);
 }
 END_TEST
 
@@ -348,6 +377,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_node_that_ends_gives_its_snapshot_up_and_takes_one_when_it_runs_again);
     tcase_add_test(tests, an_install_goes_on_where_it_was_after_the_follower_crashed);
     tcase_add_test(tests, another_leader_in_the_middle_takes_the_install_over);
+    tcase_add_loop_test(tests, the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed_it, 0, 2);
     tcase_add_test(tests, installs_survive_loss_cuts_and_crashes_on_every_side);
 }
 

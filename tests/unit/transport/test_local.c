@@ -275,7 +275,7 @@ START_TEST(the_leader_sends_nothing_that_its_reader_finds_in_memory)
     struct raft_message m = {.type = RAFT_APPEND, .from = rig_member(0), .to = rig_member(1), .term = 1};
     ck_assert_int_eq(rig_send(0, 1, &m, 0, 64), 0); /* old blocks, from the log */
     m.type = RAFT_INSTALL;
-    ck_assert_int_eq(rig_send(0, 1, &m, 0, 64), 0);
+    ck_assert_int_eq(rig_send(0, 1, &m, 0, 0), 0);
     m.type = RAFT_TIMEOUT_NOW;
     ck_assert_int_eq(rig_send(0, 1, &m, 0, 0), 0);
     m.type = RAFT_VOTE;
