@@ -9,6 +9,8 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "cli/backup_replay.h"
+#include "cli/kit/guest.h"
 #include "cli/offline.h"
 #include "lockstep/errors.h"
 #include "storage/backup.h"
@@ -104,13 +106,44 @@ static int create_run(struct cli *cli)
 
 /* --- verify ----------------------------------------------------------------------------------------------------------- */
 
+enum { VERIFY_RESTORE, VERIFY_PATIENCE };
+
+static void backup_replay_show(struct json *json, const struct backup_head *head, const struct backup_replay *replay)
+{
+    char hash[40] = "";
+    if (replay->hash.high != 0 || replay->hash.low != 0)
+        snprintf(hash, sizeof hash, "%016" PRIx64 "%016" PRIx64, replay->hash.high, replay->hash.low);
+    if (json != NULL) {
+        json_object(json, "restored");
+        json_bool(json, "hash_compared", replay->compared_hash);
+        json_number(json, "commands", replay->commands);
+        json_number(json, "skipped", replay->skipped);
+        json_number(json, "versions", replay->versions);
+        json_text(json, "state_hash", hash);
+        json_end(json);
+        return;
+    }
+    if (head->snapshot.base.index != 0)
+        printf("restored  the machine has read the whole snapshot, %s\n",
+               replay->compared_hash ? "and has the hash() that the snapshot names"
+                                     : "but no hash() could be compared");
+    printf("applied   %" PRIu64 " commands of the log, %" PRIu64 " of them skipped, by %u version%s%s%s\n",
+           replay->commands, replay->skipped, replay->versions, replay->versions == 1 ? "" : "s",
+           hash[0] != 0 ? "; final hash() " : "", hash);
+}
+
 static int backup_verify_run(struct cli *cli)
 {
     static struct backup_summary summary;
     const char *path = cli->words[0];
     char why[1024];
-    uint64_t offset = 0;
+    bool restores = cli->values[VERIFY_RESTORE] != NULL;
+    struct backup_replay replay;
+    uint64_t offset = 0, patience_ns = LOCKSTEP_SECONDS(30);
+    if (cli_duration(cli, VERIFY_PATIENCE, PATIENCE_NS_MIN, PATIENCE_NS_MAX, &patience_ns) != EXIT_OK)
+        return EXIT_USAGE;
     int rc = backup_read_file(disk_posix(), path, NULL, &summary, &offset, why, sizeof why);
+    if (rc == 0 && restores) rc = backup_replay(path, patience_ns, &replay, why, sizeof why);
     if (rc != 0) {
         if (!cli->json) return cli_fail(cli, offline_exit_of(rc), path, "", "%s", why);
         struct json json = json_to(stdout);
@@ -126,10 +159,12 @@ static int backup_verify_run(struct cli *cli)
     struct json json = json_to(stdout);
     if (cli->json) json_object(&json, NULL);
     backup_summary_show(cli, &json, path, &summary);
-    if (cli->json)
-        json_end(&json);
-    else
-        printf("whole     every byte was checked\n");
+    if (!cli->json) printf("whole     every byte was checked\n");
+    if (restores)
+        backup_replay_show(cli->json ? &json : NULL, &summary.head, &replay);
+    else if (!cli->json)
+        printf("not tried whether the machine starts from it; --restore tries that, and runs the backup's code\n");
+    if (cli->json) json_end(&json);
     return EXIT_OK;
 }
 
@@ -179,6 +214,12 @@ static const struct cli_flag create_flags[] = {
     {NULL, NULL, NULL},
 };
 
+static const struct cli_flag verify_flags[] = {
+    [VERIFY_RESTORE] = {"restore", NULL, "also restore the snapshot and apply the log; runs the backup's code"},
+    [VERIFY_PATIENCE] = {"patience", "TIME", "with --restore: a longer call counts as hanging; else 30s"},
+    {NULL, NULL, NULL},
+};
+
 static const struct cli_flag restore_flags[] = {
     [RESTORE_CONFIG] = {"config", "FILE", "of the new cluster; lockstep.toml if not given"},
     [RESTORE_NODE] = {"node", "NAME", "its first node, whose data directory is made; else LOCKSTEP_NODE"},
@@ -205,8 +246,13 @@ const struct command command_backup_verify = {
     .words_min = 1,
     .words_max = 1,
     .text = "check every byte of a backup, and say what it holds",
-    .details = "Exit: 7 damaged, with the place; 1 of another version, or it cannot be read.\n\n"
-               "  lockstep backup verify /backup/demo-2026-11-21\n",
+    .details =
+        "With --restore, the machine in the backup runs in a child process, with your rights and with the memory\n"
+        "that its state needs. It restores the snapshot, must have the snapshot's hash(), and applies the log\n"
+        "with its upgrades and skipped commands. Nothing is written.\n"
+        "Exit: 7 damaged, with the place, or the machine fails; 1 of another version, or it cannot be read.\n\n"
+        "  lockstep backup verify --restore /backup/demo-2026-11-21\n",
+    .flags = verify_flags,
     .run = backup_verify_run,
 };
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* runner.h - runs a machine: restores a snapshot, applies blocks, answers queries, takes snapshots.
  * A runner knows only its machine and its channel (channel.h). In the server it has a process of its own (X1); tests
- * call it directly. A runner starts once and never recovers: after a fault the node starts another one (X2).
+ * and the kit call it directly. A runner starts once and never recovers: after a fault the node starts another one (X2).
  * Threads: the machine's thread calls runner_work(), the writer's thread runner_write().
  * Rules, worded in README.md: M1 applied-once; M2 outcomes; M6 comparable-hashes. */
 #ifndef LOCKSTEP_STATEMACHINE_RUNNER_H

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* guest.h - an author's machine in a process of its own. guest.c is the kit's end, and guest_process.c calls the machine.
+/* guest.h - a machine in a process of its own, under the runner that nodes use. guest.c takes the node's end of the channel.
+ * The two processes take turns, so the kit decides where a batch ends and when a snapshot is written.
  * No code of the machine runs in the kit's process, so a crash or an endless loop only fails a call. Each guest is a newly
  * executed program, with addresses and static variables of its own.
  * Thread: main. A guest dies with the kit. */
@@ -13,6 +14,7 @@
 #include "cli/kit/parcel.h"
 #include "lockstep/entity.h"
 #include "statemachine/plugin.h"
+#include "statemachine/runner.h"
 
 /* --- the subject: the file that a command of the kit works on --- */
 
@@ -54,27 +56,13 @@ struct subject {
 int subject_open(struct subject *subject, const struct cli *cli, const char *name);
 void subject_close(struct subject *subject);
 
-/* --- calls --- */
-
-/* A command is a parcel of its kind, struct guest_stamp and payload. A result is a parcel of code, reply and events. An event
- * is a parcel of 0, name and content. */
-enum guest_call {
-    /*                 head                body        answer */
-    GUEST_LOAD,     /* path                file */
-    GUEST_DESCRIBE, /*                                 struct subject_facts, then each struct subject_rule */
-    GUEST_OPEN,     /* struct guest_setup              (closes the previous machine first) */
-    GUEST_APPLY,    /*                     commands    a result for each command */
-    GUEST_QUERY,    /*                     query       a result */
-    GUEST_MIX,      /* seed                            (see entities_mix) */
-    GUEST_FREEZE,
-    GUEST_WRITE,   /*                                  the frozen state */
-    GUEST_RESTORE, /*  writer's version    state */
-    GUEST_CALLS
-};
+/* --- the guest --- */
 
 struct guest_setup {
     uint64_t dirt_seed;      /* not 0: fill unused memory with other bytes, and scatter the heap */
     uint64_t read_bytes_max; /* of a single read from a snapshot; 0 = no limit */
+    uint64_t mix_seed;       /* see entities_mix(); may be changed in the page between calls */
+    bool is_undisturbed;     /* for a real log: none of the above, no limit of memory, and commands keep their index */
 };
 
 struct guest_stamp {
@@ -85,28 +73,80 @@ struct guest_stamp {
 struct guest_state {
     struct lockstep_hash hash;
     uint64_t due_ns;
-    char faulty_type[LOCKSTEP_WORD_BYTES]; /* a handler of this type had a fault in the call; "" = none had */
+    char faulty_type[LOCKSTEP_WORD_BYTES]; /* a handler of this type has had a fault; "" = none had */
 };
 
 #define GUEST_HANGS " hangs" /* the end of a failure's text */
+
+/* The beginning of the shared memory. The channel follows at GUEST_PAGE_BYTES, and then the machine's file. */
+struct guest_page {
+    struct guest_setup setup;
+    char path[PATH_MAX];
+    size_t file_at, file_bytes;
+};
+enum { GUEST_PAGE_BYTES = 64 << 10 };
 
 struct guest {
     const struct subject *subject;
     pid_t pid; /* 0 = no process */
     int socket;
-    struct buffer room;
+    struct guest_page *page;
+    size_t memory_bytes;
+    struct channel channel;
+    struct runner_status status;
+    bool has_more;      /* the process has stopped in the middle of its work, and waits for the kit */
+    struct guest *heir; /* gets the snapshot that is being written; NULL = the snapshot becomes the answer */
+    struct block_base base;
+    struct block_header header; /* of `entry` */
+    struct buffer entry;        /* the open log entry */
+    struct buffer events, output, finished;
     struct guest_state state;
     struct word answer; /* valid until the next call */
-    char failure[1024]; /* why the last function returned false, such as "apply() crashed: Segmentation fault" */
+    char failure[1024]; /* why a function returned false, such as "apply() returned -1" */
 };
 
-/* Start a process with an empty machine. The guest is zeroed, or was used before. */
-bool guest_start(struct guest *guest, const struct subject *subject, struct guest_setup setup);
-/* After a failure the process is gone, and further calls fail in the same way. */
-bool guest_call(struct guest *guest, enum guest_call call, struct word head, struct word body);
+/* After a failure the process is gone, and all further calls return false. */
+
+/* Start a process that has loaded the file. The guest is zeroed, or was used before. */
+bool guest_load(struct guest *guest, const struct subject *subject, struct guest_setup setup);
+/* Close the previous machine, and prepare the channel for the next. The function chooses the sizes of the queues. */
+bool guest_open(struct guest *guest, struct runner_setup setup);
+/* Give the runner bytes of a snapshot, or a log entry. The runner works only if its inbox is full. */
+bool guest_put_state(struct guest *guest, const void *bytes, size_t count);
+bool guest_put_entry(struct guest *guest, const uint8_t *entry, const struct block_header *header,
+                     const struct skipped_command *skips, size_t skip_count);
+/* Let the runner do all its work, and set status, state and answer. The answer has a result for each command or query: a
+ * parcel of code, reply and events. An event is a parcel of a number, name and content. */
+bool guest_work(struct guest *guest);
+/* The snapshot is complete: let the runner restore and check it. */
+bool guest_end_state(struct guest *guest);
+/* Begin a snapshot. Commands may follow before it is written. */
+bool guest_freeze(struct guest *guest);
+/* Write the snapshot into the inbox of `heir`, or into the answer if `heir` is NULL. */
+bool guest_write(struct guest *guest, struct guest *heir);
 void guest_stop(struct guest *guest);
 
-/* If the arguments are those of a guest's process, serve calls and never return. */
+/* --- a log that the kit makes up --- */
+
+/* Start a process with an empty machine. */
+bool guest_start(struct guest *guest, const struct subject *subject, struct guest_setup setup);
+/* Replace the machine of a loaded guest by a machine that has restored this snapshot of the version `writer`. */
+bool guest_restore(struct guest *guest, const struct subject *writer, struct word snapshot);
+/* Add a command to the next batch. */
+bool guest_add_command(struct guest *guest, int32_t kind, struct guest_stamp stamp, struct word payload);
+/* Apply the batch. Like guest_work(). */
+bool guest_apply(struct guest *guest);
+/* Like guest_work(). A query that the machine does not answer has the code GUEST_UNANSWERED. */
+bool guest_query(struct guest *guest, struct word query);
+enum { GUEST_UNANSWERED = -1 };
+
+/* --- between guest.c and guest_process.c --- */
+
+/* The kit sends an order as a byte. The process answers with a byte: 0 = done; 1 = it waits for a mailbox, and goes on at any
+ * order. DESCRIBE writes struct subject_facts and each struct subject_rule as if they were a snapshot. */
+enum guest_order { GUEST_LOAD, GUEST_DESCRIBE, GUEST_WORK, GUEST_WRITE, GUEST_CLOSE };
+
+/* If the arguments are those of a guest's process, follow orders and never return. */
 void guest_process_main(int argc, char **argv);
 #define GUEST_PROCESS_FLAG "--guest-process"
 

@@ -2,13 +2,10 @@
 /* parcel.c - see parcel.h. */
 #include "cli/kit/parcel.h"
 
-#include <errno.h>
-#include <poll.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/socket.h>
 
 #include "base/text.h"
 #include "cli/cli.h"
@@ -81,39 +78,4 @@ struct parcel parcel_first(struct word bytes)
     struct parcel first = {0, NO_BYTES, NO_BYTES};
     (void)parcel_take(&bytes, &first);
     return first;
-}
-
-static bool parcel_wait(int socket, short event, uint64_t deadline_ns)
-{
-    while (poll(&(struct pollfd){.fd = socket, .events = event}, 1, deadline_ns == UINT64_MAX ? -1 : 20) <= 0)
-        if (cli_now_ns() >= deadline_ns) return false;
-    return true;
-}
-
-bool parcel_send(int socket, struct parcel parcel, uint64_t deadline_ns)
-{
-    struct buffer left = {0};
-    parcel_put(&left, parcel.number, parcel.head, parcel.body);
-    while (buffer_count(&left) > 0) {
-        ssize_t sent = send(socket, buffer_bytes(&left), buffer_count(&left), MSG_DONTWAIT | MSG_NOSIGNAL);
-        if (sent >= 0)
-            buffer_consume(&left, (size_t)sent);
-        else if (errno != EAGAIN || !parcel_wait(socket, POLLOUT, deadline_ns))
-            break;
-    }
-    bool is_sent = buffer_count(&left) == 0;
-    buffer_close(&left);
-    return is_sent;
-}
-
-bool parcel_receive(int socket, struct buffer *room, uint64_t deadline_ns, struct parcel *ret)
-{
-    char piece[16384];
-    buffer_clear(room);
-    for (struct word all = NO_BYTES; !parcel_take(&all, ret); all = word_of_buffer(room)) {
-        ssize_t got = parcel_wait(socket, POLLIN, deadline_ns) ? recv(socket, piece, sizeof piece, 0) : 0;
-        if (got <= 0) return false;
-        kit_append(room, (struct word){piece, (size_t)got});
-    }
-    return true;
 }

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* parcel.h - the kit's only format: a number and two strings of bytes. Calls, answers, commands and events are all parcels.
- * Both ends are the same program, so the format has no version. Any thread. */
+/* parcel.h - how the kit keeps results and events in memory: a number and two strings of bytes. Any thread. */
 #ifndef LOCKSTEP_CLI_KIT_PARCEL_H
 #define LOCKSTEP_CLI_KIT_PARCEL_H
 
@@ -31,10 +30,5 @@ void parcel_put(struct buffer *to, int32_t number, struct word head, struct word
 bool parcel_take(struct word *from, struct parcel *ret);
 /* The first parcel of the bytes, or an empty parcel. */
 struct parcel parcel_first(struct word bytes);
-
-/* Send or receive a parcel through a stream socket. A received parcel lies in `room`.
- * Returns false if the other end is gone, or if cli_now_ns() has passed the deadline. */
-bool parcel_send(int socket, struct parcel parcel, uint64_t deadline_ns);
-bool parcel_receive(int socket, struct buffer *room, uint64_t deadline_ns, struct parcel *ret);
 
 #endif

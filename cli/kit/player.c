@@ -79,14 +79,12 @@ bool line_check(const struct subject *subject, const char *text, char why[WHY_BY
 
 bool entries_send(struct guest *guest, const struct entry *first, size_t count)
 {
-    struct buffer batch = {0};
-    if (first->kind == ENTRY_QUERY) return guest_call(guest, GUEST_QUERY, NO_BYTES, word_of_buffer(&first->payload));
+    if (first->kind == ENTRY_QUERY) return guest_query(guest, word_of_buffer(&first->payload));
     for (const struct entry *entry = first; entry < first + count; entry++)
-        if (entry->kind != ENTRY_QUERY)
-            parcel_put(&batch, entry->kind, BYTES_OF(entry->stamp), word_of_buffer(&entry->payload));
-    bool is_applied = guest_call(guest, GUEST_APPLY, NO_BYTES, word_of_buffer(&batch));
-    buffer_close(&batch);
-    return is_applied;
+        if (entry->kind != ENTRY_QUERY &&
+            !guest_add_command(guest, entry->kind, entry->stamp, word_of_buffer(&entry->payload)))
+            return false;
+    return guest_apply(guest);
 }
 
 struct parcel entry_result(const struct entry *entry)

@@ -172,19 +172,19 @@ static bool rerun_compare_state(struct rerun *r, size_t at)
 
 /* --- the steps of probes; `at` is the entry that a finding names --- */
 
-static bool rerun_start(struct rerun *r, size_t at, const struct subject *subject)
+static bool rerun_check(struct rerun *r, size_t at, bool has_worked)
 {
-    return guest_start(&r->guest, subject, r->setup) || rerun_report(r, at, r->guest.failure);
+    return has_worked || rerun_report(r, at, r->guest.failure);
 }
 
-static bool rerun_call(struct rerun *r, size_t at, enum guest_call call, struct word head, struct word body)
+static bool rerun_start(struct rerun *r, size_t at, const struct subject *subject)
 {
-    return guest_call(&r->guest, call, head, body) || rerun_report(r, at, r->guest.failure);
+    return rerun_check(r, at, guest_start(&r->guest, subject, r->setup));
 }
 
 static bool rerun_send(struct rerun *r, size_t first, size_t end)
 {
-    return entries_send(&r->guest, &r->entries[first], end - first) || rerun_report(r, end - 1, r->guest.failure);
+    return rerun_check(r, end - 1, entries_send(&r->guest, &r->entries[first], end - first));
 }
 
 /* Make a single call for these entries, and compare. */
@@ -210,12 +210,13 @@ static bool rerun_singly(struct rerun *r, size_t first, size_t end)
 /* Write the frozen state, and restore it into an empty machine of the version under test. */
 static bool rerun_move(struct rerun *r, size_t at, bool changes_process)
 {
-    if (!rerun_call(r, at, GUEST_WRITE, NO_BYTES, NO_BYTES)) return false;
+    const struct subject *writer = r->guest.subject;
+    if (!rerun_check(r, at, guest_write(&r->guest, NULL))) return false;
     buffer_clear(&r->snapshot);
     kit_append(&r->snapshot, r->guest.answer);
-    return (changes_process ? rerun_start(r, at, r->subject)
-                            : rerun_call(r, at, GUEST_OPEN, BYTES_OF(r->setup), NO_BYTES)) &&
-           rerun_call(r, at, GUEST_RESTORE, BYTES_OF(r->recorded->facts.version), word_of_buffer(&r->snapshot));
+    return rerun_check(r, at,
+                       (!changes_process || guest_load(&r->guest, r->subject, r->setup)) &&
+                           guest_restore(&r->guest, writer, word_of_buffer(&r->snapshot)));
 }
 
 /* Snapshots follow the entries with the lowest dice. Such an entry is still among the lowest in a shorter script. */
@@ -234,7 +235,7 @@ static bool rerun_with_snapshots(struct rerun *r, unsigned cuts, size_t frozen_e
         passes = rerun_singly(r, at, at + 1);
         if (!passes || !rerun_is_cut(r, at, cuts)) continue;
         size_t end = at + frozen_entries < r->count ? at + frozen_entries + 1 : r->count;
-        passes = rerun_call(r, at, GUEST_FREEZE, NO_BYTES, NO_BYTES) && rerun_singly(r, at + 1, end) &&
+        passes = rerun_check(r, at, guest_freeze(&r->guest)) && rerun_singly(r, at + 1, end) &&
                  rerun_move(r, at, changes_process) && rerun_compare_state(r, at);
     }
     return passes;
@@ -349,7 +350,7 @@ static bool rerun_list(struct rerun *r, size_t at, struct buffer *to)
     do {
         char query[64];
         snprintf(query, sizeof query, ".list {\"from\":%" PRIu64 "}", from);
-        if (!rerun_call(r, at, GUEST_QUERY, NO_BYTES, word_of(query))) return false;
+        if (!rerun_check(r, at, guest_query(&r->guest, word_of(query)))) return false;
         from = 0;
         for (struct word rest = parcel_first(r->guest.answer).head, line; entity_text_next_line(&rest, &line);)
             if (rest.bytes > 0 || !entity_text_read_number(line, "next", &from))
@@ -366,7 +367,8 @@ static bool probe_order(struct rerun *r)
     unsigned comparisons = 0;
     bool passes = rerun_start(r, 0, r->subject);
     for (size_t at = 0; passes && at < r->count && comparisons < CUTS_MAX; at++) {
-        passes = rerun_call(r, at, GUEST_MIX, BYTES_OF(r->origins[at].dice), NO_BYTES) && rerun_send(r, at, at + 1);
+        r->guest.page->setup.mix_seed = r->origins[at].dice;
+        passes = rerun_send(r, at, at + 1);
         if (!passes || word_equal(BYTES_OF(r->guest.state.hash), BYTES_OF(r->entries[at].state.hash))) continue;
         comparisons++;
         passes = rerun_list(r, at, &mixed) && rerun_start(r, at, r->subject) && rerun_singly(r, 0, at + 1) &&
@@ -385,7 +387,7 @@ static bool probe_upgrade(struct rerun *r)
     for (size_t at = 0; passes && at < r->count; at++) {
         passes = rerun_send(r, at, at + 1);
         if (passes && rerun_is_cut(r, at, 1))
-            passes = rerun_call(r, at, GUEST_FREEZE, NO_BYTES, NO_BYTES) && rerun_move(r, at, true);
+            passes = rerun_check(r, at, guest_freeze(&r->guest)) && rerun_move(r, at, true);
     }
     return passes;
 }

@@ -70,6 +70,8 @@ static void prompt_print_entry(const struct entry *entry, bool has_entities)
     struct word payload = word_of_buffer(&entry->payload);
     if (entry->kind >= LOCKSTEP_TICK) {
         printf("tick at %s\n", text_write_duration(entry->stamp.time_ns - PLAYER_START_NS).text);
+    } else if (result.number == GUEST_UNANSWERED) {
+        puts("the machine does not answer this query");
     } else if (result.number == 0 && result.head.bytes == 0) {
         puts(has_entities && word_is(word_cut(&payload, ' '), ".take") ? "no job waits" : "ok");
     } else if (result.number == 0 && has_entities) {

@@ -188,7 +188,7 @@ static void invent_message(struct inventor *in)
     char address[2 * LOCKSTEP_WORD_BYTES];
     struct entity_line entity;
     snprintf(address, sizeof address, "%s/%" PRIu64, in->subject->facts.types[type].name, invent_key(in));
-    bool exists = guest_call(&in->scout.guest, GUEST_QUERY, NO_BYTES, word_of(address)) &&
+    bool exists = guest_query(&in->scout.guest, word_of(address)) &&
                   entity_line_read(parcel_first(in->scout.guest.answer).head, &entity) &&
                   subject_locate(in->subject, &entity, &type, &phase);
     const struct lockstep_layout *message =

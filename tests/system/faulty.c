@@ -69,6 +69,7 @@ static int faulty_apply(void *machine, struct lockstep_batch *batch, struct lock
             the_host->log(the_host->context, left > 0 ? "a word" : "the last word");
         if (IS("null after words") || IS("quote")) printf("printed %s\n", text);
         crash_if(IS("null") || (IS("fragile") && is_on("fragile")));
+        crash_if(IS("old bug") && strcmp(VERSION, "1") == 0);
         while (IS("loop") || (IS("wait") && is_on("wait"))) usleep(10000);
         if (IS("overflow")) ((volatile uint8_t *)command->payload)[command->payload_bytes] = 0;
         if (IS("quote")) the_host->log(the_host->context, text);
@@ -144,6 +145,7 @@ static int faulty_restore(void *machine, struct lockstep_reader *reader)
     crash_if(is_on("restore"));
     while (is_on("wait-" VERSION)) usleep(10000);
     if (!faulty_read(reader, &faulty->head, sizeof faulty->head)) return -1;
+    faulty->head.count += is_on("restore-wrongly");
     faulty->ballast = malloc(faulty->head.ballast_bytes);
     return faulty->ballast != NULL && faulty_read(reader, faulty->ballast, faulty->head.ballast_bytes) ? 0 : -1;
 }

@@ -69,7 +69,7 @@ if grpc_python_plugin.found()
       'kill_loop': ['test_kill.py', ['OneInALoop', 'ThreeInALoop'], 300],
       'machine_faults': ['test_machine.py', ['FaultyCommands'], 300],
       'machine_replica': ['test_machine.py', ['OneReplica'], 300],
-      'machine_versions': ['test_machine.py', ['Versions', 'OtherComputers', 'Metrics'], 300],
+      'machine_versions': ['test_machine.py', ['Versions', 'OtherComputers', 'Metrics', 'Backups'], 300],
       'kit_mistakes': ['test_kit.py', ['Mistakes', 'Starters'], 400],
       'members': ['test_members.py', ['GrowAndShrink', 'Replace', 'KillInTheMiddle', 'Refusals'], 300],
       'members_move': ['test_members.py', ['Move'], 300],

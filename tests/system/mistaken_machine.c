@@ -14,6 +14,7 @@ struct state {
 };
 
 static uint64_t static_mark;
+static const char large[1 << 20];
 
 static bool makes(const char *mistake)
 {
@@ -58,6 +59,7 @@ static void mark(struct state *state, struct lockstep_replies *replies)
     if (makes("fatal")) replies->answer(replies, LOCKSTEP_FATAL, 9, "broken", 6);
     if (makes("code")) replies->answer(replies, LOCKSTEP_REJECT, 0, "", 0);
     for (int i = 0; i < 2 && makes("twice"); i++) recall(state, replies);
+    if (makes("null reply")) replies->answer(replies, LOCKSTEP_OK, 0, NULL, 1);
     if (makes("address")) state->mark = (uintptr_t)state;
     if (makes("clock")) replies->event(replies, "now", 3, &now, sizeof now);
     if (makes("rand")) state->mark = (uint64_t)rand();
@@ -78,15 +80,22 @@ static int apply(void *machine, struct lockstep_batch *batch, struct lockstep_re
                 before + strtoul((makes("unterminated") ? (const char *)command->payload : text) + 4, NULL, 10);
         if (strcmp(text, "mark") == 0) mark(state, replies);
         if (strcmp(text, "recall") == 0) recall(state, replies);
+        if (makes("overflow")) ((volatile uint8_t *)command->payload)[command->payload_bytes] = 0;
+        if (makes("peek")) state->total += batch->peek(batch, &(struct lockstep_payload){0}, 1);
+        if (makes("index")) state->total += command->index; /* no mistake */
+        for (int i = 0; i < 20 && makes("large") && command->position == 1;
+             i++) /* no mistake, but more than a mailbox holds */
+            replies->event(replies, "large", 5, large, sizeof large);
         if (makes("early")) break;
     }
-    return 0;
+    return makes("positive");
 }
 
 static int query(void *machine, uint64_t entity, const uint8_t *text, size_t bytes, struct lockstep_replies *replies)
 {
     struct state *state = machine;
     (void)entity, (void)text, (void)bytes;
+    if (makes("refuses")) return -1;
     state->total += makes("query");
     state->mark += makes("hidden query");
     recall(state, replies);
@@ -107,6 +116,8 @@ static int snapshot_begin(void *machine, void **ret)
 
 static int snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
+    if (makes("no snapshot")) return -1;
+    if (makes("writes more")) writer->write(writer, snapshot, sizeof(struct state));
     if (makes("lossy")) ((struct state *)snapshot)->mark = 0;
     return writer->write(writer, makes("unfrozen") ? machine : snapshot, sizeof(struct state));
 }

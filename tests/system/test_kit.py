@@ -64,7 +64,7 @@ class Commands(KitCase):
         self.build("entities")
         out = self.machine("run entities.so", 1, "poll/1 start\n+ 2h\n? poll/1\n", "timer")
         self.assertIn("> ? poll/1\npoll/1  open  sum=3", out)
-        self.assertIn("line 2: in a tick, a handler crashed: Aborted", out)
+        self.assertIn("line 2: in a tick, apply() ended with signal 6 (Aborted)", out)
 
     def test_run_takes_bytes_and_keeps_the_machines_output_out_of_json(self):
         self.build("machine")
@@ -72,6 +72,11 @@ class Commands(KitCase):
         self.assertEqual([(o["kind"], o["reply"]) for o in map(json.loads, objects)],
                          [("command", ""), ("command", ""), ("query", "7")])
         self.assertEqual(last, "marked")
+
+    def test_a_query_may_stay_unanswered_as_in_a_node(self):
+        self.build("machine")
+        self.assertIn("> ? mark\nthe machine does not answer this query\n> recall\n0\n",
+                      self.machine("run machine.so", 0, "? mark\nrecall\n", "refuses"))
 
     def test_check_names_symbols_and_survives_damaged_sections(self):
         self.build("machine")
@@ -98,6 +103,8 @@ class Commands(KitCase):
     def test_correct_machines_pass(self):
         self.build("machine")
         self.exam("machine.so - --rounds 2", 0)
+        self.exam("machine.so - --rounds 1", 0, "index")
+        self.exam("machine.so - --rounds 1 --length 12", 0, "large")
         self.build("entities")
         report = self.exam("entities.so --from entities.so --rounds 1", 0)
         self.assertIn({"type": "poll", "phase": "lost"}, report["unreached"])
@@ -106,7 +113,7 @@ class Commands(KitCase):
     def test_the_lines_of_a_failure_can_be_run(self):
         self.build("machine")
         lines = self.machine("test machine.so -", 1, LINES, "crash").split("\n\n")[1]
-        self.assertIn("line 2: apply() crashed: Aborted", self.machine("run machine.so", 1, lines, "crash"))
+        self.assertIn("line 2: apply() ended with signal 6 (Aborted)", self.machine("run machine.so", 1, lines, "crash"))
 
     def test_wrong_input_is_explained(self):
         self.build("machine")
@@ -120,27 +127,30 @@ class Commands(KitCase):
                 ("test machine.so - --from kv", LINES, "no version of `mistaken`")]:
             self.assertIn(sentence, self.machine(words, 2, lines))
         self.assertFalse(self.file("taken.c").exists())
-        self.assertIn("loading the file crashed", self.machine("check machine.so", 2, mistake="constructor"))
+        self.assertIn("loading the machine ended with signal 6", self.machine("check machine.so", 2, mistake="constructor"))
 
 
 class Mistakes(KitCase):
     def test_each_mistake_of_a_plain_machine_is_found_and_named(self):
         self.build("machine")
         self.finds("machine.so - --patience 4s", "hang", "crashes", "apply() hangs", 4)
-        for row in [("open", "crashes", "open() returned -3", 0), ("exit", "crashes", "exit(3)", 2),
-                    ("fatal", "crashes", "FATAL, code 9: broken", 2), ("code", "crashes", "REJECT 1 or more", 2),
-                    ("twice", "crashes", "answered twice", 2), ("early", "crashes", "returned before", 1),
+        for row in [("open", "crashes", "open() returned -3", 0), ("exit", "crashes", "exit status 3", 2),
+                    ("fatal", "crashes", "FATAL with code 9: broken", 2), ("code", "crashes", "REJECT without a code", 2),
+                    ("twice", "crashes", "a command twice", 2), ("early", "crashes", "returned before", 1),
                     ("address", "processes", "address", 3), ("clock", "processes", "an event differs", 2),
                     ("rand", "processes", "rand()", 3), ("unwritten", "processes", "has not written", 3),
                     ("unterminated", "processes", "no final 0", 1), ("query", "queries", "must only read", 1),
                     ("hidden query", "queries", "the reply differs", 2), ("batch", "batches", "where a batch ends", 2),
                     ("lossy", "snapshots", "loses a part", 3), ("one read", "snapshots", "in a loop", 1),
-                    ("static", "snapshots", "static variable", 3), ("unfrozen", "snapshots", "does not freeze", 2)]:
+                    ("static", "snapshots", "static variable", 3), ("unfrozen", "snapshots", "does not freeze", 2),
+                    ("positive", "crashes", "apply() returned 1", 1), ("null reply", "crashes", "its reply is NULL", 2),
+                    ("overflow", "crashes", "signal 11", 1), ("peek", "batches", "the state differs", 2),
+                    ("writes more", "snapshots", "must read exactly", 1), ("no snapshot", "snapshots", "returned an error", 1)]:
             self.finds("machine.so -", *row)
 
     def test_each_mistake_of_entities_is_found_without_a_file(self):
         self.build("entities")
-        for row in [("timer", "crashes", "a handler crashed", 8), ("fault", "faults", "poll has a fault: too heavy", 2),
+        for row in [("timer", "crashes", "apply() ended with signal 6", 8), ("fault", "faults", "poll has a fault: too heavy", 2),
                     ("static", "snapshots", "static variable", 4), ("address", "addresses", "there is no type pol;", 1)]:
             self.finds("entities.so", *row)
         self.finds("entities.so", "order", "order", "an entity differs", 20)  # the order also depends on the position

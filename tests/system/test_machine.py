@@ -6,6 +6,7 @@ import hashlib
 import json
 import os
 import pathlib
+import re
 import resource
 import shutil
 import signal
@@ -394,6 +395,66 @@ class OneReplica(SharedFaulty):
         self.leader.start()
         self.wait_level()
         self.assertEqual(self.leader.status_now().machine_version, "2")
+
+
+class Backups(MachineCase):
+    def start(self, nodes, **sections):
+        self.nodes = start_faulty(self.cluster(nodes=nodes, machine="./faulty.so", sections=sections), steady=True)
+        self.node = self.nodes.settled()
+
+    def back_up(self):
+        self.nodes.stop()
+        self.backup = f"{self.directory}/backup"
+        self.assertEqual(process.run([settings.PROGRAM, "backup", "create", self.node.data, "--to", self.backup])[0], 0)
+
+    def verify(self, *words, code=0):
+        ended, out, errors = process.run([settings.PROGRAM, "backup", "verify", self.backup, *words], settings.patience(60),
+                                         self.node.environment)
+        self.assertEqual(ended, code, out + errors)
+        return out + errors
+
+    def test_verify_restores_the_snapshot_only_on_request_and_compares_its_hash(self):
+        self.start(1, storage={"snapshot_age": "1s"})
+        index = self.node.write(b"grow 20").index  # more than an inbox holds
+        self.wait(lambda: self.node.write(b"add") and self.node.status_now().snapshot_index >= index)
+        count = self.count()
+        self.back_up()
+        self.assertRegex(self.verify("--restore"), rf"has the hash\(\) that the snapshot names\n.*{20 << 20:016x}{count:016x}")
+        for switch, reason in (("restore", f"restore() {SEGV}"), ("restore-wrongly", "has another hash()")):
+            with switched_on(switch, self.node):
+                self.assertIn("--restore tries that", self.verify())
+                self.assertIn(reason, self.verify("--restore", code=7))
+
+    def test_verify_applies_the_log_with_its_skips_and_versions(self):  # X6, U3
+        """The backup is of a follower whose machine never ran, because a machine takes a snapshot after each decision."""
+        self.start(3, runner={"on_fault": "stop"})
+        leader, self.node = self.node, self.nodes.followers(self.node)[0]
+        second, third = (build(FAULTY, f"{self.directory}/{n}.so", f'-DVERSION="{n}"') for n in (2, 3))
+        for file in (second, third):
+            self.lockstep("machine", "store", file, to=self.node.client_endpoint)
+        self.assertEqual(self.node.terminate(), 0)
+        leader.write(b"grow 20")
+        leader.write(b"fragile")
+        for command, cure in (("null", None), ("old bug", second)):
+            stream = self.background(self.command("propose", "-", "--timeout", "60s"), stderr=subprocess.STDOUT)
+            stream.stdin.write(f"add\n{command}\nadd\n")
+            stream.stdin.close()
+            self.wait(lambda: all(metric(node, STANDS) == 1 for node in self.nodes.running()))
+            position = re.search(r"machine skip (\d+)", str(self.nodes.leader().status_now().warnings))[1]
+            self.lockstep("machine", *(("upgrade", cure) if cure else ("skip", position, "--confirm", self.nodes.name)))
+            stream.wait(settings.patience(60))
+        self.lockstep("machine", "upgrade", third)
+        index = self.nodes.leader().write(b"add").index
+        count = self.count()
+        with switched_on("open", self.node):
+            self.node.start()
+            self.wait(lambda: (status := self.node.status()) and status.commit_index >= index)
+            self.back_up()
+        restored = json.loads(self.verify("--restore", "-o", "json"))["restored"]
+        self.assertEqual((restored["skipped"], restored["versions"], restored["state_hash"]),
+                         (1, 3, f"{20 << 20:016x}{count:016x}"))
+        with switched_on("fragile", self.node):
+            self.assertRegex(self.verify("--restore", code=7), rf"version 1 of the machine fails after command \d+: apply.. {SEGV}")
 
 
 class BankCase(MachineCase):
