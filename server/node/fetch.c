@@ -131,22 +131,17 @@ static int fetch_snapshot_take(struct node *node, const struct fetch_chunk *chun
     return node_is_alive(node) ? node_install_chunk(node, chunk) : node_repair_chunk(node, chunk);
 }
 
-static bool fetch_file_find(struct node *node, struct fetch_job *job)
-{
-    (void)job;
-    return node->options.files_travel; /* U8 */
-}
-
 static size_t fetch_file_read(struct node *node, struct fetch_reply *reply, uint8_t *to)
 {
     size_t count = 0;
+    if (!node->options.files_travel) return 0; /* U8 */
     int rc = version_file_piece(node->options.disk, node->options.data_directory, &reply->request.sha256, reply->offset,
                                 to, FILE_CHUNK_BYTES, &count, &reply->total_bytes);
     return rc == 0 ? count : 0;
 }
 
 static const struct fetch_row {
-    /* Whether the chunk must be read from the disk. Otherwise the job is complete, with or without bytes. */
+    /* Whether the chunk must be read from the disk; NULL = always. Otherwise the job is complete. */
     bool (*find)(struct node *node, struct fetch_job *job);
     /* Returns the size of the chunk; 0 = none. Thread: control. */
     size_t (*read)(struct node *node, struct fetch_reply *reply, uint8_t *to);
@@ -154,7 +149,7 @@ static const struct fetch_row {
 } kinds[] = {
     [FETCH_BLOCK] = {fetch_block_find, fetch_block_read, node_repair_block},
     [FETCH_SNAPSHOT] = {fetch_snapshot_find, fetch_snapshot_read, fetch_snapshot_take},
-    [FETCH_FILE] = {fetch_file_find, fetch_file_read, node_version_chunk},
+    [FETCH_FILE] = {NULL, fetch_file_read, node_version_chunk},
 };
 static_assert(sizeof kinds / sizeof kinds[0] == FETCH_KINDS, "every kind needs a row");
 
@@ -260,7 +255,8 @@ static void fetch_turn(struct node *node)
     while (!reads && f->queued > 0 && f->buffer != NULL) {
         f->job = f->queue[0];
         memmove(f->queue, f->queue + 1, --f->queued * sizeof f->job);
-        reads = kinds[f->job.reply.request.kind].find(node, &f->job);
+        const struct fetch_row *kind = &kinds[f->job.reply.request.kind];
+        reads = kind->find == NULL || kind->find(node, &f->job);
         if (!reads) fetch_reply_send(node, &f->job);
     }
     atomic_store_explicit(&f->state, reads ? NODE_LOAD_READING : NODE_LOAD_IDLE, memory_order_release);

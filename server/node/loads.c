@@ -16,8 +16,7 @@ static_assert((int)TRANSPORT_APPEND_BYTES_MAX <= (int)BLOCK_BYTES_MAX, "a load b
 struct node_load {
     /* enum node_load_state. The loop sets IDLE/DONE -> WANTED -> READING, control sets READING -> DONE (release). */
     _Atomic int state;
-    raft_index first, last;
-    uint64_t bytes_max;
+    struct raft_load wanted;
     uint8_t *buffer; /* allocated at the peer's first load */
     raft_index ret_last;
     uint64_t ret_bytes;
@@ -30,31 +29,20 @@ struct node_loads {
     struct node_load of[RAFT_MEMBERS_MAX]; /* by peer number */
 };
 
-/* Mark this member's load as wanted, for the caller to fill in. NULL: the member has no number, or its load is busy. */
-static struct node_load *load_want(struct node *node, raft_member id)
-{
-    unsigned peer = node_peer_of(node, id);
-    if (peer == RAFT_MEMBERS_MAX) return NULL;
-    struct node_load *load = &node->loads->of[peer];
-    /* acquire: pairs with the release store in loads_control_work() */
-    if (atomic_load_explicit(&load->state, memory_order_acquire) == NODE_LOAD_READING) {
-        /* That read is for an earlier leadership, or for the previous peer with this number. */
-        load->dropped = true;
-        return NULL;
-    }
-    atomic_store_explicit(&load->state, NODE_LOAD_WANTED, memory_order_relaxed);
-    return load;
-}
-
 void node_loads_want(struct node *node, const struct raft_effects *effects)
 {
     for (uint32_t i = 0; i < effects->load_count; i++) {
-        const struct raft_load *wanted = &effects->loads[i];
-        struct node_load *load = load_want(node, wanted->peer);
-        if (load == NULL) continue;
-        load->first = wanted->first;
-        load->last = wanted->last;
-        load->bytes_max = wanted->bytes_max;
+        unsigned peer = node_peer_of(node, effects->loads[i].peer);
+        if (peer == RAFT_MEMBERS_MAX) continue;
+        struct node_load *load = &node->loads->of[peer];
+        /* acquire: pairs with the release store in loads_control_work() */
+        if (atomic_load_explicit(&load->state, memory_order_acquire) == NODE_LOAD_READING) {
+            /* That read is for an earlier leadership, or for the previous peer with this number. */
+            load->dropped = true;
+            continue;
+        }
+        load->wanted = effects->loads[i];
+        atomic_store_explicit(&load->state, NODE_LOAD_WANTED, memory_order_relaxed);
     }
     /* loads_turn() begins to read in the next turn. Without this wake, that turn might only come with the next
      * heartbeat. */
@@ -64,7 +52,7 @@ void node_loads_want(struct node *node, const struct raft_effects *effects)
 void node_load_lend(struct node *node, const struct raft_send *s, struct transport_send *send)
 {
     struct node_load *load = &node->loads->of[send->peer];
-    lk_assert(s->first == load->first && s->last <= load->ret_last);
+    lk_assert(s->first == load->wanted.first && s->last <= load->ret_last);
     send->blocks = load->buffer;
     send->blocks_bytes = load->ret_bytes;
     load->on_its_way = true;
@@ -85,12 +73,10 @@ static void load_begin(struct node *node, unsigned peer)
 /* Tell the core which blocks are ready for this peer. If there are none, the core asks again. */
 static void load_blocks_ready(struct node *node, unsigned peer, raft_index first, raft_index last, uint64_t bytes)
 {
-    struct raft_event event = {.type = RAFT_EVENT_LOADED, .now_ns = node->now_ns};
+    const struct raft_event event = {.type = RAFT_EVENT_LOADED,
+                                     .now_ns = node->now_ns,
+                                     .as.loaded = {node_peer_at(node, peer)->id, first, last, bytes}};
     struct raft_result result;
-    event.as.loaded.peer = node_peer_at(node, peer)->id;
-    event.as.loaded.first = first;
-    event.as.loaded.last = last;
-    event.as.loaded.bytes = bytes;
     node_step(node, &event, &result);
 }
 
@@ -102,7 +88,7 @@ static void loads_turn(struct node *node)
         if (state == NODE_LOAD_WANTED) load_begin(node, peer);
         if (state != NODE_LOAD_DONE) continue;
         atomic_store_explicit(&load->state, NODE_LOAD_IDLE, memory_order_relaxed);
-        load_blocks_ready(node, peer, load->first, load->ret_last, load->ret_bytes);
+        load_blocks_ready(node, peer, load->wanted.first, load->ret_last, load->ret_bytes);
         if (load->dropped) load_blocks_ready(node, peer, 1, 0, 0);
         load->dropped = false;
     }
@@ -112,14 +98,14 @@ static void loads_turn(struct node *node)
 static void load_read(struct node *node, struct node_load *load)
 {
     load->ret_bytes = 0;
-    load->ret_last = load->first - 1;
-    for (raft_index index = load->first; index <= load->last; index++) {
+    load->ret_last = load->wanted.first - 1;
+    for (raft_index index = load->wanted.first; index <= load->wanted.last; index++) {
         const uint8_t *block;
         struct block_header header;
         /* A failed read is temporary, and the core asks again: the block is not stored yet, or memory was short. A
          * damaged block will be removed, and the peer then needs a snapshot (J7). */
         if (storage_read(node->control_reader, index, &block, &header) != 0) break;
-        if (load->ret_bytes > 0 && load->ret_bytes + header.bytes > load->bytes_max) break;
+        if (load->ret_bytes > 0 && load->ret_bytes + header.bytes > load->wanted.bytes_max) break;
         if (load->ret_bytes + header.bytes > BLOCK_BYTES_MAX) break;
         memcpy(load->buffer + load->ret_bytes, block, header.bytes);
         load->ret_bytes += header.bytes;
@@ -153,8 +139,4 @@ static int loads_open(struct node *node)
 }
 
 const struct node_part node_loads_part = {
-    .open = loads_open,
-    .close = loads_close,
-    .turn = loads_turn,
-    .control_work = loads_control_work,
-};
+    .open = loads_open, .close = loads_close, .turn = loads_turn, .control_work = loads_control_work};

@@ -39,7 +39,7 @@ struct node_repair {
     struct storage_missing missing[STORAGE_MISSING_MAX];
     uint32_t missing_count;
     struct storage_patch *patches; /* the blocks that other members gave; each is allocated by itself */
-    uint32_t patch_count, patch_room;
+    uint32_t patch_count;
     uint64_t repaired; /* blocks and snapshots repaired since the start */
     uint64_t due_ns;   /* of the next turn */
     char why[NODE_WHY_BYTES_MAX];
@@ -57,7 +57,7 @@ static void repair_forget(struct node_repair *repair)
     for (uint32_t i = 0; i < repair->patch_count; i++) free((void *)(uintptr_t)repair->patches[i].block);
     free(repair->patches);
     repair->patches = NULL;
-    repair->patch_count = repair->patch_room = 0;
+    repair->patch_count = 0;
 }
 
 /* Returns 0, ENOMEM, or ECORRUPT if there is no other member to ask. */
@@ -280,13 +280,9 @@ void node_repair_turn(struct node *node)
 
 static int add_patch(struct node_repair *repair, const uint8_t *block, const struct block_header *header)
 {
-    if (repair->patch_count == repair->patch_room) {
-        uint32_t room = repair->patch_room == 0 ? 64 : 2 * repair->patch_room;
-        struct storage_patch *more = realloc(repair->patches, room * sizeof *more);
-        if (more == NULL) return LOCKSTEP_ENOMEM;
-        repair->patches = more;
-        repair->patch_room = room;
-    }
+    struct storage_patch *more = realloc(repair->patches, (repair->patch_count + 1) * sizeof *more);
+    if (more == NULL) return LOCKSTEP_ENOMEM;
+    repair->patches = more;
     uint8_t *copy = malloc(header->bytes);
     if (copy == NULL) return LOCKSTEP_ENOMEM;
     memcpy(copy, block, header->bytes);

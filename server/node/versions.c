@@ -35,8 +35,6 @@ struct offer {
     uint64_t crc;
 };
 
-enum file_job { FILE_JOB_STORE, FILE_JOB_REMOVE };
-
 struct node_versions {
     struct version_list stored;
     struct offer offer;
@@ -50,7 +48,7 @@ struct node_versions {
     /* enum node_load_state. In state READING the fields below belong to the control thread, which also reads a complete
      * arriving file. */
     _Atomic int state;
-    enum file_job job;
+    bool stores; /* the job: store the arriving file, or else remove this file */
     struct version_id removed;
     int error;
 };
@@ -272,16 +270,15 @@ static void versions_control_work(struct node *node)
     struct node_versions *v = node->versions;
     /* acquire and release: pair with those in versions_turn() */
     if (atomic_load_explicit(&v->state, memory_order_acquire) != NODE_LOAD_READING) return;
-    v->error = v->job == FILE_JOB_STORE ? version_file_store(o->disk, o->data_directory, &v->arriving)
-                                        : version_file_remove(o->disk, o->data_directory, &v->removed);
+    v->error = v->stores ? version_file_store(o->disk, o->data_directory, &v->arriving)
+                         : version_file_remove(o->disk, o->data_directory, &v->removed);
     atomic_store_explicit(&v->state, NODE_LOAD_DONE, memory_order_release);
     node_wake(node, NODE_LOOP);
 }
 
-static void versions_job_done(struct node *node)
+static void versions_store_done(struct node *node)
 {
     struct node_versions *v = node->versions;
-    if (v->job != FILE_JOB_STORE) return;
     arriving_drop(v);
     v->store_error = v->error;
     node_wake(node, NODE_LOOP);
@@ -307,31 +304,18 @@ static const struct version_id *versions_unused(const struct node *node)
     return NULL;
 }
 
-static bool versions_job_choose(struct node *node)
-{
-    struct node_versions *v = node->versions;
-    const struct version_id *unused = versions_unused(node);
-    if (arriving_is_complete(v)) {
-        v->job = FILE_JOB_STORE;
-    } else if (unused != NULL) {
-        v->job = FILE_JOB_REMOVE;
-        v->removed = *unused;
-        stored_remove(&v->stored, *unused);
-    } else {
-        return false;
-    }
-    return true;
-}
-
 static void versions_turn(struct node *node)
 {
     struct node_versions *v = node->versions;
     if (node_trial_report(node)->number != 0) v->used_ns = node->now_ns;
     int state = atomic_load_explicit(&v->state, memory_order_acquire);
     if (state == NODE_LOAD_READING) return;
-    if (state == NODE_LOAD_DONE) versions_job_done(node);
+    if (state == NODE_LOAD_DONE && v->stores) versions_store_done(node);
     if (!arriving_is_complete(v) && node->now_ns - v->piece_ns > FILE_SILENCE_NS) arriving_drop(v);
-    bool has_job = versions_job_choose(node);
+    v->stores = arriving_is_complete(v);
+    const struct version_id *unused = v->stores ? NULL : versions_unused(node);
+    if (unused != NULL) stored_remove(&v->stored, v->removed = *unused);
+    bool has_job = v->stores || unused != NULL;
     atomic_store_explicit(&v->state, has_job ? NODE_LOAD_READING : NODE_LOAD_IDLE, memory_order_release);
     if (has_job) node_wake(node, NODE_CONTROL);
 }

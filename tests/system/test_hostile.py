@@ -315,8 +315,9 @@ class ForgedPeers(SharedCase):
         connection, accepted, reason, _ = self.greet(member_id=self.member_id, name=self.follower.name, boot=(1 << 64) - 1)
         self.assertTrue(accepted, reason)
         before, refused = data_bytes(), self.leader.status_now().counters.frames_refused
-        piece = peer.frame(peer.FILE, body=peer.FILE_PIECE.pack(bytes(32), 0, 1 << 30) + b"code")
-        connection.sendall(piece + peer.frame(peer.FILE))
+        request = peer.FETCH_REQUEST.pack(peer.FETCH_FILE, 0, 0, 0, 0, bytes(32))
+        piece = peer.frame(peer.FETCH_REPLY, body=request + peer.FETCH_CHUNK.pack(0, 1 << 30) + b"code")
+        connection.sendall(piece + peer.frame(peer.FETCH_REPLY))
         until(lambda: self.leader.status_now().counters.frames_refused > refused, settings.patience(20),
               "the empty message behind the piece is counted")
         self.assertLess(data_bytes() - before, 1 << 29)

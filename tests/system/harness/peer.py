@@ -19,7 +19,7 @@ REPLY_BYTES = HEADER_BYTES + HELLO_AT + HELLO_FORM.size + REASON_BYTES
 REPORT_BYTES_MIN, REPORT_BYTES = 368, 832  # struct report: of a build that reads only format level 1, and of this build
 FETCH_REQUEST = struct.Struct("<IIQQQ32s")  # kind, crc, index, needed, offset, SHA-256 (server/node/fetch.h)
 FETCH_CHUNK = struct.Struct("<QQ48x")  # follows the request in a reply: offset, size of the file, a snapshot
-FETCH_KINDS = 3
+FETCH_FILE, FETCH_KINDS = 2, 3  # enum fetch_kind
 
 
 def crc32c(data):

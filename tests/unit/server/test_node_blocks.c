@@ -318,7 +318,7 @@ START_TEST(load_that_found_another_one_running_is_asked_for_again)
     struct cluster *cluster;
     unsigned lagging;
     struct node_load *load = load_for_lagging_node(5, &cluster, &lagging);
-    load->first = 1000;
+    load->wanted.first = 1000;
     load->ret_bytes = 0;
     atomic_store(&load->state, NODE_LOAD_READING);
     ck_assert(cluster_start(cluster, lagging));
