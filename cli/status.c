@@ -220,8 +220,8 @@ static void status_print_nodes(const Lockstep__V1__OverviewResponse *overview, b
         table_cell(&table, "%s", node->client);
         table_cell(&table, "%s", status_role(node));
         if (!node->reachable || node->started_ms == 0) continue; /* an older build reports no figures */
-        if (node->behind > 0)
-            table_cell(&table, "%s behind", show_count(node->behind));
+        if (node->apply_lag_us >= 1000000)
+            table_cell(&table, "%s behind", text_about_duration(node->apply_lag_us / 1000).text);
         else
             table_cell(&table, "%s", node->applied > 0 && overview->cluster->leader[0] != 0 ? "up to date" : "");
         table_cell(&table, "%s", !node->same ? "differs" : node->hash_index > 0 ? "same" : "");

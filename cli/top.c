@@ -65,7 +65,7 @@ static void top_draw_verdict(const struct top *top, FILE *to)
 static void top_draw_nodes(const struct top *top, FILE *to)
 {
     static struct table table;
-    table_begin(&table, " |NODE|ROLE|CMD/S|BEHIND|FLUSH|QUEUE|CPU|MEMORY");
+    table_begin(&table, " |NODE|ROLE|CMD/S|LAG|FLUSH|QUEUE|CPU|MEMORY");
     for (size_t i = 0; i < top->overview->n_nodes; i++) {
         const Lockstep__V1__NodeView *node = top->overview->nodes[i];
         status_row(&table, top->overview, node);
@@ -73,7 +73,7 @@ static void top_draw_nodes(const struct top *top, FILE *to)
         if (!node->reachable || node->started_ms == 0) continue;
         /* Padded, so that the columns seldom move. */
         table_cell(&table, "%-7s", show_count(node->commands_per_second));
-        table_cell(&table, "%s", show_count(node->behind));
+        table_cell(&table, "%-7s", top_micros(node->apply_lag_us));
         table_cell(&table, "%-7s", top_micros(node->flush_p99_us));
         table_cell(&table, "%" PRIu32 "%% %-7s", node->queue_percent, node->queue_percent > 0 ? node->queue : "");
         table_cell(&table, "%" PRIu32 "%%", node->processor_percent);
@@ -126,7 +126,7 @@ static void top_draw_charts(const struct top *top, FILE *to)
         {"commit p50", history->commit_p50_us, history->n_commit_p50_us, true},
         {"commit p99", history->commit_p99_us, history->n_commit_p99_us, true},
         {"flush p99", history->flush_p99_us, history->n_flush_p99_us, true},
-        {"behind", history->behind, history->n_behind, false},
+        {"apply lag", history->apply_lag_us, history->n_apply_lag_us, true},
     };
     char span[32];
     snprintf(span, sizeof span, "LAST %d s", seconds);

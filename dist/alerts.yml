@@ -62,7 +62,7 @@ groups:
         {{- else if eq $code "disk_low" -}} Free some space, or move its directory.
         {{- else if eq $code "disk_slow" -}} See what else uses that disk.
         {{- else if eq $code "disk_damaged" -}} Check that disk, then restart {{ $node }}.
-        {{- else if eq $code "behind" -}} Compare its processor, disk and network with the leader's.
+        {{- else if eq $code "behind" -}} If the lag does not end, lower the load, or look at processor, disk and network.
         {{- else if eq $code "snapshot_refused" -}} See the log lines of {{ $node }} for the reason.
         {{- else if eq $code "machine_slow" -}} {{ $node }} starts the machine again after runner.patience.
         {{- else if eq $code "machine_stands" -}} Mend the cause that `lockstep status` names, or upgrade to a repaired machine.

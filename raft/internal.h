@@ -72,8 +72,9 @@ struct raft {
     uint64_t now_ns; /* the newest time of any event */
     struct random random;
     bool disk_failed;
-    bool abstains;    /* RAFT_EVENT_ABSTAIN */
-    bool stands_back; /* RAFT_EVENT_STAND_BACK */
+    bool abstains;                         /* RAFT_EVENT_ABSTAIN */
+    bool stands_back;                      /* RAFT_EVENT_STAND_BACK */
+    raft_member avoided[RAFT_MEMBERS_MAX]; /* RAFT_EVENT_AVOID */
 
     enum raft_role role;
     struct raft_hard_state hard; /* current; only persists.durable may be promised to peers */

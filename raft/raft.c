@@ -212,6 +212,7 @@ void raft_step(struct raft *r, const struct raft_event *event, struct raft_resul
     case RAFT_EVENT_INSTALLED: raft_install_end(r, event); break;
     case RAFT_EVENT_ABSTAIN: step_abstain(r, event->as.abstain.abstains); break;
     case RAFT_EVENT_STAND_BACK: step_stand_back(r, event->as.stand_back.stands_back); break;
+    case RAFT_EVENT_AVOID: memcpy(r->avoided, event->as.avoid.members, sizeof r->avoided); break;
     case RAFT_EVENT_DISK_FAILED: step_disk_failed(r); break;
     default: lk_unreachable();
     }

@@ -137,7 +137,8 @@ enum raft_event_type {
     RAFT_EVENT_INSTALL,   /* the incoming snapshot is complete, checked and restorable; result.error: still needed? */
     RAFT_EVENT_INSTALLED, /* the snapshot is durable as the beginning of the log, and no blocks follow */
     RAFT_EVENT_ABSTAIN,   /* J7, J8: whether this node may lead, campaign and grant votes; it always follows and acks */
-    RAFT_EVENT_STAND_BACK,  /* M5: whether this node may lead and campaign; it always votes. A leader hands over */
+    RAFT_EVENT_STAND_BACK, /* M5: whether this node may lead and campaign; it always votes. A leader hands over */
+    RAFT_EVENT_AVOID, /* the members that a leader does not choose for a transfer; the caller may still name them */
     RAFT_EVENT_DISK_FAILED, /* R8: until the process ends, this node neither leads nor grants votes nor sends acks */
 };
 
@@ -189,6 +190,9 @@ struct raft_event {
         struct {
             bool stands_back;
         } stand_back;
+        struct {
+            const raft_member *members; /* RAFT_MEMBERS_MAX of them, copied; 0 = a free place */
+        } avoid;
         struct {
             raft_index index;
             raft_term term;

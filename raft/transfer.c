@@ -39,13 +39,21 @@ static bool has_other_voter(const struct raft *r)
     return false;
 }
 
-/* Returns the position of the most caught-up voter that is not silent, or configuration.count if there is none. Among
+/* Whether this leader may choose the member for a transfer by itself. */
+static bool is_eligible(const struct raft *r, uint32_t i)
+{
+    for (uint32_t k = 0; k < RAFT_MEMBERS_MAX; k++)
+        if (r->avoided[k] == r->configuration.members[i].id) return false;
+    return is_other_voter(r, i) && !raft_lead_is_silent(r, &r->members[i].progress);
+}
+
+/* Returns the position of the most caught-up voter that is eligible, or configuration.count if there is none. Among
  * equals, the highest priority wins. */
 static uint32_t best_target(const struct raft *r)
 {
     uint32_t best = r->configuration.count;
     for (uint32_t i = 0; i < r->configuration.count; i++) {
-        if (!is_other_voter(r, i) || raft_lead_is_silent(r, &r->members[i].progress)) continue;
+        if (!is_eligible(r, i)) continue;
         raft_index match = r->members[i].progress.match;
         raft_index best_match = best < r->configuration.count ? r->members[best].progress.match : 0;
         if (best == r->configuration.count || match > best_match ||
@@ -61,8 +69,7 @@ static uint32_t preferred_target(const struct raft *r)
 {
     uint32_t best = raft_configuration_find(&r->configuration, r->options.self);
     for (uint32_t i = 0; i < r->configuration.count && best < r->configuration.count; i++) {
-        if (!is_other_voter(r, i) || raft_lead_is_silent(r, &r->members[i].progress) || !raft_lead_is_caught_up(r, i))
-            continue;
+        if (!is_eligible(r, i) || !raft_lead_is_caught_up(r, i)) continue;
         if (r->now_ns - r->members[i].progress.active_since_ns < STABLE_TIMEOUTS * r->options.election_timeout_ns_min)
             continue;
         if (r->configuration.members[i].priority > r->configuration.members[best].priority) best = i;

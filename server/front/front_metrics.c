@@ -107,9 +107,9 @@ static void overview_metrics(const struct overview *o, struct buffer *to)
     gauge(to, "voters", "Members that vote.", o->voters);
     gauge(to, "nodes_may_fail", "Voters that may fail before commands are refused.", o->may_fail);
     counter(to, "leader_changes_total", "Changes of leader that this node has seen.", o->leader_changes);
-    gauge(to, "behind_commands", "Commands that the leader has applied, and this node has not.",
-          o->self < o->node_count ? o->nodes[o->self].figures.behind : 0);
-    gauge(to, "behind_seconds", "The same lag as a time; beyond 10, how long such a lag has lasted.", o->behind_s);
+    line_of_seconds(to, "gauge", "apply_lag_seconds",
+                    "How long the oldest log entry that is not applied has waited here.",
+                    o->self < o->node_count ? o->nodes[o->self].figures.apply_lag_us * 1000 : 0);
     metric_head(to, "gauge", "problem", "1 while this node has the problem; `lockstep explain CODE` says what to do.");
     for (unsigned code = 0; code < PROBLEM_CODES; code++)
         labelled(to, "problem", "code", problem_kinds[code].code, (double)(o->own_problems >> code & 1));

@@ -195,7 +195,7 @@ static const char *transfer_text(int error, bool named)
     case LOCKSTEP_EEXIST: return "this member leads already";
     case LOCKSTEP_ETIMEDOUT: return "the target did not take over in time; is it up, and caught up?";
     case LOCKSTEP_EUNAVAILABLE:
-        return "no transfer is possible now: there is no leader, one is under way, or no other member is caught up";
+        return "no transfer is possible now: there is no leader, one is under way, or the target is silent or behind";
     default: return NULL;
     }
 }

@@ -156,7 +156,7 @@ static void view_figures(const struct view *view, const struct overview_figures 
     to->term = from->term;
     to->commit = from->commit;
     to->durable = from->durable;
-    to->behind = from->behind;
+    to->apply_lag_us = from->apply_lag_us;
     to->disk_free_bytes = from->disk_free_bytes;
     to->disk_total_bytes = from->disk_total_bytes;
     to->memory_bytes = from->memory_bytes;
@@ -252,7 +252,7 @@ static void view_history(struct view *view, uint64_t since)
     COLUMN(1, commit_p50_us);
     COLUMN(2, commit_p99_us);
     COLUMN(3, flush_p99_us);
-    COLUMN(4, behind);
+    COLUMN(4, apply_lag_us);
     COLUMN(5, leader);
 #undef COLUMN
 }

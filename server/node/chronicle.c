@@ -57,7 +57,7 @@ static struct overview_row chronicle_row(const struct overview *overview)
         const struct overview_figures *figures = &overview->nodes[i].figures;
         if (!overview->nodes[i].is_heard) continue;
         if (figures->flush_p99_us > row.flush_p99_us) row.flush_p99_us = figures->flush_p99_us;
-        if (figures->behind > row.behind) row.behind = figures->behind;
+        if (figures->apply_lag_us > row.apply_lag_us) row.apply_lag_us = figures->apply_lag_us;
         if (i != overview->leader) continue;
         row.commands = figures->commands_per_second;
         row.commit_p50_us = figures->commit_p50_us;

@@ -24,6 +24,7 @@
 
 #include "server/node/configurations.h"
 #include "server/node/install.h"
+#include "server/node/watchdog.h"
 
 #define NODE_STALL_TIMEOUTS   10                /* election timeouts without a completed write: disk is stalled */
 #define NODE_SPACE_NS         (2500 * NODE_MS)  /* above 1 s: the storage looks for free space once a second */
@@ -205,7 +206,7 @@ static void disk_offer_leadership(struct node *node)
     d->offer_ns = node->now_ns + (wait_ns < NODE_HAND_OVER_NS_MAX ? wait_ns : NODE_HAND_OVER_NS_MAX);
     for (uint32_t i = 1; i <= c->member_count; i++) {
         uint32_t next = (self + i + d->offers) % c->member_count;
-        if (next == self) continue;
+        if (next == self || node_member_lags(node, c->members[next].id)) continue;
         struct raft_event event = {
             .type = RAFT_EVENT_TRANSFER, .now_ns = node->now_ns, .as.transfer.target = c->members[next].id};
         struct raft_result result;

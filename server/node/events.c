@@ -159,7 +159,7 @@ struct node_watch_view node_watch_view(struct node *node)
     return (struct node_watch_view){
         .history = e->history,
         .last = e->shown,
-        .is_current = events_are_fresh(node) && node_machine_starting_ns(node) == 0,
+        .is_current = events_are_fresh(node) && !node_machine_is_starting(node),
     };
 }
 

@@ -13,28 +13,36 @@
 #include "server/node/machine.h"
 #include "server/node/measures.h"
 #include "server/node/peers.h"
+#include "server/node/upgrade.h"
 
 #define HEALTH_SECOND_NS     (1000 * NODE_MS)
 #define HEALTH_SLOW_FLUSH_NS (100 * NODE_MS)
+#define HEALTH_MARK_NS       (100 * NODE_MS)  /* between two marks; the apply lag is too low by this much at most */
+#define HEALTH_TURN_NS_MAX   (500 * NODE_MS)  /* a longer time between two turns means that the host stood still */
+#define HEALTH_BEHIND_NS     (2000 * NODE_MS) /* such an apply lag is a problem */
+#define HEALTH_NOT_READY_NS  (5000 * NODE_MS)
 
 enum {
-    HEALTH_SLOW_S = 60,       /* flushes that are slow for so long are a problem */
-    HEALTH_IDLE_S = 10,       /* a disk without a flush for so long no longer counts as slow */
-    HEALTH_LAG_S = 10,        /* a node lags if it lacks commands that the leader had applied so long ago */
-    HEALTH_BEHIND_S = 30,     /* a lag that lasts so long is a problem */
-    HEALTH_LAG_BLOCKS = 4096, /* a ready node has applied all but so many of the blocks that it knows as committed */
+    HEALTH_SLOW_S = 60, /* flushes that are slow for so long are a problem */
+    HEALTH_IDLE_S = 10, /* a disk without a flush for so long no longer counts as slow */
+    HEALTH_MARKS = 1024,
 };
 
 struct node_health {
     uint64_t opened_ns;
     raft_index goal; /* covers all that was committed before this process started; 0 = not known yet */
     bool was_linked; /* health_is_linked() has been true since this process started */
+    /* O7. A mark says that the entries up to `index` were waiting at `ns`, by a clock that stops with the host. */
+    struct health_mark {
+        raft_index index;
+        uint64_t ns;
+    } marks[HEALTH_MARKS]; /* a circle, from marks_first to before marks_next */
+    uint64_t marks_first, marks_next, clock_ns, turn_ns, lag_ns;
     /* The fields below change once a second. */
     uint64_t second; /* since opened_ns */
     struct node_interval interval;
-    uint64_t flush_ns;                           /* p99 of the last second that had a flush */
-    uint64_t slow_s, idle_s, lags_s;             /* for how long each has been true */
-    log_position leader_positions[HEALTH_LAG_S]; /* by second, in a circle */
+    uint64_t flush_ns;       /* p99 of the last second that had a flush */
+    uint64_t slow_s, idle_s; /* for how long each has been true */
     char not_ready[NODE_WARNING_BYTES];
 };
 
@@ -45,11 +53,42 @@ static const struct report_body *health_leader_said(const struct node *node)
     return peer < RAFT_MEMBERS_MAX && node_news_of(node, peer)->is_heard ? &node_news_of(node, peer)->said : NULL;
 }
 
-static uint64_t health_commands_behind(const struct node *node)
+/* O7: the last entry that waits for this node's machine. A leader's clients also wait for the entries that are not
+ * committed, and for the next entry while an upgrade holds commands back. */
+static raft_index health_last_waiting(const struct node *node)
 {
-    const struct report_body *leader = health_leader_said(node);
-    log_position own = node_machine_status(node)->applied_position;
-    return leader != NULL && leader->report.applied_position > own ? leader->report.applied_position - own : 0;
+    if (raft_is_leader(node->raft)) return raft_last_index(node->raft) + node_upgrade_holds_commands(node);
+    const struct report *leader = node->leader != 0 ? node_report_of(node, node->leader) : NULL;
+    raft_index commit = raft_commit_index(node->raft);
+    return leader != NULL && leader->applied_index > commit ? leader->applied_index : commit;
+}
+
+static void health_measure_lag(struct node *node)
+{
+    struct node_health *h = node->health;
+    const struct child *child = node_machine_child(node);
+    raft_index applied = node_machine_status(node)->applied_index, last = health_last_waiting(node);
+    bool was_late = node_machine_is_late(node);
+    h->clock_ns += node->now_ns - h->turn_ns < HEALTH_TURN_NS_MAX ? node->now_ns - h->turn_ns : HEALTH_TURN_NS_MAX;
+    h->turn_ns = node->now_ns;
+
+    while (h->marks_first < h->marks_next &&
+           (applied >= last || applied >= h->marks[h->marks_first % HEALTH_MARKS].index))
+        h->marks_first++;
+    uint64_t count = h->marks_next - h->marks_first;
+    const struct health_mark *newest = &h->marks[(h->marks_next - 1) % HEALTH_MARKS];
+    bool is_due = count == 0 || (last > newest->index && h->clock_ns - newest->ns >= HEALTH_MARK_NS);
+    if (applied < last && is_due && count < HEALTH_MARKS)
+        h->marks[h->marks_next++ % HEALTH_MARKS] = (struct health_mark){last, h->clock_ns};
+
+    h->lag_ns = applied < last ? h->clock_ns - h->marks[h->marks_first % HEALTH_MARKS].ns : 0;
+    if (child != NULL && child->stuck_ns > h->lag_ns) h->lag_ns = child->stuck_ns;
+    if (node_machine_is_late(node) != was_late) node_reports_soon(node);
+}
+
+uint64_t node_apply_lag_ns(const struct node *node)
+{
+    return node->health->lag_ns;
 }
 
 /* A follower's commit index ends with its own log, so the leader's report must tell how far the cluster is. A new leader
@@ -90,6 +129,7 @@ static bool health_is_linked(const struct node *node)
 static void health_turn(struct node *node)
 {
     struct node_health *h = node->health;
+    if (node_is_alive(node)) health_measure_lag(node);
     if (node_is_alive(node) && (h->goal == 0 || h->goal > raft_commit_index(node->raft))) health_find_goal(node);
     if (!h->was_linked && h->goal != 0 && health_leader_said(node) != NULL) h->was_linked = health_is_linked(node);
     if (node->now_ns < h->opened_ns + (h->second + 1) * HEALTH_SECOND_NS) return;
@@ -99,11 +139,6 @@ static void health_turn(struct node *node)
     h->idle_s = h->interval.flush.count == 0 ? h->idle_s + 1 : 0;
     if (h->idle_s == 0) h->flush_ns = h->interval.flush.p99_ns;
     h->slow_s = h->flush_ns > HEALTH_SLOW_FLUSH_NS && h->idle_s < HEALTH_IDLE_S ? h->slow_s + 1 : 0;
-
-    const struct report_body *leader = health_leader_said(node);
-    log_position *earlier = &h->leader_positions[h->second % HEALTH_LAG_S];
-    h->lags_s = node_machine_status(node)->applied_position < *earlier ? h->lags_s + 1 : 0;
-    *earlier = leader != NULL ? leader->report.applied_position : 0;
 }
 
 struct overview_figures node_health_figures(const struct node *node, const struct node_status *status)
@@ -117,7 +152,7 @@ struct overview_figures node_health_figures(const struct node *node, const struc
         .term = status->raft.term,
         .commit = status->raft.commit,
         .durable = status->raft.durable_index,
-        .behind = health_commands_behind(node),
+        .apply_lag_us = h->lag_ns / 1000,
         .disk_free_bytes = host->data.free_bytes,
         .disk_total_bytes = host->data.size_bytes,
         .memory_bytes = host->memory_bytes + host->machine_memory_bytes,
@@ -136,20 +171,16 @@ struct overview_figures node_health_figures(const struct node *node, const struc
     return ret;
 }
 
-uint64_t node_health_behind_s(const struct node *node)
+bool node_machine_has_caught_up(const struct node *node)
 {
-    uint64_t seconds = 0;
-    for (unsigned i = 0; i < HEALTH_LAG_S; i++)
-        seconds += node->health->leader_positions[i] > node_machine_status(node)->applied_position;
-    return seconds < HEALTH_LAG_S ? seconds : seconds + node->health->lags_s;
+    return node->health->goal != 0 && node_machine_reached(node).index >= node->health->goal;
 }
 
 bool node_health_catches_up(const struct node *node, const struct node_status *status)
 {
     const struct node_health *h = node->health;
-    raft_index applied = status->runner.applied_index;
-    if (h->goal == 0 || applied < h->goal || status->raft.durable_index < h->goal) return true;
-    return applied + HEALTH_LAG_BLOCKS < status->raft.commit || (h->lags_s > 0 && health_commands_behind(node) > 0);
+    return !node_machine_has_caught_up(node) || status->raft.durable_index < h->goal ||
+           h->lag_ns >= HEALTH_NOT_READY_NS;
 }
 
 /* The last warning of a problem that stops this node's log or machine; NULL = there is none. */
@@ -191,6 +222,16 @@ static void health_check_space(struct node_status *ret, struct disk_space space,
               directory, space.free_bytes < needed_bytes ? ", less than a snapshot needs" : "");
 }
 
+static const char *health_lag_cause(const struct node *node, const struct node_status *status)
+{
+    if (status->runner.at_end) return "its machine changes to another version";
+    if (node_machine_is_starting(node)) return "its machine has started again and replays the log";
+    if (status->runner.applied_index < status->raft.commit || status->runner.call.kind != CALL_NONE)
+        return "its machine has not finished the committed commands";
+    if (status->raft.role != RAFT_LEADER) return "it lacks log entries that the leader has applied";
+    return node_upgrade_holds_commands(node) ? "an upgrade holds commands back" : "no majority has stored the commands";
+}
+
 static void health_status(const struct node *node, struct node_status *ret)
 {
     static const enum node_queue limits[] = {NODE_QUEUE_CONNECTIONS, NODE_QUEUE_DESCRIPTORS, NODE_QUEUE_SESSIONS};
@@ -214,9 +255,9 @@ static void health_status(const struct node *node, struct node_status *ret)
     health_check_space(ret, node_host_of(node)->journal, 0, node->options.journal_directory);
     if (h->slow_s >= HEALTH_SLOW_S)
         node_warn(ret, PROBLEM_DISK_SLOW, "this node needs %" PRIu64 " ms to flush", h->flush_ns / NODE_MS);
-    if (h->lags_s >= HEALTH_BEHIND_S && health_commands_behind(node) > 0)
-        node_warn(ret, PROBLEM_BEHIND, "this node is %s commands and more than %d s behind the leader",
-                  text_write_count(health_commands_behind(node)).text, HEALTH_LAG_S);
+    if (h->lag_ns >= HEALTH_BEHIND_NS)
+        node_warn(ret, PROBLEM_BEHIND, "this node is %s behind: %s", text_about_duration(h->lag_ns / NODE_MS).text,
+                  health_lag_cause(node, ret));
 }
 
 static int health_open(struct node *node)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* health.h - this node's figures, the problems that the figures show, and whether the node is ready. Thread: loop. */
+/* health.h - this node's apply lag and other figures, the problems that they show, and readiness. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_HEALTH_H
 #define LOCKSTEP_SERVER_NODE_HEALTH_H
 
@@ -7,8 +7,12 @@
 #include "server/node/overview.h"
 
 struct overview_figures node_health_figures(const struct node *node, const struct node_status *status);
-/* How many seconds this node is behind the leader. Beyond ten, the time for which that has been so is added. */
-uint64_t node_health_behind_s(const struct node *node);
+/* O7: the apply lag, as of the last turn. */
+uint64_t node_apply_lag_ns(const struct node *node);
+static inline bool node_machine_is_late(const struct node *node)
+{
+    return node_apply_lag_ns(node) > node->options.election_timeout_ns;
+}
 /* Whether the node lacks blocks that were committed before its start, or has fallen far behind since. */
 bool node_health_catches_up(const struct node *node, const struct node_status *status);
 /* Why /readyz fails, by a status that all parts have filled; NULL = the node is ready. The node owns the text. */

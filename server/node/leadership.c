@@ -140,6 +140,7 @@ int node_transfer(struct node *node, const char *target, uint64_t tag)
         event.as.transfer.target = node_member_named(node, target);
         if (event.as.transfer.target == 0) return LOCKSTEP_ENOTFOUND;
         if (event.as.transfer.target == node->identity.member_id) return LOCKSTEP_EEXIST;
+        if (node_member_lags(node, event.as.transfer.target)) return LOCKSTEP_EUNAVAILABLE;
     }
     struct raft_result result;
     node_step(node, &event, &result);

@@ -20,6 +20,7 @@
 #include "server/node/decisions.h"
 #include "server/node/divergence.h"
 #include "server/node/events.h"
+#include "server/node/health.h"
 #include "server/node/install.h"
 #include "server/node/pledges.h"
 #include "server/node/proposals.h"
@@ -34,13 +35,11 @@ struct node_machine {
     struct session_limits sessions; /* the limits that all members share */
     struct child *child, *successor;
     bool can_snapshot;
-    bool answers;               /* this node leads, and waits for answers */
-    struct log_point reached;   /* see node_machine_reached() */
-    raft_index replay_index;    /* the commit index at the node's start */
-    raft_index catch_up_index;  /* see node_machine_has_caught_up(); 0 = not known yet */
-    uint64_t starting_since_ns; /* 0 = the machine is not starting */
-    raft_index decided;         /* the newest decision that this part has seen */
-    bool snapshot_owed;         /* a snapshot would spare the next start a fault or an old version */
+    bool answers;             /* this node leads, and waits for answers */
+    struct log_point reached; /* see node_machine_reached() */
+    raft_index replay_index;  /* the commit index at the node's start */
+    raft_index decided;       /* the newest decision that this part has seen */
+    bool snapshot_owed;       /* a snapshot would spare the next start a fault or an old version */
 
     /* The faults since the machine last made progress. */
     unsigned faults;
@@ -83,9 +82,11 @@ bool node_machine_refuses(const struct node *node)
     return node->machine->stand.at.index != 0 || node_state_differs(node);
 }
 
-uint64_t node_machine_starting_ns(const struct node *node)
+bool node_machine_is_starting(const struct node *node)
 {
-    return node->machine->starting_since_ns != 0 ? node->now_ns - node->machine->starting_since_ns + 1 : 0;
+    const struct runner_status *status = node_machine_status(node);
+    return !status->started || status->at_end || status->applied_index < node->machine->reached.index ||
+           (status->applied_index < node->machine->replay_index && !status->parked);
 }
 
 bool node_machine_can_snapshot(const struct node *node)
@@ -111,11 +112,6 @@ raft_index node_machine_limit(const struct node *node)
 const struct session_limits *node_sessions(const struct node *node)
 {
     return node_is_alive(node) ? &node->machine->sessions : &node->options.sessions;
-}
-
-bool node_machine_has_caught_up(const struct node *node)
-{
-    return node->machine->catch_up_index != 0 && node->machine->reached.index >= node->machine->catch_up_index;
 }
 
 uint64_t node_machine_resident_bytes(const struct node *node)
@@ -310,7 +306,7 @@ static void machine_succeed(struct node *node)
     } else if (child_runs(m->successor) && !node_answers_wait(node) && !node_events_wait(node)) {
         node_log(node, NODE_LOG_INFO, "machine %s %s has taken over: state_bytes=%" PRIu64 " after_ms=%" PRIu64,
                  node->options.plugin->name, m->successor->version.text, m->successor->state_bytes,
-                 node_machine_starting_ns(node) / NODE_MS);
+                 node_apply_lag_ns(node) / NODE_MS);
         machine_replace(node, &m->successor);
         m->snapshot_owed = true;
     }
@@ -332,7 +328,6 @@ static void machine_follow_child(struct node *node)
 static void machine_turn(struct node *node)
 {
     struct node_machine *m = node->machine;
-    if (m->catch_up_index == 0 && node->leader != 0) m->catch_up_index = raft_last_index(node->raft);
     if (m->decided != node_decided(node)) {
         if (node_decisions_reach_back(node, m->decided, UINT64_MAX)) machine_forget_faults(node);
         m->decided = node_decided(node);
@@ -350,13 +345,6 @@ static void machine_turn(struct node *node)
     struct child *first = m->child == NULL ? machine_open_child(node, NULL) : NULL;
     if (first != NULL) machine_replace(node, &first);
     if (child_runs(m->child)) machine_follow_child(node);
-
-    const struct runner_status *status = node_machine_status(node);
-    bool starts = !status->started || status->at_end || status->applied_index < m->reached.index ||
-                  (status->applied_index < m->replay_index && !status->parked);
-    if (starts == (m->starting_since_ns != 0)) return;
-    m->starting_since_ns = starts ? node->now_ns : 0;
-    node->changed = true;
 }
 
 void node_machine_start(struct node *node, raft_index commit)

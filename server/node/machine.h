@@ -24,8 +24,8 @@ void node_machine_status_read(const struct node *node, struct runner_status *ret
 const struct machine_stand *node_machine_stand(const struct node *node);
 /* The furthest block and the furthest command that any machine of this process has applied. */
 struct log_point node_machine_reached(const struct node *node);
-/* For how long the machine has been starting, applying old blocks again, or changing its version; 0 = it is not. */
-uint64_t node_machine_starting_ns(const struct node *node);
+/* Whether the machine is starting, applying old blocks again, or changing its version. */
+bool node_machine_is_starting(const struct node *node);
 /* Whether the newest version that ran here has snapshot functions. */
 bool node_machine_can_snapshot(const struct node *node);
 /* Whether a snapshot may be stored now. */

@@ -46,8 +46,8 @@ static const struct node_part *const parts[] = {
     &node_clock_part,        /* core.c: time has passed */
 
     /* 2. Make requests to the core. */
+    &node_watchdog_part,   /* keep leadership away from a machine that lags */
     &node_stop_part,       /* hand leadership over before the node ends */
-    &node_watchdog_part,   /* hand leadership over if the machine is in trouble */
     &node_upgrade_part,    /* take the next step of an upgrade */
     &node_read_round_part, /* reads.c: confirm leadership for new queries */
     &node_joint_part,      /* change.c: end a joint configuration */

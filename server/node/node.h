@@ -260,8 +260,8 @@ struct node_watch_view {
  * at least once a second while there are watchers: without such calls the view stays behind. */
 struct node_watch_view node_watch_view(struct node *node);
 
-/* Hand leadership to the member with this name; "" = the most caught-up member.
- * Returns ENOTLEADER, ENOTFOUND, EUNAVAILABLE, or EEXIST if that member already leads. */
+/* Hand leadership to the member with this name; "" = the most caught-up member that does not lag (X10).
+ * Returns ENOTLEADER, ENOTFOUND, EUNAVAILABLE (also if that member lags), or EEXIST if that member already leads. */
 int node_transfer(struct node *node, const char *target, uint64_t tag);
 
 /* Change the members. Only the leader can do this, one change at a time. A second request for the same change takes
@@ -325,7 +325,7 @@ struct node_machine_overview {
 int node_machine_overview(const struct node *node, struct node_machine_overview *ret);
 /* Whether the machine refuses commands and queries: the machine stands (X4), or its state differs (D2). */
 bool node_machine_refuses(const struct node *node);
-/* Whether the machine has applied the blocks that this node held when it first knew a leader. */
+/* Whether the machine has applied all that was committed before this process started. */
 bool node_machine_has_caught_up(const struct node *node);
 /* The memory that the machine's process uses now; 0 = none runs. Reads a file of the kernel. */
 uint64_t node_machine_resident_bytes(const struct node *node);

@@ -13,7 +13,6 @@
 #include "server/node/chronicle.h"
 #include "server/node/conditions.h"
 #include "server/node/findings.h"
-#include "server/node/health.h"
 #include "server/node/leadership.h"
 #include "server/node/peers.h"
 
@@ -122,7 +121,6 @@ static void overview_look(struct node *node)
     o->may_fail = presence.may_fail;
     o->leader_ms = overview_leader_ms(node, o);
     o->leader_changes = node_leader_changes(node);
-    o->behind_s = node_health_behind_s(node);
     node_verdict_say(node, &presence, o);
 }
 

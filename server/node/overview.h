@@ -24,7 +24,7 @@ struct overview_figures {
     uint64_t leading_ms; /* 0 = the member does not lead */
     raft_term term;
     raft_index commit, durable;
-    uint64_t behind; /* commands that the leader had applied by its last report, and this member has not */
+    uint64_t apply_lag_us; /* O7 */
     uint64_t disk_free_bytes, disk_total_bytes, memory_bytes;
     /* Of the last second. */
     uint32_t commands_per_second, commit_p50_us, commit_p99_us, flush_p99_us, processor_percent;
@@ -70,7 +70,7 @@ struct overview_event {
 struct overview_row {
     uint32_t commands, commit_p50_us, commit_p99_us; /* at the leader */
     uint32_t flush_p99_us;                           /* this field and the next: the highest of all members */
-    uint64_t behind;
+    uint64_t apply_lag_us;
     raft_term leader; /* the leader's term; 0 = no leader */
 };
 
@@ -82,7 +82,6 @@ struct overview {
     uint32_t voters, may_fail;
     unsigned self, leader;   /* places in `nodes`; OVERVIEW_NOBODY = no leader */
     uint64_t leader_ms;      /* for how long the leader has led */
-    uint64_t behind_s;       /* how far this node is behind the leader */
     uint64_t leader_changes; /* that this process has seen; its first leader is no change */
     uint64_t
         own_problems; /* bit `code`: this node or the whole cluster has the problem, or this node misses a member */

@@ -174,14 +174,17 @@ const struct problem_kind problem_kinds[] = {
             .code = "behind",
             .level = LEVEL_WARN,
             .cell = "behind",
-            .sentence = "NODE stays far behind the leader.",
-            .advice = "Compare its processor, disk and network with the leader's.",
+            .sentence = "NODE has an apply lag of 2 s or more.",
+            .advice = "If the lag does not end, lower the load, or look at processor, disk and network.",
             .command = "lockstep top",
-            .meaning = "For 30 s, the node has lacked commands that the leader had applied 10 s earlier. Its local "
-                       "queries see an old state, and a failover to this node takes long.",
-            .by_itself = "The leader goes on sending blocks, or a snapshot if its log no longer has them.",
-            .to_do = "Wait if the node is new and the number falls. Otherwise give the node a computer as fast as the "
-                     "leader's, or lower the load.",
+            .meaning =
+                "A log entry has waited 2 s for the node's machine. On the leader, commands wait that long. On a "
+                "follower, local queries see an old state. The machine may be replaying the log after a start, "
+                "changing its version, or too slow for the load. Or entries are slow to arrive or to commit.",
+            .by_itself = "The node is not ready from a lag of 5 s on. Leadership goes to a voter with a much smaller "
+                         "lag, if there is such a voter.",
+            .to_do = "Wait if the node or its machine has just started. Otherwise lower the load, or give the node a "
+                     "faster computer.",
         },
     [PROBLEM_SNAPSHOT_REFUSED] =
         {

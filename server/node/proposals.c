@@ -19,12 +19,12 @@
 #include "server/node/decisions.h"
 #include "server/node/disk.h"
 #include "server/node/forwards.h"
+#include "server/node/health.h"
 #include "server/node/limits.h"
 #include "server/node/machine.h"
 #include "server/node/measures.h"
 #include "server/node/ticks.h"
 #include "server/node/upgrade.h"
-#include "server/node/watchdog.h"
 
 enum {
     /* A leader has at most this many sealed blocks that are neither committed nor durable here. Until one of them

@@ -21,6 +21,7 @@
 #include "server/node/machine.h"
 #include "server/node/peers.h"
 #include "server/node/versions.h"
+#include "server/node/watchdog.h"
 
 #define REPORT_NS        (1000 * NODE_MS)
 #define REPORT_URGENT_NS (100 * NODE_MS) /* while a machine stands */
@@ -194,7 +195,7 @@ static bool report_is_outvoted(const struct report_peer *peer)
     return false;
 }
 
-raft_member node_member_past(struct node *node, struct log_point point, bool must_vote)
+raft_member node_member_past(struct node *node, struct log_point point, bool to_lead)
 {
     struct node_reports *r = node->reports;
     for (unsigned k = 1; k <= RAFT_MEMBERS_MAX; k++) {
@@ -202,11 +203,12 @@ raft_member node_member_past(struct node *node, struct log_point point, bool mus
         const struct report_peer *peer = &r->peers[number];
         const struct configuration_member *member =
             configuration_find(&node_configuration(node)->configuration, peer->from);
-        if (member == NULL || (must_vote && member->role != CONFIGURATION_VOTER) ||
+        if (member == NULL || (to_lead && member->role != CONFIGURATION_VOTER) ||
             node_report_of(node, member->id) != &peer->report)
             continue;
         if ((peer->report.flags & REPORT_HEALTHY) == 0 || peer->report.decided < node_decided(node)) continue;
         if (report_is_outvoted(peer)) continue;
+        if (to_lead && !node_lag_is_worse(node, node_lag_as_leader_ns(node), peer->report.lag_ns)) continue;
         if (!log_point_is_passed(point, peer->report.applied_index, peer->report.applied_position)) continue;
         r->named = number;
         return member->id;
@@ -347,6 +349,7 @@ static void report_make(struct node *node, struct report *own)
         (node_version_is_offered(node) ? REPORT_OFFERS : 0u) |
         (node_format_level(node) == 1 || node_version_is_stored(node, &node_record(node)->active.id) ? REPORT_HAS_ACTIVE
                                                                                                      : 0u);
+    own->lag_ns = node_lag_as_leader_ns(node);
     own->boot = node->boot;
     own->number++;
     own->reached = node_machine_reached(node);

@@ -24,12 +24,13 @@ struct report {
     uint32_t flags;        /* enum report_flag */
     uint64_t boot, number; /* the member's process, and the count of its reports */
     raft_index applied_index, decided;
+    uint64_t lag_ns; /* node_lag_as_leader_ns() */
     struct log_point reached, stands;
     struct pledge pledge;
     struct version_id configured;
     struct trial_report trial;
 };
-static_assert(sizeof(struct report) == 8 + REPORT_HASHES * 40 + 136 + sizeof(struct trial_report),
+static_assert(sizeof(struct report) == 8 + REPORT_HASHES * 40 + 144 + sizeof(struct trial_report),
               "no padding on the wire");
 
 void node_report_message(struct node *node, const struct transport_message *message);
@@ -51,7 +52,8 @@ raft_index node_report_known_since(const struct node *node, unsigned peer);
 /* Whether `holds` is true for the reports of most voters. In a joint configuration, old and new voters count alike. */
 bool node_reports_majority(const struct node *node,
                            bool (*holds)(const struct node *node, const struct report *report));
-/* Another member whose healthy machine has passed this place; 0 = none. Repeated calls name such members in turn. */
-raft_member node_member_past(struct node *node, struct log_point point, bool must_vote);
+/* Another member whose healthy machine has passed this place; 0 = none. Repeated calls name such members in turn.
+ * to_lead  only a voter counts, and only if this node's lag is worse than the voter's lag (X10) */
+raft_member node_member_past(struct node *node, struct log_point point, bool to_lead);
 
 #endif

@@ -28,7 +28,7 @@ static uint64_t ticks_wait_ns(const struct node *node)
     const struct node_ticks *t = node->ticks;
     uint64_t due_ns = node_machine_status(node)->tick_due_ns, log_ns = node_proposals_log_ns(node);
     if (due_ns > INT64_MAX || t->is_open || !raft_is_leader(node->raft) || node_format_level(node) == 1 ||
-        node_machine_starting_ns(node) != 0)
+        node_machine_is_starting(node))
         return UINT64_MAX;
     if (due_ns <= t->proposed_ns) due_ns = t->proposed_ns + TICKS_REPEAT_NS;
     if (due_ns > log_ns) return due_ns - log_ns;

@@ -136,12 +136,14 @@ static void verdict_say_unfounded(struct overview *o)
     }
 }
 
-static void verdict_say_working(struct overview *o)
+static void verdict_say_working(const struct node *node, struct overview *o)
 {
     unsigned count = 0;
     for (unsigned i = 0; i < o->problem_count; i++) count += o->problems[i].level > LEVEL_INFO;
     verdict_set(o, count > 0 ? LEVEL_WARN : LEVEL_OK, count > 0 ? "Working, with a problem" : "Working normally", "");
     if (count > 1) snprintf(o->headline, sizeof o->headline, "Working, with %u problems", count);
+    if (o->nodes[o->leader].is_heard && (verdict_news(node, node_verdict_leader(node))->codes >> PROBLEM_BEHIND & 1))
+        verdict_set(o, LEVEL_WARN, "Commands wait", "");
     text_append(o->sentence, sizeof o->sentence, "%s has led for %s. ", o->nodes[o->leader].listed.name,
                 text_about_duration(o->leader_ms).text);
     if (o->may_fail > 0)
@@ -179,6 +181,6 @@ void node_verdict_say(const struct node *node, const struct presence *presence, 
     else if (o->nodes[o->leader].is_heard && verdict_news(node, node_verdict_leader(node))->refuses)
         verdict_say_refusing(presence, o);
     else
-        verdict_say_working(o);
+        verdict_say_working(node, o);
     if (o->level == LEVEL_BAD || o->leader == OVERVIEW_NOBODY) o->may_fail = 0;
 }

@@ -1,13 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* watchdog.h - keeps leadership away from a node whose machine is in trouble. Thread: loop. */
+/* watchdog.h - keeps leadership away from a node whose machine lags (X10). Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_WATCHDOG_H
 #define LOCKSTEP_SERVER_NODE_WATCHDOG_H
 
 #include "server/node/core.h"
 
-/* Whether the machine has been starting, or has been in one call, for longer than an election timeout. */
-bool node_machine_is_late(const struct node *node);
-/* Whether this node declines to lead because of its machine (M5, X4, X9). */
+/* The apply lag for comparisons with other members: UINT64_MAX if this node could serve no command as the leader. */
+uint64_t node_lag_as_leader_ns(const struct node *node);
+/* Whether the first lag is more than twice the other lag plus an election timeout. */
+bool node_lag_is_worse(const struct node *node, uint64_t lag_ns, uint64_t other_ns);
+/* Whether the lag of this member, which may be this node, is worse than the lag of a voter. */
+bool node_member_lags(const struct node *node, raft_member id);
+/* Whether this node declines to lead because of its machine (M5, X4, X10). */
 bool node_machine_stands_back(const struct node *node);
 
 #endif

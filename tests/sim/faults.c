@@ -123,7 +123,10 @@ static void slow(struct world *world, unsigned i, enum node_thread part)
 {
     uint64_t ns = length(world);
     trace_event(&world->trace, world->now_ns, i, TRACE_SLOW, part, ns / SIM_MS);
-    sim_host_block(&world->members[i].host, part, ns);
+    if (part == NODE_MACHINE && world->plan.troubles_machine && random_chance(&world->random, 1, 2))
+        world->members[i].slow_until_ns = world->now_ns + 4 * ns;
+    else
+        sim_host_block(&world->members[i].host, part, ns);
 }
 
 static void power_cut_soon(struct world *world, struct member *m)
@@ -367,6 +370,7 @@ void faults_end(struct world *world)
     world->to_taint = NULL;
     for (unsigned from = 0; from < plan->nodes; from++) {
         mend(world, &world->members[from]);
+        world->members[from].slow_until_ns = 0;
         if (from < plan->listed && world->members[from].starts > 0 && !world->members[from].was_member)
             all_born = false;
         for (unsigned to = 0; to < plan->nodes; to++)

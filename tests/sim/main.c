@@ -277,6 +277,7 @@ static void summary(uint64_t real_us)
         [COUNT_CONVERSIONS] = "converted states",
         [COUNT_TICKS] = "ticks",
         [COUNT_TICKS_AFTER_SKIP] = "ticks after a skip",
+        [COUNT_LAGS] = "transfers past a slow replica",
         [COUNT_WATCHED] = "entries watched",
         [COUNT_PROMISES] = "tests of may_fail",
     };

@@ -4,6 +4,7 @@
  *   safety     the planned faults happen; every rule must hold, but no progress is required
  *   liveness   the faults stop for a majority, which must take and apply new commands within a bound
  *   end        the faults stop for all nodes, which must catch up and see no problem
+ *   lag        in a quarter of the seeds, a follower's machine is slow
  *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
  *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it
  *   outage     at level memory, in half of the seeds instead: all hosts go down, and nothing may be deleted */
@@ -171,6 +172,16 @@ static void run_until_progress(struct world *world, const char *whose)
                        (unsigned long long)(bound_ns(world) / SIM_S));
 }
 
+static void run_lag(struct world *world)
+{
+    if (world->plan.patience_ns != 0 && world->plan.patience_ns < 2 * SIM_SLOW_NS) return;
+    phase(world, "lag", 7);
+    run_wake_clients(world);
+    verdicts_slow_follower(world);
+    run_until_progress(world, "the nodes");
+    (void)verdicts_settle(world, true, bound_ns(world));
+}
+
 /* A22: commands go on without may_fail voters, and not without one more. The voters go in several steps, so that
  * the promises of a cluster that has lost voters are tested, too. */
 static void run_promise(struct world *world)
@@ -266,6 +277,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     faults_end(world);
     run_until_progress(world, "the nodes");
     (void)verdicts_settle(world, true, bound_ns(world));
+    if (random_chance(&world->random, 1, 4) && !members_change_runs(world) && !checks_joint(world)) run_lag(world);
     if (random_chance(&world->random, 1, 5) && !members_change_runs(world) && !checks_joint(world)) run_promise(world);
     world->admin.due_ns = SIM_NEVER;
     clients_judge(world);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* verdicts.c - A22: compares the nodes' verdicts (O2) with the world, and takes voters away. run.c gives the order. */
+/* verdicts.c - A22, A23: compares the nodes' verdicts (O2) with the world, and takes voters away. run.c gives the order. */
 #include "server/node/core.h"
+#include "server/node/machine.h"
 #include "server/node/overview.h"
 #include "tests/sim/world.h"
 
@@ -103,4 +104,48 @@ void verdicts_expect_refusal(struct world *world, uint64_t bound_ns)
     if (verdicts_settle(world, false, bound_ns) != 0 || checks_committed(world) > last)
         world_violated(world, "A22: the cluster goes on, although one voter more than may_fail is gone");
     world->counts[COUNT_PROMISES]++;
+}
+
+static bool member_has_applied(const struct member *m, raft_index index)
+{
+    return node_machine_status(m->host.node)->applied_index >= index;
+}
+
+/* A follower that needs a snapshot has a problem of level info. */
+static bool verdict_shows_lag(const struct overview *o)
+{
+    for (const struct overview_problem *p = o->problems; p < o->problems + o->problem_count; p++)
+        if (p->code == PROBLEM_NEEDS_SNAPSHOT) return true;
+    return o->level != LEVEL_OK;
+}
+
+void verdicts_slow_follower(struct world *world)
+{
+    struct member *slow = NULL;
+    for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
+        if (is_serving_voter(m) && !raft_is_leader(m->host.node->raft) &&
+            (slow == NULL || random_chance(&world->random, 1, 2)))
+            slow = m;
+    if (slow == NULL) return;
+    slow->slow_until_ns = SIM_NEVER;
+    verdicts_pass(world, 4 * SIM_S);
+    raft_index committed = checks_committed(world);
+    verdicts_pass(world, 4 * SIM_S); /* a second for the news of the commit, two of lag, and one for the report */
+    struct member *leader = NULL;
+    for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
+        if (!member_is_left(m) || !member_is_left(slow) || member_has_applied(slow, committed)) continue;
+        if (!verdict_shows_lag(node_overview(m->host.node)))
+            world_violated(world, "A23: n%u sees no problem, and n%u is 4 s behind", m->i + 1, slow->i + 1);
+        if (m != slow && raft_is_leader(m->host.node->raft) && member_has_applied(m, committed)) leader = m;
+    }
+    if (leader != NULL) {
+        uint64_t elections = slow->host.node->counters.elections;
+        const char name[] = {'n', (char)('1' + slow->i), 0};
+        (void)node_transfer(leader->host.node, random_chance(&world->random, 1, 2) ? name : "", 0);
+        verdicts_pass(world, world->plan.election_timeout_ns);
+        if (member_is_left(slow) && slow->host.node->counters.elections != elections)
+            world_violated(world, "A23: n%u is 4 s behind, and is made the leader", slow->i + 1);
+        world->counts[COUNT_LAGS]++;
+    }
+    slow->slow_until_ns = 0;
 }

@@ -237,6 +237,7 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
     log_position before = w->state.position;
     int rc = w->inner_table->apply(w->inner, &w->batch, &w->replies);
     if (rc != 0) world_violated(w->m->world, "n%u's machine returns %d from apply()", w->m->i + 1, rc);
+    if (w->m->world->now_ns < w->m->slow_until_ns) sim_host_block(&w->m->host, NODE_MACHINE, SIM_SLOW_NS);
     witness_check_state(w);
     if (w->state.position / AUDIT_EVERY != before / AUDIT_EVERY) witness_audit(w);
     return witness_fail_command(w->failure, replies);

@@ -79,6 +79,7 @@ struct member {
     uint64_t flush_failed_ns; /* when a flush failed; the node must exit soon after. 0 = none failed */
     uint64_t full_until_ns;   /* the disk is full until then; 0 = not full */
     uint64_t away_until_ns;   /* the node is cut off from shared memory until then; 0 = not cut off */
+    uint64_t slow_until_ns;   /* until then, the machine stands still for SIM_SLOW_NS after each batch */
     bool stopping;            /* the node was told to stop */
     bool given_up;            /* the node need not make progress in the liveness phase */
 
@@ -248,6 +249,7 @@ enum count {
     COUNT_TICKS_AFTER_SKIP,
     COUNT_WATCHED,
     COUNT_PROMISES,
+    COUNT_LAGS,
     COUNTS,
 };
 
@@ -540,6 +542,9 @@ void checks_told(struct world *world, log_position position, raft_index index, u
                  const void *reply, size_t reply_bytes);
 
 /* verdicts.c */
+#define SIM_SLOW_NS (2 * SIM_S)
+/* A23: slow a follower down while clients work. Check that the nodes say so, and that the follower does not lead. */
+void verdicts_slow_follower(struct world *world);
 /* Run until each node's verdict fits the world, in which the cluster `works` or not. Returns the highest may_fail. */
 unsigned verdicts_settle(struct world *world, bool works, uint64_t bound_ns);
 /* Kill or stop so many voters, until faults_end(). */

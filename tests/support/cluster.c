@@ -499,6 +499,11 @@ void cluster_disk_delay(struct cluster *cluster, unsigned i, uint64_t ns)
     cluster->members[i].flush_ns = ns;
 }
 
+void cluster_machine_slow(struct cluster *cluster, unsigned i, uint64_t ns)
+{
+    cluster->members[i].batch_ns = ns;
+}
+
 void cluster_machine_skew(struct cluster *cluster, unsigned i, uint64_t skew)
 {
     cluster->members[i].replica->hash_skew = skew;

@@ -141,6 +141,8 @@ uint64_t cluster_writer_rested_ns(const struct cluster *cluster, unsigned i);
 /* Make the machine of node i hang inside apply at the next command. hangs = false, a crash or cluster_close() releases
  * the machine, which must happen before the node's patience ends. */
 void cluster_machine_hang(struct cluster *cluster, unsigned i, bool hangs);
+/* After each batch of commands, the present and future machines of node i stand still for so long. */
+void cluster_machine_slow(struct cluster *cluster, unsigned i, uint64_t ns);
 /* The running machine of node i adds this number to the hash of its state, until its process ends. */
 void cluster_machine_skew(struct cluster *cluster, unsigned i, uint64_t skew);
 

@@ -36,6 +36,7 @@ struct member {
     bool port_listed; /* all files name the port; otherwise peers' files have SIM_PEER_PORT */
     const struct node_owner_warning *warning;
     uint64_t machine_delay_ns;
+    uint64_t batch_ns;            /* cluster_machine_slow() */
     uint64_t election_timeout_ns; /* from the next start on; 0 = as the options say */
     uint64_t turn_late_ns;
     uint64_t clock_read_at_ns; /* a late turn begins no earlier, because a clock never goes back */

@@ -113,6 +113,7 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
     struct replica *replica = machine;
     struct member *m = replica->member;
     const struct lockstep_command *command;
+    sim_host_block(&m->host, NODE_MACHINE, m->batch_ns);
     while ((command = batch->next(batch)) != NULL) {
         if (m->hang_wanted) {
             m->hang_wanted = false;

@@ -179,11 +179,11 @@ class FakeNode(Case):
         name, address = "n" * 62, "lockstep-0.lockstep.a-long-namespace.svc.cluster.local:7401"
         command = f"lockstep member move {name}1 --client {address} --peer {address}"
         nodes = [{"name": f"{name}{i}", "client": address, "peer": address, "state": "machine impaired", "reachable": True, "same": True,
-                  "started_ms": 1, "behind": 123456789, "note": "a note " * 20} for i in (1, 2)]
+                  "started_ms": 1, "apply_lag_us": 119_000_000, "note": "a note " * 20} for i in (1, 2)]
         to = self.overview(name, nodes=nodes, problems=[{"text": f"{name}1 is at {address}.", "advice": "Move it. " * 20, "command": command}])
         status, members, top = (run(to, *words)[1] for words in (["status"], ["member", "list"], ["top"]))
         self.assertLessEqual(max(map(len, (status + members + top).splitlines())), 80, status + members + top)
-        self.assertRegex(status, r"\n +n+\.\.n+2 +machine impaired +123,456,789 behind")
+        self.assertRegex(status, r"\n +n+\.\.n+2 +machine impaired +119 s behind")
         self.assertEqual(shlex.split(re.search(r"\$ (.*)", status.replace("\\\n", ""))[1]), command.split())
         for whole in (members, run(to, "status", "--wide")[1]):
             self.assertRegex(whole, rf"(?s){name}2\s.{{,40}}{address}")

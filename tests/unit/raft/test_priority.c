@@ -86,6 +86,21 @@ START_TEST(followers_of_a_dead_leader_ask_by_priority)
 }
 END_TEST
 
+START_TEST(a_leader_chooses_no_member_that_it_is_told_to_avoid)
+{
+    const raft_member avoided[RAFT_MEMBERS_MAX] = {2};
+    open_started(3, 0, 5);
+    cores_elect(c, 1);
+    cores_step(cores_core(c, 1), &(struct raft_event){.type = RAFT_EVENT_AVOID, .as.avoid.members = avoided}, false);
+    cores_pass(c, 5000 * MS, true);
+    ck_assert_uint_eq(cores_leader(c), 1);
+    ck_assert_int_eq(cores_transfer(cores_core(c, 1), 0), 0);
+    cores_settle(c);
+    ck_assert_uint_eq(cores_leader(c), 3);
+    cores_close(c);
+}
+END_TEST
+
 START_TEST(a_leader_hands_over_to_a_voter_of_higher_priority_after_a_while)
 {
     open_started(3, 0, 5);
@@ -199,6 +214,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_dead_preferred_member_costs_one_timeout_at_most);
     tcase_add_test(tests, a_learner_of_high_priority_delays_nobody);
     tcase_add_test(tests, followers_of_a_dead_leader_ask_by_priority);
+    tcase_add_test(tests, a_leader_chooses_no_member_that_it_is_told_to_avoid);
     tcase_add_test(tests, a_leader_hands_over_to_a_voter_of_higher_priority_after_a_while);
     tcase_add_test(tests, a_preferred_member_that_comes_and_goes_is_not_handed_to);
     tcase_add_test(tests, a_preferred_member_that_lags_is_not_handed_to);

@@ -311,6 +311,11 @@ START_TEST(cluster_that_stops_on_faults_refuses_requests_and_keeps_its_sessions_
     uint64_t session = session_open();
     fault_everywhere(apply_crashes);
     uint32_t faulty = propose_to(CLUSTER_FAULTY);
+    run_until(stands(leader), SECOND);
+    /* A follower that pledges before its second fault does not stand, so the leader must not hear of a majority yet. */
+    for (unsigned i = 0; i < 3; i++) sim_net_cut(cluster_net(cluster), i, leader, true);
+    run_until(stands(follower) && stands(other), SECOND);
+    isolate(leader, false);
     cluster_run(cluster, 25 * SECOND);
     for (unsigned i = 0; i < 3; i++) {
         ck_assert(!status_of(cluster, i).ready);

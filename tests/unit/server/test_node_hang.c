@@ -68,9 +68,7 @@ START_TEST(a_leader_whose_machine_hangs_hands_over_only_to_a_member_that_applied
     ck_assert_uint_eq(leader_of(cluster), able);
     ck_assert(status_of(cluster, able).ready);
 
-    ck_assert_int_eq(cluster_transfer(cluster, able, ""), 0); /* both others hang, and decline */
-    cluster_run(cluster, SECOND);
-    ck_assert_int_eq(cluster_transfer_result(cluster), LOCKSTEP_ETIMEDOUT);
+    ck_assert_int_eq(cluster_transfer(cluster, able, ""), LOCKSTEP_EUNAVAILABLE); /* both others hang */
     cluster_close(cluster);
 }
 END_TEST

@@ -77,8 +77,8 @@ START_TEST(overview_has_the_rate_of_the_leader_and_the_lag_of_a_follower)
     const struct overview *o = node_overview(cluster_node(cluster, follower));
     ck_assert_double_eq_tol(o->nodes[o->leader].figures.commands_per_second, 50, 1.5);
     ck_assert_uint_gt(o->nodes[o->leader].figures.commit_p50_us, 0);
-    ck_assert_double_eq_tol((double)o->behind_s, 5, 1.5);
-    ck_assert_uint_eq(node_overview(cluster_node(cluster, other))->behind_s, 0);
+    ck_assert_double_eq_tol((double)o->nodes[follower].figures.apply_lag_us, 5e6, 2e5);
+    ck_assert_uint_lt(o->nodes[other].figures.apply_lag_us, 1000);
 }
 END_TEST
 

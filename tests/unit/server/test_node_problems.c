@@ -116,14 +116,14 @@ static void flush_slow(bool on)
 static void report_far_ahead(uint8_t *body, size_t *bytes)
 {
     (void)bytes;
-    memcpy(body + offsetof(struct report, applied_position), &(log_position){48212}, sizeof(log_position));
+    memcpy(body + offsetof(struct report, applied_index), &(raft_index){48212}, sizeof(raft_index));
 }
 
 static void leader_far_ahead(bool on)
 {
     sim_net_edit_reports(cluster_net(cluster), leader, on ? report_far_ahead : NULL);
     if (!on) return;
-    cluster_run(cluster, 38 * SECOND);
+    cluster_run(cluster, 1900 * CLUSTER_MS);
     ck_assert_ptr_null(shown(other, PROBLEM_BEHIND));
 }
 
@@ -296,7 +296,7 @@ static const struct {
     [PROBLEM_DISK_LOW] = {little_space, LEVEL_WARN, 1, "nF has 1.2 GiB of disk left"},
     [PROBLEM_DISK_SLOW] = {flush_slow, LEVEL_WARN, 1, "nF needs 140 ms to flush.|See what else"},
     [PROBLEM_DISK_DAMAGED] = {damaged_while_running, LEVEL_WARN, 1, "cannot be read from the disk of nF"},
-    [PROBLEM_BEHIND] = {leader_far_ahead, LEVEL_WARN, 1, "is 48,211 commands and more than 10 s behind"},
+    [PROBLEM_BEHIND] = {leader_far_ahead, LEVEL_WARN, 1, "is 2 s behind: it lacks log entries that the leader"},
     [PROBLEM_SNAPSHOT_REFUSED] = {cannot_restore, LEVEL_WARN, 0, "nF cannot take the leader's snapshot"},
     [PROBLEM_MACHINE_SLOW] = {machine_loops, LEVEL_WARN, 1, "does not return from apply() at command 2.|nF still"},
     [PROBLEM_MACHINE_STANDS] = {command_crashes, LEVEL_BAD, 0, "|lockstep machine skip 2"},
