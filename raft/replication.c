@@ -129,6 +129,7 @@ int raft_lead_ack(struct raft *r, const struct raft_message *m)
     if (ack->round < p->born_round) return 0; /* R11: the ack is from an earlier membership (T25) */
     raft_index match = p->match;
     uint64_t round = p->round;
+    if (raft_lead_is_silent(r, p)) p->active_since_ns = r->now_ns;
     raft_progress_ack(p, ack, &r->log, &r->options, r->now_ns);
     if (p->match > match) {
         raft_lead_commit(r);
