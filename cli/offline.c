@@ -202,6 +202,7 @@ const char *offline_block_type_name(uint16_t type)
     switch (type) {
     case BLOCK_COMMANDS: return "commands";
     case BLOCK_TERM: return "term";
+    case BLOCK_SNAPSHOT: return "snapshot";
     case BLOCK_CONFIGURATION: return "configuration";
     default: return "unknown";
     }

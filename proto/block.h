@@ -37,6 +37,7 @@ enum block_type {
     /* Starts a term, or advances log time later. Holds no commands. */
     BLOCK_TERM = 2,
     BLOCK_CONFIGURATION = 3, /* the body is a membership configuration */
+    BLOCK_SNAPSHOT = 4,      /* N1: every replica takes a snapshot after this block. Holds no commands. */
     /* A node may ignore an unknown type with this bit. After any other unknown type the machine applies nothing more
      * (M5). */
     BLOCK_TYPE_IGNORABLE = 0x8000,

@@ -184,6 +184,7 @@ void machine_process_main(int argc, char **argv)
 
     machine_process_watch_crashes();
     machine_process_rank(board->setup.is_trial);
+    if (board->setup.verifies) (void)!nice(10);
     channel_protect(board);
     if (page->dumps_no_core) (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
     machine_process_load(board, argv[2], &plugin);

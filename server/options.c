@@ -89,6 +89,7 @@ enum {
     JOURNAL_DIR,
     SNAPSHOT_AFTER,
     SNAPSHOT_AGE,
+    SNAPSHOT_WORK,
     FORMAT,
     SHARED_MEMORY,
     SPIN,
@@ -163,6 +164,10 @@ static const struct setting settings[SETTINGS] = {
     [SNAPSHOT_AGE] = {"storage.snapshot_age", KIND_DURATION, PLACE(node.snapshot_age_ns), 1000 * MS,
                       UINT64_C(365) * 86400000 * MS, "24h",
                       "When the last snapshot is this old, the next block causes a new snapshot."},
+    [SNAPSHOT_WORK] =
+        {"storage.snapshot_work", KIND_DURATION, PLACE(node.snapshot_work_ns), 10 * MS, 86400000 * MS, "5s",
+         "Take a snapshot after so much time of applying, or after four times the last snapshot's duration "
+         "if that is more. A restart of the machine repeats about so much work."},
     [FORMAT] = {"storage.format_level", KIND_COUNT, PLACE(node.format_level), FORMAT_LEVEL_MIN, FORMAT_LEVEL, "2",
                 "The formats that a new cluster writes. A lower level lets older builds take part."},
     [SHARED_MEMORY] = {"transport.shared_memory", KIND_AUTO, PLACE(shared_memory), 0, 1, "auto",

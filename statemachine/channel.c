@@ -194,6 +194,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
                  .batch_position = board->batch_position,
                  .suspect = {board->suspect_session, board->suspect_seq, board->suspect_hash}},
         .writer_steps = board->writer_steps,
+        .apply_ns = board->apply_ns,
         .queries = board->queries_run,
         .commands = board->commands,
         .batches = board->batches,

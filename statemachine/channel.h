@@ -51,6 +51,9 @@ struct runner_setup {
     uint64_t snapshot_after_bytes; /* N1; 0 = snapshots are taken only on request */
     uint64_t log_bytes_max;        /* N1; 0 = no limit */
     uint64_t snapshot_age_ns;      /* N1; 0 = only by bytes */
+    /* N1: a suspect follows this block. After so much time of applying, a snapshot is taken there, with a pause. */
+    raft_index snapshot_index;
+    uint64_t snapshot_worth_ns;
 
     /* X3: these commands get a batch each, so that a fault points to one of them. */
     log_position suspects_first, suspects_last;
@@ -58,6 +61,7 @@ struct runner_setup {
     bool has_reserve;      /* X3: the machine may allocate a quarter more than memory_bytes */
     bool without_hash;     /* X8: hash() is never called */
     bool is_trial;         /* answers carry the beginning of their command, and every run wakes the node */
+    bool verifies;         /* N5: the runner only restores a snapshot, and no client waits for that */
     bool checks_libraries; /* U6 */
 };
 
@@ -95,10 +99,15 @@ struct channel_board {
     _Atomic log_position answer_from; /* earlier commands are applied without an answer; UINT64_MAX = all */
     _Atomic raft_index end_index;     /* the struct log_point at which the runner stops applying */
     _Atomic log_position end_position;
-    _Atomic uint32_t state_ready;      /* the inbox holds the whole snapshot or is full, so restore() may begin */
-    _Atomic uint32_t snapshot_allowed; /* the runner may take the snapshots that are due */
-    _Atomic uint32_t snapshot_wanted;  /* enum state_purpose: take a snapshot now; the runner clears the word */
-    _Atomic uint32_t watched;          /* wake the node for new events */
+    _Atomic uint32_t state_ready;         /* the inbox holds the whole snapshot or is full, so restore() may begin */
+    _Atomic uint32_t snapshot_allowed;    /* the runner may take the snapshots that are due */
+    _Atomic uint32_t snapshot_wanted;     /* enum state_purpose: take a snapshot now; the runner clears the word */
+    _Atomic uint32_t snapshot_pauses;     /* N5: a snapshot for the disk sets paused_index */
+    _Atomic uint64_t snapshot_overdue_ns; /* N1: a snapshot is due after so much time of applying; 0 = never */
+    /* The runner applies and answers nothing, because it writes the snapshot of this block. The runner sets the word,
+     * and the node resets it to 0. */
+    _Atomic raft_index paused_index;
+    _Atomic uint32_t watched; /* wake the node for new events */
     struct runner_setup setup;
 
     /* Written by the runner. */
@@ -107,7 +116,7 @@ struct channel_board {
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;
-    _Atomic uint64_t queries_run, batches, session_count, session_due_ns, tick_due_ns, snapshot_interval;
+    _Atomic uint64_t queries_run, batches, session_count, session_due_ns, tick_due_ns, snapshot_interval, apply_ns;
     struct hash_board hashes, checkpoint;
     _Atomic uint64_t writer_steps;  /* odd while the writer's thread is in the machine */
     _Atomic uint32_t writer_failed; /* X8: the writer's thread has crashed, or has called exit() */
@@ -245,6 +254,7 @@ struct runner_status {
     uint64_t session_due_ns;
     uint64_t tick_due_ns;       /* M9: the result of the machine's due_ns(); UINT64_MAX = never */
     uint64_t snapshot_interval; /* N1: bytes of blocks between two snapshots */
+    uint64_t apply_ns;          /* how long this runner has spent applying blocks */
 };
 void channel_status_read(const struct channel *channel, struct runner_status *ret);
 

@@ -152,7 +152,7 @@ static bool enter_block(struct runner *runner)
         run->cursor = block_cursor(run->block, header);
         while (run->cursor.position < runner->setup.first_position && block_cursor_next(&run->cursor, &applied))
             continue;
-    } else if (header->type != BLOCK_TERM && header->type != BLOCK_CONFIGURATION &&
+    } else if (header->type != BLOCK_TERM && header->type != BLOCK_CONFIGURATION && header->type != BLOCK_SNAPSHOT &&
                (header->type & BLOCK_TYPE_IGNORABLE) == 0) {
         runner_log(runner, "block %" PRIu64 " is of type %u, which this version does not know: nothing is applied",
                    header->index, header->type);
@@ -497,7 +497,8 @@ static size_t apply_peek(struct lockstep_batch *batch, struct lockstep_payload *
 static bool has_blocks(struct runner *runner)
 {
     struct mailbox_record record;
-    return !runner->stopped && !runner->parked && !runner->at_end && mailbox_peek(&runner->channel.inbox, &record);
+    return !runner->stopped && !runner->parked && !runner->at_end && runner->board->paused_index == 0 &&
+           mailbox_peek(&runner->channel.inbox, &record);
 }
 
 /* Apply one run. */
@@ -506,6 +507,7 @@ static void apply_run(struct runner *runner)
     struct run *run = &runner->run;
     raft_index before = runner->base.index;
     run->bytes = 0;
+    run->began_ns = runner_clock_ns(runner);
     run->complete = run->ended = run->at_checkpoint = run->out_of_room = false;
     if (stage_command(runner)) {
         board_set(&runner->board->batch_position, run->command.position);
@@ -524,6 +526,7 @@ static void apply_run(struct runner *runner)
     runner_publish_applied(runner);
     bool hash_due = run->at_checkpoint || runner->base.index % HASH_EVERY == 0 || !has_blocks(runner);
     if (hash_due && runner->base.index != before && !run->in_block) runner_publish_hashes(runner);
+    board_set(&runner->board->apply_ns, runner->board->apply_ns + runner_clock_ns(runner) - run->began_ns);
     if (runner->parked) board_flag(runner, RUNNER_PARKED);
     if (runner->at_end) board_flag(runner, RUNNER_AT_END);
 }
@@ -593,7 +596,7 @@ static bool step_query(struct runner *runner)
 {
     struct mailbox_record record;
     struct query_record query;
-    if (!mailbox_peek(&runner->channel.queries, &record)) return false;
+    if (runner->board->paused_index != 0 || !mailbox_peek(&runner->channel.queries, &record)) return false;
     memcpy(&query, record.bytes, sizeof query);
     bool reached = query.min_index <= runner->base.index;
     if (is_within_block(runner) || (!reached && !runner->parked)) return false;

@@ -37,8 +37,9 @@ enum command_state {
 struct run {
     struct lockstep_batch face; /* must be first: the machine gets a pointer to this member */
     struct runner *runner;
-    uint64_t bytes; /* of the blocks that this run has entered */
-    bool complete;  /* the run takes no further block */
+    uint64_t bytes;    /* of the blocks that this run has entered */
+    uint64_t began_ns; /* by runner_clock_ns() */
+    bool complete;     /* the run takes no further block */
     /* The current block, which the next run continues if this run ends within it. */
     bool in_block;
     log_position answer_from, end_position;
@@ -98,6 +99,7 @@ struct runner {
     /* N1: when the next snapshot is due. */
     uint64_t bytes_since; /* bytes of blocks that were applied since the last snapshot */
     uint64_t snapshot_ns; /* log time of the last snapshot, or of the first block; 0 = there was neither */
+    uint64_t saved_ns;    /* board->apply_ns at the last snapshot */
     bool snapshot_due;
 
     /* In state READY the frozen state belongs to the snapshot writer, otherwise to the machine's thread. */

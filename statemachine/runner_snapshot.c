@@ -102,10 +102,15 @@ bool runner_snapshot_after(struct runner *runner, const struct block_header *hea
     if (runner->snapshot_ns == 0) runner->snapshot_ns = header->time_ns;
     bool is_old =
         runner->setup.snapshot_age_ns != 0 && header->time_ns - runner->snapshot_ns >= runner->setup.snapshot_age_ns;
-    runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 &&
-                           (is_old || runner->bytes_since >= runner->board->snapshot_interval) &&
-                           runner->table.snapshot_begin != NULL && runner->board->snapshot_allowed &&
-                           runner->frozen == FROZEN_NONE;
+    const struct channel_board *board = runner->board;
+    uint64_t unsaved_ns = board->apply_ns - runner->saved_ns + runner_clock_ns(runner) - runner->run.began_ns;
+    bool is_overdue = board->snapshot_overdue_ns != 0 && unsaved_ns >= board->snapshot_overdue_ns;
+    bool is_due =
+        header->type == BLOCK_SNAPSHOT || is_old || is_overdue || runner->bytes_since >= board->snapshot_interval;
+    bool precedes_suspect =
+        header->index == runner->setup.snapshot_index && unsaved_ns >= runner->setup.snapshot_worth_ns;
+    runner->snapshot_due = runner->setup.snapshot_after_bytes != 0 && runner->table.snapshot_begin != NULL &&
+                           runner->frozen == FROZEN_NONE && ((is_due && board->snapshot_allowed) || precedes_suspect);
     return runner->snapshot_due;
 }
 
@@ -134,6 +139,9 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
     if (purpose == STATE_FOR_STORAGE) { /* if this snapshot fails, the next try is a whole interval later */
         runner->bytes_since = 0;
         runner->snapshot_ns = runner->base.time_ns;
+        runner->saved_ns = runner->board->apply_ns;
+        if (runner->board->snapshot_pauses || runner->base.index == runner->setup.snapshot_index)
+            runner->board->paused_index = runner->base.index;
     }
     runner->frozen_is.begin = (struct state_begin){runner->base, runner->base_crc, purpose};
     runner->frozen_is.bytes = 0;

@@ -139,10 +139,18 @@ static int taken_finish(struct storage *s)
     return file_error(s, rc);
 }
 
+int storage_snapshot_finish(struct storage *s, struct storage_snapshot *ret)
+{
+    if (s->taking.file != NULL && s->taking.error == 0) s->taking.error = taken_finish(s);
+    taking_free(s);
+    *ret = s->taking.is;
+    return s->taking.error;
+}
+
 int storage_snapshot_end(struct storage *s, bool keep)
 {
-    if (keep && s->taking.error == 0) s->taking.error = taken_finish(s);
-    int rc = s->taking.error;
+    struct storage_snapshot is;
+    int rc = keep ? storage_snapshot_finish(s, &is) : s->taking.error;
     bool whole = keep && rc == 0;
     taking_free(s);
     if (!whole) (void)file_remove(s, SNAPSHOT_NAME_TAKEN);

@@ -39,7 +39,10 @@ int storage_snapshot_begin(struct storage *storage, const struct block_base *bas
 /* Write the next bytes; they are compressed with zstd. After ENOSPC or ENOMEM, call storage_snapshot_end(); EIO is
  * final. */
 int storage_snapshot_write(struct storage *storage, const void *bytes, size_t count);
-/* Finish the snapshot, or with keep = false drop it. The file is flushed when this returns; the snapshot is in force
+/* Complete and flush the file, which can then be read as STORAGE_SNAPSHOT_WRITTEN until storage_snapshot_end(). Returns
+ * the first error since the beginning. */
+int storage_snapshot_finish(struct storage *storage, struct storage_snapshot *ret);
+/* Keep the snapshot, or with keep = false drop it. The file is finished when this returns; the snapshot is in force
  * once its block is in data.mdb, too. Returns the first error since the beginning; then the snapshot is dropped. */
 int storage_snapshot_end(struct storage *storage, bool keep);
 /* Whether a snapshot is being taken, or is finished and not in force yet. Any thread. */
@@ -50,7 +53,7 @@ void storage_keep_set(struct storage *storage, uint64_t keep_bytes);
 
 /* --- reading --- */
 
-enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING };
+enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING, STORAGE_SNAPSHOT_WRITTEN };
 
 /* Read and check the piece at `offset`.
  * to            room for SNAPSHOT_PIECE_BYTES_MAX

@@ -9,7 +9,7 @@
  *
  * Every piece has a fixed place and its own checksum, so a piece can be read alone. The head describes the whole
  * snapshot. Magic, crc and version keep their places in every later version.
- *   snapshot.taken     this node is writing it              removed at the next start
+ *   snapshot.taken     this node is writing or verifying it removed at the next start
  *   snapshot.incoming  partly received from the leader      continued at the next start
  *   snapshot-INDEX     whole and flushed                    removed unless the log's state record names it
  * Needs a directory, not an open storage, so offline tools use this too. Thread: one for each file. */

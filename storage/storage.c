@@ -408,8 +408,9 @@ int storage_piece_read(struct storage_reader *reader, enum storage_which which, 
     bool newest = which == STORAGE_SNAPSHOT_NEWEST;
     raft_index index = atomic_load_explicit(&s->snapshot_index, memory_order_relaxed); /* or a newer one */
     if (newest && storage_snapshot_is_damaged(s, index)) return LOCKSTEP_ECORRUPT;
+    const char *name = which == STORAGE_SNAPSHOT_WRITTEN ? SNAPSHOT_NAME_TAKEN : SNAPSHOT_NAME_INCOMING;
     int rc = newest ? newest_open(reader, &file, &head)
-                    : snapshot_file_open(s->disk, s->directory, SNAPSHOT_NAME_INCOMING, false, &file, &head);
+                    : snapshot_file_open(s->disk, s->directory, name, false, &file, &head);
     if (rc == 0) {
         rc = snapshot_file_read(file, &head, offset, to, ret_count);
         snapshot_file_close(file);

@@ -133,6 +133,10 @@ static void machine_metrics(const struct front *front, struct buffer *to)
             s->counters.machine_faults);
     counter(to, "machine_starts_total", "Processes started for the machine, also for trials.",
             s->counters.machine_starts);
+    counter(to, "snapshots_verified_total", "Own snapshots that a second process began to restore.",
+            s->counters.snapshots_restored);
+    counter(to, "snapshots_rejected_total", "Own snapshots that the second process could not restore.",
+            s->counters.snapshots_rejected);
     counter(to, "states_taken_total", "Times that this node took another member's state.", s->counters.states_taken);
     gauge(to, "format_level", "Level of the formats that the cluster writes.", s->format_level);
 }

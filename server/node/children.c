@@ -19,10 +19,11 @@
 #include "server/node/decisions.h"
 #include "server/node/machine.h"
 #include "server/node/snapshots.h"
+#include "server/node/verification.h"
 #include "server/node/versions.h"
 
 enum {
-    CHILDREN_MAX = 6,         /* the machine, its successor, a snapshot's reader, two for a trial, and a spare */
+    CHILDREN_MAX = 8,         /* the machine, its successor, two readers of snapshots, three for a trial, a spare */
     TURN_BYTES_MAX = 1 << 20, /* copied for a child in one turn, and in one job; a single block is always allowed */
     TURN_LINES_MAX = 64,
     LAST_LINES_MAX = 8192, /* of a child that has failed: all that its mailbox can hold */
@@ -55,6 +56,8 @@ struct child_private {
 
     /* The snapshot that this child is writing. */
     enum state_purpose wanted, streaming;
+    raft_index streaming_index;
+    uint64_t paused_ns;         /* for how long the runner has been paused */
     struct mailbox *sink;       /* NULL: the bytes are dropped */
     struct child_private *heir; /* the child to which `sink` belongs; NULL = the sink belongs to snapshots.c */
 
@@ -85,9 +88,10 @@ static struct child_private *child_private(struct child *child)
 
 static int job_head(struct node *node, struct child_private *c)
 {
-    enum storage_which which =
-        c->child.plan.source == CHILD_FROM_NEWEST ? STORAGE_SNAPSHOT_NEWEST : STORAGE_SNAPSHOT_INCOMING;
-    int rc = storage_content_open(node->machine_reader, which, &c->content);
+    static const enum storage_which files[] = {[CHILD_FROM_NEWEST] = STORAGE_SNAPSHOT_NEWEST,
+                                               [CHILD_FROM_INCOMING] = STORAGE_SNAPSHOT_INCOMING,
+                                               [CHILD_FROM_WRITTEN] = STORAGE_SNAPSHOT_WRITTEN};
+    int rc = storage_content_open(node->machine_reader, files[c->child.plan.source], &c->content);
     if (rc == 0) rc = storage_content_read(c->content, c->head, sizeof c->head, &c->head_bytes);
     return rc != 0 ? rc
                    : runner_snapshot_peek(c->head, c->head_bytes, node->options.plugin->name, &c->child.base,
@@ -211,8 +215,16 @@ static bool child_fails_hash(const struct node *node, const struct child *child)
            version_same(&node->children->faulty, &child->version.id);
 }
 
+/* End the runner's pause for the snapshot of this block. Returns whether the runner was paused until now. */
+static bool child_resume(struct child *child, raft_index index)
+{
+    if (!atomic_compare_exchange_strong(&child->channel.board->paused_index, &index, 0)) return false;
+    child->process->wake(child->process, RUNNER_MACHINE);
+    return true;
+}
+
 /* Read the board, and count the time without progress (X9). */
-static void child_look(struct child_private *c, uint64_t passed_ns)
+static void child_look(const struct node *node, struct child_private *c, uint64_t passed_ns)
 {
     struct child *child = &c->child;
     const struct runner_status before = child->status, *now = &child->status;
@@ -221,8 +233,12 @@ static void child_look(struct child_private *c, uint64_t passed_ns)
     if (now->started && !before.started && child->plan.runs_candidate)
         text_printable(child->version.text, sizeof child->version.text, board->version,
                        strnlen(board->version, sizeof board->version));
+    if (now->started && !before.started) child->start_ns = node->now_ns - c->opened_ns;
+    raft_index paused_index = board->paused_index;
+    c->paused_ns = paused_index != 0 ? c->paused_ns + passed_ns : 0;
+    if (c->paused_ns >= node->options.patience_ns) (void)child_resume(child, paused_index);
     bool has_input = board->inbox.head != board->inbox.tail && now->started && !now->parked && !now->at_end &&
-                     board->answers.wanted == 0;
+                     board->answers.wanted == 0 && paused_index == 0;
     bool moved = now->call.number != before.call.number || now->commands != before.commands ||
                  now->applied_index != before.applied_index;
     child->stuck_ns = !moved && (has_input || now->call.kind != CALL_NONE) ? child->stuck_ns + passed_ns : 0;
@@ -283,8 +299,8 @@ static void child_log_lines(struct node *node, struct child *child)
         size_t bytes = record.count < sizeof line ? record.count : sizeof line - 1;
         memcpy(line, record.bytes, bytes);
         line[bytes] = 0;
-        node->env.log(node->env.context, NODE_LOG_INFO, child->plan.is_trial ? NODE_PART_TRIAL : NODE_PART_MACHINE,
-                      line);
+        node->env.log(node->env.context, child->plan.source == CHILD_FROM_WRITTEN ? NODE_LOG_DEBUG : NODE_LOG_INFO,
+                      child->plan.is_trial ? NODE_PART_TRIAL : NODE_PART_MACHINE, line);
         mailbox_pass(&child->channel.lines);
         (void)mailbox_release(&child->channel.lines);
     }
@@ -341,6 +357,8 @@ static bool stream_begin(struct node *node, struct child_private *c, const struc
         heir->child.granted = heir->given = begin.base.index;
     }
     c->streaming = (enum state_purpose)begin.purpose;
+    c->streaming_index = begin.base.index;
+    if (c->streaming == STATE_FOR_STORAGE) c->child.saved_ns = c->child.status.apply_ns;
     if (c->wanted == c->streaming) c->wanted = STATE_UNWANTED;
     return true;
 }
@@ -363,6 +381,9 @@ static bool stream_forward(struct node *node, struct child_private *c, const str
         child_give_up(node, heir, CAUSE_STATE, LOCKSTEP_ENOTFOUND, "the running version could not take a snapshot");
     if (heir != NULL) heir->plan.parent = NULL;
     if (record->type == RECORD_STATE_END) c->has_written = true;
+    bool was_paused = c->streaming == STATE_FOR_STORAGE && child_resume(&c->child, c->streaming_index);
+    if (c->streaming == STATE_FOR_STORAGE && c->sink != NULL)
+        node_verification_expect(node, c->child.status.has_state_hash, was_paused);
     c->streaming = STATE_UNWANTED;
     c->sink = NULL;
     c->heir = NULL;
@@ -406,7 +427,8 @@ static void child_choose_version(struct node *node, struct child_private *c)
             child_give_up(node, child, CAUSE_STATE, LOCKSTEP_EINVAL, "a later decision has changed a command in it");
     }
     child->version = c->writer;
-    node_version_at(node, child->base.index, child->start, &child->version);
+    if (child->plan.source != CHILD_FROM_WRITTEN)
+        node_version_at(node, child->base.index, child->start, &child->version);
     if (child->plan.runs_candidate) child->version = (struct machine_version){.id = child->plan.candidate};
     if (node_decisions_skips(node, child->base.index, &c->skips, &c->skip_count) != 0)
         child_give_up(node, child, CAUSE_PROCESS, LOCKSTEP_ENOMEM, "");
@@ -426,6 +448,10 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
 {
     const struct node_options *o = &node->options;
     struct child *child = &c->child;
+    bool verifies = child->plan.source == CHILD_FROM_WRITTEN;
+    raft_index before = child->plan.suspect_index - 1;
+    bool saves_replay = child->plan.suspect_index != 0 && !node_child_fails_snapshots(node, child) &&
+                        !node_decisions_reach_back(node, before, before);
     struct runner_setup setup = {
         .file = *file,
         .memory_bytes = o->memory_bytes,
@@ -435,11 +461,14 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
         .sessions = *node_sessions(node),
         .cluster_id = node->identity.birth.cluster_id,
         .restores = c->content != NULL || child->plan.parent != NULL,
-        .converts = !version_same(&c->writer.id, file),
+        .converts = !verifies && !version_same(&c->writer.id, file),
         .first_position = child->plan.is_trial ? 0 : child->start.position,
         .snapshot_after_bytes = o->snapshot_after_bytes,
         .log_bytes_max = o->map_bytes / NODE_MAP_PER_LOG,
         .snapshot_age_ns = o->snapshot_age_ns,
+        .snapshot_index = saves_replay ? before : 0,
+        .snapshot_worth_ns = node_snapshot_worth_ns(node),
+        .verifies = verifies,
         .suspects_first = child->plan.suspects_first,
         .suspects_last = child->plan.suspects_last,
         .keeps_events = !child->plan.is_trial,
@@ -454,7 +483,7 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
         child_give_up(node, child, CAUSE_PROCESS, rc, "");
         return;
     }
-    node->counters.machine_starts++;
+    ++*(verifies ? &node->counters.snapshots_restored : &node->counters.machine_starts);
     child->channel = channel_at(child->process->memory, &setup);
     child_answer_from(child, child->plan.answer_from);
     child_set_end(node, child);
@@ -531,8 +560,8 @@ static enum child_job child_advance(struct node *node, struct child_private *c)
     if (c->job_ran && child->process != NULL) child->process->wake(child->process, RUNNER_MACHINE);
     c->job_ran = false;
     if (c->step == STEP_HEAD && !child_has_ended(child)) {
-        bool is_stored = child->plan.source == CHILD_FROM_INCOMING ||
-                         (child->plan.source == CHILD_FROM_NEWEST && child->start.index > 1);
+        bool is_stored =
+            child->plan.source == CHILD_FROM_NEWEST ? child->start.index > 1 : child->plan.source != CHILD_FROM_PARENT;
         if (is_stored && c->content == NULL) return JOB_HEAD;
         child_choose_version(node, c);
     }
@@ -546,7 +575,7 @@ static enum child_job child_advance(struct node *node, struct child_private *c)
 static void child_follow_decisions(struct node *node, struct child_private *c)
 {
     struct child *child = &c->child;
-    if (c->step != STEP_HEAD) {
+    if (c->step != STEP_HEAD && child->plan.source != CHILD_FROM_WRITTEN) {
         raft_index known = c->decided > child->base.index ? c->decided : child->base.index;
         bool is_ahead = child->granted > child->base.index && child->granted > child_limit(node, child);
         bool has_news = c->decided != node_decided(node);
@@ -609,7 +638,7 @@ static void children_turn(struct node *node)
         child_follow_decisions(node, c);
         if (c->child.process != NULL && !child_has_ended(&c->child)) {
             bool had_started = c->child.status.started;
-            child_look(c, passed_ns);
+            child_look(node, c, passed_ns);
             if (c->child.status.started && !had_started)
                 node_wake(node, NODE_LOOP); /* the owner may have had its turn */
             child_log_lines(node, &c->child);

@@ -10,6 +10,7 @@
 enum child_source {
     CHILD_FROM_NEWEST,   /* the newest snapshot on the disk, or an empty state if there is none */
     CHILD_FROM_INCOMING, /* the snapshot that another member has sent */
+    CHILD_FROM_WRITTEN,  /* N5: this node's snapshot that is not in force yet, with the version that wrote it */
     CHILD_FROM_PARENT,   /* U3: a snapshot that another child takes now, and that never reaches the disk */
 };
 
@@ -23,12 +24,13 @@ struct child_plan {
     struct log_point end;     /* in a trial: stop here; index 0 = nowhere */
     log_position answer_from; /* earlier commands get no answer; UINT64_MAX = all */
     log_position suspects_first, suspects_last;
+    raft_index suspect_index; /* N1: a snapshot before this block spares the next start a replay; 0 = none */
     /* X3: the child gets a quarter more memory. A replay repeats a leak, so without that reserve the machine could never
      * take the snapshot that leaves the leak behind. */
     bool follows_fault;
 };
 
-/* The owner may read these fields, and change plan.applies. */
+/* The owner may read these fields, and change plan.applies and marked_ns. */
 struct child {
     struct child_plan plan;
     struct machine_version version;
@@ -41,7 +43,9 @@ struct child {
     struct channel channel;                    /* valid with `process` */
     struct runner_status status;               /* as of this turn */
     uint64_t stuck_ns;                         /* X9: for how long the runner has had work and made no progress */
-    uint64_t writer_stuck_ns;                  /* for how long snapshot_write() has written nothing */
+    uint64_t start_ns;                         /* how long the child needed to start */
+    uint64_t saved_ns, marked_ns; /* N1: status.apply_ns at the last snapshot for the disk, and at the last marker */
+    uint64_t writer_stuck_ns;     /* for how long snapshot_write() has written nothing */
     /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */
     struct machine_fault fault;
     char why[CHANNEL_TEXT_BYTES_MAX]; /* the fault with its details, as half a sentence */

@@ -45,6 +45,7 @@ struct node_machine {
     unsigned faults;
     struct log_point fault_at; /* of the newest fault */
     log_position suspects_first, suspects_last;
+    raft_index suspect_index;    /* the block of the suspect command, or the first block after the suspect query */
     uint64_t retry_ns, pause_ns; /* no start before retry_ns; the pause before that start */
     struct machine_stand stand;
     char advice[NODE_WHY_BYTES_MAX];
@@ -175,7 +176,7 @@ static void machine_forget_faults(struct node *node)
     if (m->faults > 0) m->retry_ns = 0;
     m->stand.at = m->fault_at = (struct log_point){0, 0};
     m->faults = 0;
-    m->pause_ns = m->suspects_first = m->suspects_last = 0;
+    m->pause_ns = m->suspects_first = m->suspects_last = m->suspect_index = 0;
     node_reports_soon(node);
     node->changed = true;
 }
@@ -267,6 +268,8 @@ static void machine_child_ended(struct node *node, const struct child *child)
     node_chronicle_add(node, LEVEL_WARN, node->identity.name, "The machine of %s failed%s: %s.", node->identity.name,
                        command, child->why);
     node->counters.machine_faults++;
+    if (child->fault.call == CALL_APPLY || child->fault.call == CALL_QUERY)
+        node->machine->suspect_index = machine_fault_point(child).index;
     if (child->fault.call != CALL_QUERY || !node_queries_blame(node, child->fault)) machine_count_fault(node, child);
 }
 
@@ -283,6 +286,7 @@ static struct child *machine_open_child(struct node *node, struct child *parent)
 {
     const struct node_machine *m = node->machine;
     if (node->now_ns < m->retry_ns || node_state_differs(node) || node_install_replaces_log(node)) return NULL;
+    if (parent == NULL && node_verification_is_awaited(node)) return NULL;
     /* A standing machine does not try again while a decision is being made, or another state needs the memory. */
     if (m->stand.at.index != 0 && (node_machine_limit(node) < node->effects.commit || node_install_restores(node)))
         return NULL;
@@ -290,6 +294,7 @@ static struct child *machine_open_child(struct node *node, struct child *parent)
                                                       .parent = parent,
                                                       .suspects_first = m->suspects_first,
                                                       .suspects_last = m->suspects_last,
+                                                      .suspect_index = m->suspect_index,
                                                       .follows_fault = m->faults > 0});
 }
 

@@ -59,15 +59,16 @@ static const struct node_part *const parts[] = {
     &node_effects_part, /* core.c: send, persist, commit */
 
     /* 4. Run the machine. */
-    &node_children_part,   /* give committed blocks to the machine's processes, and notice their end */
-    &node_answers_part,    /* report the machine's replies */
-    &node_measures_part,   /* note how far the sealed blocks have come */
-    &node_events_part,     /* keep the machine's events for watchers */
-    &node_machine_part,    /* start the machine, again after a fault, and at a new version */
-    &node_pledges_part,    /* decide about a command that no replica can apply */
-    &node_divergence_part, /* stop a replica that differs */
-    &node_trial_part,      /* try another version */
-    &node_versions_part,   /* fetch and store the files of versions */
+    &node_children_part,     /* give committed blocks to the machine's processes, and notice their end */
+    &node_answers_part,      /* report the machine's replies */
+    &node_measures_part,     /* note how far the sealed blocks have come */
+    &node_events_part,       /* keep the machine's events for watchers */
+    &node_machine_part,      /* start the machine, again after a fault, and at a new version */
+    &node_pledges_part,      /* decide about a command that no replica can apply */
+    &node_divergence_part,   /* stop a replica that differs */
+    &node_verification_part, /* put a written snapshot into force */
+    &node_trial_part,        /* try another version */
+    &node_versions_part,     /* fetch and store the files of versions */
 
     /* 5. Answer the callers, and tidy up. */
     &node_reads_part,    /* run the queries whose index is committed */

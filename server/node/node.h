@@ -85,6 +85,7 @@ struct node_options {
     uint64_t snapshot_after_bytes;
     /* Also take the next snapshot when the last one is this old in log time; 0 = the number of bytes alone decides. */
     uint64_t snapshot_age_ns;
+    uint64_t snapshot_work_ns;             /* also take the next snapshot after so much time of applying; 0 = never */
     uint32_t piece_bytes;                  /* size of a piece of a snapshot, for tests; 0 = the default size */
     uint64_t snapshot_look_ns;             /* time between two checks of the newest snapshot, for tests; 0 = one hour */
     uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in runner_setup; 0 = 16 MiB */
@@ -377,6 +378,7 @@ struct node_counters {
     uint64_t machine_starts;   /* X1: processes that were started, also for trials and upgrades */
     uint64_t machine_faults;   /* X3: how often the machine's process ended or was ended for a fault */
     uint64_t states_taken;     /* D3: states of other members that replaced this node's state */
+    uint64_t snapshots_restored, snapshots_rejected; /* N5: own snapshots that a child began to verify; that failed */
     uint32_t appends_inflight_max;
 };
 

@@ -51,6 +51,7 @@ struct node_proposals {
     log_position open_first; /* position of the first command in the open block */
     uint64_t open_came_ns;   /* when that command came */
     bool term_block_due;     /* this leader still has to publish the first block of its term */
+    bool marker_due;         /* N1 */
     uint64_t log_ns;         /* M8: log time; kept only while this node leads */
     uint64_t log_at_ns;      /* the now_ns at which log_ns was computed */
     bool log_is_late;        /* log time is more than NODE_LOG_LATE_NS behind the wall clock */
@@ -238,12 +239,34 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     return 0;
 }
 
+/* Claim room for a block that is not filled with commands. NULL = no room now. */
+static uint8_t *proposals_claim(struct node *node, uint32_t bytes)
+{
+    uint8_t *block;
+    if (raft_persist_room(node->raft) < 2 || !storage_persist_fits(node->storage, bytes)) return NULL;
+    return ring_claim(node->ring, bytes, &block) == 0 ? block : NULL;
+}
+
+void node_propose_snapshot(struct node *node)
+{
+    node->proposals->marker_due = true;
+}
+
+static void marker_append(struct node *node)
+{
+    if (raft_is_transferring(node->raft) || node_proposals_clear(node) != 0 ||
+        raft_persist_room(node->raft) <= NODE_PERSIST_ROOM_TO_SEAL || !raft_may_propose(node->raft, BLOCK_HEADER_BYTES))
+        return;
+    uint8_t *block = proposals_claim(node, BLOCK_HEADER_BYTES);
+    node->proposals->marker_due = block == NULL;
+    if (block != NULL) proposals_publish(node, block, BLOCK_SNAPSHOT, BLOCK_HEADER_BYTES, 0, NULL);
+}
+
 static void term_begin(struct node *node)
 {
     struct node_proposals *p = node->proposals;
-    uint8_t *block;
-    if (raft_persist_room(node->raft) < 2 || !storage_persist_fits(node->storage, BLOCK_HEADER_BYTES)) return;
-    if (ring_claim(node->ring, BLOCK_HEADER_BYTES, &block) != 0) return; /* the next turn tries again */
+    uint8_t *block = proposals_claim(node, BLOCK_HEADER_BYTES);
+    if (block == NULL) return; /* the next turn tries again */
     p->term_block_due = false;
     p->log_ns = ring_last(node->ring).time_ns;
     proposals_publish(node, block, BLOCK_TERM, BLOCK_HEADER_BYTES, 0, NULL);
@@ -266,6 +289,7 @@ static void proposals_turn(struct node *node)
         if (!may_seal(node)) return;
         proposals_seal(node, BLOCK_COMMANDS);
     }
+    if (p->marker_due && !node->stopping) marker_append(node);
     /* M8: log time may advance only if a keep-alive that arrived now would enter the log at once. */
     if (node->stopping || command_room(node, 0) != 0 || !may_seal(node)) return;
     log_time_pass(node);
@@ -293,14 +317,14 @@ int node_proposals_clear(struct node *node)
 
 int node_propose_configuration(struct node *node, const struct configuration *configuration)
 {
-    uint8_t body[CONFIGURATION_BYTES_MAX], *block;
+    uint8_t body[CONFIGURATION_BYTES_MAX];
     struct raft_configuration core;
     uint32_t body_bytes = configuration_write(configuration, body), bytes = BLOCK_HEADER_BYTES + body_bytes;
     lk_assert(node->proposals->open == NULL && raft_is_leader(node->raft));
     if (raft_is_transferring(node->raft))
         return LOCKSTEP_EUNAVAILABLE; /* the next leader appends it, or this node if the transfer fails */
-    if (raft_persist_room(node->raft) < 2 || !storage_persist_fits(node->storage, bytes)) return LOCKSTEP_EFULL;
-    if (ring_claim(node->ring, bytes, &block) != 0) return LOCKSTEP_EFULL;
+    uint8_t *block = proposals_claim(node, bytes);
+    if (block == NULL) return LOCKSTEP_EFULL;
     int rc = node_configuration_push(node, ring_last(node->ring).index + 1, configuration);
     if (rc != 0) {
         ring_abandon(node->ring);
@@ -340,7 +364,7 @@ void node_proposals_lose(struct node *node)
         struct node_pending pending = *pending_at(node, p->answered++);
         proposal_settle(node, &pending, &outcome);
     }
-    p->term_block_due = false;
+    p->term_block_due = p->marker_due = false;
 }
 
 log_position node_proposals_unanswered(const struct node *node)

@@ -15,6 +15,8 @@ int node_proposals_clear(struct node *node);
 /* Append a configuration as a block of its own. No block may be open. After an error nothing has changed: EFULL,
  * ENOMEM, or EUNAVAILABLE while leadership is handed over. */
 int node_propose_configuration(struct node *node, const struct configuration *configuration);
+/* N1: append a marker for a snapshot, as soon as there is room. */
+void node_propose_snapshot(struct node *node);
 /* The log was opened, or replaced by a snapshot. The next command has this position. */
 void node_proposals_begin_at(struct node *node, log_position next);
 void node_proposals_lead(struct node *node); /* leadership has begun */

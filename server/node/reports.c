@@ -356,6 +356,7 @@ static void report_make(struct node *node, struct report *own)
     own->stands = node_machine_stand(node)->at;
     own->pledge = *node_pledge(node);
     own->configured = node->options.plugin->file.id;
+    own->snapshot = *node_verification_report(node);
     own->trial = *node_trial_report(node);
 }
 

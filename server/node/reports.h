@@ -5,6 +5,7 @@
 
 #include "server/node/pledges.h"
 #include "server/node/trial.h"
+#include "server/node/verification.h"
 
 enum { REPORT_HASHES = 9 };
 
@@ -28,9 +29,11 @@ struct report {
     struct log_point reached, stands;
     struct pledge pledge;
     struct version_id configured;
+    struct snapshot_report snapshot;
     struct trial_report trial;
 };
-static_assert(sizeof(struct report) == 8 + REPORT_HASHES * 40 + 144 + sizeof(struct trial_report),
+static_assert(sizeof(struct report) ==
+                  8 + REPORT_HASHES * 40 + 144 + sizeof(struct snapshot_report) + sizeof(struct trial_report),
               "no padding on the wire");
 
 void node_report_message(struct node *node, const struct transport_message *message);

@@ -2,7 +2,8 @@
 /* snapshots.c - takes this node's snapshots, and replaces a damaged snapshot or block.
  * Thread: loop, except functions marked control or snapshots. Owns: the log's base as the core knows it.
  *
- *   take     the machine writes ──> mailbox ──> thread snapshots writes a file ──> log thread moves the log's base ──> core gets COMPACTED
+ *   take     the machine writes ──> mailbox ──> thread snapshots writes a file ──> verification.c
+ *            ──> log thread moves the log's base ──> core gets COMPACTED
  *
  * - While a peer receives a snapshot from this node, no new one is taken: the peer still needs the present snapshot and the log
  *   after it. If the log has meanwhile grown to HOLD_MAX snapshot intervals, it is not kept for the peer any longer (T63). */
@@ -11,6 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "server/node/decisions.h"
 #include "server/node/divergence.h"
@@ -19,11 +21,16 @@
 #include "server/node/machine.h"
 #include "server/node/measures.h"
 #include "server/node/pace.h"
+#include "server/node/proposals.h"
+#include "server/node/verification.h"
 #include "storage/snapshot_file.h"
 
 #define NODE_HEAL_RETRY_NS  (1000 * NODE_MS)
 #define NODE_SPACE_RETRY_NS (10000 * NODE_MS)
 
+/* N1: applying may take so many times as long as the snapshots. A replica waits for the leader's marker until a
+ * snapshot is overdue by a factor. A replay that is a small part of the interval is not worth a snapshot of its own. */
+enum { WORK_PER_COST = 4, WORK_OVERDUE = 2, WORK_PER_SHORT_REPLAY = 20 };
 enum { HOLD_MAX = 4, SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
 /* How often the newest snapshot is read to find damage. Damage that is not found before the process ends costs a
  * cluster of one node its state; any other node has to wait until the others have sent the state again. */
@@ -49,7 +56,9 @@ struct node_look {
 struct node_taking {
     struct mailbox records;
     struct state_begin begin;
-    bool is_open; /* the storage has begun a snapshot */
+    bool is_open;               /* the storage has begun a snapshot */
+    bool is_finished;           /* the next record says whether the snapshot is kept */
+    struct storage_snapshot is; /* the loop reads this in step TAKING_WRITTEN */
     struct disk_file *evidence;
     uint64_t offset;
     int error;
@@ -57,10 +66,14 @@ struct node_taking {
     uint64_t since_ns; /* start of the present stretch of work without a pause */
 };
 
+/* The thread "snapshots" leaves WRITING, and the loop leaves the other steps. */
+enum taking_step { TAKING_NONE, TAKING_WRITING, TAKING_WRITTEN };
+
 struct node_snapshots {
     struct mailbox_counters counters;
-    struct mailbox sink;  /* the loop's end of taking.records */
-    _Atomic bool writing; /* the loop sets the flag at a snapshot's first record; the thread clears it at the last */
+    struct mailbox sink; /* the loop's end of taking.records */
+    _Atomic int step;    /* enum taking_step */
+    uint64_t began_ns, cost_ns;
     bool abort_due;
     struct node_taking taking;
     struct node_heal heal;
@@ -100,13 +113,14 @@ uint64_t node_snapshots_keep_bytes(const struct node *node)
 
 bool node_snapshots_busy(const struct node *node)
 {
-    return node->snapshots->writing || storage_snapshot_busy(node->storage);
+    return node->snapshots->step != TAKING_NONE || storage_snapshot_busy(node->storage);
 }
 
 bool node_snapshot_want(struct node *node)
 {
     if (node->options.snapshot_after_bytes == 0 || !node_machine_may_snapshot(node) || node_snapshots_busy(node))
         return false;
+    node_machine_child(node)->channel.board->snapshot_pauses = node_verification_needs_pause(node);
     child_want_state(node_machine_child(node), STATE_FOR_STORAGE);
     return true;
 }
@@ -116,8 +130,10 @@ bool node_snapshots_begin(struct node *node, const struct state_begin *begin, st
     struct node_snapshots *s = node->snapshots;
     *ret_sink = NULL;
     if (node_state_differs(node) != (begin->purpose == STATE_FOR_EVIDENCE)) return true;
-    if (s->writing) return false;
-    s->writing = true;
+    int step = s->step;
+    if (step != TAKING_NONE) return step == TAKING_WRITTEN; /* the machine does not wait for a verification */
+    s->step = TAKING_WRITING;
+    s->began_ns = node->now_ns;
     bool fits = mailbox_put(&s->sink, RECORD_STATE_BEGIN, begin, sizeof *begin);
     lk_assert(fits); /* the mailbox is empty between two snapshots */
     *ret_sink = &s->sink;
@@ -128,6 +144,33 @@ void node_snapshots_abort(struct node *node)
 {
     node->snapshots->abort_due = !mailbox_put(&node->snapshots->sink, RECORD_STATE_ABORT, NULL, 0);
     node_wake(node, NODE_SNAPSHOTS);
+}
+
+const struct storage_snapshot *node_snapshot_written(const struct node *node)
+{
+    return node->snapshots->step == TAKING_WRITTEN ? &node->snapshots->taking.is : NULL;
+}
+
+void node_snapshot_conclude(struct node *node, bool keep)
+{
+    struct node_snapshots *s = node->snapshots;
+    /* The estimate rises in steps, so that a disk that stalled once does not put off the next snapshots. */
+    if (keep) s->cost_ns = MIN(node->now_ns - s->began_ns, 2 * s->cost_ns + node->options.snapshot_work_ns);
+    s->step = TAKING_WRITING;
+    bool fits = mailbox_put(&s->sink, keep ? RECORD_STATE_END : RECORD_STATE_ABORT, NULL, 0);
+    lk_assert(fits);
+    node_wake(node, NODE_SNAPSHOTS);
+}
+
+uint64_t node_snapshot_cost_ns(const struct node *node)
+{
+    return node->snapshots->cost_ns;
+}
+
+uint64_t node_snapshot_worth_ns(const struct node *node)
+{
+    uint64_t work_ns = node->options.snapshot_work_ns;
+    return work_ns != 0 ? MAX(work_ns / WORK_PER_SHORT_REPLAY, node->snapshots->cost_ns) : UINT64_MAX;
 }
 
 /* --- taking: thread snapshots --------------------------------------------------------------------------------------- */
@@ -168,7 +211,7 @@ static void taking_end(struct node *node, struct node_taking *t, bool is_whole)
         durations_add(&node_durations_of(node)->snapshot, node_clock_ns(node) - t->began_ns, 1);
     node->options.disk->close(t->evidence);
     t->evidence = NULL;
-    t->is_open = false;
+    t->is_open = t->is_finished = false;
     if (t->error != 0) rc = t->error;
     t->error = LOCKSTEP_ECLOSED;
     if (t->begin.purpose == STATE_FOR_EVIDENCE) node_evidence_done(node);
@@ -186,10 +229,13 @@ static void snapshots_take(struct node *node)
         bool is_last = record.type == RECORD_STATE_END || record.type == RECORD_STATE_ABORT;
         if (record.type == RECORD_STATE_BEGIN) taking_begin(node, t, &record);
         if (record.type == RECORD_STATE && t->error == 0) t->error = taking_write(node, t, &record);
-        if (is_last || t->error != 0) taking_end(node, t, record.type == RECORD_STATE_END);
+        bool finishes = record.type == RECORD_STATE_END && t->is_open && !t->is_finished;
+        if (finishes) t->error = storage_snapshot_finish(node->storage, &t->is);
+        t->is_finished = finishes && t->error == 0;
+        if ((is_last && !t->is_finished) || t->error != 0) taking_end(node, t, record.type == RECORD_STATE_END);
         mailbox_pass(&t->records);
         bool loop_waits = mailbox_release(&t->records);
-        if (is_last) node->snapshots->writing = false;
+        if (is_last) node->snapshots->step = t->is_finished ? TAKING_WRITTEN : TAKING_NONE;
         if (is_last || loop_waits) node_wake(node, NODE_LOOP);
     }
 }
@@ -270,6 +316,24 @@ static void space_turn(struct node *node, const struct storage_status *status)
     (void)node_snapshot_want(node);
 }
 
+/* N1: the leader marks the log whenever its machine has worked for an interval, and each replica watches for the case
+ * that the markers do not keep up with its own work. */
+static void snapshots_schedule(struct node *node, struct child *child)
+{
+    struct node_snapshots *s = node->snapshots;
+    if (node->options.snapshot_work_ns == 0 || node->options.snapshot_after_bytes == 0) return;
+    if (s->cost_ns == 0) s->cost_ns = 2 * child->start_ns; /* writing takes about as long as restoring */
+    uint64_t interval_ns = MAX(node->options.snapshot_work_ns, WORK_PER_COST * s->cost_ns);
+    _Atomic uint64_t *overdue_ns = &child->channel.board->snapshot_overdue_ns;
+    if (*overdue_ns != WORK_OVERDUE * interval_ns) *overdue_ns = WORK_OVERDUE * interval_ns;
+    if (!raft_is_leader(node->raft))
+        child->marked_ns = child->saved_ns;
+    else if (child->status.can_snapshot && child->status.apply_ns - child->marked_ns >= interval_ns) {
+        node_propose_snapshot(node);
+        child->marked_ns = child->status.apply_ns;
+    }
+}
+
 static void snapshots_turn(struct node *node)
 {
     struct storage_status status;
@@ -285,6 +349,9 @@ static void snapshots_turn(struct node *node)
                                                                               : child->status.applied_index);
     bool needed = node_fetch_holds_snapshot(node) && status.log_bytes < HOLD_MAX * child->status.snapshot_interval;
     bool allowed = !needed && !node_snapshots_busy(node) && !node_install_runs(node) && node_machine_may_snapshot(node);
+    bool pauses = node_verification_needs_pause(node);
+    snapshots_schedule(node, child);
+    if (child->channel.board->snapshot_pauses != pauses) child->channel.board->snapshot_pauses = pauses;
     if (child->channel.board->snapshot_allowed != allowed) child->channel.board->snapshot_allowed = allowed;
 }
 

@@ -24,6 +24,14 @@ bool node_snapshots_busy(const struct node *node);
 bool node_snapshots_begin(struct node *node, const struct state_begin *begin, struct mailbox **ret_sink);
 /* The rest of that snapshot will not come. */
 void node_snapshots_abort(struct node *node);
+/* N5: the snapshot that is on the disk and waits for node_snapshot_conclude(); NULL = there is none. */
+const struct storage_snapshot *node_snapshot_written(const struct node *node);
+/* Put that snapshot into force, or delete it. */
+void node_snapshot_conclude(struct node *node, bool keep);
+/* About how long it takes to write and verify a snapshot. */
+uint64_t node_snapshot_cost_ns(const struct node *node);
+/* N1: from how much time of applying on a snapshot is cheaper than a replay; UINT64_MAX = never. */
+uint64_t node_snapshot_worth_ns(const struct node *node);
 /* Convert the configuration that runner_snapshot_peek() has checked; index 0 gives that of the birth record. */
 void node_snapshot_configuration(const struct node *node, const struct runner_configuration *from,
                                  struct configuration *ret);

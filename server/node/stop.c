@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* stop.c - a graceful stop: finish the appended blocks, hand leadership over, and wait for this node's disk.
+/* stop.c - a graceful stop: finish the appended blocks, hand leadership over, take a snapshot, and wait for this node's disk.
  * Thread: loop. Owns: node->stopping. */
+#include <sys/param.h>
+
 #include "server/node/core.h"
 #include "server/node/forwards.h"
+#include "server/node/machine.h"
 #include "server/node/proposals.h"
 #include "server/node/snapshots.h"
 
@@ -12,6 +15,7 @@ struct node_stop {
     bool transfer_asked;
     uint64_t deadline_ns; /* the end of the first phase, in which work is finished */
     raft_index index;     /* the last block when the stop began; a drained node has that block on disk */
+    uint64_t apply_ns;    /* of the machine when the stop began */
 };
 
 void node_stop(struct node *node)
@@ -21,13 +25,25 @@ void node_stop(struct node *node)
     node->stopping = true;
     node->stop->deadline_ns = node->now_ns + NODE_STOP_NS;
     node->stop->index = node_is_alive(node) ? raft_last_index(node->raft) : 0;
+    node->stop->apply_ns = node_machine_status(node)->apply_ns;
     node->changed = true;
+}
+
+/* N1: whether a snapshot would spare the next start a replay, and can be in force before the stop's time is over. */
+static bool stop_awaits_snapshot(const struct node *node)
+{
+    if (node->options.snapshot_after_bytes == 0 || node_snapshot_worth_ns(node) >= 2 * NODE_STOP_NS) return false;
+    if (node_snapshots_busy(node)) return true;
+    const struct child *child = node_machine_child(node);
+    return node_machine_may_snapshot(node) &&
+           MIN(node->stop->apply_ns, child->status.apply_ns) >= child->saved_ns + node_snapshot_worth_ns(node);
 }
 
 /* Before a leader stops, its appended blocks are finished, and then leadership is handed over. So no client is cut
  * off. */
 static void stop_turn(struct node *node)
 {
+    if (node->stopping && stop_awaits_snapshot(node)) (void)node_snapshot_want(node);
     if (!node->stopping || node->stop->transfer_asked || !raft_is_leader(node->raft)) return;
     if (!node_proposals_idle(node) && node->now_ns < node->stop->deadline_ns) return;
     struct raft_event event = {.type = RAFT_EVENT_TRANSFER, .now_ns = node->now_ns};
@@ -54,8 +70,8 @@ bool node_drained(const struct node *node)
     if (!node->stopping) return false;
     if (!node_is_alive(node) || node->failed != 0) return true;
     if (node->now_ns >= node->stop->deadline_ns + NODE_STOP_NS) return true;
-    if (node_snapshots_healing(node) != NULL)
-        return false; /* J7: the next start needs the snapshot that is being taken */
+    if (node_snapshots_healing(node) != NULL || stop_awaits_snapshot(node))
+        return false; /* J7, N1: the next start needs the snapshot that is being taken */
     /* A block that other members made durable may be applied here before it is on this disk. A clean stop waits for
      * this disk. */
     raft_index last = raft_last_index(node->raft);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* trial.c - see trial.h.
- * Owns: the candidate's child, and for a comparison a second child with the active version.
+ * Owns: the candidate's child, a child that restores the candidate's own snapshot, and for a comparison a child with the
+ * active version.
  *   - Without a comparison, the candidate starts from a snapshot of the running machine, as it will at the upgrade.
  *   - In a comparison, both children start from the newest snapshot on the disk and get the same blocks. */
 #include "server/node/trial.h"
@@ -30,9 +31,8 @@ struct node_trial {
     raft_index try_to; /* the last block that `machine try` must compare */
     bool compares;
     struct log_point end;
-    struct child *candidate, *active;
+    struct child *candidate, *reader, *active;
     unsigned starts;
-    uint64_t began_ns;
     struct machine_version version;
     raft_index compared;
     uint64_t commands, differences;
@@ -57,6 +57,7 @@ raft_index node_trial_compared(const struct node *node)
 
 static void trial_close_children(struct node *node)
 {
+    node_child_close(node, &node->trial->reader);
     node_child_close(node, &node->trial->candidate);
     node_child_close(node, &node->trial->active);
 }
@@ -114,8 +115,23 @@ static void trial_start(struct node *node)
     plan.runs_candidate = true;
     plan.candidate = t->is.id;
     t->candidate = node_child_open(node, &plan);
-    t->began_ns = node->now_ns;
     if (t->candidate == NULL || (t->compares && t->active == NULL)) trial_close_children(node);
+}
+
+/* Whether the candidate has restored a snapshot of its own, or has nothing to write. */
+static bool trial_reads_own_snapshot(struct node *node)
+{
+    struct node_trial *t = node->trial;
+    const struct runner_status *status = &t->candidate->status;
+    if (!status->can_snapshot || status->at_end || child_runs(t->reader)) return true;
+    if (status->applied_index == 0) return !t->compares;
+    struct child_plan plan = {.source = CHILD_FROM_PARENT,
+                              .parent = t->candidate,
+                              .is_trial = true,
+                              .runs_candidate = true,
+                              .candidate = t->is.id};
+    if (t->reader == NULL) t->reader = node_child_open(node, &plan);
+    return false;
 }
 
 static void trial_pass(struct node *node)
@@ -123,9 +139,10 @@ static void trial_pass(struct node *node)
     struct node_trial *t = node->trial;
     t->version = t->candidate->version;
     t->is.state = TRIAL_PASSED;
-    t->is.start_ns = node->now_ns - t->began_ns;
+    t->is.start_ns = t->candidate->start_ns;
     t->is.resident_bytes = t->candidate->process->resident_bytes(t->candidate->process);
     t->is.state_bytes = t->candidate->state_bytes;
+    node_child_close(node, &t->reader);
     if (!t->compares) trial_close_children(node);
     node_reports_soon(node);
 }
@@ -206,6 +223,8 @@ static void trial_child_ended(struct node *node, const struct child *child)
     char prefix[80] = "";
     if (child == node->trial->active)
         text_append(prefix, sizeof prefix, "the active version: ");
+    else if (child == node->trial->reader)
+        text_append(prefix, sizeof prefix, "the file cannot read its own snapshot: ");
     else if (child->fault.call == CALL_RESTORE)
         text_append(prefix, sizeof prefix, "the file cannot read the active version's state: ");
     if (child->fault.call == CALL_APPLY)
@@ -235,13 +254,14 @@ static void trial_turn(struct node *node)
     if (!t->is_own) trial_follow_leader(node);
     if (t->is.number != 0 && t->is.state == TRIAL_RUNS && t->candidate == NULL) trial_start(node);
     if (child_has_ended(t->candidate)) trial_child_ended(node, t->candidate);
+    if (child_has_ended(t->reader)) trial_child_ended(node, t->reader);
     if (child_has_ended(t->active)) trial_child_ended(node, t->active);
     if (!child_runs(t->candidate) || (t->compares && !child_runs(t->active))) return;
     if (t->compares && t->active->base.index != t->candidate->base.index) {
         trial_close_children(node); /* a new snapshot came between the two starts */
         return;
     }
-    if (t->is.state == TRIAL_RUNS) trial_pass(node);
+    if (t->is.state == TRIAL_RUNS && trial_reads_own_snapshot(node)) trial_pass(node);
     if (t->compares) trial_compare(node);
 }
 

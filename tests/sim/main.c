@@ -273,6 +273,7 @@ static void summary(uint64_t real_us)
         [COUNT_RETURNS] = "returns",
         [COUNT_SKIPS] = "skips",
         [COUNT_TAINTS] = "differing replicas",
+        [COUNT_WRONG_SNAPSHOTS] = "wrong snapshots",
         [COUNT_TAKEOVERS] = "takeovers",
         [COUNT_CONVERSIONS] = "converted states",
         [COUNT_TICKS] = "ticks",

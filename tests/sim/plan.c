@@ -264,6 +264,11 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     if (plan->level == DURABILITY_LEVEL_FSYNC && !plan->laps) plan_fault(plan, &r, FAULT_EARLIER);
     if (random_chance(&r, 1, 4) && !plan->laps) plan->grow_ns = random_between(&r, 1, plan->safety_ns);
     plan_machine(plan, &r);
+    random_seed(&r, seed ^ UINT64_C(0x736e6170));
+    plan->snapshot_work_ns = random_chance(&r, 1, 2) ? spread(&r, SIM_MS, 200 * SIM_MS) : 0;
+    plan->command_ns = plan->snapshot_work_ns != 0 ? spread(&r, 10000, 300000) : 0;
+    plan->writes_wrong_snapshots = plan->troubles_machine && random_chance(&r, 1, 2);
+    plan->hides_hash = plan->fault_ns[FAULT_TAINT] == 0 && random_chance(&r, 1, 5); /* only a hash shows a taint */
 }
 
 void plan_print(const struct sim_plan *plan, FILE *to)

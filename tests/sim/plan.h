@@ -60,9 +60,12 @@ struct sim_plan {
     unsigned listed; /* the nodes that found the cluster; the others may be added */
     uint64_t ring_bytes, journal_bytes;
     uint64_t grow_ns; /* nodes that start from then on have twice the ring, journal and blocks (R10); 0 = none has */
-    uint64_t snapshot_after_bytes; /* 0 = no snapshot is taken */
-    uint64_t snapshot_age_ns;      /* 0 = by bytes alone */
-    uint64_t snapshot_look_ns;     /* between two checks of the newest snapshot */
+    uint64_t snapshot_after_bytes;           /* 0 = no snapshot is taken */
+    uint64_t snapshot_work_ns;               /* 0 = the time of applying causes no snapshot */
+    uint64_t command_ns;                     /* how long the machine needs for a command */
+    bool writes_wrong_snapshots, hides_hash; /* N5 */
+    uint64_t snapshot_age_ns;                /* 0 = by bytes alone */
+    uint64_t snapshot_look_ns;               /* between two checks of the newest snapshot */
     uint32_t piece_bytes;
     uint32_t command_bytes_max, block_bytes_max;
     uint64_t election_timeout_ns, heartbeat_ns;

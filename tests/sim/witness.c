@@ -199,6 +199,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     if (counts) w->command = command;
     w->reports_events = counts;
     if (command_is_tick(command->kind)) w->tick_ns = command->time_ns;
+    sim_process_spend(w->m->world->plan.command_ns);
     witness_advance(w, command->position);
     return command;
 }
@@ -304,11 +305,26 @@ static int witness_snapshot_begin(void *machine, void **ret_snapshot)
     return rc;
 }
 
+/* N5: a wrong snapshot has the live state in place of the frozen state, or has a mistake that hash() shows. The checks of
+ * restore() find such a snapshot if it comes into force. A successor cannot compare hashes, so it gets no mistake. */
+static struct witness_state witness_state_to_write(const struct witness *w, const struct frozen *frozen)
+{
+    struct world *world = w->m->world;
+    const struct channel_board *board = sim_process_self()->memory;
+    struct witness_state state = frozen->state;
+    if (!world->plan.writes_wrong_snapshots || !world->faults_on) return state;
+    bool may_err = (board->flags & (RUNNER_HAS_HASH | RUNNER_AT_END)) == RUNNER_HAS_HASH;
+    state.lineage = w->state.lineage ^ (may_err && random_chance(&world->random, 1, 4));
+    world->counts[COUNT_WRONG_SNAPSHOTS] += state.lineage != frozen->state.lineage;
+    return state;
+}
+
 static int witness_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
     struct witness *w = machine;
     struct frozen *frozen = snapshot;
-    int rc = writer->write(writer, &frozen->state, sizeof frozen->state);
+    struct witness_state state = witness_state_to_write(w, frozen);
+    int rc = writer->write(writer, &state, sizeof state);
     if (witness_fails(w, CALL_SNAPSHOT)) return -1;
     if (rc == 0) rc = witness_write(w, &frozen->state, frozen->inner, writer);
     checks_snapshot(w->m, frozen->state.position, rc);
@@ -410,7 +426,7 @@ void witness_open(struct world *world)
         .close = witness_close_machine,
         .apply = witness_apply,
         .query = inner->query != NULL ? witness_query : NULL,
-        .hash = inner->hash != NULL ? witness_hash : NULL,
+        .hash = inner->hash != NULL && !world->plan.hides_hash ? witness_hash : NULL,
         .due_ns = inner->due_ns != NULL ? witness_due_ns : NULL,
     };
     if (inner->snapshot_begin != NULL && !world->plan.hides_snapshots) {

@@ -139,6 +139,7 @@ static void options_of(const struct member *m, struct node_options *options)
         .queries_max = 256,
         .events_bytes = 1 << 20,
         .snapshot_after_bytes = plan->snapshot_after_bytes,
+        .snapshot_work_ns = plan->snapshot_work_ns,
         .snapshot_age_ns = plan->snapshot_age_ns,
         .snapshot_look_ns = plan->snapshot_look_ns,
         .piece_bytes = plan->piece_bytes,

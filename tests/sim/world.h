@@ -37,7 +37,7 @@
 #include "tests/support/sim_link.h"
 
 enum { SIM_CLIENTS_MAX = 32, SIM_CALLS_WAITING_MAX = 256, SIM_DEFECTS_MAX = 16 };
-enum { SIM_COPIES = 6 * SIM_NODES_MAX }; /* a node has up to six processes */
+enum { SIM_COPIES = 8 * SIM_NODES_MAX }; /* a node has up to eight processes */
 
 /* The versions of the machine, counted from 0. Their texts and the trace count from 1. */
 enum {
@@ -243,6 +243,7 @@ enum count {
     COUNT_RETURNS,
     COUNT_SKIPS,
     COUNT_TAINTS,
+    COUNT_WRONG_SNAPSHOTS,
     COUNT_TAKEOVERS,
     COUNT_CONVERSIONS,
     COUNT_TICKS,

@@ -39,6 +39,8 @@ struct cluster_options {
     uint64_t events_bytes;          /* 0 = 64 KiB */
     uint32_t event_padding_bytes;   /* each command has two events: "rules" with a byte, and "padding" */
     uint64_t snapshot_after_bytes;  /* 0 = the log is kept */
+    uint64_t snapshot_work_ns;      /* 0 = the time of applying causes no snapshot */
+    uint64_t command_ns;            /* how long the machine needs for a command */
     uint64_t snapshot_look_ns;      /* time between checks of the newest snapshot; 0 = the default */
     enum durability_level level;    /* 0 = fsync */
     unsigned lease_reads;           /* bit i: at node i */
@@ -48,6 +50,8 @@ struct cluster_options {
     enum cluster_version version;   /* the configured file; 0 = CLUSTER_V1 */
     uint32_t format_level;          /* 0 = the newest */
     bool bootstraps_at_once;        /* raft.bootstrap_wait is 0, and not 2 s */
+    bool has_no_hash;               /* the machine has no hash() */
+    bool is_not_frozen;             /* snapshot_write() comes 5 ms after snapshot_begin(), and reads the live state */
     bool stops_on_fault;            /* X5 */
     bool files_stay;                /* U8: versions' files do not travel */
 };
@@ -169,6 +173,7 @@ struct cluster_fault {
     unsigned times;               /* 0 = always */
     bool in_writer;               /* CALL_SNAPSHOT: in snapshot_write(), and not in snapshot_begin() */
     bool spares_trials;
+    bool spares_conversions; /* not in a process that starts from the snapshot of another version */
 };
 /* Set the fault of all present and future machines of node i. */
 void cluster_machine_fault(struct cluster *cluster, unsigned i, struct cluster_fault fault);

@@ -29,6 +29,7 @@ static int machine_misbehave(struct member *m, enum machine_call call)
     struct channel_board *board = sim_process_self()->memory;
     if (fault->version != 0 && fault->version != version_with(m->cluster, &board->setup.file)) return 0;
     if (fault->spares_trials && board->setup.is_trial) return 0;
+    if (fault->spares_conversions && board->setup.converts) return 0;
     if (fault->times != 0 && --fault->times == 0) fault->call = CALL_NONE;
     switch (fault->how) {
     case CLUSTER_CRASHES: sim_process_crash();
@@ -126,6 +127,7 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
             timer_tick(&m->cluster->timer, command);
             continue;
         }
+        sim_process_spend(m->cluster->options.command_ns);
         replies->event(replies, "rules", 5, &(uint8_t){(uint8_t)replica->rules}, 1);
         if (command->entity == CLUSTER_FAULTY && machine_misbehave(m, CALL_APPLY) != 0) return -1;
         lk_assert(command->position > replica->count);
@@ -176,6 +178,8 @@ static int machine_snapshot_begin(void *machine, void **ret_snapshot)
 {
     const struct replica *replica = machine;
     if (!replica->member->fault.in_writer && machine_misbehave(replica->member, CALL_SNAPSHOT) != 0) return -1;
+    if (replica->member->cluster->options.is_not_frozen)
+        sim_host_block(&replica->member->host, NODE_SNAPSHOTS, 5 * CLUSTER_MS);
     struct frozen *frozen = malloc(sizeof *frozen + replica->count * sizeof frozen->numbers[0]);
     lk_assert(frozen != NULL);
     frozen->count = replica->count;
@@ -189,6 +193,8 @@ static int machine_snapshot_write(void *machine, void *snapshot, struct lockstep
     const struct replica *replica = machine;
     const struct frozen *frozen = snapshot;
     if (replica->member->fault.in_writer && machine_misbehave(replica->member, CALL_SNAPSHOT) != 0) return -1;
+    if (replica->member->cluster->options.is_not_frozen)
+        return writer->write(writer, replica->numbers, replica->count * sizeof replica->numbers[0]);
     return writer->write(writer, frozen->numbers, frozen->count * sizeof frozen->numbers[0]);
 }
 
@@ -234,7 +240,7 @@ void cluster_versions_make(struct cluster *cluster)
                                            .close = machine_close,
                                            .apply = machine_apply,
                                            .query = machine_query,
-                                           .hash = machine_hash,
+                                           .hash = cluster->options.has_no_hash ? NULL : machine_hash,
                                            .due_ns = machine_due_ns};
         if (version != CLUSTER_V1_PLAIN) {
             table->snapshot_begin = machine_snapshot_begin;

@@ -222,7 +222,7 @@ class Cluster:
             "raft": {"bootstrap_wait": "0s", **({"election_timeout": "1000ms", "heartbeat": "200ms"} if settings.SLOW else {})},
             "limits": {"ring": f"{self.ring}B", "events": "8MiB"},
             # judge() needs whole logs; test_snapshot.py turns compaction on.
-            "storage": {"journal": f"{self.journal}B", "map": "16GiB", "snapshot_after": "1TiB"},
+            "storage": {"journal": f"{self.journal}B", "map": "16GiB", "snapshot_after": "1TiB", "snapshot_work": "24h"},
         }
         if settings.SHARED_MEMORY:
             self.sections["transport"] = {"shared_memory": settings.SHARED_MEMORY}

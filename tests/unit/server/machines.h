@@ -100,7 +100,8 @@ static inline void begin_with(struct cluster_options options)
     options.seed = seed;
     options.ring_bytes = 1 << 19;
     options.payload_bytes = 500;
-    options.snapshot_after_bytes = options.snapshot_after_bytes == KEEPS_LOG ? 0 : 64 << 10;
+    if (options.snapshot_after_bytes == 0) options.snapshot_after_bytes = 64 << 10;
+    if (options.snapshot_after_bytes == KEEPS_LOG) options.snapshot_after_bytes = 0;
     options.sessions =
         (struct session_limits){.window = 64, .sessions_max = 16, .replies_bytes = 4 << 20, .expiry_ns = 10 * SECOND};
     cluster = nodes_start(&options);

@@ -1,0 +1,165 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* verification.c - see verification.h. Owns: the child that restores the written snapshot.
+ *
+ *   WRITTEN ──> VERIFYING: a child restores the file, and compares hash() ──> VERIFIED, or REJECTED
+ *      └──────> another member has verified the same bytes ─────────────────> VERIFIED
+ *
+ * - Members write equal snapshots at the same time. The first member to begin verifies for all of them.
+ * - Without hash(), a restore cannot show that the state was frozen. Such a snapshot is good only if the machine was
+ *   paused while it wrote, here or on a member with the same bytes. So followers pause, and the leader relies on them.
+ * - A rejected snapshot is taken again at once with a pause, which gives a good snapshot of a state that is not frozen. */
+#include "server/node/verification.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "server/node/configurations.h"
+#include "server/node/decisions.h"
+#include "server/node/divergence.h"
+#include "server/node/machine.h"
+#include "server/node/reports.h"
+#include "server/node/snapshots.h"
+
+#define VERIFICATION_WAIT_NS (1000 * NODE_MS) /* added to the cost of a snapshot, in each wait for a snapshot */
+
+struct node_verification {
+    struct snapshot_report is;
+    struct child *child;
+    uint64_t expected_ns;
+    bool has_hash, was_paused;
+    bool pauses, is_owed; /* the next snapshot is taken with a pause; that snapshot is not requested yet */
+    /* Why a snapshot was rejected; "" = a snapshot has passed since, in a way that clears the machine. */
+    char why[CHANNEL_TEXT_BYTES_MAX];
+    bool is_not_frozen; /* the machine failed on a snapshot that it wrote without a pause */
+};
+
+const struct snapshot_report *node_verification_report(const struct node *node)
+{
+    return &node->verification->is;
+}
+
+void node_verification_expect(struct node *node, bool has_hash, bool was_paused)
+{
+    node->verification->expected_ns = node->now_ns;
+    node->verification->has_hash = has_hash;
+    node->verification->was_paused = was_paused;
+}
+
+static bool verification_is_young(const struct node *node)
+{
+    uint64_t since_ns = node->verification->expected_ns;
+    return since_ns != 0 && node->now_ns - since_ns < VERIFICATION_WAIT_NS + node_snapshot_cost_ns(node);
+}
+
+bool node_verification_is_awaited(const struct node *node)
+{
+    return verification_is_young(node) && node_snapshots_busy(node);
+}
+
+bool node_verification_needs_pause(const struct node *node)
+{
+    bool relies_on_followers = raft_is_leader(node->raft) && node_configuration(node)->configuration.member_count > 1;
+    return node->verification->pauses || (!node_machine_status(node)->has_state_hash && !relies_on_followers);
+}
+
+static void verification_set(struct node *node, enum verification_state state)
+{
+    struct node_verification *v = node->verification;
+    if (v->is.state == state) return;
+    v->is.state = state;
+    node_child_close(node, &v->child);
+    if (state == SNAPSHOT_VERIFIED || state == SNAPSHOT_REJECTED)
+        node_snapshot_conclude(node, state == SNAPSHOT_VERIFIED);
+    node_reports_soon(node);
+}
+
+static void verification_pass(struct node *node)
+{
+    struct node_verification *v = node->verification;
+    if (!(v->was_paused && v->is_not_frozen)) v->why[0] = 0;
+    v->pauses = false;
+    verification_set(node, SNAPSHOT_VERIFIED);
+}
+
+static void verification_fail(struct node *node, const struct child *child)
+{
+    struct node_verification *v = node->verification;
+    if (strcmp(v->why, child->why) != 0)
+        node_log(node, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", v->is.index, child->why);
+    memcpy(v->why, child->why, sizeof v->why);
+    v->is_not_frozen = !v->was_paused && (child->fault.cause == CAUSE_STATE || child->fault.cause == CAUSE_RETURNED);
+    v->pauses = v->is_owed = !v->was_paused;
+    node->counters.snapshots_rejected++;
+    verification_set(node, SNAPSHOT_REJECTED);
+}
+
+/* The furthest state of the same bytes at another member. Of two members that verify, the lower id goes on. */
+static enum verification_state verification_elsewhere(const struct node *node)
+{
+    const struct node_verification *v = node->verification;
+    const struct configuration *c = &node_configuration(node)->configuration;
+    enum verification_state furthest = SNAPSHOT_REJECTED;
+    for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
+        const struct report *report = node_report_of(node, member->id);
+        if (member->id == node->identity.member_id || report == NULL ||
+            memcmp(&report->snapshot, &v->is, offsetof(struct snapshot_report, state)) != 0)
+            continue;
+        if (report->snapshot.state == SNAPSHOT_VERIFIED) return SNAPSHOT_VERIFIED;
+        if (report->snapshot.state == SNAPSHOT_VERIFYING && (v->child == NULL || member->id < node->identity.member_id))
+            furthest = SNAPSHOT_VERIFYING;
+    }
+    return furthest;
+}
+
+static void verification_turn(struct node *node)
+{
+    struct node_verification *v = node->verification;
+    const struct storage_snapshot *written = node_snapshot_written(node);
+    if (v->is_owed && node_snapshot_want(node)) v->is_owed = false;
+    if (written == NULL) return;
+    raft_index index = written->base.index;
+    if (v->is.state == SNAPSHOT_VERIFIED || v->is.state == SNAPSHOT_REJECTED)
+        v->is = (struct snapshot_report){index, written->bytes, written->checksum, SNAPSHOT_WRITTEN};
+    enum verification_state elsewhere = verification_elsewhere(node);
+    bool is_provable = v->has_hash || v->was_paused;
+    bool is_urgent = node->stopping || !node_machine_status(node)->started;
+    if (node_state_differs(node) || node_decisions_reach_back(node, index, index)) { /* D2, X6 */
+        verification_set(node, SNAPSHOT_REJECTED);
+    } else if (elsewhere == SNAPSHOT_VERIFIED || child_runs(v->child)) {
+        if (index <= node_decisions_limit(node)) verification_pass(node);
+    } else if (child_has_ended(v->child)) {
+        verification_fail(node, v->child);
+    } else if (verification_is_young(node) && (!is_provable || (elsewhere == SNAPSHOT_VERIFYING && !is_urgent))) {
+        verification_set(node, SNAPSHOT_WRITTEN);
+    } else if (!is_provable) {
+        node_log(node, NODE_LOG_INFO,
+                 "snapshot: the machine has no hash() and no member has the same bytes, so commands wait while it is "
+                 "written again");
+        v->pauses = v->is_owed = true;
+        verification_set(node, SNAPSHOT_REJECTED);
+    } else if (v->child == NULL) {
+        verification_set(node, SNAPSHOT_VERIFYING);
+        v->child = node_child_open(node, &(struct child_plan){.source = CHILD_FROM_WRITTEN, .is_trial = true});
+    }
+}
+
+static void verification_status(const struct node *node, struct node_status *ret)
+{
+    const struct node_verification *v = node->verification;
+    if (v->why[0] != 0 && v->is_not_frozen)
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+                  "the machine cannot restore a snapshot that it writes beside commands, so commands wait for its "
+                  "snapshots; upgrade to a machine whose snapshot_begin() freezes the state");
+    else if (v->why[0] != 0)
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED, "the newest snapshot is not used, so the log grows: %s", v->why);
+}
+
+static int verification_open(struct node *node)
+{
+    node->verification = node_alloc(node, sizeof *node->verification);
+    return node->verification != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_verification_part = {
+    .open = verification_open, .turn = verification_turn, .status = verification_status};

@@ -1,0 +1,29 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* verification.h - N5: a snapshot that this node has written comes into force only when it is known to be good.
+ * Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_VERIFICATION_H
+#define LOCKSTEP_SERVER_NODE_VERIFICATION_H
+
+#include "server/node/core.h"
+
+enum verification_state { SNAPSHOT_REJECTED, SNAPSHOT_WRITTEN, SNAPSHOT_VERIFYING, SNAPSHOT_VERIFIED };
+
+/* The snapshot that a member has written last, as a part of a report. */
+struct snapshot_report {
+    raft_index index;
+    uint64_t bytes;
+    uint32_t checksum;
+    uint32_t state; /* enum verification_state */
+};
+
+const struct snapshot_report *node_verification_report(const struct node *node);
+/* The machine has handed over the last byte of a snapshot for the disk.
+ * has_hash    the snapshot names the hash() of its state
+ * was_paused  the machine applied no command while it wrote the snapshot */
+void node_verification_expect(struct node *node, bool has_hash, bool was_paused);
+/* Whether that snapshot is about to come into force, so that a machine should rather start from it a moment later. */
+bool node_verification_is_awaited(const struct node *node);
+/* Whether the machine must apply no command while it writes its next snapshot. */
+bool node_verification_needs_pause(const struct node *node);
+
+#endif

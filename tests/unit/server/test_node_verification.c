@@ -1,0 +1,206 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_node_verification.c - which snapshots come into force (N5), and how snapshots bound a replay (N1). */
+#include "tests/unit/server/machines.h"
+
+static uint64_t sum_of(uint64_t (*figure)(struct node_status status))
+{
+    uint64_t sum = 0;
+    for (unsigned i = 0; i < node_count; i++) sum += figure(status_of(cluster, i));
+    return sum;
+}
+
+static uint64_t rejected(struct node_status status)
+{
+    return status.counters.snapshots_rejected;
+}
+
+static uint64_t restored(struct node_status status)
+{
+    return status.counters.snapshots_restored;
+}
+
+static raft_index snapshot_of(unsigned i)
+{
+    return status_of(cluster, i).storage.snapshot;
+}
+
+/* --- N5 --- */
+
+START_TEST(snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot)
+{
+    begin();
+    fill_log();
+    struct storage_status before = status_of(cluster, leader).storage;
+    fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = _i == 0 ? CLUSTER_FAILS : CLUSTER_CRASHES});
+    fill_log();
+    ck_assert_uint_ne(before.snapshot, 0);
+    ck_assert_uint_eq(snapshot_of(leader), before.snapshot);
+    ck_assert_uint_eq(status_of(cluster, leader).storage.base, before.base);
+    expect_words(warnings_of(leader), "the newest snapshot is not used, so the log grows: restore()");
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
+
+    fault_everywhere(no_fault);
+    fill_log();
+    fill_log();
+    ck_assert_uint_gt(snapshot_of(leader), before.snapshot);
+    ck_assert_str_eq(warnings_of(leader), "");
+}
+END_TEST
+
+static const struct cluster_options not_frozen[] = {
+    {.nodes = 3, .is_not_frozen = true},
+    {.nodes = 3, .is_not_frozen = true, .has_no_hash = true},
+    {.nodes = 1, .is_not_frozen = true, .has_no_hash = true},
+};
+
+START_TEST(machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause)
+{
+    begin_with(not_frozen[_i]);
+    propose_many(cluster, leader, 200, 1);
+    if (!not_frozen[_i].has_no_hash) expect_words(warnings_of(leader), "snapshot_begin() freezes the state");
+    cluster_run(cluster, 3 * SECOND);
+    for (unsigned i = 0; i < node_count; i++) ck_assert_uint_ne(snapshot_of(i), 0);
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower)
+{
+    begin_with((struct cluster_options){.has_no_hash = true});
+    propose_many(cluster, leader, 200, 1);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert_uint_ne(snapshot_of(leader), 0);
+    ck_assert_uint_eq(snapshot_of(leader), snapshot_of(follower));
+    ck_assert_uint_eq(restored(status_of(cluster, leader)), 0);
+}
+END_TEST
+
+START_TEST(member_that_writes_later_needs_no_second_process)
+{
+    begin();
+    cluster_pause(cluster, follower, true);
+    propose_many(cluster, leader, 150, 10);
+    cluster_pause(cluster, follower, false);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_ne(snapshot_of(follower), 0);
+    ck_assert_uint_eq(restored(status_of(cluster, follower)), 0);
+    ck_assert_uint_ge(sum_of(restored), 1);
+    ck_assert_uint_eq(sum_of(rejected), 0);
+}
+END_TEST
+
+START_TEST(upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused) /* U6 */
+{
+    begin_with((struct cluster_options){.version = _i == 0 ? CLUSTER_V1 : CLUSTER_V1_PLAIN});
+    enum cluster_version next = _i == 0 ? CLUSTER_V2 : CLUSTER_V1;
+    fault_everywhere((struct cluster_fault){
+        .call = CALL_RESTORE, .how = CLUSTER_FAILS, .version = next, .spares_conversions = true});
+    expect_refusal(upgrade(next), "the file cannot read its own snapshot");
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* --- N1: a command takes 10 ms, and has too few bytes to cause a snapshot --- */
+
+static void begin_slowly(void)
+{
+    begin_with((struct cluster_options){
+        .snapshot_work_ns = 5 * SECOND, .command_ns = 10 * CLUSTER_MS, .snapshot_after_bytes = 1 << 30});
+}
+
+static void work_for(uint64_t ns)
+{
+    for (uint64_t done_ns = 0; done_ns < ns; done_ns += 100 * CLUSTER_MS) {
+        propose_many(cluster, leader, 10, 10);
+        cluster_run(cluster, 100 * CLUSTER_MS);
+    }
+}
+
+/* Propose a command that crashes every replica. Returns the simulated time until the next command is answered. */
+static uint64_t pause_for_a_crash(void)
+{
+    uint64_t began_ns = cluster_wall_ns(cluster);
+    fault_everywhere(apply_crashes);
+    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).error, LOCKSTEP_ESKIPPED);
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+    return cluster_wall_ns(cluster) - began_ns;
+}
+
+START_TEST(all_replicas_take_a_snapshot_at_the_leaders_marker)
+{
+    begin_slowly();
+    work_for(4500 * CLUSTER_MS);
+    ck_assert_uint_eq(snapshot_of(leader), 0);
+    work_for(SECOND);
+    ck_assert_uint_ne(snapshot_of(leader), 0);
+    for (unsigned i = 0; i < node_count; i++) ck_assert_uint_eq(snapshot_of(i), snapshot_of(leader));
+    raft_index last = status_of(cluster, leader).raft.commit;
+    cluster_run(cluster, 8 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, leader).raft.commit, last);
+}
+END_TEST
+
+START_TEST(replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the_queue)
+{
+    begin_slowly();
+    for (unsigned k = 0; k < 1500; k++) {
+        cluster_propose(cluster, leader, false);
+        if (k % 50 == 0) cluster_run(cluster, 5 * CLUSTER_MS);
+    }
+    raft_index last = status_of(cluster, leader).raft.last_index;
+    run_until(snapshot_of(follower) != 0, 30 * SECOND);
+    ck_assert_uint_lt(snapshot_of(follower), last);
+}
+END_TEST
+
+START_TEST(crashing_command_costs_one_replay_of_one_interval)
+{
+    begin_slowly();
+    work_for(19 * SECOND);
+    ck_assert_uint_lt(pause_for_a_crash(), 5 * SECOND);
+}
+END_TEST
+
+START_TEST(second_crashing_query_costs_no_replay)
+{
+    const struct node_query query = {.entity = CLUSTER_FAULTY};
+    begin_slowly();
+    work_for(4 * SECOND);
+    cluster_machine_fault(cluster, leader, (struct cluster_fault){.call = CALL_QUERY, .times = 1});
+    ck_assert_int_eq(answer_of(cluster_query_with(cluster, leader, &query, true)), LOCKSTEP_EMACHINE);
+    raft_index commit = status_of(cluster, leader).raft.commit;
+    run_until(snapshot_of(leader) != 0, 10 * SECOND);
+    ck_assert_uint_eq(snapshot_of(leader), commit);
+}
+END_TEST
+
+START_TEST(clean_stop_takes_a_snapshot_if_that_spares_a_replay)
+{
+    begin_slowly();
+    work_for(_i == 0 ? 100 * CLUSTER_MS : 2 * SECOND);
+    node_stop(cluster_node(cluster, leader));
+    run_until(node_drained(cluster_node(cluster, leader)), SECOND);
+    ck_assert_int_eq(snapshot_of(leader) != 0, _i);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_checked_fixture(tests, NULL, finish);
+    tcase_add_loop_test(tests, snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot, 0, 2);
+    tcase_add_loop_test(tests, machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause, 0, ROWS(not_frozen));
+    tcase_add_test(tests, leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower);
+    tcase_add_test(tests, member_that_writes_later_needs_no_second_process);
+    tcase_add_loop_test(tests, upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused, 0, 2);
+    tcase_add_test(tests, all_replicas_take_a_snapshot_at_the_leaders_marker);
+    tcase_add_test(tests, replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the_queue);
+    tcase_add_test(tests, crashing_command_costs_one_replay_of_one_interval);
+    tcase_add_test(tests, second_crashing_query_costs_no_replay);
+    tcase_add_loop_test(tests, clean_stop_takes_a_snapshot_if_that_spares_a_replay, 0, 2);
+}
+
+int main(void)
+{
+    return unit_main("node verification", add);
+}
