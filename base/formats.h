@@ -9,16 +9,16 @@
 #define FORMAT(name, written, oldest_read) name##_VERSION = (written), name##_VERSION_MIN = (oldest_read)
 enum {
     /* Files. STORAGE covers the file `identity` and the state record in data.mdb. */
-    FORMAT(STORAGE, 3, 3),       /* storage/identity.c, storage/table.c */
+    FORMAT(STORAGE, 4, 4),       /* storage/identity.c, storage/table.c */
     FORMAT(BOOT, 4, 4),          /* storage/boot.h */
     FORMAT(JOURNAL, 1, 1),       /* storage/journal.h */
     FORMAT(FRAME, 1, 1),         /* storage/frame.h */
     FORMAT(SNAPSHOT_FILE, 1, 1), /* storage/snapshot_file.h */
-    FORMAT(BACKUP, 2, 1),        /* storage/backup.h */
+    FORMAT(BACKUP, 3, 3),        /* storage/backup.h */
 
     /* Records that are stored in files and also sent to peers. */
     FORMAT(BLOCK, 1, 1),          /* proto/block.h */
-    FORMAT(CONFIGURATION, 3, 1),  /* storage/configuration.c */
+    FORMAT(CONFIGURATION, 4, 4),  /* storage/configuration.c */
     FORMAT(BIRTH, 1, 1),          /* storage/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */
     FORMAT(SESSIONS, 1, 1),       /* statemachine/sessions.c */
@@ -32,11 +32,9 @@ enum {
 };
 #undef FORMAT
 
-/* U9: the format level says which versions the members of a cluster write. This build reads both levels.
- *   1  CONFIGURATION 2, BACKUP 1
- *   2  CONFIGURATION 3, which has the machine's versions and the skipped commands; BACKUP 2, with their files; ticks;
- *      clients' names in commands, and owners of sessions */
-enum { FORMAT_LEVEL_MIN = 1, FORMAT_LEVEL = 2 };
+/* U9: the format level says which versions the members of a cluster write. Level 2 is the table above. A build that
+ * changes a format adds a level, and writes the new format only when node_format_level() has reached that level. */
+enum { FORMAT_LEVEL_MIN = 2, FORMAT_LEVEL = 2 };
 
 /* Whether this build reads this version of the format `name`. */
 #define FORMAT_IS_READ(name, version) ((version) >= name##_VERSION_MIN && (version) <= name##_VERSION)

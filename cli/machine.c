@@ -417,8 +417,7 @@ const struct command command_cluster_raise = {
     .text = "write the newest formats, once all members run this build",
     .details =
         "A cluster that an older build founded keeps its format level, so that you can go back to that build.\n"
-        "Upgrades of the machine and skipped commands need level 2. A raise cannot be undone. It is refused unless\n"
-        "every member answers, reads the new level and runs the same machine file.\n" DETAILS_LEADER,
+        "A raise cannot be undone. It is refused unless every member answers and reads the new level.\n" DETAILS_LEADER,
     .talks = true,
     .timeout = "no limit while the cluster answers",
     .run = cluster_raise_run,

@@ -110,10 +110,8 @@ void offline_version_json(struct json *json, const char *key, const struct machi
 void offline_machine(struct json *json, const struct configuration *committed, const struct version_needs *needs)
 {
     const struct machine_record *record = &committed->machine;
-    if (json != NULL) json_number(json, "format_level", configuration_format_level(committed));
-    if (!committed->has_machine) {
-        if (json == NULL) printf("version   not recorded at format level 1\n");
-    } else if (json != NULL) {
+    if (json != NULL) json_number(json, "format_level", committed->format_level);
+    if (json != NULL) {
         offline_version_json(json, "version", &record->active);
         json_number(json, "version_from", record->active_from);
         json_number(json, "skipped", record->skipped_count);

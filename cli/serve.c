@@ -49,9 +49,8 @@ const struct command command_serve = {
         "Settings: flags beat the environment (LOCKSTEP_LIMITS_RING=32MiB), which beats the file.\n"
         "A cluster is founded once, when all nodes of the file run. Where the file lists one node, --bootstrap on its\n"
         "first start says that the cluster is new. Not for service files: an emptied node has to be admitted.\n"
-        "A changed machine file is only offered: the upgrade begins when all members offer it. At format level 1 it "
-        "is\n"
-        "refused. Use --accept-machine only for a file that gives every old command the same effect, reply and hash.\n"
+        "A changed machine file is only offered: the upgrade begins when all members offer it.\n"
+        "Use --accept-machine only for a file that gives every old command the same effect, reply and hash.\n"
         "Exit: 2 where flags, file or machine are wrong: nothing was created; 7 where data are damaged.\n",
     .overrides = true,
     .flags = flags,

@@ -59,7 +59,7 @@ static int snapshots_run(struct cli *cli, bool check)
         count++;
         struct storage_configuration there;
         inspect_configuration(inspection, is.base.index, &there);
-        bool has_version = both[i] == STORAGE_SNAPSHOT_NEWEST && there.configuration.has_machine;
+        bool has_version = both[i] == STORAGE_SNAPSHOT_NEWEST;
         show(cli, &json, both[i], &is, held, has_version ? &there.configuration.machine.active : NULL);
     }
     if (cli->json) json_end(&json);

@@ -16,59 +16,6 @@ enum { STATUS_TEXT_BYTES = 1024, STATUS_INDENT = 3 };
 
 /* --- asking --- */
 
-/* A copy for admin_free(); NULL without memory. */
-static void *status_copy(const ProtobufCMessage *message)
-{
-    uint8_t *bytes = malloc(protobuf_c_message_get_packed_size(message));
-    if (bytes == NULL) return NULL;
-    void *copy = protobuf_c_message_unpack(message->descriptor, NULL, protobuf_c_message_pack(message, bytes), bytes);
-    free(bytes);
-    return copy;
-}
-
-/* During a rolling upgrade, a node may lack the RPC Overview. Its status has the members, the leader and its warnings. */
-static Lockstep__V1__OverviewResponse *status_of_older_build(const Lockstep__V1__StatusResponse *old)
-{
-    Lockstep__V1__OverviewResponse overview = LOCKSTEP__V1__OVERVIEW_RESPONSE__INIT;
-    Lockstep__V1__Verdict verdict = LOCKSTEP__V1__VERDICT__INIT;
-    Lockstep__V1__ClusterView cluster = LOCKSTEP__V1__CLUSTER_VIEW__INIT;
-    Lockstep__V1__NodeView nodes[LOCKSTEP_MEMBERS_MAX], *list[LOCKSTEP_MEMBERS_MAX];
-    char level[] = "info", text[] = "No verdict", sentence[STATUS_TEXT_BYTES], ids[LOCKSTEP_MEMBERS_MAX][17];
-    snprintf(sentence, sizeof sentence,
-             "%s runs an older build, which does not judge the cluster. Ask a node with this build, or use the older "
-             "program.",
-             old->name);
-    verdict.level = level;
-    verdict.text = text;
-    verdict.sentence = sentence;
-    cluster.name = old->cluster;
-    cluster.machine = old->machine;
-    cluster.machine_version = old->machine_version;
-    cluster.version = old->version;
-    cluster.term = old->term;
-    cluster.leader = old->leader;
-    for (size_t i = 0; i < old->n_members && i < LOCKSTEP_MEMBERS_MAX; i++) {
-        const Lockstep__V1__MemberStatus *member = old->members[i];
-        lockstep__v1__node_view__init(list[overview.n_nodes++] = &nodes[i]);
-        snprintf(nodes[i].id = ids[i], sizeof *ids, "%016" PRIx64, member->id);
-        nodes[i].name = member->name;
-        nodes[i].client = member->client;
-        nodes[i].peer = member->peer;
-        nodes[i].member = member->role;
-        nodes[i].priority = member->priority;
-        nodes[i].note = member->note;
-        nodes[i].same = true;
-        if (member->id == old->member_id) nodes[i].role = old->role;
-    }
-    overview.node = old->name;
-    overview.verdict = &verdict;
-    overview.cluster = &cluster;
-    overview.nodes = list;
-    overview.notes = old->warnings;
-    overview.n_notes = old->n_warnings;
-    return status_copy(&overview.base);
-}
-
 bool status_is_whole(const Lockstep__V1__OverviewResponse *overview)
 {
     return overview->verdict != NULL && overview->cluster != NULL && overview->n_nodes <= LOCKSTEP_MEMBERS_MAX;
@@ -80,13 +27,6 @@ Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockste
     const Lockstep__V1__OverviewRequest request = LOCKSTEP__V1__OVERVIEW_REQUEST__INIT;
     Lockstep__V1__OverviewResponse *overview =
         admin_ask(cli, client, RPC_OVERVIEW, &request.base, &lockstep__v1__overview_response__descriptor, ret_failure);
-    if (overview == NULL && ret_failure->error == LOCKSTEP_EINVAL) { /* "there is no such method" */
-        const Lockstep__V1__StatusRequest old_request = LOCKSTEP__V1__STATUS_REQUEST__INIT;
-        void *old = admin_ask(cli, client, RPC_STATUS, &old_request.base, &lockstep__v1__status_response__descriptor,
-                              ret_failure);
-        if (old != NULL) overview = status_of_older_build(old);
-        admin_free(old);
-    }
     if (overview == NULL || status_is_whole(overview)) return overview;
     admin_free(overview);
     *ret_failure = (struct admin_failure){LOCKSTEP_EPROTO, "the node's overview is malformed"};
@@ -219,7 +159,7 @@ static void status_print_nodes(const Lockstep__V1__OverviewResponse *overview, b
         status_row(&table, overview, node);
         table_cell(&table, "%s", node->client);
         table_cell(&table, "%s", status_role(node));
-        if (!node->reachable || node->started_ms == 0) continue; /* an older build reports no figures */
+        if (!node->reachable || node->started_ms == 0) continue; /* connected, but no report yet */
         if (node->apply_lag_us >= 1000000)
             table_cell(&table, "%s behind", text_about_duration(node->apply_lag_us / 1000).text);
         else

@@ -9,7 +9,7 @@
 
 enum { STATUS_TIMEOUT_MS = 2000 };
 
-/* Ask the first endpoint that answers. A node of an older build gives an overview of format 0, without a judgement.
+/* Ask the first endpoint that answers.
  * ret  for admin_free(); or NULL, with the reason in ret_failure */
 Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockstep_client *client,
                                            struct admin_failure *ret_failure);

@@ -194,8 +194,6 @@ static void top_show(struct top *top)
 
 static void top_question_ended(struct top *top, int error, const char *text)
 {
-    if (error == LOCKSTEP_EINVAL)
-        text = "the node's build is too old for this command; ask another node, or use 'lockstep status'";
     top->has_news = true;
     admin_failure_set(&top->failure, error, text);
 }

@@ -9,7 +9,7 @@
  *
  * A command is a 32-byte header, its payload and its client's name, padded with zeros to a multiple of 8. The zeros are checked.
  *    0 bytes u32 (of the payload)  4 kind u16  6 client_bytes u16  8 session u64  16 seq u64  24 entity u64
- * client_bytes includes the name's final zero. It is 0 for a command without a name, and always at format level 1.
+ * client_bytes includes the name's final zero. It is 0 for a command without a name.
  *
  * A header is copied, checked, and only the copy is used. Nothing behind a failed check is parsed.
  * header_crc covers body_crc and previous_crc, so a header_crc identifies a block and all blocks before it. */
@@ -47,12 +47,12 @@ enum block_type {
  * no payload. */
 enum command_kind {
     COMMAND_MACHINE = 0,
-    /* session: id of the new session. 0 in older logs, where the command's position is the id.
+    /* session: id of the new session.
      * seq: how many sessions the client may have (E8); 0 = no limit. */
     COMMAND_SESSION_OPEN = 1,
     COMMAND_SESSION_KEEP = 2,  /* session: id of the session */
     COMMAND_SESSION_CLOSE = 3, /* session: id of the session */
-    /* M9: from the leader to the machine, without a payload; from format level 2. See enum lockstep_kind. */
+    /* M9: from the leader to the machine, without a payload. See enum lockstep_kind. */
     COMMAND_TICK = 4,
     COMMAND_TICK_AFTER_SKIP = 5,
 };

@@ -90,7 +90,6 @@ enum {
     SNAPSHOT_AFTER,
     SNAPSHOT_AGE,
     SNAPSHOT_WORK,
-    FORMAT,
     SHARED_MEMORY,
     SPIN,
     PATIENCE,
@@ -168,8 +167,6 @@ static const struct setting settings[SETTINGS] = {
         {"storage.snapshot_work", KIND_DURATION, PLACE(node.snapshot_work_ns), 10 * MS, 86400000 * MS, "5s",
          "Take a snapshot after so much time of applying, or after four times the last snapshot's duration "
          "if that is more. A restart of the machine repeats about so much work."},
-    [FORMAT] = {"storage.format_level", KIND_COUNT, PLACE(node.format_level), FORMAT_LEVEL_MIN, FORMAT_LEVEL, "2",
-                "The formats that a new cluster writes. A lower level lets older builds take part."},
     [SHARED_MEMORY] = {"transport.shared_memory", KIND_AUTO, PLACE(shared_memory), 0, 1, "auto",
                        "Let members of the same computer and user replicate through shared memory instead of TCP."},
     [SPIN] = {"transport.spin", KIND_DURATION, PLACE(spin_ns), 0, MS, "0us",

@@ -337,8 +337,6 @@ static void finish_command(struct runner *runner)
 static void open_session(struct runner *runner, struct reply *ret)
 {
     struct lockstep_command *command = &runner->run.command;
-    /* Older versions did not write an id into the command; the id was the position. Backups may contain such logs. */
-    if (command->session == 0) command->session = command->position;
     if (command->seq != 0 && sessions_count_owned(runner->sessions, command->session) >= command->seq) { /* E8 */
         ret->error = LOCKSTEP_EFULL;
         ret->code = SESSIONS_CODE_SHARE;

@@ -219,7 +219,7 @@ int backup_create(struct inspection *inspection, const struct disk *disk, const 
         return LOCKSTEP_ECORRUPT;
     }
     struct backup_summary summary = {.head = {.made_ns = now_ns,
-                                              .version = v->versions.count > 0 ? BACKUP_VERSION : 1,
+                                              .version = BACKUP_VERSION,
                                               .member_id = v->identity.member_id,
                                               .birth = v->identity.birth,
                                               .last = v->commit},
@@ -454,7 +454,7 @@ static int backup_take_block(struct reading *r, uint32_t count)
 
 static int backup_take_file_piece(struct reading *r, uint32_t count)
 {
-    if (r->summary.head.version == 1 || count == 0 || count > VERSION_FILE_BYTES_MAX - r->file.count)
+    if (count == 0 || count > VERSION_FILE_BYTES_MAX - r->file.count)
         return backup_damaged(r, "a piece of a machine's file where none can be");
     uint8_t *more = realloc(r->file.bytes, r->file.count + count);
     if (more == NULL) return backup_refuse(r, LOCKSTEP_ENOMEM, "out of memory; free some");

@@ -11,7 +11,6 @@
  *   end     0 blocks u64   8 the base after the last block (40 bytes)
  *   base    0 index u64  8 term u64  16 next_position u64  24 time_ns u64  32 crc u32  36 zero u32
  * The order is: the head, the snapshot's pieces, the blocks, the files, the end. Nothing follows the end.
- * Version 1 has no files. A log of format level 1 is written in that version, so that older builds read it (U9).
  * Magic, crc and version of the head keep their places in every later version.
  * A backup holds committed blocks only. An uncommitted block may never become part of the log.
  * Thread: the caller's. Allocates. The reader treats the file as untrusted input. */

@@ -4,9 +4,8 @@
  * configuration  0 magic u32   4 crc u32 (bytes 8..)   8 version u32   12 bytes u32 (all)
  *               16 uncommitted_bytes_max u64   24 level u32   28 member_count u32
  *               32 session_window u32  36 sessions_max u32   40 session_replies_bytes u32   44 session_expiry_ms u32
- *               48 cluster_id u64   56 life u32   60 zero u32   64 members
- *               Version 1 has no bytes 48 to 63: its members begin at 48. Old backups hold such configurations.
- *               Version 3 ends with a struct machine_record (decision.h). Format level 1 writes version 2.
+ *               48 cluster_id u64   56 life u32   60 format_level u32
+ *               64 members, then a struct machine_record (decision.h)
  * member         0 id u64   8 role u8   9 priority u8  10 zero[6]
  *               16 name[64]   80 client[272]  352 peer[272]: texts end with a 0 and are padded with zeros */
 #include "storage/configuration.h"
@@ -19,7 +18,7 @@
 #include "base/crc32c.h"
 #include "lockstep/errors.h"
 
-enum { MAGIC = 0x4743534c /* "LSCG" */, CRC_FROM = 8, HEAD_BYTES_VERSION_1 = 48 };
+enum { MAGIC = 0x4743534c /* "LSCG" */, CRC_FROM = 8 };
 
 struct head_bytes {
     uint32_t magic, crc, version, bytes;
@@ -27,7 +26,7 @@ struct head_bytes {
     uint32_t level, member_count;
     uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms;
     uint64_t cluster_id;
-    uint32_t life, zero;
+    uint32_t life, format_level;
 };
 
 struct member_bytes {
@@ -67,7 +66,7 @@ bool configuration_valid(const struct configuration *c)
     if (c->member_count == 0 || c->member_count > RAFT_MEMBERS_MAX) return false;
     if (c->level < DURABILITY_LEVEL_FSYNC || c->level > DURABILITY_LEVEL_MEMORY) return false;
     if ((c->cluster_id == 0) != (c->life == 0)) return false;
-    if (c->has_machine && !machine_record_valid(&c->machine)) return false;
+    if (!machine_record_valid(&c->machine)) return false;
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i];
         if (!member_valid(m)) return false;
@@ -104,7 +103,7 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
     lk_assert(configuration_valid(c));
     struct head_bytes head = {
         .magic = MAGIC,
-        .version = c->has_machine ? CONFIGURATION_VERSION : 2,
+        .version = CONFIGURATION_VERSION,
         .bytes = (uint32_t)(sizeof head + c->member_count * sizeof(struct member_bytes)),
         .uncommitted_bytes_max = c->uncommitted_bytes_max,
         .level = c->level,
@@ -115,6 +114,7 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         .session_expiry_ms = c->session_expiry_ms,
         .cluster_id = c->cluster_id,
         .life = c->life,
+        .format_level = c->format_level,
     };
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i];
@@ -124,10 +124,8 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         memcpy(bytes.peer, m->peer, strlen(m->peer));
         memcpy(to + sizeof head + i * sizeof bytes, &bytes, sizeof bytes);
     }
-    if (c->has_machine) {
-        memcpy(to + head.bytes, &c->machine, machine_record_bytes(&c->machine));
-        head.bytes += machine_record_bytes(&c->machine);
-    }
+    memcpy(to + head.bytes, &c->machine, machine_record_bytes(&c->machine));
+    head.bytes += machine_record_bytes(&c->machine);
     memcpy(to, &head, sizeof head);
     head.crc = crc32c(to + CRC_FROM, head.bytes - CRC_FROM);
     memcpy(to, &head, sizeof head);
@@ -164,18 +162,15 @@ static bool member_read(const uint8_t *at, struct configuration_member *ret)
 
 int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *ret)
 {
-    struct head_bytes head = {.magic = 0};
-    if (bytes < HEAD_BYTES_VERSION_1 || bytes > CONFIGURATION_BYTES_MAX) return LOCKSTEP_ECORRUPT;
-    memcpy(&head, at, HEAD_BYTES_VERSION_1);
+    struct head_bytes head;
+    if (bytes < sizeof head || bytes > CONFIGURATION_BYTES_MAX) return LOCKSTEP_ECORRUPT;
+    memcpy(&head, at, sizeof head);
     if (head.magic != MAGIC || head.bytes != bytes) return LOCKSTEP_ECORRUPT;
     if (head.crc != crc32c(at + CRC_FROM, head.bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
-    if (head.version > CONFIGURATION_VERSION) return LOCKSTEP_EVERSION;
-    if (head.version < CONFIGURATION_VERSION_MIN || head.member_count > RAFT_MEMBERS_MAX) return LOCKSTEP_ECORRUPT;
-    const size_t head_bytes = head.version == 1 ? HEAD_BYTES_VERSION_1 : sizeof head;
-    const size_t members_end = head_bytes + head.member_count * sizeof(struct member_bytes);
+    if (!FORMAT_IS_READ(CONFIGURATION, head.version)) return LOCKSTEP_EVERSION;
+    if (head.member_count > RAFT_MEMBERS_MAX) return LOCKSTEP_ECORRUPT;
+    const size_t members_end = sizeof head + head.member_count * sizeof(struct member_bytes);
     if (bytes < members_end || bytes - members_end > sizeof ret->machine) return LOCKSTEP_ECORRUPT;
-    memcpy(&head, at, head_bytes);
-    if (head.zero != 0) return LOCKSTEP_ECORRUPT;
     struct configuration c = {
         .uncommitted_bytes_max = head.uncommitted_bytes_max,
         .level = head.level,
@@ -186,12 +181,12 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
         .cluster_id = head.cluster_id,
         .life = head.life,
         .member_count = head.member_count,
-        .has_machine = head.version >= 3,
+        .format_level = head.format_level,
     };
     memcpy(&c.machine, at + members_end, bytes - members_end);
-    if (bytes - members_end != (c.has_machine ? machine_record_bytes(&c.machine) : 0)) return LOCKSTEP_ECORRUPT;
+    if (bytes - members_end != machine_record_bytes(&c.machine)) return LOCKSTEP_ECORRUPT;
     for (uint32_t i = 0; i < head.member_count; i++)
-        if (!member_read(at + head_bytes + i * sizeof(struct member_bytes), &c.members[i])) return LOCKSTEP_ECORRUPT;
+        if (!member_read(at + sizeof head + i * sizeof(struct member_bytes), &c.members[i])) return LOCKSTEP_ECORRUPT;
     if (!configuration_valid(&c)) return LOCKSTEP_ECORRUPT;
     *ret = c;
     return 0;

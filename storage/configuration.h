@@ -11,6 +11,7 @@
 #define LOCKSTEP_STORAGE_CONFIGURATION_H
 
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 #include "base/formats.h"
@@ -50,21 +51,14 @@ struct configuration {
     /* M1: limits of exactly-once sessions. They never change in a group, so all replicas decide alike. */
     uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms;
     /* The cluster of these members. Each `recover` or `backup restore` begins a new life of the cluster, with a new
-     * cluster id and the next life number. Life 1 began at the cluster's birth. Both fields are 0 in a configuration of
-     * version 1. */
+     * cluster id and the next life number. Life 1 began at the cluster's birth. */
     uint64_t cluster_id;
     uint32_t life;
+    uint32_t format_level; /* U9 */
     uint32_t member_count;
     struct configuration_member members[RAFT_MEMBERS_MAX];
-    bool has_machine; /* true from format level 2 on; otherwise `machine` is all zero */
     struct machine_record machine;
 };
-
-/* U9: the format level that this configuration puts into force. */
-static inline uint32_t configuration_format_level(const struct configuration *configuration)
-{
-    return configuration->has_machine ? 2 : 1;
-}
 
 /* The configuration of the block at this index. */
 struct storage_configuration {
@@ -88,13 +82,13 @@ bool configuration_is_joint(const struct configuration *configuration);
 const struct configuration_member *configuration_find(const struct configuration *configuration, raft_member id);
 
 enum {
-    CONFIGURATION_BYTES_MIN = 48 + 16 + 64 + 272 + 272, /* version 1, with one member */
+    CONFIGURATION_BYTES_MIN = 64 + 16 + 64 + 272 + 272 + offsetof(struct machine_record, skipped),
     CONFIGURATION_BYTES_MAX = 64 + RAFT_MEMBERS_MAX * (16 + 64 + 272 + 272) + sizeof(struct machine_record),
 };
 /* Write as bytes: little-endian, versioned, checksummed, a multiple of 8 long. Asserts that the configuration is
  * valid. */
 uint32_t configuration_write(const struct configuration *configuration, uint8_t to[CONFIGURATION_BYTES_MAX]);
-/* Reads versions 1 to 3. ECORRUPT: damaged, or not a valid configuration; EVERSION: a newer version. */
+/* ECORRUPT: damaged, or not a valid configuration; EVERSION: another version. */
 int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *ret);
 /* The version number, after configuration_read() has returned EVERSION. */
 uint32_t configuration_version(const uint8_t *at);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* decision.h - the log's record of the machine: which version applies commands, and which commands are skipped.
- * From format level 2 on, each configuration contains this record. A decision is a configuration block that changes
+ * Each configuration contains this record. A decision is a configuration block that changes
  * the record. So decisions reach snapshots, backups and new members in the same way as the list of members does.
  * The structs have no padding and are stored as they are. Pure functions; any thread. */
 #ifndef LOCKSTEP_STORAGE_DECISION_H
@@ -119,7 +119,6 @@ struct decision {
 enum { SKIPPED_KEPT = 64 };
 
 struct machine_record {
-    struct machine_version first; /* applies the log that was written at format level 1 */
     struct machine_version previous, active;
     raft_index active_index;  /* the decision that named the active version; 0 = the birth record */
     log_position active_from; /* the first command of the active version */
@@ -128,7 +127,7 @@ struct machine_record {
     /* Newest first. Only the entries in use are stored. */
     struct skipped_command skipped[SKIPPED_KEPT];
 };
-static_assert(sizeof(struct machine_record) == 352 + SKIPPED_KEPT * 40, "no padding is stored");
+static_assert(sizeof(struct machine_record) == 256 + SKIPPED_KEPT * 40, "no padding is stored");
 
 /* The number of entries of `skipped` that are in use. */
 unsigned machine_record_skipped(const struct machine_record *record);

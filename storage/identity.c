@@ -173,7 +173,7 @@ static void name_other_part(const uint8_t *at, struct identity_parsed *ret)
     ret->part = "a configuration";
     ret->format = configuration_version(birth + BIRTH_HEADER_BYTES);
     ret->known = CONFIGURATION_VERSION;
-    if (ret->format <= ret->known) ret->format = configuration_version(joined);
+    if (FORMAT_IS_READ(CONFIGURATION, ret->format)) ret->format = configuration_version(joined);
 }
 
 static int identity_parse(void *context, const uint8_t *at, size_t room)

@@ -22,7 +22,6 @@ uint32_t life_steps(const struct life *life, const struct configuration *newest,
 {
     struct configuration now = *newest;
     uint32_t count = 0, before = newest->life > life->life_before ? newest->life : life->life_before;
-    if (before == 0) before = 1; /* a configuration of version 1 has no life number */
     now.cluster_id = life->cluster_id;
     now.life = before + 1;
     if (configuration_is_joint(&now)) {

@@ -28,10 +28,7 @@ void version_needs_follow(struct version_needs *needs, const struct storage_conf
     const struct machine_record *record = &next->configuration.machine;
     const struct decision *d = &record->newest;
     bool is_behind = next->index > needs->base;
-    if (!next->configuration.has_machine) return;
-    if (needs->count == 0)
-        needs->of[needs->count++] =
-            (struct version_need){{needs->base + 1, 0}, is_behind ? record->first : record->active};
+    if (needs->count == 0) needs->of[needs->count++] = (struct version_need){{needs->base + 1, 0}, record->active};
     if (!is_behind || d->index != next->index) return;
     if (d->at.index <= needs->base) needs->outdated = d->index;
     if (d->kind == DECISION_SKIP) return;
@@ -128,16 +125,6 @@ int version_file_remove(const struct disk *disk, const char *directory, const st
 {
     int rc = disk->unlink(disk->context, version_path(directory, id, "so").text);
     return rc == LOCKSTEP_ENOTFOUND ? 0 : rc;
-}
-
-int version_file_retire(const struct disk *disk, const char *directory, const struct version_id *id)
-{
-    char folder[STORAGE_PATH_BYTES_MAX];
-    int rc = storage_path(folder, directory, VERSION_FOLDER);
-    if (rc == 0)
-        rc = disk->rename(disk->context, version_path(directory, id, "so").text,
-                          version_path(directory, id, "so.old").text);
-    return rc == 0 ? disk->flush_directory(disk->context, folder) : rc;
 }
 
 static void version_list_add(void *context, const char *name)

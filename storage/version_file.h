@@ -29,7 +29,7 @@ struct version_list {
 struct version_needs {
     raft_index base;     /* the snapshot's last block; 0 = no snapshot */
     raft_index outdated; /* X6: a decision that has changed a command in the snapshot; 0 = none */
-    unsigned count;      /* 0 = format level 1 */
+    unsigned count;
     struct version_need {
         struct log_point from;
         struct machine_version version;
@@ -55,8 +55,6 @@ int version_file_piece(const struct disk *disk, const char *directory, const str
 int version_file_store(const struct disk *disk, const char *directory, const struct version_file *file);
 /* Remove a file. Returns 0 if there is none. EIO. */
 int version_file_remove(const struct disk *disk, const char *directory, const struct version_id *id);
-/* Rename a file to SHA256.so.old, durably. That name is for the operator; lockstep never reads it. EIO, ENOSPC. */
-int version_file_retire(const struct disk *disk, const char *directory, const struct version_id *id);
 /* List up to VERSION_FILES_MAX stored files, in any order. Their content is not checked. EIO. */
 int version_files_list(const struct disk *disk, const char *directory, struct version_list *ret);
 

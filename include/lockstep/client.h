@@ -403,8 +403,7 @@ struct lockstep_tail_options {
 
 enum lockstep_command_kind {
     LOCKSTEP_COMMAND_MACHINE = 0,
-    /* session: the id of the new session. 0 in logs of older versions, where the command's position is the id */
-    LOCKSTEP_COMMAND_SESSION_OPEN = 1,
+    LOCKSTEP_COMMAND_SESSION_OPEN = 1,    /* session: the id of the new session */
     LOCKSTEP_COMMAND_SESSION_KEEP = 2,    /* session: the id of the session to keep open */
     LOCKSTEP_COMMAND_SESSION_CLOSE = 3,   /* session: the id of the session to close */
     LOCKSTEP_COMMAND_TICK = 4,            /* the machine's timers are due */

@@ -155,7 +155,7 @@ struct lockstep_turn {
     int32_t code;      /* for a returned message: the code of the refusal */
     uint32_t steps;    /* not for handlers: the sandbox counts the work of a command or a tick here */
     /* The name in the certificate of the client whose command caused the turn, directly or through other entities. "" for a
-     * timer, for a client without TLS, and at format level 1. */
+     * timer, and for a client without TLS. */
     const char *client;
 };
 

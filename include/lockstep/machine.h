@@ -82,7 +82,7 @@ struct lockstep_command {
     const uint8_t *payload;
     size_t payload_bytes;
     /* Added later. The name in the client's certificate, of up to 63 characters; valid as long as the payload. "" for a
-     * client without TLS, for a tick, and at format level 1. */
+     * client without TLS, and for a tick. */
     const char *client;
 };
 

@@ -250,15 +250,14 @@ static int record_make(struct node *node)
                           .session_replies_bytes = (uint32_t)o->sessions.replies_bytes,
                           .session_expiry_ms = (uint32_t)(o->sessions.expiry_ns / NODE_MS),
                           .life = 1,
+                          .format_level = o->format_level_max,
+                          .machine.active_from = 1,
                           .member_count = node->listed_count},
     };
     record.configuration.cluster_id = record.cluster_id;
-    if (o->format_level != 1) {
-        struct machine_version first = {.id = o->plugin->file.id};
-        snprintf(first.text, sizeof first.text, "%s", o->plugin->version);
-        record.configuration.has_machine = true;
-        record.configuration.machine = (struct machine_record){.first = first, .active = first, .active_from = 1};
-    }
+    struct machine_version *first = &record.configuration.machine.active;
+    first->id = o->plugin->file.id;
+    snprintf(first->text, sizeof first->text, "%s", o->plugin->version);
     snprintf(record.cluster, sizeof record.cluster, "%s", o->cluster);
     snprintf(record.machine, sizeof record.machine, "%s", o->plugin->name);
     for (unsigned i = 0; i < node->listed_count; i++) {

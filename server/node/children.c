@@ -420,7 +420,7 @@ static void child_choose_version(struct node *node, struct child_private *c)
     } else {
         struct configuration configuration;
         node_snapshot_configuration(node, &child->configuration, &configuration);
-        c->writer = node_version_of(node, &configuration);
+        c->writer = configuration.machine.active;
         child->start = (struct log_point){child->base.index + 1, 0};
         child->granted = c->given = child->base.index;
         if (node_decisions_reach_back(node, child->base.index, child->base.index))

@@ -60,15 +60,16 @@ static void condition_clean_problem(struct condition_problem *problem)
     condition_clean_text(problem->line, sizeof problem->line);
 }
 
-void condition_read(const uint8_t *bytes, size_t count, struct report_body *ret)
+bool condition_read(const uint8_t *bytes, size_t count, struct report_body *ret)
 {
     struct condition c;
-    ret->condition = (struct condition){.news.role = ROLE_UNKNOWN};
-    if (count < sizeof ret->report + sizeof c) return;
+    if (count < sizeof ret->report + sizeof c) return false;
+    memcpy(&ret->report, bytes, sizeof ret->report);
     bytes += sizeof ret->report;
     count -= sizeof ret->report;
     memcpy(&c, bytes, sizeof c);
-    if (c.bytes < sizeof c || c.bytes > count || c.problem_count > (count - c.bytes) / sizeof *ret->problems) return;
+    if (c.bytes < sizeof c || c.bytes > count || c.problem_count > (count - c.bytes) / sizeof *ret->problems)
+        return false;
     if (c.problem_count > NODE_WARNINGS_MAX) c.problem_count = NODE_WARNINGS_MAX;
     if (c.news.role >= CONDITION_ROLES) c.news.role = ROLE_UNKNOWN;
     if (c.news.phase >= CONDITION_PHASES) c.news.phase = PHASE_RUNS;
@@ -82,6 +83,7 @@ void condition_read(const uint8_t *bytes, size_t count, struct report_body *ret)
     ret->condition = c;
     memcpy(ret->problems, bytes + c.bytes, c.problem_count * sizeof *ret->problems);
     for (uint32_t i = 0; i < c.problem_count; i++) condition_clean_problem(&ret->problems[i]);
+    return true;
 }
 
 static size_t condition_body_bytes(const struct report_body *body)

@@ -6,7 +6,7 @@
 #include "server/node/overview.h"
 #include "server/node/reports.h"
 
-/* UNKNOWN: an older build reports no condition. UNBORN: the member is not alive, so the rest of its report is empty. */
+/* UNKNOWN: the member has not reported. UNBORN: the member is not alive, so the rest of its report is empty. */
 enum condition_role { ROLE_UNKNOWN, ROLE_UNBORN, ROLE_FOLLOWER, ROLE_CANDIDATE, ROLE_LEADER, CONDITION_ROLES };
 enum condition_phase { PHASE_RUNS, PHASE_CATCHES_UP, PHASE_STOPS, CONDITION_PHASES };
 enum condition_path { PATH_NONE, PATH_TCP, PATH_MEMORY, CONDITION_PATHS };
@@ -60,8 +60,8 @@ uint64_t node_silence_ns(const struct node *node);
 /* Decide which members are heard, make this node's condition, and ask for a report if there is news. */
 void node_conditions_look(struct node *node, const struct node_status *status);
 
-/* Read the condition and the problems of a report. The role is ROLE_UNKNOWN if they are missing or malformed. */
-void condition_read(const uint8_t *bytes, size_t count, struct report_body *ret);
+/* Read a whole report. Returns false if the report is malformed. */
+bool condition_read(const uint8_t *bytes, size_t count, struct report_body *ret);
 void node_condition_take(struct node *node, const struct transport_message *message, const struct report_body *body);
 /* Send `report` with this node's condition. */
 void node_condition_send(struct node *node, unsigned peer, const struct report *report);

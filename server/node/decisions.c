@@ -46,16 +46,7 @@ bool node_decision_is_open(const struct node *node)
 uint32_t node_format_level(const struct node *node)
 {
     const struct storage_configuration *known = node_configuration_known(node);
-    return known != NULL ? configuration_format_level(&known->configuration) : FORMAT_LEVEL_MIN;
-}
-
-struct machine_version node_version_of(const struct node *node, const struct configuration *configuration)
-{
-    if (configuration->has_machine) return configuration->machine.active;
-    if (node_format_level(node) > 1) return node_configuration_known(node)->configuration.machine.first;
-    struct machine_version configured = {.id = node->options.plugin->file.id};
-    snprintf(configured.text, sizeof configured.text, "%s", node->options.plugin->version);
-    return configured;
+    return known != NULL ? known->configuration.format_level : FORMAT_LEVEL_MIN;
 }
 
 bool node_upgrade_begins_at(const struct node *node, struct log_point point)
@@ -198,15 +189,8 @@ void node_decisions_forget(struct node *node, raft_index index)
 /* Make the next configuration: the same members, and a new decision. */
 static int decision_begin(struct node *node, enum decision_kind kind, struct log_point at, struct configuration *ret)
 {
-    struct raft_configuration now, plan;
-    raft_member about;
-    int rc = node_proposals_clear(node);
+    int rc = node_decision_is_open(node) ? LOCKSTEP_EUNAVAILABLE : node_configuration_prepare(node, ret);
     if (rc != 0) return rc;
-    *ret = node_configuration(node)->configuration;
-    node_configuration_core(ret, &now);
-    /* SAME: this leader may change the configuration now, and no other change is under way. */
-    if (node_decision_is_open(node) || raft_change_plan(node->raft, &now, false, &plan, &about) != RAFT_CHANGE_SAME)
-        return LOCKSTEP_EUNAVAILABLE;
     raft_index index = ring_last(node->ring).index + 1;
     if (at.index == 0) at.index = index;
     ret->machine.newest = (struct decision){.kind = kind, .index = index, .previous = node_decided(node), .at = at};
@@ -221,8 +205,6 @@ int node_decide_version(struct node *node, enum decision_kind kind, struct machi
     struct machine_record *record = &next.machine;
     int rc = decision_begin(node, kind, at, &next);
     if (rc != 0) return rc;
-    if (!next.has_machine) record->first = record->active = version;
-    next.has_machine = true;
     /* Nothing may return to a version that has never run: one that was to begin behind the command in front of which
      * the machine stands, or one that is replaced at its own beginning. */
     const struct machine_stand *stand = node_machine_stand(node);
@@ -242,7 +224,6 @@ int node_decide_skip(struct node *node, raft_index index, const struct skipped_c
     struct machine_record *record = &next.machine;
     int rc = decision_begin(node, DECISION_SKIP, (struct log_point){index, command->position}, &next);
     if (rc != 0) return rc;
-    lk_assert(next.has_machine);
     memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *command);
     record->skipped[0] = *command;
     record->skipped_count++;

@@ -6,7 +6,7 @@
 
 #include "server/node/core.h"
 
-/* The committed record; all zero at format level 1. Valid until the configurations change. */
+/* The committed record. Valid until the configurations change. */
 const struct machine_record *node_record(const struct node *node);
 /* The block of the newest committed decision; 0 = none. */
 raft_index node_decided(const struct node *node);
@@ -14,8 +14,6 @@ raft_index node_decided(const struct node *node);
 bool node_decision_is_open(const struct node *node);
 /* U9: the format level, by the newest configuration that this node knows. */
 uint32_t node_format_level(const struct node *node);
-/* The version that a configuration names. Before the level was raised, that is the cluster's first version. */
-struct machine_version node_version_of(const struct node *node, const struct configuration *configuration);
 
 /* Whether an upgrade has named the active version from this place on, and no snapshot contains that decision yet. */
 bool node_upgrade_begins_at(const struct node *node, struct log_point point);
@@ -40,7 +38,7 @@ void node_decisions_commit(struct node *node, const struct storage_configuration
 /* No machine will apply the blocks up to this index again. */
 void node_decisions_forget(struct node *node, raft_index index);
 
-/* Append a decision, as the leader. At format level 1, a VERSION raises the level.
+/* Append a decision, as the leader.
  * at    index 0 = the decision counts from its own block on
  * from  the first command of the version; ignored if at.index is 0
  * Returns 0, or EUNAVAILABLE, EFULL or ENOMEM: not now. */

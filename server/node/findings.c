@@ -117,7 +117,7 @@ static void findings_show(struct node *node, unsigned peer, unsigned teller, con
     struct overview_problem p = {.code = told->code, .level = told->level, .node = peer, .age_ms = told->age_ms};
     findings_word(node, told->line, teller, &p);
     log_position stands = peer != OVERVIEW_NOBODY ? node_news_of(node, peer)->said.report.stands.position : 0;
-    if (p.code == PROBLEM_MACHINE_STANDS && stands != 0 && node_format_level(node) > 1)
+    if (p.code == PROBLEM_MACHINE_STANDS && stands != 0)
         snprintf(p.command, sizeof p.command, "lockstep machine skip %" PRIu64, stands);
     if (p.code == PROBLEM_CLIENTS_FULL && p.command[0] != 0 &&
         findings_is_plain_command(node->options.members[peer].client))
@@ -159,10 +159,6 @@ static void findings_reported(struct node *node, unsigned peer)
         if (told.code == PROBLEM_STATES_DISAGREE && told.age_ms < node_silence_ns(node) / NODE_MS) continue;
         findings_show(node, peer, peer, &told);
     }
-    if (news->said.condition.news.role == ROLE_UNKNOWN && news->said.report.stands.index != 0)
-        findings_see(node, peer, PROBLEM_MACHINE_STANDS, 0,
-                     "%s runs an older build, and its machine stands; the log lines of %s say why",
-                     findings_name(node, peer), findings_name(node, peer));
 }
 
 /* A member that hears `silent` although this node has not for a long time; RAFT_MEMBERS_MAX = none. */
@@ -171,7 +167,7 @@ static unsigned findings_witness(const struct node *node, const struct member_ne
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct member_news *news = node_news_of(node, peer);
         if (news->is_heard && news->heard_ns > silent->heard_ns + 2 * node_silence_ns(node) &&
-            news->said.condition.news.role != ROLE_UNKNOWN && !node_news_misses(news, silent->id))
+            !node_news_misses(news, silent->id))
             return peer;
     }
     return RAFT_MEMBERS_MAX;
@@ -217,8 +213,7 @@ static void findings_build(struct node *node, unsigned peer)
     const char *other = node_news_of(node, peer)->said.condition.figures.version;
     if (strcmp(own, other) != 0)
         findings_see(node, OVERVIEW_NOBODY, PROBLEM_VERSIONS_DIFFER, FINDINGS_VERSIONS_NS,
-                     "this node runs %s, and %s runs %s", own, findings_name(node, peer),
-                     other[0] != 0 ? other : "an older build");
+                     "this node runs %s, and %s runs %s", own, findings_name(node, peer), other);
 }
 
 static void findings_no_leader(struct node *node, const struct presence *presence)

@@ -134,7 +134,7 @@ static int forward_send(struct node *node, struct forward_request *request, cons
 
 int node_forward_command(struct node *node, const struct node_command *command, uint64_t tag)
 {
-    const struct command_header header = node_command_header(node, command);
+    const struct command_header header = node_command_header(command);
     struct forward_named named;
     named.request = (struct forward_request){
         .kind = FORWARD_COMMAND,

@@ -99,7 +99,6 @@ static void health_find_goal(struct node *node)
     raft_index goal = raft_commit_index(node->raft);
     if (leader == NULL || raft_term_at(node->raft, goal) != raft_current_term(node->raft)) return;
     if (leader->condition.figures.commit > goal) goal = leader->condition.figures.commit;
-    if (leader->report.applied_index > goal) goal = leader->report.applied_index; /* all that an older build tells */
     /* Any such index will do, so the lowest is kept: one false report does not last. */
     if (node->health->goal == 0 || goal < node->health->goal) node->health->goal = goal;
 }
@@ -116,7 +115,7 @@ static bool health_is_linked(const struct node *node)
 {
     const struct member_news *own = node_news_of(node, node->options.self);
     const struct member_news *leader = node_news_of(node, node_leader(node));
-    if (leader == own || leader->said.condition.news.role == ROLE_UNKNOWN || !health_votes(node, own->id)) return true;
+    if (leader == own || !health_votes(node, own->id)) return true;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct member_news *other = node_news_of(node, peer);
         if (other == own || !health_votes(node, other->id) || node_news_misses(leader, other->id)) continue;

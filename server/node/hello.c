@@ -74,7 +74,7 @@ int node_hello_compare(struct node *node, const struct transport_hello *hello, c
         return node_hello_refuse(node, reason, LOCKSTEP_EINVAL,
                                  "a node without a valid name, member id or ring said hello");
     if (!FORMAT_IS_READ(PEER_PROTOCOL, hello->protocol) || hello->format != STORAGE_VERSION ||
-        hello->feature_level < FORMAT_LEVEL_MIN || hello->feature_level > FORMAT_LEVEL)
+        hello->feature_level < FORMAT_LEVEL_MIN || hello->feature_level > o->format_level_max)
         return node_hello_refuse(
             node, reason, LOCKSTEP_EVERSION,
             "%s has peer protocol %u, storage format %u and feature level %u, the other node has not; run the "
@@ -89,10 +89,7 @@ int node_hello_compare(struct node *node, const struct transport_hello *hello, c
         return node_hello_refuse(
             node, reason, LOCKSTEP_EFOREIGN,
             "%s has the member id of the other node: its directory is a copy; give each node its own", hello->name);
-    /* U1: from format level 2 on, the log names the version, and the configured file is only offered. */
-    bool runs_configured = hello->feature_level == 1 && node_format_level(node) == 1;
-    if (strcmp(hello->machine, o->plugin->name) != 0 ||
-        (runs_configured && strcmp(hello->machine_version, o->plugin->version) != 0))
+    if (strcmp(hello->machine, o->plugin->name) != 0) /* U1: the versions may differ, because the log names one */
         return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
                                  "%s runs machine %s %s, the other node does not; give all nodes the same plugin",
                                  hello->name, hello->machine, hello->machine_version);

@@ -87,19 +87,14 @@ bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MA
 
 static void limits_turn(struct node *node)
 {
-    struct raft_configuration now, plan;
-    raft_member about;
+    struct configuration next;
     uint64_t bytes;
     if (!node->limits->due || !raft_is_leader(node->raft)) return;
     node->limits->due = false;
     /* Let a change of members end first: the ring of the new node may have room for the present limit only. */
     if (node_change_runs(node)) return;
     (void)smallest_ring(node, &bytes);
-    if (node_ring_share(bytes) <= agreed_bytes(node) || node_proposals_clear(node) != 0) return;
-    struct configuration next = node_configuration(node)->configuration;
-    node_configuration_core(&next, &now);
-    /* SAME: this leader may change the configuration now, and no other change is under way. */
-    if (raft_change_plan(node->raft, &now, false, &plan, &about) != RAFT_CHANGE_SAME) return;
+    if (node_ring_share(bytes) <= agreed_bytes(node) || node_configuration_prepare(node, &next) != 0) return;
     next.uncommitted_bytes_max = node_ring_share(bytes);
     if (node_propose_configuration(node, &next) != 0) return;
     node_log(node, NODE_LOG_INFO, "all members have larger rings now, so larger blocks are accepted: block<=%s",

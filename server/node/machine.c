@@ -215,11 +215,6 @@ static void machine_stand_at(struct node *node, const struct child *child, struc
     if (child->fault.call != CALL_APPLY)
         snprintf(m->advice, sizeof m->advice, "%s stands in front of block %" PRIu64 ", and tries again: %s",
                  node->identity.name, at.index, child->why);
-    else if (node_format_level(node) == 1)
-        snprintf(m->advice, sizeof m->advice,
-                 "%s stands in front of command %" PRIu64
-                 ": %s; a command can be skipped after `lockstep cluster raise`",
-                 node->identity.name, at.position, fault_text(child->fault).text);
     else
         snprintf(m->advice, sizeof m->advice,
                  "%s stands in front of command %" PRIu64 ": %s; if that lasts, run `lockstep machine skip %" PRIu64
@@ -368,11 +363,10 @@ void node_machine_start(struct node *node, raft_index commit)
 
 static void machine_status(const struct node *node, struct node_status *ret)
 {
-    static const struct configuration none;
     const struct node_machine *m = node->machine;
-    ret->version = child_runs(m->child)
-                       ? m->child->version
-                       : node_version_of(node, ret->born ? &node_configuration_committed(node)->configuration : &none);
+    ret->version.id = node->options.plugin->file.id;
+    snprintf(ret->version.text, sizeof ret->version.text, "%s", node->options.plugin->version);
+    if (ret->born) ret->version = child_runs(m->child) ? m->child->version : node_record(node)->active;
     ret->machine_stands = m->stand.at.index != 0;
     if (ret->machine_stands)
         node_warn(ret, PROBLEM_MACHINE_STANDS, "%s", m->advice);

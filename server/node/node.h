@@ -91,7 +91,7 @@ struct node_options {
     uint64_t replies_bytes, queries_bytes; /* sizes of the machine's queues, as in runner_setup; 0 = 16 MiB */
     uint64_t events_bytes;                 /* of the history for watchers; a power of two; 0 = 64 MiB */
     enum durability_level level;
-    uint32_t format_level; /* U9: of a cluster that this node founds; 0 = the newest */
+    uint32_t format_level_max; /* U9: the highest level that this node reads, for tests; 0 = FORMAT_LEVEL */
     /* The configured file. The log decides whether this file runs (U1). Must stay valid until node_close(). */
     const struct plugin_file *plugin;
     bool accepts_plugin;       /* U7: the operator vouches that this file gives the same answers as the file before */
@@ -312,7 +312,7 @@ void node_machine_request(struct node *node, const struct node_machine_request *
 
 struct node_machine_overview {
     uint32_t format_level;
-    struct machine_record record; /* committed; at format level 1 only `active` is set, to the configured file */
+    struct machine_record record; /* committed */
     struct version_list stored;   /* at this node */
     struct {
         bool is_heard;         /* the member has reported lately; otherwise the other fields are zero */

@@ -48,10 +48,7 @@ static void overview_describe(const struct node *node, const struct node_status 
         .figures = condition->figures,
     };
     text_printable(ret->note, sizeof ret->note, status->members[peer].note, strlen(status->members[peer].note));
-    if (condition->news.role != ROLE_UNKNOWN)
-        ret->figures.running_ms += ret->heard_ms;
-    else if (news->is_heard)
-        ret->role = roles[peer == status->leader_peer ? ROLE_LEADER : ROLE_FOLLOWER];
+    if (news->has_reported) ret->figures.running_ms += ret->heard_ms;
     if (peer == node->options.self && status->runner.started) { /* newer than this node's last report */
         ret->applied = status->runner.applied_index;
         ret->hashes =

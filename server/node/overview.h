@@ -46,8 +46,8 @@ struct overview_node {
     const char *path;                      /* from the leader: "memory", "tcp"; "" = none, or not known */
     raft_index applied;
     struct runner_hashes hashes;
-    bool is_same;                    /* false: the member's state differs from that of others */
-    struct overview_figures figures; /* an older build reports none */
+    bool is_same; /* false: the member's state differs from that of others */
+    struct overview_figures figures;
 };
 
 struct overview_problem {

@@ -185,8 +185,7 @@ static void pledges_lead(struct node *node)
     const struct machine_stand *stand = node_machine_stand(node);
     struct pledge wanted = {.term = raft_current_term(node->raft), .round = p->own.round + 1};
     if (node_decision_is_open(node) || (p->own.at.index != 0 && p->own.term != wanted.term)) return;
-    if (stand->at.index != 0 && node_format_level(node) > 1 &&
-        (stand->fault.call == CALL_APPLY || pledges_stand_at_version(node))) {
+    if (stand->at.index != 0 && (stand->fault.call == CALL_APPLY || pledges_stand_at_version(node))) {
         bool complete = pledges_collect(node, stand->at);
         bool has_majority = node_reports_majority(node, report_stands_here);
         if (!has_majority && node->now_ns - p->stands_ns > PLEDGES_ALONE_NS)

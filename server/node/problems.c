@@ -256,8 +256,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The machine of NODE runs without its hash, its snapshots or its timers.",
             .advice = "Upgrade to a repaired machine.",
             .command = "",
-            .meaning = "The machine has failed in hash(), in a snapshot call or at a timer. Or the machine has "
-                       "timers, and the cluster's format level has none.",
+            .meaning = "The machine has failed in hash(), in a snapshot call or at a timer.",
             .by_itself = "Commands are applied as usual. Without hash() only replies are compared, without snapshots "
                          "the log grows, and timers pause for up to a minute.",
             .to_do = "Repair the machine. `lockstep status` names the failed call and the next step.",

@@ -195,19 +195,16 @@ static int command_room(struct node *node, uint32_t payload_bytes)
     return raft_may_propose(node->raft, p->open_bytes + bytes) ? 0 : LOCKSTEP_EFULL;
 }
 
-struct command_header node_command_header(const struct node *node, const struct node_command *command)
+struct command_header node_command_header(const struct node_command *command)
 {
-    struct command_header header = {
+    return (struct command_header){
         .bytes = command->payload_bytes,
+        .client_bytes = (uint16_t)(command->client != NULL ? strlen(command->client) + 1 : 0),
         .kind = command->kind,
         .session = command->session,
         .seq = command->seq,
         .entity = command->entity,
     };
-    if (command->client != NULL && node_format_level(node) > 1)
-        header.client_bytes = (uint16_t)(strlen(command->client) + 1);
-    if (command->kind == COMMAND_SESSION_OPEN && node_format_level(node) == 1) header.seq = header.entity = 0;
-    return header;
 }
 
 int node_propose_from(struct node *node, const struct node_command *command, uint8_t origin, uint64_t tag)
@@ -219,7 +216,7 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     if (command->kind > COMMAND_SESSION_CLOSE && origin != NODE_ORIGIN_TICKS) return LOCKSTEP_EINVAL;
     if (command->kind == COMMAND_MACHINE && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
     if (node_command_is_barred(node, command)) return LOCKSTEP_EBARRED;
-    struct command_header header = node_command_header(node, command);
+    struct command_header header = node_command_header(command);
     if (header.client_bytes != 0 && !command_client_is_valid(command->client, header.client_bytes))
         return LOCKSTEP_EINVAL;
     int rc = command_room(node, header.bytes + header.client_bytes);
@@ -313,6 +310,18 @@ int node_proposals_clear(struct node *node)
     ring_abandon(node->ring);
     p->open = NULL;
     return 0;
+}
+
+int node_configuration_prepare(struct node *node, struct configuration *ret)
+{
+    struct raft_configuration now, plan;
+    raft_member about;
+    int rc = node_proposals_clear(node);
+    if (rc != 0) return rc;
+    *ret = node_configuration(node)->configuration;
+    node_configuration_core(ret, &now);
+    /* SAME: this leader may change the configuration now, and no other change is under way. */
+    return raft_change_plan(node->raft, &now, false, &plan, &about) == RAFT_CHANGE_SAME ? 0 : LOCKSTEP_EUNAVAILABLE;
 }
 
 int node_propose_configuration(struct node *node, const struct configuration *configuration)

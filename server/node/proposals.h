@@ -5,13 +5,15 @@
 
 #include "server/node/core.h"
 
-/* The header of a command, for the log or for the leader. U9: format level 1 has no names and no owners of sessions. */
-struct command_header node_command_header(const struct node *node, const struct node_command *command);
+/* The header of a command, for the log or for the leader. */
+struct command_header node_command_header(const struct node_command *command);
 /* As node_propose(), but never forwards. origin: the peer that gets the outcome, or a NODE_ORIGIN_. */
 int node_propose_from(struct node *node, const struct node_command *command, uint8_t origin, uint64_t tag);
 /* Seal the open block, so that a configuration can be planned and appended. Returns EFULL or EUNAVAILABLE if that is
  * not possible in this turn. */
 int node_proposals_clear(struct node *node);
+/* As node_proposals_clear(), and copy the newest configuration for a change that keeps the members. */
+int node_configuration_prepare(struct node *node, struct configuration *ret);
 /* Append a configuration as a block of its own. No block may be open. After an error nothing has changed: EFULL,
  * ENOMEM, or EUNAVAILABLE while leadership is handed over. */
 int node_propose_configuration(struct node *node, const struct configuration *configuration);

@@ -34,7 +34,7 @@ struct report_peer {
     raft_member from;
     struct report report;
     uint64_t heard_ns;
-    uint64_t boot_seen; /* the member's start by its hello, when the report came; an older build reports no start */
+    uint64_t boot_seen; /* the member's start by its hello, when the report came */
     raft_index known_since;
     /* The newest comparison with this member. A difference stays until a comparison at the same or a later index. */
     struct runner_hashes ours, theirs;
@@ -86,26 +86,16 @@ static void report_take(struct node *node, const struct transport_message *messa
 void node_report_message(struct node *node, const struct transport_message *message)
 {
     static const struct report empty;
-    struct report_body body = {.report = {.format_level = 1, .flags = REPORT_HEALTHY}};
+    struct report_body body;
     if (message->partial) return;
-    if (message->body_bytes < offsetof(struct report, format_level)) {
+    if (!condition_read(message->body, message->body_bytes, &body)) {
         node->counters.frames_refused++;
-        return;
-    }
-    memcpy(&body.report, message->body, message->body_bytes < sizeof empty ? message->body_bytes : sizeof empty);
-    if (body.report.format_level == 1) body.report.applied_index = body.report.hashes[0].index;
-    condition_read(message->body, message->body_bytes, &body);
-    enum condition_role role = body.condition.news.role;
-    if (role == ROLE_UNKNOWN && (body.report.flags & REPORT_HEALTHY) == 0)
-        body.condition.news.effects |= PROBLEM_STOPS_MACHINE;
-    if (node_is_alive(node) && role != ROLE_UNBORN) {
+    } else if (node_is_alive(node) && body.condition.news.role != ROLE_UNBORN) {
         report_take(node, message, &body);
-        return;
+    } else { /* A node in repair has no machine, but a condition, which it sends in answer to a report. */
+        node_condition_take(node, message, &body);
+        if (body.condition.news.role != ROLE_UNBORN) node_condition_send(node, message->peer, &empty);
     }
-    /* A node in repair has no machine, but a condition. The node only answers reports that have a condition, because an
-     * older build would take the empty report for that of a machine. */
-    node_condition_take(node, message, &body);
-    if (role != ROLE_UNKNOWN && role != ROLE_UNBORN) node_condition_send(node, message->peer, &empty);
 }
 
 bool node_report_is_due(const struct node *node)
@@ -343,12 +333,10 @@ static void report_make(struct node *node, struct report *own)
         if (own->hashes[i].index < own->decided) own->hashes[i] = (struct runner_hashes){.index = 0};
     own->applied_position = runner->applied_position;
     own->applied_index = runner->applied_index;
-    own->format_level = FORMAT_LEVEL;
-    own->flags =
-        (runner->started && !node_machine_refuses(node) ? REPORT_HEALTHY : 0u) |
-        (node_version_is_offered(node) ? REPORT_OFFERS : 0u) |
-        (node_format_level(node) == 1 || node_version_is_stored(node, &node_record(node)->active.id) ? REPORT_HAS_ACTIVE
-                                                                                                     : 0u);
+    own->format_level = node->options.format_level_max;
+    own->flags = (runner->started && !node_machine_refuses(node) ? REPORT_HEALTHY : 0u) |
+                 (node_version_is_offered(node) ? REPORT_OFFERS : 0u) |
+                 (node_version_is_stored(node, &node_record(node)->active.id) ? REPORT_HAS_ACTIVE : 0u);
     own->lag_ns = node_lag_as_leader_ns(node);
     own->boot = node->boot;
     own->number++;

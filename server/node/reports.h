@@ -15,15 +15,13 @@ enum report_flag {
     REPORT_HAS_ACTIVE = 4, /* the active version's file is stored */
 };
 
-/* The beginning of a MESSAGE_REPORT, and all that an older build sends or reads. conditions.h has the rest. */
+/* The beginning of a MESSAGE_REPORT. conditions.h has the rest. */
 struct report {
     log_position applied_position;
     struct runner_hashes hashes[REPORT_HASHES]; /* the newest hashes, then checkpoints, newest first; index 0 = none */
-
-    /* A build that reads only format level 1 ends here. */
-    uint32_t format_level; /* the highest level that the member's build reads */
-    uint32_t flags;        /* enum report_flag */
-    uint64_t boot, number; /* the member's process, and the count of its reports */
+    uint32_t format_level;                      /* the highest level that the member's build reads */
+    uint32_t flags;                             /* enum report_flag */
+    uint64_t boot, number;                      /* the member's process, and the count of its reports */
     raft_index applied_index, decided;
     uint64_t lag_ns; /* node_lag_as_leader_ns() */
     struct log_point reached, stands;

@@ -10,6 +10,7 @@
 #include "server/node/decisions.h"
 #include "server/node/machine.h"
 #include "server/node/peers.h"
+#include "server/node/proposals.h"
 #include "server/node/reports.h"
 #include "server/node/upgrade.h"
 #include "server/node/versions.h"
@@ -65,14 +66,15 @@ static void request_skip(struct node *node, const struct node_machine_request *r
     }
 }
 
-/* U10: every member must read the new level. The first version is the file that all of them run. */
+/* U10: every member must read the new level. */
 static void request_raise(struct node *node, struct node_machine_result *ret)
 {
     const struct configuration *c = &node_configuration(node)->configuration;
-    if (node_configuration_committed(node)->configuration.has_machine)
-        request_end(ret, 0, "the cluster writes format level %d", FORMAT_LEVEL);
-    if (ret->done || !request_may_decide(node, ret)) return;
-    struct machine_version version = node_version_of(node, c);
+    const uint32_t level = node->options.format_level_max;
+    struct configuration next;
+    if (node_configuration_committed(node)->configuration.format_level >= level)
+        request_end(ret, 0, "the cluster writes format level %u", level);
+    if (ret->done || !request_may_decide(node, ret) || c->format_level >= level) return;
     if (node_change_runs(node)) request_end(ret, LOCKSTEP_EINVAL, "a change of members is under way; wait for its end");
     for (uint32_t i = 0; i < c->member_count && ret->error == 0; i++) {
         const struct report *report = node_report_of(node, c->members[i].id);
@@ -81,16 +83,13 @@ static void request_raise(struct node *node, struct node_machine_result *ret)
         if (report == NULL)
             request_end(ret, LOCKSTEP_EINVAL,
                         "%s does not answer; start it, or remove it with `lockstep member remove`", name);
-        else if (report->format_level < FORMAT_LEVEL)
+        else if (report->format_level < level)
             request_end(ret, LOCKSTEP_EINVAL,
-                        "%s runs a build that cannot read format level %d; restart it with this build", name,
-                        FORMAT_LEVEL);
-        else if (!version_same(&report->configured, &version.id))
-            request_end(ret, LOCKSTEP_EINVAL,
-                        "%s runs the machine's file %.12s, and %s runs %.12s; give all members the same file", name,
-                        version_hex(&report->configured).text, node->identity.name, version_hex(&version.id).text);
+                        "%s runs a build that cannot read format level %u; restart it with this build", name, level);
     }
-    if (ret->error == 0) (void)node_decide_version(node, DECISION_VERSION, version, (struct log_point){0, 0}, 0);
+    if (ret->error != 0 || node_configuration_prepare(node, &next) != 0) return;
+    next.format_level = level;
+    (void)node_propose_configuration(node, &next);
 }
 
 void node_machine_request(struct node *node, const struct node_machine_request *request,
@@ -103,10 +102,6 @@ void node_machine_request(struct node *node, const struct node_machine_request *
         ret->error = LOCKSTEP_EUNAVAILABLE;
     else if (request->action == NODE_MACHINE_RAISE)
         request_raise(node, ret);
-    else if (node_format_level(node) == 1)
-        request_end(ret, LOCKSTEP_EINVAL,
-                    "the cluster writes format level 1, which has no versions and no skipped commands; run `lockstep "
-                    "cluster raise` first");
     else if (request->action == NODE_MACHINE_STORE)
         node_version_store_request(node, request, ret);
     else if (request->action == NODE_MACHINE_SKIP)
@@ -126,13 +121,12 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
     if (!node_is_alive(node)) return LOCKSTEP_EUNAVAILABLE;
     *ret = (struct node_machine_overview){
         .format_level = node_format_level(node), .record = *node_record(node), .stored = *node_versions_stored(node)};
-    ret->record.active = node_version_of(node, &node_configuration_committed(node)->configuration);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct report *report =
             node_report_of(node, peer == node->options.self ? node->identity.member_id : node_peer_at(node, peer)->id);
         if (report == NULL) continue;
         ret->members[peer].is_heard = true;
-        ret->members[peer].has_active = report->format_level == 1 || (report->flags & REPORT_HAS_ACTIVE) != 0;
+        ret->members[peer].has_active = (report->flags & REPORT_HAS_ACTIVE) != 0;
         ret->members[peer].offers = (report->flags & REPORT_OFFERS) != 0;
         ret->members[peer].format_level = report->format_level;
         ret->members[peer].configured = report->configured;

@@ -163,7 +163,12 @@ int node_come_alive(struct node *node, char *why, size_t why_room)
                  lockstep_error_text(rc));
         return rc;
     }
-    rc = node_versions_start(node, recovered.last.index != 0, why, why_room);
+    if (node_format_level(node) > o->format_level_max) { /* U9 */
+        snprintf(why, why_room, "%s: this build cannot read format level %u; install the newer build again",
+                 o->data_directory, node_format_level(node));
+        return LOCKSTEP_EVERSION;
+    }
+    rc = node_versions_start(node, why, why_room);
     if (rc != 0) return rc;
     node_snapshots_start(node, &recovered);
     rc = core_open(node, &recovered);

@@ -4,7 +4,6 @@
  * Rule, worded in README.md: M9 ticks-are-commands. */
 #include "server/node/ticks.h"
 
-#include "server/node/decisions.h"
 #include "server/node/machine.h"
 #include "server/node/proposals.h"
 
@@ -27,8 +26,7 @@ static uint64_t ticks_wait_ns(const struct node *node)
 {
     const struct node_ticks *t = node->ticks;
     uint64_t due_ns = node_machine_status(node)->tick_due_ns, log_ns = node_proposals_log_ns(node);
-    if (due_ns > INT64_MAX || t->is_open || !raft_is_leader(node->raft) || node_format_level(node) == 1 ||
-        node_machine_is_starting(node))
+    if (due_ns > INT64_MAX || t->is_open || !raft_is_leader(node->raft) || node_machine_is_starting(node))
         return UINT64_MAX;
     if (due_ns <= t->proposed_ns) due_ns = t->proposed_ns + TICKS_REPEAT_NS;
     if (due_ns > log_ns) return due_ns - log_ns;
@@ -83,9 +81,6 @@ static uint64_t ticks_deadline_ns(const struct node *node)
 
 static void ticks_status(const struct node *node, struct node_status *ret)
 {
-    if (node_machine_status(node)->tick_due_ns != UINT64_MAX && node_format_level(node) == 1)
-        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
-                  "the machine's timers do not run at format level 1; run `lockstep cluster raise`");
     if (ticks_follow_skip(node) && node->now_ns < node->ticks->resume_ns)
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "a timer has broken the machine, so all timers wait for up to a minute; see `lockstep machine "

@@ -99,7 +99,7 @@ static void upgrade_collect(struct node *node)
     char names[512] = "";
     for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
         const struct report *report = node_report_of(node, member->id);
-        if (report == NULL || report->format_level == 1) continue;
+        if (report == NULL) continue;
         /* Over a link that works one way, a member reports but never learns of the trial. */
         if (report->trial.number != own->number && node->now_ns - u->began_ns > UPGRADE_JOIN_NS) continue;
         if (report->trial.number == own->number && report->trial.state == TRIAL_FAILED) {
@@ -260,10 +260,11 @@ static void upgrade_status(const struct node *node, struct node_status *ret)
     const struct node_upgrade *u = node->upgrade;
     const struct plugin_file *configured = node->options.plugin;
     if (!node_is_alive(node)) return;
-    if (node_format_level(node) < FORMAT_LEVEL && raft_is_leader(node->raft))
+    if (node_format_level(node) < node->options.format_level_max && raft_is_leader(node->raft))
         node_warn(ret, PROBLEM_UPGRADE_WAITS,
-                  "the cluster writes format level 1, without upgrades and skipped commands; when all members run "
-                  "this build for good, run `lockstep cluster raise`");
+                  "the cluster writes format level %u; when all members run this build for good, run `lockstep cluster "
+                  "raise`",
+                  node_format_level(node));
     if (!node_version_is_offered(node)) return;
     const struct configuration_member *other = upgrade_not_offering(node);
     if (other != NULL)

@@ -83,8 +83,7 @@ bool node_version_is_offered(const struct node *node)
 {
     const struct configuration *known = &node_configuration_known(node)->configuration;
     const struct offer *offer = &node->versions->offer;
-    return known->has_machine && offer->active_index == known->machine.active_index &&
-           !version_same(&offer->id, &known->machine.active.id);
+    return offer->active_index == known->machine.active_index && !version_same(&offer->id, &known->machine.active.id);
 }
 
 const struct version_id *node_version_file(const struct node *node, const struct machine_version *version)
@@ -128,27 +127,13 @@ static int offer_update(struct node *node)
     return rc == LOCKSTEP_ENOSPC ? 0 : rc; /* a node must be able to start on a full disk */
 }
 
-int node_versions_start(struct node *node, bool has_log, char *why, size_t why_room)
+int node_versions_start(struct node *node, char *why, size_t why_room)
 {
     const struct node_options *o = &node->options;
     const struct version_file *configured = &o->plugin->file;
     struct node_versions *v = node->versions;
-    bool is_unnamed = node_format_level(node) == 1; /* U7: the only stored file is the file that has applied the log */
     int rc = version_files_list(o->disk, o->data_directory, &v->stored);
-    if (rc == 0 && is_unnamed && has_log && v->stored.count > 0 && !node_version_is_stored(node, &configured->id) &&
-        !o->accepts_plugin) {
-        snprintf(why, why_room,
-                 "machine %s: this node last ran another file, and would apply old commands by the new rules. If "
-                 "every old command keeps its effect, reply and hash, start with --accept-machine %.12s; "
-                 "otherwise go back to %s/" VERSION_FOLDER "/%s.so",
-                 o->plugin->name, version_hex(&configured->id).text, o->data_directory,
-                 version_hex(&v->stored.ids[0]).text);
-        return LOCKSTEP_EINVAL;
-    }
     if (rc == 0) rc = version_file_store(o->disk, o->data_directory, configured);
-    stored_remove(&v->stored, configured->id);
-    while (rc == 0 && is_unnamed && v->stored.count > 0)
-        rc = version_file_retire(o->disk, o->data_directory, &v->stored.ids[--v->stored.count]);
     stored_add(&v->stored, configured->id);
     if (rc == 0) rc = offer_update(node);
     if (rc != 0)
@@ -156,7 +141,7 @@ int node_versions_start(struct node *node, bool has_log, char *why, size_t why_r
                  "%s/" VERSION_FOLDER ": the machine's file cannot be stored: %s; check the disk and its permissions",
                  o->data_directory, lockstep_error_text(rc));
     const struct machine_version *active = &node_configuration_known(node)->configuration.machine.active;
-    if (rc == 0 && o->accepts_plugin && !is_unnamed && !version_same(node_version_file(node, active), &configured->id))
+    if (rc == 0 && o->accepts_plugin && !version_same(node_version_file(node, active), &configured->id))
         node_log(node, NODE_LOG_WARN,
                  "--accept-machine changes nothing: only a newly configured file with the version text \"%s\" can "
                  "stand in for the active version",

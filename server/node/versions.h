@@ -5,9 +5,8 @@
 
 #include "server/node/fetch.h"
 
-/* Store the configured file, before the node is alive. Blocks.
- * Errors  EINVAL: U7 refuses the file; an error of the disk. `why` has a sentence for people. */
-int node_versions_start(struct node *node, bool has_log, char *why, size_t why_room);
+/* Store the configured file, before the node is alive. Blocks. Returns 0, or an error of the disk with `why`. */
+int node_versions_start(struct node *node, char *why, size_t why_room);
 
 const struct version_list *node_versions_stored(const struct node *node);
 bool node_version_is_stored(const struct node *node, const struct version_id *id);

@@ -122,7 +122,6 @@ static size_t whole(uint8_t *to, const char *file_end)
     birth.configuration = (struct configuration){
         .level = DURABILITY_LEVEL_FSYNC,
         .member_count = 1,
-        .has_machine = true,
         .machine.active.id = version_id_of("abcd", 4),
         .members = {{.id = 7, .role = CONFIGURATION_VOTER, .name = "n", .client = "a:1", .peer = "a:2"}}};
     struct block_base base = {.next_position = 1, .time_ns = 5};

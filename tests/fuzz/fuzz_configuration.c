@@ -19,39 +19,26 @@ static void look(const uint8_t *bytes, size_t count)
     if (configuration_read(bytes, count, &configuration) == 0) {
         lk_assert(configuration_valid(&configuration));
         uint32_t bytes_again = configuration_write(&configuration, again);
-        if (configuration_version(bytes) > 1)
-            lk_assert(bytes_again == count && memcmp(again, bytes, count) == 0);
-        else
-            lk_assert(configuration.life == 0 && bytes_again == count + 16);
+        lk_assert(bytes_again == count && memcmp(again, bytes, count) == 0);
     }
     if (birth_record_read(bytes, (uint32_t)count, &record) == 0) {
         lk_assert(configuration_valid(&record.configuration));
-        bool is_old = configuration_version(bytes + 160) == 1;
-        lk_assert(birth_record_write(&record, again) == count + (is_old ? 16 : 0));
+        lk_assert(birth_record_write(&record, again) == count);
     }
 }
 
-static size_t head_bytes_of(uint32_t version)
+/* Writes a configuration head at `at`. */
+static void mend(uint8_t *at, size_t count, size_t members)
 {
-    return version == 1 ? 48 : 64;
-}
-
-/* Writes a configuration head of the given version at `at`. */
-static void mend(uint8_t *at, size_t count, uint32_t version, size_t members)
-{
-    const size_t head_bytes = head_bytes_of(version);
     memcpy(at, "LSCG", 4);
-    little_put32(at + 8, version);
+    little_put32(at + 8, CONFIGURATION_VERSION);
     little_put32(at + 12, (uint32_t)count);
     little_put32(at + 24, 1 + (at[24] & 1));
     little_put32(at + 28, (uint32_t)members);
-    if (version > 1) {
-        at[48] |= 1; /* the id and the life must not be 0 */
-        at[56] |= 1;
-        little_put32(at + 60, 0);
-    }
+    at[48] |= 1; /* the id and the life must not be 0 */
+    at[56] |= 1;
     for (size_t i = 0; i < members; i++) {
-        uint8_t *member = at + head_bytes + i * 624;
+        uint8_t *member = at + 64 + i * 624;
         member[0] = (uint8_t)(i + 1);
         member[8] %= 6;
         memset(member + 10, 0, 6);
@@ -68,7 +55,7 @@ static void record_mend(uint8_t *at, size_t count, uint32_t skipped)
 {
     struct machine_record record;
     memcpy(&record, at, count);
-    record.first.text[0] = record.previous.text[0] = record.active.text[1] = 0;
+    record.previous.text[0] = record.active.text[1] = 0;
     record.newest.kind %= 5;
     record.newest.previous /= 4;
     record.newest.at.index /= 4;
@@ -81,14 +68,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     look(bytes, count);
     if (count < 8) return 0;
     /* Few inputs are as long as a member record, so the input is repeated. */
-    uint32_t version = 1 + bytes[1] % 3, skipped = bytes[2] % (SKIPPED_KEPT + 1);
-    size_t record_bytes = version == 3 ? 352 + skipped * 40 : 0;
-    size_t members = 1 + bytes[0] % 3, whole = 160 + head_bytes_of(version) + members * 624 + record_bytes;
+    uint32_t skipped = bytes[2] % (SKIPPED_KEPT + 1);
+    size_t record_bytes = offsetof(struct machine_record, skipped) + skipped * 40;
+    size_t members = 1 + bytes[0] % 3, whole = 160 + 64 + members * 624 + record_bytes;
     uint8_t *made = malloc(whole);
     if (made == NULL) return 0;
     for (size_t i = 0; i < whole; i++) made[i] = bytes[i % count];
-    if (version == 3) record_mend(made + whole - record_bytes, record_bytes, skipped);
-    mend(made + 160, whole - 160, version, members);
+    record_mend(made + whole - record_bytes, record_bytes, skipped);
+    mend(made + 160, whole - 160, members);
     look(made + 160, whole - 160);
     memcpy(made, "LSBT", 4);
     little_put32(made + 8, 1);

@@ -2,7 +2,6 @@
 /* admin.c - an operator who looks after the machine: raises the format level, stores, tries and upgrades versions, and
  * helps a leader that stands. Like the command line, the operator repeats one request until it ends.
  * The operator confirms a decision only if the simulator knows that no replica can ever pass the place. */
-#include "server/node/configurations.h"
 #include "server/node/decisions.h"
 #include "server/node/divergence.h"
 #include "server/node/machine.h"
@@ -26,7 +25,7 @@ static bool admin_may_confirm(const struct member *m)
 {
     const struct machine_stand *stand = node_machine_stand(m->host.node);
     const struct machine_record *record = node_record(m->host.node);
-    if (stand->at.index == 0 || decided_format_level(m->world) == 1) return false;
+    if (stand->at.index == 0) return false;
     if (stand->fault.call == CALL_APPLY) return defects_stop_everybody(m->world, stand->at.position);
     return version_same(&record->active.id, &m->world->files[SIM_VERSION_PASSES_TRIALS].file.id) &&
            node_upgrade_begins_at(m->host.node, stand->at);
@@ -81,12 +80,27 @@ static void admin_repeat(struct world *world)
         world_violated(world, "A8: in a trial, n%u's machine replies otherwise at %s", m->i + 1, result.text);
 }
 
+static void admin_restart(struct member *m)
+{
+    world_crash(m->world, m->i, false, m->world->now_ns + 10 * SIM_MS);
+}
+
+/* The members follow one by one (admin_roll). The other nodes are restarted at once, so that no old build joins. */
+static void admin_install_build(struct world *world)
+{
+    world->admin.has_new_build = true;
+    for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
+        if (m->host.node != NULL && !world_serves(m)) admin_restart(m);
+}
+
 void admin_happen(struct member *m)
 {
     struct world *world = m->world;
     unsigned version = (unsigned)random_below(&world->random, SIM_VERSIONS);
     uint64_t pick = random_below(&world->random, 8);
-    if (decided_format_level(world) == 1)
+    if (world->plan.gets_new_build && !world->admin.has_new_build && admin_leader(world) != NULL)
+        admin_install_build(world);
+    else if (world->admin.has_new_build && !world->admin.is_raised && pick < 6)
         admin_begin(m, NODE_MACHINE_RAISE, 0);
     else if (pick == 0)
         world->admin.configured = version;
@@ -94,19 +108,13 @@ void admin_happen(struct member *m)
         admin_begin(m, pick == 1 ? NODE_MACHINE_TRY : NODE_MACHINE_UPGRADE, version);
 }
 
-static void admin_restart(struct member *m)
-{
-    world_crash(m->world, m->i, false, m->world->now_ns + 10 * SIM_MS);
-}
-
-/* Restart the next member with the newly configured file. U7 would refuse that file at format level 1. */
+/* Restart the next member with the newly configured file, or with the new build. */
 static void admin_roll(struct world *world)
 {
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
-        if (m->configured == world->admin.configured || !world_serves(m)) continue;
-        const struct storage_configuration *committed = node_configuration_committed(m->host.node);
-        if (!committed->configuration.has_machine || raft_durable_index(m->host.node->raft) < committed->index)
-            continue;
+        if (!world_serves(m)) continue;
+        bool is_old = world->admin.has_new_build && m->host.node->options.format_level_max == FORMAT_LEVEL;
+        if (m->configured == world->admin.configured && !is_old) continue;
         m->configured = world->admin.configured;
         admin_restart(m);
         return;

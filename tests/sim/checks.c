@@ -249,6 +249,7 @@ static void note_decision(struct member *m, raft_index index)
     if (header.type != BLOCK_CONFIGURATION) return;
     int rc = configuration_read(block + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES, &configuration);
     lk_assert(rc == 0);
+    decided_check_level(m->world, &configuration);
     if (configuration.machine.newest.index == index) decided_commit(m, &configuration.machine);
 }
 
@@ -877,7 +878,6 @@ void checks_attempt(struct world *world, uint64_t payload_hash, int change)
 /* A18, for a tick that no machine has applied before. */
 static void check_tick(struct world *world, const struct lockstep_command *tick)
 {
-    if (decided_format_level(world) == 1) world_violated(world, "A18: the log has a tick at format level 1");
     world->counts[tick->kind == LOCKSTEP_TICK ? COUNT_TICKS : COUNT_TICKS_AFTER_SKIP]++;
     if (tick->kind == LOCKSTEP_TICK) return;
     for (log_position position = tick->position - 1; !decided_skips(world, position); position--)

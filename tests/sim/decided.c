@@ -19,9 +19,16 @@ struct decided {
     struct command_mark mark; /* SKIP */
 };
 
-unsigned decided_format_level(const struct world *world)
+/* U10 */
+void decided_check_level(struct world *world, const struct configuration *committed)
 {
-    return world->plan.is_born_old && world->decided_count == 0 ? 1 : 2;
+    bool is_raised = committed->format_level > FORMAT_LEVEL;
+    world->counts[COUNT_RAISES] += is_raised && !world->admin.is_raised;
+    world->admin.is_raised = is_raised;
+    for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
+        if (m->host.node != NULL && configuration_find(committed, m->id) != NULL &&
+            m->host.node->options.format_level_max < committed->format_level)
+            world_violated(world, "U10: the log has a format level that n%u cannot read", m->i + 1);
 }
 
 unsigned decided_version(const struct world *world, log_position position)
@@ -81,11 +88,10 @@ void decided_commit(struct member *m, const struct machine_record *record)
                        d.is.index, d.position);
     if (d.reaches_back) checks_forget_from(world, d.position);
     if (d.is.kind == DECISION_VERSION) decided_check_stored(world, d.version);
-    world->counts[skips                              ? COUNT_SKIPS
-                  : d.is.kind == DECISION_RETURN     ? COUNT_RETURNS
-                  : decided_format_level(world) == 1 ? COUNT_RAISES
-                  : d.reaches_back                   ? COUNT_REPAIRS
-                                                     : COUNT_UPGRADES]++;
+    world->counts[skips                          ? COUNT_SKIPS
+                  : d.is.kind == DECISION_RETURN ? COUNT_RETURNS
+                  : d.reaches_back               ? COUNT_REPAIRS
+                                                 : COUNT_UPGRADES]++;
     world->decided = realloc(world->decided, (world->decided_count + 1) * sizeof d);
     lk_assert(world->decided != NULL);
     world->decided[world->decided_count++] = d;
@@ -100,9 +106,6 @@ void decided_new_life(struct world *world, raft_index kept)
         if (world->shown.index >= d->is.at.index) world->shown.index = d->is.at.index - 1;
     }
     if (world->shown.position > checks_applied_last(world)) world->shown.position = checks_applied_last(world);
-    if (decided_format_level(world) > 1) return;
-    world->admin.configured = 0; /* at format level 1 all members need the same file */
-    for (unsigned i = 0; i < world->plan.nodes; i++) world->members[i].configured = 0;
 }
 
 bool decided_outdates(const struct member *m, log_position position)

@@ -146,8 +146,8 @@ static bool defect_has_giver(const struct world *world, const struct defect *d)
 void defects_end(struct world *world)
 {
     for (struct defect *d = world->defects; d < world->defects + SIM_DEFECTS_MAX; d++) {
-        bool lasts = d->until_ns == SIM_NEVER && !d->awaits_command &&
-                     (d->nodes == EVERY ? decided_format_level(world) > 1 : defect_has_giver(world, d));
+        bool lasts =
+            d->until_ns == SIM_NEVER && !d->awaits_command && (d->nodes == EVERY || defect_has_giver(world, d));
         if (!lasts) d->until_ns = 0;
     }
 }

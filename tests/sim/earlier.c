@@ -51,7 +51,6 @@ static void keep(struct world *world, struct member *m)
     *earlier = (struct earlier){.i = m->i, .id = m->id, .lives = world->lives, .disk = sim_disk_copy(m->host.disk)};
     earlier->kv = sim_kv_copy(m->host.kv, earlier->disk);
     earlier->start = newest_start(earlier->disk, m->i, &complete);
-    earlier->configured = m->configured;
     earlier->last = raft_last_index(m->host.node->raft);
     if (!complete) earlier_forget(world);
     if (random_chance(&world->random, 2, 3)) world_crash(world, m->i, false, restart_soon_ns(world));
@@ -146,8 +145,6 @@ void earlier_happen(struct world *world, struct member *m)
     bool power = random_chance(&world->random, 1, 2); /* drawn first: compilers differ in argument order */
     if (m->host.node != NULL) world_crash(world, m->i, power, restart_soon_ns(world));
     uint64_t restart_ns = m->restart_ns;
-    unsigned configured = m->configured;
-    m->configured = earlier->configured; /* at format level 1, U7 would refuse a newer file first */
     struct sim_disk *disk = sim_disk_copy(m->host.disk);
     struct sim_kv *kv = sim_kv_copy(m->host.kv, disk);
     world_disarm(m);
@@ -162,6 +159,5 @@ void earlier_happen(struct world *world, struct member *m)
     sim_kv_close(kv);
     sim_disk_close(disk);
     m->restart_ns = restart_ns;
-    m->configured = configured;
     earlier_forget(world);
 }

@@ -100,7 +100,7 @@ struct sim_plan {
     uint32_t refused_per_1000, late_per_1000, broken_per_1000; /* of dials and handshakes on a host */
     /* The life of the machine. */
     bool troubles_machine; /* false: the faults from FAULT_CALL on, and the fields below, are zero */
-    bool is_born_old;      /* at format level 1 */
+    bool gets_new_build;   /* the operator installs a build with the next format level */
     bool hides_snapshots;  /* the machine's snapshot functions are left out */
     bool stops_on_fault;
     uint64_t patience_ns;

@@ -57,8 +57,7 @@ static bool log_is_on_time(const struct world *world)
 static bool timers_wait(const struct world *world)
 {
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
-        if (world_serves(m) && node_machine_status(m->host.node)->tick_due_ns <= world->timers_end_ns)
-            return decided_format_level(world) > 1;
+        if (world_serves(m) && node_machine_status(m->host.node)->tick_due_ns <= world->timers_end_ns) return true;
     return false;
 }
 

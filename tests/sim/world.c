@@ -149,7 +149,7 @@ static void options_of(const struct member *m, struct node_options *options)
         .queries_bytes = 256 << 10,
         .level = plan->level,
         .plugin = &m->world->files[m->configured],
-        .format_level = plan->is_born_old ? 1 : 0,
+        .format_level_max = FORMAT_LEVEL + m->world->admin.has_new_build,
         .patience_ns = plan->patience_ns,
         .stops_on_fault = plan->stops_on_fault,
     };

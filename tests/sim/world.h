@@ -175,7 +175,6 @@ struct earlier {
     struct sim_kv *kv;
     unsigned i;
     raft_member id;
-    unsigned configured; /* the version in the configuration file of that time */
     unsigned lives;
     uint64_t start;  /* the node's start counter when the copy was made */
     raft_index last; /* the log ended here, or before */
@@ -232,6 +231,8 @@ struct admin {
     struct member *asked; /* NULL: no request is under way */
     struct node_machine_request request;
     unsigned configured; /* the version with which all members are to be restarted */
+    bool has_new_build;  /* each node that starts reads the next format level */
+    bool is_raised;      /* the newest committed configuration has that level */
 };
 
 /* The events in the machine's life that the summary counts. */
@@ -473,7 +474,7 @@ void admin_work(struct world *world);
 /* decided.c */
 void decided_commit(struct member *m, const struct machine_record *record); /* the record's newest decision */
 void decided_new_life(struct world *world, raft_index kept);
-unsigned decided_format_level(const struct world *world);
+void decided_check_level(struct world *world, const struct configuration *committed);
 bool decided_skips(const struct world *world, log_position position);
 unsigned decided_version(const struct world *world, log_position position);
 /* Whether the machine that is working may not know of a decision about this position or an earlier one. */

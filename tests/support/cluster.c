@@ -291,7 +291,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .plugin = &cluster->files[m->configured],
         .accepts_plugin = m->accepts,
         .machine_delay_ns = m->machine_delay_ns,
-        .format_level = cluster->options.format_level,
+        .format_level_max = m->format_level_max,
         .stops_on_fault = cluster->options.stops_on_fault,
         .memory_bytes = 1 << 30, /* only for the warning: a simulated process has no limit */
     };
@@ -518,6 +518,11 @@ void cluster_machine_fault(struct cluster *cluster, unsigned i, struct cluster_f
 void cluster_machine_kill(struct cluster *cluster, unsigned i)
 {
     sim_processes_kill(&cluster->members[i].host);
+}
+
+void cluster_build_install(struct cluster *cluster, unsigned i, uint32_t format_level)
+{
+    cluster->members[i].format_level_max = format_level;
 }
 
 void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool accepts)

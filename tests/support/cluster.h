@@ -48,7 +48,6 @@ struct cluster_options {
     uint32_t payload_bytes;         /* of a proposal; at least 8, to hold the proposal's number */
     struct session_limits sessions; /* 0 = the defaults */
     enum cluster_version version;   /* the configured file; 0 = CLUSTER_V1 */
-    uint32_t format_level;          /* 0 = the newest */
     bool bootstraps_at_once;        /* raft.bootstrap_wait is 0, and not 2 s */
     bool has_no_hash;               /* the machine has no hash() */
     bool is_not_frozen;             /* snapshot_write() comes 5 ms after snapshot_begin(), and reads the live state */
@@ -179,6 +178,8 @@ struct cluster_fault {
 void cluster_machine_fault(struct cluster *cluster, unsigned i, struct cluster_fault fault);
 /* Kill the machine's processes at node i, as the memory killer would. */
 void cluster_machine_kill(struct cluster *cluster, unsigned i);
+/* Let node i read the format levels up to this one, from its next start on; 0 = as this build. */
+void cluster_build_install(struct cluster *cluster, unsigned i, uint32_t format_level);
 /* Set the configured file of node i and --accept-machine, from the node's next start on. */
 void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool accepts);
 const struct version_file *cluster_version_file(const struct cluster *cluster, enum cluster_version version);

@@ -43,6 +43,7 @@ struct member {
     uint32_t turns;
     enum cluster_version configured;
     bool accepts;
+    uint32_t format_level_max;
     struct cluster_fault fault;
     uint64_t flush_ns;
     bool writes, writer_ends; /* writes: a snapshot is being written now */

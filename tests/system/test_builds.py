@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""U9, U10: a cluster that writes the older format level is restarted node by node, and its level is raised afterwards."""
+"""U9, U10: a rolling restart under load. The tests of simulated nodes raise a level that exists only for them."""
 import hashlib
 import pathlib
 import subprocess
 import threading
 
-from harness import peer, process, settings
+from harness import process, settings
 from harness.case import Case, main, say
 from harness.cluster import until
 
@@ -56,18 +56,12 @@ class Counting:
         say(f"{self.sent} commands, none lost or refused")
 
 
-class OlderLevel(Case):
+class RollingRestart(Case):
     def lockstep(self, nodes, *words):
         """Return the exit code and all that the program prints."""
         code, out, errors = process.run([settings.PROGRAM, *words, "--to", ",".join(node.client_endpoint for node in nodes),
                                          "--timeout", f"{settings.patience(30)}s"], seconds=settings.patience(60))
         return code, out + errors
-
-    def refused(self, cluster, reason, *words):
-        code, text = self.lockstep(cluster.running(), *words)
-        say(text.strip())
-        self.assertNotEqual(code, 0, text)
-        self.assertIn(reason, text)
 
     def done(self, cluster, *words):
         code, text = self.lockstep(cluster.running(), *words)
@@ -86,28 +80,12 @@ class OlderLevel(Case):
         file.write_bytes((settings.BUILD / "kv.so").read_bytes() + b"other")
         return file
 
-    def wait_warning(self, node, words):
-        until(lambda: words in str(node().status_now().warnings), settings.patience(20), f"the warning: {words}")
-
-    def test_a_cluster_of_level_1_is_restarted_raised_and_upgraded_while_a_client_counts(self):
-        cluster = self.cluster(sections={"storage": {"format_level": 1}}).start()
+    def test_a_cluster_is_restarted_and_upgraded_while_a_client_counts(self):
+        cluster = self.cluster().start()
         other = self.other_kv()
         cluster.settled()
-        self.wait_warning(cluster.leader, "lockstep cluster raise")
         with Counting(cluster) as counting:
-            self.refused(cluster, "lockstep cluster raise", "machine", "upgrade", other)
-            node = cluster.leader()
-            self.assertEqual(node.terminate(), 0)
-            node.start(["--machine", other])  # U7
-            self.assertEqual(node.wait_exit(), 2, node.tail())
-            self.assertIn("--accept-machine", node.last_message())
-            hello = peer.overhear(node.host, node.peer_port, settings.patience(20))
-            connection, _, reason, _ = peer.greet(cluster.leader(), dict(hello, name=node.name, member_id=77, machine_version="7"),
-                                                  settings.patience(10))
-            connection.close()
-            self.assertIn("runs machine kv 7, the other node does not", reason)
-            self.restart(node)
-            for words in (("cluster", "raise"), ("machine", "upgrade", other), ("cluster", "raise")):
+            for words in (("machine", "upgrade", other), ("cluster", "raise")):
                 for node in cluster.nodes:
                     self.restart(node)
                     counting.goes_on()

@@ -249,20 +249,6 @@ class Local(Case):
         local.terminate()
         self.assertEqual(local.wait(settings.patience(20)), 0)
 
-    def test_at_format_level_1_a_changed_machine_needs_the_word_of_the_operator(self):  # U7
-        port, machine = str(ports.free_base()), os.path.join(self.directory, "machine.so")
-        shutil.copyfile(settings.BUILD / "kv.so", machine)
-        local, _ = self.start_local("--nodes", "1", "--machine", machine, port=port,
-                                    environment={"LOCKSTEP_STORAGE_FORMAT_LEVEL": "1"})
-        local.terminate()
-        self.assertEqual(local.wait(settings.patience(20)), 0)
-        with open(machine, "ab") as file:
-            file.write(b"changed")
-        code, _, err = run("local", "--dir", os.path.join(self.directory, "data"))
-        self.assertNotEqual(code, 0)
-        os.remove(os.path.join(self.directory, "local.out"))
-        self.start_local(*re.search(r"--accept-machine \w+", err)[0].split(), port=port)
-
     def test_a_dead_node_is_started_again_and_all_die_with_local(self):
         local, events = self.start_local(port=str(ports.free_base()))
         pids = {e["node"]: e["pid"] for e in events() if e["event"] == "started"}

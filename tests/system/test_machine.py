@@ -543,31 +543,6 @@ class Versions(BankCase):
         local.send_signal(signal.SIGINT)
         self.assertEqual(local.wait(settings.patience(30)), 0)
 
-    def test_at_level_1_a_new_file_is_refused_until_it_is_accepted_or_the_level_is_raised(self):  # U7, U10
-        self.start_bank(nodes=1, sections={"storage": {"format_level": 1}})
-        node, new = self.nodes["n1"], sha256(self.second)
-        copy = node.data / "plugins" / f"{sha256(self.first)}.so"
-        self.assertIn("cluster raise", self.lockstep("machine", "upgrade", self.second, code=5))
-        self.nodes.stop()
-        for words in ([], [], ["--accept-machine", sha256(self.first)], ["--accept-machine", new[:4]]):
-            node.start(["--machine", self.second, *words])
-            self.assertEqual(node.wait_exit(), 2, node.tail())
-            self.assertIn(str(copy), node.last_message())
-            self.assertIn(f"--accept-machine {new[:12]}", node.last_message())
-        for words, version, balance in (([copy], "1", b"0"), ([self.second, "--accept-machine", new[:12]], "2", b"500")):
-            node.start(["--machine", *words])
-            self.check_replicas(version, balance)
-            self.nodes.stop()
-        node.start(["--machine", f"{copy}.old"])  # going back would change the newer commands
-        self.assertEqual(node.wait_exit(), 2, node.tail())
-
-        node.start(["--machine", self.second])
-        self.nodes.leader().write(b"deposit alice 500")
-        self.lockstep("cluster", "raise")
-        self.assertEqual(metric(node, "format_level"), 2)
-        self.lockstep("machine", "upgrade", self.first)
-        self.check_replicas("1", b"500")
-
 
 class Metrics(MachineCase):
     def test_entities_are_counted_through_an_upgrade_and_a_tick(self):

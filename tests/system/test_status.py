@@ -210,19 +210,6 @@ class FakeNode(Case):
         for to in (self.serve(Overview=pb.OverviewResponse()), self.overview(nodes=[{}] * 100)):
             self.assertEqual([run(to, command)[0] for command in ("status", "top")], [1, 1])
 
-    def test_an_older_build_shows_members_and_leader_without_a_verdict(self):
-        old = pb.StatusResponse(cluster="demo", name="n1", leader="n2", warnings=["the disk is full"],
-                                members=[{"name": "n1", "id": 1}, {"name": "n2", "id": 2}])
-        to = self.serve(Status=old)
-        code, out, _ = run(to, "status")
-        self.assertEqual(code, 0)
-        self.assertRegex(out, r"(?s)^demo: no verdict.*n1 runs an older build.*\n\*  n2.*the disk is full")
-        self.assertIn("n2    0000000000000002", run(to, "member", "list")[1])
-        self.assertIn("too old", run(to, "top")[2])
-        old.leader = ""
-        code, out, _ = run(to, "status", "-o", "json")
-        self.assertEqual((code, json.loads(out)["format"]), (3, 0))
-
     def test_top_without_a_terminal_prints_one_picture(self):
         to = self.overview(history={"commands": [0, 1, 1000, 500], "commit_p99_us": [200, 0, 3000, 9000000]})
         code, out, _ = run(to, "top", LC_ALL="C.UTF-8")

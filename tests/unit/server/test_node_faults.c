@@ -419,19 +419,6 @@ START_TEST(repaired_version_replaces_a_standing_machine_without_snapshots) /* U6
 }
 END_TEST
 
-START_TEST(at_level_1_a_command_is_skipped_only_after_the_raise) /* U10 */
-{
-    begin_with((struct cluster_options){.format_level = 1});
-    fault_everywhere(apply_crashes);
-    uint32_t faulty = propose_to(CLUSTER_FAULTY);
-    cluster_run(cluster, 3 * SECOND);
-    expect_words(warnings_of(follower), "a command can be skipped after `lockstep cluster raise`");
-    expect_done(raise_level());
-    ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
-    expect_healthy(CLUSTER_V1);
-}
-END_TEST
-
 /* --- faults of some replicas --- */
 
 START_TEST(client_does_not_notice_a_single_crash) /* X3 */
@@ -617,7 +604,6 @@ static void add(TCase *tests)
     tcase_add_test(tests, standing_leader_gives_no_read_index);
     tcase_add_loop_test(tests, repaired_version_takes_over_within_the_block, 0, 2);
     tcase_add_test(tests, repaired_version_replaces_a_standing_machine_without_snapshots);
-    tcase_add_test(tests, at_level_1_a_command_is_skipped_only_after_the_raise);
     tcase_add_test(tests, client_does_not_notice_a_single_crash);
     tcase_add_loop_test(tests, replica_that_always_crashes_takes_the_state_of_a_member_that_has_applied_the_command, 1,
                         4);

@@ -251,15 +251,15 @@ static void two_builds(bool on)
     sleep_through(MINUTE);
 }
 
-static void report_of_level_1(uint8_t *body, size_t *bytes)
+static void report_of_previous_level(uint8_t *body, size_t *bytes)
 {
-    (void)body;
-    *bytes = offsetof(struct report, format_level);
+    (void)bytes;
+    memcpy(body + offsetof(struct report, format_level), &(uint32_t){FORMAT_LEVEL - 1}, sizeof(uint32_t));
 }
 
 static void old_build(bool on)
 {
-    sim_net_edit_reports(cluster_net(cluster), follower, on ? report_of_level_1 : NULL);
+    sim_net_edit_reports(cluster_net(cluster), follower, on ? report_of_previous_level : NULL);
 }
 
 static void other_file(bool on)

@@ -102,19 +102,19 @@ START_TEST(a_clients_sessions_count_over_all_members_and_restarts) /* E8 */
 }
 END_TEST
 
-START_TEST(names_and_owners_reach_every_replica_from_format_level_2) /* U9 */
+START_TEST(names_and_owners_reach_every_replica) /* E8 */
 {
     static const char *const names[] = {"a", "billing", "shipping"};
-    struct cluster *cluster = nodes_start(
-        &(struct cluster_options){.nodes = 3, .seed = unit_seed(1), .payload_bytes = 61, .format_level = (uint32_t)_i});
+    struct cluster *cluster =
+        nodes_start(&(struct cluster_options){.nodes = 3, .seed = unit_seed(1), .payload_bytes = 61});
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     for (unsigned asked = 0; asked < 3; asked++) {
         ended(cluster, cluster_propose_as(cluster, asked, (struct node_command){.client = names[asked]}));
-        ck_assert_int_eq(open_as(cluster, asked, "greedy", 1)->error, _i == 2 && asked > 0 ? LOCKSTEP_EFULL : 0);
+        ck_assert_int_eq(open_as(cluster, asked, "greedy", 1)->error, asked > 0 ? LOCKSTEP_EFULL : 0);
         cluster_kill(cluster, asked); /* this replica replays the command */
         ck_assert(cluster_start(cluster, asked));
         ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
-        for (unsigned i = 0; i < 3; i++) ck_assert_str_eq(cluster_client(cluster, i), _i == 2 ? names[asked] : "");
+        for (unsigned i = 0; i < 3; i++) ck_assert_str_eq(cluster_client(cluster, i), names[asked]);
     }
     cluster_close(cluster);
 }
@@ -420,7 +420,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, log_time_that_is_ahead_is_caught_up_with);
     tcase_add_test(tests, a_session_opened_by_a_leader_that_is_cut_off_never_was);
     tcase_add_test(tests, a_clients_sessions_count_over_all_members_and_restarts);
-    tcase_add_loop_test(tests, names_and_owners_reach_every_replica_from_format_level_2, 1, 3);
+    tcase_add_test(tests, names_and_owners_reach_every_replica);
 }
 
 int main(void)

@@ -140,18 +140,6 @@ START_TEST(tick_waits_quietly_while_the_log_is_full)
 }
 END_TEST
 
-START_TEST(format_level_1_has_a_warning_instead_of_ticks)
-{
-    begin_with((struct cluster_options){.format_level = 1});
-    timer_set(SECOND);
-    ck_assert_uint_eq(ticks_after(3 * SECOND), 0);
-    expect_words(warnings_of(follower), "timers do not run at format level 1");
-    expect_done(raise_level());
-    ck_assert_uint_eq(ticks_after(SECOND), 1);
-    ck_assert_str_eq(warnings_of(follower), "");
-}
-END_TEST
-
 START_TEST(client_cannot_propose_a_tick)
 {
     begin();
@@ -217,7 +205,6 @@ static void add(TCase *tests)
     tcase_add_test(tests, clock_that_steps_forward_brings_the_tick_at_once);
     tcase_add_test(tests, clock_that_steps_back_delays_the_tick_by_a_ninth);
     tcase_add_test(tests, tick_waits_quietly_while_the_log_is_full);
-    tcase_add_test(tests, format_level_1_has_a_warning_instead_of_ticks);
     tcase_add_test(tests, client_cannot_propose_a_tick);
     tcase_add_test(tests, skipped_tick_doubles_the_pause_and_the_next_tick_says_so);
     tcase_add_test(tests, repaired_version_gets_a_plain_tick_at_once);

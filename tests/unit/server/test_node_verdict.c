@@ -40,26 +40,12 @@ START_TEST(healthy_cluster_has_never_had_a_problem)
 }
 END_TEST
 
-static void report_without_condition(uint8_t *body, size_t *bytes)
-{
-    (void)body;
-    *bytes = sizeof(struct report);
-}
-
-static void report_of_standing_machine(uint8_t *body, size_t *bytes)
-{
-    memset(body + offsetof(struct report, flags), 0, sizeof(uint32_t));
-    memcpy(body + offsetof(struct report, stands), &(struct log_point){1000, 1000}, sizeof(struct log_point));
-    report_without_condition(body, bytes);
-}
-
-enum { NO_HARM, STOPPED, EMPTIED, FLUSH_HANGS, HEARS_NOBODY, IS_NOT_HEARD, OLDER_BUILD, MACHINES_WAIT, HARMS };
+enum { NO_HARM, STOPPED, EMPTIED, FLUSH_HANGS, HEARS_NOBODY, IS_NOT_HEARD, MACHINES_WAIT, HARMS };
 
 static void harm_follower(int harm)
 {
     if (harm == STOPPED) cluster_pause(cluster, follower, true);
     if (harm == FLUSH_HANGS) cluster_disk_delay(cluster, follower, HOUR);
-    if (harm == OLDER_BUILD) sim_net_edit_reports(cluster_net(cluster), follower, report_without_condition);
     if (harm == EMPTIED) {
         cluster_kill(cluster, follower);
         cluster_wipe(cluster, follower);
@@ -196,7 +182,7 @@ END_TEST
 
 START_TEST(harmed_member_does_not_keep_a_restarted_node_from_being_ready)
 {
-    static const int harms[] = {STOPPED, EMPTIED, FLUSH_HANGS, IS_NOT_HEARD, OLDER_BUILD};
+    static const int harms[] = {STOPPED, EMPTIED, FLUSH_HANGS, IS_NOT_HEARD};
     begin_with((struct cluster_options){.nodes = 5});
     harm_follower(harms[_i]);
     trickle(6);
@@ -215,17 +201,6 @@ START_TEST(cut_link_between_a_voter_and_a_learner_keeps_neither_from_being_ready
     cluster_kill(cluster, restarted);
     start_node(restarted);
     run_until(status_of(cluster, restarted).ready, 10 * SECOND);
-}
-END_TEST
-
-START_TEST(older_build_whose_machine_stands_is_named_and_cannot_be_the_last_machine)
-{
-    begin_with((struct cluster_options){.stops_on_fault = true});
-    sim_net_edit_reports(cluster_net(cluster), follower, report_of_standing_machine);
-    sim_net_edit_reports(cluster_net(cluster), other, report_of_standing_machine);
-    cluster_run(cluster, 2 * SECOND);
-    expect_words(shown(leader, PROBLEM_MACHINE_STANDS)->text, "runs an older build, and its machine stands");
-    ck_assert_uint_eq(view(leader)->may_fail, 0);
 }
 END_TEST
 
@@ -348,10 +323,9 @@ START_TEST(problems_are_found_behind_the_fields_of_a_newer_build)
         uint64_t newer;
         struct condition_problem problem;
     } sent = {.condition = {.bytes = sizeof(struct condition) + 8, .problem_count = 1}, .problem.line = "found"};
-    condition_read((const uint8_t *)&sent, sizeof sent, &got);
+    ck_assert(condition_read((const uint8_t *)&sent, sizeof sent, &got));
     ck_assert_str_eq(got.problems[0].line, "found");
-    condition_read((const uint8_t *)&sent, sizeof sent - 1, &got);
-    ck_assert_uint_eq(got.condition.problem_count, 0);
+    ck_assert(!condition_read((const uint8_t *)&sent, sizeof sent - 1, &got));
 }
 END_TEST
 
@@ -366,9 +340,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, node_without_a_cluster_names_the_nodes_that_it_waits_for);
     tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_has_caught_up, 0, 2);
     tcase_add_loop_test(tests, restarted_node_is_ready_only_when_it_is_linked_with_the_others, 0, 3);
-    tcase_add_loop_test(tests, harmed_member_does_not_keep_a_restarted_node_from_being_ready, 0, 5);
+    tcase_add_loop_test(tests, harmed_member_does_not_keep_a_restarted_node_from_being_ready, 0, 4);
     tcase_add_loop_test(tests, cut_link_between_a_voter_and_a_learner_keeps_neither_from_being_ready, 0, 2);
-    tcase_add_test(tests, older_build_whose_machine_stands_is_named_and_cannot_be_the_last_machine);
     tcase_add_test(tests, beginning_and_end_of_a_problem_are_reported_at_once);
     tcase_add_test(tests, ages_survive_a_restart_of_the_asked_node_and_ignore_wall_clocks);
     tcase_add_test(tests, events_tell_why_the_leader_changed);

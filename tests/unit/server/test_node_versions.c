@@ -481,30 +481,26 @@ START_TEST(machine_without_snapshots_is_replaced_only_by_a_version_with_the_same
 }
 END_TEST
 
-/* --- format level 1 --- */
+/* --- format levels --- */
 
-START_TEST(at_level_1_a_node_applies_its_log_with_another_file_only_if_the_operator_accepts_it) /* U7 */
+enum { NEXT_LEVEL = FORMAT_LEVEL + 1 }; /* of a build that exists only in tests */
+
+static void restart_with_build(unsigned i, uint32_t format_level)
 {
-    begin_with((struct cluster_options){.nodes = 1, .format_level = 1});
-    cluster_kill(cluster, 0);
-    cluster_machine_configure(cluster, 0, CLUSTER_V1_MENDED, false);
-    ck_assert(!cluster_start(cluster, 0));
-    expect_words(cluster_why(cluster), "--accept-machine");
-    expect_words(cluster_why(cluster), version_hex(&cluster_version_file(cluster, CLUSTER_V1)->id).text);
-    cluster_machine_configure(cluster, 0, CLUSTER_V1_MENDED, true);
-    start_node(0);
-    restart_with(0, CLUSTER_V1_MENDED, false);
+    cluster_build_install(cluster, i, format_level);
+    restart_with(i, CLUSTER_V1, false);
     expect_healthy(CLUSTER_V1);
 }
-END_TEST
 
-START_TEST(level_is_raised_only_when_all_members_answer_with_the_same_file) /* U10 */
+START_TEST(level_is_raised_only_when_all_members_answer_and_read_it) /* U10 */
 {
     const struct node_change_request add = {
         .kind = NODE_CHANGE_ADD, .name = "n4", .client = "n4:1", .peer = "3:2", .timeout_ns = SECOND};
-    begin_with((struct cluster_options){.format_level = 1, .snapshot_after_bytes = _i ? KEEPS_LOG : 0});
+    begin();
+    for (unsigned i = 0; i < 3; i++) restart_with_build(i, NEXT_LEVEL);
+    leader = leader_of(cluster);
+    follower = (leader + 1) % 3;
     expect_words(warnings_of(leader), "run `lockstep cluster raise`");
-    expect_refusal(store(leader, CLUSTER_V2), "run `lockstep cluster raise` first");
     ck_assert_int_eq(operate(follower, (struct node_machine_request){.action = NODE_MACHINE_RAISE}),
                      LOCKSTEP_ENOTLEADER);
     ck_assert_int_ge(cluster_change(cluster, leader, &add), 0);
@@ -514,17 +510,38 @@ START_TEST(level_is_raised_only_when_all_members_answer_with_the_same_file) /* U
     cluster_run(cluster, 4 * SECOND);
     expect_refusal(raise_level(), "does not answer");
     isolate(follower, false);
-    restart_with(follower, CLUSTER_V1_MENDED, true);
-    expect_refusal(raise_level(), "give all members the same file");
-    restart_with(follower, CLUSTER_V1, true);
+    restart_with_build(follower, FORMAT_LEVEL); /* the way back is still open */
+    expect_refusal(raise_level(), "cannot read format level 3");
+    restart_with_build(follower, NEXT_LEVEL);
+    ck_assert_uint_eq(status_of(cluster, follower).format_level, FORMAT_LEVEL);
 
     expect_done(raise_level());
+    ck_assert_str_eq(warnings_of(leader), "");
     expect_done(upgrade(CLUSTER_V2));
-    for (unsigned i = 0; i < 3; i++) cluster_machine_configure(cluster, i, CLUSTER_V2, false);
+    fill_log();
     power_cut_everywhere();
     expect_healthy(CLUSTER_V2);
-    ck_assert_uint_eq(status_of(cluster, follower).format_level, 2);
-    ck_assert_int_eq(cluster_applied_by(cluster, follower, 1), CLUSTER_V1);
+    for (unsigned i = 0; i < 3; i++) ck_assert_uint_eq(status_of(cluster, i).format_level, NEXT_LEVEL);
+}
+END_TEST
+
+START_TEST(old_build_neither_starts_nor_joins_after_the_raise) /* U9 */
+{
+    begin();
+    for (unsigned i = 0; i < 3; i++) restart_with_build(i, NEXT_LEVEL);
+    expect_done(raise_level());
+    expect_healthy(CLUSTER_V1);
+    cluster_kill(cluster, follower);
+    cluster_build_install(cluster, follower, FORMAT_LEVEL);
+    ck_assert(!cluster_start(cluster, follower));
+    expect_words(cluster_why(cluster), "this build cannot read format level 3");
+
+    cluster_wipe(cluster, follower);
+    start_node(follower);
+    cluster_run(cluster, 3 * SECOND);
+    int change = cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_REPLACE, follower, 5 * SECOND);
+    ck_assert_int_ne(cluster_change_wait(cluster, change, 20 * SECOND), 0);
+    ck_assert(cluster_runs(cluster, follower) && !status_of(cluster, follower).born);
 }
 END_TEST
 
@@ -566,8 +583,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, accepted_file_stands_in_for_a_version_that_cannot_hand_its_state_over);
     tcase_add_test(tests, try_names_the_answers_that_differ_and_changes_nothing);
     tcase_add_test(tests, machine_without_snapshots_is_replaced_only_by_a_version_with_the_same_answers);
-    tcase_add_test(tests, at_level_1_a_node_applies_its_log_with_another_file_only_if_the_operator_accepts_it);
-    tcase_add_loop_test(tests, level_is_raised_only_when_all_members_answer_with_the_same_file, 0, 2);
+    tcase_add_test(tests, level_is_raised_only_when_all_members_answer_and_read_it);
+    tcase_add_test(tests, old_build_neither_starts_nor_joins_after_the_raise);
     tcase_add_test(tests, operator_reads_why_restore_has_failed);
 }
 

@@ -83,7 +83,6 @@ START_TEST(defaults_are_as_documented)
     ck_assert_str_eq(options.faults, "");
     ck_assert(options.shared_memory);
     ck_assert_uint_eq(options.spin_ns, 0);
-    ck_assert_uint_eq(options.node.format_level, FORMAT_LEVEL);
     ck_assert_uint_eq(options.node.patience_ns, UINT64_C(30000000000));
     ck_assert_uint_eq(options.node.memory_bytes, (uint64_t)64 << 40);
     ck_assert(!options.node.stops_on_fault);
@@ -112,7 +111,7 @@ START_TEST(all_keys_are_read)
             "[limits]\ncommand = \"64KiB\"\nblock = \"128KiB\"\ngrpc_message = \"256KiB\"\n"
             "ring = \"8MiB\"\nappend_inflight = \"1MiB\"\nconnections = 50\nsessions = 7\nsession_expiry = \"5s\"\n"
             "[storage]\nmap = \"16GiB\"\njournal = \"32MiB\"\njournal_dir = \"fast\"\nsnapshot_after = \"8KiB\"\n"
-            "snapshot_age = \"1h\"\nformat_level = 1\n"
+            "snapshot_age = \"1h\"\n"
             "[runner]\npatience = \"2s\"\nmemory = \"5GiB\"\non_fault = \"stop\"\n"
             "[transport]\nshared_memory = \"off\"\nspin = \"20us\"\n") == 0,
         "%s", why);
@@ -133,7 +132,6 @@ START_TEST(all_keys_are_read)
     ck_assert_uint_eq(options.node.snapshot_age_ns, 3600 * UINT64_C(1000000000));
     ck_assert(!options.shared_memory);
     ck_assert_uint_eq(options.spin_ns, 20000);
-    ck_assert_uint_eq(options.node.format_level, 1);
     ck_assert_uint_eq(options.node.patience_ns, 2000000000);
     ck_assert_uint_eq(options.node.memory_bytes, (uint64_t)5 << 30);
     ck_assert(options.node.stops_on_fault);
@@ -261,7 +259,6 @@ START_TEST(wrong_values_are_named_with_what_to_write)
         {HEAD NODES "[transport]\nshared_memory = true\n", ":14:17",
          "transport.shared_memory is a boolean; write a string"},
         {HEAD NODES "[transport]\nspin = \"2ms\"\n", ":14:8", "transport.spin is 2ms; it can be 0s to 1ms"},
-        {HEAD NODES "[storage]\nformat_level = 3\n", ":14:16", "storage.format_level is 3; it can be 1 to 2"},
         {HEAD NODES "[runner]\nmemory = \"1MiB\"\n", ":14:10", "runner.memory is 1MiB; it can be 16MiB to 64TiB"},
         {HEAD NODES "[limits]\nevents = \"3MiB\"\n", ":14:10", "limits.events 3MiB is no power of two; take 2MiB"},
         {HEAD NODES "[runner]\non_fault = \"go\"\n", ":14:12", "runner.on_fault is \"go\"; write \"stop\" or \"skip\""},

@@ -21,13 +21,13 @@ static void run(void)
     rig_run(&rig);
 }
 
-/* A block with one command. Returns its position. */
+/* A block with one command. Returns its position, which is also the default id of a new session. */
 static log_position put(uint16_t kind, uint64_t session, uint64_t seq, const char *text)
 {
     rig.kind = kind;
-    rig.session = session;
-    rig.seq = seq;
     log_position position = rig.last.next_position;
+    rig.session = kind == COMMAND_SESSION_OPEN && session == 0 ? position : session;
+    rig.seq = seq;
     block(&rig, text);
     rig.kind = 0;
     rig.session = rig.seq = 0;

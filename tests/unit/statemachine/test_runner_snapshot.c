@@ -122,9 +122,9 @@ static void fill(unsigned last)
 static void session_begin(void)
 {
     rig.kind = COMMAND_SESSION_OPEN;
+    rig.session = rig.last.next_position;
     block(&rig, "");
     rig.kind = 0;
-    rig.session = rig.last.next_position - 1;
 }
 
 static void expect_same(struct runner_status expected)

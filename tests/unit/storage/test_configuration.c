@@ -65,6 +65,7 @@ START_TEST(configuration_comes_back_from_its_bytes)
     c.session_expiry_ms = 60000;
     c.cluster_id = 0xfeed;
     c.life = 3;
+    c.format_level = 7;
     c.member_count = 5;
     member_set(&c, 2, 3, CONFIGURATION_LEAVING);
     member_set(&c, 3, 40, CONFIGURATION_INCOMING); /* replaces member 3 */
@@ -81,6 +82,7 @@ START_TEST(configuration_comes_back_from_its_bytes)
     ck_assert_uint_eq(back.session_expiry_ms, 60000);
     ck_assert_uint_eq(back.cluster_id, 0xfeed);
     ck_assert_uint_eq(back.life, 3);
+    ck_assert_uint_eq(back.format_level, 7);
     ck_assert_uint_eq(configuration_find(&back, 40)->role, CONFIGURATION_INCOMING);
     ck_assert_uint_eq(configuration_find(&back, 40)->priority, 3);
     ck_assert_str_eq(configuration_find(&back, 3)->peer, "[::1]:7503");
@@ -92,9 +94,7 @@ END_TEST
 static struct configuration with_skipped(uint64_t count)
 {
     struct configuration c = three(1);
-    c.has_machine = true;
-    c.machine = (struct machine_record){.first = {{{1}}, "1"},
-                                        .previous = {{{2}}, "2"},
+    c.machine = (struct machine_record){.previous = {{{2}}, "2"},
                                         .active = {{{3}}, "3 beta"},
                                         .active_index = 9,
                                         .active_from = 70,
@@ -105,26 +105,14 @@ static struct configuration with_skipped(uint64_t count)
     return c;
 }
 
-START_TEST(level_1_writes_the_bytes_of_older_builds) /* U9 */
-{
-    struct configuration c = three(1);
-    uint8_t bytes[CONFIGURATION_BYTES_MAX];
-    ck_assert_uint_eq(configuration_write(&c, bytes), 64 + 3 * 624);
-    ck_assert_uint_eq(configuration_version(bytes), 2);
-    ck_assert_uint_eq(crc32c(bytes, 64 + 3 * 624), 0x9cd35a26); /* computed by a build without format levels */
-}
-END_TEST
-
-START_TEST(level_2_stores_the_machines_record_without_its_unused_entries)
+START_TEST(configuration_stores_the_machines_record_without_its_unused_entries)
 {
     for (uint32_t skipped = 0; skipped <= SKIPPED_KEPT + 1; skipped++) {
         struct configuration c = with_skipped(skipped), back;
         uint8_t bytes[CONFIGURATION_BYTES_MAX];
         uint32_t count = configuration_write(&c, bytes);
-        ck_assert_uint_eq(count, 64 + 3 * 624 + 352 + 40 * (skipped < 64 ? skipped : 64));
-        ck_assert_uint_eq(configuration_version(bytes), 3);
+        ck_assert_uint_eq(count, 64 + 3 * 624 + 256 + 40 * (skipped < 64 ? skipped : 64));
         ck_assert_int_eq(configuration_read(bytes, count, &back), 0);
-        ck_assert_uint_eq(configuration_format_level(&back), 2);
         ck_assert_mem_eq(&back.machine, &c.machine, sizeof c.machine);
     }
 }
@@ -226,10 +214,15 @@ START_TEST(right_checksum_over_wrong_fields_is_refused)
         uint8_t value;
         int rc;
     } cases[] = {
-        {8, 0, LOCKSTEP_ECORRUPT},      {8, 1, LOCKSTEP_ECORRUPT},       {8, 3, LOCKSTEP_ECORRUPT},
-        {8, 4, LOCKSTEP_EVERSION},      {28, 4, LOCKSTEP_ECORRUPT},      {28, 255, LOCKSTEP_ECORRUPT},
-        {56, 1, LOCKSTEP_ECORRUPT},     {60, 1, LOCKSTEP_ECORRUPT},      {64 + 10, 1, LOCKSTEP_ECORRUPT},
-        {64 + 8, 7, LOCKSTEP_ECORRUPT}, {64 + 79, 1, LOCKSTEP_ECORRUPT}, {64 + 351, 'x', LOCKSTEP_ECORRUPT},
+        {8, CONFIGURATION_VERSION_MIN - 1, LOCKSTEP_EVERSION},
+        {8, CONFIGURATION_VERSION + 1, LOCKSTEP_EVERSION},
+        {28, 4, LOCKSTEP_ECORRUPT},
+        {28, 255, LOCKSTEP_ECORRUPT},
+        {56, 1, LOCKSTEP_ECORRUPT},
+        {64 + 10, 1, LOCKSTEP_ECORRUPT},
+        {64 + 8, 7, LOCKSTEP_ECORRUPT},
+        {64 + 79, 1, LOCKSTEP_ECORRUPT},
+        {64 + 351, 'x', LOCKSTEP_ECORRUPT},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         uint8_t held = bytes[cases[i].at];
@@ -241,7 +234,7 @@ START_TEST(right_checksum_over_wrong_fields_is_refused)
 }
 END_TEST
 
-START_TEST(a_machines_record_of_the_wrong_length_version_or_content_is_refused)
+START_TEST(a_machines_record_of_the_wrong_length_or_content_is_refused)
 {
     struct configuration c = with_skipped(2), back;
     uint8_t bytes[CONFIGURATION_BYTES_MAX] = {0};
@@ -251,30 +244,10 @@ START_TEST(a_machines_record_of_the_wrong_length_version_or_content_is_refused)
         reseal(bytes, count);
         ck_assert_int_eq(configuration_read(bytes, count, &back), count == right ? 0 : LOCKSTEP_ECORRUPT);
     }
-    const size_t places[] = {8 /* the version */, 64 + 3 * 624 + offsetof(struct machine_record, active.text)};
-    for (int i = 0; i < 2; i++) {
-        (void)configuration_write(&c, bytes);
-        bytes[places[i]] = 2;
-        reseal(bytes, right);
-        ck_assert_int_eq(configuration_read(bytes, right, &back), LOCKSTEP_ECORRUPT);
-    }
-}
-END_TEST
-
-/* Version 1 has no cluster id and no life. Backups still hold this version. */
-START_TEST(configuration_of_version_1_is_read)
-{
-    struct configuration c = three(1), back;
-    uint8_t bytes[CONFIGURATION_BYTES_MAX];
-    uint32_t count = configuration_write(&c, bytes) - 16, version = 1;
-    memmove(bytes + 48, bytes + 64, count - 48);
-    memcpy(bytes + 8, &version, sizeof version);
-    memcpy(bytes + 12, &count, sizeof count);
-    reseal(bytes, count);
-    ck_assert_int_eq(configuration_read(bytes, count, &back), 0);
-    ck_assert_uint_eq(back.cluster_id, 0);
-    ck_assert_uint_eq(back.life, 0);
-    ck_assert(same(&c, &back));
+    (void)configuration_write(&c, bytes);
+    bytes[64 + 3 * 624 + offsetof(struct machine_record, active.text)] = 2;
+    reseal(bytes, right);
+    ck_assert_int_eq(configuration_read(bytes, right, &back), LOCKSTEP_ECORRUPT);
 }
 END_TEST
 
@@ -391,14 +364,12 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, configuration_comes_back_from_its_bytes);
-    tcase_add_test(tests, level_1_writes_the_bytes_of_older_builds);
-    tcase_add_test(tests, level_2_stores_the_machines_record_without_its_unused_entries);
-    tcase_add_test(tests, a_machines_record_of_the_wrong_length_version_or_content_is_refused);
+    tcase_add_test(tests, configuration_stores_the_machines_record_without_its_unused_entries);
+    tcase_add_test(tests, a_machines_record_of_the_wrong_length_or_content_is_refused);
     tcase_add_test(tests, sixteen_members_fit);
     tcase_add_test(tests, what_no_group_could_work_with_is_refused);
     tcase_add_test(tests, damaged_bytes_are_refused);
     tcase_add_test(tests, right_checksum_over_wrong_fields_is_refused);
-    tcase_add_test(tests, configuration_of_version_1_is_read);
     tcase_add_test(tests, configurations_of_the_live_tail_are_handed_out);
     tcase_add_test(tests, truncated_configuration_does_not_come_back);
     tcase_add_test(tests, stored_configuration_stays_below_the_live_ones);

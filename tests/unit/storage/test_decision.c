@@ -72,7 +72,7 @@ START_TEST(an_impossible_record_is_refused)
         struct machine_record record = {.newest = cases[i].decision, .skipped_count = cases[i].skipped_count};
         ck_assert_msg(machine_record_valid(&record) == cases[i].valid, "%s", cases[i].what);
     }
-    ck_assert(!machine_record_valid(&(struct machine_record){.first.text = "1\n"}));
+    ck_assert(!machine_record_valid(&(struct machine_record){.active.text = "1\n"}));
     ck_assert(!machine_record_valid(&(struct machine_record){.previous.text = "\xe4"}));
     struct machine_record endless = {.active_from = 1};
     memset(endless.active.text, 'x', sizeof endless.active.text);

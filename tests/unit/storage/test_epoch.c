@@ -29,8 +29,12 @@ static const char *path_of(const char *name)
     return path;
 }
 
+static struct version_file first_file;
+
 static void setup(void)
 {
+    static uint8_t code[] = "version 1";
+    first_file = (struct version_file){version_id_of(code, sizeof code), code, sizeof code};
     snprintf(folder, sizeof folder, "/tmp/lockstep-epoch-XXXXXX");
     ck_assert_ptr_nonnull(mkdtemp(folder));
     birth = (struct birth_record){
@@ -43,6 +47,7 @@ static void setup(void)
             .uncommitted_bytes_max = 16384,
             .cluster_id = 42,
             .life = 1,
+            .machine.active = {first_file.id, "1"},
             .member_count = 3,
             .members = {{.id = SELF, .role = CONFIGURATION_VOTER, .name = "n1", .client = "a:1", .peer = "a:2"},
                         {.id = SECOND, .role = CONFIGURATION_VOTER, .name = "n2", .client = "b:1", .peer = "b:2"},
@@ -131,6 +136,7 @@ static void old_directory_at(const char *directory, bool snapshot, const struct 
     builder_close(builder);
     struct identity identity = {.member_id = SELF, .name = "n1", .state = IDENTITY_COMPLETE, .birth = birth};
     ck_assert_int_eq(identity_store(own, &identity), 0);
+    ck_assert_int_eq(version_file_store(disk_posix(), directory, &first_file), 0);
     identity_close(own);
 }
 
@@ -159,7 +165,6 @@ static void backup_make(const char *directory, const char *file)
     int rc = backup_create(inspection, disk_posix(), file, 5000, &summary, why, sizeof why);
     ck_assert_msg(rc == 0, "%s", why);
     ck_assert_uint_eq(summary.head.last, BLOCKS);
-    ck_assert_uint_eq(summary.head.version, configuration_format_level(&birth.configuration)); /* U9 */
     inspect_close(inspection);
 }
 
@@ -462,7 +467,6 @@ START_TEST(a_backup_with_any_byte_changed_or_missing_is_refused_with_its_place)
     size_t count;
     uint8_t *bytes = backup_bytes(&count);
     ck_assert_int_eq(read_bytes(bytes, count), 0);
-    ck_assert_uint_eq(bytes[8], 1); /* U9: the format that older builds read */
     for (size_t i = 0; i < count; i++) {
         bytes[i] ^= (uint8_t)(1u << i % 8);
         ck_assert_msg(read_bytes(bytes, count) == LOCKSTEP_ECORRUPT, "byte %zu: %s", i, why);
@@ -486,7 +490,7 @@ START_TEST(a_backup_of_another_format_is_refused_with_both_numbers)
     uint32_t crc = crc32c(bytes + 8, head_bytes - 8);
     memcpy(bytes + 4, &crc, sizeof crc);
     ck_assert_int_eq(read_bytes(bytes, count), LOCKSTEP_EVERSION);
-    ck_assert_ptr_nonnull(strstr(why, "(format 9, this one knows 2)"));
+    ck_assert_ptr_nonnull(strstr(why, "(format 9, this one knows 3)"));
     free(bytes);
 }
 END_TEST
@@ -582,28 +586,25 @@ END_TEST
 
 /* --- the machine's versions --------------------------------------------------------------------------------------------- */
 
-/* Make a directory at format level 2 whose log changes the version at block `at`. The configuration is as large as a
+/* Make a directory whose log changes the version at block `at`. The configuration is as large as a
  * new life allows, and the second file needs several parts of a backup. Returns the newest record. */
 static struct machine_record upgraded_directory(const char *directory, raft_index at)
 {
     static uint8_t bytes[(1 << 20) + 5];
     state_make(bytes, sizeof bytes);
-    const struct version_file files[] = {{version_id_of(bytes, 99), bytes, 99},
-                                         {version_id_of(bytes, sizeof bytes), bytes, sizeof bytes}};
-    birth.configuration.has_machine = true;
-    birth.configuration.machine = (struct machine_record){.first = {files[0].id, "1"}, .active = {files[0].id, "1"}};
+    const struct version_file second = {version_id_of(bytes, sizeof bytes), bytes, sizeof bytes};
     struct configuration later = birth.configuration;
     for (; later.member_count < RAFT_MEMBERS_MAX - 1; later.member_count++) {
         later.members[later.member_count] = later.members[1];
         later.members[later.member_count].id = later.member_count;
         later.members[later.member_count].role = later.member_count == 3 ? CONFIGURATION_INCOMING : CONFIGURATION_VOTER;
     }
-    later.machine.active = (struct machine_version){files[1].id, "2"};
+    later.machine.active = (struct machine_version){second.id, "2"};
     later.machine.newest = (struct decision){DECISION_VERSION, CONFIGURATION_AT, 0, {at, 0}};
     later.machine.skipped_count = 100;
     later.machine.skipped[SKIPPED_KEPT - 1].position = 3;
     old_directory(directory, true, &later);
-    for (int i = 0; i < 2; i++) ck_assert_int_eq(version_file_store(disk_posix(), directory, &files[i]), 0);
+    ck_assert_int_eq(version_file_store(disk_posix(), directory, &second), 0);
     return later.machine;
 }
 
@@ -643,9 +644,9 @@ START_TEST(a_directory_from_which_no_machine_can_start_is_not_backed_up)
         struct backup_summary summary;
         size_t count;
         snprintf(old, sizeof old, "%s/%d", folder, i);
-        struct machine_record record = upgraded_directory(old, i < 2 ? CONFIGURATION_AT : SNAPSHOT_AT);
-        snprintf(plugin, sizeof plugin, "%s/plugins/%s.so", old, version_hex(&record.first.id).text);
-        if (i < 2) ck_assert_int_eq(i == 0 ? unlink(plugin) : truncate(plugin, 98), 0);
+        (void)upgraded_directory(old, i < 2 ? CONFIGURATION_AT : SNAPSHOT_AT);
+        snprintf(plugin, sizeof plugin, "%s/plugins/%s.so", old, version_hex(&first_file.id).text);
+        if (i < 2) ck_assert_int_eq(i == 0 ? unlink(plugin) : truncate(plugin, 8), 0);
         struct inspection *inspection = look(old);
         ck_assert_int_eq(backup_create(inspection, disk_posix(), path_of("file"), 1, &summary, why, sizeof why),
                          LOCKSTEP_ECORRUPT);

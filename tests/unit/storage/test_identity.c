@@ -222,8 +222,8 @@ START_TEST(other_formats_are_refused_by_version_with_the_way_over) /* I3 */
         uint32_t format;
         const char *version, *advice;
     } others[] = {
-        {STORAGE_VERSION + 1, "a newer version of lockstep (format 4, this one reads up to 3)", "install that"},
-        {STORAGE_VERSION - 1, "an older version of lockstep (format 2, this one reads 3)", "backup restore"}};
+        {STORAGE_VERSION + 1, "a newer version of lockstep (format 5, this one reads up to 4)", "install that"},
+        {STORAGE_VERSION - 1, "an older version of lockstep (format 3, this one reads 4)", "use that version"}};
     ck_assert_int_eq(open_as("n1"), 0);
     identity_close(directory);
     directory = NULL;

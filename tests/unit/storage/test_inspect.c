@@ -392,24 +392,24 @@ static void check_refused(const char *file, unsigned format, unsigned known)
 
 START_TEST(a_newer_identity_is_refused_with_both_numbers)
 {
-    patch_file("identity", 0, 112 + 160 + 64 + 624, 8, 9, 4);
+    patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 8, 9, 4);
     check_refused("identity", 9, STORAGE_VERSION);
 }
 END_TEST
 
 START_TEST(a_newer_birth_record_is_refused_with_both_numbers)
 {
-    patch_file("identity", 112, 160 + 64 + 624, 8, 7, 4);
-    patch_file("identity", 0, 112 + 160 + 64 + 624, 0, 0, 0);
+    patch_file("identity", 112, 160 + CONFIGURATION_BYTES_MIN, 8, 7, 4);
+    patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
     check_refused("identity", 7, 1);
 }
 END_TEST
 
 START_TEST(a_newer_configuration_in_the_birth_record_is_refused_with_both_numbers)
 {
-    patch_file("identity", 112 + 160, 64 + 624, 8, 5, 4);
-    patch_file("identity", 112, 160 + 64 + 624, 0, 0, 0);
-    patch_file("identity", 0, 112 + 160 + 64 + 624, 0, 0, 0);
+    patch_file("identity", 112 + 160, CONFIGURATION_BYTES_MIN, 8, 5, 4);
+    patch_file("identity", 112, 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
+    patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
     check_refused("identity", 5, CONFIGURATION_VERSION);
 }
 END_TEST

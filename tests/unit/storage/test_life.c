@@ -106,10 +106,6 @@ START_TEST(a_life_is_newer_than_all_that_the_member_knows_of)
     life.life_before = 7; /* the member was admitted in life 7, but its log ends earlier */
     ck_assert_uint_eq(life_steps(&life, &newest, steps), 2);
     ck_assert_uint_eq(steps[1].life, 8);
-    newest.life = life.life_before = 0; /* a backup without a life number is of life 1 */
-    newest.cluster_id = 0;
-    ck_assert_uint_eq(life_steps(&life, &newest, steps), 2);
-    ck_assert_uint_eq(steps[1].life, 2);
 }
 END_TEST
 

@@ -138,12 +138,8 @@ START_TEST(a_piece_ends_with_the_file)
 }
 END_TEST
 
-START_TEST(retired_and_removed_files_are_not_listed)
+START_TEST(removed_files_are_not_listed)
 {
-    ck_assert_int_eq(file_store(), 0);
-    ck_assert_int_eq(version_file_retire(sim_disk(sim), "d", &file.id), 0);
-    power_cycle();
-    ck_assert_uint_eq(files_listed(), 0);
     ck_assert_int_eq(file_store(), 0);
     ck_assert_uint_eq(files_listed(), 1);
     for (int i = 0; i < 2; i++) ck_assert_int_eq(version_file_remove(sim_disk(sim), "d", &file.id), 0);
@@ -153,16 +149,14 @@ END_TEST
 
 START_TEST(a_log_needs_the_versions_that_apply_some_of_its_blocks)
 {
-    /* Versions are letters. The first version is 'a', and the decisions are in the blocks 10 and 20. */
+    /* Versions are letters. The decisions are in the blocks 10 and 20. */
     static const struct {
         const char *what;
         raft_index snapshot;
-        const char *active; /* at the snapshot, then after each decision; '-' = format level 1 */
+        const char *active; /* at the snapshot, then after each decision */
         struct log_point at[2];
         const char *needed;
     } cases[] = {
-        {"level 1", 5, "-", {{0, 0}}, ""},
-        {"a raise and an upgrade", 5, "-ab", {{10, 0}, {20, 0}}, "ab"},
         {"an upgrade before the snapshot", 5, "b", {{0, 0}}, "b"},
         {"an upgrade right behind the snapshot", 9, "ab", {{10, 0}}, "b"},
         {"two upgrades", 0, "abc", {{10, 0}, {20, 0}}, "abc"},
@@ -175,10 +169,8 @@ START_TEST(a_log_needs_the_versions_that_apply_some_of_its_blocks)
         struct version_needs needs = {.base = cases[i].snapshot};
         char needed[VERSION_FILES_MAX + 1] = "";
         for (size_t k = 0; cases[i].active[k] != 0; k++) {
-            struct storage_configuration next = {.index = 10 * k,
-                                                 .configuration.has_machine = cases[i].active[k] != '-'};
+            struct storage_configuration next = {.index = 10 * k};
             struct machine_record *record = &next.configuration.machine;
-            record->first.id.sha256[0] = 'a';
             record->active.id.sha256[0] = (uint8_t)cases[i].active[k];
             if (k > 0) record->newest = (struct decision){DECISION_VERSION, next.index, 0, cases[i].at[k - 1]};
             version_needs_follow(&needs, &next);
@@ -198,7 +190,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_second_try_is_durable_wherever_the_first_found_the_disk_full);
     tcase_add_test(tests, a_damaged_file_is_noticed_and_replaced);
     tcase_add_test(tests, a_piece_ends_with_the_file);
-    tcase_add_test(tests, retired_and_removed_files_are_not_listed);
+    tcase_add_test(tests, removed_files_are_not_listed);
     tcase_add_test(tests, a_log_needs_the_versions_that_apply_some_of_its_blocks);
 }
 
