@@ -194,14 +194,14 @@ static void decision_show(const struct cli *cli, struct json *json, const uint8_
         json_object(json, "decision");
         json_text(json, "kind", kinds[record->newest.kind]);
         json_number(json, "position", skips ? record->skipped[0].position : record->active_from);
+        if (skips) json_number(json, "last_position", record->skipped[0].last);
         if (skips)
             json_text(json, "reason", fault_text(record->skipped[0].fault).text);
         else
             offline_version_json(json, "version", &record->active);
         json_end(json);
     } else if (skips) {
-        printf("%4sdecision: command %" PRIu64 " is skipped: %s\n", "", record->skipped[0].position,
-               fault_text(record->skipped[0].fault).text);
+        printf("%4sdecision: %s\n", "", skipped_text(&record->skipped[0]).text);
     } else {
         printf("%4sdecision: %sversion %s (%.12s) from position %" PRIu64 " on\n", "",
                record->newest.kind == DECISION_RETURN ? "back to " : "", record->active.text,

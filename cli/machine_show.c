@@ -109,8 +109,12 @@ static void skipped_print(const struct cli *cli, const void *response)
 {
     const Lockstep__V1__DescribeMachineResponse *d = response;
     if (!cli->json) {
-        for (size_t i = 0; i < d->n_skipped; i++)
-            printf("position %" PRIu64 ": %s\n", d->skipped[i]->position, d->skipped[i]->reason);
+        for (size_t i = 0; i < d->n_skipped; i++) {
+            printf("position %" PRIu64, d->skipped[i]->position);
+            if (d->skipped[i]->last_position > d->skipped[i]->position)
+                printf(", and the same bytes up to position %" PRIu64, d->skipped[i]->last_position);
+            printf(": %s\n", d->skipped[i]->reason);
+        }
         printf("%s %s skipped since the cluster was founded\n", show_count(d->skipped_total),
                d->skipped_total == 1 ? "command was" : "commands were");
         if (d->n_skipped > 0)
@@ -126,6 +130,7 @@ static void skipped_print(const struct cli *cli, const void *response)
     for (size_t i = 0; i < d->n_skipped; i++) {
         json_object(&json, NULL);
         json_number(&json, "position", d->skipped[i]->position);
+        json_number(&json, "last_position", d->skipped[i]->last_position);
         json_id(&json, "session", d->skipped[i]->session);
         json_number(&json, "seq", d->skipped[i]->seq);
         json_text(&json, "reason", d->skipped[i]->reason);

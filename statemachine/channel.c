@@ -116,16 +116,23 @@ void channel_fail(struct channel_board *board, enum fault_cause cause, int detai
     board->flags |= RUNNER_FAILED;
 }
 
-/* The command is searched in the original block, because the machine can change the copy at any time. */
+/* X7: whether this is the command that failed, or a later command with the same bytes. */
+static bool channel_skip_covers(const struct skipped_command *skip, const struct command_view *view)
+{
+    if (view->position == skip->position)
+        return view->header.kind == COMMAND_MACHINE || command_is_tick(view->header.kind);
+    return view->position > skip->position && view->position <= skip->last && view->header.kind == COMMAND_MACHINE &&
+           channel_request_hash(view->header.entity, view->payload, view->header.bytes) == skip->mark.hash;
+}
+
+/* The commands are searched in the original block, because the machine can change the copy at any time. */
 static void channel_mark_skipped(uint8_t *copy, const uint8_t *block, const struct block_header *header,
                                  const struct skipped_command *skip)
 {
     struct block_cursor cursor = block_cursor(block, header);
     struct command_view view;
     while (block_cursor_next(&cursor, &view)) {
-        if (view.position != skip->position ||
-            (view.header.kind != COMMAND_MACHINE && !command_is_tick(view.header.kind)))
-            continue;
+        if (!channel_skip_covers(skip, &view)) continue;
         view.header.kind = COMMAND_SKIPPED;
         memcpy(&view.header.entity, &skip->fault, sizeof view.header.entity);
         memcpy(copy + (view.payload - block) - COMMAND_HEADER_BYTES, &view.header, COMMAND_HEADER_BYTES);
@@ -139,7 +146,7 @@ bool channel_put_block(struct channel *channel, const uint8_t *block, const stru
     if (copy == NULL) return false;
     memcpy(copy, block, header->bytes);
     for (size_t i = 0; header->type == BLOCK_COMMANDS && i < skip_count; i++)
-        if (skips[i].position - header->first_position < header->count)
+        if (skips[i].position < header->first_position + header->count && skips[i].last >= header->first_position)
             channel_mark_skipped(copy, block, header, &skips[i]);
     mailbox_publish(&channel->inbox, RECORD_BLOCK, header->bytes);
     return true;
@@ -199,6 +206,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .commands = board->commands,
         .batches = board->batches,
         .repeated = board->repeated,
+        .skipped = board->skipped,
         .sessions = (uint32_t)board->session_count,
         .session_due_ns = board->session_due_ns,
         .tick_due_ns = board->tick_due_ns,

@@ -124,7 +124,7 @@ struct channel_board {
     _Atomic uint64_t call, call_number, call_index, call_position, batch_position;
     _Atomic uint64_t suspect_session, suspect_seq, suspect_hash;
     _Atomic log_position applied_position; /* stored before the command's answer is published */
-    _Atomic uint64_t commands, repeated;
+    _Atomic uint64_t commands, repeated, skipped;
 };
 
 enum record_type {
@@ -249,6 +249,7 @@ struct runner_status {
     uint64_t writer_steps;
     uint64_t queries, commands, batches;
     uint64_t repeated; /* commands that were not applied again, because a copy had been applied before */
+    uint64_t skipped;  /* commands that were skipped since the first entry of the log */
     uint32_t sessions; /* open sessions */
     /* the log time at which the next session expires if nothing touches it; UINT64_MAX = there is none */
     uint64_t session_due_ns;

@@ -105,6 +105,7 @@ static void runner_publish_hashes(struct runner *runner)
 static void runner_publish_applied(struct runner *runner)
 {
     board_set(&runner->board->session_count, sessions_count(runner->sessions));
+    board_set(&runner->board->skipped, sessions_skipped_count(runner->sessions));
     board_set(&runner->board->session_due_ns, sessions_due_ns(runner->sessions));
     board_set(&runner->board->applied_index, runner->base.index);
 }
@@ -357,21 +358,7 @@ static void skip_command(struct runner *runner, struct reply *ret)
                           .position = command->position,
                           .body = (const uint8_t *)&command->entity,
                           .body_bytes = sizeof(struct machine_fault)};
-    if (command->session != 0) sessions_answered(runner->sessions, command->session, command->seq, ret);
-}
-
-/* X7: when the sessions have dropped a reply, they only know that its command was seen. The log's record still knows
- * whether the command was skipped. */
-static void recall_skipped(const struct runner *runner, uint64_t session, uint64_t seq, struct reply *answer)
-{
-    for (unsigned i = 0; answer->error == LOCKSTEP_EREPLIED && i < machine_record_skipped(&runner->record); i++) {
-        const struct skipped_command *skipped = &runner->record.skipped[i];
-        if (skipped->mark.session != session || skipped->mark.seq != seq) continue;
-        *answer = (struct reply){.error = LOCKSTEP_ESKIPPED,
-                                 .position = skipped->position,
-                                 .body = (const uint8_t *)&skipped->fault,
-                                 .body_bytes = sizeof skipped->fault};
-    }
+    sessions_answered(runner->sessions, command->session, command->seq, ret);
 }
 
 /* M1: handle a command that is not for the machine: a session command, a copy of an applied command, or a skipped
@@ -387,7 +374,6 @@ static bool apply_in_runner(struct runner *runner)
             if (command->kind == COMMAND_MACHINE) return false;
             skip_command(runner, &answer);
         }
-        recall_skipped(runner, command->session, command->seq, &answer);
         if (answer.error == 0 || answer.error == LOCKSTEP_EREPLIED) board_count(&runner->board->repeated);
         break;
     case COMMAND_TICK:
@@ -568,7 +554,6 @@ static void run_outcome(struct runner *runner, const struct query_record *query,
 {
     *ret = (struct reply){0};
     (void)sessions_find(runner->sessions, query->session, query->seq, ret);
-    recall_skipped(runner, query->session, query->seq, ret);
     board_count(&runner->board->queries_run);
 }
 

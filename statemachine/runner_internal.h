@@ -94,7 +94,6 @@ struct runner {
     struct sessions *sessions;
     struct runner_configuration configuration;
     uint64_t cluster_id;          /* of that configuration (E7) */
-    struct machine_record record; /* of that configuration (X7) */
 
     /* N1: when the next snapshot is due. */
     uint64_t bytes_since; /* bytes of blocks that were applied since the last snapshot */

@@ -81,7 +81,6 @@ static int apply_configuration(struct runner *runner, raft_index index, const ui
     if (rc != 0) return rc;
     if (configuration.cluster_id != runner->cluster_id) sessions_end_all(runner->sessions);
     runner->cluster_id = configuration.cluster_id;
-    runner->record = configuration.machine;
     runner->configuration.index = index;
     runner->configuration.count = count;
     memcpy(runner->configuration.bytes, body, count);

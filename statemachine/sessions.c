@@ -3,7 +3,7 @@
  *
  * Sessions are stored in slots. Hash buckets find a slot by session id. A list links the slots from the session that
  * was touched longest ago to the newest, so the next session to expire is always first. Seq s has bit s % 1024 of its
- * session; only seqs in (highest - W, highest] can have their bit set.
+ * session; only seqs in (highest - W, highest] can have their bit set. A second bit says that the command was skipped.
  *
  * Replies are stored in a ring, each in one piece. Offsets only grow; the low bits of an offset are the
  * place in the ring.
@@ -47,7 +47,7 @@ struct session {
     uint64_t touched_ns;
     uint64_t highest;  /* highest seq seen; 0 = none yet */
     uint64_t seen_sum; /* the sum of scramble(seq) over all set bits, for the hash */
-    uint64_t seen[SEEN_WORDS];
+    uint64_t seen[SEEN_WORDS], skipped[SEEN_WORDS];
     uint32_t older, newer; /* neighbours in the list by last touch */
     uint32_t next;         /* the next slot in the bucket, or in the list of free slots */
     uint32_t unused;
@@ -87,6 +87,7 @@ struct sessions {
     struct session_limits limits;
     uint64_t now_ns;
     uint64_t floor_ns; /* every session counts as touched at this log time or later */
+    uint64_t skipped_count;
     struct session *slots;
     uint32_t used; /* how many slots were ever used */
     uint32_t free; /* the first free slot below `used` */
@@ -358,6 +359,11 @@ uint32_t sessions_count(const struct sessions *sessions)
     return sessions->count;
 }
 
+uint64_t sessions_skipped_count(const struct sessions *sessions)
+{
+    return sessions->skipped_count;
+}
+
 struct lockstep_hash sessions_hash(const struct sessions *sessions)
 {
     return sessions->hash;
@@ -411,9 +417,14 @@ static bool is_below_window(const struct sessions *s, const struct session *sess
     return session->highest >= s->limits.window && seq <= session->highest - s->limits.window;
 }
 
+static bool has_seq(const uint64_t bits[SEEN_WORDS], uint64_t seq)
+{
+    return (bits[seq % SESSIONS_WINDOW_MAX / 64] >> (seq % 64) & 1) != 0;
+}
+
 static bool is_seen(const struct session *session, uint64_t seq)
 {
-    return (session->seen[seq % SESSIONS_WINDOW_MAX / 64] >> (seq % 64) & 1) != 0;
+    return has_seq(session->seen, seq);
 }
 
 static void see_seq(struct session *session, uint64_t seq)
@@ -426,6 +437,7 @@ static void forget_seq(struct session *session, uint64_t seq)
 {
     if (!is_seen(session, seq)) return;
     session->seen[seq % SESSIONS_WINDOW_MAX / 64] &= ~(UINT64_C(1) << (seq % 64));
+    session->skipped[seq % SESSIONS_WINDOW_MAX / 64] &= ~(UINT64_C(1) << (seq % 64));
     session->seen_sum -= scramble(seq);
 }
 
@@ -436,6 +448,7 @@ static void raise(const struct sessions *s, struct session *session, uint64_t se
     session->highest = seq;
     if (seq - before >= window) {
         memset(session->seen, 0, sizeof session->seen);
+        memset(session->skipped, 0, sizeof session->skipped);
         session->seen_sum = 0;
         return;
     }
@@ -554,7 +567,7 @@ static bool find_seq(const struct sessions *s, const struct session *session, ui
     else if (seq > session->highest || !is_seen(session, seq))
         return false;
     else if (!reply_find(s, session->id, seq, ret))
-        ret->error = LOCKSTEP_EREPLIED;
+        ret->error = has_seq(session->skipped, seq) ? LOCKSTEP_ESKIPPED : LOCKSTEP_EREPLIED;
     return true;
 }
 
@@ -588,6 +601,12 @@ bool sessions_judge(struct sessions *sessions, uint64_t session, uint64_t seq, s
 void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer)
 {
     lk_assert(answer->error == 0 || answer->error == LOCKSTEP_ESKIPPED);
+    sessions->skipped_count += answer->error != 0;
+    if (session == 0) return;
+    if (answer->error != 0) { /* sessions_judge() has called slot_changes() */
+        struct session *known = &sessions->slots[session_slot_of(sessions, session)];
+        known->skipped[seq % SESSIONS_WINDOW_MAX / 64] |= UINT64_C(1) << (seq % 64);
+    }
     struct kept_reply header = {
         .session = session,
         .seq = seq,
@@ -610,14 +629,15 @@ struct state_header {
     uint64_t reply_count;
     uint32_t count; /* of the sessions */
     uint32_t unused;
+    uint64_t skipped_count;
 };
-static_assert(sizeof(struct state_header) == 72, "no padding is written");
+static_assert(sizeof(struct state_header) == 80, "no padding is written");
 
 struct state_session {
     uint64_t id, touched_ns, highest;
-    uint64_t seen[SEEN_WORDS];
+    uint64_t seen[SEEN_WORDS], skipped[SEEN_WORDS];
 };
-static_assert(sizeof(struct state_session) == 24 + SESSIONS_WINDOW_MAX / 8, "no padding is written");
+static_assert(sizeof(struct state_session) == 24 + SESSIONS_WINDOW_MAX / 4, "no padding is written");
 
 int sessions_freeze(struct sessions *sessions)
 {
@@ -635,6 +655,7 @@ int sessions_freeze(struct sessions *sessions)
         .floor_ns = sessions->floor_ns,
         .end = sessions->end,
         .count = sessions->count,
+        .skipped_count = sessions->skipped_count,
     };
     uint64_t sessions_bytes = sizeof header + header.count * sizeof(struct state_session);
     /* an upper bound; the system provides each page on first use */
@@ -703,6 +724,7 @@ bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes)
         struct state_session state = {
             .id = session->id, .touched_ns = session->touched_ns, .highest = session->highest};
         memcpy(state.seen, session->seen, sizeof state.seen);
+        memcpy(state.skipped, session->skipped, sizeof state.skipped);
         memcpy(frozen->session_to, &state, sizeof state);
         frozen->session_to += sizeof state;
         frozen->slot = session->newer;
@@ -731,6 +753,8 @@ static int session_read(struct sessions *s, const uint8_t *from)
     uint64_t newest_ns = s->newest != NONE ? s->slots[s->newest].touched_ns : 0;
     if (state.id == 0 || (state.id & FILL) != 0 || session_slot_of(s, state.id) != NONE) return LOCKSTEP_ECORRUPT;
     if (state.touched_ns < newest_ns || state.touched_ns > s->now_ns) return LOCKSTEP_ECORRUPT;
+    for (unsigned i = 0; i < SEEN_WORDS; i++)
+        if ((state.skipped[i] & ~state.seen[i]) != 0) return LOCKSTEP_ECORRUPT;
     uint32_t slot = slot_take(s, state.id);
     if (slot == NONE) return LOCKSTEP_ECORRUPT;
     struct session *session = &s->slots[slot];
@@ -739,6 +763,7 @@ static int session_read(struct sessions *s, const uint8_t *from)
     uint64_t seen = 0, found = 0;
     for (unsigned i = 0; i < SEEN_WORDS; i++) seen += (uint64_t)__builtin_popcountll(state.seen[i]);
     memcpy(session->seen, state.seen, sizeof state.seen);
+    memcpy(session->skipped, state.skipped, sizeof state.skipped);
     for (uint64_t seq = state.highest; seq > 0 && !is_below_window(s, session, seq); seq--) {
         if (!is_seen(session, seq)) continue;
         session->seen_sum += scramble(seq);
@@ -776,7 +801,7 @@ static void empty(struct sessions *s)
     sessions_end_all(s);
     memset(s->reply_buckets, 0, (s->reply_bucket_mask + 1) * sizeof *s->reply_buckets);
     s->first = s->end = FIRST_OFFSET;
-    s->now_ns = s->floor_ns = 0;
+    s->now_ns = s->floor_ns = s->skipped_count = 0;
 }
 
 int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes)
@@ -799,6 +824,7 @@ int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes
     if (bytes / sizeof(struct state_session) < header.count) return LOCKSTEP_ECORRUPT;
     sessions->now_ns = header.now_ns;
     sessions->floor_ns = header.floor_ns;
+    sessions->skipped_count = header.skipped_count;
     for (uint32_t i = 0; i < header.count; i++) {
         if (session_read(sessions, from) != 0) goto damaged;
         from += sizeof(struct state_session);

@@ -51,7 +51,7 @@ static inline struct session_limits session_limits_usual(void)
  * ENOTFOUND  there is no such session
  * EWINDOW    seq is below the window (E2)
  * EREPLIED   the command was applied, but its reply is gone (E3)
- * ESKIPPED   the command was skipped (X7)
+ * ESKIPPED   the command was skipped (X7); if its reply is gone, position and body are empty
  * EINVAL     seq is 0 */
 
 struct sessions;
@@ -72,7 +72,7 @@ static inline uint64_t session_id_owned(uint64_t id, uint64_t owner)
 }
 
 /* Errors  EINVAL: a limit is out of range; ENOMEM.
- * Allocates memory for sessions_max sessions and replies_bytes of replies, with their hash buckets: 80 MiB for 65,536
+ * Allocates memory for sessions_max sessions and replies_bytes of replies, with their hash buckets: 88 MiB for 65,536
  * sessions and 64 MiB. The system provides each page on first use. */
 int sessions_open(const struct session_limits *limits, struct sessions **ret);
 void sessions_close(struct sessions *sessions); /* takes NULL */
@@ -93,8 +93,11 @@ void sessions_end_all(struct sessions *sessions); /* for E7 */
  * follow. false = do not apply it: *ret is the answer. Touches the session. O(1) */
 bool sessions_judge(struct sessions *sessions, uint64_t session, uint64_t seq, struct reply *ret);
 /* Keep the machine's answer to the command that sessions_judge() has just accepted. answer->error must be 0
- * or ESKIPPED. The reply is copied. */
+ * or ESKIPPED. The reply is copied. Session 0: nothing is kept, but a skipped command is counted. */
 void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer);
+
+/* X7: how many commands were skipped since the first entry of the log. Repetitions do not count. */
+uint64_t sessions_skipped_count(const struct sessions *sessions);
 
 /* Find the answer to (session, seq), without changing anything. true = the command was seen, or can no longer be
  * applied, and *ret is the answer. false = the session has not seen this command. */

@@ -2,10 +2,12 @@
 /* decision.c - see decision.h. */
 #include "storage/decision.h"
 
+#include <inttypes.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "lockstep/errors.h"
 
 int log_point_compare(struct log_point a, struct log_point b)
@@ -85,6 +87,17 @@ struct fault_text fault_text(struct machine_fault fault)
         snprintf(ret.text, sizeof ret.text, "%s %s %d (%s)", call, cause->text, fault.detail, signal);
     else
         snprintf(ret.text, sizeof ret.text, "%s %s %d", call, cause->text, fault.detail);
+    return ret;
+}
+
+struct skipped_text skipped_text(const struct skipped_command *command)
+{
+    struct skipped_text ret = {""};
+    text_append(ret.text, sizeof ret.text, "command %" PRIu64 " is skipped: %s", command->position,
+                fault_text(command->fault).text);
+    if (command->last > command->position)
+        text_append(ret.text, sizeof ret.text, "; so are commands with the same bytes up to position %" PRIu64,
+                    command->last);
     return ret;
 }
 

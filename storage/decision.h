@@ -100,7 +100,14 @@ struct skipped_command {
     log_position position;
     struct command_mark mark;
     struct machine_fault fault;
+    log_position last; /* X7: later commands with the same bytes are skipped, too, up to this position */
 };
+
+/* A sentence without its full stop, such as "command 7 is skipped: apply() returned -1". */
+struct skipped_text {
+    char text[256];
+};
+struct skipped_text skipped_text(const struct skipped_command *command);
 
 enum decision_kind {
     DECISION_NONE,
@@ -123,11 +130,11 @@ struct machine_record {
     raft_index active_index;  /* the decision that named the active version; 0 = the birth record */
     log_position active_from; /* the first command of the active version */
     struct decision newest;
-    uint64_t skipped_count; /* since the cluster's birth */
+    uint64_t skipped_count; /* decisions to skip, since the cluster's birth */
     /* Newest first. Only the entries in use are stored. */
     struct skipped_command skipped[SKIPPED_KEPT];
 };
-static_assert(sizeof(struct machine_record) == 256 + SKIPPED_KEPT * 40, "no padding is stored");
+static_assert(sizeof(struct machine_record) == 256 + SKIPPED_KEPT * 48, "no padding is stored");
 
 /* The number of entries of `skipped` that are in use. */
 unsigned machine_record_skipped(const struct machine_record *record);

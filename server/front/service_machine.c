@@ -160,7 +160,7 @@ static void description_add_members(struct machine_description *d, const struct 
 static void description_add_skipped(struct machine_description *d)
 {
     const struct machine_record *record = &d->overview.record;
-    d->response.skipped_total = record->skipped_count;
+    d->response.skipped_total = d->overview.commands_skipped;
     d->response.skipped = d->skipped_pointers;
     d->response.n_skipped = machine_record_skipped(record);
     for (size_t i = 0; i < d->response.n_skipped; i++) {
@@ -168,6 +168,7 @@ static void description_add_skipped(struct machine_description *d)
         d->reasons[i] = fault_text(record->skipped[i].fault);
         lockstep__v1__skipped_command__init(skipped);
         skipped->position = record->skipped[i].position;
+        skipped->last_position = record->skipped[i].last;
         skipped->session = record->skipped[i].mark.session;
         skipped->seq = record->skipped[i].mark.seq;
         skipped->reason = d->reasons[i].text;

@@ -163,9 +163,9 @@ static void answer_hand_out(struct node *node, struct runner_answer *answer)
 {
     struct reply reply = answer->reply;
     struct fault_text why;
-    if (reply.error == LOCKSTEP_ESKIPPED) {
-        struct machine_fault fault = {0};
-        if (reply.body_bytes == sizeof fault) memcpy(&fault, reply.body, sizeof fault);
+    struct machine_fault fault;
+    if (reply.error == LOCKSTEP_ESKIPPED && reply.body_bytes == sizeof fault) {
+        memcpy(&fault, reply.body, sizeof fault);
         why = fault_text(fault);
         reply.body = (const uint8_t *)why.text;
         reply.body_bytes = strlen(why.text);

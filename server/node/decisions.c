@@ -160,10 +160,9 @@ void node_decisions_commit(struct node *node, const struct storage_configuration
         node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the decision of block %" PRIu64, configuration->index);
     if (record->newest.kind == DECISION_SKIP) {
         node_bar_command(node, &record->skipped[0].mark);
-        node_log(node, NODE_LOG_WARN, "command %" PRIu64 " is skipped: %s", record->skipped[0].position,
-                 fault_text(record->skipped[0].fault).text);
-        node_chronicle_add(node, LEVEL_WARN, "", "Command %" PRIu64 " is skipped: %s.", record->skipped[0].position,
-                           fault_text(record->skipped[0].fault).text);
+        struct skipped_text skipped = skipped_text(&record->skipped[0]);
+        node_log(node, NODE_LOG_WARN, "%s", skipped.text);
+        node_chronicle_add(node, LEVEL_WARN, "", "C%s.", skipped.text + 1);
     } else {
         node_bars_lift(node);
         node_ticks_forget_skips(node);
@@ -218,14 +217,18 @@ int node_decide_version(struct node *node, enum decision_kind kind, struct machi
     return node_propose_configuration(node, &next);
 }
 
-int node_decide_skip(struct node *node, raft_index index, const struct skipped_command *command)
+int node_decide_skip(struct node *node)
 {
+    const struct machine_stand *stand = node_machine_stand(node);
     struct configuration next;
     struct machine_record *record = &next.machine;
-    int rc = decision_begin(node, DECISION_SKIP, (struct log_point){index, command->position}, &next);
+    int rc = decision_begin(node, DECISION_SKIP, stand->at, &next);
     if (rc != 0) return rc;
-    memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *command);
-    record->skipped[0] = *command;
+    memmove(&record->skipped[1], &record->skipped[0], (SKIPPED_KEPT - 1) * sizeof *record->skipped);
+    /* X7: another version gets its own chance with the same bytes. */
+    log_position end =
+        record->active_from > stand->at.position ? record->active_from : ring_last(node->ring).next_position;
+    record->skipped[0] = (struct skipped_command){stand->at.position, stand->mark, stand->fault, end - 1};
     record->skipped_count++;
     return node_propose_configuration(node, &next);
 }
@@ -233,7 +236,7 @@ int node_decide_skip(struct node *node, raft_index index, const struct skipped_c
 static void decisions_status(const struct node *node, struct node_status *ret)
 {
     ret->format_level = node_format_level(node);
-    if (node_is_alive(node)) ret->commands_skipped = node_record(node)->skipped_count;
+    if (node_is_alive(node)) ret->commands_skipped = node_machine_skipped(node);
 }
 
 static void decisions_close(struct node *node)

@@ -44,6 +44,7 @@ void node_decisions_forget(struct node *node, raft_index index);
  * Returns 0, or EUNAVAILABLE, EFULL or ENOMEM: not now. */
 int node_decide_version(struct node *node, enum decision_kind kind, struct machine_version version, struct log_point at,
                         log_position from);
-int node_decide_skip(struct node *node, raft_index index, const struct skipped_command *command);
+/* Like that, for the command at which the machine is halted, and for later commands with the same bytes (X7). */
+int node_decide_skip(struct node *node);
 
 #endif

@@ -37,6 +37,7 @@ struct node_machine {
     bool can_snapshot;
     bool answers;             /* this node leads, and waits for answers */
     struct log_point reached; /* see node_machine_reached() */
+    uint64_t skipped;         /* see node_machine_skipped() */
     raft_index replay_index;  /* the commit index at the node's start */
     raft_index decided;       /* the newest decision that this part has seen */
     bool snapshot_owed;       /* a snapshot would spare the next start a fault or an old version */
@@ -76,6 +77,12 @@ const struct machine_stand *node_machine_stand(const struct node *node)
 struct log_point node_machine_reached(const struct node *node)
 {
     return node->machine->reached;
+}
+
+uint64_t node_machine_skipped(const struct node *node)
+{
+    uint64_t decisions = node_record(node)->skipped_count;
+    return node->machine->skipped > decisions ? node->machine->skipped : decisions;
 }
 
 bool node_machine_refuses(const struct node *node)
@@ -317,6 +324,7 @@ static void machine_follow_child(struct node *node)
     struct node_machine *m = node->machine;
     const struct runner_status *status = &m->child->status;
     machine_note_progress(m, status);
+    if (!node_machine_is_starting(node)) m->skipped = status->skipped;
     if (m->faults > 0 && machine_has_passed(node, m->fault_at) && machine_has_passed(node, m->stand.at)) {
         machine_forget_faults(node);
         m->snapshot_owed = true;
@@ -330,6 +338,10 @@ static void machine_turn(struct node *node)
     struct node_machine *m = node->machine;
     if (m->decided != node_decided(node)) {
         if (node_decisions_reach_back(node, m->decided, UINT64_MAX)) machine_forget_faults(node);
+        /* X5: a skip has taken back all that a machine had applied from there on. */
+        const struct decision *newest = &node_record(node)->newest;
+        if (newest->kind == DECISION_SKIP && m->reached.position >= newest->at.position)
+            m->reached = (struct log_point){newest->at.index - 1, newest->at.position - 1};
         m->decided = node_decided(node);
         m->snapshot_owed = true;
         node_reports_soon(node);

@@ -24,6 +24,8 @@ void node_machine_status_read(const struct node *node, struct runner_status *ret
 const struct machine_stand *node_machine_stand(const struct node *node);
 /* The furthest block and the furthest command that any machine of this process has applied. */
 struct log_point node_machine_reached(const struct node *node);
+/* How many commands were skipped. Until the machine has caught up, a decision counts as one command. */
+uint64_t node_machine_skipped(const struct node *node);
 /* Whether the machine is starting, applying old blocks again, or changing its version. */
 bool node_machine_is_starting(const struct node *node);
 /* Whether the newest version that ran here has snapshot functions. */

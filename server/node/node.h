@@ -312,6 +312,7 @@ void node_machine_request(struct node *node, const struct node_machine_request *
 
 struct node_machine_overview {
     uint32_t format_level;
+    uint64_t commands_skipped;
     struct machine_record record; /* committed */
     struct version_list stored;   /* at this node */
     struct {

@@ -41,6 +41,7 @@ struct node_pledges {
     raft_index decided;                          /* the newest decision when the pledge was made */
     struct exposure exposures[RAFT_MEMBERS_MAX]; /* by peer number */
     raft_index removed_index;                    /* the highest exposure of all former members */
+    log_position unanswered; /* the first command without an answer when this leader last appended a skip */
     uint64_t look_ns;
     uint64_t stands_ns; /* since when this leader has stood */
     enum pledge_verdict verdict;
@@ -147,20 +148,25 @@ static bool pledges_collect(struct node *node, struct log_point at)
     /* Over a link that works one way, a member reports but follows neither a request nor its withdrawal. */
     bool is_overdue = p->own.term == raft_current_term(node->raft) && node->now_ns - p->own_ns > PLEDGES_ANSWER_NS;
     bool complete = p->own.term == raft_current_term(node->raft) && log_point_compare(p->own.at, at) == 0;
-    if (raft_term_at(node->raft, at.index) != raft_current_term(node->raft))
+    /* The skip of an earlier command has taken all results of this command back. A new result needs that decision. */
+    const struct decision *d = &node_record(node)->newest;
+    bool follows_skip = d->kind == DECISION_SKIP && d->at.position < at.position && at.index < d->index;
+    raft_index since = follows_skip ? d->index : at.index;
+    log_position unanswered = follows_skip && p->unanswered > at.position ? p->unanswered : at.position;
+    if (raft_term_at(node->raft, since) != raft_current_term(node->raft))
         pledges_doubt(p, "a leader of an earlier term", "accepted the command");
     else if (reach_passes(node_machine_reached(node), at) ||
-             (at.position != 0 && node_proposals_unanswered(node) > at.position))
+             (at.position != 0 && node_proposals_unanswered(node) > unanswered))
         pledges_doubt(p, node->identity.name, "has applied it before");
-    if (p->removed_index >= at.index) pledges_doubt(p, "a member", "was removed since");
+    if (p->removed_index >= since) pledges_doubt(p, "a member", "was removed since");
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct exposure *e = &p->exposures[peer];
         const char *name = node->options.members[peer].name;
-        if (e->index < at.index) continue;
+        if (e->index < since) continue;
         const struct report *report = node_report_of(node, e->id);
         if (report == NULL)
             pledges_doubt(p, name, "does not answer");
-        else if (node_report_known_since(node, peer) >= at.index)
+        else if (node_report_known_since(node, peer) >= since)
             pledges_doubt(p, name, "was restarted since");
         else if (reach_passes(report->reached, at))
             pledges_doubt(p, name, "has applied it");
@@ -174,9 +180,9 @@ static bool pledges_collect(struct node *node, struct log_point at)
 
 int node_skip_stand(struct node *node)
 {
-    const struct machine_stand *stand = node_machine_stand(node);
-    return node_decide_skip(node, stand->at.index,
-                            &(struct skipped_command){stand->at.position, stand->mark, stand->fault});
+    int rc = node_decide_skip(node);
+    if (rc == 0) node->pledges->unanswered = node_proposals_unanswered(node);
+    return rc;
 }
 
 static void pledges_lead(struct node *node)

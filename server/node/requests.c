@@ -42,8 +42,7 @@ static void request_skip(struct node *node, const struct node_machine_request *r
     const struct machine_stand *stand = node_machine_stand(node);
     for (unsigned i = 0; i < machine_record_skipped(record); i++)
         if (record->skipped[i].position == request->position)
-            request_end(ret, 0, "command %" PRIu64 " is skipped: %s", request->position,
-                        fault_text(record->skipped[i].fault).text);
+            request_end(ret, 0, "%s", skipped_text(&record->skipped[i]).text);
     if (ret->done || !request_may_decide(node, ret)) return;
     const char *why;
     enum pledge_verdict verdict = node_verdict(node, &why);
@@ -59,8 +58,9 @@ static void request_skip(struct node *node, const struct node_machine_request *r
     } else if (verdict == VERDICT_DOUBT && !request->confirmed) {
         ret->needs_confirmation = true;
         request_end(ret, LOCKSTEP_EINVAL,
-                    "a client may have seen the result of command %" PRIu64 " and of later commands: %s",
-                    request->position, why);
+                    "a client may have seen the result of command %" PRIu64 " and of later commands: %s; your confirmation "
+                    "also covers the other commands up to position %" PRIu64 " that fail",
+                    request->position, why, ring_last(node->ring).next_position - 1);
     } else if (verdict == VERDICT_DOUBT || verdict == VERDICT_CLEAR) {
         (void)node_skip_stand(node);
     }
@@ -121,6 +121,7 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
     if (!node_is_alive(node)) return LOCKSTEP_EUNAVAILABLE;
     *ret = (struct node_machine_overview){
         .format_level = node_format_level(node), .record = *node_record(node), .stored = *node_versions_stored(node)};
+    ret->commands_skipped = node_machine_skipped(node);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct report *report =
             node_report_of(node, peer == node->options.self ? node->identity.member_id : node_peer_at(node, peer)->id);

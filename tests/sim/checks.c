@@ -236,16 +236,22 @@ static raft_index base_of(const struct member *m)
     return status.base_index;
 }
 
-static void note_decision(struct member *m, raft_index index)
+const uint8_t *checks_block(const struct member *m, raft_index index, struct block_header *ret)
 {
     struct ring_slot slot;
-    struct block_header header;
-    struct configuration configuration;
     size_t bytes;
     const uint8_t *block = ring_find(m->host.node->ring, index, &slot) == 0
                                ? ring_at(m->host.node->ring, slot.pos)
                                : sim_kv_value(m->host.kv, TABLE_BLOCKS, index, &bytes);
-    memcpy(&header, block, sizeof header);
+    memcpy(ret, block, sizeof *ret);
+    return block;
+}
+
+static void note_decision(struct member *m, raft_index index)
+{
+    struct block_header header;
+    struct configuration configuration;
+    const uint8_t *block = checks_block(m, index, &header);
     if (header.type != BLOCK_CONFIGURATION) return;
     int rc = configuration_read(block + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES, &configuration);
     lk_assert(rc == 0);
@@ -866,6 +872,15 @@ void checks_skipped(struct member *m, log_position last, log_position next)
         if (ITEM(truth->applied, position, struct command_applied)->there)
             world_violated(m->world, "A8: n%u's machine is not given position %llu, which others applied", m->i + 1,
                            (unsigned long long)position);
+}
+
+bool checks_was_applied(const struct world *world, uint64_t payload_hash, log_position before)
+{
+    for (log_position position = 1; position < before && position <= world->truth->applied_last; position++) {
+        const struct command_applied *applied = ITEM(world->truth->applied, position, struct command_applied);
+        if (applied->there && applied->payload_hash == payload_hash) return true;
+    }
+    return false;
 }
 
 void checks_attempt(struct world *world, uint64_t payload_hash, int change)

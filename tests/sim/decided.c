@@ -5,6 +5,7 @@
  * ignore what such a machine applies, but not what its node tells clients. */
 #include <inttypes.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "server/node/decisions.h"
 #include "server/node/divergence.h"
@@ -17,6 +18,7 @@ struct decided {
     bool reaches_back;
     unsigned version;
     struct command_mark mark; /* SKIP */
+    uint64_t copy_hash;       /* not 0: the checks_command_hash() of a later command with the same bytes (X7) */
 };
 
 /* U10 */
@@ -39,21 +41,24 @@ unsigned decided_version(const struct world *world, log_position position)
     return 0;
 }
 
-/* The decision that skips this position, or this command of a session; NULL = none. */
+/* The decision that skips this position, or this command of a session; NULL = none. A command that only repeats an
+ * applied command keeps that command's answer. */
 static const struct decided *decided_skip(const struct world *world, log_position position, uint64_t session,
                                           uint64_t seq)
 {
     for (unsigned i = 0; i < world->decided_count; i++) {
         const struct decided *d = &world->decided[i];
         bool is_copy = session != 0 && d->mark.session == session && d->mark.seq == seq;
-        if (d->is.kind == DECISION_SKIP && (d->position == position || is_copy)) return d;
+        if (d->is.kind != DECISION_SKIP || (d->position != position && !is_copy)) continue;
+        if (d->copy_hash == 0 || d->mark.session == 0 || !checks_was_applied(world, d->copy_hash, d->position)) return d;
     }
     return NULL;
 }
 
 bool decided_skips(const struct world *world, log_position position)
 {
-    return decided_skip(world, position, 0, 0) != NULL;
+    const struct decided *d = decided_skip(world, position, 0, 0);
+    return d != NULL && (d->copy_hash == 0 || d->mark.session == 0); /* the session of a copy may have ended */
 }
 
 /* U2, in the seeds that take no file and no member away. */
@@ -64,6 +69,37 @@ static void decided_check_stored(struct world *world, unsigned version)
     for (unsigned i = 0; i < world->plan.listed; i++) stored += defects_file_is_intact(&world->members[i], version);
     if (stored <= world->plan.listed / 2)
         world_violated(world, "U2: the log names version %u, which no majority has stored", version + 1);
+}
+
+static void decided_add(struct world *world, struct decided d)
+{
+    world->decided = realloc(world->decided, (world->decided_count + 1) * sizeof d);
+    lk_assert(world->decided != NULL);
+    world->decided[world->decided_count++] = d;
+}
+
+/* X7: add the later commands with the bytes of the skipped command, up to the decision or to the next version. */
+static void decided_add_copies(struct member *m, const struct machine_record *record, struct decided d)
+{
+    struct command_view skipped = {.position = 0}, view;
+    d.reaches_back = false;
+    for (raft_index index = d.is.at.index; index < d.is.index; index++) {
+        struct block_header header;
+        const uint8_t *block = checks_block(m, index, &header);
+        if (header.type != BLOCK_COMMANDS) continue;
+        for (struct block_cursor cursor = block_cursor(block, &header); block_cursor_next(&cursor, &view);) {
+            if (view.position == d.is.at.position) skipped = view;
+            if (view.position <= d.is.at.position) continue;
+            if (view.position == record->active_from || skipped.header.kind != COMMAND_MACHINE) return;
+            if (view.header.kind != COMMAND_MACHINE || view.header.entity != skipped.header.entity ||
+                view.header.bytes != skipped.header.bytes || memcmp(view.payload, skipped.payload, view.header.bytes) != 0)
+                continue;
+            d.position = view.position;
+            d.mark = (struct command_mark){.session = view.header.session, .seq = view.header.seq};
+            d.copy_hash = checks_command_hash(d.mark.session, d.mark.seq, view.payload, view.header.bytes);
+            decided_add(m->world, d);
+        }
+    }
 }
 
 void decided_commit(struct member *m, const struct machine_record *record)
@@ -92,9 +128,8 @@ void decided_commit(struct member *m, const struct machine_record *record)
                   : d.is.kind == DECISION_RETURN ? COUNT_RETURNS
                   : d.reaches_back               ? COUNT_REPAIRS
                                                  : COUNT_UPGRADES]++;
-    world->decided = realloc(world->decided, (world->decided_count + 1) * sizeof d);
-    lk_assert(world->decided != NULL);
-    world->decided[world->decided_count++] = d;
+    decided_add(world, d);
+    if (skips) decided_add_copies(m, record, d);
 }
 
 void decided_new_life(struct world *world, raft_index kept)
@@ -136,7 +171,7 @@ void decided_check_answer(struct world *world, uint64_t session, uint64_t seq, c
 {
     const struct decided *d = decided_skip(world, answer->position, session, seq);
     if (answer->error == LOCKSTEP_ESKIPPED &&
-        (d == NULL || d->position != answer->position || d->mark.session != session || d->mark.seq != seq))
+        (d == NULL || (answer->position != 0 && d->position != answer->position) || d->mark.session != session || d->mark.seq != seq))
         world_violated(
             world, "L7: a client is told that its command was skipped at position %" PRIu64 ", and no decision says so",
             answer->position);

@@ -509,6 +509,10 @@ bool checks_in_use(const struct world *world, raft_member id);
 bool checks_majority_left(const struct world *world);
 raft_index checks_committed(const struct world *world);
 /* The hash that identifies a command in the checks below. It includes (session, seq) if there is a session. */
+/* A committed block that this member still holds. */
+const uint8_t *checks_block(const struct member *m, raft_index index, struct block_header *ret);
+/* Whether a command with this checks_command_hash() was applied at an earlier position. */
+bool checks_was_applied(const struct world *world, uint64_t payload_hash, log_position before);
 uint64_t checks_command_hash(uint64_t session, uint64_t seq, const void *payload, size_t payload_bytes);
 struct lockstep_tail_record;
 /* An observer received a command from a block with this checksum. m is the node that the observer follows, or NULL if

@@ -53,6 +53,48 @@ START_TEST(several_faulty_commands_in_flight_cost_one_error_each) /* X5 */
 }
 END_TEST
 
+/* _i: 0 = 20 commands; 1 = 400 commands, in several entries of the log */
+START_TEST(faulty_commands_with_the_same_bytes_cost_as_much_as_one) /* X7 */
+{
+    unsigned count = _i ? 400 : 20;
+    begin();
+    fault_everywhere(apply_crashes);
+    uint32_t first = propose_to(CLUSTER_FAULTY), between = propose_to(0);
+    for (unsigned k = 1; k < count; k++) cluster_propose_again(cluster, first, leader, false);
+    uint32_t after = propose_to(0);
+    ck_assert_int_eq(outcome_of(after).state, PROPOSAL_APPLIED);
+    for (uint32_t p = first; p < after; p++)
+        ck_assert_int_eq(outcome_of(p).state, p == between ? PROPOSAL_APPLIED : PROPOSAL_SKIPPED);
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 2);
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(skipped_count(), count);
+    power_cut_everywhere();
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(skipped_count(), count);
+}
+END_TEST
+
+/* _i: the doubt. 0 = the commands are of an earlier term; 1 = a member is lost; 2 = a member is frozen; 3 = the commands
+ * were answered */
+START_TEST(one_confirmation_covers_all_faulty_commands_in_the_log) /* X5 */
+{
+    begin();
+    if (_i != 3) fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    for (unsigned k = 0; k < 5; k++) propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, 100 * CLUSTER_MS);
+    fault_everywhere(apply_crashes);
+    if (_i == 0) power_cut_everywhere();
+    if (_i == 1) cluster_crash(cluster, other);
+    if (_i == 2) cluster_pause(cluster, other, true);
+    for (unsigned i = 0; i < 3; i++)
+        if (cluster_runs(cluster, i)) cluster_machine_kill(cluster, i);
+    cluster_run(cluster, 5 * SECOND);
+    expect_refusal(skip(2, false), "also covers the other commands up to position 6 that fail");
+    expect_done(skip(2, true));
+    run_until(skipped_count() == 5, SECOND);
+}
+END_TEST
+
 START_TEST(start_knows_more_skipped_commands_than_the_record_keeps) /* X6 */
 {
     begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
@@ -584,6 +626,8 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, NULL, finish);
     tcase_add_loop_test(tests, command_that_crashes_every_replica_costs_one_error, 0, ROWS(layouts));
     tcase_add_test(tests, several_faulty_commands_in_flight_cost_one_error_each);
+    tcase_add_loop_test(tests, faulty_commands_with_the_same_bytes_cost_as_much_as_one, 0, 2);
+    tcase_add_loop_test(tests, one_confirmation_covers_all_faulty_commands_in_the_log, 0, 4);
     tcase_add_test(tests, start_knows_more_skipped_commands_than_the_record_keeps);
     tcase_add_test(tests, no_snapshot_lies_between_a_command_and_its_decision);
     tcase_add_test(tests, repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute);

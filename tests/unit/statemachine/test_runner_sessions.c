@@ -395,15 +395,36 @@ START_TEST(a_skipped_command_is_not_called_applied_after_its_reply_was_dropped) 
     start();
     log_position session = put(COMMAND_SESSION_OPEN, 0, 0, "");
     rig_skip(&rig, put(0, session, 1, "F"), session, 1);
-    block_configuration(&rig, 0); /* the decision */
     for (uint64_t seq = 2; seq <= 6; seq++) put(0, session, seq, "b30000");
     rig.channel.board->answer_from = put(0, session, 2, "b30000");
     put(0, session, 1, "F");
     ask_outcome(session, 1, rig.last.index);
     run();
     expect(8, LOCKSTEP_EREPLIED, 0, ""); /* even a later reply is gone */
-    expect_skipped(9, 2);
-    expect_skipped(0, 2);
+    expect(9, LOCKSTEP_ESKIPPED, 0, "");
+    expect(0, LOCKSTEP_ESKIPPED, 0, "");
+    ck_assert_uint_eq(rig_status(&rig).skipped, 1);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_skip_covers_later_commands_with_the_same_bytes_up_to_its_last_position)
+{
+    start();
+    rig.channel.board->answer_from = 1;
+    block(&rig, "ea", "ea", "eb", "ea");
+    block(&rig, "ea", "ea");
+    rig_skip(&rig, 2, 0, 0);
+    rig.record.skipped[0].mark.hash = channel_request_hash(0, (const uint8_t *)"ea", 2);
+    rig.record.skipped[0].last = 5;
+    run();
+    expect(1, 0, 1, "a");
+    expect_skipped(2, 2);
+    expect(3, 0, 3, "b");
+    expect_skipped(4, 4);
+    expect_skipped(5, 5);
+    expect(6, 0, 6, "a");
+    ck_assert_uint_eq(rig_status(&rig).skipped, 3);
     rig_close(&rig);
 }
 END_TEST
@@ -439,6 +460,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_run_that_ends_inside_a_block_judges_no_command_twice);
     tcase_add_test(tests, a_skipped_command_is_answered_with_the_fault_and_its_neighbours_are_applied);
     tcase_add_test(tests, a_skipped_command_counts_as_seen_in_its_session);
+    tcase_add_test(tests, a_skip_covers_later_commands_with_the_same_bytes_up_to_its_last_position);
     tcase_add_test(tests, a_skipped_command_is_not_called_applied_after_its_reply_was_dropped);
     tcase_add_test(tests, a_skip_changes_neither_a_session_command_nor_the_answer_to_an_applied_command);
 }

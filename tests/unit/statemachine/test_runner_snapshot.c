@@ -365,10 +365,11 @@ START_TEST(a_skipped_command_is_known_after_a_restore_with_or_without_its_reply)
         struct runner_answer answer;
         ck_assert(rig_answer(&rig, &answer));
         ck_assert_int_eq(answer.reply.error, LOCKSTEP_ESKIPPED);
-        ck_assert_uint_eq(answer.reply.position, position);
-        ck_assert_uint_eq(answer.reply.index, position == 3 ? 0 : 9); /* only a kept reply has an index */
-        ck_assert_mem_eq(answer.reply.body, &rig_fault, sizeof rig_fault);
+        ck_assert_uint_eq(answer.reply.position, position == 3 ? 0 : 9); /* only a kept reply has the details */
+        ck_assert_uint_eq(answer.reply.index, position == 3 ? 0 : 9);
+        if (position == 9) ck_assert_mem_eq(answer.reply.body, &rig_fault, sizeof rig_fault);
     }
+    ck_assert_uint_eq(rig_status(&rig).skipped, 2);
     expect_same(expected);
 }
 END_TEST

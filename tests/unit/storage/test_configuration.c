@@ -101,7 +101,7 @@ static struct configuration with_skipped(uint64_t count)
                                         .newest = {DECISION_VERSION, 9, 8, {9, 0}},
                                         .skipped_count = count};
     for (unsigned i = 0; i < machine_record_skipped(&c.machine); i++)
-        c.machine.skipped[i] = (struct skipped_command){69 - i, {4, i, 5}, {CALL_APPLY, CAUSE_SIGNAL, 11}};
+        c.machine.skipped[i] = (struct skipped_command){69 - i, {4, i, 5}, {CALL_APPLY, CAUSE_SIGNAL, 11}, 70};
     return c;
 }
 
