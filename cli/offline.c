@@ -201,6 +201,7 @@ const char *offline_block_type_name(uint16_t type)
     case BLOCK_COMMANDS: return "commands";
     case BLOCK_TERM: return "term";
     case BLOCK_SNAPSHOT: return "snapshot";
+    case BLOCK_SILENCE: return "silence";
     case BLOCK_CONFIGURATION: return "configuration";
     default: return "unknown";
     }

@@ -128,6 +128,7 @@ int block_body_check(const uint8_t *block, const struct block_header *header)
     case BLOCK_COMMANDS: return commands_check(body, body_bytes, header->count);
     case BLOCK_SNAPSHOT:
     case BLOCK_TERM: return header->count == 0 && body_bytes == 0 ? 0 : LOCKSTEP_ECORRUPT;
+    case BLOCK_SILENCE: return header->count == 0 && body_bytes == sizeof(raft_member) ? 0 : LOCKSTEP_ECORRUPT;
     case BLOCK_CONFIGURATION: return header->count == 0 ? 0 : LOCKSTEP_ECORRUPT;
     default: return 0; /* bodies of other types are checked where the type is known */
     }

@@ -41,6 +41,8 @@ enum block_type {
     /* A node may ignore an unknown type with this bit. After any other unknown type the machine applies nothing more
      * (M5). */
     BLOCK_TYPE_IGNORABLE = 0x8000,
+    /* X5: the leader does not wait for a silent member at later commands. The body is that member's id. */
+    BLOCK_SILENCE = BLOCK_TYPE_IGNORABLE | 0x10,
 };
 
 /* The receiver of a command: the user's machine, or the runner, which keeps the sessions. Commands for sessions have

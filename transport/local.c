@@ -693,6 +693,7 @@ static void local_peer_status(struct transport *t, unsigned peer, struct transpo
     ret->lapped = local->counters[peer].lapped;
     ret->bells = local->counters[peer].bells;
     ret->bells_spared = local->counters[peer].bells_spared;
+    if (reader->connection != NO_CONNECTION) ret->read_to = ring_word_load(&reader->page->position);
     ring_pos position = 0;
     if (source->epoch != 0 && ring_reader_look(source->reader, &view) == 0) {
         ret->shared_memory = view.epoch == source->epoch;

@@ -24,6 +24,7 @@
 #include "server/node/install.h"
 #include "server/node/pledges.h"
 #include "server/node/proposals.h"
+#include "server/node/reads.h"
 #include "server/node/reports.h"
 #include "server/node/snapshots.h"
 
@@ -196,6 +197,7 @@ void node_machine_adopt(struct node *node, struct child **child)
     machine_forget_faults(node);
     node_divergence_end(node);
     node_events_distrust(node);
+    node_reads_end_era(node);
 }
 
 void node_machine_retry(struct node *node)

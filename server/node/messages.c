@@ -18,6 +18,7 @@
 #include "server/node/leadership.h"
 #include "server/node/loads.h"
 #include "server/node/peers.h"
+#include "server/node/reads.h"
 #include "server/node/reports.h"
 
 enum {
@@ -126,6 +127,9 @@ static void entries_copy(struct node *node, const struct transport_message *mess
             memcpy(to, at, header.bytes);
             ring_publish(node->ring, &header);
             if (header.type == BLOCK_CONFIGURATION) configuration_appended(node, at, &header);
+            if (header.type == BLOCK_SILENCE &&
+                memcmp(at + BLOCK_HEADER_BYTES, &node->identity.member_id, sizeof(raft_member)) == 0)
+                node_reads_end_era(node);
         }
         at += header.bytes;
     }
@@ -239,6 +243,7 @@ static void messages_dispatch(struct node *node, const struct transport_message 
         if (node_is_alive(node)) messages_hangup(node, message);
         return;
     }
+    node_member_heard(node, message->peer);
     const struct message_handler *handler = &handlers[message->type < MESSAGE_TYPES ? message->type : MESSAGE_UNKNOWN];
     bool may_speak = handler->from_stranger || node_peer_is_proven(node, message->peer);
     if (handler->handle == NULL || !may_speak)
@@ -274,6 +279,7 @@ void node_messages_send(struct node *node, const struct raft_effects *effects)
         struct transport_send send = {.type = MESSAGE_RAFT, .raft = &s->message};
         send.peer = node_peer_of(node, s->message.to);
         if (send.peer == RAFT_MEMBERS_MAX) continue; /* the peer is in no configuration of ours */
+        if (s->first != 0 && node_member_is_silent(node, send.peer)) continue;
         if (s->first != 0) node->counters.appends_sent++;
         if (s->loaded) {
             node_load_lend(node, s, &send);

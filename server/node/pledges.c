@@ -9,6 +9,8 @@
  * - A pledge ends when a decision or a block of a later term is committed. Before that, a decision of the old leader
  *   may still be committed. The leader can also take its request back, as long as it has appended no decision.
  * - Pledges are not stored. A restarted member has no queries from before, and a standing leader gives it no read index.
+ * - A member that is connected but silent is not waited for at the commands after a log entry that names the member.
+ *   The leader sends it no entries, and sees whether it reads the ring. Any sign of life makes it count again.
  * - A member that is not waited for may have an open read from before; see node_reads_era().
  * tests/explore/skip.c is a model of this file. */
 #include "server/node/pledges.h"
@@ -28,11 +30,15 @@
 #define PLEDGES_LOOK_NS   (100 * NODE_MS)
 #define PLEDGES_ALONE_NS  (5000 * NODE_MS) /* the operator may decide when a majority has not joined for so long */
 #define PLEDGES_ANSWER_NS (5000 * NODE_MS) /* a member that hears the leader pledges within this time */
+#define PLEDGES_SILENT_NS (2000 * NODE_MS) /* a member that runs sends at least a report a second */
 
 struct exposure {
     raft_member id;
     bool connected;   /* at the last look */
     raft_index index; /* this leader cannot have given the member a later block */
+    uint64_t heard_ns;
+    raft_term silent_term; /* the term in which the member counts as disconnected; 0 = none */
+    uint64_t read_to;      /* the member's position in the ring when it fell silent */
 };
 
 struct node_pledges {
@@ -98,26 +104,44 @@ static void pledge_follow_leader(struct node *node)
 
 /* --- the leader ------------------------------------------------------------------------------------------------- */
 
+void node_member_heard(struct node *node, unsigned peer)
+{
+    node->pledges->exposures[peer].heard_ns = node->now_ns;
+    node->pledges->exposures[peer].silent_term = 0;
+}
+
+bool node_member_is_silent(const struct node *node, unsigned peer)
+{
+    return node->pledges->exposures[peer].silent_term == raft_current_term(node->raft);
+}
+
 static void exposures_update(struct node *node)
 {
     struct node_pledges *p = node->pledges;
-    raft_index last = raft_last_index(node->raft);
     bool is_due = node->now_ns >= p->look_ns;
     if (is_due) p->look_ns = node->now_ns + PLEDGES_LOOK_NS;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         struct exposure *e = &p->exposures[peer];
         struct transport_peer_status status;
         raft_member id = node_peer_at(node, peer)->kind == NODE_PEER_MEMBER ? node_peer_at(node, peer)->id : 0;
-        if (e->connected) e->index = last;
+        bool is_silent = node_member_is_silent(node, peer);
+        if (e->connected && !is_silent) e->index = raft_last_index(node->raft);
         if (e->id != id) {
             if (p->removed_index < e->index) p->removed_index = e->index;
-            *e = (struct exposure){.id = id};
+            *e = (struct exposure){.id = id, .heard_ns = node->now_ns};
         }
         /* A new connection must be noticed at once; its end may be noticed later. */
-        if (id == 0 || peer == node->options.self || (e->connected && !is_due)) continue;
+        if (id == 0 || peer == node->options.self || (e->connected && !is_silent && !is_due)) continue;
         node->transport->ops->peer_status(node->transport, peer, &status);
         e->connected = status.connected_in || status.connected_out || status.shared_memory;
-        if (e->connected) e->index = last;
+        bool has_read = is_silent && status.read_to != e->read_to;
+        if (has_read) node_member_heard(node, peer);
+        if (!has_read && (!e->connected || node_member_is_silent(node, peer))) continue;
+        if (node->now_ns - e->heard_ns > PLEDGES_SILENT_NS && node_propose_silence(node, id)) {
+            e->silent_term = raft_current_term(node->raft);
+            e->read_to = status.read_to;
+        }
+        e->index = raft_last_index(node->raft);
     }
 }
 

@@ -23,6 +23,10 @@ enum pledge_verdict {
 const struct pledge *node_pledge(const struct node *node);
 /* The verdict of this turn. With DOUBT, *ret_why names the members that may have answered. */
 enum pledge_verdict node_verdict(const struct node *node, const char **ret_why);
+/* A message of this peer has arrived. */
+void node_member_heard(struct node *node, unsigned peer);
+/* Whether this leader counts the peer as disconnected. The peer must get no log entries until it is heard again. */
+bool node_member_is_silent(const struct node *node, unsigned peer);
 /* Append the decision to skip the command in front of which this leader stands. Errors as node_decide_skip(). */
 int node_skip_stand(struct node *node);
 

@@ -19,6 +19,8 @@ int node_configuration_prepare(struct node *node, struct configuration *ret);
 int node_propose_configuration(struct node *node, const struct configuration *configuration);
 /* N1: append a marker for a snapshot, as soon as there is room. */
 void node_propose_snapshot(struct node *node);
+/* X5: append the log entry that names a silent member. Returns false if that is not possible in this turn. */
+bool node_propose_silence(struct node *node, raft_member id);
 /* The log was opened, or replaced by a snapshot. The next command has this position. */
 void node_proposals_begin_at(struct node *node, log_position next);
 void node_proposals_lead(struct node *node); /* leadership has begun */

@@ -10,10 +10,10 @@
 #include "base/assert.h"
 #include "tests/explore/intern.h"
 
-enum { MEMBERS = 3, TERMS_MAX = 3, BLOCKS_MAX = TERMS_MAX + 1 };
+enum { MEMBERS = 3, TERMS_MAX = 3, BLOCKS_MAX = TERMS_MAX + 2 };
 
 /* A block is its term * KINDS + its kind. The first block of term 1 is committed everywhere, and is left out. */
-enum kind { KIND_TERM, KIND_COMMAND, KIND_SKIP, KINDS };
+enum kind { KIND_TERM, KIND_COMMAND, KIND_SKIP, KIND_SILENCE, KINDS };
 /* The read index of a member's open read: in front of the command, or not. */
 enum read { READ_NONE, READ_EARLY, READ_LATE };
 /* What a leader knows of a member. */
@@ -39,11 +39,12 @@ struct member {
     uint8_t read;
     struct pledge pledge;
     uint8_t knows[MEMBERS];
+    bool mutes; /* this leader counts the member world.frozen as disconnected */
 };
 
 /* How often each of these events can still happen. */
 struct budget {
-    uint8_t elections, restarts, cuts, delays, silences;
+    uint8_t elections, restarts, cuts, delays, silences, freezes;
 };
 
 /* All fields are bytes, so equal worlds have equal bytes. */
@@ -52,6 +53,7 @@ struct world {
     bool is_cut[MEMBERS];  /* the link between the two other members */
     struct report delayed; /* from == to: none */
     uint8_t leaders[TERMS_MAX + 1];
+    uint8_t frozen; /* the member that the block of KIND_SILENCE names */
     struct budget left;
     bool proposed, skipped, seen;
     bool is_over; /* no log has a skip, and no leader will append a skip */
@@ -67,6 +69,8 @@ enum plant {
     PLANT_ANY_ROUND,
     PLANT_READ_CONNECTION,
     PLANT_READ_TERM,
+    PLANT_READ_SILENCE,
+    PLANT_SILENT_INDEX,
 };
 
 static const struct search {
@@ -79,6 +83,9 @@ static const struct search {
     {"one-term-stale", {.delays = 1, .silences = 1}, PLANT_NONE, false},
     {"restart", {.elections = 1, .restarts = 1}, PLANT_NONE, false},
     {"cut", {.elections = 1, .cuts = 1}, PLANT_NONE, false},
+    {"frozen", {.restarts = 1, .freezes = 1}, PLANT_NONE, false},
+    {"frozen-election", {.elections = 1, .freezes = 1}, PLANT_NONE, true},
+    {"frozen-cut", {.cuts = 1, .freezes = 1}, PLANT_NONE, true},
     {"stale", {.elections = 1, .delays = 1, .silences = 1}, PLANT_NONE, true},
     {"one-term-all", {.restarts = 1, .cuts = 1, .delays = 1, .silences = 1}, PLANT_NONE, true},
     {"three-terms", {.elections = 2}, PLANT_NONE, true},
@@ -95,6 +102,8 @@ static const struct search {
     {"pledge-of-any-round", {.delays = 1, .silences = 1}, PLANT_ANY_ROUND, false},
     {"read-outlives-connection", {.cuts = 1}, PLANT_READ_CONNECTION, false},
     {"read-outlives-term", {.elections = 1, .cuts = 1}, PLANT_READ_TERM, false},
+    {"read-outlives-silence", {.freezes = 1}, PLANT_READ_SILENCE, false},
+    {"silent-member-gets-index", {.freezes = 1}, PLANT_SILENT_INDEX, false},
 };
 
 static enum plant plant;
@@ -137,11 +146,17 @@ static bool is_linked(const struct world *w, unsigned a, unsigned b)
     return a == b || !w->is_cut[MEMBERS - a - b];
 }
 
+/* node_member_is_silent(). The model still lets such a member take blocks, as it can from the leader's ring. */
+static bool is_muted(const struct world *w, unsigned a, unsigned b)
+{
+    return w->members[a].mutes && b == w->frozen;
+}
+
 static void term_enter(struct member *m, uint8_t term)
 {
     if (term == m->term) return;
     m->term = term;
-    m->leads = false;
+    m->leads = m->mutes = false;
     memset(m->knows, 0, sizeof m->knows);
     if (m->read == READ_EARLY && plant != PLANT_READ_TERM) m->read = READ_NONE; /* node_reads_era() */
     if (plant == PLANT_NEW_TERM) m->pledge.holds = false;
@@ -188,8 +203,10 @@ static void leader_give_indexes(struct world *w, unsigned a)
     for (unsigned i = 0; i < MEMBERS; i++) confirming += w->members[i].term <= m->term;
     if (confirming <= MEMBERS / 2 || term_at(m, m->commit) != m->term || has_committed(m, KIND_SKIP)) return;
     if (m->stands && plant != PLANT_STANDING_INDEX) return;
-    for (unsigned i = 0; i < MEMBERS; i++)
+    for (unsigned i = 0; i < MEMBERS; i++) {
+        if (is_muted(w, a, i) && plant != PLANT_SILENT_INDEX) continue; /* a request is a sign of life */
         if (is_linked(w, a, i) && w->members[i].term == m->term && w->members[i].read < read) w->members[i].read = read;
+    }
 }
 
 static void world_settle(struct world *w)
@@ -206,7 +223,7 @@ static void world_settle(struct world *w)
         leader_give_indexes(w, a);
         if (index_of(m, KIND_COMMAND) == 0 || index_of(m, KIND_SKIP) != 0) continue;
         for (unsigned i = 0; i < MEMBERS; i++) /* exposures_update() */
-            if (i != a && is_linked(w, a, i)) m->knows[i] |= IS_EXPOSED;
+            if (i != a && is_linked(w, a, i) && !is_muted(w, a, i)) m->knows[i] |= IS_EXPOSED;
         leader_judge(m);
     }
     for (const struct member *m = w->members; m < w->members + MEMBERS; m++) {
@@ -312,6 +329,8 @@ static bool event_block(struct world *w, unsigned a, unsigned b)
     to->last = (uint8_t)(shared + 1);
     memset(to->log, 0, sizeof to->log);
     memcpy(to->log, m->log, to->last + 1u);
+    bool is_named = index_of(to, KIND_SILENCE) == to->last && b == w->frozen; /* entries_copy() */
+    if (is_named && to->read == READ_EARLY && plant != PLANT_READ_SILENCE) to->read = READ_NONE;
     return true;
 }
 
@@ -326,7 +345,7 @@ static bool event_heartbeat(struct world *w, unsigned a, unsigned b)
 static bool event_ack(struct world *w, unsigned a, unsigned b)
 {
     struct member *m = &w->members[a];
-    if (!m->leads || !is_linked(w, a, b)) return false;
+    if (!m->leads || !is_linked(w, a, b) || is_muted(w, a, b)) return false;
     while (m->commit < blocks_shared(m, &w->members[b]))
         if (term_at(m, ++m->commit) == m->term) return true;
     return false;
@@ -337,6 +356,23 @@ static bool event_cut(struct world *w, unsigned a, unsigned b)
     if (a > b || !is_linked(w, a, b)) return false;
     w->is_cut[MEMBERS - a - b] = true;
     return w->left.cuts-- > 0;
+}
+
+/* exposures_update(). A member that falls silent after the command stays exposed, so nothing would change. */
+static bool event_mute(struct world *w, unsigned a, unsigned b)
+{
+    if (!w->members[a].leads || w->proposed) return false;
+    block_append(&w->members[a], KIND_SILENCE);
+    w->members[a].mutes = true;
+    w->frozen = (uint8_t)b;
+    return w->left.freezes-- > 0;
+}
+
+/* node_member_heard() */
+static bool event_hear(struct world *w, unsigned a, unsigned b)
+{
+    if (is_muted(w, a, b)) w->members[a].mutes = false;
+    return is_linked(w, a, b);
 }
 
 /* node_reads_connected() */
@@ -366,6 +402,7 @@ static struct report report_from(const struct world *w, unsigned a, unsigned b)
 static void report_take(struct world *w, struct report r)
 {
     struct member *m = &w->members[r.to];
+    if (is_muted(w, r.to, r.from)) m->mutes = false;
     if (r.decided || has_committed(m, KIND_SKIP)) return;
     if (leader_may_skip(m)) {
         bool doubted = r.reached || (r.restarted && plant != PLANT_RESTARTED);
@@ -429,6 +466,8 @@ static const struct event {
     {"commits with", NULL, event_ack},
     {"loses its connection to", NULL, event_cut},
     {"connects to", NULL, event_connect},
+    {"counts as silent", NULL, event_mute},
+    {"hears again from", NULL, event_hear},
     {"reports to", NULL, event_report},
     {"sends a slow report to", NULL, event_report_leaves},
     {"has its slow report delivered to", NULL, event_report_arrives},
@@ -508,7 +547,7 @@ static bool search_run(const struct search *search, bool prints_path)
     struct world w = {.members = {{.term = 1, .leads = true}, {.term = 1}, {.term = 1}}, .left = search->budget};
     struct intern worlds = {0};
     struct origin *origins = NULL;
-    unsigned missing = SKIPPED | (w.left.cuts > 0 ? SKIPPED_WITHOUT_MEMBER : 0u) |
+    unsigned missing = SKIPPED | (w.left.cuts + w.left.freezes > 0 ? SKIPPED_WITHOUT_MEMBER : 0u) |
                        (w.left.elections > 0 ? SKIPPED_BY_LATER_LEADER | SKIP_CUT : 0u);
     bool is_new, broken = false;
     plant = search->plant;

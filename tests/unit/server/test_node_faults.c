@@ -202,8 +202,39 @@ START_TEST(member_that_is_down_since_before_the_command_is_not_waited_for) /* X5
 }
 END_TEST
 
+/* _i: 0 = the member freezes before the command; 1 = it wakes up again before the command, and freezes with it */
+START_TEST(frozen_member_is_waited_for_only_if_it_may_have_the_command) /* X5 */
+{
+    begin();
+    cluster_pause(cluster, other, true);
+    cluster_run(cluster, 3 * SECOND);
+    cluster_pause(cluster, other, !_i);
+    cluster_run(cluster, 100 * CLUSTER_MS);
+    cluster_pause(cluster, other, true);
+    fault_everywhere(apply_crashes);
+    uint32_t faulty = propose_to(CLUSTER_FAULTY);
+    ck_assert_int_eq(outcome_of(faulty).state, _i ? PROPOSAL_WAITING : PROPOSAL_SKIPPED);
+    cluster_pause(cluster, other, false);
+    ck_assert_int_eq(outcome_of(faulty).state, PROPOSAL_SKIPPED);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(member_that_hears_the_leader_but_is_not_heard_gets_no_command) /* X5 */
+{
+    begin();
+    sim_net_cut(cluster_net(cluster), other, leader, true);
+    cluster_run(cluster, 3 * SECOND);
+    raft_index last = status_of(cluster, other).raft.last_index;
+    ck_assert_int_eq(outcome_of(propose_to(0)).error, 0);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_eq(status_of(cluster, other).raft.last_index, last);
+}
+END_TEST
+
 /* A member that is not waited for may get a skipped command before the decision, and has not pledged.
- * _i: 0 = messages are lost, but the connections stay; 1 = the connections end; 2 = the term ends */
+ * _i: 0 = messages are lost, but the connections stay; 1 = the connections end; 2 = the term ends; 3 = like 0,
+ * until the member counts as silent */
 START_TEST(read_from_before_a_new_connection_or_term_shows_no_later_block) /* X5 */
 {
     begin();
@@ -214,7 +245,7 @@ START_TEST(read_from_before_a_new_connection_or_term_shows_no_later_block) /* X5
     isolate(other, true);
     if (_i == 1) sim_net_disconnect(cluster_net(cluster), leader, other);
     if (_i == 2) ck_assert_int_eq(cluster_transfer(cluster, leader, (char[]){'n', (char)('1' + follower), 0}), 0);
-    cluster_run(cluster, SECOND);
+    cluster_run(cluster, _i == 3 ? 3 * SECOND : SECOND);
     ck_assert_int_eq(outcome_of(propose_to(0)).error, 0);
     isolate(other, false);
     ck_assert_int_eq(answer_of(read), _i == 0 ? 0 : LOCKSTEP_EUNAVAILABLE);
@@ -634,7 +665,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, repaired_version_gets_the_same_bytes_at_once);
     tcase_add_test(tests, endless_loop_costs_one_error_after_two_patiences_and_no_session);
     tcase_add_loop_test(tests, member_that_is_down_since_before_the_command_is_not_waited_for, 0, 2);
-    tcase_add_loop_test(tests, read_from_before_a_new_connection_or_term_shows_no_later_block, 0, 3);
+    tcase_add_loop_test(tests, read_from_before_a_new_connection_or_term_shows_no_later_block, 0, 4);
+    tcase_add_loop_test(tests, frozen_member_is_waited_for_only_if_it_may_have_the_command, 0, 2);
+    tcase_add_test(tests, member_that_hears_the_leader_but_is_not_heard_gets_no_command);
     tcase_add_test(tests, survivor_whose_log_ends_before_the_decision_waits_for_the_operator);
     tcase_add_test(tests, operator_may_skip_without_a_member_that_reports_but_hears_nothing);
     tcase_add_test(tests, member_that_is_lost_after_the_command_is_waited_for);
