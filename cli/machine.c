@@ -162,6 +162,9 @@ static int action_repeat(struct action *a)
         if (code != EXIT_OK) return code;
         if (a->response->needs_file && a->plugin.file.bytes != NULL) {
             code = action_store(a);
+        } else if (a->response->needs_file) {
+            code = cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name, "name the version's file instead",
+                            "the leader has not stored version %.12s", version_hex(&a->plugin.file.id).text);
         } else if (a->response->needs_confirmation) {
             code = action_confirm(a);
         } else if (a->request.action == ACTION(TRY)) {
@@ -255,10 +258,37 @@ static void try_prefer_follower(struct action *a)
         if (a->node->members[i]->heard && try_moves_to(a, a->node->members[i]->client)) return;
 }
 
-static int action_prepare(struct action *a, const char *path)
+/* Whether this word names a version as `machine versions` does, and is no file. */
+static bool word_is_version_id(const char *word)
+{
+    return strlen(word) >= 12 && word[strspn(word, "0123456789abcdef")] == 0 && access(word, F_OK) != 0;
+}
+
+static bool action_takes_version(struct action *a, ProtobufCBinaryData sha256, const char *prefix)
+{
+    struct version_id *id = &a->plugin.file.id;
+    if (sha256.len != sizeof id->sha256) return false;
+    memcpy(id->sha256, sha256.data, sha256.len);
+    a->request.sha256 = (ProtobufCBinaryData){sizeof id->sha256, id->sha256};
+    return strncmp(version_hex(id).text, prefix, strlen(prefix)) == 0;
+}
+
+/* Find the version whose SHA-256 begins with these digits, among the versions that the asked node knows. */
+static int action_find_version(struct action *a, const char *prefix)
+{
+    if (action_takes_version(a, a->node->previous_sha256, prefix)) return EXIT_OK;
+    for (size_t i = 0; i < a->node->n_stored_sha256; i++)
+        if (action_takes_version(a, a->node->stored_sha256[i], prefix)) return EXIT_OK;
+    return cli_fail(a->cli, EXIT_REFUSED, a->cli->command->name, "'lockstep machine versions' lists the versions",
+                    "%.64s is no file, and %s has no such version", prefix, a->node->name);
+}
+
+static int action_prepare(struct action *a, const char *word)
 {
     const struct cli *cli = a->cli;
     struct admin_failure failure;
+    bool is_id = word != NULL && a->request.action == ACTION(UPGRADE) && word_is_version_id(word);
+    const char *path = is_id ? NULL : word;
     if (path != NULL) {
         if (plugin_describe(path, &a->plugin, failure.text, sizeof failure.text) != 0)
             return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", failure.text);
@@ -273,10 +303,10 @@ static int action_prepare(struct action *a, const char *path)
                         "%s is the machine %s, but cluster %s runs %s", path, a->plugin.name, a->node->cluster,
                         a->node->machine);
     if (a->request.action == ACTION(TRY)) try_prefer_follower(a);
-    return EXIT_OK;
+    return is_id ? action_find_version(a, word) : EXIT_OK;
 }
 
-/* path: the version's file, or NULL. position: for SKIP. */
+/* path: the version's file or id, or NULL. position: for SKIP. */
 static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, const char *path, uint64_t position)
 {
     struct action a = {.cli = cli, .request = LOCKSTEP__V1__CHANGE_MACHINE_REQUEST__INIT};
@@ -362,14 +392,16 @@ const struct command command_machine_try = {
 
 const struct command command_machine_upgrade = {
     .name = "machine upgrade",
-    .words = "FILE.so",
+    .words = "FILE.so|SHA256",
     .words_min = 1,
     .words_max = 1,
     .text = "switch all replicas to another version of the machine",
     .details =
         "First every member that is heard starts the file on trial, with the present state. Then all replicas switch\n"
         "at one position; commands wait meanwhile. Earlier commands keep their effects and answers. To go back,\n"
-        "upgrade to the older file. A machine without snapshots can only get a version with the same answers.\n"
+        "name the older file, or its SHA-256 as 'lockstep machine versions' shows it. That also works while the "
+        "active\n"
+        "version fails at new commands. A machine without snapshots can only get a version with the same answers.\n"
         "Files travel between members only on loopback addresses; otherwise run 'lockstep machine store' "
         "first.\n" DETAILS_LEADER "\n"
         "  lockstep machine upgrade ./bank-2.so\n",

@@ -126,8 +126,8 @@ void offline_machine(struct json *json, const struct configuration *committed, c
                 printf("          %s (%.12s), for earlier commands\n", need->version.text,
                        version_hex(&need->version.id).text);
         if (record->skipped_count > 0)
-            printf("skipped   %" PRIu64 " command%s that failed, the last at position %" PRIu64 "\n", record->skipped_count,
-                   record->skipped_count == 1 ? "" : "s", record->skipped[0].position);
+            printf("skipped   %" PRIu64 " command%s that failed, the last at position %" PRIu64 "\n",
+                   record->skipped_count, record->skipped_count == 1 ? "" : "s", record->skipped[0].position);
     }
 }
 

@@ -93,7 +93,7 @@ struct runner {
     struct lockstep_hash reply_hash;
     struct sessions *sessions;
     struct runner_configuration configuration;
-    uint64_t cluster_id;          /* of that configuration (E7) */
+    uint64_t cluster_id; /* of that configuration (E7) */
 
     /* N1: when the next snapshot is due. */
     uint64_t bytes_since; /* bytes of blocks that were applied since the last snapshot */

@@ -701,7 +701,7 @@ static void local_peer_status(struct transport *t, unsigned peer, struct transpo
     } else if (local->own != NULL && ring_reader_look(local->own, &view) == 0 && view.leads &&
                reader_follows(reader, view.epoch)) {
         ret->shared_memory = true;
-        position = ring_word_load(&reader->page->position); /* written by another process */
+        position = ret->read_to; /* written by another process */
         ret->lapped += ring_word_load(&reader->page->lapped);
     }
     if (!ret->shared_memory || position >= view.tail) return;

@@ -167,7 +167,7 @@ void node_fail(struct node *node, int error, const char *format, ...) __attribut
 /* Cut a text before the machine's own words, because people without the right to read see problems and events.
  * Returns whether the text had such words. */
 bool node_drop_machine_words(char *text, size_t room);
-/* O3: this node has a problem. The line is "FACT", "FACT; ADVICE" or "FACT: lockstep member ...". Other nodes show the
+/* O3: this node has a problem. The line is "FACT", "FACT; ADVICE" or "FACT: COMMAND". Other nodes show the
  * line with this node's name in place of the words "this node". Warnings without room are dropped. */
 void node_warn(struct node_status *ret, enum problem_code code, const char *format, ...)
     __attribute__((format(printf, 3, 4)));

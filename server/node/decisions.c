@@ -17,6 +17,10 @@
 #include "server/node/proposals.h"
 #include "server/node/ticks.h"
 
+enum { BAD_RELEASE_SKIPS = 3 };
+#define BAD_RELEASE_GAP_NS   (600000 * NODE_MS) /* skips that are further apart are not in a row */
+#define BAD_RELEASE_SHOWN_NS (60000 * NODE_MS)  /* after the last skip; as long as X7 refuses that command's bytes */
+
 struct known_decision {
     struct decision is;
     struct machine_version version; /* VERSION, RETURN */
@@ -26,6 +30,8 @@ struct known_decision {
 struct node_decisions {
     struct known_decision *list; /* in the order of their blocks. Decisions are rare, so the list grows by realloc(). */
     size_t count;
+    unsigned skips_in_a_row; /* of the active version */
+    uint64_t skipped_ns;     /* when the last of them was committed */
 };
 
 const struct machine_record *node_record(const struct node *node)
@@ -158,7 +164,11 @@ void node_decisions_commit(struct node *node, const struct storage_configuration
     if (!node_is_alive(node) || record->newest.index != configuration->index) return;
     if (decisions_insert(node->decisions, node->decisions->count, record) != 0)
         node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the decision of block %" PRIu64, configuration->index);
+    if (record->newest.kind != DECISION_SKIP || node->now_ns - node->decisions->skipped_ns > BAD_RELEASE_GAP_NS)
+        node->decisions->skips_in_a_row = 0;
     if (record->newest.kind == DECISION_SKIP) {
+        node->decisions->skips_in_a_row += record->newest.at.position >= record->active_from;
+        node->decisions->skipped_ns = node->now_ns;
         node_bar_command(node, &record->skipped[0].mark);
         struct skipped_text skipped = skipped_text(&record->skipped[0]);
         node_log(node, NODE_LOG_WARN, "%s", skipped.text);
@@ -236,7 +246,19 @@ int node_decide_skip(struct node *node)
 static void decisions_status(const struct node *node, struct node_status *ret)
 {
     ret->format_level = node_format_level(node);
-    if (node_is_alive(node)) ret->commands_skipped = node_machine_skipped(node);
+    if (!node_is_alive(node)) return;
+    const struct machine_record *record = node_record(node);
+    const struct node_decisions *d = node->decisions;
+    ret->commands_skipped = node_machine_skipped(node);
+    if (d->skips_in_a_row >= BAD_RELEASE_SKIPS && raft_is_leader(node->raft) && record->active_index != 0 &&
+        !version_same(&record->previous.id, &record->active.id) &&
+        (node->now_ns - d->skipped_ns < BAD_RELEASE_SHOWN_NS || node_machine_fails(node)))
+        node_warn(
+            ret, PROBLEM_BAD_RELEASE,
+            "%s %s is a bad release: it has failed at %u commands in a row; go back to version %s on the computer "
+            "of this node: lockstep machine upgrade %.12s --to %s",
+            node->options.plugin->name, record->active.text, d->skips_in_a_row, record->previous.text,
+            version_hex(&record->previous.id).text, node->options.members[node->options.self].client);
 }
 
 static void decisions_close(struct node *node)

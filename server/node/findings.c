@@ -74,6 +74,7 @@ static void findings_word(const struct node *node, const char *line, unsigned te
     text_printable(fact, sizeof fact, fact, strlen(fact));
 
     char *command = strstr(fact, ": lockstep member ");
+    if (command == NULL) command = strstr(fact, ": lockstep machine ");
     if (command != NULL && findings_is_plain_command(command)) {
         text_append(p->command, sizeof p->command, "%s", command + 2);
         *command = 0;

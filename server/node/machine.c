@@ -91,6 +91,11 @@ bool node_machine_refuses(const struct node *node)
     return node->machine->stand.at.index != 0 || node_state_differs(node);
 }
 
+bool node_machine_fails(const struct node *node)
+{
+    return node->machine->suspects_last != 0 || node_machine_refuses(node);
+}
+
 bool node_machine_is_starting(const struct node *node)
 {
     const struct runner_status *status = node_machine_status(node);

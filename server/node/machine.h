@@ -22,6 +22,8 @@ struct child *node_machine_child(const struct node *node);
 const struct runner_status *node_machine_status(const struct node *node);
 void node_machine_status_read(const struct node *node, struct runner_status *ret);
 const struct machine_stand *node_machine_stand(const struct node *node);
+/* Whether the machine has failed at a command that it has not passed since, or refuses requests. */
+bool node_machine_fails(const struct node *node);
 /* The furthest block and the furthest command that any machine of this process has applied. */
 struct log_point node_machine_reached(const struct node *node);
 /* How many commands were skipped. Until the machine has caught up, a decision counts as one command. */

@@ -26,6 +26,7 @@
 #include "server/node/peers.h"
 #include "server/node/proposals.h"
 #include "server/node/reports.h"
+#include "server/node/upgrade.h"
 
 #define PLEDGES_LOOK_NS   (100 * NODE_MS)
 #define PLEDGES_ALONE_NS  (5000 * NODE_MS) /* the operator may decide when a majority has not joined for so long */
@@ -174,7 +175,7 @@ static bool pledges_collect(struct node *node, struct log_point at)
     bool complete = p->own.term == raft_current_term(node->raft) && log_point_compare(p->own.at, at) == 0;
     /* The skip of an earlier command has taken all results of this command back. A new result needs that decision. */
     const struct decision *d = &node_record(node)->newest;
-    bool follows_skip = d->kind == DECISION_SKIP && d->at.position < at.position && at.index < d->index;
+    bool follows_skip = d->kind == DECISION_SKIP && log_point_compare(d->at, at) < 0 && at.index < d->index;
     raft_index since = follows_skip ? d->index : at.index;
     log_position unanswered = follows_skip && p->unanswered > at.position ? p->unanswered : at.position;
     if (raft_term_at(node->raft, since) != raft_current_term(node->raft))
@@ -224,7 +225,7 @@ static void pledges_lead(struct node *node)
         p->verdict = p->why[0] != 0 ? VERDICT_DOUBT : complete && wanted.at.index != 0 ? VERDICT_CLEAR : VERDICT_WAIT;
     }
     if (log_point_compare(wanted.at, p->own.at) != 0) pledge_set(node, wanted);
-    if (p->verdict != VERDICT_CLEAR || node->options.stops_on_fault) return;
+    if (p->verdict != VERDICT_CLEAR || node->options.stops_on_fault || node_upgrade_has_priority(node)) return;
     if (stand->fault.call == CALL_APPLY)
         (void)node_skip_stand(node); /* if this fails, the next turn tries again */
     else

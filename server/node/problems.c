@@ -273,6 +273,18 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "At the limit the machine starts again with a quarter more. Beyond that, commands fail.",
             .to_do = "Raise runner.memory, and restart one node after the other. Or look for a leak in the machine.",
         },
+    [PROBLEM_BAD_RELEASE] =
+        {
+            .code = "bad_release",
+            .level = LEVEL_WARN,
+            .cell = "bad release",
+            .sentence = "NODE has skipped several commands in a row since the last upgrade.",
+            .advice = "Go back to the previous version of the machine.",
+            .command = "",
+            .meaning = "The active version has failed at three or more commands, less than ten minutes apart.",
+            .by_itself = "The leader skips each of these commands, and all clients wait meanwhile.",
+            .to_do = "Run the `lockstep machine upgrade` that `lockstep status` shows. Clients may go on sending.",
+        },
     [PROBLEM_SKIP_IN_DOUBT] =
         {
             .code = "skip_in_doubt",

@@ -348,10 +348,9 @@ int node_propose_configuration(struct node *node, const struct configuration *co
 bool node_propose_silence(struct node *node, raft_member id)
 {
     uint32_t bytes = BLOCK_HEADER_BYTES + sizeof id;
-    uint8_t *block;
-    if (node_proposals_clear(node) != 0 || !raft_may_propose(node->raft, bytes) || raft_persist_room(node->raft) < 2 ||
-        !storage_persist_fits(node->storage, bytes) || ring_claim(node->ring, bytes, &block) != 0)
-        return false;
+    if (node_proposals_clear(node) != 0 || !raft_may_propose(node->raft, bytes)) return false;
+    uint8_t *block = proposals_claim(node, bytes);
+    if (block == NULL) return false;
     memcpy(block + BLOCK_HEADER_BYTES, &id, sizeof id);
     proposals_publish(node, block, BLOCK_SILENCE, bytes, 0, NULL);
     node_wake(node, NODE_LOOP);

@@ -58,7 +58,8 @@ static void request_skip(struct node *node, const struct node_machine_request *r
     } else if (verdict == VERDICT_DOUBT && !request->confirmed) {
         ret->needs_confirmation = true;
         request_end(ret, LOCKSTEP_EINVAL,
-                    "a client may have seen the result of command %" PRIu64 " and of later commands: %s; your confirmation "
+                    "a client may have seen the result of command %" PRIu64
+                    " and of later commands: %s; your confirmation "
                     "also covers the other commands up to position %" PRIu64 " that fail",
                     request->position, why, ring_last(node->ring).next_position - 1);
     } else if (verdict == VERDICT_DOUBT || verdict == VERDICT_CLEAR) {

@@ -13,6 +13,7 @@
 #include "base/text.h"
 #include "server/node/machine.h"
 #include "server/node/reports.h"
+#include "server/node/versions.h"
 
 enum {
     TRIAL_TURN_BYTES_MAX = 256 << 10,
@@ -97,8 +98,9 @@ static void trial_start(struct node *node)
     struct node_trial *t = node->trial;
     const struct runner_status *running = node_machine_status(node);
     struct child_plan plan = {.is_trial = true, .applies = t->compares, .end = t->end};
-    /* The upgrade will need a snapshot of the running machine, so a trial without that snapshot would prove less. */
-    if (!t->compares && !running->started && !node_machine_refuses(node)) return;
+    /* The upgrade will need a snapshot of the running machine, so a trial without that snapshot would prove less.
+     * But a machine that fails at a command may never take that snapshot, so then the newest snapshot must do. */
+    if (!t->compares && !running->started && !node_machine_fails(node)) return;
     if (t->starts++ == TRIAL_STARTS_MAX) {
         trial_fail(
             node, "",
@@ -107,8 +109,7 @@ static void trial_start(struct node *node)
     }
     if (t->compares) {
         t->active = node_child_open(node, &plan);
-    } else if (running->can_snapshot && running->applied_index != 0 && !running->at_end &&
-               !node_machine_refuses(node)) {
+    } else if (running->can_snapshot && running->applied_index != 0 && !running->at_end && !node_machine_fails(node)) {
         plan.source = CHILD_FROM_PARENT;
         plan.parent = node_machine_child(node);
     }
@@ -229,7 +230,13 @@ static void trial_child_ended(struct node *node, const struct child *child)
         text_append(prefix, sizeof prefix, "the file cannot read the active version's state: ");
     if (child->fault.call == CALL_APPLY)
         text_append(prefix, sizeof prefix, "at position %" PRIu64 ", ", child->status.call.at.position);
-    if (child->fault.cause == CAUSE_OUTDATED && node->trial->is.state == TRIAL_RUNS)
+    /* The running machine will be halted at the same command, and the upgrade then compares up to that command. */
+    bool is_halted = child == node->trial->active && child->fault.call == CALL_APPLY && node->trial->is_own;
+    if (is_halted) node->trial->is.state = TRIAL_RUNS;
+    /* U5: the stored file has turned out to be corrupt or gone. The next start fetches it. */
+    bool is_lost =
+        child->fault.cause == CAUSE_FILE && child->process != NULL && !node_version_is_stored(node, &child->version.id);
+    if (is_halted || is_lost || (child->fault.cause == CAUSE_OUTDATED && node->trial->is.state == TRIAL_RUNS))
         trial_close_children(node);
     else
         trial_fail(node, prefix, child->why);

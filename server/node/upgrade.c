@@ -6,6 +6,7 @@
  *
  * The decision counts from its own block on. If the machine stands, it counts from that place (X5). A machine without
  * snapshots cannot hand its state over, so there the decision counts from the first block (U6).
+ * The leader skips no command meanwhile, so a version that fails under load is halted at one command and stays there.
  * Until the decision is in the log nothing has changed, so an upgrade may be given up at any step. */
 #include "server/node/upgrade.h"
 
@@ -26,7 +27,7 @@
 #define UPGRADE_OFFER_AGAIN_NS (60000 * NODE_MS) /* after the trial of an offered file has failed */
 #define UPGRADE_JOIN_NS        (5000 * NODE_MS)  /* a member that hears the leader begins the trial within this time */
 
-enum upgrade_step { UPGRADE_NONE, UPGRADE_TRIAL, UPGRADE_DECIDE, UPGRADE_SWITCH };
+enum upgrade_step { UPGRADE_NONE, UPGRADE_WAIT, UPGRADE_TRIAL, UPGRADE_DECIDE, UPGRADE_SWITCH };
 
 struct node_upgrade {
     enum upgrade_step step;
@@ -34,7 +35,7 @@ struct node_upgrade {
     struct node_machine_result result;
     raft_term term;
     uint64_t began_ns;
-    struct log_point stands;        /* where the machine stood when the trial began */
+    struct log_point stands;        /* where the machine is halted; index 0 = nowhere */
     bool replays;                   /* the active version has no snapshots */
     raft_index index;               /* TRIAL: compare up to this block before commands are held; SWITCH: the decision */
     uint64_t offer_ns;              /* an offered file is not tried before then */
@@ -49,6 +50,28 @@ bool node_upgrade_holds_commands(const struct node *node)
 static bool upgrade_is_on_trial(const struct node_upgrade *u)
 {
     return u->step == UPGRADE_TRIAL || u->step == UPGRADE_DECIDE;
+}
+
+bool node_upgrade_has_priority(const struct node *node)
+{
+    return node->upgrade->step == UPGRADE_WAIT || upgrade_is_on_trial(node->upgrade);
+}
+
+/* Whether an earlier version is halted at a command, and so never reaches the place where the active version begins. */
+static bool upgrade_is_blocked(const struct node *node)
+{
+    const struct machine_stand *stand = node_machine_stand(node);
+    return stand->at.index != 0 && stand->fault.call == CALL_APPLY && !node_decision_is_open(node) &&
+           !version_same(&stand->version.id, &node_record(node)->active.id);
+}
+
+static void upgrade_wait(struct node *node)
+{
+    struct node_upgrade *u = node->upgrade;
+    if (upgrade_is_on_trial(u)) node_trial_end(node);
+    u->step = UPGRADE_WAIT;
+    u->term = raft_current_term(node->raft);
+    u->result = (struct node_machine_result){.text = "waiting for the leader's machine to start"};
 }
 
 static void upgrade_end(struct node *node, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
@@ -77,7 +100,7 @@ static void upgrade_begin(struct node *node, const struct node_machine_request *
                                .began_ns = node->now_ns,
                                .term = raft_current_term(node->raft),
                                .index = newest->active_index};
-    if (version_same(&newest->active.id, &request->id)) return;
+    if (version_same(&newest->active.id, &request->id) && !upgrade_is_blocked(node)) return;
     u->step = UPGRADE_TRIAL;
     u->stands = node_machine_stand(node)->at;
     u->replays = !node_machine_can_snapshot(node) && node_snapshot_index(node) == 0;
@@ -176,6 +199,8 @@ static void upgrade_switch(struct node *node)
             upgrade_end(node, 0, "%s %s (%.12s) %sactive from position %" PRIu64 " on", node->options.plugin->name,
                         record->active.text, version_hex(&record->active.id).text,
                         u->tried[0] != 0 ? u->tried : "is already ", record->active_from);
+        else if (raft_is_leader(node->raft) && upgrade_is_blocked(node))
+            upgrade_wait(node); /* a second decision lets the version begin at that command */
         else if (stand->at.index != 0 && !raft_is_leader(node->raft))
             upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the machine stands here, so the next leader tells the result");
     } else if (record->active_index <= u->index) {
@@ -210,7 +235,7 @@ static bool upgrade_may_begin(const struct node *node)
     return raft_is_leader(node->raft) && !node_decision_is_open(node) &&
            raft_term_at(node->raft, node->effects.commit) == raft_current_term(node->raft) &&
            (node_machine_stand(node)->at.index != 0 ||
-            (status->started && status->applied_index >= node_decided(node)));
+            (status->started && status->applied_index >= node_decided(node) && !node_machine_fails(node)));
 }
 
 static void upgrade_turn(struct node *node)
@@ -219,10 +244,15 @@ static void upgrade_turn(struct node *node)
     if (u->step == UPGRADE_NONE && node_version_is_offered(node) && node->now_ns >= u->offer_ns &&
         upgrade_may_begin(node) && upgrade_not_offering(node) == NULL)
         upgrade_begin(node, &(struct node_machine_request){.id = node->options.plugin->file.id});
+    if (node_upgrade_has_priority(node) && (!raft_is_leader(node->raft) || raft_current_term(node->raft) != u->term))
+        upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the trial");
+    if (u->step == UPGRADE_WAIT && upgrade_may_begin(node)) upgrade_begin(node, &u->request);
     if (upgrade_is_on_trial(u)) {
-        if (!raft_is_leader(node->raft) || raft_current_term(node->raft) != u->term ||
-            log_point_compare(u->stands, node_machine_stand(node)->at) != 0)
-            upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the leader or its machine has changed during the trial");
+        bool has_moved = log_point_compare(u->stands, node_machine_stand(node)->at) != 0;
+        u->stands = node_machine_stand(node)->at;
+        if (has_moved) u->request.confirmed = false; /* the question was about another place */
+        if (u->replays && (has_moved || !upgrade_may_begin(node)))
+            upgrade_wait(node); /* a comparison must end where the machine is halted */
         else if (node_trial_report(node)->state == TRIAL_FAILED)
             upgrade_end(node, LOCKSTEP_EINVAL, "the trial failed on %s, so nothing has changed: %s",
                         node->identity.name, node_trial_report(node)->why);
@@ -242,16 +272,16 @@ void node_upgrade_request(struct node *node, const struct node_machine_request *
         *ret = u->result;
     } else if (!raft_is_leader(node->raft)) {
         ret->error = node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
-    } else if (upgrade_is_on_trial(u)) {
+    } else if (node_upgrade_has_priority(node)) {
         ret->error = LOCKSTEP_EINVAL;
         snprintf(ret->text, sizeof ret->text, "an upgrade to %.12s is under way; wait for its end",
                  version_hex(&u->request.id).text);
-    } else if (!node_version_is_stored(node, &request->id)) {
-        ret->error = LOCKSTEP_ENOTFOUND;
-    } else if (upgrade_may_begin(node)) {
-        upgrade_begin(node, request);
+    } else if (!node_version_is_stored(node, &request->id) &&
+               !version_same(&request->id, &node_record(node)->previous.id)) {
+        ret->error = LOCKSTEP_ENOTFOUND; /* the trial can fetch the previous version, which the members keep (U2) */
     } else {
-        snprintf(ret->text, sizeof ret->text, "waiting for the leader's machine to start");
+        u->request = *request;
+        upgrade_wait(node);
     }
 }
 

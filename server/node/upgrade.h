@@ -9,5 +9,7 @@ void node_upgrade_request(struct node *node, const struct node_machine_request *
                           struct node_machine_result *ret);
 /* U6: whether new commands must wait until both versions have answered the whole log. */
 bool node_upgrade_holds_commands(const struct node *node);
+/* U6: whether an upgrade is on its way to a decision. No other decision may come first. */
+bool node_upgrade_has_priority(const struct node *node);
 
 #endif

@@ -285,7 +285,9 @@ static const struct version_id *versions_unused(const struct node *node)
     if (node_decision_is_open(node) || node_machine_status(node)->applied_index < record->newest.index) return NULL;
     if (node_machine_can_snapshot(node) && node_snapshot_index(node) < record->active_index) return NULL;
     for (const struct version_id *id = v->stored.ids; id < v->stored.ids + v->stored.count; id++)
-        if (!version_same(id, &record->active.id) && !version_same(id, &v->offer.id)) return id;
+        if (!version_same(id, &record->active.id) && !version_same(id, &record->previous.id) &&
+            !version_same(id, &v->offer.id))
+            return id;
     return NULL;
 }
 

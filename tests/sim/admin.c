@@ -2,6 +2,9 @@
 /* admin.c - an operator who looks after the machine: raises the format level, stores, tries and upgrades versions, and
  * helps a leader that stands. Like the command line, the operator repeats one request until it ends.
  * The operator confirms a decision only if the simulator knows that no replica can ever pass the place. */
+#include <string.h>
+
+#include "server/node/configurations.h"
 #include "server/node/decisions.h"
 #include "server/node/divergence.h"
 #include "server/node/machine.h"
@@ -174,4 +177,51 @@ void admin_work(struct world *world)
     if (admin->asked == NULL) admin_help_leader(world);
     if (admin->asked != NULL) admin_repeat(world);
     admin->due_ns = world->now_ns + random_between(&world->random, SIM_MS, admin->asked != NULL ? 200 * SIM_MS : SIM_S);
+}
+
+/* --- a bad release under load --- */
+
+/* Repeat one request for an upgrade until the upgrade is done. While one leader has the request, it may skip nothing. */
+static void admin_upgrade_now(struct world *world, unsigned version, uint64_t bound_ns)
+{
+    struct node_machine_request request = {
+        .action = NODE_MACHINE_UPGRADE, .id = world->files[version].file.id, .ticket = random_u64(&world->random) | 1};
+    struct node_machine_result result = {.error = LOCKSTEP_EUNAVAILABLE};
+    uint64_t end_ns = world->now_ns + bound_ns, skips = 0;
+    raft_term term = 0; /* in which the leader has taken the request */
+    while (!result.done) {
+        uint64_t again_ns = world->now_ns + random_between(&world->random, SIM_MS, 50 * SIM_MS);
+        while (world_step(world, again_ns)) {
+        }
+        if (world->now_ns >= end_ns)
+            world_violated(world, "L9: the upgrade to version %u is not done in time: %s", version + 1, result.text);
+        struct member *m = admin_leader(world);
+        if (m == NULL) continue;
+        uint64_t appended = node_configuration(m->host.node)->configuration.machine.skipped_count;
+        if (m->seen.term == term && appended != skips)
+            world_violated(world, "L9: n%u skips a command while an upgrade waits", m->i + 1);
+        request.confirmed = admin_may_confirm(m);
+        admin_ask(m, &request, version, &result);
+        if (result.error == LOCKSTEP_ENOTFOUND) admin_store(m, version);
+        if (result.error == LOCKSTEP_EINVAL && !result.needs_confirmation)
+            world_violated(world, "L9: the upgrade to version %u is refused: %s", version + 1, result.text);
+        request.ticket += result.needs_confirmation ? 2 : 0;
+        term = result.error == 0 ? m->seen.term : 0;
+        skips = appended;
+    }
+}
+
+void admin_roll_back(struct world *world, uint64_t bound_ns)
+{
+    unsigned good = decided_version(world, UINT64_MAX), bad = (good + 1) % SIM_VERSIONS_SOUND;
+    world->admin = (struct admin){.due_ns = SIM_NEVER, .configured = world->admin.configured};
+    memset(world->defects, 0, sizeof world->defects);
+    admin_upgrade_now(world, bad, bound_ns);
+    defects_break_release(world, SIM_NEVER);
+    uint64_t noticed_ns = world->now_ns + random_below(&world->random, 500 * SIM_MS);
+    while (world_step(world, noticed_ns)) {
+    }
+    admin_upgrade_now(world, good, bound_ns);
+    world->counts[COUNT_ROLLBACKS]++;
+    world->admin.due_ns = world->now_ns;
 }

@@ -50,7 +50,8 @@ static const struct decided *decided_skip(const struct world *world, log_positio
         const struct decided *d = &world->decided[i];
         bool is_copy = session != 0 && d->mark.session == session && d->mark.seq == seq;
         if (d->is.kind != DECISION_SKIP || (d->position != position && !is_copy)) continue;
-        if (d->copy_hash == 0 || d->mark.session == 0 || !checks_was_applied(world, d->copy_hash, d->position)) return d;
+        if (d->copy_hash == 0 || d->mark.session == 0 || !checks_was_applied(world, d->copy_hash, d->position))
+            return d;
     }
     return NULL;
 }
@@ -92,7 +93,8 @@ static void decided_add_copies(struct member *m, const struct machine_record *re
             if (view.position <= d.is.at.position) continue;
             if (view.position == record->active_from || skipped.header.kind != COMMAND_MACHINE) return;
             if (view.header.kind != COMMAND_MACHINE || view.header.entity != skipped.header.entity ||
-                view.header.bytes != skipped.header.bytes || memcmp(view.payload, skipped.payload, view.header.bytes) != 0)
+                view.header.bytes != skipped.header.bytes ||
+                memcmp(view.payload, skipped.payload, view.header.bytes) != 0)
                 continue;
             d.position = view.position;
             d.mark = (struct command_mark){.session = view.header.session, .seq = view.header.seq};
@@ -171,7 +173,8 @@ void decided_check_answer(struct world *world, uint64_t session, uint64_t seq, c
 {
     const struct decided *d = decided_skip(world, answer->position, session, seq);
     if (answer->error == LOCKSTEP_ESKIPPED &&
-        (d == NULL || (answer->position != 0 && d->position != answer->position) || d->mark.session != session || d->mark.seq != seq))
+        (d == NULL || (answer->position != 0 && d->position != answer->position) || d->mark.session != session ||
+         d->mark.seq != seq))
         world_violated(
             world, "L7: a client is told that its command was skipped at position %" PRIu64 ", and no decision says so",
             answer->position);

@@ -39,6 +39,21 @@ void defects_break_call(struct member *m, uint64_t until_ns)
     defect_add(m->world, defect);
 }
 
+void defects_break_release(struct world *world, uint64_t until_ns)
+{
+    defect_add(world, (struct defect){.until_ns = until_ns,
+                                      .call = CALL_APPLY,
+                                      .nodes = EVERY,
+                                      .versions = 1u << decided_version(world, UINT64_MAX),
+                                      .position = world->given_last + 1,
+                                      .every = (unsigned)random_between(&world->random, 1, 8)});
+}
+
+static bool defect_meets(const struct defect *d, log_position position)
+{
+    return d->every != 0 ? position >= d->position && position % d->every == 0 : position == d->position;
+}
+
 void defects_break_command(struct member *m, uint64_t until_ns)
 {
     struct world *world = m->world;
@@ -60,6 +75,7 @@ void defects_break_command(struct member *m, uint64_t until_ns)
         defect.at_replay = true;
         defect.until_ns = until_ns + 5 * SIM_S;
         break;
+    case 5: defects_break_release(world, until_ns + SIM_S); return;
     default: break;
     }
     defect_add(world, defect);
@@ -113,7 +129,7 @@ enum failure defects_failure(const struct member *m, unsigned version, bool is_t
         d->awaits_command = false;
         if ((d->nodes >> m->i & 1) == 0 || (d->versions >> version & 1) == 0 || (is_trial && d->spares_trials))
             continue;
-        if ((d->position != 0 && d->position != position) || (d->at_replay && position > m->applied_last)) continue;
+        if ((d->position != 0 && !defect_meets(d, position)) || (d->at_replay && position > m->applied_last)) continue;
         /* A snapshot has three calls, and each of them must get its turn. */
         if (call == CALL_SNAPSHOT && random_chance(&world->random, 1, 2)) continue;
         if (d->once || d->failure == FAILURE_SLOW) d->until_ns = 0;
@@ -126,7 +142,7 @@ enum failure defects_failure(const struct member *m, unsigned version, bool is_t
 bool defects_stop_everybody(const struct world *world, log_position position)
 {
     for (const struct defect *d = world->defects; d < world->defects + SIM_DEFECTS_MAX; d++)
-        if (d->position == position && d->until_ns == SIM_NEVER && d->failure != FAILURE_SLOW && d->nodes == EVERY &&
+        if (defect_meets(d, position) && d->until_ns == SIM_NEVER && d->failure != FAILURE_SLOW && d->nodes == EVERY &&
             (d->versions >> decided_version(world, position) & 1) != 0)
             return true;
     return false;

@@ -271,6 +271,7 @@ static void summary(uint64_t real_us)
         [COUNT_UPGRADES] = "upgrades",
         [COUNT_REPAIRS] = "upgrades at a stand",
         [COUNT_RETURNS] = "returns",
+        [COUNT_ROLLBACKS] = "rollbacks",
         [COUNT_SKIPS] = "skips",
         [COUNT_TAINTS] = "differing replicas",
         [COUNT_WRONG_SNAPSHOTS] = "wrong snapshots",

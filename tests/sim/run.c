@@ -5,6 +5,7 @@
  *   liveness   the faults stop for a majority, which must take and apply new commands within a bound
  *   end        the faults stop for all nodes, which must catch up and see no problem
  *   lag        in a quarter of the seeds, a follower's machine is slow
+ *   release    in some of the seeds that trouble the machine, the operator goes back from a bad release under load
  *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
  *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it
  *   outage     at level memory, in half of the seeds instead: all hosts go down, and nothing may be deleted */
@@ -181,6 +182,15 @@ static void run_lag(struct world *world)
     (void)verdicts_settle(world, true, bound_ns(world));
 }
 
+static void run_release(struct world *world)
+{
+    phase(world, "release", 8);
+    run_wake_clients(world);
+    admin_roll_back(world, bound_ns(world));
+    run_until_progress(world, "L9: the nodes that went back");
+    (void)verdicts_settle(world, true, bound_ns(world));
+}
+
 /* A22: commands go on without may_fail voters, and not without one more. The voters go in several steps, so that
  * the promises of a cluster that has lost voters are tested, too. */
 static void run_promise(struct world *world)
@@ -277,6 +287,9 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     run_until_progress(world, "the nodes");
     (void)verdicts_settle(world, true, bound_ns(world));
     if (random_chance(&world->random, 1, 4) && !members_change_runs(world) && !checks_joint(world)) run_lag(world);
+    /* No upgrade can succeed if every copy of a file is lost, or if the replicas differ. */
+    bool may_upgrade = plan->fault_ns[FAULT_VERSION_FILE] == 0 && world->tainted == 0;
+    if (plan->troubles_machine && may_upgrade && random_chance(&world->random, 1, 2)) run_release(world);
     if (random_chance(&world->random, 1, 5) && !members_change_runs(world) && !checks_joint(world)) run_promise(world);
     world->admin.due_ns = SIM_NEVER;
     clients_judge(world);

@@ -219,6 +219,7 @@ struct defect {
     enum failure failure;
     unsigned nodes, versions; /* a bit for each */
     log_position position;    /* 0 = any */
+    unsigned every;           /* not 0: a bad release, which fails from `position` on at every so many commands */
     bool awaits_command;      /* `position` will be the next command that no machine was given before */
     bool awaits_tick;         /* that command must be a tick */
     bool at_replay;           /* only for commands that the host has applied before */
@@ -242,6 +243,7 @@ enum count {
     COUNT_UPGRADES,
     COUNT_REPAIRS,
     COUNT_RETURNS,
+    COUNT_ROLLBACKS,
     COUNT_SKIPS,
     COUNT_TAINTS,
     COUNT_WRONG_SNAPSHOTS,
@@ -457,6 +459,8 @@ void audit_accounts(const struct member *m, const struct lockstep_machine *table
 /* defects.c */
 void defects_break_call(struct member *m, uint64_t until_ns);
 void defects_break_command(struct member *m, uint64_t until_ns);
+/* Make the active version fail at a share of all new commands, on every node. */
+void defects_break_release(struct world *world, uint64_t until_ns);
 void defects_break_file(struct member *m);
 bool defects_file_is_intact(const struct member *m, unsigned version);
 /* How this call fails. The command is NULL outside apply(). */
@@ -469,6 +473,8 @@ void defects_end(struct world *world);
 
 /* admin.c */
 void admin_happen(struct member *m);
+/* L9: let a bad release fail under load, and go back from it within the bound. Nothing else may be broken. */
+void admin_roll_back(struct world *world, uint64_t bound_ns);
 void admin_work(struct world *world);
 
 /* decided.c */

@@ -70,6 +70,7 @@ static int faulty_apply(void *machine, struct lockstep_batch *batch, struct lock
         if (IS("null after words") || IS("quote")) printf("printed %s\n", text);
         crash_if(IS("null") || (IS("fragile") && is_on("fragile")));
         crash_if(IS("old bug") && strcmp(VERSION, "1") == 0);
+        crash_if(strcmp(VERSION, "bad") == 0 && IS("order"));
         while (IS("loop") || (IS("wait") && is_on("wait"))) usleep(10000);
         if (IS("overflow")) ((volatile uint8_t *)command->payload)[command->payload_bytes] = 0;
         if (IS("quote")) the_host->log(the_host->context, text);

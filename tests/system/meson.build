@@ -67,7 +67,7 @@ if grpc_python_plugin.found()
       'metrics': ['test_metrics.py', [], 300],
       'damage': ['test_damage.py', [], 300],
       'kill_loop': ['test_kill.py', ['OneInALoop', 'ThreeInALoop'], 300],
-      'machine_faults': ['test_machine.py', ['FaultyCommands'], 300],
+      'machine_faults': ['test_machine.py', ['FaultyCommands', 'BadRelease'], 300],
       'machine_replica': ['test_machine.py', ['OneReplica'], 300],
       'machine_versions': ['test_machine.py', ['Versions', 'OtherComputers', 'Metrics', 'Backups'], 300],
       'kit_mistakes': ['test_kit.py', ['Mistakes', 'Starters'], 400],

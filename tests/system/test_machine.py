@@ -220,6 +220,22 @@ class Crash(SharedFaulty):
             self.assertEqual(metric(node, f'machine_info{{name="faulty",version="2",sha256="{sha256(second)}"}}'), 1)
 
 
+class BadRelease(SharedFaulty):
+    size, durability = 1, "memory"
+
+    def test_status_prints_the_command_that_goes_back_without_the_file(self):  # U6, X7
+        self.lockstep("machine", "upgrade", build(FAULTY, f"{self.directory}/bad.so", '-DVERSION="bad"'))
+        for number in range(3):
+            self.lockstep("propose", f"order {number}", "--timeout", "60s", code=5)
+        problems = self.wait(lambda: [p for p in json.loads(process.run(self.command("status", "-o", "json"))[1])["problems"]
+                                      if p["code"] == "bad_release"])
+        self.assertIn("faulty bad is a bad release", problems[0]["text"])
+        ended, out, errors = process.run([settings.PROGRAM, *problems[0]["command"].split()[1:]], seconds=settings.patience(60))
+        self.assertEqual(ended, 0, out + errors)
+        self.lockstep("propose", "order 0")
+        self.assertIn("has no such version", self.lockstep("machine", "upgrade", "0" * 12, code=5))
+
+
 class FaultyCommands(SharedFaulty):
     """The kinds of fault differ only in how one node notices them."""
     size, durability, sections = 1, "memory", {"runner": {"memory": "64MiB"}}

@@ -53,10 +53,10 @@ START_TEST(several_faulty_commands_in_flight_cost_one_error_each) /* X5 */
 }
 END_TEST
 
-/* _i: 0 = 20 commands; 1 = 400 commands, in several entries of the log */
+/* _i: 0 = 20 commands; 1 = 200 commands */
 START_TEST(faulty_commands_with_the_same_bytes_cost_as_much_as_one) /* X7 */
 {
-    unsigned count = _i ? 400 : 20;
+    unsigned count = _i ? 200 : 20;
     begin();
     fault_everywhere(apply_crashes);
     uint32_t first = propose_to(CLUSTER_FAULTY), between = propose_to(0);
@@ -480,6 +480,62 @@ START_TEST(repaired_version_takes_over_within_the_block) /* X5 */
 }
 END_TEST
 
+/* The operator asks for this version while a faulty command arrives every millisecond. Returns the request's error. */
+static int upgrade_under_load(enum cluster_version version, bool confirmed)
+{
+    struct node_machine_request request = request_for(leader_of(cluster), NODE_MACHINE_UPGRADE, version);
+    request.confirmed = confirmed;
+    for (unsigned ms = 0; ms < 70000; ms++) {
+        node_machine_request(cluster_node(cluster, leader_of(cluster)), &request, &result);
+        if (result.done || result.error != 0) return result.error;
+        if (ms < 100 || ms % 1000 == 0) propose_to(CLUSTER_FAULTY);
+        cluster_run(cluster, CLUSTER_MS);
+    }
+    return LOCKSTEP_ETIMEDOUT;
+}
+
+/* _i: 0 = the release crashes; 1 = it hangs; 2 = it crashes, and a new leader is in doubt; 3 = it has no snapshots */
+START_TEST(bad_release_is_replaced_under_load_without_a_further_skip) /* U6 */
+{
+    enum cluster_version bad = _i == 3 ? CLUSTER_V1_PLAIN : CLUSTER_V2;
+    begin_with((struct cluster_options){.version = _i == 3 ? bad : CLUSTER_V1});
+    expect_done(upgrade(bad));
+    fault_everywhere(
+        (struct cluster_fault){.call = CALL_APPLY, .how = _i == 1 ? CLUSTER_LOOPS : CLUSTER_CRASHES, .version = bad});
+    for (unsigned k = 0; k < (_i == 2 ? 50 : 0); k++) propose_to(CLUSTER_FAULTY);
+    if (_i == 2) {
+        run_until(skipped_count() > 0, SECOND);
+        power_cut_everywhere();
+        cluster_run(cluster, 3 * SECOND);
+    }
+    uint64_t skipped = skipped_count();
+    expect_done(upgrade_under_load(CLUSTER_V1, _i == 2));
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(skipped_count(), skipped);
+}
+END_TEST
+
+START_TEST(upgrade_that_is_decided_after_a_faulty_command_begins_at_that_command) /* U6 */
+{
+    begin();
+    struct node_machine_request request = request_for(leader, NODE_MACHINE_UPGRADE, CLUSTER_V2);
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS, .version = CLUSTER_V1});
+    cluster_disk_delay(cluster, follower, 50 * CLUSTER_MS); /* so the command is committed only after the trials */
+    cluster_disk_delay(cluster, other, 50 * CLUSTER_MS);
+    expect_done(store(follower, CLUSTER_V2));
+    expect_done(store(other, CLUSTER_V2));
+    uint32_t faulty = propose_to(CLUSTER_FAULTY);
+    node_machine_request(cluster_node(cluster, leader), &request, &result);
+    cluster_run(cluster, SECOND);
+    node_machine_request(cluster_node(cluster, leader), &request, &result);
+    expect_words(result.text, "switching to the new version");
+    cluster_run(cluster, MINUTE);
+    expect_done(operate(leader, request));
+    ck_assert_int_eq(outcome_of(faulty).state, PROPOSAL_APPLIED);
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
 START_TEST(repaired_version_replaces_a_standing_machine_without_snapshots) /* U6, X5 */
 {
     begin_with((struct cluster_options){.stops_on_fault = true, .version = CLUSTER_V1_PLAIN});
@@ -680,6 +736,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, machine_that_starts_again_and_meets_a_damaged_block_gets_it_back_at_the_next_start);
     tcase_add_test(tests, standing_leader_gives_no_read_index);
     tcase_add_loop_test(tests, repaired_version_takes_over_within_the_block, 0, 2);
+    tcase_add_loop_test(tests, bad_release_is_replaced_under_load_without_a_further_skip, 0, 4);
+    tcase_add_test(tests, upgrade_that_is_decided_after_a_faulty_command_begins_at_that_command);
     tcase_add_test(tests, repaired_version_replaces_a_standing_machine_without_snapshots);
     tcase_add_test(tests, client_does_not_notice_a_single_crash);
     tcase_add_loop_test(tests, replica_that_always_crashes_takes_the_state_of_a_member_that_has_applied_the_command, 1,

@@ -171,6 +171,16 @@ static void command_crashes_unheard(bool on)
     isolate(follower, on);
 }
 
+static void release_crashes(bool on)
+{
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V2});
+    expect_done(upgrade(on ? CLUSTER_V2 : CLUSTER_V1));
+    for (unsigned k = 0; on && k < 3; k++) {
+        ck_assert_ptr_null(strstr(warnings_of(leader), "bad release"));
+        ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).error, LOCKSTEP_ESKIPPED);
+    }
+}
+
 static void killed_thrice(bool on)
 {
     cluster_machine_delay(cluster, follower, 5 * SECOND);
@@ -303,6 +313,7 @@ static const struct {
     [PROBLEM_MACHINE_DELAYED] = {killed_thrice, LEVEL_WARN, 1, "nF was killed three times"},
     [PROBLEM_MACHINE_IMPAIRED] = {hash_crashes, LEVEL_WARN, 1, "nF: the machine has failed twice in hash()"},
     [PROBLEM_MEMORY_LOW] = {little_memory, LEVEL_WARN, 1, "the machine uses 930 MiB, and runner.memory is 1"},
+    [PROBLEM_BAD_RELEASE] = {release_crashes, LEVEL_WARN, 1, ".|lockstep machine upgrade "},
     [PROBLEM_SKIP_IN_DOUBT] = {command_crashes_unheard, LEVEL_BAD, 0, "does not decide by itself"},
     [PROBLEM_STATE_DIFFERS] = {one_differs, LEVEL_WARN, 1, "nF"},
     [PROBLEM_STATES_DISAGREE] = {all_differ, LEVEL_WARN, 1, "no majority agrees.|Check that"},

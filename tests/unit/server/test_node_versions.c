@@ -191,7 +191,8 @@ START_TEST(version_that_starts_nowhere_is_taken_back_also_after_a_later_skip) /*
     uint32_t faulty = propose_to(CLUSTER_FAULTY);
     run_until(record_at(leader).active_index != 0, SECOND);
     cluster_run(cluster, 45 * SECOND); /* the second try hangs */
-    fault_everywhere(v2_does_not_start);
+    /* The trial at the command fails, too, so the command is left to the skip. */
+    fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V2});
     cluster_run(cluster, 20 * SECOND);
     ck_assert_int_eq(outcome_of(faulty).error, LOCKSTEP_ESKIPPED);
     expect_healthy(CLUSTER_V1);
@@ -236,12 +237,13 @@ END_TEST
 /* --- files --- */
 
 /* _i: 1 = the other members have deleted version 2 meanwhile */
-START_TEST(node_that_missed_two_upgrades_fetches_the_files_or_else_a_state) /* U5 */
+START_TEST(node_that_missed_several_upgrades_fetches_the_files_or_else_a_state) /* U5 */
 {
     begin();
     cluster_crash(cluster, follower);
     expect_done(upgrade(CLUSTER_V2));
     log_position position = outcome_of(propose_to(0)).position;
+    expect_done(upgrade(CLUSTER_V1));
     expect_done(upgrade(CLUSTER_V3));
     cluster_run(cluster, SECOND);
     sleep_through(_i ? HOUR : 0);
@@ -253,15 +255,28 @@ START_TEST(node_that_missed_two_upgrades_fetches_the_files_or_else_a_state) /* U
 }
 END_TEST
 
+START_TEST(way_back_fetches_a_previous_file_that_is_corrupt) /* U5 */
+{
+    begin();
+    expect_done(upgrade(CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V3));
+    file_at(leader, CLUSTER_V2)[0] ^= 1;
+    expect_done(upgrade(CLUSTER_V2));
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
 START_TEST(file_is_deleted_after_an_hour_unless_a_start_needs_it) /* U2 */
 {
     begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = _i ? KEEPS_LOG : 0});
     expect_done(upgrade(CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V1_MENDED));
     expect_done(upgrade(CLUSTER_V3));
     sleep_through(59 * MINUTE);
     ck_assert_ptr_nonnull(file_at(0, CLUSTER_V2));
     sleep_through(MINUTE);
     ck_assert_int_eq(file_at(0, CLUSTER_V2) != NULL, _i);
+    ck_assert_ptr_nonnull(file_at(0, CLUSTER_V1_MENDED)); /* the way back */
     power_cut_everywhere();
     expect_healthy(CLUSTER_V3);
 }
@@ -568,7 +583,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, version_that_starts_nowhere_is_taken_back_also_after_a_later_skip);
     tcase_add_loop_test(tests, upgrade_can_be_repeated_whenever_the_leader_dies, 0, 4);
     tcase_add_test(tests, of_two_upgrades_at_once_the_first_wins);
-    tcase_add_loop_test(tests, node_that_missed_two_upgrades_fetches_the_files_or_else_a_state, 0, 2);
+    tcase_add_loop_test(tests, node_that_missed_several_upgrades_fetches_the_files_or_else_a_state, 0, 2);
+    tcase_add_test(tests, way_back_fetches_a_previous_file_that_is_corrupt);
     tcase_add_loop_test(tests, file_is_deleted_after_an_hour_unless_a_start_needs_it, 0, 2);
     tcase_add_test(tests, snapshot_of_a_new_version_replaces_the_log_only_after_that_version_has_read_it);
     tcase_add_test(tests, files_that_may_not_travel_are_stored_by_the_operator);

@@ -324,8 +324,8 @@ const struct machine_fault rig_fault = {CALL_APPLY, CAUSE_SIGNAL, 11};
 
 void rig_skip(struct runner_rig *rig, log_position position, uint64_t session, uint64_t seq)
 {
-    rig->record.skipped[rig->record.skipped_count++] =
-        (struct skipped_command){.position = position, .mark = {.session = session, .seq = seq}, .fault = rig_fault, .last = position};
+    rig->record.skipped[rig->record.skipped_count++] = (struct skipped_command){
+        .position = position, .mark = {.session = session, .seq = seq}, .fault = rig_fault, .last = position};
 }
 
 bool rig_give(struct runner_rig *rig, raft_index index)

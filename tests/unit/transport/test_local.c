@@ -435,7 +435,9 @@ START_TEST(lag_is_what_the_reader_has_not_read)
     ck_assert_int_eq(ring_find(rig[0].ring, 4, &slot), 0);
     ck_assert_uint_eq(rig_status(0, 1).lag_bytes, slot.bytes);
     ck_assert_uint_eq(rig_status(1, 0).lag_bytes, slot.bytes);
+    ck_assert_uint_eq(rig_status(0, 1).read_to, slot.pos);
     rig_turn(1);
+    ck_assert_uint_eq(rig_status(0, 1).read_to, slot.pos + slot.bytes);
     ck_assert_uint_eq(rig_status(0, 1).lag_bytes, 0);
     ck_assert_uint_eq(rig_status(1, 0).lag_bytes, 0);
 }
