@@ -75,6 +75,7 @@ groups:
             {{ $node }} refuses requests and takes over a state. Check that the machine is deterministic.
         {{- else if eq $code "states_disagree" -}} Check that the machine and its hash() are deterministic.
         {{- else if eq $code "address_differs" -}} Tell the cluster the new address.
+        {{- else if eq $code "replay_differs" -}} Make the machine and its hash() deterministic, then restart {{ $node }}.
         {{- else if eq $code "clock_behind" -}} Run NTP on all hosts.
         {{- else if eq $code "certificate_ends" -}} Renew the certificate.
         {{- else if eq $code "clients_full" -}} See which clients hold the most, or raise the limit.

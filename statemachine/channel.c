@@ -78,6 +78,13 @@ uint64_t channel_request_hash(uint64_t entity, const uint8_t *bytes, size_t coun
     return XXH3_64bits_withSeed(bytes, count, entity);
 }
 
+bool runner_hashes_differ(const struct runner_hashes *a, const struct runner_hashes *b)
+{
+    bool have_states = (a->state.low | a->state.high) != 0 && (b->state.low | b->state.high) != 0;
+    return memcmp(&a->replies, &b->replies, sizeof a->replies) != 0 ||
+           (have_states && memcmp(&a->state, &b->state, sizeof a->state) != 0);
+}
+
 void hash_board_write(struct hash_board *board, struct runner_hashes hashes)
 {
     uint64_t number = atomic_load_explicit(&board->published, memory_order_relaxed) + 1;
@@ -195,6 +202,7 @@ void channel_status_read(const struct channel *channel, struct runner_status *re
         .state_hash = hashes.state,
         .reply_hash = hashes.replies,
         .checkpoint = checkpoint,
+        .replayed = hash_board_read(&board->replayed),
         .call = {.kind = (enum machine_call)(board->call % CALL_KINDS),
                  .number = board->call_number,
                  .at = {board->call_index, board->call_position},

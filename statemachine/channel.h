@@ -57,12 +57,13 @@ struct runner_setup {
 
     /* X3: these commands get a batch each, so that a fault points to one of them. */
     log_position suspects_first, suspects_last;
-    bool keeps_events;     /* otherwise `events` stays empty */
-    bool has_reserve;      /* X3: the machine may allocate a quarter more than memory_bytes */
-    bool without_hash;     /* X8: hash() is never called */
-    bool is_trial;         /* answers carry the beginning of their command, and every run wakes the node */
-    bool verifies;         /* N5: the runner only restores a snapshot, and no client waits for that */
-    bool checks_libraries; /* U6 */
+    raft_index replay_goal; /* D5: publish the hashes after this block as `replayed`; 0 = none */
+    bool keeps_events;      /* otherwise `events` stays empty */
+    bool has_reserve;       /* X3: the machine may allocate a quarter more than memory_bytes */
+    bool without_hash;      /* X8: hash() is never called */
+    bool is_trial;          /* answers carry the beginning of their command, and every run wakes the node */
+    bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
+    bool checks_libraries;  /* U6 */
 };
 
 /* M6: the hashes of a replica after the block `index`. A state hash of zero = the machine has none. */
@@ -70,6 +71,9 @@ struct runner_hashes {
     raft_index index;
     struct lockstep_hash state, replies;
 };
+
+/* Compares two hashes of the same index. A missing state hash contradicts nothing. */
+bool runner_hashes_differ(const struct runner_hashes *a, const struct runner_hashes *b);
 
 /* The writer fills the next slot and then increments `published`. A reader therefore has time for
  * CHANNEL_HASH_SLOTS - 1 publications before its slot is overwritten. */
@@ -117,7 +121,7 @@ struct channel_board {
     char why[CHANNEL_TEXT_BYTES_MAX];
     _Atomic raft_index applied_index;
     _Atomic uint64_t queries_run, batches, session_count, session_due_ns, tick_due_ns, snapshot_interval, apply_ns;
-    struct hash_board hashes, checkpoint;
+    struct hash_board hashes, checkpoint, replayed;
     _Atomic uint64_t writer_steps;  /* odd while the writer's thread is in the machine */
     _Atomic uint32_t writer_failed; /* X8: the writer's thread has crashed, or has called exit() */
     /* The fields of struct runner_call. */
@@ -245,6 +249,7 @@ struct runner_status {
     raft_index hash_index; /* the index at which both hashes were taken (H3) */
     struct lockstep_hash state_hash, reply_hash;
     struct runner_hashes checkpoint; /* H3: the newest; index 0 = this runner has reached none yet */
+    struct runner_hashes replayed;   /* at setup.replay_goal; index 0 = not reached */
     struct runner_call call;
     uint64_t writer_steps;
     uint64_t queries, commands, batches;

@@ -98,6 +98,9 @@ struct lockstep_hash runner_state_hash(struct runner *runner)
 static void runner_publish_hashes(struct runner *runner)
 {
     struct runner_hashes hashes = {runner->base.index, runner_state_hash(runner), runner->reply_hash};
+    /* D5. A restored state is no replay, and may be that of another version. */
+    if (runner->started && hashes.index == runner->setup.replay_goal)
+        hash_board_write(&runner->board->replayed, hashes);
     hash_board_write(&runner->board->hashes, hashes);
     if (runner->run.at_checkpoint) hash_board_write(&runner->board->checkpoint, hashes);
 }
@@ -165,6 +168,11 @@ static bool enter_block(struct runner *runner)
     return true;
 }
 
+static bool is_hash_index(const struct runner *runner, raft_index index)
+{
+    return index % HASH_EVERY == 0 || index == runner->setup.replay_goal;
+}
+
 static void leave_block(struct runner *runner)
 {
     struct run *run = &runner->run;
@@ -173,7 +181,7 @@ static void leave_block(struct runner *runner)
     run->at_checkpoint =
         runner->base.index != 0 && run->header.time_ns / CHECKPOINT_NS != runner->base.time_ns / CHECKPOINT_NS;
     run->complete = runner_snapshot_after(runner, &run->header, run->block) || run->at_checkpoint ||
-                    run->header.index % HASH_EVERY == 0 || run->bytes >= RUN_BLOCK_BYTES;
+                    is_hash_index(runner, run->header.index) || run->bytes >= RUN_BLOCK_BYTES;
 }
 
 /* Go to the next command of the run, which may be in a later block. false = the run has no more commands. */
@@ -508,7 +516,7 @@ static void apply_run(struct runner *runner)
     if (mailbox_release(&runner->channel.inbox) || runner->setup.is_trial || runner->board->watched)
         runner->unannounced++;
     runner_publish_applied(runner);
-    bool hash_due = run->at_checkpoint || runner->base.index % HASH_EVERY == 0 || !has_blocks(runner);
+    bool hash_due = run->at_checkpoint || is_hash_index(runner, runner->base.index) || !has_blocks(runner);
     if (hash_due && runner->base.index != before && !run->in_block) runner_publish_hashes(runner);
     board_set(&runner->board->apply_ns, runner->board->apply_ns + runner_clock_ns(runner) - run->began_ns);
     if (runner->parked) board_flag(runner, RUNNER_PARKED);

@@ -57,7 +57,8 @@ static void node_metrics(struct front *front, struct buffer *to)
     gauge(to, "applied_position", "Last command that the machine has applied.", s->runner.applied_position);
     gauge(to, "machine_stopped", "1 while no machine runs.", !s->runner.started);
     gauge(to, "machine_slow", "1 while a call into the machine has lasted 5 s or more.", s->machine_is_slow);
-    counter(to, "state_differs_total", "Alarms because another member's hashes differ from this node's.",
+    counter(to, "state_differs_total",
+            "Alarms because this node's hashes differ from another member's, or in a replay.",
             s->counters.state_differs);
     gauge(to, "journal_bytes", "Size of the journal.", s->storage.journal_bytes);
     gauge(to, "journal_used_bytes", "Bytes of the journal that cannot be reused yet.", s->storage.journal_used_bytes);

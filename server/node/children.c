@@ -18,6 +18,7 @@
 #include "base/text.h"
 #include "server/node/decisions.h"
 #include "server/node/machine.h"
+#include "server/node/replays.h"
 #include "server/node/snapshots.h"
 #include "server/node/verification.h"
 #include "server/node/versions.h"
@@ -471,6 +472,7 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
         .verifies = verifies,
         .suspects_first = child->plan.suspects_first,
         .suspects_last = child->plan.suspects_last,
+        .replay_goal = node_replay_goal(node),
         .keeps_events = !child->plan.is_trial,
         .without_hash = child_fails_hash(node, child),
         .is_trial = child->plan.is_trial,

@@ -25,6 +25,7 @@
 #include "server/node/pledges.h"
 #include "server/node/proposals.h"
 #include "server/node/reads.h"
+#include "server/node/replays.h"
 #include "server/node/reports.h"
 #include "server/node/snapshots.h"
 
@@ -200,6 +201,7 @@ void node_machine_adopt(struct node *node, struct child **child)
     node_proposals_give_up(node, (*child)->base.next_position);
     machine_replace(node, child);
     machine_forget_faults(node);
+    if (node_state_differs(node)) node_replay_settle(node);
     node_divergence_end(node);
     node_events_distrust(node);
     node_reads_end_era(node);

@@ -63,6 +63,7 @@ static const struct node_part *const parts[] = {
     &node_answers_part,      /* report the machine's replies */
     &node_measures_part,     /* note how far the sealed blocks have come */
     &node_events_part,       /* keep the machine's events for watchers */
+    &node_replays_part,      /* compare a machine that has started again with the machine before */
     &node_machine_part,      /* start the machine, again after a fault, and at a new version */
     &node_pledges_part,      /* decide about a command that no replica can apply */
     &node_divergence_part,   /* stop a replica that differs */

@@ -375,7 +375,7 @@ struct node_counters {
     uint64_t commands_applied; /* without replays */
     uint64_t terms_refused;    /* R12: messages refused because their term was too far above this node's */
     uint64_t observer_blocks;  /* blocks sent to observers from the log on the disk */
-    uint64_t state_differs;    /* D1: how often an alarm began because another member's hashes differ */
+    uint64_t state_differs;    /* D1: how often an alarm began because hashes differ */
     uint64_t machine_starts;   /* X1: processes that were started, also for trials and upgrades */
     uint64_t machine_faults;   /* X3: how often the machine's process ended or was ended for a fault */
     uint64_t states_taken;     /* D3: states of other members that replaced this node's state */

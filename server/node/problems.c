@@ -466,6 +466,23 @@ const struct problem_kind problem_kinds[] = {
                          "node takes blocks again.",
             .to_do = "Wait. A large state takes as long as the network, the disk and the machine's restore() need.",
         },
+    [PROBLEM_REPLAY_DIFFERS] =
+        {
+            .code = "replay_differs",
+            .level = LEVEL_BAD,
+            .cell = "replay differs",
+            .sentence = "The machine of NODE gave other results when it applied the log again.",
+            .advice = "Make the machine and its hash() deterministic, then restart NODE.",
+            .command = "",
+            .meaning = "The machine depends on something outside the log, such as a clock, or the computer's memory is "
+                       "faulty. Answers that clients have got may no longer hold.",
+            .by_itself =
+                "The node takes the state of a member that still has the first results. If no member has them, "
+                "the node goes on with the new results. The problem is shown until the node restarts.",
+            .to_do =
+                "Run `lockstep machine check` and `lockstep machine test`, and upgrade to a repaired machine. Check "
+                "what clients were told since the last snapshot.",
+        },
     [PROBLEM_UNKNOWN] =
         {
             .code = "unknown",

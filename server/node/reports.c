@@ -6,6 +6,7 @@
  *   - Every member judges for itself. That needs no leader, and the leader may be the replica that differs.
  *   - A replica reports no hash from before the newest decision that it knows. So equal indexes mean equal versions
  *     and equal skipped commands (U3, X6).
+ *   - A replay reports no hash until it has been compared with the first run (D5).
  *   - A report says how things are, not what has changed. A lost report only delays. */
 #include "server/node/conditions.h"
 #include "server/node/reports.h"
@@ -20,6 +21,7 @@
 #include "server/node/divergence.h"
 #include "server/node/machine.h"
 #include "server/node/peers.h"
+#include "server/node/replays.h"
 #include "server/node/versions.h"
 #include "server/node/watchdog.h"
 
@@ -39,15 +41,18 @@ struct report_peer {
     /* The newest comparison with this member. A difference stays until a comparison at the same or a later index. */
     struct runner_hashes ours, theirs;
     enum majority majority;
+    bool agreed; /* D5: at the last comparison before this node's replay differed */
 };
 
 struct node_reports {
     struct report own;
     struct report_peer peers[RAFT_MEMBERS_MAX]; /* by peer number */
     uint64_t due_ns;                            /* when to report and compare again */
-    unsigned named;                             /* node_member_past() begins behind this peer */
-                                                /* The alarm. */
-    uint32_t differing;                         /* a bit for each peer that differs from this node; 0 = no alarm */
+    uint64_t forgot_ns; /* the time of the last node_reports_forget(), and the commit index then */
+    raft_index forgot_commit;
+    unsigned named;     /* node_member_past() begins behind this peer */
+                        /* The alarm. */
+    uint32_t differing; /* a bit for each peer that differs from this node; 0 = no alarm */
     enum majority majority;
     char why[NODE_WHY_BYTES_MAX];
 };
@@ -118,6 +123,9 @@ void node_reports_forget(struct node *node)
 {
     struct node_reports *r = node->reports;
     node_reports_drop_hashes(node);
+    node_reports_soon(node);
+    r->forgot_ns = node->now_ns;
+    r->forgot_commit = raft_commit_index(node->raft);
     r->differing = 0;
     r->majority = MAJORITY_NOWHERE;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
@@ -168,18 +176,11 @@ bool node_reports_majority(const struct node *node, bool (*holds)(const struct n
     return holding > voters / 2;
 }
 
-static bool hashes_differ(const struct runner_hashes *a, const struct runner_hashes *b)
-{
-    bool have_states = (a->state.low | a->state.high) != 0 && (b->state.low | b->state.high) != 0;
-    return memcmp(&a->replies, &b->replies, sizeof a->replies) != 0 ||
-           (have_states && memcmp(&a->state, &b->state, sizeof a->state) != 0);
-}
-
 /* D2: the member may not have noticed yet that it is in the minority. A node that stands cannot compare again, so the
  * difference counts only while the member still reports those hashes. */
 static bool report_is_outvoted(const struct report_peer *peer)
 {
-    if (!hashes_differ(&peer->ours, &peer->theirs) || peer->majority != MAJORITY_HERE) return false;
+    if (!runner_hashes_differ(&peer->ours, &peer->theirs) || peer->majority != MAJORITY_HERE) return false;
     for (unsigned i = 0; i < REPORT_HASHES; i++)
         if (memcmp(&peer->report.hashes[i], &peer->theirs, sizeof peer->theirs) == 0) return true;
     return false;
@@ -198,6 +199,7 @@ raft_member node_member_past(struct node *node, struct log_point point, bool to_
             continue;
         if ((peer->report.flags & REPORT_HEALTHY) == 0 || peer->report.decided < node_decided(node)) continue;
         if (report_is_outvoted(peer)) continue;
+        if (node_state_differs(node) && (r->own.flags & peer->report.flags & REPORT_REPLAY_DIFFERS) != 0) continue;
         if (to_lead && !node_lag_is_worse(node, node_lag_as_leader_ns(node), peer->report.lag_ns)) continue;
         if (!log_point_is_passed(point, peer->report.applied_index, peer->report.applied_position)) continue;
         r->named = number;
@@ -223,7 +225,8 @@ static raft_index report_first_difference(const struct report *a, const struct r
     raft_index first = UINT64_MAX;
     for (const struct runner_hashes *x = a->hashes; x < a->hashes + REPORT_HASHES; x++)
         for (const struct runner_hashes *y = b->hashes; y < b->hashes + REPORT_HASHES; y++)
-            if (x->index != 0 && x->index == y->index && x->index < first && hashes_differ(x, y)) first = x->index;
+            if (x->index != 0 && x->index == y->index && x->index < first && runner_hashes_differ(x, y))
+                first = x->index;
     return first;
 }
 
@@ -239,10 +242,24 @@ static bool report_has_majority(const struct node *node, const struct report *re
         const struct report *other = report_of(node, c->members[i].id);
         const struct runner_hashes *common = report_common(report, other);
         /* A member without a state hash contradicts nobody, but cannot vouch for a state either. */
-        agreeing += common != NULL && common->index >= from &&
+        agreeing += common != NULL && common->index >= from && (other->flags & REPORT_REPLAY_DIFFERS) == 0 &&
                     memcmp(common, report_common(other, report), sizeof *common) == 0;
     }
     return agreeing > voters / 2;
+}
+
+/* Whether this node must give in if its hashes differ from those of the member.
+ * D5: after a replay that differed, a single member suffices. That member must still run, and must have passed the command
+ * that may have crashed this node's machine. If its hash() has never agreed, its state may be the same. */
+static bool report_prevails(const struct node *node, const struct report_peer *peer, raft_index from)
+{
+    const struct node_reports *r = node->reports;
+    if (node_replay_differs(node) == 0) return report_has_majority(node, &peer->report, from);
+    if (peer->heard_ns <= r->forgot_ns || peer->report.applied_index < r->forgot_commit ||
+        (peer->report.flags & REPORT_REPLAY_DIFFERS) != 0)
+        return false;
+    return peer->agreed || memcmp(&peer->ours.replies, &peer->theirs.replies, sizeof peer->ours.replies) != 0 ||
+           report_has_majority(node, &peer->report, from);
 }
 
 static void report_compare(const struct node *node, struct report_peer *peer)
@@ -253,7 +270,8 @@ static void report_compare(const struct node *node, struct report_peer *peer)
     peer->ours = *ours;
     peer->theirs = *report_common(&peer->report, own);
     raft_index from = report_first_difference(own, &peer->report);
-    if (report_has_majority(node, &peer->report, from))
+    if (node_replay_differs(node) == 0) peer->agreed = !runner_hashes_differ(&peer->ours, &peer->theirs);
+    if (report_prevails(node, peer, from))
         peer->majority = MAJORITY_ELSEWHERE;
     else
         peer->majority = report_has_majority(node, own, from) ? MAJORITY_HERE : MAJORITY_NOWHERE;
@@ -293,7 +311,8 @@ static void reports_alarm(struct node *node)
         text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", name);
     }
     snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at block %" PRIu64 ": %s", names,
-             index, advice[r->majority]);
+             index,
+             node_replay_differs(node) != 0 ? "this node's replay differs from its first run" : advice[r->majority]);
     node_log(node, NODE_LOG_ERROR, "%s", r->why);
     if (r->majority == MAJORITY_ELSEWHERE) node_divergence_begin(node, index, names, evidence);
 }
@@ -301,16 +320,18 @@ static void reports_alarm(struct node *node)
 static void reports_judge(struct node *node)
 {
     struct node_reports *r = node->reports;
-    uint32_t differing = 0;
+    uint32_t differing = 0, agreeing = 1;
     enum majority majority = MAJORITY_NOWHERE;
     for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
         struct report_peer *peer = &r->peers[number];
         if (peer->from == 0 || peer->from != node_peer_at(node, number)->id) continue;
         report_compare(node, peer);
-        if (!hashes_differ(&peer->ours, &peer->theirs)) continue;
+        agreeing += peer->ours.index >= node_replay_differs(node);
+        if (!runner_hashes_differ(&peer->ours, &peer->theirs)) continue;
         differing |= 1u << number;
         if (peer->majority > majority) majority = peer->majority;
     }
+    if (differing == 0 && agreeing >= node_configuration(node)->configuration.member_count) node_replay_settle(node);
     if (differing == r->differing && majority == r->majority) return;
     if (r->differing == 0) node->counters.state_differs++;
     r->differing = differing;
@@ -330,11 +351,13 @@ static void report_make(struct node *node, struct report *own)
         own->hashes[0] = (struct runner_hashes){runner->hash_index, runner->state_hash, runner->reply_hash};
     own->decided = node_decided(node);
     for (unsigned i = 0; i < REPORT_HASHES; i++)
-        if (own->hashes[i].index < own->decided) own->hashes[i] = (struct runner_hashes){.index = 0};
+        if (own->hashes[i].index < own->decided || node_replay_goal(node) != 0)
+            own->hashes[i] = (struct runner_hashes){.index = 0};
     own->applied_position = runner->applied_position;
     own->applied_index = runner->applied_index;
     own->format_level = node->options.format_level_max;
     own->flags = (runner->started && !node_machine_refuses(node) ? REPORT_HEALTHY : 0u) |
+                 (node_replay_differs(node) != 0 ? REPORT_REPLAY_DIFFERS : 0u) |
                  (node_version_is_offered(node) ? REPORT_OFFERS : 0u) |
                  (node_version_is_stored(node, &node_record(node)->active.id) ? REPORT_HAS_ACTIVE : 0u);
     own->lag_ns = node_lag_as_leader_ns(node);

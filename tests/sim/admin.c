@@ -136,10 +136,13 @@ static void admin_help_leader(struct world *world)
     admin_begin(m, skips ? NODE_MACHINE_SKIP : NODE_MACHINE_UPGRADE, other % SIM_VERSIONS_SOUND);
 }
 
-/* A single voter is always the majority. Without snapshots, no learner can take over that voter's tainted state. */
+/* A single voter, or the voters with tainted replays, may be the majority.
+ * Without snapshots, no member can take over that tainted state. */
 static void admin_restart_tainted(struct world *world)
 {
-    if ((!world->plan.hides_snapshots && world->plan.snapshot_after_bytes != 0) || checks_voters(world) > 1) return;
+    if ((!world->plan.hides_snapshots && world->plan.snapshot_after_bytes != 0) ||
+        (checks_voters(world) > 1 && !world->has_tainted_replay))
+        return;
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         if ((world->tainted >> m->i & 1) != 0 && world_serves(m)) admin_restart(m);
 }

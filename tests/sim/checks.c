@@ -626,6 +626,7 @@ void checks_turned(struct member *m)
     note_role(m);
     note_commits(m);
     if (m->host.node->counters.state_differs != 0) decided_check_alarm(m);
+    decided_check_replay(m);
     m->world->counts[COUNT_TAKEOVERS] += m->host.node->counters.states_taken - m->seen.states_taken;
     m->seen.states_taken = m->host.node->counters.states_taken;
     if (truth->turns++ % CORE_CHECK_EVERY == 0) raft_check(m->host.node->raft);

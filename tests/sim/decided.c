@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* decided.c - the committed decisions, as read from the blocks, and the checks that depend on them (A14 to A17, L7).
+/* decided.c - the committed decisions, as read from the blocks, and the checks that depend on them (A14 to A17, A24, L7).
  * A decision may be about a command that a replica has applied already, as long as no client has seen a result. The
  * truth then forgets the commands from there on. A machine is outdated until its node knows that decision: the checks
  * ignore what such a machine applies, but not what its node tells clients. */
@@ -189,6 +189,18 @@ void decided_check_alarm(struct member *m)
     if (world->tainted == 0) world_violated(world, "A8: n%u reports that replicas differ (D1)", m->i + 1);
     /* A snapshot can carry the taint to other members, and so to a majority. */
     bool is_minority = (world->tainted & (world->tainted - 1)) == 0 && world->plan.fault_ns[FAULT_MEMBERS] == 0;
-    if (is_minority && world->tainted != 1u << m->i && node_state_differs(m->host.node))
+    bool only_replays =
+        world->has_tainted_replay && !world->taint_has_spread && world->plan.fault_ns[FAULT_MEMBERS] == 0;
+    if ((is_minority || only_replays) && (world->tainted >> m->i & 1) == 0 && node_state_differs(m->host.node))
         world_violated(world, "A17: n%u is stopped, though another replica differs", m->i + 1);
+}
+
+void decided_check_replay(struct member *m)
+{
+    const struct node *node = m->host.node;
+    const struct tainted_replay *replay = &m->replay;
+    if (replay->goal != 0 && replay->starts == m->starts && replay->machine_starts == node->counters.machine_starts &&
+        replay->decided == node_decided(node) && node_machine_status(node)->hash_index >= replay->goal &&
+        node->counters.state_differs == 0)
+        world_violated(m->world, "A24: n%u's replay differs, and the node raises no alarm", m->i + 1);
 }

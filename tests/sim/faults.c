@@ -206,6 +206,21 @@ static void kill_children(struct world *world, unsigned i)
     }
 }
 
+/* Taint this member's state, or the replays of most members. A run has only one of the two kinds. */
+static void taint(struct world *world, struct member *m)
+{
+    if (world->to_taint == NULL && !world->taints_replays) world->taints_replays = random_chance(&world->random, 1, 2);
+    if (!world->taints_replays) {
+        world->to_taint = m;
+        return;
+    }
+    for (struct member *other = world->members; other < world->members + world->plan.nodes; other++) {
+        if (other == m && random_chance(&world->random, 3, 4)) continue;
+        trace_event(&world->trace, world->now_ns, other->i, TRACE_CHILDREN, 0);
+        sim_processes_kill(&other->host);
+    }
+}
+
 static void transfer(struct world *world, struct member *m)
 {
     unsigned target = (unsigned)random_below(&world->random, world->plan.nodes + 1);
@@ -291,7 +306,7 @@ static void happen(struct world *world, enum plan_fault kind)
     case FAULT_COMMAND: defects_break_command(m, until_ns); break;
     case FAULT_CHILDREN: kill_children(world, i); break;
     case FAULT_VERSION_FILE: defects_break_file(m); break;
-    case FAULT_TAINT: world->to_taint = m; break;
+    case FAULT_TAINT: taint(world, m); break;
     case FAULT_UPGRADE: admin_happen(m); break;
     case FAULTS: lk_unreachable();
     }
@@ -368,6 +383,7 @@ void faults_end(struct world *world)
     life_end(world);
     defects_end(world);
     world->to_taint = NULL;
+    world->taints_replays = false;
     for (unsigned from = 0; from < plan->nodes; from++) {
         mend(world, &world->members[from]);
         world->members[from].slow_until_ns = 0;

@@ -275,6 +275,7 @@ static void summary(uint64_t real_us)
         [COUNT_SKIPS] = "skips",
         [COUNT_TAINTS] = "differing replicas",
         [COUNT_WRONG_SNAPSHOTS] = "wrong snapshots",
+        [COUNT_TAINTED_REPLAYS] = "differing replays",
         [COUNT_TAKEOVERS] = "takeovers",
         [COUNT_CONVERSIONS] = "converted states",
         [COUNT_TICKS] = "ticks",

@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "server/node/machine.h"
+#include "server/node/replays.h"
 #include "tests/sim/world.h"
 
 static struct world world_now; /* static, because a world is large and only one exists at a time */
@@ -62,7 +63,8 @@ static bool timers_wait(const struct world *world)
     return false;
 }
 
-/* Whether these machines have equal hashes. D2: a tainted state stays if no majority of the voters agrees. */
+/* Whether these machines have equal hashes. D2: a tainted state stays if no majority of the voters agrees.
+ * D5: a replica whose replay has differed counts for no majority. */
 static bool hashes_are_level(const struct world *world, const struct runner_status *machines)
 {
     for (const struct runner_status *a = machines; a < machines + world->plan.nodes; a++) {
@@ -72,7 +74,8 @@ static bool hashes_are_level(const struct world *world, const struct runner_stat
             if (b->started && memcmp(&a->reply_hash, &b->reply_hash, sizeof a->reply_hash) != 0) return false;
             if (!a->has_state_hash || !b->has_state_hash) continue;
             bool agrees = memcmp(&a->state_hash, &b->state_hash, sizeof a->state_hash) == 0;
-            agreeing += agrees && checks_role(world, i) != RAFT_LEARNER;
+            agreeing += agrees && checks_role(world, i) != RAFT_LEARNER &&
+                        node_replay_differs(world->members[i].host.node) == 0;
             differing += !agrees;
         }
         if (differing > 0 && (world->tainted == 0 || agreeing > checks_voters(world) / 2)) return false;

@@ -8,6 +8,9 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "server/node/decisions.h"
+#include "server/node/machine.h"
+#include "server/node/replays.h"
 #include "statemachine/entities/entities.h"
 #include "tests/sim/world.h"
 
@@ -181,6 +184,25 @@ static void witness_advance(struct witness *w, log_position position)
     w->state.taint = 1;
 }
 
+/* Like a machine that reads a clock: all replays of a command agree with each other, but not with the first run. */
+static void witness_taint_replay(struct witness *w, const struct lockstep_command *command)
+{
+    struct member *m = w->m;
+    const struct node *node = m->host.node;
+    const struct child *child = node_machine_child(node);
+    if (!m->world->taints_replays || m->has_lacked_hash || w->state.taint != 0 ||
+        command->index > node_replay_goal(node) || child == NULL || child->process != sim_process_self())
+        return;
+    trace_event(&m->world->trace, m->world->now_ns, m->i, TRACE_TAINT, command->position);
+    m->world->counts[COUNT_TAINTED_REPLAYS]++;
+    m->world->has_tainted_replay = true;
+    if ((m->world->tainted >> m->i & 1) == 0) /* otherwise the earlier hashes may be tainted, too */
+        m->replay = (struct tainted_replay){node_replay_goal(node), node_decided(node), m->starts,
+                                            node->counters.machine_starts};
+    m->world->tainted |= 1u << m->i;
+    w->state.taint = 1;
+}
+
 static const struct lockstep_command *next(struct lockstep_batch *batch)
 {
     struct witness *w = of_batch(batch);
@@ -201,6 +223,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     if (command_is_tick(command->kind)) w->tick_ns = command->time_ns;
     sim_process_spend(w->m->world->plan.command_ns);
     witness_advance(w, command->position);
+    witness_taint_replay(w, command);
     return command;
 }
 
@@ -363,6 +386,7 @@ static int witness_restore(void *machine, struct lockstep_reader *reader)
     world->counts[COUNT_CONVERSIONS] += converts && !w->is_trial;
     state.version = w->state.version;
     w->state = state;
+    world->taint_has_spread |= state.taint != 0 && node_replay_differs(w->m->host.node) == 0;
     world->tainted |= (unsigned)state.taint << w->m->i;
     reader->version = copies_version(written_by); /* the real machine knows only real versions */
     int rc = w->inner_table->restore(w->inner, reader);
@@ -379,6 +403,7 @@ static int witness_open_machine(const struct lockstep_host *host, void **ret_mac
     struct world *world = m->world;
     struct witness w = {
         .m = m, .is_trial = board->setup.is_trial, .state.version = witness_version(world, &board->setup.file)};
+    m->has_lacked_hash |= board->setup.without_hash || world->tables[0].hash == NULL;
     if (witness_fails(&w, CALL_OPEN)) return -1;
     while (w.copy < SIM_COPIES && world->copy_is_used[w.copy]) w.copy++;
     w.inner_table = copies_fresh(witness_copies(world, w.state.version), w.copy);

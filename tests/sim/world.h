@@ -97,7 +97,13 @@ struct member {
     raft_index died_promised;                     /* the last index reported durable to the leader of died_term */
     struct raft_configuration died_configuration; /* the newest in its log, committed or not */
     bool died_alone_on_disk; /* it was the only member, and the block that adds another was not durable yet */
-    bool lost_pledge;        /* a process of this node has died while it held a pledge */
+    /* The first tainted replay: where its node must notice, and the counts by which the same process is recognised. */
+    struct tainted_replay {
+        raft_index goal, decided;
+        uint64_t starts, machine_starts;
+    } replay;
+    bool has_lacked_hash; /* a machine has run without hash() on this host (X8) */
+    bool lost_pledge;     /* a process of this node has died while it held a pledge */
     uint64_t starts;
 
     raft_member id;  /* the id that the directory has had since it was first opened */
@@ -246,6 +252,7 @@ enum count {
     COUNT_ROLLBACKS,
     COUNT_SKIPS,
     COUNT_TAINTS,
+    COUNT_TAINTED_REPLAYS,
     COUNT_WRONG_SNAPSHOTS,
     COUNT_TAKEOVERS,
     COUNT_CONVERSIONS,
@@ -300,7 +307,10 @@ struct world {
     struct defect defects[SIM_DEFECTS_MAX];
     log_position given_last; /* the furthest command that any machine was given */
     struct member *to_taint; /* the next command taints this member's state; NULL = none */
-    unsigned tainted;        /* a bit for each node that has ever had a tainted state */
+    bool taints_replays;     /* a machine is tainted when it applies a command that its node has hashes of */
+    bool has_tainted_replay;
+    bool taint_has_spread; /* a snapshot has tainted a replica that counts for a majority */
+    unsigned tainted;      /* a bit for each node that has ever had a tainted state */
     struct admin admin;
     struct decided *decided;
     unsigned decided_count;
@@ -487,7 +497,8 @@ unsigned decided_version(const struct world *world, log_position position);
 bool decided_outdates(const struct member *m, log_position position);
 void decided_check_given(const struct member *m, unsigned version, const struct lockstep_command *command);
 void decided_check_answer(struct world *world, uint64_t session, uint64_t seq, const struct reply *answer);
-void decided_check_alarm(struct member *m); /* the node has reported that replicas differ */
+void decided_check_alarm(struct member *m);  /* the node has reported that replicas differ */
+void decided_check_replay(struct member *m); /* A24, after each turn */
 
 /* checks.c */
 struct truth *truth_open(void);

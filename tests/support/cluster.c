@@ -505,6 +505,12 @@ void cluster_machine_slow(struct cluster *cluster, unsigned i, uint64_t ns)
     cluster->members[i].batch_ns = ns;
 }
 
+void cluster_clock_set(struct cluster *cluster, uint32_t number, bool in_replies)
+{
+    cluster->clock_number = number;
+    cluster->clock_in_replies = in_replies;
+}
+
 void cluster_machine_skew(struct cluster *cluster, unsigned i, uint64_t skew)
 {
     cluster->members[i].replica->hash_skew = skew;

@@ -28,6 +28,7 @@ enum cluster_version {
 enum {
     CLUSTER_OVERDRAFT = 1000, /* the rules of CLUSTER_V1 refuse this command with code 4; later rules allow it */
     CLUSTER_FAULTY,           /* only this command or query, and a tick, meets a cluster_fault */
+    CLUSTER_CLOCK,            /* the result of this command depends on cluster_clock_set() */
 };
 
 struct cluster_options {
@@ -146,6 +147,9 @@ uint64_t cluster_writer_rested_ns(const struct cluster *cluster, unsigned i);
 void cluster_machine_hang(struct cluster *cluster, unsigned i, bool hangs);
 /* After each batch of commands, the present and future machines of node i stand still for so long. */
 void cluster_machine_slow(struct cluster *cluster, unsigned i, uint64_t ns);
+/* From now on, the machines of all nodes add this number to their replies, or else to their state's hash, at a command for
+ * CLUSTER_CLOCK. */
+void cluster_clock_set(struct cluster *cluster, uint32_t number, bool in_replies);
 /* The running machine of node i adds this number to the hash of its state, until its process ends. */
 void cluster_machine_skew(struct cluster *cluster, unsigned i, uint64_t skew);
 

@@ -67,6 +67,8 @@ struct cluster {
     struct lockstep_machine tables[CLUSTER_VERSIONS];
     struct plugin_file files[CLUSTER_VERSIONS];
     log_position revoked;
+    uint32_t clock_number; /* cluster_clock_set() */
+    bool clock_in_replies;
     struct cluster_timer timer;
     struct fault_text reason;
     struct member members[CLUSTER_NODES_MAX];

@@ -139,6 +139,8 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
         lk_assert(command->time_ns >= replica->time_ns); /* machine.h: log time never falls */
         replica->time_ns = command->time_ns;
         strcpy(replica->client, command->client);
+        if (command->entity == CLUSTER_CLOCK)
+            *(m->cluster->clock_in_replies ? &number : &replica->hash_skew) += m->cluster->clock_number;
         bool refuses = command->entity == CLUSTER_OVERDRAFT && replica->rules == CLUSTER_V1;
         replies->answer(replies, refuses ? LOCKSTEP_REJECT : LOCKSTEP_OK, refuses ? 4 : 0, &number, sizeof number);
         static uint8_t padding[128 << 10];

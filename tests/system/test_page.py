@@ -155,12 +155,12 @@ class Views(PageCase):
         wave = [2 + math.sin(second / 40) + self.random.random() / 2 for second in range(600)]
         for column, factor in {"commands": 3e5, "commit_p50_us": 400, "commit_p99_us": 9e3, "flush_p99_us": 300}.items():
             answer["history"][column] = [round(factor * value) for value in wave]
-        answer["history"].update(first=0, next=600, apply_lag_us=list(range(599, -1, -1)), leader=[1] * 400 + [0] + [2] * 199)
+        answer["history"].update(first=0, next=600, apply_lag_us=list(range(599_000, -1, -1000)), leader=[1] * 400 + [0] + [2] * 199)
         self.open(node, answer)
         self.assertEqual(self.see(lambda view: view.seconds == 600, "ten-minutes").changes, 1)
 
         def pointed_age():
-            return int(self.view().captions[3].split()[2])
+            return int(self.view().captions[3].split()[3])
         self.browser.do("click", ".plot")
         age = pointed_age()
         self.assertAlmostEqual(age, 300, delta=2)

@@ -181,6 +181,18 @@ static void release_crashes(bool on)
     }
 }
 
+static void replay_changes(bool on)
+{
+    if (!on) {
+        restart(follower);
+        return;
+    }
+    propose_to(CLUSTER_CLOCK);
+    cluster_run(cluster, SECOND);
+    cluster_clock_set(cluster, 1, true);
+    cluster_machine_kill(cluster, follower);
+}
+
 static void killed_thrice(bool on)
 {
     cluster_machine_delay(cluster, follower, 5 * SECOND);
@@ -329,6 +341,7 @@ static const struct {
     [PROBLEM_BUILD_TOO_OLD] = {old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
     [PROBLEM_UPGRADE_WAITS] = {other_file, LEVEL_OK, 1, "is offered here but not by"},
     [PROBLEM_NEEDS_SNAPSHOT] = {far_behind, LEVEL_OK, 0, "nF stores no commands until it has the leader's snapshot"},
+    [PROBLEM_REPLAY_DIFFERS] = {replay_changes, LEVEL_WARN, 1, "again, and got other answers or another state.|Make"},
     [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
 };
 

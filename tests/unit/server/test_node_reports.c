@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* test_node_reports.c - D1 to D4: members compare their hashes, and repair a replica that differs. The simulator checks
+/* test_node_reports.c - D1 to D5: members compare their hashes, and repair a replica that differs. The simulator checks
  * that equal replicas raise no alarm. */
 #include "tests/unit/server/machines.h"
 
@@ -174,6 +174,119 @@ START_TEST(state_comes_from_the_majority_and_not_from_a_member_without_a_hash) /
 }
 END_TEST
 
+/* --- D5: a replay that differs --- */
+
+/* A command reads the clock in the middle of a second, so not at a checkpoint. Then the clock moves on. */
+static void answer_by_the_clock(bool in_replies)
+{
+    outcome_of(propose_to(0));
+    outcome_of(propose_to(CLUSTER_CLOCK));
+    cluster_run(cluster, 2 * SECOND);
+    cluster_clock_set(cluster, 1, in_replies);
+}
+
+static void replay(unsigned i, bool restarts_node)
+{
+    if (restarts_node) {
+        cluster_kill(cluster, i);
+        start_node(i);
+    } else {
+        cluster_machine_kill(cluster, i);
+    }
+}
+
+static bool replay_alarm(unsigned i)
+{
+    return strstr(warnings_of(i), "again, and got other answers or another state") != NULL;
+}
+
+/* _i: 0 = the machines restart; 1 = the nodes restart; 2 = the machines restart, and only the state differs */
+START_TEST(majority_whose_replay_differs_takes_the_state_of_the_member_that_has_not_restarted)
+{
+    begin();
+    answer_by_the_clock(_i != 2);
+    const struct runner_status first = status_of(cluster, other).runner;
+    replay(leader, _i == 1);
+    replay(follower, _i == 1);
+    cluster_run(cluster, 8 * SECOND);
+    for (unsigned i = 0; i < 3; i++) {
+        const struct node_status status = status_of(cluster, i);
+        ck_assert(status.runner.reply_hash.low == first.reply_hash.low);
+        ck_assert(status.runner.state_hash.low == first.state_hash.low);
+        ck_assert_uint_eq(status.counters.states_taken, i != other);
+        ck_assert_int_eq(replay_alarm(i), i != other);
+    }
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* _i: 0 = the machines restart; 1 = the nodes restart; 2 = a later command crashes the machines, and is skipped */
+START_TEST(replays_that_all_differ_alike_raise_a_lasting_alarm_and_go_on)
+{
+    begin();
+    answer_by_the_clock(true);
+    fault_everywhere(apply_crashes);
+    for (unsigned i = 0; i < 3 && _i != 2; i++) replay(i, _i == 1);
+    if (_i == 2) ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).error, LOCKSTEP_ESKIPPED);
+    cluster_run(cluster, MINUTE);
+    for (unsigned i = 0; i < 3; i++) ck_assert(replay_alarm(i));
+    expect_healthy(CLUSTER_V1);
+
+    make_differ(follower); /* the replicas count for a majority again */
+    ck_assert_uint_eq(status_of(cluster, follower).counters.states_taken, 1);
+}
+END_TEST
+
+START_TEST(replicas_go_on_when_the_last_member_with_the_old_state_restarts)
+{
+    begin();
+    answer_by_the_clock(true);
+    cluster_files_full(cluster, other, true); /* so that this member cannot give its state */
+    replay(leader, false);
+    replay(follower, false);
+    run_until(status_of(cluster, leader).state_differs && status_of(cluster, follower).state_differs, 3 * SECOND);
+    replay(other, false);
+    cluster_run(cluster, 8 * SECOND);
+    cluster_files_full(cluster, other, false);
+    expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+/* The replay of two members is slow, and passes checkpoints that the third member still reports. */
+START_TEST(replay_has_no_vote_before_it_is_compared)
+{
+    begin();
+    answer_by_the_clock(true);
+    cluster_clock_set(cluster, 0, true);
+    for (unsigned i = 0; i < 6; i++) {
+        propose_to(0);
+        cluster_run(cluster, SECOND);
+    }
+    cluster_clock_set(cluster, 1, true);
+    for (unsigned i = 0; i < 3; i++) cluster_machine_slow(cluster, i, i != leader ? SECOND : 0);
+    replay(follower, false);
+    replay(other, false);
+    for (unsigned i = 0; i < 100; i++) {
+        cluster_run(cluster, 100 * CLUSTER_MS);
+        ck_assert(!status_of(cluster, leader).state_differs);
+    }
+}
+END_TEST
+
+START_TEST(hash_that_covers_an_address_stops_no_replica_after_a_replay) /* D2 */
+{
+    begin();
+    for (unsigned i = 0; i < 3; i++) cluster_machine_skew(cluster, i, i + 1);
+    make_differ(0);
+    replay(follower, false);
+    for (unsigned i = 0; i < 50; i++) {
+        cluster_run(cluster, 100 * CLUSTER_MS);
+        ck_assert(status_of(cluster, follower).ready);
+    }
+    ck_assert(replay_alarm(follower));
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
@@ -183,6 +296,12 @@ static void add(TCase *tests)
     tcase_add_test(tests, replica_that_differs_again_within_an_hour_stays_stopped);
     tcase_add_test(tests, replica_without_snapshots_that_differs_applies_the_log_again);
     tcase_add_loop_test(tests, replicas_that_all_differ_warn_and_stay_ready, 2, 4);
+    tcase_add_loop_test(tests, majority_whose_replay_differs_takes_the_state_of_the_member_that_has_not_restarted, 0,
+                        3);
+    tcase_add_loop_test(tests, replays_that_all_differ_alike_raise_a_lasting_alarm_and_go_on, 0, 3);
+    tcase_add_test(tests, replicas_go_on_when_the_last_member_with_the_old_state_restarts);
+    tcase_add_test(tests, replay_has_no_vote_before_it_is_compared);
+    tcase_add_test(tests, hash_that_covers_an_address_stops_no_replica_after_a_replay);
     tcase_add_test(tests, member_that_agreed_before_the_difference_began_makes_no_majority);
     tcase_add_test(tests, machine_that_starts_behind_the_last_checkpoint_is_compared_in_an_idle_cluster);
     tcase_add_loop_test(tests, state_comes_from_the_majority_and_not_from_a_member_without_a_hash, 0, 3);
