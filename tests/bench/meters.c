@@ -7,7 +7,9 @@ struct meter { uint64_t sum, low, high; };             LOCKSTEP_LAYOUT(meter, su
 struct panel { uint64_t sum, rest[6], last; };         LOCKSTEP_LAYOUT(panel, sum, rest, last);
 struct add { uint64_t n; };                            LOCKSTEP_LAYOUT(add, n);
 struct pass { uint64_t to; };                          LOCKSTEP_LAYOUT(pass, to);
+struct spin { uint64_t rounds; };                      LOCKSTEP_LAYOUT(spin, rounds);
 LOCKSTEP_LAYOUT_EMPTY(arm);
+LOCKSTEP_LAYOUT_EMPTY(crash);
 /* clang-format on */
 
 enum { IDLE, ARMED };
@@ -27,9 +29,28 @@ static int meter_pass(struct lockstep_turn *turn, void *record, const void *mess
     return 0;
 }
 
+/* Much work in few bytes. */
+static int meter_spin(struct lockstep_turn *turn, void *record, const void *message)
+{
+    uint64_t *sum = record;
+    (void)turn;
+    for (uint64_t left = ((const struct spin *)message)->rounds; left > 0; left--) *sum = (*sum ^ *sum >> 29) * 31 + 1;
+    return 0;
+}
+
+static int meter_crash(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)turn;
+    (void)record;
+    (void)message;
+    __builtin_trap();
+}
+
 static const struct lockstep_rule rules[] = {
     LOCKSTEP_ON(IDLE, add, meter_add, IDLE),
     LOCKSTEP_ON(IDLE, pass, meter_pass, IDLE),
+    LOCKSTEP_ON(IDLE, spin, meter_spin, IDLE),
+    LOCKSTEP_ON(IDLE, crash, meter_crash, IDLE),
     LOCKSTEP_ON(IDLE, arm, NULL, ARMED),
     LOCKSTEP_AFTER(LOCKSTEP_MINUTES(15), ARMED, NULL, IDLE),
     {0},
