@@ -95,7 +95,6 @@ static void machine_process_isolate(pid_t node)
 {
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (getppid() != node) _exit(1); /* the node died before the line above */
-    (void)prctl(PR_SET_NAME, "ls-machine");
     closefrom(MACHINE_FDS);
     (void)setvbuf(stdout, NULL, _IOLBF, 0); /* the process is always killed, so no exit() would flush a full buffer */
     /* A terminal and systemd signal all processes of a node, but a node that stops still needs its machine. */
@@ -184,6 +183,7 @@ void machine_process_main(int argc, char **argv)
 
     machine_process_watch_crashes();
     machine_process_rank(board->setup.is_trial);
+    (void)prctl(PR_SET_NAME, board->setup.verifies ? "ls-verifier" : "ls-machine");
     if (board->setup.verifies) (void)!nice(10);
     channel_protect(board);
     if (page->dumps_no_core) (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});

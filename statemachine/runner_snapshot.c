@@ -518,24 +518,24 @@ static int read_state(struct runner *runner, struct source *source, const char *
     struct head head;
     *ret_why = "the machine has no restore";
     if (runner->table.restore == NULL) return LOCKSTEP_EINVAL;
-    *ret_why = "in its head";
+    *ret_why = "there is a fault in its head";
     int rc = read_state_head(source, runner->table.name, &head);
     if (rc != 0) return rc;
     base_set(runner, state_head_base(&head));
     runner->snapshot_ns = head.time_ns;
     runner->reply_hash = head.reply_hash;
-    *ret_why = "in its configuration";
+    *ret_why = "there is a fault in its configuration";
     if (!read_configuration(source, &configuration)) return source->error;
     if (configuration.index != 0)
         rc = apply_configuration(runner, configuration.index, configuration.bytes, configuration.count);
     if (rc != 0) return rc;
-    *ret_why = "in its sessions";
+    *ret_why = "there is a fault in its sessions";
     if (!read_sessions(source, runner->sessions, configuration_crc(&configuration), head.parts_crc))
         return source->error;
     if (!hashes_equal(sessions_hash(runner->sessions), head.sessions_hash)) return LOCKSTEP_ECORRUPT;
     *ret_why = "restore() must read exactly the bytes that snapshot_write() wrote";
     if (!read_machine(runner, source)) return source->error;
-    *ret_why = "at its end";
+    *ret_why = "there is a fault at its end";
     if (!section_open(source, SECTION_END)) return source->error;
     if (source->left != 0 || source_refill(source)) return LOCKSTEP_ECORRUPT;
     *ret_why = "the restored state has another hash() than the state that was written";

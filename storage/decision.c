@@ -81,6 +81,9 @@ struct fault_text fault_text(struct machine_fault fault)
     struct fault_text ret;
     if (cause->detail == DETAIL_NONE)
         snprintf(ret.text, sizeof ret.text, "%s %s", call, cause->text);
+    else if (fault.cause == CAUSE_STATE &&
+             fault.detail == LOCKSTEP_ECORRUPT) /* the machine may be to blame, not a disk */
+        snprintf(ret.text, sizeof ret.text, "%s", cause->text);
     else if (cause->detail == DETAIL_ERROR)
         snprintf(ret.text, sizeof ret.text, "%s: %s", cause->text, lockstep_error_text(fault.detail));
     else if (cause->detail == DETAIL_SIGNAL && signal != NULL)

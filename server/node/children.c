@@ -173,7 +173,8 @@ static void child_job_failed(struct node *node, struct child_private *c)
     else if (c->step == STEP_BLOCKS)
         child_give_up(node, &c->child, CAUSE_LOG, c->error, block);
     else
-        child_give_up(node, &c->child, CAUSE_STATE, c->error, "");
+        child_give_up(node, &c->child, CAUSE_STATE, c->error,
+                      c->error == LOCKSTEP_ECORRUPT ? "its file is corrupt" : "");
 }
 
 /* End a child for a fault of its machine. X8: the writer's thread is to blame if the child says so, or if the

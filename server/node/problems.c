@@ -256,7 +256,8 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The machine of NODE runs without its hash, its snapshots or its timers.",
             .advice = "Upgrade to a repaired machine.",
             .command = "",
-            .meaning = "The machine has failed in hash(), in a snapshot call or at a timer.",
+            .meaning = "The machine has failed in hash(), in a snapshot call or at a timer, or its snapshot is late or "
+                       "cannot be restored.",
             .by_itself = "Commands are applied as usual. Without hash() only replies are compared, without snapshots "
                          "the log grows, and timers pause for up to a minute.",
             .to_do = "Repair the machine. `lockstep status` names the failed call and the next step.",

@@ -256,8 +256,9 @@ static void snapshots_log(struct node *node, const struct storage_status *status
 {
     if (status->snapshot > node->snapshots->snapshot_told && !node_install_replaces_log(node)) {
         node->snapshots->snapshot_told = status->snapshot;
-        node_log(node, NODE_LOG_INFO, "snapshot: index=%llu log_bytes=%llu", (unsigned long long)status->snapshot,
-                 (unsigned long long)status->log_bytes);
+        node_log(node, NODE_LOG_INFO, "snapshot: index=%llu log_bytes=%llu cost_ms=%llu",
+                 (unsigned long long)status->snapshot, (unsigned long long)status->log_bytes,
+                 (unsigned long long)(node->snapshots->cost_ns / NODE_MS));
     }
 }
 

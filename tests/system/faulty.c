@@ -24,6 +24,7 @@ struct faulty {
 };
 
 static const struct lockstep_host *the_host;
+static _Atomic bool apply_waits;
 
 static bool is_on(const char *name)
 {
@@ -71,6 +72,7 @@ static int faulty_apply(void *machine, struct lockstep_batch *batch, struct lock
         crash_if(IS("null") || (IS("fragile") && is_on("fragile")));
         crash_if(IS("old bug") && strcmp(VERSION, "1") == 0);
         crash_if(strcmp(VERSION, "bad") == 0 && IS("order"));
+        apply_waits = IS("wait");
         while (IS("loop") || (IS("wait") && is_on("wait"))) usleep(10000);
         if (IS("overflow")) ((volatile uint8_t *)command->payload)[command->payload_bytes] = 0;
         if (IS("quote")) the_host->log(the_host->context, text);
@@ -122,7 +124,9 @@ static int faulty_snapshot_write(void *machine, void *snapshot, struct lockstep_
 {
     (void)machine;
     const struct faulty *copy = snapshot;
-    crash_if(is_on("snapshot"));
+    if (is_on("beside")) the_host->log(the_host->context, "the writer waits");
+    while (is_on("beside") && !apply_waits) usleep(10000);
+    crash_if(is_on("snapshot") || is_on("beside"));
     int rc = writer->write(writer, &copy->head, sizeof copy->head);
     return rc != 0 || copy->ballast == NULL ? rc : writer->write(writer, copy->ballast, copy->head.ballast_bytes);
 }

@@ -49,12 +49,13 @@ def metric(node, name):
 
 
 def machines_of(node):
-    """The pids of the node's child processes."""
+    """The pids of the node's child processes, except those that verify a snapshot."""
     found = []
     for stat in pathlib.Path("/proc").glob("[0-9]*/stat"):
         with contextlib.suppress(OSError):
-            state, parent = stat.read_text().rpartition(")")[2].split()[:2]
-            if int(parent) == node.pid and state != "Z":
+            name, _, fields = stat.read_text().rpartition(")")
+            state, parent = fields.split()[:2]
+            if int(parent) == node.pid and state != "Z" and name.endswith("(ls-machine"):
                 found.append(int(stat.parent.name))
     return found
 
@@ -357,6 +358,15 @@ class OneReplica(SharedFaulty):
             with switched_on(call, self.follower):
                 self.wait(lambda: self.leader.write(b"add") and warning in str(self.follower.status_now().warnings))
                 self.assertEqual(int(self.follower.read(b"count", consistency=pb.CONSISTENCY_FOLLOWER).reply), self.count())
+        self.restart(self.follower)
+
+    def test_a_crash_of_the_writer_is_not_blamed_on_the_command_beside_it(self):  # X8
+        log, before = self.follower.output, len(self.follower.output.read_text())
+        with switched_on("beside", self.follower), switched_on("wait", self.follower):
+            self.wait(lambda: self.leader.write(b"add") and "the writer waits" in log.read_text()[before:])
+            self.leader.write(b"wait")
+            self.wait(lambda: " failed" in log.read_text()[before:])
+        self.assertRegex(log.read_text()[before:], f"the writer waits\n(.*\n)*?.* failed: a snapshot call {SEGV}")
         self.restart(self.follower)
 
     def test_a_replica_that_differs_keeps_its_evidence_and_is_repaired(self):  # D1 to D3
