@@ -399,9 +399,8 @@ const struct command command_machine_upgrade = {
     .details =
         "First every member that is heard starts the file on trial, with the present state. Then all replicas switch\n"
         "at one position; commands wait meanwhile. Earlier commands keep their effects and answers. To go back,\n"
-        "name the older file, or its SHA-256 as 'lockstep machine versions' shows it. That also works while the "
-        "active\n"
-        "version fails at new commands. A machine without snapshots can only get a version with the same answers.\n"
+        "name the older file, or its SHA-256 from 'lockstep machine versions'. That works even if the active version\n"
+        "fails at new commands. A machine without snapshots can only get a version with the same answers.\n"
         "Files travel between members only on loopback addresses; otherwise run 'lockstep machine store' "
         "first.\n" DETAILS_LEADER "\n"
         "  lockstep machine upgrade ./bank-2.so\n",
@@ -435,8 +434,8 @@ const struct command command_machine_skip = {
     .details =
         "The leader skips a faulty command by itself if no client can have seen its result. Otherwise the machine\n"
         "stands, and 'lockstep status' names the position. Skipping may then take back an answer, so this command\n"
-        "says why and asks for the cluster's name. Better, if possible: upgrade to a repaired "
-        "version.\n" DETAILS_LEADER,
+        "says why and asks for the cluster's name. That covers all failing commands that are in the log by then.\n"
+        "Better, if possible: upgrade to a repaired version.\n" DETAILS_LEADER,
     .talks = true,
     .timeout = "no limit while the cluster answers",
     .flags = confirm_flags,
