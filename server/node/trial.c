@@ -230,13 +230,14 @@ static void trial_child_ended(struct node *node, const struct child *child)
         text_append(prefix, sizeof prefix, "the file cannot read the active version's state: ");
     if (child->fault.call == CALL_APPLY)
         text_append(prefix, sizeof prefix, "at position %" PRIu64 ", ", child->status.call.at.position);
-    /* The running machine will be halted at the same command, and the upgrade then compares up to that command. */
-    bool is_halted = child == node->trial->active && child->fault.call == CALL_APPLY && node->trial->is_own;
-    if (is_halted) node->trial->is.state = TRIAL_RUNS;
-    /* U5: the stored file has turned out to be corrupt or gone. The next start fetches it. */
-    bool is_lost =
-        child->fault.cause == CAUSE_FILE && child->process != NULL && !node_version_is_stored(node, &child->version.id);
-    if (is_halted || is_lost || (child->fault.cause == CAUSE_OUTDATED && node->trial->is.state == TRIAL_RUNS))
+    /* Two faults deserve another start. If the active version fails at a command, the running machine will soon be
+     * halted there, and the upgrade then compares up to that command. A file that was corrupt is fetched again (U5). */
+    struct node_trial *t = node->trial;
+    bool may_pass = child == t->active ? child->fault.call == CALL_APPLY && t->is_own
+                                       : child->process != NULL && !node_version_is_stored(node, &t->is.id);
+    may_pass &= t->starts < TRIAL_STARTS_MAX;
+    if (may_pass) t->is.state = TRIAL_RUNS;
+    if (may_pass || (child->fault.cause == CAUSE_OUTDATED && t->is.state == TRIAL_RUNS))
         trial_close_children(node);
     else
         trial_fail(node, prefix, child->why);

@@ -515,6 +515,28 @@ START_TEST(bad_release_is_replaced_under_load_without_a_further_skip) /* U6 */
 }
 END_TEST
 
+START_TEST(trial_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_command) /* U6 */
+{
+    begin();
+    cluster_machine_fault(cluster, other,
+                          (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS, .version = CLUSTER_V1});
+    propose_to(CLUSTER_FAULTY);
+    run_until(status_of(cluster, other).counters.machine_faults == 1, 35 * SECOND);
+    cluster_run(cluster, SECOND); /* the second try hangs */
+    expect_done(upgrade(CLUSTER_V2));
+}
+END_TEST
+
+START_TEST(comparison_begins_again_if_the_active_version_fails_there_first) /* U6 */
+{
+    begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
+    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).state, PROPOSAL_APPLIED);
+    cluster_machine_fault(cluster, leader,
+                          (struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1_PLAIN, .times = 1});
+    expect_done(upgrade(CLUSTER_V1));
+}
+END_TEST
+
 START_TEST(upgrade_that_is_decided_after_a_faulty_command_begins_at_that_command) /* U6 */
 {
     begin();
@@ -737,6 +759,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, standing_leader_gives_no_read_index);
     tcase_add_loop_test(tests, repaired_version_takes_over_within_the_block, 0, 2);
     tcase_add_loop_test(tests, bad_release_is_replaced_under_load_without_a_further_skip, 0, 4);
+    tcase_add_test(tests, trial_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_command);
+    tcase_add_test(tests, comparison_begins_again_if_the_active_version_fails_there_first);
     tcase_add_test(tests, upgrade_that_is_decided_after_a_faulty_command_begins_at_that_command);
     tcase_add_test(tests, repaired_version_replaces_a_standing_machine_without_snapshots);
     tcase_add_test(tests, client_does_not_notice_a_single_crash);
