@@ -217,7 +217,8 @@ static void admin_upgrade_now(struct world *world, unsigned version, uint64_t bo
 void admin_roll_back(struct world *world, uint64_t bound_ns)
 {
     unsigned good = decided_version(world, UINT64_MAX), bad = (good + 1) % SIM_VERSIONS_SOUND;
-    world->admin = (struct admin){.due_ns = SIM_NEVER, .configured = world->admin.configured};
+    world->admin.asked = NULL;
+    world->admin.due_ns = SIM_NEVER;
     memset(world->defects, 0, sizeof world->defects);
     admin_upgrade_now(world, bad, bound_ns);
     defects_break_release(world, SIM_NEVER);
