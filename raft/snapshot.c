@@ -22,13 +22,11 @@ bool raft_install_needed(const struct raft *r, const struct progress *p)
     return p->next <= r->log.base_index;
 }
 
-bool raft_installs_run(const struct raft *r)
+bool raft_peer_needs_snapshot(const struct raft *r, raft_member id)
 {
-    if (r->role != RAFT_LEADER) return false;
-    for (uint32_t i = 0; i < r->configuration.count; i++)
-        if (r->configuration.members[i].id != r->options.self && raft_install_needed(r, &r->members[i].progress))
-            return true;
-    return false;
+    uint32_t i = raft_configuration_find(&r->configuration, id);
+    if (r->role != RAFT_LEADER || i == r->configuration.count || id == r->options.self) return false;
+    return raft_install_needed(r, &r->members[i].progress);
 }
 
 void raft_install_send(struct raft *r, uint32_t i, struct raft_effects *fx)

@@ -27,7 +27,7 @@ enum {
     RETRY_TIMEOUTS_MAX = 4, /* the longest wait for a reply, in election timeouts */
     HOLD_TIMEOUTS = 32, /* a leader keeps its snapshot for so many election timeouts without a follower's progress */
 };
-#define HOLD_NS (2000 * NODE_MS) /* the same time if no follower needs the snapshot for its log */
+#define HOLD_NS (2000 * NODE_MS) /* the same time if the peer has another reason than its log */
 static_assert((int)SNAPSHOT_PIECE_BYTES_MAX <= (int)BLOCK_BYTES_MAX, "the buffer holds any chunk");
 
 /* This node's newest request of one kind. */
@@ -55,8 +55,6 @@ struct node_fetch {
     struct fetch_job job;
     uint8_t *buffer; /* BLOCK_BYTES_MAX, allocated at the first request */
     struct fetch_progress progress[RAFT_MEMBERS_MAX];
-    uint64_t progress_ns; /* when a peer last made progress with a snapshot; 0 = never */
-    bool is_for_log;      /* a follower of this node needed a snapshot at that time */
 };
 
 /* --- the kinds -------------------------------------------------------------------------------------------------- */
@@ -83,28 +81,28 @@ static size_t fetch_block_read(struct node *node, struct fetch_reply *reply, uin
     return same ? header.bytes : 0;
 }
 
-/* If the newest snapshot ends before the needed block, this node takes a new one first. */
+/* If the newest snapshot ends before the needed block, this node takes a new one first. A replica that
+ * differs gives nothing, except as the leader to a follower that could store no commands otherwise. */
 static bool fetch_snapshot_find(struct node *node, struct fetch_job *job)
 {
     const struct fetch_request *request = &job->reply.request;
     struct fetch_progress *before = &node->fetch->progress[job->peer];
     struct storage_status status;
     storage_status_read(node->storage, &status);
-    if (node_state_differs(node) || request->needed == 0) return false;
+    bool is_for_log = raft_peer_needs_snapshot(node->raft, job->member);
+    if ((node_state_differs(node) && !is_for_log) || request->needed == 0) return false;
     if (status.snapshot < request->needed) {
         if (node_machine_status(node)->applied_index >= request->needed) (void)node_snapshot_want(node);
         return false;
     }
-    const struct fetch_progress now = {status.snapshot, request->index == status.snapshot ? request->offset : 0,
-                                       status.snapshot_bytes};
+    struct fetch_progress now = {status.snapshot, request->index == status.snapshot ? request->offset : 0,
+                                 status.snapshot_bytes, node->now_ns, is_for_log};
     if (now.index != before->index)
         node_log(node, NODE_LOG_INFO, "snapshot for %s: index=%" PRIu64 " bytes=%" PRIu64,
                  node->options.members[job->peer].name, now.index, now.bytes);
     /* A peer that holds all bytes is restoring them, which is progress, too. */
-    if (now.index != before->index || now.offset != before->offset || now.offset == now.bytes) {
-        node->fetch->progress_ns = node->now_ns;
-        node->fetch->is_for_log = raft_installs_run(node->raft);
-    }
+    if (now.index == before->index && now.offset == before->offset && now.offset != now.bytes)
+        now.moved_ns = before->moved_ns;
     *before = now;
     return true;
 }
@@ -279,10 +277,13 @@ const struct fetch_progress *node_fetch_progress(const struct node *node, unsign
 
 bool node_fetch_holds_snapshot(const struct node *node)
 {
-    const struct node_fetch *f = node->fetch;
-    uint64_t idle_ns = node->now_ns - f->progress_ns;
-    if (!f->is_for_log) return f->progress_ns != 0 && idle_ns < HOLD_NS;
-    return idle_ns < HOLD_TIMEOUTS * node->options.election_timeout_ns && raft_installs_run(node->raft);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct fetch_progress *p = &node->fetch->progress[peer];
+        uint64_t hold_ns = p->is_for_log ? HOLD_TIMEOUTS * node->options.election_timeout_ns : HOLD_NS;
+        if (p->index == 0 || node->now_ns - p->moved_ns >= hold_ns) continue;
+        if (!p->is_for_log || raft_peer_needs_snapshot(node->raft, node_peer_at(node, peer)->id)) return true;
+    }
+    return false;
 }
 
 static void fetch_close(struct node *node)

@@ -55,6 +55,8 @@ void node_fetch_snapshot(struct node *node, const struct storage_incoming *held,
 struct fetch_progress {
     raft_index index;
     uint64_t offset, bytes;
+    uint64_t moved_ns; /* when the peer last made progress */
+    bool is_for_log;   /* the peer lagged behind this leader's log */
 };
 const struct fetch_progress *node_fetch_progress(const struct node *node, unsigned peer);
 /* T63: whether a peer fetches or restores the newest snapshot. A newer snapshot would make the peer begin again. */

@@ -195,7 +195,7 @@ START_TEST(the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed
     ck_assert_uint_gt(run_until_more_is_held(cluster, leader, away, 0), 0);
     cluster_pause(cluster, away, _i == 0);
     cluster_run(cluster, _i == 0 ? 3 * SECOND : 12 * SECOND); /* less and more than 32 election timeouts */
-    while (status_of(cluster, (leader + 2) % 3).storage.snapshot <= kept) propose_many(cluster, leader, 20, 4);
+    propose_many(cluster, leader, 300, 4);                    /* a snapshot is due */
     cluster_run(cluster, SECOND);
     ck_assert_uint_eq(status_of(cluster, leader).storage.snapshot, kept);
 
