@@ -252,23 +252,23 @@ START_TEST(replicas_go_on_when_the_last_member_with_the_old_state_restarts)
 }
 END_TEST
 
-/* The replay of two members is slow, and passes checkpoints that the third member still reports. */
+/* The third member lags, so its newest hashes are those of checkpoints that the slow replays pass. */
 START_TEST(replay_has_no_vote_before_it_is_compared)
 {
     begin();
     answer_by_the_clock(true);
-    cluster_clock_set(cluster, 0, true);
-    for (unsigned i = 0; i < 6; i++) {
+    cluster_machine_slow(cluster, other, 4 * SECOND);
+    for (unsigned i = 0; i < 8; i++) {
         propose_to(0);
         cluster_run(cluster, SECOND);
     }
-    cluster_clock_set(cluster, 1, true);
-    for (unsigned i = 0; i < 3; i++) cluster_machine_slow(cluster, i, i != leader ? SECOND : 0);
+    cluster_machine_slow(cluster, leader, SECOND);
+    cluster_machine_slow(cluster, follower, SECOND);
+    replay(leader, false);
     replay(follower, false);
-    replay(other, false);
     for (unsigned i = 0; i < 100; i++) {
         cluster_run(cluster, 100 * CLUSTER_MS);
-        ck_assert(!status_of(cluster, leader).state_differs);
+        ck_assert(!status_of(cluster, other).state_differs);
     }
 }
 END_TEST
