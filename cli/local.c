@@ -18,13 +18,13 @@
 
 enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_ASK_MS = 2000 };
 
-enum { NODES, DIR, MACHINE, ACCEPT_MACHINE, PORT, DURABILITY, TLS, NO_RESTART };
+enum { NODES, DIR, MACHINE, STAND_IN_FOR, PORT, DURABILITY, TLS, NO_RESTART };
 static const struct cli_flag flags[] = {
     [NODES] = {"nodes", "N", "how many, 1 to 16; 3 if not given"},
     [DIR] = {"dir", "DIR", "where data and logs live; ./lockstep-data if not given"},
     [MACHINE] = {"machine", "NAME|FILE.so", "the state machine; kv if not given"},
-    [ACCEPT_MACHINE] = {"accept-machine", "SHA256",
-                        "this repaired file stands in for the active version, also for old commands"},
+    [STAND_IN_FOR] = {"stand-in-for", "SHA256",
+                      "run the configured file in place of this broken version, also for old commands"},
     [PORT] = {"port", "BASE",
               "the first client port; 7401 if not given. Peers are 100 above; with --tls, pages 200 above"},
     [DURABILITY] = {"durability", "LEVEL", "fsync; os or memory: not flushed, so a host that goes down can lose it"},
@@ -80,10 +80,8 @@ static void print_inactive_file(const struct cli *cli, const struct local_cluste
         ProtobufCBinaryData file = d->members[i]->configured_sha256;
         if (strcmp(d->members[i]->name, d->name) != 0 || file.len == 0 || file.len != d->active_sha256.len) continue;
         if (memcmp(file.data, d->active_sha256.data, file.len) == 0) continue;
-        printf("%s is not the active version, %s %s is; %s\n", cluster->machine, d->machine, d->active_version,
-               d->members[i]->offers ? "the file has changed since an earlier start, so an upgrade to it begins now, "
-                                       "and 'lockstep status' says if it fails"
-                                     : "'lockstep machine upgrade' switches to the file");
+        printf("%s is not the active version, %s %s is; 'lockstep machine upgrade --configured' switches to the file\n",
+               cluster->machine, d->machine, d->active_version);
     }
     admin_free(d);
 }
@@ -224,7 +222,7 @@ static int run_cluster(const struct cli *cli, struct local_cluster *cluster, int
     if (rc == LOCKSTEP_EIO) return cli_fail(cli, local_exit_code(cluster), "local", "", "%s", why);
     if (rc != 0) return cli_fail(cli, EXIT_NOT_READY, "local", "", "%s", why);
     uint64_t took_ns = cli_now_ns() - began_ns;
-    if (cluster->was_there && cluster->accept_machine == NULL && !cli->json) print_inactive_file(cli, cluster, leader);
+    if (cluster->was_there && cluster->stand_in_for == NULL && !cli->json) print_inactive_file(cli, cluster, leader);
     print_ready(cli, cluster, leader, took_ns);
     return local_watch(cli, cluster, signals);
 }
@@ -240,7 +238,7 @@ static int local_run(struct cli *cli)
         .name = "local",
         .nodes = (uint32_t)nodes,
         .machine = cli->values[MACHINE],
-        .accept_machine = cli->values[ACCEPT_MACHINE],
+        .stand_in_for = cli->values[STAND_IN_FOR],
         .durability = cli->values[DURABILITY],
         .port = (uint32_t)port,
         .tls = cli->values[TLS] != NULL,

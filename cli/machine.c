@@ -11,6 +11,7 @@
 
 #include "base/text.h"
 #include "cli/admin.h"
+#include "cli/kit/check.h"
 #include "cli/output.h"
 #include "statemachine/plugin.h"
 
@@ -18,7 +19,7 @@
 #define MS_NS        UINT64_C(1000000)
 
 enum { PIECE_BYTES = 32 << 10, ASK_AGAIN_MS = 25, PROGRESS_MS = 1000, FOLLOWER_MS = 1000, LAST_ANSWER_SECONDS = 3 };
-enum { FOLLOW = 0, CONFIRM = 0 }; /* each of these flags is the only flag of its commands */
+enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1 }; /* places in the commands' tables of flags */
 
 struct action {
     const struct cli *cli;
@@ -303,6 +304,7 @@ static int action_prepare(struct action *a, const char *word)
                         "%s is the machine %s, but cluster %s runs %s", path, a->plugin.name, a->node->cluster,
                         a->node->machine);
     if (a->request.action == ACTION(TRY)) try_prefer_follower(a);
+    if (a->request.action == ACTION(UPGRADE) && path != NULL) remarks_warn(&a->plugin);
     return is_id ? action_find_version(a, word) : EXIT_OK;
 }
 
@@ -315,7 +317,7 @@ static int action_run(const struct cli *cli, Lockstep__V1__MachineAction kind, c
     a.request.follow = kind == ACTION(TRY) && cli->values[FOLLOW] != NULL;
     int code = action_prepare(&a, path);
     if (a.request.follow) signal(SIGINT, follow_on_signal);
-    if (kind == ACTION(UPGRADE)) signal(SIGINT, upgrade_on_signal);
+    if (kind == ACTION(UPGRADE) || kind == ACTION(CONFIGURED)) signal(SIGINT, upgrade_on_signal);
     action_begin_attempt(&a);
     if (code == EXIT_OK) code = kind == ACTION(STORE) ? action_store(&a) : action_repeat(&a);
     if (code == EXIT_OK) action_print_result(&a);
@@ -335,7 +337,11 @@ static int machine_try_run(struct cli *cli)
 
 static int machine_upgrade_run(struct cli *cli)
 {
-    return action_run(cli, ACTION(UPGRADE), cli->words[0], 0);
+    bool is_configured = cli->values[CONFIGURED] != NULL;
+    if (is_configured == (cli->word_count == 1))
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "give either a file or --configured");
+    return is_configured ? action_run(cli, ACTION(CONFIGURED), NULL, 0)
+                         : action_run(cli, ACTION(UPGRADE), cli->words[0], 0);
 }
 
 static int machine_store_run(struct cli *cli)
@@ -367,6 +373,12 @@ static const struct cli_flag confirm_flags[] = {
     {NULL, NULL, NULL},
 };
 
+static const struct cli_flag upgrade_flags[] = {
+    [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it when a confirmation is needed"},
+    [CONFIGURED] = {"configured", NULL, "switch to the file that all members were started with; from any computer"},
+    {NULL, NULL, NULL},
+};
+
 #define DETAILS_LEADER                                                                                                 \
     "Run this command on the leader's computer.\n"                                                                     \
     "Exit: 5 refused or not confirmed; 6 begun, but not known to be done: repeating the command does no harm.\n"
@@ -392,8 +404,7 @@ const struct command command_machine_try = {
 
 const struct command command_machine_upgrade = {
     .name = "machine upgrade",
-    .words = "FILE.so|SHA256",
-    .words_min = 1,
+    .words = "[FILE.so|SHA256]",
     .words_max = 1,
     .text = "switch all replicas to another version of the machine",
     .details =
@@ -401,12 +412,14 @@ const struct command command_machine_upgrade = {
         "at one position; commands wait meanwhile. Earlier commands keep their effects and answers. To go back,\n"
         "name the older file, or its SHA-256 from 'lockstep machine versions'. That works even if the active version\n"
         "fails at new commands. A machine without snapshots can only get a version with the same answers.\n"
-        "Files travel between members only on loopback addresses; otherwise run 'lockstep machine store' "
+        "The findings of 'lockstep machine check' are shown as warnings, and do not stop the upgrade.\n"
+        "Files travel between members only with TLS or on loopback; otherwise run 'lockstep machine store' "
         "first.\n" DETAILS_LEADER "\n"
-        "  lockstep machine upgrade ./bank-2.so\n",
+        "  lockstep machine upgrade ./bank-2.so\n"
+        "  lockstep machine upgrade --configured     # after a new package or image\n",
     .talks = true,
     .timeout = "no limit while the cluster answers",
-    .flags = confirm_flags,
+    .flags = upgrade_flags,
     .run = machine_upgrade_run,
 };
 

@@ -60,7 +60,6 @@ static void versions_print_json(const Lockstep__V1__DescribeMachineResponse *d)
         json_bool(&json, "heard", member->heard);
         json_bool(&json, "has_active", member->has_active);
         json_text(&json, "configured", sha256_text(member->configured_sha256).text);
-        json_bool(&json, "offers", member->offers);
         json_number(&json, "format_level", member->format_level);
         json_end(&json);
     }
@@ -78,7 +77,7 @@ static void versions_print_members(const Lockstep__V1__DescribeMachineResponse *
         table_row(&table);
         table_cell(&table, "%s", member->name);
         table_cell(&table, "%s", !member->heard ? "not heard" : member->has_active ? "yes" : "no");
-        table_cell(&table, "%.12s%s", sha256_text(member->configured_sha256).text, member->offers ? ", offered" : "");
+        table_cell(&table, "%.12s", sha256_text(member->configured_sha256).text);
         table_cell(&table, "%s", member->heard ? show_count(member->format_level) : "-");
     }
     table_print(&table, stdout);
@@ -154,10 +153,10 @@ static int machine_skipped_run(struct cli *cli)
 const struct command command_machine_versions = {
     .name = "machine versions",
     .words = "",
-    .text = "the machine's active, offered and stored versions",
-    .details =
-        "A version is named by the SHA-256 of its file. The log decides which version is active. A node that was\n"
-        "restarted with another file only offers that file; the upgrade begins when all members offer it.\n",
+    .text = "the machine's active, configured and stored versions",
+    .details = "A version is named by the SHA-256 of its file. The log decides which version is active. A restart with "
+               "another\n"
+               "file changes nothing until 'lockstep machine upgrade --configured'.\n",
     .talks = true,
     .run = machine_versions_run,
 };

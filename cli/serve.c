@@ -3,13 +3,15 @@
 #include "cli/serve.h"
 
 #include <stdio.h>
+#include <string.h>
 
-enum { BOOTSTRAP = SERVE_FLAG_COUNT, ACCEPT_MACHINE };
+enum { STAND_IN_DIGITS_MIN = 12 };
+enum { BOOTSTRAP = SERVE_FLAG_COUNT, STAND_IN_FOR };
 static const struct cli_flag flags[] = {
     SERVE_FLAGS,
     [BOOTSTRAP] = {"bootstrap", NULL, "the cluster is new, and this node may found it; for its first start alone"},
-    [ACCEPT_MACHINE] = {"accept-machine", "SHA256",
-                        "this repaired file stands in for the active version, also for old commands"},
+    [STAND_IN_FOR] = {"stand-in-for", "SHA256",
+                      "run the configured file in place of this broken version, also for old commands"},
     {NULL, NULL, NULL},
 };
 
@@ -34,8 +36,11 @@ static int serve_run(struct cli *cli)
     int code = serve_options_read(cli, &options);
     if (code != EXIT_OK) return code;
     options.node.bootstrap = cli->values[BOOTSTRAP] != NULL;
-    if (cli->values[ACCEPT_MACHINE] != NULL)
-        snprintf(options.accept_machine, sizeof options.accept_machine, "%s", cli->values[ACCEPT_MACHINE]);
+    const char *broken = cli->values[STAND_IN_FOR];
+    if (broken != NULL && strspn(broken, "0123456789abcdef") < STAND_IN_DIGITS_MIN)
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep machine versions' shows the active version",
+                        "--stand-in-for needs at least %d digits of a SHA-256", STAND_IN_DIGITS_MIN);
+    if (broken != NULL) snprintf(options.node.stand_in_for, sizeof options.node.stand_in_for, "%s", broken);
     return server_run(&options);
 }
 
@@ -49,8 +54,8 @@ const struct command command_serve = {
         "Settings: flags beat the environment (LOCKSTEP_LIMITS_RING=32MiB), which beats the file.\n"
         "A cluster is founded once, when all nodes of the file run. Where the file lists one node, --bootstrap on its\n"
         "first start says that the cluster is new. Not for service files: an emptied node has to be admitted.\n"
-        "A changed machine file is only offered: the upgrade begins when all members offer it.\n"
-        "Use --accept-machine only for a file that gives every old command the same effect, reply and hash.\n"
+        "A changed machine file does not run before 'lockstep machine upgrade --configured'.\n"
+        "Use --stand-in-for only for a file that gives every old command the same effect, reply and hash.\n"
         "Exit: 2 where flags, file or machine are wrong: nothing was created; 7 where data are damaged.\n",
     .overrides = true,
     .flags = flags,

@@ -1,6 +1,8 @@
 # A lockstep cluster of three pods: push the image to your registry, name it below, and `kubectl apply -f` this file.
 # A node's identity is in its volume. A pod that comes back with its volume goes on. A pod with a new volume waits for
 #   kubectl exec lockstep-0 -- lockstep member replace lockstep-2
+# A new image does not change the machine's version. When the rollout is over, run
+#   kubectl exec lockstep-0 -- lockstep machine upgrade --configured
 # The members stand in the cluster's log, so changing `replicas` alone adds or removes no member.
 apiVersion: v1
 kind: ConfigMap

@@ -43,7 +43,6 @@
 
 /* A node has some 200 files open if all 16 nodes of the cluster and their observers run on the same host. */
 enum { STOP_MS = 8000, FILES_BESIDES_CONNECTIONS = 256 };
-enum { ACCEPT_DIGITS_MIN = 12 };
 
 struct server {
     struct server_options options; /* a copy, with plugin, disk and kv filled in */
@@ -316,9 +315,6 @@ static int server_node_start(struct server *server, char *why, size_t why_room)
 {
     struct node_options *o = &server->options.node;
     o->plugin = &server->plugin;
-    const char *accepted = server->options.accept_machine;
-    o->accepts_plugin = strlen(accepted) >= ACCEPT_DIGITS_MIN &&
-                        strncmp(accepted, version_hex(&server->plugin.file.id).text, strlen(accepted)) == 0;
     const struct tls_policy *tls = credentials_policy(server->credentials);
     o->files_travel =
         tcp_address_is_loopback(server->options.listen_peer) || (tls != NULL && tls->peers == TLS_REQUIRE);

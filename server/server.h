@@ -34,7 +34,6 @@ struct server_origins {
 struct server_options {
     struct node_options node; /* without plugin, disk and kv: server_run() fills them in */
     char machine[4096];       /* a name, or a path relative to base_directory */
-    char accept_machine[65];  /* U7: the SHA-256 of a new file that may apply the log; "" = none */
     char base_directory[4096];
     char config_path[4096]; /* credentials.c reads [access] from this file */
     struct server_tls_options tls;

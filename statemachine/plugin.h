@@ -21,7 +21,7 @@ struct plugin {
 struct plugin_file {
     struct version_file file;
     char name[64], version[64];
-    bool can_snapshot;
+    bool can_snapshot, has_hash;
     char example[256]; /* entities_example(); "" for another kind of machine */
 };
 

@@ -144,19 +144,34 @@ static void remarks_read_symbols(struct remarks *remarks, const struct version_f
 
 /* --- remarks --- */
 
-static struct remarks remarks_about(const struct subject *subject)
+static struct remarks remarks_about_file(const struct version_file *file, bool has_snapshots, bool has_hash)
 {
     struct remarks remarks = {0};
-    for (uint32_t i = 0; i < elf_head(&subject->file).e_shnum; i++) {
-        Elf64_Shdr section = elf_section(&subject->file, i);
+    for (uint32_t i = 0; i < elf_head(file).e_shnum; i++) {
+        Elf64_Shdr section = elf_section(file, i);
         if (section.sh_type == SHT_SYMTAB || section.sh_type == SHT_DYNSYM)
-            remarks_read_symbols(&remarks, &subject->file, section);
+            remarks_read_symbols(&remarks, file, section);
     }
     if (remarks.is_sandboxed) memset(remarks.symbols, 0, sizeof remarks.symbols);
-    remarks_add(&remarks, CONCERN_LIBRARY, subject->facts.foreign_library);
-    if (!subject->facts.has_snapshots) remarks_add(&remarks, CONCERN_SNAPSHOTS, "snapshot_begin, restore");
-    if (!subject->facts.has_hash) remarks_add(&remarks, CONCERN_HASH, "hash");
+    if (!has_snapshots) remarks_add(&remarks, CONCERN_SNAPSHOTS, "snapshot_begin, restore");
+    if (!has_hash) remarks_add(&remarks, CONCERN_HASH, "hash");
     return remarks;
+}
+
+static struct remarks remarks_about(const struct subject *subject)
+{
+    struct remarks remarks = remarks_about_file(&subject->file, subject->facts.has_snapshots, subject->facts.has_hash);
+    remarks_add(&remarks, CONCERN_LIBRARY, subject->facts.foreign_library);
+    return remarks;
+}
+
+void remarks_warn(const struct plugin_file *plugin)
+{
+    struct remarks remarks = remarks_about_file(&plugin->file, plugin->can_snapshot, plugin->has_hash);
+    for (enum concern i = 0; i < CONCERNS; i++)
+        if (remarks.symbols[i][0] != 0)
+            fprintf(stderr, "warning: the machine %s (%s); %s\n", concerns[i].text, remarks.symbols[i],
+                    concerns[i].advice);
 }
 
 unsigned remarks_print(const struct subject *subject, struct json *json)

@@ -4,8 +4,11 @@
 #define LOCKSTEP_CLI_KIT_CHECK_H
 
 #include "cli/kit/guest.h"
+#include "statemachine/plugin.h"
 
 /* Print a line for each remark; or, if json is not NULL, add the array "remarks". Returns the number of errors. */
 unsigned remarks_print(const struct subject *subject, struct json *json);
+/* Print each remark as a warning on standard error. Libraries are left out, because an upgrade refuses them. */
+void remarks_warn(const struct plugin_file *plugin);
 
 #endif

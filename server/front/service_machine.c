@@ -2,7 +2,7 @@
 /* service_machine.c - ChangeMachine and DescribeMachine. Thread: loop. Used rarely: protobuf-c encodes and decodes the
  * messages. Both calls are answered at once; the client repeats ChangeMachine until the action is done.
  * U8: a machine's file is code. So ChangeMachine is only for clients on the node's own computer, in addition to the
- * right `operate`: a stolen key alone runs no code. */
+ * right `operate`: a stolen key alone runs no code. An upgrade to the configured file brings no code, so any address may ask for it. */
 #include <stdio.h>
 #include <string.h>
 
@@ -39,7 +39,7 @@ static bool call_may_change_machine(const struct call *call)
 static const struct machine_action {
     enum node_machine_action action;
     bool names_version, needs_leader;
-    const char *advice; /* for a client on another computer */
+    const char *advice; /* for a client on another computer; NULL = such a client is served */
 } machine_actions[] = {
     [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_STORE] =
         {NODE_MACHINE_STORE, true, false,
@@ -53,6 +53,7 @@ static const struct machine_action {
                                                            "run `lockstep machine skip` there"},
     [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_RAISE] = {NODE_MACHINE_RAISE, false, true,
                                                             "run `lockstep cluster raise` there"},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_CONFIGURED] = {NODE_MACHINE_CONFIGURED, false, true, NULL},
 };
 
 static void change_machine_deny(struct call *call, const struct machine_action *action)
@@ -98,7 +99,7 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
         return;
     }
     const struct machine_action *action = &machine_actions[row];
-    if (!call_may_change_machine(call)) {
+    if (action->advice != NULL && !call_may_change_machine(call)) {
         change_machine_deny(call, action);
         return;
     }
@@ -152,7 +153,6 @@ static void description_add_members(struct machine_description *d, const struct 
         member->heard = d->overview.members[peer].is_heard;
         member->has_active = d->overview.members[peer].has_active;
         member->configured_sha256 = response_version(&d->overview.members[peer].configured);
-        member->offers = d->overview.members[peer].offers;
         member->format_level = d->overview.members[peer].format_level;
     }
 }

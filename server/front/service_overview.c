@@ -15,7 +15,7 @@
 #include "server/node/overview.h"
 #include "transport/tcp.h"
 
-enum { VIEW_FORMAT = 1, VIEW_CLIENTS_MAX = 30, VIEW_NOTES_MAX = RAFT_MEMBERS_MAX + 1, VIEW_HEX_BYTES = 33 };
+enum { VIEW_FORMAT = 1, VIEW_CLIENTS_MAX = 30, VIEW_NOTES_MAX = RAFT_MEMBERS_MAX + 3, VIEW_HEX_BYTES = 33 };
 enum { VIEW_URL_BYTES = NODE_ADDRESS_BYTES_MAX + 16 };
 
 /* A response, and all that it points to. */
@@ -134,6 +134,13 @@ static void view_notes(struct view *view)
     const struct node_options *options = node_options_of(view->front->node);
     const struct transport_observers *observers = &status->observers;
     view->response.notes = view->note_list;
+    if (status->may_upgrade) { /* U1: no problem, because an upgrade or a rollback may have left that file on purpose */
+        snprintf(view_note(view), sizeof *view->notes,
+                 "The members' configured file (%.12s) is not the active version. That is normal after an upgrade or a "
+                 "rollback. To activate that file:",
+                 version_hex(&options->plugin->file.id).text);
+        snprintf(view_note(view), sizeof *view->notes, "$ lockstep machine upgrade --configured");
+    }
     for (unsigned peer = 0; peer < options->member_count; peer++) {
         if (status->members[peer].lag_bytes == 0 && status->members[peer].lapped == 0) continue;
         const char *reader = peer == status->leader_peer ? view->response.node : options->members[peer].name;

@@ -715,7 +715,8 @@ static void children_status(const struct node *node, struct node_status *ret)
     if (node_child_fails_snapshots(node, child))
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "the machine has failed twice in a snapshot call, so it takes no snapshots and the log grows; "
-                  "start this node with a repaired file and --accept-machine");
+                  "start this node with a repaired file and --stand-in-for %.12s",
+                  version_hex(&child->version.id).text);
 }
 
 static void children_close(struct node *node)

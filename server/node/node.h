@@ -94,7 +94,7 @@ struct node_options {
     uint32_t format_level_max; /* U9: the highest level that this node reads, for tests; 0 = FORMAT_LEVEL */
     /* The configured file. The log decides whether this file runs (U1). Must stay valid until node_close(). */
     const struct plugin_file *plugin;
-    bool accepts_plugin;       /* U7: the operator vouches that this file gives the same answers as the file before */
+    char stand_in_for[65];     /* U7: `plugin` runs in place of the version whose SHA-256 begins so; "" = none */
     bool files_travel;         /* U8: versions' files may be sent to peers and taken from them */
     uint64_t patience_ns;      /* X9; 0 = 30 s */
     uint64_t memory_bytes;     /* X3: how much a machine may allocate; 0 = no limit */
@@ -272,11 +272,12 @@ int node_transfer(struct node *node, const char *target, uint64_t tag);
 int node_change_members(struct node *node, const struct node_change_request *request, uint64_t tag);
 
 enum node_machine_action {
-    NODE_MACHINE_STORE = 1, /* any node: store a piece of a version's file; the caller checks U8 */
-    NODE_MACHINE_TRY,       /* any node: compare the answers of a stored version with those of the active version */
-    NODE_MACHINE_UPGRADE,   /* the leader: try a stored version on all members, then make it the active version */
-    NODE_MACHINE_SKIP,      /* the leader: skip the command in front of which it stands */
-    NODE_MACHINE_RAISE,     /* the leader: raise the format level */
+    NODE_MACHINE_STORE = 1,  /* any node: store a piece of a version's file; the caller checks U8 */
+    NODE_MACHINE_TRY,        /* any node: compare the answers of a stored version with those of the active version */
+    NODE_MACHINE_UPGRADE,    /* the leader: try a stored version on all members, then make it the active version */
+    NODE_MACHINE_SKIP,       /* the leader: skip the command in front of which it stands */
+    NODE_MACHINE_RAISE,      /* the leader: raise the format level */
+    NODE_MACHINE_CONFIGURED, /* as UPGRADE, to the file that all members are configured with */
 };
 
 struct node_machine_request {
@@ -318,7 +319,6 @@ struct node_machine_overview {
     struct {
         bool is_heard;         /* the member has reported lately; otherwise the other fields are zero */
         bool has_active;       /* the member has stored the active version's file */
-        bool offers;           /* the configured file is new since the last upgrade */
         uint32_t format_level; /* the highest level that the member's build reads */
         struct version_id configured;
     } members[RAFT_MEMBERS_MAX]; /* by peer number */
@@ -392,6 +392,7 @@ struct node_status {
     const char *not_ready;          /* the reason if ready is false; owned by the node */
     bool machine_is_slow;           /* X9: a call into the machine has lasted 5 s */
     bool machine_stands;            /* X4 */
+    bool may_upgrade;               /* U1: all members are configured with one file, which is not the active version */
     bool state_differs;             /* D2: this replica is stopped, because a majority has other hashes */
     struct machine_version version; /* the version that runs; the active version if none runs */
     uint64_t commands_skipped;      /* since the cluster's birth */

@@ -442,15 +442,12 @@ const struct problem_kind problem_kinds[] = {
             .code = "upgrade_waits",
             .level = LEVEL_INFO,
             .cell = "upgrade waits",
-            .sentence = "An upgrade at NODE is not finished.",
-            .advice = "Finish the upgrade, or restart NODE with the active version.",
+            .sentence = "The cluster writes an older format level than NODE can.",
+            .advice = "Run `lockstep cluster raise` when no member will return to an older build.",
             .command = "",
-            .meaning = "The node's configured machine is not the active version, or the cluster still writes an older "
-                       "format level.",
-            .by_itself = "The cluster works as before. A new machine becomes active when all members offer it and it "
-                         "passes its trial.",
-            .to_do = "For a machine, restart all members with it, or run `lockstep machine upgrade`. For the format "
-                     "level, run `lockstep cluster raise` when no member will return to an older build.",
+            .meaning = "The leader's build has a newer format level than the cluster.",
+            .by_itself = "The cluster works as before, and the older build can still be started.",
+            .to_do = "Restart all members with the new build. To stay with it, run `lockstep cluster raise`.",
         },
     [PROBLEM_NEEDS_SNAPSHOT] =
         {

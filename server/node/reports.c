@@ -358,7 +358,6 @@ static void report_make(struct node *node, struct report *own)
     own->format_level = node->options.format_level_max;
     own->flags = (runner->started && !node_machine_refuses(node) ? REPORT_HEALTHY : 0u) |
                  (node_replay_differs(node) != 0 ? REPORT_REPLAY_DIFFERS : 0u) |
-                 (node_version_is_offered(node) ? REPORT_OFFERS : 0u) |
                  (node_version_is_stored(node, &node_record(node)->active.id) ? REPORT_HAS_ACTIVE : 0u);
     own->lag_ns = node_lag_as_leader_ns(node);
     own->boot = node->boot;

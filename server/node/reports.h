@@ -11,8 +11,7 @@ enum { REPORT_HASHES = 9 };
 
 enum report_flag {
     REPORT_HEALTHY = 1,        /* the machine runs, and neither stands nor differs */
-    REPORT_OFFERS = 2,         /* the configured file is new since the last upgrade */
-    REPORT_HAS_ACTIVE = 4,     /* the active version's file is stored */
+    REPORT_HAS_ACTIVE = 2,     /* the active version's file is stored */
     REPORT_REPLAY_DIFFERS = 8, /* D5 */
 };
 

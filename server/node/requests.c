@@ -109,8 +109,8 @@ void node_machine_request(struct node *node, const struct node_machine_request *
         request_skip(node, request, ret);
     else if (request->ticket == 0)
         request_end(ret, LOCKSTEP_EINVAL, "the ticket is 0; choose a random number");
-    else if (request->action == NODE_MACHINE_UPGRADE)
-        node_upgrade_request(node, request, ret);
+    else if (request->action == NODE_MACHINE_UPGRADE || request->action == NODE_MACHINE_CONFIGURED)
+        node_upgrade_request(node, *request, ret);
     else if (!node_version_is_stored(node, &request->id))
         ret->error = LOCKSTEP_ENOTFOUND;
     else
@@ -129,7 +129,6 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
         if (report == NULL) continue;
         ret->members[peer].is_heard = true;
         ret->members[peer].has_active = (report->flags & REPORT_HAS_ACTIVE) != 0;
-        ret->members[peer].offers = (report->flags & REPORT_OFFERS) != 0;
         ret->members[peer].format_level = report->format_level;
         ret->members[peer].configured = report->configured;
     }

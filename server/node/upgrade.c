@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* upgrade.c - see upgrade.h.
  *
- *   the operator asks, or all members offer the same file ──> TRIAL on every member that is heard (U2, U6)
+ *   the operator asks ──> TRIAL on every member that is heard (U2, U6)
  *       ──> DECIDE: append the decision ──> SWITCH: wait until the version runs here, or was taken back
  *
  * The decision counts from its own block on. If the machine stands, it counts from that place (X5). A machine without
@@ -24,21 +24,19 @@
 #include "server/node/snapshots.h"
 #include "server/node/versions.h"
 
-#define UPGRADE_OFFER_AGAIN_NS (60000 * NODE_MS) /* after the trial of an offered file has failed */
-#define UPGRADE_JOIN_NS        (5000 * NODE_MS)  /* a member that hears the leader begins the trial within this time */
+#define UPGRADE_JOIN_NS (5000 * NODE_MS) /* a member that hears the leader begins the trial within this time */
 
 enum upgrade_step { UPGRADE_NONE, UPGRADE_WAIT, UPGRADE_TRIAL, UPGRADE_DECIDE, UPGRADE_SWITCH };
 
 struct node_upgrade {
     enum upgrade_step step;
-    struct node_machine_request request; /* ticket 0 = the members offered the file */
+    struct node_machine_request request;
     struct node_machine_result result;
     raft_term term;
     uint64_t began_ns;
     struct log_point stands;        /* where the machine is halted; index 0 = nowhere */
     bool replays;                   /* the active version has no snapshots */
     raft_index index;               /* TRIAL: compare up to this block before commands are held; SWITCH: the decision */
-    uint64_t offer_ns;              /* an offered file is not tried before then */
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the trial, as the beginning of a sentence */
 };
 
@@ -86,7 +84,6 @@ static void upgrade_end(struct node *node, int error, const char *format, ...)
     u->result.done = error == 0;
     if (upgrade_is_on_trial(u)) node_trial_end(node);
     u->step = UPGRADE_NONE;
-    if (error == LOCKSTEP_EINVAL && u->request.ticket == 0) u->offer_ns = node->now_ns + UPGRADE_OFFER_AGAIN_NS;
     node_log(node, error == 0 ? NODE_LOG_INFO : NODE_LOG_WARN, "upgrade to %.12s: %s", version_hex(&u->request.id).text,
              u->result.text);
 }
@@ -160,8 +157,8 @@ static bool upgrade_may_pass_stand(struct node *node)
     if (verdict == VERDICT_NONE && !node_decision_is_open(node))
         upgrade_end(node, LOCKSTEP_EINVAL,
                     "the active version cannot hand its state over: %s; if the new file gives the same answers, start "
-                    "the nodes with it and --accept-machine",
-                    node_machine_stand(node)->why);
+                    "the nodes with it and --stand-in-for %.12s",
+                    node_machine_stand(node)->why, version_hex(&node_machine_stand(node)->version.id).text);
     return false;
 }
 
@@ -215,14 +212,20 @@ static void upgrade_switch(struct node *node)
     }
 }
 
-/* The first member that does not offer this node's file; NULL = all do. */
-static const struct configuration_member *upgrade_not_offering(const struct node *node)
+static bool upgrade_configured_is_active(const struct node *node)
+{
+    return version_same(&node->options.plugin->file.id, &node_configuration(node)->configuration.machine.active.id);
+}
+
+/* The first member that is not known to have this node's configured file; NULL = all have it. A silent member no longer
+ * counts when the log names that file, so that a new leader can report the result of an upgrade. */
+static const struct configuration_member *upgrade_member_without_file(const struct node *node)
 {
     const struct configuration *c = &node_configuration(node)->configuration;
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct report *report = node_report_of(node, c->members[i].id);
-        if (report == NULL || (report->flags & REPORT_OFFERS) == 0 ||
-            !version_same(&report->configured, &node->options.plugin->file.id))
+        if (report != NULL ? !version_same(&report->configured, &node->options.plugin->file.id)
+                           : !upgrade_configured_is_active(node))
             return &c->members[i];
     }
     return NULL;
@@ -241,9 +244,6 @@ static bool upgrade_may_begin(const struct node *node)
 static void upgrade_turn(struct node *node)
 {
     struct node_upgrade *u = node->upgrade;
-    if (u->step == UPGRADE_NONE && node_version_is_offered(node) && node->now_ns >= u->offer_ns &&
-        upgrade_may_begin(node) && upgrade_not_offering(node) == NULL)
-        upgrade_begin(node, &(struct node_machine_request){.id = node->options.plugin->file.id});
     if (node_upgrade_has_priority(node) && (!raft_is_leader(node->raft) || raft_current_term(node->raft) != u->term))
         upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the trial");
     if (u->step == UPGRADE_WAIT && upgrade_may_begin(node)) upgrade_begin(node, &u->request);
@@ -262,13 +262,15 @@ static void upgrade_turn(struct node *node)
     if (u->step == UPGRADE_SWITCH) upgrade_switch(node);
 }
 
-void node_upgrade_request(struct node *node, const struct node_machine_request *request,
-                          struct node_machine_result *ret)
+void node_upgrade_request(struct node *node, struct node_machine_request request, struct node_machine_result *ret)
 {
     struct node_upgrade *u = node->upgrade;
-    bool is_same = version_same(&u->request.id, &request->id);
-    if (is_same && u->step != UPGRADE_NONE) u->request = *request;
-    if (is_same && u->request.ticket == request->ticket && u->result.error != LOCKSTEP_EUNAVAILABLE) {
+    bool is_configured = request.action == NODE_MACHINE_CONFIGURED;
+    const struct configuration_member *other = is_configured ? upgrade_member_without_file(node) : NULL;
+    if (is_configured) request.id = node->options.plugin->file.id;
+    bool is_same = version_same(&u->request.id, &request.id);
+    if (is_same && u->step != UPGRADE_NONE) u->request = request;
+    if (is_same && u->request.ticket == request.ticket && u->result.error != LOCKSTEP_EUNAVAILABLE) {
         *ret = u->result;
     } else if (!raft_is_leader(node->raft)) {
         ret->error = node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
@@ -276,34 +278,29 @@ void node_upgrade_request(struct node *node, const struct node_machine_request *
         ret->error = LOCKSTEP_EINVAL;
         snprintf(ret->text, sizeof ret->text, "an upgrade to %.12s is under way; wait for its end",
                  version_hex(&u->request.id).text);
-    } else if (!node_version_is_stored(node, &request->id) &&
-               !version_same(&request->id, &node_record(node)->previous.id)) {
+    } else if (other != NULL) {
+        ret->error = node_report_is_awaited(node, other->id) ? 0 : LOCKSTEP_EINVAL;
+        snprintf(ret->text, sizeof ret->text,
+                 "%s does not report the configured file of %s, %.12s; start all members with one file", other->name,
+                 node->identity.name, version_hex(&request.id).text);
+    } else if (!is_configured && !node_version_is_stored(node, &request.id) &&
+               !version_same(&request.id, &node_record(node)->previous.id)) {
         ret->error = LOCKSTEP_ENOTFOUND; /* the trial can fetch the previous version, which the members keep (U2) */
     } else {
-        u->request = *request;
+        u->request = request;
         upgrade_wait(node);
     }
 }
 
 static void upgrade_status(const struct node *node, struct node_status *ret)
 {
-    const struct node_upgrade *u = node->upgrade;
-    const struct plugin_file *configured = node->options.plugin;
     if (!node_is_alive(node)) return;
     if (node_format_level(node) < node->options.format_level_max && raft_is_leader(node->raft))
         node_warn(ret, PROBLEM_UPGRADE_WAITS,
                   "the cluster writes format level %u; when all members run this build for good, run `lockstep cluster "
                   "raise`",
                   node_format_level(node));
-    if (!node_version_is_offered(node)) return;
-    const struct configuration_member *other = upgrade_not_offering(node);
-    if (other != NULL)
-        node_warn(ret, PROBLEM_UPGRADE_WAITS,
-                  "%s %s (%.12s) is offered here but not by %s, so it is not active; restart all members with it, or "
-                  "run `lockstep machine upgrade`",
-                  configured->name, configured->version, version_hex(&configured->file.id).text, other->name);
-    else if (u->result.error == LOCKSTEP_EINVAL)
-        node_warn(ret, PROBLEM_UPGRADE_WAITS, "the offered version is not active: %s", u->result.text);
+    ret->may_upgrade = !upgrade_configured_is_active(node) && upgrade_member_without_file(node) == NULL;
 }
 
 static int upgrade_open(struct node *node)

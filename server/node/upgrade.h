@@ -5,8 +5,7 @@
 
 #include "server/node/core.h"
 
-void node_upgrade_request(struct node *node, const struct node_machine_request *request,
-                          struct node_machine_result *ret);
+void node_upgrade_request(struct node *node, struct node_machine_request request, struct node_machine_result *ret);
 /* U6: whether new commands must wait until both versions have answered the whole log. */
 bool node_upgrade_holds_commands(const struct node *node);
 /* U6: whether an upgrade is on its way to a decision. No other decision may come first. */

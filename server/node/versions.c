@@ -10,13 +10,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/crc32c.h"
-#include "server/node/configurations.h"
 #include "server/node/decisions.h"
 #include "server/node/machine.h"
 #include "server/node/snapshots.h"
 #include "server/node/trial.h"
-#include "storage/record_file.h"
 
 #define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a piece, before a file counts as missing */
 #define FILE_UNUSED_NS  (3600 * 1000 * NODE_MS) /* U2: an upgrade that has stored a file is over after this time */
@@ -26,18 +23,8 @@ struct file_piece {
     uint64_t offset, total_bytes;
 };
 
-/* The file plugins/offer. It tells a file that the operator has just configured from a file that an upgrade has left
- * behind, which must not come back by itself. */
-struct offer {
-    struct version_id id;    /* the configured file */
-    raft_index active_index; /* of the record when that file was first configured; UINT64_MAX = it was the first file */
-    struct version_id active; /* the active version at that time; zero = none */
-    uint64_t crc;
-};
-
 struct node_versions {
     struct version_list stored;
-    struct offer offer;
     uint64_t used_ns; /* when a file was last stored or wanted */
 
     /* The file that is arriving; bytes NULL = none. */
@@ -79,52 +66,17 @@ static void stored_add(struct version_list *stored, struct version_id id)
     stored->ids[stored->count - 1] = id;
 }
 
-bool node_version_is_offered(const struct node *node)
-{
-    const struct configuration *known = &node_configuration_known(node)->configuration;
-    const struct offer *offer = &node->versions->offer;
-    return offer->active_index == known->machine.active_index && !version_same(&offer->id, &known->machine.active.id);
-}
-
 const struct version_id *node_version_file(const struct node *node, const struct machine_version *version)
 {
-    const struct offer *offer = &node->versions->offer;
-    bool is_replaced =
-        version_same(&version->id, &offer->active) && strcmp(version->text, node->options.plugin->version) == 0;
-    return node->options.accepts_plugin && is_replaced ? &offer->id : &version->id;
+    const struct node_options *o = &node->options;
+    size_t digits = strlen(o->stand_in_for);
+    bool is_named = digits > 0 && strncmp(o->stand_in_for, version_hex(&version->id).text, digits) == 0;
+    return is_named && strcmp(version->text, o->plugin->version) == 0 ? &o->plugin->file.id : &version->id;
 }
 
 void node_version_lost(struct node *node, const struct machine_version *version)
 {
     stored_remove(&node->versions->stored, *node_version_file(node, version));
-}
-
-/* --- the start -------------------------------------------------------------------------------------------------- */
-
-static int offer_parse(void *context, const uint8_t *at, size_t room)
-{
-    struct offer *offer = context;
-    if (room < sizeof *offer) return LOCKSTEP_ECORRUPT;
-    memcpy(offer, at, sizeof *offer);
-    return offer->crc == crc32c(offer, offsetof(struct offer, crc)) ? 0 : LOCKSTEP_ECORRUPT;
-}
-
-static int offer_update(struct node *node)
-{
-    const struct node_options *o = &node->options;
-    struct offer *offer = &node->versions->offer;
-    char folder[STORAGE_PATH_BYTES_MAX];
-    bool alike;
-    int rc = storage_path(folder, o->data_directory, VERSION_FOLDER);
-    if (rc == 0) rc = record_file_read(o->disk, folder, "offer", offer_parse, offer, &alike);
-    if (rc == LOCKSTEP_EIO || (rc == 0 && version_same(&offer->id, &o->plugin->file.id))) return rc;
-    const struct machine_record *record = &node_configuration_known(node)->configuration.machine;
-    *offer = (struct offer){.id = o->plugin->file.id,
-                            .active_index = rc == 0 ? record->active_index : UINT64_MAX,
-                            .active = record->active.id};
-    offer->crc = crc32c(offer, offsetof(struct offer, crc));
-    rc = record_file_replace(o->disk, folder, "offer", offer, sizeof *offer, 2);
-    return rc == LOCKSTEP_ENOSPC ? 0 : rc; /* a node must be able to start on a full disk */
 }
 
 int node_versions_start(struct node *node, char *why, size_t why_room)
@@ -135,17 +87,14 @@ int node_versions_start(struct node *node, char *why, size_t why_room)
     int rc = version_files_list(o->disk, o->data_directory, &v->stored);
     if (rc == 0) rc = version_file_store(o->disk, o->data_directory, configured);
     stored_add(&v->stored, configured->id);
-    if (rc == 0) rc = offer_update(node);
     if (rc != 0)
         snprintf(why, why_room,
                  "%s/" VERSION_FOLDER ": the machine's file cannot be stored: %s; check the disk and its permissions",
                  o->data_directory, lockstep_error_text(rc));
-    const struct machine_version *active = &node_configuration_known(node)->configuration.machine.active;
-    if (rc == 0 && o->accepts_plugin && !version_same(node_version_file(node, active), &configured->id))
-        node_log(node, NODE_LOG_WARN,
-                 "--accept-machine changes nothing: only a newly configured file with the version text \"%s\" can "
-                 "stand in for the active version",
-                 active->text);
+    const struct machine_version *active = &node_record(node)->active;
+    if (o->stand_in_for[0] != 0 && !version_same(node_version_file(node, active), &configured->id))
+        node_log(node, NODE_LOG_WARN, "--stand-in-for does not replace the active version, %.12s with the text \"%s\"",
+                 version_hex(&active->id).text, active->text);
     v->used_ns = node->now_ns;
     return rc;
 }
@@ -286,7 +235,7 @@ static const struct version_id *versions_unused(const struct node *node)
     if (node_machine_can_snapshot(node) && node_snapshot_index(node) < record->active_index) return NULL;
     for (const struct version_id *id = v->stored.ids; id < v->stored.ids + v->stored.count; id++)
         if (!version_same(id, &record->active.id) && !version_same(id, &record->previous.id) &&
-            !version_same(id, &v->offer.id))
+            !version_same(id, &node->options.plugin->file.id))
             return id;
     return NULL;
 }

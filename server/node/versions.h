@@ -10,10 +10,8 @@ int node_versions_start(struct node *node, char *why, size_t why_room);
 
 const struct version_list *node_versions_stored(const struct node *node);
 bool node_version_is_stored(const struct node *node, const struct version_id *id);
-/* Whether the operator has configured a new file since the active version was named. */
-bool node_version_is_offered(const struct node *node);
-/* The file that runs for this version. U7: an accepted file stands in for the version that was active when
- * the file was first configured, if both have the same text. restore() learns the format of a snapshot from that text. */
+/* The file that runs for this version. U7: the configured file stands in for the version that the operator has named,
+ * if both have the same text. restore() learns the format of a snapshot from that text. */
 const struct version_id *node_version_file(const struct node *node, const struct machine_version *version);
 /* U5: get a file from the other members. Call this in every turn from since_ns on, while the result is EUNAVAILABLE.
  * Returns 0: the file is stored; or an error, with the next step in `why`. */

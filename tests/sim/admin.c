@@ -107,6 +107,8 @@ void admin_happen(struct member *m)
         admin_begin(m, NODE_MACHINE_RAISE, 0);
     else if (pick == 0)
         world->admin.configured = version;
+    else if (pick == 2 && world->admin.configured != decided_version(world, UINT64_MAX))
+        admin_begin(m, NODE_MACHINE_CONFIGURED, world->admin.configured);
     else
         admin_begin(m, pick == 1 ? NODE_MACHINE_TRY : NODE_MACHINE_UPGRADE, version);
 }

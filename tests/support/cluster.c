@@ -289,13 +289,13 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .level = cluster->options.level != 0 ? cluster->options.level : DURABILITY_LEVEL_FSYNC,
         .sessions = cluster->options.sessions,
         .plugin = &cluster->files[m->configured],
-        .accepts_plugin = m->accepts,
         .machine_delay_ns = m->machine_delay_ns,
         .format_level_max = m->format_level_max,
         .stops_on_fault = cluster->options.stops_on_fault,
         .memory_bytes = 1 << 30, /* only for the warning: a simulated process has no limit */
     };
     sim_host_configure(&m->host, cluster->options.listed, &options);
+    if (m->stands_in) memcpy(options.stand_in_for, version_hex(&cluster->files[CLUSTER_V1].file.id).text, 12);
     options.files_travel = !cluster->options.files_stay;
     for (unsigned k = 0; k < cluster->options.listed; k++)
         if (cluster->members[k].port_listed) sim_host_describe(k, cluster->members[k].port, &options.members[k]);
@@ -531,10 +531,10 @@ void cluster_build_install(struct cluster *cluster, unsigned i, uint32_t format_
     cluster->members[i].format_level_max = format_level;
 }
 
-void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool accepts)
+void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool stands_in)
 {
     cluster->members[i].configured = version;
-    cluster->members[i].accepts = accepts;
+    cluster->members[i].stands_in = stands_in;
 }
 
 const struct version_file *cluster_version_file(const struct cluster *cluster, enum cluster_version version)

@@ -184,8 +184,8 @@ void cluster_machine_fault(struct cluster *cluster, unsigned i, struct cluster_f
 void cluster_machine_kill(struct cluster *cluster, unsigned i);
 /* Let node i read the format levels up to this one, from its next start on; 0 = as this build. */
 void cluster_build_install(struct cluster *cluster, unsigned i, uint32_t format_level);
-/* Set the configured file of node i and --accept-machine, from the node's next start on. */
-void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool accepts);
+/* Set the configured file of node i from its next start on, and whether that file stands in for CLUSTER_V1 (U7). */
+void cluster_machine_configure(struct cluster *cluster, unsigned i, enum cluster_version version, bool stands_in);
 const struct version_file *cluster_version_file(const struct cluster *cluster, enum cluster_version version);
 /* The text of the newest answer with ESKIPPED or EMACHINE. */
 const char *cluster_reason(const struct cluster *cluster);

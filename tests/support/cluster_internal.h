@@ -42,7 +42,7 @@ struct member {
     uint64_t clock_read_at_ns; /* a late turn begins no earlier, because a clock never goes back */
     uint32_t turns;
     enum cluster_version configured;
-    bool accepts;
+    bool stands_in;
     uint32_t format_level_max;
     struct cluster_fault fault;
     uint64_t flush_ns;

@@ -344,7 +344,7 @@ class ForgedPeers(SharedCase):
                            (peer.FETCH_REPLY, peer.FETCH_REQUEST.size + peer.FETCH_CHUNK.size)):
             connection.sendall(peer.frame(kind, body=bytes(size - 1)))
         until(lambda: self.leader.status_now().counters.frames_refused == refused + 3, settings.patience(20),
-              "the three short messages are counted")
+              "only the three short messages are refused; are the sizes in harness/peer.py those of this build?")
         self.assertEqual({file: file.read_bytes() for file in (self.leader.data / "plugins").iterdir()}, files)
         self.follower.start()
         self.nodes.wait_equal()

@@ -160,6 +160,8 @@ class Pods(Case):
         for name in NAMES:
             self.wait(name, "readiness")
 
+        with open(next(self.image.root.glob("usr/**/kv.so")), "ab") as machine:  # a new image
+            machine.write(b"newer")
         free = "d"
         for name in reversed(NAMES):  # a rolling restart
             self.execute("propose", "incr", "restarts", "1")
@@ -168,6 +170,9 @@ class Pods(Case):
             self.start(name, host)
             self.wait(name, "readiness")
         self.assertEqual(self.execute("query", "get", "restarts"), "3")
+        advice = "lockstep machine upgrade --configured"
+        until(lambda: advice in self.execute("status", codes=(0, 3)), settings.patience(30), advice, pause=0.2)
+        self.assertIn("starts on " + ", ".join(NAMES), self.execute(*advice.split()[1:]))
 
         self.stop(NAMES[2])
         shutil.rmtree(self.folder / NAMES[2])

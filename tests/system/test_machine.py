@@ -541,33 +541,48 @@ class Versions(BankCase):
         self.assertEqual(versions["stored"], sorted(versions["stored"]))
         self.assertIn(f"{sha256(self.first)[:12]} (active)", self.lockstep("machine", "versions"))
 
-    def test_local_upgrades_by_itself_to_a_rebuilt_file(self):
+    def test_local_keeps_its_version_until_the_rebuilt_file_is_activated(self):  # U1
         port = ports.free_base()
-        to = f"127.0.0.1:{port}"
-        for version in ("1", "2"):
+        to, hint = f"127.0.0.1:{port}", "lockstep machine upgrade --configured"
+        for is_rebuilt in (False, True):
             local = self.background([settings.PROGRAM, "local", "--dir", f"{self.directory}/local", "--port", port,
                                      "--machine", self.first])
-            for line in local.stdout:
-                if "begins now" in line:  # not printed if the upgrade is over already
-                    self.assertIn("the file has changed", line)
-                if "writable" in line:
-                    break
-            self.assertIn("writable", line)
-            if version == "1":
+            line = next(line for line in local.stdout if "active version" in line or "writable" in line)
+            self.assertIn(f"bank.so is not the active version, bank 1 is; '{hint}'" if is_rebuilt else "writable", line)
+            if is_rebuilt:
+                self.wait(lambda: f"\n$ {hint}\n" in (out := self.lockstep("status", to=to)) and "working normally" in out)
+                self.assertEqual(self.json("machine", "versions", to=to)["active"]["version"], "1")
+                self.assertRegex(self.lockstep(*hint.split()[1:], to=to), "bank 2 .* active from position")
+                self.assertEqual(self.json("query", "balance bob", to=to)["reply"], "0")
+            else:
                 self.refuse_a_transfer(to=to)
-            self.wait(lambda: self.json("machine", "versions", to=to)["active"]["version"] == version)
-            self.assertEqual(self.json("query", "balance bob", to=to)["reply"], "0")
-            if version == "2":
-                self.lockstep("machine", "upgrade", build(BANK, self.second), to=to)
+                shutil.copy(self.second, self.first)
+            self.assertNotIn(hint, self.lockstep("status", to=to))
             local.send_signal(signal.SIGINT)
             self.assertEqual(local.wait(settings.patience(30)), 0)
-            if version == "1":
-                shutil.copy(self.second, self.first)
-        local = self.background([settings.PROGRAM, "local", "--dir", f"{self.directory}/local"])
-        self.assertIn("bank.so is not the active version, bank 1 is",
-                      next(line for line in local.stdout if "active version" in line or "writable" in line))
-        local.send_signal(signal.SIGINT)
-        self.assertEqual(local.wait(settings.patience(30)), 0)
+
+    def test_upgrade_shows_the_warnings_of_the_check(self):
+        self.start_bank(nodes=1)
+        source = pathlib.Path(self.directory, "clock.c")
+        source.write_text(f'#include "{BANK}"\n#include <time.h>\nlong now(void) {{ return time(NULL); }}\n')
+        code, _, errors = process.run(self.command("machine", "upgrade", build(source, f"{self.directory}/clock.so")),
+                                      seconds=settings.patience(60))
+        self.assertEqual(code, 0, errors)
+        self.assertIn("warning: the machine uses a clock (time)", errors)
+        for words in ([], ["--configured", self.second]):
+            self.assertIn("either a file or --configured", self.lockstep("machine", "upgrade", *words, code=2))
+
+    def test_repaired_file_stands_in_for_the_named_version(self):  # U7
+        self.start_bank(nodes=1)
+        node, repaired = self.nodes["n1"], pathlib.Path(self.directory, "repaired.so")
+        repaired.write_bytes(pathlib.Path(self.first).read_bytes() + b"repaired")
+        self.nodes.stop()
+        (node.data / "plugins" / f"{sha256(self.first)}.so").unlink()
+        node.start(["--machine", repaired, "--stand-in-for", sha256(self.first)[:4]])
+        self.assertEqual(node.wait_exit(), 2, node.tail())
+        node.start(["--machine", repaired, "--stand-in-for", sha256(self.first)[:12]])
+        self.check_replicas("1", b"0")
+        self.assertIn(sha256(repaired)[:12], self.lockstep("machine", "upgrade", "--configured"))
 
 
 class Metrics(MachineCase):
@@ -606,6 +621,7 @@ class OtherComputers(BankCase):
             self.lockstep("machine", "store", self.second, prefix=node.prefix, to=node.client_endpoint)
         self.lockstep("machine", "upgrade", self.second, **upgrade)
         self.check_replicas("2", b"0")
+        self.assertRegex(self.lockstep("machine", "upgrade", "--configured"), "bank 1 .* active from")  # brings no code
 
     def test_code_travels_between_peers_with_certificates(self):  # U8
         links = network.Network(["n1", "n2"])

@@ -180,6 +180,9 @@ class Installed(Case):
         for unit in UNITS:
             self.wait_healthy()
             self.sh(f"systemctl restart {unit} && lockstep propose incr restarts 1")
+        self.wait("lockstep status | grep 'machine upgrade --configured'")
+        self.assertEqual(self.active_machine(), machine)
+        self.sh("lockstep machine upgrade --configured")
         until(lambda: self.active_machine() != machine, settings.patience(60), "the new kv is active", pause=0.5)
         self.assertEqual(self.sh("lockstep query get restarts"), "3")
 

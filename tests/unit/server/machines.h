@@ -129,10 +129,10 @@ static inline void start_node(unsigned i)
     ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
 }
 
-static inline void restart_with(unsigned i, enum cluster_version version, bool accepts)
+static inline void restart_with(unsigned i, enum cluster_version version, bool stands_in)
 {
     cluster_kill(cluster, i);
-    cluster_machine_configure(cluster, i, version, accepts);
+    cluster_machine_configure(cluster, i, version, stands_in);
     start_node(i);
     cluster_run(cluster, 2 * SECOND);
 }

@@ -284,9 +284,10 @@ static void old_build(bool on)
     sim_net_edit_reports(cluster_net(cluster), follower, on ? report_of_previous_level : NULL);
 }
 
-static void other_file(bool on)
+static void next_level(bool on)
 {
-    restart_with(follower, on ? CLUSTER_V2 : CLUSTER_V1, false);
+    for (unsigned i = 0; i < node_count; i++) cluster_build_install(cluster, i, FORMAT_LEVEL + on);
+    power_cut_everywhere();
 }
 
 static void report_of_new_problem(uint8_t *body, size_t *bytes)
@@ -339,7 +340,7 @@ static const struct {
                               "limit.|lockstep top --clients --to nF:1"},
     [PROBLEM_VERSIONS_DIFFER] = {two_builds, LEVEL_OK, 1, "nO runs 0.2.0, and nF runs 0.1.0."},
     [PROBLEM_BUILD_TOO_OLD] = {old_build, LEVEL_WARN, 1, "nF runs a build that cannot read format level"},
-    [PROBLEM_UPGRADE_WAITS] = {other_file, LEVEL_OK, 1, "is offered here but not by"},
+    [PROBLEM_UPGRADE_WAITS] = {next_level, LEVEL_OK, 1, "run `lockstep cluster raise`"},
     [PROBLEM_NEEDS_SNAPSHOT] = {far_behind, LEVEL_OK, 0, "nF stores no commands until it has the leader's snapshot"},
     [PROBLEM_REPLAY_DIFFERS] = {replay_changes, LEVEL_WARN, 1, "again, and got other answers or another state.|Make"},
     [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},

@@ -336,34 +336,51 @@ END_TEST
 
 /* --- the configured file --- */
 
-START_TEST(configured_file_becomes_active_when_all_members_offer_it) /* U1 */
+static int upgrade_to_configured(void)
 {
-    begin();
+    static uint64_t ticket = UINT32_MAX;
+    return operate(leader_of(cluster),
+                   (struct node_machine_request){.action = NODE_MACHINE_CONFIGURED, .ticket = ++ticket});
+}
+
+START_TEST(configured_file_becomes_active_on_request_when_all_members_have_it) /* U1 */
+{
+    begin_with((struct cluster_options){.files_stay = true});
+    ck_assert(!status_of(cluster, 0).may_upgrade);
     for (unsigned i = 0; i < 2; i++) {
         restart_with(i, CLUSTER_V2, false);
         expect_healthy(CLUSTER_V1);
     }
-    expect_words(warnings_of(0), "is offered here but not by n3");
-    restart_with(2, CLUSTER_V2, false);
-    expect_healthy(CLUSTER_V2);
-    ck_assert_str_eq(warnings_of(0), "");
-
-    expect_done(upgrade(CLUSTER_V1)); /* the offer is used up */
-    sleep_through(MINUTE);
+    ck_assert(!status_of(cluster, 0).may_upgrade);
+    expect_refusal(upgrade_to_configured(), "does not report the configured file");
+    cluster_kill(cluster, 2);
+    cluster_run(cluster, 5 * SECOND);
+    expect_refusal(upgrade_to_configured(), "n3 does not report the configured file");
+    cluster_machine_configure(cluster, 2, CLUSTER_V2, false);
+    start_node(2);
+    sleep_through(2 * MINUTE);
     expect_healthy(CLUSTER_V1);
+    for (unsigned i = 0; i < 3; i++) ck_assert(status_of(cluster, i).may_upgrade);
+
+    expect_done(upgrade_to_configured());
+    expect_healthy(CLUSTER_V2);
+    ck_assert(!status_of(cluster, 0).may_upgrade);
+    cluster_kill(cluster, leader_of(cluster));
+    cluster_run(cluster, 5 * SECOND);
+    expect_done(upgrade_to_configured());
+    expect_words(result.text, "is already active");
 }
 END_TEST
 
-START_TEST(offered_file_that_fails_its_trial_is_tried_again_after_a_minute)
+START_TEST(withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem) /* U1 */
 {
     begin();
-    fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V2});
+    expect_done(upgrade(CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V1));
     for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V2, false);
-    expect_words(warnings_of(leader_of(cluster)), "the offered version is not active: the trial failed");
-    fault_everywhere(no_fault);
+    sleep_through(2 * MINUTE);
     expect_healthy(CLUSTER_V1);
-    sleep_through(MINUTE);
-    expect_healthy(CLUSTER_V2);
+    for (unsigned i = 0; i < 3; i++) ck_assert_str_eq(warnings_of(i), "");
 }
 END_TEST
 
@@ -383,7 +400,6 @@ START_TEST(old_configured_file_does_not_come_back_after_an_upgrade) /* U1 */
         }
         cluster_run(cluster, 2 * SECOND);
         expect_healthy(CLUSTER_V2);
-        ck_assert_ptr_null(strstr(warnings_of(i), "offered"));
     }
 }
 END_TEST
@@ -397,7 +413,7 @@ START_TEST(trial_fails_if_the_running_version_crashes_in_its_snapshot) /* U6 */
 }
 END_TEST
 
-START_TEST(accepted_file_still_stands_in_when_it_has_become_active) /* U7 */
+START_TEST(configured_file_still_stands_in_when_it_has_become_active) /* U7 */
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
     fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V1});
@@ -408,11 +424,24 @@ START_TEST(accepted_file_still_stands_in_when_it_has_become_active) /* U7 */
 }
 END_TEST
 
-START_TEST(accepted_file_with_another_text_stands_in_for_nothing) /* U7 */
+START_TEST(configured_file_with_another_text_stands_in_for_nothing) /* U7 */
 {
     begin();
     restart_with(follower, CLUSTER_V2, true);
     expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(configured_file_stands_in_only_for_the_named_version) /* U7 */
+{
+    begin();
+    expect_done(upgrade(CLUSTER_V2));
+    expect_done(upgrade(CLUSTER_V1_MENDED));
+    cluster_machine_fault(cluster, follower, (struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V1});
+    cluster_run(cluster, 2 * SECOND);
+    restart_with(follower, CLUSTER_V1, true); /* has the active version's text, and would not start */
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.machine_faults, 0);
 }
 END_TEST
 
@@ -432,13 +461,18 @@ START_TEST(snapshot_waits_for_a_file_that_may_not_travel) /* U5, U8 */
 }
 END_TEST
 
-START_TEST(accepted_file_stands_in_for_a_version_that_cannot_hand_its_state_over) /* U7 */
+START_TEST(configured_file_stands_in_for_a_version_that_cannot_hand_its_state_over) /* U7 */
 {
     begin();
     fault_everywhere((struct cluster_fault){.call = CALL_OPEN, .version = CLUSTER_V1});
     power_cut_everywhere();
-    expect_refusal(upgrade(CLUSTER_V1_MENDED), "--accept-machine");
+    char flag[32];
+    snprintf(flag, sizeof flag, "--stand-in-for %.12s",
+             version_hex(&cluster_version_file(cluster, CLUSTER_V1)->id).text);
+    expect_refusal(upgrade(CLUSTER_V1_MENDED), flag);
     for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V1_MENDED, true);
+    expect_healthy(CLUSTER_V1);
+    expect_done(upgrade_to_configured());
     expect_healthy(CLUSTER_V1);
     for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V1_MENDED, false);
     expect_healthy(CLUSTER_V1);
@@ -589,14 +623,15 @@ static void add(TCase *tests)
     tcase_add_test(tests, snapshot_of_a_new_version_replaces_the_log_only_after_that_version_has_read_it);
     tcase_add_test(tests, files_that_may_not_travel_are_stored_by_the_operator);
     tcase_add_loop_test(tests, damaged_file_is_replaced_by_an_intact_copy, 0, 2);
-    tcase_add_test(tests, configured_file_becomes_active_when_all_members_offer_it);
-    tcase_add_test(tests, offered_file_that_fails_its_trial_is_tried_again_after_a_minute);
+    tcase_add_test(tests, configured_file_becomes_active_on_request_when_all_members_have_it);
+    tcase_add_test(tests, withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem);
     tcase_add_loop_test(tests, old_configured_file_does_not_come_back_after_an_upgrade, 0, 2);
     tcase_add_test(tests, trial_fails_if_the_running_version_crashes_in_its_snapshot);
-    tcase_add_test(tests, accepted_file_still_stands_in_when_it_has_become_active);
-    tcase_add_test(tests, accepted_file_with_another_text_stands_in_for_nothing);
+    tcase_add_test(tests, configured_file_still_stands_in_when_it_has_become_active);
+    tcase_add_test(tests, configured_file_with_another_text_stands_in_for_nothing);
+    tcase_add_test(tests, configured_file_stands_in_only_for_the_named_version);
     tcase_add_test(tests, snapshot_waits_for_a_file_that_may_not_travel);
-    tcase_add_test(tests, accepted_file_stands_in_for_a_version_that_cannot_hand_its_state_over);
+    tcase_add_test(tests, configured_file_stands_in_for_a_version_that_cannot_hand_its_state_over);
     tcase_add_test(tests, try_names_the_answers_that_differ_and_changes_nothing);
     tcase_add_test(tests, machine_without_snapshots_is_replaced_only_by_a_version_with_the_same_answers);
     tcase_add_test(tests, level_is_raised_only_when_all_members_answer_and_read_it);
