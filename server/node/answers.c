@@ -205,8 +205,7 @@ static void answers_close(struct node *node)
 
 static int answers_open(struct node *node)
 {
-    struct node_answers *a = node->answers = node_alloc(node, sizeof *a);
-    if (a == NULL) return LOCKSTEP_ENOMEM;
+    struct node_answers *a = node->answers;
     /* The queue is large and need not be zeroed. */
     a->added = a->given = a->open = (struct mailbox){.counters = &a->counters,
                                                      .bytes = malloc(node->options.queries_bytes),
@@ -214,4 +213,5 @@ static int answers_open(struct node *node)
     return a->added.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_answers_part = {.open = answers_open, .close = answers_close, .turn = answers_turn};
+const struct node_part node_answers_part = {
+    .state = NODE_STATE(answers), .open = answers_open, .close = answers_close, .turn = answers_turn};

@@ -495,14 +495,5 @@ static void birth_status(const struct node *node, struct node_status *ret)
         node_warn(ret, exists ? PROBLEM_NOT_ADMITTED : PROBLEM_NOT_FOUNDED, "%s", node->birth->waits);
 }
 
-static int birth_open(struct node *node)
-{
-    node->birth = node_alloc(node, sizeof *node->birth);
-    return node->birth != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 const struct node_part node_birth_part = {
-    .open = birth_open,
-    .deadline_ns = birth_deadline_ns,
-    .status = birth_status,
-};
+    .state = NODE_STATE(birth), .deadline_ns = birth_deadline_ns, .status = birth_status};

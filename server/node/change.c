@@ -714,18 +714,8 @@ static void change_status(const struct node *node, struct node_status *ret)
     snprintf(ret->change, sizeof ret->change, "%.255s", node->change->progress);
 }
 
-static int change_open(struct node *node)
-{
-    node->change = node_alloc(node, sizeof *node->change);
-    return node->change != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 const struct node_part node_change_part = {
-    .open = change_open,
-    .turn = change_turn,
-    .deadline_ns = change_deadline_ns,
-    .status = change_status,
-};
+    .state = NODE_STATE(change), .turn = change_turn, .deadline_ns = change_deadline_ns, .status = change_status};
 
 const struct node_part node_change_begin_part = {.turn = change_begin_turn};
 

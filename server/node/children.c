@@ -724,13 +724,7 @@ static void children_close(struct node *node)
     for (unsigned i = 0; i < CHILDREN_MAX; i++) child_free(&node->children->of[i]);
 }
 
-static int children_open(struct node *node)
-{
-    node->children = node_alloc(node, sizeof *node->children);
-    return node->children != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_children_part = {.open = children_open,
+const struct node_part node_children_part = {.state = NODE_STATE(children),
                                              .close = children_close,
                                              .turn = children_turn,
                                              .deadline_ns = children_deadline_ns,

@@ -92,10 +92,4 @@ void node_chronicle_read(const struct node *node, struct overview *ret)
     ret->rows_next = c->row_count;
 }
 
-static int chronicle_open(struct node *node)
-{
-    node->chronicle = node_alloc(node, sizeof *node->chronicle);
-    return node->chronicle != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_chronicle_part = {.open = chronicle_open};
+const struct node_part node_chronicle_part = {.state = NODE_STATE(chronicle)};

@@ -200,12 +200,10 @@ void node_condition_send(struct node *node, unsigned peer, const struct report *
 
 static int conditions_open(struct node *node)
 {
-    node->conditions = node_alloc(node, sizeof *node->conditions);
-    if (node->conditions == NULL) return LOCKSTEP_ENOMEM;
     /* A node in repair may answer a report before its first look. */
     node->conditions->of[node->options.self].said.condition = (struct condition){
         .bytes = sizeof(struct condition), .news = {.role = ROLE_UNBORN, .effects = PROBLEM_STOPS_LOG}};
     return 0;
 }
 
-const struct node_part node_conditions_part = {.open = conditions_open};
+const struct node_part node_conditions_part = {.state = NODE_STATE(conditions), .open = conditions_open};

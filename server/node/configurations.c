@@ -215,14 +215,5 @@ static void configurations_close(struct node *node)
     free(node->configurations->list);
 }
 
-static int configurations_open(struct node *node)
-{
-    node->configurations = node_alloc(node, sizeof *node->configurations);
-    return node->configurations != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 const struct node_part node_configurations_part = {
-    .open = configurations_open,
-    .close = configurations_close,
-    .status = configurations_status,
-};
+    .state = NODE_STATE(configurations), .close = configurations_close, .status = configurations_status};

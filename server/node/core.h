@@ -115,9 +115,17 @@ struct node {
     struct node_watchdog *watchdog;
 };
 
-/* The functions that node.c calls for every part. Each may be NULL. */
+/* The part's own struct: node.c allocates it, zeroed, and stores the pointer in the field of struct node with this name. */
+/* clang-format off */
+#define NODE_STATE(name) {offsetof(struct node, name), sizeof(struct node_##name)}
+/* clang-format on */
+
+/* What node.c does for every part. Each member may be left out. */
 struct node_part {
-    /* Allocate the part's struct. The data directory is not open yet. Returns 0 or ENOMEM. */
+    struct node_state {
+        size_t offset, bytes;
+    } state;
+    /* Prepare the part's struct. The data directory is not open yet. Returns 0 or ENOMEM. */
     int (*open)(struct node *node);
     /* Free all that node_alloc() did not give. Called only if open succeeded, and before the storage closes. */
     void (*close)(struct node *node);

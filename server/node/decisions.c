@@ -266,11 +266,5 @@ static void decisions_close(struct node *node)
     free(node->decisions->list);
 }
 
-static int decisions_open(struct node *node)
-{
-    node->decisions = node_alloc(node, sizeof *node->decisions);
-    return node->decisions != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 const struct node_part node_decisions_part = {
-    .open = decisions_open, .close = decisions_close, .status = decisions_status};
+    .state = NODE_STATE(decisions), .close = decisions_close, .status = decisions_status};

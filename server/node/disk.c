@@ -281,14 +281,4 @@ static void disk_status(const struct node *node, struct node_status *ret)
     if (node->disk->trouble != TROUBLE_NONE) node_warn(ret, code, "%s", node->disk->why);
 }
 
-static int disk_open(struct node *node)
-{
-    node->disk = node_alloc(node, sizeof *node->disk);
-    return node->disk != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_disk_part = {
-    .open = disk_open,
-    .turn = disk_turn,
-    .status = disk_status,
-};
+const struct node_part node_disk_part = {.state = NODE_STATE(disk), .turn = disk_turn, .status = disk_status};

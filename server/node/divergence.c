@@ -163,11 +163,5 @@ static void divergence_status(const struct node *node, struct node_status *ret)
     node_warn(ret, PROBLEM_STATE_DIFFERS, "%s", node->divergence->why);
 }
 
-static int divergence_open(struct node *node)
-{
-    node->divergence = node_alloc(node, sizeof *node->divergence);
-    return node->divergence != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 const struct node_part node_divergence_part = {
-    .open = divergence_open, .turn = divergence_turn, .status = divergence_status};
+    .state = NODE_STATE(divergence), .turn = divergence_turn, .status = divergence_status};

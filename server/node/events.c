@@ -170,12 +170,13 @@ static void events_close(struct node *node)
 
 static int events_open(struct node *node)
 {
-    node->events = node_alloc(node, sizeof *node->events);
-    if (node->events == NULL) return LOCKSTEP_ENOMEM;
     node->events->history =
         history_open(node->options.events_bytes != 0 ? node->options.events_bytes : EVENTS_KEPT_BYTES);
     return node->events->history != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_events_part = {
-    .open = events_open, .close = events_close, .turn = events_turn, .deadline_ns = events_deadline_ns};
+const struct node_part node_events_part = {.state = NODE_STATE(events),
+                                           .open = events_open,
+                                           .close = events_close,
+                                           .turn = events_turn,
+                                           .deadline_ns = events_deadline_ns};

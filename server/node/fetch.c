@@ -291,11 +291,5 @@ static void fetch_close(struct node *node)
     free(node->fetch->buffer);
 }
 
-static int fetch_open(struct node *node)
-{
-    node->fetch = node_alloc(node, sizeof *node->fetch);
-    return node->fetch != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 const struct node_part node_fetch_part = {
-    .open = fetch_open, .close = fetch_close, .turn = fetch_turn, .control_work = fetch_control_work};
+    .state = NODE_STATE(fetch), .close = fetch_close, .turn = fetch_turn, .control_work = fetch_control_work};

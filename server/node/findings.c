@@ -292,10 +292,4 @@ void node_findings_collect(struct node *node, const struct node_status *status, 
     ret->own_problems |= subjects[node->options.self].now.shown | subjects[OVERVIEW_NOBODY].now.shown;
 }
 
-static int findings_open(struct node *node)
-{
-    node->findings = node_alloc(node, sizeof *node->findings);
-    return node->findings != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_findings_part = {.open = findings_open};
+const struct node_part node_findings_part = {.state = NODE_STATE(findings)};

@@ -316,8 +316,6 @@ static uint64_t forwards_deadline_ns(const struct node *node)
 
 static int forwards_open(struct node *node)
 {
-    node->forwards = node_alloc(node, sizeof *node->forwards);
-    if (node->forwards == NULL) return LOCKSTEP_ENOMEM;
     /* Begin with a random id: the leader may still answer requests of this node's previous process, and those ids must
      * not match (T59). */
     node->forwards->id = node->env.random(node->env.context);
@@ -325,7 +323,4 @@ static int forwards_open(struct node *node)
 }
 
 const struct node_part node_forwards_part = {
-    .open = forwards_open,
-    .turn = forwards_turn,
-    .deadline_ns = forwards_deadline_ns,
-};
+    .state = NODE_STATE(forwards), .open = forwards_open, .turn = forwards_turn, .deadline_ns = forwards_deadline_ns};

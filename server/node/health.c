@@ -261,10 +261,9 @@ static void health_status(const struct node *node, struct node_status *ret)
 
 static int health_open(struct node *node)
 {
-    node->health = node_alloc(node, sizeof *node->health);
-    if (node->health == NULL) return LOCKSTEP_ENOMEM;
     node->health->opened_ns = node_clock_ns(node);
     return 0;
 }
 
-const struct node_part node_health_part = {.open = health_open, .turn = health_turn, .status = health_status};
+const struct node_part node_health_part = {
+    .state = NODE_STATE(health), .open = health_open, .turn = health_turn, .status = health_status};

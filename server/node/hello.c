@@ -145,10 +145,4 @@ int node_self_known(void *context, const struct transport_known *known, char rea
     return LOCKSTEP_ECORRUPT;
 }
 
-static int hello_open(struct node *node)
-{
-    node->hello = node_alloc(node, sizeof *node->hello);
-    return node->hello != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_hello_part = {.open = hello_open};
+const struct node_part node_hello_part = {.state = NODE_STATE(hello)};

@@ -39,14 +39,4 @@ static void holds_status(const struct node *node, struct node_status *ret)
     }
 }
 
-static int holds_open(struct node *node)
-{
-    node->holds = node_alloc(node, sizeof *node->holds);
-    return node->holds != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_holds_part = {
-    .open = holds_open,
-    .turn = holds_turn,
-    .status = holds_status,
-};
+const struct node_part node_holds_part = {.state = NODE_STATE(holds), .turn = holds_turn, .status = holds_status};

@@ -281,10 +281,5 @@ static void install_status(const struct node *node, struct node_status *ret)
                   text_about_bytes(in->snapshot.bytes).text);
 }
 
-static int install_open(struct node *node)
-{
-    node->install = node_alloc(node, sizeof *node->install);
-    return node->install != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_install_part = {.open = install_open, .turn = install_turn, .status = install_status};
+const struct node_part node_install_part = {
+    .state = NODE_STATE(install), .turn = install_turn, .status = install_status};

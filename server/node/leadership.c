@@ -151,10 +151,4 @@ int node_transfer(struct node *node, const char *target, uint64_t tag)
     return 0;
 }
 
-static int leadership_open(struct node *node)
-{
-    node->leadership = node_alloc(node, sizeof *node->leadership);
-    return node->leadership != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_leadership_part = {.open = leadership_open};
+const struct node_part node_leadership_part = {.state = NODE_STATE(leadership)};

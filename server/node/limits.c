@@ -112,14 +112,4 @@ static void limits_status(const struct node *node, struct node_status *ret)
     if (node_is_alive(node) && node_limits_why(node, why)) node_warn(ret, PROBLEM_FILE_DIFFERS, "%s", why);
 }
 
-static int limits_open(struct node *node)
-{
-    node->limits = node_alloc(node, sizeof *node->limits);
-    return node->limits != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_limits_part = {
-    .open = limits_open,
-    .turn = limits_turn,
-    .status = limits_status,
-};
+const struct node_part node_limits_part = {.state = NODE_STATE(limits), .turn = limits_turn, .status = limits_status};

@@ -132,11 +132,5 @@ static void loads_close(struct node *node)
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) free(node->loads->of[peer].buffer);
 }
 
-static int loads_open(struct node *node)
-{
-    node->loads = node_alloc(node, sizeof *node->loads);
-    return node->loads != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 const struct node_part node_loads_part = {
-    .open = loads_open, .close = loads_close, .turn = loads_turn, .control_work = loads_control_work};
+    .state = NODE_STATE(loads), .close = loads_close, .turn = loads_turn, .control_work = loads_control_work};

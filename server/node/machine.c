@@ -401,10 +401,9 @@ static void machine_status(const struct node *node, struct node_status *ret)
 
 static int machine_open(struct node *node)
 {
-    node->machine = node_alloc(node, sizeof *node->machine);
-    if (node->machine == NULL) return LOCKSTEP_ENOMEM;
     node->machine->can_snapshot = node->options.plugin->can_snapshot;
     return 0;
 }
 
-const struct node_part node_machine_part = {.open = machine_open, .turn = machine_turn, .status = machine_status};
+const struct node_part node_machine_part = {
+    .state = NODE_STATE(machine), .open = machine_open, .turn = machine_turn, .status = machine_status};

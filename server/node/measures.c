@@ -166,10 +166,4 @@ struct node_gauges node_gauges_read(const struct node *node)
     return ret;
 }
 
-static int measures_open(struct node *node)
-{
-    node->measures = node_alloc(node, sizeof *node->measures);
-    return node->measures != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_measures_part = {.open = measures_open, .turn = measures_turn};
+const struct node_part node_measures_part = {.state = NODE_STATE(measures), .turn = measures_turn};

@@ -101,6 +101,11 @@ int node_open(const struct node_options *options, const struct node_env *env, co
     node->owner = *owner;
     for (; node->parts_open < PART_COUNT; node->parts_open++) {
         const struct node_part *part = parts[node->parts_open];
+        if (part->state.bytes != 0) {
+            void *state = node_alloc(node, part->state.bytes);
+            if (state == NULL) goto no_memory;
+            memcpy((char *)node + part->state.offset, &state, sizeof state);
+        }
         if (part->open != NULL && part->open(node) != 0) goto no_memory;
     }
     int rc = node_start(node, why, why_room);

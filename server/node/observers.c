@@ -196,14 +196,5 @@ static void observers_control_work(struct node *node)
     node_wake(node, NODE_LOOP);
 }
 
-static int observers_open(struct node *node)
-{
-    node->observers = node_alloc(node, sizeof *node->observers);
-    return node->observers != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 const struct node_part node_observers_part = {
-    .open = observers_open,
-    .turn = observers_turn,
-    .control_work = observers_control_work,
-};
+    .state = NODE_STATE(observers), .turn = observers_turn, .control_work = observers_control_work};

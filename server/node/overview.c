@@ -136,10 +136,4 @@ static void overview_turn(struct node *node)
     node_chronicle_sample(node, &node->overview->view);
 }
 
-static int overview_open(struct node *node)
-{
-    node->overview = node_alloc(node, sizeof *node->overview);
-    return node->overview != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_overview_part = {.open = overview_open, .turn = overview_turn};
+const struct node_part node_overview_part = {.state = NODE_STATE(overview), .turn = overview_turn};

@@ -688,8 +688,6 @@ static uint64_t peers_deadline_ns(const struct node *node)
 /* Give a number to each member in the configuration file. */
 static int peers_open(struct node *node)
 {
-    node->peers = node_alloc(node, sizeof *node->peers);
-    if (node->peers == NULL) return LOCKSTEP_ENOMEM;
     const struct node_options *o = &node->options;
     struct node_peer *own = &node->peers->table[o->self];
     node->listed_count = o->member_count;
@@ -702,9 +700,8 @@ static int peers_open(struct node *node)
     return 0;
 }
 
-const struct node_part node_peers_part = {
-    .open = peers_open,
-    .turn = node_peers_turn,
-    .deadline_ns = peers_deadline_ns,
-    .status = peers_status,
-};
+const struct node_part node_peers_part = {.state = NODE_STATE(peers),
+                                          .open = peers_open,
+                                          .turn = node_peers_turn,
+                                          .deadline_ns = peers_deadline_ns,
+                                          .status = peers_status};

@@ -255,10 +255,5 @@ static void pledges_status(const struct node *node, struct node_status *ret)
                   node->pledges->why);
 }
 
-static int pledges_open(struct node *node)
-{
-    node->pledges = node_alloc(node, sizeof *node->pledges);
-    return node->pledges != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_pledges_part = {.open = pledges_open, .turn = pledges_turn, .status = pledges_status};
+const struct node_part node_pledges_part = {
+    .state = NODE_STATE(pledges), .turn = pledges_turn, .status = pledges_status};

@@ -38,14 +38,5 @@ static void promise_control_work(struct node *node)
         (void)storage_promise_over(node->storage);
 }
 
-static int promise_open(struct node *node)
-{
-    node->promise = node_alloc(node, sizeof *node->promise);
-    return node->promise != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 const struct node_part node_promise_part = {
-    .open = promise_open,
-    .turn = promise_turn,
-    .control_work = promise_control_work,
-};
+    .state = NODE_STATE(promise), .turn = promise_turn, .control_work = promise_control_work};

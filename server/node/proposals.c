@@ -438,14 +438,10 @@ static void proposals_status(const struct node *node, struct node_status *ret)
 static int proposals_open(struct node *node)
 {
     lk_assert((node->options.proposals_max & (node->options.proposals_max - 1)) == 0);
-    struct node_proposals *p = node->proposals = node_alloc(node, sizeof *p);
-    if (p == NULL) return LOCKSTEP_ENOMEM;
+    struct node_proposals *p = node->proposals;
     p->table = node_alloc(node, node->options.proposals_max * sizeof *p->table);
     return p->table != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
 const struct node_part node_proposals_part = {
-    .open = proposals_open,
-    .turn = proposals_turn,
-    .status = proposals_status,
-};
+    .state = NODE_STATE(proposals), .open = proposals_open, .turn = proposals_turn, .status = proposals_status};

@@ -502,8 +502,7 @@ bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
 
 static int reads_open(struct node *node)
 {
-    struct node_reads *r = node->reads = node_alloc(node, sizeof *r);
-    if (r == NULL) return LOCKSTEP_ENOMEM;
+    struct node_reads *r = node->reads;
     r->table = node_alloc(node, node->options.queries_max * sizeof *r->table);
     if (r->table == NULL) return LOCKSTEP_ENOMEM;
     for (uint32_t i = 0; i < node->options.queries_max; i++)
@@ -521,11 +520,10 @@ static void reads_close(struct node *node)
     free(node->reads->queues[0].bytes);
 }
 
-const struct node_part node_reads_part = {
-    .open = reads_open,
-    .close = reads_close,
-    .turn = reads_turn,
-    .deadline_ns = reads_deadline_ns,
-};
+const struct node_part node_reads_part = {.state = NODE_STATE(reads),
+                                          .open = reads_open,
+                                          .close = reads_close,
+                                          .turn = reads_turn,
+                                          .deadline_ns = reads_deadline_ns};
 
 const struct node_part node_read_round_part = {.turn = read_round_turn};

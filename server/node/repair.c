@@ -345,15 +345,5 @@ static void repair_close(struct node *node)
     repair_forget(node->repair);
 }
 
-static int repair_open(struct node *node)
-{
-    node->repair = node_alloc(node, sizeof *node->repair);
-    return node->repair != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 const struct node_part node_repair_part = {
-    .open = repair_open,
-    .close = repair_close,
-    .deadline_ns = repair_deadline_ns,
-    .status = repair_status,
-};
+    .state = NODE_STATE(repair), .close = repair_close, .deadline_ns = repair_deadline_ns, .status = repair_status};

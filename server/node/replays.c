@@ -107,8 +107,7 @@ static void replays_status(const struct node *node, struct node_status *ret)
 
 static int replays_open(struct node *node)
 {
-    struct node_replays *r = node->replays = node_alloc(node, sizeof *r);
-    if (r == NULL) return LOCKSTEP_ENOMEM;
+    struct node_replays *r = node->replays;
     struct disk_file *file = replays_file(node, DISK_READ_ONLY);
     if (file != NULL) (void)node->options.disk->pread(file, &r->stored, sizeof r->stored, 0, &(size_t){0});
     node->options.disk->close(file);
@@ -116,5 +115,8 @@ static int replays_open(struct node *node)
     return 0;
 }
 
-const struct node_part node_replays_part = {
-    .open = replays_open, .turn = replays_turn, .control_work = replays_control_work, .status = replays_status};
+const struct node_part node_replays_part = {.state = NODE_STATE(replays),
+                                            .open = replays_open,
+                                            .turn = replays_turn,
+                                            .control_work = replays_control_work,
+                                            .status = replays_status};

@@ -413,10 +413,5 @@ static void reports_status(const struct node *node, struct node_status *ret)
     }
 }
 
-static int reports_open(struct node *node)
-{
-    node->reports = node_alloc(node, sizeof *node->reports);
-    return node->reports != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_reports_part = {.open = reports_open, .turn = reports_turn, .status = reports_status};
+const struct node_part node_reports_part = {
+    .state = NODE_STATE(reports), .turn = reports_turn, .status = reports_status};

@@ -423,16 +423,14 @@ static void snapshots_close(struct node *node)
 
 static int snapshots_open(struct node *node)
 {
-    struct node_snapshots *s = node->snapshots = node_alloc(node, sizeof *s);
-    if (s == NULL) return LOCKSTEP_ENOMEM;
+    struct node_snapshots *s = node->snapshots;
     s->sink = s->taking.records =
         (struct mailbox){.counters = &s->counters, .bytes = malloc(SINK_BYTES), .capacity = SINK_BYTES};
     return s->sink.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
-const struct node_part node_snapshots_part = {
-    .open = snapshots_open,
-    .close = snapshots_close,
-    .turn = snapshots_turn,
-    .status = snapshots_status,
-};
+const struct node_part node_snapshots_part = {.state = NODE_STATE(snapshots),
+                                              .open = snapshots_open,
+                                              .close = snapshots_close,
+                                              .turn = snapshots_turn,
+                                              .status = snapshots_status};

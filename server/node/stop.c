@@ -90,14 +90,4 @@ void node_finish(struct node *node)
         storage_finish(node->storage, node_clock_ns(node));
 }
 
-static int stop_open(struct node *node)
-{
-    node->stop = node_alloc(node, sizeof *node->stop);
-    return node->stop != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_stop_part = {
-    .open = stop_open,
-    .turn = stop_turn,
-    .deadline_ns = stop_deadline_ns,
-};
+const struct node_part node_stop_part = {.state = NODE_STATE(stop), .turn = stop_turn, .deadline_ns = stop_deadline_ns};

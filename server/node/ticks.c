@@ -87,11 +87,5 @@ static void ticks_status(const struct node *node, struct node_status *ret)
                   "skipped`, and upgrade to a repaired machine");
 }
 
-static int ticks_open(struct node *node)
-{
-    node->ticks = node_alloc(node, sizeof *node->ticks);
-    return node->ticks != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 const struct node_part node_ticks_part = {
-    .open = ticks_open, .turn = ticks_turn, .deadline_ns = ticks_deadline_ns, .status = ticks_status};
+    .state = NODE_STATE(ticks), .turn = ticks_turn, .deadline_ns = ticks_deadline_ns, .status = ticks_status};

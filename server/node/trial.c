@@ -298,10 +298,4 @@ void node_trial_request(struct node *node, const struct node_machine_request *re
     if (ret->done || ret->error != 0) node_trial_end(node);
 }
 
-static int trial_open(struct node *node)
-{
-    node->trial = node_alloc(node, sizeof *node->trial);
-    return node->trial != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_trial_part = {.open = trial_open, .turn = trial_turn};
+const struct node_part node_trial_part = {.state = NODE_STATE(trial), .turn = trial_turn};

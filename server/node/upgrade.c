@@ -303,10 +303,5 @@ static void upgrade_status(const struct node *node, struct node_status *ret)
     ret->may_upgrade = !upgrade_configured_is_active(node) && upgrade_member_without_file(node) == NULL;
 }
 
-static int upgrade_open(struct node *node)
-{
-    node->upgrade = node_alloc(node, sizeof *node->upgrade);
-    return node->upgrade != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_upgrade_part = {.open = upgrade_open, .turn = upgrade_turn, .status = upgrade_status};
+const struct node_part node_upgrade_part = {
+    .state = NODE_STATE(upgrade), .turn = upgrade_turn, .status = upgrade_status};

@@ -155,11 +155,5 @@ static void verification_status(const struct node *node, struct node_status *ret
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED, "the newest snapshot is not used, so the log grows: %s", v->why);
 }
 
-static int verification_open(struct node *node)
-{
-    node->verification = node_alloc(node, sizeof *node->verification);
-    return node->verification != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
 const struct node_part node_verification_part = {
-    .open = verification_open, .turn = verification_turn, .status = verification_status};
+    .state = NODE_STATE(verification), .turn = verification_turn, .status = verification_status};

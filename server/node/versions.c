@@ -261,11 +261,7 @@ static void versions_close(struct node *node)
     arriving_drop(node->versions);
 }
 
-static int versions_open(struct node *node)
-{
-    node->versions = node_alloc(node, sizeof *node->versions);
-    return node->versions != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_versions_part = {
-    .open = versions_open, .close = versions_close, .turn = versions_turn, .control_work = versions_control_work};
+const struct node_part node_versions_part = {.state = NODE_STATE(versions),
+                                             .close = versions_close,
+                                             .turn = versions_turn,
+                                             .control_work = versions_control_work};

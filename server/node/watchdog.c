@@ -192,10 +192,5 @@ static void watchdog_status(const struct node *node, struct node_status *ret)
     node_warn(ret, PROBLEM_MACHINE_SLOW, "%s", node->watchdog->why);
 }
 
-static int watchdog_open(struct node *node)
-{
-    node->watchdog = node_alloc(node, sizeof *node->watchdog);
-    return node->watchdog != NULL ? 0 : LOCKSTEP_ENOMEM;
-}
-
-const struct node_part node_watchdog_part = {.open = watchdog_open, .turn = watchdog_turn, .status = watchdog_status};
+const struct node_part node_watchdog_part = {
+    .state = NODE_STATE(watchdog), .turn = watchdog_turn, .status = watchdog_status};
