@@ -264,6 +264,11 @@ static void trial_turn(struct node *node)
     if (child_has_ended(t->candidate)) trial_child_ended(node, t->candidate);
     if (child_has_ended(t->reader)) trial_child_ended(node, t->reader);
     if (child_has_ended(t->active)) trial_child_ended(node, t->active);
+    if (t->candidate != NULL && t->candidate->plan.parent != NULL &&
+        node_child_writes_slowly(node, t->candidate->plan.parent))
+        trial_fail(node, "",
+                   "the running version's snapshot_write() writes nothing; raise runner.patience, or restart this node "
+                   "if it hangs");
     if (!child_runs(t->candidate) || (t->compares && !child_runs(t->active))) return;
     if (t->compares && t->active->base.index != t->candidate->base.index) {
         trial_close_children(node); /* a new snapshot came between the two starts */

@@ -413,6 +413,17 @@ START_TEST(trial_fails_if_the_running_version_crashes_in_its_snapshot) /* U6 */
 }
 END_TEST
 
+START_TEST(trial_fails_if_the_running_version_hangs_in_its_snapshot) /* U6, X9 */
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_LOOPS, .in_writer = true});
+    struct node_machine_request request = upgrade_ask(CLUSTER_V2);
+    cluster_run(cluster, 30 * SECOND);
+    expect_refusal(operate(leader, request), "snapshot_write() writes nothing");
+    ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
+}
+END_TEST
+
 START_TEST(configured_file_still_stands_in_when_it_has_become_active) /* U7 */
 {
     begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
@@ -627,6 +638,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem);
     tcase_add_loop_test(tests, old_configured_file_does_not_come_back_after_an_upgrade, 0, 2);
     tcase_add_test(tests, trial_fails_if_the_running_version_crashes_in_its_snapshot);
+    tcase_add_test(tests, trial_fails_if_the_running_version_hangs_in_its_snapshot);
     tcase_add_test(tests, configured_file_still_stands_in_when_it_has_become_active);
     tcase_add_test(tests, configured_file_with_another_text_stands_in_for_nothing);
     tcase_add_test(tests, configured_file_stands_in_only_for_the_named_version);
