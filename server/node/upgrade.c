@@ -35,6 +35,7 @@ struct node_upgrade {
     raft_term term;
     uint64_t began_ns;
     struct log_point stands;        /* where the machine is halted; index 0 = nowhere */
+    struct log_point confirmed_at;  /* where it was halted when the operator confirmed */
     bool replays;                   /* the active version has no snapshots */
     raft_index index;               /* TRIAL: compare up to this block before commands are held; SWITCH: the decision */
     char tried[NODE_WHY_BYTES_MAX]; /* the result of the trial, as the beginning of a sentence */
@@ -96,10 +97,11 @@ static void upgrade_begin(struct node *node, const struct node_machine_request *
                                .request = *request,
                                .began_ns = node->now_ns,
                                .term = raft_current_term(node->raft),
+                               .stands = node_machine_stand(node)->at,
+                               .confirmed_at = u->confirmed_at,
                                .index = newest->active_index};
     if (version_same(&newest->active.id, &request->id) && !upgrade_is_blocked(node)) return;
     u->step = UPGRADE_TRIAL;
-    u->stands = node_machine_stand(node)->at;
     u->replays = !node_machine_can_snapshot(node) && node_snapshot_index(node) == 0;
     u->index = node_machine_limit(node);
     node_trial_begin(node, &request->id, u->replays, u->stands);
@@ -147,7 +149,9 @@ static bool upgrade_may_pass_stand(struct node *node)
     enum pledge_verdict verdict = node_verdict(node, &why);
     /* D3: another member has come further, and this node is about to take its state. */
     if (node_machine_can_snapshot(node) && node_member_past(node, node->upgrade->stands, false) != 0) return false;
-    if (verdict == VERDICT_CLEAR || (verdict == VERDICT_DOUBT && node->upgrade->request.confirmed)) return true;
+    bool is_confirmed =
+        node->upgrade->request.confirmed && log_point_compare(node->upgrade->confirmed_at, node->upgrade->stands) == 0;
+    if (verdict == VERDICT_CLEAR || (verdict == VERDICT_DOUBT && is_confirmed)) return true;
     node->upgrade->result.needs_confirmation = verdict == VERDICT_DOUBT;
     if (verdict == VERDICT_DOUBT)
         upgrade_end(node, LOCKSTEP_EINVAL,
@@ -246,20 +250,27 @@ static void upgrade_turn(struct node *node)
     struct node_upgrade *u = node->upgrade;
     if (node_upgrade_has_priority(node) && (!raft_is_leader(node->raft) || raft_current_term(node->raft) != u->term))
         upgrade_end(node, LOCKSTEP_EUNAVAILABLE, "the leader has changed during the trial");
-    if (u->step == UPGRADE_WAIT && upgrade_may_begin(node)) upgrade_begin(node, &u->request);
+    bool has_moved = log_point_compare(u->stands, node_machine_stand(node)->at) != 0;
+    u->stands = node_machine_stand(node)->at;
     if (upgrade_is_on_trial(u)) {
-        bool has_moved = log_point_compare(u->stands, node_machine_stand(node)->at) != 0;
-        u->stands = node_machine_stand(node)->at;
-        if (has_moved) u->request.confirmed = false; /* the question was about another place */
         if (u->replays && (has_moved || !upgrade_may_begin(node)))
             upgrade_wait(node); /* a comparison must end where the machine is halted */
         else if (node_trial_report(node)->state == TRIAL_FAILED)
             upgrade_end(node, LOCKSTEP_EINVAL, "the trial failed on %s, so nothing has changed: %s",
                         node->identity.name, node_trial_report(node)->why);
     }
+    if (u->step == UPGRADE_WAIT && upgrade_may_begin(node)) upgrade_begin(node, &u->request);
     if (u->step == UPGRADE_TRIAL && node_trial_report(node)->state == TRIAL_PASSED) upgrade_collect(node);
     if (u->step == UPGRADE_DECIDE) upgrade_decide(node);
     if (u->step == UPGRADE_SWITCH) upgrade_switch(node);
+}
+
+/* X5: a confirmation is about the place where the machine is halted when it comes, however often it is repeated. */
+static void upgrade_take(struct node *node, const struct node_machine_request *request)
+{
+    struct node_upgrade *u = node->upgrade;
+    if (!u->request.confirmed || u->request.ticket != request->ticket) u->confirmed_at = node_machine_stand(node)->at;
+    u->request = *request;
 }
 
 void node_upgrade_request(struct node *node, struct node_machine_request request, struct node_machine_result *ret)
@@ -269,7 +280,7 @@ void node_upgrade_request(struct node *node, struct node_machine_request request
     const struct configuration_member *other = is_configured ? upgrade_member_without_file(node) : NULL;
     if (is_configured) request.id = node->options.plugin->file.id;
     bool is_same = version_same(&u->request.id, &request.id);
-    if (is_same && u->step != UPGRADE_NONE) u->request = request;
+    if (is_same && u->step != UPGRADE_NONE) upgrade_take(node, &request);
     if (is_same && u->request.ticket == request.ticket && u->result.error != LOCKSTEP_EUNAVAILABLE) {
         *ret = u->result;
     } else if (!raft_is_leader(node->raft)) {
@@ -287,7 +298,7 @@ void node_upgrade_request(struct node *node, struct node_machine_request request
                !version_same(&request.id, &node_record(node)->previous.id)) {
         ret->error = LOCKSTEP_ENOTFOUND; /* the trial can fetch the previous version, which the members keep (U2) */
     } else {
-        u->request = request;
+        upgrade_take(node, &request);
         upgrade_wait(node);
     }
 }

@@ -353,6 +353,19 @@ START_TEST(answered_command_that_crashes_every_replay_waits_for_the_operator) /*
 }
 END_TEST
 
+START_TEST(confirmation_of_an_upgrade_does_not_cover_a_place_where_the_machine_is_halted_later) /* X5 */
+{
+    begin_with((struct cluster_options){.nodes = 1, .snapshot_after_bytes = KEEPS_LOG});
+    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).state, PROPOSAL_APPLIED);
+    struct node_machine_request request = request_for(0, NODE_MACHINE_UPGRADE, CLUSTER_V2);
+    request.confirmed = true;
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS, .version = CLUSTER_V1});
+    cluster_machine_kill(cluster, 0);
+    cluster_run(cluster, 55 * SECOND); /* the second try still hangs */
+    expect_refusal(operate(0, request), "has applied it before");
+}
+END_TEST
+
 /* _i: 1 = the replica's snapshot contains the command */
 START_TEST(replica_that_has_applied_a_skipped_command_gives_its_state_up) /* X6 */
 {
@@ -761,6 +774,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, bad_release_is_replaced_under_load_without_a_further_skip, 0, 4);
     tcase_add_test(tests, trial_does_not_wait_for_the_snapshot_of_a_machine_that_has_failed_at_a_command);
     tcase_add_test(tests, comparison_begins_again_if_the_active_version_fails_there_first);
+    tcase_add_test(tests, confirmation_of_an_upgrade_does_not_cover_a_place_where_the_machine_is_halted_later);
     tcase_add_test(tests, upgrade_that_is_decided_after_a_faulty_command_begins_at_that_command);
     tcase_add_test(tests, repaired_version_replaces_a_standing_machine_without_snapshots);
     tcase_add_test(tests, client_does_not_notice_a_single_crash);
