@@ -9,6 +9,7 @@
 #include "server/node/divergence.h"
 #include "server/node/machine.h"
 #include "server/node/pledges.h"
+#include "server/node/upgrade.h"
 #include "server/node/versions.h"
 #include "tests/sim/world.h"
 
@@ -202,6 +203,7 @@ static void admin_upgrade_now(struct world *world, unsigned version, uint64_t bo
             world_violated(world, "L9: the upgrade to version %u is not done in time: %s", version + 1, result.text);
         struct member *m = admin_leader(world);
         if (m == NULL) continue;
+        if (term == 0 && node_upgrade_has_priority(m->host.node)) continue; /* an upgrade of an earlier phase */
         uint64_t appended = node_configuration(m->host.node)->configuration.machine.skipped_count;
         if (m->seen.term == term && appended != skips)
             world_violated(world, "L9: n%u skips a command while an upgrade waits", m->i + 1);
@@ -218,7 +220,7 @@ static void admin_upgrade_now(struct world *world, unsigned version, uint64_t bo
 
 void admin_roll_back(struct world *world, uint64_t bound_ns)
 {
-    unsigned good = decided_version(world, UINT64_MAX), bad = (good + 1) % SIM_VERSIONS_SOUND;
+    unsigned good = decided_version(world, UINT64_MAX) % SIM_VERSIONS_SOUND, bad = (good + 1) % SIM_VERSIONS_SOUND;
     world->admin.asked = NULL;
     world->admin.due_ns = SIM_NEVER;
     memset(world->defects, 0, sizeof world->defects);
