@@ -15,12 +15,13 @@ START_TEST(only_a_whole_request_about_the_machine_reaches_the_node)
         int error, status;
     } cases[] = {
         {0, 32, 0, GRPC_INVALID_ARGUMENT},
-        {6, 32, 0, GRPC_INVALID_ARGUMENT},
+        {7, 32, 0, GRPC_INVALID_ARGUMENT},
         {-1, 32, 0, GRPC_INVALID_ARGUMENT},
         {NODE_MACHINE_STORE, 31, 0, GRPC_INVALID_ARGUMENT},
         {NODE_MACHINE_TRY, 32, LOCKSTEP_ENOTFOUND, GRPC_OK},
         {NODE_MACHINE_UPGRADE, 32, LOCKSTEP_ENOTLEADER, GRPC_FAILED_PRECONDITION},
         {NODE_MACHINE_RAISE, 0, LOCKSTEP_EUNAVAILABLE, GRPC_UNAVAILABLE},
+        {NODE_MACHINE_CONFIGURED, 0, LOCKSTEP_ENOTLEADER, GRPC_FAILED_PRECONDITION},
     };
     rig_init(&rig);
     rig_open(&rig);

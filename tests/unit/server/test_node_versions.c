@@ -372,6 +372,22 @@ START_TEST(configured_file_becomes_active_on_request_when_all_members_have_it) /
 }
 END_TEST
 
+START_TEST(new_member_needs_only_the_configured_file_after_an_upgrade_to_it) /* U5 */
+{
+    begin_with((struct cluster_options){.files_stay = true});
+    for (unsigned i = 0; i < 3; i++) restart_with(i, CLUSTER_V2, false);
+    expect_done(upgrade_to_configured());
+    follower = (leader_of(cluster) + 1) % 3;
+    cluster_kill(cluster, follower);
+    cluster_wipe(cluster, follower);
+    start_node(follower);
+    cluster_run(cluster, 2 * SECOND);
+    int change = cluster_change_kind(cluster, leader_of(cluster), NODE_CHANGE_REPLACE, follower, 20 * SECOND);
+    ck_assert_int_eq(cluster_change_wait(cluster, change, 20 * SECOND), 0);
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
 START_TEST(withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem) /* U1 */
 {
     begin();
@@ -635,6 +651,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, files_that_may_not_travel_are_stored_by_the_operator);
     tcase_add_loop_test(tests, damaged_file_is_replaced_by_an_intact_copy, 0, 2);
     tcase_add_test(tests, configured_file_becomes_active_on_request_when_all_members_have_it);
+    tcase_add_test(tests, new_member_needs_only_the_configured_file_after_an_upgrade_to_it);
     tcase_add_test(tests, withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem);
     tcase_add_loop_test(tests, old_configured_file_does_not_come_back_after_an_upgrade, 0, 2);
     tcase_add_test(tests, trial_fails_if_the_running_version_crashes_in_its_snapshot);
