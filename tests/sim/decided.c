@@ -201,6 +201,6 @@ void decided_check_replay(struct member *m)
     const struct tainted_replay *replay = &m->replay;
     if (replay->goal != 0 && replay->starts == m->starts && replay->machine_starts == node->counters.machine_starts &&
         replay->decided == node_decided(node) && node_machine_status(node)->hash_index >= replay->goal &&
-        node->counters.state_differs == 0)
+        node_machine_child(node)->base.index == replay->base && node->counters.state_differs == 0)
         world_violated(m->world, "A24: n%u's replay differs, and the node raises no alarm", m->i + 1);
 }

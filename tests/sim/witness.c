@@ -197,8 +197,9 @@ static void witness_taint_replay(struct witness *w, const struct lockstep_comman
     m->world->counts[COUNT_TAINTED_REPLAYS]++;
     m->world->has_tainted_replay = true;
     if ((m->world->tainted >> m->i & 1) == 0) /* otherwise the earlier hashes may be tainted, too */
-        m->replay = (struct tainted_replay){node_replay_goal(node), node_decided(node), m->starts,
-                                            node->counters.machine_starts};
+        m->replay =
+            (struct tainted_replay){node_replay_goal(node), node_decided(node), node_machine_child(node)->base.index,
+                                    m->starts, node->counters.machine_starts};
     m->world->tainted |= 1u << m->i;
     w->state.taint = 1;
 }

@@ -99,7 +99,7 @@ struct member {
     bool died_alone_on_disk; /* it was the only member, and the block that adds another was not durable yet */
     /* The first tainted replay: where its node must notice, and the counts by which the same process is recognised. */
     struct tainted_replay {
-        raft_index goal, decided;
+        raft_index goal, decided, base;
         uint64_t starts, machine_starts;
     } replay;
     bool has_lacked_hash; /* a machine has run without hash() on this host (X8) */
