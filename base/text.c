@@ -204,6 +204,15 @@ void text_append(char *text, size_t room, const char *format, ...)
     va_end(arguments);
 }
 
+int text_fail(int error, char *why, size_t why_room, const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(why, why_room, format, arguments);
+    va_end(arguments);
+    return error;
+}
+
 struct text_error text_split_error(const char *text)
 {
     int at = 0, depth = 0;

@@ -42,6 +42,9 @@ void text_printable(char *to, size_t room, const void *bytes, size_t count);
 /* Add to the end of a text; the part without room is cut off. */
 void text_append(char *text, size_t room, const char *format, ...) __attribute__((format(printf, 3, 4)));
 
+/* Write the sentence for an error to `why`, and return `error`. */
+int text_fail(int error, char *why, size_t why_room, const char *format, ...) __attribute__((format(printf, 4, 5)));
+
 /* Inside the program an error is one line, "problem; advice". People see two lines, with this break between them. */
 #define TEXT_ADVICE_BREAK "\n  "
 /* The parts of such an error, for printf("%.*s%s%s"). Without advice, the last two parts are "". */

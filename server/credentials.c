@@ -132,11 +132,10 @@ static int credentials_check_exposure(const struct server_options *o, char *why,
     const char *address = tcp_address_is_loopback(o->listen_client) ? o->listen_peer : o->listen_client;
     if (tcp_address_is_loopback(address) && o->listen_monitor[0] != 0) address = o->listen_monitor;
     if (o->insecure || tcp_address_is_loopback(address)) return 0;
-    (void)snprintf(why, why_room,
-                   "%s is no loopback address, and without TLS anybody who reaches it %s the cluster; add [tls] "
-                   "(see 'lockstep help cert ca'), or write insecure = true before the first table of %.300s",
-                   address, address == o->listen_monitor ? "can watch" : "controls", o->config_path);
-    return LOCKSTEP_EINVAL;
+    return text_fail(LOCKSTEP_EINVAL, why, why_room,
+                     "%s is no loopback address, and without TLS anybody who reaches it %s the cluster; add [tls] "
+                     "(see 'lockstep help cert ca'), or write insecure = true before the first table of %.300s",
+                     address, address == o->listen_monitor ? "can watch" : "controls", o->config_path);
 }
 
 int credentials_open(const struct server_options *options, struct credentials **ret, char *why, size_t why_room)
@@ -144,10 +143,7 @@ int credentials_open(const struct server_options *options, struct credentials **
     const struct server_tls_options *tls = &options->tls;
     if (!tls->on) return credentials_check_exposure(options, why, why_room);
     struct credentials *credentials = malloc(sizeof *credentials);
-    if (credentials == NULL) {
-        (void)snprintf(why, why_room, "out of memory");
-        return LOCKSTEP_ENOMEM;
-    }
+    if (credentials == NULL) return text_fail(LOCKSTEP_ENOMEM, why, why_room, "out of memory");
     *credentials =
         (struct credentials){.options = options,
                              .policy = {.peers = tls->peers, .clients = tls->clients},

@@ -138,7 +138,9 @@ static void *log_thread_run(void *context)
 {
     struct diagnostics *log = context;
     uint64_t told = 0;
-    for (;;) {
+    for (bool closing = false; !closing;) {
+        /* acquire: pairs with the release in diagnostics_close(); all earlier lines are in the queue. */
+        closing = atomic_load_explicit(&log->closing, memory_order_acquire);
         struct line line;
         while (mpsc_try_pop(&log->lines, &line)) log_line_write(log, &line);
         uint64_t dropped = atomic_load_explicit(&log->dropped, memory_order_relaxed);
@@ -149,16 +151,8 @@ static void *log_thread_run(void *context)
             told = dropped;
             line_make(log, &line, NODE_LOG_WARN, "log", text);
             log_line_write(log, &line);
-            continue;
         }
-        /* acquire: pairs with the release in diagnostics_close(); all earlier lines are in the queue. */
-        bool closing = atomic_load_explicit(&log->closing, memory_order_acquire);
-        if (closing && !mpsc_try_pop(&log->lines, &line)) break;
-        if (closing) {
-            log_line_write(log, &line);
-            continue;
-        }
-        park_sleep(&log->park, UINT64_MAX);
+        if (!closing) park_sleep(&log->park, UINT64_MAX);
     }
     if (atomic_fetch_add(&log->left, 1) == 1) log_free(log);
     return NULL;

@@ -15,6 +15,7 @@
 
 #include <uv.h>
 
+#include "base/text.h"
 #include "lockstep/errors.h"
 
 static const char *user_name(uid_t id)
@@ -36,10 +37,9 @@ int folder_check_owner(const char *directory, char *why, size_t why_room)
         if (access(path, R_OK | W_OK) == 0 || errno != EACCES) continue;
         if (stat(path, &about) != 0 || about.st_uid == geteuid()) continue;
         (void)snprintf(self, sizeof self, "%s", user_name(geteuid()));
-        (void)snprintf(why, why_room,
-                       "%.300s belongs to %s, and this node runs as %s; give it its files: chown -R %s %.300s", path,
-                       user_name(about.st_uid), self, self, directory);
-        return LOCKSTEP_EIO;
+        return text_fail(LOCKSTEP_EIO, why, why_room,
+                         "%.300s belongs to %s, and this node runs as %s; give it its files: chown -R %s %.300s", path,
+                         user_name(about.st_uid), self, self, directory);
     }
     return 0;
 }
@@ -50,12 +50,11 @@ int folder_check_mount(const char *directory, char *why, size_t why_room)
     (void)snprintf(copy, sizeof copy, "%s", directory);
     const char *existing = access(directory, F_OK) == 0 ? directory : dirname(copy);
     if (access(existing, W_OK) == 0 || errno != EROFS) return 0;
-    (void)snprintf(
-        why, why_room,
+    return text_fail(
+        LOCKSTEP_EIO, why, why_room,
         "%.300s is on a read-only file system; mount it for writing, or under systemd add ReadWritePaths=%.300s "
         "to the unit",
         existing, existing);
-    return LOCKSTEP_EIO;
 }
 
 /* Many systems give each user a group with the user's name and no other members, and let that group write. */
@@ -72,10 +71,9 @@ static int writers_check(const char *what, const char *path, char *why, size_t w
     if (stat(path, &about) != 0) return 0;
     if ((about.st_mode & S_IWOTH) == 0 && ((about.st_mode & S_IWGRP) == 0 || group_is_private(&about))) return 0;
     bool is_public = (about.st_mode & S_ISVTX) != 0; /* like /tmp, which must stay as it is */
-    (void)snprintf(why, why_room, "%s %.400s: other users may write it; %s: chmod go-w %.400s", what, path,
-                   is_public ? "use a folder of your own, or if no other program uses this folder" : "forbid that",
-                   path);
-    return LOCKSTEP_EINVAL;
+    return text_fail(
+        LOCKSTEP_EINVAL, why, why_room, "%s %.400s: other users may write it; %s: chmod go-w %.400s", what, path,
+        is_public ? "use a folder of your own, or if no other program uses this folder" : "forbid that", path);
 }
 
 int folders_check_plugin(const char *path, char *why, size_t why_room)

@@ -108,11 +108,6 @@ static void nothing(uv_timer_t *timer)
     (void)timer; /* the timer only wakes the loop */
 }
 
-static void rung(uv_async_t *bell)
-{
-    (void)bell;
-}
-
 static void before_sleep(uv_prepare_t *prepare)
 {
     struct loop *loop = prepare->data;
@@ -151,7 +146,7 @@ int loop_open(struct diagnostics *log, struct loop **ret)
         free(loop);
         return LOCKSTEP_EIO;
     }
-    if (uv_async_init(&loop->uv, &loop->bell, rung) != 0) {
+    if (uv_async_init(&loop->uv, &loop->bell, NULL) != 0) {
         (void)uv_loop_close(&loop->uv);
         free(loop);
         return LOCKSTEP_EIO;

@@ -37,14 +37,19 @@ enum kind {
 
 enum { CHOICES_MAX = 4 };
 
-/* The words of the kinds that are a choice, by the number that is stored. */
-static const char *const choices[][CHOICES_MAX] = {
+/* The kinds that are a choice. */
+static const struct {
+    const char *words[CHOICES_MAX]; /* by the number that is stored */
+    const char *form;
+} choices[] = {
     [KIND_LEVEL] =
-        {[DURABILITY_LEVEL_FSYNC] = "fsync", [DURABILITY_LEVEL_OS] = "os", [DURABILITY_LEVEL_MEMORY] = "memory"},
-    [KIND_SWITCH] = {"false", "true"},
-    [KIND_AUTO] = {"off", "auto"},
-    [KIND_ON_FAULT] = {"skip", "stop"},
-    [KIND_TLS_MODE] = {[TLS_ACCEPT] = "accept", [TLS_PREFER] = "prefer", [TLS_REQUIRE] = "require"},
+        {{[DURABILITY_LEVEL_FSYNC] = "fsync", [DURABILITY_LEVEL_OS] = "os", [DURABILITY_LEVEL_MEMORY] = "memory"},
+         "\"fsync\", \"os\" or \"memory\""},
+    [KIND_SWITCH] = {{"false", "true"}, "true or false"},
+    [KIND_AUTO] = {{"off", "auto"}, "\"auto\" or \"off\""},
+    [KIND_ON_FAULT] = {{"skip", "stop"}, "\"stop\" or \"skip\""},
+    [KIND_TLS_MODE] = {{[TLS_ACCEPT] = "accept", [TLS_PREFER] = "prefer", [TLS_REQUIRE] = "require"},
+                       "\"accept\", \"prefer\" or \"require\""},
 };
 
 /* A setting: TABLE.KEY, or KEY before the first table. */
@@ -254,6 +259,8 @@ __attribute__((format(printf, 3, 4))) static int complain(struct reader *reader,
     return LOCKSTEP_EINVAL;
 }
 
+static const struct source whole_file = {.origin = ORIGIN_USUAL};
+
 static struct source in_file(struct config_place place)
 {
     return (struct source){.origin = ORIGIN_FILE, .place = place};
@@ -261,23 +268,28 @@ static struct source in_file(struct config_place place)
 
 /* --- one value --- */
 
-struct number_text {
-    char text[32];
-};
+static bool setting_is_text(const struct setting *setting)
+{
+    return setting->kind == KIND_TEXT || setting->kind == KIND_NAME || setting->kind == KIND_ADDRESS;
+}
+
+static bool setting_is_number(const struct setting *setting)
+{
+    return setting->kind == KIND_BYTES || setting->kind == KIND_DURATION || setting->kind == KIND_COUNT;
+}
 
 /* Write a number for people, in the largest unit that leaves a whole number. */
-static struct number_text number_write(enum kind kind, uint64_t value)
+static struct text_bytes number_write(enum kind kind, uint64_t value)
 {
     static const struct {
         const char *name;
         uint64_t factor;
     } durations[] = {{"h", 3600000 * MS}, {"s", 1000 * MS}, {"ms", MS}, {"us", 1000}, {"ns", 1}};
-    struct number_text ret;
+    struct text_bytes ret;
     size_t i = value == 0; /* 0s, not 0h */
+    if (kind == KIND_BYTES) return text_write_bytes(value);
     if (kind == KIND_COUNT) {
         (void)snprintf(ret.text, sizeof ret.text, "%llu", (unsigned long long)value);
-    } else if (kind == KIND_BYTES) {
-        (void)snprintf(ret.text, sizeof ret.text, "%s", text_write_bytes(value).text);
     } else {
         while (value % durations[i].factor != 0) i++;
         (void)snprintf(ret.text, sizeof ret.text, "%llu%s", (unsigned long long)(value / durations[i].factor),
@@ -305,6 +317,18 @@ static int text_store(struct reader *reader, const struct source *source, const 
     return 0;
 }
 
+/* The opposite of setting_value(), for numbers and choices. */
+static int setting_store(const struct setting *setting, uint64_t number, void *to)
+{
+    if (setting->room == sizeof(bool))
+        *(bool *)to = number != 0;
+    else if (setting->room == sizeof(uint32_t))
+        *(uint32_t *)to = (uint32_t)number;
+    else
+        *(uint64_t *)to = number;
+    return 0;
+}
+
 static int number_store(struct reader *reader, const struct source *source, const struct setting *setting,
                         const char *text, void *to)
 {
@@ -326,75 +350,32 @@ static int number_store(struct reader *reader, const struct source *source, cons
     if (value < setting->min || value > setting->max)
         return complain(reader, source, "%s is %s; it can be %s to %s", setting->key, text,
                         number_write(setting->kind, setting->min).text, number_write(setting->kind, setting->max).text);
-    if (setting->room == sizeof(uint32_t)) {
-        uint32_t narrow = (uint32_t)value;
-        memcpy(to, &narrow, sizeof narrow);
-    } else {
-        memcpy(to, &value, sizeof value);
-    }
-    return 0;
+    return setting_store(setting, value, to);
 }
 
-static int level_store(struct reader *reader, const struct source *source, const char *text, enum durability_level *to)
+static int choice_store(struct reader *reader, const struct source *source, const struct setting *setting,
+                        const char *text, void *to)
 {
-    for (*to = DURABILITY_LEVEL_FSYNC; *to <= DURABILITY_LEVEL_MEMORY; (*to)++)
-        if (strcmp(text, choices[KIND_LEVEL][*to]) == 0) return 0;
-    return complain(reader, source, "durability is \"%s\"; write \"fsync\", \"os\" or \"memory\"", text);
-}
-
-static int tls_mode_store(struct reader *reader, const struct source *source, const char *key, const char *text,
-                          enum tls_mode *to)
-{
-    for (*to = TLS_ACCEPT; *to <= TLS_REQUIRE; (*to)++)
-        if (strcmp(text, choices[KIND_TLS_MODE][*to]) == 0) return 0;
-    return complain(reader, source, "%s is \"%s\"; write \"accept\", \"prefer\" or \"require\"", key, text);
-}
-
-static int switch_store(struct reader *reader, const struct source *source, const char *key, const char *text, bool *to)
-{
-    *to = strcmp(text, "true") == 0;
-    if (*to || strcmp(text, "false") == 0) return 0;
-    return complain(reader, source, "%s is \"%s\"; write true or false", key, text);
-}
-
-/* A choice between two words. */
-static int choice_store(struct reader *reader, const struct source *source, const char *key, const char *text,
-                        enum kind kind, bool *to)
-{
-    const char *yes = choices[kind][true], *no = choices[kind][false];
-    *to = strcmp(text, yes) == 0;
-    if (*to || strcmp(text, no) == 0) return 0;
-    return complain(reader, source, "%s is \"%s\"; write \"%s\" or \"%s\"", key, text, yes, no);
+    const char *const *words = choices[setting->kind].words;
+    for (unsigned i = 0; i < CHOICES_MAX; i++)
+        if (words[i] != NULL && strcmp(text, words[i]) == 0) return setting_store(setting, i, to);
+    return complain(reader, source, "%s is \"%s\"; write %s", setting->key, text, choices[setting->kind].form);
 }
 
 static int setting_apply(struct reader *reader, unsigned number, const char *text, struct source source)
 {
     const struct setting *setting = &settings[number];
     void *to = (uint8_t *)reader->options + setting->offset;
-    int rc = 0;
-    switch (setting->kind) {
-    case KIND_NAME:
-        if (!text_is_name(text)) return complain(reader, &source, "%s is \"%s\"; " TEXT_NAME_FORM, setting->key, text);
-        rc = text_store(reader, &source, setting->key, text, to, setting->room);
-        break;
-    case KIND_ADDRESS:
-        rc = address_check(reader, &source, setting->key, text);
-        if (rc == 0) rc = text_store(reader, &source, setting->key, text, to, setting->room);
-        break;
-    case KIND_TEXT:
-        if (*text == 0 && source.origin != ORIGIN_USUAL)
-            return complain(reader, &source, "%s is empty; leave it out or give it a value", setting->key);
-        rc = text_store(reader, &source, setting->key, text, to, setting->room);
-        break;
-    case KIND_LEVEL: rc = level_store(reader, &source, text, to); break;
-    case KIND_AUTO:
-    case KIND_ON_FAULT: rc = choice_store(reader, &source, setting->key, text, setting->kind, to); break;
-    case KIND_TLS_MODE: rc = tls_mode_store(reader, &source, setting->key, text, to); break;
-    case KIND_SWITCH: rc = switch_store(reader, &source, setting->key, text, to); break;
-    default: rc = number_store(reader, &source, setting, text, to); break;
-    }
-    if (rc == 0) reader->sources[number] = source;
-    return rc;
+    reader->sources[number] = source;
+    if (setting_is_number(setting)) return number_store(reader, &source, setting, text, to);
+    if (!setting_is_text(setting)) return choice_store(reader, &source, setting, text, to);
+
+    if (setting->kind == KIND_NAME && !text_is_name(text))
+        return complain(reader, &source, "%s is \"%s\"; " TEXT_NAME_FORM, setting->key, text);
+    if (setting->kind == KIND_TEXT && *text == 0 && source.origin != ORIGIN_USUAL)
+        return complain(reader, &source, "%s is empty; leave it out or give it a value", setting->key);
+    int rc = setting->kind == KIND_ADDRESS ? address_check(reader, &source, setting->key, text) : 0;
+    return rc != 0 ? rc : text_store(reader, &source, setting->key, text, to, setting->room);
 }
 
 /* --- the file --- */
@@ -462,24 +443,19 @@ static int value_apply(struct reader *reader, unsigned number, const struct conf
     return setting_apply(reader, number, text, in_file(value->place));
 }
 
-static int table_read(struct reader *reader, const struct config_value *table)
+/* Read a key of a table; "" = before the first table. */
+static int key_read(struct reader *reader, const char *table, const struct config_value *value)
 {
-    for (const struct config_value *value = table->as.children.first; value != NULL; value = value->next) {
-        char key[128];
-        (void)snprintf(key, sizeof key, "%s.%s", table->key, value->key);
-        unsigned i = 0;
-        while (i < SETTINGS_IN_FILE && strcmp(settings[i].key, key) != 0) i++;
-        if (i == SETTINGS_IN_FILE) {
-            const char *keys[SETTINGS];
-            size_t count = keys_of(table->key, keys);
-            struct source source = in_file(value->key_place);
-            return complain(reader, &source, "[%s] has no key \"%.64s\"; %s", table->key, value->key,
-                            hint_of(value->key, keys, count).text);
-        }
-        int rc = value_apply(reader, i, value);
-        if (rc != 0) return rc;
-    }
-    return 0;
+    char key[128];
+    (void)snprintf(key, sizeof key, "%s%s%s", table, table[0] != 0 ? "." : "", value->key);
+    for (unsigned i = 0; i < SETTINGS_IN_FILE; i++)
+        if (strcmp(settings[i].key, key) == 0) return value_apply(reader, i, value);
+
+    const char *keys[SETTINGS];
+    const struct hint hint = hint_of(value->key, keys, keys_of(table, keys));
+    const struct source source = in_file(value->key_place);
+    if (table[0] != 0) return complain(reader, &source, "[%s] has no key \"%.64s\"; %s", table, value->key, hint.text);
+    return complain(reader, &source, "there is no key \"%.64s\" before the first table; %s", value->key, hint.text);
 }
 
 static int options_node_read(struct reader *reader, const struct config_value *table)
@@ -531,41 +507,31 @@ static int options_node_read(struct reader *reader, const struct config_value *t
     return 0;
 }
 
-static int file_read(struct reader *reader)
+static int table_read(struct reader *reader, const struct config_value *table)
 {
     static const char *const tables[] = {"node", "raft", "limits", "storage", "transport", "runner", "tls", "access"};
     const size_t table_count = sizeof tables / sizeof *tables;
+    const struct source source = in_file(table->key_place);
+    size_t i = 0;
+    while (i < table_count && strcmp(tables[i], table->key) != 0) i++;
+    if (i == table_count)
+        return complain(reader, &source, "there is no table [%.64s]; %s", table->key,
+                        hint_of(table->key, tables, table_count).text);
+    if (strcmp(table->key, "access") == 0) return 0; /* credentials.c reads this table */
+
+    int rc = 0;
+    for (const struct config_value *value = table->as.children.first; value != NULL && rc == 0; value = value->next)
+        rc = strcmp(table->key, "node") == 0 ? options_node_read(reader, value) : key_read(reader, table->key, value);
+    return rc;
+}
+
+static int file_read(struct reader *reader)
+{
     const struct config_value *root = config_root(reader->config);
-    for (const struct config_value *value = root->as.children.first; value != NULL; value = value->next) {
-        struct source source = in_file(value->key_place);
-        int rc = 0;
-        if (value->type == CONFIG_TABLE) {
-            size_t i = 0;
-            while (i < table_count && strcmp(tables[i], value->key) != 0) i++;
-            if (i == table_count)
-                return complain(reader, &source, "there is no table [%.64s]; %s", value->key,
-                                hint_of(value->key, tables, table_count).text);
-            if (strcmp(value->key, "access") == 0) continue; /* credentials.c reads this table */
-            if (i > 0)
-                rc = table_read(reader, value);
-            else
-                for (const struct config_value *node = value->as.children.first; node != NULL && rc == 0;
-                     node = node->next)
-                    rc = options_node_read(reader, node);
-        } else {
-            unsigned i = 0;
-            while (i < SETTINGS_IN_FILE && strcmp(settings[i].key, value->key) != 0) i++;
-            if (i == SETTINGS_IN_FILE) {
-                const char *keys[SETTINGS];
-                size_t count = keys_of("", keys);
-                return complain(reader, &source, "there is no key \"%.64s\" before the first table; %s", value->key,
-                                hint_of(value->key, keys, count).text);
-            }
-            rc = value_apply(reader, i, value);
-        }
-        if (rc != 0) return rc;
-    }
-    return 0;
+    int rc = 0;
+    for (const struct config_value *value = root->as.children.first; value != NULL && rc == 0; value = value->next)
+        rc = value->type == CONFIG_TABLE ? table_read(reader, value) : key_read(reader, "", value);
+    return rc;
 }
 
 /* --- environment and flags --- */
@@ -623,24 +589,17 @@ static struct hint member_names(const struct node_options *node)
 static int self_find(struct reader *reader, const char *name)
 {
     struct node_options *node = &reader->options->node;
-    const char *file = config_name(reader->config);
+
     if (name == NULL) name = getenv("LOCKSTEP_NODE");
-    if (node->member_count == 0) {
-        (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "%s: no nodes; write a table [node.NAME] for each", file);
-        return LOCKSTEP_EINVAL;
-    }
+    if (node->member_count == 0) return complain(reader, &whole_file, "no nodes; write a table [node.NAME] for each");
     if (name == NULL && node->member_count == 1) name = node->members[0].name;
-    if (name == NULL) {
-        (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "%s: the file has several nodes; say --node NAME, one of %s",
-                       file, member_names(node).text);
-        return LOCKSTEP_EINVAL;
-    }
+    if (name == NULL)
+        return complain(reader, &whole_file, "the file has several nodes; say --node NAME, one of %s",
+                        member_names(node).text);
     while (node->self < node->member_count && strcmp(node->members[node->self].name, name) != 0) node->self++;
-    if (node->self == node->member_count) {
-        (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "%s: there is no [node.%.64s]; say --node with one of %s",
-                       file, name, member_names(node).text);
-        return LOCKSTEP_EINVAL;
-    }
+    if (node->self == node->member_count)
+        return complain(reader, &whole_file, "there is no [node.%.64s]; say --node with one of %s", name,
+                        member_names(node).text);
     const struct config_value *table = reader->nodes[node->self];
     struct node_member_options *self = &node->members[node->self];
     int rc = 0;
@@ -691,31 +650,28 @@ static int together_check(struct reader *reader)
     if (BLOCK_HEADER_BYTES + command_bytes(n->command_bytes_max) > n->block_bytes_max)
         return complain(reader, blame(reader, COMMAND, BLOCK),
                         "limits.command %s does not fit into limits.block %s with its headers; command < block",
-                        number_write(KIND_BYTES, n->command_bytes_max).text,
-                        number_write(KIND_BYTES, n->block_bytes_max).text);
+                        text_write_bytes(n->command_bytes_max).text, text_write_bytes(n->block_bytes_max).text);
     if (n->block_bytes_max >= o->grpc_message_bytes_max)
         return complain(reader, blame(reader, BLOCK, GRPC_MESSAGE),
                         "limits.block %s is not below limits.grpc_message %s; command < block < grpc_message",
-                        number_write(KIND_BYTES, n->block_bytes_max).text,
-                        number_write(KIND_BYTES, o->grpc_message_bytes_max).text);
+                        text_write_bytes(n->block_bytes_max).text, text_write_bytes(o->grpc_message_bytes_max).text);
     if ((n->ring_bytes & (n->ring_bytes - 1)) != 0)
         return complain(reader, &reader->sources[RING], "limits.ring %s is no power of two; take %s",
-                        number_write(KIND_BYTES, n->ring_bytes).text,
-                        number_write(KIND_BYTES, (uint64_t)1 << (63 - __builtin_clzll(n->ring_bytes))).text);
+                        text_write_bytes(n->ring_bytes).text,
+                        text_write_bytes((uint64_t)1 << (63 - __builtin_clzll(n->ring_bytes))).text);
     if ((n->events_bytes & (n->events_bytes - 1)) != 0)
         return complain(reader, &reader->sources[EVENTS], "limits.events %s is no power of two; take %s",
-                        number_write(KIND_BYTES, n->events_bytes).text,
-                        number_write(KIND_BYTES, (uint64_t)1 << (63 - __builtin_clzll(n->events_bytes))).text);
+                        text_write_bytes(n->events_bytes).text,
+                        text_write_bytes((uint64_t)1 << (63 - __builtin_clzll(n->events_bytes))).text);
     if (n->ring_bytes / 4 < n->block_bytes_max) /* R10: uncommitted bytes are at most a quarter of the ring */
         return complain(reader, blame(reader, RING, BLOCK),
                         "limits.block %s is more than a quarter of limits.ring %s; make the ring larger",
-                        number_write(KIND_BYTES, n->block_bytes_max).text,
-                        number_write(KIND_BYTES, n->ring_bytes).text);
+                        text_write_bytes(n->block_bytes_max).text, text_write_bytes(n->ring_bytes).text);
     if (n->journal_bytes / 4 < n->ring_bytes)
         return complain(reader, blame(reader, JOURNAL, RING),
                         "storage.journal %s is less than four times limits.ring %s; make it at least %s",
-                        number_write(KIND_BYTES, n->journal_bytes).text, number_write(KIND_BYTES, n->ring_bytes).text,
-                        number_write(KIND_BYTES, 4 * n->ring_bytes).text);
+                        text_write_bytes(n->journal_bytes).text, text_write_bytes(n->ring_bytes).text,
+                        text_write_bytes(4 * n->ring_bytes).text);
     if (n->level == DURABILITY_LEVEL_MEMORY && n->journal_directory[0] != 0)
         return complain(reader, blame(reader, JOURNAL_DIR, DURABILITY),
                         "storage.journal_dir is \"%s\", but durability \"memory\" flushes no journal: it gains nothing "
@@ -830,25 +786,15 @@ static void origins_keep(const struct reader *reader)
     }
 }
 
-static bool setting_is_text(const struct setting *setting)
-{
-    return setting->kind == KIND_TEXT || setting->kind == KIND_NAME || setting->kind == KIND_ADDRESS;
-}
-
-static bool setting_is_number(const struct setting *setting)
-{
-    return setting->kind == KIND_BYTES || setting->kind == KIND_DURATION || setting->kind == KIND_COUNT;
-}
-
 /* The result may be in `room`. */
 static const char *setting_value(const struct setting *setting, const struct server_options *options,
-                                 struct number_text *room)
+                                 struct text_bytes *room)
 {
     const void *at = (const uint8_t *)options + setting->offset;
     if (setting_is_text(setting)) return at;
-    if (setting->room == sizeof(bool)) return choices[setting->kind][*(const bool *)at];
+    if (setting->room == sizeof(bool)) return choices[setting->kind].words[*(const bool *)at];
     uint64_t number = setting->room == sizeof(uint32_t) ? *(const uint32_t *)at : *(const uint64_t *)at;
-    if (!setting_is_number(setting)) return choices[setting->kind][number];
+    if (!setting_is_number(setting)) return choices[setting->kind].words[number];
     *room = number_write(setting->kind, number);
     return room->text;
 }
@@ -858,7 +804,7 @@ void server_values_visit(const struct server_options *options, const struct acce
 {
     char key[128];
     for (unsigned i = 0; i < SETTINGS; i++) {
-        struct number_text room;
+        struct text_bytes room;
         if (i >= TLS_CA && i <= TLS_CLIENTS && !options->tls.on) continue;
         visit(context, settings[i].key, setting_value(&settings[i], options, &room), options->origins.settings[i].text);
     }
@@ -897,25 +843,19 @@ bool server_setting_describe(unsigned number, struct server_setting *ret)
         text_append(ret->range, sizeof ret->range, "%s to %s", number_write(setting->kind, setting->min).text,
                     number_write(setting->kind, setting->max).text);
     for (unsigned i = 0; i < CHOICES_MAX; i++)
-        if (choices[setting->kind][i] != NULL)
+        if (choices[setting->kind].words[i] != NULL)
             text_append(ret->range, sizeof ret->range, "%s%s", ret->range[0] != 0 ? ", " : "",
-                        choices[setting->kind][i]);
+                        choices[setting->kind].words[i]);
     return true;
 }
 
 /* --- the whole configuration --- */
 
-static int required_check(struct reader *reader)
+static int required_check(struct reader *reader, unsigned number)
 {
-    static const unsigned required[] = {CLUSTER, MACHINE};
-    for (size_t i = 0; i < sizeof required / sizeof *required; i++) {
-        const struct setting *setting = &settings[required[i]];
-        if (*((const char *)reader->options + setting->offset) != 0) continue;
-        (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "%s: no %s; write %s = \"NAME\" before the first table",
-                       config_name(reader->config), setting->key, setting->key);
-        return LOCKSTEP_EINVAL;
-    }
-    return 0;
+    const char *key = settings[number].key;
+    if (reader->sources[number].origin != ORIGIN_USUAL) return 0;
+    return complain(reader, &whole_file, "no %s; write %s = \"NAME\" before the first table", key, key);
 }
 
 int server_options_read(const char *path, const char *node_name, const struct server_override *overrides,
@@ -949,7 +889,8 @@ int server_options_read(const char *path, const char *node_name, const struct se
     if (rc == 0) rc = self_find(reader, node_name);
     if (rc == 0) rc = environment_read(reader, overrides, override_count);
     if (rc == 0) rc = overrides_read(reader, overrides, override_count);
-    if (rc == 0) rc = required_check(reader);
+    if (rc == 0) rc = required_check(reader, CLUSTER);
+    if (rc == 0) rc = required_check(reader, MACHINE);
     if (rc == 0) rc = addresses_check(reader);
     if (rc == 0) rc = together_check(reader);
     if (rc == 0) rc = data_default_apply(reader);

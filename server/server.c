@@ -21,6 +21,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -57,7 +58,6 @@ struct server {
     struct front *front;
     struct node *node;
     struct transport *transport;
-    struct threads *threads;
     bool journal_folder_made; /* this start created the journal's folder */
     bool stopping, signalled;
     uint64_t stop_deadline_ns;
@@ -172,13 +172,11 @@ static uint64_t server_turn(void *context)
     uint64_t deadline = node_deadline_ns(server->node);
     uint64_t now_ns = env->now_ns(env->context);
     if (now_ns >= server->host_due_ns) server_host_tell(server);
-    if (server->host_due_ns < deadline) deadline = server->host_due_ns;
-    uint64_t look_ns = strikes_look(&server->strikes, server->node, now_ns);
-    if (look_ns < deadline) deadline = look_ns;
-    look_ns = credentials_look(server->credentials, server->log, atomic_exchange(&reload_asked, false), now_ns);
-    if (look_ns < deadline) deadline = look_ns;
-    look_ns = notify_look(&server->notify, server->node, now_ns);
-    if (look_ns < deadline) deadline = look_ns;
+    const uint64_t looks_ns[] = {
+        server->host_due_ns, strikes_look(&server->strikes, server->node, now_ns),
+        credentials_look(server->credentials, server->log, atomic_exchange(&reload_asked, false), now_ns),
+        notify_look(&server->notify, server->node, now_ns)};
+    for (size_t i = 0; i < sizeof looks_ns / sizeof *looks_ns; i++) deadline = MIN(deadline, looks_ns[i]);
     if (!server->stopping && node_removed(server->node)) {
         diagnostics_line(server->log, NODE_LOG_WARN, "server",
                          "this node was removed from its cluster and has nothing to do any "
@@ -192,7 +190,7 @@ static uint64_t server_turn(void *context)
     if (late)
         diagnostics_line(server->log, NODE_LOG_WARN, "server", "not everything finished in time: stopping anyway");
     if (late || (node_drained(server->node) && front_drained(server->front))) loop_end(server->loop);
-    return deadline < server->stop_deadline_ns ? deadline : server->stop_deadline_ns;
+    return MIN(deadline, server->stop_deadline_ns);
 }
 
 static void server_stop_signal(void *context, unsigned count)
@@ -259,9 +257,8 @@ static int folder_make(const char *what, const char *path, char *why, size_t why
     int rc = folder_check_mount(path, why, why_room);
     if (rc != 0) return rc;
     if (mkdir(path, 0700) == 0 || errno == EEXIST) return 0;
-    (void)snprintf(why, why_room, "%s %.800s: cannot be made: %s; make the folder above it", what, path,
-                   strerror(errno));
-    return LOCKSTEP_EIO;
+    return text_fail(LOCKSTEP_EIO, why, why_room, "%s %.800s: cannot be made: %s; make the folder above it", what, path,
+                     strerror(errno));
 }
 
 static int server_files_prepare(struct server *server, char *why, size_t why_room)
@@ -396,7 +393,6 @@ static int parts_open(struct server *server, char *why, size_t why_room)
     node_attach(server->node, server->transport);
     server_host_tell(server);
     rc = threads_open(server_thread_work, server->node, loop_threads(server->loop));
-    server->threads = *loop_threads(server->loop);
     if (rc != 0) (void)snprintf(why, why_room, "threads: the system refused to start another thread");
     if (rc == 0) front_attach(server->front, server->node);
     return rc;
@@ -405,14 +401,15 @@ static int parts_open(struct server *server, char *why, size_t why_room)
 /* Close everything but the log. Takes parts that were not opened. */
 static void parts_close(struct server *server)
 {
-    threads_close(server->threads);
-    if (server->loop != NULL) *loop_threads(server->loop) = NULL;
+    if (server->loop != NULL) {
+        threads_close(*loop_threads(server->loop));
+        *loop_threads(server->loop) = NULL;
+    }
     if (server->stopping) node_finish(server->node);
     if (server->transport != NULL) server->transport->ops->close(server->transport);
     front_close(server->front);
     loop_close(server->loop);
     node_close(server->node);
-    server->threads = NULL;
     server->transport = NULL;
     server->front = NULL;
     server->loop = NULL;

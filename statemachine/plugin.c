@@ -15,7 +15,6 @@
 #include <limits.h>
 #include <link.h>
 #include <signal.h>
-#include <stdarg.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -26,6 +25,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "statemachine/entities/entities.h"
 
@@ -36,18 +36,6 @@ enum {
 };
 static_assert(offsetof(struct lockstep_machine, name) == 8, "size and abi come first, for ever");
 static_assert(sizeof(struct lockstep_machine) % sizeof(void *) == 0, "nothing but pointers behind them");
-
-/* Write the reason to `why`, and return the code. */
-static int plugin_fail(int code, char *why, size_t why_room, const char *format, ...)
-    __attribute__((format(printf, 4, 5)));
-static int plugin_fail(int code, char *why, size_t why_room, const char *format, ...)
-{
-    va_list arguments;
-    va_start(arguments, format);
-    vsnprintf(why, why_room, format, arguments);
-    va_end(arguments);
-    return code;
-}
 
 static int code_of_errno(int error)
 {
@@ -65,39 +53,37 @@ int plugin_read(const char *path, struct version_file *ret, char *why, size_t wh
 {
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
-        return plugin_fail(code_of_errno(errno), why, why_room,
-                           "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
+        return text_fail(code_of_errno(errno), why, why_room,
+                         "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
     uint8_t *bytes = NULL;
     int rc = 0;
     struct stat about;
     if (fstat(fd, &about) != 0) {
-        rc = plugin_fail(LOCKSTEP_EIO, why, why_room,
-                         "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
+        rc = text_fail(LOCKSTEP_EIO, why, why_room, "plugin %s: cannot be read: %s; check the file and its permissions",
+                       path, strerror(errno));
         goto out;
     }
     if (!S_ISREG(about.st_mode) || about.st_size <= 0 || about.st_size > VERSION_FILE_BYTES_MAX) {
-        rc = plugin_fail(LOCKSTEP_EINVAL, why, why_room,
-                         "plugin %s: not a shared object: %s; name the .so file that `cc -shared -fPIC` made", path,
-                         S_ISDIR(about.st_mode)    ? "it is a directory"
-                         : !S_ISREG(about.st_mode) ? "it is not a regular file"
-                         : about.st_size <= 0      ? "it is empty"
-                                                   : "it is larger than 1 GiB");
+        rc = text_fail(LOCKSTEP_EINVAL, why, why_room,
+                       "plugin %s: not a shared object: %s; name the .so file that `cc -shared -fPIC` made", path,
+                       S_ISDIR(about.st_mode)    ? "it is a directory"
+                       : !S_ISREG(about.st_mode) ? "it is not a regular file"
+                       : about.st_size <= 0      ? "it is empty"
+                                                 : "it is larger than 1 GiB");
         goto out;
     }
     size_t room = (size_t)about.st_size, count = 0;
     bytes = malloc(room);
     if (bytes == NULL) {
-        rc = plugin_fail(LOCKSTEP_ENOMEM, why, why_room, "plugin %s: no memory for its %zu bytes; free some", path,
-                         room);
+        rc = text_fail(LOCKSTEP_ENOMEM, why, why_room, "plugin %s: no memory for its %zu bytes; free some", path, room);
         goto out;
     }
     while (count < room) {
         ssize_t got = read(fd, bytes + count, room - count);
         if (got < 0 && errno == EINTR) continue;
         if (got < 0) {
-            rc =
-                plugin_fail(LOCKSTEP_EIO, why, why_room,
-                            "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
+            rc = text_fail(LOCKSTEP_EIO, why, why_room,
+                           "plugin %s: cannot be read: %s; check the file and its permissions", path, strerror(errno));
             goto out;
         }
         if (got == 0) break; /* the file has become shorter; dlopen() will report a problem */
@@ -199,16 +185,16 @@ static int read_table(const char *path, const void *table, size_t table_bytes, s
     uint32_t head[2] = {0, 0}; /* the members size and abi */
     if (table_bytes >= sizeof head) memcpy(head, table, sizeof head);
     if (head[1] != LOCKSTEP_MACHINE_ABI && table_bytes >= sizeof head)
-        return plugin_fail(LOCKSTEP_EABI, why, why_room,
-                           "plugin %s: built for ABI %u, this lockstep has ABI %d; build it again with this version's "
-                           "lockstep/machine.h",
-                           path, head[1], LOCKSTEP_MACHINE_ABI);
+        return text_fail(LOCKSTEP_EABI, why, why_room,
+                         "plugin %s: built for ABI %u, this lockstep has ABI %d; build it again with this version's "
+                         "lockstep/machine.h",
+                         path, head[1], LOCKSTEP_MACHINE_ABI);
     size_t size = head[0];
     if (size < MACHINE_BYTES_MIN || size > table_bytes)
-        return plugin_fail(LOCKSTEP_EINVAL, why, why_room,
-                           "plugin %s: its table claims %zu bytes, has %zu, and needs at least %d for ABI %d; set "
-                           ".size = sizeof(struct lockstep_machine)",
-                           path, size, table_bytes, MACHINE_BYTES_MIN, LOCKSTEP_MACHINE_ABI);
+        return text_fail(LOCKSTEP_EINVAL, why, why_room,
+                         "plugin %s: its table claims %zu bytes, has %zu, and needs at least %d for ABI %d; set "
+                         ".size = sizeof(struct lockstep_machine)",
+                         path, size, table_bytes, MACHINE_BYTES_MIN, LOCKSTEP_MACHINE_ABI);
     if (size > sizeof *ret) size = sizeof *ret;
     memset(ret, 0, sizeof *ret);
     memcpy(ret, table, size - size % sizeof(void *)); /* ignore an incomplete member */
@@ -221,12 +207,12 @@ static int read_entities(const char *path, const struct lockstep_entities *entit
 {
     char mistake[WHY_BYTES];
     if (bytes < sizeof *entities || entities->abi != LOCKSTEP_ENTITIES_ABI)
-        return plugin_fail(
+        return text_fail(
             LOCKSTEP_EABI, why, why_room,
             "plugin %s: its entities are not of ABI %d; build it again with this version's lockstep/entity.h", path,
             LOCKSTEP_ENTITIES_ABI);
     if (!entities_check(entities, mistake))
-        return plugin_fail(LOCKSTEP_EINVAL, why, why_room, "plugin %s: %s", path, mistake);
+        return text_fail(LOCKSTEP_EINVAL, why, why_room, "plugin %s: %s", path, mistake);
     *ret = entities_machine(entities);
     return 0;
 }
@@ -245,20 +231,20 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
 {
     void *handle = dlopen(copy, RTLD_NOW | RTLD_LOCAL);
     if (handle == NULL)
-        return plugin_fail(LOCKSTEP_EINVAL, why, why_room,
-                           "plugin %s: cannot be loaded: %s; build it with `cc -shared -fPIC`, for this computer", path,
-                           load_error(copy));
+        return text_fail(LOCKSTEP_EINVAL, why, why_room,
+                         "plugin %s: cannot be loaded: %s; build it with `cc -shared -fPIC`, for this computer", path,
+                         load_error(copy));
     size_t table_bytes = 0;
     const char *sandbox_fault = find_table(handle, "lockstep_sandbox_fault", &table_bytes);
     if (sandbox_fault != NULL && sandbox_fault[0] != 0)
-        return plugin_fail(LOCKSTEP_EINVAL, why, why_room,
-                           "plugin %s: the sandbox cannot start: %s; check the constructors, and that phases end with "
-                           "NULL and rules with {0}",
-                           path, sandbox_fault);
+        return text_fail(LOCKSTEP_EINVAL, why, why_room,
+                         "plugin %s: the sandbox cannot start: %s; check the constructors, and that phases end with "
+                         "NULL and rules with {0}",
+                         path, sandbox_fault);
     const void *table = find_table(handle, LOCKSTEP_MACHINE_SYMBOL, &table_bytes);
     const void *entities = table == NULL ? find_table(handle, LOCKSTEP_ENTITIES_SYMBOL, &table_bytes) : NULL;
     if (table == NULL && entities == NULL)
-        return plugin_fail(
+        return text_fail(
             LOCKSTEP_EABI, why, why_room,
             "plugin %s: it exports no table `%s`, so its ABI is unknown (this lockstep has ABI %d); define it "
             "as lockstep/machine.h shows at its end, or use LOCKSTEP_ENTITIES",
@@ -268,10 +254,10 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
     if (rc != 0) return rc;
     const char *fault = find_fault(&plugin->machine);
     if (fault != NULL)
-        return plugin_fail(LOCKSTEP_EINVAL, why, why_room, "plugin %s: %s; see lockstep/machine.h of ABI %d", path,
-                           fault, LOCKSTEP_MACHINE_ABI);
+        return text_fail(LOCKSTEP_EINVAL, why, why_room, "plugin %s: %s; see lockstep/machine.h of ABI %d", path, fault,
+                         LOCKSTEP_MACHINE_ABI);
     if (expected_name != NULL && strcmp(expected_name, plugin->machine.name) != 0)
-        return plugin_fail(
+        return text_fail(
             LOCKSTEP_EFOREIGN, why, why_room,
             "plugin %s: contains the machine `%s` version %s, but `%s` is expected; name the right file, or make "
             "both names the same",
@@ -289,8 +275,8 @@ int plugin_load(const struct version_file *file, const char *path, const char *e
     int fd = memfd_create("lockstep-machine", MFD_CLOEXEC);
     int rc = fd >= 0 ? write_content(fd, file) : code_of_errno(errno);
     if (rc != 0) {
-        (void)plugin_fail(rc, why, why_room, "plugin %s: cannot be copied to memory: %s; free some", path,
-                          strerror(errno));
+        (void)text_fail(rc, why, why_room, "plugin %s: cannot be copied to memory: %s; free some", path,
+                        strerror(errno));
         if (fd >= 0) (void)close(fd);
         return rc;
     }
@@ -338,16 +324,16 @@ int plugin_describe(const char *path, struct plugin_file *ret, char *why, size_t
     if (pid == 0) describe_and_exit(&file, path, shared);
     while (pid > 0 && waitpid(pid, NULL, 0) < 0 && errno == EINTR) continue;
     if (pid < 0)
-        rc = plugin_fail(LOCKSTEP_ENOMEM, why, why_room,
-                         "plugin %s: no process can be started to check it: %s; raise the limits of this user", path,
-                         strerror(errno));
+        rc = text_fail(LOCKSTEP_ENOMEM, why, why_room,
+                       "plugin %s: no process can be started to check it: %s; raise the limits of this user", path,
+                       strerror(errno));
     else if (!shared->done)
-        rc = plugin_fail(LOCKSTEP_EINVAL, why, why_room,
-                         "plugin %s: it crashes, exits or hangs while it is loaded; check that the file is complete, "
-                         "and look at its constructors",
-                         path);
+        rc = text_fail(LOCKSTEP_EINVAL, why, why_room,
+                       "plugin %s: it crashes, exits or hangs while it is loaded; check that the file is complete, "
+                       "and look at its constructors",
+                       path);
     else if (shared->error != 0)
-        rc = plugin_fail(shared->error, why, why_room, "%s", shared->why);
+        rc = text_fail(shared->error, why, why_room, "%s", shared->why);
     if (rc == 0) {
         *ret = shared->about;
         ret->file = file;
@@ -379,17 +365,17 @@ int plugin_find(const char *machine, const char *base_directory, char *ret_path,
                 size_t why_room)
 {
     if (machine[0] == '\0')
-        return plugin_fail(LOCKSTEP_EINVAL, why, why_room,
-                           "machine: the name is empty; name one that is shipped, as \"kv\", or a file");
+        return text_fail(LOCKSTEP_EINVAL, why, why_room,
+                         "machine: the name is empty; name one that is shipped, as \"kv\", or a file");
     if (strchr(machine, '/') != NULL) {
         bool absolute = machine[0] == '/';
         int count = snprintf(ret_path, room, "%s%s%s", absolute ? "" : base_directory, absolute ? "" : "/", machine);
         if (count < 0 || (size_t)count >= room)
-            return plugin_fail(LOCKSTEP_EINVAL, why, why_room, "machine %s: the path is too long; choose a shorter one",
-                               machine);
+            return text_fail(LOCKSTEP_EINVAL, why, why_room, "machine %s: the path is too long; choose a shorter one",
+                             machine);
         if (is_file(ret_path)) return 0;
-        return plugin_fail(LOCKSTEP_ENOTFOUND, why, why_room,
-                           "machine %s: there is no file %s; build it first, or name another one", machine, ret_path);
+        return text_fail(LOCKSTEP_ENOTFOUND, why, why_room,
+                         "machine %s: there is no file %s; build it first, or name another one", machine, ret_path);
     }
     char beside[PATH_MAX];
     program_directory(beside, sizeof beside);
@@ -404,8 +390,7 @@ int plugin_find(const char *machine, const char *base_directory, char *ret_path,
         if (used < sizeof tried)
             used += (size_t)snprintf(tried + used, sizeof tried - used, "%s%s", used > 0 ? ", " : "", places[i]);
     }
-    return plugin_fail(
-        LOCKSTEP_ENOTFOUND, why, why_room,
-        "machine %s: there is no %s.so in %s; set LOCKSTEP_MACHINES, or name a file by a path with a '/'", machine,
-        machine, tried);
+    return text_fail(LOCKSTEP_ENOTFOUND, why, why_room,
+                     "machine %s: there is no %s.so in %s; set LOCKSTEP_MACHINES, or name a file by a path with a '/'",
+                     machine, machine, tried);
 }

@@ -3,6 +3,7 @@
  * Thread: loop. server.c carries the recovery out. */
 #include <stdio.h>
 
+#include "base/text.h"
 #include "server/node/configurations.h"
 #include "server/node/core.h"
 #include "server/node/peers.h"
@@ -32,25 +33,19 @@ static bool hears_majority(const struct node *node, const struct configuration *
 int node_recover_check(const struct node *node, char *why, size_t why_room)
 {
     const struct node_options *o = &node->options;
-    if (!node_is_alive(node) || node_removal_is_known(node) || node->failed != 0) {
-        snprintf(why, why_room, "%s is no member that runs: recover another one", o->members[o->self].name);
-        return LOCKSTEP_EINVAL;
-    }
-    if (node_snapshots_healing(node) != NULL) {
-        snprintf(why, why_room, "%s; recover when that is done", node_snapshots_healing(node));
-        return LOCKSTEP_EINVAL;
-    }
+    if (!node_is_alive(node) || node_removal_is_known(node) || node->failed != 0)
+        return text_fail(LOCKSTEP_EINVAL, why, why_room, "%s is no member that runs: recover another one",
+                         o->members[o->self].name);
+    if (node_snapshots_healing(node) != NULL)
+        return text_fail(LOCKSTEP_EINVAL, why, why_room, "%s; recover when that is done", node_snapshots_healing(node));
     const struct configuration *c = &node_configuration(node)->configuration;
     unsigned leader = node_leader(node);
-    if (leader < RAFT_MEMBERS_MAX) {
-        snprintf(why, why_room, "the cluster has a leader, %s: nothing is lost", o->members[leader].name);
-        return LOCKSTEP_EINVAL;
-    }
-    if (hears_majority(node, c, false) && hears_majority(node, c, true)) {
-        snprintf(why, why_room,
-                 "%s is connected to a majority of the voters: they will choose a leader, nothing is lost",
-                 o->members[o->self].name);
-        return LOCKSTEP_EINVAL;
-    }
+    if (leader < RAFT_MEMBERS_MAX)
+        return text_fail(LOCKSTEP_EINVAL, why, why_room, "the cluster has a leader, %s: nothing is lost",
+                         o->members[leader].name);
+    if (hears_majority(node, c, false) && hears_majority(node, c, true))
+        return text_fail(LOCKSTEP_EINVAL, why, why_room,
+                         "%s is connected to a majority of the voters: they will choose a leader, nothing is lost",
+                         o->members[o->self].name);
     return 0;
 }

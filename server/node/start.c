@@ -12,6 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "server/node/birth.h"
 #include "server/node/configurations.h"
 #include "server/node/decisions.h"
@@ -130,13 +131,11 @@ int node_come_alive(struct node *node, char *why, size_t why_room)
 {
     const struct node_options *o = &node->options;
     const struct birth_record *birth = &node->identity.birth;
-    if (node->identity.joined.index == 0 &&
-        configuration_find(&birth->configuration, node->identity.member_id) == NULL) {
-        snprintf(why, why_room,
-                 "%s: the cluster's birth record does not know %s by this directory; start it with its own name",
-                 o->data_directory, o->members[o->self].name);
-        return LOCKSTEP_EFOREIGN;
-    }
+    if (node->identity.joined.index == 0 && configuration_find(&birth->configuration, node->identity.member_id) == NULL)
+        return text_fail(
+            LOCKSTEP_EFOREIGN, why, why_room,
+            "%s: the cluster's birth record does not know %s by this directory; start it with its own name",
+            o->data_directory, o->members[o->self].name);
     if (node->identity.has_old_files) {
         int rc = storage_forget(o->disk, o->kv, o->data_directory, node->directory, &node->identity, why, why_room);
         if (rc != 0) return rc;
@@ -158,24 +157,18 @@ int node_come_alive(struct node *node, char *why, size_t why_room)
     if (rc == 0) rc = storage_reader_open(node->storage, &node->machine_reader);
     if (rc == 0) rc = node_configurations_recover(node, &recovered);
     if (rc == 0) rc = node_decisions_recover(node, recovered.snapshot.base.index);
-    if (rc != 0) {
-        snprintf(why, why_room, "%s: the log cannot be read: %s; check the disk and its permissions", o->data_directory,
-                 lockstep_error_text(rc));
-        return rc;
-    }
-    if (node_format_level(node) > o->format_level_max) { /* U9 */
-        snprintf(why, why_room, "%s: this build cannot read format level %u; install the newer build again",
-                 o->data_directory, node_format_level(node));
-        return LOCKSTEP_EVERSION;
-    }
+    if (rc != 0)
+        return text_fail(rc, why, why_room, "%s: the log cannot be read: %s; check the disk and its permissions",
+                         o->data_directory, lockstep_error_text(rc));
+    if (node_format_level(node) > o->format_level_max) /* U9 */
+        return text_fail(LOCKSTEP_EVERSION, why, why_room,
+                         "%s: this build cannot read format level %u; install the newer build again", o->data_directory,
+                         node_format_level(node));
     rc = node_versions_start(node, why, why_room);
     if (rc != 0) return rc;
     node_snapshots_start(node, &recovered);
     rc = core_open(node, &recovered);
-    if (rc != 0) {
-        snprintf(why, why_room, "not enough memory for the core: %zu bytes", raft_bytes());
-        return rc;
-    }
+    if (rc != 0) return text_fail(rc, why, why_room, "not enough memory for the core: %zu bytes", raft_bytes());
     node_proposals_begin_at(node, recovered.last.next_position);
     node_machine_start(node, recovered.commit);
     storage_commit(node->storage, recovered.commit);
@@ -207,22 +200,18 @@ static const char *level_name(uint32_t level)
 
 int node_check_birth(const struct node_options *options, const struct birth_record *birth, char *why, size_t why_room)
 {
-    if (strcmp(birth->cluster, options->cluster) != 0) {
-        snprintf(why, why_room,
-                 "%s: belongs to cluster \"%s\", the configuration says \"%s\"; give it its own configuration",
-                 options->data_directory, birth->cluster, options->cluster);
-        return LOCKSTEP_EFOREIGN;
-    }
-    if (strcmp(birth->machine, options->plugin->name) != 0) {
-        snprintf(why, why_room, "%s: its log is for machine \"%s\", the configuration names \"%s\"; name the same one",
-                 options->data_directory, birth->machine, options->plugin->name);
-        return LOCKSTEP_EFOREIGN;
-    }
-    if (birth->configuration.level != (uint32_t)options->level) {
-        snprintf(why, why_room, "%s: born with durability \"%s\", the configuration says \"%s\"; write the former",
-                 options->data_directory, level_name(birth->configuration.level), level_name(options->level));
-        return LOCKSTEP_EFOREIGN;
-    }
+    if (strcmp(birth->cluster, options->cluster) != 0)
+        return text_fail(LOCKSTEP_EFOREIGN, why, why_room,
+                         "%s: belongs to cluster \"%s\", the configuration says \"%s\"; give it its own configuration",
+                         options->data_directory, birth->cluster, options->cluster);
+    if (strcmp(birth->machine, options->plugin->name) != 0)
+        return text_fail(LOCKSTEP_EFOREIGN, why, why_room,
+                         "%s: its log is for machine \"%s\", the configuration names \"%s\"; name the same one",
+                         options->data_directory, birth->machine, options->plugin->name);
+    if (birth->configuration.level != (uint32_t)options->level)
+        return text_fail(LOCKSTEP_EFOREIGN, why, why_room,
+                         "%s: born with durability \"%s\", the configuration says \"%s\"; write the former",
+                         options->data_directory, level_name(birth->configuration.level), level_name(options->level));
     return 0;
 }
 
