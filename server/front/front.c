@@ -42,6 +42,7 @@ uint64_t front_now_ns(const struct front *front)
 static void front_connection_free(struct connection *connection)
 {
     lk_assert(connection->budget.bytes == 0);
+    LIST_REMOVE(connection, link);
     share_leave(connection);
     free(connection);
 }
@@ -52,11 +53,7 @@ void front_handle_closed(struct front *front)
     if (--front->handles > 0) return;
     lk_assert(front->closing);
     stream_forget(front);
-    while (front->closed != NULL) {
-        struct connection *connection = front->closed;
-        front->closed = connection->next;
-        front_connection_free(connection);
-    }
+    while (!LIST_EMPTY(&front->closed)) front_connection_free(LIST_FIRST(&front->closed));
     audit_close(&front->audit);
     pool_close(&front->pool);
     pool_close(&front->shares.monitor.memory);
@@ -67,28 +64,9 @@ void front_handle_closed(struct front *front)
 
 /* ---- closing ---- */
 
-static void connection_list_add(struct connection **list, struct connection *connection)
-{
-    connection->previous = NULL;
-    connection->next = *list;
-    if (*list != NULL) (*list)->previous = connection;
-    *list = connection;
-}
-
-static void list_remove(struct connection **list, struct connection *connection)
-{
-    if (connection->previous != NULL)
-        connection->previous->next = connection->next;
-    else
-        *list = connection->next;
-    if (connection->next != NULL) connection->next->previous = connection->previous;
-}
-
 void connection_answered(struct connection *connection)
 {
-    if (!connection->closed || connection->asked + connection->asked_queries > 0) return;
-    list_remove(&connection->front->closed, connection);
-    front_connection_free(connection);
+    if (connection->closed && connection->asked + connection->asked_queries == 0) front_connection_free(connection);
 }
 
 static void on_connection_closed(uv_handle_t *handle)
@@ -96,7 +74,7 @@ static void on_connection_closed(uv_handle_t *handle)
     struct connection *connection = handle->data;
     struct front *front = connection->front;
     pool_give(&connection->budget, connection->write_bytes);
-    connection_list_add(&front->closed, connection);
+    LIST_INSERT_HEAD(&front->closed, connection, link);
     connection->closed = true;
     connection_answered(connection);
     front_handle_closed(front);
@@ -116,7 +94,7 @@ static void front_connection_close(struct connection *connection)
     lk_assert(connection->held.bytes == 0 && connection->answers.bytes == 0);
     share_enqueue(connection, QUEUE_NONE);
     if (connection->share != NULL) connection->share->used[SHARE_CONNECTIONS]--;
-    list_remove(&front->connections, connection);
+    LIST_REMOVE(connection, link);
     if (connection->port == PORT_MONITOR)
         TAILQ_REMOVE(&front->monitors, connection, monitor_link);
     else
@@ -625,7 +603,7 @@ static void on_connection(uv_stream_t *listener, int status)
         (struct pool_budget){.pool = &front->pool, .bytes_max = 2 * (size_t)front->options.grpc_message_bytes_max};
     connection->answers = (struct pool_budget){.pool = &front->pool, .bytes_max = FRONT_CONN_ANSWER_BYTES_MAX};
     connection->active_ns = connection->moved_ns = front_now_ns(front);
-    connection_list_add(&front->connections, connection);
+    LIST_INSERT_HEAD(&front->connections, connection, link);
     if (!port_kinds[port].accept(connection, listener)) {
         front_connection_close(connection);
         return;
@@ -695,16 +673,15 @@ static void on_tick(uv_timer_t *timer)
     uint64_t now_ns = front_now_ns(front);
     service_tick(front, now_ns);
     watchers_wake(front);
-    front->changed |= front->watches != NULL; /* a leader may become writable without a change of role */
+    front->changed |= !LIST_EMPTY(&front->watches); /* a leader may become writable without a change of role */
     if (now_ns - front->scanned_ns < (uint64_t)SCAN_MS * FRONT_MS) return;
     front->scanned_ns = now_ns;
     gate_warn(front);
     audit_second(&front->audit);
-    struct connection *next;
-    for (struct connection *connection = front->connections; connection != NULL; connection = next) {
-        next = connection->next;
-        gate_review(connection);
-        look_at(connection, now_ns);
+    for (struct connection *next, *c = LIST_FIRST(&front->connections); c != NULL; c = next) {
+        next = LIST_NEXT(c, link);
+        gate_review(c);
+        look_at(c, now_ns);
     }
 }
 
@@ -717,46 +694,45 @@ static struct work *work_of(struct front *front, uint64_t tag)
     return &front->works[tag];
 }
 
-static void on_proposed(void *context, uint64_t tag, const struct reply *outcome)
+/* Free the work of a unary call. Returns the call that waits for the answer; NULL: the call has ended. */
+static struct call *work_conclude(struct front *front, uint64_t tag)
 {
-    struct front *front = context;
-    struct work *work = work_of(front, tag);
-    if (work->kind == WORK_BATCH) {
+    struct call *call = work_of(front, tag)->call;
+    if (call != NULL) call->work = WORK_NONE;
+    work_free(front, (uint32_t)tag);
+    return call;
+}
+
+static void on_proposed(void *front, uint64_t tag, const struct reply *outcome)
+{
+    enum work_kind kind = work_of(front, tag)->kind;
+    if (kind == WORK_BATCH) {
         stream_answered(front, (uint32_t)tag, outcome);
         return;
     }
-    if (work->call != NULL && work->kind == WORK_SESSION)
-        session_answered(front, work, outcome);
-    else if (work->call != NULL)
-        propose_answered(front, work, outcome);
-    work_free(front, (uint32_t)tag);
+    struct call *call = work_conclude(front, tag);
+    if (call != NULL && kind == WORK_SESSION) session_answered(call, outcome);
+    if (call != NULL && kind == WORK_PROPOSE) propose_answered(call, outcome);
 }
 
-static void on_queried(void *context, uint64_t tag, const struct reply *answer)
+static void on_queried(void *front, uint64_t tag, const struct reply *answer)
 {
-    struct front *front = context;
-    struct work *work = work_of(front, tag);
-    if (work->call != NULL && work->kind == WORK_OUTCOME)
-        outcome_answered(front, work, answer);
-    else if (work->call != NULL)
-        query_answered(front, work, answer);
-    work_free(front, (uint32_t)tag);
+    enum work_kind kind = work_of(front, tag)->kind;
+    struct call *call = work_conclude(front, tag);
+    if (call != NULL && kind == WORK_OUTCOME) outcome_answered(call, answer);
+    if (call != NULL && kind == WORK_QUERY) query_answered(call, answer);
 }
 
-static void on_transferred(void *context, uint64_t tag, int error)
+static void on_transferred(void *front, uint64_t tag, int error)
 {
-    struct front *front = context;
-    struct work *work = work_of(front, tag);
-    if (work->call != NULL) transfer_answered(front, work, error);
-    work_free(front, (uint32_t)tag);
+    struct call *call = work_conclude(front, tag);
+    if (call != NULL) transfer_answered(call, error);
 }
 
-static void on_member_changed(void *context, uint64_t tag, const struct node_change_result *result)
+static void on_member_changed(void *front, uint64_t tag, const struct node_change_result *result)
 {
-    struct front *front = context;
-    struct work *work = work_of(front, tag);
-    if (work->call != NULL) change_answered(front, work, result);
-    work_free(front, (uint32_t)tag);
+    struct call *call = work_conclude(front, tag);
+    if (call != NULL) change_answered(call, result);
 }
 
 static void on_changed(void *context)
@@ -790,17 +766,14 @@ static int bind_to(struct front *front, enum port_kind kind, const char *address
     char host[256], port[8];
     struct addrinfo *found = NULL;
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
-    if (!tcp_address_split(address, host, port)) {
-        (void)snprintf(why, why_room, "%s address %s: not HOST:PORT; write it like 127.0.0.1:7401", name, address);
-        return LOCKSTEP_EINVAL;
-    }
+    if (!tcp_address_split(address, host, port))
+        return text_fail(LOCKSTEP_EINVAL, why, why_room, "%s address %s: not HOST:PORT; write it like 127.0.0.1:7401",
+                         name, address);
     int error = getaddrinfo(host, port, &hints, &found);
-    if (error != 0) {
-        (void)snprintf(why, why_room,
-                       "%s address %s: cannot resolve it: %s; write listen_%s with an address of this host", name,
-                       address, gai_strerror(error), name);
-        return LOCKSTEP_EIO; /* the name service may be late, so a service manager should try again */
-    }
+    if (error != 0) /* EIO: the name service may be late, so a service manager should try again */
+        return text_fail(LOCKSTEP_EIO, why, why_room,
+                         "%s address %s: cannot resolve it: %s; write listen_%s with an address of this host", name,
+                         address, gai_strerror(error), name);
     front->ports[kind].is_loopback = tcp_address_is_loopback(address);
     int rc = uv_tcp_bind(listener, found->ai_addr, 0);
     freeaddrinfo(found);
@@ -835,6 +808,7 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
     TAILQ_INIT(&front->watchers.queue);
     TAILQ_INIT(&front->gate.waiting);
     TAILQ_INIT(&front->monitors);
+    TAILQ_INIT(&front->waiting);
     audit_open(front);
     pool_open(&front->pool, FRONT_POOL_BYTES_MAX);
     front->work_count = options->proposals_max + options->queries_max +
@@ -909,10 +883,10 @@ void front_stop(struct front *front)
         uv_close((uv_handle_t *)&port->listener, on_front_handle_closed);
     /* Nobody on the monitor port may delay the stop. */
     while (!TAILQ_EMPTY(&front->monitors)) front_connection_close(TAILQ_FIRST(&front->monitors));
-    for (struct connection *connection = front->connections; connection != NULL; connection = connection->next) {
-        if (connection->grpc != NULL) grpc_conn_drain(connection->grpc);
-        connection->drained = true;
-        connection_touch(connection);
+    for (struct connection *c = LIST_FIRST(&front->connections); c != NULL; c = LIST_NEXT(c, link)) {
+        if (c->grpc != NULL) grpc_conn_drain(c->grpc);
+        c->drained = true;
+        connection_touch(c);
     }
 }
 
@@ -924,8 +898,8 @@ uint32_t front_connection_count(const struct front *front)
 bool front_drained(const struct front *front)
 {
     if (front->works_waiting > 0 || !TAILQ_EMPTY(&front->shares.due)) return false;
-    for (const struct connection *connection = front->connections; connection != NULL; connection = connection->next)
-        if (has_output(connection)) return false;
+    for (const struct connection *c = LIST_FIRST(&front->connections); c != NULL; c = LIST_NEXT(c, link))
+        if (has_output(c)) return false;
     return true;
 }
 
@@ -934,7 +908,7 @@ void front_close(struct front *front)
     if (front == NULL || front->closing) return;
     front_stop(front);
     front->closing = true;
-    while (front->connections != NULL) front_connection_close(front->connections);
+    while (!LIST_EMPTY(&front->connections)) front_connection_close(LIST_FIRST(&front->connections));
     audit_second(&front->audit); /* writes the last count of omitted refusals */
     uv_close((uv_handle_t *)&front->tick, on_front_handle_closed);
     uv_close((uv_handle_t *)&front->busy, on_front_handle_closed);

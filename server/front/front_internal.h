@@ -82,8 +82,8 @@ struct connection {
     uv_tcp_t tcp;
     struct front *front;
     enum port_kind port;
-    struct connection *previous, *next;
-    struct share *share; /* of the connection's client */
+    LIST_ENTRY(connection) link; /* in front.connections, then in front.closed */
+    struct share *share;         /* of the connection's client */
     enum connection_queue queue;
     TAILQ_ENTRY(connection) share_link, idle_link, monitor_link;
     enum connection_kind kind;
@@ -147,10 +147,10 @@ struct call {
     struct connection *connection;
     enum rpc rpc;
     const struct method *method;
-    struct call *previous, *next; /* list of calls with a deadline in the same tick */
-    uint64_t deadline_ns;         /* UINT64_MAX: no deadline */
-    uint32_t work;                /* a unary call's entry in front->works */
-    bool asked;                   /* the first message has come */
+    LIST_ENTRY(call) tick_link; /* list of calls with a deadline in the same tick */
+    uint64_t deadline_ns;       /* UINT64_MAX: no deadline */
+    uint32_t work;              /* a unary call's entry in front->works */
+    bool asked;                 /* the first message has come */
     bool unary;
     bool may_forward;
     enum command_kind session_command; /* of WORK_SESSION */
@@ -163,7 +163,7 @@ struct call {
     uint32_t proposed_count;           /* number of batches before `unproposed` */
     size_t proposed_bytes;             /* size of their messages */
     uint32_t outstanding;              /* commands of all batches that are in the node */
-    struct call *previous_waiting, *next_waiting;
+    TAILQ_ENTRY(call) waiting_link;
     bool waiting; /* in front's list of streams that wait for room in the node */
     bool half_closed;
     bool too_many; /* a message had too many commands, which ended the call */
@@ -171,7 +171,7 @@ struct call {
     int ending;
     struct watcher *watcher; /* Watch */
                              /* Watch of grpc.health.v1 */
-    struct call *previous_watch, *next_watch;
+    LIST_ENTRY(call) watch_link;
     int service;      /* enum health_service; -1: not chosen yet */
     int watch_status; /* the last status sent; -1: none */
 };
@@ -202,6 +202,8 @@ struct watchers {
     struct node_watch_view view; /* of the previous turn */
 };
 
+LIST_HEAD(call_list, call);
+
 struct front {
     struct front_options options;
     struct port ports[PORTS];
@@ -216,18 +218,18 @@ struct front {
     struct shares shares;
     struct gate gate;
     struct audit audit;
-    struct connection *connections, *closed;
-    uint32_t connection_count;                 /* of the client port */
-    TAILQ_HEAD(, connection) monitors;         /* the connections of the monitor port, the oldest first */
-    struct call *calls[FRONT_TICKS_AHEAD_MAX]; /* calls with a deadline, by its tick: waiting calls cost no time */
-    uint64_t ticked;                           /* the last tick that was checked */
+    LIST_HEAD(, connection) connections, closed;
+    uint32_t connection_count;                     /* of the client port */
+    TAILQ_HEAD(, connection) monitors;             /* the connections of the monitor port, the oldest first */
+    struct call_list calls[FRONT_TICKS_AHEAD_MAX]; /* calls with a deadline, by its tick: waiting calls cost no time */
+    uint64_t ticked;                               /* the last tick that was checked */
     uint32_t call_count;
     struct work *works;
     uint32_t work_free, work_count;
-    uint32_t works_waiting; /* works whose call is still open */
-    struct call *waiting_first, *waiting_last;
+    uint32_t works_waiting;               /* works whose call is still open */
+    TAILQ_HEAD(call_queue, call) waiting; /* streams that wait for room in the node, the oldest first */
     struct watchers watchers;
-    struct call *watches;
+    struct call_list watches;
     uint8_t health[3]; /* the last status sent to watchers, by service */
     bool changed;      /* the node's status may have changed: tell the watchers at the next flush */
     uint64_t scanned_ns;
@@ -270,6 +272,9 @@ bool has_its_share(const struct connection *connection);
 uint32_t work_take(struct front *front, enum work_kind kind, struct call *call);
 /* The same for a unary call's command or query of this size, within the client's share. WORK_NONE: the call has ended. */
 uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes);
+/* The node has returned rc for a unary call's work. With 0 the call waits for the answer; otherwise the work is freed,
+ * and the caller must end the call. Returns whether the call waits. */
+bool work_await(struct call *call, uint32_t work, int rc);
 void work_free(struct front *front, uint32_t work);
 /* How long the node may take for this call, from now on. Ends answer_ms before the call's deadline, so that the
  * answer arrives in time; at least half of the time left, and never 0. A duration and not a time, because the node
@@ -295,6 +300,8 @@ const void *call_request(struct call *call, const ProtobufCMessageDescriptor *ty
 /* End the call with OK and a response: a message of protobuf-c, or encoded bytes. */
 void call_respond(struct call *call, const ProtobufCMessage *response);
 void call_answer(struct call *call, const uint8_t *bytes, size_t n);
+/* Room for a response of this size, for grpc_call_commit(). NULL: there is no room, and the call has ended. */
+uint8_t *call_claim(struct call *call, size_t bytes);
 enum { FRONT_ERROR_TEXT_BYTES_MAX = 512 };
 /* A command's outcome as a ProposeResult. An error's text is that of call_fail(), and may be in the caller's room. */
 struct propose_result outcome_result(struct front *front, const struct reply *outcome,
@@ -308,12 +315,12 @@ uint32_t front_durability(const struct front *front);
 void front_metrics_write(struct front *front, struct buffer *to);
 
 /* service_lockstep.c */
-void propose_answered(struct front *front, struct work *work, const struct reply *outcome);
-void query_answered(struct front *front, struct work *work, const struct reply *answer);
+void propose_answered(struct call *call, const struct reply *outcome);
+void query_answered(struct call *call, const struct reply *answer);
 
 /* service_sessions.c */
-void session_answered(struct front *front, struct work *work, const struct reply *outcome);
-void outcome_answered(struct front *front, struct work *work, const struct reply *answer);
+void session_answered(struct call *call, const struct reply *outcome);
+void outcome_answered(struct call *call, const struct reply *answer);
 
 /* service_stream.c */
 void stream_answered(struct front *front, uint32_t work, const struct reply *outcome);
@@ -326,7 +333,7 @@ void stream_forget(struct front *front);
 char *response_text(const char *text);
 /* role  enum configuration_role; 0 gives "" */
 const char *member_role_text(unsigned role);
-void transfer_answered(struct front *front, struct work *work, int error);
+void transfer_answered(struct call *call, int error);
 
 /* service_machine.c */
 /* A version's id as a field of a response, which points into the id; empty if there is no version. */
@@ -335,7 +342,7 @@ ProtobufCBinaryData response_version(struct version_id *id);
 bool client_is_on_this_computer(const struct sockaddr_storage *client, const struct sockaddr_storage *own);
 
 /* service_members.c */
-void change_answered(struct front *front, struct work *work, const struct node_change_result *result);
+void change_answered(struct call *call, const struct node_change_result *result);
 
 /* service_overview.c: the route /status.json. Returns the HTTP status. */
 int http_status_json(struct front *front, const struct http1_request *request, struct buffer *body);

@@ -163,53 +163,22 @@ static void app_metrics(const struct front *front, struct buffer *to)
     }
 }
 
-static void member_metrics(struct front *front, struct buffer *to)
+static void name_metrics(const struct node_options *options, struct buffer *to)
 {
-    const struct node_options *options = node_options_of(front->node);
     metric_head(to, "gauge", "node_info", "The names of this node and its cluster.");
     buffer_print(to, "lockstep_node_info{cluster=\"%s\",node=\"%s\"} 1\n", label_of(options->cluster).text,
                  label_of(options->members[options->self].name).text);
-    metric_head(to, "gauge", "peer_connected", "1 while the peer is connected.");
-    for (unsigned peer = 0; peer < options->member_count; peer++)
-        if (peer != options->self && options->members[peer].name[0] != 0)
-            buffer_print(to, "lockstep_peer_connected{peer=\"%s\"} %d\n", label_of(options->members[peer].name).text,
-                         front->status.members[peer].connected);
 }
 
 static void peer_metric(struct front *front, struct buffer *to, const char *type, const char *name, const char *help,
-                        uint64_t (*value)(const struct node_status *status, unsigned peer))
+                        const uint64_t values[RAFT_MEMBERS_MAX])
 {
     const struct node_options *options = node_options_of(front->node);
     metric_head(to, type, name, help);
     for (unsigned peer = 0; peer < options->member_count; peer++)
         if (peer != options->self && options->members[peer].name[0] != 0)
             buffer_print(to, "lockstep_%s{peer=\"%s\"} %" PRIu64 "\n", name, label_of(options->members[peer].name).text,
-                         value(&front->status, peer));
-}
-
-static uint64_t peer_shares(const struct node_status *status, unsigned peer)
-{
-    return status->members[peer].shared_memory;
-}
-
-static uint64_t peer_lag(const struct node_status *status, unsigned peer)
-{
-    return status->members[peer].lag_bytes;
-}
-
-static uint64_t peer_lapped(const struct node_status *status, unsigned peer)
-{
-    return status->members[peer].lapped;
-}
-
-static uint64_t peer_bells(const struct node_status *status, unsigned peer)
-{
-    return status->members[peer].bells;
-}
-
-static uint64_t peer_bells_spared(const struct node_status *status, unsigned peer)
-{
-    return status->members[peer].bells_spared;
+                         values[peer]);
 }
 
 static void ring_metrics(struct front *front, struct buffer *to)
@@ -228,16 +197,25 @@ static void ring_metrics(struct front *front, struct buffer *to)
         labelled(to, "ring_held_seconds", "by", holders[i], (double)s->holds[i].held_ns / 1e9);
 }
 
-static void shared_memory_metrics(struct front *front, struct buffer *to)
+static void link_metrics(struct front *front, struct buffer *to)
 {
-    peer_metric(front, to, "gauge", "peer_shared_memory", "1 while one of the two reads the other's ring.",
-                peer_shares);
-    peer_metric(front, to, "gauge", "peer_lag_bytes", "Bytes of the ring that its reader has not read.", peer_lag);
-    peer_metric(front, to, "counter", "peer_lapped_total", "Times that the reader came too late for the ring.",
-                peer_lapped);
-    peer_metric(front, to, "counter", "peer_bells_total", "Bells rung, to wake the peer.", peer_bells);
+    uint64_t connected[RAFT_MEMBERS_MAX], shared[RAFT_MEMBERS_MAX], lag[RAFT_MEMBERS_MAX];
+    uint64_t lapped[RAFT_MEMBERS_MAX], bells[RAFT_MEMBERS_MAX], spared[RAFT_MEMBERS_MAX];
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        connected[peer] = front->status.members[peer].connected;
+        shared[peer] = front->status.members[peer].shared_memory;
+        lag[peer] = front->status.members[peer].lag_bytes;
+        lapped[peer] = front->status.members[peer].lapped;
+        bells[peer] = front->status.members[peer].bells;
+        spared[peer] = front->status.members[peer].bells_spared;
+    }
+    peer_metric(front, to, "gauge", "peer_connected", "1 while the peer is connected.", connected);
+    peer_metric(front, to, "gauge", "peer_shared_memory", "1 while one of the two reads the other's ring.", shared);
+    peer_metric(front, to, "gauge", "peer_lag_bytes", "Bytes of the ring that its reader has not read.", lag);
+    peer_metric(front, to, "counter", "peer_lapped_total", "Times that the reader came too late for the ring.", lapped);
+    peer_metric(front, to, "counter", "peer_bells_total", "Bells rung, to wake the peer.", bells);
     peer_metric(front, to, "counter", "peer_bells_spared_total",
-                "Bells not rung: the peer was awake, or was rung already.", peer_bells_spared);
+                "Bells not rung: the peer was awake, or was rung already.", spared);
 }
 
 static void observer_metrics(const struct front *front, struct buffer *to)
@@ -282,11 +260,10 @@ static uint64_t seconds_until(int64_t time_s)
 static void tls_metrics(const struct front *front, struct buffer *to)
 {
     const struct tls_policy *tls = front->options.tls;
-    const struct front_counters *c = &front->counters;
     uint32_t plain = 0;
     if (tls == NULL) return;
-    for (const struct connection *connection = front->connections; connection != NULL; connection = connection->next)
-        plain += connection->kind == CONNECTION_GRPC && connection->tls == NULL;
+    for (const struct connection *c = LIST_FIRST(&front->connections); c != NULL; c = LIST_NEXT(c, link))
+        plain += c->kind == CONNECTION_GRPC && c->tls == NULL;
     gauge(to, "certificate_expiry_seconds", "Time until this node's certificate expires.",
           seconds_until(tls->expires_s));
     gauge(to, "ca_expiry_seconds", "Time until the CA of that certificate expires.", seconds_until(tls->ca_expires_s));
@@ -295,9 +272,10 @@ static void tls_metrics(const struct front *front, struct buffer *to)
     labelled(to, "certificate_expiry_timestamp_seconds", "role", "ca", (double)tls->ca_expires_s);
     gauge(to, "client_plain_connections", "Open gRPC connections without TLS.", plain);
     gauge(to, "client_handshakes_running", "TLS handshakes with clients that run now.", front->gate.handshakes);
-    counter(to, "client_handshakes_total", "Completed TLS handshakes with clients.", c->handshakes);
-    counter(to, "client_handshakes_failed_total", "Failed TLS handshakes with clients.", c->handshakes_failed);
-    counter(to, "client_denied_total", "Requests refused for a missing right.", c->denied);
+    counter(to, "client_handshakes_total", "Completed TLS handshakes with clients.", front->counters.handshakes);
+    counter(to, "client_handshakes_failed_total", "Failed TLS handshakes with clients.",
+            front->counters.handshakes_failed);
+    counter(to, "client_denied_total", "Requests refused for a missing right.", front->counters.denied);
 }
 
 /* label  such as `until="sealed"`, or "" */
@@ -393,9 +371,9 @@ void front_metrics_write(struct front *front, struct buffer *to)
     node_metrics(front, to);
     machine_metrics(front, to);
     app_metrics(front, to);
-    member_metrics(front, to);
+    name_metrics(node_options_of(front->node), to);
     ring_metrics(front, to);
-    shared_memory_metrics(front, to);
+    link_metrics(front, to);
     observer_metrics(front, to);
     client_metrics(front, to);
     tls_metrics(front, to);

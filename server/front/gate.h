@@ -32,10 +32,6 @@ struct gate_pass {
     unsigned invalid_seconds;     /* how long the certificate has been expired or untrusted */
 };
 
-struct gate_text {
-    char text[320];
-};
-
 struct gate_denial {
     enum grpc_status status;
     char text[320];

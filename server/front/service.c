@@ -76,6 +76,15 @@ uint32_t work_admit(struct call *call, enum work_kind kind, size_t bytes)
     return work;
 }
 
+bool work_await(struct call *call, uint32_t work, int rc)
+{
+    if (rc == 0)
+        call->work = work;
+    else
+        work_free(call->connection->front, work);
+    return rc == 0;
+}
+
 void work_free(struct front *front, uint32_t work)
 {
     struct work *w = &front->works[work];
@@ -110,7 +119,7 @@ static void work_abandon(struct front *front, uint32_t work)
 /* ---- the life of a call ---- */
 
 /* The list of calls with a deadline in this tick, or a multiple of FRONT_TICKS_AHEAD_MAX ticks later. */
-static struct call **tick_of(struct front *front, uint64_t deadline_ns)
+static struct call_list *tick_of(struct front *front, uint64_t deadline_ns)
 {
     return &front->calls[deadline_ns / FRONT_TICK_NS % FRONT_TICKS_AHEAD_MAX];
 }
@@ -120,13 +129,7 @@ static void service_call_free(struct call *call)
     struct front *front = call->connection->front;
     if (call->method->end != NULL) call->method->end(call);
     if (call->work != WORK_NONE) work_abandon(front, call->work);
-    if (call->deadline_ns != UINT64_MAX) {
-        if (call->previous != NULL)
-            call->previous->next = call->next;
-        else
-            *tick_of(front, call->deadline_ns) = call->next;
-        if (call->next != NULL) call->next->previous = call->previous;
-    }
+    if (call->deadline_ns != UINT64_MAX) LIST_REMOVE(call, tick_link);
     front->call_count--;
     if (!call->unary) call->connection->share->used[SHARE_STREAMS]--;
     call->connection->active_ns = front_now_ns(front);
@@ -168,14 +171,19 @@ const void *call_request(struct call *call, const ProtobufCMessageDescriptor *ty
     return NULL;
 }
 
-void call_respond(struct call *call, const ProtobufCMessage *response)
+uint8_t *call_claim(struct call *call, size_t bytes)
 {
     uint8_t *to;
+    if (grpc_call_claim(call->grpc, bytes, &to) == 0) return to;
+    call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
+    return NULL;
+}
+
+void call_respond(struct call *call, const ProtobufCMessage *response)
+{
     audit_outcome(call, GRPC_OK, "", response);
-    if (grpc_call_claim(call->grpc, protobuf_c_message_get_packed_size(response), &to) != 0) {
-        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
-        return;
-    }
+    uint8_t *to = call_claim(call, protobuf_c_message_get_packed_size(response));
+    if (to == NULL) return;
     grpc_call_commit(call->grpc, protobuf_c_message_pack(response, to));
     call_finish(call, GRPC_OK, "");
 }
@@ -360,12 +368,9 @@ void call_fail_share(struct call *call, enum share_kind kind)
 
 uint32_t front_durability(const struct front *front)
 {
-    switch (node_options_of(front->node)->level) {
-    case DURABILITY_LEVEL_FSYNC: return 1;
-    case DURABILITY_LEVEL_OS: return 2;
-    case DURABILITY_LEVEL_MEMORY: return 3;
-    }
-    return 0;
+    static_assert(DURABILITY_LEVEL_FSYNC == 1 && DURABILITY_LEVEL_OS == 2 && DURABILITY_LEVEL_MEMORY == 3,
+                  "as in the API");
+    return node_options_of(front->node)->level;
 }
 
 static const struct grpc_pair not_appended = {{"lockstep-outcome", 16}, {"not-appended", 12}};
@@ -388,8 +393,8 @@ void service_tick(struct front *front, uint64_t now_ns)
     if (now - front->ticked > FRONT_TICKS_AHEAD_MAX) front->ticked = now - FRONT_TICKS_AHEAD_MAX;
     /* Including the tick checked last: a part of that tick was still to come. */
     for (uint64_t tick = front->ticked; tick <= now; tick++)
-        for (struct call *call = *tick_of(front, tick * FRONT_TICK_NS); call != NULL; call = next) {
-            next = call->next;
+        for (struct call *call = LIST_FIRST(tick_of(front, tick * FRONT_TICK_NS)); call != NULL; call = next) {
+            next = LIST_NEXT(call, tick_link);
             if (call->deadline_ns <= now_ns) call_deadline_passed(call);
         }
     front->ticked = now;
@@ -469,12 +474,7 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
                           .may_forward = unary ? !says_forward(request, "no") : says_forward(request, "yes"),
                           .service = -1,
                           .watch_status = -1};
-    if (call->deadline_ns != UINT64_MAX) {
-        struct call **tick = tick_of(front, call->deadline_ns);
-        call->next = *tick;
-        if (*tick != NULL) (*tick)->previous = call;
-        *tick = call;
-    }
+    if (call->deadline_ns != UINT64_MAX) LIST_INSERT_HEAD(tick_of(front, call->deadline_ns), call, tick_link);
     front->call_count++;
     grpc_call_user_set(grpc, call);
     call_admit(call);

@@ -129,12 +129,11 @@ static void status_message(struct call *call, const uint8_t *bytes, size_t n)
     struct node_status *status = &front->status;
     node_status_read(front->node, status);
 
-    Lockstep__V1__StatusResponse response;
+    Lockstep__V1__StatusResponse response = LOCKSTEP__V1__STATUS_RESPONSE__INIT;
     Lockstep__V1__Counters counters;
     Lockstep__V1__MemberStatus members[RAFT_MEMBERS_MAX], *member_pointers[RAFT_MEMBERS_MAX];
     char *warnings[NODE_WARNINGS_MAX];
     uint8_t state_hash[16], reply_hash[16];
-    lockstep__v1__status_response__init(&response);
     response.cluster = response_text(options->cluster);
     response.cluster_id = node_cluster_id(front->node);
     response.name = response_text(options->members[options->self].name);
@@ -185,34 +184,23 @@ static void status_message(struct call *call, const uint8_t *bytes, size_t n)
     call_respond(call, &response.base);
 }
 
-/* Why a transfer failed; NULL: use the general text of the error. named  the request named a target */
-static const char *transfer_text(int error, bool named)
-{
-    switch (error) {
-    case LOCKSTEP_ENOTFOUND:
-        return named ? "no other voter has this name; `lockstep status` shows the names"
-                     : "there is no other voter; `lockstep member add` adds one";
-    case LOCKSTEP_EEXIST: return "this member leads already";
-    case LOCKSTEP_ETIMEDOUT: return "the target did not take over in time; is it up, and caught up?";
-    case LOCKSTEP_EUNAVAILABLE:
-        return "no transfer is possible now: there is no leader, one is under way, or the target is silent or behind";
-    default: return NULL;
-    }
-}
-
+/* named  the request named a target */
 static void transfer_fail(struct call *call, int error, bool named)
 {
-    const char *text = transfer_text(error, named);
-    if (text == NULL)
-        call_fail(call, error, "the transfer");
-    else if (error == LOCKSTEP_ENOTFOUND)
-        call_finish(call, GRPC_NOT_FOUND, text);
+    if (error == LOCKSTEP_ENOTFOUND)
+        call_finish(call, GRPC_NOT_FOUND,
+                    named ? "no other voter has this name; `lockstep status` shows the names"
+                          : "there is no other voter; `lockstep member add` adds one");
     else if (error == LOCKSTEP_EEXIST)
-        call_finish(call, GRPC_ALREADY_EXISTS, text);
+        call_finish(call, GRPC_ALREADY_EXISTS, "this member leads already");
     else if (error == LOCKSTEP_ETIMEDOUT)
-        call_finish(call, GRPC_ABORTED, text);
+        call_finish(call, GRPC_ABORTED, "the target did not take over in time; is it up, and caught up?");
+    else if (error == LOCKSTEP_EUNAVAILABLE)
+        call_finish(
+            call, GRPC_UNAVAILABLE,
+            "no transfer is possible now: there is no leader, one is under way, or the target is silent or behind");
     else
-        call_finish(call, GRPC_UNAVAILABLE, text);
+        call_fail(call, error, "the transfer");
 }
 
 static void transfer_message(struct call *call, const uint8_t *bytes, size_t n)
@@ -227,36 +215,23 @@ static void transfer_message(struct call *call, const uint8_t *bytes, size_t n)
         return;
     }
     int rc = node_transfer(front->node, request->target, work);
-    if (rc != 0) {
-        work_free(front, work);
-        transfer_fail(call, rc, request->target[0] != 0);
-        return;
-    }
-    call->work = work;
+    if (!work_await(call, work, rc)) transfer_fail(call, rc, request->target[0] != 0);
 }
 
-static void transfer_tell(struct call *call)
+void transfer_answered(struct call *call, int error)
 {
+    if (error != 0) {
+        transfer_fail(call, error, true);
+        return;
+    }
     struct front *front = call->connection->front;
     const struct node_options *options = node_options_of(front->node);
-    Lockstep__V1__TransferLeaderResponse response;
+    Lockstep__V1__TransferLeaderResponse response = LOCKSTEP__V1__TRANSFER_LEADER_RESPONSE__INIT;
     node_status_read(front->node, &front->status);
     unsigned leader = front->status.leader_peer;
-    lockstep__v1__transfer_leader_response__init(&response);
     if (leader < RAFT_MEMBERS_MAX) response.leader = response_text(options->members[leader].name);
     response.term = front->status.raft.term;
     call_respond(call, &response.base);
-}
-
-void transfer_answered(struct front *front, struct work *work, int error)
-{
-    struct call *call = work->call;
-    (void)front;
-    call->work = WORK_NONE; /* the caller frees the work */
-    if (error != 0)
-        transfer_fail(call, error, true);
-    else
-        transfer_tell(call);
 }
 
 const struct method method_locate = {.message = locate_message};

@@ -85,9 +85,7 @@ static void health_watch_message(struct call *call, const uint8_t *bytes, size_t
         return;
     }
     call->service = (int)service;
-    call->next_watch = front->watches;
-    if (front->watches != NULL) front->watches->previous_watch = call;
-    front->watches = call;
+    LIST_INSERT_HEAD(&front->watches, call, watch_link);
     health_watch_writable(call);
 }
 
@@ -98,12 +96,7 @@ static void health_watch_half_close(struct call *call)
 
 static void health_watch_end(struct call *call)
 {
-    if (call->service < 0) return;
-    if (call->previous_watch != NULL)
-        call->previous_watch->next_watch = call->next_watch;
-    else
-        call->connection->front->watches = call->next_watch;
-    if (call->next_watch != NULL) call->next_watch->previous_watch = call->previous_watch;
+    if (call->service >= 0) LIST_REMOVE(call, watch_link);
 }
 
 void health_tell(struct front *front)
@@ -115,7 +108,7 @@ void health_tell(struct front *front)
         changed |= status != front->health[i];
         front->health[i] = status;
     }
-    for (struct call *call = changed ? front->watches : NULL; call != NULL; call = call->next_watch)
+    for (struct call *call = LIST_FIRST(&front->watches); changed && call != NULL; call = LIST_NEXT(call, watch_link))
         health_watch_writable(call);
 }
 

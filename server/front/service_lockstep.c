@@ -24,19 +24,13 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
                                    .payload = request.command,
                                    .payload_bytes = (uint32_t)request.command_bytes};
     int rc = node_propose(front->node, &command, call->may_forward, work);
-    if (rc != 0) {
-        work_free(front, work);
-        call_fail(call, rc, "the command");
-        return;
-    }
-    call->work = work;
+    if (!work_await(call, work, rc)) call_fail(call, rc, "the command");
 }
 
-void propose_answered(struct front *front, struct work *work, const struct reply *outcome)
+void propose_answered(struct call *call, const struct reply *outcome)
 {
-    struct call *call = work->call;
+    struct front *front = call->connection->front;
     uint8_t *to;
-    call->work = WORK_NONE; /* the caller frees the work */
     if (outcome->error != 0) {
         call_fail_reply(call, outcome, "the command");
         return;
@@ -82,22 +76,16 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
                                .query_bytes = (uint32_t)request.query_bytes,
                                .ret_place = &front->works[work].place};
     int rc = node_query(front->node, &query, call->may_forward, work);
-    if (rc != 0) {
-        work_free(front, work);
-        if (rc == LOCKSTEP_ENOTFOUND)
-            fail_other_cluster(call, request.cluster_id);
-        else
-            call_fail(call, rc, "the query");
-        return;
-    }
-    call->work = work;
+    if (work_await(call, work, rc)) return;
+    if (rc == LOCKSTEP_ENOTFOUND)
+        fail_other_cluster(call, request.cluster_id);
+    else
+        call_fail(call, rc, "the query");
 }
 
-void query_answered(struct front *front, struct work *work, const struct reply *answer)
+void query_answered(struct call *call, const struct reply *answer)
 {
-    struct call *call = work->call;
-    uint8_t *to;
-    call->work = WORK_NONE;
+    struct front *front = call->connection->front;
     if (answer->error == LOCKSTEP_EINVAL) {
         call_finish(call, GRPC_UNIMPLEMENTED, "the machine does not answer this query; check the query's text");
         return;
@@ -118,10 +106,8 @@ void query_answered(struct front *front, struct work *work, const struct reply *
         return;
     }
     struct query_response response = {.reply = *answer, .cluster_id = node_cluster_id(front->node)};
-    if (grpc_call_claim(call->grpc, query_response_bytes(&response), &to) != 0) {
-        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
-        return;
-    }
+    uint8_t *to = call_claim(call, query_response_bytes(&response));
+    if (to == NULL) return;
     grpc_call_commit(call->grpc, (size_t)(query_response_put(to, &response) - to));
     call_finish(call, GRPC_OK, "");
 }

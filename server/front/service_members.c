@@ -84,11 +84,7 @@ static void change_member_message(struct call *call, const uint8_t *bytes, size_
         return;
     }
     int rc = node_change_members(front->node, &request, work);
-    if (rc == 0) {
-        call->work = work;
-        return;
-    }
-    work_free(front, work);
+    if (work_await(call, work, rc)) return;
     if (rc == LOCKSTEP_EUNAVAILABLE && !front->stopping && node_leader(front->node) < RAFT_MEMBERS_MAX)
         call_finish(call, GRPC_UNAVAILABLE, "another change of members is under way; `lockstep status` shows it");
     else
@@ -105,22 +101,17 @@ static enum grpc_status member_error_status(int error)
     }
 }
 
-void change_answered(struct front *front, struct work *work, const struct node_change_result *result)
+void change_answered(struct call *call, const struct node_change_result *result)
 {
-    struct call *call = work->call;
-    (void)front;
-    call->work = WORK_NONE; /* the caller frees the work */
+
     if (result->error != 0) {
         call_finish(call, member_error_status(result->error), result->why);
         return;
     }
-    Lockstep__V1__ChangeMemberResponse response;
-    char text[NODE_WHY_BYTES_MAX];
-    lockstep__v1__change_member_response__init(&response);
+    Lockstep__V1__ChangeMemberResponse response = LOCKSTEP__V1__CHANGE_MEMBER_RESPONSE__INIT;
     response.configuration_index = result->index;
     response.member_id = result->id;
-    memcpy(text, result->why, sizeof text);
-    response.text = text;
+    response.text = response_text(result->why);
     call_respond(call, &response.base);
 }
 

@@ -31,8 +31,7 @@ static void recover_message(struct call *call, const uint8_t *bytes, size_t n)
         call_finish(call, GRPC_FAILED_PRECONDITION, why);
         return;
     }
-    Lockstep__V1__RecoverResponse response;
-    lockstep__v1__recover_response__init(&response);
+    Lockstep__V1__RecoverResponse response = LOCKSTEP__V1__RECOVER_RESPONSE__INIT;
     response.cluster_id = front->options.recover(front->options.recover_context);
     call_respond(call, &response.base);
 }

@@ -229,11 +229,8 @@ static void reflection_message(struct call *call, const uint8_t *bytes, size_t n
     if (ask == ASK_EXTENSION) what = first_piece(what, 1);
     write_response(&w, request, ask, what);
     size_t size = w.bytes;
-    w.bytes = 0;
-    if (grpc_call_claim(call->grpc, size, &w.to) != 0) {
-        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
-        return;
-    }
+    w = (struct writer){.to = call_claim(call, size)};
+    if (w.to == NULL) return;
     write_response(&w, request, ask, what);
     lk_assert(w.bytes == size);
     grpc_call_commit(call->grpc, size);

@@ -19,13 +19,8 @@ static void session_propose(struct call *call, enum command_kind kind, uint64_t 
         command.seq = limit;
     }
     int rc = node_propose(front->node, &command, call->may_forward, work);
-    if (rc != 0) {
-        work_free(front, work);
-        call_fail(call, rc, "the request");
-        return;
-    }
     call->session_command = kind;
-    call->work = work;
+    if (!work_await(call, work, rc)) call_fail(call, rc, "the request");
 }
 
 /* Read a request; on failure, end the call with an error. ret  false: the call has ended */
@@ -55,10 +50,9 @@ static void close_session_message(struct call *call, const uint8_t *bytes, size_
     if (request_read(call, bytes, n, &request)) session_propose(call, COMMAND_SESSION_CLOSE, request.session);
 }
 
-void session_answered(struct front *front, struct work *work, const struct reply *outcome)
+void session_answered(struct call *call, const struct reply *outcome)
 {
-    struct call *call = work->call;
-    call->work = WORK_NONE; /* the caller frees the work */
+    struct front *front = call->connection->front;
     if (outcome->error == LOCKSTEP_EFULL && outcome->code == SESSIONS_CODE_SHARE) {
         call_fail_share(call, SHARE_SESSIONS);
         return;
@@ -98,19 +92,12 @@ static void outcome_message(struct call *call, const uint8_t *bytes, size_t n)
                                .seq = request.seq,
                                .ret_place = &front->works[work].place};
     int rc = node_query(front->node, &query, call->may_forward, work);
-    if (rc != 0) {
-        work_free(front, work);
-        call_fail(call, rc, "the request");
-        return;
-    }
-    call->work = work;
+    if (!work_await(call, work, rc)) call_fail(call, rc, "the request");
 }
 
-void outcome_answered(struct front *front, struct work *work, const struct reply *answer)
+void outcome_answered(struct call *call, const struct reply *answer)
 {
-    struct call *call = work->call;
-    uint8_t *to;
-    call->work = WORK_NONE;
+    struct front *front = call->connection->front;
     if (answer->error != 0 && answer->error != LOCKSTEP_EREPLIED && answer->error != LOCKSTEP_ESKIPPED) {
         /* Reading an outcome again does no harm, so the client may retry. */
         call_fail(call, answer->error == LOCKSTEP_ECLOSED ? LOCKSTEP_EUNAVAILABLE : answer->error, "the request");
@@ -119,10 +106,8 @@ void outcome_answered(struct front *front, struct work *work, const struct reply
     char room[FRONT_ERROR_TEXT_BYTES_MAX];
     struct propose_result result = outcome_result(front, answer, room);
     if (answer->error == 0 && answer->position == 0) result.outcome = PROPOSE_UNKNOWN;
-    if (grpc_call_claim(call->grpc, propose_result_bytes(&result), &to) != 0) {
-        call_finish(call, GRPC_RESOURCE_EXHAUSTED, "too many answers wait on this connection; read them");
-        return;
-    }
+    uint8_t *to = call_claim(call, propose_result_bytes(&result));
+    if (to == NULL) return;
     grpc_call_commit(call->grpc, (size_t)(propose_result_put(to, &result) - to));
     call_finish(call, GRPC_OK, "");
 }

@@ -119,30 +119,13 @@ static bool outcome_add(struct batch *batch, const struct reply *outcome)
 /* Queue a stream that waits for room in the node; first come, first served. */
 static void wait_for_room(struct call *call)
 {
-    struct front *front = front_of(call);
-    if (call->waiting) return;
+    if (!call->waiting) TAILQ_INSERT_TAIL(&front_of(call)->waiting, call, waiting_link);
     call->waiting = true;
-    call->next_waiting = NULL;
-    call->previous_waiting = front->waiting_last;
-    if (front->waiting_last != NULL)
-        front->waiting_last->next_waiting = call;
-    else
-        front->waiting_first = call;
-    front->waiting_last = call;
 }
 
 static void wait_no_more(struct call *call)
 {
-    struct front *front = front_of(call);
-    if (!call->waiting) return;
-    if (call->previous_waiting != NULL)
-        call->previous_waiting->next_waiting = call->next_waiting;
-    else
-        front->waiting_first = call->next_waiting;
-    if (call->next_waiting != NULL)
-        call->next_waiting->previous_waiting = call->previous_waiting;
-    else
-        front->waiting_last = call->previous_waiting;
+    if (call->waiting) TAILQ_REMOVE(&front_of(call)->waiting, call, waiting_link);
     call->waiting = false;
 }
 
@@ -297,7 +280,7 @@ static void stream_answer_due(struct call *call)
         if (!batch->complete || batch->outstanding > 0) break;
         int rc = refused_add(front, batch) ? 0 : LOCKSTEP_ENOMEM;
         if (rc == 0) rc = grpc_call_reply(call->grpc, batch->results, batch->results_bytes);
-        if (rc == LOCKSTEP_EFULL) return; /* stream_writable() continues */
+        if (rc == LOCKSTEP_EFULL) return; /* this runs again when the call is writable */
         if (rc != 0) {
             no_memory(call);
             return;
@@ -366,16 +349,6 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
         no_memory(call);
     else
         stream_answer_due(call); /* an empty or wholly refused message is answered at once */
-}
-
-static void stream_half_close(struct call *call)
-{
-    stream_answer_due(call);
-}
-
-static void stream_writable(struct call *call)
-{
-    stream_answer_due(call);
 }
 
 static void stream_end(struct call *call)
@@ -454,9 +427,9 @@ static bool propose_waiting_of(struct call *call)
 void stream_propose_waiting(struct front *front)
 {
     /* A stream that has reached its own limit waits without stopping the streams behind it. */
-    struct call *last = front->waiting_last, *call = front->waiting_first;
+    struct call *last = TAILQ_LAST(&front->waiting, call_queue), *call = TAILQ_FIRST(&front->waiting);
     while (call != NULL) {
-        struct call *next = call == last ? NULL : call->next_waiting;
+        struct call *next = call == last ? NULL : TAILQ_NEXT(call, waiting_link);
         if (!propose_waiting_of(call)) return;
         call = next;
     }
@@ -475,7 +448,7 @@ void stream_forget(struct front *front)
 
 const struct method method_propose_stream = {
     .message = stream_message,
-    .half_close = stream_half_close,
-    .writable = stream_writable,
+    .half_close = stream_answer_due,
+    .writable = stream_answer_due,
     .end = stream_end,
 };

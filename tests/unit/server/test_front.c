@@ -671,7 +671,7 @@ START_TEST(a_unary_call_waits_ten_minutes_at_most)
     rig_settle(&rig);
     const struct call *found = NULL;
     for (unsigned i = 0; i < FRONT_TICKS_AHEAD_MAX; i++)
-        if (rig.front->calls[i] != NULL) found = rig.front->calls[i];
+        if (LIST_FIRST(&rig.front->calls[i]) != NULL) found = LIST_FIRST(&rig.front->calls[i]);
     ck_assert_ptr_nonnull(found);
     ck_assert_uint_le(found->deadline_ns, front_now_ns(rig.front) + UINT64_C(600000000000));
     rig_close(&rig);
@@ -690,10 +690,10 @@ START_TEST(a_call_is_looked_at_when_its_deadline_is_due)
     ck_assert_uint_eq(rig.front->call_count, 2);
     unsigned ticks = 0;
     for (unsigned i = 0; i < FRONT_TICKS_AHEAD_MAX; i++) {
-        const struct call *call = rig.front->calls[i];
+        const struct call *call = LIST_FIRST(&rig.front->calls[i]);
         if (call == NULL) continue;
         ck_assert_uint_eq(call->deadline_ns / FRONT_TICK_NS % FRONT_TICKS_AHEAD_MAX, i);
-        ck_assert_ptr_null(call->next);
+        ck_assert_ptr_null(LIST_NEXT(call, tick_link));
         ticks++;
     }
     ck_assert_uint_eq(ticks, 1); /* the stream has no deadline */

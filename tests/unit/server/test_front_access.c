@@ -223,7 +223,7 @@ START_TEST(a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed) /* F5, F6
     policy.context = certificates_context(&next, HOLDER_NODE, "n1");
     certificates_close(&next);
     client->deaf = true; /* so that the next call crosses the GOAWAY */
-    RIG_RUN_UNTIL(&rig, rig.front->connections->pass.invalid_seconds > 0);
+    RIG_RUN_UNTIL(&rig, LIST_FIRST(&rig.front->connections)->pass.invalid_seconds > 0);
     client->deaf = false;
     ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
     ck_assert_uint_eq(client->drains, 1);
@@ -242,8 +242,8 @@ START_TEST(a_client_is_asked_to_leave_before_its_certificate_expires) /* F6 */
     rig.tls = certificates_context(&certificates, HOLDER_CLIENT, "ann");
     struct client *client = client_open(&rig, 0);
     ask(client, RPC_STATUS, NULL);
-    ck_assert_int_eq(rig.front->connections->pass.renew_s, expires_s - 600);
-    rig.front->connections->pass.renew_s -= 3000;
+    ck_assert_int_eq(LIST_FIRST(&rig.front->connections)->pass.renew_s, expires_s - 600);
+    LIST_FIRST(&rig.front->connections)->pass.renew_s -= 3000;
     RIG_RUN_UNTIL(&rig, client->drains == 1);
 }
 END_TEST

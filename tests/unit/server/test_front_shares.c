@@ -170,7 +170,7 @@ START_TEST(a_named_connection_leaves_the_share_of_its_address)
     for (int i = 0; i < 3; i++) {
         fds[i] = rig_connect(&rig);
         rig_settle(&rig);
-        ck_assert(connection_name(rig.front->connections, "127.0.0.2")); /* a name is never an address */
+        ck_assert(connection_name(LIST_FIRST(&rig.front->connections), "127.0.0.2")); /* a name is never an address */
     }
     rig_settle(&rig);
     ck_assert(!greedy->closed && !twin->closed && !honest->closed);
@@ -183,9 +183,10 @@ END_TEST
 START_TEST(clients_get_equal_time_however_many_connections_they_have)
 {
     set_up();
-    const struct share *modest = rig.front->connections->share;
+    const struct share *modest = LIST_FIRST(&rig.front->connections)->share;
     int64_t spent_ns[2] = {0, 0};
-    for (struct connection *c = rig.front->connections; c != NULL; c = c->next) connection_touch(c);
+    for (struct connection *c = LIST_FIRST(&rig.front->connections); c != NULL; c = LIST_NEXT(c, link))
+        connection_touch(c);
     while (spent_ns[0] + spent_ns[1] < 1000 * FRONT_MS) {
         struct connection *next = shares_next(&rig.front->shares);
         int64_t cost_ns = next->share == modest ? 10000 : 2 * FRONT_MS;

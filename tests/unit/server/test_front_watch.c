@@ -88,7 +88,7 @@ START_TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap)
         add_events(1000);
         RIG_IDLE_UNTIL(&rig, call->bytes >= rig.node.view.last * EVENT_BYTES);
     }
-    for (struct connection *c = rig.front->connections; c != NULL; c = c->next)
+    for (struct connection *c = LIST_FIRST(&rig.front->connections); c != NULL; c = LIST_NEXT(c, link))
         ck_assert_uint_le(grpc_conn_queued_bytes(c->grpc), FRONT_CALL_SEND_BYTES_MAX);
     RIG_IDLE_UNTIL(&rig, rig.front->watchers.due == 0); /* the loop may sleep */
     slow->deaf = false;
@@ -104,7 +104,7 @@ START_TEST(watchers_share_the_budget_of_a_turn) /* W5 */
     for (unsigned i = 0; i < CLIENT_CALLS_MAX; i++) watch(client, i, 1, 0, 0);
     add_events(50);
     watchers_serve(rig.front);
-    ck_assert_uint_lt(grpc_conn_queued_bytes(rig.front->connections->grpc), 2 << 20);
+    ck_assert_uint_lt(grpc_conn_queued_bytes(LIST_FIRST(&rig.front->connections)->grpc), 2 << 20);
     for (unsigned i = 0; i < CLIENT_CALLS_MAX; i++) RIG_IDLE_UNTIL(&rig, client->calls[i].bytes >= 50 * EVENT_BYTES);
     front_stop(rig.front);
     RIG_IDLE_UNTIL(&rig, client->calls[0].ends == 1);
