@@ -76,16 +76,8 @@ static void birth_send_all(struct node *node, unsigned peer, const struct birth_
         count += sizeof joined->index;
         count += configuration_write(&joined->configuration, bytes + count);
     }
-    struct transport_send send = {
-        .peer = peer,
-        .type = MESSAGE_BIRTH,
-        .body = &message,
-        .body_bytes = sizeof message,
-        .more = bytes,
-        .more_bytes = count,
-    };
     /* The peer may not be connected, or there may be no room. Every request is repeated, so nothing is lost. */
-    (void)node->transport->ops->send(node->transport, &send);
+    (void)node_send(node, peer, MESSAGE_BIRTH, &message, sizeof message, bytes, count);
 }
 
 static void birth_send(struct node *node, unsigned peer, enum birth_kind kind, const struct birth_record *record)

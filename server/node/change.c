@@ -89,9 +89,7 @@ static void joint_turn(struct node *node)
 
 /* --- the change that runs ------------------------------------------------------------------------------------ */
 
-static void change_end(struct node *node, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
-
-static void change_end(struct node *node, int error, const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void change_end(struct node *node, int error, const char *format, ...)
 {
     struct node_change *c = node->change;
     struct node_change_result result = {.error = error, .id = c->id, .index = node_configuration(node)->index};
@@ -111,9 +109,7 @@ static void change_end(struct node *node, int error, const char *format, ...)
     c->is_own = false;
 }
 
-static void change_progress(struct node *node, const char *format, ...) __attribute__((format(printf, 2, 3)));
-
-static void change_progress(struct node *node, const char *format, ...)
+__attribute__((format(printf, 2, 3))) static void change_progress(struct node *node, const char *format, ...)
 {
     va_list args;
     va_start(args, format);

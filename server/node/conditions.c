@@ -193,9 +193,7 @@ void node_condition_send(struct node *node, unsigned peer, const struct report *
 {
     struct report_body *own = &node->conditions->of[node->options.self].said;
     own->report = *report;
-    const struct transport_send send = {
-        .peer = peer, .type = MESSAGE_REPORT, .body = own, .body_bytes = (uint32_t)condition_body_bytes(own)};
-    (void)node->transport->ops->send(node->transport, &send);
+    (void)node_send(node, peer, MESSAGE_REPORT, own, condition_body_bytes(own), NULL, 0);
 }
 
 static int conditions_open(struct node *node)

@@ -70,6 +70,18 @@ void node_warn(struct node_status *ret, enum problem_code code, const char *form
     node_warn_about(ret, NODE_WARNING_OWN, code, line);
 }
 
+int node_send(struct node *node, unsigned peer, enum transport_message_type type, const void *body, size_t body_bytes,
+              const uint8_t *more, size_t more_bytes)
+{
+    const struct transport_send send = {.peer = peer,
+                                        .type = (uint8_t)type,
+                                        .body = body,
+                                        .body_bytes = body_bytes,
+                                        .more = more,
+                                        .more_bytes = more_bytes};
+    return node->transport->ops->send(node->transport, &send);
+}
+
 void *node_alloc(struct node *node, size_t bytes)
 {
     lk_assert(node->allocation_count < NODE_ALLOCATIONS_MAX);
@@ -104,24 +116,26 @@ void node_take_and_perform(struct node *node)
     node_transfer_follow(node, fx);
 }
 
-void node_step(struct node *node, const struct raft_event *event, struct raft_result *ret)
+struct raft_result node_step(struct node *node, struct raft_event event)
 {
+    struct raft_result result;
+    if (event.now_ns == 0) event.now_ns = node->now_ns;
     /* After a change of role or term, or after a cut, the effects must be performed before the next event. */
     if (raft_must_take(node->raft)) node_take_and_perform(node);
     bool led = raft_is_leader(node->raft);
-    raft_step(node->raft, event, ret);
+    raft_step(node->raft, &event, &result);
     /* Leadership was lost: give up the open block before another leader's blocks are written to the ring. */
     if (led && !raft_is_leader(node->raft)) node_proposals_lose(node);
     /* Leadership was won: from this event on, nothing is proposed before the first block of the term. */
     if (!led && raft_is_leader(node->raft)) node_proposals_lead(node);
-    node_ring_follow_raft(node, ret->cut);
-    if (ret->cut != 0) node_configurations_cut(node, ret->cut);
+    node_ring_follow_raft(node, result.cut);
+    if (result.cut != 0) node_configurations_cut(node, result.cut);
+    return result;
 }
 
 static void clock_turn(struct node *node)
 {
-    struct raft_result result;
-    node_step(node, &(struct raft_event){.type = RAFT_EVENT_TIME, .now_ns = node->now_ns}, &result);
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_TIME});
 }
 
 static uint64_t clock_deadline_ns(const struct node *node)

@@ -183,8 +183,12 @@ void node_warn(struct node_status *ret, enum problem_code code, const char *form
 /* The same for a problem of the member with this peer number. */
 void node_warn_about(struct node_status *ret, unsigned peer, enum problem_code code, const char *line);
 
-/* Give an event to the core, and tell the parts if leadership began or ended or the log was cut. */
-void node_step(struct node *node, const struct raft_event *event, struct raft_result *ret);
+/* Give an event to the core, and tell the parts if leadership began or ended or the log was cut. An event without a
+ * time happens at node->now_ns. */
+struct raft_result node_step(struct node *node, struct raft_event event);
+/* Queue a message of two parts for a peer. Returns 0, or an error of the transport's `send`: the message is lost. */
+int node_send(struct node *node, unsigned peer, enum transport_message_type type, const void *body, size_t body_bytes,
+              const uint8_t *more, size_t more_bytes);
 /* Take the core's effects and perform them: send, persist, apply, answer. None of this can fail. */
 void node_take_and_perform(struct node *node);
 /* S2: publish a new term or role in the ring's header, and remove the blocks from `cut` on (0 = none). */

@@ -76,19 +76,16 @@ void node_disk_persist(struct node *node, const struct raft_effects *fx)
 /* Tell the core how far the journal has come, or that the disk has failed (R8). */
 static void disk_completions(struct node *node)
 {
-    struct raft_result result;
     const char *why;
     int error = storage_failed(node->storage, &why);
     if (error != 0 && node->failed == 0) {
         node_fail(node, error, "%s: %s", node->options.data_directory, why);
-        struct raft_event event = {.type = RAFT_EVENT_DISK_FAILED, .now_ns = node->now_ns};
-        node_step(node, &event, &result);
+        node_step(node, (struct raft_event){.type = RAFT_EVENT_DISK_FAILED});
     }
     uint64_t seq = storage_persisted(node->storage);
     if (seq == node->disk->persisted_seq) return;
     node->disk->persisted_seq = seq;
-    struct raft_event event = {.type = RAFT_EVENT_PERSISTED, .now_ns = node->now_ns, .as.persisted.seq = seq};
-    node_step(node, &event, &result);
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_PERSISTED, .as.persisted.seq = seq});
 }
 
 static uint64_t disk_stall_ns(const struct node *node)
@@ -207,11 +204,8 @@ static void disk_offer_leadership(struct node *node)
     for (uint32_t i = 1; i <= c->member_count; i++) {
         uint32_t next = (self + i + d->offers) % c->member_count;
         if (next == self || node_member_lags(node, c->members[next].id)) continue;
-        struct raft_event event = {
-            .type = RAFT_EVENT_TRANSFER, .now_ns = node->now_ns, .as.transfer.target = c->members[next].id};
-        struct raft_result result;
-        node_step(node, &event, &result);
-        if (result.error != 0) continue; /* a learner, or a member that is not heard */
+        const struct raft_event event = {.type = RAFT_EVENT_TRANSFER, .as.transfer.target = c->members[next].id};
+        if (node_step(node, event).error != 0) continue; /* a learner, or a member that is not heard */
         d->offers++;
         return;
     }
@@ -219,11 +213,9 @@ static void disk_offer_leadership(struct node *node)
 
 static void disk_abstain(struct node *node, bool abstains)
 {
-    struct raft_event event = {.type = RAFT_EVENT_ABSTAIN, .now_ns = node->now_ns, .as.abstain.abstains = abstains};
-    struct raft_result result;
     if (node->disk->abstains == abstains) return;
     node->disk->abstains = abstains;
-    node_step(node, &event, &result);
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_ABSTAIN, .as.abstain.abstains = abstains});
 }
 
 /* A node with a stalled journal can promise nothing. A leader first offers leadership, once. */

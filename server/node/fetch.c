@@ -232,13 +232,9 @@ void node_fetch_request_message(struct node *node, const struct transport_messag
 /* If the member is not connected or the transport has no room, the reply is lost and the member asks again. */
 static void fetch_reply_send(struct node *node, const struct fetch_job *job)
 {
-    const struct transport_send send = {.peer = job->peer,
-                                        .type = MESSAGE_FETCH_REPLY,
-                                        .body = &job->reply,
-                                        .body_bytes = sizeof job->reply,
-                                        .more = node->fetch->buffer,
-                                        .more_bytes = job->count};
-    if (node_peer_at(node, job->peer)->id == job->member) (void)node->transport->ops->send(node->transport, &send);
+    if (node_peer_at(node, job->peer)->id != job->member) return;
+    (void)node_send(node, job->peer, MESSAGE_FETCH_REPLY, &job->reply, sizeof job->reply, node->fetch->buffer,
+                    job->count);
 }
 
 static void fetch_turn(struct node *node)

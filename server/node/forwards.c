@@ -115,15 +115,7 @@ static int forward_send(struct node *node, struct forward_request *request, cons
     struct node_forward_entry *entry = forward_entry_take(node);
     if (entry == NULL) return LOCKSTEP_EFULL;
     request->id = node->forwards->id;
-    struct transport_send send = {
-        .peer = peer,
-        .type = MESSAGE_FORWARD,
-        .body = request,
-        .body_bytes = sizeof *request + request->client_bytes,
-        .more = payload,
-        .more_bytes = bytes,
-    };
-    int rc = node->transport->ops->send(node->transport, &send);
+    int rc = node_send(node, peer, MESSAGE_FORWARD, request, sizeof *request + request->client_bytes, payload, bytes);
     if (rc == LOCKSTEP_EUNREACHABLE) return LOCKSTEP_ENOTLEADER; /* the caller may still reach the leader itself */
     if (rc != 0) return rc;
     *entry = (struct node_forward_entry){
@@ -167,9 +159,7 @@ bool node_forward_cancel(struct node *node, uint32_t place)
     struct node_forward_entry *entry = &node->forwards->table[place];
     lk_assert(entry->id != 0 && entry->kind == FORWARD_QUERY);
     struct forward_request request = {.id = entry->id, .kind = FORWARD_CANCEL};
-    struct transport_send send = {
-        .peer = entry->peer, .type = MESSAGE_FORWARD, .body = &request, .body_bytes = sizeof request};
-    if (node->transport->ops->send(node->transport, &send) != 0) return false;
+    if (node_send(node, entry->peer, MESSAGE_FORWARD, &request, sizeof request, NULL, 0) != 0) return false;
     entry->id = 0;
     node->forwards->count--;
     return true;
@@ -185,17 +175,9 @@ void node_forward_answer(struct node *node, uint8_t origin, uint64_t id, const s
 {
     struct forward_reply head = {
         .id = id, .error = answer->error, .code = answer->code, .index = answer->index, .position = answer->position};
-    struct transport_send send = {
-        .peer = origin,
-        .type = MESSAGE_FORWARD_REPLY,
-        .body = &head,
-        .body_bytes = sizeof head,
-        .more = answer->body,
-        .more_bytes = answer->body_bytes,
-    };
     /* If the transport has no room, the answer is lost. The asking node then gives up after its own timeout, and a
      * command's outcome is unknown there. */
-    (void)node->transport->ops->send(node->transport, &send);
+    (void)node_send(node, origin, MESSAGE_FORWARD_REPLY, &head, sizeof head, answer->body, answer->body_bytes);
 }
 
 /* Copy a request and its name. Returns false if the request is malformed, or has fields that this version does not know. */

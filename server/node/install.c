@@ -117,10 +117,9 @@ static void install_replace_log(struct node *node, const struct block_base *base
 {
     const struct runner_configuration *from = &node->install->child->configuration;
     struct storage_install_configuration configuration = {.index = from->index, .count = from->count};
-    struct raft_event event = {
-        .type = RAFT_EVENT_INSTALL, .now_ns = node->now_ns, .as.install = {.index = base->index, .term = base->term}};
-    struct raft_result result;
-    node_step(node, &event, &result);
+    const struct raft_event event = {.type = RAFT_EVENT_INSTALL,
+                                     .as.install = {.index = base->index, .term = base->term}};
+    const struct raft_result result = node_step(node, event);
     if (result.error == LOCKSTEP_EPROTO)
         node_fail(node, LOCKSTEP_ECORRUPT,
                   "a snapshot of block %" PRIu64

@@ -135,16 +135,15 @@ int node_transfer(struct node *node, const char *target, uint64_t tag)
     if (!node_is_alive(node)) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (node->leadership->transfer_waits) return LOCKSTEP_EUNAVAILABLE;
-    struct raft_event event = {.type = RAFT_EVENT_TRANSFER, .now_ns = node->now_ns};
+    struct raft_event event = {.type = RAFT_EVENT_TRANSFER};
     if (target[0] != 0) {
         event.as.transfer.target = node_member_named(node, target);
         if (event.as.transfer.target == 0) return LOCKSTEP_ENOTFOUND;
         if (event.as.transfer.target == node->identity.member_id) return LOCKSTEP_EEXIST;
         if (node_member_lags(node, event.as.transfer.target)) return LOCKSTEP_EUNAVAILABLE;
     }
-    struct raft_result result;
-    node_step(node, &event, &result);
-    if (result.error != 0) return result.error;
+    int rc = node_step(node, event).error;
+    if (rc != 0) return rc;
     node->leadership->transfer_waits = true;
     node->leadership->transfer_target = event.as.transfer.target;
     node->leadership->transfer_tag = tag;

@@ -73,15 +73,13 @@ bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MA
     if (node_ring_share(node->options.ring_bytes) <= agreed) return false;
     const struct configuration_member *smallest = smallest_ring(node, &bytes);
     if (node_ring_share(bytes) > agreed) return false; /* the leader is about to append the larger number */
-    int count =
-        snprintf(ret, TRANSPORT_REASON_BYTES_MAX,
-                 "blocks have %s at most, a quarter of the smallest limits.ring: ", text_write_bytes(agreed).text);
+    snprintf(ret, TRANSPORT_REASON_BYTES_MAX,
+             "blocks have %s at most, a quarter of the smallest limits.ring: ", text_write_bytes(agreed).text);
     if (bytes != 0)
-        snprintf(ret + count, TRANSPORT_REASON_BYTES_MAX - (size_t)count, "%s has %s, this node %s", smallest->name,
-                 text_write_bytes(bytes).text, text_write_bytes(node->options.ring_bytes).text);
+        text_append(ret, TRANSPORT_REASON_BYTES_MAX, "%s has %s, this node %s", smallest->name,
+                    text_write_bytes(bytes).text, text_write_bytes(node->options.ring_bytes).text);
     else
-        snprintf(ret + count, TRANSPORT_REASON_BYTES_MAX - (size_t)count,
-                 "%s is not connected, so its ring is not known", smallest->name);
+        text_append(ret, TRANSPORT_REASON_BYTES_MAX, "%s is not connected, so its ring is not known", smallest->name);
     return true;
 }
 

@@ -73,11 +73,8 @@ static void load_begin(struct node *node, unsigned peer)
 /* Tell the core which blocks are ready for this peer. If there are none, the core asks again. */
 static void load_blocks_ready(struct node *node, unsigned peer, raft_index first, raft_index last, uint64_t bytes)
 {
-    const struct raft_event event = {.type = RAFT_EVENT_LOADED,
-                                     .now_ns = node->now_ns,
-                                     .as.loaded = {node_peer_at(node, peer)->id, first, last, bytes}};
-    struct raft_result result;
-    node_step(node, &event, &result);
+    raft_member id = node_peer_at(node, peer)->id;
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_LOADED, .as.loaded = {id, first, last, bytes}});
 }
 
 static void loads_turn(struct node *node)

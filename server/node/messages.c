@@ -176,13 +176,9 @@ static void messages_raft(struct node *node, const struct transport_message *rec
         node->counters.frames_refused++;
         return;
     }
-    struct raft_event event = {.type = RAFT_EVENT_MESSAGE, .now_ns = node->now_ns};
-    struct raft_result result;
     if (received->partial) {
-        event.type = RAFT_EVENT_CONTACT;
-        event.as.contact.from = message->from;
-        event.as.contact.term = message->term;
-        node_step(node, &event, &result);
+        node_step(node, (struct raft_event){.type = RAFT_EVENT_CONTACT,
+                                            .as.contact = {.from = message->from, .term = message->term}});
         return;
     }
     int count = 0;
@@ -197,11 +193,11 @@ static void messages_raft(struct node *node, const struct transport_message *rec
             return;
         }
     }
-    event.as.message.message = message;
-    event.as.message.entries = node->messages->entries;
-    event.as.message.entry_count = (uint32_t)count;
+    struct raft_event event = {
+        .type = RAFT_EVENT_MESSAGE,
+        .as.message = {.message = message, .entries = node->messages->entries, .entry_count = (uint32_t)count}};
     if (count > 0) event.as.message.room_bytes = room_for_append(node, &message->as.append, received->body_bytes);
-    node_step(node, &event, &result);
+    const struct raft_result result = node_step(node, event);
     if (result.error == LOCKSTEP_EINVAL) node->counters.frames_refused++;
     if (result.far_term) node_peer_term_refused(node, received);
     if (result.error == LOCKSTEP_EPROTO) safety_lost(node, received);
@@ -213,11 +209,8 @@ static void messages_raft(struct node *node, const struct transport_message *rec
  * Raft repeats any other message that was lost. */
 static void messages_hangup(struct node *node, const struct transport_message *message)
 {
-    struct raft_event event = {.type = RAFT_EVENT_HANGUP, .now_ns = node->now_ns};
-    struct raft_result result;
-    event.as.hangup.from = message->member_id;
     if (message->member_id == node->leader) node_leader_hangup(node);
-    node_step(node, &event, &result);
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_HANGUP, .as.hangup.from = message->member_id});
     node_forwards_hangup(node, message->peer);
 }
 

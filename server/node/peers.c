@@ -155,10 +155,9 @@ static bool peer_stays(const struct node *node, unsigned peer, const struct stor
 {
     const struct node_peer *s = &node->peers->table[peer];
     switch (s->kind) {
-    case NODE_PEER_MEMBER: return node_configurations_name(node, node->peers->table[peer].id);
+    case NODE_PEER_MEMBER: return node_configurations_name(node, s->id);
     case NODE_PEER_GUEST: /* a guest that became a member keeps its connection and what its hello said */
-        return s->guest_index > known->index ||
-               configuration_find(&known->configuration, node->peers->table[peer].id) != NULL;
+        return s->guest_index > known->index || configuration_find(&known->configuration, s->id) != NULL;
     case NODE_PEER_JOINING: return true; /* the end of its change frees the number */
     case NODE_PEER_LISTED:
         for (uint32_t i = 0; i < known->configuration.member_count; i++)
@@ -258,11 +257,11 @@ static void acks_note(struct node *node)
 {
     if (!node_is_alive(node) || !raft_is_leader(node->raft)) return;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
-        raft_index index =
-            node->peers->table[peer].id != 0 ? raft_acked_index(node->raft, node->peers->table[peer].id) : 0;
-        if (index <= node->peers->table[peer].acked) continue;
-        node->peers->table[peer].acked = index;
-        node->peers->table[peer].acked_term = raft_term_at(node->raft, index);
+        struct node_peer *s = &node->peers->table[peer];
+        raft_index index = s->id != 0 ? raft_acked_index(node->raft, s->id) : 0;
+        if (index <= s->acked) continue;
+        s->acked = index;
+        s->acked_term = raft_term_at(node->raft, index);
     }
 }
 
@@ -321,9 +320,7 @@ static bool advise_move(const struct node *node, unsigned peer, char *ret, size_
 {
     const struct node_peer *s = &node->peers->table[peer];
     const struct storage_configuration *known = node_configuration_known(node);
-    const struct configuration_member *m = known != NULL && node->peers->table[peer].id != 0
-                                               ? configuration_find(&known->configuration, node->peers->table[peer].id)
-                                               : NULL;
+    const struct configuration_member *m = known != NULL ? configuration_find(&known->configuration, s->id) : NULL;
     if (m == NULL || s->said_peer[0] == 0) return false;
     bool same_peer = strcmp(m->peer, s->said_peer) == 0;
     if (same_peer && strcmp(m->client, s->said_client) == 0) return false;
@@ -642,9 +639,7 @@ static void peers_status(const struct node *node, struct node_status *ret)
         ret->members[number].id = node->peers->table[number].id;
         ret->members[number].joining = node->peers->table[number].kind == NODE_PEER_JOINING;
         const struct configuration_member *member =
-            newest != NULL && node->peers->table[number].id != 0
-                ? configuration_find(&newest->configuration, node->peers->table[number].id)
-                : NULL;
+            newest != NULL ? configuration_find(&newest->configuration, ret->members[number].id) : NULL;
         if (member != NULL) {
             ret->members[number].role = member->role;
             ret->members[number].priority = member->priority;

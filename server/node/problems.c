@@ -16,7 +16,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "no leader",
             .sentence = "NODE knows no leader.",
             .advice = "Start the missing nodes. If they run, check the network between the nodes.",
-            .command = "",
             .meaning = "The node has known no leader for two election timeouts. A leader needs a majority of the "
                        "voters that run, reach each other and can write to their disks. A node that is cut off "
                        "reports the same, although the others may work: ask another node, too.",
@@ -48,7 +47,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "link cut",
             .sentence = "NODE does not hear a member that runs.",
             .advice = "Check routes and firewalls between the peer addresses, in both directions.",
-            .command = "",
             .meaning = "The asked node hears two members, but one of them does not hear the other. Two such voters "
                        "cannot elect each other, so only one of them counts as present.",
             .by_itself = "The members dial each other at least once a second.",
@@ -63,7 +61,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "waits",
             .sentence = "NODE waits for the cluster to be founded.",
             .advice = "Start all nodes of the configuration file.",
-            .command = "",
             .meaning = "The node's data directory is new, and the node has heard of no cluster.",
             .by_itself = "The cluster is founded 2 s after all nodes of the configuration file run and reach each "
                          "other.",
@@ -92,7 +89,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "repairing",
             .sentence = "NODE found damaged data at its start.",
             .advice = "Keep the other members running, and check that disk.",
-            .command = "",
             .meaning = "A block or the snapshot on the node's disk has a wrong checksum. The node neither votes nor "
                        "leads without that data.",
             .by_itself = "The node gets the data back from the other members, and then goes on. No leader is needed "
@@ -108,7 +104,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "disk full",
             .sentence = "NODE cannot write: its disk is full.",
             .advice = "Free some space. NODE then goes on by itself.",
-            .command = "",
             .meaning = "A write to the journal, the log or a snapshot found no space. The node stores new commands "
                        "only while its ring and its journal have room.",
             .by_itself = "A leader offers leadership to the other voters. The node looks for space once a second, and "
@@ -123,7 +118,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "disk hangs",
             .sentence = "The disk of NODE does not complete a write.",
             .advice = "Look for errors of that disk in the kernel's log.",
-            .command = "",
             .meaning = "The journal or the log has completed no write for ten election timeouts.",
             .by_itself = "A leader hands leadership over. The node goes on when the write returns.",
             .to_do = "Look for errors of the disk in the kernel's log. If the disk is broken, start the node on a new "
@@ -136,7 +130,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "disk low",
             .sentence = "NODE has little disk space left.",
             .advice = "Free some space, or move its directory.",
-            .command = "",
             .meaning = "Less than 10 % of the disk of the data directory or of the journal is free, or less than the "
                        "next snapshot needs.",
             .by_itself = "The node works normally until a write finds no space. Without space for a snapshot, the log "
@@ -150,7 +143,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "disk slow",
             .sentence = "NODE needs more than 100 ms to flush.",
             .advice = "See what else uses that disk.",
-            .command = "",
             .meaning = "For a minute, the slowest flushes (p99) of every second have taken more than 100 ms.",
             .by_itself = "A command waits only for the fastest majority. So clients may notice nothing until another "
                          "voter fails.",
@@ -163,7 +155,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "disk damaged",
             .sentence = "NODE could not read data back from its disk.",
             .advice = "Check that disk, then restart NODE.",
-            .command = "",
             .meaning = "The running node has found a damaged block or snapshot on its disk.",
             .by_itself = "The machine still has the state, so the node replaces the damaged data by a new snapshot. "
                          "The problem is shown until the node restarts, because the disk may fail again.",
@@ -194,7 +185,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "snapshot fails",
             .sentence = "NODE cannot take the leader's snapshot.",
             .advice = "See the log lines of NODE for the reason.",
-            .command = "",
             .meaning = "The node needs the leader's snapshot to catch up, but its machine does not start from that "
                        "snapshot.",
             .by_itself = "The node tries again.",
@@ -209,7 +199,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "machine hangs",
             .sentence = "The machine of NODE does not return from a call.",
             .advice = "NODE starts the machine again after runner.patience.",
-            .command = "",
             .meaning = "A call into the machine has lasted 5 s. The node applies no commands meanwhile, but it still "
                        "stores blocks and votes.",
             .by_itself = "Leadership moves to a member that has come further. After runner.patience (30 s), the node "
@@ -225,7 +214,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "machine stands",
             .sentence = "The machine of NODE cannot apply a command.",
             .advice = "Mend the cause that `lockstep status` names, or upgrade to a repaired machine.",
-            .command = "",
             .meaning = "The machine has failed twice at the same place in the log. The node applies nothing behind "
                        "that place, but it still stores blocks and votes.",
             .by_itself = "The node tries again, and takes over the state of a member that has passed the command. If "
@@ -242,7 +230,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "machine waits",
             .sentence = "NODE was killed three times while its machine started.",
             .advice = "Give NODE more memory, or set runner.memory.",
-            .command = "",
             .meaning = "The node's process was killed three times before its machine had caught up. The usual cause "
                        "is a lack of memory.",
             .by_itself = "The node only stores blocks and votes for a minute. Then it starts the machine again.",
@@ -255,7 +242,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "machine impaired",
             .sentence = "The machine of NODE runs without its hash, its snapshots or its timers.",
             .advice = "Upgrade to a repaired machine.",
-            .command = "",
             .meaning = "The machine has failed in hash(), in a snapshot call or at a timer, or its snapshot is late or "
                        "cannot be restored.",
             .by_itself = "Commands are applied as usual. Without hash() only replies are compared, without snapshots "
@@ -269,7 +255,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "little memory",
             .sentence = "The machine of NODE has used most of runner.memory.",
             .advice = "Raise runner.memory, or make the state smaller.",
-            .command = "",
             .meaning = "The machine's process holds more than nine tenths of runner.memory.",
             .by_itself = "At the limit the machine starts again with a quarter more. Beyond that, commands fail.",
             .to_do = "Raise runner.memory, and restart one node after the other. Or look for a leak in the machine.",
@@ -281,7 +266,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "bad release",
             .sentence = "NODE has skipped several commands in a row since the last upgrade.",
             .advice = "Go back to the previous version of the machine.",
-            .command = "",
             .meaning = "The active version has failed at three or more commands, less than ten minutes apart.",
             .by_itself = "The leader skips each of these commands, and all clients wait meanwhile.",
             .to_do = "Run the `lockstep machine upgrade` that `lockstep status` shows. Clients may go on sending.",
@@ -293,7 +277,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "needs a decision",
             .sentence = "NODE does not skip a failing command, because a client may have seen a result.",
             .advice = "Bring all members back, or skip the command yourself.",
-            .command = "",
             .meaning = "The leader's machine stands in front of a command, and the leader cannot prove that no member "
                        "has applied that command.",
             .by_itself = "The leader decides when the reports of the members remove the doubt.",
@@ -307,7 +290,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "state differs",
             .sentence = "NODE's state differs from that of the majority.",
             .advice = "NODE refuses requests and takes over a state. Check that the machine is deterministic.",
-            .command = "",
             .meaning = "After the same commands, the node has other hashes than a majority of the voters. The machine "
                        "is not deterministic, or the computer's memory is faulty.",
             .by_itself = "The node stops its machine, keeps the evidence in its data directory, and takes over the "
@@ -323,7 +305,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "states disagree",
             .sentence = "The states of the members differ, and no majority agrees.",
             .advice = "Check that the machine and its hash() are deterministic.",
-            .command = "",
             .meaning = "After the same commands, members have different hashes, and no majority of the voters shares "
                        "one hash. Clients may get different answers from different nodes.",
             .by_itself = "All members go on, because none can tell which state is right.",
@@ -337,7 +318,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "has moved",
             .sentence = "NODE runs at another address than the cluster knows.",
             .advice = "Tell the cluster the new address.",
-            .command = "",
             .meaning = "The addresses in the node's configuration file differ from those in the cluster's log. "
                        "Clients are sent to the addresses in the log.",
             .by_itself = "A member whose own file has the new address dials both addresses in turns.",
@@ -351,7 +331,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "file differs",
             .sentence = "The configuration file of NODE differs from the cluster.",
             .advice = "Bring the configuration files up to date before the next restart.",
-            .command = "",
             .meaning = "The file lists other members or addresses than the cluster's log, or allows larger blocks "
                        "than the ring of another member.",
             .by_itself = "The log decides, so the cluster works normally.",
@@ -365,7 +344,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "clock differs",
             .sentence = "Log time is ahead of the clock of NODE.",
             .advice = "Run NTP on all hosts.",
-            .command = "",
             .meaning = "Log time is more than 10 s ahead of the host's clock. This clock is behind, or the clock of a "
                        "leader was ahead.",
             .by_itself = "Log time never goes back. It runs a tenth slower until it agrees with the leader's clock.",
@@ -392,7 +370,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "TLS optional",
             .sentence = "NODE accepts connections without TLS.",
             .advice = "Set tls.clients and tls.peers to \"require\".",
-            .command = "",
             .meaning = "The node has certificates, but still accepts clients or peers without TLS. Such a connection "
                        "has all rights.",
             .by_itself = "Nothing changes. The setting is meant for the time in which a running cluster moves to TLS.",
@@ -418,7 +395,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "other build",
             .sentence = "The members have run different builds for an hour.",
             .advice = "Restart the nodes with the same build, one after the other.",
-            .command = "",
             .meaning = "A rolling upgrade of lockstep was begun and not finished.",
             .by_itself = "The builds work together, so the cluster works normally.",
             .to_do = "Restart the remaining nodes with the new build. Wait for /readyz of each node before you stop "
@@ -432,7 +408,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "build too old",
             .sentence = "NODE runs a build that cannot read the cluster's log.",
             .advice = "Restart NODE with the newest build.",
-            .command = "",
             .meaning = "The log has a format level or a type of block that the node's build does not know.",
             .by_itself = "The node applies nothing from that block on, and does not lead.",
             .to_do = "Restart the node with the build that the other members run.",
@@ -444,7 +419,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "upgrade waits",
             .sentence = "The cluster writes an older format level than NODE can.",
             .advice = "Run `lockstep cluster raise` when no member will return to an older build.",
-            .command = "",
             .meaning = "The leader's build has a newer format level than the cluster.",
             .by_itself = "The cluster works as before, and the older build can still be started.",
             .to_do = "Restart all members with the new build. To stay with it, run `lockstep cluster raise`.",
@@ -457,7 +431,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "needs snapshot",
             .sentence = "NODE stores no commands until it has the leader's snapshot.",
             .advice = "Wait for NODE before you stop another node.",
-            .command = "",
             .meaning = "The node is new or was away, and the leader's log no longer has the blocks that the node "
                        "lacks. The node does not count for the majority that a command needs.",
             .by_itself = "The leader sends its snapshot. The node's machine starts from that snapshot, and then the "
@@ -471,7 +444,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "replay differs",
             .sentence = "The machine of NODE gave other results when it applied the log again.",
             .advice = "Make the machine and its hash() deterministic, then restart NODE.",
-            .command = "",
             .meaning = "The machine depends on something outside the log, such as a clock, or the computer's memory is "
                        "faulty. Answers that clients have got may no longer hold.",
             .by_itself =
@@ -488,7 +460,6 @@ const struct problem_kind problem_kinds[] = {
             .cell = "has a problem",
             .sentence = "NODE reports a problem that this build does not know.",
             .advice = "Ask NODE itself for its status.",
-            .command = "",
             .meaning = "The member runs a newer build, which knows more problems than the asked node.",
             .by_itself = "The asked node shows the member's own words, and counts the member as the member says.",
             .to_do = "Run `lockstep status` and `lockstep explain` of the newer build against that member.",

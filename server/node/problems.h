@@ -61,7 +61,7 @@ struct problem_kind {
     const char *cell;     /* at most 16 bytes, for a table of nodes: "disk full" */
     const char *sentence; /* without the facts of a case */
     const char *advice;
-    const char *command;                     /* "" = none */
+    char command[40];                        /* "" = none */
     const char *meaning, *by_itself, *to_do; /* the paragraphs of `lockstep explain` */
 };
 extern const struct problem_kind problem_kinds[PROBLEM_CODES];

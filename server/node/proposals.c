@@ -62,11 +62,6 @@ uint64_t node_proposals_waiting(const struct node *node)
     return node->proposals->next - node->proposals->answered;
 }
 
-bool node_proposals_idle(const struct node *node)
-{
-    return node->proposals->answered == node->proposals->next;
-}
-
 uint64_t node_proposals_log_ns(const struct node *node)
 {
     return node->proposals->log_ns;
@@ -137,10 +132,8 @@ static void proposals_publish(struct node *node, uint8_t *block, enum block_type
     node->counters.bytes_appended += bytes;
     node->counters.commands_appended += count;
     struct raft_event event = {.type = RAFT_EVENT_PROPOSE,
-                               .now_ns = node->now_ns,
                                .as.propose = {.index = header.index, .bytes = bytes, .configuration = configuration}};
-    struct raft_result result;
-    node_step(node, &event, &result);
+    const struct raft_result result = node_step(node, event);
     lk_assert(result.error == 0); /* the callers checked raft_may_propose() and raft_persist_room() */
 }
 
@@ -380,11 +373,9 @@ void node_proposals_lose(struct node *node)
     }
     node_measures_lose(node);
     node_machine_answer_from(node, UINT64_MAX);
-    while (p->answered != p->next) {
-        struct reply outcome = {.error = p->answered < sealed_end ? LOCKSTEP_EUNKNOWN : LOCKSTEP_ENOTLEADER};
-        struct node_pending pending = *pending_at(node, p->answered++);
-        proposal_settle(node, &pending, &outcome);
-    }
+    node_proposals_give_up(node, sealed_end);
+    while (p->answered != p->next)
+        proposal_settle(node, pending_at(node, p->answered++), &(struct reply){.error = LOCKSTEP_ENOTLEADER});
     p->term_block_due = p->marker_due = false;
 }
 

@@ -36,7 +36,5 @@ void node_proposals_give_up(struct node *node, log_position position);
 uint64_t node_proposals_log_ns(const struct node *node);
 /* How many accepted proposals wait for their outcome. */
 uint64_t node_proposals_waiting(const struct node *node);
-/* Whether every accepted proposal has had its outcome. */
-bool node_proposals_idle(const struct node *node);
 
 #endif

@@ -192,12 +192,6 @@ static struct node_read *read_queue_at(struct node *node, struct node_read_queue
 
 /* --- one query --- */
 
-static int ask_machine(struct node *node, const struct node_read *read, const uint8_t *query)
-{
-    const struct query_record record = {read->entity, read->min_index, read->session, read->seq};
-    return node_queries_add(node, read->query, &record, query, read->bytes);
-}
-
 /* The last block that the running machine will apply without waiting for anybody. U3: queries for later blocks are
  * parked, so the old version still answers the others while its successor starts. */
 static raft_index reads_limit(const struct node *node)
@@ -213,7 +207,8 @@ static int read_run(struct node *node, const struct node_read *read, const uint8
     struct node_reads *r = node->reads;
     int rc;
     if (read->min_index <= reads_limit(node)) {
-        rc = ask_machine(node, read, query);
+        const struct query_record record = {read->entity, read->min_index, read->session, read->seq};
+        rc = node_queries_add(node, read->query, &record, query, read->bytes);
         if (rc == 0) r->table[read->query].state = NODE_QUERY_RUNNING;
     } else {
         rc = read_put(node, &r->queues[NODE_READS_PARKED], read, query) ? 0 : LOCKSTEP_EFULL;
@@ -348,8 +343,7 @@ static void read_round_turn(struct node *node)
     if (read == NULL) return;
     /* Read the clock after the reads arrived: a lease that is valid now was valid when they arrived. */
     struct raft_event event = {.type = RAFT_EVENT_READ, .now_ns = node_clock_ns(node)};
-    struct raft_result result;
-    node_step(node, &event, &result);
+    const struct raft_result result = node_step(node, event);
     if (result.error == LOCKSTEP_EFULL) return; /* the next turn asks again */
     for (; read != NULL; read = read_queue_at(node, q, &q->ticketed)) {
         /* Without leadership there is no ticket. Ticket 0 is released below as failed, with all reads before it. */
@@ -393,13 +387,10 @@ static void ask_index(struct node *node)
 void node_reads_index(struct node *node, uint64_t ticket, int error, raft_index index, raft_term term)
 {
     struct node_reads *r = node->reads;
-    struct raft_event event = {.type = RAFT_EVENT_COMMITTED, .now_ns = node->now_ns};
-    struct raft_result result;
     if (ticket != r->index_ticket || r->index_due_ns == UINT64_MAX) return; /* answered before */
     r->index_due_ns = UINT64_MAX;
-    event.as.committed.index = index;
-    event.as.committed.term = term;
-    if (error == 0) node_step(node, &event, &result);
+    const struct raft_event event = {.type = RAFT_EVENT_COMMITTED, .as.committed = {.index = index, .term = term}};
+    if (error == 0) node_step(node, event);
     queue_release(node, &r->queues[NODE_READS_INDEXES], error == 0 ? ticket : 0, ticket, index);
 }
 

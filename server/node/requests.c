@@ -16,9 +16,8 @@
 #include "server/node/versions.h"
 
 /* End a request. Error 0 = done. */
-static void request_end(struct node_machine_result *ret, int error, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
-static void request_end(struct node_machine_result *ret, int error, const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void request_end(struct node_machine_result *ret, int error,
+                                                              const char *format, ...)
 {
     va_list arguments;
     va_start(arguments, format);

@@ -245,10 +245,8 @@ static void snapshots_take(struct node *node)
 static void snapshots_tell_base(struct node *node, const struct storage_status *status)
 {
     if (node_install_replaces_log(node) || status->base <= node->snapshots->base_told) return;
-    struct raft_event event = {.type = RAFT_EVENT_COMPACTED, .now_ns = node->now_ns};
-    struct raft_result result;
-    event.as.compacted.index = node->snapshots->base_told = status->base;
-    node_step(node, &event, &result);
+    node->snapshots->base_told = status->base;
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_COMPACTED, .as.compacted.index = status->base});
 }
 
 /* Log when a new snapshot is complete. */

@@ -45,10 +45,8 @@ static void stop_turn(struct node *node)
 {
     if (node->stopping && stop_awaits_snapshot(node)) (void)node_snapshot_want(node);
     if (!node->stopping || node->stop->transfer_asked || !raft_is_leader(node->raft)) return;
-    if (!node_proposals_idle(node) && node->now_ns < node->stop->deadline_ns) return;
-    struct raft_event event = {.type = RAFT_EVENT_TRANSFER, .now_ns = node->now_ns};
-    struct raft_result result;
-    node_step(node, &event, &result);
+    if (node_proposals_waiting(node) > 0 && node->now_ns < node->stop->deadline_ns) return;
+    const struct raft_result result = node_step(node, (struct raft_event){.type = RAFT_EVENT_TRANSFER});
     /* Not possible now: no other member is heard, or the first block of the term is not committed. The next turn
      * tries again. */
     bool later = result.error == LOCKSTEP_EUNAVAILABLE && node->now_ns < node->stop->deadline_ns;
@@ -81,7 +79,7 @@ bool node_drained(const struct node *node)
         raft_status_read(node->raft, &status);
         return node->stop->transfer_asked && !status.transferring;
     }
-    return node_proposals_idle(node) && (node_forwards_idle(node) || node->now_ns >= node->stop->deadline_ns);
+    return node_proposals_waiting(node) == 0 && (node_forwards_idle(node) || node->now_ns >= node->stop->deadline_ns);
 }
 
 void node_finish(struct node *node)

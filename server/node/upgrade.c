@@ -73,8 +73,7 @@ static void upgrade_wait(struct node *node)
     u->result = (struct node_machine_result){.text = "waiting for the leader's machine to start"};
 }
 
-static void upgrade_end(struct node *node, int error, const char *format, ...) __attribute__((format(printf, 3, 4)));
-static void upgrade_end(struct node *node, int error, const char *format, ...)
+__attribute__((format(printf, 3, 4))) static void upgrade_end(struct node *node, int error, const char *format, ...)
 {
     struct node_upgrade *u = node->upgrade;
     va_list arguments;

@@ -136,13 +136,10 @@ static void watchdog_hand_over(struct node *node, struct log_point trouble)
     if (target == 0 || node->now_ns < w->offer_ns) return;
     /* A transfer leaves the outcome of waiting commands unknown, so a machine that only lags gets more time. */
     bool only_lags = !node_machine_refuses(node) && w->why[0] == 0;
-    if (only_lags &&
-        node->now_ns - w->level_ns < (node_proposals_idle(node) ? node->options.election_timeout_ns : WATCHDOG_SLOW_NS))
-        return;
+    uint64_t wait_ns = node_proposals_waiting(node) == 0 ? node->options.election_timeout_ns : WATCHDOG_SLOW_NS;
+    if (only_lags && node->now_ns - w->level_ns < wait_ns) return;
     w->offer_ns = node->now_ns + WATCHDOG_OFFER_NS;
-    struct raft_event event = {.type = RAFT_EVENT_TRANSFER, .now_ns = node->now_ns, .as.transfer.target = target};
-    struct raft_result result;
-    node_step(node, &event, &result);
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_TRANSFER, .as.transfer.target = target});
 }
 
 /* X4, X10: a node in trouble declines a transfer, and campaigns an election timeout later than the others. M5: a parked
@@ -155,10 +152,8 @@ static void watchdog_stand_back(struct node *node, bool in_trouble)
     bool stands_back = node_machine_status(node)->parked ||
                        (in_trouble && waits && !watchdog_stands_further(node, node->identity.member_id, node->leader));
     if (stands_back == w->stands_back) return;
-    struct raft_event event = {.type = RAFT_EVENT_STAND_BACK, .now_ns = node->now_ns};
-    struct raft_result result;
-    w->stands_back = event.as.stand_back.stands_back = stands_back;
-    node_step(node, &event, &result);
+    w->stands_back = stands_back;
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_STAND_BACK, .as.stand_back.stands_back = stands_back});
     node_wake(node, NODE_LOOP); /* the next turn hands leadership over */
     node->changed = true;
 }
@@ -172,9 +167,7 @@ static void watchdog_avoid(struct node *node)
         if (node_member_lags(node, c->members[i].id)) lagging[i] = c->members[i].id;
     if (memcmp(lagging, node->watchdog->avoided, sizeof lagging) == 0) return;
     memcpy(node->watchdog->avoided, lagging, sizeof lagging);
-    struct raft_event event = {.type = RAFT_EVENT_AVOID, .now_ns = node->now_ns, .as.avoid.members = lagging};
-    struct raft_result result;
-    node_step(node, &event, &result);
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_AVOID, .as.avoid.members = lagging});
 }
 
 static void watchdog_turn(struct node *node)
