@@ -215,6 +215,7 @@ static void versions_store_done(struct node *node)
     struct node_versions *v = node->versions;
     arriving_drop(v);
     v->store_error = v->error;
+    v->piece_ns = node->now_ns;
     node_wake(node, NODE_LOOP);
     if (v->error == LOCKSTEP_EIO) /* R8 */
         node_fail(node, v->error,
@@ -247,7 +248,10 @@ static void versions_turn(struct node *node)
     int state = atomic_load_explicit(&v->state, memory_order_acquire);
     if (state == NODE_LOAD_READING) return;
     if (state == NODE_LOAD_DONE && v->stores) versions_store_done(node);
-    if (!arriving_is_complete(v) && node->now_ns - v->piece_ns > FILE_SILENCE_NS) arriving_drop(v);
+    if (!arriving_is_complete(v) && node->now_ns - v->piece_ns > FILE_SILENCE_NS) {
+        arriving_drop(v);
+        v->store_error = 0; /* nobody waits for this error any more, and a later upgrade must not get it */
+    }
     v->stores = arriving_is_complete(v);
     const struct version_id *unused = v->stores ? NULL : versions_unused(node);
     if (unused != NULL) stored_remove(&v->stored, v->removed = *unused);

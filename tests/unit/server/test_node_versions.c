@@ -334,6 +334,24 @@ START_TEST(damaged_file_is_replaced_by_an_intact_copy) /* U5 */
 }
 END_TEST
 
+START_TEST(upgrade_does_not_fail_because_a_disk_was_full_earlier)
+{
+    begin();
+    const struct version_file *file = cluster_version_file(cluster, CLUSTER_V2);
+    const struct node_machine_request request = {.action = NODE_MACHINE_STORE,
+                                                 .id = file->id,
+                                                 .piece = file->bytes,
+                                                 .piece_bytes = file->count,
+                                                 .total_bytes = file->count};
+    cluster_files_full(cluster, follower, true);
+    node_machine_request(cluster_node(cluster, follower), &request, &result); /* nobody asks for the result */
+    cluster_run(cluster, SECOND);
+    cluster_files_full(cluster, follower, false);
+    cluster_run(cluster, 5 * SECOND);
+    expect_done(upgrade(CLUSTER_V2));
+}
+END_TEST
+
 /* --- the configured file --- */
 
 static int upgrade_to_configured(void)
@@ -652,6 +670,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, damaged_file_is_replaced_by_an_intact_copy, 0, 2);
     tcase_add_test(tests, configured_file_becomes_active_on_request_when_all_members_have_it);
     tcase_add_test(tests, new_member_needs_only_the_configured_file_after_an_upgrade_to_it);
+    tcase_add_test(tests, upgrade_does_not_fail_because_a_disk_was_full_earlier);
     tcase_add_test(tests, withdrawn_version_does_not_come_back_with_a_restart_and_is_no_problem);
     tcase_add_loop_test(tests, old_configured_file_does_not_come_back_after_an_upgrade, 0, 2);
     tcase_add_test(tests, trial_fails_if_the_running_version_crashes_in_its_snapshot);
