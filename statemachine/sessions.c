@@ -638,6 +638,7 @@ struct state_session {
     uint64_t seen[SEEN_WORDS], skipped[SEEN_WORDS];
 };
 static_assert(sizeof(struct state_session) == 24 + SESSIONS_WINDOW_MAX / 4, "no padding is written");
+static_assert(sizeof(struct state_session) <= SESSIONS_STEP_BYTES_MIN, "every step of a freeze makes progress");
 
 int sessions_freeze(struct sessions *sessions)
 {

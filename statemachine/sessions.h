@@ -117,7 +117,7 @@ struct lockstep_hash sessions_hash(const struct sessions *sessions);
  * 2  sessions_freeze_step() writes at most `bytes` of the state, which must be SESSIONS_STEP_BYTES_MIN or more. Repeat
  *    until it returns true.
  * 3  sessions_thaw() returns the bytes, which the caller must free. */
-enum { SESSIONS_STEP_BYTES_MIN = 256 };
+enum { SESSIONS_STEP_BYTES_MIN = 512 };
 int sessions_freeze(struct sessions *sessions);
 bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes);
 uint8_t *sessions_thaw(struct sessions *sessions, uint64_t *ret_bytes);

@@ -178,7 +178,7 @@ bool node_machine_has_caught_up(const struct node *node)
 bool node_health_catches_up(const struct node *node, const struct node_status *status)
 {
     const struct node_health *h = node->health;
-    return !node_machine_has_caught_up(node) || status->raft.durable_index < h->goal ||
+    return h->goal == 0 || status->runner.applied_index < h->goal || status->raft.durable_index < h->goal ||
            h->lag_ns >= HEALTH_NOT_READY_NS;
 }
 

@@ -26,7 +26,7 @@
 #include "server/node/watchdog.h"
 
 #define REPORT_NS        (1000 * NODE_MS)
-#define REPORT_URGENT_NS (100 * NODE_MS) /* while a machine stands */
+#define REPORT_URGENT_NS (100 * NODE_MS) /* while a machine stands, or hashes differ */
 #define REPORT_VALID_NS  (3000 * NODE_MS)
 
 /* D2: on which side of a difference a majority of the voters is. With several differences, the highest value counts. */
@@ -380,7 +380,7 @@ static void reports_turn(struct node *node)
     }
     if (!node_report_is_due(node)) return; /* peers.c asks for several turns a second */
     report_make(node, &r->own);
-    r->due_ns = node->now_ns + (r->own.stands.index != 0 ? REPORT_URGENT_NS : REPORT_NS);
+    r->due_ns = node->now_ns + (r->own.stands.index != 0 || r->differing != 0 ? REPORT_URGENT_NS : REPORT_NS);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         if (peer == node->options.self || node_peer_at(node, peer)->kind != NODE_PEER_MEMBER) continue;
         node_condition_send(node, peer, &r->own);

@@ -178,6 +178,7 @@ static void run_until_progress(struct world *world, const char *whose)
 static void run_lag(struct world *world)
 {
     if (world->plan.patience_ns != 0 && world->plan.patience_ns < 2 * SIM_SLOW_NS) return;
+    if (world->plan.drift_ppm_max > 50000) return; /* the canary of leases: such clocks cannot measure a lag */
     phase(world, "lag", 7);
     run_wake_clients(world);
     verdicts_slow_follower(world);
