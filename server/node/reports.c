@@ -79,6 +79,9 @@ static void report_take(struct node *node, const struct transport_message *messa
     /* A new process has heard nothing yet, and a member that stands needs to know how far this node is. */
     if (report.boot != peer->report.boot || log_point_compare(report.stands, peer->report.stands) != 0)
         node_reports_soon(node);
+    /* D2: this node's next hashes may decide a difference between two other members. */
+    if ((report.flags & REPORT_ALARM) != 0 && node->reports->due_ns > node->now_ns + REPORT_URGENT_NS)
+        node->reports->due_ns = node->now_ns + REPORT_URGENT_NS;
     text_printable(report.trial.why, sizeof report.trial.why, report.trial.why,
                    strnlen(report.trial.why, sizeof report.trial.why));
     if (report_comes_too_early(node, &peer->report, &report))
@@ -358,6 +361,7 @@ static void report_make(struct node *node, struct report *own)
     own->format_level = node->options.format_level_max;
     own->flags = (runner->started && !node_machine_refuses(node) ? REPORT_HEALTHY : 0u) |
                  (node_replay_differs(node) != 0 ? REPORT_REPLAY_DIFFERS : 0u) |
+                 (node->reports->differing != 0 ? REPORT_ALARM : 0u) |
                  (node_version_is_stored(node, &node_record(node)->active.id) ? REPORT_HAS_ACTIVE : 0u);
     own->lag_ns = node_lag_as_leader_ns(node);
     own->boot = node->boot;

@@ -12,7 +12,8 @@ enum { REPORT_HASHES = 9 };
 enum report_flag {
     REPORT_HEALTHY = 1,        /* the machine runs, and neither stands nor differs */
     REPORT_HAS_ACTIVE = 2,     /* the active version's file is stored */
-    REPORT_REPLAY_DIFFERS = 8, /* D5 */
+    REPORT_REPLAY_DIFFERS = 4, /* D5 */
+    REPORT_ALARM = 8,          /* the hashes differ from those of another member */
 };
 
 /* The beginning of a MESSAGE_REPORT. conditions.h has the rest. */
