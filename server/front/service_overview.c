@@ -130,6 +130,7 @@ static char *view_note(struct view *view)
 
 static void view_notes(struct view *view)
 {
+    enum { NOTED_LAG_BYTES = 1 << 20 };
     const struct node_status *status = &view->front->status;
     const struct node_options *options = node_options_of(view->front->node);
     const struct transport_observers *observers = &status->observers;
@@ -142,7 +143,7 @@ static void view_notes(struct view *view)
         snprintf(view_note(view), sizeof *view->notes, "$ lockstep machine upgrade --configured");
     }
     for (unsigned peer = 0; peer < options->member_count; peer++) {
-        if (status->members[peer].lag_bytes == 0 && status->members[peer].lapped == 0) continue;
+        if (status->members[peer].lag_bytes < NOTED_LAG_BYTES && status->members[peer].lapped == 0) continue;
         const char *reader = peer == status->leader_peer ? view->response.node : options->members[peer].name;
         snprintf(view_note(view), sizeof *view->notes,
                  "%s: %" PRIu64 " bytes behind in shared memory, lapped %" PRIu64 " times", reader,
