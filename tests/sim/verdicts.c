@@ -69,6 +69,10 @@ unsigned verdicts_settle(struct world *world, bool works, uint64_t bound_ns)
 {
     uint64_t end_ns = world->now_ns + bound_ns;
     unsigned may_fail = 0;
+    /* A node that the operator is restarting would count as gone, and then come back. */
+    for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
+        while (!m->given_up && checks_role(world, m->i) != 0 && !world_serves(m) && world->now_ns < end_ns)
+            verdicts_pass(world, 100 * SIM_MS);
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
         for (const char *flaw; member_is_left(m) && (flaw = verdict_flaw(m, works)) != NULL;) {
             if (world->now_ns >= end_ns) world_violated(world, "A22: n%u still says: %s", m->i + 1, flaw);
