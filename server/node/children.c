@@ -31,10 +31,6 @@ enum {
     FAULTS_TO_GIVE_UP = 2, /* X8 */
 };
 
-/* A look counts for this long at most, so a host that stood still does not blame the machine. peers.c asks for a turn
- * twice as often. */
-#define CHILD_LOOK_NS_MAX (500 * NODE_MS)
-
 /* Waking another process costs as much as applying dozens of commands. While no client waits for a child's answers, the
  * child is woken for new blocks only this often. A query wakes the child at once. */
 #define CHILD_WAKE_NS (2 * NODE_MS)
@@ -58,7 +54,7 @@ struct child_private {
     /* The snapshot that this child is writing. */
     enum state_purpose wanted, streaming;
     raft_index streaming_index;
-    uint64_t paused_ns;         /* for how long the runner has been paused */
+    uint64_t paused_ns;         /* for how long the paused runner has written nothing */
     struct mailbox *sink;       /* NULL: the bytes are dropped */
     struct child_private *heir; /* the child to which `sink` belongs; NULL = the sink belongs to snapshots.c */
 
@@ -74,7 +70,6 @@ struct child_private {
 struct node_children {
     struct child_private *of[CHILDREN_MAX];
     _Atomic int jobs[CHILDREN_MAX]; /* enum child_job; the loop begins a job, NODE_MACHINE ends it */
-    uint64_t look_ns;
     /* X8: the faults of one version in calls that the node can do without. */
     struct version_id faulty;
     unsigned hash_faults, snapshot_faults;
@@ -226,7 +221,7 @@ static bool child_resume(struct child *child, raft_index index)
 }
 
 /* Read the board, and count the time without progress (X9). */
-static void child_look(const struct node *node, struct child_private *c, uint64_t passed_ns)
+static void child_look(const struct node *node, struct child_private *c)
 {
     struct child *child = &c->child;
     const struct runner_status before = child->status, *now = &child->status;
@@ -237,15 +232,15 @@ static void child_look(const struct node *node, struct child_private *c, uint64_
                        strnlen(board->version, sizeof board->version));
     if (now->started && !before.started) child->start_ns = node->now_ns - c->opened_ns;
     raft_index paused_index = board->paused_index;
-    c->paused_ns = paused_index != 0 ? c->paused_ns + passed_ns : 0;
+    c->paused_ns = paused_index != 0 && now->writer_steps == before.writer_steps ? c->paused_ns + node->passed_ns : 0;
     if (c->paused_ns >= node->options.patience_ns) (void)child_resume(child, paused_index);
     bool has_input = board->inbox.head != board->inbox.tail && now->started && !now->parked && !now->at_end &&
                      board->answers.wanted == 0 && paused_index == 0;
     bool moved = now->call.number != before.call.number || now->commands != before.commands ||
                  now->applied_index != before.applied_index;
-    child->stuck_ns = !moved && (has_input || now->call.kind != CALL_NONE) ? child->stuck_ns + passed_ns : 0;
+    child->stuck_ns = !moved && (has_input || now->call.kind != CALL_NONE) ? child->stuck_ns + node->passed_ns : 0;
     bool writer_stalls = now->writer_steps % 2 == 1 && now->writer_steps == before.writer_steps;
-    child->writer_stuck_ns = writer_stalls ? child->writer_stuck_ns + passed_ns : 0;
+    child->writer_stuck_ns = writer_stalls ? child->writer_stuck_ns + node->passed_ns : 0;
 }
 
 /* X1: whether the words that only the node writes are unchanged. Otherwise answers could be missing for ever. */
@@ -629,9 +624,6 @@ static uint64_t children_deadline_ns(const struct node *node)
 static void children_turn(struct node *node)
 {
     struct node_children *all = node->children;
-    uint64_t passed_ns =
-        node->now_ns - all->look_ns < CHILD_LOOK_NS_MAX ? node->now_ns - all->look_ns : CHILD_LOOK_NS_MAX;
-    all->look_ns = node->now_ns;
     for (unsigned i = 0; i < CHILDREN_MAX && node->failed == 0; i++) {
         struct child_private *c = all->of[i];
         if (c == NULL) continue;
@@ -641,7 +633,7 @@ static void children_turn(struct node *node)
         child_follow_decisions(node, c);
         if (c->child.process != NULL && !child_has_ended(&c->child)) {
             bool had_started = c->child.status.started;
-            child_look(node, c, passed_ns);
+            child_look(node, c);
             if (c->child.status.started && !had_started)
                 node_wake(node, NODE_LOOP); /* the owner may have had its turn */
             child_log_lines(node, &c->child);

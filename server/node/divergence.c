@@ -136,7 +136,7 @@ static void divergence_turn(struct node *node)
     struct child *child = node_machine_child(node);
     struct runner_answer answer;
     if (d->index == 0) return;
-    if (child_runs(child) && !child->status.at_end && !d->kept && !d->stays) {
+    if (child_runs(child) && !child->status.at_end && !d->kept && !d->stays && !node_child_writes_slowly(node, child)) {
         /* The runner takes a snapshot only at the end of a block, and needs room for its answers to get there. */
         child->plan.applies = false;
         while (channel_peek_answer(&child->channel, &answer)) mailbox_pass(&child->channel.answers);

@@ -18,7 +18,6 @@
 #define HEALTH_SECOND_NS     (1000 * NODE_MS)
 #define HEALTH_SLOW_FLUSH_NS (100 * NODE_MS)
 #define HEALTH_MARK_NS       (100 * NODE_MS)  /* between two marks; the apply lag is too low by this much at most */
-#define HEALTH_TURN_NS_MAX   (500 * NODE_MS)  /* a longer time between two turns means that the host stood still */
 #define HEALTH_BEHIND_NS     (2000 * NODE_MS) /* such an apply lag is a problem */
 #define HEALTH_NOT_READY_NS  (5000 * NODE_MS)
 
@@ -37,7 +36,7 @@ struct node_health {
         raft_index index;
         uint64_t ns;
     } marks[HEALTH_MARKS]; /* a circle, from marks_first to before marks_next */
-    uint64_t marks_first, marks_next, clock_ns, turn_ns, lag_ns;
+    uint64_t marks_first, marks_next, clock_ns, lag_ns;
     /* The fields below change once a second. */
     uint64_t second; /* since opened_ns */
     struct node_interval interval;
@@ -69,8 +68,7 @@ static void health_measure_lag(struct node *node)
     const struct child *child = node_machine_child(node);
     raft_index applied = node_machine_status(node)->applied_index, last = health_last_waiting(node);
     bool was_late = node_machine_is_late(node);
-    h->clock_ns += node->now_ns - h->turn_ns < HEALTH_TURN_NS_MAX ? node->now_ns - h->turn_ns : HEALTH_TURN_NS_MAX;
-    h->turn_ns = node->now_ns;
+    h->clock_ns += node->passed_ns;
 
     while (h->marks_first < h->marks_next &&
            (applied >= last || applied >= h->marks[h->marks_first % HEALTH_MARKS].index))

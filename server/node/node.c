@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "server/node/birth.h"
 #include "server/node/children.h"
@@ -183,6 +184,8 @@ static void node_waiting_turn(struct node *node)
 void node_drain(struct node *node)
 {
     node->now_ns = node_clock_ns(node);
+    node->passed_ns = MIN(node->now_ns - node->turn_ns, 500 * NODE_MS);
+    node->turn_ns = node->now_ns;
     lk_assert(!node->in_turn);
     node->in_turn = true;
     if (node_is_alive(node)) {

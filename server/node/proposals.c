@@ -69,14 +69,18 @@ uint64_t node_proposals_log_ns(const struct node *node)
 
 /* M8: advance log time to now. Called whenever a command can be taken. If no command could be taken for an election
  * timeout or longer, that time does not count, because no client could keep its session alive. The same holds
- * while the machine is late with its answers. Log time that is ahead
+ * while the machine has stopped answering, but not while it works through a queue. Log time that is ahead
  * of the wall clock advances a tenth slower. */
 static void log_time_pass(struct node *node)
 {
     struct node_proposals *p = node->proposals;
     uint64_t passed_ns = node->now_ns - p->log_at_ns, wall_ns = node->env.wall_ns(node->env.context);
     p->log_at_ns = node->now_ns;
-    if (passed_ns < node->options.election_timeout_ns && !node_machine_is_late(node))
+    const struct child *child = node_machine_child(node);
+    bool is_stopped = node_machine_is_late(node) &&
+                      (node_machine_is_starting(node) || child->stuck_ns > node->options.election_timeout_ns ||
+                       child->channel.board->paused_index != 0);
+    if (passed_ns < node->options.election_timeout_ns && !is_stopped)
         p->log_ns += p->log_ns > wall_ns ? passed_ns - passed_ns / 10 : passed_ns;
     p->log_is_late = wall_ns > p->log_ns + NODE_LOG_LATE_NS;
 }

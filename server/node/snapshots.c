@@ -155,7 +155,7 @@ void node_snapshot_conclude(struct node *node, bool keep)
 {
     struct node_snapshots *s = node->snapshots;
     /* The estimate rises in steps, so that a disk that stalled once does not put off the next snapshots. */
-    if (keep) s->cost_ns = MIN(node->now_ns - s->began_ns, 2 * s->cost_ns + node->options.snapshot_work_ns);
+    s->cost_ns = MIN(node->now_ns - s->began_ns, 2 * s->cost_ns + node->options.snapshot_work_ns);
     s->step = TAKING_WRITING;
     bool fits = mailbox_put(&s->sink, keep ? RECORD_STATE_END : RECORD_STATE_ABORT, NULL, 0);
     lk_assert(fits);

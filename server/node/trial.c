@@ -109,7 +109,8 @@ static void trial_start(struct node *node)
     }
     if (t->compares) {
         t->active = node_child_open(node, &plan);
-    } else if (running->can_snapshot && running->applied_index != 0 && !running->at_end && !node_machine_fails(node)) {
+    } else if (running->can_snapshot && !node_machine_is_not_frozen(node) && running->applied_index != 0 &&
+               !running->at_end && !node_machine_fails(node)) {
         plan.source = CHILD_FROM_PARENT;
         plan.parent = node_machine_child(node);
     }

@@ -11,7 +11,7 @@
 #include "server/node/verification.h"
 
 #include <inttypes.h>
-#include <stdio.h>
+#include <signal.h>
 #include <string.h>
 
 #include "server/node/configurations.h"
@@ -63,6 +63,11 @@ bool node_verification_needs_pause(const struct node *node)
     return node->verification->pauses || (!node_machine_status(node)->has_state_hash && !relies_on_followers);
 }
 
+bool node_machine_is_not_frozen(const struct node *node)
+{
+    return node->verification->why[0] != 0 && node->verification->is_not_frozen;
+}
+
 static void verification_set(struct node *node, enum verification_state state)
 {
     struct node_verification *v = node->verification;
@@ -88,8 +93,11 @@ static void verification_fail(struct node *node, const struct child *child)
     if (strcmp(v->why, child->why) != 0)
         node_log(node, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", v->is.index, child->why);
     memcpy(v->why, child->why, sizeof v->why);
-    v->is_not_frozen = !v->was_paused && (child->fault.cause == CAUSE_STATE || child->fault.cause == CAUSE_RETURNED);
-    v->pauses = v->is_owed = !v->was_paused;
+    /* A pause does not help a child that could not start, or that the memory killer has ended. */
+    bool is_blamed = child->fault.cause == CAUSE_SIGNAL
+                         ? child->fault.detail != SIGKILL
+                         : child->fault.cause != CAUSE_PROCESS && child->fault.cause != CAUSE_FILE;
+    v->is_not_frozen = v->pauses = v->is_owed = is_blamed && !v->was_paused && !v->pauses;
     node->counters.snapshots_rejected++;
     verification_set(node, SNAPSHOT_REJECTED);
 }
@@ -133,10 +141,8 @@ static void verification_turn(struct node *node)
     } else if (verification_is_young(node) && (!is_provable || (elsewhere == SNAPSHOT_VERIFYING && !is_urgent))) {
         verification_set(node, SNAPSHOT_WRITTEN);
     } else if (!is_provable) {
-        node_log(node, NODE_LOG_INFO,
-                 "snapshot: the machine has no hash() and no member has the same bytes, so commands wait while it is "
-                 "written again");
-        v->pauses = v->is_owed = true;
+        if (v->pauses) strcpy(v->why, "the machine has no hash(), and wrote nothing for runner.patience");
+        v->pauses = v->is_owed = !v->pauses;
         verification_set(node, SNAPSHOT_REJECTED);
     } else if (v->child == NULL) {
         verification_set(node, SNAPSHOT_VERIFYING);
@@ -147,7 +153,7 @@ static void verification_turn(struct node *node)
 static void verification_status(const struct node *node, struct node_status *ret)
 {
     const struct node_verification *v = node->verification;
-    if (v->why[0] != 0 && v->is_not_frozen)
+    if (node_machine_is_not_frozen(node))
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "the machine cannot restore a snapshot that it writes beside commands, so commands wait for its "
                   "snapshots; upgrade to a machine whose snapshot_begin() freezes the state");

@@ -25,5 +25,7 @@ void node_verification_expect(struct node *node, bool has_hash, bool was_paused)
 bool node_verification_is_awaited(const struct node *node);
 /* Whether the machine must apply no command while it writes its next snapshot. */
 bool node_verification_needs_pause(const struct node *node);
+/* Whether the snapshots that the machine writes beside commands have turned out wrong. */
+bool node_machine_is_not_frozen(const struct node *node);
 
 #endif

@@ -15,6 +15,7 @@
 #include "server/node/machine.h"
 #include "server/node/proposals.h"
 #include "server/node/reports.h"
+#include "server/node/upgrade.h"
 
 #define WATCHDOG_SLOW_NS  (5000 * NODE_MS)
 #define WATCHDOG_OFFER_NS (1000 * NODE_MS) /* between two offers of leadership */
@@ -93,7 +94,7 @@ static void watchdog_alarm(struct node *node)
 }
 
 /* The place that another member must have passed to do better than this node; index 0 = this node is not in trouble.
- * A slow query moves nothing, because its client would take it to the next leader. */
+ * A slow query moves nothing, because its client would take it to the next leader. The same holds for an upgrade. */
 static struct log_point watchdog_trouble(const struct node *node)
 {
     const struct runner_status *status = node_machine_status(node);
@@ -103,7 +104,7 @@ static struct log_point watchdog_trouble(const struct node *node)
     if (node->watchdog->why[0] != 0 && status->call.kind == CALL_APPLY) return status->call.at;
     if (status->call.kind == CALL_QUERY && watchdog_stuck_ns(node) > node->options.election_timeout_ns)
         return (struct log_point){0, 0};
-    if (node_machine_refuses(node) || node_machine_is_late(node))
+    if (node_machine_refuses(node) || (node_machine_is_late(node) && !node_upgrade_holds_commands(node)))
         return (struct log_point){next < commit ? next : commit, 0};
     return (struct log_point){0, 0};
 }

@@ -42,6 +42,7 @@ struct cluster_options {
     uint64_t snapshot_after_bytes;  /* 0 = the log is kept */
     uint64_t snapshot_work_ns;      /* 0 = the time of applying causes no snapshot */
     uint64_t command_ns;            /* how long the machine needs for a command */
+    uint64_t writer_delay_ns;       /* between snapshot_begin() and snapshot_write() */
     uint64_t snapshot_look_ns;      /* time between checks of the newest snapshot; 0 = the default */
     enum durability_level level;    /* 0 = fsync */
     unsigned lease_reads;           /* bit i: at node i */
@@ -51,7 +52,7 @@ struct cluster_options {
     enum cluster_version version;   /* the configured file; 0 = CLUSTER_V1 */
     bool bootstraps_at_once;        /* raft.bootstrap_wait is 0, and not 2 s */
     bool has_no_hash;               /* the machine has no hash() */
-    bool is_not_frozen;             /* snapshot_write() comes 5 ms after snapshot_begin(), and reads the live state */
+    bool is_not_frozen;             /* snapshot_write() reads the live state */
     bool stops_on_fault;            /* X5 */
     bool files_stay;                /* U8: versions' files do not travel */
 };

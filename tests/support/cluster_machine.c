@@ -180,8 +180,7 @@ static int machine_snapshot_begin(void *machine, void **ret_snapshot)
 {
     const struct replica *replica = machine;
     if (!replica->member->fault.in_writer && machine_misbehave(replica->member, CALL_SNAPSHOT) != 0) return -1;
-    if (replica->member->cluster->options.is_not_frozen)
-        sim_host_block(&replica->member->host, NODE_SNAPSHOTS, 5 * CLUSTER_MS);
+    sim_host_block(&replica->member->host, NODE_SNAPSHOTS, replica->member->cluster->options.writer_delay_ns);
     struct frozen *frozen = malloc(sizeof *frozen + replica->count * sizeof frozen->numbers[0]);
     lk_assert(frozen != NULL);
     frozen->count = replica->count;

@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_verification.c - which snapshots come into force (N5), and how snapshots bound a replay (N1). */
+#include "server/node/decisions.h"
+#include "server/node/health.h"
+#include "server/node/proposals.h"
 #include "tests/unit/server/machines.h"
 
 static uint64_t sum_of(uint64_t (*figure)(struct node_status status))
@@ -48,9 +51,9 @@ START_TEST(snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot)
 END_TEST
 
 static const struct cluster_options not_frozen[] = {
-    {.nodes = 3, .is_not_frozen = true},
-    {.nodes = 3, .is_not_frozen = true, .has_no_hash = true},
-    {.nodes = 1, .is_not_frozen = true, .has_no_hash = true},
+    {.nodes = 3, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS},
+    {.nodes = 3, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS, .has_no_hash = true},
+    {.nodes = 1, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS, .has_no_hash = true},
 };
 
 START_TEST(machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause)
@@ -62,6 +65,38 @@ START_TEST(machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause)
     for (unsigned i = 0; i < node_count; i++) ck_assert_uint_ne(snapshot_of(i), 0);
     power_cut_everywhere();
     expect_healthy(CLUSTER_V1);
+}
+END_TEST
+
+START_TEST(machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot) /* U6 */
+{
+    begin_with(not_frozen[0]);
+    propose_many(cluster, leader, 200, 1);
+    fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .version = CLUSTER_V1, .how = CLUSTER_FAILS});
+    upgrade_ask(CLUSTER_V2);
+    run_until(node_decided(cluster_node(cluster, leader)) != 0, SECOND);
+}
+END_TEST
+
+START_TEST(pause_that_expires_is_not_repeated_for_ever)
+{
+    begin_with((struct cluster_options){.nodes = 1, .has_no_hash = true, .writer_delay_ns = 31 * SECOND});
+    propose_many(cluster, leader, 200, 1);
+    cluster_run(cluster, 150 * SECOND);
+    expect_words(warnings_of(leader), "the machine has no hash(), and wrote nothing");
+    ck_assert_int_eq(outcome_of(propose_to(0)).state, PROPOSAL_APPLIED);
+}
+END_TEST
+
+START_TEST(replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs) /* D2, X9 */
+{
+    begin();
+    cluster_machine_fault(
+        cluster, follower,
+        (struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_LOOPS, .in_writer = true, .times = 1});
+    cluster_machine_skew(cluster, follower, 1);
+    propose_to(0);
+    run_until(status_of(cluster, follower).counters.states_taken == 1, MINUTE);
 }
 END_TEST
 
@@ -154,6 +189,17 @@ START_TEST(replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the
 }
 END_TEST
 
+START_TEST(log_time_advances_while_the_machine_works_through_a_queue) /* M8 */
+{
+    begin_with((struct cluster_options){.nodes = 1, .command_ns = CLUSTER_MS / 10, .snapshot_after_bytes = KEEPS_LOG});
+    propose_many(cluster, leader, 20000, 20); /* 2 s of work in 1 s */
+    uint64_t before_ns = node_proposals_log_ns(cluster_node(cluster, leader));
+    propose_many(cluster, leader, 1000, 20);
+    ck_assert(node_machine_is_late(cluster_node(cluster, leader)));
+    ck_assert_uint_gt(node_proposals_log_ns(cluster_node(cluster, leader)), before_ns);
+}
+END_TEST
+
 START_TEST(crashing_command_costs_one_replay_of_one_interval)
 {
     begin_slowly();
@@ -191,6 +237,10 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot, 0, 2);
     tcase_add_loop_test(tests, machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause, 0, ROWS(not_frozen));
     tcase_add_test(tests, leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower);
+    tcase_add_test(tests, machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot);
+    tcase_add_test(tests, pause_that_expires_is_not_repeated_for_ever);
+    tcase_add_test(tests, replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs);
+    tcase_add_test(tests, log_time_advances_while_the_machine_works_through_a_queue);
     tcase_add_test(tests, member_that_writes_later_needs_no_second_process);
     tcase_add_loop_test(tests, upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused, 0, 2);
     tcase_add_test(tests, all_replicas_take_a_snapshot_at_the_leaders_marker);
