@@ -212,6 +212,7 @@ class Epochs(Offline):
     def test_a_backup_becomes_a_cluster_and_the_old_members_are_refused(self):
         cluster = self.cluster(nodes=3, sections={"storage": {"snapshot_after": "8KiB"}}).start()
         cluster.leader()
+        cluster.wait_equal()  # a machine that is still starting takes no snapshot of the entries that wait for it
         self.put(cluster, 0, PUTS)
         one, two, three = cluster.nodes
         until(lambda: (s := three.status()) and s.snapshot_index > 0, settings.patience(30), "a snapshot")
