@@ -27,6 +27,9 @@ inc = include_directories('.', 'include')
 dep_threads = dependency('threads')
 dep_dl = cc.find_library('dl', required: false)      # part of libc since glibc 2.34
 dep_uv = dependency('libuv', version: '>=1.44', include_type: 'system')
+if get_option('b_sanitize') == 'thread'
+  dep_uv = declare_dependency(dependencies: dep_uv, link_whole: static_library('tsan_close', 'tests/support/tsan_close.c'))
+endif
 dep_lmdb = dependency('lmdb', include_type: 'system')
 dep_nghttp2 = dependency('libnghttp2', version: '>=1.52', include_type: 'system')
 dep_protobuf_c = dependency('libprotobuf-c', version: '>=1.4', include_type: 'system')
