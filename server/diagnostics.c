@@ -16,7 +16,6 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "base/assert.h"
 #include "base/queue.h"
 #include "lockstep/errors.h"
 #include "server/park.h"

@@ -26,7 +26,6 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/assert.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "server/credentials.h"

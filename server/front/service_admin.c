@@ -1,9 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_admin.c - the small RPCs of the service Admin, such as Status. Thread: loop.
  * They are called rarely, so protobuf-c encodes and decodes their messages. */
-#include <inttypes.h>
-#include <stdio.h>
-#include <string.h>
 
 #include "proto/lockstep.pb-c.h"
 #include "server/front/front_internal.h"

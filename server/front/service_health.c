@@ -6,7 +6,6 @@
  *                           a recent commit
  *   "lockstep.leader"       this node leads: a load balancer that watches this service finds the leader
  *   HealthCheckRequest {string service = 1}, HealthCheckResponse {ServingStatus status = 1}. */
-#include <string.h>
 
 #include "server/front/front_internal.h"
 

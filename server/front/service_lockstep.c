@@ -3,7 +3,6 @@
  * A command is copied from the received bytes directly into the open block; a reply from the machine's reply queue
  * directly into the bytes to send. */
 #include <stdio.h>
-#include <string.h>
 
 #include "server/front/front_internal.h"
 

@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_members.c - ChangeMember. Thread: loop. Used rarely: protobuf-c encodes and decodes the messages. The call
  * waits until the change has ended. If the call ends early, the change continues until the call's deadline. */
-#include <inttypes.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_recover.c - Recover. Thread: loop. Used rarely: protobuf-c encodes and decodes the messages. This file
  * only checks the request. The server then closes the node, makes it the only member, and opens it again. */
-#include <stdio.h>
 #include <string.h>
 
 #include "proto/lockstep.pb-c.h"

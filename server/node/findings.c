@@ -14,7 +14,6 @@
 #include "base/text.h"
 #include "server/node/chronicle.h"
 #include "server/node/conditions.h"
-#include "server/node/decisions.h"
 #include "server/node/peers.h"
 
 #define FINDINGS_VERSIONS_NS (3600000 * NODE_MS) /* the time that a rolling upgrade may take */

@@ -3,7 +3,6 @@
 #include "server/node/health.h"
 
 #include <inttypes.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"

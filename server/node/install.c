@@ -13,7 +13,6 @@
 #include "server/node/install.h"
 
 #include <inttypes.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"

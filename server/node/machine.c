@@ -16,7 +16,6 @@
 #include <string.h>
 
 #include "server/node/answers.h"
-#include "server/node/configurations.h"
 #include "server/node/decisions.h"
 #include "server/node/divergence.h"
 #include "server/node/events.h"

@@ -15,12 +15,9 @@
  * tests/explore/skip.c is a model of this file. */
 #include "server/node/pledges.h"
 
-#include <inttypes.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/configurations.h"
 #include "server/node/decisions.h"
 #include "server/node/machine.h"
 #include "server/node/peers.h"

@@ -16,7 +16,6 @@
 
 #include "server/node/answers.h"
 #include "server/node/configurations.h"
-#include "server/node/decisions.h"
 #include "server/node/disk.h"
 #include "server/node/forwards.h"
 #include "server/node/health.h"

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* recover.c - decides whether a running node may begin a new life of its cluster alone (`recover --online`).
  * Thread: loop. server.c carries the recovery out. */
-#include <stdio.h>
 
 #include "base/text.h"
 #include "server/node/configurations.h"

@@ -8,7 +8,6 @@
  *   level memory, data lost ──> restarts.c ──> birth.c ──┘ */
 #include "server/node/start.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
