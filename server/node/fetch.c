@@ -95,8 +95,13 @@ static bool fetch_snapshot_find(struct node *node, struct fetch_job *job)
         if (node_machine_status(node)->applied_index >= request->needed) (void)node_snapshot_want(node);
         return false;
     }
-    struct fetch_progress now = {status.snapshot, request->index == status.snapshot ? request->offset : 0,
-                                 status.snapshot_bytes, node->now_ns, is_for_log};
+    struct fetch_progress now = {status.snapshot,
+                                 request->index == status.snapshot ? request->offset : 0,
+                                 status.snapshot_bytes,
+                                 node->now_ns,
+                                 is_for_log,
+                                 false};
+    now.has_failed = now.index == before->index && (before->has_failed || (now.offset == 0 && before->offset != 0));
     if (now.index != before->index)
         node_log(node, NODE_LOG_INFO, "snapshot for %s: index=%" PRIu64 " bytes=%" PRIu64,
                  node->options.members[job->peer].name, now.index, now.bytes);
@@ -276,7 +281,7 @@ bool node_fetch_holds_snapshot(const struct node *node)
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         const struct fetch_progress *p = &node->fetch->progress[peer];
         uint64_t hold_ns = p->is_for_log ? HOLD_TIMEOUTS * node->options.election_timeout_ns : HOLD_NS;
-        if (p->index == 0 || node->now_ns - p->moved_ns >= hold_ns) continue;
+        if (p->index == 0 || p->has_failed || node->now_ns - p->moved_ns >= hold_ns) continue;
         if (!p->is_for_log || raft_peer_needs_snapshot(node->raft, node_peer_at(node, peer)->id)) return true;
     }
     return false;

@@ -57,6 +57,7 @@ struct fetch_progress {
     uint64_t offset, bytes;
     uint64_t moved_ns; /* when the peer last made progress */
     bool is_for_log;   /* the peer lagged behind this leader's log */
+    bool has_failed;   /* the peer has begun this snapshot again, so the snapshot is no longer kept for the peer */
 };
 const struct fetch_progress *node_fetch_progress(const struct node *node, unsigned peer);
 /* T63: whether a peer fetches or restores the newest snapshot. A newer snapshot would make the peer begin again. */

@@ -210,6 +210,27 @@ START_TEST(the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed
 }
 END_TEST
 
+START_TEST(the_leader_keeps_no_snapshot_for_a_follower_that_fails_to_install_it) /* N1 */
+{
+    struct cluster *cluster = start(3, 0x55);
+    unsigned leader = leader_of(cluster), away = (leader + 1) % 3;
+    cluster_crash(cluster, away);
+    propose_many(cluster, leader, 2000, 4);
+    cluster_run(cluster, SECOND);
+    raft_index refused = status_of(cluster, leader).storage.snapshot;
+    cluster_machine_fault(cluster, away, (struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_FAILS});
+    ck_assert(cluster_start(cluster, away));
+    cluster_run(cluster, 3 * SECOND);
+    propose_many(cluster, leader, 300, 4); /* a snapshot is due */
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_gt(status_of(cluster, leader).storage.snapshot, refused);
+
+    cluster_machine_fault(cluster, away, (struct cluster_fault){0});
+    check_level(cluster);
+    cluster_close(cluster);
+}
+END_TEST
+
 START_TEST(installs_survive_loss_cuts_and_crashes_on_every_side)
 {
     uint64_t installs = 0;
@@ -378,6 +399,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, an_install_goes_on_where_it_was_after_the_follower_crashed);
     tcase_add_test(tests, another_leader_in_the_middle_takes_the_install_over);
     tcase_add_loop_test(tests, the_leader_keeps_its_snapshot_for_a_follower_until_that_has_installed_it, 0, 2);
+    tcase_add_test(tests, the_leader_keeps_no_snapshot_for_a_follower_that_fails_to_install_it);
     tcase_add_test(tests, installs_survive_loss_cuts_and_crashes_on_every_side);
 }
 
