@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_lag.c - O7, X10: the apply lag, and what it decides, on whole simulated nodes. */
+#include "server/node/upgrade.h"
 #include "tests/unit/server/overviews.h"
 
 static double lag_s(unsigned i)
@@ -151,6 +152,19 @@ START_TEST(status_says_that_commands_wait_for_another_version)
 }
 END_TEST
 
+START_TEST(leader_stays_while_its_own_upgrade_holds_commands_back)
+{
+    begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
+    raft_term before = term();
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS, .version = CLUSTER_V1});
+    struct node_machine_request request = upgrade_ask(CLUSTER_V1);
+    propose_to(CLUSTER_FAULTY); /* the trial has passed before it meets this command */
+    ck_assert_int_eq(operate(leader, request), LOCKSTEP_ETIMEDOUT);
+    ck_assert(node_upgrade_holds_commands(cluster_node(cluster, leader)));
+    ck_assert_uint_eq(term(), before);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
@@ -159,6 +173,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, only_a_leader_that_must_leave_hands_over_to_a_voter_that_lags);
     tcase_add_test(tests, leader_that_lags_gives_way_to_a_level_voter);
     tcase_add_test(tests, leader_stays_while_all_machines_are_overloaded);
+    tcase_add_test(tests, leader_stays_while_its_own_upgrade_holds_commands_back);
     tcase_add_test(tests, status_says_that_commands_wait_for_a_replay);
     tcase_add_test(tests, status_says_that_commands_wait_for_their_commit);
     tcase_add_test(tests, status_says_that_commands_wait_for_another_version);
