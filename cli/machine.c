@@ -412,7 +412,7 @@ const struct command command_machine_upgrade = {
         "at one position; commands wait meanwhile. Earlier commands keep their effects and answers. To go back,\n"
         "name the older file, or its SHA-256 from 'lockstep machine versions'. That works even if the active version\n"
         "fails at new commands. A machine without snapshots can only get a version with the same answers.\n"
-        "The findings of 'lockstep machine check' are shown as warnings, and do not stop the upgrade.\n"
+        "With a FILE, the findings of 'lockstep machine check' are shown as warnings; they do not stop the upgrade.\n"
         "Files travel between members only with TLS or on loopback; otherwise run 'lockstep machine store' "
         "first.\n" DETAILS_LEADER "\n"
         "  lockstep machine upgrade ./bank-2.so\n"

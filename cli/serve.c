@@ -37,7 +37,8 @@ static int serve_run(struct cli *cli)
     if (code != EXIT_OK) return code;
     options.node.bootstrap = cli->values[BOOTSTRAP] != NULL;
     const char *broken = cli->values[STAND_IN_FOR];
-    if (broken != NULL && strspn(broken, "0123456789abcdef") < STAND_IN_DIGITS_MIN)
+    if (broken != NULL &&
+        (strlen(broken) < STAND_IN_DIGITS_MIN || strspn(broken, "0123456789abcdef") != strlen(broken)))
         return cli_fail(cli, EXIT_USAGE, cli->command->name, "'lockstep machine versions' shows the active version",
                         "--stand-in-for needs at least %d digits of a SHA-256", STAND_IN_DIGITS_MIN);
     if (broken != NULL) snprintf(options.node.stand_in_for, sizeof options.node.stand_in_for, "%s", broken);
