@@ -28,7 +28,8 @@ struct replay {
     size_t next;
     struct subject subjects[2];
     struct guest guests[2], *guest;
-    struct expand *stream; /* of the snapshot */
+    struct expand *stream;   /* of the snapshot */
+    uint64_t skipped_before; /* commands up to the snapshot; a decision may skip several */
     int error;
     char why[1400];
 };
@@ -145,7 +146,8 @@ static int replay_on_snapshot_end(void *context)
 {
     struct replay *r = context;
     (void)guest_end_state(r->guest);
-    r->result.compared_hash = r->guest->status.has_state_hash && !r->setup.converts;
+    r->result.compared_hash = (r->guest->channel.board->flags & RUNNER_HASH_COMPARED) != 0;
+    r->skipped_before = r->guest->status.skipped;
     return replay_check(r, r->guest);
 }
 
@@ -200,7 +202,7 @@ int backup_replay(const char *path, uint64_t patience_ns, struct backup_replay *
     if (rc == 0)
         *ret =
             (struct backup_replay){r.result.compared_hash, r.result.commands + r.guest->status.commands,
-                                   ITEM_COUNT(struct skipped_command, r.skips), (unsigned)r.next, r.guest->state.hash};
+                                   r.guest->status.skipped - r.skipped_before, (unsigned)r.next, r.guest->state.hash};
     if (r.error != 0) snprintf(why, why_room, "%s", r.why);
     for (size_t i = 0; i < 2; i++) guest_stop(&r.guests[i]);
     for (size_t i = 0; i < ITEM_COUNT(struct version_file, r.files); i++)

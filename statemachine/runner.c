@@ -3,7 +3,7 @@
  * Thread: the machine's. Owns: the machine and its sessions.
  *
  * A run is the work of one runner_work(): consecutive blocks of the inbox. To the machine, a run is a batch. A run ends
- *   - where the inbox has no further block, after RUN_BLOCK_BYTES, or at the end that the node has set;
+ *   - where the inbox has no further block, after RUN_BLOCK_BYTES or RUN_NS, or at the end that the node has set;
  *   - after a checkpoint or an index that is a multiple of HASH_EVERY (H3), or before a block of an unknown type;
  *   - before a command if the longest possible reply would not fit into `answers` (H6). The node wakes this thread when
  *     there is room again;
@@ -18,6 +18,7 @@
 
 #include <xxhash.h>
 
+#include "statemachine/entities/entities.h"
 #include "statemachine/runner_internal.h"
 
 static_assert((int)LOCKSTEP_TICK == COMMAND_TICK && (int)LOCKSTEP_TICK_AFTER_SKIP == COMMAND_TICK_AFTER_SKIP,
@@ -180,8 +181,10 @@ static void leave_block(struct runner *runner)
     run->in_block = false;
     run->at_checkpoint =
         runner->base.index != 0 && run->header.time_ns / CHECKPOINT_NS != runner->base.time_ns / CHECKPOINT_NS;
+    run->spent_ns = runner_clock_ns(runner) - run->began_ns;
     run->complete = runner_snapshot_after(runner, &run->header, run->block) || run->at_checkpoint ||
-                    is_hash_index(runner, run->header.index) || run->bytes >= RUN_BLOCK_BYTES;
+                    is_hash_index(runner, run->header.index) || run->bytes >= RUN_BLOCK_BYTES ||
+                    run->spent_ns >= RUN_NS;
 }
 
 /* Go to the next command of the run, which may be in a later block. false = the run has no more commands. */
@@ -518,7 +521,8 @@ static void apply_run(struct runner *runner)
     runner_publish_applied(runner);
     bool hash_due = run->at_checkpoint || is_hash_index(runner, runner->base.index) || !has_blocks(runner);
     if (hash_due && runner->base.index != before && !run->in_block) runner_publish_hashes(runner);
-    board_set(&runner->board->apply_ns, runner->board->apply_ns + runner_clock_ns(runner) - run->began_ns);
+    run->spent_ns = runner_clock_ns(runner) - run->began_ns;
+    board_set(&runner->board->apply_ns, runner->board->apply_ns + run->spent_ns);
     if (runner->parked) board_flag(runner, RUNNER_PARKED);
     if (runner->at_end) board_flag(runner, RUNNER_AT_END);
 }
@@ -633,7 +637,8 @@ static void runner_start(struct runner *runner)
     snprintf(runner->board->version, sizeof runner->board->version, "%s", runner->table.version);
     runner->started = true;
     board_flag(runner, RUNNER_STARTED | (runner->table.hash != NULL ? RUNNER_HAS_HASH : 0u) |
-                           (runner->table.snapshot_begin != NULL ? RUNNER_CAN_SNAPSHOT : 0u));
+                           (runner->table.snapshot_begin != NULL ? RUNNER_CAN_SNAPSHOT : 0u) |
+                           (entities_definition(&runner->table) != NULL ? RUNNER_CHECKS_SNAPSHOTS : 0u));
     announce(runner);
 }
 

@@ -18,6 +18,7 @@ enum {
     HASH_EVERY = 1024,
     CHECKPOINT_NS = 1000000000, /* H3: the first block in each such period of log time is a checkpoint */
     RUN_BLOCK_BYTES = 1 << 20,  /* a run takes no further block after so many bytes */
+    RUN_NS = 10000000,          /* or after so much time: queries and snapshots wait for the end of a run */
     QUERIES_A_STEP_MAX = 256,
     /* wake the loop after so many answers, so that the first answers of a slow batch need not wait for its end */
     ANSWERS_A_WAKE = 256,
@@ -37,9 +38,9 @@ enum command_state {
 struct run {
     struct lockstep_batch face; /* must be first: the machine gets a pointer to this member */
     struct runner *runner;
-    uint64_t bytes;    /* of the blocks that this run has entered */
-    uint64_t began_ns; /* by runner_clock_ns() */
-    bool complete;     /* the run takes no further block */
+    uint64_t bytes;              /* of the blocks that this run has entered */
+    uint64_t began_ns, spent_ns; /* by runner_clock_ns() */
+    bool complete;               /* the run takes no further block */
     /* The current block, which the next run continues if this run ends within it. */
     bool in_block;
     log_position answer_from, end_position;

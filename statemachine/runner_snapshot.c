@@ -27,6 +27,7 @@ enum {
     CRC_FROM = 8,
     RUN_BYTES_MAX = 1 << 16,
     FREEZE_STEP_BYTES = 256 << 10, /* takes about 50 us of the machine's time */
+    FREEZE_RUN_NS_PER_BYTE = 4,    /* after a long run, a step takes about a twentieth of the run's time */
 };
 
 /* The next snapshot is due after blocks of so many times the size of the last. So at most a fifth of all bytes written
@@ -102,7 +103,7 @@ bool runner_snapshot_after(struct runner *runner, const struct block_header *hea
     bool is_old =
         runner->setup.snapshot_age_ns != 0 && header->time_ns - runner->snapshot_ns >= runner->setup.snapshot_age_ns;
     const struct channel_board *board = runner->board;
-    uint64_t unsaved_ns = board->apply_ns - runner->saved_ns + runner_clock_ns(runner) - runner->run.began_ns;
+    uint64_t unsaved_ns = board->apply_ns - runner->saved_ns + runner->run.spent_ns;
     bool is_overdue = board->snapshot_overdue_ns != 0 && unsaved_ns >= board->snapshot_overdue_ns;
     bool is_due =
         header->type == BLOCK_SNAPSHOT || is_old || is_overdue || runner->bytes_since >= board->snapshot_interval;
@@ -165,7 +166,8 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
 /* Copy a part of the sessions, between two runs. */
 static void freeze_step(struct runner *runner)
 {
-    if (!sessions_freeze_step(runner->sessions, FREEZE_STEP_BYTES)) return;
+    uint64_t bytes = runner->run.spent_ns / FREEZE_RUN_NS_PER_BYTE;
+    if (!sessions_freeze_step(runner->sessions, bytes > FREEZE_STEP_BYTES ? bytes : FREEZE_STEP_BYTES)) return;
     runner->frozen_sessions = sessions_thaw(runner->sessions, &runner->frozen_sessions_bytes);
     frozen_hand_over(runner);
 }
@@ -540,6 +542,7 @@ static int read_state(struct runner *runner, struct source *source, const char *
     if (source->left != 0 || source_refill(source)) return LOCKSTEP_ECORRUPT;
     *ret_why = "the restored state has another hash() than the state that was written";
     bool comparable = runner->table.hash != NULL && (head.flags & FLAG_HASH) != 0 && !runner->setup.converts;
+    if (comparable) runner->board->flags |= RUNNER_HASH_COMPARED;
     return comparable && !hashes_equal(runner_state_hash(runner), head.state_hash) ? LOCKSTEP_ECORRUPT : 0;
 }
 

@@ -380,7 +380,7 @@ static bool stream_forward(struct node *node, struct child_private *c, const str
     if (record->type == RECORD_STATE_END) c->has_written = true;
     bool was_paused = c->streaming == STATE_FOR_STORAGE && child_resume(&c->child, c->streaming_index);
     if (c->streaming == STATE_FOR_STORAGE && c->sink != NULL)
-        node_verification_expect(node, c->child.status.has_state_hash, was_paused);
+        node_verification_expect(node, &c->child.status, record->type == RECORD_STATE_END, was_paused);
     c->streaming = STATE_UNWANTED;
     c->sink = NULL;
     c->heir = NULL;

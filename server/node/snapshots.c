@@ -28,9 +28,9 @@
 #define NODE_HEAL_RETRY_NS  (1000 * NODE_MS)
 #define NODE_SPACE_RETRY_NS (10000 * NODE_MS)
 
-/* N1: applying may take so many times as long as the snapshots. A replica waits for the leader's marker until a
- * snapshot is overdue by a factor. A replay that is a small part of the interval is not worth a snapshot of its own. */
-enum { WORK_PER_COST = 4, WORK_OVERDUE = 2, WORK_PER_SHORT_REPLAY = 20 };
+/* N1: applying may take so many times as long as the snapshots. A replica waits as long again for the leader's marker,
+ * and at least for a short replay: a part of the interval that is not worth a snapshot of its own. */
+enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
 enum { HOLD_MAX = 4, SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
 /* How often the newest snapshot is read to find damage. Damage that is not found before the process ends costs a
  * cluster of one node its state; any other node has to wait until the others have sent the state again. */
@@ -323,8 +323,8 @@ static void snapshots_schedule(struct node *node, struct child *child)
     if (node->options.snapshot_work_ns == 0 || node->options.snapshot_after_bytes == 0) return;
     if (s->cost_ns == 0) s->cost_ns = 2 * child->start_ns; /* writing takes about as long as restoring */
     uint64_t interval_ns = MAX(node->options.snapshot_work_ns, WORK_PER_COST * s->cost_ns);
-    _Atomic uint64_t *overdue_ns = &child->channel.board->snapshot_overdue_ns;
-    if (*overdue_ns != WORK_OVERDUE * interval_ns) *overdue_ns = WORK_OVERDUE * interval_ns;
+    uint64_t overdue_ns = interval_ns + MAX(WORK_PER_COST * s->cost_ns, node_snapshot_worth_ns(node));
+    if (child->channel.board->snapshot_overdue_ns != overdue_ns) child->channel.board->snapshot_overdue_ns = overdue_ns;
     if (!raft_is_leader(node->raft))
         child->marked_ns = child->saved_ns;
     else if (child->status.can_snapshot && child->status.apply_ns - child->marked_ns >= interval_ns) {

@@ -2,7 +2,7 @@
 /* verification.c - see verification.h. Owns: the child that restores the written snapshot.
  *
  *   WRITTEN ──> VERIFYING: a child restores the file, and compares hash() ──> VERIFIED, or REJECTED
- *      └──────> another member has verified the same bytes ─────────────────> VERIFIED
+ *      └──────> the machine has checked the bytes, or another member has ───> VERIFIED
  *
  * - Members write equal snapshots at the same time. The first member to begin verifies for all of them.
  * - Without hash(), a restore cannot show that the state was frozen. Such a snapshot is good only if the machine was
@@ -27,7 +27,7 @@ struct node_verification {
     struct snapshot_report is;
     struct child *child;
     uint64_t expected_ns;
-    bool has_hash, was_paused;
+    bool has_hash, is_checked, was_paused;
     bool pauses, is_owed; /* the next snapshot is taken with a pause; that snapshot is not requested yet */
     /* Why a snapshot was rejected; "" = a snapshot has passed since, in a way that clears the machine. */
     char why[CHANNEL_TEXT_BYTES_MAX];
@@ -39,11 +39,16 @@ const struct snapshot_report *node_verification_report(const struct node *node)
     return &node->verification->is;
 }
 
-void node_verification_expect(struct node *node, bool has_hash, bool was_paused)
+void node_verification_expect(struct node *node, const struct runner_status *machine, bool is_whole, bool was_paused)
 {
-    node->verification->expected_ns = node->now_ns;
-    node->verification->has_hash = has_hash;
-    node->verification->was_paused = was_paused;
+    struct node_verification *v = node->verification;
+    v->expected_ns = node->now_ns;
+    v->has_hash = machine->has_state_hash;
+    v->is_checked = machine->checks_snapshots;
+    v->was_paused = was_paused;
+    if (is_whole) return;
+    strcpy(v->why, "snapshot_begin() or snapshot_write() has returned an error");
+    v->is_not_frozen = false;
 }
 
 static bool verification_is_young(const struct node *node)
@@ -134,7 +139,7 @@ static void verification_turn(struct node *node)
     bool is_urgent = node->stopping || !node_machine_status(node)->started;
     if (node_state_differs(node) || node_decisions_reach_back(node, index, index)) { /* D2, X6 */
         verification_set(node, SNAPSHOT_REJECTED);
-    } else if (elsewhere == SNAPSHOT_VERIFIED || child_runs(v->child)) {
+    } else if (v->is_checked || elsewhere == SNAPSHOT_VERIFIED || child_runs(v->child)) {
         if (index <= node_decisions_limit(node)) verification_pass(node);
     } else if (child_has_ended(v->child)) {
         verification_fail(node, v->child);

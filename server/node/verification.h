@@ -17,10 +17,8 @@ struct snapshot_report {
 };
 
 const struct snapshot_report *node_verification_report(const struct node *node);
-/* The machine has handed over the last byte of a snapshot for the disk.
- * has_hash    the snapshot names the hash() of its state
- * was_paused  the machine applied no command while it wrote the snapshot */
-void node_verification_expect(struct node *node, bool has_hash, bool was_paused);
+/* The machine has ended a snapshot for the disk. was_paused: it applied no command while it wrote the snapshot. */
+void node_verification_expect(struct node *node, const struct runner_status *machine, bool is_whole, bool was_paused);
 /* Whether that snapshot is about to come into force, so that a machine should rather start from it a moment later. */
 bool node_verification_is_awaited(const struct node *node);
 /* Whether the machine must apply no command while it writes its next snapshot. */

@@ -47,6 +47,7 @@ struct cells {
     struct index index;
     uint64_t seeds[CELL_TYPES], counts[CELL_TYPES];
     struct lockstep_hash hash;
+    struct lockstep_hash unwritten; /* the hash of the frozen cells that cells_write() has not passed yet */
     bool failed;
     uint64_t snapshot; /* counts the calls of cells_freeze() */
     bool is_written;
@@ -101,6 +102,14 @@ static size_t page_bytes(const struct shelf *shelf, uint32_t page, uint32_t coun
     return count > first ? (size_t)((count < end ? count : end) - first) * shelf->cell_bytes : 0;
 }
 
+/* Y23: the state's hash is the sum of the cells' hashes. sign: 1 or -1. */
+static void cell_hash_add(struct lockstep_hash *sum, const struct cell *cell, int sign)
+{
+    XXH128_hash_t hash = XXH3_128bits(cell, sizeof *cell + cell->key_bytes + cell->record_bytes);
+    sum->low += (uint64_t)sign * hash.low64;
+    sum->high += (uint64_t)sign * hash.high64;
+}
+
 /* --- snapshots --- */
 
 /* The caller holds the page's lock. Without memory the snapshot fails, and the machine goes on. */
@@ -136,7 +145,19 @@ uint64_t cells_freeze(struct cells *cells)
     }
     cells->snapshot++;
     cells->is_written = false;
+    cells->unwritten = cells->hash;
     return count;
+}
+
+static int page_write(struct cells *cells, const struct shelf *shelf, const uint8_t *copy, size_t bytes,
+                      struct lockstep_writer *writer)
+{
+    for (size_t at = 0; at < bytes; at += shelf->cell_bytes) {
+        const struct cell *cell = (const void *)(copy + at);
+        if (cell_bytes(cell) != shelf->cell_bytes) return LOCKSTEP_ECORRUPT;
+        cell_hash_add(&cells->unwritten, cell, -1);
+    }
+    return writer->write(writer, copy, bytes);
 }
 
 static int shelf_write(struct cells *cells, struct shelf *shelf, struct lockstep_writer *writer)
@@ -148,7 +169,7 @@ static int shelf_write(struct cells *cells, struct shelf *shelf, struct lockstep
         uint8_t *bytes = copy->bytes;
         copy->bytes = NULL;
         pthread_mutex_unlock(&cells->locks[page % LOCKS]);
-        rc = bytes != NULL ? writer->write(writer, bytes, page_bytes(shelf, page, shelf->frozen_count))
+        rc = bytes != NULL ? page_write(cells, shelf, bytes, page_bytes(shelf, page, shelf->frozen_count), writer)
                            : LOCKSTEP_ENOMEM;
         free(bytes);
     }
@@ -161,7 +182,7 @@ int cells_write(struct cells *cells, struct lockstep_writer *writer)
     for (struct shelf *shelf = cells->shelves; rc == 0 && shelf < cells->shelves + SHELVES; shelf++)
         if (shelf->frozen_count != 0) rc = shelf_write(cells, shelf, writer);
     cells->is_written = rc == 0;
-    return rc;
+    return rc == 0 && (cells->unwritten.low | cells->unwritten.high) != 0 ? LOCKSTEP_ECORRUPT : rc;
 }
 
 void cells_thaw(struct cells *cells)
@@ -262,12 +283,9 @@ uint64_t cells_walk(const struct cells *cells, uint64_t from, bool (*visit)(void
 
 /* --- changing --- */
 
-/* Y23: the state's hash is the sum of the cells' hashes. sign: 1 or -1. */
 static void cells_account(struct cells *cells, const struct cell *cell, int sign)
 {
-    XXH128_hash_t hash = XXH3_128bits(cell, sizeof *cell + cell->key_bytes + cell->record_bytes);
-    cells->hash.low += (uint64_t)sign * hash.low64;
-    cells->hash.high += (uint64_t)sign * hash.high64;
+    cell_hash_add(&cells->hash, cell, sign);
     cells->counts[cell->type] += (uint64_t)sign;
 }
 

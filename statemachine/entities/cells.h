@@ -76,7 +76,8 @@ uint64_t cells_address_hash(const struct cells *cells, uint8_t type, const char 
 void cells_prefetch(const struct cells *cells, uint64_t *hashes, size_t count);
 
 /* A snapshot. cells_freeze() takes constant time, and returns the number of cells. cells_write() may then be called once, from
- * any thread; it returns 0, ENOMEM or the writer's error. Putting the cells back in that order gives the same shelves. */
+ * any thread; it returns 0, ENOMEM, the writer's error, or ECORRUPT: the written cells do not have the hash of the frozen state.
+ * Putting the cells back in that order gives the same shelves. */
 uint64_t cells_freeze(struct cells *cells);
 int cells_write(struct cells *cells, struct lockstep_writer *writer);
 void cells_thaw(struct cells *cells);

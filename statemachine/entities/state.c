@@ -9,6 +9,7 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "base/assert.h"
 #include "base/formats.h"
 #include "lockstep/errors.h"
 #include "statemachine/entities/entities_internal.h"
@@ -60,7 +61,9 @@ int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_write
     struct entities *e = machine;
     int rc = writer->write(writer, snapshot, sizeof(struct state_head));
     for (uint8_t i = 0; rc == 0 && i < e->type_count; i++) rc = schema_write(&e->types[i], writer);
-    return rc != 0 ? rc : cells_write(e->cells, writer);
+    if (rc == 0) rc = cells_write(e->cells, writer);
+    lk_assert(rc != LOCKSTEP_ECORRUPT); /* N5: memory was overwritten, so start again from the previous snapshot */
+    return rc;
 }
 
 void entities_snapshot_end(void *machine, void *snapshot)

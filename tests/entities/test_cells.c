@@ -8,6 +8,7 @@
 #include "base/assert.h"
 #include "base/buffer.h"
 #include "base/random.h"
+#include "lockstep/errors.h"
 #include "statemachine/entities/cells.h"
 #include "statemachine/entities/index.h"
 #include "tests/support/unit.h"
@@ -166,6 +167,16 @@ START_TEST(snapshot_beside_changes_equals_that_of_a_restored_twin)
 }
 END_TEST
 
+START_TEST(snapshot_of_overwritten_memory_is_refused) /* N5: any byte of a head, or of a key */
+{
+    change(NULL, 1000, 0);
+    ((uint8_t *)(uintptr_t)cells_earliest(cells))[_i] ^= 0x10;
+    struct sink sink = freeze(cells, INT32_MAX);
+    ck_assert_int_eq(cells_write(cells, &sink.face), LOCKSTEP_ECORRUPT);
+    buffer_close(&sink.bytes);
+}
+END_TEST
+
 static bool visit(void *context, const struct cell *cell)
 {
     (void)context;
@@ -209,6 +220,7 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, cells_keep_their_records_and_give_up_their_timers_in_order);
     tcase_add_test(tests, snapshot_beside_changes_equals_that_of_a_restored_twin);
+    tcase_add_loop_test(tests, snapshot_of_overwritten_memory_is_refused, 0, sizeof(struct cell) + 1);
     tcase_add_test(tests, walk_between_changes_visits_each_lasting_cell_once);
     tcase_add_loop_test(tests, shard_grows_and_shrinks_whatever_its_hashes_are, 0, 2);
 }

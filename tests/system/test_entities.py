@@ -177,6 +177,12 @@ class Faults(EntityCase):
         self.assertIn("has no entities", self.lockstep("ask", "pump/1", "set", code=5))
         self.assertEqual(node.status_now().applied_position, 0)
 
+    def test_entities_check_their_snapshots_without_a_second_process(self):  # N5
+        node = self.start(nodes=1, sections={"storage": {"snapshot_after": "64KiB"}})
+        self.propose_all(f"pump/{key} service" for key in range(3000))
+        self.wait(lambda: metric(node, "snapshot_bytes") > 0)
+        self.assertEqual(metric(node, "snapshots_verified_total"), 0)
+
     def test_a_timer_goes_off_under_the_next_leader_and_not_early(self):  # Y11
         leader = self.start()
         begin = time.time()

@@ -50,6 +50,31 @@ START_TEST(snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot)
 }
 END_TEST
 
+START_TEST(snapshot_call_that_returns_an_error_is_a_warning)
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_FAILS, .in_writer = _i});
+    propose_many(cluster, leader, 200, 1);
+    cluster_run(cluster, SECOND);
+    expect_words(warnings_of(leader), "the log grows: snapshot_begin() or snapshot_write() has returned an error");
+    fault_everywhere(no_fault);
+    fill_log();
+    ck_assert_str_eq(warnings_of(leader), "");
+}
+END_TEST
+
+START_TEST(verifier_that_is_killed_causes_no_pause)
+{
+    begin_with((struct cluster_options){.nodes = 1});
+    fault_everywhere((struct cluster_fault){.call = CALL_RESTORE, .how = CLUSTER_LOOPS, .times = 1});
+    propose_many(cluster, leader, 200, 1);
+    cluster_run(cluster, SECOND);
+    cluster_machine_kill(cluster, leader);
+    run_until(sum_of(rejected) == 1, SECOND);
+    expect_words(warnings_of(leader), "the newest snapshot is not used");
+}
+END_TEST
+
 static const struct cluster_options not_frozen[] = {
     {.nodes = 3, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS},
     {.nodes = 3, .is_not_frozen = true, .writer_delay_ns = 5 * CLUSTER_MS, .has_no_hash = true},
@@ -179,13 +204,15 @@ END_TEST
 START_TEST(replica_takes_a_snapshot_by_itself_when_the_marker_is_far_back_in_the_queue)
 {
     begin_slowly();
+    raft_index first = status_of(cluster, leader).raft.last_index;
+    uint64_t end_ns = cluster_wall_ns(cluster) + 30 * SECOND;
     for (unsigned k = 0; k < 1500; k++) {
         cluster_propose(cluster, leader, false);
         if (k % 50 == 0) cluster_run(cluster, 5 * CLUSTER_MS);
     }
-    raft_index last = status_of(cluster, leader).raft.last_index;
-    run_until(snapshot_of(follower) != 0, 30 * SECOND);
-    ck_assert_uint_lt(snapshot_of(follower), last);
+    while (snapshot_of(follower) == 0 && cluster_wall_ns(cluster) < end_ns) cluster_run(cluster, CLUSTER_MS);
+    ck_assert_uint_ne(snapshot_of(follower), 0);
+    ck_assert_uint_le(snapshot_of(follower), first + 12); /* a block is half a second of work */
 }
 END_TEST
 
@@ -236,6 +263,8 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, NULL, finish);
     tcase_add_loop_test(tests, snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot, 0, 2);
     tcase_add_loop_test(tests, machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause, 0, ROWS(not_frozen));
+    tcase_add_loop_test(tests, snapshot_call_that_returns_an_error_is_a_warning, 0, 2);
+    tcase_add_test(tests, verifier_that_is_killed_causes_no_pause);
     tcase_add_test(tests, leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower);
     tcase_add_test(tests, machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot);
     tcase_add_test(tests, pause_that_expires_is_not_repeated_for_ever);

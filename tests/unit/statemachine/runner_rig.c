@@ -219,9 +219,19 @@ static void rig_stop(struct runner_rig *rig)
     if (rig->channel.board != NULL) munmap(rig->channel.board, channel_bytes(&rig->channel.board->setup));
 }
 
+static uint64_t rig_now_ns(void *context)
+{
+    struct runner_rig *rig = context;
+    return rig->now_ns += rig->look_ns;
+}
+
 int rig_prepare(struct runner_rig *rig)
 {
-    const struct runner_env env = {.context = rig, .wake_node = rig_wake_node, .wake = rig_wake, .wait = rig_wait};
+    const struct runner_env env = {.context = rig,
+                                   .wake_node = rig_wake_node,
+                                   .wake = rig_wake,
+                                   .wait = rig_wait,
+                                   .now_ns = rig->look_ns != 0 ? rig_now_ns : NULL};
     rig_stop(rig);
     void *memory = mmap(NULL, channel_bytes(&rig->setup), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     lk_assert(memory != MAP_FAILED);

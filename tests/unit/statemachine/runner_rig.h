@@ -54,7 +54,8 @@ struct runner_rig {
     uint64_t session, seq, entity; /* of the next command */
     uint16_t kind;
 
-    bool has_threads; /* otherwise the runner must never wait */
+    uint64_t look_ns, now_ns; /* look_ns passes at each look at the clock; 0 = the runner has no clock */
+    bool has_threads;         /* otherwise the runner must never wait */
     _Atomic unsigned node_wakes, wakes[RUNNER_THREADS], waits[RUNNER_THREADS];
     sem_t node_bell, bells[RUNNER_THREADS]; /* posted at each wake */
 };

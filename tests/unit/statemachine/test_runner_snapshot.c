@@ -248,6 +248,29 @@ START_TEST(a_wanted_snapshot_waits_until_the_frozen_state_is_written) /* T41 */
 }
 END_TEST
 
+START_TEST(slow_commands_hold_a_snapshot_of_many_replies_back_for_one_block)
+{
+    static char put[8000] = "put key ";
+    memset(put + strlen(put), 'x', sizeof put - 1 - strlen(put));
+    rig.setup.sessions.replies_bytes = 4 << 20;
+    rig.look_ns = 20000000;
+    start(0);
+    block(&rig, put);
+    for (unsigned i = 0; i < rig.setup.sessions.sessions_max; i++) {
+        session_begin();
+        for (rig.seq = 1; rig.seq <= rig.setup.sessions.window; rig.seq++) block(&rig, "get key");
+        run();
+    }
+    raft_index applied = rig.last.index;
+    for (unsigned i = 0; i < 3; i++) block(&rig, "get key");
+    rig_commit(&rig);
+    rig.channel.board->snapshot_wanted = STATE_FOR_STORAGE;
+    (void)runner_work(rig.runner);
+    ck_assert_uint_eq(rig_status(&rig).applied_index, applied + 1);
+    ck_assert_uint_eq(rig.wakes[RUNNER_WRITER], 1);
+}
+END_TEST
+
 START_TEST(a_machine_without_snapshots_takes_none_and_says_so)
 {
     start(1);
@@ -575,6 +598,7 @@ START_TEST(the_restored_state_may_have_another_hash_only_if_another_version_wrot
     ck_assert_ptr_nonnull(strstr(rig.channel.board->why, "another hash()"));
     rig.setup.converts = true;
     ck_assert(restore(&first));
+    ck_assert((rig.channel.board->flags & RUNNER_HASH_COMPARED) == 0);
 }
 END_TEST
 
@@ -588,6 +612,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, replicas_take_the_same_snapshots_at_the_same_blocks);
     tcase_add_test(tests, nothing_is_taken_unless_it_is_allowed);
     tcase_add_test(tests, a_wanted_snapshot_waits_until_the_frozen_state_is_written);
+    tcase_add_test(tests, slow_commands_hold_a_snapshot_of_many_replies_back_for_one_block);
     tcase_add_test(tests, a_machine_without_snapshots_takes_none_and_says_so);
     tcase_add_test(tests, an_error_of_a_snapshot_call_ends_only_that_snapshot);
     tcase_add_test(tests, a_runner_that_starts_from_a_snapshot_goes_on_as_if_it_had_applied_all);
