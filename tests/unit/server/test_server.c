@@ -4,6 +4,7 @@
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <glob.h>
 #include <netinet/in.h>
 #include <signal.h>
 #include <stdio.h>
@@ -348,11 +349,26 @@ START_TEST(wrong_fault_rules_exit_2)
 }
 END_TEST
 
-START_TEST(bus_error_exits_7_with_a_sentence) /* a mapped file that somebody truncated */
+static pid_t thread_of(pid_t node, const char *name)
+{
+    char pattern[64];
+    glob_t threads;
+    int thread = 0;
+    snprintf(pattern, sizeof pattern, "/proc/%d/task/*/comm", (int)node);
+    ck_assert_int_eq(glob(pattern, 0, NULL, &threads), 0);
+    for (size_t i = 0; i < threads.gl_pathc; i++)
+        if (strstr(file_text(threads.gl_pathv[i]), name) != NULL)
+            ck_assert_int_eq(sscanf(threads.gl_pathv[i], "/proc/%*d/task/%d", &thread), 1);
+    globfree(&threads);
+    return thread;
+}
+
+/* Somebody has truncated a mapped file. The loop's thread may be in fork(), where TSan cannot take this signal. */
+START_TEST(bus_error_exits_7_with_a_sentence)
 {
     pid_t child = start("log");
     wait_until_said("log", "leader=n1");
-    kill(child, SIGBUS);
+    ck_assert_int_eq(tgkill(child, thread_of(child, "ls-log-lmdb"), SIGBUS), 0);
     ends_with(child, "log", 7, "lockstep: a mapped file could not be read (SIGBUS)");
 }
 END_TEST
