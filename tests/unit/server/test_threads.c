@@ -383,21 +383,23 @@ static void *open_when_told(void *context)
 }
 
 /* Only the kernel orders the two threads. ThreadSanitizer reports a race unless tsan_close.c tells it of the close. */
-START_TEST(another_thread_may_reuse_a_descriptor_that_libuv_has_closed)
+START_TEST(another_thread_may_reuse_a_pipe_descriptor_that_libuv_has_closed)
 {
     struct diagnostics *log = quiet_log();
     struct turns t = turns_open(log);
     _Atomic int reused = 0;
     pthread_t thread;
-    uv_tcp_t socket;
-    int closed;
+    uv_pipe_t reader;
+    int ends[2];
     ck_assert_int_eq(park_thread_start(&thread, "test", open_when_told, &reused), 0);
-    ck_assert_int_eq(uv_tcp_init_ex(loop_uv(t.loop), &socket, AF_INET), 0);
-    ck_assert_int_eq(uv_fileno((uv_handle_t *)&socket, &closed), 0);
-    uv_close((uv_handle_t *)&socket, NULL);
+    ck_assert_int_eq(pipe(ends), 0);
+    close(ends[1]);
+    ck_assert_int_eq(uv_pipe_init(loop_uv(t.loop), &reader, 0), 0);
+    ck_assert_int_eq(uv_pipe_open(&reader, ends[0]), 0);
+    uv_close((uv_handle_t *)&reader, NULL);
     atomic_store_explicit(&reused, -1, memory_order_relaxed);
     pthread_join(thread, NULL);
-    ck_assert_int_eq(reused, closed);
+    ck_assert_int_eq(reused, ends[0]);
     close(reused);
     loop_close(t.loop);
     diagnostics_close(log);
@@ -559,7 +561,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, what_a_callback_asks_for_costs_one_turn);
     tcase_add_test(tests, no_wake_up_of_the_loop_is_lost);
     tcase_add_test(tests, sigterm_is_told_and_ends_nothing_by_itself);
-    tcase_add_test(tests, another_thread_may_reuse_a_descriptor_that_libuv_has_closed);
+    tcase_add_test(tests, another_thread_may_reuse_a_pipe_descriptor_that_libuv_has_closed);
     tcase_add_test(tests, clocks_and_randomness_are_real);
     tcase_add_test(tests, a_pause_takes_its_time_and_says_when_the_threads_end);
     tcase_add_test(tests, line_has_time_level_node_part_and_text);
