@@ -195,7 +195,7 @@ struct lockstep_machine {
     /* Snapshots, in three steps. snapshot_begin freezes the state, in constant time. snapshot_write writes the frozen
      * state from another thread, while apply continues. snapshot_end frees the frozen state.
      * Another process restores each snapshot, and compares hash(), before the snapshot replaces the log. A machine
-     * without hash() is paused on most replicas while it writes, and equal states should give equal bytes. */
+     * without hash() is paused on most replicas while it writes, and equal states must give equal bytes. */
     int (*snapshot_begin)(void *machine, void **ret_snapshot);
     int (*snapshot_write)(void *machine, void *snapshot, struct lockstep_writer *writer);
     void (*snapshot_end)(void *machine, void *snapshot);

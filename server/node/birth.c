@@ -25,7 +25,6 @@
 #include <string.h>
 
 #include "server/node/configurations.h"
-#include "server/node/limits.h"
 #include "server/node/peers.h"
 #include "server/node/repair.h"
 #include "server/node/start.h"

@@ -702,12 +702,12 @@ static void children_status(const struct node *node, struct node_status *ret)
     if (node_child_writes_slowly(node, child))
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "the machine's snapshot_write() has written nothing for %s, and the log grows meanwhile; if the call "
-                  "hangs, restart this node",
-                  text_about_duration(child->writer_stuck_ns / NODE_MS).text);
+                  "hangs, restart this node; if it hangs again, " NODE_STAND_IN,
+                  text_about_duration(child->writer_stuck_ns / NODE_MS).text, version_hex(&child->version.id).text);
     if (node_child_fails_snapshots(node, child))
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
-                  "the machine has failed twice in a snapshot call, so it takes no snapshots and the log grows; "
-                  "start this node with a repaired file and --stand-in-for %.12s",
+                  "the machine has failed twice in a snapshot call, so it takes no snapshots and the log "
+                  "grows; " NODE_STAND_IN,
                   version_hex(&child->version.id).text);
 }
 

@@ -61,6 +61,12 @@ static inline bool child_runs(const struct child *child)
     return child != NULL && child->status.started && !child_has_ended(child);
 }
 
+/* Whether restore() has succeeded, but not with the state that the snapshot describes. */
+static inline bool child_found_state_wrong(const struct child *child)
+{
+    return child->fault.cause == CAUSE_STATE && child->fault.detail == LOCKSTEP_ECORRUPT;
+}
+
 /* Begin to start a child. NULL: closed children still occupy all places; try again in a later turn. */
 struct child *node_child_open(struct node *node, const struct child_plan *plan);
 /* Kill the child, and set *child to NULL. Does nothing if *child is NULL. */

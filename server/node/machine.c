@@ -200,7 +200,7 @@ void node_machine_adopt(struct node *node, struct child **child)
     node_proposals_give_up(node, (*child)->base.next_position);
     machine_replace(node, child);
     machine_forget_faults(node);
-    if (node_state_differs(node)) node_replay_settle(node);
+    if (node_state_differs(node)) node_replay_settle(node, false);
     node_divergence_end(node);
     node_events_distrust(node);
     node_reads_end_era(node);

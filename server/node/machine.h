@@ -5,6 +5,9 @@
 
 #include "server/node/children.h"
 
+/* U7: the advice when the active version cannot hand its state over. The argument is the version_hex(). */
+#define NODE_STAND_IN "start the nodes with a repaired file and --stand-in-for %.12s"
+
 /* X4: the place that the machine could not pass twice. */
 struct machine_stand {
     struct log_point at; /* index 0 = the machine does not stand */

@@ -19,7 +19,7 @@ struct node_replays {
     struct replay_record {
         uint64_t crc, cluster_id;
         struct runner_hashes newest;
-        raft_index differs;
+        raft_index differs, abstains;
     } is, stored; /* `stored` belongs to the control thread while `stores` is set */
     _Atomic bool stores;
     uint64_t store_ns;
@@ -37,9 +37,15 @@ raft_index node_replay_differs(const struct node *node)
     return node->replays->is.differs;
 }
 
-void node_replay_settle(struct node *node)
+raft_index node_replay_abstains(const struct node *node)
+{
+    return node->replays->is.abstains;
+}
+
+void node_replay_settle(struct node *node, bool all_agree)
 {
     node->replays->is.differs = 0;
+    if (all_agree) node->replays->is.abstains = 0;
 }
 
 /* Also reads a child that has just ended, because its last hashes cover the last answers. */
@@ -49,7 +55,7 @@ static void replays_follow(struct node *node, const struct runner_status *status
     raft_index index = r->is.newest.index;
     if (!status->started || status->hash_index < index || status->hash_index > status->applied_index) return;
     if (index != 0 && status->replayed.index == index && runner_hashes_differ(&status->replayed, &r->is.newest)) {
-        r->alarm = r->is.differs = index;
+        r->alarm = r->is.differs = r->is.abstains = index;
         r->is.newest = status->replayed;
         node->counters.state_differs++;
         node_log(node, NODE_LOG_ERROR, "the replay differs from the first run: index=%" PRIu64, index);

@@ -9,7 +9,9 @@
 raft_index node_replay_goal(const struct node *node);
 /* The entry at which a replay has differed; 0 = none has, or no member has another state any more. */
 raft_index node_replay_differs(const struct node *node);
-/* This replica has the same state as the other members. The alarm stays. */
-void node_replay_settle(struct node *node);
+/* The same entry, until all members agree: a state that was copied from a member is no second opinion. */
+raft_index node_replay_abstains(const struct node *node);
+/* This replica has the state of another member, or of all members. The alarm stays. */
+void node_replay_settle(struct node *node, bool all_agree);
 
 #endif

@@ -245,7 +245,7 @@ static bool report_has_majority(const struct node *node, const struct report *re
         const struct report *other = report_of(node, c->members[i].id);
         const struct runner_hashes *common = report_common(report, other);
         /* A member without a state hash contradicts nobody, but cannot vouch for a state either. */
-        agreeing += common != NULL && common->index >= from && (other->flags & REPORT_REPLAY_DIFFERS) == 0 &&
+        agreeing += common != NULL && common->index >= from && (other->flags & REPORT_ABSTAINS) == 0 &&
                     memcmp(common, report_common(other, report), sizeof *common) == 0;
     }
     return agreeing > voters / 2;
@@ -313,6 +313,7 @@ static void reports_alarm(struct node *node)
         if (peer->majority == MAJORITY_ELSEWHERE) r->named = number + RAFT_MEMBERS_MAX - 1;
         text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", name);
     }
+    if (node_replay_differs(node) != 0) r->named = node_leader(node) + RAFT_MEMBERS_MAX - 1; /* it gave the answers */
     snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at block %" PRIu64 ": %s", names,
              index,
              node_replay_differs(node) != 0 ? "this node's replay differs from its first run" : advice[r->majority]);
@@ -329,12 +330,13 @@ static void reports_judge(struct node *node)
         struct report_peer *peer = &r->peers[number];
         if (peer->from == 0 || peer->from != node_peer_at(node, number)->id) continue;
         report_compare(node, peer);
-        agreeing += peer->ours.index >= node_replay_differs(node);
+        agreeing += peer->ours.index >= node_replay_abstains(node);
         if (!runner_hashes_differ(&peer->ours, &peer->theirs)) continue;
         differing |= 1u << number;
         if (peer->majority > majority) majority = peer->majority;
     }
-    if (differing == 0 && agreeing >= node_configuration(node)->configuration.member_count) node_replay_settle(node);
+    if (differing == 0 && agreeing >= node_configuration(node)->configuration.member_count)
+        node_replay_settle(node, true);
     if (differing == r->differing && majority == r->majority) return;
     if (r->differing == 0) node->counters.state_differs++;
     r->differing = differing;
@@ -361,6 +363,7 @@ static void report_make(struct node *node, struct report *own)
     own->format_level = node->options.format_level_max;
     own->flags = (runner->started && !node_machine_refuses(node) ? REPORT_HEALTHY : 0u) |
                  (node_replay_differs(node) != 0 ? REPORT_REPLAY_DIFFERS : 0u) |
+                 (node_replay_abstains(node) != 0 ? REPORT_ABSTAINS : 0u) |
                  (node->reports->differing != 0 ? REPORT_ALARM : 0u) |
                  (node_version_is_stored(node, &node_record(node)->active.id) ? REPORT_HAS_ACTIVE : 0u);
     own->lag_ns = node_lag_as_leader_ns(node);

@@ -14,6 +14,7 @@ enum report_flag {
     REPORT_HAS_ACTIVE = 2,     /* the active version's file is stored */
     REPORT_REPLAY_DIFFERS = 4, /* D5 */
     REPORT_ALARM = 8,          /* the hashes differ from those of another member */
+    REPORT_ABSTAINS = 16,      /* D5: the hashes count for no majority */
 };
 
 /* The beginning of a MESSAGE_REPORT. conditions.h has the rest. */

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* trial.c - see trial.h.
- * Owns: the candidate's child, a child that restores the candidate's own snapshot, and for a comparison a child with the
- * active version.
- *   - Without a comparison, the candidate starts from a snapshot of the running machine, as it will at the upgrade.
+ * Owns: the candidate's child, a child that restores the candidate's own snapshot, and a child with the active version.
+ *   - Without a comparison, the candidate starts from a snapshot of the running machine, as it will at the upgrade. The
+ *     candidate cannot compare the hash of that snapshot, so the active version restores such a snapshot first (N5).
  *   - In a comparison, both children start from the newest snapshot on the disk and get the same blocks. */
 #include "server/node/trial.h"
 
@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "server/node/decisions.h"
 #include "server/node/machine.h"
 #include "server/node/reports.h"
 #include "server/node/versions.h"
@@ -93,6 +94,13 @@ static void trial_fail(struct node *node, const char *prefix, const char *why)
     node_reports_soon(node);
 }
 
+static void trial_fail_active(struct node *node, const char *why)
+{
+    trial_fail(node, "the active version ", why);
+    text_append(node->trial->is.why, sizeof node->trial->is.why, "; " NODE_STAND_IN,
+                version_hex(&node_record(node)->active.id).text);
+}
+
 static void trial_start(struct node *node)
 {
     struct node_trial *t = node->trial;
@@ -101,18 +109,25 @@ static void trial_start(struct node *node)
     /* The upgrade will need a snapshot of the running machine, so a trial without that snapshot would prove less.
      * But a machine that fails at a command may never take that snapshot, so then the newest snapshot must do. */
     if (!t->compares && !running->started && !node_machine_fails(node)) return;
-    if (t->starts++ == TRIAL_STARTS_MAX) {
-        trial_fail(
-            node, "",
-            "the running machine has ended during each try, perhaps in a snapshot call; look at this node's log");
+    if (t->active != NULL && !child_runs(t->active) && !child_has_ended(t->active)) return;
+    bool is_verified = t->active != NULL && t->active->fault.cause != CAUSE_OUTDATED;
+    bool loses = is_verified ? child_found_state_wrong(t->active) : node_snapshot_flaw(node) == FLAW_LOSES_STATE;
+    node_child_close(node, &t->active);
+    if ((loses && !t->is_try) || (!is_verified && t->starts++ == TRIAL_STARTS_MAX)) {
+        trial_fail_active(node,
+                          loses ? "cannot write its whole state" : "has ended in each try, perhaps in a snapshot");
         return;
     }
     if (t->compares) {
         t->active = node_child_open(node, &plan);
-    } else if (running->can_snapshot && !node_machine_is_not_frozen(node) && running->applied_index != 0 &&
+    } else if (running->can_snapshot && node_snapshot_flaw(node) != FLAW_NOT_FROZEN && running->applied_index != 0 &&
                !running->at_end && !node_machine_fails(node)) {
         plan.source = CHILD_FROM_PARENT;
         plan.parent = node_machine_child(node);
+        if (running->has_state_hash && !running->checks_snapshots && !is_verified) {
+            t->active = node_child_open(node, &plan);
+            return;
+        }
     }
     plan.runs_candidate = true;
     plan.candidate = t->is.id;
@@ -264,12 +279,10 @@ static void trial_turn(struct node *node)
     if (t->is.number != 0 && t->is.state == TRIAL_RUNS && t->candidate == NULL) trial_start(node);
     if (child_has_ended(t->candidate)) trial_child_ended(node, t->candidate);
     if (child_has_ended(t->reader)) trial_child_ended(node, t->reader);
-    if (child_has_ended(t->active)) trial_child_ended(node, t->active);
-    if (t->candidate != NULL && t->candidate->plan.parent != NULL &&
-        node_child_writes_slowly(node, t->candidate->plan.parent))
-        trial_fail(node, "",
-                   "the running version's snapshot_write() writes nothing; raise runner.patience, or restart this node "
-                   "if it hangs");
+    if (child_has_ended(t->active) && t->compares) trial_child_ended(node, t->active);
+    const struct child *heir = t->candidate != NULL ? t->candidate : t->active;
+    if (heir != NULL && heir->plan.parent != NULL && node_child_writes_slowly(node, heir->plan.parent))
+        trial_fail_active(node, "writes nothing in snapshot_write(); raise runner.patience, or if the call hangs");
     if (!child_runs(t->candidate) || (t->compares && !child_runs(t->active))) return;
     if (t->compares && t->active->base.index != t->candidate->base.index) {
         trial_close_children(node); /* a new snapshot came between the two starts */

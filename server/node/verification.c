@@ -7,6 +7,7 @@
  * - Members write equal snapshots at the same time. The first member to begin verifies for all of them.
  * - Without hash(), a restore cannot show that the state was frozen. Such a snapshot is good only if the machine was
  *   paused while it wrote, here or on a member with the same bytes. So followers pause, and the leader relies on them.
+ *   Nor can a restore show that the state is whole, so a snapshot that only contradicts the other members is rejected.
  * - A rejected snapshot is taken again at once with a pause, which gives a good snapshot of a state that is not frozen. */
 #include "server/node/verification.h"
 
@@ -31,7 +32,8 @@ struct node_verification {
     bool pauses, is_owed; /* the next snapshot is taken with a pause; that snapshot is not requested yet */
     /* Why a snapshot was rejected; "" = a snapshot has passed since, in a way that clears the machine. */
     char why[CHANNEL_TEXT_BYTES_MAX];
-    bool is_not_frozen; /* the machine failed on a snapshot that it wrote without a pause */
+    enum snapshot_flaw flaw;
+    bool has_twin, has_rival; /* another member has written the same bytes; has verified other bytes of that entry */
 };
 
 const struct snapshot_report *node_verification_report(const struct node *node)
@@ -46,9 +48,8 @@ void node_verification_expect(struct node *node, const struct runner_status *mac
     v->has_hash = machine->has_state_hash;
     v->is_checked = machine->checks_snapshots;
     v->was_paused = was_paused;
-    if (is_whole) return;
-    strcpy(v->why, "snapshot_begin() or snapshot_write() has returned an error");
-    v->is_not_frozen = false;
+    v->has_twin = v->has_rival = false;
+    if (!is_whole) strcpy(v->why, "snapshot_begin() or snapshot_write() has returned an error");
 }
 
 static bool verification_is_young(const struct node *node)
@@ -68,9 +69,9 @@ bool node_verification_needs_pause(const struct node *node)
     return node->verification->pauses || (!node_machine_status(node)->has_state_hash && !relies_on_followers);
 }
 
-bool node_machine_is_not_frozen(const struct node *node)
+enum snapshot_flaw node_snapshot_flaw(const struct node *node)
 {
-    return node->verification->why[0] != 0 && node->verification->is_not_frozen;
+    return node->verification->flaw;
 }
 
 static void verification_set(struct node *node, enum verification_state state)
@@ -87,7 +88,8 @@ static void verification_set(struct node *node, enum verification_state state)
 static void verification_pass(struct node *node)
 {
     struct node_verification *v = node->verification;
-    if (!(v->was_paused && v->is_not_frozen)) v->why[0] = 0;
+    if (!v->was_paused || v->flaw != FLAW_NOT_FROZEN) v->flaw = FLAW_NONE;
+    if (v->flaw == FLAW_NONE) v->why[0] = 0;
     v->pauses = false;
     verification_set(node, SNAPSHOT_VERIFIED);
 }
@@ -102,22 +104,26 @@ static void verification_fail(struct node *node, const struct child *child)
     bool is_blamed = child->fault.cause == CAUSE_SIGNAL
                          ? child->fault.detail != SIGKILL
                          : child->fault.cause != CAUSE_PROCESS && child->fault.cause != CAUSE_FILE;
-    v->is_not_frozen = v->pauses = v->is_owed = is_blamed && !v->was_paused && !v->pauses;
+    v->pauses = v->is_owed = is_blamed && !v->was_paused && !v->pauses;
+    v->flaw = v->pauses ? FLAW_NOT_FROZEN : FLAW_NONE;
+    if (v->was_paused && child_found_state_wrong(child)) v->flaw = FLAW_LOSES_STATE;
     node->counters.snapshots_rejected++;
     verification_set(node, SNAPSHOT_REJECTED);
 }
 
 /* The furthest state of the same bytes at another member. Of two members that verify, the lower id goes on. */
-static enum verification_state verification_elsewhere(const struct node *node)
+static enum verification_state verification_elsewhere(struct node *node)
 {
-    const struct node_verification *v = node->verification;
+    struct node_verification *v = node->verification;
     const struct configuration *c = &node_configuration(node)->configuration;
     enum verification_state furthest = SNAPSHOT_REJECTED;
     for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
         const struct report *report = node_report_of(node, member->id);
-        if (member->id == node->identity.member_id || report == NULL ||
-            memcmp(&report->snapshot, &v->is, offsetof(struct snapshot_report, state)) != 0)
-            continue;
+        if (member->id == node->identity.member_id || report == NULL || report->snapshot.index != v->is.index) continue;
+        bool is_same = report->snapshot.bytes == v->is.bytes && report->snapshot.checksum == v->is.checksum;
+        v->has_rival |= !is_same && report->snapshot.state >= SNAPSHOT_VERIFYING;
+        if (!is_same) continue;
+        v->has_twin = true;
         if (report->snapshot.state == SNAPSHOT_VERIFIED) return SNAPSHOT_VERIFIED;
         if (report->snapshot.state == SNAPSHOT_VERIFYING && (v->child == NULL || member->id < node->identity.member_id))
             furthest = SNAPSHOT_VERIFYING;
@@ -140,7 +146,14 @@ static void verification_turn(struct node *node)
     if (node_state_differs(node) || node_decisions_reach_back(node, index, index)) { /* D2, X6 */
         verification_set(node, SNAPSHOT_REJECTED);
     } else if (v->is_checked || elsewhere == SNAPSHOT_VERIFIED || child_runs(v->child)) {
-        if (index <= node_decisions_limit(node)) verification_pass(node);
+        bool is_alone = !v->has_hash && !v->has_twin && node_configuration(node)->configuration.member_count > 1;
+        if (is_alone && verification_is_young(node) && !is_urgent) return;
+        if (is_alone && v->has_rival) {
+            strcpy(v->why, "the machine has no hash(), and another member has written other bytes for the same state");
+            verification_set(node, SNAPSHOT_REJECTED);
+        } else if (index <= node_decisions_limit(node)) {
+            verification_pass(node);
+        }
     } else if (child_has_ended(v->child)) {
         verification_fail(node, v->child);
     } else if (verification_is_young(node) && (!is_provable || (elsewhere == SNAPSHOT_VERIFYING && !is_urgent))) {
@@ -158,7 +171,10 @@ static void verification_turn(struct node *node)
 static void verification_status(const struct node *node, struct node_status *ret)
 {
     const struct node_verification *v = node->verification;
-    if (node_machine_is_not_frozen(node))
+    if (v->flaw == FLAW_LOSES_STATE)
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED, "the machine's snapshots lose state, so the log grows; " NODE_STAND_IN,
+                  version_hex(&node_record(node)->active.id).text);
+    else if (v->flaw == FLAW_NOT_FROZEN)
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "the machine cannot restore a snapshot that it writes beside commands, so commands wait for its "
                   "snapshots; upgrade to a machine whose snapshot_begin() freezes the state");

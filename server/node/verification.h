@@ -23,7 +23,7 @@ void node_verification_expect(struct node *node, const struct runner_status *mac
 bool node_verification_is_awaited(const struct node *node);
 /* Whether the machine must apply no command while it writes its next snapshot. */
 bool node_verification_needs_pause(const struct node *node);
-/* Whether the snapshots that the machine writes beside commands have turned out wrong. */
-bool node_machine_is_not_frozen(const struct node *node);
+/* What has turned out wrong: the snapshots that the machine writes beside commands, or even those with a pause. */
+enum snapshot_flaw { FLAW_NONE, FLAW_NOT_FROZEN, FLAW_LOSES_STATE } node_snapshot_flaw(const struct node *node);
 
 #endif

@@ -170,6 +170,7 @@ struct cluster_fault {
         CLUSTER_CRASHES,
         CLUSTER_LOOPS,
         CLUSTER_FAILS,     /* the call returns -1 */
+        CLUSTER_FORGETS,   /* snapshot_write() leaves out the last command */
         CLUSTER_SCRIBBLES, /* the machine overwrites the 8 bytes at `offset` of its channel, and goes on */
     } how;
     size_t offset;

@@ -35,6 +35,7 @@ static int machine_misbehave(struct member *m, enum machine_call call)
     case CLUSTER_CRASHES: sim_process_crash();
     case CLUSTER_LOOPS: sim_process_hang();
     case CLUSTER_FAILS: return -1;
+    case CLUSTER_FORGETS: return 1;
     case CLUSTER_SCRIBBLES: memset((uint8_t *)board + fault->offset, 0x5b, 8); break;
     }
     return 0;
@@ -193,10 +194,11 @@ static int machine_snapshot_write(void *machine, void *snapshot, struct lockstep
 {
     const struct replica *replica = machine;
     const struct frozen *frozen = snapshot;
-    if (replica->member->fault.in_writer && machine_misbehave(replica->member, CALL_SNAPSHOT) != 0) return -1;
+    int rc = replica->member->fault.in_writer ? machine_misbehave(replica->member, CALL_SNAPSHOT) : 0;
+    if (rc < 0) return rc;
     if (replica->member->cluster->options.is_not_frozen)
         return writer->write(writer, replica->numbers, replica->count * sizeof replica->numbers[0]);
-    return writer->write(writer, frozen->numbers, frozen->count * sizeof frozen->numbers[0]);
+    return writer->write(writer, frozen->numbers, (frozen->count - (unsigned)rc) * sizeof frozen->numbers[0]);
 }
 
 static void machine_snapshot_end(void *machine, void *snapshot)

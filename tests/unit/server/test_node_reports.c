@@ -237,6 +237,26 @@ START_TEST(replays_that_all_differ_alike_raise_a_lasting_alarm_and_go_on)
 }
 END_TEST
 
+/* _i: 0 = the leader has the state of the given answer; 1 = it cannot give that state, so the late member does */
+START_TEST(replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_majority)
+{
+    begin();
+    cluster_kill(cluster, other);
+    answer_by_the_clock(true);
+    const struct runner_status first = status_of(cluster, leader).runner;
+    cluster_files_full(cluster, leader, _i == 1);
+    replay(follower, true);
+    run_until(replay_alarm(follower), SECOND);
+    cluster_clock_set(cluster, 2, true);
+    start_node(other);
+    cluster_run(cluster, 20 * SECOND);
+    ck_assert_uint_eq(status_of(cluster, follower).counters.states_taken, 1);
+    ck_assert(!status_of(cluster, leader).state_differs);
+    ck_assert(status_of(cluster, leader).runner.reply_hash.low == first.reply_hash.low);
+    expect_words(warnings_of(leader), "no majority agrees");
+}
+END_TEST
+
 START_TEST(replicas_go_on_when_the_last_member_with_the_old_state_restarts)
 {
     begin();
@@ -299,6 +319,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, majority_whose_replay_differs_takes_the_state_of_the_member_that_has_not_restarted, 0,
                         3);
     tcase_add_loop_test(tests, replays_that_all_differ_alike_raise_a_lasting_alarm_and_go_on, 0, 3);
+    tcase_add_loop_test(tests, replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_majority, 0, 2);
     tcase_add_test(tests, replicas_go_on_when_the_last_member_with_the_old_state_restarts);
     tcase_add_test(tests, replay_has_no_vote_before_it_is_compared);
     tcase_add_test(tests, hash_that_covers_an_address_stops_no_replica_after_a_replay);

@@ -136,6 +136,42 @@ START_TEST(leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower)
 }
 END_TEST
 
+static const struct cluster_fault forgets = {
+    .call = CALL_SNAPSHOT, .how = CLUSTER_FORGETS, .in_writer = true, .version = CLUSTER_V1};
+
+START_TEST(snapshot_without_a_hash_is_rejected_if_the_other_members_have_other_bytes)
+{
+    begin_with((struct cluster_options){.has_no_hash = true});
+    unsigned wrong = _i == 0 ? follower : other;
+    cluster_machine_fault(cluster, wrong, forgets);
+    propose_many(cluster, leader, 200, 1);
+    cluster_run(cluster, 3 * SECOND);
+    for (unsigned i = 0; i < node_count; i++) ck_assert_int_eq(snapshot_of(i) == 0, i == wrong);
+    expect_words(warnings_of(wrong), "another member has written other bytes");
+}
+END_TEST
+
+/* _i: 0 = no snapshot was due yet; 1 = one was rejected, and the machine is halted, so it writes none for the trial */
+START_TEST(upgrade_from_a_version_whose_snapshots_lose_state_is_refused) /* U6 */
+{
+    begin_with((struct cluster_options){.stops_on_fault = true});
+    fault_everywhere(forgets);
+    if (_i == 1) {
+        propose_many(cluster, leader, 200, 1);
+        cluster_run(cluster, SECOND);
+        expect_words(warnings_of(leader), "lose state, so the log grows; start the nodes with a repaired file");
+        fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .version = CLUSTER_V1});
+        propose_to(CLUSTER_FAULTY);
+        run_until(stands(leader), 5 * SECOND);
+    }
+    expect_refusal(upgrade(CLUSTER_V2), "cannot write its whole state; start the nodes with a repaired file");
+    fault_everywhere(no_fault);
+    for (unsigned i = 0; i < node_count; i++) restart_with(i, CLUSTER_V1_MENDED, true);
+    expect_done(upgrade(CLUSTER_V2));
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
 START_TEST(member_that_writes_later_needs_no_second_process)
 {
     begin();
@@ -270,6 +306,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, pause_that_expires_is_not_repeated_for_ever);
     tcase_add_test(tests, replica_that_differs_gives_up_its_evidence_if_the_snapshot_hangs);
     tcase_add_test(tests, log_time_advances_while_the_machine_works_through_a_queue);
+    tcase_add_loop_test(tests, snapshot_without_a_hash_is_rejected_if_the_other_members_have_other_bytes, 0, 2);
+    tcase_add_loop_test(tests, upgrade_from_a_version_whose_snapshots_lose_state_is_refused, 0, 2);
     tcase_add_test(tests, member_that_writes_later_needs_no_second_process);
     tcase_add_loop_test(tests, upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused, 0, 2);
     tcase_add_test(tests, all_replicas_take_a_snapshot_at_the_leaders_marker);

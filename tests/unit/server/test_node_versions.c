@@ -453,7 +453,7 @@ START_TEST(trial_fails_if_the_running_version_hangs_in_its_snapshot) /* U6, X9 *
     fault_everywhere((struct cluster_fault){.call = CALL_SNAPSHOT, .how = CLUSTER_LOOPS, .in_writer = true});
     struct node_machine_request request = upgrade_ask(CLUSTER_V2);
     cluster_run(cluster, 30 * SECOND);
-    expect_refusal(operate(leader, request), "snapshot_write() writes nothing");
+    expect_refusal(operate(leader, request), "writes nothing in snapshot_write()");
     ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 0);
 }
 END_TEST
