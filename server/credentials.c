@@ -7,7 +7,6 @@
  * 4  A refused source is tried again, because a certificate can become valid without a change of any file. */
 #include "server/credentials.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -159,9 +158,8 @@ int credentials_open(const struct server_options *options, struct credentials **
         (void)credentials_source_changed(source);
         source->read_ns = UINT64_MAX;
         if (source->read(credentials, &outcome)) continue;
-        (void)snprintf(why, why_room, "%s", outcome.text);
         credentials_close(credentials);
-        return LOCKSTEP_EINVAL;
+        return text_fail(LOCKSTEP_EINVAL, why, why_room, "%s", outcome.text);
     }
     *ret = credentials;
     return 0;

@@ -8,10 +8,10 @@
 #include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
-#include <time.h>
 
 #include <uv.h>
 
+#include "base/assert.h"
 #include "server/build.h"
 #include "server/park.h"
 #include "storage/backup.h"
@@ -36,10 +36,11 @@ struct host {
     uint32_t looks_unlisted;
 };
 
-static uint64_t host_clock_ns(clockid_t clock)
+uint64_t host_clock_ns(clockid_t clock)
 {
-    struct timespec time = {0};
-    (void)clock_gettime(clock, &time);
+    struct timespec time;
+    int rc = clock_gettime(clock, &time);
+    lk_assert(rc == 0);
     return (uint64_t)time.tv_sec * 1000000000 + (uint64_t)time.tv_nsec;
 }
 

@@ -16,6 +16,7 @@
 
 #include "base/assert.h"
 #include "lockstep/errors.h"
+#include "server/host.h"
 
 enum { SLEEP_MS_MAX = 3600 * 1000 };
 
@@ -39,25 +40,17 @@ static _Thread_local const struct loop *own; /* the loop that runs on this threa
 
 /* --- node_env --- */
 
-static uint64_t clock_read(clockid_t clock)
-{
-    struct timespec now;
-    int rc = clock_gettime(clock, &now);
-    lk_assert(rc == 0);
-    return (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec;
-}
-
 static uint64_t env_now_ns(void *context)
 {
     (void)context;
     /* This clock also counts while the host is suspended, so that no lease outlives a suspend. */
-    return clock_read(CLOCK_BOOTTIME);
+    return host_clock_ns(CLOCK_BOOTTIME);
 }
 
 static uint64_t env_wall_ns(void *context)
 {
     (void)context;
-    return clock_read(CLOCK_REALTIME);
+    return host_clock_ns(CLOCK_REALTIME);
 }
 
 static uint64_t env_random(void *context)

@@ -416,14 +416,17 @@ static void parts_close(struct server *server)
     server->stopping = false;
 }
 
-static int failed_to_start(struct server *server, int code, const char *why)
+/* Close everything, free the server, and return the exit code. why  the reason why the start failed; NULL: the node ran */
+static int server_close(struct server *server, int code, const char *why)
 {
     parts_close(server);
     /* Removes only an empty folder, which may be the mount point of a missing disk. */
-    if (server->journal_folder_made) (void)rmdir(server->options.node.journal_directory);
+    if (why != NULL && server->journal_folder_made) (void)rmdir(server->options.node.journal_directory);
     diagnostics_close(server->log);
-    const struct text_error parts = text_split_error(why);
-    (void)fprintf(stderr, "lockstep: %.*s%s%s\n", parts.problem_bytes, why, parts.line_break, parts.advice);
+    if (why != NULL) {
+        const struct text_error parts = text_split_error(why);
+        (void)fprintf(stderr, "lockstep: %.*s%s%s\n", parts.problem_bytes, why, parts.line_break, parts.advice);
+    }
     host_close(server->host);
     credentials_close(server->credentials);
     free(server->plugin.file.bytes);
@@ -488,11 +491,11 @@ int server_run(const struct server_options *options)
 
     int rc = server_files_prepare(server, why, sizeof why);
     if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM)
-        return failed_to_start(server, SERVER_EXIT_FAILED, why);
-    if (rc != 0) return failed_to_start(server, SERVER_EXIT_USAGE, why); /* a wrong configuration or machine */
+        return server_close(server, SERVER_EXIT_FAILED, why);
+    if (rc != 0) return server_close(server, SERVER_EXIT_USAGE, why); /* a wrong configuration or machine */
     rc = diagnostics_open(o->members[o->self].name, STDERR_FILENO, debug != NULL && *debug != 0, &server->log);
     if (rc == 0) rc = host_open(o, &server->host);
-    if (rc != 0) return failed_to_start(server, server_exit_code(rc), why);
+    if (rc != 0) return server_close(server, server_exit_code(rc), why);
     if (server->options.connections_max < options->connections_max)
         diagnostics_format(
             server->log, NODE_LOG_WARN, "server",
@@ -501,7 +504,7 @@ int server_run(const struct server_options *options)
             "systemd) or lower limits.connections",
             server->options.connections_max, options->connections_max);
     rc = parts_open(server, why, sizeof why);
-    if (rc != 0) return failed_to_start(server, server_exit_code(rc), why);
+    if (rc != 0) return server_close(server, server_exit_code(rc), why);
     diagnostics_format(
         server->log, NODE_LOG_INFO, "server", "started: cluster=%s client=%s peer=%s machine=%s/%s data=%s", o->cluster,
         options->listen_client, options->listen_peer, server->plugin.name, server->plugin.version, o->data_directory);
@@ -517,11 +520,5 @@ int server_run(const struct server_options *options)
     notify_close(&server->notify);
     strikes_clear(&server->strikes);
     diagnostics_line(server->log, NODE_LOG_INFO, "server", "stopped");
-    parts_close(server);
-    diagnostics_close(server->log);
-    host_close(server->host);
-    credentials_close(server->credentials);
-    free(server->plugin.file.bytes);
-    free(server);
-    return SERVER_EXIT_OK;
+    return server_close(server, SERVER_EXIT_OK, NULL);
 }
