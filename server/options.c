@@ -37,19 +37,24 @@ enum kind {
 
 enum { CHOICES_MAX = 4 };
 
-/* The kinds that are a choice. */
+/* How the kinds that are a choice or a number are written. */
 static const struct {
-    const char *words[CHOICES_MAX]; /* by the number that is stored */
+    const char *words[CHOICES_MAX]; /* of a choice, by the number that is stored */
     const char *form;
-} choices[] = {
+    bool (*parse)(const char *text, uint64_t *ret); /* of a number */
+} kinds[] = {
+    [KIND_BYTES] = {.form = TEXT_BYTES_FORM, .parse = text_parse_bytes},
+    [KIND_DURATION] = {.form = TEXT_DURATION_FORM, .parse = text_parse_duration},
+    [KIND_COUNT] = {.form = "a whole number, such as 10000", .parse = text_parse_u64},
     [KIND_LEVEL] =
-        {{[DURABILITY_LEVEL_FSYNC] = "fsync", [DURABILITY_LEVEL_OS] = "os", [DURABILITY_LEVEL_MEMORY] = "memory"},
-         "\"fsync\", \"os\" or \"memory\""},
-    [KIND_SWITCH] = {{"false", "true"}, "true or false"},
-    [KIND_AUTO] = {{"off", "auto"}, "\"auto\" or \"off\""},
-    [KIND_ON_FAULT] = {{"skip", "stop"}, "\"stop\" or \"skip\""},
-    [KIND_TLS_MODE] = {{[TLS_ACCEPT] = "accept", [TLS_PREFER] = "prefer", [TLS_REQUIRE] = "require"},
-                       "\"accept\", \"prefer\" or \"require\""},
+        {.form = "\"fsync\", \"os\" or \"memory\"",
+         .words =
+             {[DURABILITY_LEVEL_FSYNC] = "fsync", [DURABILITY_LEVEL_OS] = "os", [DURABILITY_LEVEL_MEMORY] = "memory"}},
+    [KIND_SWITCH] = {.form = "true or false", .words = {"false", "true"}},
+    [KIND_AUTO] = {.form = "\"auto\" or \"off\"", .words = {"off", "auto"}},
+    [KIND_ON_FAULT] = {.form = "\"stop\" or \"skip\"", .words = {"skip", "stop"}},
+    [KIND_TLS_MODE] = {.form = "\"accept\", \"prefer\" or \"require\"",
+                       .words = {[TLS_ACCEPT] = "accept", [TLS_PREFER] = "prefer", [TLS_REQUIRE] = "require"}},
 };
 
 /* A setting: TABLE.KEY, or KEY before the first table. */
@@ -275,7 +280,7 @@ static bool setting_is_text(const struct setting *setting)
 
 static bool setting_is_number(const struct setting *setting)
 {
-    return setting->kind == KIND_BYTES || setting->kind == KIND_DURATION || setting->kind == KIND_COUNT;
+    return kinds[setting->kind].parse != NULL;
 }
 
 /* Write a number for people, in the largest unit that leaves a whole number. */
@@ -333,20 +338,8 @@ static int number_store(struct reader *reader, const struct source *source, cons
                         const char *text, void *to)
 {
     uint64_t value;
-    bool parsed = false;
-    const char *form = "a whole number, such as 10000";
-    switch (setting->kind) {
-    case KIND_BYTES:
-        parsed = text_parse_bytes(text, &value);
-        form = TEXT_BYTES_FORM;
-        break;
-    case KIND_DURATION:
-        parsed = text_parse_duration(text, &value);
-        form = TEXT_DURATION_FORM;
-        break;
-    default: parsed = text_parse_u64(text, &value); break;
-    }
-    if (!parsed) return complain(reader, source, "%s is \"%s\"; write %s", setting->key, text, form);
+    if (!kinds[setting->kind].parse(text, &value))
+        return complain(reader, source, "%s is \"%s\"; write %s", setting->key, text, kinds[setting->kind].form);
     if (value < setting->min || value > setting->max)
         return complain(reader, source, "%s is %s; it can be %s to %s", setting->key, text,
                         number_write(setting->kind, setting->min).text, number_write(setting->kind, setting->max).text);
@@ -356,10 +349,10 @@ static int number_store(struct reader *reader, const struct source *source, cons
 static int choice_store(struct reader *reader, const struct source *source, const struct setting *setting,
                         const char *text, void *to)
 {
-    const char *const *words = choices[setting->kind].words;
+    const char *const *words = kinds[setting->kind].words;
     for (unsigned i = 0; i < CHOICES_MAX; i++)
         if (words[i] != NULL && strcmp(text, words[i]) == 0) return setting_store(setting, i, to);
-    return complain(reader, source, "%s is \"%s\"; write %s", setting->key, text, choices[setting->kind].form);
+    return complain(reader, source, "%s is \"%s\"; write %s", setting->key, text, kinds[setting->kind].form);
 }
 
 static int setting_apply(struct reader *reader, unsigned number, const char *text, struct source source)
@@ -432,11 +425,9 @@ static int value_apply(struct reader *reader, unsigned number, const struct conf
     } else if (setting->kind != KIND_COUNT && setting->kind != KIND_SWITCH && value->type == CONFIG_STRING) {
         text = value->as.string.text;
     } else {
-        const char *form = "a string";
+        const char *form = setting_is_number(setting) ? kinds[setting->kind].form : "a string";
         if (setting->kind == KIND_COUNT) form = "a whole number without quotes";
         if (setting->kind == KIND_SWITCH) form = "true or false, without quotes";
-        if (setting->kind == KIND_BYTES) form = TEXT_BYTES_FORM;
-        if (setting->kind == KIND_DURATION) form = TEXT_DURATION_FORM;
         struct source source = in_file(value->place);
         return complain(reader, &source, "%s is %s; write %s", setting->key, config_type_name(value->type), form);
     }
@@ -792,9 +783,9 @@ static const char *setting_value(const struct setting *setting, const struct ser
 {
     const void *at = (const uint8_t *)options + setting->offset;
     if (setting_is_text(setting)) return at;
-    if (setting->room == sizeof(bool)) return choices[setting->kind].words[*(const bool *)at];
+    if (setting->room == sizeof(bool)) return kinds[setting->kind].words[*(const bool *)at];
     uint64_t number = setting->room == sizeof(uint32_t) ? *(const uint32_t *)at : *(const uint64_t *)at;
-    if (!setting_is_number(setting)) return choices[setting->kind].words[number];
+    if (!setting_is_number(setting)) return kinds[setting->kind].words[number];
     *room = number_write(setting->kind, number);
     return room->text;
 }
@@ -843,9 +834,9 @@ bool server_setting_describe(unsigned number, struct server_setting *ret)
         text_append(ret->range, sizeof ret->range, "%s to %s", number_write(setting->kind, setting->min).text,
                     number_write(setting->kind, setting->max).text);
     for (unsigned i = 0; i < CHOICES_MAX; i++)
-        if (choices[setting->kind].words[i] != NULL)
+        if (kinds[setting->kind].words[i] != NULL)
             text_append(ret->range, sizeof ret->range, "%s%s", ret->range[0] != 0 ? ", " : "",
-                        choices[setting->kind].words[i]);
+                        kinds[setting->kind].words[i]);
     return true;
 }
 
@@ -865,47 +856,43 @@ int server_options_read(const char *path, const char *node_name, const struct se
     struct config_error error;
     /* too large for the stack; copied to ret on success */
     struct server_options *options = calloc(1, sizeof *options);
-    struct reader *reader = calloc(1, sizeof *reader);
     int rc = LOCKSTEP_ENOMEM;
     (void)snprintf(why, SERVER_WHY_BYTES_MAX, "%s: out of memory", path);
-    if (options == NULL || reader == NULL) goto out;
+    if (options == NULL) goto out;
     rc = config_read(path, &config, &error);
     if (rc != 0) {
         if (rc != LOCKSTEP_ENOMEM) (void)snprintf(why, SERVER_WHY_BYTES_MAX, "%s", error.text);
         goto out;
     }
-    reader->config = config;
-    reader->options = options;
-    reader->why = why;
+    struct reader reader = {.config = config, .options = options, .why = why};
     options->node.proposals_max = PROPOSALS_MAX;
     options->node.queries_max = QUERIES_MAX;
     options->node.sessions = session_limits_usual();
     for (unsigned i = 0; i < SETTINGS; i++) {
         if (settings[i].usual == NULL) continue;
-        rc = setting_apply(reader, i, settings[i].usual, (struct source){.origin = ORIGIN_USUAL});
+        rc = setting_apply(&reader, i, settings[i].usual, (struct source){.origin = ORIGIN_USUAL});
         lk_assert(rc == 0);
     }
-    rc = file_read(reader);
-    if (rc == 0) rc = self_find(reader, node_name);
-    if (rc == 0) rc = environment_read(reader, overrides, override_count);
-    if (rc == 0) rc = overrides_read(reader, overrides, override_count);
-    if (rc == 0) rc = required_check(reader, CLUSTER);
-    if (rc == 0) rc = required_check(reader, MACHINE);
-    if (rc == 0) rc = addresses_check(reader);
-    if (rc == 0) rc = together_check(reader);
-    if (rc == 0) rc = data_default_apply(reader);
-    if (rc == 0) rc = paths_resolve(reader, path);
-    if (rc == 0) rc = tls_options_finish(reader);
+    rc = file_read(&reader);
+    if (rc == 0) rc = self_find(&reader, node_name);
+    if (rc == 0) rc = environment_read(&reader, overrides, override_count);
+    if (rc == 0) rc = overrides_read(&reader, overrides, override_count);
+    if (rc == 0) rc = required_check(&reader, CLUSTER);
+    if (rc == 0) rc = required_check(&reader, MACHINE);
+    if (rc == 0) rc = addresses_check(&reader);
+    if (rc == 0) rc = together_check(&reader);
+    if (rc == 0) rc = data_default_apply(&reader);
+    if (rc == 0) rc = paths_resolve(&reader, path);
+    if (rc == 0) rc = tls_options_finish(&reader);
     if (rc != 0) goto out;
     /* Such a node has only local clients, which all have the same address. */
-    if (!options->tls.on && !options->insecure && reader->sources[CLIENT_SHARE].origin == ORIGIN_USUAL)
+    if (!options->tls.on && !options->insecure && reader.sources[CLIENT_SHARE].origin == ORIGIN_USUAL)
         options->client_share_percent = 100;
-    origins_keep(reader);
+    origins_keep(&reader);
     why[0] = 0;
     *ret = *options;
 out:
     config_close(config);
-    free(reader);
     free(options);
     return rc;
 }
