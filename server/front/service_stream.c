@@ -218,41 +218,37 @@ static bool stream_waits_for_answers(const struct batch *batch, int error)
            node_machine_refuses(front_of(call)->node);
 }
 
+/* Keep a copy of the batch's commands that are not proposed yet, and queue the stream. ret  0 or LOCKSTEP_ENOMEM */
+static int batch_postpone(struct batch *batch, struct wire rest)
+{
+    batch->rest_bytes = (size_t)(rest.end - rest.at);
+    if (batch->rest == NULL) batch->rest = pool_take(&batch->call->connection->held, batch->rest_bytes);
+    if (batch->rest == NULL) return LOCKSTEP_ENOMEM;
+    memmove(batch->rest, rest.at, batch->rest_bytes); /* the commands may be the end of an earlier copy */
+    wait_for_room(batch->call);
+    return 0;
+}
+
 /* Propose as many commands of a batch as the node has room for.
  * ret  0: the batch is complete, or its other commands wait; LOCKSTEP_ENOMEM: the call cannot continue */
 static int stream_propose_batch(struct batch *batch, struct wire wire)
 {
     struct call *call = batch->call;
     struct propose_request request;
-    struct wire before = wire;
-    for (;;) {
-        if (propose_stream_request_next(&wire, &request) != 1) { /* the end: stream_message() has checked the format */
-            completed(batch);
-            return 0;
-        }
+    /* Only the end of the message ends the reading: stream_message() has checked the format. */
+    for (struct wire rest = wire; propose_stream_request_next(&wire, &request) == 1; rest = wire) {
         int rc = call->ending != 0 ? call->ending : propose_one(batch, &request);
         batch->waits_for_answers = stream_waits_for_answers(batch, rc);
-        if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) break;
-        if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(front_of(call)->node)) break;
+        if (rc == LOCKSTEP_EFULL || batch->waits_for_answers) return batch_postpone(batch, rest);
+        if (rc == LOCKSTEP_EUNAVAILABLE && node_hands_over(front_of(call)->node)) return batch_postpone(batch, rest);
         if (rc == LOCKSTEP_EBARRED) {
             if (!outcome_add(batch, &(struct reply){.error = rc})) return LOCKSTEP_ENOMEM;
         } else if (rc != 0) {
-            refuse_rest(batch, before, rc);
-            completed(batch);
-            return 0;
+            refuse_rest(batch, rest, rc);
+            break;
         }
-        before = wire;
     }
-    size_t left = (size_t)(before.end - before.at);
-    if (batch->rest == NULL) {
-        batch->rest = pool_take(&call->connection->held, left);
-        if (batch->rest == NULL) return LOCKSTEP_ENOMEM;
-        memcpy(batch->rest, before.at, left);
-    } else {
-        memmove(batch->rest, before.at, left);
-    }
-    batch->rest_bytes = left;
-    wait_for_room(call);
+    completed(batch);
     return 0;
 }
 
@@ -313,7 +309,8 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
 {
     if (call->ending != 0) return; /* the error that ends the call also covers this message */
     uint32_t count;
-    bool read = count_commands(wire_of(bytes, n), &count);
+    const struct wire commands = wire_of(bytes, n);
+    bool read = count_commands(commands, &count);
     call->too_many = read && count > MESSAGE_COMMANDS_MAX;
     if (!read || call->too_many) {
         call->ending = LOCKSTEP_EINVAL;
@@ -333,18 +330,7 @@ static void stream_message(struct call *call, const uint8_t *bytes, size_t n)
         call->first = batch;
     call->last = batch;
     if (call->unproposed == NULL) call->unproposed = batch;
-    int rc = 0;
-    if (others_first) {
-        batch->rest = pool_take(&call->connection->held, n);
-        if (batch->rest == NULL)
-            rc = LOCKSTEP_ENOMEM;
-        else
-            memcpy(batch->rest, bytes, n);
-        batch->rest_bytes = n;
-        wait_for_room(call);
-    } else {
-        rc = stream_propose_batch(batch, wire_of(bytes, n));
-    }
+    int rc = others_first ? batch_postpone(batch, commands) : stream_propose_batch(batch, commands);
     if (rc != 0)
         no_memory(call);
     else
