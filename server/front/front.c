@@ -589,7 +589,7 @@ static void on_connection(uv_stream_t *listener, int status)
     if (status != 0 || front->stopping) return;
     /* libuv offers a connection once and waits for uv_accept(). Without time or memory for the connection now,
      * front_flush() accepts it later. */
-    bool may_take = front->attached && !turn_is_over(front);
+    bool may_take = front->node != NULL && !turn_is_over(front);
     struct connection *connection = may_take ? calloc(1, sizeof *connection) : NULL;
     front->ports[port].offered = connection == NULL;
     if (connection == NULL) return;
@@ -842,9 +842,8 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
 
 void front_attach(struct front *front, struct node *node)
 {
-    lk_assert(!front->attached);
+    lk_assert(front->node == NULL);
     front->node = node;
-    front->attached = true;
     shares_open(front);
     uv_timer_start(&front->tick, on_tick, FRONT_TICK_MS, FRONT_TICK_MS);
 }
@@ -857,7 +856,7 @@ static void on_busy(uv_idle_t *busy)
 
 void front_flush(struct front *front)
 {
-    if (!front->attached) return;
+    if (front->node == NULL) return;
     stream_propose_waiting(front);
     watchers_serve(front);
     if (front->changed) {

@@ -179,7 +179,7 @@ struct call {
 /* The handler of an RPC. `message` must end a unary call, at once or when the node has answered. */
 struct method {
     void (*message)(struct call *call, const uint8_t *bytes, size_t n);
-    void (*half_close)(struct call *call); /* NULL for unary methods */
+    void (*half_close)(struct call *call); /* NULL: the method takes exactly one message */
     void (*writable)(struct call *call);   /* room to send again; NULL: the method never waits for room */
     void (*end)(struct call *call);        /* free the method's part of the call; NULL: nothing to free */
 };
@@ -210,10 +210,10 @@ struct front {
     uv_timer_t tick;
     /* Open libuv handles of the front and its connections; closing the last handle frees the front. */
     unsigned handles;
-    bool attached, stopping, closing;
+    bool stopping, closing;
     uv_idle_t busy;    /* active while work is left for the next turn, so that the loop does not sleep */
     uint64_t begun_ns; /* when this turn's reading or writing began; 0: not yet */
-    struct node *node;
+    struct node *node; /* NULL before front_attach() */
     struct pool pool;
     struct shares shares;
     struct gate gate;

@@ -497,12 +497,11 @@ static void on_half_close(void *owner, struct grpc_call *grpc)
     (void)owner;
     struct call *call = grpc_call_user(grpc);
     call->half_closed = true;
-    if (call->unary) {
-        if (!call->asked)
-            call_finish_with(call, GRPC_INVALID_ARGUMENT, "this method takes one message", &not_appended, 1);
-        return;
-    }
-    call->method->half_close(call);
+    if (call->method->half_close != NULL)
+        call->method->half_close(call);
+    else if (!call->asked)
+        call_finish_with(call, GRPC_INVALID_ARGUMENT, "this method takes one message", &not_appended,
+                         call->unary ? 1 : 0);
 }
 
 static void on_cancel(void *owner, struct grpc_call *grpc)

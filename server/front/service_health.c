@@ -12,7 +12,8 @@
 enum health_service { HEALTH_PROCESS, HEALTH_LOCKSTEP, HEALTH_LEADER, HEALTH_UNKNOWN };
 enum serving { SERVING = 1, NOT_SERVING = 2, SERVICE_UNKNOWN = 3 };
 
-static int service_read(const uint8_t *bytes, size_t n, enum health_service *ret)
+/* Read a request; on failure, end the call with an error. ret  false: the call has ended */
+static bool service_read(struct call *call, const uint8_t *bytes, size_t n, enum health_service *ret)
 {
     static const char *const names[] = {
         [HEALTH_PROCESS] = "", [HEALTH_LOCKSTEP] = "lockstep.v1.Lockstep", [HEALTH_LEADER] = "lockstep.leader"};
@@ -26,7 +27,8 @@ static int service_read(const uint8_t *bytes, size_t n, enum health_service *ret
     *ret = HEALTH_UNKNOWN;
     for (int i = 0; i < HEALTH_UNKNOWN; i++)
         if (grpc_text_equals(name, names[i])) *ret = (enum health_service)i;
-    return rc;
+    if (rc != 0) call_fail(call, LOCKSTEP_EINVAL, "the request");
+    return rc == 0;
 }
 
 static enum serving health_status_of(struct front *front, enum health_service service)
@@ -48,10 +50,7 @@ static void health_check_message(struct call *call, const uint8_t *bytes, size_t
 {
     enum health_service service;
     uint8_t response[2];
-    if (service_read(bytes, n, &service) != 0) {
-        call_fail(call, LOCKSTEP_EINVAL, "the request");
-        return;
-    }
+    if (!service_read(call, bytes, n, &service)) return;
     enum serving status = health_status_of(call->connection->front, service);
     if (status == SERVICE_UNKNOWN)
         call_finish(call, GRPC_NOT_FOUND, "no such service; known are \"\", lockstep.v1.Lockstep and lockstep.leader");
@@ -79,18 +78,10 @@ static void health_watch_message(struct call *call, const uint8_t *bytes, size_t
         call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
         return;
     }
-    if (service_read(bytes, n, &service) != 0) {
-        call_fail(call, LOCKSTEP_EINVAL, "the request");
-        return;
-    }
+    if (!service_read(call, bytes, n, &service)) return;
     call->service = (int)service;
     LIST_INSERT_HEAD(&front->watches, call, watch_link);
     health_watch_writable(call);
-}
-
-static void health_watch_half_close(struct call *call)
-{
-    if (call->service < 0) call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
 }
 
 static void health_watch_end(struct call *call)
@@ -114,7 +105,6 @@ void health_tell(struct front *front)
 const struct method method_health_check = {.message = health_check_message};
 const struct method method_health_watch = {
     .message = health_watch_message,
-    .half_close = health_watch_half_close,
     .writable = health_watch_writable,
     .end = health_watch_end,
 };

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_members.c - ChangeMember. Thread: loop. Used rarely: protobuf-c encodes and decodes the messages. The call
  * waits until the change has ended. If the call ends early, the change continues until the call's deadline. */
-#include <string.h>
+#include <stdio.h>
 
 #include "base/text.h"
 #include "proto/lockstep.pb-c.h"
@@ -11,19 +11,12 @@
 /* The change ends this long before the call's deadline, so that the answer arrives in time. */
 enum { ANSWER_MS = 300 };
 
-static bool text_copy(char *to, size_t room, const char *from)
+/* ret  false: the address does not fit, or holds blanks or control characters */
+static bool member_address_copy(char *to, size_t room, const char *from)
 {
-    size_t bytes = strlen(from);
-    if (bytes >= room) return false;
-    memcpy(to, from, bytes + 1);
-    return true;
-}
-
-static bool is_text(const char *text)
-{
-    for (; *text != 0; text++)
-        if (*text <= ' ' || *text > '~') return false;
-    return true;
+    for (const char *at = from; *at != 0; at++)
+        if (*at <= ' ' || *at > '~') return false;
+    return (size_t)snprintf(to, room, "%s", from) < room;
 }
 
 /* Check and convert a request. ret  NULL, or why the request is invalid */
@@ -44,10 +37,10 @@ static const char *request_read(const Lockstep__V1__ChangeMemberRequest *from, s
     if (from->name[0] == 0) return "the name is missing";
     if (!text_is_name(from->name) || (from->old_name[0] != 0 && !text_is_name(from->old_name)))
         return "a name is not valid; " TEXT_NAME_FORM;
-    (void)text_copy(ret->name, sizeof ret->name, from->name);
-    (void)text_copy(ret->old_name, sizeof ret->old_name, from->old_name);
-    if (!text_copy(ret->client, sizeof ret->client, from->client) ||
-        !text_copy(ret->peer, sizeof ret->peer, from->peer) || !is_text(from->client) || !is_text(from->peer))
+    (void)snprintf(ret->name, sizeof ret->name, "%s", from->name);
+    (void)snprintf(ret->old_name, sizeof ret->old_name, "%s", from->old_name);
+    if (!member_address_copy(ret->client, sizeof ret->client, from->client) ||
+        !member_address_copy(ret->peer, sizeof ret->peer, from->peer))
         return "an address is longer than 271 bytes, or holds blanks or control characters";
     char host[256], port[8];
     if ((ret->client[0] != 0 && !tcp_address_split(ret->client, host, port)) ||

@@ -19,7 +19,7 @@
 extern const uint8_t proto_descriptors[];
 extern const size_t proto_descriptors_bytes;
 
-enum { FILE_NAME = 1, FILE_PACKAGE = 2, FILE_MESSAGE = 4, FILE_ENUM = 5, FILE_SERVICE = 6 };
+enum { SET_FILE = 1, FILE_NAME = 1, FILE_PACKAGE = 2, FILE_MESSAGE = 4, FILE_ENUM = 5, FILE_SERVICE = 6 };
 enum { MESSAGE_NESTED = 3, MESSAGE_ENUM = 4, SERVICE_METHOD = 2 };
 enum { ASK_FILE = 3, ASK_SYMBOL = 4, ASK_EXTENSION = 5, ASK_EXTENSION_NUMBERS = 6, ASK_SERVICES = 7 };
 enum { TELL_HOST = 1, TELL_REQUEST = 2, TELL_FILE = 4, TELL_EXTENSION_NUMBERS = 5, TELL_SERVICES = 6, TELL_ERROR = 7 };
@@ -57,11 +57,6 @@ static struct piece first_piece(struct piece message, uint32_t number)
     struct piece found = {(const uint8_t *)"", 0};
     reflection_next_piece(&wire, number, &found);
     return found;
-}
-
-static bool next_file(struct wire *set, struct piece *ret)
-{
-    return reflection_next_piece(set, 1, ret);
 }
 
 static struct wire all_files(void)
@@ -108,7 +103,7 @@ static bool file_has(struct piece file, struct piece symbol)
 static bool find_file(uint32_t ask, struct piece what, struct piece *ret)
 {
     struct wire set = all_files();
-    while (next_file(&set, ret))
+    while (reflection_next_piece(&set, SET_FILE, ret))
         if (ask == ASK_FILE ? same(first_piece(*ret, FILE_NAME), what) : file_has(*ret, what)) return true;
     return false;
 }
@@ -148,7 +143,7 @@ static void write_services(struct writer *w)
 {
     struct wire set = all_files();
     struct piece file, service;
-    while (next_file(&set, &file)) {
+    while (reflection_next_piece(&set, SET_FILE, &file)) {
         struct piece package = first_piece(file, FILE_PACKAGE);
         struct wire wire = wire_of(file.at, file.bytes);
         while (reflection_next_piece(&wire, FILE_SERVICE, &service)) {

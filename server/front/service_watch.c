@@ -260,11 +260,6 @@ static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
         watcher_begin(call, request, start);
 }
 
-static void watcher_half_close(struct call *call)
-{
-    if (call->watcher == NULL) call_finish(call, GRPC_INVALID_ARGUMENT, "this method takes one message");
-}
-
 static void watcher_writable(struct call *call)
 {
     call->watcher->blocked = false;
@@ -280,5 +275,4 @@ static void watcher_end(struct call *call)
     if (--front->watchers.count < front->watchers.due) front->watchers.due--;
 }
 
-const struct method method_watch = {
-    .message = watcher_message, .half_close = watcher_half_close, .writable = watcher_writable, .end = watcher_end};
+const struct method method_watch = {.message = watcher_message, .writable = watcher_writable, .end = watcher_end};
