@@ -71,6 +71,19 @@ START_TEST(successor_of_a_leader_is_the_voter_that_does_not_lag)
 }
 END_TEST
 
+START_TEST(follower_whose_machine_hangs_lets_the_other_campaign_first) /* X9; _i: which follower */
+{
+    begin();
+    unsigned hanging = _i ? follower : other, level = _i ? other : follower;
+    cluster_machine_fault(cluster, hanging, (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_LOOPS});
+    propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, 6 * SECOND);
+    cluster_kill(cluster, leader);
+    run_until(status_of(cluster, level).raft.role == RAFT_LEADER, SECOND);
+    ck_assert_uint_eq(status_of(cluster, hanging).counters.elections, 0);
+}
+END_TEST
+
 START_TEST(only_a_leader_that_must_leave_hands_over_to_a_voter_that_lags)
 {
     begin();
@@ -170,6 +183,7 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, NULL, finish);
     tcase_add_test(tests, lag_is_the_wait_of_the_oldest_entry_and_decides_readiness);
     tcase_add_loop_test(tests, successor_of_a_leader_is_the_voter_that_does_not_lag, 0, 2 * DEPARTURES);
+    tcase_add_loop_test(tests, follower_whose_machine_hangs_lets_the_other_campaign_first, 0, 2);
     tcase_add_test(tests, only_a_leader_that_must_leave_hands_over_to_a_voter_that_lags);
     tcase_add_test(tests, leader_that_lags_gives_way_to_a_level_voter);
     tcase_add_test(tests, leader_stays_while_all_machines_are_overloaded);
