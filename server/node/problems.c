@@ -309,7 +309,7 @@ const struct problem_kind problem_kinds[] = {
                        "one hash. Clients may get different answers from different nodes.",
             .by_itself = "All members go on, because none can tell which state is right.",
             .to_do = "Start the missing voters, so that a majority can form. Make the machine and its hash() "
-                     "deterministic.",
+                     "deterministic. If the states still differ, replace the members whose state is wrong.",
         },
     [PROBLEM_ADDRESS_DIFFERS] =
         {

@@ -111,17 +111,19 @@ static void trial_start(struct node *node)
     if (!t->compares && !running->started && !node_machine_fails(node)) return;
     if (t->active != NULL && !child_runs(t->active) && !child_has_ended(t->active)) return;
     bool is_verified = t->active != NULL && t->active->fault.cause != CAUSE_OUTDATED;
-    bool loses = is_verified ? child_found_state_wrong(t->active) : node_snapshot_flaw(node) == FLAW_LOSES_STATE;
+    bool writes = !t->compares && running->can_snapshot && node_snapshot_flaw(node) != FLAW_NOT_FROZEN &&
+                  running->applied_index != 0 && !running->at_end && !node_machine_fails(node);
+    bool loses = is_verified ? child_found_state_wrong(t->active)
+                             : !writes && !t->compares && node_snapshot_flaw(node) == FLAW_LOSES_STATE;
     node_child_close(node, &t->active);
-    if ((loses && !t->is_try) || (!is_verified && t->starts++ == TRIAL_STARTS_MAX)) {
+    if (loses || (!is_verified && t->starts++ == TRIAL_STARTS_MAX)) {
         trial_fail_active(node,
                           loses ? "cannot write its whole state" : "has ended in each try, perhaps in a snapshot");
         return;
     }
     if (t->compares) {
         t->active = node_child_open(node, &plan);
-    } else if (running->can_snapshot && node_snapshot_flaw(node) != FLAW_NOT_FROZEN && running->applied_index != 0 &&
-               !running->at_end && !node_machine_fails(node)) {
+    } else if (writes) {
         plan.source = CHILD_FROM_PARENT;
         plan.parent = node_machine_child(node);
         if (running->has_state_hash && !running->checks_snapshots && !is_verified) {

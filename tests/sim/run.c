@@ -64,7 +64,7 @@ static bool timers_wait(const struct world *world)
 }
 
 /* Whether these machines have equal hashes. D2: a tainted state stays if no majority of the voters agrees.
- * D5: a replica whose replay has differed counts for no majority. */
+ * D5: a replica whose replay has differed counts for no majority until all agree. */
 static bool hashes_are_level(const struct world *world, const struct runner_status *machines)
 {
     for (const struct runner_status *a = machines; a < machines + world->plan.nodes; a++) {
@@ -75,7 +75,7 @@ static bool hashes_are_level(const struct world *world, const struct runner_stat
             if (!a->has_state_hash || !b->has_state_hash) continue;
             bool agrees = memcmp(&a->state_hash, &b->state_hash, sizeof a->state_hash) == 0;
             agreeing += agrees && checks_role(world, i) != RAFT_LEARNER &&
-                        node_replay_differs(world->members[i].host.node) == 0;
+                        node_replay_abstains(world->members[i].host.node) == 0;
             differing += !agrees;
         }
         if (differing > 0 && (world->tainted == 0 || agreeing > checks_voters(world) / 2)) return false;
