@@ -11,6 +11,7 @@
 #include "server/node/children.h"
 
 #include <inttypes.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -193,6 +194,13 @@ static void child_blame(struct node *node, struct child *child, struct machine_f
     if (child_private(child)->has_written && !failed_to_release) all->snapshot_faults = 0;
     all->hash_faults += fault.call == CALL_HASH;
     all->snapshot_faults += fault.call == CALL_SNAPSHOT;
+}
+
+bool child_is_blamed(const struct child *child)
+{
+    enum fault_cause cause = child->fault.cause;
+    if (cause == CAUSE_SIGNAL) return child->fault.detail != SIGKILL;
+    return cause != CAUSE_NONE && cause != CAUSE_PROCESS && cause != CAUSE_FILE && cause != CAUSE_OUTDATED;
 }
 
 bool node_child_fails_snapshots(const struct node *node, const struct child *child)
@@ -380,7 +388,7 @@ static bool stream_forward(struct node *node, struct child_private *c, const str
     if (record->type == RECORD_STATE_END) c->has_written = true;
     bool was_paused = c->streaming == STATE_FOR_STORAGE && child_resume(&c->child, c->streaming_index);
     if (c->streaming == STATE_FOR_STORAGE && c->sink != NULL)
-        node_verification_expect(node, &c->child.status, record->type == RECORD_STATE_END, was_paused);
+        node_verification_expect(node, &c->child, record->type == RECORD_STATE_END, was_paused);
     c->streaming = STATE_UNWANTED;
     c->sink = NULL;
     c->heir = NULL;
@@ -446,6 +454,7 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
     const struct node_options *o = &node->options;
     struct child *child = &c->child;
     bool verifies = child->plan.source == CHILD_FROM_WRITTEN;
+    const struct version_id *writer = child->plan.parent != NULL ? node_version_file(node, &c->writer) : &c->writer.id;
     raft_index before = child->plan.suspect_index - 1;
     bool saves_replay = child->plan.suspect_index != 0 && !node_child_fails_snapshots(node, child) &&
                         !node_decisions_reach_back(node, before, before);
@@ -458,7 +467,7 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
         .sessions = *node_sessions(node),
         .cluster_id = node->identity.birth.cluster_id,
         .restores = c->content != NULL || child->plan.parent != NULL,
-        .converts = !verifies && !version_same(&c->writer.id, file),
+        .converts = !verifies && !version_same(writer, file),
         .first_position = child->plan.is_trial ? 0 : child->start.position,
         .snapshot_after_bytes = o->snapshot_after_bytes,
         .log_bytes_max = o->map_bytes / NODE_MAP_PER_LOG,

@@ -61,6 +61,9 @@ static inline bool child_runs(const struct child *child)
     return child != NULL && child->status.started && !child_has_ended(child);
 }
 
+/* Whether the child has ended, and not for a reason outside of the machine, such as the memory killer. */
+bool child_is_blamed(const struct child *child);
+
 /* Whether restore() has succeeded, but not with the state that the snapshot describes. */
 static inline bool child_found_state_wrong(const struct child *child)
 {

@@ -14,6 +14,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "base/crc32c.h"
 #include "server/node/decisions.h"
 #include "server/node/divergence.h"
 #include "server/node/fetch.h"
@@ -61,6 +62,7 @@ struct node_taking {
     struct storage_snapshot is; /* the loop reads this in step TAKING_WRITTEN */
     struct disk_file *evidence;
     uint64_t offset;
+    uint32_t content_crc;
     int error;
     uint64_t began_ns;
     uint64_t since_ns; /* start of the present stretch of work without a pause */
@@ -146,9 +148,11 @@ void node_snapshots_abort(struct node *node)
     node_wake(node, NODE_SNAPSHOTS);
 }
 
-const struct storage_snapshot *node_snapshot_written(const struct node *node)
+const struct storage_snapshot *node_snapshot_written(const struct node *node, uint32_t *ret_content_crc)
 {
-    return node->snapshots->step == TAKING_WRITTEN ? &node->snapshots->taking.is : NULL;
+    if (node->snapshots->step != TAKING_WRITTEN) return NULL;
+    *ret_content_crc = node->snapshots->taking.content_crc;
+    return &node->snapshots->taking.is;
 }
 
 void node_snapshot_conclude(struct node *node, bool keep)
@@ -182,13 +186,14 @@ static void taking_begin(struct node *node, struct node_taking *t, const struct 
     t->error = is_evidence ? node_evidence_open(node, t->begin.base.index, &t->evidence)
                            : storage_snapshot_begin(node->storage, &t->begin.base);
     t->is_open = !is_evidence && t->error == 0;
-    t->offset = 0;
+    t->offset = t->content_crc = 0;
     t->began_ns = t->since_ns;
 }
 
 /* ECLOSED: the process ends, so the rest of the work is not worth doing. */
 static int taking_write(struct node *node, struct node_taking *t, const struct mailbox_record *record)
 {
+    t->content_crc = crc32c_extend(t->content_crc, record->bytes, record->count);
     for (size_t at = 0, step; at < record->count; at += step, t->offset += step) {
         step = record->count - at < SNAPSHOT_STEP_BYTES ? record->count - at : SNAPSHOT_STEP_BYTES;
         const struct iovec part = {(void *)(uintptr_t)(record->bytes + at), step};

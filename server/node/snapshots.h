@@ -25,7 +25,7 @@ bool node_snapshots_begin(struct node *node, const struct state_begin *begin, st
 /* The rest of that snapshot will not come. */
 void node_snapshots_abort(struct node *node);
 /* N5: the snapshot that is on the disk and waits for node_snapshot_conclude(); NULL = there is none. */
-const struct storage_snapshot *node_snapshot_written(const struct node *node);
+const struct storage_snapshot *node_snapshot_written(const struct node *node, uint32_t *ret_content_crc);
 /* Put that snapshot into force, or delete it. */
 void node_snapshot_conclude(struct node *node, bool keep);
 /* About how long it takes to write and verify a snapshot. */

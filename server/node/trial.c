@@ -110,15 +110,16 @@ static void trial_start(struct node *node)
      * But a machine that fails at a command may never take that snapshot, so then the newest snapshot must do. */
     if (!t->compares && !running->started && !node_machine_fails(node)) return;
     if (t->active != NULL && !child_runs(t->active) && !child_has_ended(t->active)) return;
-    bool is_verified = t->active != NULL && t->active->fault.cause != CAUSE_OUTDATED;
+    bool is_verified = child_runs(t->active) || (t->active != NULL && child_is_blamed(t->active));
     bool writes = !t->compares && running->can_snapshot && node_snapshot_flaw(node) != FLAW_NOT_FROZEN &&
                   running->applied_index != 0 && !running->at_end && !node_machine_fails(node);
     bool loses = is_verified ? child_found_state_wrong(t->active)
                              : !writes && !t->compares && node_snapshot_flaw(node) == FLAW_LOSES_STATE;
     node_child_close(node, &t->active);
     if (loses || (!is_verified && t->starts++ == TRIAL_STARTS_MAX)) {
-        trial_fail_active(node,
-                          loses ? "cannot write its whole state" : "has ended in each try, perhaps in a snapshot");
+        trial_fail_active(node, loses
+                                    ? "cannot write its whole state (if it only forgets to freeze it, try without load)"
+                                    : "has ended in each try, perhaps in a snapshot");
         return;
     }
     if (t->compares) {
@@ -284,7 +285,7 @@ static void trial_turn(struct node *node)
     if (child_has_ended(t->active) && t->compares) trial_child_ended(node, t->active);
     const struct child *heir = t->candidate != NULL ? t->candidate : t->active;
     if (heir != NULL && heir->plan.parent != NULL && node_child_writes_slowly(node, heir->plan.parent))
-        trial_fail_active(node, "writes nothing in snapshot_write(); raise runner.patience, or if the call hangs");
+        trial_fail_active(node, "writes nothing in snapshot_write() (if the call is only slow, raise runner.patience)");
     if (!child_runs(t->candidate) || (t->compares && !child_runs(t->active))) return;
     if (t->compares && t->active->base.index != t->candidate->base.index) {
         trial_close_children(node); /* a new snapshot came between the two starts */

@@ -12,7 +12,6 @@
 #include "server/node/verification.h"
 
 #include <inttypes.h>
-#include <signal.h>
 #include <string.h>
 
 #include "server/node/configurations.h"
@@ -33,7 +32,8 @@ struct node_verification {
     /* Why a snapshot was rejected; "" = a snapshot has passed since, in a way that clears the machine. */
     char why[CHANNEL_TEXT_BYTES_MAX];
     enum snapshot_flaw flaw;
-    bool has_twin, has_rival; /* another member has written the same bytes; has verified other bytes of that entry */
+    struct version_id version;  /* that wrote the snapshot */
+    bool needs_twin, has_rival; /* no member has written the same content yet; one trusts other content of that entry */
 };
 
 const struct snapshot_report *node_verification_report(const struct node *node)
@@ -41,14 +41,17 @@ const struct snapshot_report *node_verification_report(const struct node *node)
     return &node->verification->is;
 }
 
-void node_verification_expect(struct node *node, const struct runner_status *machine, bool is_whole, bool was_paused)
+void node_verification_expect(struct node *node, const struct child *writer, bool is_whole, bool was_paused)
 {
     struct node_verification *v = node->verification;
     v->expected_ns = node->now_ns;
-    v->has_hash = machine->has_state_hash;
-    v->is_checked = machine->checks_snapshots;
+    if (!version_same(&v->version, &writer->version.id)) v->flaw = FLAW_NONE;
+    v->version = writer->version.id;
+    v->has_hash = writer->status.has_state_hash;
+    v->is_checked = writer->status.checks_snapshots;
     v->was_paused = was_paused;
-    v->has_twin = v->has_rival = false;
+    v->needs_twin = !v->has_hash && !writer->channel.board->setup.without_hash; /* X8: the others write a hash */
+    v->has_rival = false;
     if (!is_whole) strcpy(v->why, "snapshot_begin() or snapshot_write() has returned an error");
 }
 
@@ -71,7 +74,8 @@ bool node_verification_needs_pause(const struct node *node)
 
 enum snapshot_flaw node_snapshot_flaw(const struct node *node)
 {
-    return node->verification->flaw;
+    const struct node_verification *v = node->verification;
+    return v->flaw != FLAW_NONE && version_same(&v->version, &node_record(node)->active.id) ? v->flaw : FLAW_NONE;
 }
 
 static void verification_set(struct node *node, enum verification_state state)
@@ -88,7 +92,8 @@ static void verification_set(struct node *node, enum verification_state state)
 static void verification_pass(struct node *node)
 {
     struct node_verification *v = node->verification;
-    if (!v->was_paused || v->flaw != FLAW_NOT_FROZEN) v->flaw = FLAW_NONE;
+    bool needed_pause = v->was_paused && (v->flaw == FLAW_NOT_FROZEN || (v->pauses && v->has_hash));
+    v->flaw = needed_pause ? FLAW_NOT_FROZEN : FLAW_NONE;
     if (v->flaw == FLAW_NONE) v->why[0] = 0;
     v->pauses = false;
     verification_set(node, SNAPSHOT_VERIFIED);
@@ -100,12 +105,7 @@ static void verification_fail(struct node *node, const struct child *child)
     if (strcmp(v->why, child->why) != 0)
         node_log(node, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", v->is.index, child->why);
     memcpy(v->why, child->why, sizeof v->why);
-    /* A pause does not help a child that could not start, or that the memory killer has ended. */
-    bool is_blamed = child->fault.cause == CAUSE_SIGNAL
-                         ? child->fault.detail != SIGKILL
-                         : child->fault.cause != CAUSE_PROCESS && child->fault.cause != CAUSE_FILE;
-    v->pauses = v->is_owed = is_blamed && !v->was_paused && !v->pauses;
-    v->flaw = v->pauses ? FLAW_NOT_FROZEN : FLAW_NONE;
+    v->pauses = v->is_owed = child_is_blamed(child) && !v->was_paused && !v->pauses;
     if (v->was_paused && child_found_state_wrong(child)) v->flaw = FLAW_LOSES_STATE;
     node->counters.snapshots_rejected++;
     verification_set(node, SNAPSHOT_REJECTED);
@@ -120,10 +120,9 @@ static enum verification_state verification_elsewhere(struct node *node)
     for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
         const struct report *report = node_report_of(node, member->id);
         if (member->id == node->identity.member_id || report == NULL || report->snapshot.index != v->is.index) continue;
-        bool is_same = report->snapshot.bytes == v->is.bytes && report->snapshot.checksum == v->is.checksum;
-        v->has_rival |= !is_same && report->snapshot.state >= SNAPSHOT_VERIFYING;
-        if (!is_same) continue;
-        v->has_twin = true;
+        v->needs_twin &= report->snapshot.content_crc != v->is.content_crc;
+        v->has_rival |= report->snapshot.state >= SNAPSHOT_VERIFYING; /* counts only without a twin */
+        if (report->snapshot.bytes != v->is.bytes || report->snapshot.checksum != v->is.checksum) continue;
         if (report->snapshot.state == SNAPSHOT_VERIFIED) return SNAPSHOT_VERIFIED;
         if (report->snapshot.state == SNAPSHOT_VERIFYING && (v->child == NULL || member->id < node->identity.member_id))
             furthest = SNAPSHOT_VERIFYING;
@@ -134,20 +133,22 @@ static enum verification_state verification_elsewhere(struct node *node)
 static void verification_turn(struct node *node)
 {
     struct node_verification *v = node->verification;
-    const struct storage_snapshot *written = node_snapshot_written(node);
+    uint32_t content_crc;
+    const struct storage_snapshot *written = node_snapshot_written(node, &content_crc);
     if (v->is_owed && node_snapshot_want(node)) v->is_owed = false;
     if (written == NULL) return;
     raft_index index = written->base.index;
     if (v->is.state == SNAPSHOT_VERIFIED || v->is.state == SNAPSHOT_REJECTED)
-        v->is = (struct snapshot_report){index, written->bytes, written->checksum, SNAPSHOT_WRITTEN};
+        v->is = (struct snapshot_report){index, written->bytes, written->checksum, SNAPSHOT_WRITTEN, content_crc};
     enum verification_state elsewhere = verification_elsewhere(node);
     bool is_provable = v->has_hash || v->was_paused;
     bool is_urgent = node->stopping || !node_machine_status(node)->started;
     if (node_state_differs(node) || node_decisions_reach_back(node, index, index)) { /* D2, X6 */
         verification_set(node, SNAPSHOT_REJECTED);
     } else if (v->is_checked || elsewhere == SNAPSHOT_VERIFIED || child_runs(v->child)) {
-        bool is_alone = !v->has_hash && !v->has_twin && node_configuration(node)->configuration.member_count > 1;
-        if (is_alone && verification_is_young(node) && !is_urgent) return;
+        bool is_alone = v->needs_twin && v->child != NULL && node_configuration(node)->configuration.member_count > 1;
+        if (is_alone && node->now_ns - v->expected_ns < VERIFICATION_WAIT_NS + 2 * v->child->start_ns && !is_urgent)
+            return;
         if (is_alone && v->has_rival) {
             strcpy(v->why, "the machine has no hash(), and another member has written other bytes for the same state");
             verification_set(node, SNAPSHOT_REJECTED);
@@ -171,9 +172,9 @@ static void verification_turn(struct node *node)
 static void verification_status(const struct node *node, struct node_status *ret)
 {
     const struct node_verification *v = node->verification;
-    if (v->flaw == FLAW_LOSES_STATE)
+    if (node_snapshot_flaw(node) == FLAW_LOSES_STATE)
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED, "the machine's snapshots lose state, so the log grows; " NODE_STAND_IN,
-                  version_hex(&node_record(node)->active.id).text);
+                  version_hex(&v->version).text);
     else if (v->flaw == FLAW_NOT_FROZEN)
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
                   "the machine cannot restore a snapshot that it writes beside commands, so commands wait for its "

@@ -151,6 +151,19 @@ START_TEST(snapshot_without_a_hash_is_rejected_if_the_other_members_have_other_b
 }
 END_TEST
 
+START_TEST(snapshots_without_a_hash_that_no_member_shares_keep_their_pace)
+{
+    begin_with((struct cluster_options){.has_no_hash = true, .snapshot_work_ns = 5 * SECOND});
+    cluster_kill(cluster, other);
+    cluster_files_full(cluster, follower, true);
+    for (unsigned i = 0; i < 6; i++) {
+        raft_index before = snapshot_of(leader);
+        propose_many(cluster, leader, 150, 10);
+        run_until(snapshot_of(leader) > before, 4 * SECOND);
+    }
+}
+END_TEST
+
 /* _i: 0 = no snapshot was due yet; 1 = one was rejected, and the machine is halted, so it writes none for the trial */
 START_TEST(upgrade_from_a_version_whose_snapshots_lose_state_is_refused) /* U6 */
 {
@@ -164,9 +177,12 @@ START_TEST(upgrade_from_a_version_whose_snapshots_lose_state_is_refused) /* U6 *
         propose_to(CLUSTER_FAULTY);
         run_until(stands(leader), 5 * SECOND);
     }
-    expect_refusal(upgrade(CLUSTER_V2), "cannot write its whole state; start the nodes with a repaired file");
-    fault_everywhere(no_fault);
+    expect_refusal(upgrade(CLUSTER_V2), "cannot write its whole state");
+    fault_everywhere((struct cluster_fault){
+        .call = CALL_SNAPSHOT, .how = CLUSTER_FORGETS, .in_writer = true, .version = CLUSTER_V1_MENDED});
     for (unsigned i = 0; i < node_count; i++) restart_with(i, CLUSTER_V1_MENDED, true);
+    expect_refusal(upgrade(CLUSTER_V2), "--stand-in-for"); /* a stand-in with the same fault does not help */
+    fault_everywhere(no_fault);
     expect_done(upgrade(CLUSTER_V2));
     expect_healthy(CLUSTER_V2);
 }
@@ -308,6 +324,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, log_time_advances_while_the_machine_works_through_a_queue);
     tcase_add_loop_test(tests, snapshot_without_a_hash_is_rejected_if_the_other_members_have_other_bytes, 0, 2);
     tcase_add_loop_test(tests, upgrade_from_a_version_whose_snapshots_lose_state_is_refused, 0, 2);
+    tcase_add_test(tests, snapshots_without_a_hash_that_no_member_shares_keep_their_pace);
     tcase_add_test(tests, member_that_writes_later_needs_no_second_process);
     tcase_add_loop_test(tests, upgrade_to_a_version_that_cannot_read_its_own_snapshot_is_refused, 0, 2);
     tcase_add_test(tests, all_replicas_take_a_snapshot_at_the_leaders_marker);
