@@ -72,6 +72,9 @@ START_TEST(verifier_that_is_killed_causes_no_pause)
     cluster_machine_kill(cluster, leader);
     run_until(sum_of(rejected) == 1, SECOND);
     expect_words(warnings_of(leader), "the newest snapshot is not used");
+    run_until(snapshot_of(leader) != 0, 5 * SECOND);
+    ck_assert_str_eq(warnings_of(leader),
+                     ""); /* after a snapshot with a pause, the machine would count as not frozen */
 }
 END_TEST
 
