@@ -24,7 +24,8 @@ bool node_snapshots_busy(const struct node *node);
 bool node_snapshots_begin(struct node *node, const struct state_begin *begin, struct mailbox **ret_sink);
 /* The rest of that snapshot will not come. */
 void node_snapshots_abort(struct node *node);
-/* N5: the snapshot that is on the disk and waits for node_snapshot_conclude(); NULL = there is none. */
+/* N5: the snapshot that is on the disk and waits for node_snapshot_conclude(); NULL = there is none.
+ * ret_content_crc  the CRC-32C of its bytes before compression; not set with NULL */
 const struct storage_snapshot *node_snapshot_written(const struct node *node, uint32_t *ret_content_crc);
 /* Put that snapshot into force, or delete it. */
 void node_snapshot_conclude(struct node *node, bool keep);
