@@ -69,6 +69,7 @@ groups:
         {{- else if eq $code "machine_delayed" -}} Give {{ $node }} more memory, or set runner.memory.
         {{- else if eq $code "machine_impaired" -}} Upgrade to a repaired machine.
         {{- else if eq $code "memory_low" -}} Raise runner.memory, or make the state smaller.
+        {{- else if eq $code "out_of_memory" -}} Give {{ $node }} more memory, or raise runner.memory.
         {{- else if eq $code "bad_release" -}} Go back to the previous version of the machine.
         {{- else if eq $code "skip_in_doubt" -}} Bring all members back, or skip the command yourself.
         {{- else if eq $code "state_differs" -}}

@@ -4,6 +4,7 @@
  * holds no descriptor of the node's files or sockets, and none of the node's memory but the channel. */
 #include "server/machine_process.h"
 
+#include <errno.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -53,10 +54,11 @@ static struct channel_board *page_board(void)
 static _Thread_local bool is_writer;
 static struct sigaction inherited_actions[NSIG];
 
-/* X8: the calling thread ends the process. */
+/* X8: the calling thread ends the process. X11: a crash, abort() or exit() often follows a malloc() that has failed. */
 static void machine_process_confess(void)
 {
     if (is_writer) page_board()->writer_failed = true;
+    if (errno == ENOMEM) page_board()->out_of_memory = true;
 }
 
 static void machine_process_crashed(int number)
@@ -165,11 +167,28 @@ static void machine_process_snapshotting(void *context, bool active)
                                                         : QUARTERS_RUNNING);
 }
 
+/* Twice the state is what a table needs to double. The kernel is asked, because it knows all limits that fail a malloc(). */
+static bool machine_process_has_memory(void *context)
+{
+    enum { SPARE_BYTES = 8 << 20 };
+    const struct memory_limit *memory = context;
+    uint64_t data_bytes = process_memory_read(getpid()).data_bytes;
+    if (data_bytes == 0) return false; /* not even the file could be read */
+    size_t bytes = SPARE_BYTES + (data_bytes > memory->runner_bytes ? 2 * (data_bytes - memory->runner_bytes) : 0);
+    void *probe = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    return probe != MAP_FAILED && munmap(probe, bytes) == 0;
+}
+
 void machine_process_main(int argc, char **argv)
 {
     struct memory_limit limit = {0};
-    const struct runner_env env = {&limit,     page_wake_node, page_wake, page_wait, machine_process_snapshotting,
-                                   page_now_ns};
+    const struct runner_env env = {.context = &limit,
+                                   .wake_node = page_wake_node,
+                                   .wake = page_wake,
+                                   .wait = page_wait,
+                                   .snapshotting = machine_process_snapshotting,
+                                   .now_ns = page_now_ns,
+                                   .has_memory = machine_process_has_memory};
     struct stat memory;
     struct plugin plugin;
     struct runner *runner = NULL;

@@ -126,6 +126,8 @@ struct channel_board {
     struct hash_board hashes, checkpoint, replayed;
     _Atomic uint64_t writer_steps;  /* odd while the writer's thread is in the machine */
     _Atomic uint32_t writer_failed; /* X8: the writer's thread has crashed, or has called exit() */
+    _Atomic uint32_t out_of_memory; /* X11: the call that has failed could not allocate memory */
+    _Atomic uint32_t had_memory;    /* X11: memory was plentiful just before the command setup.suspects_last */
     /* The fields of struct runner_call. */
     _Atomic uint64_t call, call_number, call_index, call_position, batch_position;
     _Atomic uint64_t suspect_session, suspect_seq, suspect_hash;

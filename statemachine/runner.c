@@ -10,6 +10,7 @@
  *   - before and after a command that is suspected of a fault (X3).
  * Rules, worded in README.md: H1 whole-blocks; H2 hash-by-command; H3 same-hash-index; H4 stopped-for-good; H5
  * no-allocation; H6 room-first; M1 applied-once (here: apply_in_runner()). */
+#include <errno.h>
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -85,6 +86,7 @@ void runner_enter(struct runner *runner, enum machine_call call)
 {
     board_count(&runner->board->call_number);
     board_set(&runner->board->call, call);
+    errno = 0; /* X11: only an allocation that fails in this call explains a fault of this call */
 }
 
 struct lockstep_hash runner_state_hash(struct runner *runner)
@@ -127,6 +129,8 @@ void runner_stop(struct runner *runner, enum fault_cause cause, int detail, cons
 {
     if (runner->stopped) return;
     runner->stopped = true;
+    if (cause == CAUSE_FATAL || cause == CAUSE_RETURNED)
+        runner->board->out_of_memory = detail == LOCKSTEP_ENOMEM || errno == ENOMEM;
     channel_fail(runner->board, cause, detail, why);
     runner->env.wake_node(runner->env.context);
 }
@@ -416,6 +420,8 @@ static bool is_suspect(const struct runner *runner)
 static void suspect_publish(struct runner *runner)
 {
     const struct lockstep_command *command = &runner->run.command;
+    if (command->position == runner->setup.suspects_last && runner->env.has_memory != NULL)
+        runner->board->had_memory = runner->env.has_memory(runner->env.context);
     board_set(&runner->board->suspect_session, command->session);
     board_set(&runner->board->suspect_seq, command->seq);
     /* The kind counts, so that a skipped tick does not bar empty commands. */

@@ -24,6 +24,8 @@ struct runner_env {
     void (*snapshotting)(void *context, bool active);
     /* A monotonic clock, to measure queries and the time of applying. May be NULL. */
     uint64_t (*now_ns)(void *context);
+    /* X11: whether the machine could allocate twice as much again as it holds. Only on its thread. May be NULL. */
+    bool (*has_memory)(void *context);
 };
 
 /* Make a runner; the first runner_work() opens the machine. `memory` is a prepared channel. The channel and the table

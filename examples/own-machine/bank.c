@@ -18,6 +18,7 @@
  *     others may have memory left
  *   - the payload has no alignment and does not end with a zero: use the given length
  *   - hash() covers the whole state and is cheap: each change updates the hash */
+#include <lockstep/errors.h>
 #include <lockstep/machine.h>
 
 #include <inttypes.h>
@@ -203,7 +204,7 @@ static void do_open(struct bank *bank, struct text *text, struct lockstep_replie
     else if (add_account(bank, name))
         replies->answer(replies, LOCKSTEP_OK, 0, NULL, 0);
     else
-        replies->answer(replies, LOCKSTEP_FATAL, 0, "out of memory", strlen("out of memory"));
+        replies->answer(replies, LOCKSTEP_FATAL, LOCKSTEP_ENOMEM, "out of memory", strlen("out of memory"));
 }
 
 static void do_deposit(struct bank *bank, struct text *text, struct lockstep_replies *replies)

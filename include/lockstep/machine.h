@@ -15,7 +15,8 @@
  *     reply uninitialised
  *   - uses floating point only if every computer in the cluster computes the same result (compile with
  *     -ffp-contract=off)
- *   - answers FATAL when memory runs out (only this replica starts again), never REJECT: the rest may have enough memory
+ *   - answers FATAL with the code LOCKSTEP_ENOMEM (lockstep/errors.h) when memory runs out, never REJECT: other
+ *     replicas may have enough. The replica then waits for memory, and the command is not skipped
  * To find mistakes, lockstep hashes all replies and compares these hashes, and the results of hash(), between replicas.
  *
  * Faults. A machine runs in a process of its own. If the machine crashes, exits, hangs or answers FATAL, lockstep

@@ -173,6 +173,15 @@ static void child_job_failed(struct node *node, struct child_private *c)
                       c->error == LOCKSTEP_ECORRUPT ? "its file is corrupt" : "");
 }
 
+static enum memory_fault child_memory_fault(const struct child *child, struct machine_fault fault)
+{
+    const struct channel_board *board = child->channel.board;
+    if (fault.cause == CAUSE_SIGNAL && fault.detail == SIGKILL) return MEMORY_FAULT_KILLED;
+    if (!board->out_of_memory || fault.cause == CAUSE_GARBAGE) return MEMORY_FAULT_NONE;
+    bool is_suspect = fault.call == CALL_APPLY && child->status.call.at.position == child->plan.suspects_last;
+    return is_suspect && board->had_memory ? MEMORY_FAULT_COMMAND : MEMORY_FAULT_FULL;
+}
+
 /* End a child for a fault of its machine. X8: the writer's thread is to blame if the child says so, or if the
  * child was killed while only that thread was in the machine. */
 static void child_blame(struct node *node, struct child *child, struct machine_fault fault, const char *details)
@@ -185,6 +194,7 @@ static void child_blame(struct node *node, struct child *child, struct machine_f
     if (fault.cause == CAUSE_NONE) fault.cause = CAUSE_GARBAGE;
     if (fault.cause == CAUSE_FILE && (fault.detail == LOCKSTEP_ECORRUPT || fault.detail == LOCKSTEP_ENOTFOUND))
         node_version_lost(node, &child->version);
+    child->memory_fault = child_memory_fault(child, fault);
     child_end(node, child, fault, details);
     if (child->plan.is_trial) return;
     if (!version_same(&all->faulty, &child->version.id)) all->hash_faults = all->snapshot_faults = 0;

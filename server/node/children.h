@@ -30,6 +30,14 @@ struct child_plan {
     bool follows_fault;
 };
 
+/* X11: what a fault has to do with memory. */
+enum memory_fault {
+    MEMORY_FAULT_NONE,
+    MEMORY_FAULT_FULL,    /* an allocation has failed */
+    MEMORY_FAULT_KILLED,  /* the process got SIGKILL, which the node did not send: usually the kernel's memory killer */
+    MEMORY_FAULT_COMMAND, /* an allocation has failed, although memory was plentiful before the command */
+};
+
 /* The owner may read these fields, and change plan.applies and marked_ns. */
 struct child {
     struct child_plan plan;
@@ -48,6 +56,7 @@ struct child {
     uint64_t writer_stuck_ns;     /* for how long snapshot_write() has written nothing */
     /* The child has ended if fault.cause is not 0. Answers that the runner has published can still be read. */
     struct machine_fault fault;
+    enum memory_fault memory_fault;
     char why[CHANNEL_TEXT_BYTES_MAX]; /* the fault with its details, as half a sentence */
 };
 

@@ -15,12 +15,14 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "server/node/answers.h"
 #include "server/node/decisions.h"
 #include "server/node/divergence.h"
 #include "server/node/events.h"
 #include "server/node/health.h"
 #include "server/node/install.h"
+#include "server/node/measures.h"
 #include "server/node/pledges.h"
 #include "server/node/proposals.h"
 #include "server/node/reads.h"
@@ -73,6 +75,13 @@ void node_machine_status_read(const struct node *node, struct runner_status *ret
 const struct machine_stand *node_machine_stand(const struct node *node)
 {
     return &node->machine->stand;
+}
+
+bool node_machine_lacks_memory(const struct node *node)
+{
+    const struct machine_stand *stand = &node->machine->stand;
+    return stand->at.index != 0 &&
+           (stand->memory_fault == MEMORY_FAULT_FULL || stand->memory_fault == MEMORY_FAULT_KILLED);
 }
 
 struct log_point node_machine_reached(const struct node *node)
@@ -220,14 +229,41 @@ static struct log_point machine_fault_point(const struct child *child)
     return child->status.at_end ? child->end : (struct log_point){child->status.applied_index + 1, 0};
 }
 
+/* X11: the advice is never a skip, because the command may have been acknowledged where memory sufficed. */
+static void machine_advise_memory(struct node *node)
+{
+    static const char *const facts[] = {
+        [MEMORY_FAULT_FULL] = "has run out of memory",
+        [MEMORY_FAULT_KILLED] = "was killed twice, probably for a lack of memory,",
+        [MEMORY_FAULT_COMMAND] = "needs far more memory than its whole state",
+    };
+    struct node_machine *m = node->machine;
+    const struct machine_stand *stand = &m->stand;
+    bool has_command = stand->fault.call == CALL_APPLY;
+    snprintf(m->advice, sizeof m->advice, "%s's machine %s at %s %" PRIu64 ", and tries again; ", node->identity.name,
+             facts[stand->memory_fault], has_command ? "command" : "log entry",
+             has_command ? stand->at.position : stand->at.index);
+    if (stand->memory_fault != MEMORY_FAULT_KILLED && node->options.memory_bytes < node_host_of(node)->memory_bytes_max)
+        text_append(m->advice, sizeof m->advice, "raise runner.memory, which is %s, and restart the node",
+                    text_about_bytes(node->options.memory_bytes).text);
+    else
+        text_append(m->advice, sizeof m->advice, "give the node's computer or container more memory");
+    text_append(m->advice, sizeof m->advice, ". No command is lost by waiting");
+}
+
 static void machine_stand_at(struct node *node, const struct child *child, struct log_point at)
 {
     struct node_machine *m = node->machine;
     bool is_new = log_point_compare(m->stand.at, at) != 0;
-    m->stand = (struct machine_stand){
-        .at = at, .fault = child->fault, .version = child->version, .mark = child->status.call.suspect};
+    m->stand = (struct machine_stand){.at = at,
+                                      .fault = child->fault,
+                                      .memory_fault = child->memory_fault,
+                                      .version = child->version,
+                                      .mark = child->status.call.suspect};
     memcpy(m->stand.why, child->why, sizeof m->stand.why);
-    if (child->fault.call != CALL_APPLY)
+    if (child->memory_fault != MEMORY_FAULT_NONE)
+        machine_advise_memory(node);
+    else if (child->fault.call != CALL_APPLY)
         snprintf(m->advice, sizeof m->advice, "%s stands in front of block %" PRIu64 ", and tries again: %s",
                  node->identity.name, at.index, child->why);
     else
@@ -389,7 +425,8 @@ static void machine_status(const struct node *node, struct node_status *ret)
     if (ret->born) ret->version = child_runs(m->child) ? m->child->version : node_record(node)->active;
     ret->machine_stands = m->stand.at.index != 0;
     if (ret->machine_stands)
-        node_warn(ret, PROBLEM_MACHINE_STANDS, "%s", m->advice);
+        node_warn(ret, m->stand.memory_fault != MEMORY_FAULT_NONE ? PROBLEM_OUT_OF_MEMORY : PROBLEM_MACHINE_STANDS,
+                  "%s", m->advice);
     else if (m->faults == 0 && m->child == NULL && node->now_ns < m->retry_ns)
         node_warn(ret, PROBLEM_MACHINE_DELAYED,
                   "this node was killed three times while its machine started, so it only votes for a minute; "

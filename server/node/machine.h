@@ -12,6 +12,7 @@
 struct machine_stand {
     struct log_point at; /* index 0 = the machine does not stand */
     struct machine_fault fault;
+    enum memory_fault memory_fault;
     struct machine_version version; /* the version that failed */
     struct command_mark mark;       /* of the command, if the fault was in apply() */
     char why[CHANNEL_TEXT_BYTES_MAX];
@@ -25,6 +26,8 @@ struct child *node_machine_child(const struct node *node);
 const struct runner_status *node_machine_status(const struct node *node);
 void node_machine_status_read(const struct node *node, struct runner_status *ret);
 const struct machine_stand *node_machine_stand(const struct node *node);
+/* X11: whether the machine is halted for a lack of memory for which no command is to blame. */
+bool node_machine_lacks_memory(const struct node *node);
 /* Whether the machine has failed at a command that it has not passed since, or refuses requests. */
 bool node_machine_fails(const struct node *node);
 /* The furthest block and the furthest command that any machine of this process has applied. */

@@ -152,8 +152,15 @@ static bool pledges_stand_at_version(const struct node *node)
            !version_same(&record->previous.id, &record->active.id);
 }
 
+/* X11: a lack of memory is no reason for a skip. Another version may still take over, or be taken back. */
+static bool pledges_are_for_skip(const struct node *node)
+{
+    return node_machine_stand(node)->fault.call == CALL_APPLY && !node_upgrade_has_priority(node);
+}
+
 static bool report_stands_here(const struct node *node, const struct report *report)
 {
+    if ((report->flags & REPORT_LACKS_MEMORY) != 0 && pledges_are_for_skip(node)) return false;
     return report->decided == node_decided(node) &&
            log_point_compare(report->stands, node_machine_stand(node)->at) == 0;
 }
@@ -216,7 +223,10 @@ static void pledges_lead(struct node *node)
     if (stand->at.index != 0 && (stand->fault.call == CALL_APPLY || pledges_stand_at_version(node))) {
         bool complete = pledges_collect(node, stand->at);
         bool has_majority = node_reports_majority(node, report_stands_here);
-        if (!has_majority && node->now_ns - p->stands_ns > PLEDGES_ALONE_NS)
+        /* Without a pledge the members keep trying, so they go on when memory is free again. */
+        if (node_machine_lacks_memory(node) && pledges_are_for_skip(node))
+            pledges_doubt(p, node->identity.name, "only lacks memory");
+        else if (!has_majority && node->now_ns - p->stands_ns > PLEDGES_ALONE_NS)
             pledges_doubt(p, "most voters", "have not failed there yet");
         if (p->why[0] == 0 && has_majority) wanted.at = stand->at;
         p->verdict = p->why[0] != 0 ? VERDICT_DOUBT : complete && wanted.at.index != 0 ? VERDICT_CLEAR : VERDICT_WAIT;
@@ -246,7 +256,7 @@ static void pledges_turn(struct node *node)
 
 static void pledges_status(const struct node *node, struct node_status *ret)
 {
-    if (node->pledges->verdict == VERDICT_DOUBT)
+    if (node->pledges->verdict == VERDICT_DOUBT && node_machine_stand(node)->memory_fault == MEMORY_FAULT_NONE)
         node_warn(ret, PROBLEM_SKIP_IN_DOUBT,
                   "the leader does not decide by itself, because a client may have seen a result: %s",
                   node->pledges->why);

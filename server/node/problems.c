@@ -256,7 +256,7 @@ const struct problem_kind problem_kinds[] = {
             .sentence = "The machine of NODE has used most of runner.memory.",
             .advice = "Raise runner.memory, or make the state smaller.",
             .meaning = "The machine's process holds more than nine tenths of runner.memory.",
-            .by_itself = "At the limit the machine starts again with a quarter more. Beyond that, commands fail.",
+            .by_itself = "At the limit the machine starts again with a quarter more. Beyond that, it is halted.",
             .to_do = "Raise runner.memory, and restart one node after the other. Or look for a leak in the machine.",
         },
     [PROBLEM_BAD_RELEASE] =
@@ -452,6 +452,21 @@ const struct problem_kind problem_kinds[] = {
             .to_do =
                 "Run `lockstep machine check` and `lockstep machine test`, and upgrade to a repaired machine. Check "
                 "what clients were told since the last snapshot.",
+        },
+    [PROBLEM_OUT_OF_MEMORY] =
+        {
+            .code = "out_of_memory",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_MACHINE,
+            .cell = "out of memory",
+            .sentence = "The machine of NODE has run out of memory.",
+            .advice = "Give NODE more memory, or raise runner.memory.",
+            .meaning = "Twice at the same place in the log, the machine could not allocate memory, or its process was "
+                       "killed. The node applies nothing after that place, but it still stores log entries and votes.",
+            .by_itself = "The node tries again, at least once a minute. No acknowledged command is lost by waiting.",
+            .to_do = "Raise runner.memory, or give the computer or container more memory, and restart the node. Then "
+                     "lower the quota, if the machine has one. If the machine leaks, or a command allocates without "
+                     "end, run `lockstep machine upgrade` with a repaired machine.",
         },
     [PROBLEM_UNKNOWN] =
         {

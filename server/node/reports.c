@@ -364,6 +364,7 @@ static void report_make(struct node *node, struct report *own)
     own->flags = (runner->started && !node_machine_refuses(node) ? REPORT_HEALTHY : 0u) |
                  (node_replay_differs(node) != 0 ? REPORT_REPLAY_DIFFERS : 0u) |
                  (node_replay_abstains(node) != 0 ? REPORT_ABSTAINS : 0u) |
+                 (node_machine_lacks_memory(node) ? REPORT_LACKS_MEMORY : 0u) |
                  (node->reports->differing != 0 ? REPORT_ALARM : 0u) |
                  (node_version_is_stored(node, &node_record(node)->active.id) ? REPORT_HAS_ACTIVE : 0u);
     own->lag_ns = node_lag_as_leader_ns(node);

@@ -15,6 +15,7 @@ enum report_flag {
     REPORT_REPLAY_DIFFERS = 4, /* D5 */
     REPORT_ALARM = 8,          /* the hashes differ from those of another member */
     REPORT_ABSTAINS = 16,      /* D5: the hashes count for no majority */
+    REPORT_LACKS_MEMORY = 32,  /* X11: node_machine_lacks_memory() */
 };
 
 /* The beginning of a MESSAGE_REPORT. conditions.h has the rest. */

@@ -54,6 +54,13 @@ static void request_skip(struct node *node, const struct node_machine_request *r
         request_end(ret, LOCKSTEP_EINVAL,
                     "another member has applied command %" PRIu64 "; wait until the others have taken its state",
                     request->position);
+    } else if (stand->memory_fault != MEMORY_FAULT_NONE && !request->confirmed) {
+        ret->needs_confirmation = true;
+        request_end(ret, LOCKSTEP_EINVAL,
+                    "the machine has run out of memory, and more memory lets it go on without a loss; a skip erases "
+                    "command %" PRIu64
+                    " even if it was acknowledged, and helps only if that command allocates without end",
+                    request->position);
     } else if (verdict == VERDICT_DOUBT && !request->confirmed) {
         ret->needs_confirmation = true;
         request_end(ret, LOCKSTEP_EINVAL,

@@ -23,6 +23,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lockstep/errors.h"
 #include "lockstep/machine.h"
 #include "statemachine/machines/kv_store.h"
 
@@ -80,7 +81,7 @@ static void kv_reject(struct lockstep_replies *replies, int32_t code, const char
 
 static void kv_out_of_memory(struct lockstep_replies *replies)
 {
-    replies->answer(replies, LOCKSTEP_FATAL, 0, "out of memory", strlen("out of memory"));
+    replies->answer(replies, LOCKSTEP_FATAL, LOCKSTEP_ENOMEM, "out of memory", strlen("out of memory"));
 }
 
 /* --- words; each function returns 0 or a REJECT code --- */

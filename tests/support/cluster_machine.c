@@ -35,6 +35,9 @@ static int machine_misbehave(struct member *m, enum machine_call call)
     case CLUSTER_CRASHES: sim_process_crash();
     case CLUSTER_LOOPS: sim_process_hang();
     case CLUSTER_FAILS: return -1;
+    case CLUSTER_DEVOURS: board->had_memory = true; return LOCKSTEP_ENOMEM;
+    case CLUSTER_NO_MEMORY: return LOCKSTEP_ENOMEM;
+    case CLUSTER_IS_KILLED: sim_processes_kill(&m->host); sim_process_hang();
     case CLUSTER_FORGETS: return 1;
     case CLUSTER_SCRIBBLES: memset((uint8_t *)board + fault->offset, 0x5b, 8); break;
     }
@@ -130,7 +133,8 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
         }
         sim_process_spend(m->cluster->options.command_ns);
         replies->event(replies, "rules", 5, &(uint8_t){(uint8_t)replica->rules}, 1);
-        if (command->entity == CLUSTER_FAULTY && machine_misbehave(m, CALL_APPLY) != 0) return -1;
+        int rc = command->entity == CLUSTER_FAULTY ? machine_misbehave(m, CALL_APPLY) : 0;
+        if (rc != 0) return rc;
         lk_assert(command->position > replica->count);
         lk_assert(command->payload_bytes >= 8);
         uint64_t number;

@@ -262,6 +262,20 @@ class FaultyCommands(SharedFaulty):
         node.write(b"leak")
         self.assertEqual(metric(node, "machine_faults_total"), 0)
 
+    def test_a_crash_for_a_full_memory_skips_nothing_and_more_memory_is_advised(self):  # X11
+        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections=self.sections))
+        node = self.nodes.settled()
+        node.write(b"grow 50")
+        self.background(self.command("propose", "grow 51", "--no-session"), stderr=subprocess.DEVNULL)
+        self.wait(lambda: metric(node, 'problem{code="out_of_memory"}') == 1)
+        status = self.lockstep("status")
+        self.assertIn("Raise runner.memory, which is 64", status)
+        self.assertNotIn("skip", status)
+        self.nodes.stop()
+        node.environment.update(LOCKSTEP_RUNNER_MEMORY="256MiB")
+        self.nodes.start().settled()
+        self.assertEqual(self.count(), 2)
+
     def test_the_last_words_before_a_crash_are_logged_and_only_the_first_crash_may_dump_core(self):
         self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so"))
         node = self.nodes.settled()

@@ -182,6 +182,68 @@ START_TEST(endless_loop_costs_one_error_after_two_patiences_and_no_session) /* X
 }
 END_TEST
 
+/* --- a lack of memory --- */
+
+static const struct cluster_fault no_memory = {.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY};
+
+static void expect_advice_of_memory(void)
+{
+    for (unsigned i = 0; i < node_count; i++) {
+        expect_words(warnings_of(i), "more memory");
+        ck_assert_ptr_null(strstr(warnings_of(i), "skip"));
+        ck_assert_ptr_null(strstr(warnings_of(i), "does not decide"));
+    }
+}
+
+/* _i: 0 = an allocation fails; 1 = the process is killed; 2 = as 0, but the leader crashes; 3 = only the leader lacks memory */
+START_TEST(full_memory_skips_nothing_and_the_command_is_applied_when_memory_is_back) /* X11 */
+{
+    begin();
+    fault_everywhere(_i == 1   ? (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_IS_KILLED}
+                     : _i == 3 ? apply_crashes
+                               : no_memory);
+    if (_i >= 2) cluster_machine_fault(cluster, leader, _i == 2 ? apply_crashes : no_memory);
+    uint32_t command = propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, 20 * SECOND);
+    ck_assert_uint_eq(skipped_count(), 0);
+    if (_i < 2) expect_advice_of_memory();
+    fault_everywhere(no_fault);
+    run_until(cluster_proposal(cluster, command)->state != PROPOSAL_WAITING, MINUTE);
+    run_until(!stands(0) && !stands(1) && !stands(2), MINUTE);
+    expect_healthy(CLUSTER_V1);
+    ck_assert_uint_eq(skipped_count(), 0);
+}
+END_TEST
+
+/* _i: 1 = the command was acknowledged, when the machines had more memory */
+START_TEST(command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged) /* X11 */
+{
+    const struct cluster_fault devours = {.call = CALL_APPLY, .how = CLUSTER_DEVOURS};
+    begin();
+    if (_i == 0) fault_everywhere(devours);
+    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).error, _i == 0 ? LOCKSTEP_ESKIPPED : 0);
+    if (_i == 0) return;
+    fault_everywhere(devours);
+    power_cut_everywhere();
+    cluster_run(cluster, 10 * SECOND);
+    expect_advice_of_memory();
+    ck_assert_uint_eq(skipped_count(), 0);
+}
+END_TEST
+
+/* _i: 0 = by an upgrade; 1 = by a skip */
+START_TEST(operator_can_pass_a_command_for_which_no_memory_suffices) /* X11 */
+{
+    begin();
+    fault_everywhere((struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY, .version = CLUSTER_V1});
+    uint32_t command = propose_to(CLUSTER_FAULTY);
+    cluster_run(cluster, SECOND);
+    expect_refusal(skip(2, false), "more memory lets it go on");
+    expect_done(_i == 0 ? upgrade(CLUSTER_V2) : skip(2, true));
+    ck_assert_int_eq(outcome_of(command).state, _i == 0 ? PROPOSAL_APPLIED : PROPOSAL_SKIPPED);
+}
+END_TEST
+
 /* --- when the leader must not decide --- */
 
 /* _i: 1 = the member's machine can apply the command */
@@ -755,6 +817,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute);
     tcase_add_test(tests, repaired_version_gets_the_same_bytes_at_once);
     tcase_add_test(tests, endless_loop_costs_one_error_after_two_patiences_and_no_session);
+    tcase_add_loop_test(tests, full_memory_skips_nothing_and_the_command_is_applied_when_memory_is_back, 0, 4);
+    tcase_add_loop_test(tests, command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged, 0, 2);
+    tcase_add_loop_test(tests, operator_can_pass_a_command_for_which_no_memory_suffices, 0, 2);
     tcase_add_loop_test(tests, member_that_is_down_since_before_the_command_is_not_waited_for, 0, 2);
     tcase_add_loop_test(tests, read_from_before_a_new_connection_or_term_shows_no_later_block, 0, 4);
     tcase_add_loop_test(tests, frozen_member_is_waited_for_only_if_it_may_have_the_command, 0, 2);

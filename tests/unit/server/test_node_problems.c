@@ -163,6 +163,12 @@ static void command_crashes(bool on)
         expect_done(skip(2, true));
 }
 
+static void memory_full(bool on)
+{
+    fault_everywhere(on ? (struct cluster_fault){.call = CALL_APPLY, .how = CLUSTER_NO_MEMORY} : no_fault);
+    if (on) propose_to(CLUSTER_FAULTY);
+}
+
 static void command_crashes_unheard(bool on)
 {
     raft_index last = status_of(cluster, follower).raft.last_index;
@@ -343,6 +349,7 @@ static const struct {
     [PROBLEM_UPGRADE_WAITS] = {next_level, LEVEL_OK, 1, "run `lockstep cluster raise`"},
     [PROBLEM_NEEDS_SNAPSHOT] = {far_behind, LEVEL_OK, 0, "nF stores no commands until it has the leader's snapshot"},
     [PROBLEM_REPLAY_DIFFERS] = {replay_changes, LEVEL_WARN, 1, "again, and got other answers or another state.|Make"},
+    [PROBLEM_OUT_OF_MEMORY] = {memory_full, LEVEL_BAD, 0, "has run out of memory at command 2, and tries again.|"},
     [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
 };
 
