@@ -48,6 +48,9 @@ extern "C" {
 #define LOCKSTEP_EVENT_NAME_BYTES_MAX 1024
 #define LOCKSTEP_EVENT_BYTES_MAX      (LOCKSTEP_REPLY_BYTES_MAX + 1024)
 
+/* Commands and queries for this entity need the permission `operate`, so a machine may let them change its limits. */
+#define LOCKSTEP_ENTITY_OPERATOR UINT64_MAX
+
 /* Whether the creator of a struct offers a member that was added later: LOCKSTEP_HAS(replies, event). */
 #define LOCKSTEP_HAS(object, member)                                                                                   \
     ((object)->size > (size_t)((const char *)&(object)->member - (const char *)(object)) && (object)->member != NULL)

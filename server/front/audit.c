@@ -244,6 +244,18 @@ void audit_outcome(struct call *call, enum grpc_status status, const char *messa
     pool_give(&call->connection->budget, call->audit);
 }
 
+void audit_command(const struct call *call, const uint8_t *command, size_t bytes)
+{
+    struct front *front = call->connection->front;
+    struct audit_text fields = {""};
+    char text[AUDIT_VALUE_BYTES_MAX + 2];
+    if (front->options.audit_folder == NULL) return;
+    text_printable(text, sizeof text, command, bytes);
+    audit_put_caller(&fields, call->connection, rpc_path(call->rpc));
+    audit_put_string(&fields, "command", text);
+    audit_file_add(&front->audit.calls, &fields);
+}
+
 /* --- refusals --- */
 
 /* Whether a refusal gets a line. If the limit forbids the line, the refusal is counted. */

@@ -134,6 +134,13 @@ struct gate_denial gate_deny(struct connection *connection, const char *path, en
     return denial;
 }
 
+bool gate_allows_entity(struct call *call, uint64_t entity)
+{
+    if (entity != LOCKSTEP_ENTITY_OPERATOR || (gate_rights(call->connection) & RIGHT_OPERATE) != 0) return true;
+    (void)gate_deny(call->connection, rpc_path(call->rpc), RIGHT_OPERATE);
+    return false;
+}
+
 /* --- open connections --- */
 
 /* F5: end an open call whose right is gone. The call's commands may be in the log, so no trailer denies that. */

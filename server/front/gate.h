@@ -11,6 +11,7 @@
 #include "proto/tls.h"
 #include "server/node/node.h"
 
+struct call;
 struct connection;
 struct front;
 
@@ -56,6 +57,8 @@ void gate_leave(struct connection *connection);
 unsigned gate_rights(const struct connection *connection);
 /* Record that the connection lacks the right for this path, and return the answer for the client. */
 struct gate_denial gate_deny(struct connection *connection, const char *path, enum right right);
+/* F3: whether the call may send a command or a query to this entity. A refusal is recorded; answer it with EDENIED. */
+bool gate_allows_entity(struct call *call, uint64_t entity);
 
 /* --- time --- */
 

@@ -206,6 +206,7 @@ bool error_is_not_appended(int error)
     case LOCKSTEP_EUNAVAILABLE:
     case LOCKSTEP_ETOOBIG:
     case LOCKSTEP_EBARRED:
+    case LOCKSTEP_EDENIED:
     case LOCKSTEP_EINVAL: return true;
     default: return false;
     }
@@ -268,6 +269,9 @@ static const char *error_text(struct front *front, int error, const char *what, 
         return "the session has ended or never existed; the outcome of its unanswered commands is not known";
     case LOCKSTEP_EWINDOW:
         return "the seq is below the session's window: the client had already confirmed this command's reply";
+    case LOCKSTEP_EDENIED:
+        return "the operator's entity needs the permission \"operate\"; grant it under [access] in the nodes' "
+               "configuration";
     case LOCKSTEP_EREPLIED: return "the command was applied, once; its reply is no longer kept";
     case LOCKSTEP_EBARRED: return "a command with the same bytes broke the machine less than a minute ago";
     case LOCKSTEP_EMACHINE: return "the machine failed at this query, now or less than a minute ago";

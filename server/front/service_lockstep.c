@@ -14,6 +14,10 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
+    if (!gate_allows_entity(call, request.entity)) {
+        call_fail(call, LOCKSTEP_EDENIED, "the command");
+        return;
+    }
     uint32_t work = work_admit(call, WORK_PROPOSE, request.command_bytes);
     if (work == WORK_NONE) return;
     struct node_command command = {.session = request.session,
@@ -23,6 +27,7 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
                                    .payload = request.command,
                                    .payload_bytes = (uint32_t)request.command_bytes};
     int rc = node_propose(front->node, &command, call->may_forward, work);
+    if (rc == 0 && command.entity == LOCKSTEP_ENTITY_OPERATOR) audit_command(call, command.payload, command.payload_bytes);
     if (!work_await(call, work, rc)) call_fail(call, rc, "the command");
 }
 
@@ -61,6 +66,10 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
     struct query_request request;
     if (query_request_read(bytes, n, &request) != 0 || request.consistency > NODE_BOUNDED_STALE) {
         call_fail(call, LOCKSTEP_EINVAL, "the request");
+        return;
+    }
+    if (!gate_allows_entity(call, request.entity)) {
+        call_fail(call, LOCKSTEP_EDENIED, "the query");
         return;
     }
     uint32_t work = work_admit(call, WORK_QUERY, request.query_bytes);

@@ -170,6 +170,7 @@ static bool has_its_window(const struct call *call)
 static int propose_one(struct batch *batch, const struct propose_request *request)
 {
     struct front *front = front_of(batch->call);
+    if (!gate_allows_entity(batch->call, request->entity)) return LOCKSTEP_EDENIED;
     if (has_its_window(batch->call) || has_its_share(batch->call->connection)) return LOCKSTEP_EFULL;
     if (batch->work == WORK_NONE) {
         batch->work = work_take(front, WORK_BATCH, batch->call);
@@ -185,6 +186,7 @@ static int propose_one(struct batch *batch, const struct propose_request *reques
                                    .waits = true};
     int rc = node_propose(front->node, &command, batch->call->may_forward, batch->work);
     if (rc == 0) {
+        if (command.entity == LOCKSTEP_ENTITY_OPERATOR) audit_command(batch->call, command.payload, command.payload_bytes);
         batch->outstanding++;
         batch->call->outstanding++;
         batch->call->connection->asked++;

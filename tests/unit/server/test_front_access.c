@@ -174,6 +174,40 @@ START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
 }
 END_TEST
 
+START_TEST(the_operators_entity_needs_operate_on_every_way_in) /* F3, F7 */
+{
+#define ENTITY "\xff\xff\xff\xff\xff\xff\xff\xff"
+    static const struct {
+        enum rpc rpc;
+        const char *request;
+        unsigned allowed, all; /* commands or queries that reach the node, without and with the permission */
+    } ways[] = {
+        {RPC_PROPOSE, "\x0a\x01x\x21" ENTITY, 0, 1},
+        {RPC_QUERY, "\x0a\x01x\x11" ENTITY, 0, 1},
+        {RPC_PROPOSE_STREAM, "\x0a\x03\x0a\x01y\x0a\x0c\x0a\x01x\x21" ENTITY "\x0a\x03\x0a\x01z", 1, 3},
+    };
+    struct client *client = client_open(&rig, 0);
+    ann.rights = RIGHTS_ALL & ~RIGHT_OPERATE;
+    client_call(client, 0, rpc_path(ways[_i].rpc), ways[_i].request, strlen(ways[_i].request), false);
+    RIG_RUN_UNTIL(&rig, client->calls[0].ends + rig.node.asked_count > 0);
+    ck_assert_uint_eq(rig.node.asked_count, ways[_i].allowed);
+    fake_answer(&rig.node, ways[_i].allowed, 0);
+    RIG_RUN_UNTIL(&rig, client->calls[0].ends > 0);
+    ck_assert_int_eq(client->calls[0].status, GRPC_PERMISSION_DENIED);
+    ck_assert_ptr_nonnull(strstr(client->calls[0].message, "\"operate\""));
+    ck_assert_str_eq(client->calls[0].outcome, "not-appended");
+    ck_assert_uint_eq(lines_with("refusals.log", "operate"), 1);
+
+    ann.rights = RIGHTS_ALL;
+    client_call(client, 1, rpc_path(ways[_i].rpc), ways[_i].request, strlen(ways[_i].request), false);
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count - rig.node.answered_count == ways[_i].all);
+    fake_answer(&rig.node, ways[_i].all, 0);
+    RIG_RUN_UNTIL(&rig, client->calls[1].ends > 0);
+    ck_assert_int_eq(client->calls[1].status, GRPC_OK);
+    ck_assert_uint_eq(lines_with("audit.log", "\"command\":\"x\""), ways[_i].rpc != RPC_QUERY);
+}
+END_TEST
+
 START_TEST(plain_text_has_rights_only_while_it_is_accepted) /* F4 */
 {
     struct client *named = client_open(&rig, 0);
@@ -315,6 +349,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, stalled_handshakes_of_one_address_leave_room_for_others);
     tcase_add_test(tests, the_65th_handshake_waits_until_another_is_late);
     tcase_add_loop_test(tests, each_rpc_needs_exactly_its_right_before_any_message, 0, 5);
+    tcase_add_loop_test(tests, the_operators_entity_needs_operate_on_every_way_in, 0, 3);
     tcase_add_test(tests, plain_text_has_rights_only_while_it_is_accepted);
     tcase_add_test(tests, a_lost_right_ends_only_the_open_calls_that_need_it);
     tcase_add_test(tests, a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed);
