@@ -56,6 +56,7 @@ static int replay_plan_head(void *context, const struct backup_head *head)
     r->setup =
         (struct runner_setup){.sessions = {first->session_window, first->sessions_max, first->session_replies_bytes,
                                            LOCKSTEP_MILLISECONDS(first->session_expiry_ms)},
+                              .constants = first->constants,
                               .cluster_id = head->birth.cluster_id,
                               .restores = head->snapshot.base.index != 0};
     r->writer = record->active;

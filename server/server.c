@@ -307,6 +307,17 @@ static int client_port_open(struct server *server, char *why, size_t why_room)
     return front_open(&options, &server->front, why, why_room);
 }
 
+/* M10: a state may reach twice its quota, and a snapshot may double its memory. The host also needs memory for the node,
+ * and for the second machine of an upgrade. */
+static uint64_t server_first_quota_bytes(const struct node_options *o)
+{
+    const uint64_t limits[] = {o->memory_bytes / 4, system_memory_bytes() / 8 >> 20 << 20};
+    uint64_t bytes = LOCKSTEP_QUOTA_BYTES_DEFAULT;
+    for (size_t i = 0; i < sizeof limits / sizeof *limits; i++)
+        if (limits[i] != 0 && limits[i] < bytes) bytes = limits[i];
+    return bytes;
+}
+
 static int server_node_start(struct server *server, char *why, size_t why_room)
 {
     struct node_options *o = &server->options.node;
@@ -315,6 +326,7 @@ static int server_node_start(struct server *server, char *why, size_t why_room)
     o->files_travel =
         tcp_address_is_loopback(server->options.listen_peer) || (tls != NULL && tls->peers == TLS_REQUIRE);
     o->machine_delay_ns = strikes_open(&server->strikes, o->data_directory);
+    o->first_quota_bytes = server_first_quota_bytes(o);
     o->disk = disk_posix();
     o->kv = kv_lmdb();
     const struct node_owner owner = front_node_owner(server->front);

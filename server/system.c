@@ -2,6 +2,8 @@
 /* system.c - see system.h. */
 #include "server/system.h"
 
+#include <inttypes.h>
+#include <limits.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
@@ -19,6 +21,36 @@ static void system_add_file(char *text, const char *path)
     bytes += fread(text + bytes, 1, SYSTEM_TEXT_BYTES_MAX - 1 - bytes, file);
     text[bytes] = 0;
     (void)fclose(file);
+}
+
+/* The lowest memory.max of this process's cgroup (version 2) and its parents. libuv 1.44 reads only version 1. */
+static uint64_t system_cgroup_bytes(void)
+{
+    char group[PATH_MAX] = "", line[PATH_MAX + 32];
+    uint64_t lowest = UINT64_MAX, bytes;
+    FILE *file = fopen("/proc/self/cgroup", "re");
+    if (file == NULL) return lowest;
+    while (fgets(line, sizeof line, file) != NULL)
+        if (strncmp(line, "0::/", 4) == 0)
+            text_append(group, sizeof group, "%.*s/", (int)strcspn(line + 3, "\n"), line + 3);
+    (void)fclose(file);
+    for (char *end; (end = strrchr(group, '/')) != NULL;) {
+        *end = 0;
+        (void)snprintf(line, sizeof line, "/sys/fs/cgroup%s/memory.max", group);
+        if ((file = fopen(line, "re")) == NULL) continue;
+        if (fscanf(file, "%" SCNu64, &bytes) == 1 && bytes < lowest) lowest = bytes;
+        (void)fclose(file);
+    }
+    return lowest;
+}
+
+uint64_t system_memory_bytes(void)
+{
+    const uint64_t limits[] = {uv_get_constrained_memory(), system_cgroup_bytes()};
+    uint64_t bytes = uv_get_total_memory();
+    for (size_t i = 0; i < sizeof limits / sizeof *limits; i++)
+        if (limits[i] != 0 && limits[i] < bytes) bytes = limits[i];
+    return bytes;
 }
 
 void system_describe(char ret[SYSTEM_TEXT_BYTES_MAX])

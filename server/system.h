@@ -4,9 +4,14 @@
 #ifndef LOCKSTEP_SERVER_SYSTEM_H
 #define LOCKSTEP_SERVER_SYSTEM_H
 
+#include <stdint.h>
+
 enum { SYSTEM_TEXT_BYTES_MAX = 65536 };
 
 /* The mounts come last, and are cut off if the text has no room. */
 void system_describe(char ret[SYSTEM_TEXT_BYTES_MAX]);
+
+/* The memory of the host, or the lowest limit of this process's control groups if that is less. 0 = not known. */
+uint64_t system_memory_bytes(void);
 
 #endif

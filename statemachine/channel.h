@@ -40,6 +40,7 @@ struct runner_setup {
     uint64_t replies_bytes; /* size of `answers`; a power of two, at least RUNNER_REPLIES_BYTES_MIN */
     uint64_t queries_bytes; /* size of `queries`; a power of two */
     struct session_limits sessions;
+    struct machine_constants constants;
     uint64_t cluster_id; /* the cluster id in the birth record */
 
     bool restores;       /* the inbox begins with a snapshot; otherwise the state is empty and block 1 comes first */

@@ -24,6 +24,7 @@
 
 static_assert((int)LOCKSTEP_TICK == COMMAND_TICK && (int)LOCKSTEP_TICK_AFTER_SKIP == COMMAND_TICK_AFTER_SKIP,
               "the machine sees the kinds of the log");
+static_assert(LOCKSTEP_SECRET_BYTES == CONFIGURATION_SECRET_BYTES, "the machine gets the whole secret");
 
 /* --- published values --- */
 
@@ -680,13 +681,17 @@ int runner_open(void *memory, const struct lockstep_machine *table, const struct
     runner->run.runner = runner;
     runner->replies =
         (struct lockstep_replies){.size = sizeof runner->replies, .answer = apply_answer, .event = runner_events_add};
+    const struct machine_constants *constants = &runner->setup.constants;
     runner->services = (struct lockstep_host){.size = sizeof runner->services,
                                               .abi = LOCKSTEP_MACHINE_ABI,
                                               .context = runner,
                                               .log = machine_log,
                                               .definition = table->definition,
-                                              .metric = machine_metric};
-    int rc = sessions_open(&runner->setup.sessions, &runner->sessions);
+                                              .metric = machine_metric,
+                                              .first_quota_bytes = constants->first_quota_bytes,
+                                              .secret = constants->secret};
+    int rc = sessions_open(&runner->setup.sessions, XXH3_64bits(constants->secret, sizeof constants->secret),
+                           &runner->sessions);
     if (rc == 0)
         *ret = runner;
     else

@@ -85,6 +85,7 @@ struct frozen {
 
 struct sessions {
     struct session_limits limits;
+    uint64_t hash_key;
     uint64_t now_ns;
     uint64_t floor_ns; /* every session counts as touched at this log time or later */
     uint64_t skipped_count;
@@ -170,7 +171,7 @@ static void bucket_changes(const struct sessions *s, const uint32_t *bucket)
     if (s->frozen != NULL) before_change(&s->frozen->buckets, (uint32_t)(bucket - s->buckets));
 }
 
-int sessions_open(const struct session_limits *limits, struct sessions **ret)
+int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct sessions **ret)
 {
     if (limits->window == 0 || limits->window > SESSIONS_WINDOW_MAX || limits->sessions_max == 0 ||
         limits->sessions_max > SESSIONS_MAX || limits->expiry_ns == 0 || limits->expiry_ns > UINT64_MAX / 4 ||
@@ -182,6 +183,7 @@ int sessions_open(const struct session_limits *limits, struct sessions **ret)
     uint64_t buckets = power_of_two_above(limits->sessions_max);
     uint64_t reply_buckets = limits->replies_bytes / REPLY_BYTES_USUAL;
     s->limits = *limits;
+    s->hash_key = hash_key;
     s->free = s->oldest = s->newest = NONE;
     s->bucket_mask = (uint32_t)(buckets - 1);
     s->reply_bucket_mask = reply_buckets - 1;
@@ -226,9 +228,14 @@ uint32_t sessions_count_owned(const struct sessions *sessions, uint64_t id)
     return sessions->owned[session_owner_bits(id)];
 }
 
+static uint64_t session_id_hash(const struct sessions *s, uint64_t id)
+{
+    return scramble(id ^ s->hash_key);
+}
+
 static uint32_t *session_bucket_of(const struct sessions *s, uint64_t id)
 {
-    return &s->buckets[scramble(id) & s->bucket_mask];
+    return &s->buckets[session_id_hash(s, id) & s->bucket_mask];
 }
 
 static uint32_t session_slot_of(const struct sessions *s, uint64_t id)
@@ -459,9 +466,11 @@ static void raise(const struct sessions *s, struct session *session, uint64_t se
 
 /* --- replies --- */
 
+/* Neighbouring seqs have neighbouring buckets, for the processor's cache. Each window of seqs begins at a secret bucket. */
 static uint64_t *reply_bucket_of(const struct sessions *s, uint64_t session, uint64_t seq)
 {
-    return &s->reply_buckets[(scramble(session) + seq) & s->reply_bucket_mask];
+    uint64_t first = scramble(session_id_hash(s, session) + seq / SESSIONS_WINDOW_MAX);
+    return &s->reply_buckets[(first + seq) & s->reply_bucket_mask];
 }
 
 static uint8_t *at(const struct sessions *s, uint64_t offset)
@@ -685,7 +694,7 @@ static const struct session *frozen_session(const struct frozen *frozen, uint32_
 /* Find a session in the frozen state. NULL = it had ended. */
 static const struct session *frozen_find(const struct sessions *s, const struct frozen *frozen, uint64_t id)
 {
-    const uint32_t *bucket = before_item(&frozen->buckets, (uint32_t)(scramble(id) & s->bucket_mask));
+    const uint32_t *bucket = before_item(&frozen->buckets, (uint32_t)(session_id_hash(s, id) & s->bucket_mask));
     uint32_t slot = *bucket - 1;
     while (slot != NONE && frozen_session(frozen, slot)->id != id) slot = frozen_session(frozen, slot)->next;
     return slot != NONE ? frozen_session(frozen, slot) : NULL;

@@ -71,10 +71,11 @@ static inline uint64_t session_id_owned(uint64_t id, uint64_t owner)
     return id ^ (owner % SESSION_OWNERS) << SESSION_OWNER_SHIFT;
 }
 
-/* Errors  EINVAL: a limit is out of range; ENOMEM.
+/* hash_key  a secret, so that no client can choose ids or seqs that share a bucket (M10). No result depends on it.
+ * Errors  EINVAL: a limit is out of range; ENOMEM.
  * Allocates memory for sessions_max sessions and replies_bytes of replies, with their hash buckets: 88 MiB for 65,536
  * sessions and 64 MiB. The system provides each page on first use. */
-int sessions_open(const struct session_limits *limits, struct sessions **ret);
+int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct sessions **ret);
 void sessions_close(struct sessions *sessions); /* takes NULL */
 
 /* Call this at the beginning of each block. Log time becomes time_ns, and expired sessions end. A second call for the

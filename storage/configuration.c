@@ -5,7 +5,8 @@
  *               16 uncommitted_bytes_max u64   24 level u32   28 member_count u32
  *               32 session_window u32  36 sessions_max u32   40 session_replies_bytes u32   44 session_expiry_ms u32
  *               48 cluster_id u64   56 life u32   60 format_level u32
- *               64 members, then a struct machine_record (decision.h)
+ *               64 first_quota_bytes u64   72 secret[32]
+ *              104 members, then a struct machine_record (decision.h)
  * member         0 id u64   8 role u8   9 priority u8  10 zero[6]
  *               16 name[64]   80 client[272]  352 peer[272]: texts end with a 0 and are padded with zeros */
 #include "storage/configuration.h"
@@ -27,6 +28,7 @@ struct head_bytes {
     uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms;
     uint64_t cluster_id;
     uint32_t life, format_level;
+    struct machine_constants constants;
 };
 
 struct member_bytes {
@@ -36,7 +38,7 @@ struct member_bytes {
     char client[CONFIGURATION_ADDRESS_BYTES_MAX];
     char peer[CONFIGURATION_ADDRESS_BYTES_MAX];
 };
-static_assert(sizeof(struct head_bytes) == 64, "as documented");
+static_assert(sizeof(struct head_bytes) == 104, "as documented");
 static_assert(sizeof(struct member_bytes) == 624, "as documented");
 static_assert(sizeof(struct head_bytes) + RAFT_MEMBERS_MAX * sizeof(struct member_bytes) +
                       sizeof(struct machine_record) ==
@@ -115,6 +117,7 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         .cluster_id = c->cluster_id,
         .life = c->life,
         .format_level = c->format_level,
+        .constants = c->constants,
     };
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i];
@@ -182,6 +185,7 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
         .life = head.life,
         .member_count = head.member_count,
         .format_level = head.format_level,
+        .constants = head.constants,
     };
     memcpy(&c.machine, at + members_end, bytes - members_end);
     if (bytes - members_end != machine_record_bytes(&c.machine)) return LOCKSTEP_ECORRUPT;

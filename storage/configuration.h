@@ -21,6 +21,7 @@
 enum {
     CONFIGURATION_NAME_BYTES_MAX = 64, /* with the final 0 */
     CONFIGURATION_ADDRESS_BYTES_MAX = 272,
+    CONFIGURATION_SECRET_BYTES = 32,
 };
 
 enum durability_level { DURABILITY_LEVEL_FSYNC = 1, DURABILITY_LEVEL_OS = 2, DURABILITY_LEVEL_MEMORY = 3 };
@@ -43,6 +44,12 @@ struct configuration_member {
     char peer[CONFIGURATION_ADDRESS_BYTES_MAX];   /* HOST:PORT */
 };
 
+/* M10: the values that a machine gets from its cluster (struct lockstep_host). They never change. */
+struct machine_constants {
+    uint64_t first_quota_bytes;
+    uint8_t secret[CONFIGURATION_SECRET_BYTES]; /* never shown; independent of the cluster's id */
+};
+
 struct configuration {
     /* R10: a leader appends no larger block, and no more uncommitted bytes in total. The ring of each member is at
      * least four times as large. This limit never falls. */
@@ -50,6 +57,7 @@ struct configuration {
     uint32_t level; /* enum durability_level */
     /* M1: limits of exactly-once sessions. They never change in a group, so all replicas decide alike. */
     uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms;
+    struct machine_constants constants;
     /* The cluster of these members. Each `recover` or `backup restore` begins a new life of the cluster, with a new
      * cluster id and the next life number. Life 1 began at the cluster's birth. */
     uint64_t cluster_id;
@@ -82,8 +90,8 @@ bool configuration_is_joint(const struct configuration *configuration);
 const struct configuration_member *configuration_find(const struct configuration *configuration, raft_member id);
 
 enum {
-    CONFIGURATION_BYTES_MIN = 64 + 16 + 64 + 272 + 272 + offsetof(struct machine_record, skipped),
-    CONFIGURATION_BYTES_MAX = 64 + RAFT_MEMBERS_MAX * (16 + 64 + 272 + 272) + sizeof(struct machine_record),
+    CONFIGURATION_BYTES_MIN = 104 + 16 + 64 + 272 + 272 + offsetof(struct machine_record, skipped),
+    CONFIGURATION_BYTES_MAX = 104 + RAFT_MEMBERS_MAX * (16 + 64 + 272 + 272) + sizeof(struct machine_record),
 };
 /* Write as bytes: little-endian, versioned, checksummed, a multiple of 8 long. Asserts that the configuration is
  * valid. */

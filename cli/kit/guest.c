@@ -283,7 +283,9 @@ bool guest_load(struct guest *guest, const struct subject *subject, struct guest
 
 static struct runner_setup guest_test_setup(void)
 {
-    return (struct runner_setup){.sessions = {1, 1, SESSIONS_REPLIES_BYTES_MIN, 1}, .keeps_events = true};
+    return (struct runner_setup){.sessions = {1, 1, SESSIONS_REPLIES_BYTES_MIN, 1},
+                                 .constants = {LOCKSTEP_QUOTA_BYTES_DEFAULT, "the same in every test"},
+                                 .keeps_events = true};
 }
 
 /* A payload has no final 0. The bytes after a call's last payload show a machine that expects one. */

@@ -7,12 +7,13 @@
  *
  * Determinism. Every replica applies the same commands in the same order. All replicas must reach the same state and
  * give the same replies, byte for byte. Therefore apply():
- *   - depends on nothing but the state and the command with its position, term, time_ns and client
+ *   - depends on nothing but the state, the command with its position, term, time_ns and client, and the values
+ *     `secret` and `first_quota_bytes` of struct lockstep_host, which are the same on every replica
  *   - uses no clock, random numbers, environment, files, threads or memory addresses (not even to sort or to hash)
  *   - keeps all state in the machine that open() returned, and none in static variables: a process may
  *     run several machines
- *   - never iterates in an order that depends on addresses or on a seeded hash, and leaves no byte of a
- *     reply uninitialised
+ *   - never iterates in an order that depends on addresses or on a hash with a seed of its own (take the seed from
+ *     host->secret), and leaves no byte of a reply uninitialised
  *   - uses floating point only if every computer in the cluster computes the same result (compile with
  *     -ffp-contract=off)
  *   - answers FATAL with the code LOCKSTEP_ENOMEM (lockstep/errors.h) when memory runs out, never REJECT: other
@@ -50,6 +51,9 @@ extern "C" {
 
 /* Commands and queries for this entity need the permission `operate`, so a machine may let them change its limits. */
 #define LOCKSTEP_ENTITY_OPERATOR UINT64_MAX
+
+#define LOCKSTEP_SECRET_BYTES        32
+#define LOCKSTEP_QUOTA_BYTES_DEFAULT (UINT64_C(2) << 30)
 
 /* Whether the creator of a struct offers a member that was added later: LOCKSTEP_HAS(replies, event). */
 #define LOCKSTEP_HAS(object, member)                                                                                   \
@@ -148,6 +152,15 @@ struct lockstep_host {
      * _total is a counter. name and type have up to 31 of a-z A-Z 0-9 _; type may be "". The first 256 pairs are shown.
      * Call this only from open(), apply() and restore(). */
     void (*metric)(void *context, const char *name, const char *type, uint64_t value);
+    /* Added later, both together; check LOCKSTEP_HAS(host, secret). They are fixed when the cluster is bootstrapped, are
+     * the same on every replica, and outlive upgrades, `backup restore` and `recover`.
+     * first_quota_bytes  for a machine that limits its state: the quota until an operator sets one. It is
+     *                    LOCKSTEP_QUOTA_BYTES_DEFAULT, or less if the first node has too little memory for that.
+     * secret             LOCKSTEP_SECRET_BYTES random bytes. Use them as the key for hashing the keys of clients, so that
+     *                    no client can choose keys that collide. Show neither the secret nor such a hash in a reply, an
+     *                    event or a log line. */
+    uint64_t first_quota_bytes;
+    const uint8_t *secret;
 };
 
 /* 128 bits that stand for the whole state. Equal states must have equal hashes on every computer; different states

@@ -186,7 +186,8 @@ static int propose_one(struct batch *batch, const struct propose_request *reques
                                    .waits = true};
     int rc = node_propose(front->node, &command, batch->call->may_forward, batch->work);
     if (rc == 0) {
-        if (command.entity == LOCKSTEP_ENTITY_OPERATOR) audit_command(batch->call, command.payload, command.payload_bytes);
+        if (command.entity == LOCKSTEP_ENTITY_OPERATOR)
+            audit_command(batch->call, command.payload, command.payload_bytes);
         batch->outstanding++;
         batch->call->outstanding++;
         batch->call->connection->asked++;

@@ -222,6 +222,17 @@ static void become_complete(struct node *node, const struct birth_record *record
     node->transport->ops->hello_set(node->transport, &hello);
 }
 
+/* M10 */
+static struct machine_constants birth_constants(struct node *node)
+{
+    struct machine_constants constants = {.first_quota_bytes = node->options.first_quota_bytes};
+    for (size_t at = 0; at < sizeof constants.secret; at += sizeof(uint64_t)) {
+        uint64_t word = node->env.random(node->env.context);
+        memcpy(constants.secret + at, &word, sizeof word);
+    }
+    return constants;
+}
+
 /* Make the record that every listed node has to store, and store it here. The pending record stays if it still names
  * exactly the nodes that are here now. */
 static int record_make(struct node *node)
@@ -246,6 +257,7 @@ static int record_make(struct node *node)
                           .member_count = node->listed_count},
     };
     record.configuration.cluster_id = record.cluster_id;
+    record.configuration.constants = birth_constants(node);
     struct machine_version *first = &record.configuration.machine.active;
     first->id = o->plugin->file.id;
     snprintf(first->text, sizeof first->text, "%s", o->plugin->version);
@@ -260,8 +272,10 @@ static int record_make(struct node *node)
         snprintf(member->peer, sizeof member->peer, "%s", o->members[i].peer);
     }
     if (node->identity.state == IDENTITY_PENDING) {
-        struct birth_record again = record; /* the new record with the id and the time of the pending one */
+        struct birth_record again =
+            record; /* the new record with the id, the time and the constants of the pending one */
         again.cluster_id = again.configuration.cluster_id = node->identity.birth.cluster_id;
+        again.configuration.constants = node->identity.birth.configuration.constants;
         again.time_ns = node->identity.birth.time_ns;
         if (same_record(&again, &node->identity.birth)) return 0;
     }

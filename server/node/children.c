@@ -475,6 +475,7 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
         .replies_bytes = o->replies_bytes,
         .queries_bytes = o->queries_bytes,
         .sessions = *node_sessions(node),
+        .constants = node->identity.birth.configuration.constants,
         .cluster_id = node->identity.birth.cluster_id,
         .restores = c->content != NULL || child->plan.parent != NULL,
         .converts = !verifies && !version_same(writer, file),

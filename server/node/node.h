@@ -81,6 +81,7 @@ struct node_options {
     uint32_t queries_max;
     /* The limits of a cluster that this node founds; an existing cluster keeps its own. 0 = the default limits. */
     struct session_limits sessions;
+    uint64_t first_quota_bytes; /* M10; likewise. 0 = LOCKSTEP_QUOTA_BYTES_DEFAULT */
     /* Take the next snapshot after this many bytes of blocks; 0 = take none and keep the whole log. */
     uint64_t snapshot_after_bytes;
     /* Also take the next snapshot when the last one is this old in log time; 0 = the number of bytes alone decides. */

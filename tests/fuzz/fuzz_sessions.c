@@ -49,7 +49,7 @@ static uint8_t *written(struct sessions *sessions, uint64_t *ret_bytes)
 static struct sessions *opened(void)
 {
     struct sessions *sessions;
-    if (sessions_open(&limits, &sessions) != 0) abort();
+    if (sessions_open(&limits, 1, &sessions) != 0) abort();
     return sessions;
 }
 

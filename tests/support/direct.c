@@ -40,8 +40,13 @@ void direct_open(struct direct *direct, const struct lockstep_machine *table)
 {
     memset(direct, 0, offsetof(struct direct, reply) + 1);
     direct->table = table;
-    direct->host = (struct lockstep_host){
-        .size = sizeof direct->host, .abi = LOCKSTEP_MACHINE_ABI, .log = log_line, .definition = table->definition};
+    static const uint8_t secret[LOCKSTEP_SECRET_BYTES] = "the same in every test";
+    direct->host = (struct lockstep_host){.size = sizeof direct->host,
+                                          .abi = LOCKSTEP_MACHINE_ABI,
+                                          .log = log_line,
+                                          .definition = table->definition,
+                                          .first_quota_bytes = LOCKSTEP_QUOTA_BYTES_DEFAULT,
+                                          .secret = secret};
     direct->batch = (struct lockstep_batch){.size = sizeof direct->batch, .next = take};
     direct->replies = (struct lockstep_replies){.size = sizeof direct->replies, .answer = answer};
     int rc = table->open(&direct->host, &direct->machine);

@@ -50,6 +50,26 @@ static void check_not_admitted(struct cluster *cluster, unsigned i)
     check_says(cluster, i, words);
 }
 
+static struct machine_constants constants_of(struct cluster *cluster, unsigned i)
+{
+    return status_of(cluster, i).identity.birth.configuration.constants;
+}
+
+START_TEST(all_members_share_a_secret_that_no_other_cluster_has) /* M10 */
+{
+    struct cluster *cluster = start_grown(3, 2, 1);
+    const struct machine_constants first = constants_of(cluster, 0), added = constants_of(cluster, 2);
+    ck_assert_mem_eq(&first, &added, sizeof first);
+    ck_assert_uint_eq(first.first_quota_bytes, LOCKSTEP_QUOTA_BYTES_DEFAULT);
+    cluster_close(cluster);
+    cluster = nodes_start(&(struct cluster_options){.nodes = 2, .seed = unit_seed(1) + 1});
+    (void)leader_of(cluster);
+    const struct machine_constants other = constants_of(cluster, 0);
+    for (size_t at = 0; at < sizeof first.secret; at += 8) ck_assert_mem_ne(first.secret + at, other.secret + at, 8);
+    cluster_close(cluster);
+}
+END_TEST
+
 START_TEST(three_nodes_are_born_once_and_elect_a_leader) /* I2 */
 {
     struct cluster *cluster = start(3, 1);
@@ -230,6 +250,7 @@ END_TEST
 
 static void add(TCase *tests)
 {
+    tcase_add_test(tests, all_members_share_a_secret_that_no_other_cluster_has);
     tcase_add_test(tests, three_nodes_are_born_once_and_elect_a_leader);
     tcase_add_test(tests, without_a_bootstrap_wait_a_new_cluster_is_writable_before_any_election_timeout);
     tcase_add_test(tests, no_cluster_is_born_while_a_listed_node_is_missing);

@@ -11,6 +11,10 @@ test('statemachine_sessions', executable('test_statemachine_sessions', 'test_ses
     dependencies: [dep_statemachine, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
 
+test('statemachine_session_buckets', executable('test_statemachine_session_buckets', 'test_session_buckets.c',
+    dependencies: [dep_statemachine, dep_unit]),
+  suite: 'unit', env: test_env, timeout: 120)
+
 subdir('plugins')
 test('statemachine_plugin', executable('test_statemachine_plugin', 'test_plugin.c',
     dependencies: [dep_statemachine, dep_unit]),

@@ -740,6 +740,19 @@ START_TEST(session_limits_out_of_range_are_refused_before_the_machine_is_opened)
 }
 END_TEST
 
+START_TEST(the_machine_gets_the_constants_of_its_cluster) /* M10 */
+{
+    rig_open(&rig);
+    rig.setup.constants = (struct machine_constants){5 << 20, {1, [LOCKSTEP_SECRET_BYTES - 1] = 2}};
+    rig_start(&rig);
+    const struct lockstep_host *host = rig_probe()->host;
+    ck_assert(LOCKSTEP_HAS(host, secret));
+    ck_assert_mem_eq(host->secret, rig.setup.constants.secret, LOCKSTEP_SECRET_BYTES);
+    ck_assert_uint_eq(host->first_quota_bytes, 5 << 20);
+    rig_close(&rig);
+}
+END_TEST
+
 START_TEST(a_line_of_the_machine_reaches_the_log)
 {
     start_world();
@@ -1069,6 +1082,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, each_suspect_has_a_batch_of_its_own);
     tcase_add_test(tests, a_machine_that_does_not_open_is_an_error_and_is_not_closed);
     tcase_add_test(tests, session_limits_out_of_range_are_refused_before_the_machine_is_opened);
+    tcase_add_test(tests, the_machine_gets_the_constants_of_its_cluster);
     tcase_add_test(tests, a_line_of_the_machine_reaches_the_log);
     tcase_add_test(tests, a_long_line_is_cut_and_a_line_without_room_is_dropped);
     tcase_add_test(tests, hashes_do_not_depend_on_how_the_log_was_cut_into_runs);

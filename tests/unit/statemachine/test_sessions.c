@@ -22,7 +22,7 @@ static struct reply answer;
 static void set_up_with(struct session_limits limits)
 {
     sessions_close(table);
-    ck_assert_int_eq(sessions_open(&limits, &table), 0);
+    ck_assert_int_eq(sessions_open(&limits, 1, &table), 0);
     sessions_block(table, true, SECOND);
 }
 
@@ -318,7 +318,7 @@ START_TEST(limits_out_of_range_open_no_table)
     limits[5].replies_bytes = 5000;
     limits[6].expiry_ns = 0;
     struct sessions *none = NULL;
-    for (int i = 0; i < 7; i++) ck_assert_int_eq(sessions_open(&limits[i], &none), LOCKSTEP_EINVAL);
+    for (int i = 0; i < 7; i++) ck_assert_int_eq(sessions_open(&limits[i], 1, &none), LOCKSTEP_EINVAL);
     ck_assert_ptr_null(none);
 }
 END_TEST
@@ -339,7 +339,7 @@ static struct sessions *copy_of(struct sessions *sessions, const struct session_
     uint64_t bytes, again_bytes;
     uint8_t *first = written(sessions, &bytes);
     struct sessions *copy;
-    ck_assert_int_eq(sessions_open(limits, &copy), 0);
+    ck_assert_int_eq(sessions_open(limits, 2, &copy), 0);
     ck_assert_int_eq(sessions_read(copy, first, bytes), 0);
     uint8_t *again = written(copy, &again_bytes);
     ck_assert_uint_eq(again_bytes, bytes);
@@ -445,13 +445,13 @@ START_TEST(a_table_with_other_limits_or_of_a_newer_version_is_not_read)
         if (i == 2) limits.replies_bytes = 8192;
         if (i == 3) limits.expiry_ns++;
         struct sessions *other;
-        ck_assert_int_eq(sessions_open(&limits, &other), 0);
+        ck_assert_int_eq(sessions_open(&limits, 2, &other), 0);
         ck_assert_int_eq(sessions_read(other, state, bytes), LOCKSTEP_EFOREIGN);
         sessions_close(other);
     }
     state[4] = 2;
     struct sessions *other;
-    ck_assert_int_eq(sessions_open(&small, &other), 0);
+    ck_assert_int_eq(sessions_open(&small, 2, &other), 0);
     ck_assert_int_eq(sessions_read(other, state, bytes), LOCKSTEP_EVERSION);
     sessions_close(other);
     free(state);
@@ -467,7 +467,7 @@ START_TEST(damaged_bytes_are_refused_or_make_a_table_that_works)
     uint64_t bytes;
     uint8_t *state = written(table, &bytes);
     struct sessions *other;
-    ck_assert_int_eq(sessions_open(&small, &other), 0);
+    ck_assert_int_eq(sessions_open(&small, 2, &other), 0);
     for (uint64_t cut = 0; cut < bytes; cut++) ck_assert_int_ne(sessions_read(other, state, cut), 0);
     ck_assert_int_eq(sessions_count(other), 0);
     sessions_close(other);
@@ -475,7 +475,7 @@ START_TEST(damaged_bytes_are_refused_or_make_a_table_that_works)
         uint64_t where = random_below(&random, bytes);
         uint8_t was = state[where];
         state[where] ^= (uint8_t)random_between(&random, 1, 255);
-        ck_assert_int_eq(sessions_open(&small, &other), 0);
+        ck_assert_int_eq(sessions_open(&small, 2, &other), 0);
         if (sessions_read(other, state, bytes) == 0) {
             uint64_t out_bytes;
             uint8_t *out = written(other, &out_bytes);
@@ -580,7 +580,7 @@ START_TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothin
         model.now_ns = model.floor_ns = model.count = 0;
         model.reply_end = 8;
         sessions_close(table);
-        ck_assert_int_eq(sessions_open(&model.limits, &table), 0);
+        ck_assert_int_eq(sessions_open(&model.limits, 1, &table), 0);
         uint64_t ids = 1, reply_bytes_max = random_below(&random, 2) == 0 ? 40 : 3000;
         for (log_position position = 1; position < 4000 && ids < MODEL_SESSIONS; position++) {
             uint64_t id = ids == 1 ? 1 : random_between(&random, ids > 16 ? ids - 16 : 1, ids - 1);

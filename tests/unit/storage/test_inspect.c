@@ -407,10 +407,10 @@ END_TEST
 
 START_TEST(a_newer_configuration_in_the_birth_record_is_refused_with_both_numbers)
 {
-    patch_file("identity", 112 + 160, CONFIGURATION_BYTES_MIN, 8, 5, 4);
+    patch_file("identity", 112 + 160, CONFIGURATION_BYTES_MIN, 8, CONFIGURATION_VERSION + 1, 4);
     patch_file("identity", 112, 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
     patch_file("identity", 0, 112 + 160 + CONFIGURATION_BYTES_MIN, 0, 0, 0);
-    check_refused("identity", 5, CONFIGURATION_VERSION);
+    check_refused("identity", CONFIGURATION_VERSION + 1, CONFIGURATION_VERSION);
 }
 END_TEST
 
@@ -481,8 +481,8 @@ END_TEST
 
 START_TEST(a_newer_configuration_in_the_log_is_refused_with_both_numbers)
 {
-    patch_value(TABLE_CONFIGURATIONS, 20, 8, 5, 4, 0);
-    check_refused("data.mdb", 5, CONFIGURATION_VERSION);
+    patch_value(TABLE_CONFIGURATIONS, 20, 8, CONFIGURATION_VERSION + 1, 4, 0);
+    check_refused("data.mdb", CONFIGURATION_VERSION + 1, CONFIGURATION_VERSION);
 }
 END_TEST
 
