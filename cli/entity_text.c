@@ -119,12 +119,9 @@ struct word word_cut(struct word *rest, char separator)
 /* Take the rest of the text, which must be an object. */
 static bool fields_read(struct scan *scan, struct word *ret)
 {
-    static const struct lockstep_layout no_fields;
-    char record;
     if (scan_is_at_end(scan)) return false;
     *ret = (struct word){scan->at, (size_t)(scan->end - scan->at)};
-    scan->is_lenient = true;
-    return scan_record(scan, &no_fields, &record);
+    return scan_any_record(scan);
 }
 
 bool entity_text_next_line(struct word *rest, struct word *ret_line)
@@ -156,6 +153,7 @@ bool letter_line_read(struct word line, struct letter_line *ret)
     struct scan scan = word_scan(word_cut(&line, '\t'));
     ret->why = line;
     ret->id = scan_word(&scan);
+    if (!word_read_number(scan_word(&scan), &ret->copies)) return false;
     ret->kind = scan_word(&scan);
     ret->from = scan_word(&scan);
     ret->to = scan_word(&scan);

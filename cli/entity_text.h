@@ -32,7 +32,7 @@ struct entity_line {
 
 struct letter_line {
     struct word id, kind, from, to, message, fields, why;
-    uint64_t code;
+    uint64_t copies, code;
 };
 
 struct job_line {

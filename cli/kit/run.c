@@ -61,7 +61,7 @@ static void prompt_print_event(struct parcel event, bool has_entities, uint64_t 
 
 static bool prompt_is_list_end(struct word line)
 {
-    return word_is(line, "{\"next\":0}") || word_is(line, "{\"next\":0,\"lost\":0}");
+    return word_is(line, "{\"next\":0}");
 }
 
 static void prompt_print_entry(const struct entry *entry, bool has_entities)

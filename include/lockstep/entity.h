@@ -22,7 +22,7 @@ enum {
     LOCKSTEP_TYPES_MAX = 64,
     LOCKSTEP_PHASES_MAX = 64,
     LOCKSTEP_KEY_BYTES_MAX = 100,
-    /* The messages and jobs that a command or a timer may cause in all, and the size of their records. */
+    /* The messages and jobs that one turn may send, and the size of their records. */
     LOCKSTEP_MESSAGES_MAX = 10000,
     LOCKSTEP_MESSAGES_BYTES_MAX = 4 << 20
 };
@@ -34,7 +34,8 @@ enum lockstep_refusal {
     LOCKSTEP_FAULTED = 1002,   /* the handler failed */
     LOCKSTEP_STOPPED = 1003,   /* the entity was stopped after a fault */
     LOCKSTEP_ABSENT = 1004,    /* there is no such entity, job or dead letter */
-    LOCKSTEP_TOO_MANY = 1005   /* the limit of entities or jobs is reached */
+    LOCKSTEP_TOO_MANY = 1005,  /* the limit of entities of a type, or of messages, is reached */
+    LOCKSTEP_OVER_QUOTA = 1007 /* the state is above its quota, and the command would add to it */
 };
 
 /* A key has 1 to 100 of a-z A-Z 0-9 - _ . : @ + /. The number 42 and the text "42" are the same key. */

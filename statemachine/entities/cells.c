@@ -16,6 +16,7 @@
 #include <xxhash.h>
 
 #include "base/assert.h"
+#include "base/buffer.h"
 #include "lockstep/errors.h"
 #include "statemachine/entities/index.h"
 
@@ -23,9 +24,11 @@ enum {
     SHELVES = 128,
     NUMBER_BITS = INDEX_PLACE_BITS - 7, /* a place is the shelf's number, then the cell's number on the shelf */
     SMALL_CELL_BYTES_MAX = 1024,        /* a page has 64 small cells, or 4 large cells */
+    INDEX_BYTES = 16,                   /* for each cell, roughly */
     LOCKS = 32,                         /* so that the two threads rarely want the same lock */
 };
 static_assert(sizeof(struct cell) == 16, "no padding is hashed or written");
+static_assert(SHELF_CELLS_MAX == 1 << NUMBER_BITS, "each cell has a place");
 
 struct page_copy {
     uint64_t snapshot; /* the last snapshot for which the page was copied */
@@ -45,13 +48,22 @@ struct cells {
     struct shelf shelves[SHELVES];
     struct timers timers; /* an item for each shelf */
     struct index index;
-    uint64_t seeds[CELL_TYPES], counts[CELL_TYPES];
+    uint64_t seeds[CELL_TYPES], counts[CELL_TYPES], stopped_counts[CELL_TYPES];
+    uint64_t total, used_bytes;
+    bool keeps_undo;
+    struct buffer undo; /* for each change: the key, the record, and a struct undo */
     struct lockstep_hash hash;
     struct lockstep_hash unwritten; /* the hash of the frozen cells that cells_write() has not passed yet */
     bool failed;
     uint64_t snapshot; /* counts the calls of cells_freeze() */
     bool is_written;
     pthread_mutex_t locks[LOCKS]; /* by the page's number */
+    uint64_t phase_counts[CELL_TYPES][CELL_PHASES];
+};
+
+struct undo {
+    struct cell head;
+    uint64_t existed;
 };
 
 /* --- sizes and places --- */
@@ -286,7 +298,26 @@ uint64_t cells_walk(const struct cells *cells, uint64_t from, bool (*visit)(void
 static void cells_account(struct cells *cells, const struct cell *cell, int sign)
 {
     cell_hash_add(&cells->hash, cell, sign);
-    cells->counts[cell->type] += (uint64_t)sign;
+    cells->phase_counts[cell->type][cell->phase % CELL_PHASES] += (uint64_t)sign;
+    if (cell->condition != 0) cells->stopped_counts[cell->type] += (uint64_t)sign;
+}
+
+/* A cell of so many bytes comes or goes. */
+static void cells_account_size(struct cells *cells, uint8_t type, uint32_t bytes, int sign)
+{
+    cells->counts[type] += (uint64_t)sign;
+    cells->total += (uint64_t)sign;
+    cells->used_bytes += (uint64_t)sign * (bytes + INDEX_BYTES);
+}
+
+/* Call this before the cell at this spot changes. */
+static void cells_keep_undo(struct cells *cells, const struct spot *spot)
+{
+    struct undo undo = {{.type = spot->type, .key_bytes = spot->key_bytes}, spot->cell != NULL};
+    if (undo.existed) undo.head = *spot->cell;
+    cells->failed |= !buffer_append(&cells->undo, undo.existed ? cell_key(spot->cell) : spot->key,
+                                    undo.head.key_bytes + undo.head.record_bytes) ||
+                     !buffer_append(&cells->undo, &undo, sizeof undo);
 }
 
 /* Double the room for pages. The writer's thread uses the lists, so they move only under all locks. */
@@ -314,7 +345,7 @@ static uint64_t cells_append(struct cells *cells, uint32_t bytes)
     }
     if (shelf_offset(shelf, shelf->count) == 0) {
         uint32_t page = shelf->count >> shelf->page_shift;
-        if (shelf->count == 1u << NUMBER_BITS || (page == shelf->timers.room && !shelf_grow(cells, shelf))) return 0;
+        if (shelf->count == SHELF_CELLS_MAX || (page == shelf->timers.room && !shelf_grow(cells, shelf))) return 0;
         shelf->pages[page] = malloc((size_t)bytes << shelf->page_shift);
         if (shelf->pages[page] == NULL) return 0;
     }
@@ -326,10 +357,12 @@ static uint64_t cells_append(struct cells *cells, uint32_t bytes)
 void cells_remove(struct cells *cells, const struct spot *spot)
 {
     if (spot->cell == NULL || cells->failed) return;
+    if (cells->keeps_undo) cells_keep_undo(cells, spot);
     struct shelf *shelf = &cells->shelves[spot->place >> NUMBER_BITS];
     uint64_t last_place = spot->place - place_number(spot->place) + shelf->count - 1;
     struct cell *cell = cells_unfreeze(cells, spot->place), *last = cells_unfreeze(cells, last_place);
     cells_account(cells, cell, -1);
+    cells_account_size(cells, cell->type, shelf->cell_bytes, -1);
     index_remove(&cells->index, spot->hash, spot->place);
     if (cell != last) {
         index_move(&cells->index, cells_address_hash(cells, last->type, cell_key(last), last->key_bytes), last_place,
@@ -344,6 +377,7 @@ void cells_remove(struct cells *cells, const struct spot *spot)
 
 void cells_put(struct cells *cells, const struct spot *spot, struct cell head, const void *record)
 {
+    if (cells->keeps_undo) cells_keep_undo(cells, spot);
     if (cells->failed) return;
     head.type = spot->type;
     head.key_bytes = spot->key_bytes;
@@ -355,8 +389,9 @@ void cells_put(struct cells *cells, const struct spot *spot, struct cell head, c
     } else {
         cells_remove(cells, spot);
         place = cells_append(cells, bytes);
-        cells->failed = place == 0 || !index_add(&cells->index, spot->hash, place);
+        cells->failed |= place == 0 || !index_add(&cells->index, spot->hash, place);
         if (cells->failed) return;
+        cells_account_size(cells, head.type, bytes, 1);
     }
     struct cell *cell = cells_unfreeze(cells, place);
     cells_set_due(cells, place, cell, head.due_ns);
@@ -364,6 +399,36 @@ void cells_put(struct cells *cells, const struct spot *spot, struct cell head, c
     char *end = mempcpy(mempcpy(cell + 1, spot->key, head.key_bytes), record, head.record_bytes);
     memset(end, 0, (size_t)((char *)cell + bytes - end));
     cells_account(cells, cell, 1);
+}
+
+/* --- undoing --- */
+
+void cells_begin_undo(struct cells *cells)
+{
+    buffer_open(&cells->undo, INT32_MAX);
+    cells->keeps_undo = true;
+}
+
+size_t cells_undo_bytes(const struct cells *cells)
+{
+    return buffer_count(&cells->undo);
+}
+
+void cells_undo(struct cells *cells)
+{
+    struct undo undo;
+    cells->keeps_undo = false;
+    for (size_t end = buffer_count(&cells->undo); end > 0 && !cells->failed;) {
+        memcpy(&undo, buffer_bytes(&cells->undo) + end - sizeof undo, sizeof undo);
+        end -= sizeof undo + undo.head.key_bytes + undo.head.record_bytes;
+        const char *key = (const char *)buffer_bytes(&cells->undo) + end;
+        struct spot spot = cells_find(cells, undo.head.type, key, undo.head.key_bytes);
+        if (undo.existed)
+            cells_put(cells, &spot, undo.head, key + undo.head.key_bytes);
+        else
+            cells_remove(cells, &spot);
+    }
+    buffer_close(&cells->undo);
 }
 
 /* --- the whole --- */
@@ -376,6 +441,26 @@ bool cells_have_failed(const struct cells *cells)
 uint64_t cells_count(const struct cells *cells, uint8_t type)
 {
     return cells->counts[type];
+}
+
+uint64_t cells_total(const struct cells *cells)
+{
+    return cells->total;
+}
+
+uint64_t cells_count_in_phase(const struct cells *cells, uint8_t type, uint8_t phase)
+{
+    return cells->phase_counts[type][phase % CELL_PHASES];
+}
+
+uint64_t cells_count_stopped(const struct cells *cells, uint8_t type)
+{
+    return cells->stopped_counts[type];
+}
+
+uint64_t cells_used_bytes(const struct cells *cells)
+{
+    return cells->used_bytes;
 }
 
 struct lockstep_hash cells_hash(const struct cells *cells)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cells.h - the whole state of the entities' machine: cells, each with a type, a key, a timer and a record.
+/* cells.h - the memory of the entities' machine: cells, each with a type, a key, a timer and a record.
  * Thread: the machine's, except cells_write().
  *
  * Cells of one size lie on a shelf without gaps: the last cell fills the place of a removed cell. A shelf consists of pages.
@@ -10,7 +10,7 @@
 #include "lockstep/machine.h"
 #include "statemachine/entities/timers.h"
 
-enum { CELL_BYTES_MAX = 128 << 10, CELL_TYPES = 256 };
+enum { CELL_BYTES_MAX = 128 << 10, CELL_TYPES = 256, CELL_PHASES = 64, SHELF_CELLS_MAX = 1 << 29 };
 
 /* The head of a cell, in memory and in a snapshot. The key, the record and zeros follow, up to cell_bytes(). */
 struct cell {
@@ -59,7 +59,19 @@ void cells_remove(struct cells *cells, const struct spot *spot);
 /* Whether memory has run out. Changes are then ignored, and the state must be thrown away. */
 bool cells_have_failed(const struct cells *cells);
 
+/* From cells_begin_undo() on, each change keeps a copy of the cell before. cells_undo() takes those changes back, and frees
+ * the copies. Cells may then lie in other places than before. */
+void cells_begin_undo(struct cells *cells);
+size_t cells_undo_bytes(const struct cells *cells);
+void cells_undo(struct cells *cells);
+
+/* The number of cells: all, those of a type, those in a phase, and those whose condition is not 0. */
+uint64_t cells_total(const struct cells *cells);
 uint64_t cells_count(const struct cells *cells, uint8_t type);
+uint64_t cells_count_in_phase(const struct cells *cells, uint8_t type, uint8_t phase);
+uint64_t cells_count_stopped(const struct cells *cells, uint8_t type);
+/* The sum of cell_bytes(), and 16 bytes for each cell's share of the index. Equal states give equal sums. */
+uint64_t cells_used_bytes(const struct cells *cells);
 struct lockstep_hash cells_hash(const struct cells *cells);
 
 /* The time of the earliest timer, or NEVER; and that timer's cell, if the time is not NEVER. */

@@ -2,6 +2,7 @@
 /* entities.c - the machine's table: reads commands and queries, and hands them to the parts.
  * Thread: the machine's. Owns: struct entities. */
 #include <stdlib.h>
+#include <xxhash.h>
 
 #include "base/text.h"
 #include "lockstep/errors.h"
@@ -12,6 +13,7 @@ enum { LOOK_AHEAD = 16 };
 struct verb {
     const char *name; /* NULL in the last row, which is for a text that begins with an address */
     verb_function *run;
+    bool needs_quota; /* Y26: the command brings new work */
 };
 
 /* Y9: a client's message. A refusal goes to the client, so it needs no return and no letter. */
@@ -19,6 +21,7 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
 {
     struct envelope envelope; /* not zeroed, because the addresses are large */
     envelope.code = envelope.from.bytes = 0;
+    envelope.incarnation = 0;
     int32_t code = address_read(e, scan_word(scan), &envelope.to);
     envelope.kind = !scan_is_at_end(scan) && *scan->at == '.' ? MAIL_CONTROL : LOCKSTEP_MESSAGE;
     if (code == 0) code = message_read(e, scan, &envelope);
@@ -29,14 +32,56 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
     return 0;
 }
 
+/* clang-format off */
 static const struct verb command_verbs[] = {
-    {".take", jobs_take},      {".keep", jobs_keep},    {".done", jobs_done}, {".fail", jobs_fail},
-    {".again", letters_again}, {".drop", letters_drop}, {NULL, entities_ask},
+    {".take", jobs_take, false},
+    {".keep", jobs_keep, false},
+    {".done", jobs_done, false},
+    {".fail", jobs_fail, false},
+    {".retry", jobs_retry, false},
+    {".discard", jobs_discard, false},
+    {".configure", queues_configure, true},
+    {".again", letters_again, false},
+    {".drop", letters_drop, false},
+    {".limits", usage_set_limits, false},
+    {NULL, entities_ask, true},
 };
 static const struct verb query_verbs[] = {
-    {".show", queries_show},         {".list", queries_list},    {".types", queries_types},
-    {".queue", jobs_describe_queue}, {".letters", letters_list}, {NULL, queries_entity},
+    {".show", queries_show, false},
+    {".list", queries_list, false},
+    {".types", queries_types, false},
+    {".queue", queues_describe, false},
+    {".queues", queues_list, false},
+    {".jobs", jobs_list, false},
+    {".letters", letters_list, false},
+    {".waiting", waiting_list, false},
+    {".usage", usage_describe, false},
+    {NULL, queries_entity, false},
 };
+/* clang-format on */
+
+struct request {
+    const struct verb *verb;
+    struct scan scan;
+};
+
+/* Leaves the machine ready for the real run. */
+static void verb_dry_run(struct entities *e, const void *context)
+{
+    struct request request = *(const struct request *)context;
+    (void)request.verb->run(e, &request.scan);
+    mail_drain(e, true);
+    mail_begin(e);
+    e->reply_end = e->reply;
+}
+
+static int32_t verb_admit(struct entities *e, const struct verb *verb, struct scan *scan)
+{
+    if (verb->needs_quota && usage_is_above_quota(e) &&
+        usage_would_grow(e, verb_dry_run, &(struct request){verb, *scan}))
+        return usage_refuse(e);
+    return verb->run(e, scan);
+}
 
 static int32_t verbs_run(struct entities *e, const struct verb *verbs, struct scan scan)
 {
@@ -44,7 +89,7 @@ static int32_t verbs_run(struct entities *e, const struct verb *verbs, struct sc
     struct word name = has_verb ? scan_word(&scan) : word_of("");
     const struct verb *verb = verbs;
     while (verb->name != NULL && !(has_verb && word_is(name, verb->name))) verb++;
-    if (verb->name != NULL || !has_verb) return verb->run(e, &scan);
+    if (verb->name != NULL || !has_verb) return verb_admit(e, verb, &scan);
     why_say(e->why, "there is no `%.*s` here; begin with an address", WORD_SHOWN(name));
     for (verb = verbs; verb->name != NULL; verb++) text_append(e->why, WHY_BYTES, ", %s", verb->name);
     return LOCKSTEP_MALFORMED;
@@ -57,8 +102,8 @@ static void entities_serve(struct entities *e, const struct verb *verbs, const u
     e->reply_end = e->reply;
     int32_t code = verbs_run(e, verbs, scan_of(text, bytes, e->why));
     if (code != 0) e->reply_end = spell_word(e->reply, e->why);
-    mail_drain(e);
-    if (!e->mail.failed && !cells_have_failed(e->cells))
+    mail_drain(e, true);
+    if (!entities_have_failed(e))
         replies->answer(replies, code == 0 ? LOCKSTEP_OK : LOCKSTEP_REJECT, code, e->reply,
                         (size_t)(e->reply_end - e->reply));
 }
@@ -79,25 +124,6 @@ static size_t entities_look_ahead(const struct entities *e, struct lockstep_batc
     return count;
 }
 
-static void entities_metric(const struct entities *e, bool all, const char *name, const char *type, uint64_t value,
-                            uint64_t *reported)
-{
-    if (all || value != *reported) e->host->metric(e->host->context, name, type, value);
-    *reported = value;
-}
-
-void entities_report(struct entities *e, bool all)
-{
-    if (!LOCKSTEP_HAS(e->host, metric)) return;
-    entities_metric(e, all, "jobs", "", cells_count(e->cells, TYPE_JOB), &e->reported_jobs);
-    entities_metric(e, all, "dead_letters", "", cells_count(e->cells, TYPE_LETTER), &e->reported_letters);
-    for (uint8_t i = 0; i < e->type_count; i++) {
-        struct type *type = &e->types[i];
-        entities_metric(e, all, "entities", type->behaviour->type, cells_count(e->cells, i), &type->reported_count);
-        entities_metric(e, all, "faults_total", type->behaviour->type, type->faults, &type->reported_faults);
-    }
-}
-
 static int entities_apply(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies)
 {
     static const char no_memory[] = "out of memory";
@@ -109,12 +135,13 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
         e->position = command->position;
         e->time_ns = command->time_ns;
         e->client = LOCKSTEP_HAS(command, client) ? command->client : "";
-        e->turns = e->ids = e->steps = 0;
+        e->is_for_operator = command->entity == LOCKSTEP_ENTITY_OPERATOR;
+        mail_begin(e);
         if (command->kind == LOCKSTEP_FROM_CLIENT)
             entities_serve(e, command_verbs, command->payload, command->payload_bytes, replies);
         else
             tick_run(e, command->kind == LOCKSTEP_TICK_AFTER_SKIP);
-        if (e->mail.failed || cells_have_failed(e->cells))
+        if (entities_have_failed(e))
             replies->answer(replies, LOCKSTEP_FATAL, LOCKSTEP_ENOMEM, no_memory, strlen(no_memory));
     }
     entities_report(e, false);
@@ -131,13 +158,17 @@ static int entities_query(void *machine, uint64_t entity, const uint8_t *query, 
 
 static struct lockstep_hash entities_hash(void *machine)
 {
-    return cells_hash(((struct entities *)machine)->cells);
+    const struct entities *e = machine;
+    struct lockstep_hash cells = cells_hash(e->cells), notes = cells_hash(e->notes);
+    XXH128_hash_t ledger = XXH3_128bits(&e->ledger, sizeof e->ledger);
+    return (struct lockstep_hash){cells.low + notes.low + ledger.low64, cells.high + notes.high + ledger.high64};
 }
 
 static uint64_t entities_due_ns(void *machine)
 {
     const struct entities *e = machine;
-    return cells_due_ns(e->cells) > e->tick_ns ? cells_due_ns(e->cells) : e->tick_ns + 1;
+    uint64_t due_ns = tick_due_ns(e);
+    return due_ns > e->tick_ns ? due_ns : e->tick_ns + 1;
 }
 
 static void entities_close(void *machine)
@@ -146,6 +177,7 @@ static void entities_close(void *machine)
     buffer_close(&e->mail.envelopes);
     buffer_close(&e->mail.records);
     cells_close(e->cells);
+    cells_close(e->notes);
     free(e);
 }
 
@@ -159,7 +191,9 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
     buffer_open(&e->mail.envelopes, INT32_MAX); /* Y5 sets the limits */
     buffer_open(&e->mail.records, INT32_MAX);
     e->cells = cells_open();
-    if (e->cells == NULL) {
+    e->notes = cells_open();
+    e->ledger.limits = (struct limits){.turns = TURNS_MAX, .messages = CAUSE_MESSAGES_DEFAULT};
+    if (e->cells == NULL || e->notes == NULL) {
         entities_close(e);
         return LOCKSTEP_ENOMEM;
     }

@@ -15,10 +15,23 @@ enum {
     ADDRESS_BYTES = LOCKSTEP_WORD_BYTES + LOCKSTEP_KEY_BYTES_MAX + 1,
     REPLY_BYTES_FULL = 256 << 10, /* a reply of this size takes no further line */
     LAYOUTS_REMEMBERED = 61,
+    TURNS_MAX = 10000,                /* of a command or a tick */
+    CAUSE_MESSAGES_DEFAULT = 1000000, /* that a command or a timer may cause in all */
 };
 
-/* The types of cells behind the author's types. These numbers are part of a snapshot. */
-enum { TYPE_JOB = 240, TYPE_QUEUE, TYPE_TICKET, TYPE_LETTER, TYPE_COUNTERS, TYPE_UNKNOWN };
+/* The types of notes, after the author's types. These numbers are part of a snapshot. */
+enum {
+    NOTE_FIRST = 240,
+    NOTE_JOB = NOTE_FIRST,
+    NOTE_QUEUE,
+    NOTE_QUEUE_NAME,
+    NOTE_LETTER,
+    NOTE_LETTER_HASH,
+    NOTE_WAITING,
+    NOTE_CAUSE,
+    NOTE_SENDER,
+    TYPE_UNKNOWN
+};
 
 /* An entity's cell.condition. The timer of an OVERDUE entity went off while the entity was stopped. */
 enum condition { CONDITION_RUNNING, CONDITION_STOPPED, CONDITION_OVERDUE };
@@ -41,14 +54,19 @@ struct address {
 };
 
 /* The kinds of mail behind those of enum lockstep_rule_kind. */
-enum { MAIL_CONTROL = LOCKSTEP_FAULT + 1, MAIL_JOB };
+enum { MAIL_CONTROL = LOCKSTEP_FAULT + 1, MAIL_ANSWER, MAIL_JOB };
+
+#define INCARNATION_ENDED UINT64_MAX /* the sender ended in the turn that sent the mail */
 
 /* A message without its record. */
 struct envelope {
     uint32_t kind;
     int32_t code; /* of the refusal, in a LOCKSTEP_RETURN */
     const struct lockstep_layout *layout;
-    size_t record_at;        /* in mail.records */
+    size_t record_at; /* in mail.records */
+    /* Y25: of the sender of a job, or of a message that can come back. For other kinds, of the only entity that may get the
+     * mail. 0 = none. Mail holds one reference to its incarnation (senders.c) until mail_settle(). */
+    uint64_t incarnation;
     struct address from, to; /* to.text of a MAIL_JOB is the queue's name */
 };
 
@@ -61,6 +79,7 @@ struct record_room {
 struct turn {
     struct lockstep_turn face; /* must be first: the handler gets a pointer to this member */
     const struct envelope *envelope;
+    size_t mail_count, mail_bytes; /* before the turn */
     uint32_t next_phase;
     bool ends, sets_timer;
     uint64_t timer_ns;
@@ -68,12 +87,46 @@ struct turn {
     const struct lockstep_layout *answer; /* of entities.answer; NULL = the handler gave none */
 };
 
-/* Y5: the queue of messages. It is empty between commands. */
+/* The command or timer that messages stem from. It is a note only while some of them wait. */
+struct cause {
+    uint64_t messages; /* and jobs that the cause has led to */
+    uint64_t number;   /* of the note. 0 = there is none, and the members below have no meaning */
+    uint64_t waiting;
+    char client[64];
+};
+
+/* The queue of messages. It is empty between commands. */
 struct mail {
     struct buffer envelopes, records;
-    size_t count; /* the messages that the present command or timer has caused, also those that are handled */
+    size_t count; /* the messages of the present command or tick, also those that are handled */
+    struct cause cause;
     uint64_t mix_seed;
     bool failed; /* out of memory */
+};
+
+/* A list of numbered notes, and a note's place in a list. 0 = no note. */
+struct list {
+    uint64_t first, last, count;
+};
+struct links {
+    uint64_t previous, next;
+};
+
+/* The state besides the cells. Snapshots and the hash take these bytes as they are. */
+struct ledger {
+    struct limits {
+        uint64_t quota; /* in bytes; 0 = no operator has set one */
+        uint64_t turns, messages;
+    } limits;
+    uint64_t last_numbers[TYPE_UNKNOWN - NOTE_FIRST]; /* by the type of note */
+    struct list queues, letters, waiting;
+    uint64_t failed_jobs, letter_copies;
+    uint64_t caused, settled; /* Y27: messages, jobs and failed timers */
+    uint64_t waiting_due_ns;  /* Y26: no waiting message is tried before this time */
+    struct search {
+        uint64_t ticks_left; /* 0 = no tick has been skipped lately */
+        uint64_t suspect;    /* tick_mark() of the work that the next tick does */
+    } search;
 };
 
 struct entities {
@@ -85,31 +138,41 @@ struct entities {
     uint64_t tick_ns; /* of the last tick; only decides when the next tick comes */
     uint64_t reported_jobs, reported_letters;
 
-    /* The state: the cells, and the newest command's place in the log. */
-    struct cells *cells;
+    /* The state: the entities, the machine's own data, and the newest command's place in the log. */
+    struct cells *cells, *notes;
+    struct ledger ledger;
     uint64_t position, time_ns;
 
     /* For the present command or query. */
     struct lockstep_replies *events; /* NULL = the runner takes no events */
     const char *client;
     struct mail mail;
-    uint32_t turns, ids; /* how many were made */
-    uint32_t steps;      /* that its turns have taken in the sandbox */
+    bool is_for_operator;  /* the command names LOCKSTEP_ENTITY_OPERATOR */
+    bool is_dry_run;       /* all changes will be undone */
+    uint32_t turns, steps; /* that were taken; steps are counted only in the sandbox */
     char why[WHY_BYTES];
     char *reply_end;
     /* Scratch memory, which is not zeroed. */
     struct record_room message, converted, record, answer;
-    char line[CELL_BYTES_MAX];
+    char text[CELL_BYTES_MAX]; /* the job or message that is being handled; turns leave this alone */
+    char line[CELL_BYTES_MAX]; /* an event, or a note's new text */
+    char note[CELL_BYTES_MAX]; /* only for notes.c */
     char reply[REPLY_BYTES_FULL + CELL_BYTES_MAX];
 };
 
 /* Refuse with this code and this reason: return REFUSE(e, LOCKSTEP_ABSENT, "there is no job %s", id); */
 #define REFUSE(e, code, ...) (why_say((e)->why, __VA_ARGS__), (int32_t)(code))
 
+/* Whether memory has run out. The state must then be thrown away. */
+static inline bool entities_have_failed(const struct entities *e)
+{
+    return e->mail.failed || cells_have_failed(e->cells) || cells_have_failed(e->notes);
+}
+
 /* A command or a query that begins with a '.'. The function gets the text behind that word, and adds to the reply. */
 typedef int32_t verb_function(struct entities *e, struct scan *scan);
 
-/* --- entities.c --- */
+/* --- report.c --- */
 
 /* Set the metrics: all, or those that have changed. */
 void entities_report(struct entities *e, bool all);
@@ -143,6 +206,27 @@ int32_t address_check_type(struct entities *e, const struct address *address);
 void address_of_cell(const struct entities *e, const struct cell *cell, struct address *ret);
 /* Read "NAME {FIELDS}" into envelope->layout and e->message, for the envelope's kind and receiver. */
 int32_t message_read(struct entities *e, struct scan *scan, struct envelope *envelope);
+/* Y24: the same for a text that another version, or a worker, has written. */
+int32_t message_read_kept(struct entities *e, struct word message, struct envelope *envelope);
+/* Write e->message to e->text as "NAME {FIELDS}". */
+struct word message_spell(struct entities *e, const struct lockstep_layout *layout);
+/* Write "KIND FROM TO CODE NAME {FIELDS}". A returned message keeps the code with which it came back. */
+char *envelope_spell(char *to, const struct envelope *envelope, int32_t code, struct word message);
+/* Read such a text up to its message, and return the message. */
+struct word envelope_read(struct entities *e, struct word text, uint64_t incarnation, struct envelope *ret);
+/* Read an address from a note. Any other text gives nobody's address, of an unknown type. */
+void address_read_kept(struct entities *e, struct word text, struct address *ret);
+
+/* The kind of the rules that take this mail. */
+static inline uint32_t envelope_rule_kind(const struct envelope *envelope)
+{
+    return envelope->kind == MAIL_ANSWER ? LOCKSTEP_MESSAGE : envelope->kind;
+}
+
+static inline struct word address_text(const struct address *address)
+{
+    return (struct word){address->text, address->bytes};
+}
 
 static inline struct word address_key(const struct address *address)
 {
@@ -178,55 +262,138 @@ void supervision_fault(struct entities *e, const struct envelope *envelope, cons
 /* Handle .resume, .restart or .end. */
 int32_t supervision_control(struct entities *e, const struct envelope *envelope, const struct spot *spot);
 
+/* --- senders.c --- */
+
+/* Y25: take references to the present entity at this address, and return its incarnation. */
+uint64_t sender_hold(struct entities *e, const struct address *address, uint64_t references);
+/* Does nothing if that incarnation has ended. */
+void sender_release(struct entities *e, const struct address *address, uint64_t incarnation, uint64_t references);
+/* The entity ends or restarts. */
+void sender_end(struct entities *e, const struct address *address);
+bool sender_is_present(const struct entities *e, const struct address *address, uint64_t incarnation);
+/* Y7: while a message from an address waits, all later messages from that address wait, too. change: 1 or -1. */
+void sender_count_waiting(struct entities *e, const struct address *address, int change);
+bool sender_has_waiting(const struct entities *e, const struct address *address);
+
 /* --- mail.c --- */
 
+/* A command or a tick begins, with a full budget (Y5). */
+void mail_begin(struct entities *e);
+bool mail_has_budget(const struct entities *e);
 /* Add a message to the queue. Returns the copy of the record; NULL = out of memory, which ends the machine. */
 void *mail_post(struct entities *e, struct envelope *envelope, const void *record);
-/* Y3: take back all messages since the queue had this count. */
+/* Y3: take back, or make final, all messages since the queue had this count. They have one sender. */
 void mail_withdraw(struct entities *e, size_t count);
-/* Deliver messages until the queue is empty. */
-void mail_drain(struct entities *e);
+void mail_commit(struct entities *e, size_t count, bool sender_ends);
+/* Y27: so many copies of this mail were handled, or dropped by a person. */
+void mail_settle(struct entities *e, const struct envelope *envelope, uint64_t copies);
+/* Y8: the envelope in which a failed message returns. false = the message cannot return. */
+bool mail_turn_back(const struct envelope *envelope, int32_t code, struct envelope *ret);
+/* Refuses if the present cause has led to too many messages. */
+int32_t mail_check_total(struct entities *e);
+/* Empty the queue, which ends the present cause. may_deliver: false = all messages wait. */
+void mail_drain(struct entities *e, bool may_deliver);
+
+/* --- waiting.c --- */
+
+/* Keep a message of the present cause for a later tick. message: "NAME {FIELDS}", outside e->line. */
+void waiting_add(struct entities *e, const struct envelope *envelope, struct word message);
+/* Store the present cause if it has waiting messages, or forget it. */
+void waiting_leave_cause(struct entities *e);
+/* Since when the oldest message waits; NEVER = no message waits. */
+uint64_t waiting_since_ns(const struct entities *e);
+/* Handle the oldest message. mail_drain() must follow. is_blamed: the message has broken the machine, so no handler may run. */
+void waiting_deliver_first(struct entities *e, bool is_blamed);
+verb_function waiting_list;
 
 /* --- tick.c --- */
 
+/* When a tick has work; NEVER = there is none. */
+uint64_t tick_due_ns(const struct entities *e);
 void tick_run(struct entities *e, bool follows_skip);
 
 /* --- letters.c --- */
 
-/* Keep a message, with the reason in `why`. The message is e->message, or a text "NAME {FIELDS}" outside e->line. */
-void letters_add(struct entities *e, const struct envelope *envelope, int32_t code);
-void letters_add_text(struct entities *e, const struct envelope *envelope, int32_t code, struct word message);
+/* Keep a message, with the reason in `why`. message: "NAME {FIELDS}", outside e->line. Overwrites e->text. */
+void letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message);
 verb_function letters_again, letters_drop, letters_list;
+
+/* --- queues.c --- */
+
+struct job_queue {
+    struct links links; /* in ledger.queues */
+    uint64_t number;    /* 0 = the queue has no note yet */
+    struct list open, waiting, failed;
+    char name[LOCKSTEP_WORD_BYTES];
+    struct retries {
+        uint32_t attempts, backoff_ms, backoff_max_ms;
+    } retries;
+    uint32_t padding; /* is not stored */
+};
+
+/* Read a queue by its number, by its name, or by the name that comes next. An unknown name gives an empty queue. */
+void queue_load(const struct entities *e, uint64_t number, struct job_queue *ret);
+void queue_find(const struct entities *e, const char *name, struct job_queue *ret);
+int32_t queue_scan(struct entities *e, struct scan *scan, struct job_queue *ret);
+/* Give a queue a number if it has none. queue_store() must follow. */
+void queue_create(struct entities *e, struct job_queue *queue);
+/* Write a queue back, or remove it if it has neither jobs nor settings. */
+void queue_store(struct entities *e, struct job_queue *queue);
+verb_function queues_configure, queues_describe, queues_list;
 
 /* --- jobs.c --- */
 
-int32_t jobs_check_room(struct entities *e);
-/* Whether a cell of TYPE_JOB from a snapshot is safe to use. */
-bool jobs_cell_is_sound(const struct cell *cell);
 /* Make a job of e->message. */
 void jobs_add(struct entities *e, const struct envelope *envelope);
 /* A job's timer went off. is_blamed: that has broken the machine before, so no handler may run. */
 void jobs_timer(struct entities *e, const struct cell *cell, bool is_blamed);
-verb_function jobs_take, jobs_keep, jobs_done, jobs_fail, jobs_describe_queue;
+/* Since when the oldest open job of a queue is open; 0 = the queue has none. */
+uint64_t jobs_oldest_ns(const struct entities *e, const struct job_queue *queue);
+verb_function jobs_take, jobs_keep, jobs_done, jobs_fail, jobs_retry, jobs_discard, jobs_list;
+
+/* --- usage.c --- */
+
+/* The reply to .usage; docs/commands.md describes the members. */
+struct usage {
+    uint64_t bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns, messages, caused,
+        settled;
+};
+struct usage usage_read(const struct entities *e);
+bool usage_is_above_quota(const struct entities *e);
+bool usage_is_above_twice(const struct entities *e);
+/* Y26: do some work without events, and undo it. Returns whether the work adds bytes without making the entities fewer. */
+bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context), const void *context);
+int32_t usage_refuse(struct entities *e);
+verb_function usage_describe, usage_set_limits;
 
 /* --- queries.c --- */
 
 verb_function queries_entity, queries_show, queries_list, queries_types;
 
-/* --- notes.c: cells without a timer, for the machine's own use --- */
+/* --- notes.c: cells for the machine's own use --- */
 
-struct note_key {
-    char text[64];
-};
-/* PREFIX.NUMBER */
-struct note_key note_key(const char *prefix, uint64_t number);
-/* An id for a job or a letter: POSITION.NUMBER */
-struct note_key note_new_id(struct entities *e);
-struct spot note_find(const struct entities *e, uint8_t type, const char *key);
+/* The key of a numbered note. It is valid until the end of the enclosing block. */
+#define NUMBER_KEY(number) ((struct word){(const char *)&(const uint64_t){number}, sizeof(uint64_t)})
+/* A number above 0 that no note of this type has had. */
+uint64_t note_new_number(struct entities *e, uint8_t type);
 /* Copy a note; the rest of `bytes` becomes 0. false = there is no such note. */
-bool note_read(const struct entities *e, uint8_t type, const char *key, void *to, size_t bytes);
-void note_write(struct entities *e, uint8_t type, const char *key, const void *from, size_t bytes);
-void note_remove(struct entities *e, uint8_t type, const char *key);
+bool note_read(const struct entities *e, uint8_t type, struct word key, void *to, size_t bytes);
+void note_write(struct entities *e, uint8_t type, struct word key, const void *from, size_t bytes);
+void note_remove(struct entities *e, uint8_t type, struct word key);
+/* The same for a numbered note with a head, a text and a timer. The text is copied to e->text. */
+bool note_load(struct entities *e, uint8_t type, uint64_t number, void *head, size_t head_bytes, struct word *ret_text);
+void note_store(struct entities *e, uint8_t type, uint64_t number, const void *head, size_t head_bytes,
+                struct word text, uint64_t due_ns);
+
+/* Change a list, and the neighbours of a note. The caller stores the list and the note itself.
+ * links_at  the offset of the links in each note of the list */
+struct links list_append(struct entities *e, struct list *list, uint8_t type, size_t links_at, uint64_t number);
+void list_remove(struct entities *e, struct list *list, uint8_t type, size_t links_at, struct links links);
+/* Reply with a page of a list whose links are at offset 0: a line for each note, then {"next":FROM}. If the note `from` is
+ * gone, the page begins at the first note. list_query() reads {"from":FROM} for that. */
+typedef char *line_function(struct entities *e, char *to, uint64_t number);
+int32_t list_reply(struct entities *e, const struct list *list, uint8_t type, uint64_t from, line_function *spell);
+int32_t list_query(struct entities *e, struct scan *scan, const struct list *list, uint8_t type, line_function *spell);
 
 /* --- state.c: the functions of struct lockstep_machine for snapshots --- */
 

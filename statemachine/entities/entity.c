@@ -54,6 +54,7 @@ void entity_remove(struct entities *e, const struct address *address, const stru
 {
     struct cell head = {.due_ns = NEVER, .type = spot->type, .phase = phase};
     cells_remove(e->cells, spot);
+    sender_end(e, address);
     if (e->events != NULL) entity_announce(e, address, entity_spell_as(e, e->line, &head, " ended "));
 }
 

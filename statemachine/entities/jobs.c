@@ -1,49 +1,48 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* jobs.c - work for programs outside the cluster.
  *
- *   WAITING ── .take ──> TAKEN ── .done ──> gone; the answer is a message to the entity
- *      ^  ^── lease ends ──┤
- *      └── pause ends ── PAUSED <── .fail       after the last attempt, the job's message comes back instead
+ *        .retry ──> WAITING ── .take ──> TAKEN ── .done ──> gone; the answer is a message to the entity
+ *          │           ^  ^── lease ends ──┤
+ *          │           └── pause ends ── PAUSED <── .fail
+ *        FAILED <── after the last attempt, unless a rule of the entity takes the job's message back
  *
- * A job is a cell whose key is the job's id. Its record is a struct job_head and the text "ADDRESS NAME {FIELDS}", and its timer
- * ends a lease or a pause. Each waiting job has a ticket: a note with the job's id, numbered in the order of the queue.
- * Rules, worded in README.md: Y16 a-worker-does; Y17 at-least-once. */
+ * A job is a note: a struct job_head and the text "ADDRESS NAME {FIELDS}", then a tab and the reason of its last failure.
+ * The note's timer ends a lease or a pause.
+ * Rules, worded in README.md: Y16 a-worker-does; Y17 at-least-once; Y25 address-is-no-identity. */
 #include <inttypes.h>
 #include <stdio.h>
 
 #include "statemachine/entities/entities_internal.h"
 
 enum {
-    JOBS_MAX = 10000000,
-    ATTEMPTS_MAX = 20,
-    TAKE_TICKETS_MAX = 1024,
-    LEASE_MS_USUAL = 30000,
-    PAUSE_SECONDS_MAX = 300,
+    COMMAND_JOBS_MAX = 1024, /* that one command takes, retries or discards */
+    LEASE_MS_DEFAULT = 30000,
+    ANSWER_BYTES_KEPT = 6 * LOCKSTEP_RECORD_BYTES_MAX,
 };
 
-enum job_state { JOB_WAITING, JOB_TAKEN, JOB_PAUSED };
+enum job_state { JOB_WAITING, JOB_TAKEN, JOB_PAUSED, JOB_FAILED, JOB_STATES };
+static const char *const job_state_names[JOB_STATES] = {"waiting", "taken", "paused", "failed"};
 
 struct job_head {
-    char queue[LOCKSTEP_WORD_BYTES];
-    uint64_t ticket;  /* of a waiting job */
-    uint32_t attempt; /* how often the job was taken */
-    uint32_t state;   /* enum job_state */
+    struct links listed;  /* in queue.failed if the job has failed, otherwise in queue.open */
+    struct links offered; /* in queue.waiting, while the job waits */
+    uint64_t queue, incarnation;
+    uint64_t made_ms;         /* log time; a part of the id */
+    uint64_t since_ns;        /* when the job entered queue.open or queue.failed */
+    uint32_t attempt;         /* how often the job was taken */
+    uint32_t attempts_before; /* the last .retry */
+    uint32_t lease_ms, state;
 };
 
-/* A job that is being changed. Its record is in e->line, until that is used for an event or a letter. */
+/* A job that is being changed, with its queue. The text is in e->text. */
 struct job {
-    struct note_key id;
+    uint64_t number;
     struct job_head head;
     struct word text;
+    struct job_queue queue;
 };
 
-/* A note that exists while its queue has jobs. */
-struct job_queue {
-    uint64_t first_ticket, next_ticket; /* a late answer leaves a gap between them */
-    uint64_t jobs, waiting;
-};
-
-/* The arguments of the commands. */
+/* The arguments of the commands and queries. */
 struct take {
     uint32_t count, lease_ms;
 };
@@ -54,189 +53,205 @@ struct fail {
     uint32_t attempt;
     char why[200];
 };
+struct jobs {
+    uint64_t from, failed;
+};
 LOCKSTEP_LAYOUT(take, count, lease_ms);
 LOCKSTEP_LAYOUT(keep, attempt, lease_ms);
 LOCKSTEP_LAYOUT(fail, attempt, why);
+LOCKSTEP_LAYOUT(jobs, from, failed);
 
-/* --- cells --- */
+/* --- notes and lists. These functions change job->queue, which their caller stores. --- */
 
-static struct job_queue job_queue_read(const struct entities *e, const char *name)
+static bool job_load(struct entities *e, uint64_t number, struct job *ret)
 {
-    struct job_queue queue;
-    (void)note_read(e, TYPE_QUEUE, name, &queue, sizeof queue);
-    return queue;
+    ret->number = number;
+    bool is_found = note_load(e, NOTE_JOB, number, &ret->head, sizeof ret->head, &ret->text);
+    ret->head.state %= JOB_STATES;
+    return is_found;
 }
 
-static void job_queue_write(struct entities *e, const char *name, struct job_queue queue)
+/* Y17: NUMBER-MILLISECONDS. A cluster that is restored uses numbers a second time, but at a later time. */
+static char *job_spell_id(char *to, const struct job *job)
 {
-    if (queue.waiting == 0) queue.first_ticket = queue.next_ticket;
-    if (queue.jobs == 0)
-        note_remove(e, TYPE_QUEUE, name);
-    else
-        note_write(e, TYPE_QUEUE, name, &queue, sizeof queue);
+    return spell_number(spell_word(spell_number(to, job->number), "-"), job->head.made_ms);
 }
 
-bool jobs_cell_is_sound(const struct cell *cell)
+static int32_t job_find(struct entities *e, struct word id, struct job *ret)
 {
-    return cell->key_bytes < sizeof(struct note_key) && cell->record_bytes >= sizeof(struct job_head) &&
-           name_is_valid(cell_record(cell));
-}
-
-static int32_t job_load(struct entities *e, struct word id, struct job *ret)
-{
-    const struct cell *cell =
-        id.bytes < sizeof ret->id.text ? cells_find(e->cells, TYPE_JOB, id.text, id.bytes).cell : NULL;
-    if (cell == NULL)
+    char own[48];
+    bool is_found = job_load(e, word_to_number(word_before(id, '-')), ret);
+    *job_spell_id(own, ret) = 0;
+    if (!is_found || !word_is(id, own))
         return REFUSE(e, LOCKSTEP_ABSENT, "there is no job %.*s; another worker may have ended it", WORD_SHOWN(id));
-    *(char *)mempcpy(ret->id.text, id.text, id.bytes) = 0;
-    memcpy(e->line, cell_record(cell), cell->record_bytes);
-    memcpy(&ret->head, e->line, sizeof ret->head);
-    ret->text = (struct word){e->line + sizeof ret->head, cell->record_bytes - sizeof ret->head};
+    queue_load(e, ret->head.queue, &ret->queue);
     return 0;
+}
+
+static struct list *job_list(struct job *job)
+{
+    return job->head.state == JOB_FAILED ? &job->queue.failed : &job->queue.open;
+}
+
+static void job_enlist(struct entities *e, struct job *job, enum job_state state)
+{
+    job->head.state = state;
+    job->head.since_ns = e->time_ns;
+    job->head.listed = list_append(e, job_list(job), NOTE_JOB, offsetof(struct job_head, listed), job->number);
+    e->ledger.failed_jobs += state == JOB_FAILED;
+}
+
+static void job_leave_waiting(struct entities *e, struct job *job)
+{
+    if (job->head.state == JOB_WAITING)
+        list_remove(e, &job->queue.waiting, NOTE_JOB, offsetof(struct job_head, offered), job->head.offered);
+}
+
+static void job_delist(struct entities *e, struct job *job)
+{
+    job_leave_waiting(e, job);
+    list_remove(e, job_list(job), NOTE_JOB, offsetof(struct job_head, listed), job->head.listed);
+    e->ledger.failed_jobs -= job->head.state == JOB_FAILED;
 }
 
 static void job_store(struct entities *e, struct job *job, enum job_state state, uint64_t due_ns)
 {
-    struct spot spot = note_find(e, TYPE_JOB, job->id.text);
     job->head.state = state;
-    memcpy(e->line, &job->head, sizeof job->head);
-    cells_put(e->cells, &spot,
-              (struct cell){.due_ns = due_ns, .record_bytes = (uint32_t)(sizeof job->head + job->text.bytes)}, e->line);
+    note_store(e, NOTE_JOB, job->number, &job->head, sizeof job->head, job->text, due_ns);
 }
 
-/* Put a job at the end of its queue. An event wakes the workers of a queue that was empty. */
+/* Put an open job at the end of its queue. An event wakes the workers of a queue that was empty. */
 static void job_offer(struct entities *e, struct job *job)
 {
-    struct job_queue queue = job_queue_read(e, job->head.queue);
     char event[2 * LOCKSTEP_WORD_BYTES];
-    job->head.ticket = queue.next_ticket++;
-    queue.jobs += job->head.attempt == 0;
-    queue.waiting++;
+    job->head.offered = list_append(e, &job->queue.waiting, NOTE_JOB, offsetof(struct job_head, offered), job->number);
     job_store(e, job, JOB_WAITING, NEVER);
-    note_write(e, TYPE_TICKET, note_key(job->head.queue, job->head.ticket).text, job->id.text, strlen(job->id.text));
-    job_queue_write(e, job->head.queue, queue);
-    if (queue.waiting == 1 && e->events != NULL)
-        e->events->event(e->events, event, (size_t)sprintf(event, ".queue/%s", job->head.queue), "", 0);
+    if (job->queue.waiting.count == 1 && e->events != NULL)
+        e->events->event(e->events, event, (size_t)sprintf(event, ".queue/%s", job->queue.name), "", 0);
 }
 
-static void job_remove(struct entities *e, const struct job *job)
+static void job_mark_failed(struct entities *e, struct job *job)
 {
-    struct job_queue queue = job_queue_read(e, job->head.queue);
-    if (job->head.state == JOB_WAITING) {
-        note_remove(e, TYPE_TICKET, note_key(job->head.queue, job->head.ticket).text);
-        queue.waiting--;
-    }
-    queue.jobs--;
-    note_remove(e, TYPE_JOB, job->id.text);
-    job_queue_write(e, job->head.queue, queue);
+    job_delist(e, job);
+    job_enlist(e, job, JOB_FAILED);
+    job_store(e, job, JOB_FAILED, NEVER);
+}
+
+static void job_remove(struct entities *e, struct job *job)
+{
+    job_delist(e, job);
+    note_remove(e, NOTE_JOB, NUMBER_KEY(job->number));
+}
+
+static void job_explain(struct entities *e, struct job *job, const char *why)
+{
+    char line[WHY_BYTES];
+    why_say(line, "%s", why);
+    job->text = word_between(e->text, stpcpy(stpcpy(e->text + word_before(job->text, '\t').bytes, "\t"), line));
+}
+
+/* Address an envelope of this kind to the job's entity. Returns the job's own message. */
+static struct word job_envelope(struct entities *e, const struct job *job, uint32_t kind, struct envelope *ret)
+{
+    struct word text = word_before(job->text, '\t');
+    struct scan scan = scan_of(text.text, text.bytes, e->why);
+    ret->kind = kind;
+    ret->code = kind == LOCKSTEP_RETURN ? LOCKSTEP_FAULTED : 0;
+    ret->incarnation = job->head.incarnation;
+    ret->from.bytes = 0;
+    address_read_kept(e, scan_word(&scan), &ret->to);
+    return scan_rest(&scan);
 }
 
 /* --- for turns and ticks --- */
 
-int32_t jobs_check_room(struct entities *e)
+uint64_t jobs_oldest_ns(const struct entities *e, const struct job_queue *queue)
 {
-    if (cells_count(e->cells, TYPE_JOB) < JOBS_MAX) return 0;
-    return REFUSE(e, LOCKSTEP_TOO_MANY, "%d jobs are open; start more workers", JOBS_MAX);
-}
-
-/* Y17: POSITION.NUMBER-MILLISECONDS. A cluster that begins again uses positions a second time, but at a later time. */
-static struct note_key job_new_id(struct entities *e)
-{
-    struct note_key id = note_new_id(e);
-    *spell_number(spell_word(strchr(id.text, 0), "-"), e->time_ns / LOCKSTEP_MILLISECONDS(1)) = 0;
-    return id;
+    struct job_head head;
+    (void)note_read(e, NOTE_JOB, NUMBER_KEY(queue->open.first), &head, sizeof head);
+    return head.since_ns;
 }
 
 void jobs_add(struct entities *e, const struct envelope *envelope)
 {
-    struct job job = {.id = job_new_id(e)};
-    char *text = e->line + sizeof job.head;
-    char *end = spell_message(stpcpy(stpcpy(text, envelope->from.text), " "), envelope->layout, &e->message);
-    job.text = (struct word){text, (size_t)(end - text)};
-    memcpy(job.head.queue, envelope->to.text, strlen(envelope->to.text));
+    struct job job = {.number = note_new_number(e, NOTE_JOB),
+                      .head = {.incarnation = envelope->incarnation, .made_ms = e->time_ns / LOCKSTEP_MILLISECONDS(1)}};
+    char *message = stpcpy(stpcpy(e->text, envelope->from.text), " ");
+    job.text = word_between(e->text, spell_message(message, envelope->layout, &e->message));
+    queue_find(e, envelope->to.text, &job.queue);
+    queue_create(e, &job.queue);
+    job.head.queue = job.queue.number;
+    job_enlist(e, &job, JOB_WAITING);
     job_offer(e, &job);
+    queue_store(e, &job.queue);
 }
 
-/* Y16: give the job's message back to its entity. The job stays until the end, because a letter needs its text. */
-static void job_give_up(struct entities *e, const struct job *job, const char *why, bool may_run_handler)
+static bool job_has_attempts(const struct job *job)
 {
-    struct envelope envelope = {.kind = LOCKSTEP_RETURN, .code = LOCKSTEP_FAULTED};
-    struct scan scan = scan_of(job->text.text, job->text.bytes, e->why);
-    scan.is_lenient = true;
-    bool has_address = address_read(e, scan_word(&scan), &envelope.to) == 0 && !scan_is_at_end(&scan);
-    size_t message_at = (size_t)(scan.at - e->line);
-    why_say(e->why, "its return broke the machine");
-    if (has_address && (!may_run_handler || message_read(e, &scan, &envelope) != 0 || turn_take(e, &envelope) != 0)) {
-        const struct cell *cell = note_find(e, TYPE_JOB, job->id.text).cell;
-        why_say(e->why, "job %s failed %d times (%.100s); %s", job->id.text, ATTEMPTS_MAX, why, e->why);
-        letters_add_text(e, &envelope, LOCKSTEP_FAULTED,
-                         (struct word){cell_record(cell) + message_at, cell->record_bytes - message_at});
+    return job->head.attempt - job->head.attempts_before < job->queue.retries.attempts;
+}
+
+/* Y16: give the job's message back to its entity. The job stays if no rule takes the message. */
+static void job_give_up(struct entities *e, struct job *job, bool may_run_handler)
+{
+    struct envelope envelope;
+    struct word message = job_envelope(e, job, LOCKSTEP_RETURN, &envelope);
+    if (may_run_handler && message_read_kept(e, message, &envelope) == 0 && turn_take(e, &envelope) == 0) {
+        mail_settle(e, &envelope, 1);
+        job_remove(e, job);
+    } else {
+        job_mark_failed(e, job);
     }
-    job_remove(e, job);
 }
 
 void jobs_timer(struct entities *e, const struct cell *cell, bool is_blamed)
 {
     struct job job;
-    if (job_load(e, (struct word){cell_key(cell), cell->key_bytes}, &job) != 0) return;
-    if (job.head.attempt < ATTEMPTS_MAX)
+    uint64_t number;
+    memcpy(&number, cell_key(cell), sizeof number);
+    (void)job_load(e, number, &job);
+    queue_load(e, job.head.queue, &job.queue);
+    if (job.head.state == JOB_TAKEN) job_explain(e, &job, "the worker did not answer");
+    if (job_has_attempts(&job))
         job_offer(e, &job);
     else
-        job_give_up(e, &job, "the worker did not answer", !is_blamed);
+        job_give_up(e, &job, !is_blamed);
+    queue_store(e, &job.queue);
 }
 
 /* --- for workers --- */
 
-static int32_t job_queue_scan(struct entities *e, struct scan *scan, char ret[LOCKSTEP_WORD_BYTES])
-{
-    struct word name = scan_word(scan);
-    *(char *)mempcpy(ret, name.text, name.bytes < LOCKSTEP_WORD_BYTES ? name.bytes : 0) = 0;
-    return name_is_valid(ret) ? 0 : REFUSE(e, LOCKSTEP_MALFORMED, "the name of a queue must have " NAME_FORM);
-}
-
 static void job_lease(struct entities *e, struct job *job, uint32_t lease_ms)
 {
-    job_store(e, job, JOB_TAKEN, e->time_ns + LOCKSTEP_MILLISECONDS(lease_ms != 0 ? lease_ms : LEASE_MS_USUAL));
-}
-
-/* Use a ticket up, and add its job to the reply. false = the ticket is gone. */
-static bool job_hand_out(struct entities *e, const char *ticket, uint32_t lease_ms)
-{
-    struct note_key id = {""};
-    struct job job;
-    if (!note_read(e, TYPE_TICKET, ticket, id.text, sizeof id.text - 1) || job_load(e, word_of(id.text), &job) != 0)
-        return false;
-    note_remove(e, TYPE_TICKET, ticket);
-    job.head.attempt++;
-    job_lease(e, &job, lease_ms);
-    e->reply_end +=
-        sprintf(e->reply_end, "%s %" PRIu32 " %.*s\n", id.text, job.head.attempt, (int)job.text.bytes, job.text.text);
-    return true;
+    job->head.lease_ms = lease_ms != 0 ? lease_ms : LEASE_MS_DEFAULT;
+    job_store(e, job, JOB_TAKEN, e->time_ns + LOCKSTEP_MILLISECONDS(job->head.lease_ms));
 }
 
 int32_t jobs_take(struct entities *e, struct scan *scan)
 {
-    char name[LOCKSTEP_WORD_BYTES];
+    struct job job;
     struct take take;
-    if (job_queue_scan(e, scan, name) != 0 || !scan_record(scan, &take_layout, &take)) return LOCKSTEP_MALFORMED;
-    struct job_queue queue = job_queue_read(e, name);
-    uint32_t wanted = take.count != 0 ? take.count : 1;
-    for (unsigned i = 0;
-         i < TAKE_TICKETS_MAX && wanted > 0 && queue.waiting > 0 && e->reply_end - e->reply < REPLY_BYTES_FULL; i++) {
-        if (!job_hand_out(e, note_key(name, queue.first_ticket++).text, take.lease_ms)) continue;
-        queue.waiting--;
-        wanted--;
+    if (queue_scan(e, scan, &job.queue) != 0 || !scan_record(scan, &take_layout, &take)) return LOCKSTEP_MALFORMED;
+    if (job.queue.waiting.first == 0) return 0;
+    for (uint32_t i = 0; i < (take.count != 0 ? take.count : 1) && i < COMMAND_JOBS_MAX; i++) {
+        if (e->reply_end - e->reply >= REPLY_BYTES_FULL || !job_load(e, job.queue.waiting.first, &job)) break;
+        job_leave_waiting(e, &job);
+        job.head.attempt++;
+        job_lease(e, &job, take.lease_ms);
+        struct word text = word_before(job.text, '\t');
+        char *to = spell_number(spell_word(job_spell_id(e->reply_end, &job), " "), job.head.attempt);
+        e->reply_end = spell_word(mempcpy(spell_word(to, " "), text.text, text.bytes), "\n");
     }
-    job_queue_write(e, name, queue);
+    queue_store(e, &job.queue);
     return 0;
 }
 
 /* Only the worker that has the lease may prolong the lease or report a failure. */
-static int32_t job_load_leased(struct entities *e, struct word id, uint32_t attempt, struct job *ret)
+static int32_t job_find_leased(struct entities *e, struct word id, uint32_t attempt, struct job *ret)
 {
-    int32_t code = job_load(e, id, ret);
-    if (code != 0 || (ret->head.state == JOB_TAKEN && ret->head.attempt == attempt && attempt > 0)) return code;
-    return REFUSE(e, LOCKSTEP_ABSENT, "attempt %" PRIu32 " has no lease on job %s", attempt, ret->id.text);
+    int32_t code = job_find(e, id, ret);
+    if (code != 0 || (ret->head.state == JOB_TAKEN && ret->head.attempt == attempt)) return code;
+    return REFUSE(e, LOCKSTEP_ABSENT, "attempt %" PRIu32 " has no lease on job %.*s", attempt, WORD_SHOWN(id));
 }
 
 int32_t jobs_keep(struct entities *e, struct scan *scan)
@@ -245,9 +260,16 @@ int32_t jobs_keep(struct entities *e, struct scan *scan)
     struct keep keep;
     struct job job;
     if (!scan_record(scan, &keep_layout, &keep)) return LOCKSTEP_MALFORMED;
-    int32_t code = job_load_leased(e, id, keep.attempt, &job);
+    int32_t code = job_find_leased(e, id, keep.attempt, &job);
     if (code == 0) job_lease(e, &job, keep.lease_ms);
     return code;
+}
+
+static uint64_t job_backoff_ms(const struct job *job)
+{
+    uint32_t doublings = job->head.attempt - job->head.attempts_before - 1;
+    uint64_t ms = (uint64_t)job->queue.retries.backoff_ms << (doublings < 32 ? doublings : 32);
+    return ms < job->queue.retries.backoff_max_ms ? ms : job->queue.retries.backoff_max_ms;
 }
 
 int32_t jobs_fail(struct entities *e, struct scan *scan)
@@ -256,44 +278,127 @@ int32_t jobs_fail(struct entities *e, struct scan *scan)
     struct fail fail;
     struct job job;
     if (!scan_record(scan, &fail_layout, &fail)) return LOCKSTEP_MALFORMED;
-    int32_t code = job_load_leased(e, id, fail.attempt, &job);
+    int32_t code = job_find_leased(e, id, fail.attempt, &job);
     if (code != 0) return code;
-    uint32_t seconds = 0;
-    if (fail.attempt < ATTEMPTS_MAX) {
-        seconds = 1u << (fail.attempt - 1);
-        if (seconds > PAUSE_SECONDS_MAX) seconds = PAUSE_SECONDS_MAX;
-        job_store(e, &job, JOB_PAUSED, e->time_ns + LOCKSTEP_SECONDS(seconds));
-    } else {
-        job_give_up(e, &job, fail.why, true);
-    }
-    e->reply_end += sprintf(e->reply_end, "{\"again_ms\":%" PRIu32 "}", 1000 * seconds);
+    job_explain(e, &job, fail.why);
+    uint64_t backoff_ms = job_has_attempts(&job) ? job_backoff_ms(&job) : 0;
+    if (backoff_ms != 0)
+        job_store(e, &job, JOB_PAUSED, e->time_ns + LOCKSTEP_MILLISECONDS(backoff_ms));
+    else
+        job_give_up(e, &job, true);
+    queue_store(e, &job.queue);
+    e->reply_end += sprintf(e->reply_end, "{\"again_ms\":%" PRIu64 "}", backoff_ms);
     return 0;
 }
 
-/* Y17: the first answer counts, also from a worker whose lease has ended. An answer that cannot be read changes nothing. */
-int32_t jobs_done(struct entities *e, struct scan *scan)
+/* The text of an answer that cannot be read, on a single line. */
+static struct word job_spell_answer(struct entities *e, struct word answer)
 {
-    struct envelope envelope = {.kind = LOCKSTEP_MESSAGE};
-    struct job job;
-    int32_t code = job_load(e, scan_word(scan), &job);
-    if (code != 0) return code;
-    struct scan text = scan_of(job.text.text, job.text.bytes, e->why);
-    bool has_answer = !scan_is_at_end(scan);
-    if (has_answer && (address_read(e, scan_word(&text), &envelope.to) != 0 || message_read(e, scan, &envelope) != 0))
-        return LOCKSTEP_MALFORMED;
-    job_remove(e, &job);
-    code = has_answer ? turn_take(e, &envelope) : 0;
-    if (code == 0) return 0;
-    letters_add(e, &envelope, code);
+    for (size_t i = 0; i < answer.bytes; i++) e->text[i] = (unsigned char)answer.text[i] < ' ' ? ' ' : answer.text[i];
+    return (struct word){e->text, answer.bytes};
+}
+
+/* No dead letter can hold this answer. The work is done, so the job is not offered again unless a person says so. */
+static int32_t job_keep_without_answer(struct entities *e, struct job *job)
+{
+    why_say(e->why, "the answer cannot be read, and is too long to keep, so the job has failed: %s", e->why);
+    job_explain(e, job, e->why);
+    job_mark_failed(e, job);
+    queue_store(e, &job->queue);
     e->reply_end = stpcpy(e->reply_end, e->why);
     return 0;
 }
 
-int32_t jobs_describe_queue(struct entities *e, struct scan *scan)
+/* Y17: the first answer ends the job, also from a worker whose lease has ended. The answer then takes the job's place (Y27). */
+int32_t jobs_done(struct entities *e, struct scan *scan)
 {
-    char name[LOCKSTEP_WORD_BYTES];
-    if (job_queue_scan(e, scan, name) != 0) return LOCKSTEP_MALFORMED;
-    struct job_queue queue = job_queue_read(e, name);
-    e->reply_end += sprintf(e->reply_end, "{\"jobs\":%" PRIu64 ",\"waiting\":%" PRIu64 "}", queue.jobs, queue.waiting);
+    struct envelope envelope;
+    struct job job;
+    int32_t code = job_find(e, scan_word(scan), &job);
+    if (code != 0) return code;
+    struct word answer = scan_rest(scan);
+    (void)job_envelope(e, &job, MAIL_ANSWER, &envelope);
+    if (answer.bytes != 0) code = message_read_kept(e, answer, &envelope);
+    bool is_read = code == 0;
+    if (!is_read && answer.bytes > ANSWER_BYTES_KEPT) return job_keep_without_answer(e, &job);
+    job_remove(e, &job);
+    queue_store(e, &job.queue);
+    if (is_read && answer.bytes != 0) code = turn_take(e, &envelope);
+    if (code == 0) {
+        mail_settle(e, &envelope, 1);
+        return 0;
+    }
+    e->reply_end = stpcpy(e->reply_end, e->why);
+    letters_add(e, &envelope, code, is_read ? message_spell(e, envelope.layout) : job_spell_answer(e, answer));
     return 0;
+}
+
+/* --- for operators --- */
+
+static void job_retry(struct entities *e, struct job *job)
+{
+    job_delist(e, job);
+    job->head.attempts_before = job->head.attempt;
+    job_enlist(e, job, JOB_WAITING);
+    job_offer(e, job);
+}
+
+static void job_discard(struct entities *e, struct job *job)
+{
+    struct envelope envelope;
+    (void)job_envelope(e, job, MAIL_ANSWER, &envelope);
+    mail_settle(e, &envelope, 1);
+    job_remove(e, job);
+}
+
+/* Act on the job that the command names, or on the oldest failed jobs of the queue that it names. */
+static int32_t jobs_act(struct entities *e, struct scan *scan, void (*act)(struct entities *e, struct job *job))
+{
+    struct job job;
+    struct scan rest = *scan;
+    struct word id = scan_word(&rest);
+    unsigned count = word_before(id, '-').bytes != id.bytes;
+    if (!scan_is_at_end(&rest)) return REFUSE(e, LOCKSTEP_MALFORMED, "name a single job or queue");
+    int32_t code = count == 1 ? job_find(e, id, &job) : queue_scan(e, scan, &job.queue);
+    if (code != 0) return code;
+    if (count == 1 && act == job_retry && job.head.state != JOB_FAILED)
+        return REFUSE(e, LOCKSTEP_NO_RULE, "job %.*s has not failed; it is %s", WORD_SHOWN(id),
+                      job_state_names[job.head.state]);
+    if (count == 1)
+        act(e, &job);
+    else
+        for (; count < COMMAND_JOBS_MAX && job_load(e, job.queue.failed.first, &job); count++) act(e, &job);
+    queue_store(e, &job.queue);
+    e->reply_end += sprintf(e->reply_end, "{\"count\":%u,\"left\":%" PRIu64 "}", count, job.queue.failed.count);
+    return 0;
+}
+
+int32_t jobs_retry(struct entities *e, struct scan *scan)
+{
+    return jobs_act(e, scan, job_retry);
+}
+
+int32_t jobs_discard(struct entities *e, struct scan *scan)
+{
+    return jobs_act(e, scan, job_discard);
+}
+
+static char *job_spell(struct entities *e, char *to, uint64_t number)
+{
+    struct job job;
+    (void)job_load(e, number, &job);
+    to = job_spell_id(to, &job);
+    to += sprintf(to, " %s %" PRIu32 " %" PRIu64 " ", job_state_names[job.head.state], job.head.attempt,
+                  job.head.since_ns);
+    return mempcpy(to, job.text.text, job.text.bytes);
+}
+
+int32_t jobs_list(struct entities *e, struct scan *scan)
+{
+    struct job job;
+    struct jobs wanted;
+    if (queue_scan(e, scan, &job.queue) != 0 || !scan_record(scan, &jobs_layout, &wanted)) return LOCKSTEP_MALFORMED;
+    const struct list *list = wanted.failed != 0 ? &job.queue.failed : &job.queue.open;
+    bool goes_on = job_load(e, wanted.from, &job) && job.head.queue == job.queue.number && job_list(&job) == list;
+    return list_reply(e, list, NOTE_JOB, goes_on ? wanted.from : 0, job_spell);
 }

@@ -12,6 +12,16 @@ enum { HIGH_SURROGATE = 0xd800, LOW_SURROGATE = 0xdc00, SURROGATES = 0x400 };
 
 /* --- reading --- */
 
+uint64_t word_to_number(struct word word)
+{
+    uint64_t number = 0;
+    for (const char *at = word.text; at < word.text + word.bytes; at++)
+        if (*at < '0' || *at > '9' || __builtin_mul_overflow(number, 10, &number) ||
+            __builtin_add_overflow(number, *at - '0', &number) || number == 0)
+            return 0;
+    return number;
+}
+
 /* Pass blanks, and this character if it comes next. */
 static inline bool scan_take(struct scan *scan, char c)
 {
@@ -149,6 +159,23 @@ static inline bool scan_name(struct scan *scan, struct word *ret)
     return scan_take(scan, '"');
 }
 
+/* Y24: the number of the field that had this name before; field_count = there is none. */
+static uint32_t scan_renamed_field(const struct scan *scan, const struct lockstep_layout *layout, struct word name)
+{
+    char former[LOCKSTEP_WORD_BYTES];
+    uint32_t i = 0;
+    *(char *)mempcpy(former, name.text, name.bytes < sizeof former ? name.bytes : 0) = 0;
+    while (i < layout->field_count && !field_is_renamed(scan->renamed, former, layout->fields[i].name)) i++;
+    return i;
+}
+
+/* Pass a value if it holds no data. */
+static bool scan_empty_value(struct scan *scan)
+{
+    if (scan_take(scan, '[')) return scan_take(scan, ']');
+    return scan_take(scan, '0') || scan_string(scan, (char[1]){0}, 1);
+}
+
 /* Read "name": value. seen: a bit for each field that has been read. */
 static bool scan_field(struct scan *scan, const struct lockstep_layout *layout, char *record, uint32_t *seen)
 {
@@ -157,8 +184,9 @@ static bool scan_field(struct scan *scan, const struct lockstep_layout *layout, 
     if (!scan_take(scan, ':')) return scan_misses(scan, "':'");
     uint32_t i = 0;
     while (i < layout->field_count && !word_is(name, layout->fields[i].name)) i++;
+    if (i == layout->field_count && scan->is_kept) i = scan_renamed_field(scan, layout, name);
     if (i == layout->field_count)
-        return scan->is_lenient ? scan_pass_value(scan) : scan_misses_field(scan, layout, name);
+        return (scan->is_kept && scan_empty_value(scan)) || scan_misses_field(scan, layout, name);
     if ((*seen >> i & 1) != 0) return why_say(scan->why, "`%s` is given twice", layout->fields[i].name);
     *seen |= 1u << i;
     const struct lockstep_field *field = &layout->fields[i];
@@ -190,6 +218,15 @@ bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_v
     if (!scan_pass_value(scan)) return false;
     *ret_value = (struct word){value, (size_t)(scan->at - value)};
     return true;
+}
+
+bool scan_any_record(struct scan *scan)
+{
+    struct word name, value;
+    struct scan inside = *scan;
+    if (!scan_take(&inside, '{')) return false;
+    while (scan_any_field(scan, &name, &value)) inside = *scan;
+    return scan_take(&inside, '}') && scan_is_at_end(&inside);
 }
 
 /* --- writing --- */

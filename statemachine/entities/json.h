@@ -15,7 +15,10 @@ enum { LINE_BYTES_MAX = 6 * LOCKSTEP_RECORD_BYTES_MAX + 4096 };
 struct scan {
     const char *begin, *at, *end;
     char *why;
-    bool is_lenient; /* unknown fields are ignored, because an earlier version wrote the text */
+    /* Another version may have written the text. So a field may have a former name from the list `renamed` of a behaviour,
+     * which may be NULL, and an unknown field is passed if it is 0 or empty. */
+    bool is_kept;
+    const char *renamed;
 };
 
 struct word {
@@ -29,9 +32,24 @@ static inline struct word word_of(const char *text)
     return (struct word){text, strlen(text)};
 }
 
+static inline struct word word_between(const char *begin, const char *end)
+{
+    return (struct word){begin, (size_t)(end - begin)};
+}
+
+/* The text before the first `mark`, or the whole text. */
+static inline struct word word_before(struct word word, char mark)
+{
+    const char *end = memchr(word.text, mark, word.bytes);
+    return end != NULL ? word_between(word.text, end) : word;
+}
+
+/* The number with these decimal digits; 0 = the word is no number of 64 bits, or begins with a 0. */
+uint64_t word_to_number(struct word word);
+
 static inline struct scan scan_of(const void *text, size_t bytes, char *why)
 {
-    return (struct scan){text, text, (const char *)text + bytes, why, false};
+    return (struct scan){text, text, (const char *)text + bytes, why, false, NULL};
 }
 
 /* Words are short, so the plain loops here are faster than calls into the C library. */
@@ -53,6 +71,13 @@ static inline struct word scan_word(struct scan *scan)
     return (struct word){begin, (size_t)(at - begin)};
 }
 
+/* All that is left after blanks. */
+static inline struct word scan_rest(struct scan *scan)
+{
+    (void)scan_is_at_end(scan);
+    return word_between(scan->at, scan->end);
+}
+
 static inline bool word_is(struct word word, const char *name)
 {
     size_t i = 0;
@@ -65,6 +90,8 @@ static inline bool word_is(struct word word, const char *name)
 bool scan_record(struct scan *scan, const struct lockstep_layout *layout, void *ret_record);
 /* For a client, which has no layout: the next field of an object that spell_record() wrote. The value stays JSON. */
 bool scan_any_field(struct scan *scan, struct word *ret_name, struct word *ret_value);
+/* The same for all fields. Returns whether the rest of the text is such an object. Gives no reason. */
+bool scan_any_record(struct scan *scan);
 /* Read a string into `room` bytes, with a final 0. to: NULL = only pass the string. Gives no reason. */
 bool scan_string(struct scan *scan, char *to, uint32_t room);
 

@@ -1,18 +1,39 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* mail.c - the queue of messages between entities. Its memory grows to the largest command so far, and stays.
- * Only handlers are held to the limits of Y5. A returned message and a supervisor's notice are always posted; each message
- * causes a bounded number of those.
- * Rules, worded in README.md: Y5 empty-between-commands; Y7 order-of-a-pair; Y8 comes-back. */
+/* mail.c - the queue of messages between entities, within a command or a tick. The queue is empty between commands: a message
+ * beyond the budget goes to waiting.c. The queue's memory grows to the largest command so far, and stays.
+ * Rules, worded in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y8 comes-back; Y27 work-is-conserved. */
+#include <inttypes.h>
 #include <xxhash.h>
 
 #include "statemachine/entities/entities_internal.h"
 
-enum { MIX_WINDOW = 64 };
+enum {
+    MIX_WINDOW = 64,
+    /* With ledger.limits.turns, the budget of a command or a tick. The last turn may pass each of these. */
+    BUDGET_MESSAGES = 2 * LOCKSTEP_MESSAGES_MAX,
+    BUDGET_BYTES = 2 * LOCKSTEP_MESSAGES_BYTES_MAX,
+    BUDGET_STEPS = 50000000,
+    BUDGET_UNDO_BYTES = 1 << 20,
+};
 
-static struct envelope *mail_waiting(const struct mail *mail, size_t *ret_count)
+static struct envelope *mail_queued(const struct mail *mail, size_t *ret_count)
 {
     *ret_count = buffer_count(&mail->envelopes) / sizeof(struct envelope);
     return (void *)(mail->envelopes.memory + mail->envelopes.first);
+}
+
+void mail_begin(struct entities *e)
+{
+    if (e->mail.count != 0) buffer_clear(&e->mail.records);
+    e->mail.count = e->turns = e->steps = 0;
+    e->mail.cause.messages = 0;
+}
+
+bool mail_has_budget(const struct entities *e)
+{
+    return e->turns < e->ledger.limits.turns && e->steps < BUDGET_STEPS && e->mail.count <= BUDGET_MESSAGES &&
+           buffer_count(&e->mail.records) <= BUDGET_BYTES &&
+           (!e->is_dry_run || cells_undo_bytes(e->cells) + cells_undo_bytes(e->notes) < BUDGET_UNDO_BYTES);
 }
 
 void *mail_post(struct entities *e, struct envelope *envelope, const void *record)
@@ -32,67 +53,116 @@ void *mail_post(struct entities *e, struct envelope *envelope, const void *recor
 void mail_withdraw(struct entities *e, size_t count)
 {
     struct mail *mail = &e->mail;
-    size_t waiting;
+    size_t queued;
     if (mail->count == count) return;
-    const struct envelope *envelopes = mail_waiting(mail, &waiting);
-    size_t kept = waiting - (mail->count - count);
+    const struct envelope *envelopes = mail_queued(mail, &queued);
+    size_t kept = queued - (mail->count - count);
     buffer_truncate(&mail->records, envelopes[kept].record_at);
     buffer_truncate(&mail->envelopes, kept * sizeof *envelopes);
     mail->count = count;
 }
 
-/* Whether the sender has a rule for this message's return, in any phase. The return's own turn looks at the phase, because
- * other messages may reach the sender first. */
-static bool mail_can_return(const struct entities *e, const struct envelope *envelope)
+/* Whether the mail is a job, or the sender has a rule for its return in any phase. The return's own turn looks at the phase,
+ * because other messages may reach the sender first. */
+static bool mail_can_come_back(const struct entities *e, const struct envelope *envelope)
 {
-    if (envelope->kind != LOCKSTEP_MESSAGE) return false;
+    if (envelope->kind != LOCKSTEP_MESSAGE) return envelope->kind == MAIL_JOB;
     for (const struct lockstep_rule *rule = e->types[envelope->from.type].behaviour->rules; rule->kind != 0; rule++)
         if (rule->kind == LOCKSTEP_RETURN && strcmp(rule->message->name, envelope->layout->name) == 0) return true;
     return false;
 }
 
+void mail_commit(struct entities *e, size_t count, bool sender_ends)
+{
+    size_t queued, sent = e->mail.count - count, references = 0;
+    if (sent == 0) return;
+    struct envelope *end = mail_queued(&e->mail, &queued);
+    end += queued;
+    e->ledger.caused += sent;
+    e->mail.cause.messages += sent;
+    for (struct envelope *envelope = end - sent; envelope < end; envelope++) {
+        envelope->incarnation = mail_can_come_back(e, envelope) ? INCARNATION_ENDED : 0;
+        references += envelope->incarnation != 0;
+    }
+    if (references == 0 || sender_ends) return;
+    uint64_t incarnation = sender_hold(e, &end[-1].from, references);
+    for (struct envelope *envelope = end - sent; envelope < end; envelope++)
+        if (envelope->incarnation != 0) envelope->incarnation = incarnation;
+}
+
+void mail_settle(struct entities *e, const struct envelope *envelope, uint64_t copies)
+{
+    e->ledger.settled += copies;
+    if (envelope->incarnation != 0)
+        sender_release(e, envelope->kind == LOCKSTEP_MESSAGE ? &envelope->from : &envelope->to, envelope->incarnation,
+                       copies);
+}
+
+bool mail_turn_back(const struct envelope *envelope, int32_t code, struct envelope *ret)
+{
+    if (envelope->kind != LOCKSTEP_MESSAGE || envelope->incarnation == 0) return false;
+    *ret = (struct envelope){.kind = LOCKSTEP_RETURN,
+                             .code = code,
+                             .layout = envelope->layout,
+                             .incarnation = envelope->incarnation,
+                             .from = envelope->to,
+                             .to = envelope->from};
+    return true;
+}
+
+int32_t mail_check_total(struct entities *e)
+{
+    if (e->mail.cause.messages <= e->ledger.limits.messages) return 0;
+    return REFUSE(e, LOCKSTEP_TOO_MANY,
+                  "one command or timer has caused more than %" PRIu64 " messages and jobs; look for a circle",
+                  e->ledger.limits.messages);
+}
+
 /* Y8: take a turn with e->message. If that fails, the message goes back, or becomes a dead letter. */
 static void mail_deliver(struct entities *e, const struct envelope *envelope)
 {
+    struct envelope back;
     int32_t code = turn_take(e, envelope);
-    if (code == 0) return;
-    struct envelope back = {
-        .kind = LOCKSTEP_RETURN, .code = code, .layout = envelope->layout, .from = envelope->to, .to = envelope->from};
-    if (mail_can_return(e, envelope))
+    if (code == 0)
+        mail_settle(e, envelope, 1);
+    else if (mail_turn_back(envelope, code, &back))
         (void)mail_post(e, &back, &e->message);
     else
-        letters_add(e, envelope, code);
+        letters_add(e, envelope, code, message_spell(e, envelope->layout));
 }
 
 /* Y7: choose a pair of entities at random, and move the pair's first message to the front. */
-static void mail_mix(const struct entities *e, struct envelope *waiting, size_t count)
+static void mail_mix(const struct entities *e, struct envelope *queued, size_t count)
 {
     const uint64_t place[] = {e->position, e->turns};
-    const struct envelope *pair = &waiting[XXH3_64bits_withSeed(place, sizeof place, e->mail.mix_seed) %
-                                           (count < MIX_WINDOW ? count : MIX_WINDOW)];
+    const struct envelope *pair = &queued[XXH3_64bits_withSeed(place, sizeof place, e->mail.mix_seed) %
+                                          (count < MIX_WINDOW ? count : MIX_WINDOW)];
     size_t i = 0;
-    while (strcmp(waiting[i].from.text, pair->from.text) != 0 || strcmp(waiting[i].to.text, pair->to.text) != 0) i++;
-    struct envelope chosen = waiting[i];
-    memmove(waiting + 1, waiting, i * sizeof *waiting);
-    waiting[0] = chosen;
+    while (strcmp(queued[i].from.text, pair->from.text) != 0 || strcmp(queued[i].to.text, pair->to.text) != 0) i++;
+    struct envelope chosen = queued[i];
+    memmove(queued + 1, queued, i * sizeof *queued);
+    queued[0] = chosen;
 }
 
-void mail_drain(struct entities *e)
+void mail_drain(struct entities *e, bool may_deliver)
 {
     struct mail *mail = &e->mail;
-    if (mail->count == 0) return;
+    if (mail->count == 0 && mail->cause.number == 0) return;
     while (buffer_count(&mail->envelopes) > 0 && !mail->failed) {
         size_t count;
-        struct envelope *waiting = mail_waiting(mail, &count);
-        if (mail->mix_seed != 0) mail_mix(e, waiting, count);
-        struct envelope envelope = waiting[0];
+        struct envelope *queued = mail_queued(mail, &count);
+        if (mail->mix_seed != 0) mail_mix(e, queued, count);
+        struct envelope envelope = queued[0];
         buffer_consume(&mail->envelopes, sizeof envelope);
         memcpy(&e->message, buffer_bytes(&mail->records) + envelope.record_at, envelope.layout->bytes);
         if (envelope.kind == MAIL_JOB)
             jobs_add(e, &envelope);
+        else if (mail_check_total(e) != 0)
+            letters_add(e, &envelope, LOCKSTEP_TOO_MANY, message_spell(e, envelope.layout));
+        else if (!may_deliver || !mail_has_budget(e) || sender_has_waiting(e, &envelope.from))
+            waiting_add(e, &envelope, message_spell(e, envelope.layout));
         else
             mail_deliver(e, &envelope);
     }
-    buffer_clear(&mail->records);
-    mail->count = 0;
+    waiting_leave_cause(e);
 }

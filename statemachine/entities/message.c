@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* message.c - reads addresses and messages from text. */
+/* message.c - reads addresses and messages from text, and writes the text in which a message is kept. */
+#include <inttypes.h>
+#include <stdio.h>
+
 #include "statemachine/entities/entities_internal.h"
 
 const struct lockstep_layout layout_of_timer = {
@@ -60,6 +63,13 @@ int32_t address_read(struct entities *e, struct word text, struct address *ret)
     return address_make(e, type, key, ret);
 }
 
+void address_read_kept(struct entities *e, struct word text, struct address *ret)
+{
+    if (!word_is(text, "-") && address_read(e, text, ret) == 0) return;
+    address_join(TYPE_UNKNOWN, word_of(""), word_of(""), ret);
+    ret->bytes = 0;
+}
+
 int32_t address_check_type(struct entities *e, const struct address *address)
 {
     return address->type != TYPE_UNKNOWN ? 0
@@ -89,7 +99,7 @@ int32_t message_read(struct entities *e, struct scan *scan, struct envelope *env
     if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_MALFORMED;
     const struct type *type = &e->types[envelope->to.type];
     struct word name = scan_word(scan);
-    envelope->layout = message_layout(type, envelope->kind, name);
+    envelope->layout = message_layout(type, envelope_rule_kind(envelope), name);
     if (envelope->layout != NULL) return scan_record(scan, envelope->layout, &e->message) ? 0 : LOCKSTEP_MALFORMED;
     if (envelope->kind == MAIL_CONTROL)
         return REFUSE(e, LOCKSTEP_MALFORMED, "there is no `%.*s`; write .resume, .restart or .end", WORD_SHOWN(name));
@@ -98,5 +108,44 @@ int32_t message_read(struct entities *e, struct scan *scan, struct envelope *env
                       WORD_SHOWN(name));
     why_say(e->why, "%s has no message `%.*s`; it takes", type->behaviour->type, WORD_SHOWN(name));
     type_name_messages(type, LOCKSTEP_ANY, e->why);
-    return LOCKSTEP_MALFORMED;
+    return scan->is_kept ? LOCKSTEP_NO_RULE : LOCKSTEP_MALFORMED;
+}
+
+int32_t message_read_kept(struct entities *e, struct word message, struct envelope *envelope)
+{
+    struct scan scan = scan_of(message.text, message.bytes, e->why);
+    scan.is_kept = true;
+    if (envelope->to.type != TYPE_UNKNOWN) scan.renamed = e->types[envelope->to.type].behaviour->renamed;
+    return message_read(e, &scan, envelope);
+}
+
+struct word message_spell(struct entities *e, const struct lockstep_layout *layout)
+{
+    return word_between(e->text, spell_message(e->text, layout, &e->message));
+}
+
+static const char *const envelope_kinds[] = {
+    [LOCKSTEP_MESSAGE] = "message", [LOCKSTEP_TIMER] = "timer", [LOCKSTEP_RETURN] = "returned",
+    [LOCKSTEP_FAULT] = "fault",     [MAIL_CONTROL] = "control", [MAIL_ANSWER] = "answer",
+};
+
+char *envelope_spell(char *to, const struct envelope *envelope, int32_t code, struct word message)
+{
+    to += sprintf(to, "%s %s %s %" PRId32 " ", envelope_kinds[envelope->kind],
+                  envelope->from.bytes != 0 ? envelope->from.text : "-", envelope->to.text,
+                  envelope->kind == LOCKSTEP_RETURN ? envelope->code : code);
+    return mempcpy(to, message.text, message.bytes);
+}
+
+struct word envelope_read(struct entities *e, struct word text, uint64_t incarnation, struct envelope *ret)
+{
+    struct scan scan = scan_of(text.text, text.bytes, e->why);
+    struct word kind = scan_word(&scan);
+    *ret = (struct envelope){.kind = LOCKSTEP_MESSAGE, .incarnation = incarnation};
+    while (ret->kind < MAIL_ANSWER && !word_is(kind, envelope_kinds[ret->kind])) ret->kind++;
+    address_read_kept(e, scan_word(&scan), &ret->from);
+    address_read_kept(e, scan_word(&scan), &ret->to);
+    uint16_t code = (uint16_t)word_to_number(scan_word(&scan));
+    if (ret->kind == LOCKSTEP_RETURN) ret->code = code;
+    return scan_rest(&scan);
 }

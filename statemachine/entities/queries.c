@@ -37,16 +37,16 @@ int32_t queries_show(struct entities *e, struct scan *scan)
     return code != LOCKSTEP_ABSENT ? code : 0;
 }
 
-struct list {
+struct selection {
     uint64_t from;
     uint32_t count, stopped;
     char phase[LOCKSTEP_WORD_BYTES];
 };
-LOCKSTEP_LAYOUT(list, from, count, stopped, phase);
+LOCKSTEP_LAYOUT(selection, from, count, stopped, phase);
 
 struct listing {
     struct entities *e;
-    struct list wanted;
+    struct selection wanted;
     uint8_t type; /* TYPE_UNKNOWN = all */
     struct word prefix;
     uint32_t visited, listed;
@@ -54,9 +54,8 @@ struct listing {
 
 static bool listing_wants(const struct listing *listing, const struct cell *cell)
 {
-    const struct list *wanted = &listing->wanted;
-    if (cell->type >= listing->e->type_count || (listing->type != TYPE_UNKNOWN && cell->type != listing->type))
-        return false;
+    const struct selection *wanted = &listing->wanted;
+    if (listing->type != TYPE_UNKNOWN && cell->type != listing->type) return false;
     if (cell->key_bytes < listing->prefix.bytes ||
         memcmp(cell_key(cell), listing->prefix.text, listing->prefix.bytes) != 0)
         return false;
@@ -96,7 +95,7 @@ int32_t queries_list(struct entities *e, struct scan *scan)
     address_split(scan_word(scan), &type, &listing.prefix);
     listing.type = types_find(e, type);
     if (listing.type == TYPE_UNKNOWN && type.bytes > 0) return types_refuse_unknown(e, type);
-    if (!scan_record(scan, &list_layout, &listing.wanted)) return LOCKSTEP_MALFORMED;
+    if (!scan_record(scan, &selection_layout, &listing.wanted)) return LOCKSTEP_MALFORMED;
     if (listing.type != TYPE_UNKNOWN && listing_check_phase(e, &e->types[listing.type], listing.wanted.phase) != 0)
         return LOCKSTEP_MALFORMED;
     uint64_t next = cells_walk(e->cells, listing.wanted.from, listing_visit, &listing);

@@ -145,16 +145,20 @@ static bool names_include(const char *list, const char *item)
     return false;
 }
 
+bool field_is_renamed(const char *renamed, const char *former, const char *name)
+{
+    char item[2 * LOCKSTEP_WORD_BYTES + 1];
+    snprintf(item, sizeof item, "%.31s->%.31s", former, name);
+    return names_include(renamed, item);
+}
+
 /* The same name wins, so a rename that has happened has no further effect. */
 static const struct lockstep_field *conversion_source(const struct lockstep_layout *from, const char *name,
                                                       const char *renamed)
 {
     const struct lockstep_field *source = layout_field(from, name);
-    for (uint32_t i = 0; source == NULL && renamed != NULL && i < from->field_count; i++) {
-        char item[2 * LOCKSTEP_WORD_BYTES + 1];
-        snprintf(item, sizeof item, "%.31s->%.31s", from->fields[i].name, name);
-        if (names_include(renamed, item)) source = &from->fields[i];
-    }
+    for (uint32_t i = 0; source == NULL && renamed != NULL && i < from->field_count; i++)
+        if (field_is_renamed(renamed, from->fields[i].name, name)) source = &from->fields[i];
     return source;
 }
 

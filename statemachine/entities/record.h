@@ -51,6 +51,9 @@ bool record_clean(const struct lockstep_layout *layout, void *record, char *why)
 /* Y21: the bytes to store. The rest of the record is zero. */
 uint32_t record_stored_bytes(const struct lockstep_layout *layout, const void *record);
 
+/* Whether the list `renamed` of a behaviour, which may be NULL, has the item FORMER->NAME. */
+bool field_is_renamed(const char *renamed, const char *former, const char *name);
+
 /* Y24: for each field of `to`, the field with the same or the former name in the other layout; NULL = there is none. */
 struct conversion {
     const struct lockstep_layout *to;

@@ -2,7 +2,7 @@
 /* state.c - writes snapshots of the entities, and restores them into the same or another version.
  * Thread: the machine's, except entities_snapshot_write().
  *
- *   a snapshot   struct state_head · a struct schema for each type · the cells, each of cell_bytes()
+ *   a snapshot   struct state_head · a struct schema for each type · the entities and the notes, each of cell_bytes()
  *
  * Every upgrade passes through a restore (U3), so records are converted here, and a running machine knows a single version.
  * Rules, worded in README.md: Y23 equal-snapshots; Y24 by-field-names. */
@@ -21,6 +21,7 @@ struct state_head {
     uint32_t magic;
     uint16_t version, type_count;
     uint64_t cell_count, position, time_ns;
+    struct ledger ledger;
 };
 
 /* The facts about a type that a later version needs. */
@@ -30,7 +31,7 @@ struct schema {
     uint64_t timed_phases; /* a bit for each phase whose timer starts by itself */
     struct lockstep_layout record;
 };
-static_assert(sizeof(struct state_head) == 32 && sizeof(struct schema) == 3280, "no padding is written");
+static_assert(sizeof(struct state_head) == 248 && sizeof(struct schema) == 3280, "no padding is written");
 
 /* --- writing --- */
 
@@ -39,8 +40,9 @@ int entities_snapshot_begin(void *machine, void **ret_snapshot)
     struct entities *e = machine;
     struct state_head *head = malloc(sizeof *head);
     if (head == NULL) return LOCKSTEP_ENOMEM;
-    *head = (struct state_head){STATE_MAGIC, ENTITIES_VERSION, e->type_count, cells_freeze(e->cells),
-                                e->position, e->time_ns};
+    *head = (struct state_head){
+        STATE_MAGIC, ENTITIES_VERSION, e->type_count, cells_freeze(e->cells) + cells_freeze(e->notes),
+        e->position, e->time_ns,       e->ledger};
     *ret_snapshot = head;
     return 0;
 }
@@ -62,13 +64,16 @@ int entities_snapshot_write(void *machine, void *snapshot, struct lockstep_write
     int rc = writer->write(writer, snapshot, sizeof(struct state_head));
     for (uint8_t i = 0; rc == 0 && i < e->type_count; i++) rc = schema_write(&e->types[i], writer);
     if (rc == 0) rc = cells_write(e->cells, writer);
+    if (rc == 0) rc = cells_write(e->notes, writer);
     lk_assert(rc != LOCKSTEP_ECORRUPT); /* N5: memory was overwritten, so start again from the previous snapshot */
     return rc;
 }
 
 void entities_snapshot_end(void *machine, void *snapshot)
 {
-    cells_thaw(((struct entities *)machine)->cells);
+    struct entities *e = machine;
+    cells_thaw(e->cells);
+    cells_thaw(e->notes);
     free(snapshot);
 }
 
@@ -152,17 +157,18 @@ static struct cell migration_head(const struct entities *e, const struct migrati
 
 static bool restore_put(struct entities *e, const struct cell *old, uint8_t type, struct cell head, const void *record)
 {
-    struct spot spot = cells_find(e->cells, type, cell_key(old), old->key_bytes);
+    struct cells *cells = type < NOTE_FIRST ? e->cells : e->notes;
+    struct spot spot = cells_find(cells, type, cell_key(old), old->key_bytes);
     if (spot.cell != NULL) return why_say(e->why, STATE_DAMAGED);
-    cells_put(e->cells, &spot, head, record);
-    return !cells_have_failed(e->cells) || why_say(e->why, "out of memory");
+    cells_put(cells, &spot, head, record);
+    return !cells_have_failed(cells) || why_say(e->why, "out of memory");
 }
 
 static bool restore_entity(struct entities *e, const struct migration *m, const struct cell *old)
 {
     if (m->obstacle[0] != 0) return why_say(e->why, "%s", m->obstacle);
-    if (old->phase >= LOCKSTEP_PHASES_MAX || old->condition > CONDITION_OVERDUE ||
-        old->record_bytes > m->old.record.bytes)
+    if (!key_is_valid((struct word){cell_key(old), old->key_bytes}) || old->phase >= LOCKSTEP_PHASES_MAX ||
+        old->condition > CONDITION_OVERDUE || old->record_bytes > m->old.record.bytes)
         return why_say(e->why, STATE_DAMAGED);
     const struct type *type = &e->types[m->type];
     if (m->phases[old->phase] == type->phase_count)
@@ -185,11 +191,10 @@ static bool restore_cell(struct entities *e, struct restoring *r)
     if (!restore_bytes(e, r, cell, sizeof *cell)) return false;
     if (cell->record_bytes > LINE_BYTES_MAX) return why_say(e->why, STATE_DAMAGED);
     if (!restore_bytes(e, r, cell + 1, cell_bytes(cell) - sizeof *cell)) return false;
-    if (!key_is_valid((struct word){cell_key(cell), cell->key_bytes})) return why_say(e->why, STATE_DAMAGED);
     if (cell->type < r->head.type_count) return restore_entity(e, &r->migrations[cell->type], cell);
-    bool is_sound = cell->type == TYPE_JOB
-                        ? jobs_cell_is_sound(cell)
-                        : cell->type > TYPE_JOB && cell->type < TYPE_UNKNOWN && cell->due_ns == NEVER;
+    bool is_sound = cell->type == NOTE_JOB
+                        ? cell->key_bytes == sizeof(uint64_t)
+                        : cell->type > NOTE_JOB && cell->type < TYPE_UNKNOWN && cell->due_ns == NEVER;
     return is_sound ? restore_put(e, cell, cell->type, *cell, cell_record(cell)) : why_say(e->why, STATE_DAMAGED);
 }
 
@@ -199,6 +204,8 @@ static bool restore_all(struct entities *e, struct restoring *r)
         r->head.type_count > LOCKSTEP_TYPES_MAX)
         return why_say(e->why, "the state is not a state of entities");
     if (!FORMAT_IS_READ(ENTITIES, r->head.version)) return why_say(e->why, "a newer lockstep wrote the state");
+    if (r->head.ledger.limits.turns == 0) return why_say(e->why, STATE_DAMAGED);
+    e->ledger = r->head.ledger;
     e->position = r->head.position;
     e->time_ns = r->head.time_ns;
     for (struct migration *m = r->migrations; m < r->migrations + r->head.type_count; m++)

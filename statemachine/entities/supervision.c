@@ -7,6 +7,7 @@
 
 static void supervision_restart(struct entities *e, const struct address *address, const struct spot *spot)
 {
+    sender_end(e, address);
     entity_load(e, spot->type, NULL);
     entity_store(e, address, spot, (struct cell){.due_ns = entity_timer_ns(e, spot->type, 0)});
 }
@@ -26,13 +27,17 @@ static void supervision_escalate(struct entities *e, const struct envelope *fail
     struct lockstep_fault fault = {"", ""};
     strcpy(fault.message, failed->layout->name);
     strcpy(fault.why, e->why);
+    size_t posted = e->mail.count;
     if (address_make(e, word_of(supervisor), address_key(&failed->to), &envelope.to) == 0)
         (void)mail_post(e, &envelope, &fault);
+    mail_commit(e, posted, false);
 }
 
-static void supervision_log(struct entities *e, struct type *type, const struct envelope *failed)
+static void supervision_report(struct entities *e, struct type *type, const struct envelope *failed)
 {
     char line[2 * WHY_BYTES];
+    if (e->is_dry_run) return;
+    type->faults++;
     if (e->time_ns < type->quiet_until_ns) return;
     type->quiet_until_ns = e->time_ns + LOCKSTEP_SECONDS(10);
     snprintf(line, sizeof line, "fault of %s at %s: %s", failed->to.text, failed->layout->name, e->why);
@@ -43,8 +48,7 @@ void supervision_fault(struct entities *e, const struct envelope *envelope, cons
 {
     struct type *type = &e->types[spot->type];
     uint32_t strategy = type->behaviour->on_fault;
-    type->faults++;
-    supervision_log(e, type, envelope);
+    supervision_report(e, type, envelope);
     if (strategy == LOCKSTEP_RESTART && spot->cell != NULL) supervision_restart(e, &envelope->to, spot);
     if (strategy == LOCKSTEP_STOP || strategy == LOCKSTEP_ESCALATE) supervision_stop(e, &envelope->to, spot);
     if (strategy == LOCKSTEP_ESCALATE) supervision_escalate(e, envelope, type->behaviour->supervisor);

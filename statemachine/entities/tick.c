@@ -1,27 +1,41 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tick.c - runs the timers that are due, and searches for a timer that breaks the machine.
+/* tick.c - runs the timers that are due and the messages that wait, and searches for one of them that breaks the machine.
  *
- * A tick that crashes is skipped as a whole, so its timers stay due. In the search, each tick therefore runs only the timer
- * that the tick before has named. If that tick is skipped, too, then the named timer is to blame.
- * Rules, worded in README.md: Y11 timer-of-the-phase; Y12 bounded-ticks. */
+ * A tick that crashes is skipped as a whole, so its work stays due. In the search, each tick therefore does only the work
+ * that the tick before has named, and all messages that follow from it wait. If that tick is skipped, too, then the named work
+ * is to blame.
+ * Rules, worded in README.md: Y11 timer-of-the-phase; Y12 bounded-ticks; Y26 quota. */
+#include <xxhash.h>
+
 #include "statemachine/entities/entities_internal.h"
 
-enum { TICK_TIMERS_MAX = 4096, TICK_STEPS_MAX = 50000000 };
+enum { TICK_WORK_MAX = 4096 };
 
-/* The note "search". */
-struct search {
-    uint64_t timers_left;
-    uint64_t suspect; /* tick_earliest_mark() of the timer that the next tick runs */
+/* The oldest work. */
+struct work {
+    const struct cells *timers; /* whose earliest timer this is; NULL = the work is the first waiting message */
+    uint64_t due_ns;
 };
 
-static bool tick_has_work(const struct entities *e)
+static struct work tick_next(const struct entities *e)
 {
-    return cells_due_ns(e->cells) <= e->time_ns && !cells_have_failed(e->cells);
+    struct work next = {e->notes, cells_due_ns(e->notes)};
+    if (cells_due_ns(e->cells) < next.due_ns && !usage_is_above_twice(e))
+        next = (struct work){e->cells, cells_due_ns(e->cells)};
+    uint64_t message_ns = waiting_since_ns(e);
+    if (message_ns < e->ledger.waiting_due_ns) message_ns = e->ledger.waiting_due_ns;
+    return message_ns < next.due_ns ? (struct work){NULL, message_ns} : next;
 }
 
-static bool tick_has_budget(const struct entities *e)
+uint64_t tick_due_ns(const struct entities *e)
 {
-    return e->turns + e->ids < LOCKSTEP_MESSAGES_MAX && e->steps < TICK_STEPS_MAX;
+    return tick_next(e).due_ns;
+}
+
+static bool tick_find_work(const struct entities *e, struct work *ret)
+{
+    *ret = tick_next(e);
+    return ret->due_ns <= e->time_ns && !entities_have_failed(e);
 }
 
 /* Set the timer of an entity that has had no successful turn. */
@@ -30,6 +44,14 @@ static void tick_set_timer(struct entities *e, const struct address *address, ui
     struct spot spot = entity_find(e, address);
     entity_load(e, spot.type, spot.cell);
     entity_store(e, address, &spot, (struct cell){.due_ns = due_ns, .phase = spot.cell->phase, .condition = condition});
+}
+
+/* Keep a timer that has failed, for this entity alone (Y25). The reason is in `why`. */
+static void tick_keep_timer(struct entities *e, struct envelope *envelope, int32_t code)
+{
+    e->ledger.caused++;
+    envelope->incarnation = sender_hold(e, &envelope->to, 1);
+    letters_add(e, envelope, code, message_spell(e, envelope->layout));
 }
 
 static void tick_entity(struct entities *e, const struct cell *cell, bool is_blamed)
@@ -42,58 +64,80 @@ static void tick_entity(struct entities *e, const struct cell *cell, bool is_bla
     } else if (is_blamed) {
         e->types[cell->type].faults++;
         tick_set_timer(e, &envelope.to, NEVER, CONDITION_RUNNING);
-        letters_add(
+        tick_keep_timer(
             e, &envelope,
             REFUSE(e, LOCKSTEP_FAULTED, "this timer broke the machine, and is off; see `lockstep machine skipped`"));
     } else {
         int32_t code = turn_take(e, &envelope);
         if (code == 0) return;
-        letters_add(e, &envelope, code);
+        tick_keep_timer(e, &envelope, code);
         cell = entity_find(e, &envelope.to).cell;
         if (cell != NULL && cell->due_ns <= e->time_ns)
             tick_set_timer(e, &envelope.to, entity_repeat_ns(e, cell), cell->condition);
     }
 }
 
-static void tick_earliest(struct entities *e, bool is_blamed)
+static void tick_deliver(struct entities *e, const void *is_blamed)
 {
-    const struct cell *cell = cells_earliest(e->cells);
-    if (cell->type == TYPE_JOB)
-        jobs_timer(e, cell, is_blamed);
+    waiting_deliver_first(e, *(const bool *)is_blamed);
+    mail_drain(e, e->ledger.search.ticks_left == 0);
+}
+
+/* Y26: above twice the quota, only a message that adds nothing is handled. */
+static void tick_message(struct entities *e, bool is_blamed)
+{
+    const char *client = e->client;
+    if (!is_blamed && usage_is_above_twice(e) && usage_would_grow(e, tick_deliver, &is_blamed))
+        e->ledger.waiting_due_ns = e->time_ns + LOCKSTEP_SECONDS(1);
     else
-        tick_entity(e, cell, is_blamed);
-    mail_drain(e);
+        tick_deliver(e, &is_blamed);
+    e->client = client;
 }
 
-static uint64_t tick_earliest_mark(const struct entities *e)
+static void tick_do(struct entities *e, struct work work, bool is_blamed)
 {
-    const struct cell *cell = cells_earliest(e->cells);
-    return cells_address_hash(e->cells, cell->type, cell_key(cell), cell->key_bytes) ^ cell->due_ns;
+    if (work.timers == NULL)
+        tick_message(e, is_blamed);
+    else if (work.timers == e->notes)
+        jobs_timer(e, cells_earliest(e->notes), is_blamed);
+    else
+        tick_entity(e, cells_earliest(e->cells), is_blamed);
+    mail_drain(e, e->ledger.search.ticks_left == 0);
 }
 
-static void tick_search(struct entities *e, struct search search, bool follows_skip)
+/* A number that tells this work from other work, also in another version. */
+static uint64_t tick_mark(const struct entities *e, struct work work)
 {
-    if (search.timers_left == 0) {
-        search.timers_left = TICK_TIMERS_MAX;
-    } else if (tick_has_work(e) && search.suspect == tick_earliest_mark(e)) {
-        tick_earliest(e, follows_skip);
-        search.timers_left--;
+    if (work.timers == NULL) return e->ledger.waiting.first;
+    const struct cell *cell = cells_earliest(work.timers);
+    const char *type = work.timers == e->cells ? e->types[cell->type].behaviour->type : "";
+    return XXH3_64bits_withSeed(cell_key(cell), cell->key_bytes, XXH3_64bits(type, strlen(type))) ^ cell->due_ns;
+}
+
+static void tick_search(struct entities *e, bool follows_skip)
+{
+    struct search *search = &e->ledger.search;
+    struct work work;
+    if (search->ticks_left == 0) {
+        search->ticks_left = TICK_WORK_MAX;
+    } else if (tick_find_work(e, &work) && search->suspect == tick_mark(e, work)) {
+        tick_do(e, work, follows_skip);
+        search->ticks_left--;
     }
-    if (search.timers_left == 0 || !tick_has_work(e)) {
-        note_remove(e, TYPE_COUNTERS, "search");
-        return;
-    }
-    search.suspect = tick_earliest_mark(e);
-    note_write(e, TYPE_COUNTERS, "search", &search, sizeof search);
+    if (search->ticks_left != 0 && tick_find_work(e, &work))
+        search->suspect = tick_mark(e, work);
+    else
+        *search = (struct search){0};
 }
 
 void tick_run(struct entities *e, bool follows_skip)
 {
-    struct search search;
+    struct work work;
     e->tick_ns = e->time_ns;
-    if (note_read(e, TYPE_COUNTERS, "search", &search, sizeof search) || follows_skip) {
-        tick_search(e, search, follows_skip);
+    if (e->ledger.search.ticks_left != 0 || follows_skip) {
+        tick_search(e, follows_skip);
         return;
     }
-    for (unsigned i = 0; i < TICK_TIMERS_MAX && tick_has_budget(e) && tick_has_work(e); i++) tick_earliest(e, false);
+    for (unsigned i = 0; i < TICK_WORK_MAX && mail_has_budget(e) && tick_find_work(e, &work); i++)
+        tick_do(e, work, false);
 }

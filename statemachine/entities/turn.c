@@ -36,9 +36,11 @@ static bool turn_accepts(struct entities *e, const struct lockstep_layout *layou
 
 static void turn_post(struct entities *e, struct envelope *envelope, const void *message)
 {
-    if (e->mail.count >= LOCKSTEP_MESSAGES_MAX ||
-        buffer_count(&e->mail.records) + envelope->layout->bytes > LOCKSTEP_MESSAGES_BYTES_MAX) {
-        turn_fail(e, "a command may cause 10,000 messages with 4 MiB in all; look for a circle, or go on with a timer");
+    if (e->mail.count - e->turn.mail_count >= LOCKSTEP_MESSAGES_MAX ||
+        buffer_count(&e->mail.records) - e->turn.mail_bytes + envelope->layout->bytes > LOCKSTEP_MESSAGES_BYTES_MAX) {
+        e->turn.code =
+            REFUSE(e, LOCKSTEP_TOO_MANY,
+                   "a turn may send 10,000 messages and jobs with 4 MiB in all; go on with a message to itself");
         return;
     }
     envelope->from = e->turn.envelope->to;
@@ -74,7 +76,6 @@ static void turn_job(struct lockstep_turn *face, const char *queue, const struct
     struct entities *e = turn_machine(face);
     struct envelope envelope = {.kind = MAIL_JOB, .layout = layout};
     if (!name_is_valid(queue)) turn_fail(e, "the name of a queue must have " NAME_FORM);
-    if (e->turn.code == 0) e->turn.code = jobs_check_room(e);
     if (!turn_accepts(e, layout, message)) return;
     strcpy(envelope.to.text, queue);
     turn_post(e, &envelope, message);
@@ -141,25 +142,14 @@ static const struct lockstep_turn_calls turn_calls = {
 
 /* --- the turn --- */
 
-/* Y1: 0 = the key is not a number. */
-static uint64_t key_number(const char *key)
-{
-    uint64_t number = 0;
-    if (*key == '0') return 0;
-    for (; *key >= '0' && *key <= '9'; key++)
-        if (__builtin_mul_overflow(number, 10, &number) || __builtin_add_overflow(number, *key - '0', &number))
-            return 0;
-    return *key == 0 ? number : 0;
-}
-
 /* An address for a handler. The name of an unknown type is copied to `room`. */
 static struct lockstep_address address_for_handler(const struct entities *e, const struct address *address, char *room)
 {
     if (address->bytes == 0) return (struct lockstep_address){NULL, NULL, 0};
     if (address->type == TYPE_UNKNOWN) *(char *)mempcpy(room, address->text, address->key_at - 1u) = 0;
-    const char *key = address_key(address).text;
+    struct word key = address_key(address);
     return (struct lockstep_address){address->type == TYPE_UNKNOWN ? room : e->types[address->type].behaviour->type,
-                                     key, key_number(key)};
+                                     key.text, word_to_number(key)};
 }
 
 static int32_t turn_find_rule(struct entities *e, const struct envelope *envelope, const struct spot *spot,
@@ -168,15 +158,16 @@ static int32_t turn_find_rule(struct entities *e, const struct envelope *envelop
     const struct type *type = &e->types[spot->type];
     uint32_t phase = spot->cell != NULL ? spot->cell->phase : 0;
     const char *phase_name = type->behaviour->phases[phase];
-    if (spot->cell == NULL && (envelope->kind == LOCKSTEP_RETURN || envelope->kind == LOCKSTEP_TIMER))
-        return REFUSE(e, LOCKSTEP_ABSENT, "it has ended");
+    if (envelope->kind != LOCKSTEP_MESSAGE && envelope->incarnation != 0 &&
+        !sender_is_present(e, &envelope->to, envelope->incarnation))
+        return REFUSE(e, LOCKSTEP_ABSENT, "it has ended or restarted since"); /* Y25 */
     if (spot->cell != NULL && spot->cell->condition != CONDITION_RUNNING)
         return REFUSE(e, LOCKSTEP_STOPPED, "it was stopped after a fault, and takes .resume, .restart, .end");
     if (envelope->kind == LOCKSTEP_TIMER && strcmp((const char *)&e->message, phase_name) != 0)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and the timer belongs to another phase", phase_name);
-    *ret = type_rule(type, phase, envelope->kind, envelope->layout);
+    *ret = type_rule(type, phase, envelope_rule_kind(envelope), envelope->layout);
     if (*ret != NULL) return entity_check_room(e, spot);
-    if (envelope->kind != LOCKSTEP_MESSAGE)
+    if (envelope_rule_kind(envelope) != LOCKSTEP_MESSAGE)
         return REFUSE(e, LOCKSTEP_NO_RULE, "it is %s, and has no rule for that in this phase", phase_name);
     if (spot->cell != NULL)
         why_say(e->why, "it is %s, and takes", phase_name);
@@ -195,6 +186,11 @@ static int32_t turn_message(struct entities *e, const struct envelope *envelope,
     *ret = rule->kind != LOCKSTEP_TIMER && wanted->bytes != 0 ? &e->message : NULL;
     if (*ret == NULL || layout_equal(envelope->layout, wanted)) return 0;
     if (!conversion_plan(envelope->layout, wanted, NULL, &conversion, e->why)) return LOCKSTEP_MALFORMED;
+    for (uint32_t i = 0; i < envelope->layout->field_count; i++) {
+        const struct lockstep_field *field = &envelope->layout->fields[i];
+        if (conversion_forgets(&conversion, field, NULL) && field_used_bytes(field, &e->message) != 0)
+            return REFUSE(e, LOCKSTEP_MALFORMED, "its `%s` has no field `%s`", wanted->name, field->name);
+    }
     conversion_run(&conversion, &e->message, &e->converted);
     *ret = &e->converted;
     return 0;
@@ -233,6 +229,8 @@ static int32_t turn_call(struct entities *e, const struct envelope *envelope, co
                  .steps = e->steps,
                  .client = e->client},
         .envelope = envelope,
+        .mail_count = e->mail.count,
+        .mail_bytes = buffer_count(&e->mail.records),
         .next_phase = rule->next,
     };
     e->why[0] = 0;
@@ -264,13 +262,13 @@ int32_t turn_take(struct entities *e, const struct envelope *envelope)
     if (code == 0) code = turn_message(e, envelope, rule, &message);
     if (code != 0) return code;
 
-    size_t posted = e->mail.count;
     code = turn_call(e, envelope, &spot, rule, message);
-    if (code != 0) mail_withdraw(e, posted);
+    if (code != 0) mail_withdraw(e, e->turn.mail_count);
     if (code == LOCKSTEP_FAULTED) supervision_fault(e, envelope, &spot);
     if (code != 0) return code;
 
     uint8_t phase = (uint8_t)e->turn.next_phase;
+    mail_commit(e, e->turn.mail_count, e->turn.ends);
     if (e->turn.ends)
         entity_remove(e, &envelope->to, &spot, phase);
     else

@@ -194,14 +194,12 @@ static int bridge_try(struct lockstep_turn *turn, void *record, const void *mess
     return bridge_run(turn, record, message);
 }
 
-/* Y15: a command's steps are limited, too. Short turns go on, so that endless loops do not cost other entities their messages. */
+/* Y15: the machine adds up the steps of a command's turns, and leaves further messages to later ticks. */
 static int bridge_turn(struct lockstep_turn *turn, void *record, const void *message)
 {
     sandbox_reset();
-    sandbox.is_short = turn->steps >= COMMAND_STEPS;
-    if (sandbox.is_short) sandbox.steps_left = SHORT_STEPS_MAX;
     int result = bridge_try(turn, record, message);
-    if (!sandbox.is_short) turn->steps += (uint32_t)(STEPS_MAX - (sandbox.steps_left > 0 ? sandbox.steps_left : 0));
+    turn->steps += (uint32_t)(STEPS_MAX - (sandbox.steps_left > 0 ? sandbox.steps_left : 0));
     return result;
 }
 

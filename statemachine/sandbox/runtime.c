@@ -49,8 +49,7 @@ void sandbox_fault_at(uint64_t address)
 
 void sandbox_fault_steps(void)
 {
-    sandbox_fault(sandbox.is_short ? "more than 10,000 steps after the command's first 250 million"
-                                   : "more than 1,000,000 steps");
+    sandbox_fault("more than 1,000,000 steps");
 }
 
 void sandbox_widen(uint64_t address, uint64_t bytes)

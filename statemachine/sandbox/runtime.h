@@ -25,8 +25,6 @@ enum {
     MEMORY_BYTES = 16 << 20,
     DEPTH_MAX = 256, /* build.sh limits a frame to 4 KiB, so the guest needs at most 1 MiB of the thread's real stack */
     STEPS_MAX = 1000000,
-    COMMAND_STEPS = 250000000, /* once a command has taken so many steps, its further turns are short */
-    SHORT_STEPS_MAX = 10000,
     STEP_BYTES = 32, /* copying or allocating so many bytes counts as a step */
     FAULT_BYTES = 256,
 };
@@ -34,7 +32,6 @@ enum {
 struct sandbox {
     uint64_t constant_end, low, end;
     int64_t steps_left;
-    bool is_short; /* the turn began with SHORT_STEPS_MAX */
     uint32_t depth;
     uint32_t errno_at; /* the only static variable that a turn may write */
     GUEST_INSTANCE guest;

@@ -77,36 +77,86 @@ static void step_tick(enum lockstep_kind kind, uint64_t seconds)
         fprintf(output, "%" PRIu64 "\n", due_ns / LOCKSTEP_SECONDS(1));
 }
 
-/* Take a job, and let its lease end. */
-static void step_neglect(uint64_t times)
+/* Take jobs, and let their leases end. */
+static void step_neglect(uint64_t times, uint64_t jobs)
 {
+    char take[80];
+    snprintf(take, sizeof take, ".take keepers {\"count\":%" PRIu64 ",\"lease_ms\":1000}", jobs % 100000);
     for (uint64_t i = 0; i < times && i < 20; i++) {
-        lk_assert(direct_say(machine, ".take keepers {\"lease_ms\":1000}") == 0);
+        lk_assert(direct_say(machine, take) == 0);
         machine->time_ns += LOCKSTEP_SECONDS(1);
         direct_tick(machine, LOCKSTEP_TICK);
     }
 }
 
+static uint64_t reply_number(const char *field)
+{
+    return strtoull(strchr(strstr((const char *)machine->reply, field), ':') + 1, NULL, 10);
+}
+
+/* The lines on all pages of a list. A dead letter counts as often as its second word says. */
+static uint64_t count_listed(const char *query, const char *arguments)
+{
+    uint64_t count = 0, from = 0;
+    do {
+        char text[80];
+        snprintf(text, sizeof text, "%s {%s\"from\":%" PRIu64 "}", query, arguments, from);
+        lk_assert(direct_ask(machine, text) == 0);
+        const char *line = (const char *)machine->reply;
+        for (; line[0] != '{'; line = strchr(line, '\n') + 1)
+            count += strcmp(query, ".letters") == 0 ? strtoull(strchr(line, ' '), NULL, 10) : 1;
+        from = strtoull(strchr(line, ':') + 1, NULL, 10);
+    } while (from != 0);
+    return count;
+}
+
+/* Y27: the lists show all work that is not settled. */
+static void check_conservation(void)
+{
+    lk_assert(direct_ask(machine, ".usage") == 0);
+    uint64_t open = reply_number("caused") - reply_number("settled"), jobs = reply_number("jobs"),
+             failed = reply_number("failed_jobs"), letters = reply_number("dead_letters"),
+             waiting = reply_number("waiting_messages");
+    lk_assert(open == jobs + failed + letters + waiting);
+    lk_assert(jobs == 0 || count_listed(".jobs keepers", "") == jobs);
+    lk_assert(failed == 0 || count_listed(".jobs keepers", "\"failed\":1,") == failed);
+    lk_assert(count_listed(".letters", "") == letters);
+    lk_assert(count_listed(".waiting", "") == waiting);
+}
+
+/* A worker answers this job with more bytes than any dead letter holds. */
+static void step_ramble(const char *id, size_t bytes)
+{
+    static char text[100000];
+    memset(text, 'x', sizeof text);
+    text[sprintf(text, ".done %.*s", (int)(bytes < 40 ? bytes : 40), id)] = ' ';
+    direct_apply(machine, text, sizeof text);
+    print_reply();
+}
+
 static void step(const char *line, size_t bytes)
 {
     char text[24] = "", verb[sizeof text] = "";
-    uint64_t number = 0, before = direct_hash(machine).low;
+    uint64_t number = 0, second = 0, before = direct_hash(machine).low;
     memcpy(text, line, bytes < sizeof text ? bytes : sizeof text - 1);
-    (void)sscanf(text, "%s %5" SCNu64, verb, &number);
+    (void)sscanf(text, "%s %5" SCNu64 " %5" SCNu64, verb, &number, &second);
     number %= 100000;
     machine->replies.event = print_event;
-    if (bytes >= 2 && (line[0] == '>' || line[0] == '?')) {
-        (line[0] == '>' ? direct_apply : direct_query)(machine, line + 2, bytes - 2);
+    machine->entity = line[0] == '!' ? LOCKSTEP_ENTITY_OPERATOR : 0;
+    if (bytes >= 2 && (line[0] == '>' || line[0] == '!' || line[0] == '?')) {
+        (line[0] != '?' ? direct_apply : direct_query)(machine, line + 2, bytes - 2);
         if (line[0] == '?' || (machine->code != 0 && machine->code != LOCKSTEP_FAULTED))
             lk_assert(direct_hash(machine).low == before);
         print_reply();
     }
     if (strcmp(verb, "tick") == 0) step_tick(LOCKSTEP_TICK, number);
     if (strcmp(verb, "skipped") == 0) step_tick(LOCKSTEP_TICK_AFTER_SKIP, number);
-    if (strcmp(verb, "neglect") == 0) step_neglect(number);
+    if (strcmp(verb, "neglect") == 0) step_neglect(number, second);
     if (strcmp(verb, "upgrade") == 0) step_upgrade(number);
     if (strcmp(verb, "events") == 0) shows_events = number != 0;
     if (strcmp(verb, "mix") == 0) entities_mix(machine->machine, number);
+    if (strcmp(verb, "ramble") == 0) step_ramble(line + strlen(verb), bytes - strlen(verb));
+    if (verb[0] != '?' && verb[0] != '#' && verb[0] != 0) check_conservation();
 }
 
 void zoo_play_on(const struct lockstep_machine *table, const char *text, size_t bytes, FILE *out)

@@ -17,6 +17,7 @@ struct heavy { char text[16000]; };                        LOCKSTEP_LAYOUT(heavy
 LOCKSTEP_LAYOUT_EMPTY(wake);
 /* As another source file might define `feed`. */
 static const struct lockstep_layout narrow_feed = {"feed", 1, 1, {{"n", LOCKSTEP_SIGNED, 0, 1, 1}}};
+static const struct lockstep_layout other_feed = {"feed", 4, 1, {{"m", LOCKSTEP_SIGNED, 0, 4, 4}}};
 /* clang-format on */
 
 static void animal_send(struct lockstep_turn *turn, const struct act *act)
@@ -29,6 +30,9 @@ static void animal_send(struct lockstep_turn *turn, const struct act *act)
     if (strstr(act->as, "tell")) lockstep_tell(turn, to, &act_layout, &next);
     if (strstr(act->as, "echo")) lockstep_tell(turn, turn->sender, &act_layout, act);
     if (strstr(act->as, "narrow")) lockstep_tell(turn, to, &narrow_feed, &(int8_t){-3});
+    if (strstr(act->as, "other")) lockstep_tell(turn, to, &other_feed, &act->n);
+    if (strstr(act->as, "feed")) lockstep_tell(turn, to, &feed_layout, &act->n);
+    if (strstr(act->as, "twice")) lockstep_tell(turn, turn->sender, &act_layout, act);
     if (strstr(act->as, "padded")) LOCKSTEP_TELL(turn, "cat", 1, padded, 0);
     if (strstr(act->as, "job")) LOCKSTEP_JOB(turn, "keepers", feed, .n = act->n);
     for (int i = 0; i < act->n && i < 5000 && strstr(act->as, "herd"); i++)
@@ -118,7 +122,8 @@ LOCKSTEP_LAYOUT(wider, added, list, tiny, text, big);
 LOCKSTEP_LAYOUT(narrower, big);
 struct renamed { int64_t extra; uint64_t huge; };
 LOCKSTEP_LAYOUT(renamed, extra, huge);
-static const struct lockstep_layout short_act = {"act", 4, 1, {{"n", LOCKSTEP_SIGNED, 0, 4, 4}}};
+static const struct lockstep_layout short_act = {"act", 4, 1, {{"n", LOCKSTEP_SIGNED, 0, 4, 4}}},
+                                    renamed_act = {"act", 8, 1, {{"extra", LOCKSTEP_SIGNED, 0, 8, 8}}};
 
 #define PHASES(...) .phases = (const char *const[]){__VA_ARGS__, NULL}
 #define RULES(...) .rules = (const struct lockstep_rule[]){__VA_ARGS__, {0}}
@@ -128,8 +133,8 @@ static const struct lockstep_behaviour
                      LOCKSTEP_ON(2, wake, NULL, 0), LOCKSTEP_AFTER(LOCKSTEP_SECONDS(50), 2, NULL, 0))),
     wider_box = TYPE("box", wider_layout, PHASES("new", "open", "full"), .dropped = "lower, low",
                      RULES({LOCKSTEP_MESSAGE, 0, 1, &short_act, box_fill, 0}, LOCKSTEP_AFTER(LOCKSTEP_SECONDS(5), 2, NULL, 1))),
-    renamed_box = TYPE("box", renamed_layout, PHASES("open", "full"), RULES({0}),
-                       .renamed = "added->extra, big->huge", .dropped = "list tiny text lower"),
+    renamed_box = TYPE("box", renamed_layout, PHASES("open", "full"), RULES({LOCKSTEP_MESSAGE, 0, 1, &renamed_act, box_fill, 0}),
+                       .renamed = "added->extra, big->huge, n->extra", .dropped = "list tiny text lower"),
     narrower_box = TYPE("box", narrower_layout, PHASES("empty", "full", "open"), RULES({0})),
     box_without_full = TYPE("box", box_layout, PHASES("empty", "open"), RULES({0}));
 

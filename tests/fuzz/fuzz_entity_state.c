@@ -8,7 +8,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count);
 
-enum { CELLS_BYTES = 1024, CHANGES_MAX = 8 };
+enum { CELLS_BYTES = 2048, CHANGES_MAX = 8 };
 
 static const char *const commands[] = {
     "fox/1 act {\"as\":\"sleep job tell\",\"to\":\"box/3\"}",
@@ -16,14 +16,18 @@ static const char *const commands[] = {
     "cub/1 act {\"as\":\"fail\"}",
     "box/1 box {\"text\":\"a\",\"list\":[1,2]}",
     ".take keepers",
-    ".fail 1.2-0 {\"attempt\":1}",
-    ".again 1.1",
-    ".done 3.1-0 feed",
+    ".fail 1-0 {\"attempt\":1}",
+    ".again 1",
+    ".done 3-0 feed",
+    ".retry keepers",
+    ".limits {\"turns\":1}",
+    "cat/2 act {\"as\":\"pairs\"}",
 };
 static struct direct machine;
 
 static void run_commands(void)
 {
+    machine.entity = LOCKSTEP_ENTITY_OPERATOR;
     for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) (void)direct_say(&machine, commands[i]);
 }
 
@@ -51,6 +55,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
         run_commands();
         (void)direct_ask(&machine, ".list");
         (void)direct_ask(&machine, ".letters");
+        (void)direct_ask(&machine, ".waiting");
+        (void)direct_ask(&machine, ".queues");
+        (void)direct_ask(&machine, ".jobs keepers");
     }
     direct_close(&machine);
     free(changed);

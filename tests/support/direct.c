@@ -84,6 +84,7 @@ static void apply_kind(struct direct *direct, enum lockstep_kind kind, const voi
     direct->position++;
     direct->command = (struct lockstep_command){
         .size = sizeof direct->command,
+        .entity = direct->entity,
         .kind = kind,
         .index = direct->position,
         .position = direct->position,

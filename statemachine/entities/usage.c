@@ -1,0 +1,108 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* usage.c - the size of the state, its quota, and the other limits that an operator can set.
+ * Rule, worded in README.md: Y26 quota. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "statemachine/entities/entities_internal.h"
+
+#define QUOTA_BYTES_DEFAULT (UINT64_C(2) << 30)
+
+LOCKSTEP_LAYOUT(limits, quota, turns, messages);
+
+static uint64_t usage_quota_bytes(const struct entities *e)
+{
+    return e->ledger.limits.quota != 0 ? e->ledger.limits.quota : QUOTA_BYTES_DEFAULT;
+}
+
+static uint64_t usage_bytes(const struct entities *e)
+{
+    return cells_used_bytes(e->cells) + cells_used_bytes(e->notes);
+}
+
+/* A shelf that is full ends the machine, so the number of cells counts like a second quota. */
+static uint64_t usage_cells(const struct entities *e)
+{
+    return cells_total(e->cells) + cells_total(e->notes);
+}
+
+bool usage_is_above_quota(const struct entities *e)
+{
+    return usage_bytes(e) > usage_quota_bytes(e) || usage_cells(e) > SHELF_CELLS_MAX / 4 * 3;
+}
+
+bool usage_is_above_twice(const struct entities *e)
+{
+    return usage_bytes(e) / 2 > usage_quota_bytes(e) || usage_cells(e) > SHELF_CELLS_MAX / 8 * 7;
+}
+
+bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context), const void *context)
+{
+    struct ledger ledger = e->ledger;
+    struct lockstep_replies *events = e->events;
+    uint64_t bytes = usage_bytes(e), entities = cells_total(e->cells);
+    e->events = NULL;
+    e->is_dry_run = true;
+    cells_begin_undo(e->cells);
+    cells_begin_undo(e->notes);
+    work(e, context);
+    bool grows = usage_bytes(e) > bytes && cells_total(e->cells) >= entities;
+    cells_undo(e->cells);
+    cells_undo(e->notes);
+    e->is_dry_run = false;
+    e->events = events;
+    e->ledger = ledger;
+    return grows;
+}
+
+int32_t usage_refuse(struct entities *e)
+{
+    if (usage_bytes(e) <= usage_quota_bytes(e))
+        return REFUSE(e, LOCKSTEP_OVER_QUOTA, "a cluster holds 400 million entities, jobs and messages; delete some");
+    return REFUSE(e, LOCKSTEP_OVER_QUOTA,
+                  "the state has %" PRIu64 " bytes, its quota is %" PRIu64 ", and this command would add more; see "
+                  "`lockstep state usage`, and delete data or run `lockstep state quota SIZE`",
+                  usage_bytes(e), usage_quota_bytes(e));
+}
+
+struct usage usage_read(const struct entities *e)
+{
+    const struct ledger *ledger = &e->ledger;
+    return (struct usage){
+        .bytes = usage_bytes(e),
+        .quota = usage_quota_bytes(e),
+        .entities = cells_total(e->cells),
+        .jobs = cells_count(e->notes, NOTE_JOB) - ledger->failed_jobs,
+        .failed_jobs = ledger->failed_jobs,
+        .dead_letters = ledger->letter_copies,
+        .waiting_messages = cells_count(e->notes, NOTE_WAITING),
+        .turns = ledger->limits.turns,
+        .messages = ledger->limits.messages,
+        .caused = ledger->caused,
+        .settled = ledger->settled,
+    };
+}
+
+LOCKSTEP_LAYOUT(usage, bytes, quota, entities, jobs, failed_jobs, dead_letters, waiting_messages, turns, messages,
+                caused, settled);
+
+int32_t usage_describe(struct entities *e, struct scan *scan)
+{
+    if (!scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, ".usage takes no arguments");
+    struct usage usage = usage_read(e);
+    e->reply_end = spell_record(e->reply_end, &usage_layout, &usage);
+    return 0;
+}
+
+int32_t usage_set_limits(struct entities *e, struct scan *scan)
+{
+    struct limits wanted, *limits = &e->ledger.limits;
+    if (!e->is_for_operator)
+        return REFUSE(e, LOCKSTEP_NO_RULE, "only an operator sets limits; run `lockstep state quota SIZE`");
+    if (!scan_record(scan, &limits_layout, &wanted)) return LOCKSTEP_MALFORMED;
+    if (wanted.turns > TURNS_MAX) return REFUSE(e, LOCKSTEP_MALFORMED, "`turns` may be %d at most", TURNS_MAX);
+    if (wanted.quota != 0) limits->quota = wanted.quota;
+    if (wanted.turns != 0) limits->turns = wanted.turns;
+    if (wanted.messages != 0) limits->messages = wanted.messages;
+    return usage_describe(e, scan);
+}

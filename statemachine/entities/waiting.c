@@ -1,0 +1,107 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* waiting.c - messages beyond the budget of their command wait in the state, oldest first, until a tick delivers them.
+ *
+ * A waiting message is a note: a struct waiting_head and the text of envelope_spell(). While messages of a command or a timer
+ * wait, a second note holds their struct cause, so that a circle ends although it is spread over many ticks.
+ * Rules, worded in README.md: Y5 the-rest-waits; Y7 order-of-a-pair; Y12 bounded-ticks. */
+#include <stdio.h>
+
+#include "statemachine/entities/entities_internal.h"
+
+struct waiting_head {
+    struct links links;
+    uint64_t since_ns, cause, incarnation;
+};
+
+void waiting_add(struct entities *e, const struct envelope *envelope, struct word message)
+{
+    struct cause *cause = &e->mail.cause;
+    if (cause->number == 0) {
+        *cause = (struct cause){.number = note_new_number(e, NOTE_CAUSE), .messages = cause->messages};
+        snprintf(cause->client, sizeof cause->client, "%s", e->client);
+    }
+    cause->waiting++;
+    uint64_t number = note_new_number(e, NOTE_WAITING);
+    struct waiting_head head = {list_append(e, &e->ledger.waiting, NOTE_WAITING, 0, number), e->time_ns, cause->number,
+                                envelope->incarnation};
+    char *end = envelope_spell(e->line, envelope, 0, message);
+    note_store(e, NOTE_WAITING, number, &head, sizeof head, word_between(e->line, end), NEVER);
+    sender_count_waiting(e, &envelope->from, 1);
+}
+
+void waiting_leave_cause(struct entities *e)
+{
+    struct cause *cause = &e->mail.cause;
+    if (cause->number != 0 && cause->waiting != 0)
+        note_write(e, NOTE_CAUSE, NUMBER_KEY(cause->number), cause,
+                   offsetof(struct cause, client) + strlen(cause->client));
+    else if (cause->number != 0)
+        note_remove(e, NOTE_CAUSE, NUMBER_KEY(cause->number));
+    cause->number = cause->messages = 0;
+}
+
+uint64_t waiting_since_ns(const struct entities *e)
+{
+    struct waiting_head head;
+    uint64_t first = e->ledger.waiting.first;
+    return first != 0 && note_read(e, NOTE_WAITING, NUMBER_KEY(first), &head, sizeof head) ? head.since_ns : NEVER;
+}
+
+/* Take the first message out of the state, and make its cause the present cause. Returns the message, which is in e->text. */
+static struct word waiting_take(struct entities *e, struct envelope *ret)
+{
+    struct cause *cause = &e->mail.cause;
+    struct waiting_head head;
+    struct word text;
+    uint64_t number = e->ledger.waiting.first;
+    (void)note_load(e, NOTE_WAITING, number, &head, sizeof head, &text);
+    list_remove(e, &e->ledger.waiting, NOTE_WAITING, 0, head.links);
+    note_remove(e, NOTE_WAITING, NUMBER_KEY(number));
+    (void)note_read(e, NOTE_CAUSE, NUMBER_KEY(head.cause), cause, sizeof *cause);
+    cause->client[sizeof cause->client - 1] = 0;
+    cause->waiting--;
+    struct word message = envelope_read(e, text, head.incarnation, ret);
+    sender_count_waiting(e, &ret->from, -1);
+    return message;
+}
+
+/* Y8. A message goes back as text, because the sender's layout may hold more than the receiver's. */
+static void waiting_deliver(struct entities *e, struct envelope *envelope, struct word message)
+{
+    struct envelope back;
+    int32_t code = message_read_kept(e, message, envelope);
+    if (code == 0) code = turn_take(e, envelope);
+    if (code == 0)
+        mail_settle(e, envelope, 1);
+    else if (mail_turn_back(envelope, code, &back))
+        waiting_add(e, &back, message);
+    else
+        letters_add(e, envelope, code, message);
+}
+
+void waiting_deliver_first(struct entities *e, bool is_blamed)
+{
+    struct envelope envelope;
+    struct word message = waiting_take(e, &envelope);
+    e->client = e->mail.cause.client;
+    int32_t code = is_blamed
+                       ? REFUSE(e, LOCKSTEP_FAULTED, "this message broke the machine; see `lockstep machine skipped`")
+                       : mail_check_total(e);
+    if (code != 0)
+        letters_add(e, &envelope, code, message);
+    else
+        waiting_deliver(e, &envelope, message);
+}
+
+static char *waiting_spell(struct entities *e, char *to, uint64_t number)
+{
+    struct waiting_head head;
+    struct word text;
+    (void)note_load(e, NOTE_WAITING, number, &head, sizeof head, &text);
+    return mempcpy(spell_word(spell_number(to, head.since_ns), " "), text.text, text.bytes);
+}
+
+int32_t waiting_list(struct entities *e, struct scan *scan)
+{
+    return list_query(e, scan, &e->ledger.waiting, NOTE_WAITING, waiting_spell);
+}
