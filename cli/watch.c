@@ -116,15 +116,16 @@ static void watching_event_came(void *context, const struct lockstep_event *even
     const struct word name = {(const char *)event->name, event->name_bytes},
                       data = {(const char *)event->data, event->data_bytes};
     struct entity_line entity;
-    if (!follow_goes_on(&w->follow) || (w->exact && name.bytes != strlen(w->name))) return;
+    if (!follow_goes_on(&w->follow)) return;
     watching_show(w, event, entity_line_read_event(name, data, &entity) ? &entity : NULL);
 }
 
 static void watching_follow(struct watching *w)
 {
-    follow_watch(&w->follow, w->client,
-                 (struct lockstep_watch_options){
-                     .prefix = w->name, .prefix_bytes = strlen(w->name), .event = watching_event_came});
+    follow_watch(
+        &w->follow, w->client,
+        (struct lockstep_watch_options){
+            .prefix = w->name, .prefix_bytes = strlen(w->name), .exact = w->exact, .event = watching_event_came});
 }
 
 /* --- until --- */

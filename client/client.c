@@ -24,6 +24,11 @@ uint64_t client_now_ns(void)
     return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
 }
 
+bool client_has_memory(const struct lockstep_client *client)
+{
+    return client->requests.bytes < client->options.memory_bytes_max / 3;
+}
+
 /* Add the endpoints of a list "HOST:PORT,HOST:PORT". Spaces around an address are allowed. */
 static int add_listed(struct lockstep_client *client, const char *endpoints, char *why, size_t why_room)
 {
@@ -137,6 +142,7 @@ void lockstep_client_close(struct lockstep_client *client)
     pool_close(&client->pool);
     if (client->epoll_fd >= 0) close(client->epoll_fd);
     client_identity_close(&client->identity);
+    arena_close(&client->unpacked);
     free(client->kept.reply);
     free(client->in);
     free(client);

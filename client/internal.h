@@ -17,6 +17,7 @@
 #include <stdarg.h>
 #include <sys/socket.h>
 
+#include "base/arena.h"
 #include "client/identity.h"
 #include "client/resolve.h"
 #include "lockstep/client.h"
@@ -100,7 +101,8 @@ struct operation {
     struct operation *previous, *next; /* links in the list of the states UNNUMBERED, WAITING and FREE */
     struct lockstep_client *client;
     enum rpc rpc;
-    bool raw; /* the result's reply is the encoded response */
+    bool raw;      /* the result's reply is the encoded response */
+    bool internal; /* the library needs it for work that it has accepted, so the limits for new work do not apply */
     enum operation_state state;
     uint64_t started_ns, deadline_ns;
     uint64_t due_ns; /* the key in client->heap: when operation_turn() must look at this operation next */
@@ -222,7 +224,9 @@ struct lockstep_client {
     uint32_t running, internal; /* all running operations; those among them that the library itself started */
     struct lockstep_stream *streams;
     struct lockstep_watch *watches;
-    uint8_t *in; /* CLIENT_IO_BYTES */
+    uint32_t watch_count;
+    struct arena unpacked; /* the response that a watch is handling; opened with the first watch */
+    uint8_t *in;           /* CLIENT_IO_BYTES */
     char trouble[CLIENT_WHY_BYTES_MAX * 4];
     struct {
         uint8_t *reply; /* from malloc */
@@ -233,6 +237,8 @@ struct lockstep_client {
 };
 
 uint64_t client_now_ns(void);
+/* Whether a new request leaves enough memory to send the accepted requests and to receive their answers. */
+bool client_has_memory(const struct lockstep_client *client);
 
 /* Find an endpoint by address, or add it. If there is no room, the new endpoint replaces a learnt endpoint
  * that is not in use.

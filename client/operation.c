@@ -122,14 +122,13 @@ static int heap_grow(struct lockstep_client *client)
     return 0;
 }
 
-int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
-                    struct operation **ret)
+static int operation_admit(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
+                           bool internal, struct operation **ret)
 {
     if (client->closing) return LOCKSTEP_ECLOSED;
     if (request_bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
-    /* proposals wait for these, so operations_max does not apply */
-    bool internal = rpc == RPC_OPEN_SESSION || rpc == RPC_KEEP_ALIVE;
-    if (client->running - client->internal >= client->options.operations_max && !internal) return LOCKSTEP_EFULL;
+    bool is_full = client->running - client->internal >= client->options.operations_max || !client_has_memory(client);
+    if (is_full && !internal) return LOCKSTEP_EFULL;
     if (client->heap_count == client->heap_room && heap_grow(client) != 0) return LOCKSTEP_EFULL;
     struct operation *operation = client->free_operations;
     if (operation != NULL)
@@ -150,7 +149,7 @@ int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request
     operation->owner = CALL_OPERATION;
     operation->client = client;
     operation->rpc = rpc;
-    operation->raw = internal; /* session.c decodes its responses */
+    operation->internal = internal;
     operation->request = request;
     operation->request_bytes = (uint32_t)request_bytes;
     operation->started_ns = now_ns;
@@ -164,6 +163,15 @@ int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request
     wait_for_connection(client, operation);
     *ret = operation;
     return 0;
+}
+
+int operation_start(struct lockstep_client *client, enum rpc rpc, size_t request_bytes, uint32_t deadline_ms,
+                    struct operation **ret)
+{
+    bool for_session = rpc == RPC_OPEN_SESSION || rpc == RPC_KEEP_ALIVE;
+    int rc = operation_admit(client, rpc, request_bytes, deadline_ms, for_session, ret);
+    if (rc == 0) (*ret)->raw = for_session; /* session.c decodes its responses */
+    return rc;
 }
 
 /* Remove the operation from all lists and from the heap. operation_release() frees its memory later. */
@@ -180,7 +188,7 @@ static void operation_retire(struct operation *operation)
     operation->state = OPERATION_FREE;
     heap_remove(client, operation);
     client->running--;
-    client->internal -= operation->rpc == RPC_OPEN_SESSION || operation->rpc == RPC_KEEP_ALIVE;
+    client->internal -= operation->internal;
     if (!operation->numbers_itself || operation->seq == 0) return;
     session_seq_ended(&client->session, operation->session, operation->seq);
     operation_number(client);
@@ -725,7 +733,8 @@ int operation_locate(struct lockstep_client *client, uint32_t deadline_ms, locks
                      void *context, struct operation **ret)
 {
     /* In plain text Status needs no right, and the node may be of a build without Locate. */
-    int rc = operation_start(client, client->identity.context != NULL ? RPC_LOCATE : RPC_STATUS, 0, deadline_ms, ret);
+    int rc =
+        operation_admit(client, client->identity.context != NULL ? RPC_LOCATE : RPC_STATUS, 0, deadline_ms, true, ret);
     if (rc != 0) return rc;
     (*ret)->callback.status = callback;
     (*ret)->context = context;

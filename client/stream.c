@@ -248,7 +248,7 @@ void stream_turn(struct lockstep_stream *stream, uint64_t now_ns)
     send_again(stream, now_ns);
     if (stream->state != STREAM_SEEKING || now_ns < stream->seek_ns) return;
     if (operation_locate(stream->client, stream->options.deadline_ms, found, stream, &stream->asking) != 0) {
-        stream->seek_ns = now_ns + CLIENT_RETRY_MS_MIN * CLIENT_MS_NS; /* operations_max is reached */
+        stream->seek_ns = now_ns + CLIENT_RETRY_MS_MIN * CLIENT_MS_NS; /* out of memory */
         return;
     }
     stream->state = STREAM_ASKING;
@@ -304,6 +304,7 @@ int lockstep_stream_send(struct lockstep_stream *stream, const struct lockstep_p
     size_t bytes = message_proposals_bytes(proposals, count, session, first_seq);
     if (bytes > LOCKSTEP_MESSAGE_BYTES_MAX) return LOCKSTEP_ETOOBIG;
     uint8_t *kept = NULL, *to;
+    if (!client_has_memory(stream->client)) return LOCKSTEP_EFULL;
     if (stream->in_session) {
         kept = pool_take(&stream->client->requests, bytes + 1);
         if (kept == NULL) return LOCKSTEP_EFULL;

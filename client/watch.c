@@ -15,7 +15,9 @@
 
 enum {
     WATCH_PREFIX_BYTES_MAX = 1024,
-    WATCH_QUIET_FACTOR = 3, /* a member is given up after so many times client->quiet_ms without a response */
+    /* A member is given up after so many times client->quiet_ms without a response. Each of these periods begins in a
+     * poll, so an application that does not poll for a while uses up only one of them. */
+    WATCH_QUIET_PERIODS = 3,
     WATCH_UNPACK_BYTES = LOCKSTEP_MESSAGE_BYTES_MAX + (1 << 20),
 };
 
@@ -30,9 +32,10 @@ struct lockstep_watch {
     uint64_t due_ns;     /* the end of the pause, or of the patience with `call`; UINT64_MAX = neither */
     uint64_t give_up_ns; /* UINT64_MAX after the first response */
     /* Since the last response: */
-    uint32_t failures, gone_count; /* gone_count: the failures with OUT_OF_RANGE */
-    struct attempt gone;           /* of those, the failure with the oldest position */
-    struct arena unpacked;
+    uint32_t failures, quiet_periods;
+    uint64_t gone_endpoints; /* a bit for each endpoint that has answered OUT_OF_RANGE */
+    uint64_t gone_ns;        /* the time of the first such answer */
+    struct attempt gone;     /* the answer with the oldest position */
     uint8_t prefix[WATCH_PREFIX_BYTES_MAX];
 };
 
@@ -44,6 +47,8 @@ int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_wa
     if (client->closing) return LOCKSTEP_ECLOSED;
     if (o.event == NULL || o.ended == NULL || o.prefix_bytes > WATCH_PREFIX_BYTES_MAX) return LOCKSTEP_EINVAL;
     if (o.deadline_ms == 0) o.deadline_ms = client->options.deadline_ms;
+    if (client->watch_count == LOCKSTEP_WATCHES_MAX) return LOCKSTEP_EFULL;
+    if (client->unpacked.memory == NULL && !arena_open(&client->unpacked, WATCH_UNPACK_BYTES)) return LOCKSTEP_ENOMEM;
     struct lockstep_watch *watch = malloc(sizeof *watch);
     if (watch == NULL) return LOCKSTEP_ENOMEM;
     *watch = (struct lockstep_watch){.owner = CALL_WATCH,
@@ -52,10 +57,7 @@ int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_wa
                                      .options = o,
                                      .give_up_ns = client_now_ns() + o.deadline_ms * CLIENT_MS_NS};
     if (o.prefix_bytes > 0) memcpy(watch->prefix, o.prefix, o.prefix_bytes);
-    if (!arena_open(&watch->unpacked, WATCH_UNPACK_BYTES)) {
-        free(watch);
-        return LOCKSTEP_ENOMEM;
-    }
+    client->watch_count++;
     *ret = client->watches = watch;
     return 0;
 }
@@ -68,7 +70,7 @@ void lockstep_watch_close(struct lockstep_watch *watch)
     *link = watch->next;
     if (watch->asking != NULL) operation_drop(watch->asking);
     if (watch->call != NULL) grpc_client_cancel(watch->call);
-    arena_close(&watch->unpacked);
+    watch->client->watch_count--;
     free(watch);
 }
 
@@ -104,15 +106,26 @@ static void watch_move(struct lockstep_watch *watch, int error, const char *text
     watch_pause(watch, error, text);
 }
 
+/* Note an answer OUT_OF_RANGE, and return whether it is final. Another member may keep more, so each member is asked. A
+ * member that does not answer is awaited as long as a silent member. */
+static bool watch_is_gone(struct lockstep_watch *watch, const struct attempt *attempt)
+{
+    const struct lockstep_client *client = watch->client;
+    uint64_t bit = UINT64_C(1) << (watch->at - client->endpoints), before = watch->gone_endpoints;
+    if (before == 0) watch->gone_ns = client_now_ns();
+    if (before == 0 || attempt->position < watch->gone.position) watch->gone = *attempt;
+    watch->gone_endpoints |= bit;
+    if (watch->gone_endpoints == (UINT64_C(1) << client->endpoint_count) - 1) return true;
+    return (before & bit) != 0 &&
+           client_now_ns() - watch->gone_ns >= WATCH_QUIET_PERIODS * CLIENT_MS_NS * client->quiet_ms;
+}
+
 void watch_call_end(struct lockstep_watch *watch, const struct grpc_client_result *result)
 {
     struct attempt attempt;
     attempt_read(result, &attempt);
     watch->call = NULL;
-    /* A member that was restarted keeps less than the others, so one refusal is not final. */
-    if (result->status == GRPC_OUT_OF_RANGE && (watch->gone_count++ == 0 || attempt.position < watch->gone.position))
-        watch->gone = attempt;
-    if (watch->gone_count >= watch->client->endpoint_count)
+    if (result->status == GRPC_OUT_OF_RANGE && watch_is_gone(watch, &attempt))
         watch_finish(watch, LOCKSTEP_EGONE, watch->gone.text);
     else if (attempt.error == LOCKSTEP_ENOTFOUND || attempt.error == LOCKSTEP_EINVAL ||
              attempt.error == LOCKSTEP_EDENIED)
@@ -123,9 +136,10 @@ void watch_call_end(struct lockstep_watch *watch, const struct grpc_client_resul
 
 /* --- responses --- */
 
-static void watch_await_response(struct lockstep_watch *watch)
+static void watch_await_response(struct lockstep_watch *watch, uint32_t quiet_periods)
 {
-    watch->due_ns = client_now_ns() + WATCH_QUIET_FACTOR * CLIENT_MS_NS * watch->client->quiet_ms;
+    watch->quiet_periods = quiet_periods;
+    watch->due_ns = client_now_ns() + CLIENT_MS_NS * watch->client->quiet_ms;
     if (watch->due_ns > watch->give_up_ns) watch->due_ns = watch->give_up_ns;
 }
 
@@ -172,21 +186,22 @@ static void watch_deliver(const struct lockstep_watch_options *o, const Lockstep
 void watch_answer(struct lockstep_watch *watch, const uint8_t *bytes, size_t n)
 {
     struct lockstep_watch_options *o = &watch->options;
-    arena_reset(&watch->unpacked);
+    arena_reset(&watch->client->unpacked);
     const Lockstep__V1__WatchResponse *response =
-        (const void *)unpack(&watch->unpacked, &lockstep__v1__watch_response__descriptor, bytes, n);
+        (const void *)unpack(&watch->client->unpacked, &lockstep__v1__watch_response__descriptor, bytes, n);
     if (response == NULL || response->next == NULL) {
         watch_move(watch, LOCKSTEP_EPROTO, "protocol: the response to Watch is malformed");
         return;
     }
     o->start = (struct lockstep_bookmark){response->next->cluster_id, response->next->position, response->next->number};
     watch->give_up_ns = UINT64_MAX;
-    watch->failures = watch->gone_count = 0;
+    watch->failures = 0;
+    watch->gone_endpoints = 0;
     watch->at->cause[0] = 0;
     watch->client->told = true;
     for (size_t i = 0; i < response->n_events; i++) watch_deliver(o, response->events[i]);
     if (o->progress != NULL) o->progress(o->context, &o->start);
-    watch_await_response(watch);
+    watch_await_response(watch, 0);
 }
 
 /* --- finding a member --- */
@@ -203,6 +218,7 @@ static int watch_call_start(struct lockstep_watch *watch)
     request.start = &start;
     request.prefix = (ProtobufCBinaryData){o->prefix_bytes, watch->prefix};
     request.commands = o->commands;
+    request.exact = o->exact;
     if (watch->at->state != ENDPOINT_READY) return LOCKSTEP_ECLOSED;
     int rc = grpc_client_start(watch->at->codec, rpc_path(RPC_WATCH), 0, NULL, 0, watch, &watch->call);
     if (rc == 0) rc = grpc_client_message(watch->call, bytes, protobuf_c_message_pack(&request.base, bytes));
@@ -225,7 +241,7 @@ static void watch_found(void *context, const struct lockstep_result *result, con
         char why[CLIENT_WHY_BYTES_MAX];
         (void)endpoint_add(watch->client, status->members[i].client, false, &learnt, why, sizeof why);
     }
-    watch_await_response(watch);
+    watch_await_response(watch, 0);
     int rc = watch_call_start(watch);
     if (rc != 0) watch_move(watch, rc, lockstep_error_text(rc));
 }
@@ -243,7 +259,9 @@ void watches_turn(struct lockstep_client *client, uint64_t now_ns)
         if (watch->call != NULL && watch->at->draining) /* K3: let the connection end */
             watch_move(watch, LOCKSTEP_EUNAVAILABLE, "the node ends this connection");
         if (now_ns < watch->due_ns) continue;
-        if (watch->call != NULL)
+        if (watch->call != NULL && watch->quiet_periods + 1 < WATCH_QUIET_PERIODS && now_ns < watch->give_up_ns)
+            watch_await_response(watch, watch->quiet_periods + 1);
+        else if (watch->call != NULL)
             watch_move(watch, LOCKSTEP_ETIMEDOUT, "no response to the watch in time: the node hangs, or has no leader");
         else
             watch_seek(watch);

@@ -30,6 +30,7 @@ struct history_mark {
 struct history {
     uint8_t *bytes;
     uint64_t capacity, tail;
+    const struct history_record *last_added;
     uint64_t edition; /* rises when offsets change their meaning */
     log_position newest;
     uint64_t marks_first, marks_end;
@@ -127,7 +128,25 @@ bool history_add(struct history *history, const struct mailbox_record *record)
     memcpy(copy + 1, record->bytes + sizeof head, record->count - sizeof head);
     history->tail += history_record_bytes(record->count);
     history->newest = head.position;
+    history->last_added = copy;
     return true;
+}
+
+static void history_decode(const struct history_record *record, struct history_entry *ret)
+{
+    size_t head_bytes = history_head_bytes(record->type), name_bytes = record->head.name_bytes;
+    const uint8_t *bytes = (const uint8_t *)record + offsetof(struct history_record, head), *name = bytes + head_bytes;
+    memcpy(&ret->record, bytes, head_bytes);
+    ret->name = (struct lockstep_payload){name, name_bytes};
+    size_t rest = record->count - head_bytes - name_bytes;
+    bool has_client = record->type == RECORD_COMMAND && ret->record.client_bytes <= rest;
+    ret->client = (struct lockstep_payload){name + name_bytes, has_client ? ret->record.client_bytes : 0};
+    ret->content = (struct lockstep_payload){ret->client.bytes + ret->client.count, rest - ret->client.count};
+}
+
+void history_last_added(const struct history *history, struct history_entry *ret)
+{
+    history_decode(history->last_added, ret);
 }
 
 /* Whether the cursor wants this record. If so, *ret is filled. */
@@ -135,19 +154,12 @@ static bool history_select(const struct history_cursor *cursor, const struct his
                            struct history_entry *ret)
 {
     const struct event_record *head = &record->head;
-    size_t head_bytes = history_head_bytes(record->type);
-    const uint8_t *bytes = (const uint8_t *)record + offsetof(struct history_record, head), *name = bytes + head_bytes;
     if (cursor->commands != (record->type == RECORD_COMMAND)) return false;
     if (head->position < cursor->position || head->number < cursor->number) return false;
     if (head->name_bytes < cursor->prefix.count) return false;
-    if (cursor->prefix.count > 0 && memcmp(name, cursor->prefix.bytes, cursor->prefix.count) != 0) return false;
-    memcpy(&ret->record, bytes, head_bytes);
-    ret->name = (struct lockstep_payload){name, head->name_bytes};
-    size_t rest = record->count - head_bytes - head->name_bytes;
-    size_t client_bytes = cursor->commands && ret->record.client_bytes <= rest ? ret->record.client_bytes : 0;
-    ret->client = (struct lockstep_payload){name + head->name_bytes, client_bytes};
-    ret->content = (struct lockstep_payload){ret->client.bytes + client_bytes, rest - client_bytes};
-    return true;
+    if (cursor->exact && head->name_bytes != cursor->prefix.count) return false;
+    history_decode(record, ret);
+    return cursor->prefix.count == 0 || memcmp(ret->name.bytes, cursor->prefix.bytes, cursor->prefix.count) == 0;
 }
 
 int history_next(const struct history *history, struct history_cursor *cursor, log_position last, int64_t *budget,

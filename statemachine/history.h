@@ -9,6 +9,17 @@
 
 struct history;
 
+/* The place of an event among all events. It means the same at every replica. */
+struct event_place {
+    log_position position;
+    uint32_t number;
+};
+
+static inline bool event_place_is_before(struct event_place a, struct event_place b)
+{
+    return a.position != b.position ? a.position < b.position : a.number < b.number;
+}
+
 /* An event or a command. The pointers are valid until the history changes. */
 struct history_entry {
     struct command_record record;          /* an event has only `head` */
@@ -19,6 +30,7 @@ struct history_entry {
 /* Set the fields in front of `edition`, and zero the rest. Position and number are valid at every replica. */
 struct history_cursor {
     bool commands;                  /* read the commands, and not the events */
+    bool exact;                     /* `prefix` is the whole name or payload */
     struct lockstep_payload prefix; /* of the name or the payload */
     log_position position;          /* all entries in front of this command's event `number` have been read */
     uint32_t number;
@@ -34,6 +46,8 @@ void history_close(struct history *history); /* takes NULL */
 void history_rewind(struct history *history, log_position position);
 /* Copy a record. false = the record is malformed or out of order (X1), and was not added. */
 bool history_add(struct history *history, const struct mailbox_record *record);
+/* The record that history_add() has just added. */
+void history_last_added(const struct history *history, struct history_entry *ret);
 
 /* The first command of which no record is lost, and the command of the newest record. */
 log_position history_oldest(const struct history *history);

@@ -13,7 +13,7 @@ import('pkgconfig').generate(
 
 subdir('entities')
 lib_statemachine = static_library('statemachine', 'runner.c', 'runner_events.c', 'runner_snapshot.c', 'channel.c',
-  'history.c', 'mailbox.c', 'metrics.c', 'plugin.c', 'sessions.c',
+  'history.c', 'mailbox.c', 'metrics.c', 'name_log.c', 'plugin.c', 'prefix_tree.c', 'sessions.c', 'topics.c',
   entities_sources,
   c_args: '-DLOCKSTEP_MACHINES_DIRECTORY="' + machines_directory + '"',
   dependencies: [dep_storage, dep_xxhash, dep_threads, dep_dl], include_directories: inc)

@@ -29,6 +29,7 @@ const v1 = grpc.loadPackageDefinition(definition).lockstep.v1;
 const OPTIONS = { 'grpc.enable_retries': 0 }; // this client does its own retries
 const ATTEMPT = 2000; // milliseconds to wait for an answer before trying another node
 const SILENCE = 3000; // milliseconds after which a watch leaves a node that sends nothing
+const WATCHES_MAX = 1000; // a connection carries 1,024 calls, and commands need some of them
 const FINAL = [grpc.status.INVALID_ARGUMENT, grpc.status.UNIMPLEMENTED, grpc.status.OUT_OF_RANGE,
   grpc.status.ALREADY_EXISTS, grpc.status.NOT_FOUND]; // a retry would be refused too
 
@@ -107,7 +108,7 @@ class Watch {
   // Resolves to the next response from any node; to null if the watch was closed.
   async response(end) {
     const attempts = new Attempts();
-    const oldest = []; // of the nodes that have refused the position; another node may keep more
+    const refusals = []; // of the position
     while (!this.closed) {
       try {
         const response = await this.receive(attempts);
@@ -117,11 +118,19 @@ class Watch {
         if (error instanceof HandshakeFailed) throw error;
         if (error.code in SHUT_OUT) throw new SHUT_OUT[error.code](error.details);
         attempts.why = error.message;
-        if (error.code === grpc.status.OUT_OF_RANGE) oldest.push(BigInt(error.metadata.get('lockstep-position')[0]));
-        else if (FINAL.includes(error.code)) throw new NotApplied(attempts.why);
+        if (error.code === grpc.status.OUT_OF_RANGE) { // another node may keep more, so wait a while for it
+          const count = this.client.endpoints.length;
+          const oldest = BigInt(error.metadata.get('lockstep-position')[0]);
+          refusals.push({ node: this.attempts % count, oldest, time: Date.now() });
+          const isLate = refusals.length > count && Date.now() - refusals[0].time >= SILENCE;
+          if (isLate || new Set(refusals.map((r) => r.node)).size === count) {
+            throw new Gone(refusals.map((r) => r.oldest).reduce((a, b) => (a < b ? a : b)));
+          }
+        } else if (FINAL.includes(error.code)) {
+          throw new NotApplied(attempts.why);
+        }
       }
       this.call = null;
-      if (oldest.length === this.client.endpoints.length) throw new Gone(oldest.reduce((a, b) => (a < b ? a : b)));
       if (Date.now() >= end) throw new NotApplied(attempts.why);
       await sleep(50);
     }
@@ -187,11 +196,18 @@ class Client {
   }
 
   // Resolves to a Watch of the events whose names begin with `prefix`, once a node serves it. start: a bookmark; null =
-  // from now on. The watch goes on at the other endpoints if a node fails. It throws Gone or NotApplied.
-  async watch(prefix = '', start = null, commands = false) {
-    const watch = new Watch(this, { prefix: Buffer.from(prefix), commands }, start);
-    watch.first = await watch.response(Date.now() + this.timeout);
+  // from now on. exact: `prefix` is a whole name. The watch goes on at the other endpoints if a node fails. It throws
+  // Gone or NotApplied.
+  async watch(prefix = '', start = null, commands = false, exact = false) {
+    if (this.watches.size >= WATCHES_MAX) {
+      throw new NotApplied(`this client has ${WATCHES_MAX} watches; close one, or open another client`);
+    }
+    const watch = new Watch(this, { prefix: Buffer.from(prefix), commands, exact }, start);
     this.watches.add(watch);
+    watch.first = await watch.response(Date.now() + this.timeout).catch((error) => {
+      watch.close();
+      throw error;
+    });
     return watch;
   }
 

@@ -11,6 +11,7 @@ in no log. Use a client from one thread at a time. A background thread keeps the
 import queue
 import threading
 import time
+import weakref
 
 import grpc
 
@@ -23,6 +24,7 @@ OPTIONS = [("grpc.enable_retries", 0)]  # this client does its own retries
 NO_FORWARD = [("lockstep-forward", "no")]  # a follower names the leader instead
 ATTEMPT = 2.0  # seconds to wait for an answer before trying another node
 SILENCE = 3.0  # seconds after which a watch leaves a node that sends nothing
+WATCHES_MAX = 1000  # a connection carries 1,024 calls, and commands need some of them
 FINAL = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.OUT_OF_RANGE,
          grpc.StatusCode.ALREADY_EXISTS, grpc.StatusCode.NOT_FOUND)  # a retry would be refused too
 
@@ -89,17 +91,21 @@ class Watch:
     def close(self):
         """End the iteration. Any thread may call this."""
         self._closed = True
+        self._client.watches.discard(self)
         if call := self._call:
             call.cancel()
 
     def _unpack(self, response):
-        while response:
-            for event in response.events:
-                self.bookmark = pb.Bookmark(cluster_id=response.next.cluster_id, position=event.position,
-                                            number=event.number + 1)
-                yield event
-            self.bookmark = response.next
-            response = self._response(float("inf"))
+        try:
+            while response:
+                for event in response.events:
+                    self.bookmark = pb.Bookmark(cluster_id=response.next.cluster_id, position=event.position,
+                                                number=event.number + 1)
+                    yield event
+                self.bookmark = response.next
+                response = self._response(float("inf"))
+        finally:
+            self.close()
 
     def _receive(self, attempts):
         """Return the next response of the running call, or of a new call to the next node. None: that node has failed."""
@@ -120,7 +126,7 @@ class Watch:
 
     def _response(self, end):
         """Return the next response from any node; None if the watch or its client was closed."""
-        attempts, oldest = Attempts(), []
+        attempts, refusals = Attempts(), []  # of the position: the node, its oldest position, and the time
         while not (self._closed or self._client.closed.is_set()):
             try:
                 if response := self._receive(attempts):
@@ -129,15 +135,17 @@ class Watch:
                     return response
             except grpc.RpcError as error:
                 attempts.why = error.details()
-                if error.code() == grpc.StatusCode.OUT_OF_RANGE:  # another node may keep more
-                    oldest.append(int(dict(error.trailing_metadata())["lockstep-position"]))
+                if error.code() == grpc.StatusCode.OUT_OF_RANGE:  # another node may keep more, so wait a while for it
+                    count, oldest = len(self._client.endpoints), int(dict(error.trailing_metadata())["lockstep-position"])
+                    refusals.append((self._attempts % count, oldest, time.monotonic()))
+                    nodes, positions, times = zip(*refusals)
+                    if len(set(nodes)) == count or (len(nodes) > count and times[-1] - times[0] >= SILENCE):
+                        raise Gone(min(positions)) from error
                 elif error.code() in SHUT_OUT:
                     raise SHUT_OUT[error.code()](attempts.why) from error
                 elif error.code() in FINAL:
                     raise Error(attempts.why) from error
             self._call = None
-            if len(oldest) == len(self._client.endpoints):
-                raise Gone(min(oldest))
             if time.monotonic() >= end:
                 raise Error(attempts.why)
             time.sleep(0.05)
@@ -164,6 +172,7 @@ class Client:
         self.current = self.endpoints[0]
         self.channels = {}
         self.retired = {}  # the channels with the previous certificate, which may still carry calls
+        self.watches = weakref.WeakSet()
         self.session = None  # an OpenSessionResponse
         self.named = None  # the leader that a node named most recently
         self.forwards = False  # true if the leader is unreachable, so another node must forward requests
@@ -208,10 +217,15 @@ class Client:
         except (grpc.RpcError, OutcomeUnknown) as error:  # a query never changes the state
             raise Error(attempts.why) from error
 
-    def watch(self, prefix=b"", start=None, commands=False):
+    def watch(self, prefix=b"", start=None, commands=False, exact=False):
         """Return a Watch of the events whose names begin with `prefix`, once a node serves it. start: a Bookmark; None =
-        from now on. The watch goes on at the other endpoints if a node fails. It raises Gone or Error."""
-        return Watch(self, pb.WatchRequest(prefix=prefix, start=start, commands=commands))
+        from now on. exact: `prefix` is a whole name. The watch goes on at the other endpoints if a node fails. It raises
+        Gone or Error."""
+        if len(self.watches) >= WATCHES_MAX:
+            raise Error(f"this client has {WATCHES_MAX} watches; close one, or open another client")
+        watch = Watch(self, pb.WatchRequest(prefix=prefix, start=start, commands=commands, exact=exact))
+        self.watches.add(watch)
+        return watch
 
     def close(self):
         self.closed.set()

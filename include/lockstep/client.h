@@ -53,6 +53,7 @@ enum {
     LOCKSTEP_ENDPOINT_BYTES_MAX = 272, /* HOST:PORT with the final zero byte */
     LOCKSTEP_NAME_BYTES_MAX = 64,
     LOCKSTEP_MEMBERS_MAX = 16,
+    LOCKSTEP_WATCHES_MAX = 1000, /* of a client; a connection carries 1,024 calls, and commands need some of them */
     LOCKSTEP_TEXT_BYTES_MAX = 256,
     LOCKSTEP_MESSAGE_BYTES_MAX = 4 << 20, /* of a gRPC message */
 };
@@ -68,7 +69,9 @@ struct lockstep_client_options {
     const char *endpoints;
     uint32_t operations_max; /* how many operations may run at the same time. 0 = 65,536 */
     bool no_session;         /* open no sessions; the application may set session and seq of a proposal */
-    size_t memory_bytes_max; /* for copies of commands and for connections. 0 = 256 MiB */
+    /* New requests are refused when their copies have a third of this memory. The rest is for connections and answers.
+     * 0 = 256 MiB */
+    size_t memory_bytes_max;
     /* Paths of PEM files; they are read again for each connection. NULL = $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE,
      * $LOCKSTEP_KEY; "" = none. Without any file, the client connects in plain text. An operation ends with EHANDSHAKE
      * if no endpoint works and a handshake has failed, and with EDENIED if the certificate's name lacks a right. */
@@ -511,6 +514,7 @@ struct lockstep_watch_options {
     size_t prefix_bytes;  /* at most 1,024 */
     struct lockstep_bookmark start;
     bool commands; /* each command of the log is one event, and the machine's events are left out */
+    bool exact;    /* `prefix` is a whole name: order/42, but not order/420 */
     void *context; /* passed to the callbacks */
     void (*event)(void *context, const struct lockstep_event *event);
     /* All events in front of `next` have come. Called when the watch has begun, after each group of events, and at least
@@ -526,7 +530,8 @@ struct lockstep_watch_options {
 };
 
 /* Open a watch; lockstep_client_poll() runs its callbacks.
- * Errors  EINVAL: `event` or `ended` is NULL, or the prefix is too long; ENOMEM; ECLOSED. Allocates. */
+ * Errors  EINVAL: `event` or `ended` is NULL, or the prefix is too long; EFULL: this client has LOCKSTEP_WATCHES_MAX
+ *         watches, open another client; ENOMEM; ECLOSED. Allocates. */
 int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_watch_options *options,
                         struct lockstep_watch **ret);
 /* No callback follows. Do not call this from a callback of the same watch. Takes NULL. */

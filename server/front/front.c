@@ -672,7 +672,7 @@ static void on_tick(uv_timer_t *timer)
     struct front *front = timer->data;
     uint64_t now_ns = front_now_ns(front);
     service_tick(front, now_ns);
-    watchers_wake(front);
+    front->watchers.tick_ns = now_ns;
     front->changed |= !LIST_EMPTY(&front->watches); /* a leader may become writable without a change of role */
     if (now_ns - front->scanned_ns < (uint64_t)SCAN_MS * FRONT_MS) return;
     front->scanned_ns = now_ns;
@@ -805,7 +805,8 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
     if (front == NULL) return LOCKSTEP_ENOMEM;
     front->options = *options;
     defaults(&front->options);
-    TAILQ_INIT(&front->watchers.queue);
+    TAILQ_INIT(&front->watchers.queues[false]);
+    TAILQ_INIT(&front->watchers.queues[true]);
     TAILQ_INIT(&front->gate.waiting);
     TAILQ_INIT(&front->monitors);
     TAILQ_INIT(&front->waiting);
@@ -858,7 +859,7 @@ void front_flush(struct front *front)
 {
     if (front->node == NULL) return;
     stream_propose_waiting(front);
-    watchers_serve(front);
+    bool watchers_wait = watchers_serve(front);
     if (front->changed) {
         front->changed = false;
         health_tell(front);
@@ -867,7 +868,7 @@ void front_flush(struct front *front)
     bool offered = ports_catch_up(front);
     front->begun_ns = 0; /* the next read starts the time for reading */
     gate_admit(front);
-    if (!TAILQ_EMPTY(&front->shares.due) || front->watchers.due > 0 || offered)
+    if (!TAILQ_EMPTY(&front->shares.due) || watchers_wait || offered)
         uv_idle_start(&front->busy, on_busy);
     else
         uv_idle_stop(&front->busy);
@@ -877,6 +878,7 @@ void front_stop(struct front *front)
 {
     if (front->stopping) return;
     front->stopping = true;
+    front->watchers.epoch++;
     front->changed = true; /* tell watchers that this node stops serving */
     for (struct port *port = front->ports; port < front->ports + PORTS; port++)
         uv_close((uv_handle_t *)&port->listener, on_front_handle_closed);

@@ -197,9 +197,12 @@ struct front_counters {
 
 /* The calls of Watch. */
 struct watchers {
-    TAILQ_HEAD(, watcher) queue; /* in the order of their next visits */
-    uint32_t count, due;         /* the first `due` watchers need a visit */
-    struct node_watch_view view; /* of the previous turn */
+    /* By history_cursor.commands, in the order of their next timed visits. */
+    TAILQ_HEAD(watcher_queue, watcher) queues[2];
+    uint32_t count;
+    uint64_t tick_ns; /* the time of the last tick; so the bookmarks of a connection leave in one write */
+    uint64_t epoch;   /* rises when every watcher needs a visit */
+    bool is_current;  /* the node's view in the previous turn */
 };
 
 LIST_HEAD(call_list, call);
@@ -350,8 +353,7 @@ int http_status_json(struct front *front, const struct http1_request *request, s
 void overview_write_whole(struct front *front, struct buffer *to);
 
 /* service_watch.c */
-void watchers_wake(struct front *front);  /* every watcher needs a visit */
-void watchers_serve(struct front *front); /* make the visits of one turn */
+bool watchers_serve(struct front *front); /* Make the visits of one turn. Returns whether work is left. */
 
 /* service_health.c */
 void health_tell(struct front *front);

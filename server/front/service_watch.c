@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_watch.c - Watch. Thread: loop. Owns: the watchers.
- * A watcher is a cursor in the node's history, so a slow client holds only the responses that wait on its connection.
- * Watchers are visited in turn. A visit sends at most one response, and a turn has a budget for all visits.
+ * A watcher is a subscriber of the node's topics. It is visited when its topic has news, and when its bookmark is due.
+ * A visit sends at most one response, and a turn has a budget for all visits.
  * Rules, worded in docs/watch.md: W1 once-and-in-order; W5 slows-nobody; W6 progress. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -19,21 +19,21 @@ enum {
     WATCH_VISIT_BYTES = 64 << 10,
     WATCH_VISIT_BYTES_MIN = 256,
     WATCH_RESPONSE_BYTES = 2048,
-    WATCH_PROGRESS_BYTES =
-        256 << 10, /* so that a watcher of rare events has a bookmark that other members still keep */
-    WATCH_PROGRESS_MS = 500,
-    WATCH_PATIENCE_MS = 2000, /* longer than an election, and shorter than the patience of clients */
+    WATCH_PROGRESS_MS = 900,
+    WATCH_PROGRESS_MS_COMMANDS = 100, /* the log of names has no commands, so these bookmarks are gone sooner */
+    WATCH_PATIENCE_MS = 2000,         /* longer than an election, and shorter than the patience of clients */
 };
 
 struct watcher {
+    struct subscriber subscriber; /* must be first. Position 0 = from now on */
+    struct topics *topics;
     struct call *call;
     TAILQ_ENTRY(watcher) link;
-    struct history_cursor cursor; /* position 0 = from now on */
     uint64_t cluster_id;
-    uint64_t told_ns;     /* when the last response was queued, or the call began */
-    int64_t untold_bytes; /* work since then */
-    bool greeted;         /* a response was queued */
-    bool blocked;         /* the connection has no room */
+    uint64_t told_ns;       /* when the last response was queued, or the call began */
+    uint64_t due_ns, epoch; /* the next timed visit is at this time, or when watchers.epoch differs */
+    bool greeted;           /* a response was queued */
+    bool blocked;           /* the connection has no room */
     uint8_t prefix[];
 };
 
@@ -92,14 +92,15 @@ static Lockstep__V1__Command *watch_batch_command(struct watch_batch *batch, con
     return command;
 }
 
-/* Collect the cursor's next events. Returns 0 or EGONE. */
+/* Collect the subscriber's next events. Returns 0 or EGONE. */
 static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_view *view,
-                            struct history_cursor *cursor, int64_t *budget)
+                            struct subscriber *subscriber, int64_t *budget)
 {
+    const struct history_cursor *cursor = &subscriber->cursor;
     batch->why.text[0] = 0;
     for (batch->count = 0; batch->count < WATCH_EVENTS_MAX && batch->why.text[0] == 0; batch->count++) {
         struct history_entry entry;
-        int rc = history_next(view->history, cursor, view->last, budget, &entry);
+        int rc = topics_next(view->topics, subscriber, view->last, budget, &entry);
         if (rc != 1) return rc;
         Lockstep__V1__Event *event = batch->list[batch->count] = &batch->events[batch->count];
         lockstep__v1__event__init(event);
@@ -114,10 +115,21 @@ static int watch_batch_fill(struct watch_batch *batch, const struct node_watch_v
     return 0;
 }
 
-/* Queue a response, and move the watcher behind its events. Errors as grpc_call_claim(). */
-static int watcher_send(struct front *front, struct watcher *watcher, struct watch_batch *batch,
-                        const struct history_cursor *cursor)
+/* Set the time of the next timed visit. */
+static void watcher_schedule(struct front *front, struct watcher *watcher)
 {
+    bool commands = watcher->subscriber.cursor.commands;
+    uint64_t pause_ms = commands ? WATCH_PROGRESS_MS_COMMANDS : WATCH_PROGRESS_MS;
+    watcher->due_ns = front_now_ns(front) + pause_ms * FRONT_MS;
+    watcher->epoch = front->watchers.epoch;
+    TAILQ_REMOVE(&front->watchers.queues[commands], watcher, link);
+    TAILQ_INSERT_TAIL(&front->watchers.queues[commands], watcher, link);
+}
+
+/* Queue a response. Errors as grpc_call_claim(). */
+static int watcher_send(struct front *front, struct watcher *watcher, struct watch_batch *batch)
+{
+    const struct history_cursor *cursor = &watcher->subscriber.cursor;
     Lockstep__V1__Bookmark next = LOCKSTEP__V1__BOOKMARK__INIT;
     Lockstep__V1__WatchResponse response = LOCKSTEP__V1__WATCH_RESPONSE__INIT;
     next.cluster_id = watcher->cluster_id = node_cluster_id(front->node);
@@ -131,44 +143,50 @@ static int watcher_send(struct front *front, struct watcher *watcher, struct wat
     if (rc != 0) return rc;
     grpc_call_commit(watcher->call->grpc, protobuf_c_message_pack(&response.base, to));
     connection_touch(watcher->call->connection);
-    watcher->cursor = *cursor;
     watcher->told_ns = front_now_ns(front);
-    watcher->untold_bytes = 0;
+    watcher_schedule(front, watcher);
     watcher->greeted = true;
     return 0;
 }
 
 /* --- visits --- */
 
-/* Returns 0, or the error that ends the call. */
+/* Send the watcher's next events; or else only its bookmark, if `is_timed`. Returns 0, or the error that ends the call. */
 static int watcher_visit(struct front *front, struct watcher *watcher, const struct node_watch_view *view,
-                         int64_t *budget)
+                         bool is_timed, int64_t *budget)
 {
-    uint64_t cluster_id = node_cluster_id(front->node), quiet_ms = (front_now_ns(front) - watcher->told_ns) / FRONT_MS;
+    struct subscriber *subscriber = &watcher->subscriber;
+    struct history_cursor *cursor = &subscriber->cursor;
+    uint64_t cluster_id = node_cluster_id(front->node);
     if (front->stopping || cluster_id == 0) return LOCKSTEP_EUNAVAILABLE;
     if (watcher->cluster_id != 0 && watcher->cluster_id != cluster_id) return LOCKSTEP_EFOREIGN;
     if (watcher->blocked) return 0;
-    if (!view->is_current && (watcher->cursor.position == 0 || watcher->cursor.position > view->last))
-        return quiet_ms < WATCH_PATIENCE_MS ? 0 : LOCKSTEP_EUNAVAILABLE;
-    if (watcher->cursor.position == 0) watcher->cursor.position = view->last + 1;
+    if (!view->is_current && (cursor->position == 0 || cursor->position > view->last)) {
+        if (cursor->position != 0) topics_wait(view->topics, subscriber, view->last);
+        return front_now_ns(front) - watcher->told_ns < (uint64_t)WATCH_PATIENCE_MS * FRONT_MS ? 0
+                                                                                               : LOCKSTEP_EUNAVAILABLE;
+    }
+    if (cursor->position == 0) cursor->position = view->last + 1;
 
     struct watch_batch batch;
-    struct history_cursor cursor = watcher->cursor;
+    const struct history_cursor before = *cursor;
     int64_t left = WATCH_VISIT_BYTES;
-    int rc = watch_batch_fill(&batch, view, &cursor, &left);
-    if (rc != 0) return rc;
+    int rc = watch_batch_fill(&batch, view, subscriber, &left);
+    if (rc != 0 && batch.count == 0) return rc;
     *budget -= WATCH_VISIT_BYTES - left;
-    watcher->untold_bytes += WATCH_VISIT_BYTES - left;
-    if (cursor.position <= view->last) watchers_wake(front);
-    if (batch.count == 0 && watcher->greeted && quiet_ms < WATCH_PROGRESS_MS &&
-        watcher->untold_bytes < WATCH_PROGRESS_BYTES) {
-        watcher->cursor = cursor;
-        return 0;
+    /* A client takes a response to mean that this member can serve its bookmark. */
+    bool tells_bookmark = watcher->greeted ? is_timed : !topics_may_have_lost(view->topics, subscriber);
+    if (batch.count > 0 || tells_bookmark) {
+        *budget -= WATCH_RESPONSE_BYTES;
+        rc = watcher_send(front, watcher, &batch);
+        if (rc != 0) {
+            *cursor = before;
+            watcher->blocked = rc == LOCKSTEP_EFULL;
+            return watcher->blocked ? 0 : rc;
+        }
     }
-    *budget -= WATCH_RESPONSE_BYTES;
-    rc = watcher_send(front, watcher, &batch, &cursor);
-    watcher->blocked = rc == LOCKSTEP_EFULL;
-    return watcher->blocked ? 0 : rc;
+    topics_wait(view->topics, subscriber, view->last);
+    return 0;
 }
 
 static void watcher_fail(struct front *front, struct watcher *watcher, int error, log_position oldest)
@@ -177,7 +195,7 @@ static void watcher_fail(struct front *front, struct watcher *watcher, int error
     if (error == LOCKSTEP_EGONE) {
         snprintf(number, sizeof number, "%" PRIu64, oldest);
         snprintf(text, sizeof text, "position %" PRIu64 " is no longer kept for watchers; the oldest position is %s",
-                 watcher->cursor.position, number);
+                 watcher->subscriber.cursor.position, number);
         call_finish_with(watcher->call, GRPC_OUT_OF_RANGE, text,
                          &(struct grpc_pair){grpc_text("lockstep-position"), grpc_text(number)}, 1);
     } else if (error == LOCKSTEP_EFOREIGN) {
@@ -191,26 +209,41 @@ static void watcher_fail(struct front *front, struct watcher *watcher, int error
     }
 }
 
-void watchers_wake(struct front *front)
+/* A watcher whose timed visit is due, or NULL. */
+static struct watcher *watchers_first_due(const struct watchers *all)
 {
-    front->watchers.due = front->watchers.count;
+    for (const struct watcher_queue *queue = all->queues; queue < all->queues + 2; queue++) {
+        struct watcher *watcher = TAILQ_FIRST(queue);
+        if (watcher != NULL && (watcher->due_ns <= all->tick_ns || watcher->epoch != all->epoch)) return watcher;
+    }
+    return NULL;
 }
 
-void watchers_serve(struct front *front)
+static void watcher_serve(struct front *front, struct watcher *watcher, const struct node_watch_view *view,
+                          bool is_timed, int64_t *budget)
+{
+    *budget -= WATCH_VISIT_BYTES_MIN;
+    if (is_timed) watcher_schedule(front, watcher);
+    int error = watcher_visit(front, watcher, view, is_timed, budget);
+    if (error != 0) watcher_fail(front, watcher, error, history_oldest(topics_history(view->topics)));
+}
+
+/* Searches, events and bookmarks have a budget each, so that none of them starves. */
+bool watchers_serve(struct front *front)
 {
     struct watchers *all = &front->watchers;
-    if (all->count == 0) return;
+    if (all->count == 0) return false;
     const struct node_watch_view view = node_watch_view(front->node);
-    if (view.last != all->view.last || view.is_current != all->view.is_current || front->stopping) watchers_wake(front);
-    all->view = view;
-    for (int64_t budget = WATCH_TURN_BYTES; budget > 0 && all->due > 0; budget -= WATCH_VISIT_BYTES_MIN) {
-        struct watcher *watcher = TAILQ_FIRST(&all->queue);
-        TAILQ_REMOVE(&all->queue, watcher, link);
-        TAILQ_INSERT_TAIL(&all->queue, watcher, link);
-        all->due--;
-        int error = watcher_visit(front, watcher, &view, &budget);
-        if (error != 0) watcher_fail(front, watcher, error, history_oldest(view.history));
-    }
+    if (view.is_current && !all->is_current) all->epoch++;
+    all->is_current = view.is_current;
+    topics_work(view.topics, view.last, &(int64_t){WATCH_TURN_BYTES});
+    struct subscriber *ready;
+    for (int64_t budget = WATCH_TURN_BYTES; budget > 0 && (ready = topics_take_ready(view.topics)) != NULL;)
+        watcher_serve(front, (struct watcher *)(void *)ready, &view, false, &budget);
+    struct watcher *due;
+    for (int64_t budget = WATCH_TURN_BYTES / 2; budget > 0 && (due = watchers_first_due(all)) != NULL;)
+        watcher_serve(front, due, &view, true, &budget);
+    return topics_are_busy(view.topics) || watchers_first_due(all) != NULL;
 }
 
 /* --- the call --- */
@@ -222,24 +255,29 @@ static void watcher_begin(struct call *call, const Lockstep__V1__WatchRequest *r
     struct watcher *watcher = front->watchers.count < FRONT_WATCHERS_MAX
                                   ? pool_take(&call->connection->budget, sizeof *watcher + request->prefix.len)
                                   : NULL;
-    if (watcher == NULL) {
+    if (watcher != NULL) {
+        *watcher = (struct watcher){
+            .subscriber.cursor = {.commands = request->commands,
+                                  .exact = request->exact,
+                                  .prefix = {watcher->prefix, request->prefix.len},
+                                  .position = start->position,
+                                  .number = start->number},
+            .topics = node_watch_view(front->node).topics,
+            .call = call,
+            .cluster_id = start->cluster_id,
+            .told_ns = front_now_ns(front),
+        };
+        if (request->prefix.len > 0) memcpy(watcher->prefix, request->prefix.data, request->prefix.len);
+    }
+    if (watcher == NULL || !topics_subscribe(watcher->topics, &watcher->subscriber)) {
+        pool_give(&call->connection->budget, watcher);
         call_fail_full(call, "this node has no room for another watcher; ask another node");
         return;
     }
-    *watcher = (struct watcher){
-        .call = call,
-        .cursor = {.commands = request->commands,
-                   .prefix = {watcher->prefix, request->prefix.len},
-                   .position = start->position,
-                   .number = start->number},
-        .cluster_id = start->cluster_id,
-        .told_ns = front_now_ns(front),
-    };
-    if (request->prefix.len > 0) memcpy(watcher->prefix, request->prefix.data, request->prefix.len);
     call->watcher = watcher;
-    TAILQ_INSERT_TAIL(&front->watchers.queue, watcher, link);
+    TAILQ_INSERT_TAIL(&front->watchers.queues[watcher->subscriber.cursor.commands], watcher, link);
+    watcher_schedule(front, watcher);
     front->watchers.count++;
-    watchers_wake(front);
 }
 
 static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
@@ -263,16 +301,17 @@ static void watcher_message(struct call *call, const uint8_t *bytes, size_t n)
 static void watcher_writable(struct call *call)
 {
     call->watcher->blocked = false;
-    watchers_wake(call->connection->front);
+    topics_wake(call->watcher->topics, &call->watcher->subscriber);
 }
 
 static void watcher_end(struct call *call)
 {
     struct front *front = call->connection->front;
     if (call->watcher == NULL) return;
-    TAILQ_REMOVE(&front->watchers.queue, call->watcher, link);
+    topics_unsubscribe(call->watcher->topics, &call->watcher->subscriber);
+    TAILQ_REMOVE(&front->watchers.queues[call->watcher->subscriber.cursor.commands], call->watcher, link);
     pool_give(&call->connection->budget, call->watcher);
-    if (--front->watchers.count < front->watchers.due) front->watchers.due--;
+    front->watchers.count--;
 }
 
 const struct method method_watch = {.message = watcher_message, .writable = watcher_writable, .end = watcher_end};

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* events.c - see events.h.
- * Owns: the history, which outlives the machine's processes.
+ * Owns: the history and its topics, which outlive the machine's processes.
  *
  *   the mailbox `events` ──> history:  oldest ... shown ... finished ... newest
  *
@@ -25,7 +25,7 @@ struct events_question {
 };
 
 struct node_events {
-    struct history *history;
+    struct topics *topics;
     bool continues; /* the running machine has begun to write the history */
     bool distrusted;
     log_position finished;                  /* the history has got all records up to this command */
@@ -59,8 +59,8 @@ static void events_begin(struct node_events *e, const struct child *child)
 {
     log_position first = child->base.index != 0 ? child->base.next_position : 1;
     if (first < child->start.position) first = child->start.position;
-    if (e->distrusted) history_rewind(e->history, 1);
-    history_rewind(e->history, first);
+    if (e->distrusted) topics_rewind(e->topics, 1);
+    topics_rewind(e->topics, first);
     e->finished = first - 1;
     if (e->shown > e->finished) e->shown = e->finished;
     e->continues = true;
@@ -74,7 +74,7 @@ static void events_collect(struct node *node, struct child *child)
     struct mailbox_record record;
     size_t bytes = 0;
     while (bytes < EVENTS_TURN_BYTES_MAX && mailbox_peek(box, &record)) {
-        box->broken = !history_add(e->history, &record);
+        box->broken = !topics_add(e->topics, &record);
         bytes += MAILBOX_RECORD_HEADER_BYTES + record.count;
         mailbox_pass(box);
     }
@@ -82,7 +82,7 @@ static void events_collect(struct node *node, struct child *child)
     if (bytes >= EVENTS_TURN_BYTES_MAX || box->broken) node_wake(node, NODE_LOOP);
     if (box->broken) return;
     /* W2. The status was read first, so an empty mailbox has given all records up to applied_position. */
-    log_position whole = history_newest(e->history), applied = child->status.applied_position;
+    log_position whole = history_newest(topics_history(e->topics)), applied = child->status.applied_position;
     if (bytes >= EVENTS_TURN_BYTES_MAX && whole > 0) whole--;
     e->finished = applied < whole ? applied : whole;
 }
@@ -134,6 +134,7 @@ static void events_turn(struct node *node)
     struct node_events *e = node->events;
     struct child *child = node_machine_child(node);
     if (node->now_ns >= events_deadline_ns(node)) events_ask(node);
+    topics_expire(e->topics, node->now_ns);
     if (node_state_differs(node)) node_events_distrust(node);
     if (!child_runs(child)) return;
     if (!e->continues) events_begin(e, child);
@@ -153,11 +154,11 @@ static void events_turn(struct node *node)
 struct node_watch_view node_watch_view(struct node *node)
 {
     struct node_events *e = node->events;
-    if (!node_is_alive(node)) return (struct node_watch_view){.history = e->history};
+    if (!node_is_alive(node)) return (struct node_watch_view){.topics = e->topics};
     if (!events_are_watched(node)) node_wake(node, NODE_LOOP);
     e->watched_until_ns = node_clock_ns(node) + EVENTS_FRESH_NS;
     return (struct node_watch_view){
-        .history = e->history,
+        .topics = e->topics,
         .last = e->shown,
         .is_current = events_are_fresh(node) && !node_machine_is_starting(node),
     };
@@ -165,14 +166,14 @@ struct node_watch_view node_watch_view(struct node *node)
 
 static void events_close(struct node *node)
 {
-    history_close(node->events->history);
+    topics_close(node->events->topics);
 }
 
 static int events_open(struct node *node)
 {
-    node->events->history =
-        history_open(node->options.events_bytes != 0 ? node->options.events_bytes : EVENTS_KEPT_BYTES);
-    return node->events->history != NULL ? 0 : LOCKSTEP_ENOMEM;
+    node->events->topics =
+        topics_open(node->options.events_bytes != 0 ? node->options.events_bytes : EVENTS_KEPT_BYTES);
+    return node->events->topics != NULL ? 0 : LOCKSTEP_ENOMEM;
 }
 
 const struct node_part node_events_part = {.state = NODE_STATE(events),

@@ -22,7 +22,7 @@
 #include "raft/raft.h"
 #include "server/node/node_env.h"
 #include "server/node/problems.h"
-#include "statemachine/history.h"
+#include "statemachine/topics.h"
 #include "statemachine/plugin.h"
 #include "statemachine/runner.h"
 #include "storage/identity.h"
@@ -254,11 +254,11 @@ int node_query(struct node *node, const struct node_query *query, bool may_forwa
 bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag);
 
 struct node_watch_view {
-    const struct history *history;
-    log_position last; /* for history_next() */
+    struct topics *topics;
+    log_position last; /* for topics_next() */
     bool is_current;   /* W6: the machine has applied all that was committed two seconds ago */
 };
-/* The events and commands that watchers may read, valid until the next turn. A watcher is a struct history_cursor. Call this
+/* The events and commands that watchers may read, valid until the next turn. A watcher is a struct subscriber. Call this
  * at least once a second while there are watchers: without such calls the view stays behind. */
 struct node_watch_view node_watch_view(struct node *node);
 

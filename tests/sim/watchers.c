@@ -17,11 +17,23 @@ void watchers_hash_event(struct event_hashes *hashes, struct lockstep_payload na
             hashes->of[i] = trace_hash(trace_hash(hashes->of[i], name.bytes, name.count), content.bytes, content.count);
 }
 
-static void watcher_begin_at(struct watcher *w, log_position position)
+/* End the call. A new call knows only position and number. */
+static void watcher_hang_up(struct world *world, struct watcher *w)
 {
+    const struct member *m = &world->members[w->node];
+    if (w->subscriber.topic != NULL && m->host.node != NULL && w->starts == m->starts)
+        topics_unsubscribe(node_watch_view(m->host.node).topics, &w->subscriber);
+    w->subscriber = (struct subscriber){.cursor = w->subscriber.cursor};
+    w->subscriber.cursor.edition = w->subscriber.cursor.offset = 0;
+}
+
+static void watcher_begin_at(struct world *world, struct watcher *w, log_position position)
+{
+    watcher_hang_up(world, w);
     const char *prefix = prefixes[w->prefix];
-    w->cursor = (struct history_cursor){
-        .commands = w->cursor.commands, .prefix = {(const uint8_t *)prefix, strlen(prefix)}, .position = position};
+    w->subscriber.cursor = (struct history_cursor){.commands = w->subscriber.cursor.commands,
+                                                   .prefix = {(const uint8_t *)prefix, strlen(prefix)},
+                                                   .position = position};
     w->checked = position - 1;
     w->seen = (struct event_hashes){{0}};
     w->seen_count = 0;
@@ -40,7 +52,8 @@ static void watcher_pass(struct world *world, struct watcher *w, log_position ne
         world_violated(world, "A21: n%u takes a watcher back to position %" PRIu64, w->node + 1, next);
     while (w->checked + 1 < next) {
         const struct event_hashes *truth = checks_events_of(world, ++w->checked);
-        if (w->cursor.commands ? w->seen_count != 1 : w->seen.of[0] != (truth != NULL ? truth->of[w->prefix] : 0))
+        if (w->subscriber.cursor.commands ? w->seen_count != 1
+                                          : w->seen.of[0] != (truth != NULL ? truth->of[w->prefix] : 0))
             world_violated(world, "A21: a watcher at n%u has %u entries of position %" PRIu64 ", and not the true ones",
                            w->node + 1, w->seen_count, w->checked);
         watcher_has_seen(world, w->checked);
@@ -68,7 +81,7 @@ static void watcher_take(struct world *world, struct watcher *w, const struct hi
 {
     log_position position = entry->record.head.position;
     watcher_pass(world, w, position);
-    if (w->cursor.commands)
+    if (w->subscriber.cursor.commands)
         watcher_check_command(world, entry);
     else if (checks_events_of(world, position) == NULL)
         world_violated(world, "A21: n%u shows an event of position %" PRIu64 ", which is skipped or not applied",
@@ -85,18 +98,20 @@ static bool watcher_read(struct world *world, struct watcher *w)
     struct member *m = &world->members[w->node];
     struct history_entry entry;
     if (m->host.node == NULL || world_paused(m)) return false;
-    if (w->starts != m->starts)
-        w->cursor.edition = w->cursor.offset = 0; /* a new call knows only position and number */
+    if (w->starts != m->starts) watcher_hang_up(world, w);
     w->starts = m->starts;
     struct node_watch_view view = node_watch_view(m->host.node);
+    if (w->subscriber.topic == NULL && !topics_subscribe(view.topics, &w->subscriber)) return false;
+    topics_work(view.topics, view.last, &(int64_t){INT64_C(64) << random_below(&world->random, 16)});
     int64_t budget = INT64_C(64) << random_below(&world->random, 16);
     int rc;
-    while ((rc = history_next(view.history, &w->cursor, view.last, &budget, &entry)) == 1)
+    while ((rc = topics_next(view.topics, &w->subscriber, view.last, &budget, &entry)) == 1)
         watcher_take(world, w, &entry);
-    trace_event(&world->trace, world->now_ns, m->i, TRACE_WATCHED, (uint64_t)(w - world->watchers), w->cursor.position,
-                w->cursor.number, view.last, (uint64_t)(int64_t)rc);
-    watcher_pass(world, w, w->cursor.position);
-    if (rc == LOCKSTEP_EGONE) watcher_begin_at(w, history_oldest(view.history));
+    topics_wait(view.topics, &w->subscriber, view.last);
+    trace_event(&world->trace, world->now_ns, m->i, TRACE_WATCHED, (uint64_t)(w - world->watchers),
+                w->subscriber.cursor.position, w->subscriber.cursor.number, view.last, (uint64_t)(int64_t)rc);
+    watcher_pass(world, w, w->subscriber.cursor.position);
+    if (rc == LOCKSTEP_EGONE) watcher_begin_at(world, w, history_oldest(topics_history(view.topics)));
     return view.is_current;
 }
 
@@ -106,11 +121,11 @@ void watchers_work(struct world *world)
     struct watcher *w = &world->watchers[random_below(r, world->watcher_count)];
     world->watchers_due_ns = world->now_ns + random_between(r, SIM_US, 20 * SIM_MS);
     if (w->life != world->lives || (!world->clients_rest && random_chance(r, 1, 500)))
-        watcher_begin_at(w, 1 + random_below(r, checks_applied_last(world) + 1));
+        watcher_begin_at(world, w, 1 + random_below(r, checks_applied_last(world) + 1));
     w->life = world->lives;
     if (!random_chance(r, 1, watcher_read(world, w) ? 20 : 10)) return;
+    watcher_hang_up(world, w);
     w->node = (unsigned)random_below(r, world->plan.nodes);
-    w->starts = 0;
 }
 
 bool watchers_level(const struct world *world)
@@ -126,8 +141,8 @@ void watchers_open(struct world *world)
         world->watcher_count = (unsigned)random_below(&world->random, SIM_WATCHERS_MAX + 1);
     world->watchers_due_ns = world->watcher_count != 0 ? world->now_ns : SIM_NEVER;
     for (struct watcher *w = world->watchers; w < world->watchers + world->watcher_count; w++) {
-        w->cursor.commands = random_chance(&world->random, 1, 3);
-        w->prefix = w->cursor.commands ? 0 : (unsigned)random_below(&world->random, SIM_PREFIXES);
-        watcher_begin_at(w, 1);
+        w->subscriber.cursor.commands = random_chance(&world->random, 1, 3);
+        w->prefix = w->subscriber.cursor.commands ? 0 : (unsigned)random_below(&world->random, SIM_PREFIXES);
+        watcher_begin_at(world, w, 1);
     }
 }

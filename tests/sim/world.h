@@ -141,9 +141,9 @@ struct event_hashes {
 };
 
 struct watcher {
-    struct history_cursor cursor;
+    struct subscriber subscriber;
     unsigned prefix, node, life;
-    uint64_t starts; /* member.starts of the node when the watcher came; 0 = the watcher has not asked that node yet */
+    uint64_t starts;          /* member.starts of the node when the watcher subscribed */
     log_position checked;     /* the last command whose entries are complete */
     struct event_hashes seen; /* of the next command */
     unsigned seen_count;

@@ -9,6 +9,8 @@ import re
 import signal
 import subprocess
 import sys
+import types
+from concurrent import futures
 
 import grpc
 
@@ -17,6 +19,7 @@ from harness import node as node_client
 from harness.api import pb, trailers
 from harness.case import Case, main
 from harness.cluster import until
+from lockstep.v1 import lockstep_pb2_grpc as rpc
 from test_machine import FAULTY, build
 
 
@@ -92,6 +95,61 @@ class Clients(WatchCase):
             self.assertEqual((code, out), (5 if name == "c" else 1, ""), errors)
             self.assertIn(f"the oldest position is {last + 1}", errors)
 
+    def test_bookmark_of_a_quiet_key_outlives_the_history(self):  # W7
+        self.begin(events="64KiB", nodes=1)
+        for command in (b"put large " + b"x" * 100000, b"put key first"):
+            self.leader.write(command)
+        for name, command in self.clients(self.nodes.nodes, "key").items():
+            self.wait_for("put first", self.spawn(name, command)[1])
+
+    def test_client_refuses_the_watch_that_would_block_its_commands(self):
+        self.begin(nodes=1)
+        python = """
+import sys, lockstep_client
+client = lockstep_client.Client([sys.argv[1]], timeout=600)
+lockstep_client.WATCHES_MAX = 2  # this client opens one watch after the other
+watches = [client.watch(b"a", exact=True) for _ in range(2)]
+try:
+    client.watch()
+except lockstep_client.Error as error:
+    print(error)
+client.propose(b"put ab 1"), client.propose(b"put a 2")
+print(next(watches[0]).data.decode())
+client.close()"""
+        node = """(async () => {
+const client = new (require('./client').Client)([process.argv[1]], 600000);
+const watches = await Promise.all(Array.from({ length: 1000 }, () => client.watch('a', null, false, true)));
+await client.watch().catch((error) => console.log(error.message));
+await client.propose('put ab 1'); await client.propose('put a 2');
+for await (const event of watches[0]) { console.log(String(event.data)); process.exit(0); }
+})()"""
+        for folder, command in ((settings.SOURCE / "examples/python", [sys.executable, "-B", "-c", python]),
+                                (node_client.example(), ["node", "-e", node])):
+            _, out, errors = process.run(["env", "-C", folder, *command, self.leader.client_endpoint],
+                                         seconds=settings.patience(100))
+            self.assertRegex(out, r"^this client has \d+ watches; close one, or open another client\nput 2\n$", errors)
+
+    def test_client_waits_for_the_member_that_keeps_its_position(self):  # W1
+        class Member(rpc.LockstepServicer):
+            def __init__(self, *refusals):
+                self.refusals = list(refusals)
+
+            def Watch(self, request, context):
+                if self.refusals:
+                    context.set_trailing_metadata([("lockstep-position", "9")])
+                    context.abort(self.refusals.pop(), "refused")
+                yield pb.WatchResponse(events=[pb.Event(position=1, data=b"kept")], next=pb.Bookmark(position=2))
+
+        for name in ("python", "node"):
+            members = []
+            for member in (Member(*[grpc.StatusCode.OUT_OF_RANGE] * 1000), Member(grpc.StatusCode.UNAVAILABLE)):
+                server = grpc.server(futures.ThreadPoolExecutor(2))
+                rpc.add_LockstepServicer_to_server(member, server)
+                members.append(types.SimpleNamespace(client_endpoint=f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"))
+                server.start()
+                self.addCleanup(server.stop, None)
+            self.wait_for("kept", self.spawn(name, self.clients(members, "key")[name])[1])
+
 
 class LargeAndSkipped(WatchCase):
     def numbers(self, count, **start):
@@ -141,11 +199,11 @@ class Commands(WatchCase):
         for _ in range(2):  # the machine does not see the repetition, which pushes the position of `.show` out of the history
             self.leader.write(b"x" * 100000, session=session, seq=1)
         popen, output = self.spawn("until", self.command("watch", "order/42", "--until", "paid,cancelled"))
-        self.wait_for("looking at order/42 again\nlockstep: watch: order/42 does not exist yet", output)
+        self.wait_for("order/42 does not exist yet", output)
         for command in (b"order/420 cancel", b'order/42 place {"customer":7,"cents":1}', b"order/42 cancel"):
             self.leader.write(command)
         self.assertEqual(popen.wait(settings.patience(30)), 0)
-        self.assertRegex(output.read_text(), r"waiting\n.* order/42  placed .*\n.* order/42  cancelled .*\n$")
+        self.assertRegex(output.read_text(), r"^.*waiting\n.* order/42  placed .*\n.* order/42  cancelled .*\n$")
 
         self.assertEqual(self.records("watch", "order/42", "--until", "cancelled")[0]["phase"], "cancelled")
         self.assertIn("its phases are new placed", self.lockstep("watch", "order/42", "--until", "paid,payed", code=2))
@@ -174,13 +232,26 @@ class Commands(WatchCase):
         self.begin(settings.SOURCE / "tests/sandbox/zoo.c", events="64KiB", nodes=1)
         for last, code, words in ((b'{"as":"end"}', 5, "has ended without becoming asleep"),
                                   (b'{"as":"sleep end"}', 0, "asleep"),
-                                  (b'{"as":"end"}' + b" " * 100000, 5, "its last phase is no longer kept")):
+                                  (b'{"as":"end"}' + b" " * 100000, 5, "ended without becoming")):
             self.leader.write(b"cat/1 act")
             popen, output = self.spawn(words, self.command("watch", "cat/1", "--until", "asleep"))
             self.wait_for("awake", output)
             self.leader.write(b"cat/1 act " + last)
             self.wait_for(words, output)
             self.assertEqual(popen.wait(settings.patience(30)), code)
+
+    def test_until_looks_again_after_a_gap(self):
+        self.begin(settings.SOURCE / "tests/sandbox/zoo.c", events="64KiB", nodes=1)
+        self.leader.write(b"cat/1 act")
+        popen, output = self.spawn("until", self.command("watch", "cat/1", "--until", "asleep"))
+        self.wait_for("awake", output)
+        popen.send_signal(signal.SIGSTOP)
+        self.leader.kill()  # the node forgets the watcher
+        self.leader.start()
+        self.nodes.settled().write(b'cat/1 act {"as":"end"}' + b" " * 100000)
+        popen.send_signal(signal.SIGCONT)
+        self.assertEqual(popen.wait(settings.patience(30)), 5)
+        self.assertRegex(output.read_text(), "looking at cat/1 again\n.*its last phase is no longer kept")
 
 
 class OtherHost(WatchCase):

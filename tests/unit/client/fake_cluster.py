@@ -39,6 +39,8 @@ and in a stream also
     short            no result at all
 The query "reset X" fails once, and "lost X" always fails with ABORTED. "fault" breaks the machine.
 Other queries return their consistency, "linearizable" or "local".
+A watch is refused with OUT_OF_RANGE, except by the leader, which is unavailable for the first N calls with the prefix N,
+and then sends one event.
 The first health check of "halves" sends a 4 KiB answer and then fails.
 """
 import importlib
@@ -308,6 +310,14 @@ class Node(rpc.LockstepServicer, rpc.AdminServicer):
             self.lead_or_refuse(context)
             return pb.QueryResponse(reply=b"linearizable", index=7, cluster_id=self.cluster.cluster_id)
         return pb.QueryResponse(reply=b"local", index=7, cluster_id=self.cluster.cluster_id)
+
+    def Watch(self, request, context):
+        if not self.leads():
+            self.refuse(context, grpc.StatusCode.OUT_OF_RANGE, "gone", ("lockstep-position", "9"))
+        if self.cluster.see(b"watch " + request.prefix) < int(request.prefix):
+            self.refuse(context, grpc.StatusCode.UNAVAILABLE, "starting")
+        yield pb.WatchResponse(events=[pb.Event(position=1)], next=pb.Bookmark(position=2))
+        self.hang(context)
 
     def Status(self, request, context):
         cluster = self.cluster

@@ -8,7 +8,7 @@ protoc = find_program('protoc', required: false)
 grpc_python_plugin = find_program('grpc_python_plugin', required: false)
 if protoc.found() and grpc_python_plugin.found()
   fake = static_library('fake', 'fake.c', dependencies: [dep_client, dep_unit])
-  foreach name : ['client', 'client_sessions']
+  foreach name : ['client', 'client_sessions', 'client_limits']
     test(name, executable('test_' + name, 'test_' + name + '.c', link_with: fake, dependencies: dep_client_clock,
         link_args: ['-Wl,--wrap=grpc_client_start', '-Wl,--wrap=grpc_client_cancel']),
       args: [files('fake_cluster.py'), meson.project_source_root() / 'proto'],

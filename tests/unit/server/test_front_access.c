@@ -18,7 +18,7 @@ static struct certificates certificates;
 static struct tls_policy policy;
 static struct access_row ann;
 static struct access table = {.rows = &ann, .count = 1};
-static struct history *history;
+static struct topics *topics;
 static unsigned lines_logged;
 
 static void log_count(void *context, enum node_log_level level, const char *part, const char *text)
@@ -41,16 +41,16 @@ static void set_up(void)
     rig.options.audit_folder = certificates.folder;
     rig.options.log = log_count;
     rig.options.handshake_ns_max = rig.options.silence_ns_max = UINT64_MAX;
-    history = history_open(1 << 20);
+    topics = topics_open(1 << 20);
     rig.node.status.identity.birth.cluster_id = 77;
-    rig.node.view = (struct node_watch_view){.history = history, .is_current = true};
+    rig.node.view = (struct node_watch_view){.topics = topics, .is_current = true};
     rig_open(&rig);
 }
 
 static void tear_down(void)
 {
     rig_close(&rig);
-    history_close(history);
+    topics_close(topics);
     tls_context_close(rig.tls);
     tls_context_close(policy.context);
     certificates_close(&certificates);

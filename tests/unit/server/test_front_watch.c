@@ -8,32 +8,38 @@
 enum { CLUSTER_ID = 77, EVENT_BYTES = 4096, CAPACITY = 16 << 20 };
 
 static struct rig rig;
-static struct history *history;
+static struct topics *topics;
 
 static void begin(void)
 {
     rig_init(&rig);
     rig_open(&rig);
-    history = history_open(CAPACITY);
+    topics = topics_open(CAPACITY);
     rig.node.status.identity.birth.cluster_id = CLUSTER_ID;
-    rig.node.view = (struct node_watch_view){.history = history, .is_current = true};
+    rig.node.view = (struct node_watch_view){.topics = topics, .is_current = true};
 }
 
 static void finish(void)
 {
     rig_close(&rig);
-    history_close(history);
+    topics_close(topics);
 }
 
-/* Add commands with one event each, whose name is a zero byte. */
-static void add_events(unsigned count)
+/* Add commands with one event each, whose name is this byte. */
+static void add_named_events(unsigned count, uint8_t name)
 {
     static uint8_t bytes[EVENT_BYTES];
     for (; count > 0; count--) {
         const struct event_record head = {++rig.node.view.last, 0, 1};
         memcpy(bytes, &head, sizeof head);
-        (void)history_add(history, &(struct mailbox_record){RECORD_EVENT, sizeof bytes, bytes});
+        bytes[sizeof head] = name;
+        (void)topics_add(topics, &(struct mailbox_record){RECORD_EVENT, sizeof bytes, bytes});
     }
+}
+
+static void add_events(unsigned count)
+{
+    add_named_events(count, 0);
 }
 
 /* The prefix consists of zero bytes. */
@@ -90,7 +96,7 @@ START_TEST(client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap)
     }
     for (struct connection *c = LIST_FIRST(&rig.front->connections); c != NULL; c = LIST_NEXT(c, link))
         ck_assert_uint_le(grpc_conn_queued_bytes(c->grpc), FRONT_CALL_SEND_BYTES_MAX);
-    RIG_IDLE_UNTIL(&rig, rig.front->watchers.due == 0); /* the loop may sleep */
+    RIG_IDLE_UNTIL(&rig, !watchers_serve(rig.front)); /* the loop may sleep */
     slow->deaf = false;
     RIG_IDLE_UNTIL(&rig, slow_call->ends == 1);
     ck_assert_int_eq(slow_call->status, GRPC_OUT_OF_RANGE);
@@ -112,6 +118,34 @@ START_TEST(watchers_share_the_budget_of_a_turn) /* W5 */
 }
 END_TEST
 
+START_TEST(watcher_that_does_not_read_for_a_while_is_not_cut_off_by_other_events) /* W7 */
+{
+    struct client *slow = client_open(&rig, 0);
+    struct client_call *call = watch(slow, 0, 1, 0, 0);
+    slow->deaf = true;
+    add_events(800);
+    rig_settle(&rig);
+    add_named_events(2 * CAPACITY / EVENT_BYTES, 1);
+    rig_wait(&rig, 1500);
+    slow->deaf = false;
+    RIG_IDLE_UNTIL(&rig, call->bytes >= 800 * (EVENT_BYTES - sizeof(struct event_record)) || call->ends > 0);
+    ck_assert_uint_eq(call->ends, 0);
+}
+END_TEST
+
+START_TEST(old_bookmark_is_answered_only_if_no_event_was_lost) /* W1, W7 */
+{
+    add_events(1);
+    add_named_events(2 * CAPACITY / EVENT_BYTES, 1);
+    struct client *client = client_open(&rig, 0);
+    struct client_call *lost = watch(client, 0, 1, CLUSTER_ID, 1), *whole = watch(client, 1, 1, CLUSTER_ID, 2);
+    RIG_IDLE_UNTIL(&rig, lost->ends == 1 && whole->messages + whole->ends > 0);
+    ck_assert_int_eq(lost->status, GRPC_OUT_OF_RANGE);
+    ck_assert_uint_eq(lost->messages, 0);
+    ck_assert_uint_eq(whole->ends, 0);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, begin, finish);
@@ -119,6 +153,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, watcher_without_events_hears_of_progress_until_the_node_is_cut_off);
     tcase_add_test(tests, client_that_does_not_read_holds_little_memory_and_is_told_of_its_gap);
     tcase_add_test(tests, watchers_share_the_budget_of_a_turn);
+    tcase_add_test(tests, watcher_that_does_not_read_for_a_while_is_not_cut_off_by_other_events);
+    tcase_add_test(tests, old_bookmark_is_answered_only_if_no_event_was_lost);
 }
 
 int main(void)

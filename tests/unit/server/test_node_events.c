@@ -16,7 +16,7 @@ static void watcher_read(unsigned i)
     const struct node_watch_view view = node_watch_view(cluster_node(cluster, i));
     struct history_entry entry;
     int64_t budget = INT64_MAX;
-    while ((w->error = history_next(view.history, &w->cursor, view.last, &budget, &entry)) == 1)
+    while ((w->error = history_next(topics_history(view.topics), &w->cursor, view.last, &budget, &entry)) == 1)
         w->seen[w->count++] = (char)(entry.record.head.number == 0 ? '0' + entry.content.bytes[0] : '.');
     w->is_current = view.is_current;
 }
@@ -47,7 +47,7 @@ static int recorded_error(unsigned i, log_position position)
     const struct node_watch_view view = node_watch_view(cluster_node(cluster, i));
     struct history_cursor cursor = {.commands = true, .position = position};
     struct history_entry entry;
-    ck_assert_int_eq(history_next(view.history, &cursor, view.last, &(int64_t){INT64_MAX}, &entry), 1);
+    ck_assert_int_eq(history_next(topics_history(view.topics), &cursor, view.last, &(int64_t){INT64_MAX}, &entry), 1);
     ck_assert_uint_eq(entry.record.head.position, position);
     return entry.record.error;
 }

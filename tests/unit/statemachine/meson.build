@@ -3,9 +3,11 @@ test('statemachine_mailbox', executable('test_statemachine_mailbox', 'test_mailb
     dependencies: [dep_statemachine, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
 
-test('statemachine_history', executable('test_statemachine_history', 'test_history.c',
-    dependencies: [dep_statemachine, dep_unit]),
-  suite: 'unit', env: test_env, timeout: 120)
+foreach name : ['history', 'topics']
+  test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c',
+      dependencies: [dep_statemachine, dep_unit]),
+    suite: 'unit', env: test_env, timeout: 120)
+endforeach
 
 test('statemachine_sessions', executable('test_statemachine_sessions', 'test_sessions.c',
     dependencies: [dep_statemachine, dep_unit]),
