@@ -297,6 +297,13 @@ uint64_t cli_now_ns(void)
     return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
 }
 
+uint64_t cli_wall_ns(void)
+{
+    struct timespec t;
+    clock_gettime(CLOCK_REALTIME, &t);
+    return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
+}
+
 void cli_wait(const struct cli *cli, struct lockstep_client *client)
 {
     uint64_t say_ns = cli_now_ns() + 900 * UINT64_C(1000000);

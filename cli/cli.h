@@ -76,8 +76,12 @@ struct command {
     X(command_ask)                                                                                                     \
     X(command_show)                                                                                                    \
     X(command_list)                                                                                                    \
+    X(command_jobs)                                                                                                    \
     X(command_letters)                                                                                                 \
     X(command_work)                                                                                                    \
+    X(command_state_usage)                                                                                             \
+    X(command_state_quota)                                                                                             \
+    X(command_state_limits)                                                                                            \
     X(command_watch)                                                                                                   \
     X(command_tail)                                                                                                    \
     X(command_machine_new)                                                                                             \
@@ -194,5 +198,7 @@ int cli_signals_open(void);
 
 /* Monotonic time. */
 uint64_t cli_now_ns(void);
+/* The time since 1970, to compare with log time. */
+uint64_t cli_wall_ns(void);
 
 #endif

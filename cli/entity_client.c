@@ -3,6 +3,7 @@
 #include "cli/entity_client.h"
 
 #include <inttypes.h>
+#include <search.h>
 #include <stdarg.h>
 #include <stdlib.h>
 
@@ -10,8 +11,8 @@
 
 static void entity_call_wait(struct entity_client *entities, enum entity_call_kind kind, struct word text)
 {
-    struct lockstep_proposal proposal = {.command = text.text, .command_bytes = text.bytes};
-    struct lockstep_query query = {.query = text.text, .query_bytes = text.bytes};
+    struct lockstep_proposal proposal = {.command = text.text, .command_bytes = text.bytes, .entity = entities->entity};
+    struct lockstep_query query = {.query = text.text, .query_bytes = text.bytes, .entity = entities->entity};
     if (kind == ENTITY_COMMAND)
         (void)lockstep_propose_wait(entities->client, &proposal, &entities->result);
     else
@@ -65,6 +66,57 @@ int entity_fail_reply(const struct entity_client *entities)
 {
     return cli_fail(entities->cli, EXIT_FAILED, entities->cli->command->name, "use the same lockstep as the nodes",
                     "the reply has an unknown form");
+}
+
+static int entity_list_compare(const void *one, const void *other)
+{
+    return strcmp(one, other);
+}
+
+/* ids  a tree of the ids that were visited */
+static int entity_list_visit(struct entity_list *list, struct word line, void **ids)
+{
+    struct word rest = line, first = word_cut(&rest, ' ');
+    char *id = strndup(first.text, first.bytes);
+    char **found = id != NULL ? tsearch(id, ids, entity_list_compare) : NULL;
+    if (found == NULL || *found != id) {
+        free(id);
+        return found != NULL ? EXIT_OK : cli_fail(list->entities->cli, EXIT_FAILED, list->query, "", "out of memory");
+    }
+    if (!list->visit(list, line)) return entity_fail_reply(list->entities);
+    list->count++;
+    return EXIT_OK;
+}
+
+int entity_list_read(struct entity_list *list)
+{
+    struct entity_client *entities = list->entities;
+    void *ids = NULL;
+    uint64_t from = 0;
+    int rc;
+    do {
+        struct word line = word_of("");
+        rc = entity_call(entities, ENTITY_QUERY, entities->cli->command->name, "%s {\"from\":%" PRIu64 "%s}",
+                         list->query, from, list->fields != NULL ? list->fields : "");
+        while (rc == EXIT_OK && entity_text_next_line(&entities->reply, &line) && entities->reply.bytes > 0)
+            rc = entity_list_visit(list, line, &ids);
+        if (rc == EXIT_OK && !entity_text_read_number(line, "next", &from)) rc = entity_fail_reply(entities);
+    } while (rc == EXIT_OK && from != 0 && !ferror(stdout));
+    tdestroy(ids, free);
+    return rc;
+}
+
+int entity_confirm_drop(struct entity_client *entities, int flag, uint64_t count, const char *things)
+{
+    static struct lockstep_status status; /* large */
+    const struct cli *cli = entities->cli;
+    if (lockstep_status_wait(entities->client, 0, &entities->result, &status) != 0)
+        return cli_fail_result(cli, cli->command->name, &entities->result);
+    if (!cli->json && cli->values[flag] == NULL)
+        printf("%s to delete from cluster %s: %s. Their work will never be done.\n", things, status.cluster,
+               show_count(count));
+    fflush(stdout);
+    return cli_confirm(cli, flag, status.cluster);
 }
 
 /* Ask a question that only entities can answer, so that another machine never gets a command that is meant for them. */

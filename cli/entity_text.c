@@ -153,13 +153,18 @@ bool letter_line_read(struct word line, struct letter_line *ret)
     struct scan scan = word_scan(word_cut(&line, '\t'));
     ret->why = line;
     ret->id = scan_word(&scan);
-    if (!word_read_number(scan_word(&scan), &ret->copies)) return false;
+    if (!word_read_number(scan_word(&scan), &ret->count)) return false;
     ret->kind = scan_word(&scan);
     ret->from = scan_word(&scan);
     ret->to = scan_word(&scan);
     if (!word_read_number(scan_word(&scan), &ret->code)) return false;
+    (void)scan_is_at_end(&scan);
+    const struct word text = {scan.at, (size_t)(scan.end - scan.at)};
     ret->message = scan_word(&scan);
-    return fields_read(&scan, &ret->fields);
+    if (fields_read(&scan, &ret->fields)) return true;
+    ret->message = text;
+    ret->fields = word_of("{}");
+    return word_is(ret->kind, "answer");
 }
 
 bool job_line_read(struct word line, struct job_line *ret)
@@ -170,6 +175,19 @@ bool job_line_read(struct word line, struct job_line *ret)
     ret->address = scan_word(&scan);
     ret->message = scan_word(&scan);
     return fields_read(&scan, &ret->fields);
+}
+
+bool listed_job_read(struct word line, struct listed_job *ret)
+{
+    struct scan scan = word_scan(word_cut(&line, '\t'));
+    ret->why = line;
+    ret->job.id = scan_word(&scan);
+    ret->state = scan_word(&scan);
+    if (!word_read_number(scan_word(&scan), &ret->job.attempt) || !word_read_number(scan_word(&scan), &ret->since_ns))
+        return false;
+    ret->job.address = scan_word(&scan);
+    ret->job.message = scan_word(&scan);
+    return fields_read(&scan, &ret->job.fields);
 }
 
 bool entity_text_read_reply(struct word reply, struct word *ret_word, struct word *ret_fields)
@@ -213,19 +231,19 @@ void entity_text_print_fields(FILE *to, struct word fields)
     }
 }
 
-/* Print the two largest units of the time that is left, rounded up to a second. */
-static void entity_timer_print(FILE *to, uint64_t left_ns)
+struct span_text entity_text_span(uint64_t ns)
 {
-    uint64_t seconds = (left_ns - 1) / 1000000000 + 1, minutes = seconds / 60, hours = minutes / 60;
-    fputs("  timer in ", to);
+    uint64_t seconds = ns / 1000000000 + (ns % 1000000000 != 0), minutes = seconds / 60, hours = minutes / 60;
+    struct span_text span;
     if (hours >= 24)
-        fprintf(to, "%" PRIu64 "d%" PRIu64 "h", hours / 24, hours % 24);
+        snprintf(span.text, sizeof span.text, "%" PRIu64 "d%" PRIu64 "h", hours / 24, hours % 24);
     else if (hours > 0)
-        fprintf(to, "%" PRIu64 "h%" PRIu64 "m", hours, minutes % 60);
+        snprintf(span.text, sizeof span.text, "%" PRIu64 "h%" PRIu64 "m", hours, minutes % 60);
     else if (minutes > 0)
-        fprintf(to, "%" PRIu64 "m%" PRIu64 "s", minutes, seconds % 60);
+        snprintf(span.text, sizeof span.text, "%" PRIu64 "m%" PRIu64 "s", minutes, seconds % 60);
     else
-        fprintf(to, "%" PRIu64 "s", seconds);
+        snprintf(span.text, sizeof span.text, "%" PRIu64 "s", seconds);
+    return span;
 }
 
 void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_ns)
@@ -236,15 +254,26 @@ void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_
     if (!word_is(entity->fields, "{}")) fputc(' ', to);
     entity_text_print_fields(to, entity->fields);
     if (entity->due_ns > now_ns)
-        entity_timer_print(to, entity->due_ns - now_ns);
+        fprintf(to, "  timer in %s", entity_text_span(entity->due_ns - now_ns).text);
     else if (entity->due_ns != 0)
         fputs("  timer due", to);
+}
+
+void job_line_print(FILE *to, const struct job_line *job)
+{
+    word_print(to, "job ", job->id);
+    word_print(to, " of ", job->address);
+    word_print(to, ": ", job->message);
+    entity_text_print_fields(to, job->fields);
 }
 
 void letter_line_print(FILE *to, const struct letter_line *letter)
 {
     word_print(to, "letter ", letter->id);
-    word_print(to, word_is(letter->kind, "returned") ? ": returned " : ": ", letter->message);
+    if (letter->count > 1) fprintf(to, ", %s times", show_count(letter->count));
+    fputc(':', to);
+    if (word_is(letter->kind, "returned") || word_is(letter->kind, "answer")) word_print(to, " ", letter->kind);
+    word_print(to, " ", letter->message);
     entity_text_print_fields(to, letter->fields);
     if (!word_is(letter->from, "-")) word_print(to, " from ", letter->from);
     word_print(to, " to ", letter->to);
@@ -265,9 +294,19 @@ void entity_line_json(struct json *json, const struct entity_line *entity)
     json_verbatim(json, "fields", entity->fields.text, entity->fields.bytes);
 }
 
+void job_line_json(struct json *json, const struct job_line *job)
+{
+    json_word(json, "job", job->id);
+    json_number(json, "attempt", job->attempt);
+    json_word(json, "address", job->address);
+    json_word(json, "message", job->message);
+    json_verbatim(json, "fields", job->fields.text, job->fields.bytes);
+}
+
 void letter_line_json(struct json *json, const struct letter_line *letter)
 {
     json_word(json, "letter", letter->id);
+    json_number(json, "count", letter->count);
     json_word(json, "kind", letter->kind);
     if (word_is(letter->from, "-"))
         json_null(json, "from");

@@ -31,13 +31,21 @@ struct entity_line {
 };
 
 struct letter_line {
-    struct word id, kind, from, to, message, fields, why;
-    uint64_t copies, code;
+    struct word id, kind, from, to, why;
+    struct word message, fields; /* an answer that has not this form is all in `message`, and the fields are {} */
+    uint64_t count, code;
 };
 
 struct job_line {
     struct word id, address, message, fields;
     uint64_t attempt;
+};
+
+/* A line of `.jobs`. */
+struct listed_job {
+    struct job_line job;
+    struct word state, why;
+    uint64_t since_ns;
 };
 
 /* Cut off the text in front of the separator, or all of it. */
@@ -50,6 +58,7 @@ bool entity_line_read(struct word line, struct entity_line *ret);
 bool entity_line_read_event(struct word name, struct word content, struct entity_line *ret);
 bool letter_line_read(struct word line, struct letter_line *ret);
 bool job_line_read(struct word line, struct job_line *ret);
+bool listed_job_read(struct word line, struct listed_job *ret);
 /* A word, and perhaps fields: the reply `open {"balance":70}`. Missing fields are read as {}. */
 bool entity_text_read_reply(struct word reply, struct word *ret_word, struct word *ret_fields);
 /* A number in an object such as {"next":7}. */
@@ -57,16 +66,25 @@ bool entity_text_read_number(struct word fields, const char *name, uint64_t *ret
 
 /* --- printing; no function ends the line --- */
 
+/* The two largest units of a time, rounded up to a second: 14m48s. */
+struct span_text {
+    char text[48];
+};
+struct span_text entity_text_span(uint64_t ns);
+
 /* Print " NAME=VALUE" for each field. entity_text_from_line() reads that back. */
 void entity_text_print_fields(FILE *to, struct word fields);
 /* order/42  placed  customer=7 cents=1999  timer in 14m48s
  * now_ns  the time since 1970 from which the timer is counted */
 void entity_line_print(FILE *to, const struct entity_line *entity, uint64_t now_ns);
-/* letter 6.1: charged payment=5150 from order/42 to customer/7: there is no type customer */
+/* job 3-1766740000000 of order/42: charge cents=1999 */
+void job_line_print(FILE *to, const struct job_line *job);
+/* letter 6, 3 times: charged payment=5150 from order/42 to customer/7: there is no type customer */
 void letter_line_print(FILE *to, const struct letter_line *letter);
 
 /* These add fields to an open object. */
 void entity_line_json(struct json *json, const struct entity_line *entity);
+void job_line_json(struct json *json, const struct job_line *job);
 void letter_line_json(struct json *json, const struct letter_line *letter);
 void json_word(struct json *json, const char *key, struct word word);
 

@@ -3,7 +3,6 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
 #include "cli/entity_client.h"
 #include "cli/prose.h"
@@ -28,9 +27,7 @@ static bool list_print_entity(const struct cli *cli, struct word line)
         entity_line_json(&json, &entity);
         json_end(&json);
     } else {
-        struct timespec now;
-        clock_gettime(CLOCK_REALTIME, &now);
-        entity_line_print(stdout, &entity, (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec);
+        entity_line_print(stdout, &entity, cli_wall_ns());
         putchar('\n');
     }
     return true;

@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* work.c - `lockstep work`: takes the jobs of a queue, runs a program for each, and sends the program's answer.
  * Thread: main. The worker outlives every outage of the cluster. It keeps an answer until the cluster has taken the answer,
- * which is safe because only the first answer counts (Y17). An idle worker only reads, so the log does not grow. */
+ * which is safe because only the first answer counts (Y17). An idle worker only reads, so the log does not grow.
+ * A job whose program has succeeded is never reported as failed, because it would run again. If the output is no answer, or
+ * the cluster cannot take it, the output is sent as a text that no machine can read, and so becomes a dead letter. */
 #include <inttypes.h>
 #include <poll.h>
 #include <signal.h>
@@ -9,11 +11,15 @@
 #include <sys/signalfd.h>
 #include <unistd.h>
 
+#include "base/text.h"
 #include "cli/entity_client.h"
 #include "cli/work_program.h"
 #include "lockstep/entity.h"
 
 enum { WORK_PARALLEL_MAX = 256, WORK_ROUND_MS = 100, WORK_LOOK_MS = 1000, FAIL_WHY_BYTES = 200 };
+
+/* How much of an output is kept as a dead letter. The second size fits into the lowest limits.command. */
+enum { LETTER_BYTES_MAX = 90000, LETTER_BYTES_SHORT = 640 };
 
 enum { EXEC, PARALLEL, LEASE, LIMIT, COUNT, DRAIN };
 static const struct cli_flag flags[] = {
@@ -31,6 +37,8 @@ struct task {
     struct job_line job;
     uint64_t keep_ns; /* when the lease is prolonged next */
     uint64_t started_ns;
+    unsigned refusals;           /* how often the cluster has not taken the answer */
+    char remark[FAIL_WHY_BYTES]; /* why the output is sent as a dead letter; "" = it is sent as an answer */
     struct work_program program;
     char line[]; /* `job` points here */
 };
@@ -39,7 +47,7 @@ struct work {
     const struct cli *cli;
     struct entity_client *entities;
     struct lockstep_watch *watch; /* closed with the client */
-    bool is_watching, has_seen_jobs;
+    bool is_watching, has_seen_jobs, has_named_queues;
     bool is_denied; /* running programs may finish, but their results cannot be reported */
     uint64_t parallel, lease_ns, limit_ns;
     uint64_t jobs_left;  /* that may still be taken; 0 = the worker ends with its last task */
@@ -78,7 +86,7 @@ static bool work_was_answered(struct work *work)
 /* --- the end of a job --- */
 
 struct task_end {
-    const char *outcome;        /* done, letter, late or failed */
+    const char *outcome;        /* done, letter, late, failed or unreported */
     struct word answer, fields; /* answer.bytes 0 = none */
     char why[2 * WHY_BYTES];
 };
@@ -87,11 +95,7 @@ static void task_print_json(const struct job_line *job, const struct task_end *e
 {
     struct json json = json_to(stdout);
     json_object(&json, NULL);
-    json_word(&json, "job", job->id);
-    json_number(&json, "attempt", job->attempt);
-    json_word(&json, "address", job->address);
-    json_word(&json, "message", job->message);
-    json_verbatim(&json, "fields", job->fields.text, job->fields.bytes);
+    job_line_json(&json, job);
     json_text(&json, "outcome", end->outcome);
     json_word(&json, "answer", end->answer);
     json_text(&json, "why", end->why);
@@ -104,8 +108,7 @@ static void task_print(const struct cli *cli, const struct job_line *job, const 
         task_print_json(job, end);
         return;
     }
-    printf("job %.*s of %.*s: %.*s", WORD_WHOLE(job->id), WORD_WHOLE(job->address), WORD_WHOLE(job->message));
-    entity_text_print_fields(stdout, job->fields);
+    job_line_print(stdout, job);
     struct word result = end->answer.bytes > 0 ? end->answer : word_of(end->outcome);
     printf(" -> %.*s", WORD_WHOLE(result));
     entity_text_print_fields(stdout, end->fields);
@@ -129,7 +132,7 @@ static bool task_report_failure(struct work *work, const struct task *task)
     else if (again_ms == 0)
         snprintf(end.why, sizeof end.why, "%s; that was the last attempt", why);
     else
-        snprintf(end.why, sizeof end.why, "%s; the next attempt is in %" PRIu64 " s", why, again_ms / 1000);
+        snprintf(end.why, sizeof end.why, "%s; the next attempt is in %g s", why, (double)again_ms / 1000);
     task_print(work->cli, &task->job, &end);
     if (task->program.advice != NULL && work->exit_code == EXIT_OK)
         work_give_up(work, cli_fail(work->cli, EXIT_FAILED, "--exec", task->program.advice, "'%.200s' cannot be run",
@@ -137,33 +140,81 @@ static bool task_report_failure(struct work *work, const struct task *task)
     return true;
 }
 
-/* Returns false if the cluster has to be told again, or if the answer has turned out to be a failure. */
+/* The program's output after the remark in brackets, which is no name of a message. From malloc; NULL = out of memory. */
+static char *task_output_as_letter(const struct task *task)
+{
+    const struct work_program *program = &task->program;
+    size_t bytes_max = task->refusals < 2 ? LETTER_BYTES_MAX : LETTER_BYTES_SHORT;
+    size_t bytes = program->output_bytes < bytes_max ? program->output_bytes : bytes_max;
+    char *text = malloc(strlen(task->remark) + bytes + sizeof "() ...");
+    if (text == NULL) return NULL;
+    char *end = text + sprintf(text, "(%s) ", task->remark);
+    for (size_t i = 0; i < bytes; i++) *end++ = program->output[i] != 0 ? program->output[i] : '?';
+    strcpy(end, bytes < program->output_bytes ? "..." : "");
+    return text;
+}
+
+/* The text for `.done`. From malloc; NULL = out of memory. */
+static char *task_answer(struct task *task)
+{
+    const struct work_program *program = &task->program;
+    char why[WHY_BYTES], *answer = NULL;
+    if (task->remark[0] != 0) return task_output_as_letter(task);
+    if (program->is_cut)
+        strcpy(task->remark, "too long");
+    else if (strlen(program->output) != program->output_bytes)
+        strcpy(task->remark, "with a zero byte");
+    else if ((answer = entity_text_from_line(program->output, why)) == NULL)
+        strcpy(task->remark, "not NAME=VALUE");
+    return answer != NULL ? answer : task_output_as_letter(task);
+}
+
+/* The work is done, but the cluster will not learn that. The user needs the answer to end the job by hand. */
+static void task_print_unreported(const struct work *work, const struct task *task, const char *why)
+{
+    struct task_end end = {.outcome = "unreported", .answer = word_of("")};
+    char output[FAIL_WHY_BYTES];
+    if (task->program.pid != 0 || task->program.failure[0] != 0) return;
+    text_printable(output, sizeof output, task->program.output, strcspn(task->program.output, "\n"));
+    snprintf(end.why, sizeof end.why, "%.200s; the program has succeeded, and printed '%s'", why, output);
+    task_print(work->cli, &task->job, &end);
+}
+
+/* Returns false if the cluster has to be told again. */
 static bool task_report_answer(struct work *work, struct task *task, const char *answer)
 {
     struct entity_client *entities = work->entities;
     struct task_end end = {.outcome = "done"};
     int rc = entity_call(entities, ENTITY_COMMAND, NULL, ".done %.*s %s", WORD_WHOLE(task->job.id), answer);
     if (!work_was_answered(work)) return false;
+    /* For an unreadable answer that no dead letter can hold, the machine keeps a failed job, which a retry would repeat. */
+    bool is_too_long = entities->reply.bytes > 0 && strlen(answer) > 6 * LOCKSTEP_RECORD_BYTES_MAX;
     if (entities->result.code == LOCKSTEP_ABSENT) {
         end = (struct task_end){.outcome = "late", .why = "the job had ended already"};
-    } else if (rc != EXIT_OK) {
-        return why_say(task->program.failure, "its answer was not taken: %.*s", WORD_WHOLE(entities->reply));
+    } else if (rc != EXIT_OK || is_too_long) {
+        if (task->remark[0] == 0)
+            text_printable(task->remark, sizeof task->remark, entities->reply.text, entities->reply.bytes);
+        if (++task->refusals <= 2) return false;
+        task_print_unreported(work, task, "the cluster takes no answer for this job");
+        return true;
     } else if (entities->reply.bytes > 0) {
         end.outcome = "letter";
-        snprintf(end.why, sizeof end.why, "a dead letter: %.*s", WORD_WHOLE(entities->reply));
+        const struct word why = task->remark[0] != 0 ? word_of(task->remark) : entities->reply;
+        snprintf(end.why, sizeof end.why, "a dead letter: %.*s", WORD_WHOLE(why));
     }
-    (void)entity_text_read_reply(word_of(answer), &end.answer, &end.fields);
+    if (task->remark[0] != 0 || !entity_text_read_reply(word_of(answer), &end.answer, &end.fields))
+        end.answer = end.fields = word_of("");
     task_print(work->cli, &task->job, &end);
     return true;
 }
 
 static bool task_report(struct work *work, struct task *task)
 {
-    char *failure = task->program.failure;
-    char *answer = failure[0] == 0 ? entity_text_from_line(task->program.output, failure) : NULL;
+    if (task->program.failure[0] != 0) return task_report_failure(work, task);
+    char *answer = task_answer(task);
     bool is_reported = answer != NULL && task_report_answer(work, task, answer);
     free(answer);
-    return failure[0] != 0 ? task_report_failure(work, task) : is_reported;
+    return is_reported;
 }
 
 /* --- running jobs --- */
@@ -181,6 +232,7 @@ static void task_keep(struct work *work, struct task *task)
 static bool task_advance(struct work *work, struct task *task, bool may_call)
 {
     work_program_advance(&task->program);
+    if (work->is_denied) task_print_unreported(work, task, "the worker lacks a permission");
     if (task->program.pid == 0) return work->is_denied || (may_call && task_report(work, task));
     if (cli_now_ns() - task->started_ns > work->limit_ns)
         work_program_kill(&task->program, "the program ran longer than --limit");
@@ -200,13 +252,31 @@ static void work_advance_tasks(struct work *work)
     }
 }
 
+/* A job whose lease has ended may come to the worker that still has it. The program must not run a second time. */
+static bool work_renew_task(struct work *work, const struct job_line *job)
+{
+    for (uint32_t i = 0; i < work->task_count; i++) {
+        struct task *task = work->tasks[i];
+        if (task->job.id.bytes != job->id.bytes || memcmp(task->job.id.text, job->id.text, job->id.bytes) != 0)
+            continue;
+        task->job.attempt = job->attempt;
+        task->keep_ns = cli_now_ns() + work->lease_ns / 3;
+        return true;
+    }
+    return false;
+}
+
 static int task_start(struct work *work, struct word line)
 {
-    struct task *task = malloc(sizeof *task + line.bytes);
+    struct task *task = calloc(1, sizeof *task + line.bytes);
     if (task == NULL) return cli_fail(work->cli, EXIT_FAILED, "work", "", "out of memory");
     if (!job_line_read((struct word){memcpy(task->line, line.text, line.bytes), line.bytes}, &task->job)) {
         free(task);
         return entity_fail_reply(work->entities);
+    }
+    if (work_renew_task(work, &task->job)) {
+        free(task);
+        return EXIT_OK;
     }
     task->started_ns = cli_now_ns();
     task->keep_ns = task->started_ns + work->lease_ns / 3;
@@ -267,6 +337,25 @@ static void work_watch_queue(struct work *work)
     work->is_watching = lockstep_watch_open(work->entities->client, &options, &work->watch) == 0;
 }
 
+/* A worker whose queue has never had a job may have a mistyped name. */
+static void work_name_other_queues(struct work *work)
+{
+    struct entity_client *entities = work->entities;
+    char names[256] = "";
+    if (entity_call(entities, ENTITY_QUERY, NULL, ".queues") != EXIT_OK) return;
+    for (struct word line; entity_text_next_line(&entities->reply, &line);) {
+        uint64_t jobs;
+        struct word name = word_cut(&line, ' ');
+        if (!entity_text_read_number(line, "jobs", &jobs) || jobs == 0) continue;
+        if (word_is(name, work->cli->words[0])) return; /* the first job has just come */
+        text_append(names, sizeof names, "%s%.*s", names[0] != 0 ? ", " : "", WORD_SHOWN(name));
+    }
+    work->has_named_queues = names[0] != 0;
+    if (work->has_named_queues)
+        fprintf(stderr, "lockstep: work: the queue %s has no jobs, but these queues have: %s\n", work->cli->words[0],
+                names);
+}
+
 static int work_look(struct work *work)
 {
     struct entity_client *entities = work->entities;
@@ -279,9 +368,10 @@ static int work_look(struct work *work)
         !entity_text_read_number(entities->reply, "waiting", &waiting))
         return entity_fail_reply(entities);
     work->has_seen_jobs |= jobs > 0;
+    if (!work->has_seen_jobs && !work->has_named_queues) work_name_other_queues(work);
     if (jobs == 0 && work->cli->values[DRAIN] != NULL) {
         work->jobs_left = 0;
-        if (!work->has_seen_jobs && !work->cli->json)
+        if (!work->has_seen_jobs && !work->has_named_queues && !work->cli->json)
             fprintf(stderr, "the queue %s has no jobs\n", work->cli->words[0]);
     }
     return waiting > 0 ? work_take_jobs(work) : EXIT_OK;
@@ -320,6 +410,7 @@ static void work_wait(struct work *work)
 static int work_abandon_tasks(struct work *work)
 {
     for (uint32_t i = 0; i < work->task_count; i++) {
+        task_print_unreported(work, work->tasks[i], "the worker was interrupted");
         work_program_kill(&work->tasks[i]->program, "interrupted");
         free(work->tasks[i]);
     }
@@ -381,9 +472,9 @@ const struct command command_work = {
         "JOB_MESSAGE, JOB_FIELDS (JSON), and a variable such as FIELD_cents for each field.\n"
         "The program prints a message for the entity, such as `charged payment=5150` or `charged {\"payment\": 5150}`, "
         "or\n"
-        "nothing. All other output belongs on standard error. After an exit code other than 0 the job is tried again, "
-        "in\n"
-        "1 s, 2 s and so on up to 5 min, 20 times in all.\n"
+        "nothing. All other output belongs on standard error; an output that is no answer becomes a dead letter.\n"
+        "After an exit code other than 0 the job is tried again, in 1 s, 2 s and so on up to 5 min, 20 times in all.\n"
+        "'lockstep jobs' changes these numbers, and retries the jobs that have failed.\n"
         "A job may run twice, so pass JOB_ID on as idempotency key. The lease is prolonged while the program runs.\n"
         "Ctrl-C or SIGTERM lets the running jobs finish.\n"
         "Exit: 1 where the shell cannot run the program (126, 127). Jobs that fail do not change the exit code.\n",

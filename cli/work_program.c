@@ -105,16 +105,21 @@ void work_program_kill(struct work_program *program, const char *why)
     program_close_output(program);
 }
 
+/* Output beyond the longest answer is thrown away. The program goes on, because it may be halfway through its job. */
 static void program_read_output(struct work_program *program)
 {
+    char excess[65536];
     while (program->output_fd >= 0) {
-        ssize_t bytes =
-            read(program->output_fd, program->output + program->output_bytes, LINE_BYTES_MAX - program->output_bytes);
+        size_t room = LINE_BYTES_MAX - program->output_bytes;
+        ssize_t bytes = room > 0 ? read(program->output_fd, program->output + program->output_bytes, room)
+                                 : read(program->output_fd, excess, sizeof excess);
         if (bytes < 0) return;
         if (bytes == 0) program_close_output(program);
+        if (room == 0) {
+            program->is_cut |= bytes > 0;
+            return; /* an endless output must not keep the worker here */
+        }
         program->output_bytes += (size_t)bytes;
-        if (program->output_bytes == LINE_BYTES_MAX)
-            work_program_kill(program, "the program printed more than any answer");
     }
 }
 
@@ -133,7 +138,5 @@ void work_program_advance(struct work_program *program)
         why_say(program->failure, "the program ended with exit code %d", WEXITSTATUS(status));
         if (WEXITSTATUS(status) == SHELL_CANNOT_RUN || WEXITSTATUS(status) == SHELL_NOT_FOUND)
             program->advice = "check its path and its permissions";
-    } else if (strlen(program->output) != program->output_bytes) {
-        why_say(program->failure, "the program printed a zero byte");
     }
 }

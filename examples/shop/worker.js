@@ -5,7 +5,10 @@
 const { randomInt } = require('crypto');
 const fs = require('fs/promises');
 const { setTimeout: sleep } = require('timers/promises');
-const { Client, Denied, HandshakeFailed } = require('./client');
+const { inspect } = require('util');
+const { Client, Denied, HandshakeFailed, Refused, ReplyGone, Skipped } = require('./client');
+
+const ABSENT = 1004, ANSWER_BYTES_MAX = 90000;
 
 // Do a job. Resolves to the answer as [message, fields], or to null. After an exception the job is tried again later.
 async function pay(job) {
@@ -32,16 +35,40 @@ async function take(client, queue, count, leaseMs) {
   return reply.toString().split('\n').filter(Boolean).map(readJob);
 }
 
-async function attemptJob(client, job, handler) {
-  let command = `.done ${job.id}`;
-  try {
-    const answer = await handler(job);
-    if (answer) command += ` ${answer[0]} ${JSON.stringify(answer[1])}`;
-  } catch (error) {
-    const why = String(error).replace(/[^ -~]/g, '?').slice(0, 199);
-    command = `.fail ${job.id} ${JSON.stringify({ attempt: job.attempt, why })}`;
+// Send a command until the cluster has answered. Resolves to false if the cluster cannot take the command.
+async function tell(client, job, command) {
+  while (Buffer.byteLength(command) <= ANSWER_BYTES_MAX) {
+    try {
+      console.log(job.entity, command, String((await client.propose(command)).reply));
+      return true;
+    } catch (error) {
+      report(error);
+      if (error instanceof ReplyGone || (error instanceof Refused && error.code === ABSENT)) return true;
+      if (error instanceof Refused || error instanceof Skipped || error.message.includes('over the limit')) break;
+      await sleep(200); // repeating is safe, because only the first answer to a job counts
+    }
   }
-  console.log(job.entity, command, String((await client.propose(command)).reply));
+  return false;
+}
+
+const printable = (text, length) => text.replace(/[^ -~]/g, '?').slice(0, length);
+
+// Finished work is never reported as failed, because it would be done again.
+async function attemptJob(client, job, handler) {
+  let answer;
+  try {
+    answer = await handler(job);
+  } catch (error) {
+    const why = printable(String(error), 199);
+    return tell(client, job, `.fail ${job.id} ${JSON.stringify({ attempt: job.attempt, why })}`);
+  }
+  try {
+    if (await tell(client, job, `.done ${job.id}${answer ? ` ${answer[0]} ${JSON.stringify(answer[1])}` : ''}`)) return true;
+  } catch (error) {
+    report(error);
+  }
+  // No machine can read this text, so it is kept as a dead letter.
+  return tell(client, job, `.done ${job.id} (not taken) ${printable(inspect(answer, { breakLength: Infinity }), 900)}`);
 }
 
 // A job without an answer is offered again when its lease ends.

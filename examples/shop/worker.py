@@ -8,10 +8,11 @@ import random
 import sys
 import time
 
-from lockstep_client import Client, Denied, Error, HandshakeFailed, OutcomeUnknown, Refused, ReplyGone
+from lockstep_client import Client, Denied, Error, HandshakeFailed, OutcomeUnknown, Refused, ReplyGone, Skipped
 
 Job = collections.namedtuple("Job", "id attempt entity message fields")
 TROUBLES = (Error, OutcomeUnknown, Refused, ReplyGone)
+ABSENT, ANSWER_BYTES_MAX = 1004, 90000
 
 
 def pay(job):
@@ -32,13 +33,38 @@ def take(client, queue, lease_ms):
     return Job(job_id, int(attempt), entity, message, json.loads(fields))
 
 
-def attempt_job(job, handler):
-    """Return the command that reports the result."""
+def tell(client, command):
+    """Send a command until the cluster has answered. Returns the reply, or None if the cluster cannot take the command."""
+    while len(command) <= ANSWER_BYTES_MAX:
+        try:
+            return client.propose(command.encode(errors="replace")).reply.decode(errors="replace")
+        except (Denied, HandshakeFailed):
+            raise
+        except ReplyGone:
+            return ""
+        except Refused as error:
+            return str(error) if error.code == ABSENT else None
+        except (Error, OutcomeUnknown) as error:  # repeating is safe, because only the first answer to a job counts
+            if isinstance(error, Skipped) or "over the limit" in str(error):
+                break
+            print(error, file=sys.stderr)
+            time.sleep(0.2)
+    return None
+
+
+def attempt_job(client, job, handler):
+    """Do a job and report the result. Finished work is never reported as failed, because it would be done again."""
     try:
         answer = handler(job)
-        return f".done {job.id} {answer[0]} {json.dumps(answer[1])}" if answer else f".done {job.id}"
     except Exception as error:
-        return f".fail {job.id} " + json.dumps({"attempt": job.attempt, "why": ascii(error)[:199]})
+        command = f".fail {job.id} " + json.dumps({"attempt": job.attempt, "why": ascii(error)[:199]})
+        return command, tell(client, command)
+    with contextlib.suppress(TypeError, ValueError, LookupError):
+        command = f".done {job.id} {answer[0]} {json.dumps(answer[1])}" if answer else f".done {job.id}"
+        if (reply := tell(client, command)) is not None:
+            return command, reply
+    command = f".done {job.id} (not taken) {ascii(answer)[:900]}"  # no machine can read this, so it is kept as a dead letter
+    return command, tell(client, command)
 
 
 def work(client, queue, handler, lease_ms=30000):
@@ -47,8 +73,7 @@ def work(client, queue, handler, lease_ms=30000):
         try:
             if json.loads(client.query(f".queue {queue}".encode()).reply)["waiting"]:  # a query adds nothing to the log
                 while job := take(client, queue, lease_ms):
-                    command = attempt_job(job, handler)
-                    print(job.entity, command, client.propose(command.encode()).reply.decode(), flush=True)
+                    print(job.entity, *attempt_job(client, job, handler), flush=True)
         except (Denied, HandshakeFailed) as error:  # only an operator can help
             sys.exit(str(error))
         except TROUBLES as error:  # a job without an answer is offered again when its lease ends

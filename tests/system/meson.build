@@ -83,6 +83,7 @@ if grpc_python_plugin.found()
       'demo': ['test_demo.py', ['Demo'], 300],
       'bench': ['test_demo.py', ['Bench'], 300],
       'entities_faults': ['test_entities.py', ['Faults'], 300],
+      'entities_limits': ['test_entity_limits.py', [], 400],
       'entities_guide': ['test_guide.py', [], 300],
       'entities_shop': ['test_shop.py', [], 400],
       'examples': ['test_examples.py', [], 300],

@@ -77,7 +77,10 @@ class Commands(EntityCase):
     def test_wrong_arguments_are_named(self):
         for words, text in (("ask .take q", "not TYPE/KEY"), ("ask pump/1 set 5", "not NAME=VALUE"), ("show pump", "not TYPE/KEY"),
                             ("list pump --types", "leave the other"), ('list --phase a"', "no name"), ("work q", "--exec"),
-                            ("work a/b --exec true", "no queue"), ("letters --again 1.1 --drop 1.1", "exclude")):
+                            ("work a/b --exec true", "no queue"), ("letters --again 1 --drop 1", "exclude"),
+                            ("jobs --failed", "QUEUE is missing"), ("jobs a/b", "no queue"), ("jobs --retry a-b", "no job and no queue"),
+                            ("jobs q --drop q", "no further word"), ("jobs q --failed --attempts 1", "exclude"),
+                            ("jobs q --attempts 0", "--attempts"), ("state quota 4", "no size")):
             self.assertIn(text, self.lockstep(*words.split(), code=2))
 
     def test_a_list_of_several_pages_has_each_entity_once(self):
@@ -115,21 +118,36 @@ class Commands(EntityCase):
         self.assertEqual(seen, [r'service parts=1,2 note="$(x) \"y\""', job["job"], "1", "pump/input", "service", "1,2", '$(x) "y"'])
         self.assertEqual((json.loads(fields), self.fields("pump/input")["level"]), (job["fields"], 3))
 
-    def test_draining_an_empty_queue_says_so(self):
-        self.assertEqual(self.lockstep("work", "mial", "--drain", "--exec", "true"), "the queue mial has no jobs\n")
+    def test_a_worker_of_an_empty_queue_names_the_other_queues(self):
+        self.lockstep("ask", "pump/mail", "service")
+        self.assertRegex(self.lockstep("work", "mial", "--drain", "--exec", "true"),
+                         r"^lockstep: work: the queue mial has no jobs, but these queues have: .*\bmail\b.*\n$")
 
     def test_each_end_of_a_program_is_reported(self):
-        ends = {"true": ("done", ""), f"echo set {REFUSED}": ("letter", "too low"), "echo hello": ("failed", "no message `hello`"),
-                "echo set; exit 3": ("failed", "exit code 3; the next attempt is in 1 s"), "kill $$": ("failed", "signal 15"),
-                "yes": ("failed", "printed more"), r"printf '\0set'": ("failed", "zero byte"),
-                "echo set level=1 2": ("failed", "not NAME=VALUE")}
+        ends = {"true": ("done", ""), f"echo set {REFUSED}": ("letter", "too low"), "echo hello": ("letter", "no message `hello`"),
+                "echo set level=1 new=2": ("letter", "new"), "yes | head -c 999999": ("letter", "too long"),
+                r"printf '\0set'": ("letter", "zero byte"), "echo set level=1 2": ("letter", "not NAME=VALUE"),
+                "printf 'set new=%099000d' 0": ("letter", "too long to keep"),
+                "echo set; exit 3": ("failed", "exit code 3; the next attempt is in 1 s"), "kill $$": ("failed", "signal 15")}
         self.propose_all(f"pump/ends service {json.dumps({'note': program})}" for program in ends)
         jobs = self.objects("work", "ends", "--exec", 'eval "$FIELD_note"', "--count", len(ends))
         self.assertEqual([job["outcome"] for job in jobs], [outcome for outcome, _ in ends.values()])
         for job, (_, why) in zip(jobs, ends.values()):
             self.assertIn(why, job["why"])
-        self.assertIn("--limit", self.json("work", "ends", "--exec", "sleep 999; true", "--limit", "50ms", "--count", 1)["why"])
+        self.assertEqual(len(self.letters_to("pump/ends")), 7)
+        self.assertIn(": answer (not NAME=VALUE) set level=1 2", self.lockstep("letters"))
+        self.assertCountEqual([job["job"] for job in self.objects("jobs", "ends")], [job["job"] for job in jobs[-2:]])
+        self.assertIn("--limit", self.json("work", "ends", "--exec", "yes; true", "--limit", "50ms", "--count", 1)["why"])
         self.assertIn("cannot be run", self.lockstep("work", "ends", "--exec", "./missing", code=1))
+
+    def test_a_job_that_returns_to_its_worker_does_not_run_twice(self):  # Y17
+        self.lockstep("ask", "pump/twice", "service")
+        worker = self.held_worker("twice", "--parallel", "2", "--lease", "1h", "--drain")
+        [job] = self.objects("jobs", "twice")
+        self.lockstep("propose", f'.keep {job["job"]} {{"attempt":1,"lease_ms":1}}')
+        self.wait(lambda: self.json("jobs", "twice")["attempt"] == 2)
+        self.release_jobs()
+        self.assertRegex(self.output_of(worker), r"^job .* -> set level=9\n$")
 
     def test_an_idle_worker_watches_its_queue_and_adds_nothing_to_the_log(self):
         [node] = self.nodes.nodes
@@ -150,7 +168,7 @@ class Commands(EntityCase):
         self.assertIn("finishing", worker.stdout.readline())
         self.release_jobs()
         self.assertEqual(self.output_of(worker).count("-> set level=9\n"), 3)
-        self.assertEqual(self.lockstep("query", ".queue signal"), '{"jobs":1,"waiting":1}\n')
+        self.assertEqual([job["state"] for job in self.objects("jobs", "signal")], ["waiting"])
 
     def test_a_lease_is_prolonged_until_the_worker_is_ended_by_force(self):  # Y16
         self.lockstep("ask", "pump/lease", "service")
@@ -204,12 +222,13 @@ class Faults(EntityCase):
         self.assertIn("-> set level=9", self.output_of(worker))
         self.assertEqual(self.fields("pump/1")["level"], 9)
 
-    def test_an_answer_over_the_command_limit_fails_its_job(self):
+    def test_an_answer_over_the_command_limit_becomes_a_dead_letter(self):
         self.start(nodes=1, sections={"limits": {"command": "1KiB"}})
         self.lockstep("ask", "pump/1", "service")
         job = self.json("work", "1", "--exec", "printf 'service note=x%02000d' 0", "--count", "1")
-        self.assertEqual(job["outcome"], "failed")
-        self.assertIn("over the limit", job["why"])
+        self.assertEqual(job["outcome"], "letter")
+        self.assertRegex(self.json("letters")["message"], r"over the limit.* service note=x0+\.\.\.$")
+        self.assertEqual(self.lockstep("work", "1", "--exec", "true", "--drain"), "the queue 1 has no jobs\n")
 
     def test_a_worker_without_descriptors_blames_its_limits(self):
         self.start(nodes=1)
@@ -228,7 +247,8 @@ class Faults(EntityCase):
         self.propose_all(f'pump/{key} run {{"ms":{300 + key}}}' for key in (1, 2, 3))
         self.wait_done("pump/1")
         self.wait_done("pump/3")
-        [letter] = self.objects("letters")
+        answer, letter = self.objects("letters")
+        self.assertIn(f"set {CRASH}", answer["message"])
         self.assertEqual((letter["kind"], letter["to"]), ("timer", "pump/2"))
         self.wait_level()
         self.lockstep("machine", "upgrade", pumps(self.directory, 2))
@@ -272,7 +292,7 @@ class Faults(EntityCase):
         kept, lost = ids_of_a_life()
         restored, new = ids_of_a_life()
         self.assertEqual(restored, kept)
-        self.assertEqual(new.split(".")[0], lost.split(".")[0], "both jobs come from the same position")
+        self.assertEqual(new.split("-")[0], lost.split("-")[0], "both jobs have the same number")
         self.assertNotEqual(new, lost)
 
 

@@ -10,9 +10,9 @@ from harness.case import Case, main, say
 from harness.waiting import until
 
 STEP = re.compile(r"^\$ (?:build/)?(.*?)(?: +# .*)?\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
-ID = re.compile(r"\d+\.\d+(?:-\d+)?")  # of a job or a dead letter
+ID = re.compile(r"\d+-\d{13}")  # of a job
 # Ids, hashes, payments and times differ from run to run.
-VARYING = re.compile(ID.pattern + r"|\([0-9a-f]{12}\)|(payment|closed_ns)=[1-9]\d*|timer in \w+")
+VARYING = re.compile(ID.pattern + r"|\([0-9a-f]{12}\)|(payment|closed_ns)=[1-9]\d*|timer in \w+|failed \w+ ago")
 REFUSAL = re.compile(r"code \d+[):]")
 
 
@@ -94,6 +94,10 @@ class Guide(Case):
         sources = "".join(source.read_text() for source in pathlib.Path(self.directory).glob("*.c"))
         for quoted in re.findall(r"```c\n(.*?)```", (settings.SOURCE / "docs/entities.md").read_text(), re.DOTALL):
             self.assertIn(quoted, sources)
+
+    def test_the_guide_shows_what_happens_at_a_limit(self):
+        self.follow(steps("docs/limits.md"))
+        self.stop_local()
 
 
 if __name__ == "__main__":

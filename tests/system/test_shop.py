@@ -52,7 +52,19 @@ WORKERS = {"sh": [settings.PROGRAM, "work", "payments", "--lease", "2s", "--time
            "python": ["/usr/bin/python3", "-c", PYTHON], "node": ["node", "-e", NODE]}
 
 
-class Campaign(EntityCase):
+# Workers that finish each job, but whose answers the cluster cannot take: of a newer version, no JSON, too long.
+AWKWARD = {"python": ["/usr/bin/python3", "-c", """
+import os, worker
+answers = [("charged", {"fee": 3}), ("charged", {1, 2}), ("charged", {"note": "x" * 2000}), ("charged", {"note": "x" * 200000})]
+worker.work(worker.Client(os.environ["LOCKSTEP_ENDPOINTS"].split(",")), "payments", lambda job: answers[job.fields["cents"] - 1])
+"""], "node": ["node", "-e", """
+const { Client } = require('./client'), worker = require('./worker');
+const answers = [{ fee: 3 }, { payment: 1n }, { note: 'x'.repeat(2000) }, { note: 'x'.repeat(200000) }];
+worker.work(new Client(process.env.LOCKSTEP_ENDPOINTS.split(',')), 'payments', async (job) => ['charged', answers[job.fields.cents - 1]]);
+"""]}
+
+
+class Shop(EntityCase):
     def setUp(self):
         super().setUp()
         self.shop = shutil.copytree(EXAMPLES / "shop", pathlib.Path(self.directory, "shop"))
@@ -63,17 +75,20 @@ class Campaign(EntityCase):
         (self.shop / "node_modules").symlink_to(node.example() / "node_modules")
         source = self.shop / "order.c"
         source.write_text(source.read_text().replace(PLACING, PLACING + HURRY))
-        self.nodes = self.cluster(machine=build(source, self.shop / "order.so"), sections={"storage": {"snapshot_after": "4MiB"}})
+        self.machine = build(source, self.shop / "order.so")
+        self.workers, self.deaths = {}, 0
+
+    def start(self, **options):
+        self.nodes = self.cluster(machine=self.machine, **options)
         self.nodes.machine_may_fail = False
         self.nodes.start().settled()
-        self.workers, self.deaths = {}, 0
 
     def command(self, *words, to=None):
         return super().command(*words, to=",".join(self.nodes.endpoints()))
 
-    def start_worker(self, kind, fatal):
+    def start_worker(self, kind, fatal, commands=WORKERS):
         environment = {"FATAL": str(fatal), "LOCKSTEP_ENDPOINTS": ",".join(self.nodes.endpoints())}
-        self.workers[kind] = process.start(WORKERS[kind], self.shop / f"{kind}.log", environment, self.shop)
+        self.workers[kind] = process.start(commands[kind], self.shop / f"{kind}.log", environment, self.shop)
         self.addCleanup(process.end, self.workers[kind])
         return self.workers[kind]
 
@@ -126,7 +141,19 @@ class Campaign(EntityCase):
         say(f"orders {dict(collections.Counter(order['phase'] for order in orders))}; {len(jobs)} payments and refunds in "
             f"{len(attempts)} attempts {dict(collections.Counter(attempt[3] for attempt in attempts))}")
 
+    def test_finished_work_is_not_repeated_for_an_answer_that_cannot_be_taken(self):  # Y17
+        self.start(nodes=1, sections={"limits": {"command": "1KiB"}})
+        self.lockstep("jobs", "payments", "--attempts", "1")
+        for kind in AWKWARD:
+            self.propose_all(f'order/{kind}{cents} place {{"customer":7,"cents":{cents}}}' for cents in (1, 2, 3, 4))
+            worker = self.start_worker(kind, fatal=0, commands=AWKWARD)
+            self.wait(lambda: self.json("jobs")["jobs"] == 0, 60)
+            process.end(worker)
+        self.assertEqual(self.json("jobs")["failed"], 0)
+        self.assertEqual([letter["kind"] for letter in self.objects("letters")], ["answer"] * 8)
+
     def test_each_order_has_one_right_end_and_one_payment(self):  # Y11, Y16, Y17
+        self.start(sections={"storage": {"snapshot_after": "4MiB"}})
         begin, size = time.monotonic(), ORDERS // (ROUNDS + 1)
         first, *waves = (range(start, start + size) for start in range(1, ORDERS, size))
         self.place_and_ship(first)

@@ -54,9 +54,29 @@ START_TEST(an_entity_is_printed_with_its_condition_fields_and_timer)
 }
 END_TEST
 
+START_TEST(a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text)
+{
+    static const char *const cases[][2] = {
+        {"7 1 message a/1 b/2 1002 put {\"n\":1}\tno", "letter 7: put n=1 from a/1 to b/2: no"},
+        {"8 1200 timer - b/2 1002 .timer {}\tno", "letter 8, 1,200 times: .timer to b/2: no"},
+        {"9 1 answer - b/2 1001 paid {\"n\": \x1b\tno", "letter 9: answer paid {\"n\": \\x1b to b/2: no"},
+    };
+    struct letter_line letter;
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        char printed[100];
+        FILE *to = fmemopen(printed, sizeof printed, "w");
+        ck_assert(letter_line_read(word_of(cases[i][0]), &letter));
+        letter_line_print(to, &letter);
+        fclose(to);
+        ck_assert_str_eq(printed, cases[i][1]);
+    }
+    ck_assert(!letter_line_read(word_of("9 1 message - b/2 1001 paid {\tno"), &letter));
+}
+END_TEST
+
 START_TEST(a_line_that_is_cut_short_is_not_read)
 {
-    static const char entity[] = "a/1 on running 7 {\"s\":\"}\",\"l\":[1]}", job[] = "3.1 2 a/1 charge {\"cents\":5}";
+    static const char entity[] = "a/1 on running 7 {\"s\":\"}\",\"l\":[1]}", job[] = "3-1 2 a/1 charge {\"cents\":5}";
     for (size_t bytes = 0; bytes < sizeof entity; bytes++)
         ck_assert_int_eq(entity_line_read((struct word){entity, bytes}, &(struct entity_line){0}), entity[bytes] == 0);
     for (size_t bytes = 0; bytes < sizeof job; bytes++)
@@ -69,6 +89,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, the_value_of_a_shell_word_is_taken_as_it_is);
     tcase_add_test(tests, a_line_has_quoted_values_or_a_json_object);
     tcase_add_test(tests, an_entity_is_printed_with_its_condition_fields_and_timer);
+    tcase_add_test(tests, a_dead_letter_is_printed_with_its_count_and_an_answer_may_be_any_text);
     tcase_add_test(tests, a_line_that_is_cut_short_is_not_read);
 }
 

@@ -1,0 +1,151 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What an operator does when entities reach a limit, with the commands of docs/limits.md; and the cluster's secret."""
+import base64
+import pathlib
+import shutil
+import tarfile
+
+from harness import process, settings
+from harness.case import main
+from test_entities import FAULT, REFUSED, STOP, EntityCase, pumps
+
+
+class LimitCase(EntityCase):
+    def start(self, **options):
+        self.nodes = self.cluster(**{"nodes": 1, "machine": pumps(self.directory, 1), **options})
+        return self.nodes.start().leader()
+
+
+class Operator(LimitCase):
+    def queue(self, name):
+        return next(queue for queue in self.objects("jobs") if queue["queue"] == name)
+
+    def fail_all(self, queue):
+        """Let each job's only attempt end without an answer."""
+        def none_is_open():
+            self.lockstep("propose", f'.take {queue} {{"count":1024,"lease_ms":1}}')
+            return self.queue(queue)["jobs"] == 0
+        self.wait(none_is_open, 60)
+
+    def test_failed_jobs_are_listed_retried_and_dropped(self):  # Y16
+        count = 5000  # more than a page has, and more than one command retries
+        self.start()
+        self.assertEqual(self.lockstep("jobs"), "no queue has jobs\n")
+        self.assertRegex(self.lockstep("jobs", "q", "--attempts", "1", "--backoff", "250ms", "--backoff-max", "1h"),
+                         r"^QUEUE .*\nq +0 +0 +0 +- +1  250ms to 1h0m\n$")
+        self.propose_all(["pump/q service"] * count)
+        ids = [job["job"] for job in self.objects("jobs", "q")]
+        self.assertEqual(len(set(ids)), count)
+        self.assertIn("last attempt", self.json("work", "q", "--exec", "exit 3", "--count", "1")["why"])
+        self.assertRegex(self.lockstep("jobs", "q", "--failed"),
+                         rf"^job {ids[0]} of pump/q: service .*  failed \w+ ago, attempt 1: the program ended with exit code 3\n$")
+        self.assertIn("has not failed", self.lockstep("jobs", "--retry", ids[1], code=5))
+        self.fail_all("q")
+        self.assertCountEqual([job["job"] for job in self.objects("jobs", "q", "--failed")], ids)
+        self.assertIn("failed jobs: 5,000", self.lockstep("jobs", "q"))
+
+        self.assertEqual(self.lockstep("jobs", "--drop", ids[0]), f"job {ids[0]} was dropped\n")
+        self.assertIn("there is no job", self.lockstep("jobs", "--drop", ids[0], code=5))
+        self.assertEqual(self.json("jobs", "--retry", ids[1]), {"job": ids[1], "outcome": "retried", "count": 1, "failed": count - 2})
+        self.assertEqual(self.lockstep("jobs", "--retry", "q"), "4,998 failed jobs of q were offered again\n")
+        self.assertEqual((self.queue("q")["waiting"], self.queue("q")["failed"]), (count - 1, 0))
+
+        self.fail_all("q")
+        self.lockstep("ask", "pump/q", "service")
+        self.assertIn("nobody confirmed", self.lockstep("jobs", "--drop", "q", code=5))
+        self.assertIn("name is not", self.lockstep("jobs", "--drop", "q", "--confirm", "other", code=5))
+        self.assertEqual(self.json("jobs", "--drop", "q", "--confirm", self.nodes.name)["count"], count - 1)
+        self.assertEqual((self.queue("q")["jobs"], self.queue("q")["failed"]), (1, 0))
+
+    def test_all_dead_letters_are_sent_again_or_dropped(self):  # Y14
+        self.start()
+        for words in (("station", STOP), ("set", FAULT), ("set", REFUSED), *[("set", "level=6")] * 3):
+            self.lockstep("ask", "station/1", *words)
+        self.assertEqual([letter["count"] for letter in self.objects("letters")], [1, 1, 3])
+        self.assertIn(", 3 times: set level=6 from station/1 to pump/1: ", self.lockstep("letters"))
+        self.lockstep("letters", "--drop", self.objects("letters")[0]["letter"])
+        self.lockstep("ask", "pump/1", ".resume")
+        self.assertEqual(self.json("letters", "--again", "all", code=5), {"outcome": "handled", "count": 3, "left": 1})
+        self.assertEqual(self.fields("pump/1")["level"], 6)
+        self.assertIn("nobody confirmed", self.lockstep("letters", "--drop", "all", code=5))
+        self.assertEqual(self.lockstep("letters", "--drop", "all", "--confirm", self.nodes.name), "dead letters dropped: 1 of 1\n")
+        self.assertEqual(self.lockstep("letters"), "no dead letters\n")
+
+    def test_the_first_quota_fits_the_memory_and_an_operator_changes_it(self):  # M10, Y26
+        node = self.start(sections={"runner": {"memory": "16MiB"}})
+        self.assertEqual(self.json("state", "usage")["quota"], 4 << 20)
+        self.lockstep("ask", "pump/1", "set")
+        self.assertIn("above its quota", self.lockstep("state", "quota", "1B"))
+        self.assertIn("(code 1007)", self.lockstep("ask", "pump/2", "set", code=5))
+        self.assertIn("may now need 4.00 MiB", self.lockstep("state", "quota", "1MiB"))
+        self.lockstep("ask", "pump/2", "set")
+        self.lockstep("state", "limits", "--messages", "77", "--turns", "5")
+        node.kill()
+        self.nodes.start().leader()
+        usage = self.json("state", "usage")
+        self.assertEqual([usage[name] for name in ("quota", "entities", "messages", "turns")], [1 << 20, 2, 77, 5])
+
+    def test_only_an_operator_sets_the_quota(self):  # F3
+        self.nodes = self.cluster(nodes=1, machine=pumps(self.directory, 1), tls=True)
+        writer, admin = (["--ca", who.ca, "--certificate", who.certificate, "--key", who.key]
+                         for who in (self.nodes.grant("app", ["read", "write"]), self.nodes.identity))
+        self.nodes.start().leader()
+        self.assertIn('"operate"', self.lockstep("state", "quota", "1B", *writer, code=5))
+        self.assertIn('"operate"', self.lockstep("propose", "--entity", 2**64 - 1, '.limits {"quota":1}', *writer, code=5))
+        self.assertIn("only an operator", self.lockstep("propose", '.limits {"quota":1}', *writer, code=5))
+        self.lockstep("ask", "pump/1", "set", *writer)
+        self.assertEqual(self.json("state", "quota", "1GiB", *admin)["quota"], 1 << 30)
+
+    def test_a_machine_without_a_quota_gets_no_command(self):
+        for machine in ("kv", "counter"):
+            node = self.start(machine=machine, directory=f"{self.directory}/{machine}")
+            self.assertIn("has no quota", self.lockstep("state", "quota", "1GiB", code=5))
+            self.assertEqual(node.status_now().applied_position, 0)
+
+
+class Secret(LimitCase):
+    def fill(self):
+        self.propose_all(f"pump/{key} set" for key in range(100))
+
+    def first_page(self):
+        """The order of the entities, and the cursor, depend on the secret."""
+        return self.lockstep("query", '.list {"count":50}')
+
+    def offline(self, *words):
+        code, out, errors = process.run([settings.PROGRAM, *words], seconds=settings.patience(60))
+        self.assertEqual(code, 0, out + errors)
+        return out + errors
+
+    def test_the_secret_outlives_restore_and_recover_and_is_never_shown(self):  # M10
+        self.start(directory=f"{self.directory}/other")
+        self.fill()
+        other = self.first_page()
+        self.nodes.stop()
+        node, backup, bundle = self.start(), f"{self.directory}/backup", pathlib.Path(self.directory, "bundle.tar")
+        self.fill()
+        page, quota = self.first_page(), self.json("state", "usage")["quota"]
+        self.assertNotEqual(page.splitlines()[:-1], other.splitlines()[:-1])
+
+        identity = (node.data / "identity").read_bytes()
+        secret = identity[identity.index(b"LSCG") + 72:][:32]  # storage/configuration.c
+        shown = self.lockstep("status", "-o", "json") + self.lockstep("support", "bundle", "--file", bundle)
+        with tarfile.open(bundle) as files:
+            shown += "".join(files.extractfile(file).read().decode("latin-1") for file in files if file.isfile())
+        self.nodes.stop()
+        shown += self.offline("log", "inspect", node.data, "-o", "json") + self.offline("backup", "create", node.data, "--to", backup)
+
+        shutil.rmtree(node.data)
+        for words in (("backup", "restore", backup), ("recover", "--confirm", self.nodes.name)):
+            shown += self.offline(*words, "--config", self.nodes.config, "--node", node.name)
+            self.nodes.start().leader()
+            self.assertEqual((self.first_page(), self.json("state", "usage")["quota"]), (page, quota))
+            self.nodes.stop()
+        shown += node.output.read_text()
+        for word in (secret[at:at + 8] for at in range(0, 32, 8)):
+            for form in (word.decode("latin-1"), word.hex(), word[::-1].hex(), str(int.from_bytes(word, "little"))):
+                self.assertNotIn(form, shown)
+        self.assertNotIn(base64.b64encode(secret[:30]).decode(), shown)
+
+
+if __name__ == "__main__":
+    main()
