@@ -26,6 +26,8 @@ enum {
     SMALL_CELL_BYTES_MAX = 1024,        /* a page has 64 small cells, or 4 large cells */
     INDEX_BYTES = 16,                   /* for each cell, roughly */
     LOCKS = 32,                         /* so that the two threads rarely want the same lock */
+    CURSOR_HALF_BITS = (INDEX_HASH_BITS + 1) / 2,
+    CURSOR_ROUNDS = 8,
 };
 static_assert(sizeof(struct cell) == 16, "no padding is hashed or written");
 static_assert(SHELF_CELLS_MAX == 1 << NUMBER_BITS, "each cell has a place");
@@ -48,6 +50,9 @@ struct cells {
     struct shelf shelves[SHELVES];
     struct timers timers; /* an item for each shelf */
     struct index index;
+    struct {
+        uint64_t addresses[XXH3_SECRET_DEFAULT_SIZE / 8], cursors[XXH3_SECRET_DEFAULT_SIZE / 8];
+    } secrets;
     uint64_t seeds[CELL_TYPES], counts[CELL_TYPES], stopped_counts[CELL_TYPES];
     uint64_t total, used_bytes;
     bool keeps_undo;
@@ -250,9 +255,11 @@ const struct cell *cells_earliest(const struct cells *cells)
 
 /* --- finding --- */
 
+/* Y18. XXH3 gets a whole secret, because some keys collide under every seed. */
 uint64_t cells_address_hash(const struct cells *cells, uint8_t type, const char *key, size_t key_bytes)
 {
-    return XXH3_64bits_withSeed(key, key_bytes, cells->seeds[type]) >> (64 - INDEX_HASH_BITS);
+    uint64_t hash = XXH3_64bits_withSecret(key, key_bytes, cells->secrets.addresses, sizeof cells->secrets.addresses);
+    return (hash ^ cells->seeds[type]) >> (64 - INDEX_HASH_BITS);
 }
 
 struct spot cells_find(const struct cells *cells, uint8_t type, const char *key, size_t key_bytes)
@@ -281,12 +288,28 @@ void cells_prefetch(const struct cells *cells, uint64_t *hashes, size_t count)
     }
 }
 
+/* A secret permutation of the numbers with 2 * CURSOR_HALF_BITS bits, or its inverse: a Feistel network. */
+static uint64_t cursor_permute(const struct cells *cells, uint64_t number, bool is_inverse)
+{
+    const uint64_t mask = (1u << CURSOR_HALF_BITS) - 1;
+    uint64_t halves[2] = {number & mask, number >> CURSOR_HALF_BITS};
+    for (unsigned i = 0; i < CURSOR_ROUNDS; i++) {
+        unsigned round = is_inverse ? CURSOR_ROUNDS - 1 - i : i;
+        const uint64_t input[2] = {halves[round % 2], round};
+        halves[1 - round % 2] ^=
+            XXH3_64bits_withSecret(input, sizeof input, cells->secrets.cursors, sizeof cells->secrets.cursors) & mask;
+    }
+    return halves[1] << CURSOR_HALF_BITS | halves[0];
+}
+
 uint64_t cells_walk(const struct cells *cells, uint64_t from, bool (*visit)(void *context, const struct cell *cell),
                     void *context)
 {
     bool goes_on = true;
-    for (uint64_t hash = from, place; index_seek(&cells->index, &hash); hash++) {
-        if (!goes_on) return hash;
+    const uint64_t zero = cursor_permute(cells, 0, false); /* so that the cursor 0 stands for the hash 0 */
+    if (from >> 2 * CURSOR_HALF_BITS != 0) return 0;
+    for (uint64_t hash = cursor_permute(cells, from ^ zero, true), place; index_seek(&cells->index, &hash); hash++) {
+        if (!goes_on) return cursor_permute(cells, hash, false) ^ zero;
         for (uint32_t nth = 0; (place = index_place(&cells->index, hash, nth)) != 0; nth++)
             goes_on &= visit(context, cells_at(cells, place));
     }
@@ -473,10 +496,21 @@ void cells_name_type(struct cells *cells, uint8_t type, const char *name)
     cells->seeds[type] = XXH3_64bits(name, strlen(name));
 }
 
-struct cells *cells_open(void)
+/* XXH3_generateSecret() is no stable part of its library, and all builds must compute the same cursors. */
+static void cells_derive_secrets(struct cells *cells, const uint8_t secret[LOCKSTEP_SECRET_BYTES])
+{
+    for (uint64_t i = 0; i < sizeof cells->secrets.addresses / sizeof(uint64_t); i++) {
+        cells->secrets.addresses[i] = XXH3_64bits_withSeed(secret, LOCKSTEP_SECRET_BYTES, 2 * i);
+        cells->secrets.cursors[i] = XXH3_64bits_withSeed(secret, LOCKSTEP_SECRET_BYTES, 2 * i + 1);
+    }
+    for (uint64_t type = 0; type < CELL_TYPES; type++) cells->seeds[type] = XXH3_64bits(&type, sizeof type);
+}
+
+struct cells *cells_open(const uint8_t secret[LOCKSTEP_SECRET_BYTES])
 {
     struct cells *cells = calloc(1, sizeof *cells);
     if (cells == NULL) return NULL;
+    cells_derive_secrets(cells, secret);
     for (unsigned i = 0; i < LOCKS; i++) pthread_mutex_init(&cells->locks[i], NULL);
     if (timers_grow(&cells->timers, SHELVES)) return cells;
     cells_close(cells);

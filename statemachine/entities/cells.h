@@ -44,8 +44,8 @@ struct spot {
 
 struct cells;
 
-/* NULL = out of memory. */
-struct cells *cells_open(void);
+/* The secret decides the hashes of addresses, and so the order of a walk. Nothing else depends on it. NULL = out of memory. */
+struct cells *cells_open(const uint8_t secret[LOCKSTEP_SECRET_BYTES]);
 void cells_close(struct cells *cells); /* takes NULL */
 /* Hash the addresses of a type by this name, so that the order of hashes outlives an upgrade. Call this first. */
 void cells_name_type(struct cells *cells, uint8_t type, const char *name);
@@ -78,8 +78,9 @@ struct lockstep_hash cells_hash(const struct cells *cells);
 uint64_t cells_due_ns(const struct cells *cells);
 const struct cell *cells_earliest(const struct cells *cells);
 
-/* Visit cells in the order of their hashes, beginning at the hash `from`. Once `visit` has returned false, only cells with the
- * same hash follow. Returns the hash at which to go on; 0 = all cells were visited. */
+/* Visit cells in the order of their hashes, beginning at the cursor `from`; 0 = at the first. Once `visit` has returned false,
+ * only cells with the same hash follow. Returns the cursor at which to go on; 0 = all cells were visited. A cursor is an
+ * encrypted hash, so a client may see it. */
 uint64_t cells_walk(const struct cells *cells, uint64_t from, bool (*visit)(void *context, const struct cell *cell),
                     void *context);
 

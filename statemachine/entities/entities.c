@@ -183,15 +183,15 @@ static void entities_close(void *machine)
 
 static int entities_open(const struct lockstep_host *host, void **ret_machine)
 {
-    if (!LOCKSTEP_HAS(host, definition)) return LOCKSTEP_EINVAL;
+    if (!LOCKSTEP_HAS(host, definition) || !LOCKSTEP_HAS(host, secret)) return LOCKSTEP_EINVAL;
     struct entities *e = malloc(sizeof *e);
     if (e == NULL) return LOCKSTEP_ENOMEM;
     memset(e, 0, offsetof(struct entities, message));
     e->host = host;
     buffer_open(&e->mail.envelopes, INT32_MAX); /* Y5 sets the limits */
     buffer_open(&e->mail.records, INT32_MAX);
-    e->cells = cells_open();
-    e->notes = cells_open();
+    e->cells = cells_open(host->secret);
+    e->notes = cells_open(host->secret);
     e->ledger.limits = (struct limits){.turns = TURNS_MAX, .messages = CAUSE_MESSAGES_DEFAULT};
     if (e->cells == NULL || e->notes == NULL) {
         entities_close(e);

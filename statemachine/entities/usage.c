@@ -6,13 +6,11 @@
 
 #include "statemachine/entities/entities_internal.h"
 
-#define QUOTA_BYTES_DEFAULT (UINT64_C(2) << 30)
-
 LOCKSTEP_LAYOUT(limits, quota, turns, messages);
 
 static uint64_t usage_quota_bytes(const struct entities *e)
 {
-    return e->ledger.limits.quota != 0 ? e->ledger.limits.quota : QUOTA_BYTES_DEFAULT;
+    return e->ledger.limits.quota != 0 ? e->ledger.limits.quota : e->host->first_quota_bytes;
 }
 
 static uint64_t usage_bytes(const struct entities *e)

@@ -176,7 +176,9 @@ static void measure_snapshot(const char *name, double turn_us)
 
 static void open_machine(void)
 {
-    static struct lockstep_host host = {.size = sizeof host, .abi = LOCKSTEP_MACHINE_ABI};
+    static const uint8_t secret[LOCKSTEP_SECRET_BYTES] = "any";
+    static struct lockstep_host host = {
+        .size = sizeof host, .abi = LOCKSTEP_MACHINE_ABI, .first_quota_bytes = UINT64_MAX / 4, .secret = secret};
     host.definition = plugin.machine.definition;
     lk_assert(plugin.machine.open(&host, &machine) == 0);
 }

@@ -24,6 +24,7 @@ static struct model {
     struct cell head;
 } models[KEYS];
 static char noise[8192];
+static const uint8_t secret[LOCKSTEP_SECRET_BYTES] = "one", other_secret[LOCKSTEP_SECRET_BYTES] = "one\0 and another";
 
 static struct spot find(const struct cells *in, uint64_t number)
 {
@@ -33,7 +34,7 @@ static struct spot find(const struct cells *in, uint64_t number)
 
 static void setup(void)
 {
-    cells = cells_open();
+    cells = cells_open(secret);
     memset(models, 0, sizeof models);
     random_seed(&source, unit_seed(1));
     random_fill(&source, noise, sizeof noise);
@@ -127,7 +128,7 @@ static void *write_all(void *argument)
 
 static struct cells *restore(const struct buffer *bytes)
 {
-    struct cells *restored = cells_open();
+    struct cells *restored = cells_open(other_secret);
     for (size_t at = 0; at < buffer_count(bytes);) {
         const struct cell *cell = (const void *)(buffer_bytes(bytes) + at);
         struct spot spot = find(restored, number_of(cell));
@@ -140,7 +141,7 @@ static struct cells *restore(const struct buffer *bytes)
 /* Y22, Y23. The twin is restored in each round, and is written at rest. */
 START_TEST(snapshot_beside_changes_equals_that_of_a_restored_twin)
 {
-    struct cells *twin = cells_open();
+    struct cells *twin = cells_open(secret);
     change(twin, 100, 0);
     for (uint64_t round = 0; round < unit_rounds(100); round++) {
         bool fails = round % 5 == 4;
@@ -193,6 +194,41 @@ START_TEST(walk_between_changes_visits_each_lasting_cell_once)
 }
 END_TEST
 
+START_TEST(keys_that_collide_under_one_secret_spread_under_another) /* M10 */
+{
+    struct cells *other = cells_open(other_secret);
+    char key[UINT8_MAX] = "";
+    const size_t key_bytes = (size_t[]){4, 12, 23, 200, UINT8_MAX}[_i]; /* XXH3 has other code for each */
+    unsigned shared = 0;
+    for (uint32_t number = 0, found = 0; found < 64; number++) {
+        memcpy(key, &number, sizeof number);
+        if (cells_address_hash(cells, 0, key, key_bytes) >> INDEX_TAG_BITS != 0) continue;
+        shared += cells_address_hash(other, 0, key, key_bytes) >> INDEX_TAG_BITS == 0;
+        found++;
+    }
+    ck_assert_uint_le(shared, 3);
+    cells_close(other);
+}
+END_TEST
+
+static bool visit_one(void *context, const struct cell *cell)
+{
+    (void)context, (void)cell;
+    return false;
+}
+
+START_TEST(cursors_do_not_show_the_hashes) /* M10: the hashes rise, and the cursors do so only by chance */
+{
+    unsigned pages = 0, rises = 0;
+    change(NULL, 30 * KEYS, 0);
+    for (uint64_t from = 0, next; (next = cells_walk(cells, from, visit_one, NULL)) != 0; from = next, pages++)
+        rises += next > from;
+    ck_assert_uint_gt(rises, pages / 3);
+    ck_assert_uint_lt(rises, pages / 3 * 2);
+    ck_assert_uint_eq(cells_walk(cells, UINT64_MAX, visit_one, NULL), 0);
+}
+END_TEST
+
 /* All hashes fall into the last shard: spread over that shard, or crowded at its very end. */
 START_TEST(shard_grows_and_shrinks_whatever_its_hashes_are)
 {
@@ -221,6 +257,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, cells_keep_their_records_and_give_up_their_timers_in_order);
     tcase_add_test(tests, snapshot_beside_changes_equals_that_of_a_restored_twin);
     tcase_add_loop_test(tests, snapshot_of_overwritten_memory_is_refused, 0, sizeof(struct cell) + 1);
+    tcase_add_loop_test(tests, keys_that_collide_under_one_secret_spread_under_another, 0, 5);
+    tcase_add_test(tests, cursors_do_not_show_the_hashes);
     tcase_add_test(tests, walk_between_changes_visits_each_lasting_cell_once);
     tcase_add_loop_test(tests, shard_grows_and_shrinks_whatever_its_hashes_are, 0, 2);
 }
