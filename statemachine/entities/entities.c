@@ -65,13 +65,11 @@ struct request {
     struct scan scan;
 };
 
-/* Leaves the machine ready for the real run. */
 static void verb_dry_run(struct entities *e, const void *context)
 {
     struct request request = *(const struct request *)context;
     (void)request.verb->run(e, &request.scan);
     mail_drain(e, true);
-    mail_begin(e);
     e->reply_end = e->reply;
 }
 

@@ -56,7 +56,7 @@ struct address {
 /* The kinds of mail behind those of enum lockstep_rule_kind. */
 enum { MAIL_CONTROL = LOCKSTEP_FAULT + 1, MAIL_ANSWER, MAIL_JOB };
 
-#define INCARNATION_ENDED UINT64_MAX /* the sender ended in the turn that sent the mail */
+#define INCARNATION_ENDED UINT64_MAX /* the entity had ended or restarted before the mail was kept */
 
 /* A message without its record. */
 struct envelope {
@@ -288,7 +288,7 @@ void mail_commit(struct entities *e, size_t count, bool sender_ends);
 /* Y27: so many copies of this mail were handled, or dropped by a person. */
 void mail_settle(struct entities *e, const struct envelope *envelope, uint64_t copies);
 /* Y8: the envelope in which a failed message returns. false = the message cannot return. */
-bool mail_turn_back(const struct envelope *envelope, int32_t code, struct envelope *ret);
+bool mail_turn_back(const struct entities *e, const struct envelope *envelope, int32_t code, struct envelope *ret);
 /* Refuses if the present cause has led to too many messages. */
 int32_t mail_check_total(struct entities *e);
 /* Empty the queue, which ends the present cause. may_deliver: false = all messages wait. */
@@ -302,6 +302,8 @@ void waiting_add(struct entities *e, const struct envelope *envelope, struct wor
 void waiting_leave_cause(struct entities *e);
 /* Since when the oldest message waits; NEVER = no message waits. */
 uint64_t waiting_since_ns(const struct entities *e);
+/* Whether the oldest message will become a dead letter without a turn. */
+bool waiting_first_is_beyond_total(const struct entities *e);
 /* Handle the oldest message. mail_drain() must follow. is_blamed: the message has broken the machine, so no handler may run. */
 void waiting_deliver_first(struct entities *e, bool is_blamed);
 verb_function waiting_list;
@@ -363,6 +365,8 @@ bool usage_is_above_quota(const struct entities *e);
 bool usage_is_above_twice(const struct entities *e);
 /* Y26: do some work without events, and undo it. Returns whether the work adds bytes without making the entities fewer. */
 bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context), const void *context);
+/* Whether a dry run may use more memory. If not, its further messages wait, and so count as added bytes. */
+bool usage_can_undo_more(const struct entities *e);
 int32_t usage_refuse(struct entities *e);
 verb_function usage_describe, usage_set_limits;
 

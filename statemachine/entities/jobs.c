@@ -130,13 +130,6 @@ static void job_offer(struct entities *e, struct job *job)
         e->events->event(e->events, event, (size_t)sprintf(event, ".queue/%s", job->queue.name), "", 0);
 }
 
-static void job_mark_failed(struct entities *e, struct job *job)
-{
-    job_delist(e, job);
-    job_enlist(e, job, JOB_FAILED);
-    job_store(e, job, JOB_FAILED, NEVER);
-}
-
 static void job_remove(struct entities *e, struct job *job)
 {
     job_delist(e, job);
@@ -200,7 +193,9 @@ static void job_give_up(struct entities *e, struct job *job, bool may_run_handle
         mail_settle(e, &envelope, 1);
         job_remove(e, job);
     } else {
-        job_mark_failed(e, job);
+        job_delist(e, job);
+        job_enlist(e, job, JOB_FAILED);
+        job_store(e, job, JOB_FAILED, NEVER);
     }
 }
 
@@ -291,22 +286,13 @@ int32_t jobs_fail(struct entities *e, struct scan *scan)
     return 0;
 }
 
-/* The text of an answer that cannot be read, on a single line. */
+/* The text of an answer that cannot be read, on a single line. A mark keeps a part of an answer from ever being read. */
 static struct word job_spell_answer(struct entities *e, struct word answer)
 {
-    for (size_t i = 0; i < answer.bytes; i++) e->text[i] = (unsigned char)answer.text[i] < ' ' ? ' ' : answer.text[i];
-    return (struct word){e->text, answer.bytes};
-}
-
-/* No dead letter can hold this answer. The work is done, so the job is not offered again unless a person says so. */
-static int32_t job_keep_without_answer(struct entities *e, struct job *job)
-{
-    why_say(e->why, "the answer cannot be read, and is too long to keep, so the job has failed: %s", e->why);
-    job_explain(e, job, e->why);
-    job_mark_failed(e, job);
-    queue_store(e, &job->queue);
-    e->reply_end = stpcpy(e->reply_end, e->why);
-    return 0;
+    char *to = spell_word(e->text, answer.bytes > ANSWER_BYTES_KEPT ? "(truncated) " : "");
+    for (size_t i = 0; i < answer.bytes && i < ANSWER_BYTES_KEPT; i++)
+        *to++ = (unsigned char)answer.text[i] < ' ' ? ' ' : answer.text[i];
+    return word_between(e->text, to);
 }
 
 /* Y17: the first answer ends the job, also from a worker whose lease has ended. The answer then takes the job's place (Y27). */
@@ -320,7 +306,6 @@ int32_t jobs_done(struct entities *e, struct scan *scan)
     (void)job_envelope(e, &job, MAIL_ANSWER, &envelope);
     if (answer.bytes != 0) code = message_read_kept(e, answer, &envelope);
     bool is_read = code == 0;
-    if (!is_read && answer.bytes > ANSWER_BYTES_KEPT) return job_keep_without_answer(e, &job);
     job_remove(e, &job);
     queue_store(e, &job.queue);
     if (is_read && answer.bytes != 0) code = turn_take(e, &envelope);

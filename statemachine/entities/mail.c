@@ -13,7 +13,6 @@ enum {
     BUDGET_MESSAGES = 2 * LOCKSTEP_MESSAGES_MAX,
     BUDGET_BYTES = 2 * LOCKSTEP_MESSAGES_BYTES_MAX,
     BUDGET_STEPS = 50000000,
-    BUDGET_UNDO_BYTES = 1 << 20,
 };
 
 static struct envelope *mail_queued(const struct mail *mail, size_t *ret_count)
@@ -32,8 +31,7 @@ void mail_begin(struct entities *e)
 bool mail_has_budget(const struct entities *e)
 {
     return e->turns < e->ledger.limits.turns && e->steps < BUDGET_STEPS && e->mail.count <= BUDGET_MESSAGES &&
-           buffer_count(&e->mail.records) <= BUDGET_BYTES &&
-           (!e->is_dry_run || cells_undo_bytes(e->cells) + cells_undo_bytes(e->notes) < BUDGET_UNDO_BYTES);
+           buffer_count(&e->mail.records) <= BUDGET_BYTES && (!e->is_dry_run || usage_can_undo_more(e));
 }
 
 void *mail_post(struct entities *e, struct envelope *envelope, const void *record)
@@ -81,13 +79,18 @@ void mail_commit(struct entities *e, size_t count, bool sender_ends)
     e->ledger.caused += sent;
     e->mail.cause.messages += sent;
     for (struct envelope *envelope = end - sent; envelope < end; envelope++) {
-        envelope->incarnation = mail_can_come_back(e, envelope) ? INCARNATION_ENDED : 0;
-        references += envelope->incarnation != 0;
+        if (mail_can_come_back(e, envelope)) {
+            envelope->incarnation = INCARNATION_ENDED;
+            references++;
+        } else if (envelope->kind == MAIL_CONTROL) {
+            bool exists = entity_find(e, &envelope->to).cell != NULL;
+            envelope->incarnation = exists ? sender_hold(e, &envelope->to, 1) : INCARNATION_ENDED;
+        }
     }
     if (references == 0 || sender_ends) return;
     uint64_t incarnation = sender_hold(e, &end[-1].from, references);
     for (struct envelope *envelope = end - sent; envelope < end; envelope++)
-        if (envelope->incarnation != 0) envelope->incarnation = incarnation;
+        if (envelope->kind != MAIL_CONTROL && envelope->incarnation != 0) envelope->incarnation = incarnation;
 }
 
 void mail_settle(struct entities *e, const struct envelope *envelope, uint64_t copies)
@@ -98,9 +101,11 @@ void mail_settle(struct entities *e, const struct envelope *envelope, uint64_t c
                        copies);
 }
 
-bool mail_turn_back(const struct envelope *envelope, int32_t code, struct envelope *ret)
+bool mail_turn_back(const struct entities *e, const struct envelope *envelope, int32_t code, struct envelope *ret)
 {
-    if (envelope->kind != LOCKSTEP_MESSAGE || envelope->incarnation == 0) return false;
+    if (envelope->kind != LOCKSTEP_MESSAGE || envelope->incarnation == 0 ||
+        !sender_is_present(e, &envelope->from, envelope->incarnation))
+        return false;
     *ret = (struct envelope){.kind = LOCKSTEP_RETURN,
                              .code = code,
                              .layout = envelope->layout,
@@ -125,7 +130,7 @@ static void mail_deliver(struct entities *e, const struct envelope *envelope)
     int32_t code = turn_take(e, envelope);
     if (code == 0)
         mail_settle(e, envelope, 1);
-    else if (mail_turn_back(envelope, code, &back))
+    else if (mail_turn_back(e, envelope, code, &back))
         (void)mail_post(e, &back, &e->message);
     else
         letters_add(e, envelope, code, message_spell(e, envelope->layout));

@@ -46,11 +46,11 @@ static void tick_set_timer(struct entities *e, const struct address *address, ui
     entity_store(e, address, &spot, (struct cell){.due_ns = due_ns, .phase = spot.cell->phase, .condition = condition});
 }
 
-/* Keep a timer that has failed, for this entity alone (Y25). The reason is in `why`. */
+/* Keep a timer that has failed, for this incarnation alone (Y25). The reason is in `why`. */
 static void tick_keep_timer(struct entities *e, struct envelope *envelope, int32_t code)
 {
     e->ledger.caused++;
-    envelope->incarnation = sender_hold(e, &envelope->to, 1);
+    if (envelope->incarnation == 0) envelope->incarnation = sender_hold(e, &envelope->to, 1);
     letters_add(e, envelope, code, message_spell(e, envelope->layout));
 }
 
@@ -70,6 +70,8 @@ static void tick_entity(struct entities *e, const struct cell *cell, bool is_bla
     } else {
         int32_t code = turn_take(e, &envelope);
         if (code == 0) return;
+        if (code == LOCKSTEP_FAULTED && e->types[envelope.to.type].behaviour->on_fault == LOCKSTEP_RESTART)
+            envelope.incarnation = INCARNATION_ENDED;
         tick_keep_timer(e, &envelope, code);
         cell = entity_find(e, &envelope.to).cell;
         if (cell != NULL && cell->due_ns <= e->time_ns)
@@ -83,12 +85,14 @@ static void tick_deliver(struct entities *e, const void *is_blamed)
     mail_drain(e, e->ledger.search.ticks_left == 0);
 }
 
-/* Y26: above twice the quota, only a message that adds nothing is handled. */
+/* Y26: above twice the quota, a message waits if its turn would add to the state. A message that lacks only the rest of this
+ * tick's budget is tried again by the next tick. */
 static void tick_message(struct entities *e, bool is_blamed)
 {
     const char *client = e->client;
-    if (!is_blamed && usage_is_above_twice(e) && usage_would_grow(e, tick_deliver, &is_blamed))
-        e->ledger.waiting_due_ns = e->time_ns + LOCKSTEP_SECONDS(1);
+    if (e->ledger.search.ticks_left == 0 && usage_is_above_twice(e) && !waiting_first_is_beyond_total(e) &&
+        usage_would_grow(e, tick_deliver, &is_blamed))
+        e->ledger.waiting_due_ns = e->time_ns + (e->turns == 0 ? LOCKSTEP_SECONDS(1) : 1);
     else
         tick_deliver(e, &is_blamed);
     e->client = client;

@@ -158,9 +158,6 @@ static int32_t turn_find_rule(struct entities *e, const struct envelope *envelop
     const struct type *type = &e->types[spot->type];
     uint32_t phase = spot->cell != NULL ? spot->cell->phase : 0;
     const char *phase_name = type->behaviour->phases[phase];
-    if (envelope->kind != LOCKSTEP_MESSAGE && envelope->incarnation != 0 &&
-        !sender_is_present(e, &envelope->to, envelope->incarnation))
-        return REFUSE(e, LOCKSTEP_ABSENT, "it has ended or restarted since"); /* Y25 */
     if (spot->cell != NULL && spot->cell->condition != CONDITION_RUNNING)
         return REFUSE(e, LOCKSTEP_STOPPED, "it was stopped after a fault, and takes .resume, .restart, .end");
     if (envelope->kind == LOCKSTEP_TIMER && strcmp((const char *)&e->message, phase_name) != 0)
@@ -256,6 +253,9 @@ int32_t turn_take(struct entities *e, const struct envelope *envelope)
     const void *message = NULL;
     e->turns++;
     if (address_check_type(e, &envelope->to) != 0) return LOCKSTEP_MALFORMED;
+    if (envelope->kind != LOCKSTEP_MESSAGE && envelope->incarnation != 0 &&
+        !sender_is_present(e, &envelope->to, envelope->incarnation))
+        return REFUSE(e, LOCKSTEP_ABSENT, "it has ended or restarted since"); /* Y25 */
     struct spot spot = entity_find(e, &envelope->to);
     if (envelope->kind == MAIL_CONTROL) return supervision_control(e, envelope, &spot);
     int32_t code = turn_find_rule(e, envelope, &spot, &rule);

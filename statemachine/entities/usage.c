@@ -39,6 +39,8 @@ bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const
     struct ledger ledger = e->ledger;
     struct lockstep_replies *events = e->events;
     uint64_t bytes = usage_bytes(e), entities = cells_total(e->cells);
+    uint32_t turns = e->turns, steps = e->steps;
+    size_t mail_count = e->mail.count, mail_bytes = buffer_count(&e->mail.records);
     e->events = NULL;
     e->is_dry_run = true;
     cells_begin_undo(e->cells);
@@ -50,7 +52,16 @@ bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const
     e->is_dry_run = false;
     e->events = events;
     e->ledger = ledger;
+    e->turns = turns;
+    e->steps = steps;
+    e->mail.count = mail_count;
+    buffer_truncate(&e->mail.records, mail_bytes);
     return grows;
+}
+
+bool usage_can_undo_more(const struct entities *e)
+{
+    return cells_undo_bytes(e->cells) + cells_undo_bytes(e->notes) < (1 << 20) + usage_quota_bytes(e) / 8;
 }
 
 int32_t usage_refuse(struct entities *e)

@@ -47,6 +47,15 @@ uint64_t waiting_since_ns(const struct entities *e)
     return first != 0 && note_read(e, NOTE_WAITING, NUMBER_KEY(first), &head, sizeof head) ? head.since_ns : NEVER;
 }
 
+bool waiting_first_is_beyond_total(const struct entities *e)
+{
+    struct waiting_head head;
+    struct cause cause;
+    (void)note_read(e, NOTE_WAITING, NUMBER_KEY(e->ledger.waiting.first), &head, sizeof head);
+    (void)note_read(e, NOTE_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
+    return cause.messages > e->ledger.limits.messages;
+}
+
 /* Take the first message out of the state, and make its cause the present cause. Returns the message, which is in e->text. */
 static struct word waiting_take(struct entities *e, struct envelope *ret)
 {
@@ -73,7 +82,7 @@ static void waiting_deliver(struct entities *e, struct envelope *envelope, struc
     if (code == 0) code = turn_take(e, envelope);
     if (code == 0)
         mail_settle(e, envelope, 1);
-    else if (mail_turn_back(envelope, code, &back))
+    else if (mail_turn_back(e, envelope, code, &back))
         waiting_add(e, &back, message);
     else
         letters_add(e, envelope, code, message);
