@@ -248,6 +248,7 @@ static int status_show(const struct cli *cli, const Lockstep__V1__OverviewRespon
                overview->cluster->id[0] != 0 ? overview->cluster->id : "without an id", overview->node);
         status_print_positions(overview, stdout);
     }
+    status_print_application(overview, is_wide);
     status_print_problems(overview);
     status_print_notes(overview);
     fflush(stdout);

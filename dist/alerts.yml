@@ -42,10 +42,11 @@ groups:
       summary: 'All members run, but the problems of {{ $labels.instance }} raise no alert.'
       description: Check the target's address, and the certificate of Prometheus.
 
-  # Left out: the two codes that have a rule above, and the codes of level info.
+  # Left out: the codes that have a rule of their own, and the codes of level info.
   - alert: LockstepProblem
     expr: |
-      lockstep_problem{code!~"no_leader|member_silent",
+      lockstep_problem{code!~"no_leader|member_silent|jobs_stuck|jobs_failed",
+                       code!~"quota_near|quota_reached|quota_doubled|messages_stuck|dead_letters|entities_stopped",
                        code!~"not_founded|needs_snapshot|file_differs|tls_optional|versions_differ|upgrade_waits"}
         * on (job, instance) group_left (node) lockstep_node_info == 1
     for: 1m
@@ -70,6 +71,7 @@ groups:
         {{- else if eq $code "machine_impaired" -}} Upgrade to a repaired machine.
         {{- else if eq $code "memory_low" -}} Raise runner.memory, or make the state smaller.
         {{- else if eq $code "out_of_memory" -}} Give {{ $node }} more memory, or raise runner.memory.
+        {{- else if eq $code "quota_too_high" -}} Give {{ $node }} more memory, or lower the quota with `lockstep state quota SIZE`.
         {{- else if eq $code "bad_release" -}} Go back to the previous version of the machine.
         {{- else if eq $code "skip_in_doubt" -}} Bring all members back, or skip the command yourself.
         {{- else if eq $code "state_differs" -}}
@@ -82,6 +84,45 @@ groups:
         {{- else if eq $code "clients_full" -}} See which clients hold the most, or raise the limit.
         {{- else if eq $code "build_too_old" -}} Restart {{ $node }} with the newest build.
         {{- else if eq $code "unknown" -}} Ask {{ $node }} itself for its status.
+        {{- end }} See `lockstep explain {{ $code }}`.
+
+  # All nodes see the same application, so these four rules fire once for a cluster.
+  - alert: LockstepJobsStuck
+    expr: max by (job, queue) (lockstep_app_queue_oldest_job_seconds and lockstep_app_queue_stuck == 1)
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: 'A job of queue {{ $labels.queue }} has been open for {{ $value | humanizeDuration }}.'
+      description: Start a worker, or see why the jobs do not end. See `lockstep jobs {{ $labels.queue }}`.
+
+  - alert: LockstepJobsFailed
+    expr: max by (job, queue) (lockstep_app_queue_failed_jobs) > 0
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: 'Failed jobs in queue {{ $labels.queue }}: {{ $value }}.'
+      description: Mend the cause, then run `lockstep jobs --retry QUEUE`. See `lockstep jobs {{ $labels.queue }} --failed`.
+
+  - alert: LockstepQuotaReached
+    expr: max by (job) (lockstep_problem{code=~"quota_reached|quota_doubled"}) == 1
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: Commands that add data are refused.
+      description: Remove data, or raise the quota with `lockstep state quota SIZE`.
+
+  - alert: LockstepApplicationProblem
+    expr: max by (job, code) (lockstep_problem{code=~"quota_near|messages_stuck|dead_letters|entities_stopped"}) == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: 'The application has the problem {{ $labels.code }}.'
+      description: >-
+        {{ $code := $labels.code }}
+        {{- if eq $code "quota_near" -}} Remove data, or raise the quota with `lockstep state quota SIZE`.
+        {{- else if eq $code "messages_stuck" -}} Raise the quota if it is reached. Otherwise lower the load.
+        {{- else if eq $code "dead_letters" -}} Read the reasons, then deliver each dead letter again, or drop it.
+        {{- else if eq $code "entities_stopped" -}} Repair the machine, then send each entity .resume, .restart or .end.
         {{- end }} See `lockstep explain {{ $code }}`.
 
   - alert: LockstepSlowCommit

@@ -14,6 +14,7 @@
 #include "base/assert.h"
 #include "server/build.h"
 #include "server/park.h"
+#include "server/system.h"
 #include "storage/backup.h"
 
 enum { LISTED_A_LOOK = 1000 }; /* descriptors, on average; listing them takes about a millisecond */
@@ -103,8 +104,7 @@ int host_open(const struct node_options *options, struct host **ret)
     (void)snprintf(host->facts.commit, sizeof host->facts.commit, "%s", build_commit);
     host->facts.started_ns = host_clock_ns(CLOCK_REALTIME);
     host->facts.backup_s = host_backup_s(&host->data);
-    uint64_t total_bytes = uv_get_total_memory(), group_bytes = uv_get_constrained_memory();
-    host->facts.memory_bytes_max = group_bytes != 0 && group_bytes < total_bytes ? group_bytes : total_bytes;
+    host->facts.memory_bytes_max = system_memory_bytes();
     host_look(host);
     park_open(&host->park);
     if (park_thread_start(&host->thread, "ls-host", host_thread_run, host) != 0) {

@@ -105,6 +105,7 @@ enum {
     PATIENCE,
     MEMORY,
     ON_FAULT,
+    STUCK_AFTER,
     TLS_CA,
     TLS_CERTIFICATE,
     TLS_KEY,
@@ -188,6 +189,9 @@ static const struct setting settings[SETTINGS] = {
     [ON_FAULT] =
         {"runner.on_fault", KIND_ON_FAULT, PLACE(node.stops_on_fault), 0, 1, "skip",
          "Whether this node, as the leader, skips a command that breaks the machine, or leaves that to the operator."},
+    [STUCK_AFTER] =
+        {"runner.stuck_after", KIND_DURATION, PLACE(node.stuck_after_ns), 1000 * MS, 365 * (86400000 * MS), "5m",
+         "An open job or a waiting message of this age is a problem. Choose more than the longest job needs."},
     [TLS_CA] = {"tls.ca", KIND_TEXT, PLACE(tls.ca), 0, 0, "tls/ca.pem",
                 "The file with the trusted CAs. The table [tls] turns TLS on, even if the table is empty."},
     [TLS_CERTIFICATE] = {"tls.certificate", KIND_TEXT, PLACE(tls.certificate), 0, 0, "tls/{node}.pem",

@@ -9,9 +9,10 @@
 #include <xxhash.h>
 
 #include "base/crc32c.h"
+#include "statemachine/entities/record.h"
 
 enum {
-    BOARD_BYTES = 64 << 10, /* the largest page, so that the mailboxes begin on pages of their own */
+    BOARD_BYTES = 256 << 10, /* a multiple of the largest page, so that the mailboxes begin on pages of their own */
     INBOX_BYTES = 4 * BLOCK_BYTES_MAX,
     EVENTS_BYTES = 16 << 20,
     STATE_BYTES = 4 << 20,
@@ -19,8 +20,8 @@ enum {
     WARM_BYTES = 512 << 10,
     HASH_READS_MAX = 100, /* a machine that keeps overwriting the board must not hold the node */
 };
-static_assert(sizeof(struct channel_board) + sizeof(struct metric_table) <= BOARD_BYTES,
-              "the mailboxes begin behind both");
+static_assert(sizeof(struct channel_board) + sizeof(struct metric_table) + sizeof(struct application) <= BOARD_BYTES,
+              "the mailboxes begin after all three");
 static_assert(EVENT_RECORD_BYTES_MAX + MAILBOX_RECORD_HEADER_BYTES <= EVENTS_BYTES / 2, "every record fits");
 
 size_t channel_bytes(const struct runner_setup *setup)
@@ -49,6 +50,7 @@ static struct mailbox channel_mailbox(struct mailbox_counters *counters, uint8_t
 struct channel channel_at(void *memory, const struct runner_setup *setup)
 {
     struct channel channel = {.board = memory, .metrics = (void *)((struct channel_board *)memory + 1)};
+    channel.application = (void *)(channel.metrics + 1);
     uint8_t *next = (uint8_t *)memory + BOARD_BYTES;
     channel.inbox = channel_mailbox(&channel.board->inbox, &next, INBOX_BYTES);
     channel.queries = channel_mailbox(&channel.board->queries, &next, setup->queries_bytes);
@@ -121,6 +123,29 @@ void channel_fail(struct channel_board *board, enum fault_cause cause, int detai
     board->fault = (struct machine_fault){.call = (uint16_t)board->call, .cause = (uint16_t)cause, .detail = detail};
     snprintf(board->why, sizeof board->why, "%s", why);
     board->flags |= RUNNER_FAILED;
+}
+
+static void channel_clean_name(char name[LOCKSTEP_WORD_BYTES])
+{
+    if (!name_is_valid(name)) strcpy(name, "_");
+}
+
+void channel_application_take(struct channel *channel, struct application *ret)
+{
+    const struct application *from = channel->application;
+    struct application_totals *totals = &ret->totals;
+    *totals = from->totals;
+    if (totals->queue_count > APPLICATION_QUEUES_MAX) totals->queue_count = 0;
+    if (totals->type_count > LOCKSTEP_TYPES_MAX) totals->type_count = 0;
+    memcpy(ret->queues, from->queues, totals->queue_count * sizeof *ret->queues);
+    memcpy(ret->types, from->types, totals->type_count * sizeof *ret->types);
+    channel->board->application_step = APPLICATION_TAKEN;
+    for (size_t i = 0; i < totals->queue_count; i++) channel_clean_name(ret->queues[i].name);
+    for (struct application_type *type = ret->types; type < ret->types + totals->type_count; type++) {
+        channel_clean_name(type->name);
+        if (type->phase_count > LOCKSTEP_PHASES_MAX) type->phase_count = 0;
+        for (size_t i = 0; i < type->phase_count; i++) channel_clean_name(type->phases[i].name);
+    }
 }
 
 /* X7: whether this is the command that failed, or a later command with the same bytes. */

@@ -16,6 +16,7 @@
 
 #include "base/reply.h"
 #include "proto/block.h"
+#include "statemachine/entities/application.h"
 #include "statemachine/mailbox.h"
 #include "statemachine/metrics.h"
 #include "statemachine/sessions.h"
@@ -99,6 +100,9 @@ enum runner_flag {
 /* The use of a snapshot, from the least urgent to the most urgent. */
 enum state_purpose { STATE_UNWANTED, STATE_FOR_STORAGE, STATE_FOR_EVIDENCE, STATE_FOR_TRIAL, STATE_FOR_SUCCESSOR };
 
+/* O8: the node sets WANTED; the runner fills channel.application and sets READY; the node copies that and sets TAKEN. */
+enum application_step { APPLICATION_NEVER_WANTED, APPLICATION_WANTED, APPLICATION_READY, APPLICATION_TAKEN };
+
 struct channel_board {
     struct mailbox_counters inbox, queries, answers, events, state, lines;
 
@@ -114,7 +118,8 @@ struct channel_board {
     /* The runner applies and answers nothing, because it writes the snapshot of this block. The runner sets the word,
      * and the node resets it to 0. */
     _Atomic raft_index paused_index;
-    _Atomic uint32_t watched; /* wake the node for new events */
+    _Atomic uint32_t watched;          /* wake the node for new events */
+    _Atomic uint32_t application_step; /* enum application_step; the runner writes it, too */
     struct runner_setup setup;
 
     /* Written by the runner. */
@@ -194,7 +199,8 @@ enum { EVENT_RECORD_BYTES_MAX = sizeof(struct command_record) + BLOCK_BYTES_MAX 
 /* One side's view of the memory. */
 struct channel {
     struct channel_board *board;
-    struct metric_table *metrics; /* behind the board */
+    struct metric_table *metrics;    /* behind the board */
+    struct application *application; /* after the metrics */
     struct mailbox inbox, queries, answers, events, state, lines;
 };
 
@@ -222,6 +228,9 @@ void channel_fail(struct channel_board *board, enum fault_cause cause, int detai
 /* Copy a checked block into the inbox, and mark those of its commands that are among `skips`. false = no room. */
 bool channel_put_block(struct channel *channel, const uint8_t *block, const struct block_header *header,
                        const struct skipped_command *skips, size_t skip_count);
+
+/* Copy the figures, after APPLICATION_READY. X1: in the copy, all counts are in range and all names are valid. */
+void channel_application_take(struct channel *channel, struct application *ret);
 
 struct runner_answer {
     log_position position; /* the position of this copy of the command; 0 = the answer is for a query */

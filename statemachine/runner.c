@@ -649,12 +649,26 @@ static void runner_start(struct runner *runner)
     announce(runner);
 }
 
+/* O8 */
+static void runner_describe_application(struct runner *runner)
+{
+    struct application *to = runner->channel.application;
+    uint64_t began_ns = runner_clock_ns(runner);
+    to->totals = (struct application_totals){0};
+    if (entities_definition(&runner->table) != NULL) entities_report(runner->machine, to);
+    to->totals.time_ns = runner->base.time_ns;
+    to->totals.spent_ns = runner_clock_ns(runner) - began_ns;
+    runner->board->application_step = APPLICATION_READY;
+    runner->unannounced++;
+}
+
 bool runner_work(struct runner *runner)
 {
     if (!runner->started && !runner->stopped) runner_start(runner);
     if (runner->started && has_blocks(runner)) apply_run(runner);
     if (runner->channel.inbox.broken || runner->channel.queries.broken) runner_stop(runner, CAUSE_GARBAGE, 0, "");
     if (!runner->started || runner->stopped) return false;
+    if (runner->board->application_step == APPLICATION_WANTED) runner_describe_application(runner);
     bool more = runner_snapshot_step(runner);
     unsigned queries = 0;
     while (queries < QUERIES_A_STEP_MAX && step_query(runner)) queries++;

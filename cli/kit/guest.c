@@ -162,16 +162,18 @@ static bool guest_run(struct guest *guest, enum guest_order order)
 
 static bool guest_finish(struct guest *guest, enum guest_order order)
 {
-    static struct metric metrics[METRICS_MAX];
+    static struct application figures;
+    if (guest->pid != 0) guest->channel.board->application_step = APPLICATION_WANTED;
     if (!guest_run(guest, order)) return false;
     buffer_close(&guest->finished);
     guest->finished = guest->output;
     guest->output = (struct buffer){0};
     guest->answer = word_of_buffer(&guest->finished);
     guest->state = (struct guest_state){guest->status.state_hash, guest->status.tick_due_ns, ""};
-    for (size_t i = guest->subject->facts.type_count > 0 ? metrics_read(guest->channel.metrics, metrics) : 0; i-- > 0;)
-        if (strcmp(metrics[i].key.name, "faults_total") == 0 && metrics[i].value > 0)
-            strcpy(guest->state.faulty_type, metrics[i].key.type);
+    if (guest->channel.board->application_step != APPLICATION_READY) return true;
+    channel_application_take(&guest->channel, &figures);
+    for (size_t i = figures.totals.type_count; i-- > 0;)
+        if (figures.types[i].faults > 0) strcpy(guest->state.faulty_type, figures.types[i].name);
     return true;
 }
 

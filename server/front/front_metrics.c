@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* front_metrics.c - the body of /metrics, in Prometheus' text format. Thread: loop.
- * Values have base units, and counters end in _total. Labels are limited by the number of members and by METRICS_MAX. */
+ * Values have base units, and counters end in _total. Labels are limited by the number of members, by METRICS_MAX
+ * and by struct application. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -161,6 +162,65 @@ static void app_metrics(const struct front *front, struct buffer *to)
         if (key->type[0] != 0) buffer_print(to, "{type=\"%s\"}", key->type);
         buffer_print(to, " %" PRIu64 "\n", metrics[i].value);
     }
+}
+
+static void entity_metrics(const struct application *figures, struct buffer *to)
+{
+    const struct application_type *type, *end = figures->types + figures->totals.type_count;
+    metric_head(to, "gauge", "app_entities", "Entities of a type in a phase.");
+    for (type = figures->types; type < end; type++)
+        for (size_t i = 0; i < type->phase_count; i++)
+            buffer_print(to, "lockstep_app_entities{type=\"%s\",phase=\"%s\"} %" PRIu64 "\n", type->name,
+                         type->phases[i].name, type->phases[i].entities);
+    metric_head(to, "gauge", "app_stopped_entities", "Entities that are stopped after a fault.");
+    for (type = figures->types; type < end; type++)
+        labelled(to, "app_stopped_entities", "type", type->name, (double)type->stopped);
+    metric_head(to, "counter", "app_faults_total", "Faults of handlers since the machine's process started.");
+    for (type = figures->types; type < end; type++)
+        labelled(to, "app_faults_total", "type", type->name, (double)type->faults);
+}
+
+static void job_queue_metrics(const struct overview_application *application, struct buffer *to)
+{
+    static const char *const columns[][2] = {
+        {"app_queue_jobs", "Open jobs."},
+        {"app_queue_waiting_jobs", "Open jobs that a worker could take now."},
+        {"app_queue_failed_jobs", "Jobs that have used up their attempts."},
+        {"app_queue_oldest_job_seconds", "How long the oldest open job has been open; 0 = none is."},
+        {"app_queue_stuck", "1 while that job is older than runner.stuck_after."},
+    };
+    for (size_t column = 0; column < sizeof columns / sizeof *columns; column++) {
+        metric_head(to, "gauge", columns[column][0], columns[column][1]);
+        for (size_t i = 0; i < application->figures->totals.queue_count; i++) {
+            const struct application_queue *queue = &application->figures->queues[i];
+            const double values[] = {(double)queue->jobs, (double)queue->waiting, (double)queue->failed,
+                                     (double)application->queues[i].age_ms / 1000, application->queues[i].is_stuck};
+            static_assert(sizeof values / sizeof *values == sizeof columns / sizeof *columns,
+                          "a value for each column");
+            labelled(to, columns[column][0], "queue", queue->name, values[column]);
+        }
+    }
+}
+
+/* O8: the figures of a built-in machine. Such a machine never calls host->metric, so no name occurs twice. */
+static void application_metrics(const struct overview_application *application, struct buffer *to)
+{
+    if (application->figures == NULL) return;
+    const struct application_totals *totals = &application->figures->totals;
+    gauge(to, "state_bytes", "Bytes of the state that count for the quota.", totals->bytes);
+    gauge(to, "state_quota_bytes", "Above this size of the state, commands that add data are refused.",
+          totals->quota_bytes);
+    gauge(to, "app_jobs", "Open jobs of all queues.", totals->jobs);
+    gauge(to, "app_failed_jobs", "Failed jobs of all queues.", totals->failed_jobs);
+    gauge(to, "app_dead_letters", "Messages that are dead letters.", totals->dead_letters);
+    gauge(to, "app_waiting_messages", "Messages between entities that wait for a tick.", totals->waiting_messages);
+    line_of_seconds(to, "gauge", "app_oldest_message_seconds",
+                    "How long the first of those messages has waited; 0 = none does.",
+                    application->messages.age_ms * FRONT_MS);
+    gauge(to, "app_queues_left_out", "Queues that have no metrics of their own, because there are too many.",
+          totals->queues_left_out);
+    job_queue_metrics(application, to);
+    entity_metrics(application->figures, to);
 }
 
 static void name_metrics(const struct node_options *options, struct buffer *to)
@@ -367,7 +427,8 @@ static void process_metrics(const struct node_host *host, struct buffer *to)
 void front_metrics_write(struct front *front, struct buffer *to)
 {
     node_status_read(front->node, &front->status);
-    overview_metrics(node_overview(front->node), to);
+    const struct overview *overview = node_overview(front->node);
+    overview_metrics(overview, to);
     node_metrics(front, to);
     machine_metrics(front, to);
     app_metrics(front, to);
@@ -381,4 +442,5 @@ void front_metrics_write(struct front *front, struct buffer *to)
     queue_metrics(front, to);
     disk_metrics(node_host_of(front->node), to);
     process_metrics(node_host_of(front->node), to);
+    application_metrics(&overview->application, to); /* last, because a support bundle truncates a long text */
 }

@@ -18,6 +18,15 @@
 enum { VIEW_FORMAT = 1, VIEW_CLIENTS_MAX = 30, VIEW_NOTES_MAX = RAFT_MEMBERS_MAX + 3, VIEW_HEX_BYTES = 33 };
 enum { VIEW_URL_BYTES = NODE_ADDRESS_BYTES_MAX + 16 };
 
+enum { VIEW_PHASES_MAX = LOCKSTEP_TYPES_MAX * LOCKSTEP_PHASES_MAX };
+
+struct view_application {
+    Lockstep__V1__Application message;
+    Lockstep__V1__JobQueue queues[APPLICATION_QUEUES_MAX], *queue_list[APPLICATION_QUEUES_MAX];
+    Lockstep__V1__EntityType types[LOCKSTEP_TYPES_MAX], *type_list[LOCKSTEP_TYPES_MAX];
+    Lockstep__V1__EntityPhase phases[VIEW_PHASES_MAX], *phase_list[VIEW_PHASES_MAX];
+};
+
 /* A response, and all that it points to. */
 struct view {
     struct front *front;
@@ -36,6 +45,7 @@ struct view {
     char client_names[VIEW_CLIENTS_MAX][SHARE_CLIENT_BYTES];
     char hex[1 + 3 * RAFT_MEMBERS_MAX][VIEW_HEX_BYTES]; /* the cluster's id; each node's id and two hashes */
     unsigned hex_count;
+    struct view_application application; /* must be last: it is large, so view_fill() does not zero it */
 };
 
 /* --- values --- */
@@ -286,12 +296,76 @@ static void view_clients(struct view *view)
     }
 }
 
+static void view_types(struct view_application *view, const struct application *figures)
+{
+    size_t phase_count = 0;
+    view->message.types = view->type_list;
+    view->message.n_types = figures->totals.type_count;
+    for (size_t i = 0; i < view->message.n_types; i++) {
+        const struct application_type *from = &figures->types[i];
+        Lockstep__V1__EntityType *to = view->type_list[i] = &view->types[i];
+        lockstep__v1__entity_type__init(to);
+        to->name = response_text(from->name);
+        to->entities = from->entities;
+        to->stopped = from->stopped;
+        to->phases = &view->phase_list[phase_count];
+        for (; to->n_phases < from->phase_count; to->n_phases++) {
+            Lockstep__V1__EntityPhase *phase = to->phases[to->n_phases] = &view->phases[phase_count++];
+            lockstep__v1__entity_phase__init(phase);
+            phase->name = response_text(from->phases[to->n_phases].name);
+            phase->entities = from->phases[to->n_phases].entities;
+        }
+    }
+}
+
+/* Add the queues that have a problem, or the other queues. */
+static void view_queues(struct view *view, bool with_problem)
+{
+    const struct overview_application *application = &view->overview->application;
+    Lockstep__V1__Application *message = &view->application.message;
+    for (size_t i = 0; i < application->figures->totals.queue_count; i++) {
+        const struct application_queue *from = &application->figures->queues[i];
+        if ((from->failed > 0 || application->queues[i].is_stuck) != with_problem) continue;
+        Lockstep__V1__JobQueue *to = message->queues[message->n_queues++] = &view->application.queues[i];
+        lockstep__v1__job_queue__init(to);
+        to->name = response_text(from->name);
+        to->jobs = from->jobs;
+        to->waiting = from->waiting;
+        to->failed = from->failed;
+        if (from->jobs > 0) to->oldest_ms = view_time_ms(view, application->queues[i].age_ms);
+        to->stuck = application->queues[i].is_stuck;
+    }
+}
+
+static void view_application(struct view *view)
+{
+    const struct overview_application *from = &view->overview->application;
+    if (from->figures == NULL) return;
+    const struct application_totals *totals = &from->figures->totals;
+    Lockstep__V1__Application *to = view->response.application = &view->application.message;
+    lockstep__v1__application__init(to);
+    to->bytes = totals->bytes;
+    to->quota_bytes = totals->quota_bytes;
+    to->jobs = totals->jobs;
+    to->failed_jobs = totals->failed_jobs;
+    to->dead_letters = totals->dead_letters;
+    to->waiting_messages = totals->waiting_messages;
+    if (totals->waiting_messages > 0) to->oldest_message_ms = view_time_ms(view, from->messages.age_ms);
+    to->queues = view->application.queue_list;
+    to->queues_left_out = totals->queues_left_out;
+    view_queues(view, true);
+    view_queues(view, false);
+    view_types(&view->application, from->figures);
+}
+
 static void view_fill(struct front *front, const Lockstep__V1__OverviewRequest *request, struct view *ret)
 {
     struct timespec now;
     clock_gettime(CLOCK_REALTIME, &now);
     node_status_read(front->node, &front->status);
-    *ret = (struct view){.front = front, .overview = node_overview(front->node)};
+    memset(ret, 0, offsetof(struct view, application));
+    ret->front = front;
+    ret->overview = node_overview(front->node);
     lockstep__v1__overview_response__init(&ret->response);
     ret->response.format = VIEW_FORMAT;
     ret->response.time_ms = (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / FRONT_MS;
@@ -302,6 +376,7 @@ static void view_fill(struct front *front, const Lockstep__V1__OverviewRequest *
     view_notes(ret);
     view_nodes(ret);
     view_events(ret);
+    view_application(ret);
     if (request->history) view_history(ret, request->since);
     if (request->clients) view_clients(ret);
 }

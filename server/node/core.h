@@ -75,6 +75,7 @@ struct node {
 
     /* Each of these structs is defined in the file of its name, and only there. */
     struct node_answers *answers;
+    struct node_application *application;
     struct node_birth *birth;
     struct node_change *change;
     struct node_children *children;
@@ -142,15 +143,15 @@ struct node_part {
     void (*status)(const struct node *node, struct node_status *ret);
 };
 
-extern const struct node_part node_answers_part, node_birth_part, node_change_begin_part, node_change_part,
-    node_children_part, node_clock_part, node_chronicle_part, node_conditions_part, node_configurations_part,
-    node_decisions_part, node_disk_part, node_divergence_part, node_effects_part, node_events_part, node_fetch_part,
-    node_findings_part, node_forwards_part, node_health_part, node_hello_part, node_holds_part, node_install_part,
-    node_joint_part, node_leadership_part, node_limits_part, node_loads_part, node_machine_part, node_measures_part,
-    node_messages_part, node_observers_part, node_overview_part, node_peers_part, node_pledges_part, node_promise_part,
-    node_proposals_part, node_read_round_part, node_reads_part, node_repair_part, node_replays_part, node_reports_part,
-    node_snapshots_part, node_stop_part, node_ticks_part, node_trial_part, node_upgrade_part, node_verification_part,
-    node_versions_part, node_watchdog_part;
+extern const struct node_part node_answers_part, node_application_part, node_birth_part, node_change_begin_part,
+    node_change_part, node_children_part, node_clock_part, node_chronicle_part, node_conditions_part,
+    node_configurations_part, node_decisions_part, node_disk_part, node_divergence_part, node_effects_part,
+    node_events_part, node_fetch_part, node_findings_part, node_forwards_part, node_health_part, node_hello_part,
+    node_holds_part, node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part,
+    node_machine_part, node_measures_part, node_messages_part, node_observers_part, node_overview_part, node_peers_part,
+    node_pledges_part, node_promise_part, node_proposals_part, node_read_round_part, node_reads_part, node_repair_part,
+    node_replays_part, node_reports_part, node_snapshots_part, node_stop_part, node_ticks_part, node_trial_part,
+    node_upgrade_part, node_verification_part, node_versions_part, node_watchdog_part;
 
 static inline bool node_is_alive(const struct node *node)
 {

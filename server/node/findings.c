@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* findings.c - see findings.h. A problem has one of three sources, and the first source that names it wins:
+/* findings.c - see findings.h. A problem has one of four sources, and the first source that names it wins:
  *   1. The member's own report.
  *   2. This node's warnings about another member.
- *   3. Facts that no member can see alone: silence, cut links, different builds, the lack of a leader. */
+ *   3. Facts that no member can see alone: silence, cut links, different builds, the lack of a leader.
+ *   4. The figures of the application, which are the same on all members. */
 #include "server/node/findings.h"
 
 #include <ctype.h>
@@ -63,6 +64,17 @@ static bool findings_is_plain_command(const char *command)
     return true;
 }
 
+/* Where the command at the end of a line begins, with its colon; NULL = the line has none. */
+static char *findings_find_command(char *line)
+{
+    static const char *const beginnings[] = {": lockstep member ", ": lockstep machine ", ": lockstep jobs ",
+                                             ": lockstep list "};
+    char *found = NULL;
+    for (size_t i = 0; found == NULL && i < sizeof beginnings / sizeof *beginnings; i++)
+        found = strstr(line, beginnings[i]);
+    return found;
+}
+
 /* node_warn() gives the form of a line. The table supplies the parts that the line lacks. */
 static void findings_word(const struct node *node, const char *line, unsigned teller, struct overview_problem *p)
 {
@@ -72,8 +84,7 @@ static void findings_word(const struct node *node, const char *line, unsigned te
     findings_expand(fact, line, "this node", teller_name);
     text_printable(fact, sizeof fact, fact, strlen(fact));
 
-    char *command = strstr(fact, ": lockstep member ");
-    if (command == NULL) command = strstr(fact, ": lockstep machine ");
+    char *command = findings_find_command(fact);
     if (command != NULL && findings_is_plain_command(command)) {
         text_append(p->command, sizeof p->command, "%s", command + 2);
         *command = 0;
@@ -231,6 +242,122 @@ static void findings_no_leader(struct node *node, const struct presence *presenc
                      "nodes, and their disks");
 }
 
+/* --- O9: work that is stuck. A problem names the worst queue or type. --- */
+
+struct amount {
+    char text[64];
+};
+
+/* Such as "1 job has" or "1,200 jobs have". */
+static struct amount findings_amount(uint64_t count, const char *one, const char *several)
+{
+    struct amount ret = {""};
+    text_append(ret.text, sizeof ret.text, "%s %s", text_write_count(count).text, count == 1 ? one : several);
+    return ret;
+}
+
+static void findings_failed_jobs(struct node *node, const struct application *figures)
+{
+    const struct application_queue *worst = figures->queues;
+    for (size_t i = 0; i < figures->totals.queue_count; i++)
+        if (figures->queues[i].failed > worst->failed) worst = &figures->queues[i];
+    if (figures->totals.queue_count == 0 || worst->failed == 0) return;
+    char others[96] = "";
+    if (figures->totals.failed_jobs > worst->failed)
+        text_append(others, sizeof others, ", and %s in other queues",
+                    text_write_count(figures->totals.failed_jobs - worst->failed).text);
+    findings_see(node, OVERVIEW_NOBODY, PROBLEM_JOBS_FAILED, 0,
+                 "Queue %s has %s%s; mend the cause, then run `lockstep jobs --retry %s`, or give the jobs up with "
+                 "--drop: lockstep jobs %s --failed",
+                 worst->name, findings_amount(worst->failed, "failed job", "failed jobs").text, others, worst->name,
+                 worst->name);
+}
+
+static void findings_old_jobs(struct node *node, const struct overview_application *application)
+{
+    const struct application_queue *queues = application->figures->queues;
+    size_t oldest = 0, stuck = 0;
+    for (size_t i = 0; i < application->figures->totals.queue_count; i++) {
+        if (!application->queues[i].is_stuck) continue;
+        if (stuck++ == 0 || queues[i].oldest_ns < queues[oldest].oldest_ns) oldest = i;
+    }
+    if (stuck == 0) return;
+    const struct application_queue *queue = &queues[oldest];
+    char others[96] = "";
+    if (stuck > 1)
+        text_append(others, sizeof others, ". %s%s old jobs, too",
+                    application->figures->totals.queues_left_out > 0 ? "At least " : "",
+                    findings_amount(stuck - 1, "other queue has", "other queues have").text);
+    findings_see(node, OVERVIEW_NOBODY, PROBLEM_JOBS_STUCK, 0,
+                 "Queue %s has %s, the oldest for %s%s; start a worker, such as `lockstep work %s --exec PROGRAM`, "
+                 "or see why the jobs do not end: lockstep jobs %s",
+                 queue->name, findings_amount(queue->jobs, "open job", "open jobs").text,
+                 text_about_duration(application->queues[oldest].age_ms).text, others, queue->name, queue->name);
+}
+
+static void findings_stopped_entities(struct node *node, const struct application *figures)
+{
+    const struct application_type *worst = figures->types;
+    uint64_t stopped = 0;
+    for (const struct application_type *type = figures->types; type < figures->types + figures->totals.type_count;
+         type++) {
+        stopped += type->stopped;
+        if (type->stopped > worst->stopped) worst = type;
+    }
+    if (stopped == 0) return;
+    char others[96] = "";
+    if (stopped > worst->stopped)
+        text_append(others, sizeof others, ", and %s of other types", text_write_count(stopped - worst->stopped).text);
+    findings_see(node, OVERVIEW_NOBODY, PROBLEM_ENTITIES_STOPPED, 0,
+                 "A fault has stopped %s of type %s%s: lockstep list %s --stopped",
+                 findings_amount(worst->stopped, "entity", "entities").text, worst->name, others, worst->name);
+}
+
+/* Under load, a full state moves around its limit. So a problem lasts until the state is 1 % below that limit. */
+static bool findings_is_above(const struct node *node, enum problem_code code, uint64_t bytes, uint64_t limit_bytes)
+{
+    bool was_above = node->findings->subjects[OVERVIEW_NOBODY].before.holds >> code & 1;
+    return bytes > limit_bytes - (was_above ? limit_bytes / 100 : 0);
+}
+
+static void findings_quota(struct node *node, const struct application_totals *totals)
+{
+    const struct text_bytes used = text_about_bytes(totals->bytes), quota = text_about_bytes(totals->quota_bytes);
+    if (findings_is_above(node, PROBLEM_QUOTA_DOUBLED, totals->bytes / 2, totals->quota_bytes))
+        findings_see(node, OVERVIEW_NOBODY, PROBLEM_QUOTA_DOUBLED, 0,
+                     "The state has %s, and its quota is %s. Above twice the quota, timers and messages wait, and "
+                     "commands that add data are refused",
+                     used.text, quota.text);
+    else if (findings_is_above(node, PROBLEM_QUOTA_REACHED, totals->bytes, totals->quota_bytes))
+        findings_see(node, OVERVIEW_NOBODY, PROBLEM_QUOTA_REACHED, 0,
+                     "The state has %s, and its quota is %s. Above the quota, commands that add data are refused",
+                     used.text, quota.text);
+    else if (findings_is_above(node, PROBLEM_QUOTA_NEAR, totals->bytes,
+                               totals->quota_bytes - totals->quota_bytes / 5 - 1))
+        findings_see(node, OVERVIEW_NOBODY, PROBLEM_QUOTA_NEAR, 0, "The state has %s, and its quota is %s", used.text,
+                     quota.text);
+}
+
+static void findings_application(struct node *node, const struct overview_application *application)
+{
+    if (application->figures == NULL) return;
+    const struct application_totals *totals = &application->figures->totals;
+    findings_quota(node, totals);
+    findings_failed_jobs(node, application->figures);
+    findings_old_jobs(node, application);
+    findings_stopped_entities(node, application->figures);
+    if (totals->dead_letters > 0)
+        findings_see(
+            node, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
+            findings_amount(totals->dead_letters, "message is a dead letter", "messages are dead letters").text);
+    if (application->messages.is_stuck)
+        findings_see(node, OVERVIEW_NOBODY, PROBLEM_MESSAGES_STUCK, 0, "%s, the oldest for %s",
+                     findings_amount(totals->waiting_messages, "message waits", "messages wait").text,
+                     text_about_duration(application->messages.age_ms).text);
+}
+
+/* --- a look --- */
+
 /* The problems of a silent member have not ended; nothing is known about them. */
 static void findings_note_ends(struct node *node, unsigned peer)
 {
@@ -284,6 +411,7 @@ void node_findings_collect(struct node *node, const struct node_status *status, 
             findings_see(node, status->warned[i].peer, status->warned[i].code, 0, "%s", status->warnings[i]);
     if (node->identity.state == IDENTITY_COMPLETE && node_verdict_leader(node) == RAFT_MEMBERS_MAX)
         findings_no_leader(node, presence);
+    findings_application(node, &ret->application);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         findings_note_ends(node, peer);
         ret->own_problems |= subjects[peer].now.shown & UINT64_C(1) << PROBLEM_MEMBER_SILENT;

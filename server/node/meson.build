@@ -2,6 +2,7 @@
 # The node alone, without loop, threads or sockets: what the simulator runs too.
 lib_node = static_library('node',
   'answers.c',
+  'application.c',
   'birth.c',
   'change.c',
   'children.c',

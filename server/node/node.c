@@ -73,15 +73,16 @@ static const struct node_part *const parts[] = {
     &node_versions_part,     /* fetch and store the files of versions */
 
     /* 5. Answer the callers, and tidy up. */
-    &node_reads_part,    /* run the queries whose index is committed */
-    &node_forwards_part, /* give up requests that the leader did not answer */
-    &node_promise_part,  /* end the previous process's lease promise */
-    &node_holds_part,    /* free space in the ring */
-    &node_ticks_part,    /* propose a tick that is due, before clients can take that space */
-    &node_health_part,   /* follow this node's figures */
-    &node_overview_part, /* judge the cluster */
-    &node_reports_part,  /* compare the machine's hashes with those of the other members */
-    &node_peers_part,    /* update the transport's connections */
+    &node_reads_part,       /* run the queries whose index is committed */
+    &node_forwards_part,    /* give up requests that the leader did not answer */
+    &node_promise_part,     /* end the previous process's lease promise */
+    &node_holds_part,       /* free space in the ring */
+    &node_ticks_part,       /* propose a tick that is due, before clients can take that space */
+    &node_health_part,      /* follow this node's figures */
+    &node_application_part, /* ask the machine for its figures */
+    &node_overview_part,    /* judge the cluster */
+    &node_reports_part,     /* compare the machine's hashes with those of the other members */
+    &node_peers_part,       /* update the transport's connections */
 };
 enum { PART_COUNT = sizeof parts / sizeof parts[0] };
 
@@ -98,6 +99,7 @@ int node_open(const struct node_options *options, const struct node_env *env, co
     if (options->sessions.window == 0) node->options.sessions = session_limits_usual();
     if (options->replies_bytes == 0) node->options.replies_bytes = NODE_QUEUE_BYTES;
     if (options->queries_bytes == 0) node->options.queries_bytes = NODE_QUEUE_BYTES;
+    if (options->stuck_after_ns == 0) node->options.stuck_after_ns = 300000 * NODE_MS;
     if (options->patience_ns == 0) node->options.patience_ns = 30000 * NODE_MS;
     node->env = *env;
     node->owner = *owner;

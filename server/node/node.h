@@ -99,6 +99,7 @@ struct node_options {
     bool files_travel;         /* U8: versions' files may be sent to peers and taken from them */
     uint64_t patience_ns;      /* X9; 0 = 30 s */
     uint64_t memory_bytes;     /* X3: how much a machine may allocate; 0 = no limit */
+    uint64_t stuck_after_ns;   /* O9: a job or a waiting message of this age is a problem; 0 = 5 min */
     bool stops_on_fault;       /* X5: as the leader, never decide without the operator */
     uint64_t machine_delay_ns; /* X3: the node only votes for this long, before it starts its machine */
     const struct disk *disk;

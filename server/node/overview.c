@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "server/node/application.h"
 #include "server/node/chronicle.h"
 #include "server/node/conditions.h"
 #include "server/node/findings.h"
@@ -113,6 +114,7 @@ static void overview_look(struct node *node)
     if (status->ready != was_ready) node->changed = true;
     node_conditions_look(node, status);
     const struct presence presence = node_verdict_presence(node, status);
+    node_application_look(node, &o->application);
     node_findings_collect(node, status, &presence, o);
     overview_list(node, status, presence.present, o);
     o->may_fail = presence.may_fail;

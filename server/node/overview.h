@@ -74,6 +74,18 @@ struct overview_row {
     raft_term leader; /* the leader's term; 0 = no leader */
 };
 
+struct overview_wait {
+    uint64_t age_ms;
+    bool is_stuck; /* O9 */
+};
+
+/* O8: the application, as this node's machine has it. */
+struct overview_application {
+    const struct application *figures;                   /* NULL = the machine has none, or has not started yet */
+    struct overview_wait messages;                       /* of the oldest waiting message */
+    struct overview_wait queues[APPLICATION_QUEUES_MAX]; /* of the oldest open job in each of figures->queues */
+};
+
 struct overview {
     /* BAD: commands are refused. WARN: there is a problem above INFO. INFO: the cluster is not founded yet. */
     enum problem_level level;
@@ -89,6 +101,7 @@ struct overview {
     struct overview_node nodes[RAFT_MEMBERS_MAX];
     struct overview_problem problems[OVERVIEW_PROBLEMS_MAX]; /* the worst first */
     struct overview_event events[OVERVIEW_EVENTS_MAX];       /* the newest first */
+    struct overview_application application;
     /* Row n, for rows_first <= n < rows_next, is rows[n % OVERVIEW_ROWS_MAX]. Each process counts from 0. */
     const struct overview_row *rows;
     uint64_t rows_first, rows_next;

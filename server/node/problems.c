@@ -468,6 +468,130 @@ const struct problem_kind problem_kinds[] = {
                      "lower the quota, if the machine has one. If the machine leaks, or a command allocates without "
                      "end, run `lockstep machine upgrade` with a repaired machine.",
         },
+    [PROBLEM_QUOTA_TOO_HIGH] =
+        {
+            .code = "quota_too_high",
+            .level = LEVEL_WARN,
+            .cell = "quota too high",
+            .sentence = "The memory of NODE cannot hold the state that the quota allows.",
+            .advice = "Give NODE more memory, or lower the quota with `lockstep state quota SIZE`.",
+            .command = "lockstep state usage",
+            .meaning = "The quota is more than half of runner.memory, or of the memory of the node's computer or "
+                       "container. Timers and messages may make the state twice as large as the quota.",
+            .by_itself = "Nothing happens while the state is small. If it grows, the machine runs out of memory and is "
+                         "halted before the quota refuses a command.",
+            .to_do = "Raise runner.memory, or give the node more memory. Or lower the quota. A quarter of the memory "
+                     "also leaves space for snapshots and upgrades.",
+        },
+    [PROBLEM_QUOTA_NEAR] =
+        {
+            .code = "quota_near",
+            .level = LEVEL_WARN,
+            .cell = "quota near",
+            .sentence = "The state has reached 80 % of its quota.",
+            .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
+            .command = "lockstep state usage",
+            .meaning = "Entities, jobs, dead letters and waiting messages together take 80 % of the quota, or more.",
+            .by_itself = "All commands pass until the quota is reached.",
+            .to_do = "End entities that are no longer needed, and let workers finish the jobs. Or raise the quota, if "
+                     "every member has the memory.",
+        },
+    [PROBLEM_QUOTA_REACHED] =
+        {
+            .code = "quota_reached",
+            .level = LEVEL_BAD,
+            .cell = "quota reached",
+            .sentence = "The state is larger than its quota.",
+            .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
+            .command = "lockstep state usage",
+            .meaning = "Commands of clients that would make the state grow are refused with the code 1007.",
+            .by_itself =
+                "Queries, commands that add no data, timers and the answers of workers go on. No data is removed.",
+            .to_do = "End entities that are no longer needed, and let workers finish the jobs. Or raise the quota, if "
+                     "every member has the memory.",
+        },
+    [PROBLEM_QUOTA_DOUBLED] =
+        {
+            .code = "quota_doubled",
+            .level = LEVEL_BAD,
+            .cell = "timers wait",
+            .sentence = "The state is more than twice as large as its quota.",
+            .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
+            .command = "lockstep state usage",
+            .meaning = "The timers of entities and the waiting messages are held back, and commands that would make "
+                       "the state grow are refused. Either the quota was lowered, or timers keep adding data.",
+            .by_itself = "No timer and no message is lost. They go on when the state is below twice the quota.",
+            .to_do = "Look for a timer that adds jobs or entities without end. Remove data, or raise the quota.",
+        },
+    [PROBLEM_JOBS_FAILED] =
+        {
+            .code = "jobs_failed",
+            .level = LEVEL_WARN,
+            .cell = "jobs failed",
+            .sentence = "Jobs have used up their attempts.",
+            .advice = "Mend the cause, then run `lockstep jobs --retry QUEUE`.",
+            .command = "lockstep jobs",
+            .meaning = "A job has failed at its last attempt, and no rule of its entity takes the job back. No worker "
+                       "gets such a job.",
+            .by_itself = "The job is kept until an operator retries or drops it.",
+            .to_do = "Read the reasons in `lockstep jobs QUEUE --failed`. Run `lockstep jobs --retry` or `lockstep "
+                     "jobs --drop`, with the id of a job or the name of a queue.",
+        },
+    [PROBLEM_JOBS_STUCK] =
+        {
+            .code = "jobs_stuck",
+            .level = LEVEL_WARN,
+            .cell = "jobs stuck",
+            .sentence = "A job has been open for a long time.",
+            .advice = "Start a worker, or see why the jobs do not end.",
+            .command = "lockstep jobs",
+            .meaning = "The oldest open job of a queue is older than runner.stuck_after (5 min). The queue has no "
+                       "worker or too few, a worker has misspelt its name, or the job fails again and again.",
+            .by_itself = "The job stays open until a worker finishes it, or its attempts are used up.",
+            .to_do = "Look at `lockstep jobs QUEUE`, and start workers, for example with `lockstep work QUEUE`. If "
+                     "jobs are meant to take so long, raise runner.stuck_after.",
+        },
+    [PROBLEM_MESSAGES_STUCK] =
+        {
+            .code = "messages_stuck",
+            .level = LEVEL_WARN,
+            .cell = "messages stuck",
+            .sentence = "Messages between entities have waited for a long time.",
+            .advice = "Raise the quota if it is reached. Otherwise lower the load.",
+            .command = "lockstep state usage",
+            .meaning = "The oldest waiting message is older than runner.stuck_after (5 min). The state is above twice "
+                       "its quota, or entities send messages faster than the ticks deliver them.",
+            .by_itself = "The messages are kept, and ticks deliver them in their order.",
+            .to_do = "Mend the other problems first. Then look for entities that send messages in a circle, or lower "
+                     "the load.",
+        },
+    [PROBLEM_DEAD_LETTERS] =
+        {
+            .code = "dead_letters",
+            .level = LEVEL_WARN,
+            .cell = "dead letters",
+            .sentence = "Messages have become dead letters.",
+            .advice = "Read the reasons, then deliver each dead letter again, or drop it.",
+            .command = "lockstep letters",
+            .meaning =
+                "An entity could not take a message, a timer or the answer to a job, and no rule has handled that.",
+            .by_itself = "A dead letter is kept until an operator delivers or drops it.",
+            .to_do = "Read the reasons in `lockstep letters`, and mend the cause. Then run `lockstep letters --again "
+                     "ID` or `lockstep letters --drop ID`.",
+        },
+    [PROBLEM_ENTITIES_STOPPED] =
+        {
+            .code = "entities_stopped",
+            .level = LEVEL_WARN,
+            .cell = "entities stopped",
+            .sentence = "Entities were stopped after a fault.",
+            .advice = "Repair the machine, then send each entity .resume, .restart or .end.",
+            .meaning = "A handler had a fault, and its behaviour stops the entity then. A stopped entity takes no "
+                       "messages, and its timer does not go off.",
+            .by_itself = "The entity keeps its record, and stays stopped.",
+            .to_do = "Find the entities with `lockstep list TYPE --stopped`, and the faults in the node's log. Repair "
+                     "the machine. Then run `lockstep ask ADDRESS .resume`, or send .restart or .end.",
+        },
     [PROBLEM_UNKNOWN] =
         {
             .code = "unknown",

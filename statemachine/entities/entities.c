@@ -142,7 +142,6 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
         if (entities_have_failed(e))
             replies->answer(replies, LOCKSTEP_FATAL, LOCKSTEP_ENOMEM, no_memory, strlen(no_memory));
     }
-    entities_report(e, false);
     return 0;
 }
 
@@ -196,7 +195,6 @@ static int entities_open(const struct lockstep_host *host, void **ret_machine)
         return LOCKSTEP_ENOMEM;
     }
     types_prepare(e, host->definition);
-    entities_report(e, true);
     *ret_machine = e;
     return 0;
 }

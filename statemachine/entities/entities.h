@@ -6,6 +6,7 @@
 
 #include "lockstep/entity.h"
 #include "lockstep/machine.h"
+#include "statemachine/entities/application.h"
 #include "statemachine/entities/record.h"
 
 /* Whether the behaviours are sound. Otherwise `why`, of WHY_BYTES, names the first mistake. Any thread. */
@@ -15,6 +16,9 @@ bool entities_check(const struct lockstep_entities *definition, char *why);
 struct lockstep_machine entities_machine(const struct lockstep_entities *definition);
 /* The behaviours of such a machine; NULL = the table is of another kind of machine. */
 const struct lockstep_entities *entities_definition(const struct lockstep_machine *table);
+
+/* O8: the figures of this open machine, between two commands. Linear in the number of phases and queues. */
+void entities_report(const void *machine, struct application *ret);
 
 /* Write words for `lockstep ask` that begin an entity of the first type, such as "order/1 place cents=1". "" = there are none. */
 void entities_example(const struct lockstep_entities *definition, char *ret, size_t room);

@@ -42,8 +42,7 @@ struct type {
     uint32_t phase_count;
     const struct lockstep_rule *timers[LOCKSTEP_PHASES_MAX]; /* by phase; NULL = the phase has no timer */
     uint64_t faults;                                         /* since the machine was opened; not state */
-    uint64_t reported_count, reported_faults;
-    uint64_t quiet_until_ns; /* no fault is logged before this log time; not state */
+    uint64_t quiet_until_ns;                                 /* no fault is logged before this log time; not state */
 };
 
 struct address {
@@ -136,7 +135,6 @@ struct entities {
     uint8_t type_count;
     const struct lockstep_layout *sound_layouts[LAYOUTS_REMEMBERED];
     uint64_t tick_ns; /* of the last tick; only decides when the next tick comes */
-    uint64_t reported_jobs, reported_letters;
 
     /* The state: the entities, the machine's own data, and the newest command's place in the log. */
     struct cells *cells, *notes;
@@ -171,11 +169,6 @@ static inline bool entities_have_failed(const struct entities *e)
 
 /* A command or a query that begins with a '.'. The function gets the text behind that word, and adds to the reply. */
 typedef int32_t verb_function(struct entities *e, struct scan *scan);
-
-/* --- report.c --- */
-
-/* Set the metrics: all, or those that have changed. */
-void entities_report(struct entities *e, bool all);
 
 /* --- types.c --- */
 

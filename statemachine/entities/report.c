@@ -1,23 +1,90 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* report.c - hands the numbers of the application to the node, as metrics. Nothing here is state. */
+/* report.c - fills struct application, when the node asks. Nothing here is state. Rule: O8 figures-on-request. */
+#include <stdlib.h>
+
 #include "statemachine/entities/entities_internal.h"
 
-static void entities_metric(const struct entities *e, bool all, const char *name, const char *type, uint64_t value,
-                            uint64_t *reported)
+static void report_type(const struct entities *e, uint8_t number, struct application_type *ret)
 {
-    if (all || value != *reported) e->host->metric(e->host->context, name, type, value);
-    *reported = value;
+    const struct type *type = &e->types[number];
+    strcpy(ret->name, type->behaviour->type);
+    ret->entities = cells_count(e->cells, number);
+    ret->stopped = cells_count_stopped(e->cells, number);
+    ret->faults = type->faults;
+    ret->phase_count = type->phase_count;
+    for (uint8_t phase = 0; phase < type->phase_count; phase++) {
+        strcpy(ret->phases[phase].name, type->behaviour->phases[phase]);
+        ret->phases[phase].entities = cells_count_in_phase(e->cells, number, phase);
+    }
 }
 
-void entities_report(struct entities *e, bool all)
+static uint64_t report_open_since_ns(const struct application_queue *queue)
 {
-    if (!LOCKSTEP_HAS(e->host, metric)) return;
-    struct usage usage = usage_read(e);
-    entities_metric(e, all, "jobs", "", usage.jobs, &e->reported_jobs);
-    entities_metric(e, all, "dead_letters", "", usage.dead_letters, &e->reported_letters);
-    for (uint8_t i = 0; i < e->type_count; i++) {
-        struct type *type = &e->types[i];
-        entities_metric(e, all, "entities", type->behaviour->type, cells_count(e->cells, i), &type->reported_count);
-        entities_metric(e, all, "faults_total", type->behaviour->type, type->faults, &type->reported_faults);
+    return queue->jobs > 0 ? queue->oldest_ns : NEVER;
+}
+
+static int report_compare_names(const void *left, const void *right)
+{
+    return strcmp(((const struct application_queue *)left)->name, ((const struct application_queue *)right)->name);
+}
+
+/* The most failed jobs come first, and then the oldest jobs. */
+static int report_compare_urgency(const void *left, const void *right)
+{
+    const struct application_queue *a = left, *b = right;
+    if (a->failed != b->failed) return a->failed > b->failed ? -1 : 1;
+    if (report_open_since_ns(a) != report_open_since_ns(b))
+        return report_open_since_ns(a) < report_open_since_ns(b) ? -1 : 1;
+    return report_compare_names(a, b);
+}
+
+/* Reduce the queues to APPLICATION_QUEUES_MAX, and return their new count. The queue with the oldest job always stays. */
+static size_t report_keep_urgent(struct application_queue *queues, size_t count)
+{
+    if (count <= APPLICATION_QUEUES_MAX) return count;
+    qsort(queues, count, sizeof *queues, report_compare_urgency);
+    size_t oldest = 0;
+    for (size_t i = 1; i < count; i++)
+        if (report_open_since_ns(&queues[i]) < report_open_since_ns(&queues[oldest])) oldest = i;
+    if (oldest >= APPLICATION_QUEUES_MAX) queues[APPLICATION_QUEUES_MAX - 1] = queues[oldest];
+    return APPLICATION_QUEUES_MAX;
+}
+
+static void report_queues(const struct entities *e, struct application *ret)
+{
+    struct application_queue queues[2 * APPLICATION_QUEUES_MAX];
+    struct job_queue queue;
+    size_t count = 0;
+    for (uint64_t number = e->ledger.queues.first; number != 0; number = queue.links.next) {
+        if (count == sizeof queues / sizeof *queues) count = report_keep_urgent(queues, count);
+        queue_load(e, number, &queue);
+        queues[count] = (struct application_queue){.jobs = queue.open.count,
+                                                   .waiting = queue.waiting.count,
+                                                   .failed = queue.failed.count,
+                                                   .oldest_ns = jobs_oldest_ns(e, &queue)};
+        strcpy(queues[count++].name, queue.name);
     }
+    count = report_keep_urgent(queues, count);
+    qsort(queues, count, sizeof *queues, report_compare_names);
+    memcpy(ret->queues, queues, count * sizeof *queues);
+    ret->totals.queue_count = count;
+    ret->totals.queues_left_out = e->ledger.queues.count - count;
+}
+
+void entities_report(const void *machine, struct application *ret)
+{
+    const struct entities *e = machine;
+    const struct usage usage = usage_read(e);
+    ret->totals = (struct application_totals){
+        .bytes = usage.bytes,
+        .quota_bytes = usage.quota,
+        .jobs = usage.jobs,
+        .failed_jobs = usage.failed_jobs,
+        .dead_letters = usage.dead_letters,
+        .waiting_messages = usage.waiting_messages,
+        .oldest_message_ns = usage.waiting_messages > 0 ? waiting_since_ns(e) : 0,
+        .type_count = e->type_count,
+    };
+    for (uint8_t i = 0; i < e->type_count; i++) report_type(e, i, &ret->types[i]);
+    report_queues(e, ret);
 }

@@ -223,7 +223,6 @@ int entities_restore(void *machine, struct lockstep_reader *reader)
     r->reader = reader;
     bool is_restored = restore_all(e, r);
     free(r);
-    entities_report(e, false);
     if (!is_restored && LOCKSTEP_HAS(reader, explain)) reader->explain(reader, e->why);
     return is_restored ? 0 : LOCKSTEP_EINVAL;
 }

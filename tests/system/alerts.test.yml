@@ -67,3 +67,37 @@ tests:
     - {labels: '{alertname="LockstepSlowCommit"}', value: 1}
     - {labels: '{alertname="LockstepLeaderChanges"}', value: 1}
     - {labels: '{alertname="LockstepDiskFillsSoon", instance="a"}', value: 1}
+
+- name: stuck work fires once for all nodes, and a busy queue stays quiet
+  interval: 1m
+  input_series:
+  - {series: 'lockstep_cluster_works{job="lockstep", instance="a"}', values: 1x20}
+  - {series: 'lockstep_node_info{job="lockstep", instance="a", node="n1"}', values: 1x20}
+  - {series: 'lockstep_app_queue_oldest_job_seconds{job="lockstep", instance="a", queue="mails"}', values: 2x20}
+  - {series: 'lockstep_app_queue_stuck{job="lockstep", instance="a", queue="mails"}', values: 0x20}
+  - {series: 'lockstep_app_queue_failed_jobs{job="lockstep", instance="a", queue="mails"}', values: 0x10 3x10}
+  - {series: 'lockstep_app_queue_oldest_job_seconds{job="lockstep", instance="a", queue="payments"}', values: 0+60x20}
+  - {series: 'lockstep_app_queue_oldest_job_seconds{job="lockstep", instance="b", queue="payments"}', values: 0+60x20}
+  - {series: 'lockstep_app_queue_stuck{job="lockstep", instance="a", queue="payments"}', values: 0x4 1x16}
+  - {series: 'lockstep_app_queue_stuck{job="lockstep", instance="b", queue="payments"}', values: 0x4 1x16}
+  - {series: 'lockstep_problem{job="lockstep", instance="a", code="dead_letters"}', values: 0x10 1x10}
+  - {series: 'lockstep_problem{job="lockstep", instance="b", code="dead_letters"}', values: 0x10 1x10}
+  - {series: 'lockstep_problem{job="lockstep", instance="a", code="quota_reached"}', values: 0x10 1x4 0x5}
+  - {series: 'lockstep_problem{job="lockstep", instance="a", code="quota_doubled"}', values: 0x15 1x5}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 4m}
+  - expr: *firing
+    eval_time: 16m
+    exp_samples:
+    - {labels: '{alertname="LockstepJobsStuck"}', value: 1}
+    - {labels: '{alertname="LockstepJobsFailed"}', value: 1}
+    - {labels: '{alertname="LockstepQuotaReached"}', value: 1}
+    - {labels: '{alertname="LockstepApplicationProblem"}', value: 1}
+  alert_rule_test:
+  - alertname: LockstepJobsStuck
+    eval_time: 16m
+    exp_alerts:
+    - exp_labels: {job: lockstep, queue: payments, severity: warning}
+      exp_annotations:
+        summary: A job of queue payments has been open for 16m 0s.
+        description: Start a worker, or see why the jobs do not end. See `lockstep jobs payments`.

@@ -55,6 +55,36 @@ class EntityCase(MachineCase):
         return worker.stdout.read()
 
 
+class Status(EntityCase):
+    def see(self, *codes):
+        """Wait until every node shows exactly these problems. Returns a follower's overview."""
+        def overviews():
+            return [self.json("status", to=node.client_endpoint) for node in self.nodes.nodes]
+        self.wait(lambda: all(sorted(problem["code"] for problem in o["problems"]) == sorted(codes) for o in overviews()))
+        return self.json("status", to=self.nodes.followers(self.nodes.leader())[0].client_endpoint)
+
+    def test_every_node_names_stuck_work_until_it_is_done_and_stays_ready(self):  # O8, O9
+        self.nodes = self.cluster(machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}})
+        self.nodes.start().settled()
+        self.propose_all([f"pump/q{number:02} service" for number in range(40)] + ['.configure q39 {"attempts":1}', '.take q39 {"lease_ms":1}'])
+        application = self.see("jobs_stuck", "jobs_failed")["application"]
+        self.assertEqual((application["jobs"], application["failed_jobs"], len(application["queues"])), (39, 1, 40))
+        self.assertEqual(application["types"][0]["phases"][0], {"name": "idle", "entities": 40})
+        status, wide = self.lockstep("status"), self.lockstep("status", "--wide")
+        self.assertLessEqual(max(map(len, status.splitlines())), 80, status)
+        self.assertRegex(status, r"(?s)pump +40 +40 idle\n.*\n! +q00 +1 +1 +\d+ s +0\n.*and 30 more queues.*\$ lockstep jobs q39 --failed")
+        self.assertRegex(wide, r"\n! +q39 +0 +0 +- +1\n")
+
+        self.nodes.stop()
+        self.nodes.start().settled()
+        self.see("jobs_stuck", "jobs_failed")
+        self.wait_level()
+        jobs = [self.nodes.leader().read(f".jobs q{number:02}".encode()).reply.split()[0].decode() for number in range(39)]
+        self.propose_all([f".discard {name}" for name in (*jobs, "q39")])
+        self.assertEqual(self.see()["verdict"]["text"], "Working normally")
+        self.assertEqual(metric(self.nodes["n1"], 'app_queue_jobs{queue="q00"}'), -1)
+
+
 class Commands(EntityCase):
     """The tests share a node. Each has entities and queues of its own."""
 

@@ -12,6 +12,7 @@ from harness import process, settings
 from harness.case import Case, main
 from harness.cluster import until
 from harness.prometheus import DIST, Prometheus, promtool
+from test_entities import pumps
 
 
 def metrics(node):
@@ -95,17 +96,21 @@ class Rules(Case):
         promtool("test", "rules", pathlib.Path(__file__).with_name("alerts.test.yml"))
 
     def test_every_problem_above_info_has_an_alert_with_the_advice_of_the_table(self):
-        series, alerts = ['lockstep_node_info{node="n2"}'], []
+        series, alerts, shared = ['lockstep_node_info{node="n2"}'], [], []
         for code, level, advice in problem_rows():
             series.append(f'lockstep_problem{{code="{code}"}}')
-            if code in ("no_leader", "member_silent"):
+            if code in ("no_leader", "member_silent", "jobs_stuck", "jobs_failed", "quota_reached", "quota_doubled"):
                 self.assertIn(advice, (DIST / "alerts.yml").read_text())
+            elif code in ("quota_near", "messages_stuck", "dead_letters", "entities_stopped"):
+                texts = {"summary": f"The application has the problem {code}.", "description": f"{advice} See `lockstep explain {code}`."}
+                shared.append({"exp_labels": {"code": code, "severity": "warning"}, "exp_annotations": texts})
             elif level != "INFO":
                 texts = {"summary": f"n2 has the problem {code}.",
                          "description": f"{advice.replace('NODE', 'n2')} See `lockstep explain {code}`."}
                 alerts.append({"exp_labels": {"code": code, "node": "n2", "severity": "warning"}, "exp_annotations": texts})
         test = {"interval": "1m", "input_series": [{"series": name, "values": "1x3"} for name in series],
-                "alert_rule_test": [{"eval_time": "2m", "alertname": "LockstepProblem", "exp_alerts": alerts}]}
+                "alert_rule_test": [{"eval_time": "2m", "alertname": "LockstepProblem", "exp_alerts": alerts},
+                                    {"eval_time": "2m", "alertname": "LockstepApplicationProblem", "exp_alerts": shared}]}
         file = pathlib.Path(self.directory) / "test.yml"
         file.write_text(json.dumps({"rule_files": [str(DIST / "alerts.yml")], "tests": [test]}))
         promtool("test", "rules", file)
@@ -148,15 +153,16 @@ class Scraped(Case):
             self.assertLessEqual(shown, set(self.prometheus.wait(expression)[0]), expression)
 
     def test_every_expression_works_and_alerts_follow_a_real_cluster(self):
-        cluster = self.cluster(tls=True)
+        cluster = self.cluster(tls=True, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}})
         cluster.grant("prometheus", ["monitor"])
         cluster.authority.node("n2", "--valid", "1h")
         self.prometheus = Prometheus(cluster.start(), "1s")
         self.addCleanup(self.prometheus.close)
         leader = cluster.settled()
         self.prometheus.wait("count(lockstep_nodes_may_fail == 1) == 3")
-        leader.write(b"put a 1")
-        leader.read(b"get a")
+        leader.write(b"pump/repairs service")
+        leader.read(b"pump/repairs")
+        self.prometheus.wait('ALERTS{alertname="LockstepJobsStuck", queue="repairs"}')
         promtool("check", "metrics", stdin=leader.get("/metrics")[1])
         self.prometheus.wait('ALERTS{alertname="LockstepProblem", node="n2", code="certificate_ends", alertstate="pending"}')
         self.prometheus.wait('0 < lockstep_certificate_expiry_timestamp_seconds{role="node"} - time() < 3600')

@@ -11,6 +11,7 @@ from harness.browser import Browser
 from harness.case import Case, main
 from harness.cluster import Node, until
 from harness.ports import free_port
+from test_entities import pumps
 from test_machine import start_faulty, switched_on
 
 SCREENSHOTS = settings.BUILD / "screenshots"
@@ -148,6 +149,17 @@ class Views(PageCase):
         self.open(self.cluster(name="notes", nodes=1).start().leader())
         self.see(lambda view: view.seconds > 2 and view.captions[0] == "Commands per second 0")
         self.assertEqual(self.see_health("one-idle-node").nodes["n1"][:3], ["leader", "up to date", "only copy"])
+
+    def test_queues_and_entities_are_shown_and_stuck_work_is_a_problem(self):  # O8, O9
+        node = self.cluster(name="pumps", nodes=1, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}}).start().leader()
+        self.open(node)
+        self.see_health()
+        for command in ("pump/repairs service", "pump/repairs service", f"pump/{'q' * 31} service", 'pump/a run {"ms":3600000}'):
+            node.write(command.encode())
+        view = self.see(lambda view: len(view.application) == 4 and "other queue" in view.text and "running" in view.text, "application")
+        self.assertEqual((view.level, view.application["repairs"][:2]), ("warn", ["2", "2"]))
+        self.assertEqual(view.application["pump"], ["3", "0", "2 idle, 1 running"])
+        self.assertIn("lockstep jobs repairs", view.problems[0])
 
     def test_pointer_and_keys_choose_a_second_in_all_charts(self):
         node = self.cluster(name="invented-history", nodes=1).start().leader()

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* O3: a simulated cluster meets every problem of the table, shows it, and gets rid of it. */
+#include "server/node/machine.h"
 #include "tests/unit/server/overviews.h"
 
 /* Each function brings a problem about, or with `on` = false does what the advice says. */
@@ -307,6 +308,110 @@ static void new_build(bool on)
     many_clients(on);
 }
 
+/* The simulated machine has no figures, so these two functions answer the nodes in its place. */
+static struct application figures;
+
+static struct application *figures_begin(void)
+{
+    const struct node *node = cluster_node(cluster, leader);
+    figures = (struct application){.totals = {.time_ns = node->env.wall_ns(node->env.context),
+                                              .quota_bytes = 100 << 20,
+                                              .type_count = 1,
+                                              .queue_count = 2},
+                                   .queues = {{.name = "mails"}, {.name = "payments"}},
+                                   .types = {{.name = "order"}}};
+    return &figures;
+}
+
+/* After the first figures, a node asks the machine once more if that has applied anything since the last request. */
+static void figures_publish(void)
+{
+    for (unsigned round = 0; round < 2; round++) {
+        for (unsigned i = 0; i < node_count; i++) {
+            struct channel *channel = &node_machine_child(cluster_node(cluster, i))->channel;
+            *channel->application = figures;
+            channel->board->application_step = APPLICATION_READY;
+        }
+        cluster_run(cluster, SECOND / 2);
+    }
+}
+
+static void quota_above_memory(bool on)
+{
+    set_host(follower, (struct node_host){.memory_bytes_max = (on ? 199u : 200u) << 20});
+    figures_begin();
+    figures_publish();
+}
+
+static void state_of_mib(uint64_t mib)
+{
+    figures_begin()->totals.bytes = mib << 20;
+    figures_publish();
+}
+
+static void state_large(bool on)
+{
+    state_of_mib(on ? 80 : 79);
+}
+
+static void state_full(bool on)
+{
+    state_of_mib(on ? 200 : 1);
+}
+
+static void state_doubled(bool on)
+{
+    state_of_mib(on ? 201 : 1);
+}
+
+static void jobs_given_up(bool on)
+{
+    struct application *f = figures_begin();
+    f->queues[0].failed = on ? 2 : 0;
+    f->queues[1].failed = on ? 5000 : 0;
+    f->totals.failed_jobs = on ? 5002 : 0;
+    figures_publish();
+}
+
+/* No command comes meanwhile, so only the node can tell that time passes. */
+static void let_work_age(enum problem_code code)
+{
+    sleep_through(4 * MINUTE + 50 * SECOND);
+    figures_publish();
+    ck_assert_ptr_null(shown(other, code));
+    ck_assert_str_eq(view(other)->headline, "Working normally");
+}
+
+static void no_worker(bool on)
+{
+    struct application *f = figures_begin();
+    f->queues[1].jobs = f->totals.jobs = on;
+    f->queues[1].oldest_ns = on ? f->totals.time_ns : 0;
+    figures_publish();
+    if (on) let_work_age(PROBLEM_JOBS_STUCK);
+}
+
+static void messages_left_waiting(bool on)
+{
+    struct application *f = figures_begin();
+    f->totals.waiting_messages = on ? 3904 : 0;
+    f->totals.oldest_message_ns = on ? f->totals.time_ns : 0;
+    figures_publish();
+    if (on) let_work_age(PROBLEM_MESSAGES_STUCK);
+}
+
+static void messages_undelivered(bool on)
+{
+    figures_begin()->totals.dead_letters = on;
+    figures_publish();
+}
+
+static void entity_faulted(bool on)
+{
+    figures_begin()->types[0].stopped = on ? 2 : 0;
+    figures_publish();
+}
+
 /* The words are a part of "TEXT|ADVICE|COMMAND" at the node `other`; F and O stand for `follower` and `other`. */
 static const struct {
     void (*set)(bool on);
@@ -350,6 +455,18 @@ static const struct {
     [PROBLEM_NEEDS_SNAPSHOT] = {far_behind, LEVEL_OK, 0, "nF stores no commands until it has the leader's snapshot"},
     [PROBLEM_REPLAY_DIFFERS] = {replay_changes, LEVEL_WARN, 1, "again, and got other answers or another state.|Make"},
     [PROBLEM_OUT_OF_MEMORY] = {memory_full, LEVEL_BAD, 0, "has run out of memory at command 2, and tries again.|"},
+    [PROBLEM_QUOTA_TOO_HIGH] = {quota_above_memory, LEVEL_WARN, 1,
+                                "nF has 199 MiB of memory, and the state may grow to twice"},
+    [PROBLEM_QUOTA_NEAR] = {state_large, LEVEL_WARN, 1, "The state has 80 MiB, and its quota is 100 MiB.|Remove data"},
+    [PROBLEM_QUOTA_REACHED] = {state_full, LEVEL_WARN, 1, "`lockstep state quota SIZE`.|lockstep state usage"},
+    [PROBLEM_QUOTA_DOUBLED] = {state_doubled, LEVEL_WARN, 1, "timers and messages wait"},
+    [PROBLEM_JOBS_FAILED] = {jobs_given_up, LEVEL_WARN, 1,
+                             "Queue payments has 5,000 failed jobs, and 2 in other queues.|Mend"},
+    [PROBLEM_JOBS_STUCK] = {no_worker, LEVEL_WARN, 1,
+                            "payments --exec PROGRAM`, or see why the jobs do not end.|lockstep jobs payments"},
+    [PROBLEM_MESSAGES_STUCK] = {messages_left_waiting, LEVEL_WARN, 1, "3,904 messages wait, the oldest for 5 min.|"},
+    [PROBLEM_DEAD_LETTERS] = {messages_undelivered, LEVEL_WARN, 1, "or drop it.|lockstep letters"},
+    [PROBLEM_ENTITIES_STOPPED] = {entity_faulted, LEVEL_WARN, 1, ".restart or .end.|lockstep list order --stopped"},
     [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
 };
 
@@ -389,10 +506,59 @@ START_TEST(every_problem_is_shown_and_ends)
 }
 END_TEST
 
+START_TEST(stuck_work_leaves_every_node_ready) /* O9 */
+{
+    begin();
+    struct application *f = figures_begin();
+    f->totals.bytes = 3 * f->totals.quota_bytes;
+    f->totals.dead_letters = f->types[0].stopped = f->queues[0].failed = f->queues[0].oldest_ns =
+        f->totals.oldest_message_ns = 1;
+    figures_publish();
+    for (unsigned i = 0; i < node_count; i++) {
+        ck_assert_str_eq(view(i)->headline, "Working, with 6 problems");
+        ck_assert_uint_eq(view(i)->may_fail, 1);
+        ck_assert(status_of(cluster, i).ready);
+    }
+}
+END_TEST
+
+START_TEST(state_that_moves_around_its_quota_is_one_problem)
+{
+    static const struct {
+        uint64_t kib;
+        bool is_reached;
+    } steps[] = {{102400, false}, {102401, true}, {102300, true}, {101000, false}, {102300, false}};
+    begin();
+    for (int i = 0; i < ROWS(steps); i++) {
+        figures_begin()->totals.bytes = steps[i].kib << 10;
+        figures_publish();
+        ck_assert_ptr_nonnull(shown(other, steps[i].is_reached ? PROBLEM_QUOTA_REACHED : PROBLEM_QUOTA_NEAR));
+    }
+}
+END_TEST
+
+START_TEST(overwritten_figures_show_no_wrong_name_and_no_impossible_count) /* X1 */
+{
+    begin();
+    memset(&figures, '"', sizeof figures);
+    figures.totals.queue_count = figures.totals.type_count = _i == 0 ? 1 : UINT64_MAX;
+    figures_publish();
+    const struct application *shown_figures = view(other)->application.figures;
+    ck_assert_uint_eq(shown_figures->totals.queue_count + shown_figures->totals.type_count, _i == 0 ? 2 : 0);
+    if (_i == 1) return;
+    ck_assert_str_eq(shown_figures->queues[0].name, "_");
+    ck_assert_str_eq(shown_figures->types[0].name, "_");
+    ck_assert_uint_eq(shown_figures->types[0].phase_count, 0);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
     tcase_add_loop_test(tests, every_problem_is_shown_and_ends, 0, PROBLEM_CODES);
+    tcase_add_test(tests, stuck_work_leaves_every_node_ready);
+    tcase_add_test(tests, state_that_moves_around_its_quota_is_one_problem);
+    tcase_add_loop_test(tests, overwritten_figures_show_no_wrong_name_and_no_impossible_count, 0, 2);
 }
 
 int main(void)
