@@ -148,23 +148,26 @@ struct memory_limit {
  * and more again to take the snapshot. A start gets the most, so that every state that has run can be restored. */
 enum { QUARTERS_RUNNING = 4, QUARTERS_RESERVE = 5, QUARTERS_SNAPSHOT = 6, QUARTERS_START = 8 };
 
-static void machine_process_limit(const struct memory_limit *memory, unsigned quarters)
+/* The copy of the sessions in a snapshot is not the machine's, so its bytes are added. */
+static void machine_process_limit(const struct memory_limit *memory, unsigned quarters, uint64_t sessions_bytes)
 {
     struct rlimit limit = memory->inherited;
-    rlim_t wanted = memory->runner_bytes + memory->machine_bytes / 4 * quarters;
+    rlim_t wanted = memory->runner_bytes + sessions_bytes + memory->machine_bytes / 4 * quarters;
     if (wanted < limit.rlim_cur) limit.rlim_cur = wanted;
     if (memory->machine_bytes != 0) (void)setrlimit(RLIMIT_DATA, &limit);
 }
 
 /* A state that has outgrown the limit, here or in another process, keeps the reserve. */
-static void machine_process_snapshotting(void *context, bool active)
+static void machine_process_snapshotting(void *context, bool active, uint64_t sessions_bytes)
 {
     struct memory_limit *memory = context;
     if (!active)
         memory->has_reserve |= process_memory_read(getpid()).data_bytes > memory->runner_bytes + memory->machine_bytes;
-    machine_process_limit(memory, active                ? QUARTERS_SNAPSHOT
-                                  : memory->has_reserve ? QUARTERS_RESERVE
-                                                        : QUARTERS_RUNNING);
+    machine_process_limit(memory,
+                          active                ? QUARTERS_SNAPSHOT
+                          : memory->has_reserve ? QUARTERS_RESERVE
+                                                : QUARTERS_RUNNING,
+                          sessions_bytes);
 }
 
 /* Twice the state is what a table needs to double. The kernel is asked, because it knows all limits that fail a malloc(). */
@@ -213,7 +216,9 @@ void machine_process_main(int argc, char **argv)
     limit.runner_bytes = process_memory_read(getpid()).data_bytes;
     if (getrlimit(RLIMIT_DATA, &limit.inherited) == 0) limit.machine_bytes = board->setup.memory_bytes;
     limit.has_reserve = board->setup.has_reserve;
-    machine_process_limit(&limit, QUARTERS_START);
+    /* The sessions are read into a buffer that doubles. */
+    machine_process_limit(&limit, QUARTERS_START,
+                          board->setup.restores ? 2 * sessions_state_bytes_max(&board->setup.sessions) : 0);
     for (;;)
         if (!runner_work(runner)) page_wait(NULL, RUNNER_MACHINE);
 }

@@ -633,7 +633,7 @@ static void runner_start(struct runner *runner)
     if (runner->stopped || (runner->setup.restores && !runner->board->state_ready)) return;
     runner_restore(runner);
     if (runner->stopped) return;
-    if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false);
+    if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
     runner_enter(runner, runner->setup.restores ? CALL_RESTORE : CALL_OPEN);
     runner_publish_due(runner);
     runner_enter(runner, CALL_NONE);

@@ -20,8 +20,9 @@ struct runner_env {
     void (*wake)(void *context, enum runner_thread thread);
     /* Sleep until this thread is woken. Called only if a snapshot or one command's events fill their mailbox. */
     void (*wait)(void *context, enum runner_thread thread);
-    /* A snapshot begins (true); a snapshot or the start has ended (false). Only on the machine's thread. May be NULL. */
-    void (*snapshotting)(void *context, bool active);
+    /* A snapshot begins (true); a snapshot or the start has ended (false). Only on the machine's thread. May be NULL.
+     * sessions_bytes  the memory that the runner itself needs for this snapshot; 0 at the end */
+    void (*snapshotting)(void *context, bool active, uint64_t sessions_bytes);
     /* A monotonic clock, to measure queries and the time of applying. May be NULL. */
     uint64_t (*now_ns)(void *context);
     /* X11: whether the machine could allocate twice as much again as it holds. Only on its thread. May be NULL. */

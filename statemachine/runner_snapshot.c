@@ -149,7 +149,8 @@ static void freeze(struct runner *runner, enum state_purpose purpose)
     runner->frozen_is.reply_hash = runner->reply_hash;
     runner->frozen_is.sessions_hash = sessions_hash(runner->sessions);
     runner->frozen_is.state_hash = runner_state_hash(runner);
-    if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, true);
+    if (runner->env.snapshotting != NULL)
+        runner->env.snapshotting(runner->env.context, true, sessions_freeze_bytes(runner->sessions));
     runner_enter(runner, CALL_SNAPSHOT);
     runner->machine_is_frozen = runner->table.snapshot_begin != NULL &&
                                 runner->table.snapshot_begin(runner->machine, &runner->frozen_machine) == 0;
@@ -179,7 +180,7 @@ static void let_go(struct runner *runner)
     runner_enter(runner, CALL_SNAPSHOT);
     if (was_frozen) runner->table.snapshot_end(runner->machine, runner->frozen_machine);
     runner_enter(runner, CALL_NONE);
-    if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false);
+    if (runner->env.snapshotting != NULL) runner->env.snapshotting(runner->env.context, false, 0);
     if (runner->frozen_is.bytes != 0) snapshot_bytes_set(runner, runner->frozen_is.bytes);
     runner->frozen = FROZEN_NONE;
 }

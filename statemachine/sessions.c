@@ -649,6 +649,19 @@ struct state_session {
 static_assert(sizeof(struct state_session) == 24 + SESSIONS_WINDOW_MAX / 4, "no padding is written");
 static_assert(sizeof(struct state_session) <= SESSIONS_STEP_BYTES_MIN, "every step of a freeze makes progress");
 
+uint64_t sessions_freeze_bytes(const struct sessions *sessions)
+{
+    enum { SPARE_BYTES = 64 << 10 }; /* for the small allocations */
+    return sessions->used * (sizeof(struct session) + sizeof(struct state_session)) +
+           (sessions->bucket_mask + UINT64_C(1)) * sizeof *sessions->buckets + (sessions->end - sessions->first) +
+           SPARE_BYTES;
+}
+
+uint64_t sessions_state_bytes_max(const struct session_limits *limits)
+{
+    return sizeof(struct state_header) + limits->sessions_max * sizeof(struct state_session) + limits->replies_bytes;
+}
+
 int sessions_freeze(struct sessions *sessions)
 {
     lk_assert(sessions->frozen == NULL);

@@ -122,6 +122,9 @@ enum { SESSIONS_STEP_BYTES_MIN = 512 };
 int sessions_freeze(struct sessions *sessions);
 bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes);
 uint8_t *sessions_thaw(struct sessions *sessions, uint64_t *ret_bytes);
+/* Upper bounds: of the memory that sessions_freeze() would take now, and of the bytes that sessions_thaw() ever returns. */
+uint64_t sessions_freeze_bytes(const struct sessions *sessions);
+uint64_t sessions_state_bytes_max(const struct session_limits *limits);
 /* Fill an empty table from such bytes. After an error the table is empty. ECORRUPT; EVERSION: written by a newer
  * version; EFOREIGN: the limits are different. */
 int sessions_read(struct sessions *sessions, const uint8_t *from, uint64_t bytes);

@@ -85,6 +85,18 @@ class Operator(LimitCase):
         usage = self.json("state", "usage")
         self.assertEqual([usage[name] for name in ("quota", "entities", "messages", "turns")], [1 << 20, 2, 77, 5])
 
+    def test_kept_replies_do_not_use_up_the_memory_for_a_snapshot(self):  # X3
+        node = self.start(nodes=1, machine="kv", sections={"runner": {"memory": "16MiB"}, "storage": {"snapshot_after": "512KiB"}})
+        node.write(b"put large " + b"x" * 100000)
+        client = self.background(self.command("propose", "-"))
+        for _ in range(500):  # the open session keeps 50 MB of replies
+            print("get large", file=client.stdin, flush=True)
+            self.assertEqual(len(client.stdout.readline()), 100001)
+        index = node.write(b"put other " + b"x" * 600000).index
+        self.wait(lambda: node.status_now().snapshot_index >= index, 60)
+        node.kill()
+        self.assertEqual(len(self.nodes.start().leader().read(b"get large").reply), 100000)
+
     def test_only_an_operator_sets_the_quota(self):  # F3
         self.nodes = self.cluster(nodes=1, machine=pumps(self.directory, 1), tls=True)
         writer, admin = (["--ca", who.ca, "--certificate", who.certificate, "--key", who.key]
