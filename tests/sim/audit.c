@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* audit.c - asks a machine of machines/accounts.c for all its entities, and checks the money, the jobs and the timers.
- * Rules, worded in README.md: A19 money-stays; A20 timers-as-set. */
+/* audit.c - see audit.h. The sums come from the lines of the machine's lists, not from the machine's own counters.
+ * Rules, worded in README.md: A19 money-stays; A20 timers-as-set; A26 quota-refuses-only-growth; A27 right-receiver. */
+#include "tests/sim/audit.h"
+
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/assert.h"
-#include "tests/sim/world.h"
+#include "lockstep/entity.h"
 
 static char reply[LOCKSTEP_REPLY_BYTES_MAX + 1];
 
@@ -21,10 +23,10 @@ static void audit_answer(struct lockstep_replies *replies, enum lockstep_outcome
 }
 
 /* The reply is valid until the next call. */
-static char *audit_ask(const struct lockstep_machine *table, void *machine, const char *query)
+static char *audit_ask(const struct audit *audit, const char *query)
 {
     struct lockstep_replies replies = {.size = sizeof replies, .answer = audit_answer};
-    int rc = table->query(machine, 0, (const uint8_t *)query, strlen(query), &replies);
+    int rc = audit->table->query(audit->machine, 0, (const uint8_t *)query, strlen(query), &replies);
     lk_assert(rc == 0);
     return reply;
 }
@@ -36,38 +38,209 @@ static int64_t number_behind(const char *line, const char *label)
     return at != NULL ? strtoll(at + strlen(label), NULL, 10) : 0;
 }
 
-static void audit_timer(const struct member *m, const char *line, uint64_t tick_ns)
+static bool starts_with(const char *text, const char *start)
 {
+    return strncmp(text, start, strlen(start)) == 0;
+}
+
+/* --- the lists --- */
+
+enum audit_list { LIST_ENTITIES, LIST_WAITING, LIST_LETTERS, LIST_OPEN_JOBS, LIST_FAILED_JOBS, LISTS };
+static const struct {
+    const char *query; /* without the end */
+    const char *label; /* of the list's length in `.usage` */
+} audit_lists[LISTS] = {
+    [LIST_ENTITIES] = {".list {", "\"entities\":"},
+    [LIST_WAITING] = {".waiting {", "\"waiting_messages\":"},
+    [LIST_LETTERS] = {".letters {", "\"dead_letters\":"},
+    [LIST_OPEN_JOBS] = {".jobs statements {", "\"jobs\":"},
+    [LIST_FAILED_JOBS] = {".jobs statements {\"failed\":1,", "\"failed_jobs\":"},
+};
+
+struct audit_sum {
+    int64_t items, cents;
+};
+
+static void audit_entity(const struct audit *audit, const char *line)
+{
+    const struct member *m = audit->m;
     /* Y12: after a skipped tick, a tick runs a single timer. After two, a timer may be off, and a client may send its dead
      * letter again at any time. */
     uint64_t skipped = m->world->counts[COUNT_TICKS_AFTER_SKIP];
     int64_t due_ns = number_behind(line, " running ");
     const char *wrong = NULL;
-    if (skipped == 0 && due_ns != 0 && (uint64_t)due_ns <= tick_ns) wrong = "was left out by a tick";
+    if (skipped == 0 && due_ns != 0 && (uint64_t)due_ns <= audit->tick_ns) wrong = "was left out by a tick";
     if (skipped < 2 && strstr(line, "\"due\":") != NULL && number_behind(line, "\"due\":") != due_ns)
         wrong = "has another time than its handlers expect";
     if (skipped < 2 && number_behind(line, "\"early\":") != 0) wrong = "went off early, or twice";
     if (wrong != NULL) world_violated(m->world, "A20: a timer on n%u %s: %s", m->i + 1, wrong, line);
+    if (number_behind(line, "\"overtaken\":") != 0)
+        world_violated(m->world, "A27: a message on n%u came after a later message, or twice: %s", m->i + 1, line);
+    if (number_behind(line, "\"strays\":") != 0)
+        world_violated(m->world, "A27: an entity on n%u got what belongs to an earlier entity: %s", m->i + 1, line);
 }
 
-void audit_accounts(const struct member *m, const struct lockstep_machine *table, void *machine, uint64_t tick_ns)
+static void audit_add_line(struct audit_sum *sum, enum audit_list list, char *line)
 {
-    int64_t cents = 0, jobs = 0, from = 0;
-    if (strcmp(table->name, "sim-accounts") != 0) return;
+    line[strcspn(line, "\t")] = 0; /* a reason may quote fields */
+    int64_t copies = list == LIST_LETTERS ? number_behind(line, " ") : 1;
+    sum->items += copies;
+    if (list >= LIST_OPEN_JOBS || strstr(line, " answer - ") != NULL)
+        sum->cents += copies;
+    else
+        sum->cents += copies * (number_behind(line, "\"cents\":") + number_behind(line, "\"sum\":") +
+                                number_behind(line, "\"amount\":") + number_behind(line, "\"tip\":"));
+}
+
+/* Add up the lines that begin with `start`. */
+static struct audit_sum audit_add_up(const struct audit *audit, enum audit_list list, const char *start)
+{
+    struct audit_sum sum = {0};
+    int64_t from = 0;
     do {
-        char query[64];
-        snprintf(query, sizeof query, ".list {\"from\":%" PRId64 "}", from);
-        char *rest = audit_ask(table, machine, query);
+        char query[96];
+        snprintf(query, sizeof query, "%s\"from\":%" PRId64 "}", audit_lists[list].query, from);
+        char *rest = audit_ask(audit, query);
         while (*rest != '{') {
-            const char *line = strsep(&rest, "\n");
-            cents += number_behind(line, "\"cents\":");
-            jobs += number_behind(line, "\"jobs\":");
-            audit_timer(m, line, tick_ns);
+            char *line = strsep(&rest, "\n");
+            if (list == LIST_ENTITIES) audit_entity(audit, line);
+            if (starts_with(line, start)) audit_add_line(&sum, list, line);
         }
         from = number_behind(rest, "\"next\":");
     } while (from != 0);
-    if (cents != 0) world_violated(m->world, "A19: the money on n%u adds up to %" PRId64 ", not to 0", m->i + 1, cents);
-    if (jobs != number_behind(audit_ask(table, machine, ".queue statements"), "\"jobs\":"))
-        world_violated(m->world, "A19: the accounts on n%u wait for %" PRId64 " jobs, and the queue says %s", m->i + 1,
-                       jobs, reply);
+    return sum;
+}
+
+void audit_accounts(const struct audit *audit, int64_t dropped_cents, bool is_converted)
+{
+    const struct member *m = audit->m;
+    struct audit_sum sums[LISTS];
+    int64_t cents = dropped_cents, work = 0;
+    if (strcmp(audit->table->name, AUDIT_MACHINE) != 0) return;
+    for (enum audit_list list = 0; list < LISTS; list++) {
+        sums[list] = audit_add_up(audit, list, "");
+        cents += sums[list].cents;
+        work += list != LIST_ENTITIES ? sums[list].items : 0;
+    }
+    m->world->counts[COUNT_CONVERTED_WAITING] += is_converted && sums[LIST_WAITING].items > 0;
+    const char *usage = audit_ask(audit, ".usage");
+    if (cents != 0)
+        world_violated(m->world, "A19: the money on n%u adds up to %" PRId64 ", not to 0: %s", m->i + 1, cents, usage);
+    bool agrees = work == number_behind(usage, "\"caused\":") - number_behind(usage, "\"settled\":");
+    for (enum audit_list list = 0; list < LISTS; list++)
+        agrees &= sums[list].items == number_behind(usage, audit_lists[list].label);
+    if (!agrees)
+        world_violated(m->world, "A19: n%u lists %" PRId64 " messages and jobs, and counts otherwise: %s", m->i + 1,
+                       work, usage);
+}
+
+/* --- a single command --- */
+
+static struct audit_usage audit_read_usage(const struct audit *audit)
+{
+    const char *usage = audit_ask(audit, ".usage");
+    return (struct audit_usage){
+        .bytes = number_behind(usage, "\"bytes\":"),
+        .quota = number_behind(usage, "\"quota\":"),
+        .entities = number_behind(usage, "\"entities\":"),
+        .failed_jobs = number_behind(usage, "\"failed_jobs\":"),
+        .waiting = number_behind(usage, "\"waiting_messages\":"),
+        .turns = number_behind(usage, "\"turns\":"),
+    };
+}
+
+/* The money in the dead letter or in the jobs that the command names for deletion. The text ends with a blank. */
+static struct audit_sum audit_find_dropped(const struct audit *audit, const char *text)
+{
+    const char *id = strchr(text, ' ') + 1;
+    if (starts_with(text, ".drop ")) return audit_add_up(audit, LIST_LETTERS, id);
+    if (!starts_with(text, ".discard ")) return (struct audit_sum){0};
+    if (starts_with(id, "statements ")) return audit_add_up(audit, LIST_FAILED_JOBS, "");
+    struct audit_sum open = audit_add_up(audit, LIST_OPEN_JOBS, id);
+    return open.items > 0 ? open : audit_add_up(audit, LIST_FAILED_JOBS, id);
+}
+
+int64_t audit_begin(struct audit *audit, const struct lockstep_command *command, bool counts)
+{
+    struct audit_command *c = &audit->command;
+    struct world *world = audit->m->world;
+    char text[96];
+    if (strcmp(audit->table->name, AUDIT_MACHINE) != 0) return 0;
+    snprintf(text, sizeof text, "%.*s ", (int)command->payload_bytes,
+             command->payload_bytes > 0 ? (const char *)command->payload : "");
+    *c = (struct audit_command){.is_open = true,
+                                .is_first = counts && command->position > checks_applied_last(world),
+                                .kind = command_is_tick(command->kind)     ? AUDIT_TICK
+                                        : text[0] != '.'                   ? AUDIT_MESSAGE
+                                        : starts_with(text, ".configure ") ? AUDIT_CONFIGURE
+                                        : starts_with(text, ".done ")      ? AUDIT_ANSWER
+                                        : starts_with(text, ".again ")     ? AUDIT_AGAIN
+                                                                           : AUDIT_OTHER,
+                                .time_ns = command->time_ns,
+                                .usage = audit_read_usage(audit),
+                                .hash = audit->table->hash(audit->machine)};
+    struct audit_sum dropped = audit_find_dropped(audit, text);
+    if (c->is_first) world->counts[COUNT_DROPPED] += (uint64_t)dropped.items;
+    return dropped.cents;
+}
+
+void audit_event(struct audit *audit, struct lockstep_payload name, struct lockstep_payload content)
+{
+    uint64_t *counts = audit->m->world->counts;
+    char line[512];
+    audit->command.events++;
+    if (!audit->command.is_first || name.count != strlen(".letter") || memcmp(name.bytes, ".letter", name.count) != 0)
+        return;
+    snprintf(line, sizeof line, "%.*s", (int)content.count, (const char *)content.bytes);
+    counts[COUNT_BEYOND_TOTAL] += strstr(line, "circle") != NULL;
+    counts[COUNT_LATE] += strstr(line, "ended or restarted") != NULL;
+    counts[COUNT_UNREADABLE] += strstr(line, "no field") != NULL;
+}
+
+static void audit_check_quota(const struct audit *audit, const struct audit_usage *after)
+{
+    const struct audit_command *c = &audit->command;
+    struct lockstep_hash hash = audit->table->hash(audit->machine);
+    bool is_limited = c->usage.bytes > c->usage.quota && (c->kind == AUDIT_MESSAGE || c->kind == AUDIT_CONFIGURE);
+    bool has_effect = c->events != 0 || memcmp(&hash, &c->hash, sizeof hash) != 0;
+    const char *wrong = NULL;
+    if (c->code == LOCKSTEP_OVER_QUOTA && has_effect) wrong = "is refused for the quota, and has had an effect";
+    if (c->code == LOCKSTEP_OVER_QUOTA && !is_limited) wrong = "is refused for the quota, and had to pass";
+    if (is_limited && after->bytes > c->usage.bytes && after->entities >= c->usage.entities)
+        wrong = "grows the state above its quota";
+    if (c->kind == AUDIT_ANSWER && c->code != 0 && c->code != LOCKSTEP_ABSENT)
+        wrong = "is a worker's answer, and is refused";
+    if (wrong != NULL) world_violated(audit->m->world, "A26: a command on n%u %s", audit->m->i + 1, wrong);
+}
+
+static void audit_count(const struct audit *audit, const struct audit_usage *after)
+{
+    const struct audit_command *c = &audit->command;
+    struct world *world = audit->m->world;
+    uint64_t *counts = world->counts;
+    counts[COUNT_WAITED] += after->waiting > c->usage.waiting;
+    counts[COUNT_OVER_QUOTA] += c->code == LOCKSTEP_OVER_QUOTA;
+    counts[COUNT_PASSED_QUOTA] += c->kind == AUDIT_ANSWER && c->code == 0 && c->usage.bytes > c->usage.quota;
+    counts[COUNT_HELD_TICKS] += c->kind == AUDIT_TICK && after->bytes / 2 > after->quota;
+    counts[COUNT_FAILED_JOBS] += after->failed_jobs > c->usage.failed_jobs;
+    counts[COUNT_SENT_AGAIN] += c->kind == AUDIT_AGAIN && c->code == 0;
+    world->accounts.quota = (uint64_t)after->quota;
+    world->accounts.waiting_since_ns = after->quota == AUDIT_QUOTA_LAST && after->waiting > 0
+                                           ? strtoull(audit_ask(audit, ".waiting"), NULL, 10)
+                                           : SIM_NEVER;
+}
+
+void audit_end(struct audit *audit)
+{
+    enum {
+        AMPLE = 1000
+    }; /* with more turns and fewer waiting messages, a tick has the budget for all its work (Y12) */
+    struct audit_command *c = &audit->command;
+    if (!c->is_open) return;
+    struct audit_usage after = audit_read_usage(audit);
+    audit_check_quota(audit, &after);
+    if (c->is_first) audit_count(audit, &after);
+    if (c->kind == AUDIT_TICK && after.turns > AMPLE && c->usage.waiting < AMPLE && after.bytes / 2 <= after.quota)
+        audit->tick_ns = c->time_ns;
+    *c = (struct audit_command){0};
 }

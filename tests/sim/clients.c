@@ -525,6 +525,8 @@ void clients_arrive(struct world *world, struct member *m)
         struct node_command command = {.kind = operation->kind,
                                        .session = operation->session,
                                        .seq = operation->seq,
+                                       .entity = what->is_of_operator ? LOCKSTEP_ENTITY_OPERATOR : 0,
+                                       .client = what->is_of_operator ? "operator" : NULL,
                                        .payload = what->payload,
                                        .payload_bytes = what->payload_bytes};
         perhaps(world, operation);

@@ -17,6 +17,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "tests/sim/audit.h"
 #include "tests/sim/workload.h"
 #include "tests/sim/world.h"
 
@@ -245,6 +246,11 @@ static void run_all(void)
     }
 }
 
+static bool runs_accounts(void)
+{
+    return strcmp(copies_fresh(copies, 0)->name, AUDIT_MACHINE) == 0;
+}
+
 static void summary(uint64_t real_us)
 {
     uint64_t simulated_s = shared->simulated_us / 1000000;
@@ -283,10 +289,25 @@ static void summary(uint64_t real_us)
         [COUNT_LAGS] = "transfers past a slow replica",
         [COUNT_WATCHED] = "entries watched",
         [COUNT_PROMISES] = "tests of may_fail",
+        [COUNT_WAITED] = "commands and ticks left messages waiting",
+        [COUNT_CONVERTED_WAITING] = "converted states with waiting messages",
+        [COUNT_OVER_QUOTA] = "refusals for the quota",
+        [COUNT_PASSED_QUOTA] = "answers above the quota",
+        [COUNT_HELD_TICKS] = "ticks above twice the quota",
+        [COUNT_FAILED_JOBS] = "times jobs failed",
+        [COUNT_BEYOND_TOTAL] = "messages beyond the total",
+        [COUNT_LATE] = "for an earlier incarnation",
+        [COUNT_UNREADABLE] = "unreadable",
+        [COUNT_SENT_AGAIN] = "sent again",
+        [COUNT_DROPPED] = "dropped",
     };
     static_assert(sizeof names / sizeof names[0] == COUNTS, "every count needs a name");
-    for (unsigned i = 0; i < COUNTS; i++)
-        printf("%s %" PRIu64 " %s", i == 0 ? "machines:" : ",", (uint64_t)shared->counts[i], names[i]);
+    for (unsigned i = 0; i < (runs_accounts() ? COUNTS : COUNT_WAITED); i++)
+        printf("%s %" PRIu64 " %s",
+               i == 0              ? "machines:"
+               : i == COUNT_WAITED ? "\naccounts:"
+                                   : ",",
+               (uint64_t)shared->counts[i], names[i]);
     printf("\n");
 }
 
@@ -296,6 +317,18 @@ static bool memory_is_idle(void)
     bool idle = (shared->sharing >= SHARING_SEEDS_MIN && (shared->pulled == 0 || shared->page_acks == 0)) ||
                 (shared->observing >= SHARING_SEEDS_MIN && (shared->observed == 0 || shared->observers_told == 0));
     if (idle) printf("nobody followed through shared memory: nothing can be said of it\n");
+    return idle;
+}
+
+/* The same for the limits that the accounts must meet. */
+static bool limits_are_idle(void)
+{
+    enum { SEEDS_MIN = 40, UPGRADE_SEEDS_MIN = 400 };
+    bool idle = false;
+    if (!runs_accounts() || options.second == NULL || shared->done < SEEDS_MIN) return false;
+    for (unsigned i = COUNT_WAITED; i < COUNTS; i++)
+        idle |= shared->counts[i] == 0 && (i != COUNT_CONVERTED_WAITING || shared->done >= UPGRADE_SEEDS_MIN);
+    if (idle) printf("a count of the accounts is 0: nothing can be said of that case\n");
     return idle;
 }
 
@@ -404,5 +437,5 @@ int main(int argc, char **argv)
            copies_fresh(copies, 0)->name, copies_fresh(copies, 0)->version, found);
     run_all();
     summary(now_us(CLOCK_MONOTONIC) - begin_us);
-    return shared->failed == 0 && !memory_is_idle() ? 0 : 1;
+    return shared->failed == 0 && !memory_is_idle() && !limits_are_idle() ? 0 : 1;
 }

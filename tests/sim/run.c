@@ -7,13 +7,15 @@
  *   lag        in a quarter of the seeds, a follower's machine is slow
  *   release    in some of the seeds that trouble the machine, the operator goes back from a bad release under load
  *   promise    in a fifth of the seeds, voters are taken away to test may_fail; then the histories are judged
+ *   drain      for the accounts, the limits are lifted, and no message may wait any longer
  *   anew       if the cluster has outgrown the first file, that file's nodes are emptied and restart with it
  *   outage     at level memory, in half of the seeds instead: all hosts go down, and nothing may be deleted */
 #include <string.h>
 
 #include "server/node/machine.h"
 #include "server/node/replays.h"
-#include "tests/sim/world.h"
+#include "tests/sim/audit.h"
+#include "tests/sim/workload.h"
 
 static struct world world_now; /* static, because a world is large and only one exists at a time */
 
@@ -211,6 +213,18 @@ static void run_promise(struct world *world)
     run_until_progress(world, "the nodes");
 }
 
+static void run_drain(struct world *world)
+{
+    enum { ATTEMPTS = 100 }; /* a client may only keep its session alive, or repeat an earlier command */
+    phase(world, "drain", 9);
+    workload_repeat(world->workload, AUDIT_LAST_LINE);
+    for (unsigned i = 0; i < ATTEMPTS && world->accounts.quota != AUDIT_QUOTA_LAST; i++)
+        run_until_progress(world, "the nodes");
+    if (world->accounts.quota != AUDIT_QUOTA_LAST) world_violated(world, "A26: the quota cannot be raised");
+    if (world->accounts.waiting_since_ns <= world->timers_end_ns)
+        world_violated(world, "A26: a message still waits, though the quota was raised");
+}
+
 /* I2: no second cluster is founded if one emptied node hears of the existing cluster. That node must be a member,
  * because only members are dialled. A12 detects a second cluster. */
 static void run_set_up_anew(struct world *world)
@@ -295,6 +309,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     bool may_upgrade = plan->fault_ns[FAULT_VERSION_FILE] == 0 && world->tainted == 0;
     if (plan->troubles_machine && may_upgrade && random_chance(&world->random, 1, 2)) run_release(world);
     if (random_chance(&world->random, 1, 5) && !members_change_runs(world) && !checks_joint(world)) run_promise(world);
+    if (world->accounts.quota != 0) run_drain(world);
     world->admin.due_ns = SIM_NEVER;
     clients_judge(world);
     checks_observed_all(world);

@@ -12,13 +12,14 @@
 #include "server/node/machine.h"
 #include "server/node/replays.h"
 #include "statemachine/entities/entities.h"
-#include "tests/sim/world.h"
+#include "tests/sim/audit.h"
 
 enum { AUDIT_EVERY = 16 }; /* positions */
 
 struct witness_state {
     log_position position; /* of the last command applied */
     uint64_t lineage;      /* a hash of all applied positions, each with the version that applied it */
+    int64_t dropped_cents; /* A19: the money that operators have deleted */
     uint32_t version;
     uint16_t taint;       /* not 0: the state differs from that of other replicas */
     uint16_t conversions; /* from one file to the other since the last command; each may have changed the state */
@@ -32,7 +33,7 @@ struct witness {
     bool is_trial, is_frozen;
     struct lockstep_host host;
     struct witness_state state;
-    uint64_t tick_ns; /* of the last tick that this process has applied */
+    struct audit audit;
 
     /* The call under way. */
     struct lockstep_batch batch, *outer_batch;
@@ -115,7 +116,7 @@ static void witness_audit(const struct witness *w)
 {
     void *frozen;
     if (entities_definition(w->inner_table) == NULL || !witness_counts(w, w->state.position)) return;
-    audit_accounts(w->m, w->inner_table, w->inner, w->tick_ns);
+    audit_accounts(&w->audit, w->state.dropped_cents, w->state.conversions != 0);
     if (w->is_frozen || w->inner_table->snapshot_begin(w->inner, &frozen) != 0) return;
     (void)witness_write(w, &w->state, frozen, NULL);
     w->inner_table->snapshot_end(w->inner, frozen);
@@ -209,6 +210,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     struct witness *w = of_batch(batch);
     if (w->command != NULL) checks_applied(w->m, w->command, LOCKSTEP_OK, 0, NULL, 0); /* not answered: an empty OK */
     w->command = NULL;
+    audit_end(&w->audit);
     if (w->reports_events) checks_events(w->m, w->state.position, w->events);
     w->reports_events = false;
     w->events = (struct event_hashes){{0}};
@@ -221,7 +223,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     if (w->failure != FAILURE_NONE) return NULL;
     if (counts) w->command = command;
     w->reports_events = counts;
-    if (command_is_tick(command->kind)) w->tick_ns = command->time_ns;
+    w->state.dropped_cents += audit_begin(&w->audit, command, counts);
     sim_process_spend(w->m->world->plan.command_ns);
     witness_advance(w, command->position);
     witness_taint_replay(w, command);
@@ -239,6 +241,7 @@ static void answer(struct lockstep_replies *replies, enum lockstep_outcome outco
     struct witness *w = of_replies(replies);
     if (w->command != NULL) checks_applied(w->m, w->command, (int)outcome, code, bytes, count);
     w->command = NULL;
+    w->audit.command.code = code;
     w->outer_replies->answer(w->outer_replies, outcome, code, bytes, count);
 }
 
@@ -248,6 +251,7 @@ static void event(struct lockstep_replies *replies, const void *name, size_t nam
     struct witness *w = of_replies(replies);
     watchers_hash_event(&w->events, (struct lockstep_payload){name, name_bytes},
                         (struct lockstep_payload){bytes, count});
+    audit_event(&w->audit, (struct lockstep_payload){name, name_bytes}, (struct lockstep_payload){bytes, count});
     w->outer_replies->event(w->outer_replies, name, name_bytes, bytes, count);
 }
 
@@ -416,6 +420,7 @@ static int witness_open_machine(const struct lockstep_host *host, void **ret_mac
     *kept = w;
     int rc = w.inner_table->open(&kept->host, &kept->inner);
     if (rc != 0) world_violated(world, "n%u's machine returns %d from open()", m->i + 1, rc);
+    kept->audit = (struct audit){.m = m, .table = w.inner_table, .machine = kept->inner};
     return 0;
 }
 

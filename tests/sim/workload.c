@@ -21,12 +21,20 @@ struct lines {
     size_t count, room;
 };
 
+/* The kinds of words that clients take from the beginning of replies. The first kind that fits a reply counts. */
+static const struct {
+    const char *mark, *start;
+    bool has_dash;
+} told_kinds[] = {{"{job}", "", true}, {"{told}", "", false}, {"{bytes}", "{\"bytes\":", false}};
+enum { TOLD_KINDS = sizeof told_kinds / sizeof told_kinds[0] };
+
 struct workload {
     bool kv;
     struct lines commands, queries;
     char text[LINE_BYTES_MAX];
-    char told[TOLD_WORDS][WORKLOAD_REPLY_BYTES_MAX + 1];
-    unsigned told_count;
+    char told[TOLD_KINDS][TOLD_WORDS][WORKLOAD_REPLY_BYTES_MAX + 1];
+    unsigned told_counts[TOLD_KINDS];
+    const char *only_line; /* NULL = none */
 };
 
 static const char *const accounts_commands[] = {
@@ -42,14 +50,37 @@ static const char *const accounts_commands[] = {
     "account/{1..6} print",
     "escrow/{1..20} release",
     "vault/{1..6} .resume",
+    "account/{1..6} pay {\"type\":\"courier\",\"to\":{1..2},\"cents\":{1..99}}",
+    "account/{1..6} pay {\"type\":\"courier\",\"to\":1,\"cents\":{1..99},\"more\":1}",
+    "courier/{1..2} release",
+    "courier/{1..2} freeze",
     ".take statements {\"count\":{1..3},\"lease_ms\":{1..999}}",
-    ".keep {told} {\"attempt\":{1..2},\"lease_ms\":{1..999}}",
-    ".fail {told} {\"attempt\":{1..2}}",
-    ".done {told} printed",
-    ".again {told}",
+    ".take statements {\"lease_ms\":{1..9999}}",
+    ".keep {job} {\"attempt\":{1..2},\"lease_ms\":{1..999}}",
+    ".fail {job} {\"attempt\":{1..2}}",
+    ".done {job} printed {\"job\":\"{job}\"}",
+    ".done {job} printed {\"job\":\"{job}\",\"unknown\":{0..1}}",
+    "! .configure statements {\"attempts\":{1..3},\"backoff_ms\":{1..999}}",
+    "! .retry statements",
+    "! .discard statements",
+    "! .discard {job}",
+    "! .again {told}",
+    "! .drop {told}",
+    "! .limits {\"turns\":{1..5},\"messages\":{5..200}}",
+    "! .limits {\"quota\":{bytes}}",
+    "! .limits {\"quota\":{1000..20000}}",
+    "! .limits {\"quota\":{500..5000},\"turns\":{1..2}}",
+    "! .limits {\"quota\":1000000}",
+    "! .limits {\"quota\":1000000,\"turns\":10000}",
     NULL,
 };
-static const char *const accounts_queries[] = {".show account/{1..6}", ".list vault", ".queue statements", ".letters",
+static const char *const accounts_queries[] = {".show account/{1..6}",
+                                               ".list vault",
+                                               ".queues",
+                                               ".jobs statements {\"failed\":{0..1}}",
+                                               ".letters",
+                                               ".letters",
+                                               ".usage",
                                                NULL};
 
 static void lines_add(struct lines *lines, const char *text)
@@ -126,7 +157,13 @@ void workload_close(struct workload *workload)
 void workload_reset(struct workload *workload)
 {
     memset(workload->told, 0, sizeof workload->told);
-    workload->told_count = 0;
+    memset(workload->told_counts, 0, sizeof workload->told_counts);
+    workload->only_line = NULL;
+}
+
+void workload_repeat(struct workload *workload, const char *line)
+{
+    workload->only_line = line;
 }
 
 static void payload_set(struct workload_operation *op, const void *bytes, size_t count)
@@ -194,13 +231,25 @@ static void kv_make(struct workload *workload, struct random *r, const struct si
     payload_set(op, text, (size_t)used);
 }
 
+static void told_remember(struct workload *workload, const char *reply)
+{
+    for (unsigned i = 0; i < TOLD_KINDS; i++) {
+        if (strncmp(reply, told_kinds[i].start, strlen(told_kinds[i].start)) != 0) continue;
+        const char *word = reply + strlen(told_kinds[i].start);
+        size_t digits = strspn(word, "0123456789");
+        if (digits == 0 || (word[digits] == '-') != told_kinds[i].has_dash) continue;
+        sscanf(word, "%[^, \t\n]", workload->told[i][workload->told_counts[i]++ % TOLD_WORDS]);
+        return;
+    }
+}
+
 void workload_understand(struct workload *workload, struct workload_operation *op, int32_t code, const uint8_t *reply,
                          uint32_t reply_bytes)
 {
     char text[WORKLOAD_REPLY_BYTES_MAX + 1];
     memcpy(text, reply, reply_bytes);
     text[reply_bytes] = 0;
-    if (text[0] >= '0' && text[0] <= '9') sscanf(text, "%s", workload->told[workload->told_count++ % TOLD_WORDS]);
+    told_remember(workload, text);
     if (!workload->kv || !op->has_history) return;
     op->seen.done = code == 0;
     op->seen.result = code == 0 ? strtoll(text, NULL, 10) : 0;
@@ -210,17 +259,19 @@ void workload_understand(struct workload *workload, struct workload_operation *o
 
 static size_t line_fill(struct workload *workload, struct random *r, const char *line, uint32_t number)
 {
-    size_t used = 0, room = sizeof workload->text - sizeof workload->told[0];
+    size_t used = 0, room = sizeof workload->text - sizeof workload->told[0][0];
+    uint64_t told = random_below(r, TOLD_WORDS);
     while (*line != 0 && used < room) {
         long long first, last;
         int consumed = 0;
+        unsigned kind = 0;
+        while (kind < TOLD_KINDS && strncmp(line, told_kinds[kind].mark, strlen(told_kinds[kind].mark)) != 0) kind++;
         if (strncmp(line, "{id}", 4) == 0) {
             used += (size_t)snprintf(workload->text + used, 32, "%" PRIu32, number);
             line += 4;
-        } else if (strncmp(line, "{told}", 6) == 0) {
-            used =
-                (size_t)(stpcpy(workload->text + used, workload->told[random_below(r, TOLD_WORDS)]) - workload->text);
-            line += 6;
+        } else if (kind < TOLD_KINDS) {
+            used = (size_t)(stpcpy(workload->text + used, workload->told[kind][told]) - workload->text);
+            line += strlen(told_kinds[kind].mark);
         } else if (*line == '{' && sscanf(line, "{%lld..%lld}%n", &first, &last, &consumed) == 2 && consumed > 0 &&
                    first <= last) {
             uint64_t step = random_between(r, 0, (uint64_t)last - (uint64_t)first);
@@ -236,9 +287,12 @@ static size_t line_fill(struct workload *workload, struct random *r, const char 
 static void any_make(struct workload *workload, struct random *r, const struct lines *lines, uint32_t number,
                      struct workload_operation *op)
 {
+    const char *line = workload->only_line;
     size_t bytes;
-    if (lines->count > 0) {
-        bytes = line_fill(workload, r, lines->list[random_below(r, lines->count)], number);
+    if (line == NULL && lines->count > 0) line = lines->list[random_below(r, lines->count)];
+    if (line != NULL) {
+        op->is_of_operator = strncmp(line, "! ", 2) == 0;
+        bytes = line_fill(workload, r, op->is_of_operator ? line + 2 : line, number);
     } else {
         bytes = (size_t)random_below(r, BYTES_MAX + 1);
         random_fill(r, workload->text, bytes);
@@ -261,7 +315,7 @@ static void read_make(struct random *r, struct workload_operation *op)
 void workload_make(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
                    struct workload_operation *op)
 {
-    op->query = random_chance(r, plan->query_per_1000, 1000);
+    op->query = random_chance(r, plan->query_per_1000, 1000) && workload->only_line == NULL;
     if (!workload->kv && op->query && workload->queries.count == 0 && workload->commands.count > 0) op->query = false;
     if (op->query) read_make(r, op);
     if (workload->kv)

@@ -5,7 +5,9 @@
  *   sim-accounts  the messages of machines/accounts.c, and the commands of workers and operators
  *   others    lines of a file (--commands, --queries), or random bytes, which every machine must tolerate
  * In a line, {A..B} becomes a number from A to B, and {id} becomes the operation's number. {told} becomes the first word
- * of a recent reply that began with a digit, such as the id of a job. */
+ * of a recent reply that began with a digit, such as the id of a dead letter. If a dash follows the digits, as in the id of a
+ * job, {job} stands for that word instead. {bytes} becomes a recent size of the entities' state. A command after "! " is
+ * sent by the client "operator", for LOCKSTEP_ENTITY_OPERATOR. */
 #ifndef LOCKSTEP_TESTS_SIM_WORKLOAD_H
 #define LOCKSTEP_TESTS_SIM_WORKLOAD_H
 
@@ -28,7 +30,7 @@ struct workload;
 struct workload_operation {
     uint8_t *payload; /* owned by the operation; NULL after the operation has ended */
     uint32_t payload_bytes;
-    bool query;
+    bool query, is_of_operator;
     enum node_consistency consistency; /* for queries only, like the next three fields */
     uint64_t max_staleness_ns;         /* BOUNDED_STALE */
     bool has_min_index;                /* the query must see every block that is known when it is sent */
@@ -44,6 +46,8 @@ struct workload *workload_open(const char *machine, const char *commands_path, c
 void workload_close(struct workload *workload); /* takes NULL */
 /* Forget the replies of the previous run. */
 void workload_reset(struct workload *workload);
+/* From now on, every operation is this command. The line is not copied. */
+void workload_repeat(struct workload *workload, const char *line);
 /* Make the operation with this number. Allocates its payload. */
 void workload_make(struct workload *workload, struct random *r, const struct sim_plan *plan, uint32_t number,
                    struct workload_operation *ret);

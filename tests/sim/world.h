@@ -17,7 +17,7 @@
  *   witness.c    sits between runner and machine, and sees every command and reply
  *   checks.c     the rules that must hold after every step
  *   decided.c    checks versions and skipped commands
- *   audit.c      checks the money, the jobs and the timers of machines/accounts.c
+ *   audit.c      checks the money, the quota and the timers of machines/accounts.c
  *   leases.c     checks the promises that reads by lease rely on
  *   run.c        one seed: birth, safety phase, liveness phase, end
  *
@@ -261,6 +261,18 @@ enum count {
     COUNT_WATCHED,
     COUNT_PROMISES,
     COUNT_LAGS,
+    /* Only for machines/accounts.c. */
+    COUNT_WAITED,
+    COUNT_CONVERTED_WAITING,
+    COUNT_OVER_QUOTA,
+    COUNT_PASSED_QUOTA,
+    COUNT_HELD_TICKS,
+    COUNT_FAILED_JOBS,
+    COUNT_BEYOND_TOTAL,
+    COUNT_LATE,
+    COUNT_UNREADABLE,
+    COUNT_SENT_AGAIN,
+    COUNT_DROPPED,
     COUNTS,
 };
 
@@ -282,6 +294,9 @@ struct world {
     /* The recent terms in which a candidate campaigned at its leader's request, each at term % SIM_TRANSFER_TERMS. */
     raft_term transfer_terms[SIM_TRANSFER_TERMS];
     struct workload *workload;
+    struct {
+        uint64_t quota, waiting_since_ns; /* SIM_NEVER = no message waits, or the quota is not AUDIT_QUOTA_LAST */
+    } accounts;                           /* after the newest command */
 
     struct keeper keeper;
     struct watcher watchers[SIM_WATCHERS_MAX];
@@ -462,9 +477,6 @@ void keeper_answered(struct world *world, uint64_t tag, const struct reply *outc
 /* witness.c */
 void witness_open(struct world *world); /* makes the versions */
 unsigned witness_version(const struct world *world, const struct version_id *id);
-
-/* audit.c. Does nothing for other machines. tick_ns: the time of the last tick that this machine has applied, or 0. */
-void audit_accounts(const struct member *m, const struct lockstep_machine *table, void *machine, uint64_t tick_ns);
 
 /* defects.c */
 void defects_break_call(struct member *m, uint64_t until_ns);

@@ -1,39 +1,53 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* accounts.c - entities that send each other money. tests/sim/audit.c reads these fields:
- *   cents   of all entities add up to 0, because accounts begin empty and may be overdrawn
- *   jobs    of all accounts add up to the jobs in the queue
+ *   cents, sum, amount, tip   are money. All money adds up to 0, because accounts begin empty and may be overdrawn. The money
+ *           is in entities and in messages. A job holds one cent, which its answer or its return gives back.
  *   due     is the time at which the handlers expect the entity's timer; 0 = never
  *   early   counts the timers that went off before that time
+ *   overtaken  counts the deposits that came after a later deposit of the same sender, or twice
+ *   strays  counts the answers and returned messages that belong to an earlier entity at the same address
  * Handlers change their record and send messages before they refuse or fail, so a turn that is half undone changes the sum.
- * The file is built twice. Each version can restore the state of the other, but types, phases and fields have other places. */
+ * The file is built twice. Each version can restore the state of the other, but types, phases and fields have other places.
+ * The money of a deposit has another name in each version, and only version 1 can read a tip. */
 #include <stdbool.h>
+#include <stdlib.h>
+#include <string.h>
 
 #include "lockstep/entity.h"
 
-enum { OVERDRAFT_CENTS = 2000, PAYEES = 12, SAVINGS_MAX = 4 };
+enum { OVERDRAFT_CENTS = 2000, PAYEES = 12, SAVINGS_MAX = 4, ACCOUNTS = 6 };
 #define FROZEN_NS LOCKSTEP_MILLISECONDS(500 * VERSION)
 #define SAVING_NS LOCKSTEP_MILLISECONDS(300 * VERSION)
 
 /* clang-format off */
 #if VERSION == 1
 enum { OPEN, FROZEN, SAVING };
-struct account { int64_t cents; uint64_t due; uint32_t early, jobs, savings, dropped, payees[PAYEES]; };
-LOCKSTEP_LAYOUT(account, cents, due, early, jobs, savings, dropped, payees);
+struct account { int64_t cents; uint64_t due; uint32_t early, overtaken, savings, dropped, sent, padding, received[ACCOUNTS], payees[PAYEES]; };
+LOCKSTEP_LAYOUT(account, cents, due, early, overtaken, savings, dropped, sent, padding, received, payees);
+struct deposit { int64_t sum, tip; uint64_t serial, born; };      LOCKSTEP_LAYOUT(deposit, sum, tip, serial, born);
 #define NOTE dropped
+#define SUM sum
+#define TIP tip
+#define RENAMED "amount->sum"
 #else
 enum { OPEN, SAVING, FROZEN };
-struct account { uint64_t due; uint32_t payees[PAYEES]; int64_t cents; uint32_t savings, jobs, early, added[3]; };
-LOCKSTEP_LAYOUT(account, due, payees, cents, savings, jobs, early, added);
+struct account { uint64_t due; uint32_t payees[PAYEES]; int64_t cents; uint32_t savings, overtaken, early, added[2], sent, received[ACCOUNTS]; };
+LOCKSTEP_LAYOUT(account, due, payees, cents, savings, overtaken, early, added, sent, received);
+struct deposit { uint64_t born, serial; int64_t amount; };        LOCKSTEP_LAYOUT(deposit, born, serial, amount);
 #define NOTE added[1]
+#define SUM amount
+#define TIP amount
+#define RENAMED "sum->amount"
 #endif
 enum { EMPTY, FULL };
 struct escrow { int64_t cents; uint64_t due, early, owner; };     LOCKSTEP_LAYOUT(escrow, cents, due, early, owner);
 struct vault { int64_t cents; };                                  LOCKSTEP_LAYOUT(vault, cents);
+struct courier { uint64_t born, strays; };                        LOCKSTEP_LAYOUT(courier, born, strays);
 struct pay { int64_t cents; uint32_t to, more; char type[8]; };   LOCKSTEP_LAYOUT(pay, cents, to, more, type);
-struct deposit { int64_t cents; };                                LOCKSTEP_LAYOUT(deposit, cents);
 struct refund { int64_t cents; };                                 LOCKSTEP_LAYOUT(refund, cents);
+struct print { uint64_t born; };                                  LOCKSTEP_LAYOUT(print, born);
+struct printed { char job[48]; };                                 LOCKSTEP_LAYOUT(printed, job);
 LOCKSTEP_LAYOUT_EMPTY(freeze);  LOCKSTEP_LAYOUT_EMPTY(save);      LOCKSTEP_LAYOUT_EMPTY(release);
-LOCKSTEP_LAYOUT_EMPTY(print);   LOCKSTEP_LAYOUT_EMPTY(printed);
 /* clang-format on */
 
 static bool is_early(const struct lockstep_turn *turn, uint64_t due_ns)
@@ -41,20 +55,41 @@ static bool is_early(const struct lockstep_turn *turn, uint64_t due_ns)
     return turn->rule->kind == LOCKSTEP_TIMER && (due_ns == 0 || turn->time_ns < due_ns);
 }
 
+static int64_t deposit_cents(const struct deposit *deposit)
+{
+    return deposit->SUM + (VERSION == 1 ? deposit->TIP : 0);
+}
+
 /* --- accounts --- */
+
+static void account_send(struct lockstep_turn *turn, struct account *account, const char *type, uint64_t to,
+                         int64_t cents)
+{
+    struct deposit deposit = {.SUM = cents, .serial = ++account->sent};
+    account->cents -= cents;
+    deposit.SUM -= cents % 3 == 0;
+    deposit.TIP += cents % 3 == 0;
+    lockstep_tell(turn, (struct lockstep_address){type, NULL, to}, &deposit_layout, &deposit);
+}
+
+/* Y7. An operator sends dead letters again, in any order. */
+static void account_check_order(const struct lockstep_turn *turn, struct account *account, uint64_t serial)
+{
+    if (serial == 0 || strcmp(turn->client, "operator") == 0) return;
+    uint32_t *received = &account->received[turn->sender.number % ACCOUNTS];
+    account->overtaken += serial <= *received;
+    *received = (uint32_t)serial;
+}
 
 static int account_pay(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct account *account = record;
     const struct pay *pay = message;
-    for (uint32_t i = 0; i <= pay->more; i++) {
-        account->cents -= pay->cents;
-        LOCKSTEP_TELL(turn, pay->type, pay->to + i, deposit, .cents = pay->cents);
-    }
+    for (uint32_t i = 0; i <= pay->more; i++) account_send(turn, account, pay->type, pay->to + i, pay->cents);
     /* The length of this list changes, so the record moves between pages. */
     for (uint32_t i = 0; i < PAYEES; i++) account->payees[i] = i <= turn->position % PAYEES ? pay->to : 0;
     account->NOTE++;
-    LOCKSTEP_ANSWER(turn, deposit, .cents = account->cents);
+    LOCKSTEP_ANSWER(turn, refund, .cents = account->cents);
     return account->cents >= -OVERDRAFT_CENTS ? 0 : lockstep_refuse(turn, 1, "the account has too little money");
 }
 
@@ -62,17 +97,19 @@ static int account_pay(struct lockstep_turn *turn, void *record, const void *mes
 static int account_deposit(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct account *account = record;
-    int64_t cents = ((const struct deposit *)message)->cents, half = account->payees[0] != 0 ? cents / 2 : 0;
-    account->cents += cents - half;
-    if (half != 0) LOCKSTEP_TELL(turn, "account", account->payees[0], deposit, .cents = half);
+    const struct deposit *deposit = message;
+    int64_t cents = deposit_cents(deposit), half = account->payees[0] != 0 ? cents / 2 : 0;
+    account_check_order(turn, account, deposit->serial);
+    account->cents += cents;
+    if (half != 0) account_send(turn, account, "account", account->payees[0], half);
     return cents % 13 == 0 ? -1 : 0;
 }
 
 /* For a refund, and for a deposit that comes back. */
 static int account_credit(struct lockstep_turn *turn, void *record, const void *message)
 {
-    (void)turn;
-    ((struct account *)record)->cents += *(const int64_t *)message;
+    ((struct account *)record)->cents +=
+        turn->rule->kind == LOCKSTEP_RETURN ? deposit_cents(message) : ((const struct refund *)message)->cents;
     return 0;
 }
 
@@ -92,8 +129,7 @@ static int account_save(struct lockstep_turn *turn, void *record, const void *me
     struct account *account = record;
     account->early += is_early(turn, account->due);
     account->due += ((turn->time_ns - account->due) / SAVING_NS + 1) * SAVING_NS;
-    account->cents--;
-    LOCKSTEP_TELL(turn, "vault", turn->self.number, deposit, .cents = 1);
+    account_send(turn, account, "vault", turn->self.number, 1);
     if (++account->savings % SAVINGS_MAX == 0) LOCKSTEP_TELL(turn, "account", turn->self.number, release, 0);
     return 0;
 }
@@ -102,14 +138,15 @@ static int account_print(struct lockstep_turn *turn, void *record, const void *m
 {
     (void)message;
     LOCKSTEP_JOB(turn, "statements", print, 0);
-    return ++((struct account *)record)->jobs <= 2 ? 0 : lockstep_refuse(turn, 2, "two statements are on their way");
+    ((struct account *)record)->cents--;
+    return turn->position % 3 != 0 ? 0 : lockstep_refuse(turn, 2, "there is no paper");
 }
 
 static int account_printed(struct lockstep_turn *turn, void *record, const void *message)
 {
     (void)turn;
     (void)message;
-    ((struct account *)record)->jobs--;
+    ((struct account *)record)->cents++;
     return 0;
 }
 
@@ -134,8 +171,8 @@ static const struct lockstep_rule account_rules[] = {
     LOCKSTEP_AFTER(SAVING_NS, SAVING, account_save, SAVING),
     LOCKSTEP_ON(LOCKSTEP_ANY, print, account_print, LOCKSTEP_SAME),
     LOCKSTEP_ON(LOCKSTEP_ANY, printed, account_printed, LOCKSTEP_SAME),
-    LOCKSTEP_ON_RETURN(LOCKSTEP_ANY, print, account_printed, LOCKSTEP_SAME),
-    LOCKSTEP_ON_FAULT(OPEN, account_supervise, LOCKSTEP_SAME), /* in other phases the notice is a dead letter */
+    LOCKSTEP_ON_RETURN(OPEN, print, account_printed, LOCKSTEP_SAME), /* in other phases the job stays as a failed job */
+    LOCKSTEP_ON_FAULT(OPEN, account_supervise, LOCKSTEP_SAME),       /* in other phases the notice is a dead letter */
     {0},
 };
 
@@ -144,7 +181,7 @@ static const struct lockstep_rule account_rules[] = {
 static int escrow_hold(struct lockstep_turn *turn, void *record, const void *message)
 {
     struct escrow *escrow = record;
-    escrow->cents = ((const struct deposit *)message)->cents;
+    escrow->cents = deposit_cents(message);
     escrow->owner = turn->sender.number;
     escrow->due = turn->time_ns + LOCKSTEP_MILLISECONDS(50 * escrow->cents);
     lockstep_timer_at(turn, escrow->due);
@@ -173,7 +210,7 @@ static const struct lockstep_rule escrow_rules[] = {
 
 static int vault_deposit(struct lockstep_turn *turn, void *record, const void *message)
 {
-    ((struct vault *)record)->cents += ((const struct deposit *)message)->cents;
+    ((struct vault *)record)->cents += deposit_cents(message);
     return turn->position % 5 == 0 ? lockstep_fail(turn, "the door is stuck") : 0;
 }
 
@@ -192,22 +229,85 @@ static const struct lockstep_rule vault_rules[] = {
     {0},
 };
 
+/* --- a courier keeps no money, and ends or restarts while its jobs and messages are under way --- */
+
+static int courier_carry(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct courier *courier = record;
+    if (courier->born == 0) courier->born = turn->time_ns;
+    LOCKSTEP_JOB(turn, "statements", print, .born = courier->born);
+    LOCKSTEP_TELL(turn, "account", turn->self.number, deposit, .SUM = deposit_cents(message) - 1,
+                  .born = courier->born);
+    return 0;
+}
+
+static int courier_refund(struct lockstep_turn *turn, struct courier *courier, bool is_own, int64_t cents)
+{
+    courier->strays += !is_own;
+    LOCKSTEP_TELL(turn, "account", turn->self.number, refund, .cents = cents);
+    return 0;
+}
+
+static int courier_deposit_returned(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct courier *courier = record;
+    return courier_refund(turn, courier, ((const struct deposit *)message)->born == courier->born,
+                          deposit_cents(message));
+}
+
+static int courier_print_returned(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct courier *courier = record;
+    return courier_refund(turn, courier, ((const struct print *)message)->born == courier->born, 1);
+}
+
+/* The answer names its job, whose id ends with the time at which the job was made. */
+static int courier_printed(struct lockstep_turn *turn, void *record, const void *message)
+{
+    struct courier *courier = record;
+    uint64_t made_ms = strtoull(strchr(((const struct printed *)message)->job, '-') + 1, NULL, 10);
+    return courier_refund(turn, courier, courier->born != 0 && made_ms >= courier->born / LOCKSTEP_MILLISECONDS(1), 1);
+}
+
+/* `release` ends the courier, and `freeze` restarts the courier. */
+static int courier_leave(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)message;
+    if (((struct courier *)record)->strays != 0) return 0; /* the audit must see the record */
+    if (turn->rule->message == &freeze_layout) return lockstep_fail(turn, "the courier is cold");
+    lockstep_end(turn);
+    return 0;
+}
+
+static const struct lockstep_rule courier_rules[] = {
+    LOCKSTEP_ON(LOCKSTEP_ANY, deposit, courier_carry, FULL),
+    LOCKSTEP_ON_RETURN(LOCKSTEP_ANY, deposit, courier_deposit_returned, LOCKSTEP_SAME),
+    LOCKSTEP_ON_RETURN(LOCKSTEP_ANY, print, courier_print_returned, LOCKSTEP_SAME),
+    LOCKSTEP_ON(LOCKSTEP_ANY, printed, courier_printed, LOCKSTEP_SAME),
+    LOCKSTEP_ON(FULL, release, courier_leave, FULL),
+    LOCKSTEP_ON(FULL, freeze, courier_leave, FULL),
+    {0},
+};
+
 static const char *const account_phases[4] = {[OPEN] = "open", [FROZEN] = "frozen", [SAVING] = "saving"};
 static const char *const box_phases[] = {"empty", "full", NULL};
 /* clang-format off */
 static const struct lockstep_behaviour accounts = {
     .size = sizeof accounts, .type = "account", .record = &account_layout, .phases = account_phases, .rules = account_rules,
-    .dropped = VERSION == 1 ? "added" : "dropped"};
+    .renamed = RENAMED, .dropped = VERSION == 1 ? "added" : "dropped"};
 static const struct lockstep_behaviour escrows = {
     .size = sizeof escrows, .type = "escrow", .record = &escrow_layout, .phases = box_phases, .rules = escrow_rules,
-    .count_max = 70};
+    .renamed = RENAMED, .count_max = 70};
 static const struct lockstep_behaviour vaults = {
     .size = sizeof vaults, .type = "vault", .record = &vault_layout, .phases = box_phases, .rules = vault_rules,
-    .on_fault = LOCKSTEP_ESCALATE, .supervisor = "account"};
+    .renamed = RENAMED, .on_fault = LOCKSTEP_ESCALATE, .supervisor = "account"};
+static const struct lockstep_behaviour couriers = {
+    .size = sizeof couriers, .type = "courier", .record = &courier_layout, .phases = box_phases, .rules = courier_rules,
+    .renamed = RENAMED, .on_fault = LOCKSTEP_RESTART};
 /* clang-format on */
 
 #if VERSION == 1
-LOCKSTEP_ENTITIES("sim-accounts", "1", &accounts, &escrows, &vaults);
+LOCKSTEP_ENTITIES("sim-accounts", "1", &accounts, &escrows, &vaults, &couriers);
 #else
-LOCKSTEP_ENTITIES("sim-accounts", "2", &vaults, &accounts, &escrows);
+LOCKSTEP_ENTITIES("sim-accounts", "2", &vaults, &couriers, &accounts, &escrows);
 #endif
