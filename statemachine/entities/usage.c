@@ -113,5 +113,6 @@ int32_t usage_set_limits(struct entities *e, struct scan *scan)
     if (wanted.quota != 0) limits->quota = wanted.quota;
     if (wanted.turns != 0) limits->turns = wanted.turns;
     if (wanted.messages != 0) limits->messages = wanted.messages;
+    e->ledger.waiting_due_ns = 0; /* a message that was held for the old quota is tried at once */
     return usage_describe(e, scan);
 }
