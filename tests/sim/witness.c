@@ -111,12 +111,13 @@ static int witness_write(const struct witness *w, const struct witness_state *st
     return rc;
 }
 
-/* Look at all entities. The snapshot is written at once, so a snapshot that is written beside commands can be compared with it. */
-static void witness_audit(const struct witness *w)
+/* Look at all entities. The snapshot is written at once, so a snapshot that is written beside commands can be compared with it.
+ * reads_lists  false = another replica has applied these commands first, and its lists were read */
+static void witness_audit(const struct witness *w, bool reads_lists)
 {
     void *frozen;
     if (entities_definition(w->inner_table) == NULL || !witness_counts(w, w->state.position)) return;
-    audit_accounts(&w->audit, w->state.dropped_cents, w->state.conversions != 0);
+    if (reads_lists) audit_accounts(&w->audit, w->state.dropped_cents, w->state.conversions != 0);
     if (w->is_frozen || w->inner_table->snapshot_begin(w->inner, &frozen) != 0) return;
     (void)witness_write(w, &w->state, frozen, NULL);
     w->inner_table->snapshot_end(w->inner, frozen);
@@ -263,12 +264,12 @@ static int witness_apply(void *machine, struct lockstep_batch *batch, struct loc
     w->batch = (struct lockstep_batch){.size = sizeof w->batch, .next = next, .peek = peek};
     w->replies = (struct lockstep_replies){.size = sizeof w->replies, .answer = answer, .event = event};
     w->command = NULL;
-    log_position before = w->state.position;
+    log_position before = w->state.position, known = checks_applied_last(w->m->world);
     int rc = w->inner_table->apply(w->inner, &w->batch, &w->replies);
     if (rc != 0) world_violated(w->m->world, "n%u's machine returns %d from apply()", w->m->i + 1, rc);
     if (w->m->world->now_ns < w->m->slow_until_ns) sim_host_block(&w->m->host, NODE_MACHINE, SIM_SLOW_NS);
     witness_check_state(w);
-    if (w->state.position / AUDIT_EVERY != before / AUDIT_EVERY) witness_audit(w);
+    if (w->state.position / AUDIT_EVERY != before / AUDIT_EVERY) witness_audit(w, w->state.position > known);
     return witness_fail_command(w->failure, replies);
 }
 
@@ -323,7 +324,7 @@ static int witness_snapshot_begin(void *machine, void **ret_snapshot)
     struct frozen *frozen = calloc(1, sizeof *frozen);
     lk_assert(frozen != NULL);
     frozen->state = w->state;
-    witness_audit(w);
+    witness_audit(w, true);
     int rc = w->inner_table->snapshot_begin(w->inner, &frozen->inner);
     w->is_frozen = rc == 0;
     if (rc != 0)
@@ -397,7 +398,7 @@ static int witness_restore(void *machine, struct lockstep_reader *reader)
     int rc = w->inner_table->restore(w->inner, reader);
     reader->version = writer;
     if (rc == 0) witness_check_state(w);
-    if (rc == 0) witness_audit(w);
+    if (rc == 0) witness_audit(w, true);
     return rc;
 }
 
