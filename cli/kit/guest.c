@@ -4,6 +4,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <inttypes.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -321,9 +322,10 @@ static bool guest_seal_entry(struct guest *guest)
     return true;
 }
 
-bool guest_add_command(struct guest *guest, int32_t kind, struct guest_stamp stamp, struct word payload)
+bool guest_add_command(struct guest *guest, int32_t kind, uint64_t entity, struct guest_stamp stamp,
+                       struct word payload)
 {
-    const struct command_header command = {.bytes = (uint32_t)payload.bytes, .kind = (uint16_t)kind};
+    const struct command_header command = {.bytes = (uint32_t)payload.bytes, .kind = (uint16_t)kind, .entity = entity};
     size_t bytes = BLOCK_HEADER_BYTES + command_bytes(payload.bytes);
     if (bytes > BLOCK_BYTES_MAX) return guest_fail(guest, "the command is too long for a log entry");
     struct block_header *header = &guest->header;
@@ -356,6 +358,30 @@ bool guest_query(struct guest *guest, struct word query)
     guest_mark_end(guest, room + bytes);
     mailbox_publish(&guest->channel.queries, RECORD_QUERY, bytes);
     return guest_run(guest, GUEST_WORK) && guest_apply(guest);
+}
+
+bool guest_list(struct guest *guest, const char *query, const char *fields, struct buffer *to)
+{
+    uint64_t from = 0;
+    do {
+        char text[256];
+        snprintf(text, sizeof text, "%s {%s\"from\":%" PRIu64 "}", query, fields, from);
+        if (!guest_query(guest, word_of(text))) return false;
+        from = 0;
+        for (struct word rest = parcel_first(guest->answer).head, line; entity_text_next_line(&rest, &line);)
+            if (rest.bytes > 0 || !entity_text_read_number(line, "next", &from))
+                kit_print(to, "%.*s\n", WORD_WHOLE(line));
+    } while (from != 0);
+    return true;
+}
+
+uint64_t guest_usage(struct guest *guest, const char *name)
+{
+    uint64_t number;
+    return guest_query(guest, word_of(".usage")) &&
+                   entity_text_read_number(parcel_first(guest->answer).head, name, &number)
+               ? number
+               : 0;
 }
 
 /* The log begins with an empty entry, because a snapshot needs an entry. */

@@ -11,9 +11,9 @@ enum { TICKS_USUAL = 1000 };
 
 /* --- lines --- */
 
-enum line_kind { LINE_QUERY, LINE_JUMP, LINE_WAIT, LINE_WORK, LINE_COMMAND };
-static const char *const line_marks[] = {
-    [LINE_QUERY] = "?", [LINE_JUMP] = "++", [LINE_WAIT] = "+", [LINE_WORK] = ".work ", [LINE_COMMAND] = ""};
+enum line_kind { LINE_QUERY, LINE_JUMP, LINE_WAIT, LINE_WORK, LINE_OPERATOR, LINE_COMMAND };
+static const char *const line_marks[] = {[LINE_QUERY] = "?",     [LINE_JUMP] = "++",     [LINE_WAIT] = "+",
+                                         [LINE_WORK] = ".work ", [LINE_OPERATOR] = "! ", [LINE_COMMAND] = ""};
 
 struct line {
     enum line_kind kind;
@@ -82,7 +82,7 @@ bool entries_send(struct guest *guest, const struct entry *first, size_t count)
     if (first->kind == ENTRY_QUERY) return guest_query(guest, word_of_buffer(&first->payload));
     for (const struct entry *entry = first; entry < first + count; entry++)
         if (entry->kind != ENTRY_QUERY &&
-            !guest_add_command(guest, entry->kind, entry->stamp, word_of_buffer(&entry->payload)))
+            !guest_add_command(guest, entry->kind, entry->entity, entry->stamp, word_of_buffer(&entry->payload)))
             return false;
     return guest_apply(guest);
 }
@@ -92,12 +92,22 @@ struct parcel entry_result(const struct entry *entry)
     return parcel_first(word_of_buffer(&entry->result));
 }
 
+bool entry_find_circle(const struct entry *entry, struct letter_line *ret)
+{
+    struct word events = entry_result(entry).body;
+    for (struct parcel event; parcel_take(&events, &event);)
+        if (word_is(event.head, ".letter") && letter_line_read(event.body, ret) &&
+            memmem(ret->why.text, ret->why.bytes, "look for a circle", strlen("look for a circle")) != NULL)
+            return true;
+    return false;
+}
+
 /* --- playing --- */
 
-static bool player_enter(struct player *player, int32_t kind, struct word payload)
+static bool player_enter_for(struct player *player, int32_t kind, uint64_t entity, struct word payload)
 {
     player->now.position += kind != ENTRY_QUERY;
-    struct entry entry = {.kind = kind, .stamp = player->now};
+    struct entry entry = {.kind = kind, .entity = entity, .stamp = player->now};
     kit_append(&entry.payload, payload);
     if (!entries_send(&player->guest, &entry, 1)) {
         buffer_close(&entry.payload);
@@ -106,7 +116,42 @@ static bool player_enter(struct player *player, int32_t kind, struct word payloa
     kit_append(&entry.result, player->guest.answer);
     entry.state = player->guest.state;
     kit_append(&player->history, BYTES_OF(entry));
+    if (player->subject->facts.type_count > 0 && entry_find_circle(&entry, &(struct letter_line){0})) {
+        player->has_circle = true;
+        player->ticks_left = 0; /* a timer may begin the circle again and again */
+    }
     return true;
+}
+
+static bool player_enter(struct player *player, int32_t kind, struct word payload)
+{
+    return player_enter_for(player, kind, 0, payload);
+}
+
+static bool player_tick(struct player *player)
+{
+    player->tick_ns = player->now.time_ns;
+    player->has_tick_failed =
+        !player_enter(player, player->has_tick_failed ? LOCKSTEP_TICK_AFTER_SKIP : LOCKSTEP_TICK, NO_BYTES);
+    return !player->has_tick_failed;
+}
+
+/* After a tick, the machine asks for the next tick a nanosecond later at the earliest. */
+bool player_has_waiting(struct player *player)
+{
+    return player->subject->facts.type_count > 0 && player->guest.state.due_ns <= player->now.time_ns + 1 &&
+           guest_usage(&player->guest, "waiting_messages") > 0;
+}
+
+/* The clock does not move, so no further timer becomes due, and the loop has an end. */
+static bool player_deliver(struct player *player)
+{
+    for (bool has_changed = true; has_changed && !player->leaves_waiting && player_has_waiting(player);) {
+        struct lockstep_hash before = player->guest.state.hash;
+        if (!player_tick(player)) return false;
+        has_changed = !word_equal(BYTES_OF(before), BYTES_OF(player->guest.state.hash));
+    }
+    return player->guest.pid != 0;
 }
 
 /* M9: as in a cluster, a machine that asks for a time before the last tick gets a tick a second. */
@@ -124,16 +169,13 @@ static bool player_wait(struct player *player, uint64_t duration_ns, bool jumps)
         if (jumps || player->ticks_left == 0) *time_ns = end_ns;
         if (*time_ns < player_due_ns(player)) *time_ns = player_due_ns(player);
         player->ticks_left -= player->ticks_left > 0;
-        player->tick_ns = *time_ns;
-        player->has_tick_failed =
-            !player_enter(player, player->has_tick_failed ? LOCKSTEP_TICK_AFTER_SKIP : LOCKSTEP_TICK, NO_BYTES);
-        if (player->has_tick_failed) return false;
+        if (!player_tick(player) || !player_deliver(player)) return false;
     }
     *time_ns = end_ns;
     return true;
 }
 
-/* A job's id comes from a position. `.work` names no id, so the line stays right when lines before it are removed. */
+/* A job's id depends on the jobs before it. `.work` names no id, so the line stays right when lines before it are removed. */
 static bool player_work(struct player *player, struct word reply)
 {
     struct word queue = word_cut(&reply, ' ');
@@ -159,10 +201,12 @@ bool player_play(struct player *player, const char *text)
         struct word payload = word_of_buffer(&line.payload);
         if (line.kind == LINE_QUERY) is_alive = player_enter(player, ENTRY_QUERY, payload);
         if (line.kind == LINE_COMMAND) is_alive = player_enter(player, LOCKSTEP_FROM_CLIENT, payload);
+        if (line.kind == LINE_OPERATOR)
+            is_alive = player_enter_for(player, LOCKSTEP_FROM_CLIENT, LOCKSTEP_ENTITY_OPERATOR, payload);
         if (line.kind == LINE_WORK) is_alive = player_work(player, payload);
     }
     buffer_close(&line.payload);
-    return is_alive && player_wait(player, line.duration_ns, line.kind == LINE_JUMP);
+    return is_alive && player_deliver(player) && player_wait(player, line.duration_ns, line.kind == LINE_JUMP);
 }
 
 bool player_revive(struct player *player)
@@ -178,6 +222,12 @@ bool player_open(struct player *player, const struct subject *subject)
 {
     *player = (struct player){.subject = subject, .now.time_ns = PLAYER_START_NS, .ticks_left = TICKS_USUAL};
     return player_revive(player);
+}
+
+bool player_open_test(struct player *player, const struct subject *subject)
+{
+    return player_open(player, subject) &&
+           (subject->facts.type_count == 0 || player_play(player, "! .limits messages=100000"));
 }
 
 void player_close(struct player *player)

@@ -9,7 +9,8 @@
 
 #define LINES_HELP                                                                                                     \
     "  COMMAND            for entities: ADDRESS MESSAGE NAME=VALUE...\n"                                               \
-    "  ? QUERY            for entities: ADDRESS .list .letters .types .queue QUEUE\n"                                  \
+    "  ! COMMAND          as an operator; for entities: .limits quota=BYTES\n"                                         \
+    "  ? QUERY            for entities: ADDRESS .list .letters .jobs QUEUE .usage\n"                                   \
     "  + 15m              let this time pass; each timer goes off at its moment\n"                                     \
     "  ++ 15m             jump over this time, as in an outage; timers go off late\n"                                  \
     "  .work QUEUE REPLY  answer the oldest job with MESSAGE NAME=VALUE...\n"                                          \
@@ -20,7 +21,8 @@
 enum { ENTRY_QUERY = -1 };
 
 struct entry {
-    int32_t kind; /* enum lockstep_kind, or ENTRY_QUERY */
+    int32_t kind;    /* enum lockstep_kind, or ENTRY_QUERY */
+    uint64_t entity; /* 0, or LOCKSTEP_ENTITY_OPERATOR */
     struct guest_stamp stamp;
     struct buffer payload, result;
     struct guest_state state;
@@ -34,15 +36,21 @@ struct player {
     uint64_t tick_ns;    /* of the last tick */
     uint32_t ticks_left; /* at 0, `+` jumps like `++`: a short period must not make a line endless */
     bool has_tick_failed;
+    bool leaves_waiting; /* false: after each line, ticks deliver the waiting messages, as in a quiet cluster */
+    bool has_circle;     /* a command or a timer has caused too many messages (Y5) */
 };
 
 /* These return false if the machine has failed; player->guest.failure says how. */
 bool player_open(struct player *player, const struct subject *subject);
+/* For `machine test`: a circle of messages ends sooner than in a cluster. */
+bool player_open_test(struct player *player, const struct subject *subject);
 /* A line that does not pass line_check() does nothing. */
 bool player_play(struct player *player, const char *line);
 /* Start again after a failure, and apply the history. So the failed command is skipped, as in a cluster (X5). */
 bool player_revive(struct player *player);
 void player_close(struct player *player);
+/* Whether messages of entities wait for a tick that is due. */
+bool player_has_waiting(struct player *player);
 
 /* Read a line into *room, which the caller frees. Returns the line without the blanks around it, "" for a comment, and
  * NULL at the end of the file. */
@@ -53,5 +61,7 @@ bool line_check(const struct subject *subject, const char *line, char why[WHY_BY
 bool entries_send(struct guest *guest, const struct entry *first, size_t count);
 /* The code, the reply as head, and the events as body. */
 struct parcel entry_result(const struct entry *entry);
+/* Find a dead letter that has ended a circle. */
+bool entry_find_circle(const struct entry *entry, struct letter_line *ret);
 
 #endif

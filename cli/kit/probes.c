@@ -27,20 +27,26 @@ struct rerun {
     bool has_other_timer_order; /* from then on the versions may differ with good reason */
 };
 
+/* Give the newest entries their origin. */
+static void recording_mark(struct recording *recording, uint64_t seed)
+{
+    struct random random;
+    random_seed(&random, seed);
+    while (ITEM_COUNT(struct entry_origin, recording->origins) < ITEM_COUNT(struct entry, recording->player.history)) {
+        struct entry_origin origin = {recording->line_count, random_u64(&random)};
+        kit_append(&recording->origins, BYTES_OF(origin));
+    }
+}
+
 void recording_open(struct recording *recording, const struct subject *subject, const struct buffer *script)
 {
-    *recording = (struct recording){0};
-    bool is_alive = player_open(&recording->player, subject);
-    while (is_alive && recording->line_count < SCRIPT_COUNT(*script)) {
+    *recording = (struct recording){.script = script};
+    bool is_alive = player_open_test(&recording->player, subject);
+    recording_mark(recording, 0);
+    while (is_alive && !recording->player.has_circle && recording->line_count < SCRIPT_COUNT(*script)) {
         const struct script_line *line = &SCRIPT_LINES(*script)[recording->line_count++];
-        struct random random;
-        random_seed(&random, line->seed);
         is_alive = player_play(&recording->player, line->text);
-        while (ITEM_COUNT(struct entry_origin, recording->origins) <
-               ITEM_COUNT(struct entry, recording->player.history)) {
-            struct entry_origin origin = {recording->line_count, random_u64(&random)};
-            kit_append(&recording->origins, BYTES_OF(origin));
-        }
+        recording_mark(recording, line->seed);
     }
 }
 
@@ -291,6 +297,19 @@ static bool probe_addresses(struct rerun *r)
     return true;
 }
 
+static bool probe_circles(struct rerun *r)
+{
+    for (size_t at = 0; r->recording->player.has_circle && at < r->count; at++) {
+        struct letter_line letter;
+        char text[3 * WHY_BYTES];
+        if (!entry_find_circle(&r->entries[at], &letter)) continue;
+        snprintf(text, sizeof text, "%.*s still sends `%.*s` to %.*s: %.*s", WORD_WHOLE(letter.from),
+                 WORD_WHOLE(letter.message), WORD_WHOLE(letter.to), WORD_WHOLE(letter.why));
+        return rerun_report(r, at, text);
+    }
+    return true;
+}
+
 static bool probe_again(struct rerun *r)
 {
     return rerun_start(r, 0, r->subject) && rerun_singly(r, 0, r->count);
@@ -343,20 +362,11 @@ static bool probe_frozen(struct rerun *r)
     return rerun_with_snapshots(r, CUTS_MAX, FROZEN_ENTRIES, false);
 }
 
-/* Add the lines of all entities to the buffer. */
-static bool rerun_list(struct rerun *r, size_t at, struct buffer *to)
+/* Add the lines of all entities to the buffer. While messages wait, the entities are not final, and may differ. */
+static bool rerun_list(struct rerun *r, size_t at, struct buffer *to, bool *has_waiting)
 {
-    uint64_t from = 0;
-    do {
-        char query[64];
-        snprintf(query, sizeof query, ".list {\"from\":%" PRIu64 "}", from);
-        if (!rerun_check(r, at, guest_query(&r->guest, word_of(query)))) return false;
-        from = 0;
-        for (struct word rest = parcel_first(r->guest.answer).head, line; entity_text_next_line(&rest, &line);)
-            if (rest.bytes > 0 || !entity_text_read_number(line, "next", &from))
-                kit_print(to, "%.*s\n", WORD_WHOLE(line));
-    } while (from != 0);
-    return true;
+    *has_waiting |= guest_usage(&r->guest, "waiting_messages") > 0;
+    return rerun_check(r, at, guest_list(&r->guest, ".list", "", to));
 }
 
 /* Y7. Another order gives jobs and letters other ids, which is no mistake. So at a different hash only the entities are
@@ -371,13 +381,27 @@ static bool probe_order(struct rerun *r)
         passes = rerun_send(r, at, at + 1);
         if (!passes || word_equal(BYTES_OF(r->guest.state.hash), BYTES_OF(r->entries[at].state.hash))) continue;
         comparisons++;
-        passes = rerun_list(r, at, &mixed) && rerun_start(r, at, r->subject) && rerun_singly(r, 0, at + 1) &&
-                 rerun_list(r, at, &usual) &&
-                 rerun_expect(r, at, "an entity differs", word_of_buffer(&usual), word_of_buffer(&mixed));
+        bool has_waiting = false;
+        passes =
+            rerun_list(r, at, &mixed, &has_waiting) && rerun_start(r, at, r->subject) && rerun_singly(r, 0, at + 1) &&
+            rerun_list(r, at, &usual, &has_waiting) &&
+            (has_waiting || rerun_expect(r, at, "an entity differs", word_of_buffer(&usual), word_of_buffer(&mixed)));
         buffer_close(&mixed);
         buffer_close(&usual);
     }
     return passes;
+}
+
+static bool probe_limits(struct rerun *r)
+{
+    const struct recording *recording = r->recording;
+    struct limits_counts ignored = {0},
+                         *counts = recording->limits_counts != NULL ? recording->limits_counts : &ignored;
+    struct limits_failure failure;
+    if (limits_hold(r->subject, recording->script, recording->line_count, counts, &failure)) return true;
+    rerun_report(r, r->count, failure.text);
+    r->finding->line_count = failure.line_count;
+    return false;
 }
 
 /* The new version takes over, and must only survive. */
@@ -407,6 +431,11 @@ const struct probe probes[] = {
      NEEDS_ENTITIES, probe_faults},
     {"addresses", "every message between entities", "Check the type and the message in LOCKSTEP_TELL.", NEEDS_ENTITIES,
      probe_addresses},
+    {"circles", "the messages of each command and timer come to an end",
+     "Entities probably answer each other without end. In a cluster, that takes 1,000,000 turns and leaves dead "
+     "letters.\n"
+     "If so many messages are intended, add --skip circles.",
+     NEEDS_ENTITIES, probe_circles},
     {"processes", "in a second process",
      "The machine is not deterministic. It probably uses an address, a clock or random numbers.\n"
      "Take the time from time_ns, and seed random numbers with the position.",
@@ -442,6 +471,10 @@ const struct probe probes[] = {
      "order.\n"
      "If both results are right, add --skip order.",
      NEEDS_ENTITIES, probe_order},
+    {"limits", "with a turn a tick, a small quota and one attempt for a job",
+     "After a large command, messages wait while other commands and timers come first. A job can fail, and come back.\n"
+     "A handler must bear both. 'lockstep machine run' has the default limits, so it may not show this failure.",
+     NEEDS_ENTITIES, probe_limits},
     {"upgrade", "upgraded from the old version", "The new version cannot go on from a state of the old version.",
      NEEDS_OLD | NEEDS_SNAPSHOTS, probe_upgrade},
     {"answers", "in the new version instead of the old version",

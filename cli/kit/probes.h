@@ -6,12 +6,14 @@
 #ifndef LOCKSTEP_CLI_KIT_PROBES_H
 #define LOCKSTEP_CLI_KIT_PROBES_H
 
-#include "cli/kit/script.h"
+#include "cli/kit/limits.h"
 
 struct recording {
     struct player player;
-    struct buffer origins; /* for each entry of the history: its line and its random choices */
-    size_t line_count;     /* the lines that were played, including a line at which the machine failed */
+    const struct buffer *script;
+    struct limits_counts *limits_counts; /* the probe `limits` adds to these; NULL = nobody counts */
+    struct buffer origins;               /* for each entry of the history: its line and its random choices */
+    size_t line_count; /* the lines that were played, including a line at which the machine failed or had a circle */
 };
 
 void recording_open(struct recording *recording, const struct subject *subject, const struct buffer *script);

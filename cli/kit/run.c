@@ -16,20 +16,37 @@ static void prompt_print_bytes(struct word bytes)
     show_reply(stdout, true, (const uint8_t *)bytes.text, bytes.bytes);
 }
 
+/* A line of `.waiting`: the time, and then the line of a dead letter without its id, count and reason. */
+static void prompt_print_waiting(struct word line)
+{
+    struct word words[5], message, fields; /* time, kind, sender, receiver, code */
+    for (size_t i = 0; i < sizeof words / sizeof words[0]; i++) words[i] = word_cut(&line, ' ');
+    if (!entity_text_read_reply(line, &message, &fields)) return;
+    printf("waiting: %s%.*s", word_is(words[1], "returned") ? "returned " : "", WORD_WHOLE(message));
+    entity_text_print_fields(stdout, fields);
+    printf(" from %.*s to %.*s", WORD_WHOLE(words[2]), WORD_WHOLE(words[3]));
+}
+
 /* Print a line of the entities' text as `show`, `letters`, `work` and `ask` do. */
-static void prompt_print_entities(struct word line, uint64_t now_ns)
+static void prompt_print_entities(struct word verb, struct word line, uint64_t now_ns)
 {
     struct entity_line entity;
     struct letter_line letter;
     struct job_line job;
+    struct listed_job listed;
     struct word phase, fields;
-    if (entity_line_read(line, &entity)) {
+    if (word_is(verb, ".waiting") && line.text[0] != '{') {
+        prompt_print_waiting(line);
+    } else if (word_is(verb, ".jobs") && listed_job_read(line, &listed)) {
+        job_line_print(stdout, &listed.job);
+        printf("  %.*s%s", WORD_WHOLE(listed.state), listed.why.bytes > 0 ? "; " : "");
+        prompt_print_bytes(listed.why);
+    } else if (entity_line_read(line, &entity)) {
         entity_line_print(stdout, &entity, now_ns);
     } else if (letter_line_read(line, &letter)) {
         letter_line_print(stdout, &letter);
     } else if (job_line_read(line, &job)) {
-        printf("job %.*s of %.*s: %.*s", WORD_WHOLE(job.id), WORD_WHOLE(job.address), WORD_WHOLE(job.message));
-        entity_text_print_fields(stdout, job.fields);
+        job_line_print(stdout, &job);
     } else if (entity_text_read_reply(line, &phase, &fields) && phase.bytes > 0) {
         prompt_print_bytes(phase);
         entity_text_print_fields(stdout, fields);
@@ -67,17 +84,17 @@ static bool prompt_is_list_end(struct word line)
 static void prompt_print_entry(const struct entry *entry, bool has_entities)
 {
     struct parcel result = entry_result(entry);
-    struct word payload = word_of_buffer(&entry->payload);
+    struct word payload = word_of_buffer(&entry->payload), verb = word_cut(&payload, ' ');
     if (entry->kind >= LOCKSTEP_TICK) {
         printf("tick at %s\n", text_write_duration(entry->stamp.time_ns - PLAYER_START_NS).text);
     } else if (result.number == GUEST_UNANSWERED) {
         puts("the machine does not answer this query");
     } else if (result.number == 0 && result.head.bytes == 0) {
-        puts(has_entities && word_is(word_cut(&payload, ' '), ".take") ? "no job waits" : "ok");
+        puts(has_entities && word_is(verb, ".take") ? "no job waits" : "ok");
     } else if (result.number == 0 && has_entities) {
         if (prompt_is_list_end(result.head)) puts("none");
         for (struct word line; entity_text_next_line(&result.head, &line);)
-            if (!prompt_is_list_end(line)) prompt_print_entities(line, entry->stamp.time_ns);
+            if (!prompt_is_list_end(line)) prompt_print_entities(verb, line, entry->stamp.time_ns);
     } else {
         if (result.number != 0) printf("refused (code %d): ", result.number);
         prompt_print_bytes(result.head);

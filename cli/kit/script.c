@@ -233,8 +233,8 @@ static void invent_learn_queues(struct inventor *in)
 void script_invent(struct buffer *script, const struct subject *subject, struct random *random, size_t count)
 {
     struct inventor in = {.subject = subject, .random = random};
-    bool is_alive = player_open(&in.scout, subject);
-    for (size_t i = 0; is_alive && i < count; i++) {
+    bool is_alive = player_open_test(&in.scout, subject);
+    for (size_t i = 0; is_alive && !in.scout.has_circle && i < count; i++) {
         in.first_key = 1 + i / LINES_PER_KEY;
         in.line = (struct buffer){0};
         (random_chance(random, 1, 10) ? invent_pause : invent_message)(&in);

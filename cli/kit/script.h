@@ -25,7 +25,7 @@ void script_follow(struct buffer *script, const struct buffer *patterns, struct 
 /* Add lines from patterns that are chosen at random. Some lines are cut short, as a wrong client may send them. */
 void script_draw(struct buffer *script, const struct buffer *patterns, struct random *random, size_t count);
 /* Add messages, workers' answers, queries and pauses. They are played on a guest meanwhile, so that most messages fit
- * the phase of their entity. If the machine fails, the script ends with that line. */
+ * the phase of their entity. If the machine fails or has a circle, the script ends with that line. */
 void script_invent(struct buffer *script, const struct subject *subject, struct random *random, size_t count);
 
 void script_close(struct buffer *script);

@@ -24,7 +24,7 @@ static bool simulator_write(const struct player *player, int32_t kind, const cha
         struct word line = word_of_buffer(&entry->payload);
         if (entry->kind == kind && memchr(line.text, 0, line.bytes) == NULL &&
             memchr(line.text, '\n', line.bytes) == NULL)
-            has_lines |= fprintf(file, "%.*s\n", WORD_WHOLE(line)) > 1;
+            has_lines |= fprintf(file, "%s%.*s\n", entry->entity != 0 ? "! " : "", WORD_WHOLE(line)) > 1;
     }
     return file != NULL && fclose(file) == 0 && has_lines;
 }

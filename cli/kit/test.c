@@ -10,7 +10,8 @@
 #include "cli/kit/simulate.h"
 
 enum { FLAG_FROM, FLAG_ROUNDS, FLAG_LENGTH, FLAG_SKIP, FLAG_SIMULATE, FLAG_PATIENCE, FLAG_SEED };
-#define SKIP_NAMES "faults, processes, queries, batches, snapshots, order, upgrade, answers, symbols"
+#define SKIP_NAMES                                                                                                     \
+    "faults, addresses, circles, processes, queries, batches, snapshots, order, limits, upgrade, answers, symbols"
 
 struct exam {
     const struct cli *cli;
@@ -24,6 +25,7 @@ struct exam {
     struct failure failure;
     const char *simulator_failure;
     uint64_t commands, refusals, ticks, queries, letters;
+    struct limits_counts limits;
     struct buffer first_letter;
     uint64_t phases_seen[LOCKSTEP_TYPES_MAX]; /* a bit for each phase */
 };
@@ -136,7 +138,9 @@ static void exam_rounds(struct exam *exam, struct subject *recorded, uint32_t wa
     for (uint64_t round = 0; wanted != 0 && failure->probe == NULL && round < exam->rounds; round++) {
         struct recording recording;
         exam_record(exam, recorded, round % 2 == 0, &recording);
-        for (size_t i = 0; i < ITEM_COUNT(struct entry, recording.player.history); i++)
+        recording.limits_counts = &exam->limits;
+        /* With entities, the first entry is the kit's own. */
+        for (size_t i = recorded->facts.type_count > 0; i < ITEM_COUNT(struct entry, recording.player.history); i++)
             exam_count(exam, &ITEMS(struct entry, recording.player.history)[i]);
         for (unsigned i = 0; failure->probe == NULL && probes[i].name != NULL; i++)
             if ((wanted >> i & 1) != 0 && probe_finds(&probes[i], &recording, &exam->subject, &failure->finding))
@@ -192,6 +196,16 @@ static void exam_print_failure(const struct exam *exam)
            f->probe->advice, exam->seed);
 }
 
+static void exam_print_limits(const struct limits_counts *c)
+{
+    if (c->caused == 0) return;
+    printf("with tiny limits, none of %s messages and jobs was lost: ", show_count(c->caused));
+    printf("%s handled, %s open jobs, ", show_count(c->settled), show_count(c->jobs));
+    printf("%s failed jobs, %s dead letters\n", show_count(c->failed_jobs), show_count(c->dead_letters));
+    printf("messages waited after %s lines; the quota refused %s commands, which had no effect\n",
+           show_count(c->lines_with_waiting), show_count(c->refusals));
+}
+
 static void exam_print_success(const struct exam *exam)
 {
     for (unsigned i = 0; probes[i].name != NULL; i++)
@@ -203,6 +217,7 @@ static void exam_print_success(const struct exam *exam)
         printf("ok  %-10s in %" PRIu64 " clusters with faults\n", "simulator", exam->simulations);
     printf("%s commands (%s refused), ", show_count(exam->commands), show_count(exam->refusals));
     printf("%s ticks, %s queries\n", show_count(exam->ticks), show_count(exam->queries));
+    exam_print_limits(&exam->limits);
     if (exam->refusals == exam->commands) puts("warning: the machine accepted no command, so this test shows little");
     struct letter_line letter;
     if (letter_line_read(word_of_buffer(&exam->first_letter), &letter)) {
@@ -229,6 +244,19 @@ static void exam_json_failure(const struct failure *f, struct json *json)
     json_end(json);
 }
 
+static void exam_json_limits(const struct limits_counts *c, struct json *json)
+{
+    json_object(json, "limits");
+    json_number(json, "caused", c->caused);
+    json_number(json, "handled", c->settled);
+    json_number(json, "jobs", c->jobs);
+    json_number(json, "failed_jobs", c->failed_jobs);
+    json_number(json, "dead_letters", c->dead_letters);
+    json_number(json, "lines_with_waiting", c->lines_with_waiting);
+    json_number(json, "refused", c->refusals);
+    json_end(json);
+}
+
 static void exam_json(const struct exam *exam, struct json *json)
 {
     json_object(json, NULL);
@@ -238,6 +266,7 @@ static void exam_json(const struct exam *exam, struct json *json)
     json_number(json, "ticks", exam->ticks);
     json_number(json, "queries", exam->queries);
     json_number(json, "dead_letters", exam->letters);
+    if (exam->subject.facts.type_count > 0) exam_json_limits(&exam->limits, json);
     json_array(json, "unreached");
     exam_print_unreached(exam, json);
     json_end(json);

@@ -57,6 +57,18 @@ class Commands(KitCase):
                      "tick at 5h\n  * poll/2  closed"]:
             self.assertIn(part, out)
 
+    def test_run_delivers_waiting_messages_and_shows_the_work_that_is_left(self):
+        self.build("entities")
+        out = self.machine("run entities.so", lines="! .limits turns=1\npoll/1 start\n? poll/1\n.configure thanks attempts=1\n"
+                           ".take thanks lease_ms=1\n+ 1s\n? .jobs thanks failed=1\n? .queues\n.limits quota=1\n"
+                           "! .limits quota=1\npoll/2 start\n! .limits quota=1000\n? .usage\n")
+        for part in ["> ? poll/1\npoll/1  open  sum=3", "of voter/1: vote weight=1  failed; the worker did not answer\n",
+                     "> ? .queues\nthanks jobs=1 waiting=1 failed=1", "> .limits quota=1\nrefused",
+                     "> poll/2 start\nrefused (code 1007)", '"failed_jobs":1']:
+            self.assertIn(part, out)
+        out = self.machine("run entities.so", lines="! .limits turns=1 quota=1\npoll/1 start\n? .waiting\n")
+        self.assertIn("> ? .waiting\nwaiting: start from poll/1 to voter/1\n", out)
+
     def test_run_keeps_the_state_after_a_crash_or_a_hang(self):
         self.build("machine")
         out = self.machine("run machine.so --patience 4s", 1, "add 1\nmark\nrecall\n", "hang")
@@ -110,6 +122,17 @@ class Commands(KitCase):
         self.assertIn({"type": "poll", "phase": "lost"}, report["unreached"])
         self.assertGreater(report["dead_letters"], 0)
 
+    def test_tiny_limits_are_met_and_lose_nothing(self):
+        self.build("entities")
+        counts = self.exam("entities.so --rounds 4 --length 200", 0, seed=1)["limits"]
+        self.assertNotIn(0, counts.values(), counts)
+        self.assertEqual(counts["caused"], sum(counts[name] for name in ("handled", "jobs", "failed_jobs", "dead_letters")))
+
+    def test_a_command_beyond_its_budget_is_no_mistake(self):
+        self.build("entities")
+        self.file("lines").write_text("poll/1 start\n")
+        self.assertEqual(self.exam("entities.so lines --rounds 1", 0, "crowd")["ticks"], 1)
+
     def test_the_lines_of_a_failure_can_be_run(self):
         self.build("machine")
         lines = self.machine("test machine.so -", 1, LINES, "crash").split("\n\n")[1]
@@ -151,7 +174,8 @@ class Mistakes(KitCase):
     def test_each_mistake_of_entities_is_found_without_a_file(self):
         self.build("entities")
         for row in [("timer", "crashes", "apply() ended with signal 6", 8), ("fault", "faults", "poll has a fault: too heavy", 2),
-                    ("static", "snapshots", "static variable", 4), ("address", "addresses", "there is no type pol;", 1)]:
+                    ("static", "snapshots", "static variable", 4), ("address", "addresses", "there is no type pol;", 1),
+                    ("circle", "circles", "voter/3", 1), ("hasty", "limits", "signal 6", 8)]:
             self.finds("entities.so", *row)
         self.finds("entities.so", "order", "order", "an entity differs", 20)  # the order also depends on the position
 
