@@ -114,6 +114,14 @@ static void exam_record(struct exam *exam, const struct subject *recorded, bool 
     recording_open(ret, recorded, &exam->script);
 }
 
+/* An invented answer often does not fit its job. That says nothing about the machine. */
+static bool exam_counts_letter(const struct exam *exam, struct parcel event)
+{
+    struct letter_line letter;
+    return word_is(event.head, ".letter") && letter_line_read(event.body, &letter) &&
+           (SCRIPT_COUNT(exam->patterns) > 0 || !word_is(letter.kind, "answer"));
+}
+
 /* These numbers tell the author how much a passed test is worth. */
 static void exam_count(struct exam *exam, const struct entry *entry)
 {
@@ -125,7 +133,7 @@ static void exam_count(struct exam *exam, const struct entry *entry)
     exam->ticks += entry->kind == LOCKSTEP_TICK;
     exam->queries += entry->kind == ENTRY_QUERY;
     for (struct parcel event; parcel_take(&result.body, &event);) {
-        if (word_is(event.head, ".letter") && exam->letters++ == 0) kit_append(&exam->first_letter, event.body);
+        if (exam_counts_letter(exam, event) && exam->letters++ == 0) kit_append(&exam->first_letter, event.body);
         if (entity_line_read_event(event.head, event.body, &entity) &&
             subject_locate(&exam->subject, &entity, &type, &phase))
             exam->phases_seen[type] |= UINT64_C(1) << phase;

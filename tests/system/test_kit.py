@@ -128,6 +128,13 @@ class Commands(KitCase):
         self.assertNotIn(0, counts.values(), counts)
         self.assertEqual(counts["caused"], sum(counts[name] for name in ("handled", "jobs", "failed_jobs", "dead_letters")))
 
+    def test_invented_answers_give_no_warning(self):
+        self.file("order.c").write_text((settings.SOURCE / "examples" / "shop" / "order.c").read_text())
+        self.machine("build order.c")
+        report = self.exam("order.so --rounds 2 --length 200", 0, skip="faults", seed=1)
+        self.assertGreater(report["limits"]["dead_letters"], 0)
+        self.assertEqual(report["dead_letters"], 0)
+
     def test_a_command_beyond_its_budget_is_no_mistake(self):
         self.build("entities")
         self.file("lines").write_text("poll/1 start\n")
