@@ -18,6 +18,7 @@
 
 #include "lockstep/errors.h"
 #include "server/processes.h"
+#include "server/system.h"
 #include "statemachine/plugin.h"
 
 static struct machine_page *page;
@@ -170,13 +171,15 @@ static void machine_process_snapshotting(void *context, bool active, uint64_t se
                           sessions_bytes);
 }
 
-/* Twice the state is what a table needs to double. The kernel is asked, because it knows all limits that fail a malloc(). */
+/* Twice the state is what a table needs to double. The kernel is asked, because it knows all limits that fail a malloc(). It
+ * grants memory that the computer does not have, though, and kills the process later. */
 static bool machine_process_has_memory(void *context)
 {
     enum { SPARE_BYTES = 8 << 20 };
     const struct memory_limit *memory = context;
-    uint64_t data_bytes = process_memory_read(getpid()).data_bytes;
-    if (data_bytes == 0) return false; /* not even the file could be read */
+    struct process_memory used = process_memory_read(getpid());
+    uint64_t data_bytes = used.data_bytes;
+    if (data_bytes == 0 || used.resident_bytes > system_memory_bytes() / 4) return false; /* 0: no file could be read */
     size_t bytes = SPARE_BYTES + (data_bytes > memory->runner_bytes ? 2 * (data_bytes - memory->runner_bytes) : 0);
     void *probe = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     return probe != MAP_FAILED && munmap(probe, bytes) == 0;
@@ -213,7 +216,7 @@ void machine_process_main(int argc, char **argv)
     int rc = runner_open(board, &plugin.machine, &env, &runner);
     if (rc == 0 && park_thread_start(&writer, "ls-writer", writer_run, runner) != 0) rc = LOCKSTEP_ENOMEM;
     if (rc != 0) machine_process_fail(board, CAUSE_PROCESS, rc, "");
-    limit.runner_bytes = process_memory_read(getpid()).data_bytes;
+    page->runner_bytes = limit.runner_bytes = process_memory_read(getpid()).data_bytes;
     if (getrlimit(RLIMIT_DATA, &limit.inherited) == 0) limit.machine_bytes = board->setup.memory_bytes;
     limit.has_reserve = board->setup.has_reserve;
     /* The sessions are read into a buffer that doubles. */

@@ -23,7 +23,8 @@ struct machine_page {
     struct park parks[RUNNER_THREADS];
     uint8_t gap[56];
     _Atomic uint32_t loop_asleep, loop_woken;
-    bool dumps_no_core; /* this version has crashed before, and a crash loop must not fill the disk */
+    _Atomic uint64_t runner_bytes; /* the process's data before the machine was opened; 0 = not known yet */
+    bool dumps_no_core;            /* this version has crashed before, and a crash loop must not fill the disk */
 };
 
 /* If the arguments are those of a machine's process, be that process and never return. Every program that calls

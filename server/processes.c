@@ -94,6 +94,15 @@ static uint64_t process_resident_bytes(struct node_process *face)
     return face->ended == CAUSE_NONE ? process_memory_read(((struct process *)face)->handle.pid).resident_bytes : 0;
 }
 
+static uint64_t process_allocated_bytes(struct node_process *face)
+{
+    struct process *process = (struct process *)face;
+    uint64_t runner_bytes = process->page->runner_bytes;
+    if (face->ended != CAUSE_NONE || runner_bytes == 0) return 0;
+    uint64_t data_bytes = process_memory_read(process->handle.pid).data_bytes;
+    return data_bytes > runner_bytes ? data_bytes - runner_bytes : 0;
+}
+
 /* The seal keeps the machine from shrinking the memory, which would end the node with SIGBUS. */
 static bool process_map(struct process *process, int fd, const struct runner_setup *setup)
 {
@@ -139,10 +148,12 @@ int processes_start(struct processes *all, const char *directory, const struct r
 {
     struct process *process = malloc(sizeof *process);
     if (process == NULL) return LOCKSTEP_ENOMEM;
-    *process = (struct process){
-        .face = {.wake = process_wake, .resident_bytes = process_resident_bytes, .close = process_close},
-        .file = setup->file,
-        .owners = 1};
+    *process = (struct process){.face = {.wake = process_wake,
+                                         .resident_bytes = process_resident_bytes,
+                                         .allocated_bytes = process_allocated_bytes,
+                                         .close = process_close},
+                                .file = setup->file,
+                                .owners = 1};
     int memory = memfd_create("lockstep-channel", MFD_CLOEXEC | MFD_ALLOW_SEALING);
     bool runs = process_map(process, memory, setup) && process_spawn(all, process, memory, directory);
     if (memory >= 0) (void)close(memory);

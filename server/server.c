@@ -150,6 +150,7 @@ static void server_host_tell(struct server *server)
     const struct node_env *env = loop_env(server->loop);
     struct node_host facts = host_read(server->host, processes_spent_ns(loop_processes(server->loop)));
     facts.machine_memory_bytes = node_machine_resident_bytes(server->node);
+    facts.machine_allocated_bytes = node_machine_allocated_bytes(server->node);
     facts.connections = front_connection_count(server->front);
     facts.connections_max = server->options.connections_max;
     facts.log_lines_dropped = diagnostics_dropped(server->log);

@@ -176,10 +176,11 @@ static void child_job_failed(struct node *node, struct child_private *c)
 static enum memory_fault child_memory_fault(const struct child *child, struct machine_fault fault)
 {
     const struct channel_board *board = child->channel.board;
-    if (fault.cause == CAUSE_SIGNAL && fault.detail == SIGKILL) return MEMORY_FAULT_KILLED;
-    if (!board->out_of_memory || fault.cause == CAUSE_GARBAGE) return MEMORY_FAULT_NONE;
+    bool is_killed = fault.cause == CAUSE_SIGNAL && fault.detail == SIGKILL;
+    if (!is_killed && (!board->out_of_memory || fault.cause == CAUSE_GARBAGE)) return MEMORY_FAULT_NONE;
     bool is_suspect = fault.call == CALL_APPLY && child->status.call.at.position == child->plan.suspects_last;
-    return is_suspect && board->had_memory ? MEMORY_FAULT_COMMAND : MEMORY_FAULT_FULL;
+    if (is_suspect && board->had_memory) return MEMORY_FAULT_COMMAND;
+    return is_killed ? MEMORY_FAULT_KILLED : MEMORY_FAULT_FULL;
 }
 
 /* End a child for a fault of its machine. X8: the writer's thread is to blame if the child says so, or if the

@@ -35,7 +35,7 @@ enum memory_fault {
     MEMORY_FAULT_NONE,
     MEMORY_FAULT_FULL,    /* an allocation has failed */
     MEMORY_FAULT_KILLED,  /* the process got SIGKILL, which the node did not send: usually the kernel's memory killer */
-    MEMORY_FAULT_COMMAND, /* an allocation has failed, although memory was plentiful before the command */
+    MEMORY_FAULT_COMMAND, /* either of these, although memory was plentiful before the command */
 };
 
 /* The owner may read these fields, and change plan.applies and marked_ns. */

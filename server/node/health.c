@@ -243,7 +243,7 @@ static void health_status(const struct node *node, struct node_status *ret)
                       text_write_count(use->limit).text, node_queue_names[limits[i]]);
     }
     if (health_stopped_by(ret) != NULL) return; /* the problems below would only repeat that problem */
-    uint64_t used_bytes = node_host_of(node)->machine_memory_bytes, limit_bytes = node->options.memory_bytes;
+    uint64_t used_bytes = node_host_of(node)->machine_allocated_bytes, limit_bytes = node->options.memory_bytes;
     if (limit_bytes != 0 && used_bytes > limit_bytes / 10 * 9)
         node_warn(ret, PROBLEM_MEMORY_LOW, "the machine uses %s, and runner.memory is %s",
                   text_about_bytes(used_bytes).text, text_about_bytes(limit_bytes).text);

@@ -143,6 +143,12 @@ uint64_t node_machine_resident_bytes(const struct node *node)
     return child != NULL && child->process != NULL ? child->process->resident_bytes(child->process) : 0;
 }
 
+uint64_t node_machine_allocated_bytes(const struct node *node)
+{
+    const struct child *child = node->machine->child;
+    return child != NULL && child->process != NULL ? child->process->allocated_bytes(child->process) : 0;
+}
+
 size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_MAX])
 {
     const struct child *child = node->machine->child;

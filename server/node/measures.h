@@ -19,6 +19,7 @@ struct node_host {
     uint64_t started_ns;                         /* of the process, by the wall clock */
     struct disk_space data, journal;             /* journal: only with a journal_dir */
     uint64_t memory_bytes, machine_memory_bytes; /* resident */
+    uint64_t machine_allocated_bytes;            /* that runner.memory limits */
     uint64_t memory_bytes_max;                   /* of the computer, or of the node's control group */
     uint64_t cpu_ns, machine_cpu_ns;             /* since the start; of all processes that ran a machine */
     uint32_t cpu_permille;                       /* both together in the last second; 1000 = one processor */

@@ -333,6 +333,8 @@ bool node_machine_refuses(const struct node *node);
 bool node_machine_has_caught_up(const struct node *node);
 /* The memory that the machine's process uses now; 0 = none runs. Reads a file of the kernel. */
 uint64_t node_machine_resident_bytes(const struct node *node);
+/* The same for the memory that runner.memory limits, which leaves out the sessions. */
+uint64_t node_machine_allocated_bytes(const struct node *node);
 /* The metrics of the machine that answers clients, as by metrics_read(); none while no machine runs. */
 size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_MAX]);
 

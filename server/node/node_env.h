@@ -28,8 +28,9 @@ struct node_process {
     enum fault_cause ended; /* CAUSE_SIGNAL or CAUSE_EXIT; CAUSE_NONE = the process runs */
     int detail;
     void (*wake)(struct node_process *process, enum runner_thread thread);
-    uint64_t (*resident_bytes)(struct node_process *process); /* 0 = not known */
-    void (*close)(struct node_process *process);              /* kill the process and free the struct; never waits */
+    uint64_t (*resident_bytes)(struct node_process *process);  /* 0 = not known */
+    uint64_t (*allocated_bytes)(struct node_process *process); /* the same for the bytes that runner.memory limits */
+    void (*close)(struct node_process *process);               /* kill the process and free the struct; never waits */
 };
 
 struct node_env {

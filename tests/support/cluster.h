@@ -173,6 +173,7 @@ struct cluster_fault {
         CLUSTER_NO_MEMORY, /* the call returns LOCKSTEP_ENOMEM */
         CLUSTER_DEVOURS,   /* the same, although memory was plentiful before the call */
         CLUSTER_IS_KILLED, /* by the memory killer */
+        CLUSTER_DEVOURS_UNTIL_KILLED,
         CLUSTER_FORGETS,   /* snapshot_write() leaves out the last command */
         CLUSTER_SCRIBBLES, /* the machine overwrites the 8 bytes at `offset` of its channel, and goes on */
     } how;

@@ -37,6 +37,7 @@ static int machine_misbehave(struct member *m, enum machine_call call)
     case CLUSTER_FAILS: return -1;
     case CLUSTER_DEVOURS: board->had_memory = true; return LOCKSTEP_ENOMEM;
     case CLUSTER_NO_MEMORY: return LOCKSTEP_ENOMEM;
+    case CLUSTER_DEVOURS_UNTIL_KILLED: board->had_memory = true; __attribute__((fallthrough));
     case CLUSTER_IS_KILLED: sim_processes_kill(&m->host); sim_process_hang();
     case CLUSTER_FORGETS: return 1;
     case CLUSTER_SCRIBBLES: memset((uint8_t *)board + fault->offset, 0x5b, 8); break;

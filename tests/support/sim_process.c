@@ -161,6 +161,7 @@ int sim_process_start(void *context, const char *directory, const struct runner_
         .face = {.memory = memory,
                  .wake = process_wake,
                  .resident_bytes = process_resident_bytes,
+                 .allocated_bytes = process_resident_bytes,
                  .close = process_close},
         .host = host,
         .next = host->processes,

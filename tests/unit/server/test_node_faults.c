@@ -216,14 +216,16 @@ START_TEST(full_memory_skips_nothing_and_the_command_is_applied_when_memory_is_b
 }
 END_TEST
 
-/* _i: 1 = the command was acknowledged, when the machines had more memory */
+/* _i: odd = the command was acknowledged, when the machines had more memory; 2, 3 = no allocation fails, and the kernel kills */
 START_TEST(command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged) /* X11 */
 {
-    const struct cluster_fault devours = {.call = CALL_APPLY, .how = CLUSTER_DEVOURS};
+    const struct cluster_fault devours = {.call = CALL_APPLY,
+                                          .how = _i < 2 ? CLUSTER_DEVOURS : CLUSTER_DEVOURS_UNTIL_KILLED};
+    bool is_new = _i % 2 == 0;
     begin();
-    if (_i == 0) fault_everywhere(devours);
-    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).error, _i == 0 ? LOCKSTEP_ESKIPPED : 0);
-    if (_i == 0) return;
+    if (is_new) fault_everywhere(devours);
+    ck_assert_int_eq(outcome_of(propose_to(CLUSTER_FAULTY)).error, is_new ? LOCKSTEP_ESKIPPED : 0);
+    if (is_new) return;
     fault_everywhere(devours);
     power_cut_everywhere();
     cluster_run(cluster, 10 * SECOND);
@@ -820,7 +822,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, repaired_version_gets_the_same_bytes_at_once);
     tcase_add_test(tests, endless_loop_costs_one_error_after_two_patiences_and_no_session);
     tcase_add_loop_test(tests, full_memory_skips_nothing_and_the_command_is_applied_when_memory_is_back, 0, 4);
-    tcase_add_loop_test(tests, command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged, 0, 2);
+    tcase_add_loop_test(tests, command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged, 0, 4);
     tcase_add_loop_test(tests, operator_can_pass_a_command_for_which_no_memory_suffices, 0, 2);
     tcase_add_loop_test(tests, member_that_is_down_since_before_the_command_is_not_waited_for, 0, 2);
     tcase_add_loop_test(tests, read_from_before_a_new_connection_or_term_shows_no_later_block, 0, 4);

@@ -101,7 +101,7 @@ static void little_space(bool on)
 
 static void little_memory(bool on)
 {
-    set_host(follower, (struct node_host){.machine_memory_bytes = (on ? 930u : 920u) << 20});
+    set_host(follower, (struct node_host){.machine_allocated_bytes = (on ? 930u : 920u) << 20});
 }
 
 /* Simulated time stands still inside a flush, so the test adds the measurements. */
