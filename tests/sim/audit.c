@@ -224,10 +224,8 @@ static void audit_count(const struct audit *audit, const struct audit_usage *aft
     counts[COUNT_HELD_TICKS] += c->kind == AUDIT_TICK && after->bytes / 2 > after->quota;
     counts[COUNT_FAILED_JOBS] += after->failed_jobs > c->usage.failed_jobs;
     counts[COUNT_SENT_AGAIN] += c->kind == AUDIT_AGAIN && c->code == 0;
-    world->accounts.quota = (uint64_t)after->quota;
-    world->accounts.waiting_since_ns = after->quota == AUDIT_QUOTA_LAST && after->waiting > 0
-                                           ? strtoull(audit_ask(audit, ".waiting"), NULL, 10)
-                                           : SIM_NEVER;
+    world->accounts.is_audited = true;
+    world->accounts.is_drained |= after->quota == AUDIT_QUOTA_LAST && after->waiting == 0;
 }
 
 void audit_end(struct audit *audit)

@@ -215,14 +215,13 @@ static void run_promise(struct world *world)
 
 static void run_drain(struct world *world)
 {
-    enum { ATTEMPTS = 100 }; /* a client may only keep its session alive, or repeat an earlier command */
+    enum {
+        ATTEMPTS = 1000
+    }; /* each has a second of ticks; after a skip, 4,096 ticks may deliver a message each (Y12) */
     phase(world, "drain", 9);
     workload_repeat(world->workload, AUDIT_LAST_LINE);
-    for (unsigned i = 0; i < ATTEMPTS && world->accounts.quota != AUDIT_QUOTA_LAST; i++)
-        run_until_progress(world, "the nodes");
-    if (world->accounts.quota != AUDIT_QUOTA_LAST) world_violated(world, "A26: the quota cannot be raised");
-    if (world->accounts.waiting_since_ns <= world->timers_end_ns)
-        world_violated(world, "A26: a message still waits, though the quota was raised");
+    for (unsigned i = 0; i < ATTEMPTS && !world->accounts.is_drained; i++) run_until_progress(world, "the nodes");
+    if (!world->accounts.is_drained) world_violated(world, "A26: messages still wait, though the limits were lifted");
 }
 
 /* I2: no second cluster is founded if one emptied node hears of the existing cluster. That node must be a member,
@@ -309,7 +308,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     bool may_upgrade = plan->fault_ns[FAULT_VERSION_FILE] == 0 && world->tainted == 0;
     if (plan->troubles_machine && may_upgrade && random_chance(&world->random, 1, 2)) run_release(world);
     if (random_chance(&world->random, 1, 5) && !members_change_runs(world) && !checks_joint(world)) run_promise(world);
-    if (world->accounts.quota != 0) run_drain(world);
+    if (world->accounts.is_audited) run_drain(world);
     world->admin.due_ns = SIM_NEVER;
     clients_judge(world);
     checks_observed_all(world);

@@ -70,8 +70,8 @@ static const char *const accounts_commands[] = {
     "! .limits {\"quota\":{bytes}}",
     "! .limits {\"quota\":{1000..20000}}",
     "! .limits {\"quota\":{500..5000},\"turns\":{1..2}}",
-    "! .limits {\"quota\":1000000}",
-    "! .limits {\"quota\":1000000,\"turns\":10000}",
+    "! .limits {\"quota\":200000,\"messages\":1000}",
+    "! .limits {\"quota\":200000,\"turns\":10000}",
     NULL,
 };
 static const char *const accounts_queries[] = {".show account/{1..6}",

@@ -295,8 +295,9 @@ struct world {
     raft_term transfer_terms[SIM_TRANSFER_TERMS];
     struct workload *workload;
     struct {
-        uint64_t quota, waiting_since_ns; /* SIM_NEVER = no message waits, or the quota is not AUDIT_QUOTA_LAST */
-    } accounts;                           /* after the newest command */
+        bool is_audited;
+        bool is_drained; /* the limits were lifted, and then no message waited */
+    } accounts;
 
     struct keeper keeper;
     struct watcher watchers[SIM_WATCHERS_MAX];
