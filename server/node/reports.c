@@ -330,7 +330,9 @@ static void reports_judge(struct node *node)
         struct report_peer *peer = &r->peers[number];
         if (peer->from == 0 || peer->from != node_peer_at(node, number)->id) continue;
         report_compare(node, peer);
-        agreeing += peer->ours.index >= node_replay_abstains(node);
+        /* D5: a member without a state hash cannot vouch for a state. */
+        agreeing += peer->ours.index >= node_replay_abstains(node) &&
+                    memcmp(&peer->ours, &peer->theirs, sizeof peer->ours) == 0;
         if (!runner_hashes_differ(&peer->ours, &peer->theirs)) continue;
         differing |= 1u << number;
         if (peer->majority > majority) majority = peer->majority;

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_reports.c - D1 to D5: members compare their hashes, and repair a replica that differs. The simulator checks
  * that equal replicas raise no alarm. */
+#include "server/node/replays.h"
 #include "tests/unit/server/machines.h"
 
 static void expect_alarm_only(unsigned i, const char *words)
@@ -181,7 +182,7 @@ static void answer_by_the_clock(bool in_replies)
 {
     outcome_of(propose_to(0));
     outcome_of(propose_to(CLUSTER_CLOCK));
-    cluster_run(cluster, 2 * SECOND);
+    cluster_run(cluster, 3 * SECOND); /* a report goes out, and is compared at the receiver's next report */
     cluster_clock_set(cluster, 1, in_replies);
 }
 
@@ -257,6 +258,21 @@ START_TEST(replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_majo
 }
 END_TEST
 
+START_TEST(member_without_a_state_hash_does_not_give_replays_their_votes_back)
+{
+    begin();
+    cluster_machine_fault(cluster, other, (struct cluster_fault){.call = CALL_HASH});
+    for (unsigned k = 0; k < 3; k++) outcome_of(propose_to(0)), cluster_run(cluster, SECOND);
+    expect_words(warnings_of(other), "failed twice in hash()");
+    answer_by_the_clock(false);
+    replay(leader, false);
+    replay(follower, false);
+    run_until(replay_alarm(leader) && replay_alarm(follower), 3 * SECOND);
+    cluster_run(cluster, 5 * SECOND);
+    ck_assert_uint_ne(node_replay_abstains(cluster_node(cluster, leader)), 0);
+}
+END_TEST
+
 START_TEST(replicas_go_on_when_the_last_member_with_the_old_state_restarts)
 {
     begin();
@@ -320,6 +336,7 @@ static void add(TCase *tests)
                         3);
     tcase_add_loop_test(tests, replays_that_all_differ_alike_raise_a_lasting_alarm_and_go_on, 0, 3);
     tcase_add_loop_test(tests, replica_that_has_copied_a_state_does_not_help_a_late_member_to_a_majority, 0, 2);
+    tcase_add_test(tests, member_without_a_state_hash_does_not_give_replays_their_votes_back);
     tcase_add_test(tests, replicas_go_on_when_the_last_member_with_the_old_state_restarts);
     tcase_add_test(tests, replay_has_no_vote_before_it_is_compared);
     tcase_add_test(tests, hash_that_covers_an_address_stops_no_replica_after_a_replay);
