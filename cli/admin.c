@@ -144,3 +144,52 @@ const struct command command_leader_transfer = {
     .talks = true,
     .run = transfer_run,
 };
+
+/* --- time rewind --- */
+
+enum { REWIND_CONFIRM };
+
+static void rewind_print(const struct cli *cli, const void *message)
+{
+    const Lockstep__V1__RewindTimeResponse *response = message;
+    if (!cli->json) {
+        puts(response->rewound ? "log time is back at the majority's clocks"
+                               : "log time is not ahead of the majority's clocks; nothing was changed");
+        return;
+    }
+    struct json json = json_to(stdout);
+    json_object(&json, NULL);
+    json_bool(&json, "rewound", response->rewound);
+    json_signed(&json, "exit", EXIT_OK);
+    json_end(&json);
+}
+
+static int rewind_run(struct cli *cli)
+{
+    Lockstep__V1__RewindTimeRequest request = LOCKSTEP__V1__REWIND_TIME_REQUEST__INIT;
+    request.cluster = (char *)cli->values[REWIND_CONFIRM];
+    if (request.cluster == NULL)
+        return cli_fail(cli, EXIT_REFUSED, cli->command->name,
+                        "check that the hosts' clocks are right, then give --confirm with the cluster's name",
+                        "nothing was changed: the machine would see its time fall");
+    return admin_call(cli, RPC_REWIND_TIME, &request.base, &lockstep__v1__rewind_time_response__descriptor,
+                      rewind_print);
+}
+
+static const struct cli_flag rewind_flags[] = {
+    [REWIND_CONFIRM] = {"confirm", "CLUSTER", "the cluster's name"},
+    {NULL, NULL, NULL},
+};
+
+const struct command command_time_rewind = {
+    .name = "time rewind",
+    .words = "",
+    .text = "most clocks were ahead: set log time back to the corrected clocks",
+    .details = "Use it when `status` shows log_time_ahead and the hosts' clocks are right again. Sessions and leases\n"
+               "begin again. The timers of entities move back with log time. Timers that went off are not undone,\n"
+               "and times that the machine has stored stay as they are. Exit: 5 not confirmed.\n\n"
+               "  lockstep time rewind --confirm demo\n",
+    .talks = true,
+    .flags = rewind_flags,
+    .run = rewind_run,
+};

@@ -97,6 +97,7 @@ struct command {
     X(command_machine_skipped)                                                                                         \
     X(command_machine_skip)                                                                                            \
     X(command_leader_transfer)                                                                                         \
+    X(command_time_rewind)                                                                                             \
     X(command_member_list)                                                                                             \
     X(command_member_add)                                                                                              \
     X(command_member_promote)                                                                                          \

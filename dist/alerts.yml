@@ -79,7 +79,8 @@ groups:
         {{- else if eq $code "states_disagree" -}} Check that the machine and its hash() are deterministic.
         {{- else if eq $code "address_differs" -}} Tell the cluster the new address.
         {{- else if eq $code "replay_differs" -}} Make the machine and its hash() deterministic, then restart {{ $node }}.
-        {{- else if eq $code "clock_behind" -}} Run NTP on all hosts.
+        {{- else if eq $code "clock_wrong" -}} Set the clock of that host, and run NTP on all hosts.
+        {{- else if eq $code "log_time_ahead" -}} Check the clocks of all hosts. If they are right, wait, or rewind log time.
         {{- else if eq $code "certificate_ends" -}} Renew the certificate.
         {{- else if eq $code "clients_full" -}} See which clients hold the most, or raise the limit.
         {{- else if eq $code "build_too_old" -}} Restart {{ $node }} with the newest build.

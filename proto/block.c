@@ -140,7 +140,7 @@ int block_chain_check(const struct block_base *base, const struct block_header *
     if (next->previous_crc != base->crc) return LOCKSTEP_ECORRUPT;
     if (next->first_position != base->next_position) return LOCKSTEP_ECORRUPT;
     if (next->term == 0 || next->term < base->term) return LOCKSTEP_ECORRUPT;
-    if (next->time_ns < base->time_ns) return LOCKSTEP_ECORRUPT;
+    if (next->time_ns < base->time_ns && (next->flags & BLOCK_REWINDS) == 0) return LOCKSTEP_ECORRUPT;
     return 0;
 }
 

@@ -3,7 +3,7 @@
  * A block has the same bytes in the ring, on the network, in the journal and in LMDB. Little-endian.
  *
  *    0 magic u32         4 header_crc u32 (bytes 8..63)   8 body_crc u32    12 bytes u32 (header included)
- *   16 version u16      18 type u16                      20 count u32      24 index u64
+ *   16 version u8  17 flags u8  18 type u16              20 count u32      24 index u64
  *   32 term u64         40 time_ns u64                   48 first_position u64
  *   56 group u32        60 previous_crc u32 (header_crc of the previous block)
  *
@@ -33,9 +33,8 @@ enum {
 };
 
 enum block_type {
-    BLOCK_COMMANDS = 1, /* may hold no commands */
-    /* Starts a term, or advances log time later. Holds no commands. */
-    BLOCK_TERM = 2,
+    BLOCK_COMMANDS = 1,      /* may hold no commands */
+    BLOCK_TERM = 2,          /* starts a term. Holds no commands. */
     BLOCK_CONFIGURATION = 3, /* the body is a membership configuration */
     BLOCK_SNAPSHOT = 4,      /* N1: every replica takes a snapshot after this block. Holds no commands. */
     /* A node may ignore an unknown type with this bit. After any other unknown type the machine applies nothing more
@@ -43,6 +42,11 @@ enum block_type {
     BLOCK_TYPE_IGNORABLE = 0x8000,
     /* X5: the leader does not wait for a silent member at later commands. The body is that member's id. */
     BLOCK_SILENCE = BLOCK_TYPE_IGNORABLE | 0x10,
+};
+
+enum block_flag {
+    BLOCK_RESUMES = 1, /* M8: an outage may have ended, so every lease begins again. Log time may leap. */
+    BLOCK_REWINDS = 2, /* M12: log time may be earlier than that of the previous block */
 };
 
 /* The receiver of a command: the user's machine, or the runner, which keeps the sessions. Commands for sessions have
@@ -69,7 +73,8 @@ struct block_header {
     uint32_t header_crc;
     uint32_t body_crc;
     uint32_t bytes;
-    uint16_t version;
+    uint8_t version;
+    uint8_t flags; /* enum block_flag */
     uint16_t type;
     uint32_t count;
     raft_index index;

@@ -46,6 +46,7 @@ enum { RIGHTS_ALL = 2 * RIGHT_RECOVER - 1 };
     X(RPC_STATUS, method_status, "/lockstep.v1.Admin/Status", RIGHT_MONITOR, RPC_IDEMPOTENT)                           \
     X(RPC_OVERVIEW, method_overview, "/lockstep.v1.Admin/Overview", RIGHT_MONITOR, RPC_IDEMPOTENT)                     \
     X(RPC_TRANSFER, method_transfer, "/lockstep.v1.Admin/TransferLeader", RIGHT_OPERATE, RPC_AT_MOST_ONCE)             \
+    X(RPC_REWIND_TIME, method_rewind_time, "/lockstep.v1.Admin/RewindTime", RIGHT_OPERATE, RPC_IDEMPOTENT)             \
     X(RPC_CHANGE_MEMBER, method_change_member, "/lockstep.v1.Admin/ChangeMember", RIGHT_OPERATE, 0)                    \
     X(RPC_RECOVER, method_recover, "/lockstep.v1.Admin/Recover", RIGHT_RECOVER, RPC_AT_MOST_ONCE)                      \
     X(RPC_CHANGE_MACHINE, method_change_machine, "/lockstep.v1.Admin/ChangeMachine", RIGHT_OPERATE, RPC_IDEMPOTENT)    \

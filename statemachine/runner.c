@@ -169,7 +169,7 @@ static bool enter_block(struct runner *runner)
         runner->parked = true;
         return false;
     }
-    sessions_block(runner->sessions, header->type == BLOCK_TERM, header->time_ns);
+    sessions_block(runner->sessions, (header->flags & BLOCK_RESUMES) != 0, header->time_ns);
     run->in_block = true;
     return true;
 }
@@ -453,6 +453,7 @@ static bool stage_command(struct runner *runner)
             .payload = view.payload,
             .payload_bytes = view.header.bytes,
             .client = view.client,
+            .resumed_ns = sessions_resumed_ns(runner->sessions),
         };
     } while (apply_in_runner(runner));
     run->state = COMMAND_STAGED;

@@ -100,6 +100,7 @@ bool runner_snapshot_after(struct runner *runner, const struct block_header *hea
     }
     runner->bytes_since += header->bytes;
     if (runner->snapshot_ns == 0) runner->snapshot_ns = header->time_ns;
+    /* A snapshot from before a rewind of log time may be later than this block. It counts as old, too. */
     bool is_old =
         runner->setup.snapshot_age_ns != 0 && header->time_ns - runner->snapshot_ns >= runner->setup.snapshot_age_ns;
     const struct channel_board *board = runner->board;

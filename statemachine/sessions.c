@@ -376,9 +376,26 @@ struct lockstep_hash sessions_hash(const struct sessions *sessions)
     return sessions->hash;
 }
 
+uint64_t sessions_resumed_ns(const struct sessions *sessions)
+{
+    return sessions->floor_ns;
+}
+
+/* M12: no session was touched later than now. The list keeps its order. */
+static void sessions_rewind(struct sessions *s, uint64_t time_ns)
+{
+    for (uint32_t slot = s->newest; slot != NONE && s->slots[slot].touched_ns > time_ns; slot = s->slots[slot].older) {
+        slot_changes(s, slot);
+        hash_take(s, &s->slots[slot]);
+        s->slots[slot].touched_ns = time_ns;
+        hash_add(s, &s->slots[slot]);
+    }
+    s->floor_ns = time_ns;
+}
+
 void sessions_block(struct sessions *sessions, bool touches_all, uint64_t time_ns)
 {
-    lk_assert(time_ns >= sessions->now_ns);
+    if (time_ns < sessions->now_ns) sessions_rewind(sessions, time_ns);
     sessions->now_ns = time_ns;
     if (touches_all) sessions->floor_ns = time_ns;
     while (sessions_due_ns(sessions) <= time_ns) slot_give(sessions, sessions->oldest);

@@ -80,8 +80,10 @@ void sessions_close(struct sessions *sessions); /* takes NULL */
 
 /* Call this at the beginning of each block. Log time becomes time_ns, and expired sessions end. A second call for the
  * same block changes nothing.
- * touches_all  touch every session first, so that none expires */
+ * touches_all  touch every session first, so that none expires. A time that falls does so, too. */
 void sessions_block(struct sessions *sessions, bool touches_all, uint64_t time_ns);
+/* The log time of the last block that touched all sessions; 0 = there was none. */
+uint64_t sessions_resumed_ns(const struct sessions *sessions);
 
 /* Open the session `id` (E1). EFULL; EINVAL: the id is not valid, or a session with this id is open. */
 int sessions_begin(struct sessions *sessions, uint64_t id);

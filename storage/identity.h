@@ -27,7 +27,7 @@ enum identity_state { IDENTITY_FRESH = 0, IDENTITY_PENDING = 1, IDENTITY_COMPLET
  * cluster. */
 struct birth_record {
     uint64_t cluster_id; /* of the first life; `configuration` has the same id */
-    uint64_t time_ns;    /* wall clock at the birth */
+    uint64_t time_ns;    /* log time before the first block; 0, so that no single clock sets it (M11) */
     char cluster[IDENTITY_NAME_BYTES_MAX];
     char machine[IDENTITY_NAME_BYTES_MAX];
     struct configuration configuration; /* at the birth */

@@ -588,6 +588,7 @@ static int fill_compact(struct storage *s, struct kv_txn *txn, struct table_stat
         bool follows = erased == next->base.index;
         bool whole = block_header_read(value, count, &header) == 0 && header.index == erased + 1;
         if (whole && follows) whole = block_chain_check(&next->base, &header) == 0;
+        /* A block from before a rewind of log time may be later than the snapshot. It counts as old, too. */
         bool is_old = whole && s->keep_ns != 0 && snapshot->time_ns - header.time_ns >= s->keep_ns;
         if (whole && follows && !is_old && count > going->bytes_due && erased >= going->damaged) {
             going->due = false;

@@ -301,7 +301,7 @@ static void guest_mark_end(const struct guest *guest, uint8_t *at)
 static bool guest_seal_entry(struct guest *guest)
 {
     struct block_header *header = &guest->header;
-    if (header->count == 0)
+    if (header->count == 0 && header->flags == 0)
         *header = (struct block_header){.time_ns = guest->base.time_ns, .first_position = guest->base.next_position};
     size_t count = buffer_count(&guest->entry);
     uint8_t *room = NULL;
@@ -317,7 +317,7 @@ static bool guest_seal_entry(struct guest *guest)
     block_seal(room, header);
     mailbox_publish(&guest->channel.inbox, RECORD_BLOCK, header->bytes + GUEST_TAIL_BYTES);
     guest->base = block_base_after(header);
-    header->count = 0;
+    header->count = header->flags = 0;
     buffer_clear(&guest->entry);
     return true;
 }
@@ -332,6 +332,11 @@ bool guest_add_command(struct guest *guest, int32_t kind, uint64_t entity, struc
     bool fits = stamp.time_ns == header->time_ns && stamp.position == header->first_position + header->count &&
                 buffer_count(&guest->entry) + bytes <= BLOCK_BYTES_MAX;
     if (header->count > 0 && !fits && !guest_seal_entry(guest)) return false;
+    if (header->count == 0 && stamp.resumed_ns > guest->base.time_ns) { /* an outage has ended since the last entry */
+        *header = (struct block_header){
+            .flags = BLOCK_RESUMES, .time_ns = stamp.resumed_ns, .first_position = guest->base.next_position};
+        if (!guest_seal_entry(guest)) return false;
+    }
     if (header->count == 0) *header = (struct block_header){.time_ns = stamp.time_ns, .first_position = stamp.position};
     kit_append(&guest->entry, (struct word){"\0\0\0\0\0\0\0", -buffer_count(&guest->entry) % 8});
     kit_append(&guest->entry, BYTES_OF(command));

@@ -66,7 +66,7 @@ struct guest_setup {
 };
 
 struct guest_stamp {
-    uint64_t position, time_ns;
+    uint64_t position, time_ns, resumed_ns;
 };
 
 /* The machine after a call. */

@@ -165,6 +165,7 @@ static bool player_wait(struct player *player, uint64_t duration_ns, bool jumps)
 {
     uint64_t *time_ns = &player->now.time_ns;
     uint64_t end_ns = duration_ns < INT64_MAX - *time_ns ? *time_ns + duration_ns : INT64_MAX;
+    if (jumps && end_ns > *time_ns) player->now.resumed_ns = end_ns;
     while (player_due_ns(player) <= end_ns) {
         if (jumps || player->ticks_left == 0) *time_ns = end_ns;
         if (*time_ns < player_due_ns(player)) *time_ns = player_due_ns(player);

@@ -7,7 +7,7 @@
  *
  * Determinism. Every replica applies the same commands in the same order. All replicas must reach the same state and
  * give the same replies, byte for byte. Therefore apply():
- *   - depends on nothing but the state, the command with its position, term, time_ns and client, and the values
+ *   - depends on nothing but the state, the command with its position, term, times and client, and the values
  *     `secret` and `first_quota_bytes` of struct lockstep_host, which are the same on every replica
  *   - uses no clock, random numbers, environment, files, threads or memory addresses (not even to sort or to hash)
  *   - keeps all state in the machine that open() returned, and none in static variables: a process may
@@ -81,9 +81,11 @@ struct lockstep_command {
     uint64_t index;    /* of the command's block */
     uint64_t position; /* the command's number in the log, from 1, without gaps */
     uint64_t term;
-    /* Log time in ns since 1970. Every replica sees the same value, and the value never falls. Log time follows the
-     * leader's clock within about a second, if that clock is right. Log time may stand still, or jump forward by any
-     * amount, for example after an outage: do not expect a command at every moment. */
+    /* Log time in ns since 1970. Every replica sees the same value. Log time follows the clocks of a majority of the
+     * voters within about a second. It may stand still, or jump forward by any amount, for example after an outage: do
+     * not expect a command at every moment.
+     * Log time falls only if most clocks were far ahead and an operator runs `lockstep time rewind`. A machine with
+     * due_ns() then gets a tick, and may bring the times in its state forward. Other timers are late by the error. */
     uint64_t time_ns;
     uint64_t session, seq;
     uint64_t entity; /* 0 = the machine itself */
@@ -92,6 +94,10 @@ struct lockstep_command {
     /* Added later. The name in the client's certificate, of up to 63 characters; valid as long as the payload. "" for a
      * client without TLS, and for a tick. */
     const char *client;
+    /* Added later. The log time at which the cluster last began to take commands: after an outage, a change of leader or a
+     * rewind. Nobody may have been able to renew a lease before then. So let a lease end only when its whole length has
+     * passed since its last renewal and also since this time. Never later than time_ns. */
+    uint64_t resumed_ns;
 };
 
 struct lockstep_payload {

@@ -712,6 +712,7 @@ static void on_proposed(void *front, uint64_t tag, const struct reply *outcome)
     }
     struct call *call = work_conclude(front, tag);
     if (call != NULL && kind == WORK_SESSION) session_answered(call, outcome);
+    if (call != NULL && kind == WORK_REWIND) rewind_answered(call, outcome);
     if (call != NULL && kind == WORK_PROPOSE) propose_answered(call, outcome);
 }
 

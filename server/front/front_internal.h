@@ -126,6 +126,7 @@ enum work_kind {
     WORK_QUERY,
     WORK_OUTCOME,
     WORK_TRANSFER,
+    WORK_REWIND,
     WORK_CHANGE
 };
 #define WORK_NONE UINT32_MAX
@@ -337,6 +338,7 @@ char *response_text(const char *text);
 /* role  enum configuration_role; 0 gives "" */
 const char *member_role_text(unsigned role);
 void transfer_answered(struct call *call, int error);
+void rewind_answered(struct call *call, const struct reply *outcome);
 
 /* service_machine.c */
 /* A version's id as a field of a response, which points into the id; empty if there is no version. */

@@ -231,6 +231,37 @@ void transfer_answered(struct call *call, int error)
     call_respond(call, &response.base);
 }
 
+static void rewind_message(struct call *call, const uint8_t *bytes, size_t n)
+{
+    struct front *front = call->connection->front;
+    const Lockstep__V1__RewindTimeRequest *request =
+        call_request(call, &lockstep__v1__rewind_time_request__descriptor, bytes, n);
+    if (request == NULL) return;
+    if (strcmp(request->cluster, node_options_of(front->node)->cluster) != 0) {
+        call_finish(call, GRPC_FAILED_PRECONDITION, "nothing was changed: the cluster has another name");
+        return;
+    }
+    uint32_t work = work_take(front, WORK_REWIND, call);
+    if (work == WORK_NONE) {
+        call_fail(call, LOCKSTEP_EFULL, "the rewind");
+        return;
+    }
+    int rc = node_propose(front->node, &(struct node_command){.kind = COMMAND_TICK, .rewinds = true}, false, work);
+    if (!work_await(call, work, rc)) rewind_answered(call, &(struct reply){.error = rc});
+}
+
+/* Log time has gone back also if the tick was skipped. */
+void rewind_answered(struct call *call, const struct reply *outcome)
+{
+    Lockstep__V1__RewindTimeResponse response = LOCKSTEP__V1__REWIND_TIME_RESPONSE__INIT;
+    response.rewound = outcome->error == 0 || outcome->error == LOCKSTEP_ESKIPPED;
+    if (response.rewound || outcome->error == LOCKSTEP_EEXIST)
+        call_respond(call, &response.base);
+    else
+        call_fail_reply(call, outcome, "the rewind");
+}
+
 const struct method method_locate = {.message = locate_message};
 const struct method method_status = {.message = status_message};
 const struct method method_transfer = {.message = transfer_message};
+const struct method method_rewind_time = {.message = rewind_message};

@@ -244,7 +244,6 @@ static int record_make(struct node *node)
             ring_bytes = node_peer_at(node, i)->ring_bytes;
     struct birth_record record = {
         .cluster_id = node->env.random(node->env.context),
-        .time_ns = node->env.wall_ns(node->env.context),
         .configuration = {.uncommitted_bytes_max = node_ring_share(ring_bytes),
                           .level = (uint32_t)o->level,
                           .session_window = o->sessions.window,
@@ -272,11 +271,9 @@ static int record_make(struct node *node)
         snprintf(member->peer, sizeof member->peer, "%s", o->members[i].peer);
     }
     if (node->identity.state == IDENTITY_PENDING) {
-        struct birth_record again =
-            record; /* the new record with the id, the time and the constants of the pending one */
+        struct birth_record again = record; /* the new record with the id and the constants of the pending one */
         again.cluster_id = again.configuration.cluster_id = node->identity.birth.cluster_id;
         again.configuration.constants = node->identity.birth.configuration.constants;
-        again.time_ns = node->identity.birth.time_ns;
         if (same_record(&again, &node->identity.birth)) return 0;
     }
     for (unsigned i = 0; i < node->listed_count; i++) node->birth->peers[i].stored = false;

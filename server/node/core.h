@@ -80,6 +80,7 @@ struct node {
     struct node_change *change;
     struct node_children *children;
     struct node_chronicle *chronicle;
+    struct node_clocks *clocks;
     struct node_conditions *conditions;
     struct node_configurations *configurations;
     struct node_decisions *decisions;
@@ -144,7 +145,7 @@ struct node_part {
 };
 
 extern const struct node_part node_answers_part, node_application_part, node_birth_part, node_change_begin_part,
-    node_change_part, node_children_part, node_clock_part, node_chronicle_part, node_conditions_part,
+    node_change_part, node_children_part, node_clock_part, node_clocks_part, node_chronicle_part, node_conditions_part,
     node_configurations_part, node_decisions_part, node_disk_part, node_divergence_part, node_effects_part,
     node_events_part, node_fetch_part, node_findings_part, node_forwards_part, node_health_part, node_hello_part,
     node_holds_part, node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part,

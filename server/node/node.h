@@ -208,7 +208,8 @@ struct node_command {
     const char *client; /* the name in the client's certificate; NULL = none */
     const uint8_t *payload;
     uint32_t payload_bytes;
-    bool waits; /* the caller repeats the command until there is room, so EFULL does not count as a refusal */
+    bool waits;   /* the caller repeats the command until there is room, so EFULL does not count as a refusal */
+    bool rewinds; /* M12: set log time back to the majority's time. The kind must be COMMAND_TICK. Not forwarded. */
 };
 
 /* Propose one command. Its bytes are copied before the function returns. Like the other functions that request
@@ -220,6 +221,7 @@ struct node_command {
  * EFULL         wait, then try again
  * EUNAVAILABLE  no leader is known, this node starts or stops, or it hands leadership over (node_hands_over())
  * EBARRED       X7: a command with the same bytes was skipped within the last minute
+ * EEXIST        the command rewinds, but log time is not ahead
  * ETOOBIG, EINVAL */
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag);
 

@@ -337,17 +337,34 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Give all nodes the same file, with the members that `lockstep member list` shows. The problem "
                      "ends at the node's next start.",
         },
-    [PROBLEM_CLOCK_BEHIND] =
+    [PROBLEM_CLOCK_WRONG] =
         {
-            .code = "clock_behind",
+            .code = "clock_wrong",
             .level = LEVEL_WARN,
-            .cell = "clock differs",
-            .sentence = "Log time is ahead of the clock of NODE.",
-            .advice = "Run NTP on all hosts.",
-            .meaning = "Log time is more than 10 s ahead of the host's clock. This clock is behind, or the clock of a "
-                       "leader was ahead.",
-            .by_itself = "Log time never goes back. It runs a tenth slower until it agrees with the leader's clock.",
-            .to_do = "Set the clocks of all hosts, and run NTP.",
+            .cell = "clock wrong",
+            .sentence = "The clock of NODE differs from the majority's clocks.",
+            .advice = "Set the clock of that host, and run NTP on all hosts.",
+            .meaning = "The host's clock is more than 10 s ahead of the clocks of a majority of the voters, or behind "
+                       "them. If no majority agrees, as in a cluster of two, each side has this problem.",
+            .by_itself = "Log time follows the majority, also while this node leads, so no timer goes off early. If no "
+                         "majority agrees, log time leaps only to the earlier clock, and timers may be late.",
+            .to_do = "Compare the hosts' clocks with a clock that you trust. Set the wrong ones, and run NTP on all "
+                     "hosts. The node needs no restart.",
+        },
+    [PROBLEM_LOG_TIME_AHEAD] =
+        {
+            .code = "log_time_ahead",
+            .level = LEVEL_WARN,
+            .cell = "log time ahead",
+            .sentence = "Log time is ahead of the majority's clocks.",
+            .advice = "Check the clocks of all hosts. If they are right, wait, or rewind log time.",
+            .command = "lockstep time rewind",
+            .meaning = "Log time is more than 10 s ahead of the clocks of a majority of the voters. These clocks were "
+                       "ahead and have been corrected, or they are behind now. The leader reports this problem.",
+            .by_itself = "Log time runs a tenth slower until it is right, which takes ten times as long as it is "
+                         "ahead. Timers take a ninth longer meanwhile, and the machine sees a wrong time of day.",
+            .to_do = "Set the clocks of all hosts, and run NTP. If the problem stays and you cannot wait, `lockstep "
+                     "time rewind` sets log time back.",
         },
     [PROBLEM_CERTIFICATE_ENDS] =
         {

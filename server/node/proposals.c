@@ -7,14 +7,16 @@
  *     load the blocks become larger.
  *   - Positions have no gaps, so the table of waiting proposals is a ring indexed by position.
  *   - M8: log time advances while the leader can take commands. If nothing else is appended, an empty block takes log time past
- *     the end of a session, so that the session can end.
+ *     the end of a session, so that the session can end. After an outage, no command is sealed until the majority's time is known.
  *   - Every accepted proposal gets exactly one outcome. When leadership ends, the outcome of sealed commands is unknown; commands
  *     in the open block were certainly not appended. */
 #include "server/node/proposals.h"
 
 #include <string.h>
 
+#include "base/text.h"
 #include "server/node/answers.h"
+#include "server/node/clocks.h"
 #include "server/node/configurations.h"
 #include "server/node/disk.h"
 #include "server/node/forwards.h"
@@ -31,8 +33,7 @@ enum {
     NODE_SEALED_MAX = 4,
 };
 
-#define NODE_LOG_LATE_NS  (1000 * NODE_MS)  /* M8: log time further behind the wall clock leaps forward */
-#define NODE_LOG_AHEAD_NS (10000 * NODE_MS) /* `status` warns when log time is further ahead of the clock */
+#define NODE_LOG_LATE_NS (1000 * NODE_MS) /* M8: log time further behind the majority's time leaps forward */
 
 /* A proposal in the log or in the open block. Its client waits for the outcome. */
 struct node_pending {
@@ -53,7 +54,8 @@ struct node_proposals {
     bool marker_due;         /* N1 */
     uint64_t log_ns;         /* M8: log time; kept only while this node leads */
     uint64_t log_at_ns;      /* the now_ns at which log_ns was computed */
-    bool log_is_late;        /* log time is more than NODE_LOG_LATE_NS behind the wall clock */
+    bool log_was_stopped;    /* log time has missed an outage, and was not compared with the majority's time since */
+    uint64_t rewind_ns;      /* M12: the open block sets log time back by so much */
 };
 
 uint64_t node_proposals_waiting(const struct node *node)
@@ -67,31 +69,62 @@ uint64_t node_proposals_log_ns(const struct node *node)
 }
 
 /* M8: advance log time to now. Called whenever a command can be taken. If no command could be taken for an election
- * timeout or longer, that time does not count, because no client could keep its session alive. The same holds
+ * timeout or longer, that time does not count, because no client could renew a lease. The same holds
  * while the machine has stopped answering, but not while it works through a queue. Log time that is ahead
- * of the wall clock advances a tenth slower. */
-static void log_time_pass(struct node *node)
+ * of the majority's clocks advances a tenth slower. Returns the majority's time. */
+static struct majority_time log_time_pass(struct node *node)
 {
     struct node_proposals *p = node->proposals;
-    uint64_t passed_ns = node->now_ns - p->log_at_ns, wall_ns = node->env.wall_ns(node->env.context);
-    p->log_at_ns = node->now_ns;
+    struct majority_time time = node_majority_time(node);
+    uint64_t passed_ns = node_clock_ns(node) - p->log_at_ns;
+    p->log_at_ns += passed_ns;
     const struct child *child = node_machine_child(node);
     bool is_stopped = node_machine_is_late(node) &&
                       (node_machine_is_starting(node) || child->stuck_ns > node->options.election_timeout_ns ||
                        child->channel.board->paused_index != 0);
     if (passed_ns < node->options.election_timeout_ns && !is_stopped)
-        p->log_ns += p->log_ns > wall_ns ? passed_ns - passed_ns / 10 : passed_ns;
-    p->log_is_late = wall_ns > p->log_ns + NODE_LOG_LATE_NS;
+        p->log_ns += p->log_ns + passed_ns > time.limit_ns ? passed_ns - passed_ns / 10 : passed_ns;
+    else
+        p->log_was_stopped = true;
+    if (time.is_known) p->log_was_stopped = false;
+    return time;
 }
 
-/* M8: set log time forward to the wall clock. Only a block that renews every session may do this. */
-static void log_time_leap(struct node *node)
+static bool log_time_is_late(const struct node *node, struct majority_time time)
+{
+    return time.reached_ns > node->proposals->log_ns + NODE_LOG_LATE_NS;
+}
+
+/* M8: whether log time may be late by a whole outage. A timer that a command sets then would go off with the next leap. */
+static bool log_time_is_in_doubt(const struct node *node)
+{
+    const struct node_proposals *p = node->proposals;
+    bool was_stopped = p->log_was_stopped || node_clock_ns(node) - p->log_at_ns >= node->options.election_timeout_ns;
+    return was_stopped && !node_majority_time(node).is_known;
+}
+
+/* Bring log time to the time of the next block. Returns the block's flags. */
+static uint8_t log_time_stamp(struct node *node, enum block_type type)
 {
     struct node_proposals *p = node->proposals;
-    uint64_t wall_ns = node->env.wall_ns(node->env.context);
-    p->log_at_ns = node->now_ns;
-    if (p->log_ns < wall_ns) p->log_ns = wall_ns;
-    p->log_is_late = false;
+    struct majority_time time = log_time_pass(node);
+    if (p->rewind_ns != 0) {
+        node_log(node, NODE_LOG_WARN, "log time goes back by %s, at an operator's request",
+                 text_about_duration(p->rewind_ns / NODE_MS).text);
+        p->log_ns -= p->rewind_ns;
+        p->rewind_ns = 0;
+        return BLOCK_RESUMES | BLOCK_REWINDS;
+    }
+    if (type != BLOCK_TERM && !log_time_is_late(node, time)) return 0;
+    if (p->log_ns < time.reached_ns) p->log_ns = time.reached_ns;
+    return BLOCK_RESUMES;
+}
+
+/* M12: how far log time is ahead of the majority's clocks; 0 = not so far that it is wrong. */
+static uint64_t log_time_excess_ns(const struct node *node)
+{
+    uint64_t log_ns = node->proposals->log_ns, limit_ns = node_majority_time(node).limit_ns;
+    return log_ns > limit_ns && log_ns - limit_ns > CLOCKS_APART_NS ? log_ns - limit_ns : 0;
 }
 
 static void proposal_settle(struct node *node, const struct node_pending *pending, const struct reply *outcome)
@@ -114,12 +147,10 @@ static void proposals_publish(struct node *node, uint8_t *block, enum block_type
                               const struct raft_configuration *configuration)
 {
     struct block_base last = ring_last(node->ring);
-    if (type == BLOCK_TERM)
-        log_time_leap(node);
-    else
-        log_time_pass(node);
+    uint8_t flags = log_time_stamp(node, type);
     struct block_header header = {
         .bytes = bytes,
+        .flags = flags,
         .type = (uint16_t)type,
         .count = count,
         .index = last.index + 1,
@@ -141,14 +172,14 @@ static void proposals_publish(struct node *node, uint8_t *block, enum block_type
 }
 
 /* Publish the open block, which may be empty. */
-static void proposals_seal(struct node *node, enum block_type type)
+static void proposals_seal(struct node *node)
 {
     struct node_proposals *p = node->proposals;
     uint8_t *block = p->open;
     lk_assert(block != NULL);
     lk_assert(p->open_first == ring_last(node->ring).next_position);
     p->open = NULL;
-    proposals_publish(node, block, type, p->open_bytes, p->open_count, NULL);
+    proposals_publish(node, block, BLOCK_COMMANDS, p->open_bytes, p->open_count, NULL);
     if (p->open_count > 0) node_measures_sealed(node, p->open_count, p->open_came_ns);
 }
 
@@ -156,7 +187,7 @@ static bool may_seal(const struct node *node)
 {
     return raft_persist_room(node->raft) > NODE_PERSIST_ROOM_TO_SEAL &&
            storage_persist_fits(node->storage, node->proposals->open_bytes) &&
-           raft_may_propose(node->raft, node->proposals->open_bytes);
+           raft_may_propose(node->raft, node->proposals->open_bytes) && !log_time_is_in_doubt(node);
 }
 
 /* Make room in the open block for a command with so many bytes of payload and name. Returns 0, EUNAVAILABLE, ETOOBIG or EFULL. A full open
@@ -174,7 +205,7 @@ static int command_room(struct node *node, uint32_t payload_bytes)
     if (BLOCK_HEADER_BYTES + bytes > block_bytes_max) return LOCKSTEP_ETOOBIG;
     if (p->open != NULL && p->open_bytes + bytes > block_bytes_max) {
         if (!may_seal(node)) return LOCKSTEP_EFULL;
-        proposals_seal(node, BLOCK_COMMANDS);
+        proposals_seal(node);
     }
     if (p->open == NULL) {
         if (!raft_may_propose(node->raft, BLOCK_HEADER_BYTES + bytes)) return LOCKSTEP_EFULL;
@@ -209,7 +240,8 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     if (!node_is_alive(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
     if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
     if (command->payload_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
-    if (command->kind > COMMAND_SESSION_CLOSE && origin != NODE_ORIGIN_TICKS) return LOCKSTEP_EINVAL;
+    if (command->kind > COMMAND_SESSION_CLOSE && origin != NODE_ORIGIN_TICKS && !command->rewinds)
+        return LOCKSTEP_EINVAL;
     if (command->kind == COMMAND_MACHINE && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
     if (node_command_is_barred(node, command)) return LOCKSTEP_EBARRED;
     struct command_header header = node_command_header(command);
@@ -218,6 +250,12 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
     int rc = command_room(node, header.bytes + header.client_bytes);
     if (rc == LOCKSTEP_EFULL && !command->waits) node->counters.rejected_full++;
     if (rc != 0) return rc;
+    if (command->rewinds) {
+        if (!node_majority_time(node).is_known) return LOCKSTEP_EUNAVAILABLE;
+        uint64_t excess_ns = log_time_excess_ns(node);
+        if (excess_ns == 0) return LOCKSTEP_EEXIST;
+        p->rewind_ns = excess_ns;
+    }
     if (command->kind == COMMAND_SESSION_OPEN) {
         header.session = session_id_owned(session_id(node_cluster_id(node), p->next), header.entity);
         header.entity = 0;
@@ -258,10 +296,13 @@ static void marker_append(struct node *node)
 static void term_begin(struct node *node)
 {
     struct node_proposals *p = node->proposals;
+    p->log_ns = ring_last(node->ring).time_ns;
+    p->log_at_ns = node_clock_ns(node);
+    p->log_was_stopped = true;
+    if (p->log_ns == 0 && log_time_is_in_doubt(node)) return; /* a new log has no time to continue from */
     uint8_t *block = proposals_claim(node, BLOCK_HEADER_BYTES);
     if (block == NULL) return; /* the next turn tries again */
     p->term_block_due = false;
-    p->log_ns = ring_last(node->ring).time_ns;
     proposals_publish(node, block, BLOCK_TERM, BLOCK_HEADER_BYTES, 0, NULL);
     p->answered = p->next = ring_last(node->ring).next_position;
     node_machine_answer_from(node, p->next);
@@ -280,17 +321,15 @@ static void proposals_turn(struct node *node)
     if (raft_last_index(node->raft) - settled >= NODE_SEALED_MAX) return;
     if (p->open != NULL && p->open_count > 0) {
         if (!may_seal(node)) return;
-        proposals_seal(node, BLOCK_COMMANDS);
+        proposals_seal(node);
     }
     if (p->marker_due && !node->stopping) marker_append(node);
     /* M8: log time may advance only if a keep-alive that arrived now would enter the log at once. */
     if (node->stopping || command_room(node, 0) != 0 || !may_seal(node)) return;
-    log_time_pass(node);
+    bool is_late = log_time_is_late(node, log_time_pass(node));
     uint64_t session_due_ns = node_machine_status(node)->session_due_ns;
-    if (p->log_is_late)
-        proposals_seal(node, BLOCK_TERM);
-    else if (session_due_ns <= p->log_ns && ring_last(node->ring).time_ns < session_due_ns)
-        proposals_seal(node, BLOCK_COMMANDS);
+    if (is_late || (session_due_ns <= p->log_ns && ring_last(node->ring).time_ns < session_due_ns))
+        proposals_seal(node);
 }
 
 int node_proposals_clear(struct node *node)
@@ -300,7 +339,7 @@ int node_proposals_clear(struct node *node)
     if (p->open == NULL) return 0;
     if (p->open_count > 0) {
         if (!may_seal(node)) return LOCKSTEP_EFULL;
-        proposals_seal(node, BLOCK_COMMANDS);
+        proposals_seal(node);
         return 0;
     }
     ring_abandon(node->ring);
@@ -380,6 +419,7 @@ void node_proposals_lose(struct node *node)
     while (p->answered != p->next)
         proposal_settle(node, pending_at(node, p->answered++), &(struct reply){.error = LOCKSTEP_ENOTLEADER});
     p->term_block_due = p->marker_due = false;
+    p->rewind_ns = 0;
 }
 
 log_position node_proposals_unanswered(const struct node *node)
@@ -415,18 +455,13 @@ int node_propose(struct node *node, const struct node_command *command, bool may
     return node_forward_command(node, command, tag);
 }
 
-/* M8: warn if log time is far ahead of this host's clock. Log time leaps forward to a leader's wall clock and never
- * goes back. */
 static void proposals_status(const struct node *node, struct node_status *ret)
 {
-    if (!node_is_alive(node)) return;
-    uint64_t wall_ns = node->env.wall_ns(node->env.context), log_ns = ring_last(node->ring).time_ns;
-    if (log_ns <= wall_ns + NODE_LOG_AHEAD_NS) return;
-    node_warn(
-        ret, PROBLEM_CLOCK_BEHIND,
-        "log time is %llu s ahead of this host's clock: this clock is behind, or a leader's was ahead; set the clocks "
-        "of all hosts; log time never goes back, it runs a tenth slower until it is right",
-        (unsigned long long)((log_ns - wall_ns) / (1000 * NODE_MS)));
+    if (!node_is_alive(node) || !raft_is_leader(node->raft) || node->proposals->term_block_due) return;
+    uint64_t excess_ns = log_time_excess_ns(node);
+    if (excess_ns != 0)
+        node_warn(ret, PROBLEM_LOG_TIME_AHEAD, "log time is %s ahead of the majority's clocks",
+                  text_about_duration(excess_ns / NODE_MS).text);
 }
 
 static int proposals_open(struct node *node)

@@ -32,7 +32,7 @@ void node_proposals_answer(struct node *node, log_position position, const struc
 log_position node_proposals_unanswered(const struct node *node);
 /* The machine will not answer the committed proposals in front of this position: their outcome is unknown. */
 void node_proposals_give_up(struct node *node, log_position position);
-/* M8: a leader's log time. No later block has an earlier time. */
+/* M8: a leader's log time. No later block has an earlier time, unless it rewinds (M12). */
 uint64_t node_proposals_log_ns(const struct node *node);
 /* How many accepted proposals wait for their outcome. */
 uint64_t node_proposals_waiting(const struct node *node);

@@ -75,6 +75,7 @@ static void report_take(struct node *node, const struct transport_message *messa
     if (peer->from != message->member_id) *peer = (struct report_peer){.from = message->member_id};
     if (report.boot == peer->report.boot && report.number < peer->report.number) return;
     node_condition_take(node, message, body);
+    if (node_clock_take(node, message, &report.clock)) node_reports_soon(node);
     if (report.boot != peer->report.boot) peer->known_since = raft_last_index(node->raft);
     /* A new process has heard nothing yet, and a member that stands needs to know how far this node is. */
     if (report.boot != peer->report.boot || log_point_compare(report.stands, peer->report.stands) != 0)
@@ -393,6 +394,7 @@ static void reports_turn(struct node *node)
     r->due_ns = node->now_ns + (r->own.stands.index != 0 || r->differing != 0 ? REPORT_URGENT_NS : REPORT_NS);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         if (peer == node->options.self || node_peer_at(node, peer)->kind != NODE_PEER_MEMBER) continue;
+        r->own.clock = node_clock_report(node, peer);
         node_condition_send(node, peer, &r->own);
     }
     if (!node_state_differs(node)) reports_judge(node);

@@ -3,6 +3,7 @@
 #ifndef LOCKSTEP_SERVER_NODE_REPORTS_H
 #define LOCKSTEP_SERVER_NODE_REPORTS_H
 
+#include "server/node/clocks.h"
 #include "server/node/pledges.h"
 #include "server/node/trial.h"
 #include "server/node/verification.h"
@@ -27,6 +28,7 @@ struct report {
     uint64_t boot, number;                      /* the member's process, and the count of its reports */
     raft_index applied_index, decided;
     uint64_t lag_ns; /* node_lag_as_leader_ns() */
+    struct clock_report clock;
     struct log_point reached, stands;
     struct pledge pledge;
     struct version_id configured;
@@ -34,7 +36,7 @@ struct report {
     struct trial_report trial;
 };
 static_assert(sizeof(struct report) ==
-                  8 + REPORT_HASHES * 40 + 144 + sizeof(struct snapshot_report) + sizeof(struct trial_report),
+                  8 + REPORT_HASHES * 40 + 168 + sizeof(struct snapshot_report) + sizeof(struct trial_report),
               "no padding on the wire");
 
 void node_report_message(struct node *node, const struct transport_message *message);

@@ -41,7 +41,8 @@ static bool ticks_follow_skip(const struct node *node)
 static void ticks_turn(struct node *node)
 {
     struct node_ticks *t = node->ticks;
-    if (!raft_is_leader(node->raft)) t->proposed_ns = 0; /* the next term's log time may be lower */
+    /* The next term's log time may be lower, and so is log time that was rewound. */
+    if (!raft_is_leader(node->raft) || t->proposed_ns > node_proposals_log_ns(node)) t->proposed_ns = 0;
     if (ticks_wait_ns(node) != 0) return;
     struct node_command tick = {.kind = ticks_follow_skip(node) ? COMMAND_TICK_AFTER_SKIP : COMMAND_TICK,
                                 .waits = true};

@@ -284,7 +284,7 @@ static void happen(struct world *world, enum plan_fault kind)
         if (random_chance(&world->random, 1, 16)) jump = INT64_C(10000) * 3600 * (int64_t)SIM_S; /* more than a year */
         trace_event(&world->trace, world->now_ns, i, TRACE_WALL_JUMP, (uint64_t)(jump < 0 ? -jump : jump) / SIM_MS,
                     jump < 0);
-        m->host.wall_offset_ns += jump;
+        clocks_move(m, jump);
         break;
     }
     case FAULT_TRANSFER:

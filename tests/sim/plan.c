@@ -269,6 +269,9 @@ void plan_of_seed(struct sim_plan *plan, uint64_t seed)
     plan->command_ns = plan->snapshot_work_ns != 0 ? spread(&r, 10000, 300000) : 0;
     plan->writes_wrong_snapshots = plan->troubles_machine && random_chance(&r, 1, 2);
     plan->hides_hash = plan->fault_ns[FAULT_TAINT] == 0 && random_chance(&r, 1, 5); /* only a hash shows a taint */
+    random_seed(&r, seed ^ UINT64_C(0x636c6f636b));
+    if (random_chance(&r, 1, 2))
+        plan->clock_error_ns = (int64_t)(random_between(&r, 1, 48) * 3600 * SIM_S) * (random_chance(&r, 1, 3) ? -1 : 1);
 }
 
 void plan_print(const struct sim_plan *plan, FILE *to)
@@ -277,13 +280,14 @@ void plan_print(const struct sim_plan *plan, FILE *to)
             "seed 0x%" PRIx64 ": nodes=%u of %u ring=%" PRIu64 "KiB journal=%" PRIu64
             "KiB block=%uKiB snapshot=%" PRIu64 "KiB age=%" PRIu64 "s piece=%u election=%" PRIu64
             "ms heartbeat=%" PRIu64 "ms delay=%" PRIu64 "..%" PRIu64 "us loss=%u/1000 twice=%u/1000 flush<=%" PRIu64
-            "us drift=%uppm%s%s clients=%u think<=%" PRIu64
+            "us drift=%uppm clock_error=%" PRId64 "h%s%s clients=%u think<=%" PRIu64
             "ms large=%u/1000 queries=%u/1000 sessions=%u%% expiry=%" PRIu64 "ms%s faults=%" PRIu64 "s%s hears=n%u%s:",
             plan->seed, plan->listed, plan->nodes, plan->ring_bytes / 1024, plan->journal_bytes / 1024,
             plan->block_bytes_max / 1024, plan->snapshot_after_bytes / 1024, plan->snapshot_age_ns / SIM_S,
             plan->piece_bytes, plan->election_timeout_ns / SIM_MS, plan->heartbeat_ns / SIM_MS,
             plan->delay_ns_min / SIM_US, plan->delay_ns_max / SIM_US, plan->loss_per_1000, plan->duplicate_per_1000,
-            plan->work_ns_max[NODE_JOURNAL] / SIM_US, plan->drift_ppm_max, plan->lease_reads ? " leases" : "",
+            plan->work_ns_max[NODE_JOURNAL] / SIM_US, plan->drift_ppm_max,
+            plan->clock_error_ns / (int64_t)(3600 * SIM_S), plan->lease_reads ? " leases" : "",
             plan->level == DURABILITY_LEVEL_MEMORY ? " memory" : "", plan->clients, plan->think_ns_max / SIM_MS,
             plan->large_per_1000, plan->query_per_1000, plan->sessions_per_100, plan->sessions.expiry_ns / SIM_MS,
             plan->has_keeper ? " kept" : "", plan->safety_ns / SIM_S, plan->faults_from_birth ? " from birth" : "",

@@ -75,6 +75,7 @@ struct sim_plan {
     uint64_t fault_ns[FAULTS];                                     /* by enum plan_fault: mean time between faults */
     uint64_t fault_length_ns_max;                                  /* of pauses, cuts, slowness; and until a restart */
     uint32_t drift_ppm_max;                                        /* of a node's clock; leases allow 5 % */
+    int64_t clock_error_ns; /* a minority of the listed nodes starts with wall clocks that are wrong by so much */
     bool lease_reads;
     bool keeps_word;             /* every start has --bootstrap, as in a service file; false: only before the birth */
     unsigned hears;              /* the listed node that hears of the existing cluster as soon as it starts empty */

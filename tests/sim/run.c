@@ -45,13 +45,14 @@ static bool any_given_up(const struct world *world)
     return false;
 }
 
-/* L6 (M8): whether log time has caught up to within a second of the leader's wall clock. Members that are given up are
+/* L6 (M8): whether log time has caught up to within a second of the majority's clocks. The leader knows these
+ * clocks only by reports, for whose way and age it gets half a second more. Members that are given up are
  * skipped, because a paused member may still have the role of leader. */
 static bool log_is_on_time(const struct world *world)
 {
     for (unsigned i = 0; i < world->plan.nodes; i++) {
         const struct member *m = &world->members[i];
-        if (m->host.node != NULL && !m->given_up && world_leader(m) == i && m->log_late_ns > (int64_t)SIM_S)
+        if (m->host.node != NULL && !m->given_up && world_leader(m) == i && m->log_late_ns > (int64_t)(1500 * SIM_MS))
             return false;
     }
     return true;
@@ -161,7 +162,7 @@ static void run_until_progress(struct world *world, const char *whose)
            world_step(world, end_ns)) {
     }
     if (!log_is_on_time(world))
-        world_violated(world, "L6: log time is still behind the leader's wall clock after %llu s",
+        world_violated(world, "L6: log time is still behind the majority's clocks after %llu s",
                        (unsigned long long)(bound_ns(world) / SIM_S));
     if (!observers_level(world))
         world_violated(world, "A11: an observer of %s is not level after %llu s though nothing is broken any more",

@@ -12,7 +12,8 @@ static bool problem_may_last(const struct world *world, const struct overview_pr
     case PROBLEM_ADDRESS_DIFFERS: /* members.c moves members, and leaves their files as they are */
     case PROBLEM_DISK_DAMAGED:
     case PROBLEM_MACHINE_IMPAIRED:
-    case PROBLEM_CLOCK_BEHIND:
+    case PROBLEM_CLOCK_WRONG:
+    case PROBLEM_LOG_TIME_AHEAD:
     case PROBLEM_CLIENTS_FULL: return true;
     case PROBLEM_REPLAY_DIFFERS:
     case PROBLEM_STATES_DISAGREE: return world->tainted != 0;

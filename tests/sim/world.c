@@ -93,6 +93,8 @@ void world_open(struct world *world, const struct sim_plan *plan, struct copies 
         m->restart_ns = world->now_ns + random_below(&world->random, 100 * SIM_MS);
         m->host.clock_at_ns = world->now_ns;
         m->host.clock_ns = random_between(&world->random, 1 * SIM_S, 100000 * SIM_S);
+        if (i < plan->listed && (i + plan->seed) % plan->listed < (plan->listed - 1) / 2)
+            clocks_move(m, plan->clock_error_ns);
         if (plan->drift_ppm_max != 0)
             m->host.drift_ppm =
                 (int64_t)random_below(&world->random, 2 * plan->drift_ppm_max + 1) - (int64_t)plan->drift_ppm_max;

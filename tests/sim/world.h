@@ -70,8 +70,9 @@ struct member {
     log_position applied_last; /* the furthest command that a machine has applied on this host */
 
     /* Time. */
-    uint64_t restart_ns;    /* when the node starts again, while it is down */
-    int64_t log_late_ns;    /* how far the node's newest block as leader was behind its wall clock */
+    uint64_t restart_ns; /* when the node starts again, while it is down */
+    int64_t log_late_ns; /* how far the node's newest block as leader was behind the majority's clocks */
+    int64_t wall_offset_ns_max;
     uint64_t turn_stops_ns; /* the next turn pauses this long after its first look at the clock */
 
     /* Faults that are under way. */
@@ -304,7 +305,8 @@ struct world {
     unsigned watcher_count;
     uint64_t watchers_due_ns;
     struct client clients[SIM_CLIENTS_MAX];
-    bool clients_rest;      /* no new operations */
+    bool clients_rest;              /* no new operations */
+    int64_t majority_offset_ns_max; /* A25: how far the clocks of a majority have ever been ahead */
     uint64_t timers_end_ns; /* while clients rest: timers after this log time get no tick, so that the log has an end */
     struct operation *operations;
     uint32_t operation_count, operation_room;
@@ -463,6 +465,10 @@ struct node_owner clients_owner(struct member *m);
 void clients_judge(struct world *world);
 /* Whether no client has an operation under way. */
 bool clients_idle(const struct world *world);
+
+/* clocks.c */
+void clocks_move(struct member *m, int64_t by_ns); /* step the wall clock */
+void clocks_check_leader(struct member *m, bool has_appended);
 
 /* leases.c */
 void leases_said(struct world *world, unsigned from, const struct raft_message *message);

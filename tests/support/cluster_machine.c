@@ -130,6 +130,7 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
         if (command->kind != LOCKSTEP_FROM_CLIENT) {
             if (machine_misbehave(m, CALL_APPLY) != 0) return -1;
             timer_tick(&m->cluster->timer, command);
+            if (command->time_ns == command->resumed_ns) replica->time_ns = command->time_ns;
             continue;
         }
         sim_process_spend(m->cluster->options.command_ns);
@@ -142,7 +143,7 @@ static int machine_apply(void *machine, struct lockstep_batch *batch, struct loc
         memcpy(&number, command->payload, sizeof number);
         while (replica->count + 1 < command->position) remember(replica, CLUSTER_NOTHING);
         remember(replica, (uint32_t)number | (uint32_t)replica->rules << RULES_SHIFT);
-        lk_assert(command->time_ns >= replica->time_ns); /* machine.h: log time never falls */
+        lk_assert(command->time_ns >= replica->time_ns); /* machine.h: log time falls only at a rewind's tick */
         replica->time_ns = command->time_ns;
         strcpy(replica->client, command->client);
         if (command->entity == CLUSTER_CLOCK)

@@ -91,6 +91,7 @@ static void apply_kind(struct direct *direct, enum lockstep_kind kind, const voi
         .term = 1,
         .client = direct->client != NULL ? direct->client : "",
         .time_ns = direct->time_ns != 0 ? direct->time_ns : direct->position * 1000,
+        .resumed_ns = direct->resumed_ns,
         .payload = odd_copy(payload, bytes, &buffer),
         .payload_bytes = bytes,
     };

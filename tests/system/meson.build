@@ -6,6 +6,7 @@ grpc_python_plugin = find_program('grpc_python_plugin', required: get_option('te
 dump_log = executable('dump_log', 'dump_log.c', dependencies: dep_storage)
 in_flight = executable('in_flight', 'in_flight.c', dependencies: dep_client)
 bad_disk = shared_module('bad_disk', 'bad_disk.c', name_prefix: '')
+wrong_clock = shared_module('wrong_clock', 'wrong_clock.c', name_prefix: '')
 
 if grpc_python_plugin.found()
   system_stubs = custom_target('system_stubs', output: 'stubs.stamp',
@@ -64,6 +65,7 @@ if grpc_python_plugin.found()
       'disk_full': ['test_disk.py', ['FullDisks'], 300],
       'disk_as_root': ['test_disk.py', ['CopyingDisks'], 300],
       'bad_disk': ['test_bad_disk.py', [], 300],
+      'clocks': ['test_clocks.py', [], 300],
       'power': ['test_power.py', [], 300],
       'metrics': ['test_metrics.py', [], 300],
       'damage': ['test_damage.py', [], 300],
@@ -120,7 +122,7 @@ if grpc_python_plugin.found()
   foreach name, test : system_tests
     test('system_' + name, python3, args: [files(test[0]), test[1]],
       suite: name in smoke_tests ? 'smoke' : 'system', env: system_env,
-      depends: [system_stubs, in_flight, dump_log, bad_disk, recorder, cut, lockstep_exe,
+      depends: [system_stubs, in_flight, dump_log, bad_disk, wrong_clock, recorder, cut, lockstep_exe,
                 system_depends.get(name, [])],
       timeout: test[2], priority: 1) # start long tests first, so that none runs alone at the end
   endforeach

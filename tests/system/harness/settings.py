@@ -17,6 +17,7 @@ BUILD = pathlib.Path(os.environ.get("LOCKSTEP_BUILD", SOURCE / "build")).resolve
 PROGRAM = BUILD / "lockstep"
 DUMP_LOG = BUILD / "tests" / "system" / "dump_log"
 IN_FLIGHT = BUILD / "tests" / "system" / "in_flight"  # a load through the C client
+WRONG_CLOCK = BUILD / "tests" / "system" / "wrong_clock.so"  # preloaded: sets the wall clock a day ahead
 BAD_DISK = BUILD / "tests" / "system" / "bad_disk.so"  # preloaded: makes the disk slow, hang or fail
 RECORDER = BUILD / "tests" / "powercut" / "recorder.so"  # preloaded: records every call that changes a file
 CUT = BUILD / "tests" / "powercut" / "cut"  # makes crash images from a recording

@@ -218,6 +218,8 @@ START_TEST(block_follows_only_the_block_it_names)
     next = header;
     next.time_ns = base.time_ns - 1;
     ck_assert_int_eq(block_chain_check(&base, &next), LOCKSTEP_ECORRUPT);
+    next.flags = BLOCK_REWINDS;
+    ck_assert_int_eq(block_chain_check(&base, &next), 0);
     next = header;
     next.time_ns = base.time_ns; /* time may stand still */
     ck_assert_int_eq(block_chain_check(&base, &next), 0);

@@ -252,6 +252,11 @@ static void clock_late(bool on)
     cluster_wall_clock(cluster, follower, on ? -(int64_t)HOUR : 0);
 }
 
+static void clocks_set_back(bool on)
+{
+    for (unsigned i = 0; i < node_count; i++) cluster_wall_clock(cluster, i, on ? -(int64_t)HOUR : 0);
+}
+
 static void certificate_old(bool on)
 {
     static const struct node_owner_warning warning = {PROBLEM_CERTIFICATE_ENDS, "this node's certificate expires"};
@@ -443,7 +448,8 @@ static const struct {
     [PROBLEM_STATES_DISAGREE] = {all_differ, LEVEL_WARN, 1, "no majority agrees.|Check that"},
     [PROBLEM_ADDRESS_DIFFERS] = {moved, LEVEL_WARN, 0, "|lockstep member move nF --client nF:1 --peer "},
     [PROBLEM_FILE_DIFFERS] = {moved_with_old_files, LEVEL_OK, 1, "the file says that nF has peer address"},
-    [PROBLEM_CLOCK_BEHIND] = {clock_late, LEVEL_WARN, 1, "nF: log time is 359"},
+    [PROBLEM_CLOCK_WRONG] = {clock_late, LEVEL_WARN, 1, " behind the majority's clocks.|Set the clock"},
+    [PROBLEM_LOG_TIME_AHEAD] = {clocks_set_back, LEVEL_WARN, 1, "or rewind log time.|lockstep time rewind"},
     [PROBLEM_CERTIFICATE_ENDS] = {certificate_old, LEVEL_WARN, 1, "nF's certificate expires.|"},
     [PROBLEM_TLS_OPTIONAL] = {plain_text, LEVEL_OK, 1, "nF: clients need no TLS.|Require it.|"},
     [PROBLEM_CLIENTS_FULL] = {many_clients, LEVEL_WARN, 1,

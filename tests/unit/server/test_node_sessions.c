@@ -336,27 +336,18 @@ START_TEST(no_session_ends_while_its_leader_is_stopping) /* M8: keep-alives are 
 }
 END_TEST
 
-START_TEST(a_leader_with_a_wall_clock_years_ahead_ends_no_session) /* M8: log time leaps, and never goes back */
+START_TEST(wall_clocks_that_are_years_ahead_end_no_session) /* M8: log time leaps, and does not go back by itself */
 {
     const int64_t year_ms = INT64_C(365) * 24 * 3600 * 1000;
     struct cluster *cluster = start(3, 14, 10 * SECOND);
     uint64_t session = open_session(cluster);
     ck_assert_int_lt(llabs(log_time_late_ms(cluster)), 1100);
-    unsigned wrong = (leader_of(cluster) + 1) % 3;
-    char name[8];
-    snprintf(name, sizeof name, "n%u", wrong + 1);
-    cluster_wall_clock(cluster, wrong, 3 * year_ms * (int64_t)CLUSTER_MS);
-    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
-    ck_assert_int_eq(cluster_transfer(cluster, leader_of(cluster), name), 0);
-    cluster_run(cluster, SECOND);
-    ck_assert_uint_eq(leader_of(cluster), wrong);
+    for (unsigned i = 0; i < 3; i++) cluster_wall_clock(cluster, i, 3 * year_ms * (int64_t)CLUSTER_MS);
+    cluster_run(cluster, 2 * SECOND);
     ck_assert(session_lives(cluster, session, 1));
     ck_assert_int_lt(log_time_late_ms(cluster), -2 * year_ms);
-    struct node_status status = status_of(cluster, (wrong + 1) % 3);
-    ck_assert_uint_eq(status.warning_count, 1);
-    ck_assert_msg(strstr(status.warnings[0], "s ahead of this host's clock") != NULL, "%s", status.warnings[0]);
-    ck_assert_uint_eq(status_of(cluster, wrong).warning_count, 0);
-    cluster_crash(cluster, wrong); /* the next leader's clock is right */
+    for (unsigned i = 0; i < 3; i++) cluster_wall_clock(cluster, i, 0);
+    cluster_crash(cluster, leader_of(cluster));
     ck_assert(session_lives(cluster, session, 2));
     ck_assert_int_lt(log_time_late_ms(cluster), -2 * year_ms);
     cluster_run(cluster, 12 * SECOND); /* expiry takes a tenth longer while log time is ahead */
@@ -416,7 +407,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, no_session_ends_while_the_disk_is_full);
     tcase_add_test(tests, no_session_ends_while_leadership_is_handed_over_in_vain);
     tcase_add_test(tests, no_session_ends_while_its_leader_is_stopping);
-    tcase_add_test(tests, a_leader_with_a_wall_clock_years_ahead_ends_no_session);
+    tcase_add_test(tests, wall_clocks_that_are_years_ahead_end_no_session);
     tcase_add_test(tests, log_time_that_is_ahead_is_caught_up_with);
     tcase_add_test(tests, a_session_opened_by_a_leader_that_is_cut_off_never_was);
     tcase_add_test(tests, a_clients_sessions_count_over_all_members_and_restarts);

@@ -101,19 +101,19 @@ START_TEST(periods_that_pass_in_an_outage_get_one_tick)
 }
 END_TEST
 
-START_TEST(clock_that_steps_forward_brings_the_tick_at_once)
+START_TEST(clocks_that_step_forward_bring_the_tick_with_the_next_reports)
 {
     begin();
     uint64_t due_ns = timer_set(HOUR);
-    cluster_wall_clock(cluster, leader, HOUR);
-    ck_assert_uint_eq(ticks_after(200 * CLUSTER_MS), 1);
+    for (unsigned i = 0; i < node_count; i++) cluster_wall_clock(cluster, i, HOUR);
+    ck_assert_uint_eq(ticks_after(1300 * CLUSTER_MS), 1);
     ck_assert_uint_ge(timer->last_tick.time_ns, due_ns);
 }
 END_TEST
 
 START_TEST(clock_that_steps_back_delays_the_tick_by_a_ninth) /* M8 */
 {
-    begin();
+    begin_with((struct cluster_options){.nodes = 1});
     uint64_t due_ns = timer_set(9 * SECOND);
     cluster_wall_clock(cluster, leader, -(int64_t)HOUR);
     ck_assert_uint_eq(ticks_after(9900 * CLUSTER_MS), 0);
@@ -202,7 +202,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, no_second_tick_comes_while_the_first_is_on_its_way);
     tcase_add_test(tests, new_leader_gives_the_tick_that_the_old_leader_could_not_commit);
     tcase_add_test(tests, periods_that_pass_in_an_outage_get_one_tick);
-    tcase_add_test(tests, clock_that_steps_forward_brings_the_tick_at_once);
+    tcase_add_test(tests, clocks_that_step_forward_bring_the_tick_with_the_next_reports);
     tcase_add_test(tests, clock_that_steps_back_delays_the_tick_by_a_ninth);
     tcase_add_test(tests, tick_waits_quietly_while_the_log_is_full);
     tcase_add_test(tests, client_cannot_propose_a_tick);

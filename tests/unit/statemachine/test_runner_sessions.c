@@ -159,6 +159,7 @@ START_TEST(a_session_ends_at_the_first_block_that_is_late_also_an_empty_one) /* 
     ck_assert_uint_eq(rig_status(&rig).session_due_ns, 101000);
     block_begin(&rig);
     rig.open.time_ns = 500000;
+    rig.open.flags = BLOCK_RESUMES;
     block_end(&rig, BLOCK_TERM);
     run();
     ck_assert_uint_eq(rig_status(&rig).sessions, 1);
