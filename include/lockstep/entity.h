@@ -158,6 +158,9 @@ struct lockstep_turn {
     /* The name in the certificate of the client whose command caused the turn, directly or through other entities. "" for a
      * timer, and for a client without TLS. */
     const char *client;
+    /* Added later. The log time at which the cluster last began to take commands, for example after an outage. Let a lease
+     * end only when its whole length has also passed since this time. */
+    uint64_t resumed_ns;
 };
 
 /* Send a message to an entity. Messages between the same two entities keep their order. */

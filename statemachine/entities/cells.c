@@ -253,6 +253,20 @@ const struct cell *cells_earliest(const struct cells *cells)
     return page_earliest(shelf, timers_winner(&shelf->timers), cells_due_ns(cells));
 }
 
+void cells_change_all(struct cells *cells, uint64_t (*change)(void *context, const struct cell *cell, char *record),
+                      void *context)
+{
+    lk_assert(!cells->keeps_undo);
+    for (uint64_t shelf = 0; shelf < SHELVES && !cells->failed; shelf++)
+        for (uint32_t number = 0; number < cells->shelves[shelf].count; number++) {
+            uint64_t place = shelf << NUMBER_BITS | number;
+            struct cell *cell = cells_unfreeze(cells, place);
+            cell_hash_add(&cells->hash, cell, -1);
+            cells_set_due(cells, place, cell, change(context, cell, (char *)(cell + 1) + cell->key_bytes));
+            cell_hash_add(&cells->hash, cell, 1);
+        }
+}
+
 /* --- finding --- */
 
 /* Y18. XXH3 gets a whole secret, because some keys collide under every seed. */

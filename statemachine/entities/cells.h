@@ -77,6 +77,9 @@ struct lockstep_hash cells_hash(const struct cells *cells);
 /* The time of the earliest timer, or NEVER; and that timer's cell, if the time is not NEVER. */
 uint64_t cells_due_ns(const struct cells *cells);
 const struct cell *cells_earliest(const struct cells *cells);
+/* Let `change` return a new timer for each cell. `change` may also overwrite the cell's record. Cannot be undone. */
+void cells_change_all(struct cells *cells, uint64_t (*change)(void *context, const struct cell *cell, char *record),
+                      void *context);
 
 /* Visit cells in the order of their hashes, beginning at the cursor `from`; 0 = at the first. Once `visit` has returned false,
  * only cells with the same hash follow. Returns the cursor at which to go on; 0 = all cells were visited. A cursor is an

@@ -131,7 +131,10 @@ static int entities_apply(void *machine, struct lockstep_batch *batch, struct lo
     for (const struct lockstep_command *command; (command = batch->next(batch)) != NULL;) {
         fetched = fetched > 1 ? fetched - 1 : entities_look_ahead(e, batch);
         e->position = command->position;
+        uint64_t old_ns = e->time_ns;
         e->time_ns = command->time_ns;
+        e->resumed_ns = command->resumed_ns;
+        if (e->time_ns < old_ns) tick_rewind(e, old_ns);
         e->client = LOCKSTEP_HAS(command, client) ? command->client : "";
         e->is_for_operator = command->entity == LOCKSTEP_ENTITY_OPERATOR;
         mail_begin(e);

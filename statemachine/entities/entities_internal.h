@@ -139,7 +139,7 @@ struct entities {
     /* The state: the entities, the machine's own data, and the newest command's place in the log. */
     struct cells *cells, *notes;
     struct ledger ledger;
-    uint64_t position, time_ns;
+    uint64_t position, time_ns, resumed_ns;
 
     /* For the present command or query. */
     struct lockstep_replies *events; /* NULL = the runner takes no events */
@@ -297,6 +297,7 @@ void waiting_leave_cause(struct entities *e);
 uint64_t waiting_since_ns(const struct entities *e);
 /* Whether the oldest message will become a dead letter without a turn. */
 bool waiting_first_is_beyond_total(const struct entities *e);
+void waiting_rewind(const struct entities *e, char *record, size_t bytes); /* Y28 */
 /* Handle the oldest message. mail_drain() must follow. is_blamed: the message has broken the machine, so no handler may run. */
 void waiting_deliver_first(struct entities *e, bool is_blamed);
 verb_function waiting_list;
@@ -305,6 +306,8 @@ verb_function waiting_list;
 
 /* When a tick has work; NEVER = there is none. */
 uint64_t tick_due_ns(const struct entities *e);
+/* Y28: log time has fallen from `old_ns` to e->time_ns. O(cells). */
+void tick_rewind(struct entities *e, uint64_t old_ns);
 void tick_run(struct entities *e, bool follows_skip);
 
 /* --- letters.c --- */
@@ -344,6 +347,7 @@ void jobs_add(struct entities *e, const struct envelope *envelope);
 void jobs_timer(struct entities *e, const struct cell *cell, bool is_blamed);
 /* Since when the oldest open job of a queue is open; 0 = the queue has none. */
 uint64_t jobs_oldest_ns(const struct entities *e, const struct job_queue *queue);
+void jobs_rewind(const struct entities *e, char *record, size_t bytes); /* Y28 */
 verb_function jobs_take, jobs_keep, jobs_done, jobs_fail, jobs_retry, jobs_discard, jobs_list;
 
 /* --- usage.c --- */

@@ -165,6 +165,15 @@ uint64_t jobs_oldest_ns(const struct entities *e, const struct job_queue *queue)
     return head.since_ns;
 }
 
+void jobs_rewind(const struct entities *e, char *record, size_t bytes)
+{
+    struct job_head head;
+    if (bytes < sizeof head) return;
+    memcpy(&head, record, sizeof head);
+    if (head.since_ns > e->time_ns) head.since_ns = e->time_ns;
+    memcpy(record, &head, sizeof head);
+}
+
 void jobs_add(struct entities *e, const struct envelope *envelope)
 {
     struct job job = {.number = note_new_number(e, NOTE_JOB),
@@ -205,6 +214,11 @@ void jobs_timer(struct entities *e, const struct cell *cell, bool is_blamed)
     uint64_t number;
     memcpy(&number, cell_key(cell), sizeof number);
     (void)job_load(e, number, &job);
+    uint64_t resumed_end_ns = e->resumed_ns + LOCKSTEP_MILLISECONDS(job.head.lease_ms);
+    if (job.head.state == JOB_TAKEN && resumed_end_ns > e->time_ns) { /* Y16: the lease began again after an outage */
+        job_store(e, &job, JOB_TAKEN, resumed_end_ns);
+        return;
+    }
     queue_load(e, job.head.queue, &job.queue);
     if (job.head.state == JOB_TAKEN) job_explain(e, &job, "the worker did not answer");
     if (job_has_attempts(&job))

@@ -4,7 +4,7 @@
  * A tick that crashes is skipped as a whole, so its work stays due. In the search, each tick therefore does only the work
  * that the tick before has named, and all messages that follow from it wait. If that tick is skipped, too, then the named work
  * is to blame.
- * Rules, worded in README.md: Y11 timer-of-the-phase; Y12 bounded-ticks; Y26 quota. */
+ * Rules, worded in README.md: Y11 timer-of-the-phase; Y12 bounded-ticks; Y26 quota; Y28 rewind. */
 #include <xxhash.h>
 
 #include "statemachine/entities/entities_internal.h"
@@ -144,4 +144,46 @@ void tick_run(struct entities *e, bool follows_skip)
     }
     for (unsigned i = 0; i < TICK_WORK_MAX && mail_has_budget(e) && tick_find_work(e, &work); i++)
         tick_do(e, work, false);
+}
+
+/* --- a rewind of log time --- */
+
+struct rewind {
+    const struct entities *e;
+    uint64_t old_ns;
+};
+
+/* Y28: the state does not say whether a timer was set by the wrong time. So a timer moves only if it would otherwise wait longer
+ * than its period, and more than twice the time that it had left. */
+static uint64_t rewind_timer_ns(const struct rewind *rewind, uint64_t due_ns, uint64_t period_ns)
+{
+    uint64_t now_ns = rewind->e->time_ns, left_ns = due_ns > rewind->old_ns ? due_ns - rewind->old_ns : 0;
+    if (due_ns == NEVER || due_ns <= now_ns || left_ns >= rewind->old_ns - now_ns) return due_ns;
+    uint64_t wait_ns = 2 * left_ns > period_ns ? 2 * left_ns : period_ns;
+    return wait_ns < due_ns - now_ns ? now_ns + wait_ns : due_ns;
+}
+
+static uint64_t rewind_entity(void *context, const struct cell *cell, char *record)
+{
+    const struct rewind *rewind = context;
+    const struct lockstep_rule *rule = rewind->e->types[cell->type].timers[cell->phase];
+    (void)record;
+    return rewind_timer_ns(rewind, cell->due_ns, rule != NULL ? rule->after_ns : 0);
+}
+
+static uint64_t rewind_note(void *context, const struct cell *cell, char *record)
+{
+    const struct rewind *rewind = context;
+    if (cell->type == NOTE_JOB) jobs_rewind(rewind->e, record, cell->record_bytes);
+    if (cell->type == NOTE_WAITING) waiting_rewind(rewind->e, record, cell->record_bytes);
+    return rewind_timer_ns(rewind, cell->due_ns, 0);
+}
+
+void tick_rewind(struct entities *e, uint64_t old_ns)
+{
+    struct rewind rewind = {e, old_ns};
+    cells_change_all(e->cells, rewind_entity, &rewind);
+    cells_change_all(e->notes, rewind_note, &rewind);
+    e->ledger.waiting_due_ns = e->tick_ns = 0;
+    for (struct type *type = e->types; type < e->types + e->type_count; type++) type->quiet_until_ns = 0;
 }

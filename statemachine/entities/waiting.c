@@ -40,6 +40,15 @@ void waiting_leave_cause(struct entities *e)
     cause->number = cause->messages = 0;
 }
 
+void waiting_rewind(const struct entities *e, char *record, size_t bytes)
+{
+    struct waiting_head head;
+    if (bytes < sizeof head) return;
+    memcpy(&head, record, sizeof head);
+    if (head.since_ns > e->time_ns) head.since_ns = e->time_ns;
+    memcpy(record, &head, sizeof head);
+}
+
 uint64_t waiting_since_ns(const struct entities *e)
 {
     struct waiting_head head;

@@ -34,6 +34,7 @@ struct guest_turn {
     uint64_t time_ns, position;
     int32_t code, steps;
     uint32_t client, zero;
+    uint64_t resumed_ns;
 };
 
 /* The facts that bridge_turn() needs for the rule with the same index. */
@@ -179,6 +180,7 @@ __attribute__((noinline)) static int bridge_run(struct lockstep_turn *turn, void
         .position = turn->position,
         .code = turn->code,
         .client = is_named ? bridge_pass_text(turn->client) : turn_at + offsetof(struct guest_turn, zero),
+        .resumed_ns = turn->size > offsetof(struct lockstep_turn, resumed_ns) ? turn->resumed_ns : 0,
     };
     uint32_t message_at = message != NULL ? bridge_pass(message, route->message_bytes) : 0;
     uint32_t record_at = bridge_pass(record, route->record_bytes); /* last, so that running over the end is a fault */

@@ -7,7 +7,7 @@
 
 #include "lockstep/entity.h"
 
-static_assert(sizeof(struct lockstep_turn) == 80 && sizeof(struct lockstep_rule) == 32 &&
+static_assert(sizeof(struct lockstep_turn) == 88 && sizeof(struct lockstep_rule) == 32 &&
                   sizeof(struct lockstep_behaviour) == 48 && sizeof(struct lockstep_entities) == 20 &&
                   sizeof(struct lockstep_turn_calls) == 40,
               "bridge.c and lockstep.rs repeat these structs");

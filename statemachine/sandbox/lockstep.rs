@@ -147,6 +147,7 @@ pub struct Turn {
     pub code: i32,
     steps: u32,
     client: *const u8,
+    pub resumed_ns: u64,
 }
 
 #[repr(u32)]

@@ -57,6 +57,7 @@ static void step_upgrade(uint64_t version)
         twin = old;
         machine->position = old->position;
         machine->time_ns = old->time_ns;
+        machine->resumed_ns = old->resumed_ns;
     } else {
         fprintf(output, "  refused: %s\n", twin->reply);
     }
@@ -75,6 +76,12 @@ static void step_tick(enum lockstep_kind kind, uint64_t seconds)
         fputs(due_ns == UINT64_MAX ? "never\n" : "now\n", output);
     else
         fprintf(output, "%" PRIu64 "\n", due_ns / LOCKSTEP_SECONDS(1));
+}
+
+static void step_resume(uint64_t time_ns)
+{
+    machine->time_ns = machine->resumed_ns = time_ns;
+    step_tick(LOCKSTEP_TICK, 0);
 }
 
 /* Take jobs, and let their leases end. */
@@ -151,6 +158,9 @@ static void step(const char *line, size_t bytes)
     }
     if (strcmp(verb, "tick") == 0) step_tick(LOCKSTEP_TICK, number);
     if (strcmp(verb, "skipped") == 0) step_tick(LOCKSTEP_TICK_AFTER_SKIP, number);
+    if (strcmp(verb, "outage") == 0) step_resume(machine->time_ns + LOCKSTEP_SECONDS(number));
+    if (strcmp(verb, "rewind") == 0 && LOCKSTEP_SECONDS(number) < machine->time_ns)
+        step_resume(machine->time_ns - LOCKSTEP_SECONDS(number));
     if (strcmp(verb, "neglect") == 0) step_neglect(number, second);
     if (strcmp(verb, "upgrade") == 0) step_upgrade(number);
     if (strcmp(verb, "events") == 0) shows_events = number != 0;

@@ -69,6 +69,11 @@ class Commands(KitCase):
         out = self.machine("run entities.so", lines="! .limits turns=1 quota=1\npoll/1 start\n? .waiting\n")
         self.assertIn("> ? .waiting\nwaiting: start from poll/1 to voter/1\n", out)
 
+    def test_an_outage_ends_no_lease(self):
+        self.build("entities")
+        lines = "poll/1 start\npoll/1 vote weight=4\n.take thanks\n++ 10m\n+ 29s\n? .jobs thanks\n+ 1s\n? .jobs thanks\n"
+        self.assertRegex(self.machine("run entities.so", lines=lines), "(?s) taken 1 .* waiting 1 ")
+
     def test_run_keeps_the_state_after_a_crash_or_a_hang(self):
         self.build("machine")
         out = self.machine("run machine.so --patience 4s", 1, "add 1\nmark\nrecall\n", "hang")
