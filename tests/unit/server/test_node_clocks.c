@@ -100,6 +100,26 @@ START_TEST(first_command_after_an_outage_has_the_time_of_the_majority)
 }
 END_TEST
 
+/* _i: when the partition ends, between two reports */
+START_TEST(leader_without_reports_holds_its_first_command_until_it_knows_the_time)
+{
+    begin();
+    isolate(leader, true);
+    isolate(follower, true);
+    cluster_run(cluster, 20 * SECOND + (uint64_t)_i * 250 * CLUSTER_MS);
+    isolate(leader, false);
+    isolate(follower, false);
+    uint64_t resumed_ns = cluster_wall_ns(cluster);
+    unsigned i = 0;
+    while (!raft_is_leader(cluster_node(cluster, i)->raft) ||
+           outcome_of(cluster_propose(cluster, i, false)).state != PROPOSAL_APPLIED) {
+        cluster_run(cluster, 3000);
+        i = (i + 1) % node_count;
+    }
+    ck_assert_uint_gt(cluster_log_time_ns(cluster, i), resumed_ns - SECOND);
+}
+END_TEST
+
 START_TEST(reports_that_have_waited_through_an_outage_do_not_tell_the_time)
 {
     begin();
@@ -135,6 +155,7 @@ START_TEST(operator_rewinds_log_time_after_all_clocks_were_ahead)
     fill_log(); /* with snapshots from the wrong time */
     ck_assert_uint_eq(timer->ticks, 1);
     uint64_t session = session_open();
+    session_open(); /* its client stays silent */
     set_all_clocks(0);
     expect_words(warnings_of(leader), "log time is 99");
 
@@ -185,6 +206,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, one_clock_of_two_that_is_behind_does_not_slow_log_time, 0, 2);
     tcase_add_test(tests, bootstrap_does_not_take_the_time_from_one_node);
     tcase_add_loop_test(tests, first_command_after_an_outage_has_the_time_of_the_majority, 0, 4);
+    tcase_add_loop_test(tests, leader_without_reports_holds_its_first_command_until_it_knows_the_time, 0, 4);
     tcase_add_test(tests, reports_that_have_waited_through_an_outage_do_not_tell_the_time);
     tcase_add_test(tests, monotonic_clock_that_runs_fast_does_not_take_log_time_along);
     tcase_add_loop_test(tests, operator_rewinds_log_time_after_all_clocks_were_ahead, 0, 2);
