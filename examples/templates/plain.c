@@ -56,6 +56,8 @@ static void on_command(struct state *state, const struct lockstep_command *comma
 /* A tick may come although nothing is due. */
 static void on_tick(struct state *state, const struct lockstep_command *tick, struct lockstep_replies *replies)
 {
+    /* Nobody could add during an outage, so the ten seconds begin again after it. */
+    if (state->reset_ns < tick->resumed_ns + IDLE_NS) state->reset_ns = tick->resumed_ns + IDLE_NS;
     if (tick->time_ns < state->reset_ns) return;
     *state = (struct state){.reset_ns = NEVER};
     if (LOCKSTEP_HAS(replies, event))
