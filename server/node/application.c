@@ -6,6 +6,7 @@
 #include <sys/param.h>
 
 #include "base/text.h"
+#include "server/node/clocks.h"
 #include "server/node/health.h"
 #include "server/node/machine.h"
 #include "server/node/measures.h"
@@ -66,7 +67,8 @@ static uint64_t application_now_ns(const struct node *node)
 {
     const struct node_application *a = node->application;
     uint64_t log_ns = a->figures.totals.time_ns + (node->now_ns - a->moved_ns);
-    uint64_t now_ns = MAX(log_ns, node->env.wall_ns(node->env.context));
+    uint64_t majority_ns = node_is_alive(node) ? node_majority_time(node).reached_ns : 0;
+    uint64_t now_ns = MAX(log_ns, majority_ns);
     return now_ns - MIN(now_ns, node_apply_lag_ns(node));
 }
 

@@ -85,6 +85,7 @@ START_TEST(a_follower_forwards_a_command_once_and_gets_its_reply)
 {
     struct cluster *cluster = start(3, 8);
     unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
+    ck_assert(cluster_run_until_level(cluster, SECOND)); /* the follower knows the leader */
     uint32_t p = cluster_propose(cluster, follower, true);
     uint32_t q = cluster_propose(cluster, follower, false);
     ck_assert_int_eq(cluster_proposal(cluster, q)->error, LOCKSTEP_ENOTLEADER);
