@@ -671,6 +671,10 @@ START_TEST(replica_that_always_crashes_takes_the_state_of_a_member_that_has_appl
     uint32_t faulty = cluster_propose_to(cluster, leader, CLUSTER_FAULTY, session_open(), 1);
     if (_i & 1) cluster_machine_fault(cluster, leader, apply_crashes);
     if (_i & 2) cluster_machine_fault(cluster, follower, apply_crashes);
+    /* Two replicas that crash before the third has heard of the commit may skip the command (X5). */
+    cluster_pause(cluster, follower, true);
+    run_until(status_of(cluster, other).runner.applied_position == 3, SECOND);
+    cluster_pause(cluster, follower, false);
     cluster_run(cluster, 3 * SECOND);
     expect_healthy(CLUSTER_V1);
     ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, faulty, leader, true)).state, PROPOSAL_APPLIED);
