@@ -72,7 +72,7 @@ class Commands(KitCase):
     def test_an_outage_ends_no_lease(self):
         self.build("entities")
         lines = "poll/1 start\npoll/1 vote weight=4\n.take thanks\n++ 10m\n+ 29s\n? .jobs thanks\n+ 1s\n? .jobs thanks\n"
-        self.assertRegex(self.machine("run entities.so", lines=lines), "(?s) taken 1 .* waiting 1 ")
+        self.assertRegex(self.machine("run entities.so", lines=lines), "(?s)  taken\n.*tick at 630s.*the worker did not answer")
 
     def test_run_keeps_the_state_after_a_crash_or_a_hang(self):
         self.build("machine")
