@@ -187,11 +187,9 @@ static bool task_report_answer(struct work *work, struct task *task, const char 
     struct task_end end = {.outcome = "done"};
     int rc = entity_call(entities, ENTITY_COMMAND, NULL, ".done %.*s %s", WORD_WHOLE(task->job.id), answer);
     if (!work_was_answered(work)) return false;
-    /* For an unreadable answer that no dead letter can hold, the machine keeps a failed job, which a retry would repeat. */
-    bool is_too_long = entities->reply.bytes > 0 && strlen(answer) > 6 * LOCKSTEP_RECORD_BYTES_MAX;
     if (entities->result.code == LOCKSTEP_ABSENT) {
         end = (struct task_end){.outcome = "late", .why = "the job had ended already"};
-    } else if (rc != EXIT_OK || is_too_long) {
+    } else if (rc != EXIT_OK) {
         if (task->remark[0] == 0)
             text_printable(task->remark, sizeof task->remark, entities->reply.text, entities->reply.bytes);
         if (++task->refusals <= 2) return false;

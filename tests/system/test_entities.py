@@ -157,7 +157,7 @@ class Commands(EntityCase):
         ends = {"true": ("done", ""), f"echo set {REFUSED}": ("letter", "too low"), "echo hello": ("letter", "no message `hello`"),
                 "echo set level=1 new=2": ("letter", "new"), "yes | head -c 999999": ("letter", "too long"),
                 r"printf '\0set'": ("letter", "zero byte"), "echo set level=1 2": ("letter", "not NAME=VALUE"),
-                "printf 'set new=%099000d' 0": ("letter", "too long to keep"),
+                "printf 'set new=%099000d' 0": ("letter", "no field `new`"),
                 "echo set; exit 3": ("failed", "exit code 3; the next attempt is in 1 s"), "kill $$": ("failed", "signal 15")}
         self.propose_all(f"pump/ends service {json.dumps({'note': program})}" for program in ends)
         jobs = self.objects("work", "ends", "--exec", 'eval "$FIELD_note"', "--count", len(ends))
