@@ -38,7 +38,7 @@ static int64_t number_behind(const char *line, const char *label)
     return at != NULL ? strtoll(at + strlen(label), NULL, 10) : 0;
 }
 
-static bool starts_with(const char *text, const char *start)
+static bool has_start(const char *text, const char *start)
 {
     return strncmp(text, start, strlen(start)) == 0;
 }
@@ -104,7 +104,7 @@ static struct audit_sum audit_add_up(const struct audit *audit, enum audit_list 
         while (*rest != '{') {
             char *line = strsep(&rest, "\n");
             if (list == LIST_ENTITIES) audit_entity(audit, line);
-            if (starts_with(line, start)) audit_add_line(&sum, list, line);
+            if (has_start(line, start)) audit_add_line(&sum, list, line);
         }
         from = number_behind(rest, "\"next\":");
     } while (from != 0);
@@ -153,9 +153,9 @@ static struct audit_usage audit_read_usage(const struct audit *audit)
 static struct audit_sum audit_find_dropped(const struct audit *audit, const char *text)
 {
     const char *id = strchr(text, ' ') + 1;
-    if (starts_with(text, ".drop ")) return audit_add_up(audit, LIST_LETTERS, id);
-    if (!starts_with(text, ".discard ")) return (struct audit_sum){0};
-    if (starts_with(id, "statements ")) return audit_add_up(audit, LIST_FAILED_JOBS, "");
+    if (has_start(text, ".drop ")) return audit_add_up(audit, LIST_LETTERS, id);
+    if (!has_start(text, ".discard ")) return (struct audit_sum){0};
+    if (has_start(id, "statements ")) return audit_add_up(audit, LIST_FAILED_JOBS, "");
     struct audit_sum open = audit_add_up(audit, LIST_OPEN_JOBS, id);
     return open.items > 0 ? open : audit_add_up(audit, LIST_FAILED_JOBS, id);
 }
@@ -170,12 +170,12 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
              command->payload_bytes > 0 ? (const char *)command->payload : "");
     *c = (struct audit_command){.is_open = true,
                                 .is_first = counts && command->position > checks_applied_last(world),
-                                .kind = command_is_tick(command->kind)     ? AUDIT_TICK
-                                        : text[0] != '.'                   ? AUDIT_MESSAGE
-                                        : starts_with(text, ".configure ") ? AUDIT_CONFIGURE
-                                        : starts_with(text, ".done ")      ? AUDIT_ANSWER
-                                        : starts_with(text, ".again ")     ? AUDIT_AGAIN
-                                                                           : AUDIT_OTHER,
+                                .kind = command_is_tick(command->kind)   ? AUDIT_TICK
+                                        : text[0] != '.'                 ? AUDIT_MESSAGE
+                                        : has_start(text, ".configure ") ? AUDIT_CONFIGURE
+                                        : has_start(text, ".done ")      ? AUDIT_ANSWER
+                                        : has_start(text, ".again ")     ? AUDIT_AGAIN
+                                                                         : AUDIT_OTHER,
                                 .time_ns = command->time_ns,
                                 .usage = audit_read_usage(audit),
                                 .hash = audit->table->hash(audit->machine)};
