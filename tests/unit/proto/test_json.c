@@ -38,7 +38,7 @@ START_TEST(messages_nest_and_any_text_becomes_a_valid_string)
         &response.base,
         "{\"format\":0,\"time_ms\":0,\"node\":\"\",\"verdict\":{\"level\":\"\",\"text\":\"\",\"sentence\":\"\"},"
         "\"cluster\":null,\"problems\":[],\"notes\":[\"\\\"\\\\\\n\\u001b\xef\xbf\xbd\xc3\xa4\",\"a\"],"
-        "\"nodes\":[],\"events\":[],\"history\":null,\"clients\":[]}\n");
+        "\"nodes\":[],\"events\":[],\"history\":null,\"clients\":[],\"application\":null}\n");
 }
 END_TEST
 
