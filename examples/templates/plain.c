@@ -58,6 +58,9 @@ static void on_tick(struct state *state, const struct lockstep_command *tick, st
 {
     /* Nobody could add during an outage, so the ten seconds begin again after it. */
     if (state->reset_ns < tick->resumed_ns + IDLE_NS) state->reset_ns = tick->resumed_ns + IDLE_NS;
+    /* An operator may have set log time back. */
+    if (state->reset_ns != NEVER && state->reset_ns > tick->time_ns + IDLE_NS)
+        state->reset_ns = tick->time_ns + IDLE_NS;
     if (tick->time_ns < state->reset_ns) return;
     *state = (struct state){.reset_ns = NEVER};
     if (LOCKSTEP_HAS(replies, event))

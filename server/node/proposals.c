@@ -55,6 +55,8 @@ struct node_proposals {
     uint64_t log_ns;         /* M8: log time; kept only while this node leads */
     uint64_t log_at_ns;      /* the now_ns at which log_ns was computed */
     bool log_was_stopped;    /* log time has missed an outage, and was not compared with the majority's time since */
+    raft_index commit_index; /* as log_time_pass() last saw it, */
+    uint64_t committed_ns;   /* and when it last moved or had no entry to wait for */
     uint64_t rewind_ns;      /* M12: the open block sets log time back by so much */
 };
 
@@ -68,22 +70,38 @@ uint64_t node_proposals_log_ns(const struct node *node)
     return node->proposals->log_ns;
 }
 
+/* M8: whether commands enter the log, but get no answers. A machine that works through a queue does not count as stopped. */
+static bool log_time_is_stopped(struct node *node)
+{
+    struct node_proposals *p = node->proposals;
+    raft_index commit_index = raft_commit_index(node->raft);
+    if (commit_index != p->commit_index || commit_index == raft_last_index(node->raft)) p->committed_ns = p->log_at_ns;
+    p->commit_index = commit_index;
+    if (p->log_at_ns - p->committed_ns > 2 * node->options.election_timeout_ns) return true;
+    const struct child *child = node_machine_child(node);
+    return node_machine_is_late(node) &&
+           (node_machine_is_starting(node) || child->stuck_ns > node->options.election_timeout_ns ||
+            child->channel.board->paused_index != 0);
+}
+
+/* M8: log time runs a tenth slower while it is ahead of the majority's clocks, and a tenth faster while it is clearly late. So
+ * a monotonic clock with a wrong rate causes no leaps, each of which would renew all leases. */
+static uint64_t log_time_slew_ns(uint64_t log_ns, uint64_t passed_ns, struct majority_time time)
+{
+    if (log_ns + passed_ns > time.limit_ns) return passed_ns - passed_ns / 10;
+    return log_ns + passed_ns + NODE_LOG_LATE_NS / 2 < time.reached_ns ? passed_ns + passed_ns / 10 : passed_ns;
+}
+
 /* M8: advance log time to now. Called whenever a command can be taken. If no command could be taken for an election
- * timeout or longer, that time does not count, because no client could renew a lease. The same holds
- * while the machine has stopped answering, but not while it works through a queue. Log time that is ahead
- * of the majority's clocks advances a tenth slower. Returns the majority's time. */
+ * timeout or longer, that time does not count, because no client could renew a lease. Returns the majority's time. */
 static struct majority_time log_time_pass(struct node *node)
 {
     struct node_proposals *p = node->proposals;
     struct majority_time time = node_majority_time(node);
     uint64_t passed_ns = node_clock_ns(node) - p->log_at_ns;
     p->log_at_ns += passed_ns;
-    const struct child *child = node_machine_child(node);
-    bool is_stopped = node_machine_is_late(node) &&
-                      (node_machine_is_starting(node) || child->stuck_ns > node->options.election_timeout_ns ||
-                       child->channel.board->paused_index != 0);
-    if (passed_ns < node->options.election_timeout_ns && !is_stopped)
-        p->log_ns += p->log_ns + passed_ns > time.limit_ns ? passed_ns - passed_ns / 10 : passed_ns;
+    if (!log_time_is_stopped(node) && passed_ns < node->options.election_timeout_ns)
+        p->log_ns += log_time_slew_ns(p->log_ns, passed_ns, time);
     else
         p->log_was_stopped = true;
     if (time.is_known) p->log_was_stopped = false;
@@ -297,7 +315,7 @@ static void term_begin(struct node *node)
 {
     struct node_proposals *p = node->proposals;
     p->log_ns = ring_last(node->ring).time_ns;
-    p->log_at_ns = node_clock_ns(node);
+    p->log_at_ns = p->committed_ns = node_clock_ns(node);
     p->log_was_stopped = true;
     if (p->log_ns == 0 && log_time_is_in_doubt(node)) return; /* a new log has no time to continue from */
     uint8_t *block = proposals_claim(node, BLOCK_HEADER_BYTES);

@@ -17,6 +17,7 @@
 enum {
     COMMAND_JOBS_MAX = 1024, /* that one command takes, retries or discards */
     LEASE_MS_DEFAULT = 30000,
+    LEASE_MS_RESUMED_AGAIN = 300000, /* after further outages, so that a long lease ends although leaders change */
     ANSWER_BYTES_KEPT = 6 * LOCKSTEP_RECORD_BYTES_MAX,
 };
 
@@ -216,6 +217,7 @@ void jobs_timer(struct entities *e, const struct cell *cell, bool is_blamed)
     (void)job_load(e, number, &job);
     uint64_t resumed_end_ns = e->resumed_ns + LOCKSTEP_MILLISECONDS(job.head.lease_ms);
     if (job.head.state == JOB_TAKEN && resumed_end_ns > e->time_ns) { /* Y16: the lease began again after an outage */
+        if (job.head.lease_ms > LEASE_MS_RESUMED_AGAIN) job.head.lease_ms = LEASE_MS_RESUMED_AGAIN;
         job_store(e, &job, JOB_TAKEN, resumed_end_ns);
         return;
     }

@@ -198,6 +198,41 @@ START_TEST(machine_is_told_when_the_last_outage_ended)
 }
 END_TEST
 
+/* Let a tick come each second, and return the resumed_ns that ticks have at first. */
+static uint64_t begin_with_ticks(void)
+{
+    begin();
+    struct cluster_timer *timer = cluster_timer(cluster);
+    timer->due_ns = cluster_wall_ns(cluster) + SECOND;
+    timer->period_ns = SECOND;
+    expect_on_time();
+    cluster_run(cluster, 5 * SECOND);
+    return timer->last_tick.resumed_ns;
+}
+
+START_TEST(monotonic_clock_that_runs_slow_renews_no_lease)
+{
+    uint64_t resumed_ns = begin_with_ticks();
+    cluster_clock_drift(cluster, leader, -80000);
+    cluster_run(cluster, MINUTE);
+    ck_assert_uint_eq(cluster_timer(cluster)->last_tick.resumed_ns, resumed_ns);
+    expect_on_time();
+}
+END_TEST
+
+START_TEST(time_in_which_nothing_is_committed_is_an_outage)
+{
+    (void)begin_with_ticks();
+    uint64_t began_ns = cluster_wall_ns(cluster);
+    for (unsigned i = 0; i < node_count; i++) cluster_disk_delay(cluster, i, i != leader ? 8 * SECOND : 0);
+    cluster_run(cluster, 7 * SECOND);
+    for (unsigned i = 0; i < node_count; i++) cluster_disk_delay(cluster, i, 0);
+    cluster_run(cluster, 10 * SECOND);
+    ck_assert_uint_eq(leader_of(cluster), leader);
+    ck_assert_uint_gt(cluster_timer(cluster)->last_tick.resumed_ns, began_ns + 6 * SECOND);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
@@ -210,6 +245,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, reports_that_have_waited_through_an_outage_do_not_tell_the_time);
     tcase_add_test(tests, monotonic_clock_that_runs_fast_does_not_take_log_time_along);
     tcase_add_loop_test(tests, operator_rewinds_log_time_after_all_clocks_were_ahead, 0, 2);
+    tcase_add_test(tests, monotonic_clock_that_runs_slow_renews_no_lease);
+    tcase_add_test(tests, time_in_which_nothing_is_committed_is_an_outage);
     tcase_add_test(tests, machine_is_told_when_the_last_outage_ended);
 }
 
