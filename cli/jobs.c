@@ -205,7 +205,7 @@ static void jobs_print_settled(const struct cli *cli, int flag, uint64_t count, 
 }
 
 /* A command takes only the oldest failed jobs. The number at the beginning ends the loop, because jobs may fail again
- * as fast as they are retried. */
+ * as fast as they are retried, and nobody has confirmed that later jobs are dropped. */
 static int jobs_settle(struct entity_client *entities, void *context)
 {
     const struct cli *cli = entities->cli;
@@ -217,7 +217,8 @@ static int jobs_settle(struct entity_client *entities, void *context)
         rc = entity_confirm_drop(entities, CONFIRM, wanted, "failed jobs");
     uint64_t left = wanted;
     for (uint64_t settled = 1; rc == EXIT_OK && settled > 0 && left > 0 && count < wanted; count += settled) {
-        rc = entity_call(entities, ENTITY_COMMAND, "jobs", "%s %s", flag == RETRY ? ".retry" : ".discard", target);
+        rc = entity_call(entities, ENTITY_COMMAND, "jobs", "%s %s {\"count\":%" PRIu64 "}",
+                         flag == RETRY ? ".retry" : ".discard", target, wanted - count);
         if (rc == EXIT_OK && !(entity_text_read_number(entities->reply, "count", &settled) &&
                                entity_text_read_number(entities->reply, "left", &left)))
             rc = entity_fail_reply(entities);

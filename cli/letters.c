@@ -71,7 +71,9 @@ static int letters_settle_noted(struct entity_client *entities, int flag, const 
 {
     const uint64_t step = flag == DROP || note->is_timer ? note->count : 1;
     for (uint64_t done = 0; done < note->count; done += step) {
-        int rc = entity_call(entities, ENTITY_COMMAND, NULL, ".%s %s", flags[flag].name, note->id);
+        int rc = flag == DROP
+                     ? entity_call(entities, ENTITY_COMMAND, NULL, ".drop %s {\"count\":%" PRIu64 "}", note->id, step)
+                     : entity_call(entities, ENTITY_COMMAND, NULL, ".again %s", note->id);
         int error = entities->result.error;
         if (error != 0 && error != LOCKSTEP_ESKIPPED && error != LOCKSTEP_EBARRED)
             return cli_fail_result(entities->cli, "letters", &entities->result);

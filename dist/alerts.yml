@@ -46,7 +46,7 @@ groups:
   - alert: LockstepProblem
     expr: |
       lockstep_problem{code!~"no_leader|member_silent|jobs_stuck|jobs_failed",
-                       code!~"quota_near|quota_reached|quota_doubled|messages_stuck|dead_letters|entities_stopped",
+                       code!~"quota_near|quota_reached|quota_doubled|messages_stuck|timers_late|dead_letters|entities_stopped",
                        code!~"not_founded|needs_snapshot|file_differs|tls_optional|versions_differ|upgrade_waits"}
         * on (job, instance) group_left (node) lockstep_node_info == 1
     for: 1m
@@ -113,7 +113,7 @@ groups:
       description: Remove data, or raise the quota with `lockstep state quota SIZE`.
 
   - alert: LockstepApplicationProblem
-    expr: max by (job, code) (lockstep_problem{code=~"quota_near|messages_stuck|dead_letters|entities_stopped"}) == 1
+    expr: max by (job, code) (lockstep_problem{code=~"quota_near|messages_stuck|timers_late|dead_letters|entities_stopped"}) == 1
     for: 1m
     labels: {severity: warning}
     annotations:
@@ -122,6 +122,7 @@ groups:
         {{ $code := $labels.code }}
         {{- if eq $code "quota_near" -}} Remove data, or raise the quota with `lockstep state quota SIZE`.
         {{- else if eq $code "messages_stuck" -}} Raise the quota if it is reached. Otherwise lower the load.
+        {{- else if eq $code "timers_late" -}} Lower the load, or give the timers longer periods.
         {{- else if eq $code "dead_letters" -}} Read the reasons, then deliver each dead letter again, or drop it.
         {{- else if eq $code "entities_stopped" -}} Repair the machine, then send each entity .resume, .restart or .end.
         {{- end }} See `lockstep explain {{ $code }}`.

@@ -20,6 +20,7 @@
 enum {
     TOPIC_SIZE_CLASSES = 32,
     TOPIC_LOOK_BYTES = 16,    /* the cost of looking at a name or a subscriber, in the unit of history_next() */
+    TOPIC_APPEND_BYTES = 64,  /* the same for giving a copy to a topic */
     TOPICS_EXPIRED_MAX = 256, /* topics and copies in one call of topics_expire() */
 };
 
@@ -44,6 +45,7 @@ struct topic {
     uint32_t begin, end, capacity;
     uint32_t bytes, subscriber_count;
     struct subscriber_list asleep, searched;
+    struct event_place searched_from; /* no subscriber in `searched` wants an earlier event */
     log_position wake_position; /* when this command is shown, the sleeping subscribers have work; 0 = not pending */
     uint64_t aged_ns;           /* when topics_expire() last came by, */
     log_position aged_position; /* the newest command at that time, */
@@ -107,7 +109,9 @@ static void subscriber_enter(struct topics *topics, struct subscriber *subscribe
     subscriber->state = state;
     if (queues[state] != NULL) TAILQ_INSERT_TAIL(queues[state], subscriber, link);
     if (state == SUBSCRIBER_ASLEEP) LIST_INSERT_HEAD(&subscriber->topic->asleep, subscriber, topic_link);
-    if (state == SUBSCRIBER_SEARCHED) LIST_INSERT_HEAD(&subscriber->topic->searched, subscriber, topic_link);
+    if (state != SUBSCRIBER_SEARCHED) return;
+    LIST_INSERT_HEAD(&subscriber->topic->searched, subscriber, topic_link);
+    subscriber->topic->searched_from = (struct event_place){0, 0};
 }
 
 static bool subscriber_is_in_search(const struct subscriber *subscriber)
@@ -352,21 +356,31 @@ static void search_end(struct topics *topics, struct event_place place)
     }
 }
 
+/* The search has come to an event of this topic. Subscribers with later bookmarks stay in the search. */
+static void search_offer_event(struct topics *topics, struct topic *topic, int64_t *budget)
+{
+    if (event_place_is_before(topics->search.place, topic->searched_from)) return;
+    topic->searched_from = (struct event_place){UINT64_MAX, 0};
+    for (struct subscriber *next, *s = LIST_FIRST(&topic->searched); s != NULL; s = next) {
+        next = LIST_NEXT(s, topic_link);
+        *budget -= TOPIC_LOOK_BYTES;
+        if (!event_place_is_before(topics->search.place, subscriber_place(s))) {
+            subscriber_advance(s, topics->search.place);
+            s->is_at_match = true;
+            subscriber_enter(topics, s, SUBSCRIBER_READY);
+        } else if (event_place_is_before(subscriber_place(s), topic->searched_from)) {
+            topic->searched_from = subscriber_place(s);
+        }
+    }
+}
+
 static void search_offer_name(struct topics *topics, int64_t *budget)
 {
     const struct lockstep_payload name = {topics->search.name, topics->search.name_bytes};
     struct topic_match match = topics_match_begin(topics, false, name);
     *budget -= TOPIC_LOOK_BYTES + (int64_t)name.count;
-    for (struct topic *topic; (topic = topics_match_next(&match, name)) != NULL;) {
-        for (struct subscriber *next, *s = LIST_FIRST(&topic->searched); s != NULL; s = next) {
-            next = LIST_NEXT(s, topic_link);
-            *budget -= TOPIC_LOOK_BYTES;
-            if (event_place_is_before(topics->search.place, subscriber_place(s))) continue;
-            subscriber_advance(s, topics->search.place);
-            s->is_at_match = true;
-            subscriber_enter(topics, s, SUBSCRIBER_READY);
-        }
-    }
+    for (struct topic *topic; (topic = topics_match_next(&match, name)) != NULL;)
+        search_offer_event(topics, topic, budget);
 }
 
 static void search_continue(struct topics *topics, int64_t *budget)
@@ -491,7 +505,7 @@ void topics_wake(struct topics *topics, struct subscriber *subscriber)
 
 /* --- writing --- */
 
-bool topics_add(struct topics *topics, const struct mailbox_record *record)
+bool topics_add(struct topics *topics, const struct mailbox_record *record, size_t *spent_bytes)
 {
     if (!history_add(topics->history, record)) return false;
     bool is_command = record->type == RECORD_COMMAND;
@@ -504,8 +518,10 @@ bool topics_add(struct topics *topics, const struct mailbox_record *record)
     struct topic *topic = topics_match_next(&match, entry.name);
     if (topic == NULL) return true;
     struct topic_copy *copy = topic_copy_make(&entry);
-    for (; topic != NULL; topic = topics_match_next(&match, entry.name))
+    for (; topic != NULL; topic = topics_match_next(&match, entry.name)) {
         topic_append(topics, topic, entry_place(&entry), copy);
+        *spent_bytes += TOPIC_APPEND_BYTES;
+    }
     if (copy != NULL && --copy->references == 0) free(copy);
     return true;
 }

@@ -47,9 +47,9 @@ void topics_close(struct topics *topics); /* takes NULL; the subscribers become 
 const struct history *topics_history(const struct topics *topics);
 
 /* As history_rewind() and history_add(). A matching record is copied with malloc(); if that fails, the subscribers
- * read the history. */
+ * read the history. *spent_bytes rises with each matching topic, as if that topic were a small record. */
 void topics_rewind(struct topics *topics, log_position position);
-bool topics_add(struct topics *topics, const struct mailbox_record *record);
+bool topics_add(struct topics *topics, const struct mailbox_record *record, size_t *spent_bytes);
 /* Free a few old copies and unused topics. Call this in every loop iteration. */
 void topics_expire(struct topics *topics, uint64_t now_ns);
 

@@ -84,6 +84,7 @@ void node_application_look(const struct node *node, struct overview_application 
     ret->figures = figures->totals.quota_bytes != 0 ? figures : NULL;
     if (ret->figures == NULL) return;
     uint64_t now_ns = application_now_ns(node);
+    ret->timers = application_wait(node, now_ns, figures->totals.timer_ns);
     ret->messages = application_wait(node, now_ns, figures->totals.oldest_message_ns);
     for (size_t i = 0; i < figures->totals.queue_count; i++)
         ret->queues[i] = application_wait(node, now_ns, figures->queues[i].oldest_ns);

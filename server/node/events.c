@@ -74,7 +74,7 @@ static void events_collect(struct node *node, struct child *child)
     struct mailbox_record record;
     size_t bytes = 0;
     while (bytes < EVENTS_TURN_BYTES_MAX && mailbox_peek(box, &record)) {
-        box->broken = !topics_add(e->topics, &record);
+        box->broken = !topics_add(e->topics, &record, &bytes);
         bytes += MAILBOX_RECORD_HEADER_BYTES + record.count;
         mailbox_pass(box);
     }

@@ -261,7 +261,12 @@ static void findings_failed_jobs(struct node *node, const struct application *fi
     const struct application_queue *worst = figures->queues;
     for (size_t i = 0; i < figures->totals.queue_count; i++)
         if (figures->queues[i].failed > worst->failed) worst = &figures->queues[i];
-    if (figures->totals.queue_count == 0 || worst->failed == 0) return;
+    if (figures->totals.failed_jobs == 0) return;
+    if (figures->totals.queue_count == 0 || worst->failed == 0) { /* that queue is left out */
+        findings_see(node, OVERVIEW_NOBODY, PROBLEM_JOBS_FAILED, 0, "%s",
+                     findings_amount(figures->totals.failed_jobs, "job has failed", "jobs have failed").text);
+        return;
+    }
     char others[96] = "";
     if (figures->totals.failed_jobs > worst->failed)
         text_append(others, sizeof others, ", and %s in other queues",
@@ -350,6 +355,9 @@ static void findings_application(struct node *node, const struct overview_applic
         findings_see(
             node, OVERVIEW_NOBODY, PROBLEM_DEAD_LETTERS, 0, "%s",
             findings_amount(totals->dead_letters, "message is a dead letter", "messages are dead letters").text);
+    if (application->timers.is_stuck)
+        findings_see(node, OVERVIEW_NOBODY, PROBLEM_TIMERS_LATE, 0, "Timers go off %s late",
+                     text_about_duration(application->timers.age_ms).text);
     if (application->messages.is_stuck)
         findings_see(node, OVERVIEW_NOBODY, PROBLEM_MESSAGES_STUCK, 0, "%s, the oldest for %s",
                      findings_amount(totals->waiting_messages, "message waits", "messages wait").text,

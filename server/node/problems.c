@@ -582,6 +582,18 @@ const struct problem_kind problem_kinds[] = {
             .to_do = "Mend the other problems first. Then look for entities that send messages in a circle, or lower "
                      "the load.",
         },
+    [PROBLEM_TIMERS_LATE] =
+        {
+            .code = "timers_late",
+            .level = LEVEL_WARN,
+            .cell = "timers late",
+            .sentence = "Timers of entities go off late.",
+            .advice = "Lower the load, or give the timers longer periods.",
+            .meaning = "A timer has been due for longer than runner.stuck_after (5 min). Timers become due faster than "
+                       "the ticks run them, or the cluster is catching up after an outage.",
+            .by_itself = "Ticks run the timers in the order of their times. Missed periods count once.",
+            .to_do = "Mend the other problems first. Then look for timers with short periods or slow handlers.",
+        },
     [PROBLEM_DEAD_LETTERS] =
         {
             .code = "dead_letters",

@@ -37,9 +37,10 @@ struct application {
         uint64_t jobs, failed_jobs;  /* also of the queues that are left out */
         uint64_t dead_letters, waiting_messages;
         uint64_t oldest_message_ns; /* since when the first of those messages waits; 0 = none does */
+        uint64_t timer_ns; /* of the next timer that the quota does not hold back; UINT64_MAX = there is none */
         uint64_t type_count, queue_count, queues_left_out;
     } totals;
-    /* By name. If queues are left out, the queue with the oldest job is listed, and a queue with failed jobs if there is one. */
+    /* By name. If queues are left out, the list has the most urgent of the 4,096 oldest queues. */
     struct application_queue queues[APPLICATION_QUEUES_MAX];
     struct application_type types[LOCKSTEP_TYPES_MAX];
 };

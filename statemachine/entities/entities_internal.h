@@ -119,7 +119,7 @@ struct ledger {
     } limits;
     uint64_t last_numbers[TYPE_UNKNOWN - NOTE_FIRST]; /* by the type of note */
     struct list queues, letters, waiting;
-    uint64_t failed_jobs, letter_copies;
+    uint64_t failed_jobs, letter_copies, configured_queues;
     uint64_t caused, settled; /* Y27: messages, jobs and failed timers */
     uint64_t waiting_due_ns;  /* Y26: no waiting message is tried before this time */
     struct search {
@@ -201,6 +201,8 @@ void address_of_cell(const struct entities *e, const struct cell *cell, struct a
 int32_t message_read(struct entities *e, struct scan *scan, struct envelope *envelope);
 /* Y24: the same for a text that another version, or a worker, has written. */
 int32_t message_read_kept(struct entities *e, struct word message, struct envelope *envelope);
+/* Read {"count":N}, with which an operator deletes no more than was seen. 0 or nothing gives UINT64_MAX. */
+int32_t message_read_count(struct scan *scan, uint64_t *ret);
 /* Write e->message to e->text as "NAME {FIELDS}". */
 struct word message_spell(struct entities *e, const struct lockstep_layout *layout);
 /* Write "KIND FROM TO CODE NAME {FIELDS}". A returned message keeps the code with which it came back. */
@@ -306,6 +308,8 @@ verb_function waiting_list;
 
 /* When a tick has work; NEVER = there is none. */
 uint64_t tick_due_ns(const struct entities *e);
+/* The same for timers alone. */
+uint64_t tick_timer_ns(const struct entities *e);
 /* Y28: log time has fallen from `old_ns` to e->time_ns. O(cells). */
 void tick_rewind(struct entities *e, uint64_t old_ns);
 void tick_run(struct entities *e, bool follows_skip);
@@ -317,6 +321,8 @@ void letters_add(struct entities *e, const struct envelope *envelope, int32_t co
 verb_function letters_again, letters_drop, letters_list;
 
 /* --- queues.c --- */
+
+enum { QUEUES_CONFIGURED_MAX = 2048 }; /* queues with settings of their own, which stay while they are empty */
 
 struct job_queue {
     struct links links; /* in ledger.queues */

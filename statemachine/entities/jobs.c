@@ -358,19 +358,21 @@ static int32_t jobs_act(struct entities *e, struct scan *scan, void (*act)(struc
     struct job job;
     struct scan rest = *scan;
     struct word id = scan_word(&rest);
-    unsigned count = word_before(id, '-').bytes != id.bytes;
-    if (!scan_is_at_end(&rest)) return REFUSE(e, LOCKSTEP_MALFORMED, "name a single job or queue");
-    int32_t code = count == 1 ? job_find(e, id, &job) : queue_scan(e, scan, &job.queue);
+    bool is_job = word_before(id, '-').bytes != id.bytes;
+    uint64_t count = 0, count_max;
+    int32_t code = message_read_count(&rest, &count_max);
+    if (code == 0) code = is_job ? job_find(e, id, &job) : queue_scan(e, scan, &job.queue);
     if (code != 0) return code;
-    if (count == 1 && act == job_retry && job.head.state != JOB_FAILED)
+    if (is_job && act == job_retry && job.head.state != JOB_FAILED)
         return REFUSE(e, LOCKSTEP_NO_RULE, "job %.*s has not failed; it is %s", WORD_SHOWN(id),
                       job_state_names[job.head.state]);
-    if (count == 1)
+    for (; count < (is_job ? 1 : COMMAND_JOBS_MAX) && count < count_max; count++) {
+        if (!is_job && !job_load(e, job.queue.failed.first, &job)) break;
         act(e, &job);
-    else
-        for (; count < COMMAND_JOBS_MAX && job_load(e, job.queue.failed.first, &job); count++) act(e, &job);
+    }
     queue_store(e, &job.queue);
-    e->reply_end += sprintf(e->reply_end, "{\"count\":%u,\"left\":%" PRIu64 "}", count, job.queue.failed.count);
+    e->reply_end +=
+        sprintf(e->reply_end, "{\"count\":%" PRIu64 ",\"left\":%" PRIu64 "}", count, job.queue.failed.count);
     return 0;
 }
 

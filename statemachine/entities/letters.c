@@ -75,12 +75,11 @@ void letters_add(struct entities *e, const struct envelope *envelope, int32_t co
     e->events->event(e->events, ".letter", strlen(".letter"), e->line, (size_t)(end - e->line));
 }
 
-/* Find the letter whose id is the rest of the command, and read its envelope. */
+/* Find the letter whose id comes next in the command, and read its envelope. */
 static int32_t letter_find(struct entities *e, struct scan *command, struct letter *ret, struct envelope *ret_envelope,
                            struct word *ret_message)
 {
     struct word id = scan_word(command);
-    if (!scan_is_at_end(command)) return REFUSE(e, LOCKSTEP_MALFORMED, "name a single letter");
     if (!letter_load(e, word_to_number(id), ret))
         return REFUSE(e, LOCKSTEP_ABSENT, "there is no letter %.*s", WORD_SHOWN(id));
     *ret_message = envelope_read(e, word_before(ret->text, '\t'), ret->head.incarnation, ret_envelope);
@@ -108,6 +107,7 @@ int32_t letters_again(struct entities *e, struct scan *scan)
     struct envelope envelope;
     struct word message;
     int32_t code = letter_find(e, scan, &letter, &envelope, &message);
+    if (code == 0 && !scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, "name a single letter");
     if (code == 0) code = message_read_kept(e, message, &envelope);
     if (code == 0) code = turn_take(e, &envelope);
     if (code != 0) return code;
@@ -121,8 +121,10 @@ int32_t letters_drop(struct entities *e, struct scan *scan)
     struct letter letter;
     struct envelope envelope;
     struct word message;
+    uint64_t copies;
     int32_t code = letter_find(e, scan, &letter, &envelope, &message);
-    if (code == 0) letter_settle(e, &letter, &envelope, letter.head.copies);
+    if (code == 0) code = message_read_count(scan, &copies);
+    if (code == 0) letter_settle(e, &letter, &envelope, copies < letter.head.copies ? copies : letter.head.copies);
     return code;
 }
 

@@ -119,6 +119,19 @@ int32_t message_read_kept(struct entities *e, struct word message, struct envelo
     return message_read(e, &scan, envelope);
 }
 
+struct amount {
+    uint64_t count;
+};
+LOCKSTEP_LAYOUT(amount, count);
+
+int32_t message_read_count(struct scan *scan, uint64_t *ret)
+{
+    struct amount amount;
+    if (!scan_record(scan, &amount_layout, &amount)) return LOCKSTEP_MALFORMED;
+    *ret = amount.count != 0 ? amount.count : UINT64_MAX;
+    return 0;
+}
+
 struct word message_spell(struct entities *e, const struct lockstep_layout *layout)
 {
     return word_between(e->text, spell_message(e->text, layout, &e->message));

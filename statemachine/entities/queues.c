@@ -45,10 +45,14 @@ void queue_create(struct entities *e, struct job_queue *queue)
     note_write(e, NOTE_QUEUE_NAME, word_of(queue->name), &queue->number, sizeof queue->number);
 }
 
+static bool queue_is_configured(const struct job_queue *queue)
+{
+    return memcmp(&queue->retries, &default_retries, sizeof default_retries) != 0;
+}
+
 void queue_store(struct entities *e, struct job_queue *queue)
 {
-    if (queue->open.count != 0 || queue->failed.count != 0 ||
-        memcmp(&queue->retries, &default_retries, sizeof default_retries) != 0) {
+    if (queue->open.count != 0 || queue->failed.count != 0 || queue_is_configured(queue)) {
         queue_create(e, queue);
         note_write(e, NOTE_QUEUE, NUMBER_KEY(queue->number), queue, offsetof(struct job_queue, padding));
     } else if (queue->number != 0) {
@@ -72,6 +76,7 @@ int32_t queues_configure(struct entities *e, struct scan *scan)
     struct job_queue queue;
     struct retries wanted;
     if (queue_scan(e, scan, &queue) != 0 || !scan_record(scan, &retries_layout, &wanted)) return LOCKSTEP_MALFORMED;
+    uint64_t others = e->ledger.configured_queues - queue_is_configured(&queue);
     if (wanted.attempts != 0) queue.retries.attempts = wanted.attempts;
     if (wanted.backoff_ms != 0) queue.retries.backoff_ms = wanted.backoff_ms;
     if (wanted.backoff_max_ms != 0) queue.retries.backoff_max_ms = wanted.backoff_max_ms;
@@ -79,6 +84,10 @@ int32_t queues_configure(struct entities *e, struct scan *scan)
         return REFUSE(e, LOCKSTEP_MALFORMED,
                       "the first back-off, %" PRIu32 " ms, is above the longest, %" PRIu32 " ms; set both",
                       queue.retries.backoff_ms, queue.retries.backoff_max_ms);
+    if (others >= QUEUES_CONFIGURED_MAX)
+        return REFUSE(e, LOCKSTEP_TOO_MANY, "%d queues have settings of their own; give one of them the defaults again",
+                      QUEUES_CONFIGURED_MAX);
+    e->ledger.configured_queues = others + queue_is_configured(&queue);
     queue_store(e, &queue);
     e->reply_end = queue_spell(e, e->reply_end, &queue);
     return 0;

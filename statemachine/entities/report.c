@@ -4,6 +4,9 @@
 
 #include "statemachine/entities/entities_internal.h"
 
+/* The oldest queues, which have the oldest jobs. At least half of them have jobs. */
+enum { QUEUES_SEEN_MAX = 2 * QUEUES_CONFIGURED_MAX };
+
 static void report_type(const struct entities *e, uint8_t number, struct application_type *ret)
 {
     const struct type *type = &e->types[number];
@@ -55,7 +58,8 @@ static void report_queues(const struct entities *e, struct application *ret)
     struct application_queue queues[2 * APPLICATION_QUEUES_MAX];
     struct job_queue queue;
     size_t count = 0;
-    for (uint64_t number = e->ledger.queues.first; number != 0; number = queue.links.next) {
+    for (uint64_t number = e->ledger.queues.first, seen = 0; number != 0 && seen < QUEUES_SEEN_MAX;
+         number = queue.links.next, seen++) {
         if (count == sizeof queues / sizeof *queues) count = report_keep_urgent(queues, count);
         queue_load(e, number, &queue);
         queues[count] = (struct application_queue){.jobs = queue.open.count,
@@ -83,6 +87,7 @@ void entities_report(const void *machine, struct application *ret)
         .dead_letters = usage.dead_letters,
         .waiting_messages = usage.waiting_messages,
         .oldest_message_ns = usage.waiting_messages > 0 ? waiting_since_ns(e) : 0,
+        .timer_ns = tick_timer_ns(e),
         .type_count = e->type_count,
     };
     for (uint8_t i = 0; i < e->type_count; i++) report_type(e, i, &ret->types[i]);

@@ -17,11 +17,21 @@ struct work {
     uint64_t due_ns;
 };
 
+static struct work tick_next_timer(const struct entities *e)
+{
+    bool is_entity = cells_due_ns(e->cells) < cells_due_ns(e->notes) && !usage_is_above_twice(e);
+    const struct cells *timers = is_entity ? e->cells : e->notes;
+    return (struct work){timers, cells_due_ns(timers)};
+}
+
+uint64_t tick_timer_ns(const struct entities *e)
+{
+    return tick_next_timer(e).due_ns;
+}
+
 static struct work tick_next(const struct entities *e)
 {
-    struct work next = {e->notes, cells_due_ns(e->notes)};
-    if (cells_due_ns(e->cells) < next.due_ns && !usage_is_above_twice(e))
-        next = (struct work){e->cells, cells_due_ns(e->cells)};
+    struct work next = tick_next_timer(e);
     uint64_t message_ns = waiting_since_ns(e);
     if (message_ns < e->ledger.waiting_due_ns) message_ns = e->ledger.waiting_due_ns;
     return message_ns < next.due_ns ? (struct work){NULL, message_ns} : next;

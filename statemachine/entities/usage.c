@@ -3,35 +3,34 @@
  * Rule, worded in README.md: Y26 quota. */
 #include <inttypes.h>
 #include <stdio.h>
+#include <sys/param.h>
 
 #include "statemachine/entities/entities_internal.h"
 
 LOCKSTEP_LAYOUT(limits, quota, turns, messages);
-
-static uint64_t usage_quota_bytes(const struct entities *e)
-{
-    return e->ledger.limits.quota != 0 ? e->ledger.limits.quota : e->host->first_quota_bytes;
-}
 
 static uint64_t usage_bytes(const struct entities *e)
 {
     return cells_used_bytes(e->cells) + cells_used_bytes(e->notes);
 }
 
-/* A shelf that is full ends the machine, so the number of cells counts like a second quota. */
-static uint64_t usage_cells(const struct entities *e)
+/* A shelf that is full ends the machine. So the quota in force is at most the size at which a store has QUOTA_CELLS cells. */
+static uint64_t usage_quota_bytes(const struct entities *e)
 {
-    return cells_total(e->cells) + cells_total(e->notes);
+    enum { QUOTA_CELLS = SHELF_CELLS_MAX / 16 * 7 };
+    uint64_t quota = e->ledger.limits.quota != 0 ? e->ledger.limits.quota : e->host->first_quota_bytes;
+    uint64_t cells = MAX(cells_total(e->cells), cells_total(e->notes));
+    return cells < QUOTA_CELLS / 2 ? quota : MIN(quota, usage_bytes(e) / cells * QUOTA_CELLS);
 }
 
 bool usage_is_above_quota(const struct entities *e)
 {
-    return usage_bytes(e) > usage_quota_bytes(e) || usage_cells(e) > SHELF_CELLS_MAX / 4 * 3;
+    return usage_bytes(e) > usage_quota_bytes(e);
 }
 
 bool usage_is_above_twice(const struct entities *e)
 {
-    return usage_bytes(e) / 2 > usage_quota_bytes(e) || usage_cells(e) > SHELF_CELLS_MAX / 8 * 7;
+    return usage_bytes(e) / 2 > usage_quota_bytes(e);
 }
 
 bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context), const void *context)
@@ -66,8 +65,6 @@ bool usage_can_undo_more(const struct entities *e)
 
 int32_t usage_refuse(struct entities *e)
 {
-    if (usage_bytes(e) <= usage_quota_bytes(e))
-        return REFUSE(e, LOCKSTEP_OVER_QUOTA, "a cluster holds 400 million entities, jobs and messages; delete some");
     return REFUSE(e, LOCKSTEP_OVER_QUOTA,
                   "the state has %" PRIu64 " bytes, its quota is %" PRIu64 ", and this command would add more; see "
                   "`lockstep state usage`, and delete data or run `lockstep state quota SIZE`",

@@ -75,6 +75,7 @@ START_TEST(figures_count_entities_jobs_and_messages)
     ck_assert_uint_eq(totals->dead_letters, 1);
     ck_assert_uint_eq(totals->waiting_messages, 5);
     ck_assert_uint_eq(totals->oldest_message_ns, machine.time_ns);
+    ck_assert_uint_eq(totals->timer_ns, LOCKSTEP_SECONDS(120));
     ck_assert_str_eq(figures.types[FOX].name, "fox");
     ck_assert(figures.types[FOX].entities == 4 && figures.types[FOX].stopped == 1 && figures.types[FOX].faults == 1);
     ck_assert_str_eq(figures.types[CAT].phases[ASLEEP].name, "asleep");
@@ -124,10 +125,26 @@ START_TEST(too_many_queues_hide_neither_the_oldest_job_nor_all_failed_jobs)
 }
 END_TEST
 
+START_TEST(empty_queues_with_settings_are_limited_and_hide_no_job)
+{
+    begin(&office);
+    for (int i = 0; i < 2048; i++) ck_assert_int_eq(say(".configure q%d {\"attempts\":2}", i), 0);
+    ck_assert_int_eq(say(".configure more {\"attempts\":2}"), LOCKSTEP_TOO_MANY);
+    ck_assert_int_eq(say(".configure q1 {\"attempts\":3}"), 0);
+    ck_assert_int_eq(say(".configure q0 {\"attempts\":20}"), 0);
+    ck_assert_int_eq(say(".configure more {\"attempts\":2}"), 0);
+    for (int i = 0; i < 3000; i++) say("desk/w%d task", i);
+    entities_report(machine.machine, &figures);
+    ck_assert_ptr_nonnull(listed("w0"));
+    ck_assert_uint_eq(figures.totals.queues_left_out, 2048 + 3000 - APPLICATION_QUEUES_MAX);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, NULL, finish);
     tcase_add_test(tests, figures_count_entities_jobs_and_messages);
+    tcase_add_test(tests, empty_queues_with_settings_are_limited_and_hide_no_job);
     tcase_add_loop_test(tests, too_many_queues_hide_neither_the_oldest_job_nor_all_failed_jobs, 0, 2);
 }
 

@@ -101,7 +101,7 @@ class Rules(Case):
             series.append(f'lockstep_problem{{code="{code}"}}')
             if code in ("no_leader", "member_silent", "jobs_stuck", "jobs_failed", "quota_reached", "quota_doubled"):
                 self.assertIn(advice, (DIST / "alerts.yml").read_text())
-            elif code in ("quota_near", "messages_stuck", "dead_letters", "entities_stopped"):
+            elif code in ("quota_near", "messages_stuck", "timers_late", "dead_letters", "entities_stopped"):
                 texts = {"summary": f"The application has the problem {code}.", "description": f"{advice} See `lockstep explain {code}`."}
                 shared.append({"exp_labels": {"code": code, "severity": "warning"}, "exp_annotations": texts})
             elif level != "INFO":

@@ -33,7 +33,7 @@ static void add_named_events(unsigned count, uint8_t name)
         const struct event_record head = {++rig.node.view.last, 0, 1};
         memcpy(bytes, &head, sizeof head);
         bytes[sizeof head] = name;
-        (void)topics_add(topics, &(struct mailbox_record){RECORD_EVENT, sizeof bytes, bytes});
+        (void)topics_add(topics, &(struct mailbox_record){RECORD_EVENT, sizeof bytes, bytes}, &(size_t){0});
     }
 }
 

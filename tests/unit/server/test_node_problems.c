@@ -405,6 +405,14 @@ static void messages_left_waiting(bool on)
     if (on) let_work_age(PROBLEM_MESSAGES_STUCK);
 }
 
+static void timers_overdue(bool on)
+{
+    struct application *f = figures_begin();
+    f->totals.timer_ns = on ? f->totals.time_ns : UINT64_MAX;
+    figures_publish();
+    if (on) let_work_age(PROBLEM_TIMERS_LATE);
+}
+
 static void messages_undelivered(bool on)
 {
     figures_begin()->totals.dead_letters = on;
@@ -471,6 +479,7 @@ static const struct {
     [PROBLEM_JOBS_STUCK] = {no_worker, LEVEL_WARN, 1,
                             "payments --exec PROGRAM`, or see why the jobs do not end.|lockstep jobs payments"},
     [PROBLEM_MESSAGES_STUCK] = {messages_left_waiting, LEVEL_WARN, 1, "3,904 messages wait, the oldest for 5 min.|"},
+    [PROBLEM_TIMERS_LATE] = {timers_overdue, LEVEL_WARN, 1, "Timers go off 5 min late.|"},
     [PROBLEM_DEAD_LETTERS] = {messages_undelivered, LEVEL_WARN, 1, "or drop it.|lockstep letters"},
     [PROBLEM_ENTITIES_STOPPED] = {entity_faulted, LEVEL_WARN, 1, ".restart or .end.|lockstep list order --stopped"},
     [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
@@ -517,8 +526,8 @@ START_TEST(stuck_work_leaves_every_node_ready) /* O9 */
     begin();
     struct application *f = figures_begin();
     f->totals.bytes = 3 * f->totals.quota_bytes;
-    f->totals.dead_letters = f->types[0].stopped = f->queues[0].failed = f->queues[0].oldest_ns =
-        f->totals.oldest_message_ns = 1;
+    f->totals.dead_letters = f->totals.failed_jobs = f->types[0].stopped = f->queues[0].failed =
+        f->queues[0].oldest_ns = f->totals.oldest_message_ns = 1;
     figures_publish();
     for (unsigned i = 0; i < node_count; i++) {
         ck_assert_str_eq(view(i)->headline, "Working, with 6 problems");

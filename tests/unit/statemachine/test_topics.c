@@ -26,6 +26,7 @@ static struct topics *topics;
 static struct reader readers[MANY];
 static struct event_place next; /* of the next event */
 static int64_t spent_bytes;
+static size_t matched_bytes;
 static void (*check_entry)(struct reader *reader, const struct history_entry *entry);
 
 static void topics_test_begin(void)
@@ -49,13 +50,14 @@ static void emit_event(const char *name, size_t content_bytes)
     memcpy(bytes, &head, sizeof head);
     memcpy(bytes + sizeof head, name, head.name_bytes);
     uint32_t count = (uint32_t)(sizeof head + head.name_bytes + content_bytes);
-    if (!topics_add(topics, &(struct mailbox_record){RECORD_EVENT, count, bytes})) ck_abort();
+    if (!topics_add(topics, &(struct mailbox_record){RECORD_EVENT, count, bytes}, &matched_bytes)) ck_abort();
 }
 
 static void emit_command(void)
 {
     const struct command_record record = {.head.position = next.position};
-    if (!topics_add(topics, &(struct mailbox_record){RECORD_COMMAND, sizeof record, (const uint8_t *)&record}))
+    if (!topics_add(topics, &(struct mailbox_record){RECORD_COMMAND, sizeof record, (const uint8_t *)&record},
+                    &matched_bytes))
         ck_abort();
     next = (struct event_place){next.position + 1, 0};
 }
@@ -228,6 +230,31 @@ START_TEST(old_bookmarks_share_a_search_in_the_names) /* W5, W7 */
 }
 END_TEST
 
+START_TEST(later_bookmarks_do_not_slow_a_search_down) /* W5 */
+{
+    emit_others(200);
+    const struct event_place later = next;
+    emit_others(1000);
+    reader_begin(0, "cart/", false, (struct event_place){1, 0});
+    for (unsigned i = 1; i < MANY; i++) reader_begin(i, "order/", false, later);
+    readers_settle();
+    for (unsigned i = 0; i < MANY; i++) expect_events(&readers[i], i == 0 ? 0 : LOCKSTEP_EGONE);
+    ck_assert_int_lt(spent_bytes, 2 * CAPACITY);
+}
+END_TEST
+
+START_TEST(each_matching_topic_counts_as_work) /* W5 */
+{
+    reader_begin(0, "a", false, next);
+    reader_begin(1, "ab", false, next);
+    matched_bytes = 0;
+    emit_event("ax", 0);
+    size_t one_bytes = matched_bytes;
+    emit_event("ab", 0);
+    ck_assert(one_bytes > 0 && matched_bytes == 3 * one_bytes);
+}
+END_TEST
+
 /* --- random histories. The names of a command's events follow from its position. --- */
 
 static uint32_t model_event_count(log_position position)
@@ -356,6 +383,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, unused_topics_are_limited_and_push_out_no_used_topic);
     tcase_add_test(tests, largest_topics_lose_their_events_first);
     tcase_add_test(tests, old_bookmarks_share_a_search_in_the_names);
+    tcase_add_test(tests, later_bookmarks_do_not_slow_a_search_down);
+    tcase_add_test(tests, each_matching_topic_counts_as_work);
     tcase_add_test(tests, subscriber_gets_each_event_once_or_is_told_of_the_gap);
     tcase_add_test(tests, index_finds_exactly_the_keys_with_which_a_text_begins);
 }
