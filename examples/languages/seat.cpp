@@ -5,6 +5,7 @@
 #include <cstring>
 #include <string>
 
+constexpr uint64_t HOLD_NS = LOCKSTEP_MINUTES(10);
 enum { FREE, HELD, SOLD };
 static const char *const phases[] = {"free", "held", "sold", nullptr};
 
@@ -36,16 +37,20 @@ static int seat_buy(lockstep_turn *turn, void *record, const void *message)
     return 0;
 }
 
+// Nobody could buy during an outage of the cluster, so the guest has the whole time again after one.
 static int seat_release(lockstep_turn *turn, void *, const void *)
 {
-    lockstep_end(turn);
+    if (turn->time_ns >= turn->resumed_ns + HOLD_NS)
+        lockstep_end(turn);
+    else
+        lockstep_timer_at(turn, turn->resumed_ns + HOLD_NS);
     return 0;
 }
 
 static const lockstep_rule rules[] = {
     LOCKSTEP_ON(FREE, hold, seat_hold, HELD),
     LOCKSTEP_ON(HELD, buy, seat_buy, SOLD),
-    LOCKSTEP_AFTER(LOCKSTEP_MINUTES(10), HELD, seat_release, FREE),
+    LOCKSTEP_AFTER(HOLD_NS, HELD, seat_release, HELD),
     {},
 };
 static const lockstep_behaviour seats = {

@@ -5,6 +5,7 @@
 use core::time::Duration;
 use lockstep::*;
 
+const HOLD: Duration = Duration::from_secs(600);
 const FREE: u32 = 0;
 const HELD: u32 = 1;
 const SOLD: u32 = 2;
@@ -31,14 +32,16 @@ fn buy(turn: &Turn, seat: &mut Seat, buy: &Buy) -> Outcome {
     Ok(())
 }
 
+// Nobody could buy during an outage of the cluster, so the guest has the whole time again after one.
 fn release(turn: &Turn, _: &mut Seat, _: &()) -> Outcome {
-    turn.end();
+    let end_ns = turn.resumed_ns + HOLD.as_nanos() as u64;
+    if turn.time_ns >= end_ns { turn.end() } else { turn.timer_at(end_ns) }
     Ok(())
 }
 
 const SEAT: Behaviour = behaviour!(Seat, ["free", "held", "sold"], [
     on(FREE, &hold, HELD),
     on(HELD, &buy, SOLD),
-    after(Duration::from_secs(600), HELD, &release, FREE),
+    after(HOLD, HELD, &release, HELD),
 ]);
 entities!("theatre", "1", SEAT);

@@ -117,7 +117,7 @@ static uint64_t count_listed(const char *query, const char *arguments)
     return count;
 }
 
-/* Y27: the lists show all work that is not settled. */
+/* Y27: the lists show all work that is not settled. The zoo has the queue `keepers`, and the seats have `printer`. */
 static void check_conservation(void)
 {
     lk_assert(direct_ask(machine, ".usage") == 0);
@@ -125,8 +125,8 @@ static void check_conservation(void)
              failed = reply_number("failed_jobs"), letters = reply_number("dead_letters"),
              waiting = reply_number("waiting_messages");
     lk_assert(open == jobs + failed + letters + waiting);
-    lk_assert(jobs == 0 || count_listed(".jobs keepers", "") == jobs);
-    lk_assert(failed == 0 || count_listed(".jobs keepers", "\"failed\":1,") == failed);
+    lk_assert(count_listed(".jobs keepers", "") + count_listed(".jobs printer", "") == jobs);
+    lk_assert(count_listed(".jobs keepers", "\"failed\":1,") == failed);
     lk_assert(count_listed(".letters", "") == letters);
     lk_assert(count_listed(".waiting", "") == waiting);
 }

@@ -117,8 +117,8 @@ class Tables(Terminal):
         cluster = self.cluster(nodes=1, sections={"storage": {"snapshot_after": "4KiB"}}).start()
         node = cluster.settled()
         to = ("--to", node.client_endpoint, "--timeout", "2m")
-        node.write(b"put a " + 5000 * b"x")
-        until(lambda: node.status_now().snapshot_index > 0, settings.patience(30), "a snapshot")
+        # A machine that is still starting takes no snapshot of the entries that wait for it.
+        until(lambda: node.write(b"put a " + 5000 * b"x") and node.status_now().snapshot_index > 0, settings.patience(30), "a snapshot")
         self.fits("machine", "versions", *to)
         self.fits("config", "show")
         self.fits("config", "check")
