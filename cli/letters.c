@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* letters.c - `lockstep letters`: prints the dead letters, sends them again, or drops them. */
 #include <inttypes.h>
+#include <sys/param.h>
 
 #include "base/buffer.h"
+#include "base/text.h"
 #include "cli/entity_client.h"
+#include "lockstep/entity.h"
 
 enum { AGAIN, DROP, CONFIRM };
 static const struct cli_flag flags[] = {
@@ -40,10 +43,13 @@ static int letters_print(struct entity_client *entities, void *context)
 
 /* --- all dead letters --- */
 
+enum { BATCH_COMMANDS_MAX = 256 };
+
 struct noted_letter {
     char id[24];
-    uint64_t count;
-    bool is_timer; /* one `.again` settles all copies */
+    uint64_t count, settled; /* copies */
+    bool is_timer;           /* one `.again` settles all copies */
+    bool has_failed;
 };
 
 /* The dead letters at the beginning. Later letters are left alone, so the work ends even if it causes new letters. */
@@ -65,28 +71,100 @@ static bool letters_note_line(struct entity_list *list, struct word line)
     return true;
 }
 
-/* A letter that fails again is passed over, also if it breaks the machine. Returns the exit code of any other error. */
-static int letters_settle_noted(struct entity_client *entities, int flag, const struct noted_letter *note,
-                                uint64_t *settled)
+/* The commands of one round trip. */
+struct letters_batch {
+    struct entity_client *entities;
+    struct noted_letters *noted;
+    int flag, exit_code;
+    struct lockstep_stream *stream;
+    uint32_t count; /* 0 again when the answer has come */
+    struct letter_command {
+        struct noted_letter *note;
+        uint64_t copies;
+        char text[64];
+    } commands[BATCH_COMMANDS_MAX];
+    struct lockstep_proposal proposals[BATCH_COMMANDS_MAX];
+};
+
+/* A letter that fails again is passed over, also if it breaks the machine. Any other error ends the work. */
+static void letters_take_result(struct letters_batch *batch, const struct letter_command *command,
+                                const struct lockstep_result *result)
 {
-    const uint64_t step = flag == DROP || note->is_timer ? note->count : 1;
-    for (uint64_t done = 0; done < note->count; done += step) {
-        int rc = flag == DROP
-                     ? entity_call(entities, ENTITY_COMMAND, NULL, ".drop %s {\"count\":%" PRIu64 "}", note->id, step)
-                     : entity_call(entities, ENTITY_COMMAND, NULL, ".again %s", note->id);
-        int error = entities->result.error;
-        if (error != 0 && error != LOCKSTEP_ESKIPPED && error != LOCKSTEP_EBARRED)
-            return cli_fail_result(entities->cli, "letters", &entities->result);
-        if (rc != EXIT_OK) {
-            const struct word why = error != 0 ? word_of(entities->result.text) : entities->reply;
-            fprintf(stderr, "lockstep: letter %s: ", note->id);
-            show_reply(stderr, true, (const uint8_t *)why.text, why.bytes);
-            fputc('\n', stderr);
-            break;
-        }
-        *settled += step;
+    int error = result->error;
+    if (error == 0 && result->code == 0) {
+        command->note->settled += command->copies;
+        batch->noted->settled += command->copies;
+    } else if (error != 0 && error != LOCKSTEP_ESKIPPED && error != LOCKSTEP_EBARRED) {
+        if (batch->exit_code == EXIT_OK) batch->exit_code = cli_fail_result(batch->entities->cli, "letters", result);
+    } else if (!command->note->has_failed) {
+        command->note->has_failed = true;
+        fprintf(stderr, "lockstep: letter %s: %s", command->note->id, error != 0 ? result->text : "");
+        if (error == 0) show_reply(stderr, true, result->reply, result->reply_bytes);
+        fputc('\n', stderr);
     }
-    return EXIT_OK;
+}
+
+static void letters_answered(void *context, uint64_t tag, const struct lockstep_result *results, uint32_t count)
+{
+    struct letters_batch *batch = context;
+    (void)tag;
+    for (uint32_t i = 0; i < count; i++) letters_take_result(batch, &batch->commands[i], &results[i]);
+    batch->count = 0;
+}
+
+/* Send the batch, and wait for its answer. */
+static void letters_flush(struct letters_batch *batch)
+{
+    const struct cli *cli = batch->entities->cli;
+    struct lockstep_client *client = batch->entities->client;
+    uint64_t end_ns =
+        cli_now_ns() + LOCKSTEP_MILLISECONDS(cli->timeout_ms != 0 ? cli->timeout_ms : LOCKSTEP_DEADLINE_MS_DEFAULT);
+    bool is_sent = false;
+    while (batch->count > 0 && batch->exit_code == EXIT_OK) {
+        is_sent = is_sent || lockstep_stream_send(batch->stream, batch->proposals, batch->count, 0) == 0;
+        if ((!is_sent && cli_now_ns() > end_ns) || lockstep_client_poll(client, 100) != 0)
+            batch->exit_code = cli_fail(cli, EXIT_NOT_READY, "letters", "'lockstep status' says what is missing",
+                                        "no leader takes the commands: %s", lockstep_client_trouble(client));
+    }
+}
+
+/* Add the commands for one more copy of the letter than have passed. So a letter that fails is not tried thousands of times.
+ * Returns whether the letter needed any. */
+static bool letters_add_commands(struct letters_batch *batch, struct noted_letter *note)
+{
+    uint64_t left = note->has_failed ? 0 : note->count - note->settled;
+    uint64_t step = batch->flag == DROP || note->is_timer ? left : 1, copies = MIN(left, note->settled + step);
+    for (uint64_t added = 0; added < copies && batch->exit_code == EXIT_OK && !note->has_failed; added += step) {
+        struct letter_command *command = &batch->commands[batch->count];
+        *command = (struct letter_command){.note = note, .copies = step};
+        text_append(command->text, sizeof command->text, ".%s %s", flags[batch->flag].name, note->id);
+        if (batch->flag == DROP) text_append(command->text, sizeof command->text, " {\"count\":%" PRIu64 "}", step);
+        batch->proposals[batch->count++] =
+            (struct lockstep_proposal){.command = command->text, .command_bytes = strlen(command->text)};
+        if (batch->count == BATCH_COMMANDS_MAX) letters_flush(batch);
+    }
+    return left > 0;
+}
+
+static int letters_settle_noted(struct entity_client *entities, int flag, struct noted_letters *noted)
+{
+    static struct letters_batch batch;
+    batch = (struct letters_batch){.entities = entities, .noted = noted, .flag = flag};
+    const struct lockstep_stream_options options = {.size = sizeof options,
+                                                    .commands_max = BATCH_COMMANDS_MAX,
+                                                    .deadline_ms = entities->cli->timeout_ms,
+                                                    .context = &batch,
+                                                    .answered = letters_answered};
+    if (lockstep_stream_open(entities->client, &options, &batch.stream) != 0)
+        return cli_fail(entities->cli, EXIT_FAILED, "letters", "", "out of memory");
+    struct noted_letter *notes = (void *)noted->letters.memory;
+    for (bool goes_on = true; goes_on && batch.exit_code == EXIT_OK; letters_flush(&batch)) {
+        goes_on = false;
+        for (size_t i = 0; i < buffer_count(&noted->letters) / sizeof *notes; i++)
+            goes_on |= letters_add_commands(&batch, &notes[i]);
+    }
+    lockstep_stream_close(batch.stream);
+    return batch.exit_code;
 }
 
 static void letters_print_settled(const struct cli *cli, int flag, const struct noted_letters *noted)
@@ -117,11 +195,7 @@ static int letters_settle_all(struct entity_client *entities, void *context)
     if (rc == EXIT_OK && noted.is_full) rc = cli_fail(cli, EXIT_FAILED, "letters", "", "out of memory");
     if (rc == EXIT_OK && flag == DROP && noted.count > 0)
         rc = entity_confirm_drop(entities, CONFIRM, noted.count, "dead letters");
-    for (uint64_t i = 0; rc == EXIT_OK && i < list.count; i++) {
-        struct noted_letter note;
-        memcpy(&note, buffer_bytes(&noted.letters) + i * sizeof note, sizeof note);
-        rc = letters_settle_noted(entities, flag, &note, &noted.settled);
-    }
+    if (rc == EXIT_OK && noted.count > 0) rc = letters_settle_noted(entities, flag, &noted);
     buffer_close(&noted.letters);
     if (rc != EXIT_OK) return rc;
     letters_print_settled(cli, flag, &noted);

@@ -126,6 +126,12 @@ static void line_ended(struct lines *lines, const struct lockstep_result *result
         if (!lines->cli->json) printf("not applied: %s\n", result->text);
         return;
     }
+    if (result->error != 0 && result->fate == LOCKSTEP_APPLIED) { /* only the reply is missing */
+        if (lines->exit_code == EXIT_OK) lines->exit_code = cli_exit_of(result);
+        if (!lines->cli->json) printf("no reply: %s\n", result->text);
+        lines->applied++;
+        return;
+    }
     if (result->error != 0) {
         /* The first line that was not applied decides the exit code; later lines were sent before its answer came. */
         int code = cli_exit_of(result);

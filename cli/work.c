@@ -38,6 +38,7 @@ struct task {
     uint64_t keep_ns; /* when the lease is prolonged next */
     uint64_t started_ns;
     unsigned refusals;           /* how often the cluster has not taken the answer */
+    bool is_readable;            /* the program's output is a message */
     char remark[FAIL_WHY_BYTES]; /* why the output is sent as a dead letter; "" = it is sent as an answer */
     struct work_program program;
     char line[]; /* `job` points here */
@@ -140,7 +141,7 @@ static bool task_report_failure(struct work *work, const struct task *task)
     return true;
 }
 
-/* The program's output after the remark in brackets, which is no name of a message. From malloc; NULL = out of memory. */
+/* The program's output after the remark in brackets, which makes it a dead letter. From malloc; NULL = out of memory. */
 static char *task_output_as_letter(const struct task *task)
 {
     const struct work_program *program = &task->program;
@@ -159,6 +160,12 @@ static char *task_answer(struct task *task)
 {
     const struct work_program *program = &task->program;
     char why[WHY_BYTES], *answer = NULL;
+    if (task->refusals == 1 && task->is_readable) { /* the dead letter can be sent again to a repaired machine */
+        char *message = entity_text_from_line(program->output, why);
+        if (message != NULL && asprintf(&answer, "(%s) %s", task->remark, message) < 0) answer = NULL;
+        free(message);
+        return answer;
+    }
     if (task->remark[0] != 0) return task_output_as_letter(task);
     if (program->is_cut)
         strcpy(task->remark, "too long");
@@ -166,6 +173,7 @@ static char *task_answer(struct task *task)
         strcpy(task->remark, "with a zero byte");
     else if ((answer = entity_text_from_line(program->output, why)) == NULL)
         strcpy(task->remark, "not NAME=VALUE");
+    task->is_readable = answer != NULL;
     return answer != NULL ? answer : task_output_as_letter(task);
 }
 

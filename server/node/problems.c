@@ -538,7 +538,9 @@ const struct problem_kind problem_kinds[] = {
             .meaning = "The timers of entities and the waiting messages are held back, and commands that would make "
                        "the state grow are refused. Either the quota was lowered, or timers keep adding data.",
             .by_itself = "No timer and no message is lost. They go on when the state is below twice the quota.",
-            .to_do = "Look for a timer that adds jobs or entities without end. Remove data, or raise the quota.",
+            .to_do = "Look for a timer that adds jobs or entities without end. Remove data, or raise the quota. If "
+                     "waiting messages fill the state and go in a circle, `lockstep state limits --messages 100` makes "
+                     "them dead letters.",
         },
     [PROBLEM_JOBS_FAILED] =
         {

@@ -84,7 +84,8 @@ static void ticks_status(const struct node *node, struct node_status *ret)
 {
     if (ticks_follow_skip(node) && node->now_ns < node->ticks->resume_ns)
         node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
-                  "a timer has broken the machine, so all timers wait for up to a minute; see `lockstep machine "
+                  "a timer or a waiting message has broken the machine, so all of them wait for up to a minute; see "
+                  "`lockstep machine "
                   "skipped`, and upgrade to a repaired machine");
 }
 

@@ -13,7 +13,8 @@ enum { LOOK_AHEAD = 16 };
 struct verb {
     const char *name; /* NULL in the last row, which is for a text that begins with an address */
     verb_function *run;
-    bool needs_quota; /* Y26: the command brings new work */
+    /* Y26: what happens to a command that would add to the state. */
+    enum { VERB_PASSES, VERB_REFUSED_ABOVE_QUOTA, VERB_DEFERRED_ABOVE_TWICE } growing;
 };
 
 /* Y9: a client's message. A refusal goes to the client, so it needs no return and no letter. */
@@ -34,29 +35,29 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
 
 /* clang-format off */
 static const struct verb command_verbs[] = {
-    {".take", jobs_take, false},
-    {".keep", jobs_keep, false},
-    {".done", jobs_done, false},
-    {".fail", jobs_fail, false},
-    {".retry", jobs_retry, false},
-    {".discard", jobs_discard, false},
-    {".configure", queues_configure, true},
-    {".again", letters_again, false},
-    {".drop", letters_drop, false},
-    {".limits", usage_set_limits, false},
-    {NULL, entities_ask, true},
+    {".take", jobs_take, VERB_PASSES},
+    {".keep", jobs_keep, VERB_PASSES},
+    {".done", jobs_done, VERB_DEFERRED_ABOVE_TWICE},
+    {".fail", jobs_fail, VERB_PASSES},
+    {".retry", jobs_retry, VERB_PASSES},
+    {".discard", jobs_discard, VERB_PASSES},
+    {".configure", queues_configure, VERB_REFUSED_ABOVE_QUOTA},
+    {".again", letters_again, VERB_REFUSED_ABOVE_QUOTA},
+    {".drop", letters_drop, VERB_PASSES},
+    {".limits", usage_set_limits, VERB_PASSES},
+    {NULL, entities_ask, VERB_REFUSED_ABOVE_QUOTA},
 };
 static const struct verb query_verbs[] = {
-    {".show", queries_show, false},
-    {".list", queries_list, false},
-    {".types", queries_types, false},
-    {".queue", queues_describe, false},
-    {".queues", queues_list, false},
-    {".jobs", jobs_list, false},
-    {".letters", letters_list, false},
-    {".waiting", waiting_list, false},
-    {".usage", usage_describe, false},
-    {NULL, queries_entity, false},
+    {".show", queries_show, VERB_PASSES},
+    {".list", queries_list, VERB_PASSES},
+    {".types", queries_types, VERB_PASSES},
+    {".queue", queues_describe, VERB_PASSES},
+    {".queues", queues_list, VERB_PASSES},
+    {".jobs", jobs_list, VERB_PASSES},
+    {".letters", letters_list, VERB_PASSES},
+    {".waiting", waiting_list, VERB_PASSES},
+    {".usage", usage_describe, VERB_PASSES},
+    {NULL, queries_entity, VERB_PASSES},
 };
 /* clang-format on */
 
@@ -75,9 +76,14 @@ static void verb_dry_run(struct entities *e, const void *context)
 
 static int32_t verb_admit(struct entities *e, const struct verb *verb, struct scan *scan)
 {
-    if (verb->needs_quota && usage_is_above_quota(e) &&
-        usage_would_grow(e, verb_dry_run, &(struct request){verb, *scan}))
-        return usage_refuse(e);
+    bool is_limited = verb->growing == VERB_REFUSED_ABOVE_QUOTA
+                          ? usage_is_above_quota(e)
+                          : verb->growing == VERB_DEFERRED_ABOVE_TWICE && usage_is_above_twice(e);
+    e->defers_answer = false;
+    if (is_limited && usage_would_grow(e, verb_dry_run, &(struct request){verb, *scan})) {
+        if (verb->growing == VERB_REFUSED_ABOVE_QUOTA) return usage_refuse(e);
+        e->defers_answer = true;
+    }
     return verb->run(e, scan);
 }
 

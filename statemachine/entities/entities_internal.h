@@ -90,9 +90,11 @@ struct turn {
 struct cause {
     uint64_t messages; /* and jobs that the cause has led to */
     uint64_t number;   /* of the note. 0 = there is none, and the members below have no meaning */
-    uint64_t waiting;
+    uint64_t waiting, waiting_bytes;
     char client[64];
 };
+
+#define CAUSE_FILLED_STATE (UINT64_C(1) << 63) /* in cause.messages: beyond every total */
 
 /* The queue of messages. It is empty between commands. */
 struct mail {
@@ -146,6 +148,8 @@ struct entities {
     const char *client;
     struct mail mail;
     bool is_for_operator;  /* the command names LOCKSTEP_ENTITY_OPERATOR */
+    bool defers_answer;    /* Y26: a worker's answer becomes a waiting message */
+    uint64_t begun_bytes;  /* the usage before the command */
     bool is_dry_run;       /* all changes will be undone */
     uint32_t turns, steps; /* that were taken; steps are counted only in the sandbox */
     char why[WHY_BYTES];
@@ -297,8 +301,9 @@ void waiting_add(struct entities *e, const struct envelope *envelope, struct wor
 void waiting_leave_cause(struct entities *e);
 /* Since when the oldest message waits; NEVER = no message waits. */
 uint64_t waiting_since_ns(const struct entities *e);
-/* Whether the oldest message will become a dead letter without a turn. */
-bool waiting_first_is_beyond_total(const struct entities *e);
+/* Y26, above twice the quota: whether the oldest message will become a dead letter without a turn. If the messages of its
+ * cause have filled the state, this function ends that cause. */
+bool waiting_ends_first_cause(struct entities *e);
 void waiting_rewind(const struct entities *e, char *record, size_t bytes); /* Y28 */
 /* Handle the oldest message. mail_drain() must follow. is_blamed: the message has broken the machine, so no handler may run. */
 void waiting_deliver_first(struct entities *e, bool is_blamed);
@@ -364,12 +369,15 @@ struct usage {
         settled;
 };
 struct usage usage_read(const struct entities *e);
+uint64_t usage_bytes(const struct entities *e);
 bool usage_is_above_quota(const struct entities *e);
 bool usage_is_above_twice(const struct entities *e);
 /* Y26: do some work without events, and undo it. Returns whether the work adds bytes without making the entities fewer. */
 bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const void *context), const void *context);
-/* Whether a dry run may use more memory. If not, its further messages wait, and so count as added bytes. */
-bool usage_can_undo_more(const struct entities *e);
+/* Y5: whether the command or tick may take more memory. In a dry run, the copies for undoing it count, too. */
+bool usage_has_budget(const struct entities *e);
+/* Y26: whether the waiting messages of a single cause have filled the state by themselves. */
+bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes);
 int32_t usage_refuse(struct entities *e);
 verb_function usage_describe, usage_set_limits;
 

@@ -199,7 +199,10 @@ static void job_give_up(struct entities *e, struct job *job, bool may_run_handle
 {
     struct envelope envelope;
     struct word message = job_envelope(e, job, LOCKSTEP_RETURN, &envelope);
-    if (may_run_handler && message_read_kept(e, message, &envelope) == 0 && turn_take(e, &envelope) == 0) {
+    bool has_rule = may_run_handler && message_read_kept(e, message, &envelope) == 0;
+    if (has_rule && usage_is_above_twice(e)) { /* Y26: the return waits like a timer */
+        job_store(e, job, JOB_PAUSED, e->time_ns + LOCKSTEP_SECONDS(10));
+    } else if (has_rule && turn_take(e, &envelope) == 0) {
         mail_settle(e, &envelope, 1);
         job_remove(e, job);
     } else {
@@ -308,7 +311,22 @@ static struct word job_spell_answer(struct entities *e, struct word answer)
     char *to = spell_word(e->text, answer.bytes > ANSWER_BYTES_KEPT ? "(truncated) " : "");
     for (size_t i = 0; i < answer.bytes && i < ANSWER_BYTES_KEPT; i++)
         *to++ = (unsigned char)answer.text[i] < ' ' ? ' ' : answer.text[i];
+    while (to[-1] == ' ') to--; /* the answer begins with another character */
     return word_between(e->text, to);
+}
+
+/* A worker can hand in an answer as "(REASON) TEXT", which is kept without a turn. Leaves the reason in `why`. */
+static bool job_answer_is_remarked(struct entities *e, struct word *answer)
+{
+    const char *at = answer->text, *end = at + answer->bytes;
+    int depth = *at++ == '(';
+    if (depth == 0) return false;
+    for (; at < end && depth > 0; at++) depth += (*at == '(') - (*at == ')');
+    if (depth > 0) return false;
+    why_say(e->why, "%.*s", (int)(at - answer->text - 2), answer->text + 1);
+    struct scan rest = scan_of(at, (size_t)(end - at), e->why);
+    if (!scan_is_at_end(&rest)) *answer = scan_rest(&rest);
+    return true;
 }
 
 /* Y17: the first answer ends the job, also from a worker whose lease has ended. The answer then takes the job's place (Y27). */
@@ -320,17 +338,22 @@ int32_t jobs_done(struct entities *e, struct scan *scan)
     if (code != 0) return code;
     struct word answer = scan_rest(scan);
     (void)job_envelope(e, &job, MAIL_ANSWER, &envelope);
-    if (answer.bytes != 0) code = message_read_kept(e, answer, &envelope);
-    bool is_read = code == 0;
     job_remove(e, &job);
     queue_store(e, &job.queue);
-    if (is_read && answer.bytes != 0) code = turn_take(e, &envelope);
-    if (code == 0) {
+    if (answer.bytes == 0) {
         mail_settle(e, &envelope, 1);
         return 0;
     }
-    e->reply_end = stpcpy(e->reply_end, e->why);
-    letters_add(e, &envelope, code, is_read ? message_spell(e, envelope.layout) : job_spell_answer(e, answer));
+    code = job_answer_is_remarked(e, &answer) ? LOCKSTEP_MALFORMED : message_read_kept(e, answer, &envelope);
+    if (code != 0)
+        letters_add(e, &envelope, code, job_spell_answer(e, answer));
+    else if (e->defers_answer)
+        waiting_add(e, &envelope, message_spell(e, envelope.layout));
+    else if ((code = turn_take(e, &envelope)) != 0)
+        letters_add(e, &envelope, code, message_spell(e, envelope.layout));
+    else
+        mail_settle(e, &envelope, 1);
+    if (code != 0) e->reply_end = stpcpy(e->reply_end, e->why[0] != 0 ? e->why : "kept");
     return 0;
 }
 

@@ -26,12 +26,13 @@ void mail_begin(struct entities *e)
     if (e->mail.count != 0) buffer_clear(&e->mail.records);
     e->mail.count = e->turns = e->steps = 0;
     e->mail.cause.messages = 0;
+    e->begun_bytes = usage_bytes(e);
 }
 
 bool mail_has_budget(const struct entities *e)
 {
     return e->turns < e->ledger.limits.turns && e->steps < BUDGET_STEPS && e->mail.count <= BUDGET_MESSAGES &&
-           buffer_count(&e->mail.records) <= BUDGET_BYTES && (!e->is_dry_run || usage_can_undo_more(e));
+           buffer_count(&e->mail.records) <= BUDGET_BYTES && usage_has_budget(e);
 }
 
 void *mail_post(struct entities *e, struct envelope *envelope, const void *record)
@@ -117,9 +118,13 @@ bool mail_turn_back(const struct entities *e, const struct envelope *envelope, i
 
 int32_t mail_check_total(struct entities *e)
 {
+    if (e->mail.cause.messages >= CAUSE_FILLED_STATE)
+        return REFUSE(e, LOCKSTEP_TOO_MANY,
+                      "the messages of one command or timer took more than the quota; look for a circle");
     if (e->mail.cause.messages <= e->ledger.limits.messages) return 0;
     return REFUSE(e, LOCKSTEP_TOO_MANY,
-                  "one command or timer has caused more than %" PRIu64 " messages and jobs; look for a circle",
+                  "one command or timer has caused more than %" PRIu64
+                  " messages and jobs; look for a circle, or see `lockstep state limits`",
                   e->ledger.limits.messages);
 }
 

@@ -100,7 +100,7 @@ static void tick_deliver(struct entities *e, const void *is_blamed)
 static void tick_message(struct entities *e, bool is_blamed)
 {
     const char *client = e->client;
-    if (e->ledger.search.ticks_left == 0 && usage_is_above_twice(e) && !waiting_first_is_beyond_total(e) &&
+    if (e->ledger.search.ticks_left == 0 && usage_is_above_twice(e) && !waiting_ends_first_cause(e) &&
         usage_would_grow(e, tick_deliver, &is_blamed))
         e->ledger.waiting_due_ns = e->time_ns + (e->turns == 0 ? LOCKSTEP_SECONDS(1) : 1);
     else

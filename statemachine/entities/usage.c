@@ -9,7 +9,9 @@
 
 LOCKSTEP_LAYOUT(limits, quota, turns, messages);
 
-static uint64_t usage_bytes(const struct entities *e)
+enum { BYTES_SMALL = 1 << 20 }; /* every machine has so much to spare, whatever its quota */
+
+uint64_t usage_bytes(const struct entities *e)
 {
     return cells_used_bytes(e->cells) + cells_used_bytes(e->notes);
 }
@@ -58,9 +60,15 @@ bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const
     return grows;
 }
 
-bool usage_can_undo_more(const struct entities *e)
+bool usage_has_budget(const struct entities *e)
 {
-    return cells_undo_bytes(e->cells) + cells_undo_bytes(e->notes) < (1 << 20) + usage_quota_bytes(e) / 8;
+    uint64_t bytes = usage_bytes(e) + (e->is_dry_run ? cells_undo_bytes(e->cells) + cells_undo_bytes(e->notes) : 0);
+    return bytes < e->begun_bytes + BYTES_SMALL || bytes < e->begun_bytes + BYTES_SMALL + usage_quota_bytes(e) / 8;
+}
+
+bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes)
+{
+    return bytes > BYTES_SMALL && bytes > usage_quota_bytes(e);
 }
 
 int32_t usage_refuse(struct entities *e)

@@ -13,6 +13,12 @@ struct waiting_head {
     uint64_t since_ns, cause, incarnation;
 };
 
+/* At least so many bytes of usage. */
+static uint64_t waiting_size(struct word message)
+{
+    return sizeof(struct cell) + sizeof(struct waiting_head) + message.bytes;
+}
+
 void waiting_add(struct entities *e, const struct envelope *envelope, struct word message)
 {
     struct cause *cause = &e->mail.cause;
@@ -21,6 +27,7 @@ void waiting_add(struct entities *e, const struct envelope *envelope, struct wor
         snprintf(cause->client, sizeof cause->client, "%s", e->client);
     }
     cause->waiting++;
+    cause->waiting_bytes += waiting_size(message);
     uint64_t number = note_new_number(e, NOTE_WAITING);
     struct waiting_head head = {list_append(e, &e->ledger.waiting, NOTE_WAITING, 0, number), e->time_ns, cause->number,
                                 envelope->incarnation};
@@ -56,13 +63,17 @@ uint64_t waiting_since_ns(const struct entities *e)
     return first != 0 && note_read(e, NOTE_WAITING, NUMBER_KEY(first), &head, sizeof head) ? head.since_ns : NEVER;
 }
 
-bool waiting_first_is_beyond_total(const struct entities *e)
+bool waiting_ends_first_cause(struct entities *e)
 {
     struct waiting_head head;
     struct cause cause;
     (void)note_read(e, NOTE_WAITING, NUMBER_KEY(e->ledger.waiting.first), &head, sizeof head);
     (void)note_read(e, NOTE_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
-    return cause.messages > e->ledger.limits.messages;
+    if (cause.messages > e->ledger.limits.messages || cause.messages >= CAUSE_FILLED_STATE) return true;
+    if (!usage_is_too_much_for_one(e, cause.waiting_bytes)) return false;
+    cause.messages = CAUSE_FILLED_STATE;
+    note_write(e, NOTE_CAUSE, NUMBER_KEY(head.cause), &cause, sizeof cause);
+    return true;
 }
 
 /* Take the first message out of the state, and make its cause the present cause. Returns the message, which is in e->text. */
@@ -77,8 +88,9 @@ static struct word waiting_take(struct entities *e, struct envelope *ret)
     note_remove(e, NOTE_WAITING, NUMBER_KEY(number));
     (void)note_read(e, NOTE_CAUSE, NUMBER_KEY(head.cause), cause, sizeof *cause);
     cause->client[sizeof cause->client - 1] = 0;
-    cause->waiting--;
     struct word message = envelope_read(e, text, head.incarnation, ret);
+    cause->waiting--;
+    cause->waiting_bytes -= waiting_size(message);
     sender_count_waiting(e, &ret->from, -1);
     return message;
 }

@@ -201,7 +201,8 @@ static void audit_check_quota(const struct audit *audit, const struct audit_usag
 {
     const struct audit_command *c = &audit->command;
     struct lockstep_hash hash = audit->table->hash(audit->machine);
-    bool is_limited = c->usage.bytes > c->usage.quota && (c->kind == AUDIT_MESSAGE || c->kind == AUDIT_CONFIGURE);
+    bool is_limited = c->usage.bytes > c->usage.quota &&
+                      (c->kind == AUDIT_MESSAGE || c->kind == AUDIT_CONFIGURE || c->kind == AUDIT_AGAIN);
     bool has_effect = c->events != 0 || memcmp(&hash, &c->hash, sizeof hash) != 0;
     const char *wrong = NULL;
     if (c->code == LOCKSTEP_OVER_QUOTA && has_effect) wrong = "is refused for the quota, and has had an effect";

@@ -165,7 +165,7 @@ class Commands(EntityCase):
         for job, (_, why) in zip(jobs, ends.values()):
             self.assertIn(why, job["why"])
         self.assertEqual(len(self.letters_to("pump/ends")), 7)
-        self.assertIn(": answer (not NAME=VALUE) set level=1 2", self.lockstep("letters"))
+        self.assertIn(": answer set level=1 2 to pump/ends: not NAME=VALUE\n", self.lockstep("letters"))
         self.assertCountEqual([job["job"] for job in self.objects("jobs", "ends")], [job["job"] for job in jobs[-2:]])
         self.assertIn("--limit", self.json("work", "ends", "--exec", "yes; true", "--limit", "50ms", "--count", 1)["why"])
         self.assertIn("cannot be run", self.lockstep("work", "ends", "--exec", "./missing", code=1))
@@ -257,7 +257,9 @@ class Faults(EntityCase):
         self.lockstep("ask", "pump/1", "service")
         job = self.json("work", "1", "--exec", "printf 'service note=x%02000d' 0", "--count", "1")
         self.assertEqual(job["outcome"], "letter")
-        self.assertRegex(self.json("letters")["message"], r"over the limit.* service note=x0+\.\.\.$")
+        letter = self.json("letters")
+        self.assertRegex(letter["message"], r"^service note=x0+\.\.\.$")
+        self.assertIn("over the limit", letter["why"])
         self.assertEqual(self.lockstep("work", "1", "--exec", "true", "--drain"), "the queue 1 has no jobs\n")
 
     def test_a_worker_without_descriptors_blames_its_limits(self):
@@ -278,11 +280,12 @@ class Faults(EntityCase):
         self.wait_done("pump/1")
         self.wait_done("pump/3")
         answer, letter = self.objects("letters")
-        self.assertIn(f"set {CRASH}", answer["message"])
+        self.assertEqual((answer["message"], answer["fields"]), ("set", {"level": "-3"}))
         self.assertEqual((letter["kind"], letter["to"]), ("timer", "pump/2"))
         self.wait_level()
         self.lockstep("machine", "upgrade", pumps(self.directory, 2))
         self.assertEqual(self.json("letters", "--again", letter["letter"])["phase"], "done")
+        self.lockstep("letters", "--again", answer["letter"])
         self.wait_level()
 
     def test_an_upgrade_matches_names_and_keeps_timers_and_jobs(self):  # Y24

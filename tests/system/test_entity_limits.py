@@ -85,6 +85,12 @@ class Operator(LimitCase):
         usage = self.json("state", "usage")
         self.assertEqual([usage[name] for name in ("quota", "entities", "messages", "turns")], [1 << 20, 2, 77, 5])
 
+    def test_a_line_whose_reply_is_left_out_counts_as_applied(self):
+        self.start(machine="kv").write(b"put large " + b"x" * 100000)
+        output = self.lockstep("propose", "-", stdin=b"get large\n" * 50, code=5)
+        self.assertIn("50 of 50 lines applied", output)
+        self.assertNotIn("not applied", output)
+
     def test_kept_replies_do_not_use_up_the_memory_for_a_snapshot(self):  # X3
         node = self.start(nodes=1, machine="kv", sections={"runner": {"memory": "16MiB"}, "storage": {"snapshot_after": "512KiB"}})
         node.write(b"put large " + b"x" * 100000)
