@@ -9,6 +9,7 @@ struct add { uint64_t n; };                            LOCKSTEP_LAYOUT(add, n);
 struct pass { uint64_t to; };                          LOCKSTEP_LAYOUT(pass, to);
 struct spin { uint64_t rounds; };                      LOCKSTEP_LAYOUT(spin, rounds);
 LOCKSTEP_LAYOUT_EMPTY(arm);
+LOCKSTEP_LAYOUT_EMPTY(gauge);
 LOCKSTEP_LAYOUT_EMPTY(crash);
 /* clang-format on */
 
@@ -26,6 +27,13 @@ static int meter_pass(struct lockstep_turn *turn, void *record, const void *mess
 {
     *(uint64_t *)record += 1;
     LOCKSTEP_TELL(turn, "meter", ((const struct pass *)message)->to, add, .n = 1);
+    return 0;
+}
+
+static int meter_gauge(struct lockstep_turn *turn, void *record, const void *message)
+{
+    (void)message;
+    LOCKSTEP_JOB(turn, "gauges", add, .n = ++*(uint64_t *)record);
     return 0;
 }
 
@@ -49,6 +57,7 @@ static int meter_crash(struct lockstep_turn *turn, void *record, const void *mes
 static const struct lockstep_rule rules[] = {
     LOCKSTEP_ON(IDLE, add, meter_add, IDLE),
     LOCKSTEP_ON(IDLE, pass, meter_pass, IDLE),
+    LOCKSTEP_ON(IDLE, gauge, meter_gauge, IDLE),
     LOCKSTEP_ON(IDLE, spin, meter_spin, IDLE),
     LOCKSTEP_ON(IDLE, crash, meter_crash, IDLE),
     LOCKSTEP_ON(IDLE, arm, NULL, ARMED),

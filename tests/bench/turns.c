@@ -15,7 +15,7 @@
 #include "statemachine/plugin.h"
 
 enum { BATCH = 1000, MEASURED = 1000000 };
-enum load { CREATE, CHANGE, PASS, ARM };
+enum load { CREATE, CHANGE, PASS, ARM, GAUGE };
 
 static struct plugin plugin;
 static void *machine;
@@ -95,7 +95,7 @@ static int command_text(char *to, enum load load, uint64_t key)
     if (strcmp(type, "kv") == 0) return sprintf(to, "put %" PRIu64 " %024" PRIu64, key, command.position);
     if (load == PASS)
         return sprintf(to, "%s/%" PRIu64 " pass {\"to\":%" PRIu64 "}", type, key, random_below(&source, count));
-    return sprintf(to, "%s/%" PRIu64 " %s", type, key, load == ARM ? "arm" : "add {\"n\":1}");
+    return sprintf(to, "%s/%" PRIu64 " %s", type, key, load == ARM ? "arm" : load == GAUGE ? "gauge" : "add {\"n\":1}");
 }
 
 /* Microseconds a command. CREATE and ARM take each key once; the other loads draw from the first `keys` keys. */
@@ -123,6 +123,34 @@ static void measure_timers(void)
     while (plugin.machine.due_ns(machine) != UINT64_MAX) took += apply_s(BATCH - 1);
     command.kind = LOCKSTEP_FROM_CLIENT;
     printf("timer_us %f\n", took * 1e6 / (double)count);
+}
+
+static void answer_jobs(struct lockstep_replies *to, enum lockstep_outcome outcome, int32_t code, const void *bytes,
+                        size_t size)
+{
+    static char texts[BATCH][64];
+    const char *line = bytes, *end = line + size;
+    (void)to, (void)outcome, (void)code;
+    for (size_t i = 0; i < BATCH; i++, line = (const char *)memchr(line, '\n', (size_t)(end - line)) + 1) {
+        int length = sprintf(texts[i], ".done %.*s add {\"n\":1}", (int)strcspn(line, " "), line);
+        payloads[i] = (struct lockstep_payload){(uint8_t *)texts[i], (size_t)length};
+    }
+}
+
+/* A thousand entities ask for a job each, one command takes those jobs, and a thousand commands answer. */
+static void measure_jobs(void)
+{
+    static const char take[] = ".take gauges {\"count\":1000}";
+    double took_us = 0;
+    for (uint64_t done = 0; done < MEASURED; done += BATCH) {
+        took_us += run_us(GAUGE, BATCH, count) * BATCH;
+        payloads[BATCH - 1] = (struct lockstep_payload){(const uint8_t *)take, strlen(take)};
+        replies.answer = answer_jobs;
+        took_us += apply_s(BATCH - 1) * 1e6;
+        replies.answer = answer;
+        took_us += apply_s(0) * 1e6;
+    }
+    printf("job_us %f\n", took_us / MEASURED);
 }
 
 /* --- a snapshot, into memory --- */
@@ -217,6 +245,7 @@ int main(int argc, char **argv)
         batch.peek = peek;
         printf("ahead_us %f\n", run_us(CHANGE, MEASURED, count));
         batch.peek = NULL;
+        measure_jobs();
         measure_timers();
     }
     state = malloc(100 * count);
