@@ -136,7 +136,8 @@ static void history_decode(const struct history_record *record, struct history_e
 {
     size_t head_bytes = history_head_bytes(record->type), name_bytes = record->head.name_bytes;
     const uint8_t *bytes = (const uint8_t *)record + offsetof(struct history_record, head), *name = bytes + head_bytes;
-    memcpy(&ret->record, bytes, head_bytes);
+    ret->record.head = record->head;
+    if (record->type == RECORD_COMMAND) memcpy(&ret->record, bytes, sizeof ret->record);
     ret->name = (struct lockstep_payload){name, name_bytes};
     size_t rest = record->count - head_bytes - name_bytes;
     bool has_client = record->type == RECORD_COMMAND && ret->record.client_bytes <= rest;

@@ -10,9 +10,9 @@
 enum { PREFIX_CHILDREN = 16 };
 
 struct prefix_node {
+    size_t digits; /* so many digits of `key` are common to all keys of this subtree */
     struct prefix_node *children[PREFIX_CHILDREN];
     void *value;
-    size_t digits; /* so many digits of `key` are common to all keys of this subtree */
     uint8_t key[];
 };
 
