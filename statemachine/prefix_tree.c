@@ -85,10 +85,11 @@ void prefix_tree_remove(struct prefix_node **tree, struct lockstep_payload key)
 
 void *prefix_tree_find(const struct prefix_node *tree, struct lockstep_payload key)
 {
-    const struct prefix_node *node = tree;
-    while (node != NULL && node->digits < 2 * key.count) node = node->children[prefix_digit(key.bytes, node->digits)];
-    if (node == NULL || node->digits != 2 * key.count) return NULL;
-    return key.count == 0 || memcmp(node->key, key.bytes, key.count) == 0 ? node->value : NULL;
+    /* This walk ends at the first byte that differs. Most names do so near the root, whose nodes are in the cache. */
+    struct prefix_search search = {tree, 0};
+    void *value = prefix_tree_next(&search, key);
+    while (value != NULL && search.equal_bytes < key.count) value = prefix_tree_next(&search, key);
+    return value;
 }
 
 void *prefix_tree_next(struct prefix_search *search, struct lockstep_payload text)
