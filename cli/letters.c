@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* letters.c - `lockstep letters`: prints the dead letters, sends them again, or drops them. */
 #include <inttypes.h>
-#include <sys/param.h>
 
 #include "base/buffer.h"
 #include "base/text.h"
@@ -128,22 +127,21 @@ static void letters_flush(struct letters_batch *batch)
     }
 }
 
-/* Add the commands for one more copy of the letter than have passed. So a letter that fails is not tried thousands of times.
- * Returns whether the letter needed any. */
-static bool letters_add_commands(struct letters_batch *batch, struct noted_letter *note)
+/* All copies of a letter go before the next letter. One more is sent than have passed, so that a letter that fails is not tried
+ * thousands of times. */
+static void letters_add_commands(struct letters_batch *batch, struct noted_letter *note)
 {
-    uint64_t left = note->has_failed ? 0 : note->count - note->settled;
-    uint64_t step = batch->flag == DROP || note->is_timer ? left : 1, copies = MIN(left, note->settled + step);
-    for (uint64_t added = 0; added < copies && batch->exit_code == EXIT_OK && !note->has_failed; added += step) {
+    const uint64_t step = batch->flag == DROP || note->is_timer ? note->count : 1;
+    for (uint64_t sent = 0; sent < note->count; sent += step) {
+        if (batch->count == BATCH_COMMANDS_MAX || sent > 2 * note->settled) letters_flush(batch);
+        if (batch->exit_code != EXIT_OK || note->has_failed) return;
         struct letter_command *command = &batch->commands[batch->count];
         *command = (struct letter_command){.note = note, .copies = step};
         text_append(command->text, sizeof command->text, ".%s %s", flags[batch->flag].name, note->id);
         if (batch->flag == DROP) text_append(command->text, sizeof command->text, " {\"count\":%" PRIu64 "}", step);
         batch->proposals[batch->count++] =
             (struct lockstep_proposal){.command = command->text, .command_bytes = strlen(command->text)};
-        if (batch->count == BATCH_COMMANDS_MAX) letters_flush(batch);
     }
-    return left > 0;
 }
 
 static int letters_settle_noted(struct entity_client *entities, int flag, struct noted_letters *noted)
@@ -158,11 +156,8 @@ static int letters_settle_noted(struct entity_client *entities, int flag, struct
     if (lockstep_stream_open(entities->client, &options, &batch.stream) != 0)
         return cli_fail(entities->cli, EXIT_FAILED, "letters", "", "out of memory");
     struct noted_letter *notes = (void *)noted->letters.memory;
-    for (bool goes_on = true; goes_on && batch.exit_code == EXIT_OK; letters_flush(&batch)) {
-        goes_on = false;
-        for (size_t i = 0; i < buffer_count(&noted->letters) / sizeof *notes; i++)
-            goes_on |= letters_add_commands(&batch, &notes[i]);
-    }
+    for (size_t i = 0; i < buffer_count(&noted->letters) / sizeof *notes; i++) letters_add_commands(&batch, &notes[i]);
+    letters_flush(&batch);
     lockstep_stream_close(batch.stream);
     return batch.exit_code;
 }

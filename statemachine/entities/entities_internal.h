@@ -301,6 +301,7 @@ void waiting_add(struct entities *e, const struct envelope *envelope, struct wor
 void waiting_leave_cause(struct entities *e);
 /* Since when the oldest message waits; NEVER = no message waits. */
 uint64_t waiting_since_ns(const struct entities *e);
+bool waiting_first_is_answer(struct entities *e);
 /* Y26, above twice the quota: whether the oldest message will become a dead letter without a turn. If the messages of its
  * cause have filled the state, this function ends that cause. */
 bool waiting_ends_first_cause(struct entities *e);
@@ -378,6 +379,8 @@ bool usage_would_grow(struct entities *e, void (*work)(struct entities *e, const
 bool usage_has_budget(const struct entities *e);
 /* Y26: whether the waiting messages of a single cause have filled the state by themselves. */
 bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes);
+/* Y26: whether more waiting messages may become dead letters, which are larger. */
+bool usage_can_take_letters(const struct entities *e);
 int32_t usage_refuse(struct entities *e);
 verb_function usage_describe, usage_set_limits;
 

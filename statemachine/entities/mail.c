@@ -120,7 +120,7 @@ int32_t mail_check_total(struct entities *e)
 {
     if (e->mail.cause.messages >= CAUSE_FILLED_STATE)
         return REFUSE(e, LOCKSTEP_TOO_MANY,
-                      "the messages of one command or timer took more than the quota; look for a circle");
+                      "the messages of one command or timer took over half the quota; look for a circle");
     if (e->mail.cause.messages <= e->ledger.limits.messages) return 0;
     return REFUSE(e, LOCKSTEP_TOO_MANY,
                   "one command or timer has caused more than %" PRIu64

@@ -33,7 +33,7 @@ static struct work tick_next(const struct entities *e)
 {
     struct work next = tick_next_timer(e);
     uint64_t message_ns = waiting_since_ns(e);
-    if (message_ns < e->ledger.waiting_due_ns) message_ns = e->ledger.waiting_due_ns;
+    if (message_ns < e->ledger.waiting_due_ns && usage_is_above_twice(e)) message_ns = e->ledger.waiting_due_ns;
     return message_ns < next.due_ns ? (struct work){NULL, message_ns} : next;
 }
 
@@ -95,13 +95,21 @@ static void tick_deliver(struct entities *e, const void *is_blamed)
     mail_drain(e, e->ledger.search.ticks_left == 0);
 }
 
-/* Y26: above twice the quota, a message waits if its turn would add to the state. A message that lacks only the rest of this
- * tick's budget is tried again by the next tick. */
+/* Y26: whether the oldest message must go on waiting. An answer waits because it would add more than its job took. The test
+ * would now count the answer's own text as a saving, so the answer is not tested again. */
+static bool tick_holds_message(struct entities *e)
+{
+    const bool is_blamed = false;
+    if (e->ledger.search.ticks_left != 0 || !usage_is_above_twice(e)) return false;
+    if (usage_can_take_letters(e) && waiting_ends_first_cause(e)) return false;
+    return waiting_first_is_answer(e) || usage_would_grow(e, tick_deliver, &is_blamed);
+}
+
+/* A message that lacks only the rest of this tick's budget is tried again by the next tick. */
 static void tick_message(struct entities *e, bool is_blamed)
 {
     const char *client = e->client;
-    if (e->ledger.search.ticks_left == 0 && usage_is_above_twice(e) && !waiting_ends_first_cause(e) &&
-        usage_would_grow(e, tick_deliver, &is_blamed))
+    if (tick_holds_message(e))
         e->ledger.waiting_due_ns = e->time_ns + (e->turns == 0 ? LOCKSTEP_SECONDS(1) : 1);
     else
         tick_deliver(e, &is_blamed);

@@ -68,7 +68,12 @@ bool usage_has_budget(const struct entities *e)
 
 bool usage_is_too_much_for_one(const struct entities *e, uint64_t bytes)
 {
-    return bytes > BYTES_SMALL && bytes > usage_quota_bytes(e);
+    return bytes > BYTES_SMALL && bytes > usage_quota_bytes(e) / 2;
+}
+
+bool usage_can_take_letters(const struct entities *e)
+{
+    return usage_bytes(e) < BYTES_SMALL || usage_bytes(e) / 3 < usage_quota_bytes(e);
 }
 
 int32_t usage_refuse(struct entities *e)

@@ -13,10 +13,10 @@ struct waiting_head {
     uint64_t since_ns, cause, incarnation;
 };
 
-/* At least so many bytes of usage. */
-static uint64_t waiting_size(struct word message)
+/* Nearly the usage of a note with this text. */
+static uint64_t waiting_size(struct word text)
 {
-    return sizeof(struct cell) + sizeof(struct waiting_head) + message.bytes;
+    return sizeof(struct cell) + sizeof(uint64_t) + sizeof(struct waiting_head) + text.bytes;
 }
 
 void waiting_add(struct entities *e, const struct envelope *envelope, struct word message)
@@ -27,12 +27,12 @@ void waiting_add(struct entities *e, const struct envelope *envelope, struct wor
         snprintf(cause->client, sizeof cause->client, "%s", e->client);
     }
     cause->waiting++;
-    cause->waiting_bytes += waiting_size(message);
     uint64_t number = note_new_number(e, NOTE_WAITING);
     struct waiting_head head = {list_append(e, &e->ledger.waiting, NOTE_WAITING, 0, number), e->time_ns, cause->number,
                                 envelope->incarnation};
     char *end = envelope_spell(e->line, envelope, 0, message);
     note_store(e, NOTE_WAITING, number, &head, sizeof head, word_between(e->line, end), NEVER);
+    cause->waiting_bytes += waiting_size(word_between(e->line, end));
     sender_count_waiting(e, &envelope->from, 1);
 }
 
@@ -63,6 +63,16 @@ uint64_t waiting_since_ns(const struct entities *e)
     return first != 0 && note_read(e, NOTE_WAITING, NUMBER_KEY(first), &head, sizeof head) ? head.since_ns : NEVER;
 }
 
+bool waiting_first_is_answer(struct entities *e)
+{
+    struct waiting_head head;
+    struct envelope envelope;
+    struct word text;
+    (void)note_load(e, NOTE_WAITING, e->ledger.waiting.first, &head, sizeof head, &text);
+    (void)envelope_read(e, text, head.incarnation, &envelope);
+    return envelope.kind == MAIL_ANSWER;
+}
+
 bool waiting_ends_first_cause(struct entities *e)
 {
     struct waiting_head head;
@@ -90,7 +100,7 @@ static struct word waiting_take(struct entities *e, struct envelope *ret)
     cause->client[sizeof cause->client - 1] = 0;
     struct word message = envelope_read(e, text, head.incarnation, ret);
     cause->waiting--;
-    cause->waiting_bytes -= waiting_size(message);
+    cause->waiting_bytes -= waiting_size(text);
     sender_count_waiting(e, &ret->from, -1);
     return message;
 }

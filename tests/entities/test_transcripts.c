@@ -5,7 +5,7 @@
 #include "tests/support/unit.h"
 
 static const char *const names[] = {"text",     "turns",   "messages", "timers", "supervision", "jobs",
-                                    "upgrades", "waiting", "identity", "quota",  "outages"};
+                                    "upgrades", "waiting", "identity", "quota",  "answers",     "outages"};
 
 START_TEST(transcript_is_true)
 {

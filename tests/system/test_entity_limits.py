@@ -59,14 +59,14 @@ class Operator(LimitCase):
 
     def test_all_dead_letters_are_sent_again_or_dropped(self):  # Y14
         self.start()
-        for words in (("station", STOP), ("set", FAULT), ("set", REFUSED), *[("set", "level=6")] * 3):
+        for words in (("station", STOP), ("set", FAULT), ("set", REFUSED), *[("set", "level=6")] * 3, ("set", "level=7")):
             self.lockstep("ask", "station/1", *words)
-        self.assertEqual([letter["count"] for letter in self.objects("letters")], [1, 1, 3])
+        self.assertEqual([letter["count"] for letter in self.objects("letters")], [1, 1, 3, 1])
         self.assertIn(", 3 times: set level=6 from station/1 to pump/1: ", self.lockstep("letters"))
         self.lockstep("letters", "--drop", self.objects("letters")[0]["letter"])
         self.lockstep("ask", "pump/1", ".resume")
-        self.assertEqual(self.json("letters", "--again", "all", code=5), {"outcome": "handled", "count": 3, "left": 1})
-        self.assertEqual(self.fields("pump/1")["level"], 6)
+        self.assertEqual(self.json("letters", "--again", "all", code=5), {"outcome": "handled", "count": 4, "left": 1})
+        self.assertEqual(self.fields("pump/1")["level"], 7, "all copies of a letter go before the next letter")
         self.assertIn("nobody confirmed", self.lockstep("letters", "--drop", "all", code=5))
         self.assertEqual(self.lockstep("letters", "--drop", "all", "--confirm", self.nodes.name), "dead letters dropped: 1 of 1\n")
         self.assertEqual(self.lockstep("letters"), "no dead letters\n")
