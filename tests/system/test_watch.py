@@ -90,7 +90,8 @@ class Clients(WatchCase):
             self.wait_for("put first", self.spawn(name, command)[1])
         last = leader.write(b"put large " + b"x" * 1000000).position
         self.nodes.wait_equal()
-        for name, command in self.clients(self.nodes.nodes, "key").items():
+        # A member may keep the event for the prefix above, if a client came before the event (W7).
+        for name, command in self.clients(self.nodes.nodes, "ke").items():
             code, out, errors = process.run(command, seconds=settings.patience(30))
             self.assertEqual((code, out), (5 if name == "c" else 1, ""), errors)
             self.assertIn(f"the oldest position is {last + 1}", errors)
