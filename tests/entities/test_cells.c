@@ -35,6 +35,7 @@ static struct spot find(const struct cells *in, uint64_t number)
 static void setup(void)
 {
     cells = cells_open(secret);
+    for (unsigned type = 0; type < CELL_TYPES; type++) cells_name_type(cells, (uint8_t)type, ""); /* Y1: equal hashes */
     memset(models, 0, sizeof models);
     random_seed(&source, unit_seed(1));
     random_fill(&source, noise, sizeof noise);
