@@ -24,8 +24,11 @@ enum right {
     RIGHT_WRITE = 4,
     RIGHT_OPERATE = 8,
     RIGHT_RECOVER = 16,
+    RIGHT_TAIL = 32,
+    RIGHT_DEPLOY = 64,
+    RIGHT_BACKUP = 128,
 };
-enum { RIGHTS_ALL = 2 * RIGHT_RECOVER - 1 };
+enum { RIGHTS_ALL = 2 * RIGHT_BACKUP - 1 };
 
 /* X(name, handler, path, right, flags). A file of server/front defines the handler: `const struct method method_...`.
  * If a row has two rights, either is enough. */

@@ -8,7 +8,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 
-static const char *const right_names[] = {"monitor", "read", "write", "operate", "recover"};
+static const char *const right_names[] = {"monitor", "read", "write", "operate", "recover", "tail", "deploy", "backup"};
 enum { RIGHT_COUNT = sizeof right_names / sizeof *right_names };
 _Static_assert(RIGHTS_ALL == (1 << RIGHT_COUNT) - 1, "each right has a name");
 
@@ -41,10 +41,11 @@ static bool access_row_read(const struct config *config, const struct config_val
     for (const struct config_value *value = list->as.children.first; value != NULL; value = value->next) {
         unsigned right = access_right_parse(value);
         if (right == 0) {
-            config_complain(
-                config, value->place, error,
-                "%s has an unknown right; write \"monitor\", \"read\", \"write\", \"operate\" or \"recover\"",
-                list->key);
+            char known[128] = "";
+            for (unsigned i = 0; i < RIGHT_COUNT; i++)
+                text_append(known, sizeof known, "%s\"%s\"", i == 0 ? "" : ", ", right_names[i]);
+            config_complain(config, value->place, error, "%s has an unknown permission; write one of %s", list->key,
+                            known);
             return false;
         }
         row->rights |= right;
