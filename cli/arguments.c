@@ -253,6 +253,7 @@ const struct cli_tls_flag cli_tls_flags[] = {
     {"ca", "LOCKSTEP_CA", "ca.pem"},
     {"certificate", "LOCKSTEP_CERTIFICATE", "admin.pem"},
     {"key", "LOCKSTEP_KEY", "admin.key"},
+    {"crl", "LOCKSTEP_CRL", NULL},
 };
 
 int cli_fail_open(const struct cli *cli, int error, const char *why)

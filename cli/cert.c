@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* cert.c - `lockstep cert ca | node | client | show`: makes and shows certificates. Talks to no cluster. */
+/* cert.c - `lockstep cert ca | node | client | revoke | show`: makes, revokes and shows certificates. Talks to no cluster. */
 #include <string.h>
 #include <time.h>
 #include <unistd.h>
@@ -14,7 +14,7 @@
 #define SECOND_NS    UINT64_C(1000000000)
 #define VALID_NS_MAX (SECOND_NS * CERTIFICATE_DAY_S * 36500)
 
-enum { CONFIG, CLUSTER, FOLDER, VALID, NEW_KEY, HOST, ROTATE = NEW_KEY, RETIRE = HOST };
+enum { CONFIG, CLUSTER, FOLDER, VALID, NEW_KEY, HOST, ROTATE = NEW_KEY, RETIRE = HOST, OLD_KEYS = VALID };
 
 #define SHARED_FLAGS                                                                                                   \
     [CONFIG] = {"config", "FILE", "the cluster's file; else lockstep.toml, if there is one"},                          \
@@ -38,6 +38,11 @@ static const struct cli_flag node_flags[] = {
     {NULL, NULL, NULL},
 };
 static const struct cli_flag client_flags[] = {SHARED_FLAGS, HOLDER_FLAGS, {NULL, NULL, NULL}};
+static const struct cli_flag revoke_flags[] = {
+    SHARED_FLAGS,
+    [OLD_KEYS] = {"old-keys", NULL, "spare the key of NAME.pem, and revoke only the name's earlier keys"},
+    {NULL, NULL, NULL},
+};
 
 /* --- showing --- */
 
@@ -173,6 +178,40 @@ static int cert_make(const struct cli *cli, enum holder_kind kind, const struct 
     return code;
 }
 
+static int cert_revoke(const struct cli *cli, const char *folder)
+{
+    const char *word = cli->words[0], *ending = strrchr(word, '.');
+    bool is_file = strchr(word, '/') != NULL || (ending != NULL && strcmp(ending, ".pem") == 0);
+    char path[4096] = "", list[4096] = "", why[TLS_WHY_BYTES_MAX];
+    text_append(path, sizeof path, "%s/%s.pem", folder, word);
+    text_append(list, sizeof list, "%s/ca.crl", folder);
+    const struct revocation_request request = {.folder = folder,
+                                               .path = is_file ? word : path,
+                                               .name = is_file ? NULL : word,
+                                               .keeps_key = cli->values[OLD_KEYS] != NULL};
+    if (is_file && request.keeps_key)
+        return cli_fail(cli, EXIT_USAGE, cli->command->name, "give a name", "--old-keys does not take a file");
+    unsigned count;
+    int rc = certificate_revoke(&request, &count, why);
+    if (rc != 0)
+        return cli_fail(cli, rc == LOCKSTEP_EINVAL ? EXIT_USAGE : cli_error_exit(rc), cli->command->name, "", "%s",
+                        why);
+    if (cli->json) {
+        struct json json = json_to(stdout);
+        json_object(&json, NULL);
+        json_text(&json, "file", list);
+        json_signed(&json, "revoked", count);
+        json_end(&json);
+    } else if (count == 0) {
+        printf("%s has no further certificate to revoke.\n", word);
+    } else {
+        printf("%s: revoked %u certificate%s of %s\nCopy ca.crl to all nodes. A running node reads it by itself.\n",
+               list, count, count == 1 ? "" : "s", word);
+    }
+    return EXIT_OK;
+}
+
+/* kind  of the certificate to make; HOLDER_NOBODY = revoke */
 static int cert_run(const struct cli *cli, enum holder_kind kind)
 {
     const char *path = cli->values[CONFIG] != NULL ? cli->values[CONFIG] : "lockstep.toml";
@@ -183,8 +222,9 @@ static int cert_run(const struct cli *cli, enum holder_kind kind)
     char beside[4096] = "";
     const char *slash = strrchr(path, '/');
     text_append(beside, sizeof beside, "%.*stls", slash != NULL ? (int)(slash + 1 - path) : 0, path);
-    int code = cert_make(cli, kind, config != NULL ? config_root(config) : NULL,
-                         cli->values[FOLDER] != NULL ? cli->values[FOLDER] : beside);
+    const char *folder = cli->values[FOLDER] != NULL ? cli->values[FOLDER] : beside;
+    int code = kind == HOLDER_NOBODY ? cert_revoke(cli, folder)
+                                     : cert_make(cli, kind, config != NULL ? config_root(config) : NULL, folder);
     config_close(config);
     return code;
 }
@@ -205,6 +245,11 @@ static int cert_node_run(struct cli *cli)
 static int cert_client_run(struct cli *cli)
 {
     return cert_run(cli, HOLDER_CLIENT);
+}
+
+static int cert_revoke_run(struct cli *cli)
+{
+    return cert_run(cli, HOLDER_NOBODY);
 }
 
 static int cert_show_run(struct cli *cli)
@@ -250,6 +295,22 @@ const struct command command_cert_client = {
                "\n  lockstep cert client billing --valid 30d\n",
     .flags = client_flags,
     .run = cert_client_run,
+};
+
+const struct command command_cert_revoke = {
+    .name = "cert revoke",
+    .words = "NAME|FILE",
+    .words_min = 1,
+    .words_max = 1,
+    .text = "revoke the certificates of a name, or of one key",
+    .details =
+        "Adds them to ca.crl, the revocation list. With a NAME, all its certificates are revoked; with a FILE, that\n"
+        "certificate and all others of its key. The next renewal makes a new key.\n"
+        "\n  lockstep cert revoke billing\n\n"
+        "To replace a key without an outage: renew with --new-key, hand the files out, and then:\n"
+        "\n  lockstep cert revoke n1 --old-keys\n",
+    .flags = revoke_flags,
+    .run = cert_revoke_run,
 };
 
 const struct command command_cert_show = {

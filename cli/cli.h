@@ -108,6 +108,7 @@ struct command {
     X(command_cert_ca)                                                                                                 \
     X(command_cert_node)                                                                                               \
     X(command_cert_client)                                                                                             \
+    X(command_cert_revoke)                                                                                             \
     X(command_cert_show)                                                                                               \
     X(command_serve)                                                                                                   \
     X(command_config_check)                                                                                            \
@@ -178,10 +179,10 @@ bool cli_help_group(const struct cli *cli, const char *word);
 /* --- talking to a cluster --- */
 
 /* Each of these flags sets a variable of the environment, where every client of this process finds the path. */
-enum { CLI_TLS_FLAGS = 3 };
+enum { CLI_TLS_FLAGS = 4, CLI_TLS_LOCAL_FILES = 3 };
 extern const struct cli_tls_flag {
     const char *name, *variable;
-    const char *local_file; /* in the folder tls of a cluster that this program makes */
+    const char *local_file; /* in the folder tls of a cluster that this program makes; NULL = none */
 } cli_tls_flags[CLI_TLS_FLAGS];
 
 /* Write why a client or a tail could not be opened. ret  the exit code */

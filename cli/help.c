@@ -23,6 +23,7 @@ const struct cli_flag *help_flags(const struct command *command)
         {"ca", "FILE", "connect with TLS, and trust this CA; else LOCKSTEP_CA"},
         {"certificate", "FILE", "this client's certificate; else LOCKSTEP_CERTIFICATE"},
         {"key", "FILE", "the certificate's key; else LOCKSTEP_KEY"},
+        {"crl", "FILE", "refuse nodes that this list revokes; else LOCKSTEP_CRL"},
     };
     static struct cli_flag flags[CLI_FLAGS_MAX + sizeof talking / sizeof talking[0] + 2];
     size_t count = 0;

@@ -102,7 +102,7 @@ static void print_first_commands(const struct cli *cli, const struct local_clust
 static void print_tls_export(void)
 {
     printf("  export");
-    for (int i = 0; i < CLI_TLS_FLAGS; i++) {
+    for (int i = 0; i < CLI_TLS_LOCAL_FILES; i++) {
         printf(" %s='", cli_tls_flags[i].variable);
         for (const char *at = getenv(cli_tls_flags[i].variable); *at != 0; at++) {
             if (*at == '\'') printf("'\\'"); /* the shell reads '\'' as a quote */
@@ -124,7 +124,7 @@ static void print_ready(const struct cli *cli, const struct local_cluster *clust
         json_text(&json, "leader", cluster->nodes[leader].name);
         json_text(&json, "endpoints", cluster->endpoints);
         json_text(&json, "page", page.url);
-        for (int i = 0; cluster->tls && i < CLI_TLS_FLAGS; i++)
+        for (int i = 0; cluster->tls && i < CLI_TLS_LOCAL_FILES; i++)
             json_text(&json, cli_tls_flags[i].name, getenv(cli_tls_flags[i].variable));
         json_decimal(&json, "seconds", (double)took_ns / 1e9, 3);
         json_end(&json);

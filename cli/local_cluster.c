@@ -138,8 +138,9 @@ static int cluster_set_variables(const struct local_cluster *cluster, char why[C
     char directory[PATH_MAX], path[PATH_MAX + 32];
     bool good = realpath(cluster->directory, directory) != NULL;
     for (const struct cli_tls_flag *flag = cli_tls_flags; good && flag < cli_tls_flags + CLI_TLS_FLAGS; flag++) {
-        text_to(path, sizeof path, "%s/tls/%s", directory, flag->local_file);
-        good = (cluster->tls ? setenv(flag->variable, path, 1) : unsetenv(flag->variable)) == 0;
+        bool is_set = cluster->tls && flag->local_file != NULL;
+        if (is_set) text_to(path, sizeof path, "%s/tls/%s", directory, flag->local_file);
+        good = (is_set ? setenv(flag->variable, path, 1) : unsetenv(flag->variable)) == 0;
     }
     if (!good) COMPLAIN("directory %s: %s", cluster->directory, strerror(errno));
     return good ? 0 : LOCKSTEP_EIO;

@@ -22,16 +22,19 @@ int client_identity_open(struct client_identity *identity, struct tls_files give
 {
     *identity = (struct client_identity){.ca = identity_path_copy(given.ca, "LOCKSTEP_CA"),
                                          .certificate = identity_path_copy(given.certificate, "LOCKSTEP_CERTIFICATE"),
-                                         .key = identity_path_copy(given.key, "LOCKSTEP_KEY")};
-    return identity->ca != NULL && identity->certificate != NULL && identity->key != NULL ? 0 : LOCKSTEP_ENOMEM;
+                                         .key = identity_path_copy(given.key, "LOCKSTEP_KEY"),
+                                         .crl = identity_path_copy(given.crl, "LOCKSTEP_CRL")};
+    return identity->ca != NULL && identity->certificate != NULL && identity->key != NULL && identity->crl != NULL
+               ? 0
+               : LOCKSTEP_ENOMEM;
 }
 
 int client_identity_read(struct client_identity *identity)
 {
     const struct tls_files files = {identity_path_or_null(identity->ca), identity_path_or_null(identity->certificate),
-                                    identity_path_or_null(identity->key)};
+                                    identity_path_or_null(identity->key), identity_path_or_null(identity->crl)};
     struct tls_context *context;
-    if (files.ca == NULL && files.certificate == NULL && files.key == NULL) return 0;
+    if (files.ca == NULL && files.certificate == NULL && files.key == NULL && files.crl == NULL) return 0;
     if (tls_context_open(&files, &context, identity->why) != 0) return LOCKSTEP_EHANDSHAKE;
     tls_context_close(identity->context);
     identity->context = context;
@@ -42,6 +45,7 @@ int client_identity_read(struct client_identity *identity)
 void client_identity_close(struct client_identity *identity)
 {
     tls_context_close(identity->context);
+    free(identity->crl);
     free(identity->key);
     free(identity->certificate);
     free(identity->ca);

@@ -6,9 +6,9 @@
 #include "proto/tls.h"
 
 struct client_identity {
-    char *ca, *certificate, *key; /* paths; "" = none */
-    struct tls_context *context;  /* NULL = plain text */
-    char why[TLS_WHY_BYTES_MAX];  /* why the files could not be used when they were read last; "" = they could */
+    char *ca, *certificate, *key, *crl; /* paths; "" = none */
+    struct tls_context *context;        /* NULL = plain text */
+    char why[TLS_WHY_BYTES_MAX];        /* why the files could not be used when they were read last; "" = they could */
 };
 
 /* Copy the paths, without reading the files. A path that is NULL comes from the environment.

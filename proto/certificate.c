@@ -104,7 +104,7 @@ static void x509_common_name(const X509_NAME *name, char ret[CERTIFICATE_NAME_BY
     text_printable(ret, CERTIFICATE_NAME_BYTES_MAX, text, strlen(text));
 }
 
-static int64_t x509_seconds(const ASN1_TIME *time)
+int64_t x509_seconds(const ASN1_TIME *time)
 {
     struct tm parts;
     return ASN1_TIME_to_tm(time, &parts) == 1 ? timegm(&parts) : 0;
@@ -193,8 +193,8 @@ int x509_verify(X509_STORE_CTX *store, int64_t *ret_ca_expires_s, char *why)
 
 /* --- files --- */
 
-/* Returns NULL after filling `why`. O_NONBLOCK keeps a named pipe from stopping the caller. */
-static FILE *pem_open(const char *path, bool is_secret, char *why)
+/* O_NONBLOCK keeps a named pipe from stopping the caller. */
+FILE *pem_open(const char *path, bool is_secret, char *why)
 {
     struct stat about;
     FILE *file = NULL;

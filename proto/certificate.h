@@ -70,6 +70,18 @@ struct certificate_request {
  * Errors  EEXIST: the files belong to a CA or to another holder; EINVAL; EIO */
 int certificate_make(const struct certificate_request *request, char why[TLS_WHY_BYTES_MAX]);
 
+struct revocation_request {
+    const char *folder; /* has the CA's files, and gets ca.crl */
+    const char *path;   /* a certificate; all certificates of its key are revoked, too */
+    const char *name;   /* not NULL: also revoke all other certificates that the CA has made for this name */
+    bool keeps_key;     /* with `name`: spare the certificates of the key of `path` */
+};
+
+/* T6: add certificates to the folder's revocation lists. The file is replaced atomically.
+ * ret_count  how many certificates were not revoked before
+ * Errors     EINVAL, EIO */
+int certificate_revoke(const struct revocation_request *request, unsigned *ret_count, char why[TLS_WHY_BYTES_MAX]);
+
 /* Remove all CAs from the folder's ca.pem except the CA of ca.key. Errors: EINVAL, EIO. */
 int certificate_retire(const char *folder, char why[TLS_WHY_BYTES_MAX]);
 

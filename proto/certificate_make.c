@@ -4,11 +4,14 @@
  * 1  ca.pem may hold several CAs. The CA that matches ca.key signs.
  * 2  A renewal keeps the key unless a new key is asked for. Then a single file changes, and no reader can find a
  *    certificate beside the wrong key.
- * Source: RFC 5280, 4.2.1 (extensions). */
+ * 3  So a stolen key may have several certificates. ca.issued has a copy of each, and a revocation finds them there.
+ * 4  Only a certificate's own CA can revoke it. So a rotation keeps the old key, as ca.key.ID, until the CA is retired.
+ * Source: RFC 5280, 4.2.1 (extensions), 5 (revocation lists). */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <string.h>
+#include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -51,9 +54,35 @@ static void pem_pair_close(struct pem_pair *pair)
     EVP_PKEY_free(pair->key);
 }
 
-/* Replace a file by certificates, or by a key that only the owner may read. */
-static int pem_write(const char *path, X509 *const *certificates, unsigned count, const EVP_PKEY *key, char *why)
+struct folder_path {
+    char text[4096];
+};
+
+static struct folder_path folder_path_of(const char *folder, const char *file)
 {
+    struct folder_path ret = {""};
+    text_append(ret.text, sizeof ret.text, "%s/%s", folder, file);
+    return ret;
+}
+
+/* The file for the key of a CA that no longer signs certificates. */
+static struct folder_path old_key_path(const char *folder, const X509 *ca)
+{
+    struct folder_path ret = folder_path_of(folder, "ca.key.");
+    text_append(ret.text, sizeof ret.text, "%s", x509_describe(ca).holder.name);
+    return ret;
+}
+
+struct pem_content {
+    struct x509_list certificates;
+    struct crl_list crls;
+    const EVP_PKEY *key; /* not NULL: only the owner may read the file */
+};
+
+/* Replace a file. */
+static int pem_write(const char *path, struct pem_content content, char *why)
+{
+    const EVP_PKEY *key = content.key;
     char temporary[4096 + 8] = "";
     text_append(temporary, sizeof temporary, "%s.XXXXXX", path);
     int fd = mkostemp(temporary, O_CLOEXEC);
@@ -61,13 +90,27 @@ static int pem_write(const char *path, X509 *const *certificates, unsigned count
     bool good = file != NULL && fchmod(fd, key != NULL ? 0600 : 0644) == 0;
     struct stat before; /* root may renew the files of the user that runs the node */
     if (good && stat(path, &before) == 0) (void)!fchown(fd, before.st_uid, before.st_gid);
-    for (unsigned i = 0; good && i < count; i++) good = PEM_write_bio_X509(file, certificates[i]);
+    for (unsigned i = 0; good && i < content.certificates.count; i++)
+        good = PEM_write_bio_X509(file, content.certificates.at[i]);
+    for (unsigned i = 0; good && i < content.crls.count; i++) good = PEM_write_bio_X509_CRL(file, content.crls.at[i]);
     if (good && key != NULL) good = PEM_write_bio_PrivateKey(file, key, NULL, NULL, 0, NULL, NULL);
     good = good && fsync(fd) == 0 && rename(temporary, path) == 0;
     int rc = good ? 0 : tls_explain(why, LOCKSTEP_EIO, "%s cannot be written: %s", path, strerror(errno));
     BIO_free(file);
     if (fd >= 0) close(fd);
     if (fd >= 0 && !good) (void)unlink(temporary);
+    return rc;
+}
+
+/* The line break ends the last line of an earlier entry that a full disk has truncated. */
+static int issued_append(const char *folder, const X509 *x509, char *why)
+{
+    const struct folder_path path = folder_path_of(folder, "ca.issued");
+    FILE *file = fopen(path.text, "ae");
+    bool good = file != NULL && fputs("\n", file) >= 0 && PEM_write_X509(file, x509) && fflush(file) == 0 &&
+                fsync(fileno(file)) == 0;
+    int rc = good ? 0 : tls_explain(why, LOCKSTEP_EIO, "%s cannot be written: %s", path.text, strerror(errno));
+    if (file != NULL) (void)fclose(file);
     return rc;
 }
 
@@ -181,18 +224,32 @@ static int pem_pair_issue(struct pem_pair *pair, const struct pem_pair *ca, cons
         !x509_fill(x509, ca->certificate, request, names) || X509_sign(x509, ca->key, EVP_sha256()) <= 0)
         return tls_explain(why, LOCKSTEP_EIO, "OpenSSL cannot make the certificate: %s", tls_library_reason());
     (void)mkdir(request->folder, 0755); /* pem_write() reports a failure */
+    if (request->kind != HOLDER_CA && (rc = issued_append(request->folder, x509, why)) != 0) return rc;
     /* The key is last: if a rotation ends between the two files, the old CA still signs. */
-    rc = pem_write(pair->list_path, pair->list.at, pair->list.count, NULL, why);
-    return rc == 0 && key_is_new ? pem_write(pair->key_path, NULL, 0, pair->key, why) : rc;
+    rc = pem_write(pair->list_path, (struct pem_content){.certificates = pair->list}, why);
+    return rc == 0 && key_is_new ? pem_write(pair->key_path, (struct pem_content){.key = pair->key}, why) : rc;
 }
 
 /* --- requests --- */
+
+/* A CA whose key is lost can be rotated, too. */
+static int old_key_keep(const char *folder, char *why)
+{
+    struct pem_pair ca;
+    pem_pair_open(&ca, folder, "ca");
+    int rc = authority_read(&ca, why) != 0
+                 ? 0
+                 : pem_write(old_key_path(folder, ca.certificate).text, (struct pem_content){.key = ca.key}, why);
+    pem_pair_close(&ca);
+    return rc;
+}
 
 static int authority_make(struct pem_pair *ca, struct certificate_request request, char *why)
 {
     struct holder before = {0};
     if (request.new_key) {
         int rc = x509_list_read(ca->list_path, &ca->list, why);
+        if (rc == 0) rc = old_key_keep(request.folder, why);
         if (rc != 0) return rc;
         before = x509_describe(ca->list.at[0]).holder;
     } else if (access(ca->list_path, F_OK) == 0 || access(ca->key_path, F_OK) == 0) {
@@ -220,6 +277,25 @@ static int renewal_check(const char *path, enum holder_kind kind, char *why)
                        certificate_title(&file.certificates[0]).text);
 }
 
+/* A missing file has no lists. */
+static int folder_crls_read(const char *folder, struct crl_list *crls, char *why)
+{
+    const struct folder_path path = folder_path_of(folder, "ca.crl");
+    return access(path.text, F_OK) != 0 && errno == ENOENT ? 0 : crl_list_read(path.text, crls, why);
+}
+
+/* The key of a revoked certificate gets no other certificate. */
+static int renewal_avoid_revoked_key(const char *path, struct certificate_request *request, char *why)
+{
+    struct x509_list previous = {0};
+    struct crl_list crls = {0};
+    int rc = x509_list_read(path, &previous, why) == 0 ? folder_crls_read(request->folder, &crls, why) : 0;
+    for (unsigned i = 0; i < crls.count; i++) request->new_key |= crl_names_certificate(crls.at[i], previous.at[0]);
+    crl_list_close(&crls);
+    x509_list_close(&previous);
+    return rc;
+}
+
 static int authority_sign(struct pem_pair *ca, struct certificate_request request, char *why)
 {
     int rc = authority_read(ca, why);
@@ -232,6 +308,7 @@ static int authority_sign(struct pem_pair *ca, struct certificate_request reques
     struct pem_pair pair;
     pem_pair_open(&pair, request.folder, request.name);
     rc = renewal_check(pair.list_path, request.kind, why);
+    if (rc == 0) rc = renewal_avoid_revoked_key(pair.list_path, &request, why);
     if (rc == 0 && !request.new_key && access(pair.key_path, F_OK) == 0)
         rc = x509_key_read(pair.key_path, &pair.key, why);
     if (rc == 0) rc = pem_pair_issue(&pair, ca, &request, why);
@@ -259,7 +336,158 @@ int certificate_retire(const char *folder, char why[TLS_WHY_BYTES_MAX])
     struct pem_pair ca;
     pem_pair_open(&ca, folder, "ca");
     int rc = authority_read(&ca, why);
-    if (rc == 0) rc = pem_write(ca.list_path, &ca.certificate, 1, NULL, why);
+    if (rc == 0) rc = pem_write(ca.list_path, (struct pem_content){.certificates = {1, {ca.certificate}}}, why);
+    for (unsigned i = 0; rc == 0 && i < ca.list.count; i++) (void)unlink(old_key_path(folder, ca.list.at[i]).text);
     pem_pair_close(&ca);
+    return rc;
+}
+
+/* --- revoking --- */
+
+struct revocation {
+    const struct revocation_request *request;
+    struct pem_pair ca;
+    struct x509_list given;
+    struct crl_list crls;
+    unsigned count;
+};
+
+/* The list is valid as long as its CA, so nobody has to sign it again. Its number grows with its entries. */
+static bool crl_sign(X509_CRL *crl, X509 *ca, EVP_PKEY *key)
+{
+    X509V3_CTX context = {0};
+    X509V3_set_ctx(&context, ca, NULL, NULL, crl, 0);
+    X509_EXTENSION *key_id = X509V3_EXT_conf_nid(NULL, &context, NID_authority_key_identifier, "keyid");
+    ASN1_TIME *now = ASN1_TIME_set(NULL, time(NULL) - BACKDATE_S);
+    ASN1_INTEGER *number = ASN1_INTEGER_new();
+    bool good =
+        key_id != NULL && now != NULL && number != NULL && X509_CRL_set_version(crl, X509_CRL_VERSION_2) &&
+        X509_CRL_set_issuer_name(crl, X509_get_subject_name(ca)) && X509_CRL_set1_lastUpdate(crl, now) &&
+        X509_CRL_set1_nextUpdate(crl, X509_get0_notAfter(ca)) &&
+        (X509_CRL_get_ext_by_NID(crl, NID_authority_key_identifier, -1) >= 0 || X509_CRL_add_ext(crl, key_id, -1)) &&
+        ASN1_INTEGER_set(number, sk_X509_REVOKED_num(X509_CRL_get_REVOKED(crl))) &&
+        X509_CRL_add1_ext_i2d(crl, NID_crl_number, number, 0, X509V3_ADD_REPLACE) && X509_CRL_sort(crl) &&
+        X509_CRL_sign(crl, key, EVP_sha256()) > 0;
+    ASN1_INTEGER_free(number);
+    ASN1_TIME_free(now);
+    X509_EXTENSION_free(key_id);
+    return good;
+}
+
+static bool crl_entry_add(X509_CRL *crl, X509 *x509)
+{
+    X509_REVOKED *entry = X509_REVOKED_new();
+    ASN1_TIME *now = ASN1_TIME_set(NULL, time(NULL));
+    bool good = entry != NULL && now != NULL && X509_REVOKED_set_serialNumber(entry, X509_get_serialNumber(x509)) &&
+                X509_REVOKED_set_revocationDate(entry, now) && X509_CRL_add0_revoked(crl, entry);
+    if (!good) X509_REVOKED_free(entry);
+    ASN1_TIME_free(now);
+    return good;
+}
+
+/* The CA in ca.pem that has signed the certificate, or NULL. */
+static X509 *revocation_issuer(const struct revocation *r, X509 *x509)
+{
+    for (unsigned i = 0; i < r->ca.list.count; i++)
+        if (X509_check_issued(r->ca.list.at[i], x509) == X509_V_OK) return r->ca.list.at[i];
+    return NULL;
+}
+
+/* Drop the lists of retired CAs. Afterwards there is a place for a list of each CA. */
+static void revocation_prune(struct revocation *r)
+{
+    struct crl_list kept = {0};
+    for (unsigned i = 0; i < r->ca.list.count; i++) {
+        unsigned at = 0;
+        while (at < r->crls.count && !crl_is_signed_by(r->crls.at[at], r->ca.list.at[i])) at++;
+        if (at < r->crls.count && X509_CRL_up_ref(r->crls.at[at])) kept.at[kept.count++] = r->crls.at[at];
+    }
+    crl_list_close(&r->crls);
+    r->crls = kept;
+}
+
+static bool revocation_selects(const struct revocation *r, const X509 *x509)
+{
+    if (EVP_PKEY_eq(X509_get0_pubkey(x509), X509_get0_pubkey(r->given.at[0])) == 1) return !r->request->keeps_key;
+    return r->request->name != NULL && strcmp(x509_describe(x509).holder.name, r->request->name) == 0;
+}
+
+static int revocation_consider(struct revocation *r, X509 *x509, char *why)
+{
+    X509 *ca = revocation_issuer(r, x509);
+    if (ca == NULL || !revocation_selects(r, x509)) return 0;
+    unsigned at = 0;
+    while (at < r->crls.count && !crl_is_signed_by(r->crls.at[at], ca)) at++;
+    if (at < r->crls.count && crl_names_certificate(r->crls.at[at], x509)) return 0;
+    EVP_PKEY *old_key = NULL;
+    const struct folder_path path = old_key_path(r->request->folder, ca);
+    if (ca != r->ca.certificate && x509_key_read(path.text, &old_key, why) != 0)
+        return tls_explain(why, LOCKSTEP_EINVAL,
+                           "an earlier CA has signed the certificate, and its key %s cannot be read; end the rotation "
+                           "with 'lockstep cert ca --retire' instead",
+                           path.text);
+    if (at == r->crls.count) r->crls.at[r->crls.count++] = X509_CRL_new();
+    X509_CRL *crl = r->crls.at[at];
+    bool good = crl != NULL && crl_entry_add(crl, x509) && crl_sign(crl, ca, old_key != NULL ? old_key : r->ca.key);
+    EVP_PKEY_free(old_key);
+    r->count++;
+    return good ? 0 : tls_explain(why, LOCKSTEP_EIO, "OpenSSL cannot make the list: %s", tls_library_reason());
+}
+
+/* A truncated entry belongs to a certificate that was never handed out, and is skipped. */
+static int revocation_search(struct revocation *r, FILE *issued, char *why)
+{
+    int rc = revocation_consider(r, r->given.at[0], why);
+    char text[PEM_BUFSIZE * 8] = "", line[128];
+    while (rc == 0 && fgets(line, sizeof line, issued) != NULL) {
+        if (strncmp(line, "-----BEGIN", strlen("-----BEGIN")) == 0) text[0] = 0;
+        text_append(text, sizeof text, "%s", line);
+        if (strncmp(line, "-----END", strlen("-----END")) != 0) continue;
+        BIO *entry = BIO_new_mem_buf(text, -1);
+        X509 *x509 = entry != NULL ? PEM_read_bio_X509(entry, NULL, NULL, (char[]){""}) : NULL;
+        if (x509 != NULL) rc = revocation_consider(r, x509, why);
+        X509_free(x509);
+        BIO_free(entry);
+    }
+    ERR_clear_error();
+    return rc == 0 && ferror(issued) ? tls_explain(why, LOCKSTEP_EIO, "ca.issued cannot be read: %s", strerror(errno))
+                                     : rc;
+}
+
+static int revocation_run(struct revocation *r, char *why)
+{
+    const char *folder = r->request->folder;
+    const X509 *ca = revocation_issuer(r, r->given.at[0]);
+    if (X509_check_ca(r->given.at[0]) != 0)
+        return tls_explain(why, LOCKSTEP_EINVAL, "%s is a CA; replace it with 'lockstep cert ca --rotate'",
+                           r->request->path);
+    if (ca == NULL)
+        return tls_explain(why, LOCKSTEP_EINVAL, "no CA in %s has signed %s; revoke the certificate at its own CA",
+                           r->ca.list_path, r->request->path);
+    const struct folder_path path = folder_path_of(folder, "ca.issued");
+    FILE *issued = fopen(path.text, "a+e");
+    /* With the lock, two revocations at the same time both reach the list. */
+    bool is_locked = issued != NULL && flock(fileno(issued), LOCK_EX) == 0 && fseek(issued, 0, SEEK_SET) == 0;
+    int rc = is_locked ? folder_crls_read(folder, &r->crls, why)
+                       : tls_explain(why, LOCKSTEP_EIO, "%s cannot be opened: %s", path.text, strerror(errno));
+    revocation_prune(r);
+    if (rc == 0) rc = revocation_search(r, issued, why);
+    if (rc == 0 && r->count > 0)
+        rc = pem_write(folder_path_of(folder, "ca.crl").text, (struct pem_content){.crls = r->crls}, why);
+    if (issued != NULL) (void)fclose(issued);
+    return rc;
+}
+
+int certificate_revoke(const struct revocation_request *request, unsigned *ret_count, char why[TLS_WHY_BYTES_MAX])
+{
+    struct revocation r = {.request = request};
+    pem_pair_open(&r.ca, request->folder, "ca");
+    int rc = authority_read(&r.ca, why);
+    if (rc == 0) rc = x509_list_read(request->path, &r.given, why);
+    if (rc == 0) rc = revocation_run(&r, why);
+    if (rc == 0) *ret_count = r.count;
+    crl_list_close(&r.crls);
+    x509_list_close(&r.given);
+    pem_pair_close(&r.ca);
     return rc;
 }

@@ -29,6 +29,7 @@ proto_sources = files(
   'block.c',
   'certificate.c',
   'certificate_make.c',
+  'crl.c',
   'peer_header.c',
   'grpc.c',
   'grpc_client.c',

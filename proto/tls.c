@@ -79,6 +79,10 @@ static int tls_explain_alert(const struct certificate *own, int alert, char *why
                            title.text, certificate_date(own->expires_s).text,
                            own->expires_s <= time(NULL) ? "renew it with 'lockstep cert'"
                                                         : "check the clocks and the CA's dates");
+    case SSL_AD_CERTIFICATE_REVOKED:
+        return tls_explain(why, error,
+                           "the other end refused our certificate (%s) as revoked; make a new key and certificate",
+                           title.text);
     case SSL_AD_BAD_CERTIFICATE:
     case SSL_AD_CERTIFICATE_UNKNOWN:
         return tls_explain(why, error,
@@ -243,7 +247,7 @@ static int tls_on_certificate(X509_STORE_CTX *store, void *unused)
     for (int i = 0; i < sk_X509_num(chain) && tls->authority == NULL; i++)
         tls->authority = tls_authority_find(tls->context, sk_X509_value(chain, i));
     tls->other = x509_describe(X509_STORE_CTX_get0_cert(store));
-    int fault = tls_holder_check(tls);
+    int fault = crl_chain_check(tls->context, chain, tls->why) != 0 ? X509_V_ERR_CERT_REVOKED : tls_holder_check(tls);
     X509_STORE_CTX_set_error(store, fault);
     if (fault != X509_V_OK) tls->error = LOCKSTEP_EHANDSHAKE;
     return fault == X509_V_OK;
@@ -475,6 +479,6 @@ bool tls_is_valid(const struct tls *tls, const struct tls_context *current, int6
                     "'lockstep cert'",
                     certificate_title(other).text, other->issuer);
     else
-        return true;
+        return !tls_is_old(tls, current) || crl_chain_check(current, SSL_get0_verified_chain(tls->ssl), why) == 0;
     return false;
 }

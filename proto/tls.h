@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tls.h - TLS 1.3 as a codec: bytes in, bytes out, no socket. docs/security.md has the rules T1 to T5.
+/* tls.h - TLS 1.3 as a codec: bytes in, bytes out, no socket. docs/security.md has the rules T1 to T6.
  * Thread: a context and all connections made from the context belong to one thread at a time.
  *
  *   socket -> tls_decrypt() -> plain text          plain text -> tls_encrypt() -> socket
@@ -35,6 +35,15 @@ struct tls_context;
 struct tls_files {
     const char *ca;
     const char *certificate, *key; /* both NULL: a client that connects as nobody */
+    const char *crl;               /* revocation lists; NULL = none */
+};
+
+/* T6: a summary of a context's revocation lists. */
+struct tls_revocations {
+    bool has_file;
+    uint32_t count;     /* of revoked certificates */
+    uint32_t checksum;  /* of their serial numbers; the order and the lists' dates do not count */
+    int64_t outdated_s; /* the earliest date for which a list announces its successor; INT64_MAX = none */
 };
 
 /* Read the files, and check that the key is private and matches. Blocks. Errors: EINVAL, ENOMEM. */
@@ -43,7 +52,8 @@ int tls_context_open(const struct tls_files *files, struct tls_context **ret, ch
 void tls_context_close(struct tls_context *context);
 /* Our certificate; zeros if there is none. */
 const struct certificate *tls_context_certificate(const struct tls_context *context);
-/* Whether both have the same CAs and the same certificate. */
+const struct tls_revocations *tls_context_revocations(const struct tls_context *context);
+/* Whether both have the same CAs, the same certificate and the same revocation lists. */
 bool tls_context_equals(const struct tls_context *one, const struct tls_context *other);
 /* Check that an end with the same CAs would now accept our certificate as this node. Returns 0 or EHANDSHAKE.
  * ret_ca_expires_s  when the CA that signed our certificate expires */
@@ -118,8 +128,8 @@ const struct holder *tls_other(const struct tls *tls);
 int64_t tls_expires_s(const struct tls *tls);
 /* Whether the connection was opened with another context than `current`. */
 bool tls_is_old(const struct tls *tls, const struct tls_context *current);
-/* Whether the other end's certificate has not expired, and `current` still has that certificate's CA. If not, fills
- * `why`; the connection stays usable. Only compares, so all connections may be asked every second. */
+/* Whether the other end's certificate has not expired, and `current` has that certificate's CA and does not revoke it.
+ * If not, fills `why`; the connection stays usable. Only compares, so all connections may be asked every second. */
 bool tls_is_valid(const struct tls *tls, const struct tls_context *current, int64_t now_s, char why[TLS_WHY_BYTES_MAX]);
 
 #endif

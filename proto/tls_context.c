@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tls_context.c - turns three files into OpenSSL's settings for all roles. Thread: the owner's.
+/* tls_context.c - turns the files into OpenSSL's settings for all roles. Thread: the owner's.
  * Only the CA file is trusted, never the system's CAs. Sessions are not resumed, so each connection shows a certificate. */
 #include <string.h>
 
@@ -70,6 +70,7 @@ int tls_context_open(const struct tls_files *files, struct tls_context **ret, ch
     if (context == NULL) return tls_explain(why, LOCKSTEP_ENOMEM, "out of memory");
     context->references = 1;
     int rc = tls_context_read(context, files, why);
+    if (rc == 0) rc = crl_list_load(context, files->crl, why);
     if (rc == 0)
         *ret = context;
     else
@@ -80,6 +81,7 @@ int tls_context_open(const struct tls_files *files, struct tls_context **ret, ch
 void tls_context_close(struct tls_context *context)
 {
     if (context == NULL || --context->references > 0) return;
+    crl_list_close(&context->crls);
     x509_list_close(&context->chain);
     BIO_meth_free(context->wire);
     SSL_CTX_free(context->ssl);
@@ -92,6 +94,11 @@ const struct certificate *tls_context_certificate(const struct tls_context *cont
     return &context->own;
 }
 
+const struct tls_revocations *tls_context_revocations(const struct tls_context *context)
+{
+    return &context->revocations;
+}
+
 static bool x509_list_equals(const struct x509_list *one, const struct x509_list *other)
 {
     bool equal = one->count == other->count;
@@ -101,7 +108,8 @@ static bool x509_list_equals(const struct x509_list *one, const struct x509_list
 
 bool tls_context_equals(const struct tls_context *one, const struct tls_context *other)
 {
-    return x509_list_equals(&one->authorities, &other->authorities) && x509_list_equals(&one->chain, &other->chain);
+    return x509_list_equals(&one->authorities, &other->authorities) && x509_list_equals(&one->chain, &other->chain) &&
+           crl_list_equals(&one->crls, &other->crls);
 }
 
 static int tls_context_verify(const struct tls_context *context, int purpose, int64_t *ret_ca_expires_s, char *why)
@@ -113,6 +121,7 @@ static int tls_context_verify(const struct tls_context *context, int purpose, in
                 X509_STORE_CTX_init(store, SSL_CTX_get_cert_store(context->ssl), context->chain.at[0], intermediates) &&
                 X509_STORE_CTX_set_purpose(store, purpose);
     int rc = good ? x509_verify(store, ret_ca_expires_s, why) : tls_explain(why, LOCKSTEP_EHANDSHAKE, "out of memory");
+    if (rc == 0) rc = crl_chain_check(context, X509_STORE_CTX_get0_chain(store), why);
     X509_STORE_CTX_free(store);
     return rc;
 }

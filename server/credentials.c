@@ -7,6 +7,7 @@
  * 4  A refused source is tried again, because a certificate can become valid without a change of any file. */
 #include "server/credentials.h"
 
+#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -18,7 +19,7 @@
 #define LOOK_NS  UINT64_C(500000000)
 #define RETRY_NS UINT64_C(30000000000)
 
-enum { SOURCES = 2, SOURCE_FILES_MAX = 3 };
+enum { SOURCES = 2, SOURCE_FILES_MAX = 4 };
 
 struct file_stamp {
     ino_t inode;
@@ -47,10 +48,20 @@ struct credentials {
     uint64_t look_ns;
 };
 
+/* T6: the default file need not exist. But a file that disappears must not make revoked certificates valid again. */
+static const char *credentials_crl_path(const struct credentials *credentials)
+{
+    const struct server_tls_options *tls = &credentials->options->tls;
+    const struct tls_context *context = credentials->policy.context;
+    struct stat about;
+    bool is_needed = tls->needs_crl || (context != NULL && tls_context_revocations(context)->has_file);
+    return is_needed || stat(tls->crl, &about) == 0 || errno != ENOENT ? tls->crl : NULL;
+}
+
 static bool credentials_read_certificates(struct credentials *credentials, struct outcome_text *outcome)
 {
     const struct server_options *o = credentials->options;
-    const struct tls_files files = {o->tls.ca, o->tls.certificate, o->tls.key};
+    const struct tls_files files = {o->tls.ca, o->tls.certificate, o->tls.key, credentials_crl_path(credentials)};
     struct tls_policy *policy = &credentials->policy;
     struct tls_context *context;
     int64_t ca_expires_s;
@@ -72,6 +83,9 @@ static bool credentials_read_certificates(struct credentials *credentials, struc
     policy->ca_expires_s = ca_expires_s;
     text_append(outcome->text, sizeof outcome->text, "%s, signed by CA %s, valid until %s", certificate_title(own).text,
                 own->issuer, certificate_date(own->expires_s).text);
+    if (files.crl != NULL)
+        text_append(outcome->text, sizeof outcome->text, ", revoked=%u",
+                    tls_context_revocations(policy->context)->count);
     return true;
 }
 
@@ -149,7 +163,7 @@ int credentials_open(const struct server_options *options, struct credentials **
                              .sources = {
                                  {.name = "certificates",
                                   .read = credentials_read_certificates,
-                                  .paths = {tls->ca, tls->certificate, tls->key}},
+                                  .paths = {tls->ca, tls->certificate, tls->key, tls->crl}},
                                  {.name = "rights", .read = credentials_read_access, .paths = {options->config_path}},
                              }};
     for (unsigned i = 0; i < SOURCES; i++) {

@@ -109,6 +109,7 @@ enum {
     TLS_CA,
     TLS_CERTIFICATE,
     TLS_KEY,
+    TLS_CRL,
     TLS_PEERS,
     TLS_CLIENTS,
     DATA,
@@ -198,6 +199,8 @@ static const struct setting settings[SETTINGS] = {
                          "The file with this node's certificate. {node} stands for the node's name."},
     [TLS_KEY] = {"tls.key", KIND_TEXT, PLACE(tls.key), 0, 0, "tls/{node}.key",
                  "The file with the certificate's private key."},
+    [TLS_CRL] = {"tls.crl", KIND_TEXT, PLACE(tls.crl), 0, 0, "tls/ca.crl",
+                 "The file with the lists of revoked certificates. It may be missing only if this key is not set."},
     [TLS_PEERS] = {"tls.peers", KIND_TLS_MODE, PLACE(tls.peers), 0, 0, "require",
                    "TLS between members. accept and prefer also allow plain text, while TLS is being turned on."},
     [TLS_CLIENTS] = {"tls.clients", KIND_TLS_MODE, PLACE(tls.clients), 0, 0, "require",
@@ -753,7 +756,8 @@ static int tls_options_finish(struct reader *reader)
                         "[access] has no effect without certificates that name the clients; add [tls]");
     }
     int rc = 0;
-    for (unsigned i = TLS_CA; tls->on && rc == 0 && i <= TLS_KEY; i++) rc = tls_path_resolve(reader, i);
+    for (unsigned i = TLS_CA; tls->on && rc == 0 && i <= TLS_CRL; i++) rc = tls_path_resolve(reader, i);
+    tls->needs_crl = reader->sources[TLS_CRL].origin != ORIGIN_USUAL;
     return rc;
 }
 

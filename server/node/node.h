@@ -35,7 +35,7 @@ enum {
     NODE_WARNINGS_MAX = 16,
     NODE_WARNING_BYTES = 512,
     NODE_WARNING_OWN = RAFT_MEMBERS_MAX,
-    NODE_OWNER_WARNINGS_MAX = 4,
+    NODE_OWNER_WARNINGS_MAX = 5,
     NODE_FORWARDS_MAX = 4096, /* commands and queries of a follower that wait for the leader's answer */
     /* The map of data.mdb has this many times the size of the blocks that are kept behind a snapshot, because it
      * must never become full. */

@@ -392,6 +392,18 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "Nothing changes. The setting is meant for the time in which a running cluster moves to TLS.",
             .to_do = "When all clients and nodes have certificates, set tls.clients and tls.peers to \"require\".",
         },
+    [PROBLEM_CRL_OUTDATED] =
+        {
+            .code = "crl_outdated",
+            .level = LEVEL_WARN,
+            .cell = "CRL outdated",
+            .sentence = "The revocation list of NODE is outdated.",
+            .advice = "Get the current revocation list from the CA.",
+            .meaning = "The date for the next update of a list in tls.crl has passed. The CA may have revoked more "
+                       "certificates since.",
+            .by_itself = "The node refuses the certificates in the old list, and accepts all other valid certificates.",
+            .to_do = "Replace the file, and check the job that fetches it. The node takes the file without a restart.",
+        },
     [PROBLEM_CLIENTS_FULL] =
         {
             .code = "clients_full",

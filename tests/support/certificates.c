@@ -21,6 +21,7 @@ void certificates_open(struct certificates *certificates, const char *cluster)
     *certificates = (struct certificates){.folder = "/tmp/lockstep-tls-XXXXXX"};
     must_succeed(mkdtemp(certificates->folder) == NULL, "no temporary folder");
     text_append(certificates->ca, sizeof certificates->ca, "%s/ca.pem", certificates->folder);
+    text_append(certificates->crl, sizeof certificates->crl, "%s/ca.crl", certificates->folder);
     certificates_add(certificates, (struct certificate_request){.kind = HOLDER_CA, .cluster = cluster});
 }
 
@@ -41,6 +42,17 @@ void certificates_add(struct certificates *certificates, struct certificate_requ
     must_succeed(certificate_make(&request, why), why);
 }
 
+unsigned certificates_revoke(struct certificates *certificates, const char *name, bool keeps_key)
+{
+    char path[160] = "", why[TLS_WHY_BYTES_MAX];
+    unsigned count = 0;
+    text_append(path, sizeof path, "%s/%s.pem", certificates->folder, name);
+    must_succeed(
+        certificate_revoke(&(struct revocation_request){certificates->folder, path, name, keeps_key}, &count, why),
+        why);
+    return count;
+}
+
 struct tls_files certificates_files(struct certificates *certificates, enum holder_kind kind, const char *name)
 {
     if (name == NULL) return (struct tls_files){.ca = certificates->ca};
@@ -49,7 +61,8 @@ struct tls_files certificates_files(struct certificates *certificates, enum hold
     text_append(certificates->key, sizeof certificates->key, "%s/%s.key", certificates->folder, name);
     if (access(certificates->certificate, F_OK) != 0)
         certificates_add(certificates, (struct certificate_request){.kind = kind, .name = name});
-    return (struct tls_files){certificates->ca, certificates->certificate, certificates->key};
+    const char *crl = access(certificates->crl, F_OK) == 0 ? certificates->crl : NULL;
+    return (struct tls_files){certificates->ca, certificates->certificate, certificates->key, crl};
 }
 
 struct tls_context *certificates_context(struct certificates *certificates, enum holder_kind kind, const char *name)

@@ -8,7 +8,7 @@
 
 struct certificates {
     char folder[64];
-    char ca[160], certificate[160], key[160]; /* the memory of certificates_files() */
+    char ca[160], certificate[160], key[160], crl[160]; /* the memory of certificates_files() */
 };
 
 /* Make the folder and a new CA. */
@@ -18,6 +18,8 @@ void certificates_close(struct certificates *certificates);
 
 /* certificate_make() in the folder. */
 void certificates_add(struct certificates *certificates, struct certificate_request request);
+/* certificate_revoke() for a name. Returns the count. */
+unsigned certificates_revoke(struct certificates *certificates, const char *name, bool keeps_key);
 /* The paths for a holder, valid until the next call. A missing certificate is made. name  NULL = only the CA */
 struct tls_files certificates_files(struct certificates *certificates, enum holder_kind kind, const char *name);
 /* A context from these paths, which the caller closes. */

@@ -38,6 +38,54 @@ class Certificates(Case):
         self.cert("node", "n1", "--new-key")
         self.assertNotEqual(key.read_bytes(), before)
 
+    def test_openssl_reads_our_revocation_list(self):  # T6
+        self.cert("ca", "--cluster", "demo")
+        for name in "ab":
+            self.cert("client", name)
+        self.assertEqual(self.cert("revoke", "tls/a.pem")["revoked"], 1)
+        for name, code in (("a", 2), ("b", 0)):
+            self.run_here(*f"openssl verify -x509_strict -crl_check -CAfile tls/ca.pem -CRLfile tls/ca.crl tls/{name}.pem".split(), code=code)
+
+    def test_an_outdated_list_of_a_root_ca_revokes_an_intermediate_ca_and_a_forged_list_is_refused(self):  # T6
+        def openssl(words):
+            self.run_here("openssl", *words.split())
+
+        def make(name, signer, *extensions):
+            openssl(f"req -x509 -config empty -newkey ed25519 -nodes -keyout {name}.key -out {name}.pem -subj /CN={name.rstrip('2')} "
+                    + (f"-CA {signer}.pem -CAkey {signer}.key " if signer else "") + " ".join("-addext " + e for e in extensions))
+
+        def publish(signer):
+            openssl(f"ca -config ca.cnf -cert {signer}.pem -keyfile {signer}.key -gencrl -out list.pem "
+                    "-crl_lastupdate 20010101000000Z -crl_nextupdate 20010102000000Z")
+            openssl(f"crl -in list.pem -outform DER -out {cluster.authority.folder}/ca.crl")
+
+        def status(code):
+            flags = ["--ca", cluster.identity.ca, "--certificate", "admin.pem", "--key", "admin.key"]
+            result = process.run([settings.PROGRAM, "status", "--to", node.client_endpoint, *flags], directory=self.directory)
+            self.assertEqual(result[0] == 4, code == 4, result)
+            return result[1] + result[2]
+
+        cluster, here = self.cluster(nodes=1, tls=True), pathlib.Path(self.directory)
+        node = cluster["n1"]
+        (here / "empty").touch()
+        (here / "ca.cnf").write_text("[ca]\ndefault_ca = c\n[c]\ndatabase = index\ndefault_md = default\n")
+        (here / "index").touch()
+        for name, signer in (("root", None), ("root2", None), ("issuing", "root")):
+            make(name, signer, "basicConstraints=critical,CA:TRUE")
+        make("admin", "issuing", f"subjectAltName=URI:lockstep://{cluster.name}/client/admin", "extendedKeyUsage=clientAuth")
+        for file, more in ((here / "admin.pem", "issuing.pem"), (cluster.identity.ca, "root.pem")):
+            file.write_text(file.read_text() + (here / more).read_text())
+        publish("root")
+        cluster.start().settled()
+        self.assertIn("revocation list is outdated", " ".join(node.status_now().warnings))
+        status(0)
+        openssl("ca -config ca.cnf -cert root.pem -keyfile root.key -revoke issuing.pem")
+        for signer, words in (("root2", "has a list that its CA has not signed"), ("root", "revoked=1")):
+            publish(signer)
+            until(lambda: words in node.output.read_text(), settings.patience(20), node.tail)
+        self.assertIn("as revoked", status(4))
+        cluster.stop()
+
     def test_mistakes_change_no_file(self):
         self.assertIn("--cluster", self.cert("ca", code=2)["text"])
         self.assertIn("cert ca", self.cert("client", "a", code=2)["text"])
@@ -46,7 +94,8 @@ class Certificates(Case):
         folder = pathlib.Path(self.directory, "tls")
         before = {file: file.read_bytes() for file in folder.iterdir()}
         for words, code in (("ca", 5), ("client ca --new-key", 5), ("node a --host h", 5), ("client ../b", 2), ("node n1", 2),
-                            ("node n1 --host h:1", 2), ("client b --valid 0s", 2), ("ca --rotate --retire", 2)):
+                            ("node n1 --host h:1", 2), ("client b --valid 0s", 2), ("ca --rotate --retire", 2),
+                            ("revoke b", 2), ("revoke ca", 2), ("revoke tls/a.pem --old-keys", 2)):
             self.cert(*words.split(), code=code)
         self.assertEqual({file: file.read_bytes() for file in folder.iterdir()}, before)
 

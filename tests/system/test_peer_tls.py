@@ -3,7 +3,7 @@
 import shutil
 import signal
 
-from harness import peer, ports, settings
+from harness import peer, ports, process, settings
 from harness.api import APPLIED
 from harness.case import Case, main
 from harness.cluster import Office, until
@@ -120,6 +120,20 @@ class Expiry(PeerCase):
         wait_logged(expiring, "refused our certificate")
         cluster.authority.node(expiring.name)
         cluster.wait_equal()
+
+    def test_a_revoked_member_is_out_until_it_has_a_new_key(self):  # T6, P4
+        cluster = self.secured().start()
+        cluster.settled()
+        wait_connected(cluster)
+        cluster.authority.cert("revoke", "n3")
+        for node in (cluster["n1"], cluster["n2"]):
+            wait_logged(node, "n3 is disconnected: the certificate of node n3 of cluster system is revoked")
+        client = cluster.authority.client("ops")
+        code, _, errors = process.run([settings.PROGRAM, "status", "--to", cluster["n3"].client_endpoint, *client.flags(),
+                                       "--crl", cluster.authority.folder / "ca.crl"])
+        self.assertEqual((code, "n3 of cluster system is revoked" in errors), (4, True), errors)
+        cluster.authority.node("n3")
+        wait_connected(cluster)
 
 
 class Hostile(PeerCase):

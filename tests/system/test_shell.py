@@ -126,7 +126,7 @@ class Tables(Terminal):
         node.write(b"put b 1")
         node.kill()
         for line in ("log inspect n1 --from 1 --frames", "snapshot list n1", "backup create n1 --to copy", "cert ca",
-                     "cert node n1", "cert client ops", "cert show tls/n1.pem"):
+                     "cert node n1", "cert client ops", "cert show tls/n1.pem", "cert revoke ops"):
             self.fits(*line.split())
         self.assertRegex(self.lockstep("log", "inspect", "n1", "--from", "1", "--wide"), r"Z  (data.mdb|journal)@\d+\n")
 

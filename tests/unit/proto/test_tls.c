@@ -148,6 +148,61 @@ START_TEST(a_connection_is_valid_until_expiry_or_the_retirement_of_the_ca)
 }
 END_TEST
 
+static void node_reload(void)
+{
+    tls_context_close(node);
+    node = certificates_context(&made, HOLDER_NODE, "n1");
+}
+
+/* Whether `node` accepts a new connection of this context. */
+static bool is_accepted(struct tls_context *context)
+{
+    tls_close(dialler);
+    tls_close(port);
+    ck_assert_int_eq(tls_open(context, TLS_CLIENT_DIALS, NULL, &dialler), 0);
+    ck_assert_int_eq(tls_open(node, TLS_CLIENT_PORT, NULL, &port), 0);
+    certificates_handshake(dialler, port);
+    return tls_is_ready(port);
+}
+
+START_TEST(a_revocation_ends_every_certificate_of_a_key_also_during_a_rotation) /* T6 */
+{
+    struct tls_context *first = certificates_context(&made, HOLDER_CLIENT, "billing");
+    struct tls_context *innocent = certificates_context(&made, HOLDER_CLIENT, "shop");
+    if (_i == 1) certificates_add(&made, (struct certificate_request){.kind = HOLDER_CA, .new_key = true});
+    certificates_add(&made, (struct certificate_request){.kind = HOLDER_CLIENT, .name = "billing"});
+    struct tls_context *renewed = certificates_context(&made, HOLDER_CLIENT, "billing");
+    ck_assert(is_accepted(first));
+    ck_assert_uint_eq(certificates_revoke(&made, "billing", true), 0);
+    ck_assert_uint_eq(certificates_revoke(&made, "billing", false), 2);
+    ck_assert_uint_eq(certificates_revoke(&made, "billing", false), 0);
+    node_reload();
+    ck_assert(!tls_is_valid(port, node, time(NULL), why));
+    assert_says(why, "client billing of cluster demo is revoked");
+    ck_assert(!is_accepted(first) && !is_accepted(renewed));
+    assert_says(tls_why(port), "client billing of cluster demo is revoked");
+    assert_says(tls_why(dialler), "as revoked");
+    ck_assert(is_accepted(innocent));
+
+    certificates_add(&made, (struct certificate_request){.kind = HOLDER_CLIENT, .name = "billing"});
+    struct tls_context *fresh = certificates_context(&made, HOLDER_CLIENT, "billing");
+    ck_assert_int_ne(EVP_PKEY_eq(X509_get0_pubkey(fresh->chain.at[0]), X509_get0_pubkey(first->chain.at[0])), 1);
+    ck_assert(is_accepted(fresh));
+    certificates_add(&made, (struct certificate_request){.kind = HOLDER_CLIENT, .name = "billing", .new_key = true});
+    ck_assert_uint_eq(certificates_revoke(&made, "billing", true), 1);
+    ck_assert_int_eq(certificate_retire(made.folder, why), 0);
+    certificates_add(&made, (struct certificate_request){.kind = HOLDER_NODE, .name = "n1"});
+    node_reload(); /* the list of a retired CA does no harm */
+    ck_assert(!is_accepted(fresh));
+    assert_says(tls_why(port), "is revoked");
+    ck_assert_uint_eq(tls_context_revocations(node)->count, 3);
+    tls_context_close(fresh);
+    tls_context_close(renewed);
+    tls_context_close(innocent);
+    tls_context_close(first);
+}
+END_TEST
+
 START_TEST(small_parts_share_a_record_and_a_goodbye_leaves_the_way_back_open)
 {
     shake(HOLDER_CLIENT, "billing", TLS_CLIENT_DIALS, TLS_CLIENT_PORT, NULL);
@@ -214,7 +269,7 @@ END_TEST
 static void files_fail(const char *ca, const char *certificate, const char *key, const char *words)
 {
     struct tls_context *context;
-    ck_assert_int_eq(tls_context_open(&(struct tls_files){ca, certificate, key}, &context, why), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(tls_context_open(&(struct tls_files){ca, certificate, key, NULL}, &context, why), LOCKSTEP_EINVAL);
     assert_says(why, words);
 }
 
@@ -244,6 +299,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, each_refusal_has_a_sentence_at_both_ends, 0, sizeof refusals / sizeof *refusals);
     tcase_add_test(tests, a_client_cannot_pose_as_a_server);
     tcase_add_test(tests, a_connection_is_valid_until_expiry_or_the_retirement_of_the_ca);
+    tcase_add_loop_test(tests, a_revocation_ends_every_certificate_of_a_key_also_during_a_rotation, 0, 2);
     tcase_add_test(tests, small_parts_share_a_record_and_a_goodbye_leaves_the_way_back_open);
     tcase_add_test(tests, a_huge_handshake_is_refused);
     tcase_add_loop_test(tests, tls_1_2_and_a_flood_of_key_updates_are_refused, 0, 2);

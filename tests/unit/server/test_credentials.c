@@ -102,6 +102,28 @@ START_TEST(only_a_good_and_different_certificate_replaces_the_context)
 }
 END_TEST
 
+START_TEST(a_revocation_list_may_appear_but_not_disappear) /* T6 */
+{
+    char usual[128];
+    snprintf(usual, sizeof usual, "%s/tls", made.folder);
+    ck_assert_int_eq(symlink(".", usual), 0);
+    ck_assert(!starts(SECURED "crl = 'ca.crl'\n") && strstr(why, "ca.crl cannot be read") != NULL);
+    ck_assert_msg(starts(SECURED), "%s", why);
+    const struct tls_policy *policy = credentials_policy(credentials);
+    certificates_files(&made, HOLDER_NODE, "n2");
+    certificates_revoke(&made, "n2", false);
+    look(2);
+    ck_assert_uint_eq(tls_context_revocations(policy->context)->count, 1);
+    for (int step = 0; step < 3; step++) {
+        if (step == 0) certificates_revoke(&made, "n1", false);
+        if (step == 1) ck_assert_int_eq(truncate(made.crl, 100), 0);
+        if (step == 2) ck_assert_int_eq(unlink(made.crl), 0);
+        look(2);
+        ck_assert_uint_eq(tls_context_revocations(policy->context)->count, 1);
+    }
+}
+END_TEST
+
 START_TEST(rights_follow_a_settled_and_whole_file_even_beside_a_bad_key)
 {
     ck_assert(starts(SECURED "[access]\nz = []\ny = []\nops = ['read', 'recover']\n"));
@@ -122,6 +144,7 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, a_wrong_start_is_refused_with_the_reason);
     tcase_add_test(tests, only_a_good_and_different_certificate_replaces_the_context);
+    tcase_add_test(tests, a_revocation_list_may_appear_but_not_disappear);
     tcase_add_test(tests, rights_follow_a_settled_and_whole_file_even_beside_a_bad_key);
 }
 

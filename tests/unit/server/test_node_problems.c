@@ -269,6 +269,12 @@ static void plain_text(bool on)
     cluster_owner_warns(cluster, follower, on ? &warning : NULL);
 }
 
+static void crl_old(bool on)
+{
+    static const struct node_owner_warning warning = {PROBLEM_CRL_OUTDATED, "this node's revocation list is outdated"};
+    cluster_owner_warns(cluster, follower, on ? &warning : NULL);
+}
+
 static void many_clients(bool on)
 {
     set_host(follower, (struct node_host){.connections = on ? 9412 : 9000, .connections_max = 10000});
@@ -460,6 +466,7 @@ static const struct {
     [PROBLEM_LOG_TIME_AHEAD] = {clocks_set_back, LEVEL_WARN, 1, "or rewind log time.|lockstep time rewind"},
     [PROBLEM_CERTIFICATE_ENDS] = {certificate_old, LEVEL_WARN, 1, "nF's certificate expires.|"},
     [PROBLEM_TLS_OPTIONAL] = {plain_text, LEVEL_OK, 1, "nF: clients need no TLS.|Require it.|"},
+    [PROBLEM_CRL_OUTDATED] = {crl_old, LEVEL_WARN, 1, "nF's revocation list is outdated.|"},
     [PROBLEM_CLIENTS_FULL] = {many_clients, LEVEL_WARN, 1,
                               "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise the "
                               "limit.|lockstep top --clients --to nF:1"},
