@@ -21,7 +21,7 @@ enum {
     FORMAT(CONFIGURATION, 5, 5),  /* storage/configuration.c */
     FORMAT(BIRTH, 1, 1),          /* storage/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */
-    FORMAT(SESSIONS, 1, 1),       /* statemachine/sessions.c */
+    FORMAT(SESSIONS, 2, 2),       /* statemachine/sessions.c */
     FORMAT(ENTITIES, 1, 1),       /* statemachine/entities/state.c */
 
     /* Between running processes. PEER_PROTOCOL covers the fields and bodies of all peer messages. */

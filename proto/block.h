@@ -50,11 +50,12 @@ enum block_flag {
 };
 
 /* The receiver of a command: the user's machine, or the runner, which keeps the sessions. Commands for sessions have
- * no payload. */
+ * no payload, unless noted. */
 enum command_kind {
     COMMAND_MACHINE = 0,
     /* session: id of the new session.
-     * seq: how many sessions the client may have (E8); 0 = no limit. */
+     * seq: how many sessions the client may have (E9); 0 = no limit.
+     * payload: if there is a limit and the client has no name, the client's address. */
     COMMAND_SESSION_OPEN = 1,
     COMMAND_SESSION_KEEP = 2,  /* session: id of the session */
     COMMAND_SESSION_CLOSE = 3, /* session: id of the session */

@@ -75,9 +75,9 @@ uint32_t channel_base_crc(const struct block_base *base)
     return crc32c(words, sizeof words);
 }
 
-uint64_t channel_request_hash(uint64_t entity, const uint8_t *bytes, size_t count)
+uint64_t channel_request_hash(uint64_t entity, const char *client, const uint8_t *bytes, size_t count)
 {
-    return XXH3_64bits_withSeed(bytes, count, entity);
+    return XXH3_64bits_withSeed(bytes, count, XXH3_64bits_withSeed(client, strlen(client), entity));
 }
 
 bool runner_hashes_differ(const struct runner_hashes *a, const struct runner_hashes *b)
@@ -148,13 +148,14 @@ void channel_application_take(struct channel *channel, struct application *ret)
     }
 }
 
-/* X7: whether this is the command that failed, or a later command with the same bytes. */
+/* X7: whether this is the command that failed, or a later command of its client with the same bytes. */
 static bool channel_skip_covers(const struct skipped_command *skip, const struct command_view *view)
 {
     if (view->position == skip->position)
         return view->header.kind == COMMAND_MACHINE || command_is_tick(view->header.kind);
     return view->position > skip->position && view->position <= skip->last && view->header.kind == COMMAND_MACHINE &&
-           channel_request_hash(view->header.entity, view->payload, view->header.bytes) == skip->mark.hash;
+           channel_request_hash(view->header.entity, view->client, view->payload, view->header.bytes) ==
+               skip->mark.hash;
 }
 
 /* The commands are searched in the original block, because the machine can change the copy at any time. */

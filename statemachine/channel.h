@@ -163,8 +163,9 @@ struct state_begin {
 
 struct query_record {
     uint64_t entity;
-    raft_index min_index;  /* the query runs when this block has been applied */
-    uint64_t session, seq; /* not 0: the record asks for the outcome of this command */
+    raft_index min_index;                  /* the query runs when this block has been applied */
+    uint64_t session, seq;                 /* not 0: the record asks for the outcome of this command */
+    char client[COMMAND_CLIENT_BYTES_MAX]; /* "" = no name */
 };
 
 struct answer_record {
@@ -211,8 +212,9 @@ void channel_prepare(void *memory, const struct runner_setup *setup);
 struct channel channel_at(void *memory, const struct runner_setup *setup);
 /* A snapshot's base becomes the base of the log, so the node checks that no wild write has changed it. */
 uint32_t channel_base_crc(const struct block_base *base);
-/* X7, X8: the hash by which commands or queries with the same bytes are recognised. */
-uint64_t channel_request_hash(uint64_t entity, const uint8_t *bytes, size_t count);
+/* X7, X8: the hash by which commands or queries with the same bytes are recognised. The client's name counts,
+ * because a machine may fail for one client only, and that client must not be able to block the requests of others. */
+uint64_t channel_request_hash(uint64_t entity, const char *client, const uint8_t *bytes, size_t count);
 
 /* --- for the runner --- */
 

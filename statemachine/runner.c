@@ -354,12 +354,15 @@ static void finish_command(struct runner *runner)
 static void open_session(struct runner *runner, struct reply *ret)
 {
     struct lockstep_command *command = &runner->run.command;
-    if (command->seq != 0 && sessions_count_owned(runner->sessions, command->session) >= command->seq) { /* E8 */
+    char address[COMMAND_CLIENT_BYTES_MAX] = "";
+    if (command->payload_bytes < sizeof address) memcpy(address, command->payload, command->payload_bytes);
+    if (command->seq != 0 &&
+        sessions_count_owned(runner->sessions, command->client, address) >= command->seq) { /* E9 */
         ret->error = LOCKSTEP_EFULL;
         ret->code = SESSIONS_CODE_SHARE;
         return;
     }
-    ret->error = sessions_begin(runner->sessions, command->session);
+    ret->error = sessions_begin(runner->sessions, command->session, command->client, address);
     if (ret->error != 0) return;
     ret->body = (const uint8_t *)&command->session;
     ret->body_bytes = sizeof command->session;
@@ -386,7 +389,8 @@ static bool apply_in_runner(struct runner *runner)
     switch (command->kind) {
     case COMMAND_MACHINE:
     case COMMAND_SKIPPED:
-        if (command->session == 0 || sessions_judge(runner->sessions, command->session, command->seq, &answer)) {
+        if (command->session == 0 ||
+            sessions_judge(runner->sessions, command->session, command->client, command->seq, &answer)) {
             if (command->kind == COMMAND_MACHINE) return false;
             skip_command(runner, &answer);
         }
@@ -397,8 +401,8 @@ static bool apply_in_runner(struct runner *runner)
         if (runner->table.due_ns != NULL) return false;
         break;
     case COMMAND_SESSION_OPEN: open_session(runner, &answer); break;
-    case COMMAND_SESSION_KEEP: answer.error = sessions_keep(runner->sessions, command->session); break;
-    case COMMAND_SESSION_CLOSE: answer.error = sessions_end(runner->sessions, command->session); break;
+    case COMMAND_SESSION_KEEP: answer.error = sessions_keep(runner->sessions, command->session, command->client); break;
+    case COMMAND_SESSION_CLOSE: answer.error = sessions_end(runner->sessions, command->session, command->client); break;
     default: /* T61: never skip an unknown kind */
         runner_log(runner, "position %" PRIu64 " is of kind %" PRIu32 ", which this version does not know",
                    command->position, command->kind);
@@ -426,8 +430,8 @@ static void suspect_publish(struct runner *runner)
     board_set(&runner->board->suspect_session, command->session);
     board_set(&runner->board->suspect_seq, command->seq);
     /* The kind counts, so that a skipped tick does not bar empty commands. */
-    board_set(&runner->board->suspect_hash,
-              channel_request_hash(command->entity - command->kind, command->payload, command->payload_bytes));
+    board_set(&runner->board->suspect_hash, channel_request_hash(command->entity - command->kind, command->client,
+                                                                 command->payload, command->payload_bytes));
 }
 
 /* Find the next command for the machine. Commands that the runner handles itself are finished on the way. false = the run
@@ -551,15 +555,16 @@ static void query_answer(struct lockstep_replies *replies, enum lockstep_outcome
 }
 
 /* Run a query. The machine's reply is written directly to its place in the queue. */
-static void run_query(struct runner *runner, uint64_t entity, const uint8_t *bytes, size_t count, uint8_t *room,
-                      struct reply *ret)
+static void run_query(struct runner *runner, const struct query_record *record, const uint8_t *bytes, size_t count,
+                      uint8_t *room, struct reply *ret)
 {
     struct query_run *query = &runner->query;
-    *query = (struct query_run){.face = {.size = sizeof query->face, .answer = query_answer}, .answer = room};
+    *query = (struct query_run){.face = {.size = sizeof query->face, .answer = query_answer, .client = record->client},
+                                .answer = room};
     ret->error = LOCKSTEP_EINVAL;
     if (runner->table.query == NULL) return;
     runner_enter(runner, CALL_QUERY);
-    int rc = runner->table.query(runner->machine, entity, bytes, count, &query->face);
+    int rc = runner->table.query(runner->machine, record->entity, bytes, count, &query->face);
     runner_enter(runner, CALL_NONE);
     board_count(&runner->board->queries_run);
     if (rc != 0 || !query->answered || query->failed) return;
@@ -573,7 +578,7 @@ static void run_query(struct runner *runner, uint64_t entity, const uint8_t *byt
 static void run_outcome(struct runner *runner, const struct query_record *query, struct reply *ret)
 {
     *ret = (struct reply){0};
-    (void)sessions_find(runner->sessions, query->session, query->seq, ret);
+    (void)sessions_find(runner->sessions, query->session, query->client, query->seq, ret);
     board_count(&runner->board->queries_run);
 }
 
@@ -612,7 +617,7 @@ static bool step_query(struct runner *runner)
     else if (query.session != 0)
         run_outcome(runner, &query, &reply);
     else
-        run_query(runner, query.entity, record.bytes + sizeof query, record.count - sizeof query, room, &reply);
+        run_query(runner, &query, record.bytes + sizeof query, record.count - sizeof query, room, &reply);
     mailbox_pass(&runner->channel.queries);
     (void)mailbox_release(&runner->channel.queries); /* the answer wakes the node anyway */
     size_t bytes = answer_write(runner, room, &reply, NULL);

@@ -26,10 +26,12 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include <xxhash.h>
+
 #include "base/assert.h"
-#include "base/crc32c.h"
 #include "base/formats.h"
 #include "lockstep/errors.h"
+#include "proto/block.h"
 
 #define NONE UINT32_MAX
 #define FILL (UINT64_C(1) << 63) /* bit 63, which no session id has */
@@ -42,8 +44,23 @@ enum {
     FIRST_OFFSET = 8, /* because 0 means "no offset" */
 };
 
+/* The client's name, padded with zeros. An empty name is followed by the client's address. So as a string this is the
+ * name that may use a session (E8), and all bytes together say for whom the session counts (E9). */
+struct session_owner {
+    char name[COMMAND_CLIENT_BYTES_MAX];
+};
+
+/* The number of an owner's sessions. Tallies are derived from the sessions, and are not part of a snapshot. */
+struct tally {
+    struct session_owner owner;
+    uint32_t count;
+    uint32_t next; /* the next tally in the bucket, or in the list of free tallies; 0 = none */
+};
+
 struct session {
-    uint64_t id; /* 0 = the slot is free */
+    uint64_t id;     /* 0 = the slot is free */
+    uint64_t weight; /* of the id and the owner, for the hash */
+    struct session_owner owner;
     uint64_t touched_ns;
     uint64_t highest;  /* highest seq seen; 0 = none yet */
     uint64_t seen_sum; /* the sum of scramble(seq) over all set bits, for the hash */
@@ -101,8 +118,10 @@ struct sessions {
     uint64_t *reply_buckets;
     uint64_t reply_bucket_mask;
     struct lockstep_hash hash;
-    struct frozen *frozen;          /* NULL = the state is not frozen */
-    uint32_t owned[SESSION_OWNERS]; /* E8: open sessions, by the owner's bits of their ids */
+    struct frozen *frozen; /* NULL = the state is not frozen */
+    struct tally *tallies; /* numbered from 1; tally 0 stays empty */
+    uint32_t *tally_buckets;
+    uint32_t tallies_used, tally_free;
 };
 
 /* The last step of splitmix64. */
@@ -192,7 +211,10 @@ int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct
     s->buckets = calloc(buckets, sizeof *s->buckets);
     s->replies = calloc(1, limits->replies_bytes);
     s->reply_buckets = calloc(reply_buckets, sizeof *s->reply_buckets);
-    if (s->slots == NULL || s->buckets == NULL || s->replies == NULL || s->reply_buckets == NULL) {
+    s->tallies = calloc(limits->sessions_max + 1, sizeof *s->tallies);
+    s->tally_buckets = calloc(buckets, sizeof *s->tally_buckets);
+    if (s->slots == NULL || s->buckets == NULL || s->replies == NULL || s->reply_buckets == NULL ||
+        s->tallies == NULL || s->tally_buckets == NULL) {
         sessions_close(s);
         return LOCKSTEP_ENOMEM;
     }
@@ -208,25 +230,60 @@ void sessions_close(struct sessions *sessions)
     free(sessions->buckets);
     free(sessions->replies);
     free(sessions->reply_buckets);
+    free(sessions->tallies);
+    free(sessions->tally_buckets);
     free(sessions);
 }
 
+/* --- owners --- */
+
+static struct session_owner session_owner_of(const char *client, const char *address)
+{
+    struct session_owner owner = {""};
+    if (client[0] != 0)
+        memcpy(owner.name, client, strnlen(client, sizeof owner.name - 1));
+    else
+        memcpy(owner.name + 1, address, strnlen(address, sizeof owner.name - 2));
+    return owner;
+}
+
+/* The link that leads to the owner's tally. The link is 0 if the owner has no session. */
+static uint32_t *tally_link_of(const struct sessions *s, const struct session_owner *owner)
+{
+    uint32_t *link = &s->tally_buckets[XXH3_64bits_withSeed(owner, sizeof *owner, s->hash_key) & s->bucket_mask];
+    while (*link != 0 && memcmp(&s->tallies[*link].owner, owner, sizeof *owner) != 0) link = &s->tallies[*link].next;
+    return link;
+}
+
+static void tally_raise(struct sessions *s, const struct session_owner *owner)
+{
+    uint32_t *link = tally_link_of(s, owner);
+    if (*link == 0) {
+        *link = s->tally_free != 0 ? s->tally_free : ++s->tallies_used;
+        lk_assert(*link <= s->limits.sessions_max);
+        s->tally_free = s->tallies[s->tally_free].next;
+        s->tallies[*link] = (struct tally){.owner = *owner};
+    }
+    s->tallies[*link].count++;
+}
+
+static void tally_lower(struct sessions *s, const struct session_owner *owner)
+{
+    uint32_t *link = tally_link_of(s, owner), number = *link;
+    lk_assert(number != 0);
+    if (--s->tallies[number].count != 0) return;
+    *link = s->tallies[number].next;
+    s->tallies[number].next = s->tally_free;
+    s->tally_free = number;
+}
+
+uint32_t sessions_count_owned(const struct sessions *sessions, const char *client, const char *address)
+{
+    const struct session_owner owner = session_owner_of(client, address);
+    return sessions->tallies[*tally_link_of(sessions, &owner)].count;
+}
+
 /* --- sessions --- */
-
-uint32_t session_owner(const char *client)
-{
-    return (uint32_t)(1 + scramble(crc32c(client, strlen(client))) % (SESSION_OWNERS - 1));
-}
-
-static size_t session_owner_bits(uint64_t id)
-{
-    return (id >> SESSION_OWNER_SHIFT) % SESSION_OWNERS;
-}
-
-uint32_t sessions_count_owned(const struct sessions *sessions, uint64_t id)
-{
-    return sessions->owned[session_owner_bits(id)];
-}
 
 static uint64_t session_id_hash(const struct sessions *s, uint64_t id)
 {
@@ -245,6 +302,13 @@ static uint32_t session_slot_of(const struct sessions *s, uint64_t id)
     return slot;
 }
 
+/* E8: for any other client than its owner, a session does not exist. */
+static uint32_t session_slot_for(const struct sessions *s, uint64_t id, const char *client)
+{
+    uint32_t slot = session_slot_of(s, id);
+    return slot != NONE && strcmp(s->slots[slot].owner.name, client) == 0 ? slot : NONE;
+}
+
 /* A session's part of the hash of all sessions. The parts are added up, so the order of the sessions does not
  * matter. Multiplications keep the cost per command low. An attacker could construct equal hashes, but a bug or
  * defective memory will not. */
@@ -252,7 +316,7 @@ static struct lockstep_hash hash_of(const struct session *session)
 {
     uint64_t inner = session->touched_ns + session->highest * UINT64_C(0x9e3779b97f4a7c15) +
                      session->seen_sum * UINT64_C(0xc2b2ae3d27d4eb4f) + 1;
-    uint64_t weight = scramble(session->id) | 1;
+    uint64_t weight = session->weight;
     return (struct lockstep_hash){weight * inner, (weight ^ UINT64_C(0x165667b19e3779f9)) * (inner ^ inner >> 32)};
 }
 
@@ -300,7 +364,7 @@ static void session_list_take(struct sessions *s, uint32_t slot)
 
 /* Take a free slot for the session and add it to the bucket and, as the newest, to the list. touched_ns and the seqs
  * are still 0. NONE = all slots are in use. */
-static uint32_t slot_take(struct sessions *s, uint64_t id)
+static uint32_t slot_take(struct sessions *s, uint64_t id, const struct session_owner *owner)
 {
     uint32_t slot = s->free;
     if (slot != NONE)
@@ -312,11 +376,12 @@ static uint32_t slot_take(struct sessions *s, uint64_t id)
     uint32_t *bucket = session_bucket_of(s, id);
     slot_changes(s, slot);
     bucket_changes(s, bucket);
-    s->slots[slot] = (struct session){.id = id, .next = *bucket - 1};
+    s->slots[slot] = (struct session){
+        .id = id, .weight = XXH3_64bits_withSeed(owner, sizeof *owner, id) | 1, .owner = *owner, .next = *bucket - 1};
     *bucket = slot + 1;
     session_list_add(s, slot);
     s->count++;
-    s->owned[session_owner_bits(id)]++;
+    tally_raise(s, owner);
     return slot;
 }
 
@@ -336,7 +401,7 @@ static void slot_give(struct sessions *s, uint32_t slot)
         slot_changes(s, before);
         s->slots[before].next = session->next;
     }
-    s->owned[session_owner_bits(session->id)]--;
+    tally_lower(s, &session->owner);
     session->id = 0;
     session->next = s->free;
     s->free = slot;
@@ -401,19 +466,20 @@ void sessions_block(struct sessions *sessions, bool touches_all, uint64_t time_n
     while (sessions_due_ns(sessions) <= time_ns) slot_give(sessions, sessions->oldest);
 }
 
-int sessions_begin(struct sessions *sessions, uint64_t id)
+int sessions_begin(struct sessions *sessions, uint64_t id, const char *client, const char *address)
 {
     if (id == 0 || (id & FILL) != 0 || session_slot_of(sessions, id) != NONE) return LOCKSTEP_EINVAL;
-    uint32_t slot = slot_take(sessions, id);
+    const struct session_owner owner = session_owner_of(client, address);
+    uint32_t slot = slot_take(sessions, id, &owner);
     if (slot == NONE) return LOCKSTEP_EFULL;
     sessions->slots[slot].touched_ns = sessions->now_ns;
     hash_add(sessions, &sessions->slots[slot]);
     return 0;
 }
 
-int sessions_keep(struct sessions *sessions, uint64_t id)
+int sessions_keep(struct sessions *sessions, uint64_t id, const char *client)
 {
-    uint32_t slot = session_slot_of(sessions, id);
+    uint32_t slot = session_slot_for(sessions, id, client);
     if (slot == NONE) return LOCKSTEP_ENOTFOUND;
     hash_take(sessions, &sessions->slots[slot]);
     touch(sessions, slot);
@@ -421,9 +487,9 @@ int sessions_keep(struct sessions *sessions, uint64_t id)
     return 0;
 }
 
-int sessions_end(struct sessions *sessions, uint64_t id)
+int sessions_end(struct sessions *sessions, uint64_t id, const char *client)
 {
-    uint32_t slot = session_slot_of(sessions, id);
+    uint32_t slot = session_slot_for(sessions, id, client);
     if (slot == NONE) return LOCKSTEP_ENOTFOUND;
     slot_give(sessions, slot);
     return 0;
@@ -597,17 +663,18 @@ static bool find_seq(const struct sessions *s, const struct session *session, ui
     return true;
 }
 
-bool sessions_find(const struct sessions *sessions, uint64_t session, uint64_t seq, struct reply *ret)
+bool sessions_find(const struct sessions *sessions, uint64_t session, const char *client, uint64_t seq,
+                   struct reply *ret)
 {
-    uint32_t slot = session_slot_of(sessions, session);
+    uint32_t slot = session_slot_for(sessions, session, client);
     if (slot != NONE) return find_seq(sessions, &sessions->slots[slot], seq, ret);
     *ret = (struct reply){.error = LOCKSTEP_ENOTFOUND};
     return true;
 }
 
-bool sessions_judge(struct sessions *sessions, uint64_t session, uint64_t seq, struct reply *ret)
+bool sessions_judge(struct sessions *sessions, uint64_t session, const char *client, uint64_t seq, struct reply *ret)
 {
-    uint32_t slot = session_slot_of(sessions, session);
+    uint32_t slot = session_slot_for(sessions, session, client);
     if (slot == NONE) {
         *ret = (struct reply){.error = LOCKSTEP_ENOTFOUND};
         return false;
@@ -662,8 +729,9 @@ static_assert(sizeof(struct state_header) == 80, "no padding is written");
 struct state_session {
     uint64_t id, touched_ns, highest;
     uint64_t seen[SEEN_WORDS], skipped[SEEN_WORDS];
+    struct session_owner owner;
 };
-static_assert(sizeof(struct state_session) == 24 + SESSIONS_WINDOW_MAX / 4, "no padding is written");
+static_assert(sizeof(struct state_session) == 88 + SESSIONS_WINDOW_MAX / 4, "no padding is written");
 static_assert(sizeof(struct state_session) <= SESSIONS_STEP_BYTES_MIN, "every step of a freeze makes progress");
 
 uint64_t sessions_freeze_bytes(const struct sessions *sessions)
@@ -762,7 +830,7 @@ bool sessions_freeze_step(struct sessions *sessions, uint64_t bytes)
         if (bytes < sizeof(struct state_session)) return false;
         const struct session *session = frozen_session(frozen, frozen->slot);
         struct state_session state = {
-            .id = session->id, .touched_ns = session->touched_ns, .highest = session->highest};
+            .id = session->id, .touched_ns = session->touched_ns, .highest = session->highest, .owner = session->owner};
         memcpy(state.seen, session->seen, sizeof state.seen);
         memcpy(state.skipped, session->skipped, sizeof state.skipped);
         memcpy(frozen->session_to, &state, sizeof state);
@@ -795,7 +863,8 @@ static int session_read(struct sessions *s, const uint8_t *from)
     if (state.touched_ns < newest_ns || state.touched_ns > s->now_ns) return LOCKSTEP_ECORRUPT;
     for (unsigned i = 0; i < SEEN_WORDS; i++)
         if ((state.skipped[i] & ~state.seen[i]) != 0) return LOCKSTEP_ECORRUPT;
-    uint32_t slot = slot_take(s, state.id);
+    if (state.owner.name[sizeof state.owner.name - 1] != 0) return LOCKSTEP_ECORRUPT;
+    uint32_t slot = slot_take(s, state.id, &state.owner);
     if (slot == NONE) return LOCKSTEP_ECORRUPT;
     struct session *session = &s->slots[slot];
     session->touched_ns = state.touched_ns;

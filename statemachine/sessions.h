@@ -5,11 +5,11 @@
  * replies of the machine). So all replicas have the same sessions at the same index.
  * Thread: the machine's. Owns: the table of sessions, and a ring of replies. Both have a fixed size.
  *
- *   session  {id, last touch, highest seq, which of the last W seqs were seen}          at most sessions_max
+ *   session  {id, owner, last touch, highest seq, which of the last W seqs were seen}   at most sessions_max
  *   replies  | oldest ... | {session, seq, code, index, position, bytes} | newest |     the last replies_bytes of them
  *
  * Rules, worded in README.md: E1 unique-ids; E2 window; E3 seen-outlives-the-reply; E4 expiry; E5 no-eviction; E6
- * equal-bytes; E7 end-of-a-life; E8 owner-in-the-id.
+ * equal-bytes; E7 end-of-a-life; E8 private-sessions; E9 session-quota.
  * Source: Raft thesis 6.3; RIFL (Lee et al., SOSP 2015). */
 #ifndef LOCKSTEP_STATEMACHINE_SESSIONS_H
 #define LOCKSTEP_STATEMACHINE_SESSIONS_H
@@ -25,8 +25,6 @@ enum {
     SESSIONS_WINDOW_MAX = 1024,
     SESSIONS_MAX = 1 << 20,
     SESSIONS_REPLIES_BYTES_MIN = 4096,
-    SESSION_OWNER_SHIFT = 48, /* E8: bits 48 to 61 of an id tell the owners apart */
-    SESSION_OWNERS = 1 << 14,
     SESSIONS_CODE_SHARE = 1, /* the code beside EFULL if the owner has its share */
 };
 
@@ -48,7 +46,7 @@ static inline struct session_limits session_limits_usual(void)
 }
 
 /* The body of a reply from this file is valid until the sessions change. The reply's errors:
- * ENOTFOUND  there is no such session
+ * ENOTFOUND  there is no such session, or it belongs to another client (E8)
  * EWINDOW    seq is below the window (E2)
  * EREPLIED   the command was applied, but its reply is gone (E3)
  * ESKIPPED   the command was skipped (X7); if its reply is gone, position and body are empty
@@ -63,17 +61,9 @@ static inline uint64_t session_id(uint64_t cluster_id, log_position position)
     return ((cluster_id | UINT64_C(1) << 62) ^ position) & ~(UINT64_C(1) << 63);
 }
 
-/* E8: the number of the client with this name or address, 1 to SESSION_OWNERS - 1. */
-uint32_t session_owner(const char *client);
-/* E8: an id of session_id(), marked with an owner; 0 = no owner. */
-static inline uint64_t session_id_owned(uint64_t id, uint64_t owner)
-{
-    return id ^ (owner % SESSION_OWNERS) << SESSION_OWNER_SHIFT;
-}
-
 /* hash_key  a secret, so that no client can choose ids or seqs that share a bucket (M10). No result depends on it.
  * Errors  EINVAL: a limit is out of range; ENOMEM.
- * Allocates memory for sessions_max sessions and replies_bytes of replies, with their hash buckets: 88 MiB for 65,536
+ * Allocates memory for sessions_max sessions and replies_bytes of replies, with their hash buckets: 98 MiB for 65,536
  * sessions and 64 MiB. The system provides each page on first use. */
 int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct sessions **ret);
 void sessions_close(struct sessions *sessions); /* takes NULL */
@@ -85,16 +75,18 @@ void sessions_block(struct sessions *sessions, bool touches_all, uint64_t time_n
 /* The log time of the last block that touched all sessions; 0 = there was none. */
 uint64_t sessions_resumed_ns(const struct sessions *sessions);
 
-/* Open the session `id` (E1). EFULL; EINVAL: the id is not valid, or a session with this id is open. */
-int sessions_begin(struct sessions *sessions, uint64_t id);
+/* In the following functions, `client` is the caller's name as in a command; "" = no name.
+ * Open the session `id` (E1) for this client. EFULL; EINVAL: the id is not valid, or a session with this id is open.
+ * address  E9: the session of a client without a name counts for this text; may be "" */
+int sessions_begin(struct sessions *sessions, uint64_t id, const char *client, const char *address);
 /* sessions_keep() touches a session, sessions_end() ends it. ENOTFOUND */
-int sessions_keep(struct sessions *sessions, uint64_t id);
-int sessions_end(struct sessions *sessions, uint64_t id);
+int sessions_keep(struct sessions *sessions, uint64_t id, const char *client);
+int sessions_end(struct sessions *sessions, uint64_t id, const char *client);
 void sessions_end_all(struct sessions *sessions); /* for E7 */
 
 /* Decide whether to apply (session, seq) now. true = apply the command: it counts as seen, and sessions_answered() must
  * follow. false = do not apply it: *ret is the answer. Touches the session. O(1) */
-bool sessions_judge(struct sessions *sessions, uint64_t session, uint64_t seq, struct reply *ret);
+bool sessions_judge(struct sessions *sessions, uint64_t session, const char *client, uint64_t seq, struct reply *ret);
 /* Keep the machine's answer to the command that sessions_judge() has just accepted. answer->error must be 0
  * or ESKIPPED. The reply is copied. Session 0: nothing is kept, but a skipped command is counted. */
 void sessions_answered(struct sessions *sessions, uint64_t session, uint64_t seq, const struct reply *answer);
@@ -104,13 +96,14 @@ uint64_t sessions_skipped_count(const struct sessions *sessions);
 
 /* Find the answer to (session, seq), without changing anything. true = the command was seen, or can no longer be
  * applied, and *ret is the answer. false = the session has not seen this command. */
-bool sessions_find(const struct sessions *sessions, uint64_t session, uint64_t seq, struct reply *ret);
+bool sessions_find(const struct sessions *sessions, uint64_t session, const char *client, uint64_t seq,
+                   struct reply *ret);
 
 /* The log time at which the next session expires; UINT64_MAX = there is none. */
 uint64_t sessions_due_ns(const struct sessions *sessions);
 uint32_t sessions_count(const struct sessions *sessions);
-/* How many open sessions have the same owner as this id. */
-uint32_t sessions_count_owned(const struct sessions *sessions, uint64_t id);
+/* E9: how many open sessions count for this client and address. */
+uint32_t sessions_count_owned(const struct sessions *sessions, const char *client, const char *address);
 /* The hash of all sessions. O(1). Zero if there is no session. */
 struct lockstep_hash sessions_hash(const struct sessions *sessions);
 

@@ -143,6 +143,9 @@ struct lockstep_replies {
      * A command may have any number of events, before or after its answer. An event beyond the limits counts as FATAL. */
     void (*event)(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,
                   size_t count);
+    /* Added later; NULL in apply(). The name of the client that gets the answer to the query, as `client` of struct
+     * lockstep_command. A machine that limits who may read what checks this name. */
+    const char *client;
 };
 
 /* Functions that lockstep offers to the machine. Valid until close() returns. */
@@ -209,7 +212,7 @@ struct lockstep_machine {
     int (*apply)(void *machine, struct lockstep_batch *batch, struct lockstep_replies *replies);
     /* Answer a query, once, without changing the state. `query` has no alignment and is valid until this function
      * returns. OK and REJECT mean the same as in apply; any other outcome, or a negative return value, fails only this
-     * query. May be NULL. */
+     * query. replies->client is the name of the client that asks. May be NULL. */
     int (*query)(void *machine, uint64_t entity, const uint8_t *query, size_t query_bytes,
                  struct lockstep_replies *replies);
     /* Hash the state. lockstep calls this often, so keep the hash up to date in apply. May be NULL. */

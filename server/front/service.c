@@ -266,14 +266,15 @@ static const char *error_text(struct front *front, int error, const char *what, 
     case LOCKSTEP_EUNKNOWN:
         return "the command was appended and its outcome is unknown; retry only with the same session and seq";
     case LOCKSTEP_ENOTFOUND:
-        return "the session has ended or never existed; the outcome of its unanswered commands is not known";
+        return "this client has no such session, or it has ended; the outcome of its unanswered commands is not known";
     case LOCKSTEP_EWINDOW:
         return "the seq is below the session's window: the client had already confirmed this command's reply";
     case LOCKSTEP_EDENIED:
         return "the operator's entity needs the permission \"operate\"; grant it under [access] in the nodes' "
                "configuration";
     case LOCKSTEP_EREPLIED: return "the command was applied, once; its reply is no longer kept";
-    case LOCKSTEP_EBARRED: return "a command with the same bytes broke the machine less than a minute ago";
+    case LOCKSTEP_EBARRED:
+        return "a command of this client with the same bytes broke the machine less than a minute ago";
     case LOCKSTEP_EMACHINE: return "the machine failed at this query, now or less than a minute ago";
     default: snprintf(room, FRONT_ERROR_TEXT_BYTES_MAX, "%s failed: %s", what, lockstep_error_text(error)); return room;
     }

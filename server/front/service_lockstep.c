@@ -76,6 +76,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
     uint32_t work = work_admit(call, WORK_QUERY, request.query_bytes);
     if (work == WORK_NONE) return;
     struct node_query query = {.entity = request.entity,
+                               .client = share_name(call->connection->share),
                                .consistency = (enum node_consistency)request.consistency,
                                .min_index = request.min_index,
                                .cluster_id = request.cluster_id,

@@ -14,9 +14,11 @@ static void session_propose(struct call *call, enum command_kind kind, uint64_t 
     struct node_command command = {
         .kind = (uint16_t)kind, .session = session, .client = share_name(call->connection->share)};
     uint64_t limit = share_limit(front, SHARE_SESSIONS);
-    if (kind == COMMAND_SESSION_OPEN && limit != UINT64_MAX) { /* E8 */
-        command.entity = session_owner(call->connection->share->client);
+    if (kind == COMMAND_SESSION_OPEN && limit != UINT64_MAX) { /* E9 */
+        const char *address = command.client == NULL ? call->connection->share->client : "";
         command.seq = limit;
+        command.payload = (const uint8_t *)address;
+        command.payload_bytes = (uint32_t)strlen(address);
     }
     int rc = node_propose(front->node, &command, call->may_forward, work);
     call->session_command = kind;
@@ -88,6 +90,7 @@ static void outcome_message(struct call *call, const uint8_t *bytes, size_t n)
     uint32_t work = work_admit(call, WORK_OUTCOME, 0);
     if (work == WORK_NONE) return;
     struct node_query query = {.consistency = NODE_LINEARIZABLE,
+                               .client = share_name(call->connection->share),
                                .session = request.session,
                                .seq = request.seq,
                                .ret_place = &front->works[work].place};

@@ -46,7 +46,8 @@ static void barred_add(const struct node *node, struct barred *barred, struct co
 static bool barred_has(const struct node *node, const struct barred *barred, const struct node_command *request)
 {
     if (node->now_ns >= barred->until_ns[barred->newest]) return false;
-    uint64_t hash = channel_request_hash(request->entity, request->payload, request->payload_bytes);
+    uint64_t hash = channel_request_hash(request->entity, request->client != NULL ? request->client : "",
+                                         request->payload, request->payload_bytes);
     bool found = false;
     for (unsigned i = 0; i < BARRED_MAX; i++) {
         const struct command_mark *mark = &barred->marks[i];
@@ -99,7 +100,8 @@ int node_queries_add(struct node *node, uint32_t tag, const struct query_record 
                      uint32_t count)
 {
     struct node_answers *a = node->answers;
-    const struct node_command request = {.entity = record->entity, .payload = bytes, .payload_bytes = count};
+    const struct node_command request = {
+        .entity = record->entity, .client = record->client, .payload = bytes, .payload_bytes = count};
     if (record->session == 0 && barred_has(node, &a->queries, &request)) return LOCKSTEP_EMACHINE;
     if (sizeof *record + count > mailbox_record_bytes_max(a->added.capacity)) return LOCKSTEP_ETOOBIG;
     uint8_t *room = mailbox_claim(&a->added, sizeof *record + count);
@@ -134,9 +136,10 @@ bool node_queries_blame(struct node *node, struct machine_fault fault)
     struct query_record query;
     if (a->open.position == a->given.position || !mailbox_peek(&a->open, &record)) return false;
     memcpy(&query, record.bytes, sizeof query);
-    barred_add(node, &a->queries,
-               (struct command_mark){.hash = channel_request_hash(query.entity, record.bytes + sizeof query,
-                                                                  record.count - sizeof query)});
+    barred_add(
+        node, &a->queries,
+        (struct command_mark){.hash = channel_request_hash(query.entity, query.client, record.bytes + sizeof query,
+                                                           record.count - sizeof query)});
     struct fault_text why = fault_text(fault);
     return queries_answer(
         node,

@@ -124,33 +124,42 @@ static int forward_send(struct node *node, struct forward_request *request, cons
     return 0;
 }
 
+/* client  NULL = no name */
+static void forward_name(struct forward_named *named, const char *client)
+{
+    if (client == NULL) return;
+    size_t bytes = strlen(client) + 1;
+    lk_assert(bytes <= sizeof named->client);
+    memcpy(named->client, client, bytes);
+    named->request.client_bytes = (uint16_t)bytes;
+}
+
 int node_forward_command(struct node *node, const struct node_command *command, uint64_t tag)
 {
-    const struct command_header header = node_command_header(command);
     struct forward_named named;
     named.request = (struct forward_request){
         .kind = FORWARD_COMMAND,
-        .client_bytes = header.client_bytes,
-        .command_kind = header.kind,
-        .session = header.session,
-        .seq = header.seq,
-        .entity = header.entity,
+        .command_kind = command->kind,
+        .session = command->session,
+        .seq = command->seq,
+        .entity = command->entity,
     };
-    lk_assert(header.client_bytes <= sizeof named.client);
-    if (header.client_bytes != 0) memcpy(named.client, command->client, header.client_bytes);
+    forward_name(&named, command->client);
     return forward_send(node, &named.request, command->payload, command->payload_bytes, tag);
 }
 
 int node_forward_query(struct node *node, const struct node_query *query, uint64_t tag)
 {
-    struct forward_request request = {.kind = FORWARD_QUERY,
-                                      .session = query->session,
-                                      .seq = query->seq,
-                                      .entity = query->entity,
-                                      .min_index = query->min_index};
-    int rc = forward_send(node, &request, query->query, query->query_bytes, tag);
+    struct forward_named named;
+    named.request = (struct forward_request){.kind = FORWARD_QUERY,
+                                             .session = query->session,
+                                             .seq = query->seq,
+                                             .entity = query->entity,
+                                             .min_index = query->min_index};
+    forward_name(&named, query->client);
+    int rc = forward_send(node, &named.request, query->query, query->query_bytes, tag);
     if (rc == 0 && query->ret_place != NULL)
-        *query->ret_place = node->options.queries_max + (uint32_t)(request.id % NODE_FORWARDS_MAX);
+        *query->ret_place = node->options.queries_max + (uint32_t)(named.request.id % NODE_FORWARDS_MAX);
     return rc;
 }
 
@@ -220,6 +229,7 @@ void node_forward_request_message(struct node *node, const struct transport_mess
     } else if (request.kind == FORWARD_QUERY) {
         struct node_query query = {
             .entity = request.entity,
+            .client = request.client_bytes != 0 ? client : NULL,
             .min_index = request.min_index,
             .session = request.session,
             .seq = request.seq,

@@ -203,7 +203,6 @@ uint64_t node_work(struct node *node, enum node_thread thread);
 
 struct node_command {
     uint16_t kind; /* enum command_kind */
-    /* E8: for COMMAND_SESSION_OPEN, entity is the session_owner() and seq is that owner's limit; 0 = none. */
     uint64_t session, seq, entity;
     const char *client; /* the name in the client's certificate; NULL = none */
     const uint8_t *payload;
@@ -220,7 +219,7 @@ struct node_command {
  * ENOTLEADER    node_leader() returns the leader
  * EFULL         wait, then try again
  * EUNAVAILABLE  no leader is known, this node starts or stops, or it hands leadership over (node_hands_over())
- * EBARRED       X7: a command with the same bytes was skipped within the last minute
+ * EBARRED       X7: a command of this client with the same bytes was skipped within the last minute
  * EEXIST        the command rewinds, but log time is not ahead
  * ETOOBIG, EINVAL */
 int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag);
@@ -236,6 +235,7 @@ enum node_consistency {
 };
 struct node_query {
     uint64_t entity;
+    const char *client; /* as in struct node_command */
     enum node_consistency consistency;
     raft_index min_index;      /* the state must include this block; ETIMEDOUT if it is not committed here in time */
     uint64_t cluster_id;       /* the cluster that min_index is from; 0 = not checked */

@@ -274,10 +274,7 @@ int node_propose_from(struct node *node, const struct node_command *command, uin
         if (excess_ns == 0) return LOCKSTEP_EEXIST;
         p->rewind_ns = excess_ns;
     }
-    if (command->kind == COMMAND_SESSION_OPEN) {
-        header.session = session_id_owned(session_id(node_cluster_id(node), p->next), header.entity);
-        header.entity = 0;
-    }
+    if (command->kind == COMMAND_SESSION_OPEN) header.session = session_id(node_cluster_id(node), p->next);
     p->open_bytes += (uint32_t)command_write_named(p->open + p->open_bytes, &header, command->payload, command->client);
     lk_assert(p->open_bytes <= node_block_bytes_max(node));
     lk_assert(p->next == p->open_first + p->open_count);

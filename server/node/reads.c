@@ -43,9 +43,7 @@ struct node_read {
     uint64_t ticket;      /* the read round, or the request for an index, that this query joined; 0 = none yet */
     uint64_t asked_ns;    /* when that round or request began */
     uint64_t deadline_ns; /* the query fails if min_index is not committed here by then */
-    uint64_t entity;
-    raft_index min_index;
-    uint64_t session, seq;
+    struct query_record record;
     uint32_t query; /* entry in the table of queries; UINT32_MAX = this record is empty, skip it */
     uint32_t bytes;
     bool index_only; /* a follower asked for the committed index alone, there is no query to run */
@@ -206,9 +204,8 @@ static int read_run(struct node *node, const struct node_read *read, const uint8
 {
     struct node_reads *r = node->reads;
     int rc;
-    if (read->min_index <= reads_limit(node)) {
-        const struct query_record record = {read->entity, read->min_index, read->session, read->seq};
-        rc = node_queries_add(node, read->query, &record, query, read->bytes);
+    if (read->record.min_index <= reads_limit(node)) {
+        rc = node_queries_add(node, read->query, &read->record, query, read->bytes);
         if (rc == 0) r->table[read->query].state = NODE_QUERY_RUNNING;
     } else {
         rc = read_put(node, &r->queues[NODE_READS_PARKED], read, query) ? 0 : LOCKSTEP_EFULL;
@@ -235,7 +232,7 @@ static void read_release(struct node *node, struct node_read *read, int error, r
         return;
     }
     r->table[read->query].shows_max = r->table[read->query].era == node_reads_era(node) ? index : 0;
-    if (read->min_index < index) read->min_index = index;
+    if (read->record.min_index < index) read->record.min_index = index;
     if (error == 0) error = read_run(node, read, (const uint8_t *)(read + 1));
     if (error == LOCKSTEP_EFULL) node->counters.rejected_full++;
     if (error != 0) read_settle(node, read->query, &(struct reply){.error = error});
@@ -301,15 +298,17 @@ static int query_take(struct node *node, const struct node_query *query, bool in
         return LOCKSTEP_EFULL;
     }
     struct node_read read = {
-        .entity = query->entity,
-        .min_index = query->min_index > index ? query->min_index : index,
-        .session = query->session,
-        .seq = query->seq,
+        .record = {.entity = query->entity,
+                   .min_index = query->min_index > index ? query->min_index : index,
+                   .session = query->session,
+                   .seq = query->seq},
         .deadline_ns = now_ns + (query->timeout_ns != 0 ? query->timeout_ns : NODE_READ_WAIT_NS),
         .query = read_entry_take(node, origin, tag),
         .bytes = query->query_bytes,
         .index_only = index_only,
     };
+    if (query->client != NULL)
+        memcpy(read.record.client, query->client, strnlen(query->client, sizeof read.record.client - 1));
     if (queue == NODE_READ_QUEUES) {
         rc = read_run(node, &read, query->query);
     } else if (!read_put(node, &r->queues[queue], &read, query->query)) {
@@ -422,7 +421,7 @@ static void reads_unpark(struct node *node)
     for (uint64_t at = q->head; (read = read_queue_at(node, q, &at)) != NULL; at += read_room(read->bytes)) {
         int error = node->stopping ? LOCKSTEP_EUNAVAILABLE : node->now_ns >= read->deadline_ns ? LOCKSTEP_ETIMEDOUT : 0;
         bool cancelled = r->table[read->query].state == NODE_QUERY_CANCELLED;
-        if (!cancelled && error == 0 && read->min_index > commit) {
+        if (!cancelled && error == 0 && read->record.min_index > commit) {
             if (read->deadline_ns < r->parked_due_ns) r->parked_due_ns = read->deadline_ns;
             continue;
         }

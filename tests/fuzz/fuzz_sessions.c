@@ -20,17 +20,17 @@ static void happen(struct sessions *sessions, const uint8_t *bytes, size_t count
         uint64_t session = bytes[i + 1] % (position + 1), seq = bytes[i + 2];
         struct reply answer = {0};
         switch (bytes[i] % 8) {
-        case 0: (void)sessions_begin(sessions, position); break;
-        case 1: (void)sessions_keep(sessions, session); break;
+        case 0: (void)sessions_begin(sessions, position, "ann", ""); break;
+        case 1: (void)sessions_keep(sessions, session, "ann"); break;
         case 2:
             if (seq == 255)
                 sessions_end_all(sessions);
             else
-                (void)sessions_end(sessions, session);
+                (void)sessions_end(sessions, session, "ann");
             break;
         case 3: sessions_block(sessions, (seq & 1) != 0, now_ns += bytes[i + 1]); break;
         default:
-            if (!sessions_judge(sessions, session, seq, &answer)) break;
+            if (!sessions_judge(sessions, session, "ann", seq, &answer)) break;
             answer = (struct reply){
                 .code = bytes[i], .position = position, .body = bytes, .body_bytes = (uint32_t)(seq < count ? seq : 0)};
             sessions_answered(sessions, session, seq, &answer);
@@ -71,7 +71,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *bytes, size_t count)
     if (sessions_read(damaged, state, state_bytes) == 0) {
         for (uint64_t seq = 1; seq < 40; seq++) {
             struct reply answer = {0};
-            if (sessions_judge(damaged, seq % 9, seq, &answer))
+            if (sessions_judge(damaged, seq % 9, "ann", seq, &answer))
                 sessions_answered(damaged, seq % 9, seq, &(struct reply){.position = seq});
         }
         free(written(damaged, &again_bytes));

@@ -7,7 +7,8 @@
  *   L1  each call is answered once, unless the node dies
  *   L2  answers agree with the log
  *   L3  answers respect real-time order and min_index, with any machine
- *   L4  with kv, histories are linearizable (linearizable.h) */
+ *   L4  with kv, histories are linearizable (linearizable.h)
+ *   L10 a session serves only its own client */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -19,6 +20,7 @@
 
 enum { CLIENT_RESTS = 1, CLIENT_WAITS, CLIENT_HEARS, CLIENT_BACKS_OFF };
 enum { CALL_TRAVELS = 1, CALL_WAITS, CALL_ENDED };
+enum { THIEF_CALLS = 16 }; /* the thief imitates one of so many calls */
 #define LINEARIZABLE_STEPS_MAX UINT64_C(300000)
 
 struct call {
@@ -207,7 +209,7 @@ static void begin(struct world *world, struct client *client)
     } else {
         uint32_t number = client->operation + world->lives * WORKLOAD_WINDOW; /* no key of an older life */
         workload_make(world->workload, &world->random, &world->plan, number, &operation->what);
-        if (client->has_sessions && !operation->what.query) {
+        if (client->has_sessions && !operation->what.query && !operation->what.is_of_operator) {
             operation->session = client->session;
             operation->seq = ++client->seq;
         }
@@ -396,11 +398,22 @@ static void check_life(struct world *world, const struct call *c, uint64_t call,
                        error == 0 ? "answered" : "refused");
 }
 
+static void thief_answered(struct world *world, const struct reply *answer)
+{
+    if (answer->error == 0 || answer->error == LOCKSTEP_EREPLIED || answer->error == LOCKSTEP_EWINDOW ||
+        answer->error == LOCKSTEP_ESKIPPED)
+        world_violated(world, "L10: a client has used the session of another client");
+}
+
 static void owner_proposed(void *context, uint64_t tag, const struct reply *outcome)
 {
     struct member *m = context;
     struct world *world = m->world;
     if (!leaves(m)) return;
+    if (tag == SIM_THIEF) {
+        thief_answered(world, outcome);
+        return;
+    }
     if ((tag & SIM_KEEPER) != 0) {
         trace_event(&world->trace, world->now_ns, m->i, TRACE_KEPT, tag & ~SIM_KEEPER,
                     (uint64_t)(int64_t)outcome->error);
@@ -433,6 +446,10 @@ static void owner_queried(void *context, uint64_t tag, const struct reply *answe
     struct member *m = context;
     struct world *world = m->world;
     if (!leaves(m)) return;
+    if (tag == SIM_THIEF) {
+        thief_answered(world, answer);
+        return;
+    }
     const struct call *c = &world->calls[tag];
     const struct operation *operation = &world->operations[c->operation];
     if (c->outcome) {
@@ -494,6 +511,19 @@ struct node_owner clients_owner(struct member *m)
                                .changed = owner_changed};
 }
 
+/* L10: another client uses the operation's session and seq just before their owner does. */
+static void thief_arrive(struct member *m, const struct operation *operation, uint32_t call)
+{
+    static const uint16_t kinds[] = {COMMAND_MACHINE, COMMAND_SESSION_KEEP, COMMAND_SESSION_CLOSE};
+    const struct node_command command = {
+        .kind = kinds[call % 3], .session = operation->session, .seq = operation->seq, .client = "billing2"};
+    const struct node_query query = {.client = command.client, .session = operation->session, .seq = operation->seq};
+    if (call % (2 * THIEF_CALLS) == 0)
+        (void)node_propose(m->host.node, &command, true, SIM_THIEF);
+    else
+        (void)node_query(m->host.node, &query, true, SIM_THIEF);
+}
+
 void clients_arrive(struct world *world, struct member *m)
 {
     uint32_t number = m->calls[m->calls_head++ % SIM_CALLS_WAITING_MAX].call;
@@ -507,12 +537,15 @@ void clients_arrive(struct world *world, struct member *m)
     c->arrived_ns = world->now_ns;
     trace_event(&world->trace, world->now_ns, m->i, TRACE_ASK, c->client, number, what->query, operation->command_hash);
     bool forward = random_chance(&world->random, world->plan.forward_per_1000, 1000);
+    const char *name = world->plan.clients % 2 == 0 ? "billing" : NULL; /* one name, so that any client may end a job */
+    if (operation->seq != 0 && number % THIEF_CALLS == 0) thief_arrive(m, operation, number);
     int rc;
     if (c->outcome) {
-        struct node_query query = {.session = operation->session, .seq = operation->seq};
+        struct node_query query = {.client = name, .session = operation->session, .seq = operation->seq};
         rc = node_query(m->host.node, &query, forward, number);
     } else if (what->query) {
-        struct node_query query = {.consistency = what->consistency,
+        struct node_query query = {.client = name,
+                                   .consistency = what->consistency,
                                    .min_index = c->min_index,
                                    .cluster_id = c->cluster_id,
                                    .max_staleness_ns = what->max_staleness_ns,
@@ -526,7 +559,7 @@ void clients_arrive(struct world *world, struct member *m)
                                        .session = operation->session,
                                        .seq = operation->seq,
                                        .entity = what->is_of_operator ? LOCKSTEP_ENTITY_OPERATOR : 0,
-                                       .client = what->is_of_operator ? "operator" : NULL,
+                                       .client = what->is_of_operator ? "operator" : name,
                                        .payload = what->payload,
                                        .payload_bytes = what->payload_bytes};
         perhaps(world, operation);

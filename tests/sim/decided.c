@@ -93,7 +93,7 @@ static void decided_add_copies(struct member *m, const struct machine_record *re
             if (view.position <= d.is.at.position) continue;
             if (view.position == record->active_from || skipped.header.kind != COMMAND_MACHINE) return;
             if (view.header.kind != COMMAND_MACHINE || view.header.entity != skipped.header.entity ||
-                view.header.bytes != skipped.header.bytes ||
+                view.header.bytes != skipped.header.bytes || strcmp(view.client, skipped.client) != 0 ||
                 memcmp(view.payload, skipped.payload, view.header.bytes) != 0)
                 continue;
             d.position = view.position;

@@ -290,7 +290,8 @@ static int witness_query(void *machine, uint64_t entity, const uint8_t *query, s
     if (witness_fails(w, CALL_QUERY)) return -1;
     w->query_hash = trace_hash(entity, query, query_bytes);
     w->outer_replies = replies;
-    w->replies = (struct lockstep_replies){.size = sizeof w->replies, .answer = query_answer};
+    w->replies =
+        (struct lockstep_replies){.size = sizeof w->replies, .answer = query_answer, .client = replies->client};
     return w->inner_table->query(w->inner, entity, query, query_bytes, &w->replies);
 }
 

@@ -7,7 +7,7 @@
  * In a line, {A..B} becomes a number from A to B, and {id} becomes the operation's number. {told} becomes the first word
  * of a recent reply that began with a digit, such as the id of a dead letter. If a dash follows the digits, as in the id of a
  * job, {job} stands for that word instead. {bytes} becomes a recent size of the entities' state. A command after "! " is
- * sent by the client "operator", for LOCKSTEP_ENTITY_OPERATOR. */
+ * sent by the client "operator", without a session, for LOCKSTEP_ENTITY_OPERATOR. */
 #ifndef LOCKSTEP_TESTS_SIM_WORKLOAD_H
 #define LOCKSTEP_TESTS_SIM_WORKLOAD_H
 

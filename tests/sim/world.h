@@ -475,6 +475,7 @@ void leases_said(struct world *world, unsigned from, const struct raft_message *
 
 /* keeper.c */
 #define SIM_KEEPER (UINT64_C(1) << 63) /* this bit of a tag: the keeper asked */
+#define SIM_THIEF  (SIM_KEEPER >> 1)   /* the tag of all requests in a session of another client */
 void keeper_open(struct world *world);
 uint64_t keeper_next_ns(const struct world *world);
 void keeper_work(struct world *world);

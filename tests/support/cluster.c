@@ -830,6 +830,15 @@ uint32_t cluster_propose_again(struct cluster *cluster, uint32_t number, unsigne
     return propose(cluster, p, i, may_forward);
 }
 
+uint32_t cluster_propose_again_as(struct cluster *cluster, uint32_t number, unsigned i, const char *client)
+{
+    struct cluster_proposal *p = proposal_add(cluster);
+    p->command = cluster->proposals[number].command;
+    p->command.client = client;
+    p->number = cluster->proposals[number].number;
+    return propose(cluster, p, i, true);
+}
+
 uint32_t cluster_proposal_count(const struct cluster *cluster)
 {
     return cluster->proposal_count;
@@ -869,7 +878,8 @@ uint32_t cluster_query_with(struct cluster *cluster, unsigned i, const struct no
 uint32_t cluster_query_outcome(struct cluster *cluster, unsigned i, uint32_t number)
 {
     const struct node_command *command = &cluster->proposals[number].command;
-    return ask(cluster, i, &(struct node_query){.session = command->session, .seq = command->seq}, true);
+    return ask(cluster, i,
+               &(struct node_query){.client = command->client, .session = command->session, .seq = command->seq}, true);
 }
 
 const struct cluster_query *cluster_query_result(const struct cluster *cluster, uint32_t query)

@@ -231,6 +231,8 @@ uint32_t cluster_propose_to(struct cluster *cluster, unsigned i, uint64_t entity
 uint32_t cluster_propose_in(struct cluster *cluster, unsigned i, bool may_forward, uint64_t session, uint64_t seq);
 uint32_t cluster_propose_kind(struct cluster *cluster, unsigned i, enum command_kind kind, uint64_t session);
 uint32_t cluster_propose_again(struct cluster *cluster, uint32_t number, unsigned i, bool may_forward);
+/* The same, but another client sends the command. */
+uint32_t cluster_propose_again_as(struct cluster *cluster, uint32_t number, unsigned i, const char *client);
 /* Propose this command with the usual payload. A follower forwards it. */
 uint32_t cluster_propose_as(struct cluster *cluster, unsigned i, struct node_command command);
 uint32_t cluster_proposal_count(const struct cluster *cluster);
@@ -259,7 +261,7 @@ uint64_t cluster_applied_count(const struct cluster *cluster, unsigned i);
 uint32_t cluster_applied(const struct cluster *cluster, unsigned i, log_position position);
 /* The version by whose rules replica i applied that command. */
 enum cluster_version cluster_applied_by(const struct cluster *cluster, unsigned i, log_position position);
-/* The client's name that the machine of node i saw with the newest command. */
+/* The client's name that the machine of node i saw with the newest command or query. */
 const char *cluster_client(const struct cluster *cluster, unsigned i);
 /* The log time that the machine of node i saw with the newest command. */
 uint64_t cluster_log_time_ns(const struct cluster *cluster, unsigned i);

@@ -22,7 +22,7 @@ struct replica {
     uint32_t *numbers;
     uint64_t count, room;
     uint64_t time_ns;                      /* log time of the newest command */
-    char client[COMMAND_CLIENT_BYTES_MAX]; /* of the newest command */
+    char client[COMMAND_CLIENT_BYTES_MAX]; /* of the newest command or query */
     bool closed;                           /* tests may still read a closed replica */
 };
 

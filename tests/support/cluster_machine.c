@@ -164,6 +164,7 @@ static int machine_query(void *machine, uint64_t entity, const uint8_t *query, s
     (void)query_bytes;
     struct replica *replica = machine;
     if (entity == CLUSTER_FAULTY && machine_misbehave(replica->member, CALL_QUERY) != 0) return -1;
+    strcpy(replica->client, replies->client);
     memcpy(reply, &replica->count, sizeof replica->count);
     replies->answer(replies, LOCKSTEP_OK, 0, reply, entity == 0 ? sizeof replica->count : sizeof reply);
     return 0;

@@ -154,6 +154,25 @@ START_TEST(repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_m
 }
 END_TEST
 
+START_TEST(a_request_that_broke_the_machine_is_refused_only_to_its_own_client) /* X7, X8 */
+{
+    begin();
+    fault_everywhere(apply_crashes);
+    uint32_t command =
+        cluster_propose_as(cluster, leader, (struct node_command){.entity = CLUSTER_FAULTY, .client = "mallory"});
+    ck_assert_int_eq(outcome_of(command).error, LOCKSTEP_ESKIPPED);
+    ck_assert_int_eq(outcome_of(cluster_propose_again(cluster, command, leader, false)).error, LOCKSTEP_EBARRED);
+    fault_everywhere((struct cluster_fault){.call = CALL_QUERY, .times = 1});
+    ck_assert_int_eq(outcome_of(cluster_propose_again_as(cluster, command, leader, "billing")).error, 0);
+
+    struct node_query query = {.entity = CLUSTER_FAULTY, .client = "mallory"};
+    for (unsigned i = 0; i < 2; i++)
+        ck_assert_int_eq(answer_of(cluster_query_with(cluster, leader, &query, false)), LOCKSTEP_EMACHINE);
+    query.client = "billing";
+    ck_assert_int_eq(answer_of(cluster_query_with(cluster, leader, &query, false)), 0);
+}
+END_TEST
+
 START_TEST(repaired_version_gets_the_same_bytes_at_once) /* X7 */
 {
     begin();
@@ -824,6 +843,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, no_snapshot_lies_between_a_command_and_its_decision);
     tcase_add_test(tests, repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute);
     tcase_add_test(tests, repaired_version_gets_the_same_bytes_at_once);
+    tcase_add_test(tests, a_request_that_broke_the_machine_is_refused_only_to_its_own_client);
     tcase_add_test(tests, endless_loop_costs_one_error_after_two_patiences_and_no_session);
     tcase_add_loop_test(tests, full_memory_skips_nothing_and_the_command_is_applied_when_memory_is_back, 0, 4);
     tcase_add_loop_test(tests, command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged, 0, 4);

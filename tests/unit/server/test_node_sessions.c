@@ -77,12 +77,11 @@ END_TEST
 
 static const struct cluster_proposal *open_as(struct cluster *cluster, unsigned i, const char *client, uint64_t limit)
 {
-    struct node_command command = {
-        .kind = COMMAND_SESSION_OPEN, .entity = session_owner(client), .seq = limit, .client = client};
+    struct node_command command = {.kind = COMMAND_SESSION_OPEN, .seq = limit, .client = client};
     return ended(cluster, cluster_propose_as(cluster, i, command));
 }
 
-START_TEST(a_clients_sessions_count_over_all_members_and_restarts) /* E8 */
+START_TEST(a_clients_sessions_count_over_all_members_and_restarts) /* E9 */
 {
     struct cluster *cluster = start_with(3, unit_seed(1), 60 * SECOND, 4096);
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
@@ -96,7 +95,8 @@ START_TEST(a_clients_sessions_count_over_all_members_and_restarts) /* E8 */
     ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
     for (unsigned i = 0; i < 3; i++) ck_assert_int_eq(open_as(cluster, i, "greedy", 2)->error, LOCKSTEP_EFULL);
     ck_assert_int_eq(open_as(cluster, 0, "honest", 2)->error, 0);
-    ended(cluster, cluster_propose_kind(cluster, leader_of(cluster), COMMAND_SESSION_CLOSE, first));
+    const struct node_command close = {.kind = COMMAND_SESSION_CLOSE, .session = first, .client = "greedy"};
+    ended(cluster, cluster_propose_as(cluster, 0, close));
     ck_assert_int_eq(open_as(cluster, 2, "greedy", 2)->error, 0);
     cluster_close(cluster);
 }
@@ -115,6 +115,54 @@ START_TEST(names_and_owners_reach_every_replica) /* E8 */
         ck_assert(cluster_start(cluster, asked));
         ck_assert(cluster_run_until_level(cluster, 10 * SECOND));
         for (unsigned i = 0; i < 3; i++) ck_assert_str_eq(cluster_client(cluster, i), names[asked]);
+    }
+    cluster_close(cluster);
+}
+END_TEST
+
+static int outcome_for(struct cluster *cluster, unsigned i, const char *client, uint64_t session)
+{
+    uint32_t query =
+        cluster_query_with(cluster, i, &(struct node_query){.client = client, .session = session, .seq = 1}, true);
+    while (!cluster_query_result(cluster, query)->done) cluster_run(cluster, CLUSTER_MS);
+    return cluster_query_result(cluster, query)->error;
+}
+
+START_TEST(no_member_lets_a_client_use_the_session_of_another) /* E8 */
+{
+    static const char *const thieves[] = {NULL, "bill", "billing2"};
+    struct cluster *cluster = start(3, 1, 60 * SECOND);
+    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+    uint64_t session = open_as(cluster, 0, "billing", 0)->command.session;
+    for (unsigned i = 0; i < 3; i++) {
+        for (uint16_t kind = COMMAND_MACHINE; kind <= COMMAND_SESSION_CLOSE; kind++) {
+            struct node_command stolen = {.kind = kind, .session = session, .seq = i + 1, .client = thieves[i]};
+            if (kind != COMMAND_SESSION_OPEN)
+                ck_assert_int_eq(ended(cluster, cluster_propose_as(cluster, i, stolen))->error, LOCKSTEP_ENOTFOUND);
+        }
+        struct node_command own = {.session = session, .seq = i + 1, .client = "billing"};
+        ck_assert_int_eq(ended(cluster, cluster_propose_as(cluster, i, own))->error, 0);
+        ck_assert_int_eq(outcome_for(cluster, i, "billing", session), 0);
+        ck_assert_int_eq(outcome_for(cluster, i, thieves[i], session), LOCKSTEP_ENOTFOUND);
+    }
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(a_query_brings_the_name_of_its_client_to_the_machine)
+{
+    struct cluster *cluster = start(3, 1, 60 * SECOND);
+    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+    unsigned leader = leader_of(cluster), follower = (leader + 1) % 3;
+    const struct node_query queries[] = {{.client = "forwarded"},
+                                         {.client = NULL},
+                                         {.client = "follower", .consistency = NODE_FOLLOWER},
+                                         {.client = "local", .consistency = NODE_LOCAL}};
+    for (const struct node_query *query = queries; query < queries + 4; query++) {
+        uint32_t number = cluster_query_with(cluster, follower, query, true);
+        while (!cluster_query_result(cluster, number)->done) cluster_run(cluster, CLUSTER_MS);
+        ck_assert_str_eq(cluster_client(cluster, query->consistency == NODE_LINEARIZABLE ? leader : follower),
+                         query->client != NULL ? query->client : "");
     }
     cluster_close(cluster);
 }
@@ -412,6 +460,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_session_opened_by_a_leader_that_is_cut_off_never_was);
     tcase_add_test(tests, a_clients_sessions_count_over_all_members_and_restarts);
     tcase_add_test(tests, names_and_owners_reach_every_replica);
+    tcase_add_test(tests, no_member_lets_a_client_use_the_session_of_another);
+    tcase_add_test(tests, a_query_brings_the_name_of_its_client_to_the_machine);
 }
 
 int main(void)

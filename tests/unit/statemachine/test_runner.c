@@ -683,7 +683,7 @@ START_TEST(a_failure_after_the_batch_is_blamed_exactly_once_the_batch_is_suspect
     ck_assert_uint_eq(call.at.index, 2);
     ck_assert_uint_eq(call.at.position, 3);
     ck_assert_uint_eq(call.suspect.seq, 22);
-    ck_assert_uint_eq(call.suspect.hash, channel_request_hash(33, (const uint8_t *)"late", 4));
+    ck_assert_uint_eq(call.suspect.hash, channel_request_hash(33, "", (const uint8_t *)"late", 4));
     ck_assert_uint_eq(rig_status(&rig).applied_position, 2);
     expect_applied(2, 0, "b");
     expect_no_answer();

@@ -415,7 +415,7 @@ START_TEST(a_skip_covers_later_commands_with_the_same_bytes_up_to_its_last_posit
     rig.channel.board->answer_from = 1;
     for (unsigned position = 1; position <= 6; position++) put(0, 0, 0, position == 3 ? "eb" : "ea");
     rig_skip(&rig, 2, 0, 0);
-    rig.record.skipped[0].mark.hash = channel_request_hash(0, (const uint8_t *)"ea", 2);
+    rig.record.skipped[0].mark.hash = channel_request_hash(0, "", (const uint8_t *)"ea", 2);
     rig.record.skipped[0].last = 5;
     run();
     expect(1, 0, 1, "a");

@@ -41,7 +41,7 @@ static void tear_down(void)
 /* Judge the command (session, seq) at `position`. Returns true if the command is new; `text` becomes its reply. */
 static bool apply(uint64_t session, uint64_t seq, log_position position, const char *text)
 {
-    if (!sessions_judge(table, session, seq, &answer)) return false;
+    if (!sessions_judge(table, session, "ann", seq, &answer)) return false;
     answer = (struct reply){.index = position / 10,
                             .position = position,
                             .code = (int32_t)(position % 3),
@@ -53,7 +53,7 @@ static bool apply(uint64_t session, uint64_t seq, log_position position, const c
 
 static int refusal(uint64_t session, uint64_t seq)
 {
-    ck_assert(!sessions_judge(table, session, seq, &answer));
+    ck_assert(!sessions_judge(table, session, "ann", seq, &answer));
     return answer.error;
 }
 
@@ -64,7 +64,7 @@ static bool hash_equal(struct lockstep_hash a, struct lockstep_hash b)
 
 START_TEST(a_command_that_comes_again_is_not_applied_and_gets_the_first_ones_answer) /* T59 */
 {
-    ck_assert_int_eq(sessions_begin(table, 7), 0);
+    ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
     ck_assert(apply(7, 1, 20, "one"));
     ck_assert(apply(7, 2, 21, ""));
     for (int again = 0; again < 3; again++) {
@@ -84,7 +84,7 @@ END_TEST
 
 START_TEST(seqs_are_a_set_and_come_in_any_order) /* M1 */
 {
-    ck_assert_int_eq(sessions_begin(table, 7), 0);
+    ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
     const uint64_t order[] = {5, 2, 8, 1, 3};
     for (size_t i = 0; i < 5; i++) ck_assert(apply(7, order[i], 20 + i, "x"));
     for (size_t i = 0; i < 5; i++) {
@@ -97,7 +97,7 @@ END_TEST
 
 START_TEST(below_the_window_nothing_is_known_and_everything_refused) /* M1: at or below highest - W */
 {
-    ck_assert_int_eq(sessions_begin(table, 7), 0);
+    ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
     ck_assert(apply(7, 2, 20, "two"));
     ck_assert(apply(7, 9, 21, "nine"));
     ck_assert_int_eq(refusal(7, 1), LOCKSTEP_EWINDOW); /* seq 1 = 9 - 8 is below the window, though never seen */
@@ -124,7 +124,7 @@ START_TEST(the_largest_window_remembers_exactly_itself)
     limits.window = SESSIONS_WINDOW_MAX;
     limits.replies_bytes = 1 << 20;
     set_up_with(limits);
-    ck_assert_int_eq(sessions_begin(table, 7), 0);
+    ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
     for (uint64_t seq = 1; seq <= 5000; seq++) ck_assert(apply(7, seq, 10 + seq, "r"));
     for (uint64_t seq = 1; seq <= 5000; seq++) {
         ck_assert(!apply(7, seq, 9000, "r"));
@@ -137,12 +137,12 @@ END_TEST
 START_TEST(a_session_that_never_was_or_is_no_more_is_told_so)
 {
     ck_assert_int_eq(refusal(7, 1), LOCKSTEP_ENOTFOUND);
-    ck_assert_int_eq(sessions_keep(table, 7), LOCKSTEP_ENOTFOUND);
-    ck_assert_int_eq(sessions_end(table, 7), LOCKSTEP_ENOTFOUND);
-    ck_assert_int_eq(sessions_begin(table, 7), 0);
+    ck_assert_int_eq(sessions_keep(table, 7, "ann"), LOCKSTEP_ENOTFOUND);
+    ck_assert_int_eq(sessions_end(table, 7, "ann"), LOCKSTEP_ENOTFOUND);
+    ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
     ck_assert_int_eq(refusal(7, 0), LOCKSTEP_EINVAL);
     ck_assert(apply(7, 1, 20, "one"));
-    ck_assert_int_eq(sessions_end(table, 7), 0);
+    ck_assert_int_eq(sessions_end(table, 7, "ann"), 0);
     ck_assert_int_eq(refusal(7, 1), LOCKSTEP_ENOTFOUND);
     ck_assert_int_eq(refusal(7, 2), LOCKSTEP_ENOTFOUND);
     ck_assert_int_eq(refusal(UINT64_MAX, 2), LOCKSTEP_ENOTFOUND);
@@ -155,13 +155,13 @@ START_TEST(sessions_end_by_log_time_alone_and_the_one_touched_longest_ago_first)
     ck_assert_uint_eq(sessions_due_ns(table), UINT64_MAX);
     for (uint64_t id = 1; id <= 3; id++) {
         sessions_block(table, false, id * 10 * SECOND);
-        ck_assert_int_eq(sessions_begin(table, id), 0);
+        ck_assert_int_eq(sessions_begin(table, id, "ann", ""), 0);
     }
     ck_assert_uint_eq(sessions_due_ns(table), 70 * SECOND);
     sessions_block(table, false, 50 * SECOND);
     ck_assert(apply(1, 1, 20, "a command touches"));
     sessions_block(table, false, 55 * SECOND);
-    ck_assert_int_eq(sessions_keep(table, 2), 0);
+    ck_assert_int_eq(sessions_keep(table, 2, "ann"), 0);
     ck_assert_uint_eq(sessions_due_ns(table), 90 * SECOND); /* session 3 expires first */
     sessions_block(table, false, 90 * SECOND - 1);
     ck_assert_uint_eq(sessions_count(table), 3);
@@ -170,7 +170,7 @@ START_TEST(sessions_end_by_log_time_alone_and_the_one_touched_longest_ago_first)
     ck_assert_int_eq(refusal(3, 1), LOCKSTEP_ENOTFOUND);
     ck_assert_int_eq(refusal(1, 1), 0); /* a repeat also touches the session */
     sessions_block(table, false, 115 * SECOND);
-    ck_assert_int_eq(sessions_keep(table, 2), LOCKSTEP_ENOTFOUND);
+    ck_assert_int_eq(sessions_keep(table, 2, "ann"), LOCKSTEP_ENOTFOUND);
     sessions_block(table, false, 150 * SECOND);
     ck_assert_uint_eq(sessions_count(table), 0);
     ck_assert_uint_eq(sessions_due_ns(table), UINT64_MAX);
@@ -179,14 +179,14 @@ END_TEST
 
 START_TEST(a_terms_first_block_touches_every_session_however_late_it_comes) /* T64 */
 {
-    ck_assert_int_eq(sessions_begin(table, 1), 0);
+    ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
     sessions_block(table, false, 30 * SECOND);
-    ck_assert_int_eq(sessions_begin(table, 2), 0);
+    ck_assert_int_eq(sessions_begin(table, 2, "ann", ""), 0);
     sessions_block(table, true, 1000 * SECOND); /* nobody led for a quarter of an hour */
     ck_assert_uint_eq(sessions_count(table), 2);
     ck_assert_uint_eq(sessions_due_ns(table), 1060 * SECOND);
     sessions_block(table, false, 1060 * SECOND - 1);
-    ck_assert_int_eq(sessions_keep(table, 2), 0);
+    ck_assert_int_eq(sessions_keep(table, 2, "ann"), 0);
     sessions_block(table, false, 1060 * SECOND);
     ck_assert_uint_eq(sessions_count(table), 1);
     ck_assert_int_eq(refusal(1, 1), LOCKSTEP_ENOTFOUND);
@@ -197,15 +197,15 @@ END_TEST
 
 START_TEST(a_full_table_opens_no_session_and_ends_none_for_it)
 {
-    for (uint64_t id = 1; id <= 4; id++) ck_assert_int_eq(sessions_begin(table, id), 0);
+    for (uint64_t id = 1; id <= 4; id++) ck_assert_int_eq(sessions_begin(table, id, "ann", ""), 0);
     struct lockstep_hash before = sessions_hash(table);
-    ck_assert_int_eq(sessions_begin(table, 5), LOCKSTEP_EFULL);
+    ck_assert_int_eq(sessions_begin(table, 5, "ann", ""), LOCKSTEP_EFULL);
     ck_assert(hash_equal(sessions_hash(table), before));
-    ck_assert_int_eq(sessions_end(table, 2), 0);
-    ck_assert_int_eq(sessions_begin(table, 6), 0);
-    ck_assert_int_eq(sessions_begin(table, 7), LOCKSTEP_EFULL);
+    ck_assert_int_eq(sessions_end(table, 2, "ann"), 0);
+    ck_assert_int_eq(sessions_begin(table, 6, "ann", ""), 0);
+    ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), LOCKSTEP_EFULL);
     for (uint64_t id = 1; id <= 7; id++)
-        ck_assert_int_eq(sessions_keep(table, id), id == 2 || id == 5 || id == 7 ? LOCKSTEP_ENOTFOUND : 0);
+        ck_assert_int_eq(sessions_keep(table, id, "ann"), id == 2 || id == 5 || id == 7 ? LOCKSTEP_ENOTFOUND : 0);
 }
 END_TEST
 
@@ -215,30 +215,30 @@ START_TEST(a_session_has_an_id_that_no_other_cluster_gives) /* E1 */
     for (unsigned i = 0; i < 4; i++) {
         for (log_position position = 1; position < 100; position++) {
             uint64_t id = session_id(clusters[i], position);
-            ck_assert_int_eq(sessions_begin(table, id), 0);
-            ck_assert_int_eq(sessions_begin(table, id), LOCKSTEP_EINVAL);
-            ck_assert_int_eq(sessions_end(table, id), 0);
+            ck_assert_int_eq(sessions_begin(table, id, "ann", ""), 0);
+            ck_assert_int_eq(sessions_begin(table, id, "ann", ""), LOCKSTEP_EINVAL);
+            ck_assert_int_eq(sessions_end(table, id, "ann"), 0);
             for (unsigned k = 0; k < i; k++)
                 for (log_position other = 1; other < 100; other++)
                     ck_assert_uint_ne(id, session_id(clusters[k], other));
         }
     }
-    ck_assert_int_eq(sessions_begin(table, 0), LOCKSTEP_EINVAL);
-    ck_assert_int_eq(sessions_begin(table, UINT64_C(1) << 63 | 5), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(sessions_begin(table, 0, "ann", ""), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(sessions_begin(table, UINT64_C(1) << 63 | 5, "ann", ""), LOCKSTEP_EINVAL);
 }
 END_TEST
 
 START_TEST(all_sessions_end_at_once_and_others_take_their_places) /* E7 */
 {
     struct lockstep_hash none = sessions_hash(table);
-    for (uint64_t id = 1; id <= 4; id++) ck_assert_int_eq(sessions_begin(table, id), 0);
+    for (uint64_t id = 1; id <= 4; id++) ck_assert_int_eq(sessions_begin(table, id, "ann", ""), 0);
     ck_assert(apply(3, 1, 1, "one"));
     sessions_end_all(table);
     ck_assert_uint_eq(sessions_count(table), 0);
     ck_assert_uint_eq(sessions_due_ns(table), UINT64_MAX);
     ck_assert(hash_equal(sessions_hash(table), none));
     ck_assert_int_eq(refusal(3, 1), LOCKSTEP_ENOTFOUND);
-    for (uint64_t id = 5; id <= 8; id++) ck_assert_int_eq(sessions_begin(table, id), 0);
+    for (uint64_t id = 5; id <= 8; id++) ck_assert_int_eq(sessions_begin(table, id, "ann", ""), 0);
 }
 END_TEST
 
@@ -247,8 +247,8 @@ START_TEST(a_command_stays_applied_once_when_its_reply_is_kept_no_more) /* E3 */
     char text[1001];
     memset(text, 'x', 1000);
     text[1000] = 0;
-    ck_assert_int_eq(sessions_begin(table, 1), 0);
-    ck_assert_int_eq(sessions_begin(table, 2), 0);
+    ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
+    ck_assert_int_eq(sessions_begin(table, 2, "ann", ""), 0);
     ck_assert(apply(1, 1, 20, "of a quiet client"));
     for (uint64_t seq = 1; seq <= 3; seq++) ck_assert(apply(2, seq, 30 + seq, text));
     ck_assert(!apply(1, 1, 40, ""));
@@ -266,18 +266,18 @@ END_TEST
 
 START_TEST(looking_changes_nothing)
 {
-    ck_assert_int_eq(sessions_begin(table, 1), 0);
+    ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
     ck_assert(apply(1, 10, 20, "ten"));
     struct lockstep_hash before = sessions_hash(table);
     sessions_block(table, false, 2 * SECOND);
-    ck_assert(!sessions_find(table, 1, 9, &answer));
-    ck_assert(!sessions_find(table, 1, 5000, &answer));
-    ck_assert(sessions_find(table, 1, 10, &answer));
+    ck_assert(!sessions_find(table, 1, "ann", 9, &answer));
+    ck_assert(!sessions_find(table, 1, "ann", 5000, &answer));
+    ck_assert(sessions_find(table, 1, "ann", 10, &answer));
     ck_assert_int_eq(answer.error, 0);
     ck_assert_uint_eq(answer.position, 20);
-    ck_assert(sessions_find(table, 1, 2, &answer));
+    ck_assert(sessions_find(table, 1, "ann", 2, &answer));
     ck_assert_int_eq(answer.error, LOCKSTEP_EWINDOW);
-    ck_assert(sessions_find(table, 2, 2, &answer));
+    ck_assert(sessions_find(table, 2, "ann", 2, &answer));
     ck_assert_int_eq(answer.error, LOCKSTEP_ENOTFOUND);
     ck_assert(hash_equal(sessions_hash(table), before));
     ck_assert_uint_eq(sessions_due_ns(table), 61 * SECOND);
@@ -288,18 +288,18 @@ START_TEST(the_hash_tells_states_apart)
 {
     struct lockstep_hash seen[6];
     unsigned count = 0;
-    ck_assert_int_eq(sessions_begin(table, 1), 0);
+    ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
     seen[count++] = sessions_hash(table);
     ck_assert(apply(1, 2, 20, ""));
     seen[count++] = sessions_hash(table);
     ck_assert(apply(1, 1, 21, ""));
     seen[count++] = sessions_hash(table);
     sessions_block(table, false, 2 * SECOND);
-    ck_assert_int_eq(sessions_keep(table, 1), 0);
+    ck_assert_int_eq(sessions_keep(table, 1, "ann"), 0);
     seen[count++] = sessions_hash(table);
-    ck_assert_int_eq(sessions_begin(table, 3), 0);
+    ck_assert_int_eq(sessions_begin(table, 3, "ann", ""), 0);
     seen[count++] = sessions_hash(table);
-    ck_assert_int_eq(sessions_end(table, 1), 0);
+    ck_assert_int_eq(sessions_end(table, 1, "ann"), 0);
     seen[count++] = sessions_hash(table);
     for (unsigned i = 0; i < count; i++)
         for (unsigned k = 0; k < i; k++) ck_assert(!hash_equal(seen[i], seen[k]));
@@ -354,13 +354,70 @@ static struct sessions *copy_of(struct sessions *sessions, const struct session_
 START_TEST(an_empty_table_can_be_written_and_read)
 {
     sessions_close(copy_of(table, &small));
-    ck_assert_int_eq(sessions_begin(table, 1), 0);
+    ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
     char text[1001];
     memset(text, 'x', 1000);
     text[1000] = 0;
     for (uint64_t seq = 1; seq <= 30; seq++) ck_assert(apply(1, seq, 20 + seq, text)); /* the ring goes round */
-    ck_assert_int_eq(sessions_end(table, 1), 0);
+    ck_assert_int_eq(sessions_end(table, 1, "ann"), 0);
     sessions_close(copy_of(table, &small)); /* no reply is left, but the ring's end offset is kept */
+}
+END_TEST
+
+START_TEST(a_session_does_not_exist_for_another_client) /* E8 */
+{
+    static const char *const others[] = {"", "an", "anna", "Ann", "10.0.0.1"};
+    ck_assert_int_eq(sessions_begin(table, 7, "ann", ""), 0);
+    ck_assert_int_eq(sessions_begin(table, 8, "", "10.0.0.1"), 0);
+    ck_assert(apply(7, 1, 20, "secret"));
+    sessions_block(table, false, 2 * SECOND);
+    struct sessions *copy = copy_of(table, &small);
+    for (size_t i = 0; i < 2 * sizeof others / sizeof *others; i++) {
+        struct sessions *sessions = i % 2 == 0 ? table : copy;
+        const char *other = others[i / 2];
+        const struct lockstep_hash before = sessions_hash(sessions);
+        for (uint64_t seq = 1; seq <= 2; seq++) {
+            ck_assert(!sessions_judge(sessions, 7, other, seq, &answer));
+            ck_assert(answer.error == LOCKSTEP_ENOTFOUND && answer.body_bytes == 0);
+            ck_assert(sessions_find(sessions, 7, other, seq, &answer));
+            ck_assert(answer.error == LOCKSTEP_ENOTFOUND && answer.body_bytes == 0);
+        }
+        ck_assert_int_eq(sessions_keep(sessions, 7, other), LOCKSTEP_ENOTFOUND);
+        ck_assert_int_eq(sessions_end(sessions, 7, other), LOCKSTEP_ENOTFOUND);
+        ck_assert(hash_equal(sessions_hash(sessions), before));
+        ck_assert_int_eq(sessions_keep(sessions, 8, other), other[0] == 0 ? 0 : LOCKSTEP_ENOTFOUND);
+    }
+    ck_assert(sessions_judge(copy, 7, "ann", 2, &answer));
+    sessions_close(copy);
+}
+END_TEST
+
+START_TEST(sessions_count_for_a_whole_name_or_else_for_an_address) /* E9 */
+{
+    /* More owners than buckets. */
+    static const char *const owners[][2] = {{"a", ""}, {"b", ""}, {"ab", ""}, {"", "a"}, {"", "b"}, {"", ""}};
+    enum { OWNERS = sizeof owners / sizeof *owners, IDS = 4 };
+    uint64_t owner_of[IDS] = {OWNERS, OWNERS, OWNERS, OWNERS};
+    uint32_t counts[OWNERS] = {0};
+    struct random random;
+    random_seed(&random, unit_seed(0x6f776e));
+    for (unsigned round = 0; round < 1000; round++) {
+        uint64_t place = random_below(&random, IDS), *owner = &owner_of[place];
+        if (*owner == OWNERS) {
+            counts[ *owner = random_below(&random, OWNERS)]++;
+            ck_assert_int_eq(sessions_begin(table, place + 1, owners[*owner][0], owners[*owner][1]), 0);
+        } else {
+            ck_assert_int_eq(sessions_end(table, place + 1, owners[*owner][0]), 0);
+            counts[*owner]--;
+            *owner = OWNERS;
+        }
+        struct sessions *copy = copy_of(table, &small);
+        for (unsigned i = 0; i < OWNERS; i++) {
+            ck_assert_uint_eq(sessions_count_owned(table, owners[i][0], owners[i][1]), counts[i]);
+            ck_assert_uint_eq(sessions_count_owned(copy, owners[i][0], owners[i][1]), counts[i]);
+        }
+        sessions_close(copy);
+    }
 }
 END_TEST
 
@@ -373,14 +430,14 @@ static void happen(struct random *random, log_position position)
     case 0: sessions_block(table, random_below(random, 8) == 0, SECOND + position); break;
     case 1:
         if (random_below(random, 100) == 0) sessions_end_all(table);
-        (void)sessions_end(table, id);
+        (void)sessions_end(table, id, "ann");
         break;
-    case 2: (void)sessions_keep(table, id); break;
+    case 2: (void)sessions_keep(table, id, "ann"); break;
     case 3:
     case 4:
-    case 5: (void)sessions_begin(table, position); break;
+    case 5: (void)sessions_begin(table, position, "ann", ""); break;
     default:
-        if (!sessions_judge(table, id, seq, &answer)) break;
+        if (!sessions_judge(table, id, "ann", seq, &answer)) break;
         answer = (struct reply){
             .position = position, .body = reply, .body_bytes = (uint32_t)random_below(random, sizeof reply)};
         sessions_answered(table, id, seq, &answer);
@@ -419,7 +476,7 @@ START_TEST(a_step_of_a_frozen_state_writes_no_more_than_was_asked_for)
     char text[101];
     memset(text, 'x', 100);
     text[100] = 0;
-    for (log_position id = 1; id <= small.sessions_max; id++) ck_assert_int_eq(sessions_begin(table, id), 0);
+    for (log_position id = 1; id <= small.sessions_max; id++) ck_assert_int_eq(sessions_begin(table, id, "ann", ""), 0);
     for (uint64_t seq = 1; seq <= 10; seq++) ck_assert(apply(1, seq, 100 + seq, text));
     uint64_t bytes, steps = 0;
     ck_assert_int_eq(sessions_freeze(table), 0);
@@ -435,7 +492,7 @@ END_TEST
 
 START_TEST(a_table_with_other_limits_or_of_a_newer_version_is_not_read)
 {
-    ck_assert_int_eq(sessions_begin(table, 1), 0);
+    ck_assert_int_eq(sessions_begin(table, 1, "ann", ""), 0);
     uint64_t bytes;
     uint8_t *state = written(table, &bytes);
     for (int i = 0; i < 4; i++) {
@@ -449,7 +506,7 @@ START_TEST(a_table_with_other_limits_or_of_a_newer_version_is_not_read)
         ck_assert_int_eq(sessions_read(other, state, bytes), LOCKSTEP_EFOREIGN);
         sessions_close(other);
     }
-    state[4] = 2;
+    state[4]++;
     struct sessions *other;
     ck_assert_int_eq(sessions_open(&small, 2, &other), 0);
     ck_assert_int_eq(sessions_read(other, state, bytes), LOCKSTEP_EVERSION);
@@ -462,7 +519,7 @@ START_TEST(damaged_bytes_are_refused_or_make_a_table_that_works)
 {
     struct random random;
     random_seed(&random, unit_seed(0x73657373));
-    for (uint64_t id = 1; id <= 3; id++) ck_assert_int_eq(sessions_begin(table, id), 0);
+    for (uint64_t id = 1; id <= 3; id++) ck_assert_int_eq(sessions_begin(table, id, "ann", ""), 0);
     for (uint64_t i = 0; i < 60; i++) apply(1 + i % 3, 1 + i / 4, 20 + i, "some reply");
     uint64_t bytes;
     uint8_t *state = written(table, &bytes);
@@ -482,7 +539,7 @@ START_TEST(damaged_bytes_are_refused_or_make_a_table_that_works)
             free(out);
             for (uint64_t seq = 1; seq < 40; seq++) {
                 struct reply found = {0};
-                if (sessions_judge(other, 1 + seq % 3, seq, &found))
+                if (sessions_judge(other, 1 + seq % 3, "ann", seq, &found))
                     sessions_answered(other, 1 + seq % 3, seq, &(struct reply){.position = 1});
             }
         } else {
@@ -595,19 +652,19 @@ START_TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothin
             }
             case 1: {
                 bool full = model.count == model.limits.sessions_max;
-                ck_assert_int_eq(sessions_begin(table, ids), full ? LOCKSTEP_EFULL : 0);
+                ck_assert_int_eq(sessions_begin(table, ids, "ann", ""), full ? LOCKSTEP_EFULL : 0);
                 if (!full) model.sessions[ids] = (struct model_session){.open = true, .touched_ns = model.now_ns};
                 if (!full) model.count++;
                 ids++;
                 break;
             }
             case 2:
-                ck_assert_int_eq(sessions_keep(table, id), s->open ? 0 : LOCKSTEP_ENOTFOUND);
+                ck_assert_int_eq(sessions_keep(table, id, "ann"), s->open ? 0 : LOCKSTEP_ENOTFOUND);
                 s->touched_ns = model.now_ns;
                 break;
             case 3:
                 if (random_below(&random, 6) != 0) break;
-                ck_assert_int_eq(sessions_end(table, id), s->open ? 0 : LOCKSTEP_ENOTFOUND);
+                ck_assert_int_eq(sessions_end(table, id, "ann"), s->open ? 0 : LOCKSTEP_ENOTFOUND);
                 if (s->open) model.count--;
                 s->open = false;
                 break;
@@ -624,8 +681,8 @@ START_TEST(whatever_happens_the_table_says_what_a_model_says_that_forgets_nothin
                 if (seq >= MODEL_SEQS) break;
                 struct reply found = {0};
                 int expected = model_judge(&model, id, seq);
-                ck_assert_int_eq(sessions_find(table, id, seq, &found), expected != 1);
-                bool is_new = sessions_judge(table, id, seq, &found);
+                ck_assert_int_eq(sessions_find(table, id, "ann", seq, &found), expected != 1);
+                bool is_new = sessions_judge(table, id, "ann", seq, &found);
                 s->touched_ns = model.now_ns;
                 ck_assert_int_eq(is_new, expected == 1);
                 if (!is_new) {
@@ -670,6 +727,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, the_hash_tells_states_apart);
     tcase_add_test(tests, limits_out_of_range_open_no_table);
     tcase_add_test(tests, an_empty_table_can_be_written_and_read);
+    tcase_add_test(tests, a_session_does_not_exist_for_another_client);
+    tcase_add_test(tests, sessions_count_for_a_whole_name_or_else_for_an_address);
     tcase_add_test(tests, what_was_frozen_is_what_is_written_whatever_happens_meanwhile);
     tcase_add_test(tests, a_step_of_a_frozen_state_writes_no_more_than_was_asked_for);
     tcase_add_test(tests, a_table_with_other_limits_or_of_a_newer_version_is_not_read);
