@@ -13,6 +13,7 @@
 #include "cli/admin.h"
 #include "cli/kit/check.h"
 #include "cli/output.h"
+#include "client/call.h"
 #include "statemachine/plugin.h"
 
 #define ACTION(name) LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_##name
@@ -24,6 +25,7 @@ enum { FOLLOW = 0, CONFIRM = 0, CONFIGURED = 1 }; /* places in the commands' tab
 struct action {
     const struct cli *cli;
     struct lockstep_client *client;
+    uid_t user;                                  /* U8: only this user's nodes are dialled by their Unix sockets */
     struct plugin_file plugin;                   /* file.bytes NULL = the action has no file */
     Lockstep__V1__DescribeMachineResponse *node; /* of the node that is asked first */
     Lockstep__V1__ChangeMachineRequest request;
@@ -229,13 +231,35 @@ static Lockstep__V1__DescribeMachineResponse *action_describe(const struct cli *
                      &lockstep__v1__describe_machine_response__descriptor, ret_failure);
 }
 
-/* Whether a follower of the same cluster runs at this address and on this computer. If so, it replaces a->node. */
+static bool action_needs_deploy(const struct action *a)
+{
+    return a->request.action == ACTION(STORE) || a->request.action == ACTION(TRY) ||
+           a->request.action == ACTION(UPGRADE);
+}
+
+/* Connect anew, and describe the node that answers first. */
+static int action_connect(struct action *a)
+{
+    struct admin_failure failure;
+    lockstep_client_close(a->client);
+    admin_free(a->node);
+    a->client = NULL;
+    a->node = NULL;
+    int code = cli_connect(a->cli, &a->client);
+    if (code != EXIT_OK) return code;
+    if (action_needs_deploy(a)) client_prefer_own_sockets(a->client, a->user);
+    a->node = action_describe(a->cli, a->client, &failure);
+    return a->node != NULL ? EXIT_OK : admin_fail(a->cli, &failure);
+}
+
+/* Whether a follower of the same cluster runs at this address and takes our code. If so, it replaces a->node. */
 static bool try_moves_to(struct action *a, const char *address)
 {
     struct lockstep_client_options options = {.size = sizeof options, .endpoints = address, .deadline_ms = FOLLOWER_MS};
     struct lockstep_client *client;
     struct admin_failure failure;
     if (lockstep_client_open(&options, &client, NULL, 0) != 0) return false;
+    client_prefer_own_sockets(client, a->user);
     Lockstep__V1__DescribeMachineResponse *node = action_describe(a->cli, client, &failure);
     lockstep_client_close(client);
     options.deadline_ms = a->cli->timeout_ms;
@@ -246,6 +270,7 @@ static bool try_moves_to(struct action *a, const char *address)
     }
     lockstep_client_close(a->client);
     admin_free(a->node);
+    client_prefer_own_sockets(client, a->user);
     a->client = client;
     a->node = node;
     return true;
@@ -295,10 +320,13 @@ static int action_prepare(struct action *a, const char *word)
             return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", failure.text);
         a->request.sha256 = (ProtobufCBinaryData){sizeof a->plugin.file.id.sha256, a->plugin.file.id.sha256};
     }
-    int code = cli_connect(cli, &a->client);
+    a->user = geteuid();
+    int code = action_connect(a);
+    if (code == EXIT_OK && a->user == 0 && !a->node->may_change && action_needs_deploy(a)) {
+        a->user = a->node->user_id; /* root may use every node's socket, but must not believe every socket */
+        code = action_connect(a);
+    }
     if (code != EXIT_OK) return code;
-    a->node = action_describe(cli, a->client, &failure);
-    if (a->node == NULL) return admin_fail(cli, &failure);
     if (path != NULL && strcmp(a->plugin.name, a->node->machine) != 0)
         return cli_fail(cli, EXIT_REFUSED, cli->command->name, "check the file and --to",
                         "%s is the machine %s, but cluster %s runs %s", path, a->plugin.name, a->node->cluster,
@@ -375,12 +403,14 @@ static const struct cli_flag confirm_flags[] = {
 
 static const struct cli_flag upgrade_flags[] = {
     [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it when a confirmation is needed"},
-    [CONFIGURED] = {"configured", NULL, "switch to the file that all members were started with; from any computer"},
+    [CONFIGURED] = {"configured", NULL, "switch to the file that all members were started with; needs no \"deploy\""},
     {NULL, NULL, NULL},
 };
 
+#define DETAILS_DEPLOY                                                                                                 \
+    "A node takes code from a certificate with the permission \"deploy\", or from its own user or root on its own\n"   \
+    "computer.\n"
 #define DETAILS_LEADER                                                                                                 \
-    "Run this command on the leader's computer.\n"                                                                     \
     "Exit: 5 refused or not confirmed; 6 begun, but not known to be done: repeating the command does no harm.\n"
 
 const struct command command_machine_try = {
@@ -391,9 +421,10 @@ const struct command command_machine_try = {
     .text = "show which commands a new version would answer differently",
     .details =
         "A dry run: the active and the new version apply the commands behind the newest snapshot, each in a process\n"
-        "of its own. A node on this computer does the work, a follower if there is one. All differences are counted;\n"
+        "of its own. A follower does the work, if one takes the file. All differences are counted;\n"
         "if they come quickly, only some are shown.\n"
-        "This does not test restore() with the present state; the trial of 'lockstep machine upgrade' does.\n"
+        "This does not test restore() with the present state; the trial of 'lockstep machine upgrade' "
+        "does.\n" DETAILS_DEPLOY
         "Exit: 0 also if answers differ; 2 the file is no machine; 5 the new version does not start, or fails.\n\n"
         "  lockstep machine try ./bank-2.so\n",
     .talks = true,
@@ -412,9 +443,9 @@ const struct command command_machine_upgrade = {
         "at one position; commands wait meanwhile. Earlier commands keep their effects and answers. To go back,\n"
         "name the older file, or its SHA-256 from 'lockstep machine versions'. That works even if the active version\n"
         "fails at new commands. A machine without snapshots can only get a version with the same answers.\n"
-        "With a FILE, the findings of 'lockstep machine check' are shown as warnings; they do not stop the upgrade.\n"
-        "Files travel between members only with TLS or on loopback; otherwise run 'lockstep machine store' "
-        "first.\n" DETAILS_LEADER "\n"
+        "With a FILE, the findings of 'lockstep machine check' are shown as warnings; they do not stop the "
+        "upgrade.\n" DETAILS_DEPLOY "The leader takes the file. Other computers get it only with TLS; otherwise run "
+                                    "'lockstep machine store' first.\n" DETAILS_LEADER "\n"
         "  lockstep machine upgrade ./bank-2.so\n"
         "  lockstep machine upgrade --configured     # after a new package or image\n",
     .talks = true,
@@ -428,10 +459,10 @@ const struct command command_machine_store = {
     .words = "FILE.so",
     .words_min = 1,
     .words_max = 1,
-    .text = "give a version's file to the node on this computer",
+    .text = "give a version's file to a node",
     .details =
-        "A machine's file is code, so a node takes it only from its own computer. Run this command on each node's\n"
-        "computer, with that node as --to, before 'lockstep machine upgrade'. The active version does not change.\n"
+        "Without TLS, files do not travel between computers. Then run this command on each node's computer, with that\n"
+        "node as --to, before 'lockstep machine upgrade'. The active version does not change.\n" DETAILS_DEPLOY
         "A node removes a file that has not been needed for an hour.\n",
     .talks = true,
     .timeout = "no limit while the cluster answers",

@@ -4,6 +4,8 @@
 #ifndef LOCKSTEP_CLIENT_CALL_H
 #define LOCKSTEP_CLIENT_CALL_H
 
+#include <sys/types.h>
+
 #include "lockstep/client.h"
 #include "proto/rpc.h"
 
@@ -13,5 +15,8 @@
  * or ECLOSED. */
 int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *request, size_t request_bytes,
                 lockstep_result_callback *callback, void *context);
+
+/* U8: from now on, dial the nodes that this user runs on this computer by their Unix sockets, and other nodes by TCP. */
+void client_prefer_own_sockets(struct lockstep_client *client, uid_t user);
 
 #endif

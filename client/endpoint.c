@@ -22,7 +22,9 @@
 
 #include "base/assert.h"
 #include "base/text.h"
+#include "client/call.h"
 #include "client/internal.h"
+#include "proto/own_socket.h"
 
 static_assert((int)CLIENT_IO_BYTES >= TLS_SOCKET_ROOM_BYTES, "a read leaves no decrypted bytes behind");
 
@@ -229,13 +231,30 @@ static void greet(struct endpoint *endpoint, uint64_t now_ns)
     struct client_identity *identity = &endpoint->client->identity;
     (void)client_identity_read(identity); /* K3: the files may have been renewed */
     if (rc == 0)
-        rc = tls_socket_dial(&endpoint->socket, endpoint->socket.fd, identity->context, TLS_CLIENT_DIALS, NULL);
+        rc = tls_socket_dial(&endpoint->socket, endpoint->socket.fd, endpoint->is_own_socket ? NULL : identity->context,
+                             TLS_CLIENT_DIALS, NULL);
     if (rc != 0) {
         endpoint_fail(endpoint, "connect", lockstep_error_text(rc), now_ns);
         return;
     }
     endpoint->state = ENDPOINT_GREETING;
     endpoint_watch(endpoint, EPOLL_CTL_MOD, false);
+}
+
+void client_prefer_own_sockets(struct lockstep_client *client, uid_t user)
+{
+    client->prefers_own_sockets = true;
+    client->own_user = user;
+}
+
+static bool connect_to_own_socket(struct endpoint *endpoint, const struct addrinfo *list)
+{
+    const struct lockstep_client *client = endpoint->client;
+    for (; client->prefers_own_sockets && list != NULL && endpoint->socket.fd < 0; list = list->ai_next)
+        endpoint->socket.fd = own_socket_dial(list->ai_addr, list->ai_addrlen, client->own_user);
+    endpoint->is_own_socket = endpoint->socket.fd >= 0;
+    if (endpoint->is_own_socket) endpoint_watch(endpoint, EPOLL_CTL_ADD, true);
+    return endpoint->is_own_socket;
 }
 
 /* If a name has several addresses, each dial tries the next address. */
@@ -246,6 +265,7 @@ static void connect_to(struct endpoint *endpoint, const struct addrinfo *list, u
     const struct addrinfo *to = list;
     for (uint32_t skip = endpoint->failures % count; skip > 0; skip--) to = to->ai_next;
     endpoint->state = ENDPOINT_DIALLING;
+    if (connect_to_own_socket(endpoint, list)) return;
     endpoint->socket.fd = socket(to->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     int rc = endpoint->socket.fd < 0 ? -1 : connect(endpoint->socket.fd, to->ai_addr, to->ai_addrlen);
     if (rc != 0 && errno != EINPROGRESS) {

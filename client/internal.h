@@ -69,6 +69,7 @@ struct endpoint {
     bool watched_for_writing;  /* epoll reports when the socket can be written */
     bool draining;             /* the server sent GOAWAY and accepts no new calls */
     bool handshake_failed;     /* the last dial failed because of TLS */
+    bool is_own_socket;        /* U8: the connection uses the node's Unix socket, and no TLS */
     struct tls_socket socket;  /* fd -1 = none */
     struct lookup *lookup;     /* the running lookup. In state IDLE: a lookup that took longer than its dial */
     struct grpc_client *codec; /* in states GREETING and READY */
@@ -214,6 +215,8 @@ struct lockstep_client {
     uint32_t current;                   /* index of the endpoint for the next call */
     uint64_t choose_again_ns;           /* while operations wait: when endpoint_choose() should run again */
     const struct endpoint *leader_hint; /* the leader that a redirect named last; NULL = none yet */
+    bool prefers_own_sockets;           /* U8: of the nodes that own_user runs */
+    uid_t own_user;
     struct endpoint endpoints[LOCKSTEP_ENDPOINTS_MAX];
     struct client_session session; /* for proposals outside of streams */
     struct operation_list waiting, unnumbered;

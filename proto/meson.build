@@ -41,6 +41,7 @@ proto_sources = files(
   'local_dial.c',
   'local_packet.c',
   'messages.c',
+  'own_socket.c',
   'pool.c',
   'ring_reader.c',
   'ring_segment.c',

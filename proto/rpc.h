@@ -52,7 +52,8 @@ enum { RIGHTS_ALL = 2 * RIGHT_BACKUP - 1 };
     X(RPC_REWIND_TIME, method_rewind_time, "/lockstep.v1.Admin/RewindTime", RIGHT_OPERATE, RPC_IDEMPOTENT)             \
     X(RPC_CHANGE_MEMBER, method_change_member, "/lockstep.v1.Admin/ChangeMember", RIGHT_OPERATE, 0)                    \
     X(RPC_RECOVER, method_recover, "/lockstep.v1.Admin/Recover", RIGHT_RECOVER, RPC_AT_MOST_ONCE)                      \
-    X(RPC_CHANGE_MACHINE, method_change_machine, "/lockstep.v1.Admin/ChangeMachine", RIGHT_OPERATE, RPC_IDEMPOTENT)    \
+    X(RPC_CHANGE_MACHINE, method_change_machine, "/lockstep.v1.Admin/ChangeMachine", RIGHT_OPERATE | RIGHT_DEPLOY,     \
+      RPC_IDEMPOTENT)                                                                                                  \
     X(RPC_DESCRIBE_MACHINE, method_describe_machine, "/lockstep.v1.Admin/DescribeMachine", RIGHT_MONITOR,              \
       RPC_IDEMPOTENT)                                                                                                  \
     X(RPC_SUPPORT, method_support, "/lockstep.v1.Admin/Support", RIGHT_OPERATE, RPC_IDEMPOTENT)                        \

@@ -94,6 +94,20 @@ int folders_check_writers(const struct node_options *o, char *why, size_t why_ro
     return rc;
 }
 
+bool folder_is_own(const char *directory)
+{
+    static const char *const names[] = {"", "/plugins"};
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+        char path[4096 + 128];
+        struct stat about;
+        (void)snprintf(path, sizeof path, "%s%s", directory, names[i]);
+        if (lstat(path, &about) != 0 || !S_ISDIR(about.st_mode) || about.st_uid != geteuid() ||
+            (about.st_mode & (S_IWGRP | S_IWOTH)) != 0)
+            return false;
+    }
+    return true;
+}
+
 /* --- flushes --- */
 
 static int nameless_file_open(const char *directory)

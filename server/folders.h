@@ -10,6 +10,8 @@
 int folders_check_plugin(const char *path, char *why, size_t why_room);
 /* The same for the folders of the data and the journal. */
 int folders_check_writers(const struct node_options *o, char *why, size_t why_room);
+/* U8: whether this data directory and its machines' files can only have been written by this user. Any thread. */
+bool folder_is_own(const char *directory);
 /* An earlier start by another user, often root, leaves files that this user cannot open. Name the first of them and
  * its owner. EIO. */
 int folder_check_owner(const char *directory, char *why, size_t why_room);

@@ -324,8 +324,9 @@ static int server_node_start(struct server *server, char *why, size_t why_room)
     struct node_options *o = &server->options.node;
     o->plugin = &server->plugin;
     const struct tls_policy *tls = credentials_policy(server->credentials);
-    o->files_travel =
-        tcp_address_is_loopback(server->options.listen_peer) || (tls != NULL && tls->peers == TLS_REQUIRE);
+    /* U8: anybody can be a peer without TLS, also on loopback. The address only says that the members are near. */
+    o->files_travel = tls != NULL && tls->peers == TLS_REQUIRE;
+    if (!o->files_travel && tcp_address_is_loopback(server->options.listen_peer)) o->trusts_directory = folder_is_own;
     o->machine_delay_ns = strikes_open(&server->strikes, o->data_directory);
     o->first_quota_bytes = server_first_quota_bytes(o);
     o->disk = disk_posix();

@@ -27,8 +27,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/text.h"
+#include "proto/own_socket.h"
 #include "server/front/front_internal.h"
 #include "transport/tcp.h"
 
@@ -574,18 +576,38 @@ static bool connection_accept_monitor(struct connection *connection, uv_stream_t
     return uv_accept(listener, (uv_stream_t *)&connection->tcp) == 0;
 }
 
+/* U8: the kernel names the client's user. Root could become the node's user anyway. Other users get no place. */
+static bool connection_accept_own(struct connection *connection, uv_stream_t *listener)
+{
+    struct ucred client;
+    socklen_t bytes = sizeof client;
+    uv_os_fd_t fd;
+    connection->front->connection_count++;
+    connection->kind = CONNECTION_SNIFFING;
+    if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0 ||
+        uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0 ||
+        getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &client, &bytes) != 0 || (client.uid != geteuid() && client.uid != 0))
+        return false;
+    snprintf(connection->address, sizeof connection->address, "user %u, process %d", client.uid, client.pid);
+    if (!connection_admit(connection, "unix", false)) return false;
+    share_enqueue(connection, QUEUE_IDLE);
+    return true;
+}
+
 static const struct {
     const char *name;
     bool (*accept)(struct connection *connection, uv_stream_t *listener); /* false: close the connection */
 } port_kinds[PORTS] = {
     [PORT_CLIENT] = {"client", connection_accept_client},
     [PORT_MONITOR] = {"monitor", connection_accept_monitor},
+    [PORT_OWN] = {"client", connection_accept_own},
 };
 
 static void on_connection(uv_stream_t *listener, int status)
 {
     struct front *front = listener->data;
-    enum port_kind port = listener == (uv_stream_t *)&front->ports[PORT_CLIENT].listener ? PORT_CLIENT : PORT_MONITOR;
+    enum port_kind port = PORT_CLIENT;
+    while (listener != (uv_stream_t *)&front->ports[port].listener) port++;
     if (status != 0 || front->stopping) return;
     /* libuv offers a connection once and waits for uv_accept(). Without time or memory for the connection now,
      * front_flush() accepts it later. */
@@ -788,6 +810,21 @@ static int bind_to(struct front *front, enum port_kind kind, const char *address
     return rc == UV_EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO;
 }
 
+static int bind_own_socket(struct front *front, char *why, size_t why_room)
+{
+    uv_tcp_t *listener = &front->ports[PORT_OWN].listener;
+    uv_os_fd_t tcp_fd = -1;
+    (void)uv_fileno((uv_handle_t *)&front->ports[PORT_CLIENT].listener, &tcp_fd);
+    int fd = own_socket_bind(tcp_fd);
+    int rc = fd >= 0 ? uv_tcp_open(listener, fd) : uv_translate_sys_error(errno);
+    if (rc == 0) rc = uv_listen((uv_stream_t *)listener, BACKLOG, on_connection);
+    if (rc == 0) return 0;
+    return text_fail(rc == UV_EADDRINUSE ? LOCKSTEP_EEXIST : LOCKSTEP_EIO, why, why_room,
+                     "client address %s: cannot listen on its Unix socket: %s; 'ss -xlp | grep lockstep/client' shows "
+                     "which process has the socket",
+                     front->options.listen, uv_strerror(rc));
+}
+
 static void defaults(struct front_options *options)
 {
     const uint64_t second_ns = 1000 * (uint64_t)FRONT_MS;
@@ -832,6 +869,7 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
     front->tick.data = front->busy.data = front;
     front->handles = PORTS + 2;
     int rc = bind_to(front, PORT_CLIENT, options->listen, why, why_room);
+    if (rc == 0) rc = bind_own_socket(front, why, why_room);
     if (rc == 0 && options->listen_monitor != NULL)
         rc = bind_to(front, PORT_MONITOR, options->listen_monitor, why, why_room);
     if (rc != 0) {

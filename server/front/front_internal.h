@@ -63,7 +63,8 @@ enum connection_kind {
     CONNECTION_GRPC,
 };
 
-enum port_kind { PORT_CLIENT, PORT_MONITOR, PORTS };
+/* PORT_OWN is the Unix socket of proto/own_socket.h. libuv treats it like a TCP socket. */
+enum port_kind { PORT_CLIENT, PORT_MONITOR, PORT_OWN, PORTS };
 
 struct port {
     uv_tcp_t listener;
@@ -97,7 +98,7 @@ struct connection {
     /* The socket is closed; the struct stays until the node has finished its commands and queries. */
     bool closed;
     bool said_goodbye; /* TLS: nothing more may be sent */
-    char address[64];  /* the client's HOST:PORT */
+    char address[64];  /* the client's HOST:PORT; on the Unix socket, its user and process */
     struct tls *tls;   /* NULL: plain text */
     struct gate_pass pass;
     struct grpc_conn *grpc;
@@ -239,6 +240,8 @@ struct front {
     uint64_t scanned_ns;
     uint64_t history_base;    /* see view_history(); 0: not chosen yet */
     uint64_t support_next_ns; /* Support is refused before this time */
+    char code_line[256];      /* U8: the last log line about a request to run code, and the request's ticket */
+    uint64_t code_ticket;
     struct arena unpack;
     struct front_counters counters;
     struct node_status status; /* scratch memory, because the struct is large */
@@ -343,8 +346,6 @@ void rewind_answered(struct call *call, const struct reply *outcome);
 /* service_machine.c */
 /* A version's id as a field of a response, which points into the id; empty if there is no version. */
 ProtobufCBinaryData response_version(struct version_id *id);
-/* U8: judge a connection by the addresses of its two ends. */
-bool client_is_on_this_computer(const struct sockaddr_storage *client, const struct sockaddr_storage *own);
 
 /* service_members.c */
 void change_answered(struct call *call, const struct node_change_result *result);

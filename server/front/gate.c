@@ -105,8 +105,9 @@ unsigned gate_rights(const struct connection *connection)
 {
     const struct front_options *options = &connection->front->options;
     if (connection->port == PORT_MONITOR) return RIGHT_MONITOR; /* O6 */
+    if (connection->port == PORT_OWN) return RIGHTS_ALL;        /* U8 */
     if (connection->tls != NULL) return access_rights(options->access, tls_other(connection->tls));
-    return options->tls != NULL && options->tls->clients == TLS_REQUIRE ? 0 : RIGHTS_ALL; /* F4 */
+    return options->tls != NULL && options->tls->clients == TLS_REQUIRE ? 0 : RIGHTS_ALL & ~RIGHT_DEPLOY; /* F4 */
 }
 
 struct gate_denial gate_deny(struct connection *connection, const char *path, enum right right)

@@ -1,73 +1,60 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* service_machine.c - ChangeMachine and DescribeMachine. Thread: loop. Used rarely: protobuf-c encodes and decodes the
  * messages. Both calls are answered at once; the client repeats ChangeMachine until the action is done.
- * U8: a machine's file is code. So ChangeMachine is only for clients on the node's own computer, in addition to the
- * right `operate`: a stolen key alone runs no code. An upgrade to the configured file brings no code, so any address may ask for it. */
+ * U8: a machine's file is code, so the actions that name a file need the permission `deploy`. */
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "proto/lockstep.pb-c.h"
 #include "server/front/front_internal.h"
-
-/* The host of a socket's address. An IPv4 address gets the form that it has on an IPv6 socket. */
-static struct in6_addr socket_host(const struct sockaddr_storage *address)
-{
-    if (address->ss_family == AF_INET6) return ((const struct sockaddr_in6 *)address)->sin6_addr;
-    struct in6_addr host = {.s6_addr = {[10] = 0xff, [11] = 0xff}};
-    memcpy(&host.s6_addr[12], &((const struct sockaddr_in *)address)->sin_addr, sizeof(struct in_addr));
-    return host;
-}
-
-bool client_is_on_this_computer(const struct sockaddr_storage *client, const struct sockaddr_storage *own)
-{
-    struct in6_addr from = socket_host(client), to = socket_host(own);
-    if (IN6_IS_ADDR_V4MAPPED(&from) && from.s6_addr[12] == IN_LOOPBACKNET) return true;
-    return IN6_IS_ADDR_LOOPBACK(&from) || memcmp(&from, &to, sizeof from) == 0;
-}
-
-static bool call_may_change_machine(const struct call *call)
-{
-    struct sockaddr_storage client, own;
-    int client_bytes = sizeof client, own_bytes = sizeof own;
-    return uv_tcp_getpeername(&call->connection->tcp, (struct sockaddr *)&client, &client_bytes) == 0 &&
-           uv_tcp_getsockname(&call->connection->tcp, (struct sockaddr *)&own, &own_bytes) == 0 &&
-           client_is_on_this_computer(&client, &own);
-}
 
 /* --- ChangeMachine --- */
 
 static const struct machine_action {
     enum node_machine_action action;
-    bool names_version, needs_leader;
-    const char *advice; /* for a client on another computer; NULL = such a client is served */
+    enum right permission; /* RIGHT_DEPLOY: the action names a file */
+    bool needs_leader;
+    const char *verb; /* for the log; NULL = the action runs no code that the client has chosen */
 } machine_actions[] = {
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_STORE] =
-        {NODE_MACHINE_STORE, true, false,
-         "copy the file to each node's computer, and run `lockstep machine store` there"},
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_TRY] =
-        {NODE_MACHINE_TRY, true, false, "copy the file to a follower's computer, and run `lockstep machine try` there"},
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_UPGRADE] =
-        {NODE_MACHINE_UPGRADE, true, true,
-         "run `lockstep machine store` on each node's computer, then `lockstep machine upgrade` on this leader's"},
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_SKIP] = {NODE_MACHINE_SKIP, false, true,
-                                                           "run `lockstep machine skip` there"},
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_RAISE] = {NODE_MACHINE_RAISE, false, true,
-                                                            "run `lockstep cluster raise` there"},
-    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_CONFIGURED] = {NODE_MACHINE_CONFIGURED, false, true, NULL},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_STORE] = {NODE_MACHINE_STORE, RIGHT_DEPLOY, false, NULL},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_TRY] = {NODE_MACHINE_TRY, RIGHT_DEPLOY, false, "try"},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_UPGRADE] = {NODE_MACHINE_UPGRADE, RIGHT_DEPLOY, true, "upgrade to"},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_SKIP] = {NODE_MACHINE_SKIP, RIGHT_OPERATE, true, NULL},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_RAISE] = {NODE_MACHINE_RAISE, RIGHT_OPERATE, true, NULL},
+    [LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_CONFIGURED] = {NODE_MACHINE_CONFIGURED, RIGHT_OPERATE, true, NULL},
 };
 
 static void change_machine_deny(struct call *call, const struct machine_action *action)
 {
-    const struct node *node = call->connection->front->node;
+    struct connection *connection = call->connection;
+    const struct node *node = connection->front->node;
     const struct node_options *options = node_options_of(node);
     char text[FRONT_ERROR_TEXT_BYTES_MAX];
-    if (action->needs_leader && node_leader(node) != options->self) { /* the client may be on the leader's computer */
+    if (action->needs_leader && node_leader(node) != options->self) { /* the client may reach the leader's socket */
         call_fail(call, LOCKSTEP_ENOTLEADER, "the request");
-        return;
+    } else if (connection->tls != NULL) {
+        const struct gate_denial denial = gate_deny(connection, rpc_path(call->rpc), action->permission);
+        call_finish(call, denial.status, denial.text);
+    } else {
+        connection->front->counters.denied++;
+        snprintf(text, sizeof text,
+                 "%s takes no code in plain text over TCP; run this command on the computer of %s, as the node's user "
+                 "or as root, or use a certificate with the permission \"deploy\"",
+                 options->members[options->self].name, options->members[options->self].name);
+        call_finish(call, GRPC_PERMISSION_DENIED, text);
     }
-    snprintf(text, sizeof text, "%s takes this request only from its own computer; %s",
-             options->members[options->self].name, action->advice);
-    call_finish(call, GRPC_PERMISSION_DENIED, text);
+}
+
+/* A client repeats its request until the action is done, so an attempt is logged only once. */
+static void change_machine_log(struct front *front, const struct node_machine_request *request, const char *verb)
+{
+    char line[sizeof front->code_line];
+    snprintf(line, sizeof line, "%s asks to %s the file %s", request->client, verb, version_hex(&request->id).text);
+    if (request->ticket == front->code_ticket && strcmp(line, front->code_line) == 0) return;
+    front->code_ticket = request->ticket;
+    strcpy(front->code_line, line);
+    front->options.log(front->options.log_context, NODE_LOG_INFO, "front", line);
 }
 
 static void change_machine_answer(struct call *call, struct node_machine_result *result)
@@ -93,17 +80,18 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
     const Lockstep__V1__ChangeMachineRequest *message =
         call_request(call, &lockstep__v1__change_machine_request__descriptor, bytes, n);
     if (message == NULL) return;
+    const struct connection *connection = call->connection;
     size_t row = (size_t)message->action;
     if (row == 0 || row >= sizeof machine_actions / sizeof machine_actions[0]) {
         call_finish(call, GRPC_INVALID_ARGUMENT, "this build does not know the requested action");
         return;
     }
     const struct machine_action *action = &machine_actions[row];
-    if (action->advice != NULL && !call_may_change_machine(call)) {
+    if ((gate_rights(connection) & action->permission) == 0) {
         change_machine_deny(call, action);
         return;
     }
-    if (action->names_version && message->sha256.len != sizeof(struct version_id)) {
+    if (action->permission == RIGHT_DEPLOY && message->sha256.len != sizeof(struct version_id)) {
         call_finish(call, GRPC_INVALID_ARGUMENT, "sha256 must have 32 bytes");
         return;
     }
@@ -116,7 +104,13 @@ static void change_machine_message(struct call *call, const uint8_t *bytes, size
                                            .piece_bytes = message->piece.len,
                                            .offset = message->offset,
                                            .total_bytes = message->total_bytes};
-    if (action->names_version) memcpy(request.id.sha256, message->sha256.data, sizeof request.id.sha256);
+    if (action->permission == RIGHT_DEPLOY) memcpy(request.id.sha256, message->sha256.data, sizeof request.id.sha256);
+    if (connection->share->is_named)
+        snprintf(request.client, sizeof request.client, "client %s at %s", connection->share->client,
+                 connection->address);
+    else
+        snprintf(request.client, sizeof request.client, "%s", connection->address);
+    if (action->verb != NULL) change_machine_log(connection->front, &request, action->verb);
     struct node_machine_result result;
     node_machine_request(call->connection->front->node, &request, &result);
     change_machine_answer(call, &result);
@@ -192,7 +186,8 @@ static void describe_machine_message(struct call *call, const uint8_t *bytes, si
     d.response.cluster_id = node_cluster_id(node);
     d.response.name = response_text(options->members[options->self].name);
     d.response.leads = node_leader(node) == options->self;
-    d.response.may_change = call_may_change_machine(call);
+    d.response.may_change = (gate_rights(call->connection) & RIGHT_DEPLOY) != 0;
+    d.response.user_id = geteuid();
     d.response.machine = response_text(options->plugin->name);
     d.response.format_level = d.overview.format_level;
     d.response.active_version = record->active.text;

@@ -35,6 +35,7 @@ enum {
     NODE_WARNINGS_MAX = 16,
     NODE_WARNING_BYTES = 512,
     NODE_WARNING_OWN = RAFT_MEMBERS_MAX,
+    NODE_SOURCE_BYTES_MAX = 160, /* of the text that says where a machine's file comes from */
     NODE_OWNER_WARNINGS_MAX = 5,
     NODE_FORWARDS_MAX = 4096, /* commands and queries of a follower that wait for the leader's answer */
     /* The map of data.mdb has this many times the size of the blocks that are kept behind a snapshot, because it
@@ -95,8 +96,10 @@ struct node_options {
     uint32_t format_level_max; /* U9: the highest level that this node reads, for tests; 0 = FORMAT_LEVEL */
     /* The configured file. The log decides whether this file runs (U1). Must stay valid until node_close(). */
     const struct plugin_file *plugin;
-    char stand_in_for[65];     /* U7: `plugin` runs in place of the version whose SHA-256 begins so; "" = none */
-    bool files_travel;         /* U8: versions' files may be sent to peers and taken from them */
+    char stand_in_for[65]; /* U7: `plugin` runs in place of the version whose SHA-256 begins so; "" = none */
+    bool files_travel;     /* U8: versions' files may be sent to peers and taken from them */
+    /* U8: whether a file may be copied from this data directory of another node; NULL = from none. Thread: control. */
+    bool (*trusts_directory)(const char *path);
     uint64_t patience_ns;      /* X9; 0 = 30 s */
     uint64_t memory_bytes;     /* X3: how much a machine may allocate; 0 = no limit */
     uint64_t stuck_after_ns;   /* O9: a job or a waiting message of this age is a problem; 0 = 5 min */
@@ -291,6 +294,7 @@ struct node_machine_request {
     bool follows;          /* TRY: go on with new commands for as long as the request is repeated */
     bool confirmed;        /* SKIP, UPGRADE: decide even though a member may have answered the command (X5) */
     log_position position; /* SKIP */
+    char client[NODE_SOURCE_BYTES_MAX]; /* who asks, for the log */
     /* STORE: the bytes from `offset` on, of a file of total_bytes. */
     const uint8_t *piece;
     uint64_t piece_bytes, offset, total_bytes;

@@ -2,8 +2,8 @@
 /* versions.c - see versions.h.
  * Thread: loop, except versions_control_work(). Owns: the folder of the files, and the one file that is arriving.
  *
- * A file arrives in memory, from an operator or from any members. It is stored only if its SHA-256 is right. The control
- * thread does one job at a time: it stores or removes a file. */
+ * A file arrives in memory, from an operator, from any members, or from a member's directory on this computer (U8). It is
+ * stored only if its SHA-256 is right. The control thread does one job at a time: it stores, seeks or removes a file. */
 #include "server/node/versions.h"
 
 #include <stdio.h>
@@ -16,12 +16,15 @@
 #include "server/node/trial.h"
 
 #define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a piece, before a file counts as missing */
+#define FILE_SEEK_NS    (500 * NODE_MS)         /* between two searches in the members' directories */
 #define FILE_UNUSED_NS  (3600 * 1000 * NODE_MS) /* U2: an upgrade that has stored a file is over after this time */
 
 struct file_piece {
     struct version_id id;
     uint64_t offset, total_bytes;
 };
+
+enum version_job { VERSION_JOB_NONE, VERSION_JOB_STORE, VERSION_JOB_SEEK, VERSION_JOB_REMOVE };
 
 struct node_versions {
     struct version_list stored;
@@ -30,13 +33,20 @@ struct node_versions {
     /* The file that is arriving; bytes NULL = none. */
     struct version_file arriving;
     uint64_t arrived_bytes, piece_ns;
-    int store_error; /* of the file arriving.id; 0 = none */
+    char source[NODE_SOURCE_BYTES_MAX]; /* who sent the first chunk */
+    int store_error;                    /* of the file arriving.id; 0 = none */
+
+    bool seeks; /* the file `sought` is wanted from a member's directory */
+    struct version_id sought;
+    uint64_t seek_ns; /* no search begins before this time */
 
     /* enum node_load_state. In state READING the fields below belong to the control thread, which also reads a complete
      * arriving file. */
     _Atomic int state;
-    bool stores; /* the job: store the arriving file, or else remove this file */
-    struct version_id removed;
+    enum version_job job;
+    struct version_file file;                              /* SEEK, REMOVE: the id; after SEEK, the bytes, or NULL */
+    char names[RAFT_MEMBERS_MAX][IDENTITY_NAME_BYTES_MAX]; /* SEEK: of the other members; "" = none */
+    unsigned found_at;                                     /* SEEK: index of `names` */
     int error;
 };
 
@@ -118,7 +128,8 @@ static void arriving_drop(struct node_versions *v)
 }
 
 /* Returns 0; EFULL: this is not the next piece, or another file is arriving; EINVAL, ENOMEM. */
-static int arriving_add(struct node *node, const struct file_piece *piece, const uint8_t *bytes, uint64_t count)
+static int arriving_add(struct node *node, const struct file_piece *piece, const uint8_t *bytes, uint64_t count,
+                        const char *source)
 {
     struct node_versions *v = node->versions;
     if (piece->total_bytes > VERSION_FILE_BYTES_MAX || piece->offset > piece->total_bytes ||
@@ -130,6 +141,7 @@ static int arriving_add(struct node *node, const struct file_piece *piece, const
             (struct version_file){.id = piece->id, .bytes = malloc(piece->total_bytes), .count = piece->total_bytes};
         v->arrived_bytes = 0;
         v->store_error = 0;
+        snprintf(v->source, sizeof v->source, "%s", source);
         if (v->arriving.bytes == NULL) return LOCKSTEP_ENOMEM;
     }
     if (!version_same(&v->arriving.id, &piece->id) || v->arriving.count != piece->total_bytes) return LOCKSTEP_EFULL;
@@ -157,7 +169,7 @@ void node_version_store_request(struct node *node, const struct node_machine_req
     int rc = v->stored.count >= VERSION_FILES_MAX - 1 ? LOCKSTEP_ENOSPC : arriving_error(v, &request->id);
     if (rc == 0)
         rc = arriving_add(node, &(struct file_piece){request->id, request->offset, request->total_bytes},
-                          request->piece, request->piece_bytes);
+                          request->piece, request->piece_bytes, request->client);
     ret->offset = arriving_offset(v, &request->id);
     if (rc == 0 || rc == LOCKSTEP_EFULL) return;
     ret->error = LOCKSTEP_EINVAL;
@@ -171,12 +183,12 @@ int node_version_want(struct node *node, const struct version_id *id, uint64_t s
     struct node_versions *v = node->versions;
     v->used_ns = node->now_ns;
     if (node_version_is_stored(node, id)) return 0;
+    bool may_come = node->options.files_travel || node->options.trusts_directory != NULL;
     int rc = arriving_error(v, id);
     if (rc == 0 && version_same(id, &configured->id))
         (void)arriving_add(node, &(struct file_piece){.id = *id, .total_bytes = configured->count}, configured->bytes,
-                           configured->count);
-    if (rc == 0 && v->arriving.bytes == NULL &&
-        (!node->options.files_travel || node->now_ns - since_ns > FILE_SILENCE_NS))
+                           configured->count, "the configuration");
+    if (rc == 0 && v->arriving.bytes == NULL && (!may_come || node->now_ns - since_ns > FILE_SILENCE_NS))
         rc = LOCKSTEP_ENOTFOUND;
     if (rc != 0) {
         snprintf(why, NODE_WHY_BYTES_MAX, "run `lockstep machine store FILE` with version %.12s on the computer of %s",
@@ -186,6 +198,8 @@ int node_version_want(struct node *node, const struct version_id *id, uint64_t s
     bool is_next = v->arriving.bytes == NULL || (version_same(&v->arriving.id, id) && !arriving_is_complete(v));
     const struct fetch_request request = {.kind = FETCH_FILE, .sha256 = *id, .offset = arriving_offset(v, id)};
     if (node->options.files_travel && is_next) node_fetch(node, &request, 0); /* U8 */
+    v->seeks = node->options.trusts_directory != NULL && v->arriving.bytes == NULL;
+    v->sought = *id;
     return LOCKSTEP_EUNAVAILABLE;
 }
 
@@ -193,10 +207,45 @@ int node_version_chunk(struct node *node, const struct fetch_chunk *chunk)
 {
     const struct file_piece piece = {chunk->head.request.sha256, chunk->head.offset, chunk->head.total_bytes};
     if (chunk->count == 0 || node_version_is_stored(node, &piece.id)) return 0;
-    return arriving_add(node, &piece, chunk->bytes, chunk->count);
+    return arriving_add(node, &piece, chunk->bytes, chunk->count, node->options.members[chunk->peer].name);
 }
 
 /* --- jobs ------------------------------------------------------------------------------------------------------- */
+
+/* U8: nodes of one computer usually have directories with their names, side by side. */
+static void versions_seek(const struct node_options *o, struct node_versions *v)
+{
+    for (v->found_at = 0; v->found_at < RAFT_MEMBERS_MAX; v->found_at++) {
+        char path[sizeof o->data_directory + sizeof "/../" + IDENTITY_NAME_BYTES_MAX];
+        const struct version_id id = v->file.id;
+        if (v->names[v->found_at][0] == 0) continue;
+        snprintf(path, sizeof path, "%s/../%s", o->data_directory, v->names[v->found_at]);
+        if (o->trusts_directory(path) && version_file_read(o->disk, path, &id, &v->file) == 0) return;
+    }
+}
+
+static void versions_seek_begin(struct node *node)
+{
+    struct node_versions *v = node->versions;
+    v->seeks = false;
+    v->seek_ns = node->now_ns + FILE_SEEK_NS;
+    v->file.id = v->sought;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        strcpy(v->names[peer], peer != node->options.self ? node->options.members[peer].name : "");
+}
+
+static void versions_seek_done(struct node *node)
+{
+    struct node_versions *v = node->versions;
+    char source[NODE_SOURCE_BYTES_MAX];
+    if (v->file.bytes == NULL) return;
+    snprintf(source, sizeof source, "the directory of %s", v->names[v->found_at]);
+    (void)arriving_add(node, &(struct file_piece){.id = v->file.id, .total_bytes = v->file.count}, v->file.bytes,
+                       v->file.count, source);
+    free(v->file.bytes);
+    v->file.bytes = NULL;
+    v->seeks = false;
+}
 
 static void versions_control_work(struct node *node)
 {
@@ -204,8 +253,9 @@ static void versions_control_work(struct node *node)
     struct node_versions *v = node->versions;
     /* acquire and release: pair with those in versions_turn() */
     if (atomic_load_explicit(&v->state, memory_order_acquire) != NODE_LOAD_READING) return;
-    v->error = v->stores ? version_file_store(o->disk, o->data_directory, &v->arriving)
-                         : version_file_remove(o->disk, o->data_directory, &v->removed);
+    if (v->job == VERSION_JOB_STORE) v->error = version_file_store(o->disk, o->data_directory, &v->arriving);
+    if (v->job == VERSION_JOB_SEEK) versions_seek(o, v);
+    if (v->job == VERSION_JOB_REMOVE) (void)version_file_remove(o->disk, o->data_directory, &v->file.id);
     atomic_store_explicit(&v->state, NODE_LOAD_DONE, memory_order_release);
     node_wake(node, NODE_LOOP);
 }
@@ -223,6 +273,8 @@ static void versions_store_done(struct node *node)
                   node->options.data_directory);
     if (v->error != 0) return;
     stored_add(&v->stored, v->arriving.id);
+    node_log(node, NODE_LOG_INFO, "stored the file %s with %zu bytes, from %s", version_hex(&v->arriving.id).text,
+             v->arriving.count, v->source);
     node_machine_retry(node);
 }
 
@@ -247,15 +299,24 @@ static void versions_turn(struct node *node)
     if (node_trial_report(node)->number != 0) v->used_ns = node->now_ns;
     int state = atomic_load_explicit(&v->state, memory_order_acquire);
     if (state == NODE_LOAD_READING) return;
-    if (state == NODE_LOAD_DONE && v->stores) versions_store_done(node);
+    if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_STORE) versions_store_done(node);
+    if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_SEEK) versions_seek_done(node);
     if (!arriving_is_complete(v) && node->now_ns - v->piece_ns > FILE_SILENCE_NS) {
         arriving_drop(v);
         v->store_error = 0; /* nobody waits for this error any more, and a later upgrade must not get it */
     }
-    v->stores = arriving_is_complete(v);
-    const struct version_id *unused = v->stores ? NULL : versions_unused(node);
-    if (unused != NULL) stored_remove(&v->stored, v->removed = *unused);
-    bool has_job = v->stores || unused != NULL;
+    const struct version_id *unused;
+    v->job = VERSION_JOB_NONE;
+    if (arriving_is_complete(v)) {
+        v->job = VERSION_JOB_STORE;
+    } else if (v->seeks && node->now_ns >= v->seek_ns) {
+        v->job = VERSION_JOB_SEEK;
+        versions_seek_begin(node);
+    } else if ((unused = versions_unused(node)) != NULL) {
+        v->job = VERSION_JOB_REMOVE;
+        stored_remove(&v->stored, v->file.id = *unused);
+    }
+    bool has_job = v->job != VERSION_JOB_NONE;
     atomic_store_explicit(&v->state, has_job ? NODE_LOAD_READING : NODE_LOAD_IDLE, memory_order_release);
     if (has_job) node_wake(node, NODE_CONTROL);
 }
@@ -263,6 +324,7 @@ static void versions_turn(struct node *node)
 static void versions_close(struct node *node)
 {
     arriving_drop(node->versions);
+    free(node->versions->file.bytes);
 }
 
 const struct node_part node_versions_part = {.state = NODE_STATE(versions),

@@ -559,6 +559,16 @@ class Versions(BankCase):
         self.assertEqual(versions["stored"], sorted(versions["stored"]))
         self.assertIn(f"{sha256(self.first)[:12]} (active)", self.lockstep("machine", "versions"))
 
+    def test_without_certificates_a_file_comes_only_from_a_directory_of_the_same_user(self):  # U8
+        self.nodes = self.cluster(nodes=2, machine=str(self.first))
+        leader = self.nodes.start_steady()
+        (leader.data / "plugins").chmod(0o777)
+        self.assertIn("lockstep machine store", self.lockstep("machine", "upgrade", self.second, code=5))
+        (leader.data / "plugins").chmod(0o700)
+        self.lockstep("machine", "upgrade", self.second)
+        follower = self.nodes.followers(leader)[0]
+        self.wait(lambda: re.search(f"{sha256(self.second)} .* from the directory of {leader.name}", follower.output.read_text()))
+
     def test_local_keeps_its_version_until_the_rebuilt_file_is_activated(self):  # U1
         port = ports.free_base()
         to, hint = f"127.0.0.1:{port}", "lockstep machine upgrade --configured"
@@ -621,15 +631,15 @@ class Metrics(MachineCase):
 
 
 class OtherComputers(BankCase):
-    def test_a_node_takes_code_only_from_its_own_computer(self):  # U8
+    def test_without_certificates_a_node_takes_code_only_from_its_own_computer(self):  # U8
         links = network.Network(["n1", "n2", "n3"])
         self.addCleanup(links.close)
         self.nodes = self.cluster(machine=str(self.first), network=links)
         leader = self.nodes.start_steady()
         self.refuse_a_transfer()
         follower = self.nodes.followers(leader)[0]
-        for words in [("machine", verb, self.second) for verb in ("store", "try", "upgrade")] + [("machine", "skip", 1), ("cluster", "raise")]:
-            self.assertIn("only from its own computer", self.lockstep(*words, code=5))
+        for verb in ("store", "try", "upgrade"):
+            self.assertIn("takes no code in plain text", self.lockstep("machine", verb, self.second, code=5))
         upgrade = {"prefix": leader.prefix, "to": follower.client_endpoint}
         self.assertIn("lockstep machine store", self.lockstep("machine", "upgrade", self.second, code=5, **upgrade))
         tried = self.json("machine", "try", self.second, prefix=follower.prefix, to=leader.client_endpoint)
@@ -640,15 +650,27 @@ class OtherComputers(BankCase):
         self.check_replicas("2", b"0")
         self.assertRegex(self.lockstep("machine", "upgrade", "--configured"), "bank 1 .* active from")  # brings no code
 
-    def test_code_travels_between_peers_with_certificates(self):  # U8
+    def test_code_comes_with_the_permission_deploy_and_travels_between_peers_with_certificates(self):  # U8
         links = network.Network(["n1", "n2"])
         self.addCleanup(links.close)
         self.nodes = self.cluster(nodes=2, machine=str(self.first), network=links)
         self.nodes.secure(clients="accept")
+        operator, builder = (self.nodes.grant(name, ["monitor", right]) for name, right in (("ops", "operate"), ("ci", "deploy")))
         leader = self.nodes.start_steady()
+        follower = self.nodes.followers(leader)[0]
         self.refuse_a_transfer()
-        self.lockstep("machine", "upgrade", self.second, prefix=leader.prefix, to=leader.client_endpoint)
+        self.assertIn("takes no code in plain text", self.lockstep("machine", "upgrade", self.second, code=5))
+        for verb in ("store", "try", "upgrade"):
+            self.assertIn('"deploy"', self.lockstep("machine", verb, self.second, *operator.flags(), code=5))
+        self.assertIn('"operate"', self.lockstep("cluster", "raise", *builder.flags(), code=5))
+        self.lockstep("machine", "upgrade", self.second, *builder.flags(), to=leader.client_endpoint)
         self.check_replicas("2", b"0")
+        stored = f"stored the file {sha256(self.second)} with {self.second.stat().st_size} bytes, from "
+        self.wait(lambda: stored + "client ci at" in leader.output.read_text() and stored + leader.name in follower.output.read_text())
+        audited = lambda pattern: self.wait(lambda: re.search(pattern, (leader.data / "audit.log").read_text()))
+        audited(f'"name":"ci".*STORE.*{sha256(self.second)}.*"total_bytes":"{self.second.stat().st_size}"')
+        self.lockstep("machine", "upgrade", self.first, *operator.flags(), prefix=leader.prefix, to=leader.client_endpoint)
+        audited(f'"address":"user .*UPGRADE.*{sha256(self.first)}')
 
 
 if __name__ == "__main__":

@@ -13,6 +13,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "proto/own_socket.h"
 #include "tests/support/clock.h"
 #include "tests/support/unit.h"
 
@@ -141,8 +142,10 @@ int rig_connect(struct rig *rig)
 {
     struct sockaddr_in address = {
         .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK), .sin_port = htons((uint16_t)rig->port)};
-    int fd = socket(AF_INET, SOCK_STREAM, 0);
+    int fd = rig->by_own_socket ? own_socket_dial((struct sockaddr *)&address, sizeof address, getuid())
+                                : socket(AF_INET, SOCK_STREAM, 0);
     ck_assert_int_ge(fd, 0);
+    if (rig->by_own_socket) return fd;
     struct sockaddr_in from = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK + rig->host)};
     if (rig->host != 0) ck_assert_int_eq(bind(fd, (struct sockaddr *)&from, sizeof from), 0);
     ck_assert_int_eq(connect(fd, (struct sockaddr *)&address, sizeof address), 0);

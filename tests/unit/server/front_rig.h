@@ -41,6 +41,7 @@ struct rig {
     char address[32];
     int port;
     unsigned host;                /* new connections come from 127.0.0.1 + host */
+    bool by_own_socket;           /* new connections use the node's Unix socket */
     struct tls_context *tls;      /* for new clients; NULL = plain text */
     struct front_options options; /* change between rig_init and rig_open */
     struct front *front;

@@ -145,7 +145,7 @@ START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
                                         [RPC_TRANSFER] = "operate",
                                         [RPC_REWIND_TIME] = "operate",
                                         [RPC_CHANGE_MEMBER] = "operate",
-                                        [RPC_CHANGE_MACHINE] = "operate",
+                                        [RPC_CHANGE_MACHINE] = "operate or deploy",
                                         [RPC_SUPPORT] = "operate",
                                         [RPC_RECOVER] = "recover",
                                         [RPC_STATUS] = "monitor",

@@ -1,0 +1,19 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* own_socket.h - U8: the Unix socket on which a node serves its own user. The socket speaks the protocol of the client
+ * port, in plain text. Its name is abstract and follows from the address to which the client port is bound, so a client
+ * finds it without a file or a setting. Anybody can take or dial such a name, so each end checks the other end's user.
+ * Any thread; never blocks. */
+#ifndef LOCKSTEP_PROTO_OWN_SOCKET_H
+#define LOCKSTEP_PROTO_OWN_SOCKET_H
+
+#include <sys/socket.h>
+
+/* Make the socket that belongs to this bound TCP socket. The caller listens on it.
+ * Returns the descriptor, non-blocking and close-on-exec; or -1 with errno. */
+int own_socket_bind(int tcp_socket);
+
+/* Connect to the node that a TCP connection to this address would reach, if that node runs in this network namespace
+ * as `user`. Returns the connected descriptor, non-blocking and close-on-exec; -1: there is no such node. */
+int own_socket_dial(const struct sockaddr *address, socklen_t address_bytes, uid_t user);
+
+#endif
