@@ -22,7 +22,7 @@ enum {
     FORMAT(BIRTH, 1, 1),          /* storage/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */
     FORMAT(SESSIONS, 2, 2),       /* statemachine/sessions.c */
-    FORMAT(ENTITIES, 1, 1),       /* statemachine/entities/state.c */
+    FORMAT(ENTITIES, 2, 2),       /* statemachine/entities/state.c */
 
     /* Between running processes. PEER_PROTOCOL covers the fields and bodies of all peer messages. */
     FORMAT(PEER_HEADER, 1, 1),   /* proto/peer_header.h */

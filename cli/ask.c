@@ -10,7 +10,8 @@ static int ask_send(struct entity_client *entities, void *command)
     char what[200];
     struct word phase, answer;
     snprintf(what, sizeof what, "%.140s %.40s", cli->words[0], cli->words[1]);
-    int rc = entity_call(entities, ENTITY_COMMAND, what, "%s", (const char *)command);
+    int rc = entity_call(entities, cli->words[1][0] == '.' ? ENTITY_OPERATION : ENTITY_COMMAND, what, "%s",
+                         (const char *)command);
     if (rc != EXIT_OK) return rc;
     if (!entity_text_read_reply(entities->reply, &phase, &answer)) return entity_fail_reply(entities);
     if (!cli->json) {
@@ -56,7 +57,7 @@ const struct command command_ask = {
                "  lockstep ask order/42 place customer=7 items=3,5,8 note=\"a gift\"\n"
                "  lockstep ask order/42 place '{\"customer\": 7}'\n"
                "Prints the entity's phase after the message, and the fields of its answer.\n"
-               "An entity that was stopped after a fault takes only these messages:\n"
+               "An entity that was stopped after a fault takes only these messages, from an operator:\n"
                "  .resume    go on with the record as it is\n"
                "  .restart   begin again in the first phase, with an empty record\n"
                "  .end       remove the entity\n"

@@ -8,12 +8,14 @@
 #include <stdlib.h>
 
 #include "lockstep/entity.h"
+#include "lockstep/machine.h"
 
 static void entity_call_wait(struct entity_client *entities, enum entity_call_kind kind, struct word text)
 {
     struct lockstep_proposal proposal = {.command = text.text, .command_bytes = text.bytes, .entity = entities->entity};
     struct lockstep_query query = {.query = text.text, .query_bytes = text.bytes, .entity = entities->entity};
-    if (kind == ENTITY_COMMAND)
+    if (kind == ENTITY_OPERATION) proposal.entity = LOCKSTEP_ENTITY_OPERATOR;
+    if (kind != ENTITY_QUERY)
         (void)lockstep_propose_wait(entities->client, &proposal, &entities->result);
     else
         (void)lockstep_query_wait(entities->client, &query, &entities->result);
@@ -123,10 +125,9 @@ int entity_confirm_drop(struct entity_client *entities, int flag, uint64_t count
 static int entity_client_check(struct entity_client *entities)
 {
     const char *what = entities->cli->command->name;
-    uint64_t jobs;
-    int rc = entity_call(entities, ENTITY_QUERY, NULL, ".queue any");
+    int rc = entity_call(entities, ENTITY_QUERY, NULL, ".engine");
     if (entities->result.error != 0) return entity_fail_call(entities, what);
-    if (rc == EXIT_OK && entity_text_read_number(entities->reply, "jobs", &jobs)) return EXIT_OK;
+    if (rc == EXIT_OK && word_is(entities->reply, "entities")) return EXIT_OK;
     return cli_fail(entities->cli, EXIT_REFUSED, what, "use 'lockstep propose' and 'lockstep query'",
                     "the machine of this cluster has no entities");
 }

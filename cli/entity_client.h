@@ -16,7 +16,8 @@ struct entity_client {
     struct word reply;
 };
 
-enum entity_call_kind { ENTITY_COMMAND, ENTITY_QUERY };
+/* ENTITY_OPERATION is a command for LOCKSTEP_ENTITY_OPERATOR. */
+enum entity_call_kind { ENTITY_COMMAND, ENTITY_OPERATION, ENTITY_QUERY };
 
 /* Connect, make sure that the cluster's machine has entities, call `run`, and disconnect. */
 int entity_client_run(const struct cli *cli, int (*run)(struct entity_client *entities, void *context), void *context);

@@ -110,7 +110,7 @@ static int jobs_configure_queue(struct entity_client *entities, void *context)
     const struct queue_settings *settings = context;
     const char *name = entities->cli->words[0];
     struct queue_line queue;
-    int rc = entity_call(entities, ENTITY_COMMAND, "jobs",
+    int rc = entity_call(entities, ENTITY_OPERATION, "jobs",
                          ".configure %s {\"attempts\":%" PRIu64 ",\"backoff_ms\":%" PRIu64
                          ",\"backoff_max_ms\":%" PRIu64 "}",
                          name, settings->attempts, settings->backoff_ns / LOCKSTEP_MILLISECONDS(1),
@@ -217,7 +217,7 @@ static int jobs_settle(struct entity_client *entities, void *context)
         rc = entity_confirm_drop(entities, CONFIRM, wanted, "failed jobs");
     uint64_t left = wanted;
     for (uint64_t settled = 1; rc == EXIT_OK && settled > 0 && left > 0 && count < wanted; count += settled) {
-        rc = entity_call(entities, ENTITY_COMMAND, "jobs", "%s %s {\"count\":%" PRIu64 "}",
+        rc = entity_call(entities, ENTITY_OPERATION, "jobs", "%s %s {\"count\":%" PRIu64 "}",
                          flag == RETRY ? ".retry" : ".discard", target, wanted - count);
         if (rc == EXIT_OK && !(entity_text_read_number(entities->reply, "count", &settled) &&
                                entity_text_read_number(entities->reply, "left", &left)))

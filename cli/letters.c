@@ -5,6 +5,7 @@
 #include "base/buffer.h"
 #include "base/text.h"
 #include "cli/entity_client.h"
+#include "lockstep/machine.h"
 #include "lockstep/entity.h"
 
 enum { AGAIN, DROP, CONFIRM };
@@ -139,8 +140,8 @@ static void letters_add_commands(struct letters_batch *batch, struct noted_lette
         *command = (struct letter_command){.note = note, .copies = step};
         text_append(command->text, sizeof command->text, ".%s %s", flags[batch->flag].name, note->id);
         if (batch->flag == DROP) text_append(command->text, sizeof command->text, " {\"count\":%" PRIu64 "}", step);
-        batch->proposals[batch->count++] =
-            (struct lockstep_proposal){.command = command->text, .command_bytes = strlen(command->text)};
+        batch->proposals[batch->count++] = (struct lockstep_proposal){
+            .command = command->text, .command_bytes = strlen(command->text), .entity = LOCKSTEP_ENTITY_OPERATOR};
     }
 }
 
@@ -205,7 +206,7 @@ static int letters_settle(struct entity_client *entities, void *context)
     int flag = cli->values[AGAIN] != NULL ? AGAIN : DROP;
     const char *id = cli->values[flag];
     (void)context;
-    int rc = entity_call(entities, ENTITY_COMMAND, "letters", ".%s %s", flags[flag].name, id);
+    int rc = entity_call(entities, ENTITY_OPERATION, "letters", ".%s %s", flags[flag].name, id);
     if (rc != EXIT_OK) return rc;
     if (cli->json) {
         struct json json = json_to(stdout);

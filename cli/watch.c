@@ -149,7 +149,9 @@ static int watching_check_phases(struct watching *w)
 {
     const struct word type = {w->name, strcspn(w->name, "/")};
     struct word types, line;
-    int rc = watching_query(w, ".types", "only a machine of entities has phases, so use --count here", &types);
+    char query[sizeof ".types " + LOCKSTEP_EVENT_NAME_BYTES_MAX];
+    snprintf(query, sizeof query, ".types %.*s", WORD_WHOLE(type));
+    int rc = watching_query(w, query, "only a machine of entities has phases, so use --count here", &types);
     while (rc == EXIT_OK && entity_text_next_line(&types, &line)) {
         if (!watching_list_has(watching_cut(&line, ' '), ' ', type)) continue;
         (void)watching_cut(&line, ' '); /* the number of entities */

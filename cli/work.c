@@ -49,7 +49,8 @@ struct work {
     struct entity_client *entities;
     struct lockstep_watch *watch; /* closed with the client */
     bool is_watching, has_seen_jobs, has_named_queues;
-    bool is_denied; /* running programs may finish, but their results cannot be reported */
+    bool may_not_list_queues; /* the permission of the worker is limited to its queue */
+    bool is_denied;           /* running programs may finish, but their results cannot be reported */
     uint64_t parallel, lease_ns, limit_ns;
     uint64_t jobs_left;  /* that may still be taken; 0 = the worker ends with its last task */
     uint64_t look_ns;    /* when the queue is looked at next */
@@ -335,6 +336,7 @@ static void work_watch_queue(struct work *work)
     struct lockstep_watch_options options = {.size = sizeof options,
                                              .prefix = name,
                                              .prefix_bytes = strlen(name),
+                                             .exact = true,
                                              .context = work,
                                              .event = work_woken,
                                              .ended = work_watch_ended};
@@ -348,7 +350,10 @@ static void work_name_other_queues(struct work *work)
 {
     struct entity_client *entities = work->entities;
     char names[256] = "";
-    if (entity_call(entities, ENTITY_QUERY, NULL, ".queues") != EXIT_OK) return;
+    if (work->may_not_list_queues) return;
+    int rc = entity_call(entities, ENTITY_QUERY, NULL, ".queues");
+    work->may_not_list_queues = entities->result.error == LOCKSTEP_EDENIED;
+    if (rc != EXIT_OK) return;
     for (struct word line; entity_text_next_line(&entities->reply, &line);) {
         uint64_t jobs;
         struct word name = word_cut(&line, ' ');

@@ -31,14 +31,15 @@ enum right {
 enum { RIGHTS_ALL = 2 * RIGHT_BACKUP - 1 };
 
 /* X(name, handler, path, right, flags). A file of server/front defines the handler: `const struct method method_...`.
- * If a row has two rights, either is enough. */
+ * If a row has several rights, any of them opens the call. */
 #define RPCS(X)                                                                                                        \
     X(RPC_PROPOSE, method_propose, "/lockstep.v1.Lockstep/Propose", RIGHT_WRITE, RPC_FORWARDED)                        \
     X(RPC_PROPOSE_STREAM, method_propose_stream, "/lockstep.v1.Lockstep/ProposeStream", RIGHT_WRITE,                   \
       RPC_STREAMING | RPC_FORWARDED)                                                                                   \
     X(RPC_QUERY, method_query, "/lockstep.v1.Lockstep/Query", RIGHT_READ, RPC_FORWARDED | RPC_IDEMPOTENT)              \
-    X(RPC_WATCH, method_watch, "/lockstep.v1.Lockstep/Watch", RIGHT_READ, RPC_STREAMING)                               \
-    X(RPC_LOCATE, method_locate, "/lockstep.v1.Lockstep/Locate", RIGHT_READ | RIGHT_WRITE, RPC_IDEMPOTENT)             \
+    X(RPC_WATCH, method_watch, "/lockstep.v1.Lockstep/Watch", RIGHT_READ | RIGHT_TAIL, RPC_STREAMING)                  \
+    X(RPC_LOCATE, method_locate, "/lockstep.v1.Lockstep/Locate", RIGHT_READ | RIGHT_WRITE | RIGHT_TAIL,                \
+      RPC_IDEMPOTENT)                                                                                                  \
     X(RPC_OPEN_SESSION, method_open_session, "/lockstep.v1.Lockstep/OpenSession", RIGHT_WRITE,                         \
       RPC_FORWARDED | RPC_IDEMPOTENT)                                                                                  \
     X(RPC_KEEP_ALIVE, method_keep_alive, "/lockstep.v1.Lockstep/KeepAlive", RIGHT_WRITE,                               \

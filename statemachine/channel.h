@@ -90,11 +90,11 @@ enum runner_flag {
     RUNNER_STARTED = 1, /* the machine is open and restored; `version` is set */
     RUNNER_HAS_HASH = 2,
     RUNNER_CAN_SNAPSHOT = 4,
-    RUNNER_PARKED = 8,            /* the next block has a required type that this build does not know */
-    RUNNER_AT_END = 16,           /* the runner has reached `end_index` and `end_position` */
-    RUNNER_FAILED = 32,           /* the machine is never called again; `fault` and `why` are set */
-    RUNNER_CHECKS_SNAPSHOTS = 64, /* N5: a built-in machine that compares its hash with the bytes that it writes */
-    RUNNER_HASH_COMPARED = 128,   /* N4: the snapshot that the runner started from had a hash to compare with */
+    RUNNER_PARKED = 8,          /* the next block has a required type that this build does not know */
+    RUNNER_AT_END = 16,         /* the runner has reached `end_index` and `end_position` */
+    RUNNER_FAILED = 32,         /* the machine is never called again; `fault` and `why` are set */
+    RUNNER_HAS_ENTITIES = 64,   /* the built-in machine; N5: it compares its hash with the bytes that it writes */
+    RUNNER_HASH_COMPARED = 128, /* N4: the snapshot that the runner started from had a hash to compare with */
 };
 
 /* The use of a snapshot, from the least urgent to the most urgent. */
@@ -259,7 +259,7 @@ struct runner_call {
 };
 
 struct runner_status {
-    bool started, has_state_hash, can_snapshot, checks_snapshots, parked, at_end, failed; /* enum runner_flag */
+    bool started, has_state_hash, can_snapshot, has_entities, parked, at_end, failed; /* enum runner_flag */
     raft_index applied_index;
     log_position applied_position;
     raft_index hash_index; /* the index at which both hashes were taken (H3) */

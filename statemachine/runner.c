@@ -651,7 +651,7 @@ static void runner_start(struct runner *runner)
     runner->started = true;
     board_flag(runner, RUNNER_STARTED | (runner->table.hash != NULL ? RUNNER_HAS_HASH : 0u) |
                            (runner->table.snapshot_begin != NULL ? RUNNER_CAN_SNAPSHOT : 0u) |
-                           (entities_definition(&runner->table) != NULL ? RUNNER_CHECKS_SNAPSHOTS : 0u));
+                           (entities_definition(&runner->table) != NULL ? RUNNER_HAS_ENTITIES : 0u));
     announce(runner);
 }
 

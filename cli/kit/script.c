@@ -194,7 +194,7 @@ static void invent_message(struct inventor *in)
     const struct lockstep_layout *message =
         invent_choose(in, type, random_chance(in->random, 1, 10) ? LOCKSTEP_ANY : phase);
     if (exists && word_is(entity.condition, "stopped")) {
-        kit_print(&in->line, "%s .resume", address);
+        kit_print(&in->line, "! %s .resume", address);
     } else if (message == NULL || random_chance(in->random, 1, 20)) {
         kit_print(&in->line, "? %s", address);
     } else {

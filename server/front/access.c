@@ -2,11 +2,13 @@
 /* access.c - reads the table [access] and looks names up. Thread: loop. Owns: the rows. */
 #include "server/front/access.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "statemachine/entities/record.h"
 
 static const char *const right_names[] = {"monitor", "read", "write", "operate", "recover", "tail", "deploy", "backup"};
 enum { RIGHT_COUNT = sizeof right_names / sizeof *right_names };
@@ -25,6 +27,35 @@ static unsigned access_right_parse(const struct config_value *value)
     return 0;
 }
 
+/* The calls that a limited permission such as "write:order" opens; 0 if the value is no such permission. */
+static unsigned access_limited_parse(const struct config_value *value)
+{
+    static const struct {
+        const char *prefix;
+        unsigned rights;
+    } kinds[] = {{"read:", RIGHT_READ}, {"write:", RIGHT_WRITE}, {"work:", RIGHT_READ | RIGHT_WRITE}};
+    static_assert(sizeof "write" + LOCKSTEP_WORD_BYTES <= ACCESS_LIMITED_BYTES, "the longest permission fits");
+    for (size_t i = 0; value->type == CONFIG_STRING && i < sizeof kinds / sizeof *kinds; i++) {
+        const char *text = value->as.string.text;
+        size_t bytes = strlen(kinds[i].prefix);
+        if (strncmp(text, kinds[i].prefix, bytes) == 0 && name_is_valid(text + bytes)) return kinds[i].rights;
+    }
+    return 0;
+}
+
+/* Returns false if the row is full. */
+static bool access_limited_add(struct access_row *row, const char *permission)
+{
+    unsigned place = 0;
+    while (place < row->limited_count && strcmp(row->limited[place], permission) < 0) place++;
+    if (place < row->limited_count && strcmp(row->limited[place], permission) == 0) return true;
+    if (row->limited_count == ACCESS_LIMITED_MAX) return false;
+    memmove(row->limited + place + 1, row->limited + place, (row->limited_count++ - place) * sizeof *row->limited);
+    memset(row->limited[place], 0, sizeof *row->limited);
+    strcpy(row->limited[place], permission);
+    return true;
+}
+
 static bool access_row_read(const struct config *config, const struct config_value *list, struct access_row *row,
                             struct config_error *error)
 {
@@ -39,16 +70,25 @@ static bool access_row_read(const struct config *config, const struct config_val
     }
     text_append(row->name, sizeof row->name, "%s", list->key);
     for (const struct config_value *value = list->as.children.first; value != NULL; value = value->next) {
-        unsigned right = access_right_parse(value);
-        if (right == 0) {
+        unsigned right = access_right_parse(value), limited = access_limited_parse(value);
+        if (limited != 0 && !access_limited_add(row, value->as.string.text)) {
+            config_complain(config, value->place, error,
+                            "%s has more than %d limited permissions; grant \"read\" or \"write\" instead", list->key,
+                            ACCESS_LIMITED_MAX);
+            return false;
+        }
+        if (right == 0 && limited == 0) {
             char known[128] = "";
             for (unsigned i = 0; i < RIGHT_COUNT; i++)
                 text_append(known, sizeof known, "%s\"%s\"", i == 0 ? "" : ", ", right_names[i]);
-            config_complain(config, value->place, error, "%s has an unknown permission; write one of %s", list->key,
-                            known);
+            config_complain(
+                config, value->place, error,
+                "%s has an unknown permission; write one of %s, \"read:TYPE\", \"write:TYPE\", \"work:QUEUE\"",
+                list->key, known);
             return false;
         }
         row->rights |= right;
+        row->limited_rights |= limited;
     }
     return true;
 }
@@ -92,9 +132,25 @@ void access_close(struct access *access)
     *access = (struct access){0};
 }
 
+const struct access_row *access_row_of(const struct access *access, const struct holder *holder)
+{
+    static struct access_row none;
+    if (holder->kind != HOLDER_CLIENT || access->count == 0) return &none;
+    const struct access_row *row = bsearch(holder->name, access->rows, access->count, sizeof *row, access_compare);
+    return row != NULL ? row : &none;
+}
+
+bool access_row_has(const struct access_row *row, const char *word, const char *name)
+{
+    size_t bytes = strlen(word);
+    for (unsigned i = 0; i < row->limited_count; i++) {
+        const char *text = row->limited[i];
+        if (strncmp(text, word, bytes) == 0 && (name == NULL || strcmp(text + bytes + 1, name) == 0)) return true;
+    }
+    return false;
+}
+
 unsigned access_rights(const struct access *access, const struct holder *holder)
 {
-    if (holder->kind != HOLDER_CLIENT || access->count == 0) return 0;
-    const struct access_row *row = bsearch(holder->name, access->rows, access->count, sizeof *row, access_compare);
-    return row != NULL ? row->rights : 0;
+    return access_row_of(access, holder)->rights;
 }

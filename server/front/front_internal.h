@@ -155,6 +155,8 @@ struct call {
     bool asked;                 /* the first message has come */
     bool unary;
     bool may_forward;
+    unsigned unlimited_rights;  /* of the client, so that no command needs a search in [access] */
+    struct gate_denial *denial; /* why a request was refused with EDENIED; NULL: none was, or there was no memory */
     enum command_kind session_command; /* of WORK_SESSION */
     struct audit_text *audit;          /* the begun line of the audit log */
     bool audited;                      /* the outcome is recorded */
@@ -184,6 +186,7 @@ struct method {
     void (*half_close)(struct call *call); /* NULL: the method takes exactly one message */
     void (*writable)(struct call *call);   /* room to send again; NULL: the method never waits for room */
     void (*end)(struct call *call);        /* free the method's part of the call; NULL: nothing to free */
+    void (*review)(struct call *call);     /* F5: end the call if its request is no longer allowed; may be NULL */
 };
 
 #define METHOD(name, handler, path, right, flags) extern const struct method handler;

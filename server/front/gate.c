@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* gate.c - see gate.h. Thread: loop. Owns: the TLS codecs of the connections.
- * No connection remembers its rights: each call looks them up, so a reloaded [access] counts at once. */
+ * No connection remembers its rights: each call looks them up when it opens, so a reloaded [access] counts at once for
+ * new calls. gate_review() brings the open calls up to date. */
 #include "server/front/gate.h"
 
 #include <stdio.h>
@@ -8,6 +9,8 @@
 #include <time.h>
 
 #include "server/front/front_internal.h"
+#include "statemachine/entities/entities.h"
+#include "statemachine/history.h"
 
 enum {
     GATE_QUIET_MS = 10000,
@@ -101,7 +104,7 @@ void gate_leave(struct connection *connection)
 
 /* --- rights --- */
 
-unsigned gate_rights(const struct connection *connection)
+unsigned gate_unlimited_rights(const struct connection *connection)
 {
     const struct front_options *options = &connection->front->options;
     if (connection->port == PORT_MONITOR) return RIGHT_MONITOR; /* O6 */
@@ -110,10 +113,18 @@ unsigned gate_rights(const struct connection *connection)
     return options->tls != NULL && options->tls->clients == TLS_REQUIRE ? 0 : RIGHTS_ALL & ~RIGHT_DEPLOY; /* F4 */
 }
 
-struct gate_denial gate_deny(struct connection *connection, const char *path, enum right right)
+unsigned gate_rights(const struct connection *connection)
+{
+    if (connection->port == PORT_MONITOR || connection->tls == NULL) return gate_unlimited_rights(connection);
+    const struct access_row *row = access_row_of(connection->front->options.access, tls_other(connection->tls));
+    return row->rights | row->limited_rights;
+}
+
+/* reason  "", or a clause that follows the permission's name */
+static struct gate_denial gate_deny_named(struct connection *connection, const char *path, const char *word,
+                                          const char *reason)
 {
     const struct holder *holder = connection->tls != NULL ? tls_other(connection->tls) : NULL;
-    const char *word = access_right_name(right);
     struct gate_denial denial = {.status = holder != NULL ? GRPC_PERMISSION_DENIED : GRPC_UNAUTHENTICATED};
     if (holder == NULL)
         snprintf(denial.text, sizeof denial.text,
@@ -121,8 +132,8 @@ struct gate_denial gate_deny(struct connection *connection, const char *path, en
                  "certificate");
     else if (holder->kind == HOLDER_CLIENT)
         snprintf(denial.text, sizeof denial.text,
-                 "client %s lacks the right \"%s\"; grant it under [access] in the nodes' configuration", holder->name,
-                 word);
+                 "client %s lacks the right \"%s\"%s; grant it under [access] in the nodes' configuration",
+                 holder->name, word, reason);
     else if (holder->kind == HOLDER_NODE)
         snprintf(denial.text, sizeof denial.text,
                  "node %s is no client and lacks the right \"%s\"; use a certificate from 'lockstep cert client'",
@@ -135,11 +146,59 @@ struct gate_denial gate_deny(struct connection *connection, const char *path, en
     return denial;
 }
 
-bool gate_allows_entity(struct call *call, uint64_t entity)
+struct gate_denial gate_deny(struct connection *connection, const char *path, enum right right)
 {
-    if (entity != LOCKSTEP_ENTITY_OPERATOR || (gate_rights(call->connection) & RIGHT_OPERATE) != 0) return true;
-    (void)gate_deny(call->connection, rpc_path(call->rpc), RIGHT_OPERATE);
-    return false;
+    return gate_deny_named(connection, path, access_right_name(right), "");
+}
+
+/* A stream tells its refusal only after its earlier commands are answered, so the call keeps the text. */
+static int gate_deny_request(struct call *call, const char *word, const char *reason)
+{
+    const struct gate_denial denial = gate_deny_named(call->connection, rpc_path(call->rpc), word, reason);
+    if (call->denial == NULL) call->denial = pool_take(&call->connection->budget, sizeof denial);
+    if (call->denial != NULL) *call->denial = denial;
+    return LOCKSTEP_EDENIED;
+}
+
+/* F10, for a client that does not have this right without a limit. */
+static int gate_check_scope(struct call *call, enum right right, struct entities_scope scope)
+{
+    const struct connection *connection = call->connection;
+    const char *word = access_right_name(right);
+    if ((gate_unlimited_rights(connection) & right) != 0) return 0; /* granted after the call had opened */
+    if ((gate_rights(connection) & right) == 0) return gate_deny_request(call, word, "");
+    enum node_machine_kind kind = node_machine_kind_of(connection->front->node);
+    if (kind == NODE_MACHINE_NOT_STARTED) return LOCKSTEP_EUNAVAILABLE;
+    if (kind == NODE_MACHINE_PLAIN)
+        return gate_deny_request(call, word, ", and this machine has no entity types or queues");
+    if (scope.reach == REACH_ALL)
+        return gate_deny_request(call, word, ", and the request is not limited to one TYPE/ or queue");
+    if (scope.reach == REACH_NOTHING) return 0;
+    if (scope.reach != REACH_TYPE) word = "work";
+    const char *name = scope.reach != REACH_OWN_JOB ? scope.name : NULL;
+    if (access_row_has(access_row_of(connection->front->options.access, tls_other(connection->tls)), word, name))
+        return 0;
+    char permission[ACCESS_LIMITED_BYTES];
+    snprintf(permission, sizeof permission, "%s:%s", word, name != NULL ? name : "QUEUE");
+    return gate_deny_request(call, permission, "");
+}
+
+int gate_check_request(struct call *call, uint64_t entity, const uint8_t *text, size_t bytes)
+{
+    enum right right = rpc_right(call->rpc);
+    if (entity == LOCKSTEP_ENTITY_OPERATOR && (gate_rights(call->connection) & RIGHT_OPERATE) == 0)
+        return gate_deny_request(call, access_right_name(RIGHT_OPERATE), "");
+    if ((call->unlimited_rights & right) != 0) return 0;
+    return gate_check_scope(
+        call, right, right == RIGHT_WRITE ? entities_command_scope(text, bytes) : entities_query_scope(text, bytes));
+}
+
+int gate_check_watch(struct call *call, const struct history_cursor *cursor)
+{
+    if ((call->unlimited_rights & (cursor->commands ? RIGHT_TAIL : RIGHT_READ)) != 0) return 0;
+    if (cursor->commands) return gate_deny_request(call, access_right_name(RIGHT_TAIL), "");
+    return gate_check_scope(call, RIGHT_READ,
+                            entities_events_scope(cursor->prefix.bytes, cursor->prefix.count, cursor->exact));
 }
 
 /* --- open connections --- */
@@ -148,7 +207,11 @@ bool gate_allows_entity(struct call *call, uint64_t entity)
 static void gate_call_review(void *connection, struct grpc_call *grpc)
 {
     struct call *call = grpc_call_user(grpc);
-    if (gate_rights(connection) & rpc_right(call->rpc)) return;
+    call->unlimited_rights = gate_unlimited_rights(connection);
+    if (gate_rights(connection) & rpc_right(call->rpc)) {
+        if (call->method->review != NULL) call->method->review(call);
+        return;
+    }
     const struct gate_denial denial = gate_deny(connection, rpc_path(call->rpc), rpc_right(call->rpc));
     call_finish(call, denial.status, denial.text);
 }

@@ -14,6 +14,7 @@
 struct call;
 struct connection;
 struct front;
+struct history_cursor;
 
 enum { GATE_HANDSHAKES_MAX = 64 };
 
@@ -53,12 +54,16 @@ void gate_leave(struct connection *connection);
 
 /* --- rights --- */
 
-/* The connection's present set of rights. */
+/* The connection's present set of rights, including those that are limited to types or queues. */
 unsigned gate_rights(const struct connection *connection);
 /* Record that the connection lacks the right for this path, and return the answer for the client. */
 struct gate_denial gate_deny(struct connection *connection, const char *path, enum right right);
-/* F3: whether the call may send a command or a query to this entity. A refusal is recorded; answer it with EDENIED. */
-bool gate_allows_entity(struct call *call, uint64_t entity);
+/* The connection's rights that have no limit. */
+unsigned gate_unlimited_rights(const struct connection *connection);
+/* F3, F10: check a command or a query, depending on the call's RPC, or the request of a Watch. Returns 0; EDENIED, which
+ * is recorded, and which call_fail() explains; or EUNAVAILABLE: the kind of the machine is not known yet. */
+int gate_check_request(struct call *call, uint64_t entity, const uint8_t *text, size_t bytes);
+int gate_check_watch(struct call *call, const struct history_cursor *cursor);
 
 /* --- time --- */
 

@@ -134,6 +134,7 @@ static void service_call_free(struct call *call)
     if (!call->unary) call->connection->share->used[SHARE_STREAMS]--;
     call->connection->active_ns = front_now_ns(front);
     connection_touch(call->connection);
+    pool_give(&call->connection->budget, call->denial);
     pool_give(&call->connection->budget, call);
 }
 
@@ -269,9 +270,7 @@ static const char *error_text(struct front *front, int error, const char *what, 
         return "this client has no such session, or it has ended; the outcome of its unanswered commands is not known";
     case LOCKSTEP_EWINDOW:
         return "the seq is below the session's window: the client had already confirmed this command's reply";
-    case LOCKSTEP_EDENIED:
-        return "the operator's entity needs the permission \"operate\"; grant it under [access] in the nodes' "
-               "configuration";
+    case LOCKSTEP_EDENIED: return "the client lacks a permission for this request; the node's refusals.log names it";
     case LOCKSTEP_EREPLIED: return "the command was applied, once; its reply is no longer kept";
     case LOCKSTEP_EBARRED:
         return "a command of this client with the same bytes broke the machine less than a minute ago";
@@ -351,7 +350,10 @@ void call_fail_reply(struct call *call, const struct reply *reply, const char *w
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-outcome"), grpc_text("skipped")};
         pairs[count++] = (struct grpc_pair){grpc_text("lockstep-position"), grpc_text(position)};
     }
-    call_finish_with(call, error_status(front, error), reply_error_text(front, reply, what, text), pairs, count);
+    const char *message = error == LOCKSTEP_EDENIED && call->denial != NULL
+                              ? call->denial->text
+                              : reply_error_text(front, reply, what, text);
+    call_finish_with(call, error_status(front, error), message, pairs, count);
 }
 
 void call_fail_full(struct call *call, const char *message)
@@ -457,7 +459,9 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
         grpc_call_finish(grpc, GRPC_UNIMPLEMENTED, grpc_text("there is no such method"), &not_appended, 1);
         return;
     }
-    if ((gate_rights(connection) & rpc_right(rpc)) == 0) { /* F3: before any message is read */
+    const unsigned unlimited_rights = gate_unlimited_rights(connection);
+    /* F3: before any message is read */
+    if ((unlimited_rights & rpc_right(rpc)) == 0 && (gate_rights(connection) & rpc_right(rpc)) == 0) {
         const struct gate_denial denial = gate_deny(connection, rpc_path(rpc), rpc_right(rpc));
         grpc_call_finish(grpc, denial.status, grpc_text(denial.text), &not_appended, 1);
         return;
@@ -474,6 +478,7 @@ static void on_open(void *owner, struct grpc_call *grpc, const struct grpc_reque
                           .rpc = rpc,
                           .method = methods[rpc],
                           .unary = unary,
+                          .unlimited_rights = unlimited_rights,
                           .deadline_ns = deadline_of(front, unary, request->timeout_ns),
                           .work = WORK_NONE,
                           .may_forward = unary ? !says_forward(request, "no") : says_forward(request, "yes"),

@@ -14,8 +14,9 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
-    if (!gate_allows_entity(call, request.entity)) {
-        call_fail(call, LOCKSTEP_EDENIED, "the command");
+    int rc = gate_check_request(call, request.entity, request.command, request.command_bytes);
+    if (rc != 0) {
+        call_fail(call, rc, "the command");
         return;
     }
     uint32_t work = work_admit(call, WORK_PROPOSE, request.command_bytes);
@@ -26,7 +27,7 @@ static void propose_message(struct call *call, const uint8_t *bytes, size_t n)
                                    .client = share_name(call->connection->share),
                                    .payload = request.command,
                                    .payload_bytes = (uint32_t)request.command_bytes};
-    int rc = node_propose(front->node, &command, call->may_forward, work);
+    rc = node_propose(front->node, &command, call->may_forward, work);
     if (rc == 0 && command.entity == LOCKSTEP_ENTITY_OPERATOR)
         audit_command(call, command.payload, command.payload_bytes);
     if (!work_await(call, work, rc)) call_fail(call, rc, "the command");
@@ -69,8 +70,9 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
         call_fail(call, LOCKSTEP_EINVAL, "the request");
         return;
     }
-    if (!gate_allows_entity(call, request.entity)) {
-        call_fail(call, LOCKSTEP_EDENIED, "the query");
+    int rc = gate_check_request(call, request.entity, request.query, request.query_bytes);
+    if (rc != 0) {
+        call_fail(call, rc, "the query");
         return;
     }
     uint32_t work = work_admit(call, WORK_QUERY, request.query_bytes);
@@ -85,7 +87,7 @@ static void query_message(struct call *call, const uint8_t *bytes, size_t n)
                                .query = request.query,
                                .query_bytes = (uint32_t)request.query_bytes,
                                .ret_place = &front->works[work].place};
-    int rc = node_query(front->node, &query, call->may_forward, work);
+    rc = node_query(front->node, &query, call->may_forward, work);
     if (work_await(call, work, rc)) return;
     if (rc == LOCKSTEP_ENOTFOUND)
         fail_other_cluster(call, request.cluster_id);

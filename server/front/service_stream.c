@@ -145,6 +145,10 @@ static bool refused_add(struct front *front, struct batch *batch)
     if (batch->refused_count == 0) return true;
     struct propose_result result = outcome_result(front, &(struct reply){.error = batch->refused_error}, room);
     result.outcome = PROPOSE_NOT_APPENDED;
+    if (batch->refused_error == LOCKSTEP_EDENIED && batch->call->denial != NULL) {
+        result.error = batch->call->denial->text;
+        result.error_bytes = strlen(result.error);
+    }
     if (result.error_bytes > REFUSED_TEXT_BYTES) result.error_bytes = REFUSED_TEXT_BYTES;
     for (; batch->refused_count > 0; batch->refused_count--)
         if (!result_add(batch, &result)) return false;
@@ -170,7 +174,8 @@ static bool has_its_window(const struct call *call)
 static int propose_one(struct batch *batch, const struct propose_request *request)
 {
     struct front *front = front_of(batch->call);
-    if (!gate_allows_entity(batch->call, request->entity)) return LOCKSTEP_EDENIED;
+    int rc = gate_check_request(batch->call, request->entity, request->command, request->command_bytes);
+    if (rc != 0) return rc;
     if (has_its_window(batch->call) || has_its_share(batch->call->connection)) return LOCKSTEP_EFULL;
     if (batch->work == WORK_NONE) {
         batch->work = work_take(front, WORK_BATCH, batch->call);
@@ -184,7 +189,7 @@ static int propose_one(struct batch *batch, const struct propose_request *reques
                                    .payload = request->command,
                                    .payload_bytes = (uint32_t)request->command_bytes,
                                    .waits = true};
-    int rc = node_propose(front->node, &command, batch->call->may_forward, batch->work);
+    rc = node_propose(front->node, &command, batch->call->may_forward, batch->work);
     if (rc == 0) {
         if (command.entity == LOCKSTEP_ENTITY_OPERATOR)
             audit_command(batch->call, command.payload, command.payload_bytes);

@@ -248,20 +248,33 @@ bool watchers_serve(struct front *front)
 
 /* --- the call --- */
 
+static void watcher_review(struct call *call)
+{
+    int rc = call->watcher != NULL ? gate_check_watch(call, &call->watcher->subscriber.cursor) : 0;
+    if (rc != 0) call_fail(call, rc, "the watch");
+}
+
 static void watcher_begin(struct call *call, const Lockstep__V1__WatchRequest *request,
                           const Lockstep__V1__Bookmark *start)
 {
     struct front *front = call->connection->front;
+    struct history_cursor cursor = {.commands = request->commands,
+                                    .exact = request->exact,
+                                    .prefix = {request->prefix.data, request->prefix.len},
+                                    .position = start->position,
+                                    .number = start->number};
+    int rc = gate_check_watch(call, &cursor);
+    if (rc != 0) {
+        call_fail(call, rc, "the watch");
+        return;
+    }
     struct watcher *watcher = front->watchers.count < FRONT_WATCHERS_MAX
                                   ? pool_take(&call->connection->budget, sizeof *watcher + request->prefix.len)
                                   : NULL;
     if (watcher != NULL) {
+        cursor.prefix.bytes = watcher->prefix;
         *watcher = (struct watcher){
-            .subscriber.cursor = {.commands = request->commands,
-                                  .exact = request->exact,
-                                  .prefix = {watcher->prefix, request->prefix.len},
-                                  .position = start->position,
-                                  .number = start->number},
+            .subscriber.cursor = cursor,
             .topics = node_watch_view(front->node).topics,
             .call = call,
             .cluster_id = start->cluster_id,
@@ -314,4 +327,5 @@ static void watcher_end(struct call *call)
     front->watchers.count--;
 }
 
-const struct method method_watch = {.message = watcher_message, .writable = watcher_writable, .end = watcher_end};
+const struct method method_watch = {
+    .message = watcher_message, .writable = watcher_writable, .end = watcher_end, .review = watcher_review};

@@ -38,6 +38,7 @@ struct node_machine {
     struct session_limits sessions; /* the limits that all members share */
     struct child *child, *successor;
     bool can_snapshot;
+    enum node_machine_kind kind;
     bool answers;             /* this node leads, and waits for answers */
     struct log_point reached; /* see node_machine_reached() */
     uint64_t skipped;         /* see node_machine_skipped() */
@@ -98,6 +99,11 @@ uint64_t node_machine_skipped(const struct node *node)
 bool node_machine_refuses(const struct node *node)
 {
     return node->machine->stand.at.index != 0 || node_state_differs(node);
+}
+
+enum node_machine_kind node_machine_kind_of(const struct node *node)
+{
+    return node->machine->kind;
 }
 
 bool node_machine_fails(const struct node *node)
@@ -396,6 +402,8 @@ static void machine_turn(struct node *node)
         m->snapshot_owed = true;
         node_reports_soon(node);
     }
+    if (m->child != NULL && m->child->status.started)
+        m->kind = m->child->status.has_entities ? NODE_MACHINE_ENTITIES : NODE_MACHINE_PLAIN;
     if (m->child != NULL && m->child->status.started && m->can_snapshot != m->child->status.can_snapshot) {
         m->can_snapshot = m->child->status.can_snapshot;
         storage_keep_set(node->storage, node_snapshots_keep_bytes(node));

@@ -335,6 +335,9 @@ struct node_machine_overview {
 int node_machine_overview(const struct node *node, struct node_machine_overview *ret);
 /* Whether the machine refuses commands and queries: the machine stands (X4), or its state differs (D2). */
 bool node_machine_refuses(const struct node *node);
+/* The kind of the machine that has started here last. */
+enum node_machine_kind { NODE_MACHINE_NOT_STARTED, NODE_MACHINE_PLAIN, NODE_MACHINE_ENTITIES };
+enum node_machine_kind node_machine_kind_of(const struct node *node);
 /* Whether the machine has applied all that was committed before this process started. */
 bool node_machine_has_caught_up(const struct node *node);
 /* The memory that the machine's process uses now; 0 = none runs. Reads a file of the kernel. */

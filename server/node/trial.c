@@ -127,7 +127,7 @@ static void trial_start(struct node *node)
     } else if (writes) {
         plan.source = CHILD_FROM_PARENT;
         plan.parent = node_machine_child(node);
-        if (running->has_state_hash && !running->checks_snapshots && !is_verified) {
+        if (running->has_state_hash && !running->has_entities && !is_verified) {
             t->active = node_child_open(node, &plan);
             return;
         }

@@ -48,7 +48,7 @@ void node_verification_expect(struct node *node, const struct child *writer, boo
     if (!version_same(&v->version, &writer->version.id)) v->flaw = FLAW_NONE;
     v->version = writer->version.id;
     v->has_hash = writer->status.has_state_hash;
-    v->is_checked = writer->status.checks_snapshots;
+    v->is_checked = writer->status.has_entities;
     v->was_paused = was_paused;
     v->needs_twin = !v->has_hash && !writer->channel.board->setup.without_hash; /* X8: the others write a hash */
     v->has_rival = false;

@@ -13,9 +13,20 @@ enum { LOOK_AHEAD = 16 };
 struct verb {
     const char *name; /* NULL in the last row, which is for a text that begins with an address */
     verb_function *run;
+    enum entities_reach reach; /* Y29: the word after the verb names the type or the queue */
+    bool needs_operator;       /* Y31 */
     /* Y26: what happens to a command that would add to the state. */
     enum { VERB_PASSES, VERB_REFUSED_ABOVE_QUOTA, VERB_DEFERRED_ABOVE_TWICE } growing;
 };
+
+/* Y31 */
+static int32_t entities_refuse_to_client(struct entities *e, struct word name)
+{
+    return REFUSE(
+        e, LOCKSTEP_NO_RULE,
+        "only an operator sends `%.*s`; use `lockstep ask`, `jobs`, `letters` or `state`, or the entity 2^64 - 1",
+        WORD_SHOWN(name));
+}
 
 /* Y9: a client's message. A refusal goes to the client, so it needs no return and no letter. */
 static int32_t entities_ask(struct entities *e, struct scan *scan)
@@ -26,6 +37,8 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
     int32_t code = address_read(e, scan_word(scan), &envelope.to);
     envelope.kind = !scan_is_at_end(scan) && *scan->at == '.' ? MAIL_CONTROL : LOCKSTEP_MESSAGE;
     if (code == 0) code = message_read(e, scan, &envelope);
+    if (code == 0 && envelope.kind == MAIL_CONTROL && !e->is_for_operator)
+        code = entities_refuse_to_client(e, word_of(envelope.layout->name));
     if (code == 0) code = turn_take(e, &envelope);
     if (code != 0) return code;
     e->reply_end = spell_word(e->reply_end, e->types[envelope.to.type].behaviour->phases[e->turn.next_phase]);
@@ -33,31 +46,40 @@ static int32_t entities_ask(struct entities *e, struct scan *scan)
     return 0;
 }
 
+/* A client asks this to learn whether the machine consists of entities. */
+static int32_t entities_identify(struct entities *e, struct scan *scan)
+{
+    (void)scan;
+    e->reply_end = spell_word(e->reply_end, "entities");
+    return 0;
+}
+
 /* clang-format off */
 static const struct verb command_verbs[] = {
-    {".take", jobs_take, VERB_PASSES},
-    {".keep", jobs_keep, VERB_PASSES},
-    {".done", jobs_done, VERB_DEFERRED_ABOVE_TWICE},
-    {".fail", jobs_fail, VERB_PASSES},
-    {".retry", jobs_retry, VERB_PASSES},
-    {".discard", jobs_discard, VERB_PASSES},
-    {".configure", queues_configure, VERB_REFUSED_ABOVE_QUOTA},
-    {".again", letters_again, VERB_REFUSED_ABOVE_QUOTA},
-    {".drop", letters_drop, VERB_PASSES},
-    {".limits", usage_set_limits, VERB_PASSES},
-    {NULL, entities_ask, VERB_REFUSED_ABOVE_QUOTA},
+    {".take",      jobs_take,        REACH_QUEUE,   false, VERB_PASSES},
+    {".keep",      jobs_keep,        REACH_OWN_JOB, false, VERB_PASSES},
+    {".done",      jobs_done,        REACH_OWN_JOB, false, VERB_DEFERRED_ABOVE_TWICE},
+    {".fail",      jobs_fail,        REACH_OWN_JOB, false, VERB_PASSES},
+    {".retry",     jobs_retry,       REACH_ALL,     true,  VERB_PASSES},
+    {".discard",   jobs_discard,     REACH_ALL,     true,  VERB_PASSES},
+    {".configure", queues_configure, REACH_ALL,     true,  VERB_REFUSED_ABOVE_QUOTA},
+    {".again",     letters_again,    REACH_ALL,     true,  VERB_REFUSED_ABOVE_QUOTA},
+    {".drop",      letters_drop,     REACH_ALL,     true,  VERB_PASSES},
+    {".limits",    usage_set_limits, REACH_ALL,     true,  VERB_PASSES},
+    {NULL,         entities_ask,     REACH_TYPE,    false, VERB_REFUSED_ABOVE_QUOTA},
 };
 static const struct verb query_verbs[] = {
-    {".show", queries_show, VERB_PASSES},
-    {".list", queries_list, VERB_PASSES},
-    {".types", queries_types, VERB_PASSES},
-    {".queue", queues_describe, VERB_PASSES},
-    {".queues", queues_list, VERB_PASSES},
-    {".jobs", jobs_list, VERB_PASSES},
-    {".letters", letters_list, VERB_PASSES},
-    {".waiting", waiting_list, VERB_PASSES},
-    {".usage", usage_describe, VERB_PASSES},
-    {NULL, queries_entity, VERB_PASSES},
+    {".show",      queries_show,     REACH_TYPE,    false, VERB_PASSES},
+    {".list",      queries_list,     REACH_TYPE,    false, VERB_PASSES},
+    {".types",     queries_types,    REACH_TYPE,    false, VERB_PASSES},
+    {".queue",     queues_describe,  REACH_QUEUE,   false, VERB_PASSES},
+    {".queues",    queues_list,      REACH_ALL,     false, VERB_PASSES},
+    {".jobs",      jobs_list,        REACH_QUEUE,   false, VERB_PASSES},
+    {".letters",   letters_list,     REACH_ALL,     false, VERB_PASSES},
+    {".waiting",   waiting_list,     REACH_ALL,     false, VERB_PASSES},
+    {".usage",     usage_describe,   REACH_ALL,     false, VERB_PASSES},
+    {".engine",    entities_identify, REACH_NOTHING, false, VERB_PASSES},
+    {NULL,         queries_entity,   REACH_TYPE,    false, VERB_PASSES},
 };
 /* clang-format on */
 
@@ -87,16 +109,64 @@ static int32_t verb_admit(struct entities *e, const struct verb *verb, struct sc
     return verb->run(e, scan);
 }
 
+/* Read the verb, unless the text begins with an address. NULL = there is no verb with the name *ret_name. */
+static const struct verb *verbs_find(const struct verb *verbs, struct scan *scan, struct word *ret_name)
+{
+    bool has_verb = !scan_is_at_end(scan) && *scan->at == '.';
+    *ret_name = has_verb ? scan_word(scan) : word_of("");
+    const struct verb *verb = verbs;
+    while (verb->name != NULL && !(has_verb && word_is(*ret_name, verb->name))) verb++;
+    return verb->name != NULL || !has_verb ? verb : NULL;
+}
+
 static int32_t verbs_run(struct entities *e, const struct verb *verbs, struct scan scan)
 {
-    bool has_verb = !scan_is_at_end(&scan) && *scan.at == '.';
-    struct word name = has_verb ? scan_word(&scan) : word_of("");
-    const struct verb *verb = verbs;
-    while (verb->name != NULL && !(has_verb && word_is(name, verb->name))) verb++;
-    if (verb->name != NULL || !has_verb) return verb_admit(e, verb, &scan);
+    struct word name;
+    const struct verb *verb = verbs_find(verbs, &scan, &name);
+    if (verb != NULL && verb->needs_operator && !e->is_for_operator) return entities_refuse_to_client(e, name);
+    if (verb != NULL) return verb_admit(e, verb, &scan);
     why_say(e->why, "there is no `%.*s` here; begin with an address", WORD_SHOWN(name));
     for (verb = verbs; verb->name != NULL; verb++) text_append(e->why, WHY_BYTES, ", %s", verb->name);
     return LOCKSTEP_MALFORMED;
+}
+
+/* A word that is no name gets the widest scope. */
+static struct entities_scope scope_named(enum entities_reach reach, struct word name)
+{
+    struct entities_scope scope = {.reach = reach};
+    if (name.bytes < sizeof scope.name) memcpy(scope.name, name.text, name.bytes);
+    return name_is_valid(scope.name) && strlen(scope.name) == name.bytes ? scope
+                                                                         : (struct entities_scope){.reach = REACH_ALL};
+}
+
+static struct entities_scope verbs_scope(const struct verb *verbs, struct scan scan)
+{
+    struct word name, key;
+    const struct verb *verb = verbs_find(verbs, &scan, &name);
+    enum entities_reach reach = verb != NULL ? verb->reach : REACH_ALL;
+    if (reach != REACH_TYPE && reach != REACH_QUEUE) return (struct entities_scope){.reach = reach};
+    name = scan_word(&scan);
+    if (reach == REACH_TYPE) address_split(name, &name, &key);
+    return scope_named(reach, name);
+}
+
+struct entities_scope entities_command_scope(const uint8_t *text, size_t bytes)
+{
+    return verbs_scope(command_verbs, scan_of(bytes > 0 ? (const char *)text : "", bytes, NULL));
+}
+
+struct entities_scope entities_query_scope(const uint8_t *text, size_t bytes)
+{
+    return verbs_scope(query_verbs, scan_of(bytes > 0 ? (const char *)text : "", bytes, NULL));
+}
+
+/* The prefix `order` also matches the type `orders`, and `.queue/pay` the queue `payments`. */
+struct entities_scope entities_events_scope(const uint8_t *prefix, size_t bytes, bool exact)
+{
+    struct word type, key;
+    address_split((struct word){bytes > 0 ? (const char *)prefix : "", bytes}, &type, &key);
+    if (exact && word_is(type, ".queue")) return scope_named(REACH_QUEUE, key);
+    return type.bytes < bytes ? scope_named(REACH_TYPE, type) : (struct entities_scope){.reach = REACH_ALL};
 }
 
 /* Run a command or a query to its end, and answer. */

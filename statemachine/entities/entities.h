@@ -17,6 +17,23 @@ struct lockstep_machine entities_machine(const struct lockstep_entities *definit
 /* The behaviours of such a machine; NULL = the table is of another kind of machine. */
 const struct lockstep_entities *entities_definition(const struct lockstep_machine *table);
 
+/* Y29: the part of the state that a request touches, for permissions that are limited to a type or a queue. */
+struct entities_scope {
+    enum entities_reach {
+        REACH_ALL, /* more than one type or queue; also a text that cannot be read */
+        REACH_NOTHING,
+        REACH_TYPE,
+        REACH_QUEUE,
+        REACH_OWN_JOB, /* a job that the client has taken (Y30) */
+    } reach;
+    char name[LOCKSTEP_WORD_BYTES]; /* of the type or the queue, which need not exist */
+};
+/* These functions read at most two words, and need no machine. Any thread. */
+struct entities_scope entities_command_scope(const uint8_t *text, size_t bytes);
+struct entities_scope entities_query_scope(const uint8_t *text, size_t bytes);
+/* The scope of all events whose names have this prefix. exact  the prefix is the whole name */
+struct entities_scope entities_events_scope(const uint8_t *prefix, size_t bytes, bool exact);
+
 /* O8: the figures of this open machine, between two commands. Linear in the number of phases and queues. */
 void entities_report(const void *machine, struct application *ret);
 

@@ -30,6 +30,7 @@ enum {
     NOTE_WAITING,
     NOTE_CAUSE,
     NOTE_SENDER,
+    NOTE_WORKER,
     TYPE_UNKNOWN
 };
 

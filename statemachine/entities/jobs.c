@@ -7,8 +7,8 @@
  *        FAILED <── after the last attempt, unless a rule of the entity takes the job's message back
  *
  * A job is a note: a struct job_head and the text "ADDRESS NAME {FIELDS}", then a tab and the reason of its last failure.
- * The note's timer ends a lease or a pause.
- * Rules, worded in README.md: Y16 a-worker-does; Y17 at-least-once; Y25 address-is-no-identity. */
+ * The note's timer ends a lease or a pause. A second note has the name of the client that took the job last, if it has a name.
+ * Rules, worded in README.md: Y16 a-worker-does; Y17 at-least-once; Y25 address-is-no-identity; Y30 own-jobs. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -18,6 +18,7 @@ enum {
     COMMAND_JOBS_MAX = 1024, /* that one command takes, retries or discards */
     LEASE_MS_DEFAULT = 30000,
     LEASE_MS_RESUMED_AGAIN = 300000, /* after further outages, so that a long lease ends although leaders change */
+    WORKER_BYTES_MAX = 64,           /* a name with its final zero */
     ANSWER_BYTES_KEPT = 6 * LOCKSTEP_RECORD_BYTES_MAX,
 };
 
@@ -78,15 +79,39 @@ static char *job_spell_id(char *to, const struct job *job)
     return spell_number(spell_word(spell_number(to, job->number), "-"), job->head.made_ms);
 }
 
+static int32_t job_refuse_absent(struct entities *e, struct word id)
+{
+    return REFUSE(e, LOCKSTEP_ABSENT, "there is no job %.*s; another worker may have ended it", WORD_SHOWN(id));
+}
+
 static int32_t job_find(struct entities *e, struct word id, struct job *ret)
 {
     char own[48];
     bool is_found = job_load(e, word_to_number(word_before(id, '-')), ret);
     *job_spell_id(own, ret) = 0;
-    if (!is_found || !word_is(id, own))
-        return REFUSE(e, LOCKSTEP_ABSENT, "there is no job %.*s; another worker may have ended it", WORD_SHOWN(id));
+    if (!is_found || !word_is(id, own)) return job_refuse_absent(e, id);
     queue_load(e, ret->head.queue, &ret->queue);
     return 0;
+}
+
+/* worker  "" = a client without a name, or none */
+static void job_assign(struct entities *e, const struct job *job, const char *worker)
+{
+    if (worker[0] != 0)
+        note_write(e, NOTE_WORKER, NUMBER_KEY(job->number), worker, strlen(worker));
+    else if (cells_count(e->notes, NOTE_WORKER) != 0)
+        note_remove(e, NOTE_WORKER, NUMBER_KEY(job->number));
+}
+
+/* Y30: for all other clients than its worker and operators, a job does not exist. */
+static int32_t job_find_own(struct entities *e, struct word id, struct job *ret)
+{
+    char worker[WORKER_BYTES_MAX] = "";
+    int32_t code = job_find(e, id, ret);
+    if (code != 0 || e->is_for_operator) return code;
+    if (cells_count(e->notes, NOTE_WORKER) != 0)
+        (void)note_read(e, NOTE_WORKER, NUMBER_KEY(ret->number), worker, sizeof worker - 1);
+    return strcmp(worker, e->client) == 0 ? 0 : job_refuse_absent(e, id);
 }
 
 static struct list *job_list(struct job *job)
@@ -134,6 +159,7 @@ static void job_offer(struct entities *e, struct job *job)
 static void job_remove(struct entities *e, struct job *job)
 {
     job_delist(e, job);
+    job_assign(e, job, "");
     note_remove(e, NOTE_JOB, NUMBER_KEY(job->number));
 }
 
@@ -251,6 +277,7 @@ int32_t jobs_take(struct entities *e, struct scan *scan)
         if (e->reply_end - e->reply >= REPLY_BYTES_FULL || !job_load(e, job.queue.waiting.first, &job)) break;
         job_leave_waiting(e, &job);
         job.head.attempt++;
+        job_assign(e, &job, e->client);
         job_lease(e, &job, take.lease_ms);
         struct word text = word_before(job.text, '\t');
         char *to = spell_number(spell_word(job_spell_id(e->reply_end, &job), " "), job.head.attempt);
@@ -263,7 +290,7 @@ int32_t jobs_take(struct entities *e, struct scan *scan)
 /* Only the worker that has the lease may prolong the lease or report a failure. */
 static int32_t job_find_leased(struct entities *e, struct word id, uint32_t attempt, struct job *ret)
 {
-    int32_t code = job_find(e, id, ret);
+    int32_t code = job_find_own(e, id, ret);
     if (code != 0 || (ret->head.state == JOB_TAKEN && ret->head.attempt == attempt)) return code;
     return REFUSE(e, LOCKSTEP_ABSENT, "attempt %" PRIu32 " has no lease on job %.*s", attempt, WORD_SHOWN(id));
 }
@@ -334,7 +361,7 @@ int32_t jobs_done(struct entities *e, struct scan *scan)
 {
     struct envelope envelope;
     struct job job;
-    int32_t code = job_find(e, scan_word(scan), &job);
+    int32_t code = job_find_own(e, scan_word(scan), &job);
     if (code != 0) return code;
     struct word answer = scan_rest(scan);
     (void)job_envelope(e, &job, MAIL_ANSWER, &envelope);

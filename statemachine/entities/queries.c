@@ -105,9 +105,11 @@ int32_t queries_list(struct entities *e, struct scan *scan)
 
 int32_t queries_types(struct entities *e, struct scan *scan)
 {
-    if (!scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, ".types takes no arguments");
+    struct word name = scan_word(scan);
+    if (!scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, ".types takes at most one type");
     for (uint8_t i = 0; i < e->type_count; i++) {
         const struct lockstep_behaviour *behaviour = e->types[i].behaviour;
+        if (name.bytes != 0 && !word_is(name, behaviour->type)) continue;
         e->reply_end += sprintf(e->reply_end, "%s %" PRIu64, behaviour->type, cells_count(e->cells, i));
         for (const char *const *phase = behaviour->phases; *phase != NULL; phase++)
             e->reply_end += sprintf(e->reply_end, " %s", *phase);

@@ -31,7 +31,7 @@ struct schema {
     uint64_t timed_phases; /* a bit for each phase whose timer starts by itself */
     struct lockstep_layout record;
 };
-static_assert(sizeof(struct state_head) == 256 && sizeof(struct schema) == 3280, "no padding is written");
+static_assert(sizeof(struct state_head) == 264 && sizeof(struct schema) == 3280, "no padding is written");
 
 /* --- writing --- */
 

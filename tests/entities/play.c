@@ -141,6 +141,22 @@ static void step_ramble(const char *id, size_t bytes)
     print_reply();
 }
 
+/* Y29: a query that is limited to a type shows no line about another type. */
+static void check_scope(const char *query, size_t bytes)
+{
+    const struct entities_scope scope = entities_query_scope((const uint8_t *)query, bytes);
+    size_t length = strlen(scope.name);
+    const char *line = scope.reach == REACH_TYPE && machine->code == 0 ? (const char *)machine->reply : "";
+    for (; *line != 0 && *line != '{'; line += strcspn(line, "\n"), line += *line != 0)
+        lk_assert(strncmp(line, scope.name, length) == 0 && (line[length] == '/' || line[length] == ' '));
+}
+
+static void step_as(const char *text)
+{
+    static char client[24];
+    machine->client = sscanf(text, "as %23s", client) == 1 ? client : NULL;
+}
+
 static void step(const char *line, size_t bytes)
 {
     char text[24] = "", verb[sizeof text] = "";
@@ -154,8 +170,10 @@ static void step(const char *line, size_t bytes)
         (line[0] != '?' ? direct_apply : direct_query)(machine, line + 2, bytes - 2);
         if (line[0] == '?' || (machine->code != 0 && machine->code != LOCKSTEP_FAULTED))
             lk_assert(direct_hash(machine).low == before);
+        if (line[0] == '?') check_scope(line + 2, bytes - 2);
         print_reply();
     }
+    if (strcmp(verb, "as") == 0) step_as(text);
     if (strcmp(verb, "tick") == 0) step_tick(LOCKSTEP_TICK, number);
     if (strcmp(verb, "skipped") == 0) step_tick(LOCKSTEP_TICK_AFTER_SKIP, number);
     if (strcmp(verb, "outage") == 0) step_resume(machine->time_ns + LOCKSTEP_SECONDS(number));

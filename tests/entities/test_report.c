@@ -15,6 +15,7 @@ static void begin(const struct lockstep_entities *definition)
     table = entities_machine(definition);
     direct_open(&machine, &table);
     machine.time_ns = LOCKSTEP_SECONDS(100);
+    machine.entity = LOCKSTEP_ENTITY_OPERATOR;
 }
 
 static void finish(void)
@@ -60,9 +61,7 @@ START_TEST(figures_count_entities_jobs_and_messages)
     say("fox/3 act {\"as\":\"stray\"}");
     say("cat/1 act {\"as\":\"sleep\"}");
     say("fox/1 act {\"as\":\"tell\",\"to\":\"yak/1\"}");
-    machine.entity = LOCKSTEP_ENTITY_OPERATOR;
     ck_assert_int_eq(say(".limits {\"quota\":1000000,\"turns\":1}"), 0);
-    machine.entity = 0;
     say("fox/0 act {\"as\":\"herd\",\"n\":5,\"to\":\"cat/1\"}");
     entities_report(machine.machine, &figures);
 

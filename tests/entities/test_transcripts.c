@@ -4,8 +4,8 @@
 #include "tests/entities/zoo.h"
 #include "tests/support/unit.h"
 
-static const char *const names[] = {"text",     "turns",   "messages", "timers", "supervision", "jobs",
-                                    "upgrades", "waiting", "identity", "quota",  "answers",     "outages"};
+static const char *const names[] = {"text",    "turns",    "messages", "timers",  "supervision", "jobs",  "upgrades",
+                                    "waiting", "identity", "quota",    "answers", "outages",     "owners"};
 
 START_TEST(transcript_is_true)
 {

@@ -49,7 +49,7 @@ static const char *const accounts_commands[] = {
     "account/{1..6} release",
     "account/{1..6} print",
     "escrow/{1..20} release",
-    "vault/{1..6} .resume",
+    "! vault/{1..6} .resume",
     "account/{1..6} pay {\"type\":\"courier\",\"to\":{1..2},\"cents\":{1..99}}",
     "account/{1..6} pay {\"type\":\"courier\",\"to\":1,\"cents\":{1..99},\"more\":1}",
     "courier/{1..2} release",

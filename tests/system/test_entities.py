@@ -35,8 +35,8 @@ class EntityCase(MachineCase):
     def fields(self, address):
         return self.json("show", address)["fields"]
 
-    def propose_all(self, commands):
-        self.lockstep("propose", "-", stdin="\n".join(commands).encode())
+    def propose_all(self, commands, *flags):
+        self.lockstep("propose", "-", *flags, stdin="\n".join(commands).encode())
 
     def letters_to(self, address):
         return [letter for letter in self.objects("letters") if letter["to"] == address]
@@ -66,7 +66,8 @@ class Status(EntityCase):
     def test_every_node_names_stuck_work_until_it_is_done_and_stays_ready(self):  # O8, O9
         self.nodes = self.cluster(machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}})
         self.nodes.start().settled()
-        self.propose_all([f"pump/q{number:02} service" for number in range(40)] + ['.configure q39 {"attempts":1}', '.take q39 {"lease_ms":1}'])
+        self.lockstep("jobs", "q39", "--attempts", 1)
+        self.propose_all([f"pump/q{number:02} service" for number in range(40)] + ['.take q39 {"lease_ms":1}'])
         application = self.see("jobs_stuck", "jobs_failed")["application"]
         self.assertEqual((application["jobs"], application["failed_jobs"], len(application["queues"])), (39, 1, 40))
         self.assertEqual(application["types"][0]["phases"][0], {"name": "idle", "entities": 40})
@@ -80,7 +81,7 @@ class Status(EntityCase):
         self.see("jobs_stuck", "jobs_failed")
         self.wait_level()
         jobs = [self.nodes.leader().read(f".jobs q{number:02}".encode()).reply.split()[0].decode() for number in range(39)]
-        self.propose_all([f".discard {name}" for name in (*jobs, "q39")])
+        self.propose_all([f".discard {name}" for name in (*jobs, "q39")], "--entity", 2**64 - 1)
         self.assertEqual(self.see()["verdict"]["text"], "Working normally")
         self.assertEqual(metric(self.nodes["n1"], 'app_queue_jobs{queue="q00"}'), -1)
 

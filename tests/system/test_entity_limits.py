@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What an operator does when entities reach a limit, with the commands of docs/limits.md; and the cluster's secret."""
 import base64
+import json
 import pathlib
 import shutil
 import tarfile
@@ -113,6 +114,35 @@ class Operator(LimitCase):
         self.assertIn("only an operator", self.lockstep("propose", '.limits {"quota":1}', *writer, code=5))
         self.lockstep("ask", "pump/1", "set", *writer)
         self.assertEqual(self.json("state", "quota", "1GiB", *admin)["quota"], 1 << 30)
+
+    def test_limited_permissions_are_enough_for_their_commands_at_a_follower(self):  # F10
+        self.nodes = self.cluster(nodes=3, machine=pumps(self.directory, 1), tls=True)
+        app, worker, stranger, tailer = (self.nodes.grant(name, permissions).flags() for name, permissions in (
+            ("app", ["write:pump", "read:pump", "read:pump"]), ("worker", ["work:mechanics"]),
+            ("stranger", ["write:valve", "read:valve", "work:others"]), ("tailer", ["tail"])))
+        leader = self.nodes.start().leader()
+        follower = next(node for node in self.nodes.nodes if node is not leader)
+        self.wait(lambda: follower.get("/readyz", self.nodes.identity)[0] == 200)
+
+        def run(flags, *words, code=0):
+            found, out, errors = process.run([settings.PROGRAM, *words, "--to", follower.client_endpoint, *flags], settings.patience(60))
+            self.assertEqual(found, code, errors)
+            return out + errors
+
+        for _ in range(2):
+            run(app, "ask", "pump/mechanics", "service")
+        self.assertIn("pump/mechanics", run(app, "list", "pump"))
+        phase = json.loads(run(app, "show", "pump/mechanics", "-o", "json"))["phase"]
+        run(app, "watch", "pump/mechanics", "--until", phase)
+        for words, lacks in ((["ask", "pump/1", "set"], "write:pump"), (["show", "pump/1"], "read:pump"), (["letters"], "read"),
+                             (["watch", "pump/"], "read:pump"), (["work", "mechanics", "--exec", "true"], "work:mechanics"),
+                             (["tail", "--results"], "tail"), (["ask", "valve/1", ".restart"], "operate")):
+            self.assertIn(f'lacks the right "{lacks}"', run(stranger, *words, code=5))
+        job = run(worker, "propose", ".take mechanics").split()[0]
+        self.assertIn("there is no job", run(stranger, "propose", f".done {job}", code=5))
+        run(worker, "propose", f".done {job}")
+        run(worker, "work", "mechanics", "--exec", "true", "--drain")
+        self.assertIn("session open", run(tailer, "tail", "--results", "--from", "1", "--count", "1"))
 
     def test_a_machine_without_a_quota_gets_no_command(self):
         for machine in ("kv", "counter"):

@@ -59,7 +59,7 @@ class Commands(KitCase):
 
     def test_run_delivers_waiting_messages_and_shows_the_work_that_is_left(self):
         self.build("entities")
-        out = self.machine("run entities.so", lines="! .limits turns=1\npoll/1 start\n? poll/1\n.configure thanks attempts=1\n"
+        out = self.machine("run entities.so", lines="! .limits turns=1\npoll/1 start\n? poll/1\n! .configure thanks attempts=1\n"
                            ".take thanks lease_ms=1\n+ 1s\n? .jobs thanks failed=1\n? .queues\n.limits quota=1\n"
                            "! .limits quota=1\npoll/2 start\n! .limits quota=1000\n? .usage\n")
         for part in ["> ? poll/1\npoll/1  open  sum=3", "of voter/1: vote weight=1  failed; the worker did not answer\n",

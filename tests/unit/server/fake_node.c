@@ -121,6 +121,12 @@ int node_machine_overview(const struct node *node, struct node_machine_overview 
     return node->refuse;
 }
 
+enum node_machine_kind node_machine_kind_of(const struct node *node)
+{
+    if (!node->status.runner.started) return NODE_MACHINE_NOT_STARTED;
+    return node->status.runner.has_entities ? NODE_MACHINE_ENTITIES : NODE_MACHINE_PLAIN;
+}
+
 bool node_machine_refuses(const struct node *node)
 {
     return node->status.machine_stands;

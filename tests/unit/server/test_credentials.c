@@ -71,6 +71,8 @@ START_TEST(a_wrong_start_is_refused_with_the_reason)
         {NODE TLS_OF("n2"), "of node n2 of cluster demo, but the node needs the name lockstep://demo/node/n1"},
         {SECURED "peers = 'yes'\n", ":11:9: tls.peers is"},
         {SECURED "[access]\nops = ['reed']\n", ":12:8: ops has an unknown permission"},
+        {SECURED "[access]\nops = ['read:order/1']\n", ":12:8: ops has an unknown permission"},
+        {SECURED "[access]\nops = ['tail:order']\n", ":12:8: ops has an unknown permission"},
         {SECURED "[access]\nops = 'read'\n", "write a list"},
         {SECURED "[access]\n'a b' = []\n", "client name"},
     };

@@ -32,7 +32,7 @@ static void set_up(void)
     certificates_open(&certificates, "demo");
     policy =
         (struct tls_policy){.context = certificates_context(&certificates, HOLDER_NODE, "n1"), .clients = TLS_REQUIRE};
-    ann = (struct access_row){"ann", RIGHTS_ALL};
+    ann = (struct access_row){.name = "ann", .rights = RIGHTS_ALL};
     lines_logged = 0;
     rig_init(&rig);
     rig.tls = certificates_context(&certificates, HOLDER_CLIENT, "ann");
@@ -139,9 +139,9 @@ START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
                                         [RPC_KEEP_ALIVE] = "write",
                                         [RPC_CLOSE_SESSION] = "write",
                                         [RPC_QUERY] = "read",
-                                        [RPC_WATCH] = "read",
+                                        [RPC_WATCH] = "read or tail",
                                         [RPC_OUTCOME] = "read",
-                                        [RPC_LOCATE] = "read or write",
+                                        [RPC_LOCATE] = "read or write or tail",
                                         [RPC_TRANSFER] = "operate",
                                         [RPC_REWIND_TIME] = "operate",
                                         [RPC_CHANGE_MEMBER] = "operate",
@@ -206,6 +206,146 @@ START_TEST(the_operators_entity_needs_operate_on_every_way_in) /* F3, F7 */
     RIG_RUN_UNTIL(&rig, client->calls[1].ends > 0);
     ck_assert_int_eq(client->calls[1].status, GRPC_OK);
     ck_assert_uint_eq(lines_with("audit.log", "\"command\":\"x\""), ways[_i].rpc != RPC_QUERY);
+}
+END_TEST
+
+static void limit_ann(void)
+{
+    ann = (struct access_row){.name = "ann",
+                              .limited_rights = RIGHT_READ | RIGHT_WRITE,
+                              .limited_count = 4,
+                              .limited = {"read:order", "read:stock", "work:pay", "write:order"}};
+    rig.node.status.runner.started = rig.node.status.runner.has_entities = true;
+}
+
+/* Send a request with this text in its first field, which all four kinds of requests have. more  further fields */
+static const struct client_call *call_with_text(struct client *client, unsigned number, enum rpc rpc, const char *text,
+                                                const char *more)
+{
+    char request[128];
+    int at = rpc == RPC_PROPOSE_STREAM ? sprintf(request, "\n%c", (int)strlen(text) + 2) : 0;
+    at += sprintf(request + at, "\n%c%s%s", (int)strlen(text), text, more);
+    const struct client_call *call = &client->calls[number];
+    size_t asked = rig.node.asked_count;
+    client_call(client, number, rpc_path(rpc), request, (size_t)at, false);
+    RIG_RUN_UNTIL(&rig, call->ends + call->messages > 0 || rig.node.asked_count > asked);
+    if (rig.node.asked_count > asked) fake_answer(&rig.node, 1, 0);
+    if (rpc != RPC_WATCH) RIG_RUN_UNTIL(&rig, call->ends > 0);
+    return call;
+}
+
+#define WATCH_COMMANDS "\x18\x01"
+#define WATCH_EXACT    "\x20\x01"
+static const struct limited_request {
+    enum rpc rpc;
+    const char *text, *more;
+    const char *lacks; /* NULL = allowed */
+} limited_requests[] = {
+    {RPC_PROPOSE, "order/1 place", "", NULL},
+    {RPC_PROPOSE, " \t\x01order/stock/1 place{}", "", NULL},
+    {RPC_PROPOSE, "stock/1 take", "", "write:stock"},
+    {RPC_PROPOSE, "\nstock/order/1 take", "", "write:stock"},
+    {RPC_PROPOSE, "orders/1 place", "", "write:orders"},
+    {RPC_PROPOSE, "orde/1 place", "", "write:orde"},
+    {RPC_PROPOSE, "pay/1 place", "", "write:pay"},
+    {RPC_PROPOSE, "order_of_more_than_thirty_one_bytes/1 place", "", "write"},
+    {RPC_PROPOSE, "", "", "write"},
+    {RPC_PROPOSE, ".take pay{}", "", NULL},
+    {RPC_PROPOSE, ".take order", "", "work:order"},
+    {RPC_PROPOSE, ".take pay/x", "", "write"},
+    {RPC_PROPOSE, ".done 1-2 charged", "", NULL},
+    {RPC_PROPOSE, ".discard pay", "", "write"},
+    {RPC_PROPOSE, ".unknown order/1", "", "write"},
+    {RPC_PROPOSE_STREAM, "order/1 place", "", NULL},
+    {RPC_PROPOSE_STREAM, "stock/1 take", "", "write:stock"},
+    {RPC_QUERY, "stock/1", "", NULL},
+    {RPC_QUERY, "user/1", "", "read:user"},
+    {RPC_QUERY, ".show user/1", "", "read:user"},
+    {RPC_QUERY, ".list order {}", "", NULL},
+    {RPC_QUERY, ".list {}", "", "read"},
+    {RPC_QUERY, ".list /order", "", "read"},
+    {RPC_QUERY, ".types order", "", NULL},
+    {RPC_QUERY, ".types", "", "read"},
+    {RPC_QUERY, ".queue pay", "", NULL},
+    {RPC_QUERY, ".jobs order", "", "work:order"},
+    {RPC_QUERY, ".queues pay", "", "read"},
+    {RPC_QUERY, ".letters order", "", "read"},
+    {RPC_QUERY, ".waiting order", "", "read"},
+    {RPC_QUERY, ".engine", "", NULL},
+    {RPC_WATCH, "order/", "", NULL},
+    {RPC_WATCH, "order", "", "read"},
+    {RPC_WATCH, "", "", "read"},
+    {RPC_WATCH, "user/1", WATCH_EXACT, "read:user"},
+    {RPC_WATCH, ".letter", WATCH_EXACT, "read"},
+    {RPC_WATCH, ".queue/pay", WATCH_EXACT, NULL},
+    {RPC_WATCH, ".queue/pay", "", "read"},
+    {RPC_WATCH, "order/", WATCH_COMMANDS, "tail"},
+};
+
+static void expect_lack(const struct client_call *call, const char *permission)
+{
+    char words[64];
+    snprintf(words, sizeof words, "client ann lacks the right \"%s\"", permission);
+    ck_assert_msg(call->ends > 0 && call->status == GRPC_PERMISSION_DENIED, "no refusal: %s", words);
+    ck_assert_msg(strstr(call->message, words) != NULL, "%s", call->message);
+}
+
+START_TEST(a_limited_permission_allows_only_its_type_or_queue) /* F10 */
+{
+    const struct limited_request *request = &limited_requests[_i];
+    limit_ann();
+    const struct client_call *call =
+        call_with_text(client_open(&rig, 0), 0, request->rpc, request->text, request->more);
+    if (request->lacks != NULL)
+        expect_lack(call, request->lacks);
+    else
+        ck_assert_uint_eq(call->messages, 1);
+}
+END_TEST
+
+START_TEST(a_limited_permission_needs_a_machine_of_entities) /* F10 */
+{
+    limit_ann();
+    struct client *client = client_open(&rig, 0);
+    rig.node.status.runner.has_entities = false;
+    const struct client_call *call = call_with_text(client, 0, RPC_PROPOSE, "order/1 place", "");
+    expect_lack(call, "write");
+    ck_assert_ptr_nonnull(strstr(call->message, "no entity types"));
+    rig.node.status.runner.started = false;
+    ck_assert_int_eq(call_with_text(client, 1, RPC_QUERY, "order/1", "")->status, GRPC_UNAVAILABLE);
+}
+END_TEST
+
+START_TEST(watching_commands_and_watching_events_are_two_permissions) /* F3 */
+{
+    struct client *client = client_open(&rig, 0);
+    ann.rights = RIGHTS_ALL & ~RIGHT_TAIL;
+    expect_lack(call_with_text(client, 0, RPC_WATCH, "", WATCH_COMMANDS), "tail");
+    ann.rights = RIGHT_TAIL;
+    expect_lack(call_with_text(client, 1, RPC_WATCH, "", ""), "read");
+    ck_assert_uint_eq(call_with_text(client, 2, RPC_WATCH, "", WATCH_COMMANDS)->ends, 0);
+}
+END_TEST
+
+START_TEST(a_narrowed_permission_reaches_open_watches_and_streams) /* F5, F10 */
+{
+    static const uint8_t command[] = "\n\x0a\n\x08user/1 x";
+    struct client *client = client_open(&rig, 0);
+    const struct client_call *kept = call_with_text(client, 0, RPC_WATCH, "order/", "");
+    const struct client_call *events = call_with_text(client, 1, RPC_WATCH, "user/", "");
+    const struct client_call *commands = call_with_text(client, 2, RPC_WATCH, "order/", WATCH_COMMANDS);
+    client_call(client, 3, rpc_path(RPC_PROPOSE_STREAM), command, sizeof command - 1, true);
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
+    fake_answer(&rig.node, 1, 0);
+    limit_ann();
+    table.generation++;
+    RIG_RUN_UNTIL(&rig, events->ends + commands->ends == 2);
+    expect_lack(events, "read:user");
+    expect_lack(commands, "tail");
+    ck_assert_uint_eq(kept->ends + client->calls[3].ends, 0);
+    ck_assert_int_eq(grpc_client_message(client->calls[3].call, command, sizeof command - 1), 0);
+    RIG_RUN_UNTIL(&rig, client->calls[3].ends > 0 || rig.node.asked_count > 1);
+    expect_lack(&client->calls[3], "write:user");
 }
 END_TEST
 
@@ -351,6 +491,11 @@ static void add(TCase *tests)
     tcase_add_test(tests, the_65th_handshake_waits_until_another_is_late);
     tcase_add_loop_test(tests, each_rpc_needs_exactly_its_right_before_any_message, 0, 5);
     tcase_add_loop_test(tests, the_operators_entity_needs_operate_on_every_way_in, 0, 3);
+    tcase_add_loop_test(tests, a_limited_permission_allows_only_its_type_or_queue, 0,
+                        sizeof limited_requests / sizeof *limited_requests);
+    tcase_add_test(tests, a_limited_permission_needs_a_machine_of_entities);
+    tcase_add_test(tests, watching_commands_and_watching_events_are_two_permissions);
+    tcase_add_test(tests, a_narrowed_permission_reaches_open_watches_and_streams);
     tcase_add_test(tests, plain_text_has_rights_only_while_it_is_accepted);
     tcase_add_test(tests, a_lost_right_ends_only_the_open_calls_that_need_it);
     tcase_add_test(tests, a_client_of_a_retired_ca_is_asked_to_leave_and_then_closed);
