@@ -322,11 +322,14 @@ static bool guest_seal_entry(struct guest *guest)
     return true;
 }
 
-bool guest_add_command(struct guest *guest, int32_t kind, uint64_t entity, struct guest_stamp stamp,
+bool guest_add_command(struct guest *guest, int32_t kind, uint64_t entity, const char *client, struct guest_stamp stamp,
                        struct word payload)
 {
-    const struct command_header command = {.bytes = (uint32_t)payload.bytes, .kind = (uint16_t)kind, .entity = entity};
-    size_t bytes = BLOCK_HEADER_BYTES + command_bytes(payload.bytes);
+    const struct command_header command = {.bytes = (uint32_t)payload.bytes,
+                                           .kind = (uint16_t)kind,
+                                           .client_bytes = (uint16_t)(client[0] != 0 ? strlen(client) + 1 : 0),
+                                           .entity = entity};
+    size_t bytes = BLOCK_HEADER_BYTES + command_bytes(payload.bytes + command.client_bytes);
     if (bytes > BLOCK_BYTES_MAX) return guest_fail(guest, "the command is too long for a log entry");
     struct block_header *header = &guest->header;
     bool fits = stamp.time_ns == header->time_ns && stamp.position == header->first_position + header->count &&
@@ -341,6 +344,7 @@ bool guest_add_command(struct guest *guest, int32_t kind, uint64_t entity, struc
     kit_append(&guest->entry, (struct word){"\0\0\0\0\0\0\0", -buffer_count(&guest->entry) % 8});
     kit_append(&guest->entry, BYTES_OF(command));
     kit_append(&guest->entry, payload);
+    kit_append(&guest->entry, (struct word){client, command.client_bytes});
     header->count++;
     return true;
 }
@@ -351,7 +355,7 @@ bool guest_apply(struct guest *guest)
 }
 
 /* The empty entry after the query makes the runner call hash() again (H3). */
-bool guest_query(struct guest *guest, struct word query)
+bool guest_query_as(struct guest *guest, const char *client, struct word query)
 {
     size_t bytes = sizeof(struct query_record) + query.bytes;
     if (bytes > BLOCK_BYTES_MAX) return guest_fail(guest, "the query is too long");
@@ -359,10 +363,16 @@ bool guest_query(struct guest *guest, struct word query)
     uint8_t *room = mailbox_claim(&guest->channel.queries, bytes + GUEST_TAIL_BYTES);
     if (room == NULL) return guest_fail(guest, fault_text((struct machine_fault){.cause = CAUSE_GARBAGE}).text);
     memset(room, 0, sizeof(struct query_record));
+    strcpy((char *)room + offsetof(struct query_record, client), client);
     if (query.bytes > 0) memcpy(room + sizeof(struct query_record), query.text, query.bytes);
     guest_mark_end(guest, room + bytes);
     mailbox_publish(&guest->channel.queries, RECORD_QUERY, bytes);
     return guest_run(guest, GUEST_WORK) && guest_apply(guest);
+}
+
+bool guest_query(struct guest *guest, struct word query)
+{
+    return guest_query_as(guest, "", query);
 }
 
 bool guest_list(struct guest *guest, const char *query, const char *fields, struct buffer *to)

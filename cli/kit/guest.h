@@ -133,12 +133,14 @@ bool guest_start(struct guest *guest, const struct subject *subject, struct gues
 /* Replace the machine of a loaded guest by a machine that has restored this snapshot of the version `writer`. */
 bool guest_restore(struct guest *guest, const struct subject *writer, struct word snapshot);
 /* Add a command to the next batch. */
-bool guest_add_command(struct guest *guest, int32_t kind, uint64_t entity, struct guest_stamp stamp,
+bool guest_add_command(struct guest *guest, int32_t kind, uint64_t entity, const char *client, struct guest_stamp stamp,
                        struct word payload);
 /* Apply the batch. Like guest_work(). */
 bool guest_apply(struct guest *guest);
 /* Like guest_work(). A query that the machine does not answer has the code GUEST_UNANSWERED. */
 bool guest_query(struct guest *guest, struct word query);
+/* The same for a client with a name; "" = no name. */
+bool guest_query_as(struct guest *guest, const char *client, struct word query);
 enum { GUEST_UNANSWERED = -1 };
 /* For entities: add the lines of all pages of a list to the buffer. fields: "" or JSON members, each with a comma after it. */
 bool guest_list(struct guest *guest, const char *query, const char *fields, struct buffer *to);

@@ -17,6 +17,7 @@ static const char *const line_marks[] = {[LINE_QUERY] = "?",     [LINE_JUMP] = "
 
 struct line {
     enum line_kind kind;
+    char client[COMMAND_CLIENT_BYTES_MAX];
     uint64_t duration_ns;
     struct buffer payload;
 };
@@ -49,6 +50,12 @@ static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
 static bool line_parse(const struct subject *subject, const char *text, struct line *ret, char *why)
 {
     *ret = (struct line){0};
+    if (text[0] == '@') {
+        size_t bytes = strcspn(++text, " ");
+        if (bytes < sizeof ret->client) memcpy(ret->client, text, bytes);
+        if (!text_is_name(ret->client)) return why_say(why, "after @, write the name of a client; " TEXT_NAME_FORM);
+        text += bytes + strspn(text + bytes, " ");
+    }
     while (strncmp(text, line_marks[ret->kind], strlen(line_marks[ret->kind])) != 0) ret->kind++;
     text += strlen(line_marks[ret->kind]);
     text += strspn(text, " ");
@@ -79,10 +86,10 @@ bool line_check(const struct subject *subject, const char *text, char why[WHY_BY
 
 bool entries_send(struct guest *guest, const struct entry *first, size_t count)
 {
-    if (first->kind == ENTRY_QUERY) return guest_query(guest, word_of_buffer(&first->payload));
+    if (first->kind == ENTRY_QUERY) return guest_query_as(guest, first->client, word_of_buffer(&first->payload));
     for (const struct entry *entry = first; entry < first + count; entry++)
-        if (entry->kind != ENTRY_QUERY &&
-            !guest_add_command(guest, entry->kind, entry->entity, entry->stamp, word_of_buffer(&entry->payload)))
+        if (entry->kind != ENTRY_QUERY && !guest_add_command(guest, entry->kind, entry->entity, entry->client,
+                                                             entry->stamp, word_of_buffer(&entry->payload)))
             return false;
     return guest_apply(guest);
 }
@@ -108,6 +115,7 @@ static bool player_enter_for(struct player *player, int32_t kind, uint64_t entit
 {
     player->now.position += kind != ENTRY_QUERY;
     struct entry entry = {.kind = kind, .entity = entity, .stamp = player->now};
+    if (kind == LOCKSTEP_FROM_CLIENT || kind == ENTRY_QUERY) strcpy(entry.client, player->client);
     kit_append(&entry.payload, payload);
     if (!entries_send(&player->guest, &entry, 1)) {
         buffer_close(&entry.payload);
@@ -200,6 +208,7 @@ bool player_play(struct player *player, const char *text)
     bool is_alive = true;
     if (line_parse(player->subject, text, &line, why)) {
         struct word payload = word_of_buffer(&line.payload);
+        strcpy(player->client, line.client);
         if (line.kind == LINE_QUERY) is_alive = player_enter(player, ENTRY_QUERY, payload);
         if (line.kind == LINE_COMMAND) is_alive = player_enter(player, LOCKSTEP_FROM_CLIENT, payload);
         if (line.kind == LINE_OPERATOR)

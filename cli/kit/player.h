@@ -10,6 +10,7 @@
 #define LINES_HELP                                                                                                     \
     "  COMMAND            for entities: ADDRESS MESSAGE NAME=VALUE...\n"                                               \
     "  ! COMMAND          as an operator; for entities: .limits quota=BYTES\n"                                         \
+    "  @NAME LINE         a command or a query of the client with this name\n"                                         \
     "  ? QUERY            for entities: ADDRESS .list .letters .jobs QUEUE .usage\n"                                   \
     "  + 15m              let this time pass; each timer goes off at its moment\n"                                     \
     "  ++ 15m             jump over this time, as in an outage; timers go off late\n"                                  \
@@ -23,6 +24,7 @@ enum { ENTRY_QUERY = -1 };
 struct entry {
     int32_t kind;    /* enum lockstep_kind, or ENTRY_QUERY */
     uint64_t entity; /* 0, or LOCKSTEP_ENTITY_OPERATOR */
+    char client[COMMAND_CLIENT_BYTES_MAX];
     struct guest_stamp stamp;
     struct buffer payload, result;
     struct guest_state state;
@@ -33,8 +35,9 @@ struct player {
     struct guest guest;
     struct buffer history; /* of struct entry; a call that failed has no entry */
     struct guest_stamp now;
-    uint64_t tick_ns;    /* of the last tick */
-    uint32_t ticks_left; /* at 0, `+` jumps like `++`: a short period must not make a line endless */
+    char client[COMMAND_CLIENT_BYTES_MAX]; /* of the line that is being played */
+    uint64_t tick_ns;                      /* of the last tick */
+    uint32_t ticks_left;                   /* at 0, `+` jumps like `++`: a short period must not make a line endless */
     bool has_tick_failed;
     bool leaves_waiting; /* false: after each line, ticks deliver the waiting messages, as in a quiet cluster */
     bool has_circle;     /* a command or a timer has caused too many messages (Y5) */

@@ -96,6 +96,10 @@ static int query(void *machine, uint64_t entity, const uint8_t *text, size_t byt
     struct state *state = machine;
     (void)entity, (void)text, (void)bytes;
     if (makes("refuses")) return -1;
+    if (strcmp(replies->client, "stranger") == 0) {
+        replies->answer(replies, LOCKSTEP_REJECT, 7, NULL, 0);
+        return 0;
+    }
     state->total += makes("query");
     state->mark += makes("hidden query");
     recall(state, replies);

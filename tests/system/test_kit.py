@@ -69,6 +69,17 @@ class Commands(KitCase):
         out = self.machine("run entities.so", lines="! .limits turns=1 quota=1\npoll/1 start\n? .waiting\n")
         self.assertIn("> ? .waiting\nwaiting: start from poll/1 to voter/1\n", out)
 
+    def test_a_line_can_name_its_client(self):
+        self.build("machine")
+        out = self.machine("run machine.so", lines="@stranger ? mark\n@friend ? mark\n? mark\n")
+        self.assertEqual(out.count("refused (code 7)"), 1, out)
+        self.assertIn("name of a client", self.machine("run machine.so", 2, "@ ? mark\n"))
+        self.build("entities")
+        job = "1-1735689600000"
+        out = self.machine("run entities.so", lines=f"poll/1 start\n@ann .take thanks\n@bob .done {job}\n@ann .done {job}\n")
+        self.assertIn(f"> @bob .done {job}\nrefused (code 1004)", out)
+        self.assertIn(f"> @ann .done {job}\nok", out)
+
     def test_an_outage_ends_no_lease(self):
         self.build("entities")
         lines = "poll/1 start\npoll/1 vote weight=4\n.take thanks\n++ 10m\n+ 29s\n? .jobs thanks\n+ 1s\n? .jobs thanks\n"
