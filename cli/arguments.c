@@ -250,10 +250,9 @@ int cli_nearest(const char *word, const char *const *names, int count)
 /* --- connecting to a cluster --- */
 
 const struct cli_tls_flag cli_tls_flags[] = {
-    {"ca", "LOCKSTEP_CA", "ca.pem"},
-    {"certificate", "LOCKSTEP_CERTIFICATE", "admin.pem"},
-    {"key", "LOCKSTEP_KEY", "admin.key"},
-    {"crl", "LOCKSTEP_CRL", NULL},
+    {"ca", "LOCKSTEP_CA", "ca.pem"},           {"certificate", "LOCKSTEP_CERTIFICATE", "admin.pem"},
+    {"key", "LOCKSTEP_KEY", "admin.key"},      {"crl", "LOCKSTEP_CRL", NULL},
+    {"node-uris", "LOCKSTEP_NODE_URIS", NULL},
 };
 
 int cli_fail_open(const struct cli *cli, int error, const char *why)

@@ -87,6 +87,7 @@ static void cert_print_text(const char *path, const struct certificate_file *fil
                certificate_date(certificate->expires_s).text, cert_state(certificate));
         if (certificate->holder.kind != HOLDER_CA) printf("  signed by  CA %s\n", certificate->issuer);
         if (i == 0 && file->hosts[0] != 0) printf("  hosts      %s\n", file->hosts);
+        if (i == 0 && certificate->holder.kind == HOLDER_NOBODY) printf("  names      %s\n", file->names);
     }
 }
 

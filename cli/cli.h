@@ -179,7 +179,7 @@ bool cli_help_group(const struct cli *cli, const char *word);
 /* --- talking to a cluster --- */
 
 /* Each of these flags sets a variable of the environment, where every client of this process finds the path. */
-enum { CLI_TLS_FLAGS = 4, CLI_TLS_LOCAL_FILES = 3 };
+enum { CLI_TLS_FLAGS = 5, CLI_TLS_LOCAL_FILES = 3 };
 extern const struct cli_tls_flag {
     const char *name, *variable;
     const char *local_file; /* in the folder tls of a cluster that this program makes; NULL = none */

@@ -22,7 +22,7 @@
 #include "server/folders.h"
 #include "transport/tcp.h"
 
-enum { CHECK_FLUSHES = 100, CHECK_FLUSH_MS_MAX = 100, CHECK_CERTIFICATE_DAYS_MIN = 14, CHECK_TEXT_COLUMN = 23 };
+enum { CHECK_FLUSHES = 100, CHECK_FLUSH_MS_MAX = 100, CHECK_TEXT_COLUMN = 23 };
 
 /* With a warning the node starts, but probably not as its operator wants. */
 enum check_result { CHECK_OK, CHECK_WARNING, CHECK_FAILED, CHECK_SKIPPED };
@@ -265,11 +265,11 @@ static enum check_result config_check_certificates(struct checker *c)
                            "none, so anybody who reaches the node controls the cluster; see 'lockstep help cert ca'");
     if (credentials == NULL) return checker_say(c, CHECK_OK, "none are needed on loopback addresses");
     const struct tls_policy *tls = credentials_policy(credentials);
-    bool ca_ends_first = tls->ca_expires_s < tls->expires_s;
+    bool is_near = time(NULL) >= tls->warn_s || time(NULL) >= tls->ca_warn_s;
+    bool ca_ends_first = is_near ? tls->ca_warn_s < tls->warn_s : tls->ca_expires_s < tls->expires_s;
     int64_t ends_s = ca_ends_first ? tls->ca_expires_s : tls->expires_s;
     credentials_close(credentials);
-    if (ends_s - time(NULL) >= CHECK_CERTIFICATE_DAYS_MIN * 86400)
-        return checker_say(c, CHECK_OK, "valid until %s", certificate_date(ends_s).text);
+    if (!is_near) return checker_say(c, CHECK_OK, "valid until %s", certificate_date(ends_s).text);
     return checker_say(c, CHECK_WARNING, "valid only until %s; see 'lockstep help cert %s'",
                        certificate_date(ends_s).text, ca_ends_first ? "ca" : "node");
 }

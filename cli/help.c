@@ -24,6 +24,7 @@ const struct cli_flag *help_flags(const struct command *command)
         {"certificate", "FILE", "this client's certificate; else LOCKSTEP_CERTIFICATE"},
         {"key", "FILE", "the certificate's key; else LOCKSTEP_KEY"},
         {"crl", "FILE", "refuse nodes that this list revokes; else LOCKSTEP_CRL"},
+        {"node-uris", "URI,...", "a node must have one of these; else LOCKSTEP_NODE_URIS"},
     };
     static struct cli_flag flags[CLI_FLAGS_MAX + sizeof talking / sizeof talking[0] + 2];
     size_t count = 0;

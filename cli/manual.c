@@ -157,6 +157,11 @@ static void manual_settings(void)
     roff_item(
         "NAME", "= [\"monitor\", \"read\", \"write\", \"operate\", \"recover\"]",
         "The rights of the client whose certificate has this name. No right includes another right. Needs [tls].");
+    puts(".SS [access.NAME]");
+    roff_item("permissions", NULL, "The same list, for a client that also has a certificate_name.");
+    roff_item("certificate_name", "= \"URI:spiffe://example.org/billing\"",
+              "The name that another issuer writes into this client's certificate: URI:, DNS: or CN: and the whole "
+              "name, or a list of such names. [node.NAME] takes this key, too. Read again without a restart.");
 }
 
 void manual_print_file(void)

@@ -230,9 +230,11 @@ static void greet(struct endpoint *endpoint, uint64_t now_ns)
                                                       endpoint->address, &endpoint->codec);
     struct client_identity *identity = &endpoint->client->identity;
     (void)client_identity_read(identity); /* K3: the files may have been renewed */
+    char host[LOCKSTEP_ENDPOINT_BYTES_MAX], port[8];
+    if (rc == 0 && !split(endpoint->address, host, port)) rc = LOCKSTEP_EINVAL;
     if (rc == 0)
         rc = tls_socket_dial(&endpoint->socket, endpoint->socket.fd, endpoint->is_own_socket ? NULL : identity->context,
-                             TLS_CLIENT_DIALS, NULL);
+                             TLS_CLIENT_DIALS, identity->node_uris[0] != 0 ? identity->node_uris : host);
     if (rc != 0) {
         endpoint_fail(endpoint, "connect", lockstep_error_text(rc), now_ns);
         return;

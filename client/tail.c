@@ -212,7 +212,8 @@ static int client_open(struct lockstep_tail *tail, char *why, size_t why_room)
                                                     .ca = tail->identity.ca,
                                                     .certificate = tail->identity.certificate,
                                                     .key = tail->identity.key,
-                                                    .crl = tail->identity.crl};
+                                                    .crl = tail->identity.crl,
+                                                    .node_uris = tail->identity.node_uris};
     struct epoll_event event = {.events = EPOLLIN};
     int rc = lockstep_client_open(&options, &tail->client, why, why_room);
     if (rc != 0) return rc;
@@ -526,7 +527,8 @@ int lockstep_tail_open(const struct lockstep_tail_options *given, struct lockste
     if (tail_reader_open(&tail->reader, options.from_position) != 0 || tail->packet == NULL || tail->epoll_fd < 0)
         goto fail;
     rc = client_identity_open(&tail->identity,
-                              (struct tls_files){options.ca, options.certificate, options.key, options.crl});
+                              (struct tls_files){options.ca, options.certificate, options.key, options.crl},
+                              options.node_uris);
     if (rc == 0) rc = endpoint_read(tail, options.endpoint, why, why_room);
     if (rc != 0) goto fail;
     rc = client_open(tail, why, why_room); /* already here, because the client checks the address */

@@ -47,6 +47,7 @@ groups:
     expr: |
       lockstep_problem{code!~"no_leader|member_silent|jobs_stuck|jobs_failed",
                        code!~"quota_near|quota_reached|quota_doubled|messages_stuck|timers_late|dead_letters|entities_stopped",
+                       code!~"settings_changing|settings_differ",
                        code!~"not_founded|needs_snapshot|file_differs|tls_optional|versions_differ|upgrade_waits"}
         * on (job, instance) group_left (node) lockstep_node_info == 1
     for: 1m
@@ -85,8 +86,18 @@ groups:
         {{- else if eq $code "crl_outdated" -}} Get the current revocation list from the CA.
         {{- else if eq $code "clients_full" -}} See which clients hold the most, or raise the limit.
         {{- else if eq $code "build_too_old" -}} Restart {{ $node }} with the newest build.
+        {{- else if eq $code "reload_refused" -}} Mend the file that `lockstep status` names.
         {{- else if eq $code "unknown" -}} Ask {{ $node }} itself for its status.
         {{- end }} See `lockstep explain {{ $code }}`.
+
+  # Every node sees the difference, and has already waited for a rollout to end.
+  - alert: LockstepSettingsDiffer
+    expr: max by (job) (lockstep_problem{code="settings_differ"}) == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: The nodes differ in a setting that must be equal.
+      description: Give all nodes the same files, and restart those that still differ. See `lockstep status`.
 
   # All nodes see the same application, so these four rules fire once for a cluster.
   - alert: LockstepJobsStuck

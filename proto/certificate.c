@@ -7,6 +7,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -42,7 +43,7 @@ const char *holder_kind_name(enum holder_kind kind)
     return names[kind];
 }
 
-static bool uri_is_ours(const void *uri, size_t bytes)
+bool uri_is_ours(const void *uri, size_t bytes)
 {
     return bytes >= strlen(scheme) && memcmp(uri, scheme, strlen(scheme)) == 0;
 }
@@ -138,6 +139,11 @@ struct certificate_text certificate_date(int64_t time_s)
     struct tm parts;
     if (gmtime_r(&(time_t){time_s}, &parts) != NULL) (void)strftime(ret.text, sizeof ret.text, "%F %T UTC", &parts);
     return ret;
+}
+
+int64_t certificate_warn_s(int64_t begins_s, int64_t expires_s)
+{
+    return expires_s - MIN(14 * CERTIFICATE_DAY_S, (expires_s - begins_s) / 6);
 }
 
 /* --- verifying --- */
@@ -262,6 +268,7 @@ int certificate_file_read(const char *path, struct certificate_file *ret, char w
         ret->count = list.count;
         for (unsigned i = 0; i < list.count; i++) ret->certificates[i] = x509_describe(list.at[i]);
         x509_hosts(list.at[0], ret->hosts);
+        x509_names_write(list.at[0], ret->names);
     }
     x509_list_close(&list);
     return rc;

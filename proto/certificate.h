@@ -12,7 +12,7 @@ enum {
     TLS_WHY_BYTES_MAX = 640, /* a sentence for people: `problem; advice` */
     CERTIFICATE_NAME_BYTES_MAX = 64,
     CERTIFICATE_HOSTS_BYTES_MAX = 2048,
-    CERTIFICATES_MAX = 8, /* in one file */
+    CERTIFICATES_MAX = 64, /* in one file */
     CERTIFICATE_DAY_S = 86400,
 };
 
@@ -44,10 +44,15 @@ struct certificate_text certificate_title(const struct certificate *certificate)
 /* "2031-05-17 09:30:00 UTC" */
 struct certificate_text certificate_date(int64_t time_s);
 
+/* F9: from when on a certificate's end is worth a warning: for the last sixth of its lifetime, and at most for 14 days.
+ * Programs that renew certificates do so with a half or a third of the lifetime left. */
+int64_t certificate_warn_s(int64_t begins_s, int64_t expires_s);
+
 struct certificate_file {
     unsigned count; /* at least 1 */
     struct certificate certificates[CERTIFICATES_MAX];
     char hosts[CERTIFICATE_HOSTS_BYTES_MAX]; /* DNS names and IP addresses of the first certificate, with commas */
+    char names[CERTIFICATE_HOSTS_BYTES_MAX]; /* its names as certificate_name takes them, with ", " */
 };
 
 /* Describe the certificates of a file, without verifying them. Returns 0 or LOCKSTEP_EINVAL. */
@@ -55,7 +60,7 @@ int certificate_file_read(const char *path, struct certificate_file *ret, char w
 
 struct certificate_request {
     const char *folder;    /* has ca.pem and ca.key, and gets NAME.pem and NAME.key */
-    enum holder_kind kind; /* HOLDER_NOBODY: a certificate without a lockstep name */
+    enum holder_kind kind; /* HOLDER_NOBODY: a certificate with spiffe://CLUSTER/NAME, and no lockstep name */
     const char *cluster;   /* NULL = the CA's cluster */
     const char *name;      /* not for a CA */
     /* A node's DNS names and IP addresses, with commas, besides localhost and the loopback addresses; may be NULL. */

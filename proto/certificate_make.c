@@ -25,7 +25,7 @@ static const struct profile {
     const char *constraints, *usage, *purposes;
     int64_t valid_s;
 } profiles[HOLDER_KINDS] = {
-    [HOLDER_NOBODY] = {"critical,CA:FALSE", "critical,digitalSignature", "clientAuth", YEAR_S},
+    [HOLDER_NOBODY] = {"critical,CA:FALSE", "critical,digitalSignature", "serverAuth,clientAuth", YEAR_S},
     [HOLDER_NODE] = {"critical,CA:FALSE", "critical,digitalSignature", "serverAuth,clientAuth", YEAR_S},
     [HOLDER_CLIENT] = {"critical,CA:FALSE", "critical,digitalSignature", "clientAuth", YEAR_S},
     [HOLDER_CA] = {"critical,CA:TRUE,pathlen:0", "critical,keyCertSign,cRLSign", "serverAuth,clientAuth", 10 * YEAR_S},
@@ -159,8 +159,11 @@ static int alternative_names_write(const struct certificate_request *request, ch
 {
     int rc = alternative_names_add(names, request->hosts, why);
     if (rc == 0 && request->kind == HOLDER_NODE) rc = alternative_names_add(names, "localhost,127.0.0.1,::1", why);
-    text_append(names, CERTIFICATE_HOSTS_BYTES_MAX, "URI:lockstep://%s/%s/%s", request->cluster,
-                holder_kind_name(request->kind), request->name);
+    if (request->kind == HOLDER_NOBODY)
+        text_append(names, CERTIFICATE_HOSTS_BYTES_MAX, "URI:spiffe://%s/%s", request->cluster, request->name);
+    else
+        text_append(names, CERTIFICATE_HOSTS_BYTES_MAX, "URI:lockstep://%s/%s/%s", request->cluster,
+                    holder_kind_name(request->kind), request->name);
     return rc;
 }
 

@@ -30,6 +30,7 @@ proto_sources = files(
   'certificate.c',
   'certificate_make.c',
   'crl.c',
+  'certificate_map.c',
   'peer_header.c',
   'grpc.c',
   'grpc_client.c',

@@ -32,7 +32,6 @@ struct tls {
     struct tls_context *context;
     const struct role *role;
     SSL *ssl;
-    char node[CERTIFICATE_NAME_BYTES_MAX]; /* the name that the other end must have; "" = any */
 
     struct tls_input input; /* during tls_decrypt() */
     uint8_t *to;            /* during tls_encrypt() */
@@ -45,9 +44,13 @@ struct tls {
     const X509 *authority;    /* the context's CA that vouches for `other`; NULL = no certificate */
     int64_t ca_expires_s;
 
+    uint64_t map_generation; /* of the map by which `other` was last checked */
+    bool lost_holder;        /* that map no longer gives `other` its holder */
+
     bool established, heard_goodbye, met_plain;
     int error;
     char why[TLS_WHY_BYTES_MAX];
+    char node[]; /* see tls_open(); "" = any */
 };
 
 /* --- failures --- */
@@ -91,8 +94,10 @@ static int tls_explain_alert(const struct certificate *own, int alert, char *why
                            title.text, certificate_date(own->begins_s).text);
     case SSL_AD_UNSUPPORTED_CERTIFICATE:
         return tls_explain(
-            why, error, "the other end refused our certificate (%s), which %s; make one with 'lockstep cert'",
-            title.text, own->holder.kind == HOLDER_NOBODY ? "has no lockstep name" : "is not made for this use");
+            why, error, "the other end refused our certificate (%s), which %s; the other end's refusals.log says more",
+            title.text,
+            own->holder.kind == HOLDER_NOBODY ? "has no lockstep name, and no certificate_name there"
+                                              : "is not made for this use, or has a certificate_name there");
     case SSL_AD_HANDSHAKE_FAILURE:
         return tls_explain(why, error,
                            "the other end expects another cluster or node than our certificate names (%s); check the "
@@ -203,17 +208,41 @@ static int tls_on_protocols(SSL *ssl, const uint8_t **ret, uint8_t *ret_bytes, c
     return SSL_TLSEXT_ERR_ALERT_FATAL;
 }
 
+/* K5: a client has no map. Unless both ends have the cluster's name, only the host or a given URI shows that the other
+ * end is the node that was meant, and not another service of the same CA. */
+static int tls_server_check(struct tls *tls, X509 *x509)
+{
+    char names[CERTIFICATE_HOSTS_BYTES_MAX];
+    bool is_uri = strstr(tls->node, "://") != NULL;
+    bool is_ours = tls->context->own.holder.kind != HOLDER_NOBODY && tls->other.holder.kind == HOLDER_NODE;
+    if (is_uri ? x509_has_uri(x509, tls->node) : is_ours || x509_has_host(x509, tls->node)) return X509_V_OK;
+    x509_names_write(x509, names);
+    return tls_explain(tls->why, X509_V_ERR_HOSTNAME_MISMATCH,
+                       "name mismatch: the other end's certificate (%.250s) is not for %.200s; dial a host that the "
+                       "certificate names, or list the nodes' URIs in LOCKSTEP_NODE_URIS",
+                       names, tls->node);
+}
+
 /* T1: check the other end's name. The result selects the alert: INVALID_PURPOSE sends unsupported_certificate, and
  * APPLICATION_VERIFICATION sends handshake_failure. */
-static int tls_holder_check(struct tls *tls)
+static int tls_holder_check(struct tls *tls, X509 *x509)
 {
+    const struct certificate_map *map = tls->context->map;
+    if (map != NULL) tls->map_generation = map->generation;
+    if (x509_identify(x509, map, &tls->other, tls->why) != 0) return X509_V_ERR_INVALID_PURPOSE;
+    bool checks_host = tls->role == &roles[TLS_CLIENT_DIALS] && tls->node[0] != 0;
     const struct holder *own = &tls->context->own.holder, *other = &tls->other.holder;
     const struct certificate_text title = certificate_title(&tls->other);
-    if (other->kind != HOLDER_NODE && other->kind != HOLDER_CLIENT)
-        return tls_explain(tls->why, X509_V_ERR_INVALID_PURPOSE,
-                           "the certificate of %s has no lockstep name; it needs exactly one URI like "
-                           "lockstep://CLUSTER/client/NAME or lockstep://CLUSTER/node/NAME",
-                           title.text);
+    if (checks_host && other->kind == HOLDER_NOBODY) return tls_server_check(tls, x509);
+    if (other->kind != HOLDER_NODE && other->kind != HOLDER_CLIENT) {
+        char names[CERTIFICATE_HOSTS_BYTES_MAX];
+        x509_names_write(x509, names);
+        return tls_explain(
+            tls->why, X509_V_ERR_INVALID_PURPOSE,
+            "the certificate of %s has no lockstep name, and none of its names (%.300s) is listed; write "
+            "one as certificate_name under [access.NAME] or [node.NAME], or use 'lockstep cert'",
+            title.text, names);
+    }
     if (own->kind != HOLDER_NOBODY && strcmp(own->cluster, other->cluster) != 0)
         return tls_explain(tls->why, X509_V_ERR_APPLICATION_VERIFICATION,
                            "the other end is %s, but our certificate is for cluster %s; check the address and the "
@@ -223,6 +252,7 @@ static int tls_holder_check(struct tls *tls)
         return tls_explain(tls->why, X509_V_ERR_INVALID_PURPOSE,
                            "the other end is %s, not a node; a node needs a certificate from 'lockstep cert node'",
                            title.text);
+    if (checks_host) return tls_server_check(tls, x509);
     if (tls->node[0] != 0 && strcmp(tls->node, other->name) != 0)
         return tls_explain(tls->why, X509_V_ERR_APPLICATION_VERIFICATION,
                            "the other end is %s, not node %s; check the address", title.text, tls->node);
@@ -246,8 +276,9 @@ static int tls_on_certificate(X509_STORE_CTX *store, void *unused)
     const STACK_OF(X509) *chain = X509_STORE_CTX_get0_chain(store);
     for (int i = 0; i < sk_X509_num(chain) && tls->authority == NULL; i++)
         tls->authority = tls_authority_find(tls->context, sk_X509_value(chain, i));
-    tls->other = x509_describe(X509_STORE_CTX_get0_cert(store));
-    int fault = crl_chain_check(tls->context, chain, tls->why) != 0 ? X509_V_ERR_CERT_REVOKED : tls_holder_check(tls);
+    int fault = crl_chain_check(tls->context, chain, tls->why) != 0
+                    ? X509_V_ERR_CERT_REVOKED
+                    : tls_holder_check(tls, X509_STORE_CTX_get0_cert(store));
     X509_STORE_CTX_set_error(store, fault);
     if (fault != X509_V_OK) tls->error = LOCKSTEP_EHANDSHAKE;
     return fault == X509_V_OK;
@@ -314,12 +345,13 @@ static bool tls_begin(struct tls *tls)
 
 int tls_open(struct tls_context *context, enum tls_role role, const char *node, struct tls **ret)
 {
-    struct tls *tls = calloc(1, sizeof *tls);
+    size_t node_bytes = node != NULL ? strlen(node) : 0;
+    struct tls *tls = calloc(1, sizeof *tls + node_bytes + 1);
     if (tls == NULL) return LOCKSTEP_ENOMEM;
     context->references++;
     tls->context = context;
     tls->role = &roles[role];
-    if (node != NULL) text_append(tls->node, sizeof tls->node, "%s", node);
+    if (node != NULL) memcpy(tls->node, node, node_bytes);
     buffer_open(&tls->output, TLS_HANDSHAKE_BYTES_MAX);
     if (!tls_begin(tls)) {
         tls_close(tls);
@@ -448,10 +480,25 @@ bool tls_met_plain(const struct tls *tls)
     return tls->met_plain;
 }
 
-const struct holder *tls_other(const struct tls *tls)
+/* T7: whether the present map gives the other end's certificate another holder than the handshake did, or none. */
+static bool tls_has_lost_holder(struct tls *tls)
+{
+    const struct certificate_map *map = tls->context->map;
+    if (map == NULL || map->generation == tls->map_generation || !tls->established) return tls->lost_holder;
+    const X509 *x509 = SSL_get0_peer_certificate(tls->ssl);
+    const struct holder *before = &tls->other.holder;
+    struct certificate now;
+    char why[TLS_WHY_BYTES_MAX];
+    tls->map_generation = map->generation;
+    tls->lost_holder = x509 != NULL && (x509_identify(x509, map, &now, why) != 0 || now.holder.kind != before->kind ||
+                                        strcmp(now.holder.name, before->name) != 0);
+    return tls->lost_holder;
+}
+
+const struct holder *tls_other(struct tls *tls)
 {
     static const struct holder nobody = {0};
-    return tls->established ? &tls->other.holder : &nobody;
+    return tls->established && !tls_has_lost_holder(tls) ? &tls->other.holder : &nobody;
 }
 
 int64_t tls_expires_s(const struct tls *tls)
@@ -464,7 +511,7 @@ bool tls_is_old(const struct tls *tls, const struct tls_context *current)
     return tls->context != current;
 }
 
-bool tls_is_valid(const struct tls *tls, const struct tls_context *current, int64_t now_s, char why[TLS_WHY_BYTES_MAX])
+bool tls_is_valid(struct tls *tls, const struct tls_context *current, int64_t now_s, char why[TLS_WHY_BYTES_MAX])
 {
     const struct certificate *other = &tls->other;
     if (tls->authority == NULL) return true;
@@ -473,6 +520,9 @@ bool tls_is_valid(const struct tls *tls, const struct tls_context *current, int6
     else if (now_s >= tls->ca_expires_s)
         tls_explain(why, 0, "the CA of %s expired on %s; run 'lockstep cert ca --rotate'",
                     certificate_title(other).text, certificate_date(tls->ca_expires_s).text);
+    else if (tls_has_lost_holder(tls))
+        tls_explain(why, 0, "the configuration no longer takes this certificate for %s; see its certificate_name",
+                    certificate_title(other).text);
     else if (tls_is_old(tls, current) && tls_authority_find(current, tls->authority) == NULL)
         tls_explain(why, 0,
                     "the certificate of %s is signed by CA %s, which is no longer in our CA file; renew it with "

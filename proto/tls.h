@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* tls.h - TLS 1.3 as a codec: bytes in, bytes out, no socket. docs/security.md has the rules T1 to T6.
+/* tls.h - TLS 1.3 as a codec: bytes in, bytes out, no socket. docs/security.md has the rules T1 to T7.
  * Thread: a context and all connections made from the context belong to one thread at a time.
  *
  *   socket -> tls_decrypt() -> plain text          plain text -> tls_encrypt() -> socket
@@ -12,7 +12,7 @@
 
 #include <sys/uio.h>
 
-#include "proto/certificate.h"
+#include "proto/certificate_map.h"
 
 enum {
     TLS_FIRST_BYTE = 0x16,           /* of every connection */
@@ -50,9 +50,19 @@ struct tls_revocations {
 int tls_context_open(const struct tls_files *files, struct tls_context **ret, char why[TLS_WHY_BYTES_MAX]);
 /* Drop the caller's reference. Each connection has a reference, too. Takes NULL. */
 void tls_context_close(struct tls_context *context);
+/* Let the map name the holders of our certificate and of the other ends (T7). Call before the first connection. The map
+ * must outlive the context's connections. Its owner may change it at any time. */
+void tls_context_use_map(struct tls_context *context, const struct certificate_map *map);
+/* Check that our certificate would be this node's by another map. Returns 0 or EHANDSHAKE. */
+int tls_context_check_map(const struct tls_context *context, const struct certificate_map *map, const char *cluster,
+                          const char *node, char why[TLS_WHY_BYTES_MAX]);
+/* certificate_warn_s() of our certificate or CA that expires at this time. */
+int64_t tls_context_warn_s(const struct tls_context *context, int64_t expires_s);
 /* Our certificate; zeros if there is none. */
 const struct certificate *tls_context_certificate(const struct tls_context *context);
 const struct tls_revocations *tls_context_revocations(const struct tls_context *context);
+/* A digest of the set of trusted CAs. */
+uint64_t tls_context_digest_cas(const struct tls_context *context);
 /* Whether both have the same CAs, the same certificate and the same revocation lists. */
 bool tls_context_equals(const struct tls_context *one, const struct tls_context *other);
 /* Check that an end with the same CAs would now accept our certificate as this node. Returns 0 or EHANDSHAKE.
@@ -68,6 +78,7 @@ struct tls_policy {
     struct tls_context *context;
     enum tls_mode peers, clients;
     int64_t expires_s, ca_expires_s; /* of the node's certificate, and of the CA that signed the certificate */
+    int64_t warn_s, ca_warn_s;       /* F9: from when on these dates are near */
 };
 
 /* --- connections --- */
@@ -88,6 +99,7 @@ struct tls_input {
 };
 
 /* node  the name that the other end must have; NULL = any. Copied.
+ *       For TLS_CLIENT_DIALS (K5): the dialled host, or URIs with commas, of which the other end must have one.
  * Returns 0 or LOCKSTEP_ENOMEM. */
 int tls_open(struct tls_context *context, enum tls_role role, const char *node, struct tls **ret);
 /* Takes NULL. */
@@ -122,14 +134,15 @@ const char *tls_why(const struct tls *tls);
 /* Whether the failure is that the other end does not speak TLS. */
 bool tls_met_plain(const struct tls *tls);
 
-/* The holder of the other end's certificate. HOLDER_NOBODY until the handshake is complete. */
-const struct holder *tls_other(const struct tls *tls);
+/* The holder of the other end's certificate. HOLDER_NOBODY until the handshake is complete, and while the map no longer
+ * gives the certificate the holder that it had then. Looks at the certificate once after each change of the map. */
+const struct holder *tls_other(struct tls *tls);
 /* When the other end's certificate or a CA of that certificate expires; INT64_MAX for nobody. */
 int64_t tls_expires_s(const struct tls *tls);
 /* Whether the connection was opened with another context than `current`. */
 bool tls_is_old(const struct tls *tls, const struct tls_context *current);
-/* Whether the other end's certificate has not expired, and `current` has that certificate's CA and does not revoke it.
- * If not, fills `why`; the connection stays usable. Only compares, so all connections may be asked every second. */
-bool tls_is_valid(const struct tls *tls, const struct tls_context *current, int64_t now_s, char why[TLS_WHY_BYTES_MAX]);
+/* Whether the other end's certificate has not expired and keeps its holder, and `current` has that certificate's CA and
+ * does not revoke it. If not, fills `why`; the connection stays usable. All connections may be asked every second. */
+bool tls_is_valid(struct tls *tls, const struct tls_context *current, int64_t now_s, char why[TLS_WHY_BYTES_MAX]);
 
 #endif

@@ -99,6 +99,19 @@ const struct tls_revocations *tls_context_revocations(const struct tls_context *
     return &context->revocations;
 }
 
+uint64_t tls_context_digest_cas(const struct tls_context *context)
+{
+    const struct x509_list *cas = &context->authorities;
+    uint64_t sum = 0;
+    for (unsigned i = 0; i < cas->count; i++) {
+        uint64_t words[EVP_MAX_MD_SIZE / sizeof sum] = {0};
+        unsigned first = 0;
+        while (X509_cmp(cas->at[first], cas->at[i]) != 0) first++;
+        if (first == i && X509_digest(cas->at[i], EVP_sha256(), (uint8_t *)words, NULL)) sum += words[0];
+    }
+    return sum;
+}
+
 static bool x509_list_equals(const struct x509_list *one, const struct x509_list *other)
 {
     bool equal = one->count == other->count;
@@ -126,15 +139,51 @@ static int tls_context_verify(const struct tls_context *context, int purpose, in
     return rc;
 }
 
+int64_t tls_context_warn_s(const struct tls_context *context, int64_t expires_s)
+{
+    const struct x509_list *lists[] = {&context->chain, &context->authorities};
+    for (size_t list = 0; list < sizeof lists / sizeof *lists; list++)
+        for (unsigned i = 0; i < lists[list]->count; i++) {
+            const struct certificate certificate = x509_describe(lists[list]->at[i]);
+            if (certificate.expires_s == expires_s) return certificate_warn_s(certificate.begins_s, expires_s);
+        }
+    return expires_s;
+}
+
+void tls_context_use_map(struct tls_context *context, const struct certificate_map *map)
+{
+    char why[TLS_WHY_BYTES_MAX];
+    context->map = map;
+    (void)x509_identify(context->chain.at[0], map, &context->own, why); /* tls_context_check_node() reports a fault */
+}
+
+int tls_context_check_map(const struct tls_context *context, const struct certificate_map *map, const char *cluster,
+                          const char *node, char why[TLS_WHY_BYTES_MAX])
+{
+    struct certificate own = {0};
+    char names[CERTIFICATE_HOSTS_BYTES_MAX] = "";
+    if (context->chain.count > 0) {
+        if (x509_identify(context->chain.at[0], map, &own, why) != 0) return LOCKSTEP_EHANDSHAKE;
+        x509_names_write(context->chain.at[0], names);
+    }
+    const struct holder *holder = &own.holder;
+    if (holder->kind == HOLDER_NODE && strcmp(holder->cluster, cluster) == 0 && strcmp(holder->name, node) == 0)
+        return 0;
+    if (holder->kind == HOLDER_NOBODY)
+        return tls_explain(why, LOCKSTEP_EHANDSHAKE,
+                           "this certificate has no name that stands for node %s (it has %.300s); write one of them as "
+                           "certificate_name under [node.%s], or run 'lockstep cert node %s'",
+                           node, names, node, node);
+    return tls_explain(why, LOCKSTEP_EHANDSHAKE,
+                       "this is the certificate of %s, but the node needs the name lockstep://%s/node/%s; run "
+                       "'lockstep cert node %s'",
+                       certificate_title(&own).text, cluster, node, node);
+}
+
 int tls_context_check_node(const struct tls_context *context, const char *cluster, const char *node,
                            int64_t *ret_ca_expires_s, char why[TLS_WHY_BYTES_MAX])
 {
-    const struct holder *own = &context->own.holder;
-    if (own->kind != HOLDER_NODE || strcmp(own->cluster, cluster) != 0 || strcmp(own->name, node) != 0)
-        return tls_explain(why, LOCKSTEP_EHANDSHAKE,
-                           "this is the certificate of %s, but the node needs the name lockstep://%s/node/%s; run "
-                           "'lockstep cert node %s'",
-                           certificate_title(&context->own).text, cluster, node, node);
-    int rc = tls_context_verify(context, X509_PURPOSE_SSL_SERVER, ret_ca_expires_s, why);
+    int rc = tls_context_check_map(context, context->map, cluster, node, why);
+    if (rc == 0) rc = tls_context_verify(context, X509_PURPOSE_SSL_SERVER, ret_ca_expires_s, why);
     return rc != 0 ? rc : tls_context_verify(context, X509_PURPOSE_SSL_CLIENT, ret_ca_expires_s, why);
 }

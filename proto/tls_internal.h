@@ -31,6 +31,7 @@ struct tls_context {
     struct certificate own;
     struct crl_list crls;
     struct tls_revocations revocations;
+    const struct certificate_map *map; /* NULL = only lockstep names count */
 };
 
 /* Fill `why` and clear OpenSSL's queue of errors. Returns `error`. */
@@ -47,6 +48,17 @@ int x509_list_read(const char *path, struct x509_list *list, char *why);
 int x509_key_read(const char *path, EVP_PKEY **ret, char *why);
 void x509_list_close(struct x509_list *list);
 struct certificate x509_describe(const X509 *x509);
+bool uri_is_ours(const void *uri, size_t bytes);
+
+/* T7: describe a certificate, with the holder that the map gives it. map  may be NULL
+ * Returns 0, also for nobody, or LOCKSTEP_EHANDSHAKE: the map forbids the certificate. */
+int x509_identify(const X509 *x509, const struct certificate_map *map, struct certificate *ret, char *why);
+/* For people: the names that a map could have for this certificate. */
+void x509_names_write(const X509 *x509, char ret[CERTIFICATE_HOSTS_BYTES_MAX]);
+/* uris  with commas */
+bool x509_has_uri(const X509 *x509, const char *uris);
+/* As gRPC checks a DNS name or an IP address: the common name counts only without alternative names. */
+bool x509_has_host(X509 *x509, const char *host);
 
 /* Verify signatures, dates and purposes. Returns 0 or LOCKSTEP_EHANDSHAKE.
  * ret_ca_expires_s  when the first CA of the chain expires */

@@ -4,12 +4,14 @@
  * 1  Files are polled with stat(), which also notices a switched symbolic link, as in a Kubernetes secret.
  * 2  Changed files are read when two looks in a row find them the same, so that a writer can finish.
  * 3  Certificates and [access] are separate sources: a bad certificate must not delay the removal of a client.
- * 4  A refused source is tried again, because a certificate can become valid without a change of any file. */
+ * 4  A refused source is tried again, because a certificate can become valid without a change of any file, and
+ *    at once after the other source was read, because certificate and certificate_name must fit each other. */
 #include "server/credentials.h"
 
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 
 #include "base/text.h"
@@ -19,7 +21,7 @@
 #define LOOK_NS  UINT64_C(500000000)
 #define RETRY_NS UINT64_C(30000000000)
 
-enum { SOURCES = 2, SOURCE_FILES_MAX = 4 };
+enum { SOURCES = NODE_RELOADS, SOURCE_FILES_MAX = 4 };
 
 struct file_stamp {
     ino_t inode;
@@ -37,7 +39,8 @@ struct credentials_source {
     bool (*read)(struct credentials *credentials, struct outcome_text *outcome);
     const char *paths[SOURCE_FILES_MAX];
     struct file_stamp stamps[SOURCE_FILES_MAX];
-    uint64_t read_ns; /* when to read the files; UINT64_MAX = they are in force */
+    uint64_t read_ns;            /* when to read the files; UINT64_MAX = they are in force */
+    struct outcome_text refusal; /* of the last reading; "" = none */
 };
 
 struct credentials {
@@ -45,7 +48,7 @@ struct credentials {
     struct tls_policy policy;
     struct access access;
     struct credentials_source sources[SOURCES];
-    uint64_t look_ns;
+    uint64_t look_ns, generation;
 };
 
 /* T6: the default file need not exist. But a file that disappears must not make revoked certificates valid again. */
@@ -67,6 +70,7 @@ static bool credentials_read_certificates(struct credentials *credentials, struc
     int64_t ca_expires_s;
     char why[TLS_WHY_BYTES_MAX];
     if (tls_context_open(&files, &context, outcome->text) != 0) return false;
+    tls_context_use_map(context, &credentials->access.map);
     if (tls_context_check_node(context, o->node.cluster, o->node.members[o->node.self].name, &ca_expires_s, why) != 0) {
         text_append(outcome->text, sizeof outcome->text, "%s: %s", files.certificate, why);
         tls_context_close(context);
@@ -81,6 +85,8 @@ static bool credentials_read_certificates(struct credentials *credentials, struc
     const struct certificate *own = tls_context_certificate(policy->context);
     policy->expires_s = own->expires_s;
     policy->ca_expires_s = ca_expires_s;
+    policy->warn_s = certificate_warn_s(own->begins_s, own->expires_s);
+    policy->ca_warn_s = tls_context_warn_s(policy->context, ca_expires_s);
     text_append(outcome->text, sizeof outcome->text, "%s, signed by CA %s, valid until %s", certificate_title(own).text,
                 own->issuer, certificate_date(own->expires_s).text);
     if (files.crl != NULL)
@@ -89,22 +95,42 @@ static bool credentials_read_certificates(struct credentials *credentials, struc
     return true;
 }
 
+/* A map that does not know this node's own certificate would part the node from its cluster. */
+static bool credentials_check_map(const struct credentials *credentials, const struct certificate_map *map,
+                                  struct outcome_text *outcome)
+{
+    const struct node_options *o = &credentials->options->node;
+    const char *name = o->members[o->self].name;
+    char why[TLS_WHY_BYTES_MAX];
+    if (credentials->policy.context == NULL ||
+        tls_context_check_map(credentials->policy.context, map, o->cluster, name, why) == 0)
+        return true;
+    text_append(outcome->text, sizeof outcome->text,
+                "%.200s would refuse this node's own certificate (%.*s); list the old and the new certificate_name of "
+                "%s until the certificate is replaced",
+                credentials->options->config_path, text_split_error(why).problem_bytes, why, name);
+    return false;
+}
+
 static bool credentials_read_access(struct credentials *credentials, struct outcome_text *outcome)
 {
     struct config *config = NULL;
-    struct config_error error;
-    int rc = config_read(credentials->options->config_path, &config, &error);
-    if (rc == 0 && config_find(config_root(config), "node") == NULL) {
-        config_complain(config, config_root(config)->place, &error, "the file names no nodes; write the whole file");
-        rc = LOCKSTEP_EINVAL;
-    }
-    if (rc == 0) rc = access_read(&credentials->access, config, &error);
+    struct config_error error = {""};
+    struct access fresh = {.generation = credentials->access.generation};
+    /* The whole file is checked, because a misspelt table or key would silently drop rights or names. */
+    bool good = config_read(credentials->options->config_path, &config, &error) == 0 &&
+                server_file_check(config, outcome->text) == 0 && access_read(&fresh, config, &error) == 0;
     config_close(config);
-    if (rc == 0)
-        text_append(outcome->text, sizeof outcome->text, "clients=%zu", credentials->access.count);
-    else
-        text_append(outcome->text, sizeof outcome->text, "%s", error.text);
-    return rc == 0;
+    text_append(outcome->text, sizeof outcome->text, "%s", error.text);
+    text_append(fresh.map.cluster, sizeof fresh.map.cluster, "%s", credentials->options->node.cluster);
+    if (!good || !credentials_check_map(credentials, &fresh.map, outcome)) {
+        access_close(&fresh);
+        return false;
+    }
+    access_close(&credentials->access);
+    credentials->access = fresh;
+    text_append(outcome->text, sizeof outcome->text, "clients=%zu", fresh.count);
+    return true;
 }
 
 /* Whether a file has changed since the previous call. */
@@ -133,10 +159,29 @@ uint64_t credentials_look(struct credentials *credentials, struct diagnostics *l
         struct outcome_text outcome = {""};
         bool good = source->read(credentials, &outcome);
         source->read_ns = good ? UINT64_MAX : now_ns + RETRY_NS;
+        source->refusal = good ? (struct outcome_text){""} : outcome;
+        credentials->generation += good;
+        struct credentials_source *other = &credentials->sources[(i + 1) % SOURCES];
+        if (good && other->read_ns != UINT64_MAX) other->read_ns = MIN(other->read_ns, credentials->look_ns);
         diagnostics_format(log, good ? NODE_LOG_INFO : NODE_LOG_WARN, "tls", "%s %s: %s", source->name,
                            good ? "reloaded" : "refused, the previous ones stay in force", outcome.text);
     }
     return credentials->look_ns;
+}
+
+uint64_t credentials_generation(const struct credentials *credentials)
+{
+    return credentials != NULL ? credentials->generation : 0;
+}
+
+void credentials_refusals(const struct credentials *credentials, char ret[NODE_RELOADS][NODE_WARNING_BYTES])
+{
+    for (unsigned i = 0; i < SOURCES; i++) {
+        ret[i][0] = 0;
+        if (credentials == NULL || credentials->sources[i].refusal.text[0] == 0) continue;
+        text_append(ret[i], NODE_WARNING_BYTES, "this node keeps its previous %s: %s", credentials->sources[i].name,
+                    credentials->sources[i].refusal.text);
+    }
 }
 
 /* T5: without TLS, only this computer may reach the ports. */
@@ -161,10 +206,11 @@ int credentials_open(const struct server_options *options, struct credentials **
         (struct credentials){.options = options,
                              .policy = {.peers = tls->peers, .clients = tls->clients},
                              .sources = {
+                                 /* first, because the map says whose certificate this node has */
+                                 {.name = "rights", .read = credentials_read_access, .paths = {options->config_path}},
                                  {.name = "certificates",
                                   .read = credentials_read_certificates,
                                   .paths = {tls->ca, tls->certificate, tls->key, tls->crl}},
-                                 {.name = "rights", .read = credentials_read_access, .paths = {options->config_path}},
                              }};
     for (unsigned i = 0; i < SOURCES; i++) {
         struct credentials_source *source = &credentials->sources[i];

@@ -6,6 +6,7 @@
 
 #include "server/diagnostics.h"
 #include "server/front/access.h"
+#include "server/node/measures.h"
 #include "server/server.h"
 
 struct credentials;
@@ -19,6 +20,11 @@ void credentials_close(struct credentials *credentials);
 /* For the ports. The addresses stay the same until credentials_close(). NULL without [tls]. */
 const struct tls_policy *credentials_policy(const struct credentials *credentials);
 const struct access *credentials_access(const struct credentials *credentials);
+
+/* Rises whenever files are put in force. */
+uint64_t credentials_generation(const struct credentials *credentials);
+/* For each kind of reload that is refused now, a line for node_warn(); else "". */
+void credentials_refusals(const struct credentials *credentials, char ret[NODE_RELOADS][NODE_WARNING_BYTES]);
 
 /* Call once a turn. Reads changed files, and logs the outcome. Returns the time of the next look.
  * forced  read the files now, changed or not */

@@ -458,7 +458,8 @@ static int key_read(struct reader *reader, const char *table, const struct confi
 
 static int options_node_read(struct reader *reader, const struct config_value *table)
 {
-    static const char *const keys[] = {"client", "peer", "data", "listen_client", "listen_peer", "listen_monitor"};
+    static const char *const keys[] = {
+        "client", "peer", "data", "listen_client", "listen_peer", "listen_monitor", "certificate_name"};
     const size_t key_count = sizeof keys / sizeof *keys;
     struct node_options *node = &reader->options->node;
     struct source source = in_file(table->key_place);
@@ -480,6 +481,7 @@ static int options_node_read(struct reader *reader, const struct config_value *t
         if (i == key_count)
             return complain(reader, &source, "[node.%s] has no key \"%.64s\"; %s", table->key, value->key,
                             hint_of(value->key, keys, key_count).text);
+        if (i == key_count - 1) continue; /* access.c reads this key */
         source = in_file(value->place);
         if (value->type != CONFIG_STRING)
             return complain(reader, &source, "%s is %s; write a string", value->key, config_type_name(value->type));
@@ -529,6 +531,17 @@ static int file_read(struct reader *reader)
     int rc = 0;
     for (const struct config_value *value = root->as.children.first; value != NULL && rc == 0; value = value->next)
         rc = value->type == CONFIG_TABLE ? table_read(reader, value) : key_read(reader, "", value);
+    return rc;
+}
+
+int server_file_check(const struct config *config, char why[SERVER_WHY_BYTES_MAX])
+{
+    struct reader reader = {.config = config, .options = calloc(1, sizeof *reader.options), .why = why};
+    if (reader.options == NULL) return text_fail(LOCKSTEP_ENOMEM, why, SERVER_WHY_BYTES_MAX, "out of memory");
+    int rc = file_read(&reader);
+    if (rc == 0 && reader.options->node.member_count == 0)
+        rc = complain(&reader, &whole_file, "the file names no nodes; write the whole file");
+    free(reader.options);
     return rc;
 }
 
@@ -815,12 +828,27 @@ void server_values_visit(const struct server_options *options, const struct acce
         visit(context, key, member->peer, options->origins.peer[i].text);
     }
     for (size_t i = 0; access != NULL && i < access->count; i++) {
-        char rights[64] = "";
+        char rights[128 + ACCESS_LIMITED_MAX * ACCESS_LIMITED_BYTES] = "";
         for (unsigned right = 1; right <= RIGHTS_ALL; right *= 2)
             if ((access->rows[i].rights & right) != 0)
                 text_append(rights, sizeof rights, "%s%s", rights[0] != 0 ? "," : "", access_right_name(right));
+        for (unsigned k = 0; k < access->rows[i].limited_count; k++)
+            text_append(rights, sizeof rights, "%s%s", rights[0] != 0 ? "," : "", access->rows[i].limited[k]);
         (void)snprintf(key, sizeof key, "access.%s", access->rows[i].name);
         visit(context, key, rights, "file");
+    }
+    for (size_t i = 0; access != NULL && i < access->map.count; i++) {
+        const struct certificate_mapping *row = &access->map.rows[i];
+        char names[CERTIFICATE_HOSTS_BYTES_MAX] = "";
+        size_t first = SIZE_MAX;
+        for (size_t k = 0; k < access->map.count; k++) {
+            if (access->map.rows[k].kind != row->kind || strcmp(access->map.rows[k].name, row->name) != 0) continue;
+            text_append(names, sizeof names, "%s%s", first != SIZE_MAX ? "," : "", access->map.rows[k].from);
+            if (first == SIZE_MAX) first = k;
+        }
+        (void)snprintf(key, sizeof key, "%s.%s.certificate_name", row->kind == HOLDER_NODE ? "node" : "access",
+                       row->name);
+        if (first == i) visit(context, key, names, "file");
     }
 }
 

@@ -29,6 +29,7 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 #include "server/credentials.h"
+#include "server/digests.h"
 #include "server/folders.h"
 #include "server/front/front.h"
 #include "server/host.h"
@@ -50,6 +51,8 @@ struct server {
     struct strikes strikes;
     struct notify notify;
     struct credentials *credentials; /* NULL without [tls] */
+    struct setting_digests digests;
+    uint64_t digested; /* credentials_generation() + 1 when the digests were computed */
     struct diagnostics *log;
     struct host *host;
     uint64_t host_due_ns; /* when the node is next told about its host */
@@ -156,6 +159,11 @@ static void server_host_tell(struct server *server)
     facts.log_lines_dropped = diagnostics_dropped(server->log);
     size_t monitor_bytes = strlen(server->options.listen_monitor) + 1;
     if (monitor_bytes <= sizeof facts.monitor) memcpy(facts.monitor, server->options.listen_monitor, monitor_bytes);
+    uint64_t generation = credentials_generation(server->credentials) + 1;
+    if (server->digested != generation) server->digests = digests_compute(&server->options, server->credentials);
+    server->digested = generation;
+    facts.settings = server->digests;
+    credentials_refusals(server->credentials, facts.refused);
     node_host_set(server->node, &facts);
     server->host_due_ns = env->now_ns(env->context) + HOST_LOOK_NS;
 }

@@ -70,6 +70,10 @@ enum { SERVER_WHY_BYTES_MAX = 1024 };
 int server_options_read(const char *path, const char *node_name, const struct server_override *overrides,
                         size_t override_count, struct server_options *ret, char why[SERVER_WHY_BYTES_MAX]);
 
+/* Check each key and value of a file alone, as a start would. Errors: EINVAL, ENOMEM. */
+struct config;
+int server_file_check(const struct config *config, char why[SERVER_WHY_BYTES_MAX]);
+
 /* Visit every value that is in force; "" = not set. Paths are resolved. access  NULL = leave out [access] */
 struct access;
 typedef void server_value_visitor(void *context, const char *key, const char *value, const char *origin);

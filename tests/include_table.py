@@ -64,7 +64,7 @@ HOMES = {
 
 C_LIBRARY = set("""assert ctype errno float inttypes limits locale math signal stdalign stdarg stdatomic stdbool stddef
     stdint stdio stdlib stdnoreturn string time""".split())
-SYSTEM = C_LIBRARY | set("""dirent endian fcntl ftw getopt glob grp ifaddrs libgen malloc netdb poll pthread pwd sched search semaphore
+SYSTEM = C_LIBRARY | set("""dirent endian fcntl fnmatch ftw getopt glob grp ifaddrs libgen malloc netdb poll pthread pwd sched search semaphore
     setjmp spawn strings syslog termios ucontext unistd execinfo""".split())
 SYSTEM_FOLDERS = ("sys/", "linux/", "net/", "netinet/", "arpa/", "bits/")
 

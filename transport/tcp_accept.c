@@ -188,7 +188,7 @@ void tcp_stranger_read(struct connection *c)
     uint16_t type;
     /* P1: TLS delivers no byte before the certificate has proven to be of a node of this cluster. */
     int rc = tcp_greeting_read(c, HELLO_MESSAGE_BYTES, &type);
-    const struct tls *tls = c->socket.tls;
+    struct tls *tls = c->socket.tls;
     if (rc == 0) return;
     if (rc == LOCKSTEP_EHANDSHAKE) stranger_report(c, tls_socket_error(&c->socket, EPROTO));
     bool is_hello = rc == 1 && (type == MESSAGE_HELLO || (type == RENEWAL_HELLO && tls != NULL));

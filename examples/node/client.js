@@ -141,6 +141,7 @@ class Watch {
 class Client {
   // endpoints: ['HOST:PORT', ...]; timeout: milliseconds for one call, everything included
   // files: the paths {ca, certificate, key} for TLS; else $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE, $LOCKSTEP_KEY
+  // files.nodeUris: "URI,..." for nodes whose certificates name no host; else $LOCKSTEP_NODE_URIS
   constructor(endpoints, timeout = 10000, files = {}) {
     this.identity = new Identity(files);
     this.endpoints = endpoints;

@@ -17,14 +17,24 @@ const CAUSES = { // by the end of OpenSSL's name for the error
   CERTIFICATE_EXPIRED: "the other end refused our certificate ({}) as expired; renew it with 'lockstep cert'",
   HANDSHAKE_FAILURE: 'the other end expects another cluster than our certificate names ({}); check the address',
   BAD_CERTIFICATE: 'the other end refused our certificate ({}); check the clocks',
-  UNSUPPORTED_CERTIFICATE: "the other end refused our certificate ({}); make one with 'lockstep cert client'",
+  UNSUPPORTED_CERTIFICATE: "the other end refused our certificate ({}); list its certificate_name, or use 'lockstep cert client'",
 };
 
 function describe(bytes) {
-  const { subjectAltName, validFrom, validTo } = new X509Certificate(bytes);
-  const name = subjectAltName?.match(/lockstep:[^,]*/)?.[0] ?? 'no lockstep name';
+  const { subject, subjectAltName, validFrom, validTo } = new X509Certificate(bytes);
+  const name = subjectAltName?.match(/lockstep:[^,]*/)?.[0] ?? subjectAltName ?? subject;
   const date = (text) => `${new Date(text).toISOString().slice(0, 19).replace('T', ' ')} UTC`;
   return `${name}, valid ${date(validFrom)} to ${date(validTo)}`;
+}
+
+// Every CA of the file is trusted, also an intermediate CA. OpenSSL does so for a certificate that is followed by the
+// trust setting "serverAuth"; the option allowPartialTrustChain would need Node.js 20.18.
+function anchors(file) {
+  const trust = Buffer.from('300c300a06082b06010505070301', 'hex');
+  return file.toString().match(/-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/g).map((pem) => {
+    const lines = Buffer.concat([new X509Certificate(pem).raw, trust]).toString('base64').match(/.{1,64}/g);
+    return ['-----BEGIN TRUSTED CERTIFICATE-----', ...lines, '-----END TRUSTED CERTIFICATE-----'].join('\n');
+  });
 }
 
 function split(endpoint) {
@@ -34,10 +44,12 @@ function split(endpoint) {
 
 // The files of a client. A path that is not given comes from the environment. Without any file: plain text.
 class Identity {
-  constructor({ ca = process.env.LOCKSTEP_CA, certificate = process.env.LOCKSTEP_CERTIFICATE, key = process.env.LOCKSTEP_KEY }) {
+  constructor({ ca = process.env.LOCKSTEP_CA, certificate = process.env.LOCKSTEP_CERTIFICATE, key = process.env.LOCKSTEP_KEY,
+    nodeUris = process.env.LOCKSTEP_NODE_URIS }) {
     if ((certificate || key) && !(ca && certificate && key))
       throw new Error('TLS: a certificate needs its key and the CA; name all three files');
-    Object.assign(this, { ca, certificate, key, diagnoses: new Map() });
+    if (nodeUris && !ca) throw new Error("TLS: the nodes' URIs need a CA file; name it");
+    Object.assign(this, { ca, certificate, key, nodeUris, diagnoses: new Map() });
     try {
       this.read();
     } catch (error) {
@@ -50,7 +62,7 @@ class Identity {
     const [ca, cert, key] = [this.ca, this.certificate, this.key].map((path) => (path ? fs.readFileSync(path) : undefined));
     if (!ca || isDeepStrictEqual({ ca, cert, key }, this.content)) return false;
     describe(ca); // throws if the file has no certificate, which createSecureContext() would accept
-    this.context = tls.createSecureContext({ ca, cert, key });
+    this.context = tls.createSecureContext({ ca: anchors(ca), cert, key });
     this.content = { ca, cert, key };
     return true;
   }
@@ -64,11 +76,20 @@ class Identity {
     }
   }
 
+  // Returns an error unless the certificate has one of nodeUris or, without these, the dialled host. As in gRPC's other
+  // libraries, the common name counts only without alternative names. Node.js escapes a comma inside a name.
+  checkNode(host, certificate) {
+    const names = certificate.subjectaltname;
+    if (!this.nodeUris) return tls.checkServerIdentity(host, names ? { ...certificate, subject: {} } : certificate);
+    if (this.nodeUris.split(',').some((uri) => names?.split(', ').includes(`URI:${uri}`))) return undefined;
+    return new Error(`name mismatch: it has none of the URIs ${this.nodeUris}`);
+  }
+
   stub(Service, endpoint, options) {
     if (!this.ca) return new Service(endpoint, grpc.credentials.createInsecure(), options);
     // grpc-js would send an IP address as the server's name, which TLS forbids. The dialled host is still checked.
     const { host } = split(endpoint);
-    const checkServerIdentity = (_, certificate) => tls.checkServerIdentity(host, certificate);
+    const checkServerIdentity = (_, certificate) => this.checkNode(host, certificate);
     return new Service(endpoint, grpc.credentials.createFromSecureContext(this.context, { checkServerIdentity }),
       net.isIP(host) ? { ...options, 'grpc.ssl_target_name_override': 'lockstep' } : options);
   }
@@ -83,6 +104,7 @@ class Identity {
 
   shakeHands(endpoint, timeout) {
     const socket = tls.connect({ ...split(endpoint), timeout, secureContext: this.context, ALPNProtocols: ['h2'],
+      checkServerIdentity: (host, certificate) => this.checkNode(host, certificate),
       rejectUnauthorized: false }); // to see the refused certificate; no request uses this socket
     return new Promise((resolve) => {
       socket.on('secureConnect', () => { // in TLS 1.3, a refusal of our certificate arrives later, as an error

@@ -163,10 +163,11 @@ class Attempts:
 
 
 class Client:
-    def __init__(self, endpoints, timeout=10.0, ca=None, certificate=None, key=None):
+    def __init__(self, endpoints, timeout=10.0, ca=None, certificate=None, key=None, node_uris=None):
         """endpoints: ["HOST:PORT", ...]; timeout: seconds for one call, everything included. ca, certificate, key: paths
-        for TLS; None = $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE, $LOCKSTEP_KEY. Raises ValueError for unusable files."""
-        self.identity = Identity(ca, certificate, key)
+        for TLS; None = $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE, $LOCKSTEP_KEY. Raises ValueError for unusable files.
+        node_uris: "URI,..." for nodes whose certificates name no host; None = $LOCKSTEP_NODE_URIS."""
+        self.identity = Identity(ca, certificate, key, node_uris)
         self.endpoints = list(endpoints)
         self.timeout = timeout
         self.current = self.endpoints[0]
@@ -276,12 +277,16 @@ class Client:
 
     def _dial(self, endpoint, seconds):
         """Return a ready channel, or None. A channel that has failed keeps dialling for the next attempt."""
-        channel = self.channels.get(endpoint) or self.channels.setdefault(endpoint, self.identity.channel(endpoint, OPTIONS))
         states, end = queue.SimpleQueue(), time.monotonic() + seconds
+        if not (channel := self.channels.get(endpoint) or self.identity.channel(endpoint, OPTIONS, max(seconds, 0.001))):
+            return None
+        channel = self.channels.setdefault(endpoint, channel)
         channel.subscribe(states.put, try_to_connect=True)
         try:
             while (state := states.get(timeout=max(0, end - time.monotonic()))) != grpc.ChannelConnectivity.READY:
                 if state == grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+                    if self.identity.node_uris:  # the next node at this endpoint may have another of the URIs
+                        self.channels.pop(endpoint, None)
                     return None
             return channel
         except queue.Empty:

@@ -77,6 +77,9 @@ struct lockstep_client_options {
      * if no endpoint works and a handshake has failed, and with EDENIED if the certificate's name lacks a right. */
     const char *ca, *certificate, *key;
     const char *crl; /* revocation lists, for the certificates of nodes. NULL = $LOCKSTEP_CRL; "" = none */
+    /* For nodes whose certificates name no host: URIs with commas, such as SPIFFE ids. A node must have one of them.
+     * NULL = $LOCKSTEP_NODE_URIS; "" = none. */
+    const char *node_uris;
 };
 
 /* Make a client. This call does not connect yet.
@@ -402,7 +405,7 @@ struct lockstep_tail_options {
     uint64_t from_position; /* of the first command wanted, from 1, or LOCKSTEP_TAIL_NOW */
     /* the cluster that from_position belongs to (C6). 0 = any, allowed only for a from_position up to 1 */
     uint64_t cluster_id;
-    const char *ca, *certificate, *key, *crl; /* for the client port, as in lockstep_client_options */
+    const char *ca, *certificate, *key, *crl, *node_uris; /* for the client port, as in lockstep_client_options */
 };
 
 enum lockstep_command_kind {

@@ -93,6 +93,56 @@ static bool access_row_read(const struct config *config, const struct config_val
     return true;
 }
 
+/* A client is a list of permissions, or a table with that list and a certificate_name. */
+static bool access_client_read(const struct config *config, const struct config_value *client, struct access_row *row,
+                               struct config_error *error)
+{
+    if (client->type != CONFIG_TABLE) return access_row_read(config, client, row, error);
+    for (const struct config_value *value = client->as.children.first; value != NULL; value = value->next) {
+        if (strcmp(value->key, "permissions") == 0 || strcmp(value->key, "certificate_name") == 0) continue;
+        config_complain(config, value->key_place, error,
+                        "[access.%.64s] has no key \"%.64s\"; there is certificate_name, permissions. A plain list "
+                        "belongs under [access]",
+                        client->key, value->key);
+        return false;
+    }
+    const struct config_value *permissions = config_find(client, "permissions");
+    if (permissions == NULL) {
+        config_complain(
+            config, client->place, error,
+            "[access.%.64s] has no permissions; write permissions = [\"read\"], or put a name with a dot in quotes",
+            client->key);
+        return false;
+    }
+    struct config_value list = *permissions;
+    list.key = client->key;
+    list.key_place = client->key_place;
+    return access_row_read(config, &list, row, error);
+}
+
+/* T7: add the certificate_name of each table in [node] or [access]. The value is a string or a list of strings. */
+static bool access_map_read(const struct config *config, const char *table_name, enum holder_kind kind,
+                            struct certificate_map *map, struct config_error *error)
+{
+    const struct config_value *table = config_find(config_root(config), table_name);
+    if (table == NULL || table->type != CONFIG_TABLE) return true;
+    for (const struct config_value *holder = table->as.children.first; holder != NULL; holder = holder->next) {
+        const struct config_value *names =
+            holder->type == CONFIG_TABLE ? config_find(holder, "certificate_name") : NULL;
+        bool is_list = names != NULL && names->type == CONFIG_ARRAY && names->as.children.count > 0;
+        for (const struct config_value *name = is_list ? names->as.children.first : names; name != NULL;
+             name = is_list ? name->next : NULL) {
+            char why[TLS_WHY_BYTES_MAX] = "certificate_name has no string; write one, such as \"DNS:a.example.org\"";
+            if (name->type == CONFIG_STRING &&
+                certificate_map_add(map, name->as.string.text, kind, holder->key, why) == 0)
+                continue;
+            config_complain(config, name->place, error, "%s", why);
+            return false;
+        }
+    }
+    return true;
+}
+
 /* Compares rows or names, since a row begins with the name. */
 static int access_compare(const void *one, const void *other)
 {
@@ -116,18 +166,26 @@ int access_read(struct access *access, const struct config *config, struct confi
     }
     size_t count = 0;
     for (const struct config_value *list = table->as.children.first; list != NULL; list = list->next) {
-        if (access_row_read(config, list, &rows[count++], error)) continue;
+        if (access_client_read(config, list, &rows[count++], error)) continue;
         free(rows);
         return LOCKSTEP_EINVAL;
     }
     qsort(rows, count, sizeof *rows, access_compare);
-    free(access->rows);
-    *access = (struct access){rows, count, access->generation + 1};
+    struct access fresh = {.rows = rows, .count = count, .generation = access->generation + 1};
+    if (!access_map_read(config, "node", HOLDER_NODE, &fresh.map, error) ||
+        !access_map_read(config, "access", HOLDER_CLIENT, &fresh.map, error)) {
+        access_close(&fresh);
+        return LOCKSTEP_EINVAL;
+    }
+    fresh.map.generation = fresh.generation;
+    access_close(access);
+    *access = fresh;
     return 0;
 }
 
 void access_close(struct access *access)
 {
+    certificate_map_close(&access->map);
     free(access->rows);
     *access = (struct access){0};
 }

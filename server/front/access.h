@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* access.h - the table [access] of the configuration file: the rights of each client name. Thread: loop. */
+/* access.h - the table [access] of the configuration file: the rights of each client name, and the names
+ * in certificates that stand for clients and nodes. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_FRONT_ACCESS_H
 #define LOCKSTEP_SERVER_FRONT_ACCESS_H
 
 #include "base/config.h"
-#include "proto/certificate.h"
+#include "proto/certificate_map.h"
 #include "proto/rpc.h"
 
 enum {
@@ -24,7 +25,8 @@ struct access_row {
 struct access {
     struct access_row *rows; /* sorted by name */
     size_t count;
-    uint64_t generation; /* rises with each access_read(), which tells when open calls need another check */
+    struct certificate_map map; /* the certificate_name of clients, and also of nodes */
+    uint64_t generation;        /* rises with each access_read(), which tells when open calls need another check */
 };
 
 /* Replace the table by the file's. A file without [access] gives no rights.

@@ -16,7 +16,6 @@ enum {
     GATE_QUIET_MS = 10000,
     GATE_RENEW_S = FRONT_DEADLINE_MAX_MS / 1000, /* enough for any unary call to finish */
     GATE_GRACE_S = 3,
-    GATE_WARN_S = 14 * CERTIFICATE_DAY_S,
 };
 
 /* --- handshakes --- */
@@ -138,6 +137,11 @@ static struct gate_denial gate_deny_named(struct connection *connection, const c
         snprintf(denial.text, sizeof denial.text,
                  "node %s is no client and lacks the right \"%s\"; use a certificate from 'lockstep cert client'",
                  holder->name, word);
+    else if (tls_expires_s(connection->tls) != INT64_MAX)
+        snprintf(denial.text, sizeof denial.text,
+                 "this certificate no longer names a client, and lacks the right \"%s\"; see certificate_name in the "
+                 "nodes' configuration",
+                 word);
     else
         snprintf(denial.text, sizeof denial.text,
                  "a client without a certificate lacks the right \"%s\"; make one with 'lockstep cert client'", word);
@@ -265,10 +269,11 @@ void gate_review(struct connection *connection)
 /* --- warnings --- */
 
 /* Returns false if the date is still far away. */
-static bool gate_expiry_warning(const char *what, int64_t expires_s, const char *advice, struct node_owner_warning *ret)
+static bool gate_expiry_warning(const char *what, int64_t warn_s, int64_t expires_s, const char *advice,
+                                struct node_owner_warning *ret)
 {
     int64_t left_s = expires_s - time(NULL);
-    if (left_s > GATE_WARN_S) return false;
+    if (time(NULL) < warn_s) return false;
     ret->code = PROBLEM_CERTIFICATE_ENDS;
     snprintf(ret->line, sizeof ret->line, "%s %s on %s; %s", what, left_s > 0 ? "expires" : "expired",
              certificate_date(expires_s).text, advice);
@@ -281,10 +286,10 @@ size_t gate_warnings(void *context, struct node_owner_warning ret[NODE_OWNER_WAR
     const struct tls_policy *tls = front->options.tls;
     size_t count = 0;
     if (tls == NULL) return 0;
-    count += gate_expiry_warning("this node's certificate", tls->expires_s, "renew it with 'lockstep cert node'",
-                                 &ret[count]);
-    count +=
-        gate_expiry_warning("the CA", tls->ca_expires_s, "replace it with 'lockstep cert ca --rotate'", &ret[count]);
+    count += gate_expiry_warning("this node's certificate", tls->warn_s, tls->expires_s,
+                                 "renew it with 'lockstep cert node', or see why its issuer has not", &ret[count]);
+    count += gate_expiry_warning("the CA", tls->ca_warn_s, tls->ca_expires_s,
+                                 "replace it with 'lockstep cert ca --rotate'", &ret[count]);
     if (time(NULL) >= tls_context_revocations(tls->context)->outdated_s) /* T6 */
         ret[count++] = (struct node_owner_warning){
             PROBLEM_CRL_OUTDATED, "this node's revocation list is outdated; get the current list from the CA"};

@@ -9,6 +9,7 @@
 #include "server/node/chronicle.h"
 #include "server/node/configurations.h"
 #include "server/node/health.h"
+#include "server/node/measures.h"
 #include "server/node/peers.h"
 #include "server/node/verdict.h"
 
@@ -157,6 +158,7 @@ static void conditions_describe_self(struct node *node, const struct node_status
     const struct condition_news before = own->condition.news;
     struct condition_news *news = &own->condition.news;
     own->condition = (struct condition){.bytes = sizeof own->condition, .figures = node_health_figures(node, status)};
+    own->condition.settings = node_host_of(node)->settings;
     news->role = (uint8_t)condition_role_of(status);
     if (node->stopping || node_removal_is_known(node))
         news->phase = PHASE_STOPS;

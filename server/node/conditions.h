@@ -5,6 +5,7 @@
 
 #include "server/node/overview.h"
 #include "server/node/reports.h"
+#include "server/node/settings.h"
 
 /* UNKNOWN: the member has not reported. UNBORN: the member is not alive, so the rest of its report is empty. */
 enum condition_role { ROLE_UNKNOWN, ROLE_UNBORN, ROLE_FOLLOWER, ROLE_CANDIDATE, ROLE_LEADER, CONDITION_ROLES };
@@ -25,8 +26,9 @@ struct condition {
         raft_member misses[RAFT_MEMBERS_MAX]; /* the members that the sender does not hear; 0 = a free place */
     } news;
     struct overview_figures figures;
+    struct setting_digests settings;
 };
-static_assert(sizeof(struct condition) == 24 + 8 * RAFT_MEMBERS_MAX + 256, "no padding on the wire");
+static_assert(sizeof(struct condition) == 24 + 8 * RAFT_MEMBERS_MAX + 256 + 128, "no padding on the wire");
 
 struct condition_problem {
     uint32_t code, level;

@@ -110,6 +110,7 @@ struct node {
     struct node_repair *repair;
     struct node_replays *replays;
     struct node_reports *reports;
+    struct node_settings *settings;
     struct node_snapshots *snapshots;
     struct node_stop *stop;
     struct node_ticks *ticks;
@@ -151,8 +152,8 @@ extern const struct node_part node_answers_part, node_application_part, node_bir
     node_holds_part, node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part,
     node_machine_part, node_measures_part, node_messages_part, node_observers_part, node_overview_part, node_peers_part,
     node_pledges_part, node_promise_part, node_proposals_part, node_read_round_part, node_reads_part, node_repair_part,
-    node_replays_part, node_reports_part, node_snapshots_part, node_stop_part, node_ticks_part, node_trial_part,
-    node_upgrade_part, node_verification_part, node_versions_part, node_watchdog_part;
+    node_replays_part, node_reports_part, node_settings_part, node_snapshots_part, node_stop_part, node_ticks_part,
+    node_trial_part, node_upgrade_part, node_verification_part, node_versions_part, node_watchdog_part;
 
 static inline bool node_is_alive(const struct node *node)
 {

@@ -2,7 +2,7 @@
 /* findings.c - see findings.h. A problem has one of four sources, and the first source that names it wins:
  *   1. The member's own report.
  *   2. This node's warnings about another member.
- *   3. Facts that no member can see alone: silence, cut links, different builds, the lack of a leader.
+ *   3. Facts that no member can see alone: silence, cut links, different builds or settings, the lack of a leader.
  *   4. The figures of the application, which are the same on all members. */
 #include "server/node/findings.h"
 
@@ -227,6 +227,19 @@ static void findings_build(struct node *node, unsigned peer)
                      "this node runs %s, and %s runs %s", own, findings_name(node, peer), other);
 }
 
+/* O10: nodes that read the same new file do so within a second or two, which is not worth a line. */
+static void findings_settings(struct node *node)
+{
+    struct setting_differences differences;
+    node_settings_compare(node, node->findings->passed_ms, &differences);
+    if (differences.recent[0] != 0)
+        findings_see(node, OVERVIEW_NOBODY, PROBLEM_SETTINGS_CHANGING, 2 * node_silence_ns(node),
+                     "The nodes differ in %s", differences.recent);
+    if (differences.lasting[0] != 0)
+        findings_see(node, OVERVIEW_NOBODY, PROBLEM_SETTINGS_DIFFER, 0, "The nodes still differ in %s",
+                     differences.lasting);
+}
+
 static void findings_no_leader(struct node *node, const struct presence *presence)
 {
     /* A node in repair learns of the leader only by a report. */
@@ -419,6 +432,7 @@ void node_findings_collect(struct node *node, const struct node_status *status, 
             findings_see(node, status->warned[i].peer, status->warned[i].code, 0, "%s", status->warnings[i]);
     if (node->identity.state == IDENTITY_COMPLETE && node_verdict_leader(node) == RAFT_MEMBERS_MAX)
         findings_no_leader(node, presence);
+    findings_settings(node);
     findings_application(node, &ret->application);
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         findings_note_ends(node, peer);

@@ -6,11 +6,13 @@
 #define LOCKSTEP_SERVER_NODE_MEASURES_H
 
 #include "base/durations.h"
-#include "server/node/node.h"
+#include "server/node/settings.h"
 
 struct disk_space {
     uint64_t free_bytes, size_bytes;
 };
+
+enum { NODE_RELOADS = 2 }; /* the configuration file, and the files of [tls] */
 
 /* The facts that only the process around a node can find out. 0 or "" = not known, or there is none. */
 struct node_host {
@@ -27,6 +29,8 @@ struct node_host {
     uint32_t descriptors, descriptors_max;
     int64_t backup_s; /* when the newest backup was made of the data directory */
     uint64_t log_lines_dropped;
+    struct setting_digests settings;
+    char refused[NODE_RELOADS][NODE_WARNING_BYTES]; /* a line for node_warn() while a reload is refused */
 };
 /* The server calls this once a second. The simulator makes the facts up. */
 void node_host_set(struct node *node, const struct node_host *host);

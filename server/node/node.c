@@ -33,6 +33,7 @@ static const struct node_part *const parts[] = {
     &node_decisions_part,      /* the versions and the skipped commands, by the log */
     &node_conditions_part,     /* how each member is, by its reports */
     &node_clocks_part,         /* the time by the members' wall clocks */
+    &node_settings_part,       /* the settings that must be equal on all members */
     &node_findings_part,       /* the problems of all members */
     &node_chronicle_part,      /* recent events and figures */
 

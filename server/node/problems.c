@@ -376,9 +376,9 @@ const struct problem_kind problem_kinds[] = {
             .command = "lockstep cert node NODE",
             .meaning = "The node's certificate or the CA expires soon, or has expired. Members and clients refuse an "
                        "expired certificate.",
-            .by_itself = "Nothing renews a certificate. The node takes new files without a restart.",
+            .by_itself = "Lockstep renews no certificate. The node takes new files without a restart.",
             .to_do = "Run `lockstep cert node` and copy the files to the node. For the CA, run `lockstep cert ca "
-                     "--rotate`.",
+                     "--rotate`. If a program such as cert-manager renews the certificate, see why it has not.",
         },
     [PROBLEM_TLS_OPTIONAL] =
         {
@@ -634,6 +634,46 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "The entity keeps its record, and stays stopped.",
             .to_do = "Find the entities with `lockstep list TYPE --stopped`, and the faults in the node's log. Repair "
                      "the machine. Then run `lockstep ask ADDRESS .resume`, or send .restart or .end.",
+        },
+    [PROBLEM_SETTINGS_CHANGING] =
+        {
+            .code = "settings_changing",
+            .level = LEVEL_INFO,
+            .cell = "settings change",
+            .sentence = "A changed setting has not reached all nodes yet.",
+            .advice = "Finish the rollout: give all nodes the same files.",
+            .meaning = "The nodes differ in a setting that must be equal, as they do while a change is rolled out.",
+            .by_itself = "Each node follows its own files. After three minutes the problem becomes settings_differ; "
+                         "after an hour, if the setting needs a restart.",
+            .to_do = "Copy the files to the remaining nodes. They read [access], certificate_name, the CA file and the "
+                     "revocation list by themselves. For other settings, restart one node after the other.",
+        },
+    [PROBLEM_SETTINGS_DIFFER] =
+        {
+            .code = "settings_differ",
+            .level = LEVEL_WARN,
+            .cell = "settings differ",
+            .sentence = "The nodes differ in a setting that must be equal.",
+            .advice = "Give all nodes the same files, and restart those that still differ.",
+            .meaning = "The difference has lasted longer than a rollout takes. A permission that was taken away, or a "
+                       "certificate that was revoked, may still work at some nodes.",
+            .by_itself = "Each node follows its own files, so the answer to a client depends on the node that it asks.",
+            .to_do =
+                "Compare `lockstep config show` on the named nodes, or their CA files and revocation lists. A node "
+                "whose files are right may show reload_refused, or need a restart for this setting.",
+        },
+    [PROBLEM_RELOAD_REFUSED] =
+        {
+            .code = "reload_refused",
+            .level = LEVEL_WARN,
+            .cell = "reload refused",
+            .sentence = "NODE has refused a changed file.",
+            .advice = "Mend the file that `lockstep status` names.",
+            .meaning = "The node's configuration file, certificate, key, CA file or revocation list has a fault. The "
+                       "change is not in force, and the node may not be able to start again with these files.",
+            .by_itself = "The node keeps the previous permissions and certificates. It reads the files again when they "
+                         "change, and every 30 s.",
+            .to_do = "Mend the file. `lockstep config check` on that host tries all files.",
         },
     [PROBLEM_UNKNOWN] =
         {

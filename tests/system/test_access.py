@@ -94,11 +94,11 @@ class Access(Case):
 
     def test_an_operator_is_served_warned_and_audited(self):
         cluster = self.cluster(nodes=1, tls=True)
-        cluster.authority.node("n1", "--valid", "13d")
+        cluster.authority.node("n1", "--valid", "11m")  # less than a sixth, since the certificate began an hour ago
         self.start(cluster)
         for output in self.metrics_by_tools(cluster.identity):
             seconds = int(re.search(r"^lockstep_certificate_expiry_seconds (\d+)", output, re.M)[1])
-            self.assertAlmostEqual(seconds, 13 * 86400, delta=3600)
+            self.assertAlmostEqual(seconds, 660 / 2, delta=660 / 2)
             self.assertNotIn("unexpected eof", output)
         self.assertIn("this node's certificate expires on", " ".join(self.node.status_now().warnings))
         self.logged("this node's certificate expires on")

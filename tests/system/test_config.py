@@ -43,6 +43,8 @@ class Config(Case):
         self.assertEqual(self.config("check", "--limits.ring", "1")[0], 2)
         self.assertEqual(self.files(), before)
         cluster.authority.node("n1", "--valid", "3d")
+        self.finds("certificates", "ok", "valid until")
+        cluster.authority.node("n1", "--valid", "11m")  # less than a sixth, since the certificate began an hour ago
         self.finds("certificates", "warning", "valid only until")
 
     def test_a_disk_that_is_too_small_or_in_memory_is_named(self):

@@ -1,18 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""dist/kubernetes.yaml. The class Pods needs the image of `./dev package`, so only `./dev test long` runs that class.
+"""dist/kubernetes*.yaml. The class Pods needs the image of `./dev package`, so only `./dev test long` runs that class.
 No Kubernetes runs here: the test does the kubelet's work, as the manifest and the image describe it."""
 import json
 import pathlib
 import re
 import shutil
+import string
 import sys
 import tarfile
 
 import kubernetes.client
 import yaml
 
-from harness import network, privileges, process, settings
+from harness import network, ports, privileges, process, settings
 from harness.case import Case, main, say
+from harness.issuer import Issuer, project
 from harness.waiting import until
 
 DOCUMENTS = list(yaml.safe_load_all((settings.SOURCE / "dist/kubernetes.yaml").read_text()))
@@ -65,6 +67,69 @@ class Manifest(Case):
             self.assertIn(f"{name}.{SERVICE}:7501", out)
             for port in CONTAINER["ports"]:
                 self.assertRegex(out, rf"listen_{port['name']} +0\.0\.0\.0:{port['containerPort']} ")
+
+
+class TlsManifest(Case):
+    """The nodes run on this host, with the files that cert-manager's csi-driver would give them."""
+
+    def setUp(self):
+        super().setUp()
+        self.documents = list(yaml.safe_load_all((settings.SOURCE / "dist/kubernetes-tls.yaml").read_text()))
+        self.by_kind = {document["kind"]: document for document in self.documents}
+        self.node_pod, self.ops_pod = (self.by_kind[kind]["spec"]["template"]["spec"] for kind in ("StatefulSet", "Deployment"))
+
+    def test_it_is_the_plain_manifest_with_a_volume_for_each_pod(self):
+        for document in self.documents:
+            if not document["apiVersion"].startswith("cert-manager.io"):
+                self.assertEqual(list(flaws(document, "V1" + document["kind"], document["kind"])), [])
+        self.assertEqual(self.ops_pod["containers"][0]["image"], CONTAINER["image"])
+        self.assertEqual(self.node_pod["containers"][0]["volumeMounts"].pop()["name"], "tls")
+        for pod in (self.node_pod, self.ops_pod):
+            attributes = pod["volumes"].pop()["csi"]["volumeAttributes"]
+            self.assertEqual(attributes["csi.cert-manager.io/fs-group"], str(pod["securityContext"]["runAsGroup"]))
+            self.assertEqual(attributes["csi.cert-manager.io/issuer-name"], self.by_kind["Issuer"]["metadata"]["name"])
+        self.assertEqual([d["kind"] for d in DOCUMENTS if d not in self.documents], ["ConfigMap"])
+
+    def mount(self, pod, name):
+        """Issue or renew the pod's certificate. Returns a function that moves the pod's paths to this host."""
+        attributes = {key.split("/")[1]: string.Template(value).substitute(POD_NAME=name, POD_NAMESPACE="shop")
+                      for key, value in pod["volumes"][-1]["csi"]["volumeAttributes"].items()}
+        usages = [word.replace(" auth", "Auth") for word in attributes["key-usages"].split(",") if word.endswith(" auth")]
+        hosts = [f"DNS:{host}" for host in attributes.get("dns-names", "").split(",") if host]
+        made = self.issuer.issue(name, *hosts, common_name=attributes["common-name"], usages=",".join(usages))
+        volume = pathlib.Path(self.directory, f"{name}-tls")
+        project(volume, {"ca.crt": made.ca.read_bytes(), "tls.crt": made.certificate.read_bytes(), "tls.key": made.key.read_bytes()})
+        path = pod["containers"][0]["volumeMounts"][-1]["mountPath"]
+        return lambda text: re.sub(r"lockstep-\d\.lockstep:\d+", lambda address: f"localhost:{self.ports[address[0]]}",
+                                   text.replace(path, str(volume)))
+
+    def test_the_pods_know_each_other_and_follow_switched_links(self):
+        folder, text = pathlib.Path(self.directory), self.by_kind["ConfigMap"]["data"]["lockstep.toml"]
+        self.issuer = Issuer(folder / "issuer")
+        self.ports = {f"{name}.{SERVICE}:{port}": ports.free_port() for name in NAMES for port in (7401, 7501)}
+        self.addCleanup(lambda: [say(log.read_text()) for log in folder.glob("*.log") if self.failed()])
+        for name in NAMES:
+            project(folder / f"{name}-config", {"lockstep.toml": self.mount(self.node_pod, name)(text).encode()})
+            variables = {"LOCKSTEP_NODE": name, "STATE_DIRECTORY": str(folder / name), "LOCKSTEP_LIMITS_RING": "8MiB",
+                         "LOCKSTEP_STORAGE_JOURNAL": "32MiB", "LOCKSTEP_STORAGE_MAP": "16GiB"}
+            for kind, port in (("CLIENT", 7401), ("PEER", 7501)):
+                variables[f"LOCKSTEP_LISTEN_{kind}"] = f"127.0.0.1:{self.ports[f'{name}.{SERVICE}:{port}']}"
+            command = [settings.PROGRAM, "serve", "--config", folder / f"{name}-config/lockstep.toml"]
+            self.addCleanup(process.end, process.start(command, folder / f"{name}.log", variables))
+        moved = self.mount(self.ops_pod, "ops")
+        ops = {variable["name"]: moved(variable["value"]) for variable in self.ops_pod["containers"][0]["env"]}
+
+        def propose():
+            return process.run([settings.PROGRAM, "propose", "put a 1", "--timeout", "1h"], settings.patience(120), ops)
+        code, _, errors = propose()
+        self.assertEqual(code, 0, errors)
+        for name in NAMES:
+            renamed = self.mount(self.node_pod, name)(text).replace("CN:lockstep-ops", "CN:somebody-else")
+            project(folder / f"{name}-config", {"lockstep.toml": renamed.encode()})
+        for log in (folder / f"{name}.log" for name in NAMES):
+            until(lambda: all(f"{files} reloaded" in log.read_text() for files in ("certificates", "rights")), settings.patience(30),
+                  log.read_text)
+        self.assertIn("refused our certificate", propose()[2])
 
 
 class Image:
@@ -186,6 +251,6 @@ class Pods(Case):
 
 
 if __name__ == "__main__":
-    if sys.argv[1:] != ["Manifest"]:
+    if not sys.argv[1:] or any(word.startswith("Pods") for word in sys.argv[1:]):
         network.enter()
     main()

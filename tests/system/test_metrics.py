@@ -99,7 +99,7 @@ class Rules(Case):
         series, alerts, shared = ['lockstep_node_info{node="n2"}'], [], []
         for code, level, advice in problem_rows():
             series.append(f'lockstep_problem{{code="{code}"}}')
-            if code in ("no_leader", "member_silent", "jobs_stuck", "jobs_failed", "quota_reached", "quota_doubled"):
+            if code in ("no_leader", "member_silent", "jobs_stuck", "jobs_failed", "quota_reached", "quota_doubled", "settings_differ"):
                 self.assertIn(advice, (DIST / "alerts.yml").read_text())
             elif code in ("quota_near", "messages_stuck", "timers_late", "dead_letters", "entities_stopped"):
                 texts = {"summary": f"The application has the problem {code}.", "description": f"{advice} See `lockstep explain {code}`."}
@@ -155,7 +155,7 @@ class Scraped(Case):
     def test_every_expression_works_and_alerts_follow_a_real_cluster(self):
         cluster = self.cluster(tls=True, machine=pumps(self.directory, 1), sections={"runner": {"stuck_after": "1s"}})
         cluster.grant("prometheus", ["monitor"])
-        cluster.authority.node("n2", "--valid", "1h")
+        cluster.authority.node("n2", "--valid", "11m")  # less than a sixth, since the certificate began an hour ago
         self.prometheus = Prometheus(cluster.start(), "1s")
         self.addCleanup(self.prometheus.close)
         leader = cluster.settled()

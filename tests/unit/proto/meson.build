@@ -20,7 +20,7 @@ test('proto_ring_stress', executable('test_proto_ring_stress', 'test_ring_stress
   dependencies: [dep_storage, dep_blocks, dep_unit]), suite: 'unit', env: test_env, timeout: 120)
 test('proto_local_dial', executable('test_proto_local_dial', 'test_local_dial.c', dependencies: [dep_proto, dep_unit]),
   suite: 'unit', env: test_env, timeout: 30)
-foreach name : ['tls', 'tls_socket']
+foreach name : ['certificate_map', 'tls', 'tls_socket']
   test('proto_' + name, executable('test_proto_' + name, 'test_' + name + '.c', dependencies: [dep_certificates, dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)
 endforeach

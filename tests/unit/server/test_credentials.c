@@ -2,9 +2,10 @@
 /* test_credentials.c - [tls] and [access]: the checks at the start, and reloading on a simulated clock. */
 #include <stdio.h>
 #include <string.h>
+#include <time.h>
 #include <unistd.h>
 
-#include "server/credentials.h"
+#include "server/digests.h"
 #include "tests/support/certificates.h"
 #include "tests/support/unit.h"
 
@@ -75,8 +76,14 @@ START_TEST(a_wrong_start_is_refused_with_the_reason)
         {SECURED "[access]\nops = ['tail:order']\n", ":12:8: ops has an unknown permission"},
         {SECURED "[access]\nops = 'read'\n", "write a list"},
         {SECURED "[access]\n'a b' = []\n", "client name"},
+        {SECURED "[access.ops]\npermission = []\n", "has no key \"permission\""},
+        {SECURED "[access.ops]\ncertificate_name = 'CN:ops'\n", "has no permissions"},
+        {SECURED "[access.ops]\npermissions = []\ncertificate_name = []\n", ":13:20: certificate_name has no string"},
+        {NODE TLS_OF("pod"), "(it has URI:spiffe://demo/pod, CN:pod)"},
+        {NODE "certificate_name = 'CN:pod'\n" TLS_OF("n1"), "lacks the certificate_name"},
     };
     certificates_files(&made, HOLDER_NODE, "n2");
+    certificates_files(&made, HOLDER_NOBODY, "pod");
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++)
         ck_assert_msg(!starts(wrong[i][0]) && strstr(why, wrong[i][1]) != NULL, "%zu: %s", i, why);
     ck_assert(starts("insecure = true\n" NODE "listen_peer = '0.0.0.0:2'\n"));
@@ -141,6 +148,97 @@ START_TEST(rights_follow_a_settled_and_whole_file_even_beside_a_bad_key)
 }
 END_TEST
 
+#define OPS_IS(name) "[access.ops]\npermissions = ['read']\ncertificate_name = " name "\n"
+
+static bool reload_is_refused(const char *text, const char *words)
+{
+    char refused[NODE_RELOADS][NODE_WARNING_BYTES];
+    configure(text);
+    now_ns = credentials_look(credentials, lines, true, now_ns);
+    credentials_refusals(credentials, refused);
+    return strstr(refused[0], words) != NULL || strstr(refused[1], words) != NULL;
+}
+
+START_TEST(an_open_connection_loses_its_name_with_the_mapping) /* T7 */
+{
+    struct tls *dialler, *port;
+    struct tls_context *client = certificates_context(&made, _i == 0 ? HOLDER_NOBODY : HOLDER_CLIENT, "ops");
+    ck_assert_msg(starts(_i == 0 ? SECURED OPS_IS("'URI:spiffe://demo/ops'") : SECURED), "%s", why);
+    struct tls_context *node = credentials_policy(credentials)->context;
+    ck_assert_int_eq(tls_open(client, TLS_CLIENT_DIALS, "localhost", &dialler), 0);
+    ck_assert_int_eq(tls_open(node, TLS_CLIENT_PORT, NULL, &port), 0);
+    certificates_handshake(dialler, port);
+    ck_assert(!reload_is_refused(SECURED OPS_IS("['CN:new', 'CN:ops']"), "keeps"));
+    ck_assert_uint_eq(access_rights(credentials_access(credentials), tls_other(port)), RIGHT_READ);
+    ck_assert(tls_is_valid(port, node, time(NULL), why));
+    ck_assert(!reload_is_refused(SECURED OPS_IS("'CN:new'"), "keeps"));
+    ck_assert_uint_eq(access_rights(credentials_access(credentials), tls_other(port)), 0);
+    ck_assert(!tls_is_valid(port, node, time(NULL), why));
+    tls_close(dialler);
+    tls_close(port);
+    tls_context_close(client);
+}
+END_TEST
+
+START_TEST(a_refused_reload_is_told_until_it_is_mended) /* T4 */
+{
+    ck_assert(starts(SECURED OPS_IS("'CN:ops'")));
+    ck_assert(reload_is_refused(SECURED "[acess]\n", "previous rights"));
+    ck_assert(reload_is_refused(NODE "certificat_name = 'CN:n1'\n" TLS_OF("n1"), "did you mean"));
+    ck_assert(reload_is_refused(NODE "certificate_name = 'CN:n2'\n" TLS_OF("n1"), "this node's own certificate"));
+    ck_assert_uint_eq(rights_of_ops(HOLDER_CLIENT), RIGHT_READ);
+    ck_assert(!reload_is_refused(SECURED, "keeps"));
+    ck_assert_int_eq(unlink(options.tls.key), 0);
+    ck_assert(reload_is_refused(SECURED, "previous certificates"));
+}
+END_TEST
+
+/* A bit for each setting whose digest differs after a start with this file. */
+static unsigned differences_from(const struct setting_digests *before, const char *text)
+{
+    unsigned bits = 0;
+    credentials_close(credentials);
+    credentials = NULL;
+    ck_assert_msg(starts(text), "%s", why);
+    const struct setting_digests after = digests_compute(&options, credentials);
+    for (unsigned i = 0; i < EQUAL_SETTINGS; i++)
+        bits |= (unsigned)(after.of[i] != 0 && after.of[i] != before->of[i]) << i;
+    return bits;
+}
+
+#define ROWS_AB "[access]\na = ['read', 'write']\nb = ['read']\n"
+
+START_TEST(digests_follow_the_meaning_of_the_files) /* O10 */
+{
+    static const struct {
+        const char *text;
+        unsigned differing;
+    } files[] = {
+        {SECURED "[access.b] # moved\npermissions = ['read']\n[access.a]\npermissions = ['write', 'read', 'read']\n"
+                 "[limits]\ncommand = '1024KiB'\nconnections = 5\n",
+         0},
+        {SECURED "[access]\nb = ['read', 'write']\na = ['read']\n", 1 << EQUAL_ACCESS},
+        {SECURED ROWS_AB "c = ['write:order']\n", 1 << EQUAL_ACCESS},
+        {SECURED ROWS_AB "[access.c]\npermissions = []\ncertificate_name = 'CN:c'\n", 1 << EQUAL_ACCESS},
+        {NODE "certificate_name = 'CN:n1'\n" TLS_OF("n1") ROWS_AB, 1 << EQUAL_NODE_NAMES},
+        {NODE "[limits]\nclient_share = 25\n", 1 << EQUAL_TLS_PEERS | 1 << EQUAL_TLS_CLIENTS},
+        {SECURED "clients = 'accept'\n" ROWS_AB, 1 << EQUAL_TLS_CLIENTS},
+        {SECURED ROWS_AB "[raft]\nelection_timeout = '1s'\nheartbeat = '1ms'\n[runner]\non_fault = 'stop'\n"
+                         "stuck_after = '1h'\n[limits]\ncommand = '1KiB'\ngrpc_message = '8MiB'\nclient_share = 1\n",
+         (1 << EQUAL_SETTINGS) - (1 << EQUAL_ELECTION_TIMEOUT)},
+    };
+    ck_assert(starts(SECURED ROWS_AB));
+    const struct setting_digests first = digests_compute(&options, credentials);
+    for (size_t i = 0; i < sizeof files / sizeof *files; i++)
+        ck_assert_msg(differences_from(&first, files[i].text) == files[i].differing, "file %zu", i);
+    certificates_files(&made, HOLDER_CLIENT, "a");
+    ck_assert_uint_eq(certificates_revoke(&made, "a", false), 1);
+    ck_assert_uint_eq(differences_from(&first, SECURED "crl = 'ca.crl'\n" ROWS_AB), 1 << EQUAL_REVOCATIONS);
+    certificates_add(&made, (struct certificate_request){.kind = HOLDER_CA, .new_key = true});
+    ck_assert_uint_eq(differences_from(&first, SECURED ROWS_AB), 1 << EQUAL_CAS);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
@@ -148,6 +246,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, only_a_good_and_different_certificate_replaces_the_context);
     tcase_add_test(tests, a_revocation_list_may_appear_but_not_disappear);
     tcase_add_test(tests, rights_follow_a_settled_and_whole_file_even_beside_a_bad_key);
+    tcase_add_loop_test(tests, an_open_connection_loses_its_name_with_the_mapping, 0, 2);
+    tcase_add_test(tests, a_refused_reload_is_told_until_it_is_mended);
+    tcase_add_test(tests, digests_follow_the_meaning_of_the_files);
 }
 
 int main(void)

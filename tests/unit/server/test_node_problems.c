@@ -291,6 +291,43 @@ static void two_builds(bool on)
     sleep_through(MINUTE);
 }
 
+static void settings_set(enum equal_setting setting, uint64_t of_follower)
+{
+    for (unsigned i = 0; i < node_count; i++) {
+        struct node_host host = {0};
+        host.settings.of[setting] = i == follower ? of_follower : 1;
+        host.settings.of[EQUAL_CAS] = i == other ? 0 : 7; /* an unknown digest differs from none */
+        set_host(i, host);
+    }
+}
+
+static void rollout_runs(bool on)
+{
+    settings_set(EQUAL_ON_FAULT, on ? 2 : 1);
+    if (!on) return;
+    cluster_run(cluster, 4 * MINUTE); /* a rolling restart takes longer than a reload */
+    ck_assert_ptr_null(shown(other, PROBLEM_SETTINGS_DIFFER));
+}
+
+static void file_forgotten(bool on)
+{
+    settings_set(EQUAL_ACCESS, on ? 2 : 1);
+    if (!on) return;
+    cluster_run(cluster, 2 * SECOND);
+    ck_assert_uint_eq(view(other)->problem_count, 0);
+    cluster_run(cluster, 2 * MINUTE);
+    sleep_through(MINUTE); /* the difference keeps its age through a silence */
+    ck_assert_ptr_null(shown(other, PROBLEM_SETTINGS_DIFFER));
+    cluster_run(cluster, MINUTE);
+}
+
+static void file_mistyped(bool on)
+{
+    struct node_host host = {0};
+    if (on) strcpy(host.refused[1], "this node keeps its previous rights: a.toml:3:1: no such key; leave it out");
+    set_host(follower, host);
+}
+
 static void report_of_previous_level(uint8_t *body, size_t *bytes)
 {
     (void)bytes;
@@ -489,6 +526,10 @@ static const struct {
     [PROBLEM_TIMERS_LATE] = {timers_overdue, LEVEL_WARN, 1, "Timers go off 5 min late.|"},
     [PROBLEM_DEAD_LETTERS] = {messages_undelivered, LEVEL_WARN, 1, "or drop it.|lockstep letters"},
     [PROBLEM_ENTITIES_STOPPED] = {entity_faulted, LEVEL_WARN, 1, ".restart or .end.|lockstep list order --stopped"},
+    [PROBLEM_SETTINGS_CHANGING] = {rollout_runs, LEVEL_OK, 1, "The nodes differ in runner.on_fault (n"},
+    [PROBLEM_SETTINGS_DIFFER] = {file_forgotten, LEVEL_WARN, 1, "The nodes still differ in [access] (n"},
+    [PROBLEM_RELOAD_REFUSED] = {file_mistyped, LEVEL_WARN, 1,
+                                "nF keeps its previous rights: a.toml:3:1: no such key.|Leave"},
     [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
 };
 
