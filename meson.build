@@ -38,6 +38,7 @@ dep_xxhash = dependency('libxxhash', include_type: 'system')
 dep_zstd = dependency('libzstd', version: '>=1.5', include_type: 'system')
 dep_crypto = dependency('libcrypto', version: '>=3.0', include_type: 'system')
 dep_ssl = dependency('libssl', version: '>=3.0', include_type: 'system')
+dep_seccomp = dependency('libseccomp', version: '>=2.5', include_type: 'system')
 dep_check = dependency('check', version: '>=0.15', include_type: 'system', required: get_option('tests'))
 
 protoc = find_program('protoc')

@@ -57,7 +57,7 @@ static enum check_result config_check_machine(struct checker *c)
     char path[4096];
     int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, c->text, sizeof c->text);
     if (rc == 0) rc = folders_check_plugin(path, c->text, sizeof c->text);
-    if (rc == 0) rc = plugin_describe(path, &c->plugin, c->text, sizeof c->text);
+    if (rc == 0) rc = plugin_describe(path, o->confines, &c->plugin, c->text, sizeof c->text);
     if (rc != 0) return CHECK_FAILED;
     o->node.plugin = &c->plugin;
     return checker_say(c, CHECK_OK, "%s %s (%.12s)", c->plugin.name, c->plugin.version,

@@ -11,6 +11,7 @@
 #include <sys/signalfd.h>
 #include <unistd.h>
 
+#include "statemachine/confinement.h"
 #include "cli/admin.h"
 #include "cli/local_cluster.h"
 #include "cli/output.h"
@@ -94,7 +95,9 @@ static void print_first_commands(const struct cli *cli, const struct local_clust
     if (strcmp(cluster->machine, "kv") == 0)
         printf("  %s propose put colour blue\n  %s query get colour\n", cli->program, cli->program);
     fflush(stdout); /* plugin_describe() copies this process */
-    if (cluster->machine[0] != '/' || plugin_describe(cluster->machine, &plugin, why, sizeof why) != 0) return;
+    if (cluster->machine[0] != '/' ||
+        plugin_describe(cluster->machine, confinement_is_wanted(), &plugin, why, sizeof why) != 0)
+        return;
     if (plugin.example[0] != 0) printf("  %s ask %s\n  %s list\n", cli->program, plugin.example, cli->program);
     free(plugin.file.bytes);
 }

@@ -9,6 +9,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "statemachine/confinement.h"
 #include "base/text.h"
 #include "cli/admin.h"
 #include "cli/kit/check.h"
@@ -316,7 +317,7 @@ static int action_prepare(struct action *a, const char *word)
     bool is_id = word != NULL && a->request.action == ACTION(UPGRADE) && word_is_version_id(word);
     const char *path = is_id ? NULL : word;
     if (path != NULL) {
-        if (plugin_describe(path, &a->plugin, failure.text, sizeof failure.text) != 0)
+        if (plugin_describe(path, confinement_is_wanted(), &a->plugin, failure.text, sizeof failure.text) != 0)
             return cli_fail(cli, EXIT_USAGE, cli->command->name, "", "%s", failure.text);
         a->request.sha256 = (ProtobufCBinaryData){sizeof a->plugin.file.id.sha256, a->plugin.file.id.sha256};
     }
@@ -445,7 +446,7 @@ const struct command command_machine_upgrade = {
         "fails at new commands. A machine without snapshots can only get a version with the same answers.\n"
         "With a FILE, the findings of 'lockstep machine check' are shown as warnings; they do not stop the "
         "upgrade.\n" DETAILS_DEPLOY "The leader takes the file. Other computers get it only with TLS; otherwise run "
-                                    "'lockstep machine store' first.\n" DETAILS_LEADER "\n"
+        "'lockstep machine store' first.\n" DETAILS_LEADER "\n"
         "  lockstep machine upgrade ./bank-2.so\n"
         "  lockstep machine upgrade --configured     # after a new package or image\n",
     .talks = true,

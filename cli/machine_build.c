@@ -12,6 +12,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "statemachine/confinement.h"
 #include "cli/cli.h"
 #include "cli/embedded.h"
 #include "cli/local_cluster.h"
@@ -99,7 +100,7 @@ static int build_deliver(const struct cli *cli, const char *folder, const char *
     char path[PATH_BYTES], why[PATH_BYTES + 1024];
     struct plugin_file plugin;
     snprintf(path, sizeof path, "%s/machine.so", folder);
-    if (plugin_describe(path, &plugin, why, sizeof why) != 0) {
+    if (plugin_describe(path, confinement_is_wanted(), &plugin, why, sizeof why) != 0) {
         const char *named = strstr(why, path); /* the temporary path means nothing to the user */
         return BUILD_FAIL(cli, EXIT_USAGE, "%s%s", named != NULL ? out : "",
                           named != NULL ? named + strlen(path) : why);

@@ -16,6 +16,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "statemachine/confinement.h"
 #include "lockstep/errors.h"
 #include "server/processes.h"
 #include "server/system.h"
@@ -75,7 +76,6 @@ static void machine_process_watch_crashes(void)
     const struct sigaction action = {.sa_handler = machine_process_crashed, .sa_flags = SA_ONSTACK};
     for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++)
         (void)sigaction(numbers[i], &action, &inherited_actions[numbers[i]]);
-    (void)atexit(machine_process_confess);
 }
 
 static void *writer_run(void *runner)
@@ -128,6 +128,9 @@ static void machine_process_load(struct channel_board *board, const char *direct
     snprintf(name, sizeof name, "%.12s", version_hex(&setup->file).text);
     int rc = version_file_read(disk_posix(), directory, &setup->file, &file);
     if (rc != 0) machine_process_fail(board, CAUSE_FILE, rc, name);
+    if (!setup->is_unconfined && (rc = confinement_enter(why, sizeof why)) != 0)
+        machine_process_fail(board, CAUSE_PROCESS, rc, why);
+    (void)atexit(machine_process_confess); /* only now, because a confined process runs no earlier handler */
     rc = plugin_load(&file, name, setup->machine, ret, why, sizeof why);
     free(file.bytes);
     if (rc != 0) machine_process_fail(board, CAUSE_FILE, rc, why);

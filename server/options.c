@@ -104,6 +104,7 @@ enum {
     SPIN,
     PATIENCE,
     MEMORY,
+    CONFINEMENT,
     ON_FAULT,
     STUCK_AFTER,
     TLS_CA,
@@ -187,6 +188,9 @@ static const struct setting settings[SETTINGS] = {
                   "End the machine's process after this long in one call. Choose more than the slowest command needs."},
     [MEMORY] = {"runner.memory", KIND_BYTES, PLACE(node.memory_bytes), 16 * MIB, 64 * TIB, "64TiB",
                 "Beyond this much memory, malloc() fails in the machine."},
+    [CONFINEMENT] =
+        {"runner.confinement", KIND_AUTO, PLACE(confines), 0, 1, "auto",
+         "Keep the machine's process from files, the network and other processes, as far as the kernel can."},
     [ON_FAULT] =
         {"runner.on_fault", KIND_ON_FAULT, PLACE(node.stops_on_fault), 0, 1, "skip",
          "Whether this node, as the leader, skips a command that breaks the machine, or leaves that to the operator."},

@@ -277,7 +277,7 @@ static int server_files_prepare(struct server *server, char *why, size_t why_roo
     int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_room);
     if (rc == 0) rc = folders_check_plugin(path, why, why_room);
     if (rc == 0) rc = folders_check_writers(&o->node, why, why_room);
-    if (rc == 0) rc = plugin_describe(path, &server->plugin, why, why_room);
+    if (rc == 0) rc = plugin_describe(path, o->confines, &server->plugin, why, why_room);
     /* Only now, because plugin_describe() runs the machine's file in a copy of this process. */
     if (rc == 0) rc = credentials_open(o, &server->credentials, why, why_room);
     if (rc != 0) return rc;
@@ -335,6 +335,9 @@ static int server_node_start(struct server *server, char *why, size_t why_room)
     /* U8: anybody can be a peer without TLS, also on loopback. The address only says that the members are near. */
     o->files_travel = tls != NULL && tls->peers == TLS_REQUIRE;
     if (!o->files_travel && tcp_address_is_loopback(server->options.listen_peer)) o->trusts_directory = folder_is_own;
+    o->confinement = server->options.confines ? confinement_available() : CONFINEMENT_OFF;
+    if (o->confinement != CONFINEMENT_FULL)
+        diagnostics_line(server->log, NODE_LOG_INFO, "server", confinement_gap(o->confinement));
     o->machine_delay_ns = strikes_open(&server->strikes, o->data_directory);
     o->first_quota_bytes = server_first_quota_bytes(o);
     o->disk = disk_posix();

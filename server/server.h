@@ -38,6 +38,7 @@ struct server_options {
     char base_directory[4096];
     char config_path[4096]; /* credentials.c reads [access] from this file */
     struct server_tls_options tls;
+    bool confines; /* X12; server_run() derives node.confinement */
     bool insecure; /* T5: any address may be bound without TLS */
     char listen_client[NODE_ADDRESS_BYTES_MAX];
     char listen_peer[NODE_ADDRESS_BYTES_MAX];

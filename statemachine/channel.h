@@ -66,6 +66,7 @@ struct runner_setup {
     bool is_trial;          /* answers carry the beginning of their command, and every run wakes the node */
     bool verifies;          /* N5: the runner only restores a snapshot, and no client waits for that */
     bool checks_libraries;  /* U6 */
+    bool is_unconfined;     /* X12: the process keeps the permissions of the node */
 };
 
 /* M6: the hashes of a replica after the block `index`. A state hash of zero = the machine has none. */

@@ -13,12 +13,12 @@ import('pkgconfig').generate(
 
 subdir('entities')
 lib_statemachine = static_library('statemachine', 'runner.c', 'runner_events.c', 'runner_snapshot.c', 'channel.c',
-  'history.c', 'mailbox.c', 'metrics.c', 'name_log.c', 'plugin.c', 'prefix_tree.c', 'sessions.c', 'topics.c',
+  'confinement.c', 'history.c', 'mailbox.c', 'metrics.c', 'name_log.c', 'plugin.c', 'prefix_tree.c', 'sessions.c', 'topics.c',
   entities_sources,
   c_args: '-DLOCKSTEP_MACHINES_DIRECTORY="' + machines_directory + '"',
-  dependencies: [dep_storage, dep_xxhash, dep_threads, dep_dl], include_directories: inc)
+  dependencies: [dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp], include_directories: inc)
 dep_statemachine = declare_dependency(include_directories: inc, link_with: lib_statemachine,
-  dependencies: [dep_base, dep_proto, dep_storage, dep_xxhash, dep_threads, dep_dl])
+  dependencies: [dep_base, dep_proto, dep_storage, dep_xxhash, dep_threads, dep_dl, dep_seccomp])
 
 subdir('machines')
 subdir('sandbox')

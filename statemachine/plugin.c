@@ -4,8 +4,8 @@
  * Rule M7 (private-copy) is worded in README.md. dlopen's flags: RTLD_NOW finds a missing function now, and not in
  * apply. RTLD_LOCAL lets two machines use the same names. A plugin is never dlclosed, because its threads or exit
  * handlers would then crash.
- * A plugin is trusted, because it comes from the node's owner. The checks here find mistakes: another ABI, another
- * machine, a file that is not a plugin, missing members. */
+ * A plugin's code runs as soon as it is loaded, so only X12 guards against a hostile plugin. The checks here find
+ * mistakes: another ABI, another machine, a file that is not a plugin, missing members. */
 #include "statemachine/plugin.h"
 
 #include <dlfcn.h>
@@ -27,6 +27,7 @@
 #include "base/assert.h"
 #include "base/text.h"
 #include "lockstep/errors.h"
+#include "statemachine/confinement.h"
 #include "statemachine/entities/entities.h"
 
 enum {
@@ -230,10 +231,14 @@ static int load_copy(const char *path, const char *copy, const char *expected_na
                      size_t why_room)
 {
     void *handle = dlopen(copy, RTLD_NOW | RTLD_LOCAL);
-    if (handle == NULL)
-        return text_fail(LOCKSTEP_EINVAL, why, why_room,
-                         "plugin %s: cannot be loaded: %s; build it with `cc -shared -fPIC`, for this computer", path,
-                         load_error(copy));
+    if (handle == NULL) {
+        const char *error = load_error(copy);
+        return text_fail(
+            LOCKSTEP_EINVAL, why, why_room, "plugin %s: cannot be loaded: %s; %s", path, error,
+            strstr(error, "cannot open shared object") != NULL
+                ? "link that library statically, because a confined machine finds only the system's libraries"
+                : "build it with `cc -shared -fPIC`, for this computer");
+    }
     size_t table_bytes = 0;
     const char *sandbox_fault = find_table(handle, "lockstep_sandbox_fault", &table_bytes);
     if (sandbox_fault != NULL && sandbox_fault[0] != 0)
@@ -297,11 +302,15 @@ struct description {
     char why[1024];
 };
 
-_Noreturn static void describe_and_exit(const struct version_file *file, const char *path, struct description *ret)
+_Noreturn static void describe_and_exit(const struct version_file *file, const char *path, bool confines,
+                                        struct description *ret)
 {
     struct plugin plugin = {.foreign_library = NULL};
     (void)alarm(DESCRIBE_SECONDS_MAX);
-    ret->error = plugin_load(file, path, NULL, &plugin, ret->why, sizeof ret->why);
+    (void)dup2(open("/dev/null", O_RDONLY), STDIN_FILENO);
+    closefrom(STDERR_FILENO + 1);
+    if (confines) ret->error = confinement_enter(ret->why, sizeof ret->why);
+    if (ret->error == 0) ret->error = plugin_load(file, path, NULL, &plugin, ret->why, sizeof ret->why);
     if (ret->error == 0) {
         snprintf(ret->about.name, sizeof ret->about.name, "%s", plugin.machine.name);
         snprintf(ret->about.version, sizeof ret->about.version, "%s", plugin.machine.version);
@@ -314,15 +323,24 @@ _Noreturn static void describe_and_exit(const struct version_file *file, const c
     _exit(0);
 }
 
-int plugin_describe(const char *path, struct plugin_file *ret, char *why, size_t why_room)
+/* The file's code could write the description, and may have left texts without an end. */
+static void description_terminate(struct description *description)
+{
+    struct plugin_file *about = &description->about;
+    about->name[sizeof about->name - 1] = about->version[sizeof about->version - 1] = 0;
+    about->example[sizeof about->example - 1] = description->why[sizeof description->why - 1] = 0;
+}
+
+int plugin_describe(const char *path, bool confines, struct plugin_file *ret, char *why, size_t why_room)
 {
     struct version_file file;
     int rc = plugin_read(path, &file, why, why_room);
     if (rc != 0) return rc;
     struct description *shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     pid_t pid = shared != MAP_FAILED ? fork() : -1;
-    if (pid == 0) describe_and_exit(&file, path, shared);
+    if (pid == 0) describe_and_exit(&file, path, confines, shared);
     while (pid > 0 && waitpid(pid, NULL, 0) < 0 && errno == EINTR) continue;
+    if (pid > 0) description_terminate(shared);
     if (pid < 0)
         rc = text_fail(LOCKSTEP_ENOMEM, why, why_room,
                        "plugin %s: no process can be started to check it: %s; raise the limits of this user", path,

@@ -40,8 +40,9 @@ int plugin_load(const struct version_file *file, const char *path, const char *e
                 char *why, size_t why_room);
 
 /* Read a file, and check it in a short-lived copy of this process, so that none of its code runs here (X1). The caller
- * frees ret->file.bytes. Errors as above. Call this before the process starts threads. */
-int plugin_describe(const char *path, struct plugin_file *ret, char *why, size_t why_room);
+ * frees ret->file.bytes. Errors as above. Call this before the process starts threads.
+ * confines  X12: the copy confines itself first */
+int plugin_describe(const char *path, bool confines, struct plugin_file *ret, char *why, size_t why_room);
 
 /* Find the file of the machine that the configuration names. A name with a '/' is a path relative to base_directory.
  * Any other NAME is searched as NAME.so in $LOCKSTEP_MACHINES, in the folder of the running program, and in the folder

@@ -55,6 +55,7 @@ HOMES = {
     "isa-l": ["base/crc32c.c"],
     "xxhash.h": ["statemachine/"],
     "zstd": ["storage/compress.c"],
+    "seccomp.h": ["statemachine/confinement.c"],
     "dlfcn.h": ["statemachine/plugin.c", "tests/support/tsan_close.c"],
     "elf.h": ["statemachine/plugin.c", "cli/kit/check.c"],
     "link.h": ["statemachine/plugin.c", "tests/sim/copies.c"],

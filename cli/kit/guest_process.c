@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* guest_process.c - a guest's process: loads the machine, and runs the runner at the kit's orders.
  * Thread: the only one; it also does the work of the runner's writer. The process ends when the kit kills it. */
-#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,6 +9,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "statemachine/confinement.h"
 #include "base/random.h"
 #include "cli/kit/guest.h"
 #include "server/processes.h"
@@ -148,6 +148,8 @@ static void guest_do_load(uint8_t *memory)
     char why[CHANNEL_TEXT_BYTES_MAX];
     const struct version_file file = {.bytes = memory + self.page->file_at, .count = self.page->file_bytes};
     channel_protect(self.board);
+    if (confinement_is_wanted() && confinement_enter(why, sizeof why) != 0)
+        guest_give_up(CAUSE_FILE, LOCKSTEP_EIO, why);
     int rc = plugin_load(&file, self.page->path, NULL, &self.plugin, why, sizeof why);
     if (rc != 0) guest_give_up(CAUSE_FILE, rc, why);
     self.disturbed = *table;
@@ -226,7 +228,8 @@ void guest_process_main(int argc, char **argv)
     if (memory == MAP_FAILED || read(STDIN_FILENO, &first, 1) != 1) _exit(1);
     self.page = (const void *)memory;
     self.board = (void *)(memory + GUEST_PAGE_BYTES);
-    self.socket = fcntl(STDIN_FILENO, F_DUPFD_CLOEXEC, 0);
+    self.socket = dup2(STDIN_FILENO, STDERR_FILENO + 1);
+    closefrom(self.socket + 1);
     (void)!freopen("/dev/null", "r", stdin);
     (void)setvbuf(stdout, NULL, _IONBF, 0);
     (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0}); /* shrinking repeats a crash many times */

@@ -15,7 +15,12 @@
 #include "server/node/overview.h"
 #include "transport/tcp.h"
 
-enum { VIEW_FORMAT = 1, VIEW_CLIENTS_MAX = 30, VIEW_NOTES_MAX = RAFT_MEMBERS_MAX + 3, VIEW_HEX_BYTES = 33 };
+enum {
+    VIEW_FORMAT = 1,
+    VIEW_CLIENTS_MAX = 30,
+    VIEW_NOTES_MAX = RAFT_MEMBERS_MAX + CONFINEMENTS + 3,
+    VIEW_HEX_BYTES = 33
+};
 enum { VIEW_URL_BYTES = NODE_ADDRESS_BYTES_MAX + 16 };
 
 enum { VIEW_PHASES_MAX = LOCKSTEP_TYPES_MAX * LOCKSTEP_PHASES_MAX };
@@ -138,6 +143,22 @@ static char *view_note(struct view *view)
     return view->note_list[i] = view->notes[i];
 }
 
+/* X12: no problem, because it never passes, and the operator has chosen the setting or the kernel. */
+static void view_note_confinement(struct view *view, enum confinement confinement)
+{
+    const struct overview *o = view->overview;
+    char *note = NULL;
+    for (const struct overview_node *node = o->nodes; node < o->nodes + o->node_count; node++) {
+        if (node->confinement != confinement) continue;
+        if (note == NULL)
+            snprintf(note = view_note(view), sizeof *view->notes, "%s on", confinement_gap(confinement));
+        else
+            text_append(note, sizeof *view->notes, ",");
+        text_append(note, sizeof *view->notes, " %s", node->listed.name);
+    }
+    if (note != NULL) text_append(note, sizeof *view->notes, ".");
+}
+
 static void view_notes(struct view *view)
 {
     enum { NOTED_LAG_BYTES = 1 << 20 };
@@ -145,6 +166,7 @@ static void view_notes(struct view *view)
     const struct node_options *options = node_options_of(view->front->node);
     const struct transport_observers *observers = &status->observers;
     view->response.notes = view->note_list;
+    for (enum confinement gap = CONFINEMENT_OFF; gap < CONFINEMENTS; gap++) view_note_confinement(view, gap);
     if (status->may_upgrade) { /* U1: no problem, because an upgrade or a rollback may have left that file on purpose */
         snprintf(view_note(view), sizeof *view->notes,
                  "The members' configured file (%.12s) is not the active version. That is normal after an upgrade or a "

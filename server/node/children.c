@@ -472,6 +472,7 @@ static void child_spawn(struct node *node, struct child_private *c, const struct
     struct runner_setup setup = {
         .file = *file,
         .memory_bytes = o->memory_bytes,
+        .is_unconfined = o->confinement == CONFINEMENT_OFF,
         .has_reserve = child->plan.follows_fault || child->plan.is_trial,
         .replies_bytes = o->replies_bytes,
         .queries_bytes = o->queries_bytes,

@@ -16,6 +16,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "statemachine/confinement.h"
 #include "base/ids.h"
 #include "base/reply.h"
 #include "lockstep/errors.h"
@@ -100,11 +101,12 @@ struct node_options {
     bool files_travel;     /* U8: versions' files may be sent to peers and taken from them */
     /* U8: whether a file may be copied from this data directory of another node; NULL = from none. Thread: control. */
     bool (*trusts_directory)(const char *path);
-    uint64_t patience_ns;      /* X9; 0 = 30 s */
-    uint64_t memory_bytes;     /* X3: how much a machine may allocate; 0 = no limit */
-    uint64_t stuck_after_ns;   /* O9: a job or a waiting message of this age is a problem; 0 = 5 min */
-    bool stops_on_fault;       /* X5: as the leader, never decide without the operator */
-    uint64_t machine_delay_ns; /* X3: the node only votes for this long, before it starts its machine */
+    enum confinement confinement; /* X12 */
+    uint64_t patience_ns;         /* X9; 0 = 30 s */
+    uint64_t memory_bytes;        /* X3: how much a machine may allocate; 0 = no limit */
+    uint64_t stuck_after_ns;      /* O9: a job or a waiting message of this age is a problem; 0 = 5 min */
+    bool stops_on_fault;          /* X5: as the leader, never decide without the operator */
+    uint64_t machine_delay_ns;    /* X3: the node only votes for this long, before it starts its machine */
     const struct disk *disk;
     const struct kv *kv;
 };

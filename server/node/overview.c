@@ -46,6 +46,9 @@ static void overview_describe(const struct node *node, const struct node_status 
         .applied = news->said.report.applied_index,
         .hashes = news->said.report.hashes[0],
         .is_same = true,
+        .confinement = peer == node->options.self
+                           ? node->options.confinement
+                           : (enum confinement)(news->said.report.flags >> REPORT_CONFINEMENT_SHIFT),
         .figures = condition->figures,
     };
     text_printable(ret->note, sizeof ret->note, status->members[peer].note, strlen(status->members[peer].note));

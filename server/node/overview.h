@@ -46,7 +46,8 @@ struct overview_node {
     const char *path;                      /* from the leader: "memory", "tcp"; "" = none, or not known */
     raft_index applied;
     struct runner_hashes hashes;
-    bool is_same; /* false: the member's state differs from that of others */
+    bool is_same;                 /* false: the member's state differs from that of others */
+    enum confinement confinement; /* X12 */
     struct overview_figures figures;
 };
 

@@ -370,6 +370,7 @@ static void report_make(struct node *node, struct report *own)
                  (node_machine_lacks_memory(node) ? REPORT_LACKS_MEMORY : 0u) |
                  (node->reports->differing != 0 ? REPORT_ALARM : 0u) |
                  (node_version_is_stored(node, &node_record(node)->active.id) ? REPORT_HAS_ACTIVE : 0u);
+    own->flags |= (uint32_t)node->options.confinement << REPORT_CONFINEMENT_SHIFT;
     own->lag_ns = node_lag_as_leader_ns(node);
     own->boot = node->boot;
     own->number++;

@@ -18,6 +18,8 @@ enum report_flag {
     REPORT_ABSTAINS = 16,      /* D5: the hashes count for no majority */
     REPORT_LACKS_MEMORY = 32,  /* X11: node_machine_lacks_memory() */
 };
+enum { REPORT_CONFINEMENT_SHIFT = 30 }; /* X12: the two highest bits of the flags are an enum confinement */
+static_assert(CONFINEMENTS == 4, "all values of the two bits are valid");
 
 /* The beginning of a MESSAGE_REPORT. conditions.h has the rest. */
 struct report {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* faulty.c - a machine that counts its commands and misbehaves on request. test_machine.py compiles it.
  * A command's first word chooses a fault of all replicas. A switch chooses a fault of one replica: the switch NAME is on
- * while the file $FAULTY.NAME exists. */
+ * while the file $MACHINE_FAULTY.NAME exists. */
 #include <inttypes.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -29,7 +29,7 @@ static _Atomic bool apply_waits;
 static bool is_on(const char *name)
 {
     char path[4096];
-    snprintf(path, sizeof path, "%s.%s", getenv("FAULTY"), name);
+    snprintf(path, sizeof path, "%s.%s", getenv("MACHINE_FAULTY"), name);
     return access(path, F_OK) == 0;
 }
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* mistaken_entities.c - entities for test_kit.py, with the mistake that the variable MISTAKE names. A poll asks two voters,
+/* mistaken_entities.c - entities for test_kit.py, with the mistake that the variable MACHINE_MISTAKE names. A poll asks two voters,
  * and each voter answers and starts a job. The macros make other versions. */
 #include <stdbool.h>
 #include <stdlib.h>
@@ -31,7 +31,7 @@ LOCKSTEP_LAYOUT_EMPTY(start);
 
 static bool makes(const char *mistake)
 {
-    return getenv("MISTAKE") != NULL && strcmp(getenv("MISTAKE"), mistake) == 0;
+    return getenv("MACHINE_MISTAKE") != NULL && strcmp(getenv("MACHINE_MISTAKE"), mistake) == 0;
 }
 
 static int poll_start(struct lockstep_turn *turn, void *record, const void *message)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* mistaken_machine.c - a plain machine for test_kit.py, with the mistake that the variable MISTAKE names.
+/* mistaken_machine.c - a plain machine for test_kit.py, with the mistake that the variable MACHINE_MISTAKE names.
  * `add N` adds, `mark` remembers the total, and `recall` and every query answer the remembered total. */
 #include <stdbool.h>
 #include <stdio.h>
@@ -18,7 +18,7 @@ static const char large[1 << 20];
 
 static bool makes(const char *mistake)
 {
-    return getenv("MISTAKE") != NULL && strcmp(getenv("MISTAKE"), mistake) == 0;
+    return getenv("MACHINE_MISTAKE") != NULL && strcmp(getenv("MACHINE_MISTAKE"), mistake) == 0;
 }
 
 __attribute__((constructor)) static void load(void)

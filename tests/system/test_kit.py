@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The author's kit: `machine new`, `run`, `check`, `test` and `graph`. The machines mistaken_*.c make the mistake that the
-variable MISTAKE names."""
+variable MACHINE_MISTAKE names."""
 import json
 import pathlib
 import struct
@@ -15,7 +15,7 @@ class KitCase(Case):
     def machine(self, words, code=0, lines="", mistake=""):
         """Run `lockstep machine WORDS`, and return its output followed by its errors."""
         found, out, err = process.run([settings.PROGRAM, "machine", *words.split()], settings.patience(60),
-                                      {"MISTAKE": mistake}, self.directory, stdin=lines.encode())
+                                      {"MACHINE_MISTAKE": mistake}, self.directory, stdin=lines.encode())
         self.assertEqual(found, code, f"{words}\n{out}{err}")
         return out + err
 

@@ -80,7 +80,7 @@ def switched_on(name, *nodes):
 def start_faulty(cluster, durability="fsync", steady=False):
     build(FAULTY, cluster.directory / cluster.machine)
     for node in cluster.nodes:
-        node.environment.update(FAULTY=str(node.data), LOCKSTEP_DURABILITY=durability)
+        node.environment.update(MACHINE_FAULTY=str(node.data), LOCKSTEP_DURABILITY=durability)
         for name in ("ASAN_OPTIONS", "UBSAN_OPTIONS", "TSAN_OPTIONS"):  # the machine's crashes are no findings
             node.environment[name] = os.environ.get(name, "") + ":handle_segv=0"
     if steady:

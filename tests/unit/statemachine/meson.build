@@ -3,7 +3,7 @@ test('statemachine_mailbox', executable('test_statemachine_mailbox', 'test_mailb
     dependencies: [dep_statemachine, dep_unit]),
   suite: 'unit', env: test_env, timeout: 120)
 
-foreach name : ['history', 'topics']
+foreach name : ['confinement', 'history', 'topics']
   test('statemachine_' + name, executable('test_statemachine_' + name, 'test_' + name + '.c',
       dependencies: [dep_statemachine, dep_unit]),
     suite: 'unit', env: test_env, timeout: 120)

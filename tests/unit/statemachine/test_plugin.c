@@ -176,14 +176,14 @@ END_TEST
 START_TEST(a_description_has_the_name_the_version_and_the_id_or_the_loaders_reason)
 {
     struct plugin_file about;
-    ck_assert_int_eq(plugin_describe(fixture("good"), &about, why, sizeof why), 0);
+    ck_assert_int_eq(plugin_describe(fixture("good"), true, &about, why, sizeof why), 0);
     ck_assert_str_eq(about.name, "fixture");
     ck_assert_str_eq(about.version, "7.1");
     ck_assert(!about.can_snapshot);
     struct version_id id = version_id_of(about.file.bytes, about.file.count);
     ck_assert(version_same(&about.file.id, &id));
     free(about.file.bytes);
-    ck_assert_int_eq(plugin_describe(fixture("newer_abi"), &about, why, sizeof why), LOCKSTEP_EABI);
+    ck_assert_int_eq(plugin_describe(fixture("newer_abi"), true, &about, why, sizeof why), LOCKSTEP_EABI);
     ck_assert_ptr_nonnull(strstr(why, "built for ABI 2"));
 }
 END_TEST
@@ -193,7 +193,7 @@ START_TEST(a_constructor_that_crashes_or_exits_does_not_end_the_describing_proce
     static const char *const names[] = {"crashes", "exits"};
     for (unsigned i = 0; i < 2; i++) {
         struct plugin_file about;
-        ck_assert_int_eq(plugin_describe(fixture(names[i]), &about, why, sizeof why), LOCKSTEP_EINVAL);
+        ck_assert_int_eq(plugin_describe(fixture(names[i]), true, &about, why, sizeof why), LOCKSTEP_EINVAL);
         ck_assert_ptr_nonnull(strstr(why, path));
         ck_assert_ptr_nonnull(strstr(why, "look at its constructors"));
     }
