@@ -8,6 +8,7 @@
 #include <sys/param.h>
 #include <time.h>
 
+#include "base/text.h"
 #include "server/front/front_internal.h"
 #include "statemachine/entities/entities.h"
 #include "statemachine/history.h"
@@ -152,7 +153,10 @@ static struct gate_denial gate_deny_named(struct connection *connection, const c
 
 struct gate_denial gate_deny(struct connection *connection, const char *path, enum right right)
 {
-    return gate_deny_named(connection, path, access_right_name(right), "");
+    char others[64] = "";
+    for (unsigned rest = right & (right - 1); rest != 0; rest &= rest - 1)
+        text_append(others, sizeof others, " or \"%s\"", access_right_name(rest));
+    return gate_deny_named(connection, path, access_right_name(right), others);
 }
 
 /* A stream tells its refusal only after its earlier commands are answered, so the call keeps the text. */

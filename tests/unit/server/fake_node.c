@@ -227,7 +227,8 @@ const struct node_options *node_options_of(const struct node *node)
 
 const struct session_limits *node_sessions(const struct node *node)
 {
-    static const struct session_limits limits = {.window = 64, .expiry_ns = UINT64_C(30000000000)};
+    static const struct session_limits limits = {
+        .window = 64, .sessions_max = 1600, .expiry_ns = UINT64_C(30000000000)};
     (void)node;
     return &limits;
 }

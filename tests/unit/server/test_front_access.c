@@ -170,6 +170,7 @@ START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
                  needs[rpc]);
         ck_assert_int_eq(call->status, GRPC_PERMISSION_DENIED);
         ck_assert_ptr_nonnull(strstr(call->message, sentence));
+        ck_assert(rpc != RPC_WATCH || strstr(call->message, "\"read\" or \"tail\"") != NULL);
         ck_assert_str_eq(call->outcome, "not-appended");
     }
 }
@@ -206,6 +207,24 @@ START_TEST(the_operators_entity_needs_operate_on_every_way_in) /* F3, F7 */
     RIG_RUN_UNTIL(&rig, client->calls[1].ends > 0);
     ck_assert_int_eq(client->calls[1].status, GRPC_OK);
     ck_assert_uint_eq(lines_with("audit.log", "\"command\":\"x\""), ways[_i].rpc != RPC_QUERY);
+}
+END_TEST
+
+START_TEST(every_request_reaches_the_node_with_the_name_of_its_client) /* Z4, E8 */
+{
+    static const enum rpc rpcs[] = {RPC_QUERY, RPC_OUTCOME, RPC_OPEN_SESSION, RPC_KEEP_ALIVE, RPC_CLOSE_SESSION};
+    uint8_t request[32];
+    Lockstep__V1__OutcomeRequest session = LOCKSTEP__V1__OUTCOME_REQUEST__INIT;
+    session.session = session.seq = 1;
+    struct client *client = client_open(&rig, 0);
+    for (unsigned i = 0; i < sizeof rpcs / sizeof *rpcs; i++) {
+        size_t bytes = rpcs[i] != RPC_QUERY ? protobuf_c_message_pack(&session.base, request) : 0;
+        client_call(client, i, rpc_path(rpcs[i]), request, bytes, false);
+        RIG_RUN_UNTIL(&rig, rig.node.asked_count == i + 1);
+        const struct fake_asked *asked = &rig.node.asked[i];
+        ck_assert_pstr_eq(asked->is_query ? asked->query.client : asked->command.client, "ann");
+    }
+    fake_answer(&rig.node, rig.node.asked_count, 0);
 }
 END_TEST
 
@@ -493,6 +512,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, the_operators_entity_needs_operate_on_every_way_in, 0, 3);
     tcase_add_loop_test(tests, a_limited_permission_allows_only_its_type_or_queue, 0,
                         sizeof limited_requests / sizeof *limited_requests);
+    tcase_add_test(tests, every_request_reaches_the_node_with_the_name_of_its_client);
     tcase_add_test(tests, a_limited_permission_needs_a_machine_of_entities);
     tcase_add_test(tests, watching_commands_and_watching_events_are_two_permissions);
     tcase_add_test(tests, a_narrowed_permission_reaches_open_watches_and_streams);

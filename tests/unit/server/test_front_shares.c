@@ -98,6 +98,20 @@ START_TEST(a_stream_waits_for_its_share_which_a_closed_connection_still_uses)
 }
 END_TEST
 
+START_TEST(the_session_of_a_client_without_a_name_counts_for_its_address) /* E9 */
+{
+    set_up();
+    ask(honest, 0, LOCKSTEP "OpenSession");
+    RIG_RUN_UNTIL(&rig, rig.node.asked_count == 1);
+    const struct fake_asked *asked = &rig.node.asked[0];
+    ck_assert_uint_eq(asked->command.seq, 100);
+    ck_assert_uint_eq(asked->command.payload_bytes, strlen("127.0.0.3"));
+    ck_assert_mem_eq(asked->bytes, "127.0.0.3", asked->command.payload_bytes);
+    answer_all();
+    rig_close(&rig);
+}
+END_TEST
+
 START_TEST(streams_leave_room_for_the_same_clients_unary_calls)
 {
     set_up();
@@ -206,6 +220,7 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, a_limit_counts_all_connections_of_a_client_and_no_others, 0,
                         sizeof kinds / sizeof *kinds);
     tcase_add_loop_test(tests, a_stream_waits_for_its_share_which_a_closed_connection_still_uses, 0, 2);
+    tcase_add_test(tests, the_session_of_a_client_without_a_name_counts_for_its_address);
     tcase_add_test(tests, streams_leave_room_for_the_same_clients_unary_calls);
     tcase_add_loop_test(tests, streams_yield_only_while_another_client_asks, 0, 2);
     tcase_add_test(tests, the_memory_of_a_clients_connections_has_a_common_limit);

@@ -409,6 +409,21 @@ START_TEST(a_skipped_command_is_not_called_applied_after_its_reply_was_dropped) 
 }
 END_TEST
 
+START_TEST(sessions_without_a_name_count_for_the_address_in_the_opening_command) /* E9 */
+{
+    static const char *const addresses[] = {"10.0.0.1", "10.0.0.11", "10.0.0.1"};
+    start();
+    rig.channel.board->answer_from = 1;
+    for (unsigned i = 0; i < 3; i++) put(COMMAND_SESSION_OPEN, 0, 1, addresses[i]);
+    run();
+    for (unsigned i = 0; i < 3; i++) {
+        ck_assert(rig_answer(&rig, &answer));
+        ck_assert_int_eq(answer.reply.error, i < 2 ? 0 : LOCKSTEP_EFULL);
+    }
+    rig_close(&rig);
+}
+END_TEST
+
 START_TEST(a_skip_covers_later_commands_with_the_same_bytes_up_to_its_last_position)
 {
     start();
@@ -460,6 +475,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_run_that_ends_inside_a_block_judges_no_command_twice);
     tcase_add_test(tests, a_skipped_command_is_answered_with_the_fault_and_its_neighbours_are_applied);
     tcase_add_test(tests, a_skipped_command_counts_as_seen_in_its_session);
+    tcase_add_test(tests, sessions_without_a_name_count_for_the_address_in_the_opening_command);
     tcase_add_test(tests, a_skip_covers_later_commands_with_the_same_bytes_up_to_its_last_position);
     tcase_add_test(tests, a_skipped_command_is_not_called_applied_after_its_reply_was_dropped);
     tcase_add_test(tests, a_skip_changes_neither_a_session_command_nor_the_answer_to_an_applied_command);
