@@ -67,25 +67,54 @@ static void pool_piece_free(struct pool *pool, struct pool_piece *piece)
     free(piece);
 }
 
-static void pool_shrink(struct pool *pool, size_t class)
-{
-    struct pool_piece *piece = pool->free[class];
-    pool->free[class] = piece->as.next;
-    pool_piece_free(pool, piece);
-}
-
-/* Free pieces from the lists, the largest first, until `bytes` fit below the pool's limit or the lists are empty. */
-static void pool_make_room(struct pool *pool, size_t bytes)
+/* Free pieces of this age, the largest first, until the pool has at most `bytes` or these lists are empty. */
+static void pool_shrink(struct pool *pool, size_t age, size_t bytes)
 {
     for (size_t i = POOL_CLASSES; i-- > 0;)
-        while (pool->free[i] != NULL && bytes > pool->bytes_max - pool->bytes) pool_shrink(pool, i);
+        for (struct pool_piece *piece; (piece = pool->free[age][i]) != NULL && pool->bytes > bytes;) {
+            pool->free[age][i] = piece->as.next;
+            pool_piece_free(pool, piece);
+        }
+}
+
+/* Free pieces, the oldest first, until the pool has at most `bytes` or the lists are empty. */
+static void pool_make_room(struct pool *pool, size_t bytes)
+{
+    for (size_t age = POOL_AGES; age-- > 0;) pool_shrink(pool, age, bytes);
+}
+
+void pool_age(struct pool *pool)
+{
+    pool->peak_bytes = pool->bytes;
+    for (size_t i = 0; i < POOL_CLASSES; i++) {
+        if (pool->free[POOL_STALE][i] != NULL) continue; /* pool_release() has not finished */
+        pool->free[POOL_STALE][i] = pool->free[POOL_OLD][i];
+        pool->free[POOL_OLD][i] = pool->free[POOL_YOUNG][i];
+        pool->free[POOL_YOUNG][i] = NULL;
+    }
+}
+
+void pool_release(struct pool *pool, size_t bytes_max)
+{
+    pool_shrink(pool, POOL_STALE, pool->bytes > bytes_max ? pool->bytes - bytes_max : 0);
 }
 
 void pool_close(struct pool *pool)
 {
-    for (size_t i = 0; i < POOL_CLASSES; i++)
-        while (pool->free[i] != NULL) pool_shrink(pool, i);
+    pool_make_room(pool, 0);
     lk_assert(pool->bytes == 0);
+}
+
+/* The youngest free piece of this class, or NULL. */
+static struct pool_piece *pool_reuse(struct pool *pool, size_t class)
+{
+    for (size_t age = 0; age < POOL_AGES; age++) {
+        struct pool_piece *piece = pool->free[age][class];
+        if (piece == NULL) continue;
+        pool->free[age][class] = piece->as.next;
+        return piece;
+    }
+    return NULL;
 }
 
 void *pool_take(struct pool_budget *budget, size_t bytes)
@@ -100,15 +129,15 @@ void *pool_take(struct pool_budget *budget, size_t bytes)
     }
     if (total > budget->bytes_max - budget->bytes) return NULL;
     if (part != pool && part->bytes + total > part->bytes_max) return NULL;
-    struct pool_piece *piece = class < POOL_CLASSES ? pool->free[class] : NULL;
-    if (piece != NULL) {
-        pool->free[class] = piece->as.next;
-    } else {
-        if (total > pool->bytes_max - pool->bytes) pool_make_room(pool, total);
+    struct pool_piece *piece = class < POOL_CLASSES ? pool_reuse(pool, class) : NULL;
+    if (piece == NULL) {
+        if (total > pool->bytes_max) return NULL;
+        if (total > pool->bytes_max - pool->bytes) pool_make_room(pool, pool->bytes_max - total);
         if (total > pool->bytes_max - pool->bytes) return NULL;
         piece = malloc(total);
         if (piece == NULL) return NULL;
         pool->bytes += total;
+        if (pool->bytes > pool->peak_bytes) pool->peak_bytes = pool->bytes;
         piece->bytes = total;
     }
     piece->as.owner = budget;
@@ -131,8 +160,8 @@ void pool_give(struct pool_budget *budget, void *bytes)
         return;
     }
     size_t class = pool_class(piece->bytes);
-    piece->as.next = pool->free[class];
-    pool->free[class] = piece;
+    piece->as.next = pool->free[POOL_YOUNG][class];
+    pool->free[POOL_YOUNG][class] = piece;
 }
 
 void *pool_resize(struct pool_budget *budget, void *bytes, size_t count)

@@ -7,6 +7,7 @@
  *    connections together by the pool.
  * 2  Pieces of up to POOL_PIECE_BYTES_MAX go to free lists when they are given back, so that steady traffic
  *    allocates nothing. Larger pieces go back to the heap.
+ * 3  An owner that calls pool_age() and pool_release() gives the pieces back to the heap that traffic no longer needs.
  * Why: nghttp2 allocates a dozen small pieces for each request. A free list serves each of them in a few ns. */
 #ifndef LOCKSTEP_PROTO_POOL_H
 #define LOCKSTEP_PROTO_POOL_H
@@ -15,14 +16,17 @@
 #include <stddef.h>
 #include <stdint.h>
 
+enum { POOL_YOUNG, POOL_OLD, POOL_STALE, POOL_AGES };
 enum { POOL_CLASSES = 11, POOL_PIECE_BYTES_MIN = 64, POOL_PIECE_BYTES_MAX = 65536 };
 
 struct pool_piece;
 
 struct pool {
     size_t bytes_max;
-    size_t bytes; /* taken from the heap, including the free lists */
-    struct pool_piece *free[POOL_CLASSES];
+    size_t bytes;      /* taken from the heap, including the free lists */
+    size_t peak_bytes; /* the most `bytes` since pool_age() */
+    /* Pieces that were given back since pool_age(), before that, and before the previous pool_age(). */
+    struct pool_piece *free[POOL_AGES][POOL_CLASSES];
     struct pool *whole; /* not NULL: this pool is a part of that pool, and only counts the pieces in use */
 };
 
@@ -40,6 +44,12 @@ void pool_open_part(struct pool *part, struct pool *whole, size_t bytes_max);
 void pool_budget_move(struct pool_budget *budget, struct pool *part);
 /* All pieces must have been given back. */
 void pool_close(struct pool *pool);
+
+/* Mark the free pieces that nobody has taken since the previous call as stale. O(1).
+ * Source: the victim cache of Go's sync.Pool. */
+void pool_age(struct pool *pool);
+/* Give stale pieces back to the heap, until they amount to bytes_max. */
+void pool_release(struct pool *pool, size_t bytes_max);
 
 /* Returns NULL if the budget, the pool or the host has no memory. The memory is 16-byte aligned and not cleared. */
 void *pool_take(struct pool_budget *budget, size_t bytes);

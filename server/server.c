@@ -106,14 +106,15 @@ static uint32_t process_prepare(const struct server_options *options)
     (void)sigaction(SIGPIPE, &ignore, NULL);
     struct rlimit files;
     if (getrlimit(RLIMIT_NOFILE, &files) != 0) return connections;
-    rlim_t wanted = connections + besides;
+    rlim_t wanted = connections + FRONT_SPARE(connections) + besides;
     if (files.rlim_cur >= wanted) return connections;
     rlim_t before = files.rlim_cur;
     files.rlim_cur = wanted < files.rlim_max ? wanted : files.rlim_max;
     if (setrlimit(RLIMIT_NOFILE, &files) != 0) files.rlim_cur = before;
     if (files.rlim_cur >= wanted) return connections;
     bool few = files.rlim_cur < 2 * besides;
-    return (uint32_t)(few ? files.rlim_cur / 2 : files.rlim_cur - besides);
+    uint32_t sockets = (uint32_t)(few ? files.rlim_cur / 2 : files.rlim_cur - besides);
+    return MIN(connections, sockets - MIN(FRONT_SPARE(sockets), sockets / 2));
 }
 
 /* --- turns --- */

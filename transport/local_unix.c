@@ -37,9 +37,9 @@ enum {
     LATE_MS = 100,         /* a timer that is later than this means that this process was stopped */
     LISTEN_PAUSE_MS = 100, /* after accept() failed for want of descriptors */
     ACCEPTS_A_TURN_MAX = 16,
-    BELLS_MAX = 64,   /* most unread bells; an honest process needs only one */
-    BELLS_QUICK = 16, /* bells in a millisecond, after which all unread bells are counted */
-    BACKLOG = 64,
+    BELLS_MAX = 64,                         /* most unread bells; an honest process needs only one */
+    BELLS_QUICK = 16,                       /* bells in a millisecond, after which all unread bells are counted */
+    BACKLOG = 4096,                         /* any user can connect, and is refused only after accept() */
     PLACES_MAX = 2 * LOCAL_CONNECTIONS_MAX, /* as many again for connections that close in this turn */
 };
 
@@ -203,6 +203,10 @@ static void place_greeted(struct place *place)
 
 /* --- accepted --- */
 
+static void place_hello(struct place *place);
+
+/* The oldest stranger makes room. A handshake that has come meanwhile is served, because a crowd that is accepted in
+ * the same turn must not cost an honest process its place. */
 static void unix_strangers_crowd_out(struct unix_link *link)
 {
     struct place *oldest = NULL;
@@ -212,7 +216,8 @@ static void unix_strangers_crowd_out(struct unix_link *link)
         if (oldest == NULL || place->deadline_ms < oldest->deadline_ms) oldest = place;
     }
     lk_assert(oldest != NULL);
-    place_lost(oldest, "");
+    place_hello(oldest);
+    if (oldest->state == PLACE_STRANGER) place_lost(oldest, "");
 }
 
 static void unix_accept_all(struct unix_link *link)

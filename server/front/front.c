@@ -3,10 +3,11 @@
  * limit.
  * Thread: loop. Owns: the sockets, and the pool for all memory that clients use.
  *
- *   accept -> NEW ---------------------------> SNIFFING -> GRPC (grpc_conn)    -> flushed every turn -> closed
- *                 -> WAITING -> HANDSHAKE -+->          -> HTTP1 (http_answer) ->
- *                    (TLS, gate.h)         +-> REFUSED
+ *   accept -> NEW -> WAITING -+---------------> SNIFFING -> GRPC (grpc_conn)    -> flushed every turn -> closed
+ *             (strangers.h)   +-> HANDSHAKE -+->         -> HTTP1 (http_answer) ->
+ *                                 (gate.h)   +-> REFUSED
  *
+ *   - F11: a connection is a stranger until connection_admit() counts the connection for a client.
  *   - O6: a connection of the monitor port is HTTP1 from the start, so it reaches neither TLS nor gRPC.
  *   - Input goes through the codec at once. The codec's callbacks copy commands into the node's open block;
  *     consensus starts later, in the node's turn. All output is written by front_flush(), once a turn.
@@ -23,10 +24,13 @@
 #include "server/front/front.h"
 
 #include <errno.h>
+#include <malloc.h>
 #include <netdb.h>
+#include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/text.h"
@@ -34,7 +38,12 @@
 #include "server/front/front_internal.h"
 #include "transport/tcp.h"
 
-enum { BACKLOG = 4096, SCAN_MS = 1000, KEEPALIVE_SECONDS = 60, REFUSALS_QUIET_MS = 10000 };
+enum { BACKLOG = 4096, SCAN_MS = 1000, KEEPALIVE_SECONDS = 60, REFUSALS_QUIET_MS = 10000, MONITOR_DEFER_SECONDS = 3 };
+enum {
+    RELEASE_BYTES_PER_TICK = 4 << 20, /* limits the pause of the loop */
+    TRIM_BYTES_MIN = 2 << 20,
+    CONNECTION_HEAP_BYTES = 32 << 10, /* about what a connection with TLS takes besides the pool */
+};
 
 uint64_t front_now_ns(const struct front *front)
 {
@@ -91,6 +100,7 @@ static void front_connection_close(struct connection *connection)
     grpc_conn_close(connection->grpc); /* cancels the connection's calls */
     connection->grpc = NULL;
     gate_leave(connection);
+    strangers_remove(connection);
     pool_give(&connection->budget, connection->in);
     pool_give(&connection->budget, connection->http.bytes);
     lk_assert(connection->held.bytes == 0 && connection->answers.bytes == 0);
@@ -99,7 +109,7 @@ static void front_connection_close(struct connection *connection)
     LIST_REMOVE(connection, link);
     if (connection->port == PORT_MONITOR)
         TAILQ_REMOVE(&front->monitors, connection, monitor_link);
-    else
+    else if (connection->share != NULL && !connection->share->is_of_strangers)
         front->connection_count--;
     uv_close((uv_handle_t *)&connection->tcp, on_connection_closed);
 }
@@ -139,7 +149,7 @@ static bool grpc_begin(struct connection *connection)
                                             .untouched = {grpc_text("lockstep-outcome"), grpc_text("not-appended")}};
     connection->kind = CONNECTION_GRPC;
     connection->active_ns = front_now_ns(front);
-    if (grpc_conn_open(&connection->share->memory, &limits, &service_ops, connection, &connection->grpc) != 0)
+    if (grpc_conn_open(connection->budget.pool, &limits, &service_ops, connection, &connection->grpc) != 0)
         return false;
     if (front->stopping) grpc_conn_drain(connection->grpc);
     connection_touch(connection);
@@ -239,6 +249,11 @@ static bool sniff(struct connection *connection, const uint8_t *bytes, size_t n)
         return true;
     case SNIFF_HTTP2: break;
     }
+    /* F4: where plain text has permissions, the preface of HTTP/2 is all that a client can show. */
+    if (connection->stranger.is_listed && gate_rights(connection) != 0 && !connection_admit(connection, NULL)) {
+        front_connection_close(connection);
+        return true;
+    }
     return grpc_begin(connection) && reading_adjust(connection);
 }
 
@@ -267,7 +282,10 @@ static bool records_take(struct connection *connection, const uint8_t *bytes, si
     struct front *front = connection->front;
     int rc = tls_decrypt(connection->tls, &(struct tls_input){bytes, n}, front->decrypted, sizeof front->decrypted, &n);
     const char *why = tls_why(connection->tls);
-    if (tls_has_output(connection->tls)) connection_touch(connection);
+    if (tls_has_output(connection->tls)) {
+        strangers_note_answer(connection);
+        connection_touch(connection);
+    }
     if (connection->kind == CONNECTION_HANDSHAKE) {
         if (why != NULL) gate_refuse(connection, why);
         if (!tls_is_ready(connection->tls)) return true;
@@ -278,21 +296,34 @@ static bool records_take(struct connection *connection, const uint8_t *bytes, si
     return true;
 }
 
-/* F1: tell TLS from plain text. The byte stays in the socket, so a waiting handshake needs no memory. */
-static void first_byte_peek(struct connection *connection)
+/* F2: whether the first TLS record is complete. If not, the kernel stays silent about the socket until the record is
+ * complete. A second report without the record means that the socket has ended, which the handshake will find. */
+static bool first_record_has_come(struct connection *connection, int fd, const uint8_t *bytes, ssize_t n)
+{
+    enum { HEADER_BYTES = 5 };
+    int awaited = HEADER_BYTES + (n < HEADER_BYTES ? 0 : MIN(bytes[3] << 8 | bytes[4], TLS_RECORD_BYTES));
+    bool has_come = n >= awaited || awaited == connection->stranger.bytes_awaited;
+    if (has_come && connection->stranger.bytes_awaited == 0) return true;
+    connection->stranger.bytes_awaited = has_come ? 1 : awaited;
+    return setsockopt(fd, SOL_SOCKET, SO_RCVLOWAT, &connection->stranger.bytes_awaited, sizeof(int)) != 0 || has_come;
+}
+
+/* F1: tell TLS from plain text. The bytes stay in the socket, so a waiting stranger needs no memory. */
+static void first_bytes_peek(struct connection *connection)
 {
     uv_os_fd_t fd;
-    uint8_t first;
+    uint8_t *bytes = connection->front->in;
     if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0) return;
-    ssize_t n = recv(fd, &first, 1, MSG_PEEK | MSG_DONTWAIT);
+    ssize_t n = recv(fd, bytes, FRONT_IN_BYTES, MSG_PEEK | MSG_DONTWAIT);
     if (n < 0 && errno == EAGAIN) return;
-    if (n <= 0 || first != TLS_FIRST_BYTE) {
-        connection->kind = CONNECTION_SNIFFING;
-    } else if (connection->front->options.tls != NULL) {
-        gate_enqueue(connection);
-    } else {
+    connection->stranger.speaks_tls = n > 0 && bytes[0] == TLS_FIRST_BYTE;
+    if (n <= 0) {
+        connection->kind = CONNECTION_SNIFFING; /* the next read ends the connection */
+    } else if (connection->stranger.speaks_tls && connection->front->options.tls == NULL) {
         (void)send(fd, PLAIN_ANSWER_TO_TLS, sizeof PLAIN_ANSWER_TO_TLS - 1, MSG_NOSIGNAL | MSG_DONTWAIT);
         gate_refuse(connection, TLS_WHY_TLS_CAME);
+    } else if (!connection->stranger.speaks_tls || first_record_has_come(connection, fd, bytes, n)) {
+        strangers_enqueue(connection);
     }
 }
 
@@ -301,7 +332,7 @@ static void on_read_buffer(uv_handle_t *handle, size_t suggested, uv_buf_t *ret)
     (void)suggested;
     struct connection *connection = handle->data;
     struct front *front = connection->front;
-    if (connection->kind == CONNECTION_NEW) first_byte_peek(connection);
+    if (connection->kind == CONNECTION_NEW) first_bytes_peek(connection);
     /* F2: a handshake is slow, so it runs in its address's turn. */
     bool later = connection->kind <= CONNECTION_HANDSHAKE || turn_is_over(front);
     /* The buffer is free again before the next read. An empty buffer makes libuv read nothing and report UV_ENOBUFS. */
@@ -312,7 +343,7 @@ static void on_read(uv_stream_t *stream, ssize_t n, const uv_buf_t *buffer)
 {
     struct connection *connection = stream->data;
     struct front *front = connection->front;
-    if (n == UV_ENOBUFS && connection->kind == CONNECTION_NEW) return; /* no byte has come yet */
+    if (n == UV_ENOBUFS && connection->kind == CONNECTION_NEW) return; /* too few bytes have come */
     if (n == UV_ENOBUFS) {
         connection->unread = connection->paused = true;
         uv_read_stop(stream);
@@ -397,6 +428,7 @@ static void connection_linger(struct connection *connection)
 {
     uv_os_fd_t fd;
     gate_leave(connection);
+    strangers_release(connection);
     if (uv_fileno((uv_handle_t *)&connection->tcp, &fd) == 0) (void)shutdown(fd, SHUT_WR);
 }
 
@@ -475,7 +507,7 @@ static bool connection_is_idle(const struct connection *connection)
 /* Flush dirty connections until the turn's time is used up. Each client pays for the time of its connections. */
 static void connections_serve(struct front *front)
 {
-    if (TAILQ_EMPTY(&front->shares.due)) return;
+    if (!shares_are_due(&front->shares)) return;
     struct connection *connection;
     uint64_t now_ns = front->begun_ns = uv_hrtime();
     while (now_ns - front->begun_ns < front->options.turn_ns_max &&
@@ -490,15 +522,14 @@ static void connections_serve(struct front *front)
             share_enqueue(connection, QUEUE_IDLE);
         uint64_t before_ns = now_ns;
         now_ns = uv_hrtime();
-        connection->share->credit_ns -= (int64_t)(now_ns - before_ns);
+        share_charge(&front->shares, connection->share, (int64_t)(now_ns - before_ns));
     }
 }
 
 /* ---- accepting ---- */
 
-/* Close an idle connection for the sake of a new connection. GOAWAY tells the client that a call which is on its way was
- * not begun. */
-static void connection_evict(struct connection *connection)
+/* GOAWAY tells the client that a call which is on its way was not begun. */
+void connection_evict(struct connection *connection)
 {
     connection->front->counters.replaced++;
     if (connection->grpc != NULL) {
@@ -517,11 +548,14 @@ static void connection_log_refusal(struct front *front, const char *why)
     front->options.log(front->options.log_context, NODE_LOG_WARN, "front", why);
 }
 
-/* Count a connection for this client, and make room for the connection. ret  false: close the connection */
-static bool connection_admit(struct connection *connection, const char *client, bool is_named)
+bool connection_admit(struct connection *connection, const char *name)
 {
     struct front *front = connection->front;
-    if (!share_join(connection, client, is_named)) return false;
+    if (!share_join(connection, name != NULL ? name : connection->share->client,
+                    name != NULL ? SHARE_OF_NAME : SHARE_OF_ADDRESS))
+        return false;
+    front->connection_count++;
+    connection_touch(connection);
     bool is_over_share = connection->share->used[SHARE_CONNECTIONS] > share_limit(front, SHARE_CONNECTIONS);
     if (!is_over_share && front->connection_count <= front->options.connections_max) return true;
     struct connection *idle = is_over_share ? TAILQ_FIRST(&connection->share->idle) : TAILQ_FIRST(&front->shares.idle);
@@ -534,46 +568,48 @@ static bool connection_admit(struct connection *connection, const char *client, 
     return idle != NULL;
 }
 
-bool connection_name(struct connection *connection, const char *name)
-{
-    if (!connection_admit(connection, name, true)) return false;
-    connection_touch(connection);
-    return true;
-}
-
-static bool connection_admit_by_address(struct connection *connection)
+/* Accept the connection, and fill its `address`. */
+static bool connection_accept(struct connection *connection, uv_stream_t *listener, char ret_host[INET6_ADDRSTRLEN])
 {
     struct sockaddr_storage address;
     int bytes = sizeof address;
-    char host[INET6_ADDRSTRLEN];
+    if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0) return false;
     if (uv_tcp_getpeername(&connection->tcp, (struct sockaddr *)&address, &bytes) != 0) return false;
-    if (uv_ip_name((struct sockaddr *)&address, host, sizeof host) != 0) return false;
+    if (uv_ip_name((struct sockaddr *)&address, ret_host, INET6_ADDRSTRLEN) != 0) return false;
     bool is_v6 = address.ss_family == AF_INET6;
     uint16_t port = is_v6 ? ((struct sockaddr_in6 *)&address)->sin6_port : ((struct sockaddr_in *)&address)->sin_port;
-    snprintf(connection->address, sizeof connection->address, is_v6 ? "[%s]:%d" : "%s:%d", host, ntohs(port));
-    return connection_admit(connection, host, false);
+    snprintf(connection->address, sizeof connection->address, is_v6 ? "[%s]:%d" : "%s:%d", ret_host, ntohs(port));
+    return true;
 }
 
 static bool connection_accept_client(struct connection *connection, uv_stream_t *listener)
 {
-    connection->front->connection_count++;
-    if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0 || !connection_admit_by_address(connection))
+    char host[INET6_ADDRSTRLEN];
+    if (!connection_accept(connection, listener, host) || !share_join(connection, host, SHARE_OF_STRANGERS))
         return false;
-    share_enqueue(connection, QUEUE_IDLE);
+    strangers_add(connection);
     connection->front->counters.accepted++;
     return true;
 }
 
-/* O6: the oldest connection makes room, busy or not, so that nobody keeps a probe out by holding connections. */
+/* O6: the oldest connection makes room, busy or not, so that nobody keeps a probe out by holding connections. A host
+ * with more than a quarter of the connections replaces its own. */
 static bool connection_accept_monitor(struct connection *connection, uv_stream_t *listener)
 {
     struct front *front = connection->front;
+    char host[INET6_ADDRSTRLEN];
     connection->kind = CONNECTION_HTTP1;
     share_join_monitor(connection);
     TAILQ_INSERT_TAIL(&front->monitors, connection, monitor_link);
-    if (connection->share->used[SHARE_CONNECTIONS] > FRONT_MONITOR_CONNECTIONS_MAX)
-        front_connection_close(TAILQ_FIRST(&front->monitors));
-    return uv_accept(listener, (uv_stream_t *)&connection->tcp) == 0;
+    if (!connection_accept(connection, listener, host)) return false;
+    if (connection->share->used[SHARE_CONNECTIONS] <= FRONT_MONITOR_CONNECTIONS_MAX) return true;
+    size_t host_bytes = (size_t)(strrchr(connection->address, ':') + 1 - connection->address);
+    struct connection *oldest_own = NULL;
+    unsigned own = 0;
+    for (struct connection *c = TAILQ_FIRST(&front->monitors); c != connection; c = TAILQ_NEXT(c, monitor_link))
+        if (strncmp(c->address, connection->address, host_bytes) == 0 && own++ == 0) oldest_own = c;
+    front_connection_close(own > FRONT_MONITOR_CONNECTIONS_MAX / 4 ? oldest_own : TAILQ_FIRST(&front->monitors));
+    return true;
 }
 
 /* U8: the kernel names the client's user. Root could become the node's user anyway. Other users get no place. */
@@ -582,16 +618,13 @@ static bool connection_accept_own(struct connection *connection, uv_stream_t *li
     struct ucred client;
     socklen_t bytes = sizeof client;
     uv_os_fd_t fd;
-    connection->front->connection_count++;
     connection->kind = CONNECTION_SNIFFING;
     if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0 ||
         uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0 ||
         getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &client, &bytes) != 0 || (client.uid != geteuid() && client.uid != 0))
         return false;
     snprintf(connection->address, sizeof connection->address, "user %u, process %d", client.uid, client.pid);
-    if (!connection_admit(connection, "unix", false)) return false;
-    share_enqueue(connection, QUEUE_IDLE);
-    return true;
+    return share_join(connection, "unix", SHARE_OF_STRANGERS) && connection_admit(connection, NULL);
 }
 
 static const struct {
@@ -689,6 +722,21 @@ static void look_at(struct connection *connection, uint64_t now_ns)
     }
 }
 
+/* Z7: age the free lists, and give free memory back to the system after a peak. free() alone returns only the end of
+ * the heap. Call once a second. */
+static void front_memory_return(struct front *front)
+{
+    struct pool *pool = &front->pool, *monitor = &front->shares.monitor.memory;
+    size_t others = (size_t)(front->connection_count + front->strangers.slots_used) * CONNECTION_HEAP_BYTES;
+    size_t bytes = others + pool->bytes + monitor->bytes;
+    front->heap_peak_bytes = MAX(front->heap_peak_bytes, others + pool->peak_bytes + monitor->peak_bytes);
+    pool_age(pool);
+    pool_age(monitor);
+    if (front->heap_peak_bytes - bytes < TRIM_BYTES_MIN) return;
+    front->heap_peak_bytes = bytes;
+    (void)malloc_trim(0);
+}
+
 static void on_tick(uv_timer_t *timer)
 {
     struct front *front = timer->data;
@@ -696,8 +744,11 @@ static void on_tick(uv_timer_t *timer)
     service_tick(front, now_ns);
     front->watchers.tick_ns = now_ns;
     front->changed |= !LIST_EMPTY(&front->watches); /* a leader may become writable without a change of role */
+    pool_release(&front->pool, RELEASE_BYTES_PER_TICK);
+    pool_release(&front->shares.monitor.memory, RELEASE_BYTES_PER_TICK);
     if (now_ns - front->scanned_ns < (uint64_t)SCAN_MS * FRONT_MS) return;
     front->scanned_ns = now_ns;
+    front_memory_return(front);
     gate_warn(front);
     audit_second(&front->audit);
     for (struct connection *next, *c = LIST_FIRST(&front->connections); c != NULL; c = next) {
@@ -782,6 +833,14 @@ static void on_front_handle_closed(uv_handle_t *handle)
     front_handle_closed(handle->data);
 }
 
+/* O6: the kernel keeps a connection until its first bytes have come, so a probe gets its place together with its request. */
+static void listener_await_requests(uv_tcp_t *listener)
+{
+    uv_os_fd_t fd;
+    if (uv_fileno((uv_handle_t *)listener, &fd) == 0)
+        (void)setsockopt(fd, IPPROTO_TCP, TCP_DEFER_ACCEPT, &(int){MONITOR_DEFER_SECONDS}, sizeof(int));
+}
+
 static int bind_to(struct front *front, enum port_kind kind, const char *address, char *why, size_t why_room)
 {
     const char *name = port_kinds[kind].name;
@@ -801,6 +860,7 @@ static int bind_to(struct front *front, enum port_kind kind, const char *address
     int rc = uv_tcp_bind(listener, found->ai_addr, 0);
     freeaddrinfo(found);
     if (rc == 0) rc = uv_listen((uv_stream_t *)listener, BACKLOG, on_connection);
+    if (rc == 0 && kind == PORT_MONITOR) listener_await_requests(listener);
     if (rc == 0) return 0;
     (void)snprintf(why, why_room, "%s address %s: cannot listen: %s; ", name, address, uv_strerror(rc));
     if (rc == UV_EADDRINUSE)
@@ -845,7 +905,7 @@ int front_open(const struct front_options *options, struct front **ret, char *wh
     defaults(&front->options);
     TAILQ_INIT(&front->watchers.queues[false]);
     TAILQ_INIT(&front->watchers.queues[true]);
-    TAILQ_INIT(&front->gate.waiting);
+    strangers_open(&front->strangers);
     TAILQ_INIT(&front->monitors);
     TAILQ_INIT(&front->waiting);
     audit_open(front);
@@ -906,8 +966,8 @@ void front_flush(struct front *front)
     connections_serve(front);
     bool offered = ports_catch_up(front);
     front->begun_ns = 0; /* the next read starts the time for reading */
-    gate_admit(front);
-    if (!TAILQ_EMPTY(&front->shares.due) || watchers_wait || offered)
+    strangers_seat(front);
+    if (shares_are_due(&front->shares) || watchers_wait || offered)
         uv_idle_start(&front->busy, on_busy);
     else
         uv_idle_stop(&front->busy);
@@ -937,7 +997,7 @@ uint32_t front_connection_count(const struct front *front)
 
 bool front_drained(const struct front *front)
 {
-    if (front->works_waiting > 0 || !TAILQ_EMPTY(&front->shares.due)) return false;
+    if (front->works_waiting > 0 || shares_are_due(&front->shares)) return false;
     for (const struct connection *c = LIST_FIRST(&front->connections); c != NULL; c = LIST_NEXT(c, link))
         if (has_output(c)) return false;
     return true;

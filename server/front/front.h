@@ -24,6 +24,8 @@
 struct front;
 
 enum { FRONT_MONITOR_CONNECTIONS_MAX = 64 };
+/* F11: how many connections of strangers there may be beyond connections_max. */
+#define FRONT_SPARE(connections_max) ((connections_max) / 16 + 8)
 
 /* The files of a support bundle that only the process around the front can write. */
 enum front_file { FRONT_FILE_LOG, FRONT_FILE_SETTINGS, FRONT_FILE_SYSTEM, FRONT_FILES };
@@ -32,7 +34,7 @@ struct front_options {
     uv_loop_t *loop;
     const char *listen;              /* HOST:PORT to bind */
     const char *listen_monitor;      /* O6: the same for the monitor port; NULL: there is none */
-    uint32_t connections_max;        /* a further connection replaces an idle connection, or is closed at once */
+    uint32_t connections_max;        /* of clients; a further connection replaces an idle one, or is closed */
     uint32_t share_percent;          /* how much of the node's room a single client may use; 0: 100 */
     uint32_t grpc_message_bytes_max; /* larger messages get RESOURCE_EXHAUSTED, before memory is allocated */
     uint32_t http_body_bytes_max;    /* a larger answer becomes the status 500; 0: 4 MiB */

@@ -112,7 +112,7 @@ static bool http_is_rebound(const struct connection *connection, const struct ht
            http1_host_is_public(request);
 }
 
-static void http_serve(struct connection *connection, const struct http1_request *request, struct http_response *ret)
+static void http_serve(struct connection *connection, struct http1_request *request, struct http_response *ret)
 {
     const struct http_route *route = http_route_find(request);
     if (route == NULL) {
@@ -128,6 +128,9 @@ static void http_serve(struct connection *connection, const struct http1_request
         http_refuse(ret, 403,
                     "this port is for this computer alone; ask for localhost or an address, not for a public "
                     "name (a proxy must send Host: localhost)");
+    } else if (route->right != 0 && connection->stranger.is_listed && !connection_admit(connection, NULL)) {
+        http_refuse(ret, 503, "all connections are in use; try again, or ask the port that listen_monitor opens");
+        request->keep_alive = false;
     } else {
         ret->status = route->handler(connection->front, request, &ret->body);
         ret->content_type = ret->status == 200 ? route->content_type : HTTP_TEXT;

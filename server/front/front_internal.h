@@ -18,6 +18,7 @@
 #include "server/front/front.h"
 #include "server/front/gate.h"
 #include "server/front/shares.h"
+#include "server/front/strangers.h"
 
 enum {
     FRONT_MS = 1000000,                /* ns */
@@ -54,8 +55,8 @@ struct batch;
 
 /* front.c has the diagram. */
 enum connection_kind {
-    CONNECTION_NEW,     /* the first byte will tell TLS from plain text */
-    CONNECTION_WAITING, /* for a place among the handshakes */
+    CONNECTION_NEW,     /* the first byte, or the rest of the first TLS record, is still to come */
+    CONNECTION_WAITING, /* for a slot (strangers.h) */
     CONNECTION_HANDSHAKE,
     CONNECTION_REFUSED,  /* the handshake has failed; input is dropped */
     CONNECTION_SNIFFING, /* the first plain text will tell gRPC from HTTP/1.1 */
@@ -101,6 +102,7 @@ struct connection {
     char address[64];  /* the client's HOST:PORT; on the Unix socket, its user and process */
     struct tls *tls;   /* NULL: plain text */
     struct gate_pass pass;
+    struct stranger stranger;
     struct grpc_conn *grpc;
     struct http_output http;
     uint8_t *in; /* input that was read and not handled yet; memory of the pool */
@@ -224,10 +226,11 @@ struct front {
     struct node *node; /* NULL before front_attach() */
     struct pool pool;
     struct shares shares;
+    struct strangers strangers;
     struct gate gate;
     struct audit audit;
     LIST_HEAD(, connection) connections, closed;
-    uint32_t connection_count;                     /* of the client port */
+    uint32_t connection_count;                     /* of clients, without strangers and the monitor port */
     TAILQ_HEAD(, connection) monitors;             /* the connections of the monitor port, the oldest first */
     struct call_list calls[FRONT_TICKS_AHEAD_MAX]; /* calls with a deadline, by its tick: waiting calls cost no time */
     uint64_t ticked;                               /* the last tick that was checked */
@@ -241,6 +244,7 @@ struct front {
     uint8_t health[3]; /* the last status sent to watchers, by service */
     bool changed;      /* the node's status may have changed: tell the watchers at the next flush */
     uint64_t scanned_ns;
+    size_t heap_peak_bytes;   /* see front_memory_return() */
     uint64_t history_base;    /* see view_history(); 0: not chosen yet */
     uint64_t support_next_ns; /* Support is refused before this time */
     char code_line[256];      /* U8: the last log line about a request to run code, and the request's ticket */
@@ -258,9 +262,11 @@ struct front {
 uint64_t front_now_ns(const struct front *front);
 void front_handle_closed(struct front *front);        /* may free a closing front */
 void connection_touch(struct connection *connection); /* flush the connection in the next turn */
-/* Count the connection for the client with this name instead of its address. Call this after the handshake, before any
- * request is read. May close an idle connection of that client. Returns false if the connection must be closed. */
-bool connection_name(struct connection *connection, const char *name);
+/* Turn a stranger into a connection of the client with this name; NULL = of the client that has only its address. Call
+ * this before any call opens. May close an idle connection. Returns false if the connection must be closed. */
+bool connection_admit(struct connection *connection, const char *name);
+/* Close an idle connection or a stranger for the sake of another connection. */
+void connection_evict(struct connection *connection);
 /* The node has finished a request of this connection. Frees a closed connection after its last request. */
 void connection_answered(struct connection *connection);
 

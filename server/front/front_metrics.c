@@ -294,6 +294,7 @@ static void observer_metrics(const struct front *front, struct buffer *to)
 static void client_metrics(struct front *front, struct buffer *to)
 {
     const struct front_counters *c = &front->counters;
+    gauge(to, "client_strangers", "Connections that are not yet known to belong to a client.", front->strangers.count);
     gauge(to, "client_connections", "Open client connections.", front->connection_count);
     gauge(to, "client_calls", "Open gRPC calls.", front->call_count);
     gauge(to, "client_memory_bytes", "Memory that clients hold.", front->pool.bytes);

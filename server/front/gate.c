@@ -21,68 +21,39 @@ enum {
 
 /* --- handshakes --- */
 
-void gate_enqueue(struct connection *connection)
+static void gate_move_on(struct connection *connection, enum connection_kind next)
 {
     struct gate *gate = &connection->front->gate;
-    connection->kind = CONNECTION_WAITING;
-    TAILQ_INSERT_TAIL(&gate->waiting, connection, pass.link);
-    gate->changed = true;
-}
-
-/* Give up the connection's place among the waiting or running handshakes. */
-static void gate_release(struct connection *connection, enum connection_kind next)
-{
-    struct gate *gate = &connection->front->gate;
-    if (connection->kind == CONNECTION_WAITING) TAILQ_REMOVE(&gate->waiting, connection, pass.link);
-    if (connection->kind == CONNECTION_HANDSHAKE) {
-        gate->handshakes--;
-        connection->share->handshakes--;
-        gate->changed = true;
-    }
+    if (connection->kind == CONNECTION_HANDSHAKE) gate->handshakes--;
+    if (next == CONNECTION_HANDSHAKE) gate->handshakes++;
     connection->kind = next;
     connection->active_ns = front_now_ns(connection->front);
     connection_touch(connection);
 }
 
-static void gate_begin(struct connection *connection)
+void gate_begin(struct connection *connection)
 {
-    struct front *front = connection->front;
-    gate_release(connection, CONNECTION_HANDSHAKE);
-    front->gate.handshakes++;
-    connection->share->handshakes++;
-    if (tls_open(front->options.tls->context, TLS_CLIENT_PORT, NULL, &connection->tls) != 0)
+    gate_move_on(connection, CONNECTION_HANDSHAKE);
+    if (tls_open(connection->front->options.tls->context, TLS_CLIENT_PORT, NULL, &connection->tls) != 0)
         gate_refuse(connection, "this node is out of memory");
-}
-
-/* F2: an address gets another place only while more places are free than the address has.
- * Source: dynamic thresholds (Choudhury and Hahne, IEEE/ACM Transactions on Networking, 1998). */
-void gate_admit(struct front *front)
-{
-    struct gate *gate = &front->gate;
-    if (!gate->changed) return;
-    gate->changed = false;
-    for (struct connection *next, *connection = TAILQ_FIRST(&gate->waiting); connection != NULL; connection = next) {
-        next = TAILQ_NEXT(connection, pass.link);
-        if (connection->share->handshakes < GATE_HANDSHAKES_MAX - gate->handshakes) gate_begin(connection);
-    }
 }
 
 bool gate_welcome(struct connection *connection)
 {
     const struct holder *holder = tls_other(connection->tls);
     int64_t expires_s = tls_expires_s(connection->tls);
-    gate_release(connection, CONNECTION_SNIFFING);
+    gate_move_on(connection, CONNECTION_SNIFFING);
     connection->front->counters.handshakes++;
     /* F6: a client that returns with the same certificate is asked again after half of the remaining time. */
     connection->pass.renew_s = expires_s - MIN(GATE_RENEW_S, (expires_s - time(NULL)) / 2);
-    return holder->kind != HOLDER_CLIENT || connection_name(connection, holder->name);
+    return holder->kind != HOLDER_CLIENT || connection_admit(connection, holder->name);
 }
 
 void gate_refuse(struct connection *connection, const char *why)
 {
     struct front *front = connection->front;
     char text[TLS_WHY_BYTES_MAX + 128];
-    gate_release(connection, CONNECTION_REFUSED);
+    gate_move_on(connection, CONNECTION_REFUSED);
     front->counters.handshakes_failed++;
     audit_refusal(connection, "handshake", GRPC_UNAUTHENTICATED, why);
     if (front_now_ns(front) < front->gate.quiet_until_ns) return;
@@ -93,7 +64,7 @@ void gate_refuse(struct connection *connection, const char *why)
 
 void gate_leave(struct connection *connection)
 {
-    if (connection->kind == CONNECTION_WAITING)
+    if (connection->kind == CONNECTION_WAITING && connection->stranger.speaks_tls)
         gate_refuse(connection, "the handshake could not begin, because too many others were running");
     else if (connection->kind == CONNECTION_HANDSHAKE)
         gate_refuse(connection, "the connection ended during the handshake; check the client's CA file, and that our "

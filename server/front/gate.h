@@ -1,10 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* gate.h - TLS and rights on the client port: which handshake may run, and what a connection may do, for how long.
+/* gate.h - TLS and rights on the client port: handshakes, and what a connection may do, for how long.
  * Thread: loop. front.c does the reading and writing. The rules F1 to F9 are worded in docs/security.md. */
 #ifndef LOCKSTEP_SERVER_FRONT_GATE_H
 #define LOCKSTEP_SERVER_FRONT_GATE_H
-
-#include <sys/queue.h>
 
 #include "proto/grpc.h"
 #include "proto/rpc.h"
@@ -16,22 +14,17 @@ struct connection;
 struct front;
 struct history_cursor;
 
-enum { GATE_HANDSHAKES_MAX = 64 };
-
 struct gate {
-    TAILQ_HEAD(, connection) waiting; /* for a handshake, the oldest first */
-    uint32_t handshakes;              /* running */
-    bool changed;                     /* a waiting handshake may be able to begin */
-    uint64_t quiet_until_ns;          /* no failed handshake is logged before this time */
-    int64_t warned_s;                 /* when the warnings were logged; 0 = there are none */
+    uint32_t handshakes;     /* running */
+    uint64_t quiet_until_ns; /* no failed handshake is logged before this time */
+    int64_t warned_s;        /* when the warnings were logged; 0 = there are none */
 };
 
 /* The gate's part of a connection. */
 struct gate_pass {
-    TAILQ_ENTRY(connection) link; /* in gate.waiting */
-    uint64_t generation;          /* of the [access] that the open calls were checked against */
-    int64_t renew_s;              /* when to ask the client for a new connection; INT64_MAX = never, or done */
-    unsigned invalid_seconds;     /* how long the certificate has been expired or untrusted */
+    uint64_t generation;      /* of the [access] that the open calls were checked against */
+    int64_t renew_s;          /* when to ask the client for a new connection; INT64_MAX = never, or done */
+    unsigned invalid_seconds; /* how long the certificate has been expired or untrusted */
 };
 
 struct gate_denial {
@@ -41,15 +34,13 @@ struct gate_denial {
 
 /* --- handshakes --- */
 
-/* Let a connection that begins with TLS wait for gate_admit(). */
-void gate_enqueue(struct connection *connection);
-/* Begin the waiting handshakes that have room now. Call once a turn. */
-void gate_admit(struct front *front);
+/* Begin the handshake of a stranger that has got a slot. */
+void gate_begin(struct connection *connection);
 /* The handshake is complete: count the connection for its client. Returns false if the connection must be closed. */
 bool gate_welcome(struct connection *connection);
 /* The handshake has failed: record the reason, and make the connection CONNECTION_REFUSED. */
 void gate_refuse(struct connection *connection, const char *why);
-/* Free the connection's codec and its place among the handshakes, if it has them. */
+/* End a running handshake, and free the connection's codec. */
 void gate_leave(struct connection *connection);
 
 /* --- rights --- */

@@ -54,7 +54,8 @@ void shares_open(struct front *front)
     };
     for (unsigned kind = 0; kind < SHARE_SESSIONS; kind++) front->shares.limits[kind] = share_of(front, wholes[kind]);
     memcpy(front->shares.wholes, wholes, sizeof wholes);
-    TAILQ_INIT(&front->shares.due);
+    TAILQ_INIT(&front->shares.due[false]);
+    TAILQ_INIT(&front->shares.due[true]);
     TAILQ_INIT(&front->shares.idle);
     TAILQ_INIT(&front->shares.monitor.dirty);
     pool_open(&front->shares.monitor.memory, SHARE_MONITOR_BYTES_MAX);
@@ -132,30 +133,35 @@ const char *share_name(const struct share *share)
 static int share_compare(const void *left, const void *right)
 {
     const struct share *a = left, *b = right;
+    if (a->is_of_strangers != b->is_of_strangers) return a->is_of_strangers - b->is_of_strangers;
     return a->is_named != b->is_named ? a->is_named - b->is_named : strcmp(a->client, b->client);
 }
 
 /* Find a client's share, or add it. Returns NULL without memory. */
-static struct share *share_find(struct front *front, const char *client, bool is_named)
+static struct share *share_find(struct front *front, const char *client, enum share_holder holder)
 {
     struct share *fresh = calloc(1, sizeof *fresh);
     if (fresh == NULL) return NULL;
     snprintf(fresh->client, sizeof fresh->client, "%s", client);
-    fresh->is_named = is_named;
+    fresh->is_named = holder == SHARE_OF_NAME;
+    fresh->is_of_strangers = holder == SHARE_OF_STRANGERS;
     pool_open_part(&fresh->memory, &front->pool, share_limit(front, SHARE_MEMORY));
     TAILQ_INIT(&fresh->dirty);
     TAILQ_INIT(&fresh->idle);
+    TAILQ_INIT(&fresh->strangers);
+    TAILQ_INIT(&fresh->waiting);
     struct share **found = tsearch(fresh, &front->shares.tree, share_compare);
     struct share *share = found != NULL ? *found : NULL;
     if (share != fresh) free(fresh);
     return share;
 }
 
-bool share_join(struct connection *connection, const char *client, bool is_named)
+bool share_join(struct connection *connection, const char *client, enum share_holder holder)
 {
     lk_assert(connection->grpc == NULL);
-    struct share *share = share_find(connection->front, client, is_named);
+    struct share *share = share_find(connection->front, client, holder);
     if (share == NULL) return false;
+    strangers_remove(connection);
     share->references++;
     share->used[SHARE_CONNECTIONS]++;
     pool_budget_move(&connection->budget, &share->memory);
@@ -223,6 +229,7 @@ static void share_rank(const void *tree_node, VISIT visit, void *context)
     if (visit != postorder && visit != leaf) return; /* an inner node is visited three times */
     struct share_ranking *ranking = context;
     struct share_use use = share_use_of(ranking->shares, *(struct share *const *)tree_node);
+    if (use.share->is_of_strangers) return;
     size_t at = ranking->count;
     while (at > 0 && share_use_exceeds(use, ranking->uses[at - 1])) at--;
     if (at == ranking->room) return;
@@ -244,12 +251,13 @@ void share_enqueue(struct connection *connection, enum connection_queue queue)
 {
     struct shares *all = &connection->front->shares;
     struct share *share = connection->share;
-    /* Idle connections make room for clients, and a connection of the monitor port has none of their room. */
-    if (queue == QUEUE_IDLE && connection->port == PORT_MONITOR) queue = QUEUE_NONE;
+    /* Idle connections make room for clients, and strangers and the monitor port have none of their room. */
+    if (queue == QUEUE_IDLE && (connection->port == PORT_MONITOR || share->is_of_strangers)) queue = QUEUE_NONE;
     if (connection->queue == queue) return;
+    struct share_list *due = &all->due[share->is_of_strangers];
     if (connection->queue == QUEUE_DIRTY) {
         TAILQ_REMOVE(&share->dirty, connection, share_link);
-        if (TAILQ_EMPTY(&share->dirty)) TAILQ_REMOVE(&all->due, share, link);
+        if (TAILQ_EMPTY(&share->dirty)) TAILQ_REMOVE(due, share, link);
     } else if (connection->queue == QUEUE_IDLE) {
         TAILQ_REMOVE(&share->idle, connection, share_link);
         TAILQ_REMOVE(&all->idle, connection, idle_link);
@@ -258,9 +266,9 @@ void share_enqueue(struct connection *connection, enum connection_queue queue)
     if (queue == QUEUE_DIRTY) {
         /* In front, so that a client uses its credit up even if its queue is often empty. */
         if (TAILQ_EMPTY(&share->dirty) && share->credit_ns > 0)
-            TAILQ_INSERT_HEAD(&all->due, share, link);
+            TAILQ_INSERT_HEAD(due, share, link);
         else if (TAILQ_EMPTY(&share->dirty))
-            TAILQ_INSERT_TAIL(&all->due, share, link);
+            TAILQ_INSERT_TAIL(due, share, link);
         TAILQ_INSERT_TAIL(&share->dirty, connection, share_link);
     } else if (queue == QUEUE_IDLE) {
         TAILQ_INSERT_TAIL(&share->idle, connection, share_link);
@@ -270,12 +278,28 @@ void share_enqueue(struct connection *connection, enum connection_queue queue)
 
 struct connection *shares_next(struct shares *shares)
 {
+    /* Z2: while clients wait, all strangers together get half of the time, however many addresses they have. */
+    bool strangers_go =
+        TAILQ_EMPTY(&shares->due[false]) || (!TAILQ_EMPTY(&shares->due[true]) && shares->strangers_lead_ns < 0);
+    struct share_list *due = &shares->due[strangers_go];
     struct share *share;
-    while ((share = TAILQ_FIRST(&shares->due)) != NULL && share->credit_ns <= 0) {
+    while ((share = TAILQ_FIRST(due)) != NULL && share->credit_ns <= 0) {
         if (share->credit_ns < -SHARE_DEBT_NS_MAX) share->credit_ns = -SHARE_DEBT_NS_MAX;
         share->credit_ns += SHARE_QUANTUM_NS;
-        TAILQ_REMOVE(&shares->due, share, link);
-        TAILQ_INSERT_TAIL(&shares->due, share, link);
+        TAILQ_REMOVE(due, share, link);
+        TAILQ_INSERT_TAIL(due, share, link);
     }
     return share != NULL ? TAILQ_FIRST(&share->dirty) : NULL;
+}
+
+void share_charge(struct shares *shares, struct share *share, int64_t spent_ns)
+{
+    int64_t lead_ns = shares->strangers_lead_ns + (share->is_of_strangers ? spent_ns : -spent_ns);
+    shares->strangers_lead_ns = MAX(-SHARE_QUANTUM_NS, MIN(lead_ns, SHARE_DEBT_NS_MAX));
+    share->credit_ns -= spent_ns;
+}
+
+bool shares_are_due(const struct shares *shares)
+{
+    return !TAILQ_EMPTY(&shares->due[false]) || !TAILQ_EMPTY(&shares->due[true]);
 }

@@ -8,6 +8,7 @@
 #include <sys/queue.h>
 
 #include "proto/pool.h"
+#include "server/front/strangers.h"
 
 struct connection;
 struct front;
@@ -27,23 +28,29 @@ enum share_kind {
     SHARE_NONE,
 };
 
+/* Whose connections a share counts. */
+enum share_holder { SHARE_OF_NAME, SHARE_OF_ADDRESS, SHARE_OF_STRANGERS };
+
 struct share {
     char client[SHARE_CLIENT_BYTES];
-    bool is_named;       /* false: `client` is an address */
-    uint32_t references; /* connections, including closed connections that wait for the node */
-    uint32_t handshakes; /* running TLS handshakes of an address */
+    bool is_named;        /* false: `client` is an address */
+    bool is_of_strangers; /* counts the strangers of the address, apart from its client */
+    uint32_t references;  /* connections, including closed connections that wait for the node */
     uint64_t used[SHARE_FORWARDS];
     struct pool memory;
-    TAILQ_HEAD(, connection) dirty, idle; /* the oldest first */
-    TAILQ_ENTRY(share) link;              /* in shares.due, while `dirty` has a connection */
-    int64_t credit_ns;                    /* time left until the next client is served */
+    TAILQ_HEAD(, connection) dirty, idle;      /* the oldest first */
+    TAILQ_ENTRY(share) link;                   /* in shares.due, while `dirty` has a connection */
+    int64_t credit_ns;                         /* time left until the next client is served */
+    struct connection_list strangers, waiting; /* for strangers.c; the stalest first */
+    TAILQ_ENTRY(share) waiting_link;
 };
 
 struct shares {
     void *tree;           /* of tsearch() */
     struct share monitor; /* O6: of all connections of the monitor port; not in the tree */
     uint64_t limits[SHARE_SESSIONS], wholes[SHARE_SESSIONS]; /* for one client, and for all together */
-    TAILQ_HEAD(, share) due;
+    TAILQ_HEAD(share_list, share) due[2];                    /* by is_of_strangers */
+    int64_t strangers_lead_ns;     /* how much more time the strangers have had than the clients */
     TAILQ_HEAD(, connection) idle; /* of all clients, the oldest first */
     uint64_t quiet_until_ns;       /* no refused connection is logged before this time */
     /* The client of the newest unary request, and until when that client and any other client count as asking. */
@@ -64,7 +71,7 @@ struct share_text {
 /* Call this when the front has its node. */
 void shares_open(struct front *front);
 /* Count a connection and its memory for this client, instead of its previous client. Returns false without memory. */
-bool share_join(struct connection *connection, const char *client, bool is_named);
+bool share_join(struct connection *connection, const char *client, enum share_holder holder);
 /* Count a new connection of the monitor port, whose memory is not a part of the clients' pool. */
 void share_join_monitor(struct connection *connection);
 /* Call this before a closed connection is freed. */
@@ -96,9 +103,12 @@ size_t shares_largest(const struct shares *shares, struct share_use *ret, size_t
 
 /* Move a connection to the end of a queue, unless the connection is in that queue already. O(1). */
 void share_enqueue(struct connection *connection, enum connection_queue queue);
-/* The dirty connection to serve next; NULL = there is none. The caller subtracts the time that it spends on the
- * connection from the credit_ns of the connection's share.
+/* The dirty connection to serve next; NULL = there is none. Call share_charge() afterwards.
  * Source: deficit round robin (Shreedhar and Varghese, SIGCOMM 1995). */
 struct connection *shares_next(struct shares *shares);
+/* Count the time that was spent on a connection of this share. */
+void share_charge(struct shares *shares, struct share *share, int64_t spent_ns);
+/* Whether any connection is dirty. */
+bool shares_are_due(const struct shares *shares);
 
 #endif

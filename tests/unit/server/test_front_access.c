@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_front_access.c - handshakes, rights and the audit log of the client port (F1 to F8), with a fake node. */
+#include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
@@ -20,6 +21,10 @@ static struct access_row ann;
 static struct access table = {.rows = &ann, .count = 1};
 static struct topics *topics;
 static unsigned lines_logged;
+static struct {
+    int fds[64];
+    unsigned count;
+} crowd;
 
 static void log_count(void *context, enum node_log_level level, const char *part, const char *text)
 {
@@ -34,6 +39,7 @@ static void set_up(void)
         (struct tls_policy){.context = certificates_context(&certificates, HOLDER_NODE, "n1"), .clients = TLS_REQUIRE};
     ann = (struct access_row){.name = "ann", .rights = RIGHTS_ALL};
     lines_logged = 0;
+    crowd.count = 0;
     rig_init(&rig);
     rig.tls = certificates_context(&certificates, HOLDER_CLIENT, "ann");
     rig.options.tls = &policy;
@@ -88,44 +94,130 @@ static unsigned lines_with(const char *name, const char *words)
 
 /* --- handshakes --- */
 
-static int handshake_stall(unsigned host)
+/* The ways to hold a connection without a certificate. */
+enum stall { STALL_SILENT, STALL_BYTE, STALL_HALF_HELLO, STALL_HELLO, STALL_HTTP, STALL_PREFACE, STALLS };
+
+/* The same ClientHello at every call, as a stranger would replay it. */
+static struct iovec client_hello(void)
 {
+    static uint8_t bytes[TLS_ENCRYPTED_BYTES(0)];
+    static size_t count;
+    struct tls *tls;
+    if (count > 0) return (struct iovec){bytes, count};
+    ck_assert_int_eq(tls_open(rig.tls, TLS_CLIENT_DIALS, NULL, &tls), 0);
+    count = tls_encrypt(tls, NULL, 0, bytes, sizeof bytes, &(size_t){0});
+    tls_close(tls);
+    return (struct iovec){bytes, count};
+}
+
+static int crowd_add(enum stall stall, unsigned host)
+{
+    static const char *const texts[] = {"", "\x16", NULL, NULL, "GET /", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"};
+    const struct iovec hello = client_hello();
+    size_t bytes = texts[stall] != NULL ? strlen(texts[stall]) : hello.iov_len / (stall == STALL_HELLO ? 1 : 2);
     rig.host = host;
-    int fd = rig_connect(&rig);
-    ck_assert_int_eq(send(fd, "\x16", 1, 0), 1);
+    int fd = crowd.fds[crowd.count++] = rig_connect(&rig);
+    ck_assert_int_eq(send(fd, texts[stall] != NULL ? texts[stall] : hello.iov_base, bytes, 0), (ssize_t)bytes);
     rig.host = 0;
+    rig_settle(&rig);
     return fd;
 }
 
-START_TEST(stalled_handshakes_of_one_address_leave_room_for_others) /* F2 */
+static void crowd_leave(void)
 {
-    int fds[2 * GATE_HANDSHAKES_MAX];
-    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) fds[i] = handshake_stall(1);
-    RIG_RUN_UNTIL(&rig, rig.front->gate.handshakes >= GATE_HANDSHAKES_MAX / 2);
-    struct client *client = client_open(&rig, 0);
+    while (crowd.count > 0) close(crowd.fds[--crowd.count]);
+    RIG_RUN_UNTIL(&rig, rig.front->strangers.count == 0);
+    ck_assert_uint_eq(rig.front->strangers.slots_used + rig.front->gate.handshakes, 0);
+}
+
+static bool was_closed(int fd)
+{
+    char bytes[4096];
+    ssize_t n;
+    while ((n = recv(fd, bytes, sizeof bytes, 0)) > 0) continue;
+    return n == 0 || errno != EAGAIN;
+}
+
+static struct client *served_client_open(unsigned index)
+{
+    struct client *client = client_open(&rig, index);
     RIG_RUN_UNTIL(&rig, tls_socket_is_ready(&client->socket));
     ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
-    ck_assert_uint_eq(rig.front->gate.handshakes, GATE_HANDSHAKES_MAX / 2);
-    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) close(fds[i]);
-    RIG_RUN_UNTIL(&rig, rig.front->connection_count == 1);
-    ck_assert_uint_eq(rig.front->gate.handshakes, 0);
+    return client;
+}
+
+START_TEST(strangers_at_a_clients_address_neither_keep_it_out_nor_displace_it) /* F2, F11 */
+{
+    rig.front->options.connections_max = 2;
+    rig.front->shares.limits[SHARE_CONNECTIONS] = 2;
+    rig.front->strangers.slots = 4;
+    const struct client *idle = served_client_open(0);
+    for (int i = 0; i < 30; i++) crowd_add(_i, 0);
+    ck_assert_uint_eq(rig.front->strangers.count, 1 + FRONT_SPARE(2));
+    ck_assert_uint_eq(rig.front->strangers.slots_used > 0, _i >= STALL_HELLO);
+    ck_assert_uint_le(rig.front->strangers.slots_used, 4);
+    served_client_open(1);
+    ck_assert(!idle->closed);
+    crowd_leave();
 }
 END_TEST
 
-START_TEST(the_65th_handshake_waits_until_another_is_late) /* F2 */
+START_TEST(a_slot_is_given_for_a_whole_hello_and_taken_from_the_stalest_after_its_grace) /* F2 */
 {
-    int fds[GATE_HANDSHAKES_MAX];
-    for (unsigned i = 0; i < GATE_HANDSHAKES_MAX; i++) fds[i] = handshake_stall(1 + i);
-    RIG_RUN_UNTIL(&rig, rig.front->gate.handshakes == GATE_HANDSHAKES_MAX);
-    struct client *client = client_open(&rig, 0);
-    RIG_RUN_UNTIL(&rig, !TAILQ_EMPTY(&rig.front->gate.waiting));
-    ck_assert(!tls_socket_is_ready(&client->socket));
+    const struct iovec hello = client_hello();
+    const size_t half = hello.iov_len / 2;
+    rig.front->strangers.slots = 2;
+    int slow = crowd_add(STALL_HALF_HELLO, 0), stalest = crowd_add(STALL_HELLO, 0);
+    ck_assert_uint_eq(rig.front->gate.handshakes, 1);
+    ck_assert_int_gt(send(slow, (char *)hello.iov_base + half, hello.iov_len - half, 0), 0);
+    RIG_IDLE_UNTIL(&rig, rig.front->gate.handshakes == 2);
+    crowd_add(STALL_HELLO, 0);
+    rig_wait(&rig, STRANGER_GRACE_MS / 2);
+    ck_assert(!was_closed(stalest));
+    ck_assert_int_eq(send(stalest, "\x17", 1, 0), 1); /* buys no time */
+    RIG_RUN_UNTIL(&rig, was_closed(stalest));
+    ck_assert(!was_closed(slow));
+    ck_assert_uint_eq(lines_with("refusals.log", "while other callers waited"), 1);
+    crowd_leave();
+}
+END_TEST
+
+START_TEST(a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another) /* F2, F11 */
+{
+    rig.front->options.connections_max = 10;
+    rig.front->strangers.slots = 1;
+    int slow = crowd_add(STALL_SILENT, 2);
+    for (int i = 0; i < 40; i++) crowd_add(STALL_HELLO, 1);
+    ck_assert(!was_closed(slow));
+    served_client_open(0);
+    ck_assert_uint_gt(rig.front->strangers.count, 10); /* most of the crowd came earlier, and still waits */
+    crowd_leave();
+}
+END_TEST
+
+START_TEST(a_late_handshake_is_ended) /* F2 */
+{
     rig.front->options.handshake_ns_max = 1;
-    UNIT_WAIT_UNTIL(rig.front->counters.handshakes_failed > 0, (clock_advance_ms(10), rig_turn(&rig)));
-    rig.front->options.handshake_ns_max = UINT64_MAX;
-    ck_assert_int_eq(ask(client, RPC_STATUS, NULL)->status, GRPC_OK);
-    ck_assert_uint_gt(lines_with("refusals.log", "did not finish the handshake in time"), 0);
-    for (unsigned i = 0; i < GATE_HANDSHAKES_MAX; i++) close(fds[i]);
+    int fd = crowd_add(STALL_HELLO, 0);
+    RIG_RUN_UNTIL(&rig, was_closed(fd));
+    ck_assert_uint_eq(lines_with("refusals.log", "did not finish the handshake in time"), 1);
+    crowd_leave();
+}
+END_TEST
+
+START_TEST(a_stranger_that_opens_calls_without_end_is_closed_at_its_limit_of_memory) /* F2 */
+{
+    static uint8_t frames[9 + FRONT_CALLS_MAX * 15] = {0, 0, 0, 4}; /* SETTINGS, then the HEADERS of each call */
+    for (unsigned i = 0, stream = 1; i < FRONT_CALLS_MAX; i++, stream += 2)
+        memcpy(frames + 9 + 15 * i,
+               (uint8_t[]){0, 0, 6, 1, 4, 0, 0, (uint8_t)(stream >> 8), (uint8_t)stream, 0x83, 0x86, 0x84, 1, 1, 'x'},
+               15);
+    int fd = crowd_add(STALL_PREFACE, 0);
+    rig.front->options.turn_ns_max = UINT64_MAX; /* no call is answered before all are read */
+    ck_assert_int_eq(send(fd, frames, sizeof frames, 0), sizeof frames);
+    RIG_RUN_UNTIL(&rig, was_closed(fd));
+    ck_assert_uint_le(rig.front->pool.peak_bytes, 2 * STRANGER_BYTES_MAX);
+    crowd_leave();
 }
 END_TEST
 
@@ -506,8 +598,11 @@ END_TEST
 static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
-    tcase_add_test(tests, stalled_handshakes_of_one_address_leave_room_for_others);
-    tcase_add_test(tests, the_65th_handshake_waits_until_another_is_late);
+    tcase_add_loop_test(tests, strangers_at_a_clients_address_neither_keep_it_out_nor_displace_it, 0, STALLS);
+    tcase_add_test(tests, a_slot_is_given_for_a_whole_hello_and_taken_from_the_stalest_after_its_grace);
+    tcase_add_test(tests, a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another);
+    tcase_add_test(tests, a_late_handshake_is_ended);
+    tcase_add_test(tests, a_stranger_that_opens_calls_without_end_is_closed_at_its_limit_of_memory);
     tcase_add_loop_test(tests, each_rpc_needs_exactly_its_right_before_any_message, 0, 5);
     tcase_add_loop_test(tests, the_operators_entity_needs_operate_on_every_way_in, 0, 3);
     tcase_add_loop_test(tests, a_limited_permission_allows_only_its_type_or_queue, 0,

@@ -142,6 +142,43 @@ START_TEST(strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out) /*
 }
 END_TEST
 
+START_TEST(a_flood_from_another_host_does_not_cut_a_slow_probe) /* O6 */
+{
+    int fds[2 * FRONT_MONITOR_CONNECTIONS_MAX];
+    char answer[16] = "";
+    ports_set_up();
+    int probe = rig_connect(&rig);
+    ck_assert_int_eq(send(probe, "GET /", 5, MSG_NOSIGNAL), 5);
+    rig.host = 1;
+    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) {
+        rig_settle(&rig);
+        fds[i] = rig_connect(&rig);
+        ck_assert_int_eq(send(fds[i], "G", 1, MSG_NOSIGNAL), 1);
+    }
+    ck_assert_int_eq(send(probe, "livez HTTP/1.0\r\n\r\n", 18, MSG_NOSIGNAL), 18);
+    RIG_IDLE_UNTIL(&rig, recv(probe, answer, 12, 0) >= 0);
+    ck_assert_str_eq(answer, "HTTP/1.1 200");
+    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) close(fds[i]);
+    close(probe);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(a_probe_on_a_full_client_port_is_answered_and_displaces_no_client) /* F11 */
+{
+    ports_set_up();
+    struct client *client = only_client_open();
+    rig.port = client_port;
+    answer_has(GET("/livez"), "HTTP/1.1 200");
+    ck_assert(!client->closed);
+    client_call(client, 0, rpc_path(RPC_HEALTH_WATCH), "", 0, false);
+    rig_settle(&rig);
+    answer_has(GET("/livez"), "HTTP/1.1 200");
+    answer_has(GET("/metrics"), "all connections are in use");
+    rig_close(&rig);
+}
+END_TEST
+
 START_TEST(a_link_leads_to_the_monitor_port_if_others_can_reach_it) /* O6 */
 {
     static const struct {
@@ -175,6 +212,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, the_monitor_port_speaks_neither_grpc_nor_tls);
     tcase_add_test(tests, probes_are_answered_when_clients_have_all_connections_and_memory);
     tcase_add_test(tests, strangers_on_the_monitor_port_keep_neither_probes_nor_clients_out);
+    tcase_add_test(tests, a_flood_from_another_host_does_not_cut_a_slow_probe);
+    tcase_add_test(tests, a_probe_on_a_full_client_port_is_answered_and_displaces_no_client);
     tcase_add_test(tests, a_link_leads_to_the_monitor_port_if_others_can_reach_it);
 }
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_front_shares.c - a client gets its share of the client port, and leaves the rest to other clients.
  * Each test starts with two connections from the greedy client's address, and one from the honest client's. */
+#include <malloc.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -184,13 +185,86 @@ START_TEST(a_named_connection_leaves_the_share_of_its_address)
     for (int i = 0; i < 3; i++) {
         fds[i] = rig_connect(&rig);
         rig_settle(&rig);
-        ck_assert(connection_name(LIST_FIRST(&rig.front->connections), "127.0.0.2")); /* a name is never an address */
+        ck_assert(connection_admit(LIST_FIRST(&rig.front->connections), "127.0.0.2")); /* a name is never an address */
     }
     rig_settle(&rig);
     ck_assert(!greedy->closed && !twin->closed && !honest->closed);
     ck_assert_int_eq(recv(fds[0], &(char){0}, 1, 0), 0);
     for (int i = 0; i < 3; i++) close(fds[i]);
     rig_close(&rig);
+}
+END_TEST
+
+START_TEST(strangers_get_half_of_the_time_however_many_addresses_they_have) /* Z2 */
+{
+    int fds[30];
+    int64_t spent_ns[2] = {0, 0};
+    set_up();
+    for (rig.host = 0; rig.host < 30; rig.host++) fds[rig.host] = rig_connect(&rig);
+    RIG_IDLE_UNTIL(&rig, rig.front->strangers.count == 30);
+    for (struct connection *c = LIST_FIRST(&rig.front->connections); c != NULL; c = LIST_NEXT(c, link))
+        connection_touch(c);
+    while (spent_ns[0] + spent_ns[1] < 1000 * FRONT_MS) {
+        struct connection *next = shares_next(&rig.front->shares);
+        int64_t cost_ns = next->stranger.is_listed ? FRONT_MS : 10000;
+        share_enqueue(next, QUEUE_NONE);
+        connection_touch(next);
+        share_charge(&rig.front->shares, next->share, cost_ns);
+        spent_ns[next->stranger.is_listed] += cost_ns;
+    }
+    ck_assert_int_gt(spent_ns[0], 480 * FRONT_MS);
+    ck_assert_int_gt(spent_ns[1], 480 * FRONT_MS);
+    for (int i = 0; i < 30; i++) close(fds[i]);
+    rig_close(&rig);
+}
+END_TEST
+
+/* Replaces the C library's function, whose effect a sanitizer's heap would hide. */
+static unsigned trims;
+
+int malloc_trim(size_t pad)
+{
+    (void)pad;
+    trims++;
+    return 1;
+}
+
+START_TEST(memory_of_a_burst_goes_back_to_the_system_while_the_streams_stay_open) /* Z7 */
+{
+    static void *pieces[2000];
+    set_up();
+    client_call(greedy, 0, LOCKSTEP "ProposeStream", message, sizeof message, true);
+    rig_settle(&rig);
+    answer_all();
+    struct pool_budget *budget = &LIST_FIRST(&rig.front->connections)->budget;
+    size_t before = rig.front->pool.bytes;
+    for (size_t i = 0; i < 2000; i++) ck_assert_ptr_nonnull(pieces[i] = pool_take(budget, 100 + 16 * i));
+    for (size_t i = 0; i < 2000; i++) pool_give(budget, pieces[i]);
+    RIG_RUN_UNTIL(&rig, rig.front->pool.bytes <= before);
+    rig_wait(&rig, 1100);
+    ck_assert_uint_gt(trims, 0);
+    trims = 0;
+    rig_wait(&rig, 2000);
+    ck_assert_uint_eq(trims, 0);
+    ck_assert_uint_eq(greedy->calls[0].ends, 0);
+    rig_close(&rig);
+}
+END_TEST
+
+START_TEST(memory_that_is_used_every_second_stays_in_the_pool) /* Z7 */
+{
+    struct pool pool;
+    struct pool_budget budget = {.pool = &pool, .bytes_max = 1 << 20};
+    size_t kept = 0;
+    pool_open(&pool, 1 << 20);
+    for (int second = 0; second < 5; second++) {
+        pool_give(&budget, pool_take(&budget, 1000));
+        if (second == 0) kept = pool.bytes;
+        pool_age(&pool);
+        pool_release(&pool, SIZE_MAX);
+        ck_assert_uint_eq(pool.bytes, kept);
+    }
+    pool_close(&pool);
 }
 END_TEST
 
@@ -206,7 +280,7 @@ START_TEST(clients_get_equal_time_however_many_connections_they_have)
         int64_t cost_ns = next->share == modest ? 10000 : 2 * FRONT_MS;
         share_enqueue(next, QUEUE_NONE);
         connection_touch(next);
-        next->share->credit_ns -= cost_ns;
+        share_charge(&rig.front->shares, next->share, cost_ns);
         spent_ns[next->share == modest] += cost_ns;
     }
     ck_assert_int_gt(spent_ns[0], 480 * FRONT_MS);
@@ -227,6 +301,9 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, a_connection_over_the_share_replaces_only_an_idle_one_of_the_same_client, 0, 2);
     tcase_add_test(tests, a_full_table_closes_the_longest_idle_connection);
     tcase_add_test(tests, a_named_connection_leaves_the_share_of_its_address);
+    tcase_add_test(tests, strangers_get_half_of_the_time_however_many_addresses_they_have);
+    tcase_add_test(tests, memory_of_a_burst_goes_back_to_the_system_while_the_streams_stay_open);
+    tcase_add_test(tests, memory_that_is_used_every_second_stays_in_the_pool);
     tcase_add_test(tests, clients_get_equal_time_however_many_connections_they_have);
 }
 

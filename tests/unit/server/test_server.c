@@ -252,7 +252,7 @@ START_TEST(clients_get_the_files_that_the_node_does_not_need)
     static const struct {
         rlim_t files;
         const char *said;
-    } cases[] = {{1024, "room for 768 clients"}, {200, "room for 100 clients"}};
+    } cases[] = {{1024, "room for 712 clients"}, {200, "room for 86 clients"}};
     for (unsigned i = 0; i < 2; i++) {
         set_up();
         files_max = cases[i].files;

@@ -286,6 +286,19 @@ START_TEST(many_strangers_crowd_each_other_out_and_a_member_still_gets_in)
 }
 END_TEST
 
+START_TEST(a_crowd_that_comes_right_after_a_member_does_not_displace_the_member)
+{
+    int fds[3 * LOCAL_STRANGERS_MAX];
+    const struct local_hello h = hello();
+    unsigned connection;
+    listen_as_2();
+    ck_assert_int_eq(sides[0].link->ops->dial(sides[0].link, &h, &connection), 0);
+    for (unsigned i = 0; i < 3 * LOCAL_STRANGERS_MAX; i++) fds[i] = dial_raw();
+    ck_assert(run_until(&sides[0].granted, 1));
+    for (unsigned i = 0; i < 3 * LOCAL_STRANGERS_MAX; i++) close(fds[i]);
+}
+END_TEST
+
 START_TEST(where_no_descriptor_is_free_the_listener_rests_and_goes_on)
 {
     uint8_t packet[LOCAL_HELLO_BYTES];
@@ -432,6 +445,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, descriptors_in_a_hello_are_refused);
     tcase_add_test(tests, who_says_nothing_is_turned_away_after_a_while);
     tcase_add_test(tests, who_stood_still_itself_waits_anew);
+    tcase_add_test(tests, a_crowd_that_comes_right_after_a_member_does_not_displace_the_member);
     tcase_add_test(tests, many_strangers_crowd_each_other_out_and_a_member_still_gets_in);
     tcase_add_test(tests, where_no_descriptor_is_free_the_listener_rests_and_goes_on);
     tcase_add_test(tests, a_flood_of_bells_ends_the_connection_and_a_few_do_not);
