@@ -18,7 +18,7 @@ enum {
 
     /* Records that are stored in files and also sent to peers. */
     FORMAT(BLOCK, 1, 1),          /* proto/block.h */
-    FORMAT(CONFIGURATION, 5, 5),  /* storage/configuration.c */
+    FORMAT(CONFIGURATION, 6, 6),  /* storage/configuration.c */
     FORMAT(BIRTH, 1, 1),          /* storage/identity.c */
     FORMAT(SNAPSHOT_STATE, 1, 1), /* statemachine/runner_snapshot.c */
     FORMAT(SESSIONS, 2, 2),       /* statemachine/sessions.c */

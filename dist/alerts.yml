@@ -84,6 +84,8 @@ groups:
         {{- else if eq $code "log_time_ahead" -}} Check the clocks of all hosts. If they are right, wait, or rewind log time.
         {{- else if eq $code "certificate_ends" -}} Renew the certificate.
         {{- else if eq $code "crl_outdated" -}} Get the current revocation list from the CA.
+        {{- else if eq $code "peer_unknown" -}}
+            If the peer is a member, name it for {{ $node }} and restart {{ $node }}. Otherwise revoke its certificate.
         {{- else if eq $code "clients_full" -}} See which clients hold the most, or raise the limit.
         {{- else if eq $code "build_too_old" -}} Restart {{ $node }} with the newest build.
         {{- else if eq $code "reload_refused" -}} Mend the file that `lockstep status` names.

@@ -84,6 +84,7 @@ enum {
     HEARTBEAT,
     LEASE_READS,
     BOOTSTRAP_WAIT,
+    TRUSTED_PEERS,
     COMMAND,
     BLOCK,
     GRPC_MESSAGE,
@@ -141,6 +142,9 @@ static const struct setting settings[SETTINGS] = {
     [BOOTSTRAP_WAIT] = {"raft.bootstrap_wait", KIND_DURATION, PLACE(node.bootstrap_wait_ns), 0, 3600000 * MS, "2s",
                         "How long an empty node listens for an existing cluster before it bootstraps a new one. 0s "
                         "also skips the first election timeout. Lower this only for throwaway clusters, as in tests."},
+    [TRUSTED_PEERS] = {"raft.trusted_peers", KIND_TEXT, PLACE(node.trusted_peers), 0, 0, "",
+                       "Names, with commas, that may lead this node although its file lacks them or its log shows "
+                       "their removal. Give this for one start, when status asks for it."},
     [COMMAND] = {"limits.command", KIND_BYTES, PLACE(node.command_bytes_max), KIB, BLOCK_BYTES_MAX, "1MiB",
                  "The largest command. Must fit into a block."},
     [BLOCK] = {"limits.block", KIND_BYTES, PLACE(node.block_bytes_max), 4 * KIB, BLOCK_BYTES_MAX, "2MiB",

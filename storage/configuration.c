@@ -2,11 +2,11 @@
 /* configuration.c - see configuration.h.
  *
  * configuration  0 magic u32   4 crc u32 (bytes 8..)   8 version u32   12 bytes u32 (all)
- *               16 uncommitted_bytes_max u64   24 level u32   28 member_count u32
+ *               16 uncommitted_bytes_max u64   24 level u32   28 member_count u16   30 removed_count u16
  *               32 session_window u32  36 sessions_max u32   40 session_replies_bytes u32   44 session_expiry_ms u32
  *               48 cluster_id u64   56 life u32   60 format_level u32
  *               64 first_quota_bytes u64   72 secret[32]
- *              104 members, then a struct machine_record (decision.h)
+ *              104 members, then removed names[64], then a struct machine_record (decision.h)
  * member         0 id u64   8 role u8   9 priority u8  10 zero[6]
  *               16 name[64]   80 client[272]  352 peer[272]: texts end with a 0 and are padded with zeros */
 #include "storage/configuration.h"
@@ -24,7 +24,8 @@ enum { MAGIC = 0x4743534c /* "LSCG" */, CRC_FROM = 8 };
 struct head_bytes {
     uint32_t magic, crc, version, bytes;
     uint64_t uncommitted_bytes_max;
-    uint32_t level, member_count;
+    uint32_t level;
+    uint16_t member_count, removed_count;
     uint32_t session_window, sessions_max, session_replies_bytes, session_expiry_ms;
     uint64_t cluster_id;
     uint32_t life, format_level;
@@ -41,7 +42,7 @@ struct member_bytes {
 static_assert(sizeof(struct head_bytes) == 104, "as documented");
 static_assert(sizeof(struct member_bytes) == 624, "as documented");
 static_assert(sizeof(struct head_bytes) + RAFT_MEMBERS_MAX * sizeof(struct member_bytes) +
-                      sizeof(struct machine_record) ==
+                      sizeof((struct configuration *)0)->removed + sizeof(struct machine_record) ==
                   CONFIGURATION_BYTES_MAX,
               "the header promises room for every configuration");
 
@@ -68,7 +69,9 @@ bool configuration_valid(const struct configuration *c)
     if (c->member_count == 0 || c->member_count > RAFT_MEMBERS_MAX) return false;
     if (c->level < DURABILITY_LEVEL_FSYNC || c->level > DURABILITY_LEVEL_MEMORY) return false;
     if ((c->cluster_id == 0) != (c->life == 0)) return false;
-    if (!machine_record_valid(&c->machine)) return false;
+    if (!machine_record_valid(&c->machine) || c->removed_count > CONFIGURATION_REMOVED_MAX) return false;
+    for (uint32_t i = 0; i < c->removed_count; i++)
+        if (!text_valid(c->removed[i], sizeof c->removed[i])) return false;
     for (uint32_t i = 0; i < c->member_count; i++) {
         const struct configuration_member *m = &c->members[i];
         if (!member_valid(m)) return false;
@@ -100,6 +103,36 @@ const struct configuration_member *configuration_find(const struct configuration
     return NULL;
 }
 
+bool configuration_has_name(const struct configuration *c, const char *name)
+{
+    for (uint32_t i = 0; i < c->member_count; i++)
+        if (strcmp(c->members[i].name, name) == 0) return true;
+    return false;
+}
+
+bool configuration_has_removed(const struct configuration *c, const char *name)
+{
+    for (uint32_t i = 0; i < c->removed_count; i++)
+        if (strcmp(c->removed[i], name) == 0) return true;
+    return false;
+}
+
+static void configuration_removed_add(struct configuration *c, const char name[CONFIGURATION_NAME_BYTES_MAX])
+{
+    if (c->removed_count == CONFIGURATION_REMOVED_MAX) return;
+    if (configuration_has_name(c, name) || configuration_has_removed(c, name)) return;
+    memcpy(c->removed[c->removed_count++], name, CONFIGURATION_NAME_BYTES_MAX);
+}
+
+void configuration_removed_update(struct configuration *next, const struct configuration *before)
+{
+    lk_assert(next != before);
+    next->removed_count = 0;
+    memset(next->removed, 0, sizeof next->removed);
+    for (uint32_t i = 0; i < before->member_count; i++) configuration_removed_add(next, before->members[i].name);
+    for (uint32_t i = 0; i < before->removed_count; i++) configuration_removed_add(next, before->removed[i]);
+}
+
 uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURATION_BYTES_MAX])
 {
     lk_assert(configuration_valid(c));
@@ -109,7 +142,8 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         .bytes = (uint32_t)(sizeof head + c->member_count * sizeof(struct member_bytes)),
         .uncommitted_bytes_max = c->uncommitted_bytes_max,
         .level = c->level,
-        .member_count = c->member_count,
+        .member_count = (uint16_t)c->member_count,
+        .removed_count = (uint16_t)c->removed_count,
         .session_window = c->session_window,
         .sessions_max = c->sessions_max,
         .session_replies_bytes = c->session_replies_bytes,
@@ -126,6 +160,10 @@ uint32_t configuration_write(const struct configuration *c, uint8_t to[CONFIGURA
         memcpy(bytes.client, m->client, strlen(m->client));
         memcpy(bytes.peer, m->peer, strlen(m->peer));
         memcpy(to + sizeof head + i * sizeof bytes, &bytes, sizeof bytes);
+    }
+    for (uint32_t i = 0; i < c->removed_count; i++, head.bytes += CONFIGURATION_NAME_BYTES_MAX) {
+        memset(to + head.bytes, 0, CONFIGURATION_NAME_BYTES_MAX);
+        memcpy(to + head.bytes, c->removed[i], strlen(c->removed[i]));
     }
     memcpy(to + head.bytes, &c->machine, machine_record_bytes(&c->machine));
     head.bytes += machine_record_bytes(&c->machine);
@@ -171,8 +209,10 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
     if (head.magic != MAGIC || head.bytes != bytes) return LOCKSTEP_ECORRUPT;
     if (head.crc != crc32c(at + CRC_FROM, head.bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
     if (!FORMAT_IS_READ(CONFIGURATION, head.version)) return LOCKSTEP_EVERSION;
-    if (head.member_count > RAFT_MEMBERS_MAX) return LOCKSTEP_ECORRUPT;
-    const size_t members_end = sizeof head + head.member_count * sizeof(struct member_bytes);
+    if (head.member_count > RAFT_MEMBERS_MAX || head.removed_count > CONFIGURATION_REMOVED_MAX)
+        return LOCKSTEP_ECORRUPT;
+    const size_t removed_at = sizeof head + head.member_count * sizeof(struct member_bytes);
+    const size_t members_end = removed_at + head.removed_count * sizeof ret->removed[0];
     if (bytes < members_end || bytes - members_end > sizeof ret->machine) return LOCKSTEP_ECORRUPT;
     struct configuration c = {
         .uncommitted_bytes_max = head.uncommitted_bytes_max,
@@ -184,6 +224,7 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
         .cluster_id = head.cluster_id,
         .life = head.life,
         .member_count = head.member_count,
+        .removed_count = head.removed_count,
         .format_level = head.format_level,
         .constants = head.constants,
     };
@@ -191,6 +232,9 @@ int configuration_read(const uint8_t *at, uint64_t bytes, struct configuration *
     if (bytes - members_end != machine_record_bytes(&c.machine)) return LOCKSTEP_ECORRUPT;
     for (uint32_t i = 0; i < head.member_count; i++)
         if (!member_read(at + sizeof head + i * sizeof(struct member_bytes), &c.members[i])) return LOCKSTEP_ECORRUPT;
+    for (uint32_t i = 0; i < head.removed_count; i++)
+        if (!text_read((const char *)at + removed_at + i * sizeof c.removed[i], sizeof c.removed[i], c.removed[i]))
+            return LOCKSTEP_ECORRUPT;
     if (!configuration_valid(&c)) return LOCKSTEP_ECORRUPT;
     *ret = c;
     return 0;

@@ -22,6 +22,7 @@ enum {
     CONFIGURATION_NAME_BYTES_MAX = 64, /* with the final 0 */
     CONFIGURATION_ADDRESS_BYTES_MAX = 272,
     CONFIGURATION_SECRET_BYTES = 32,
+    CONFIGURATION_REMOVED_MAX = 32,
 };
 
 enum durability_level { DURABILITY_LEVEL_FSYNC = 1, DURABILITY_LEVEL_OS = 2, DURABILITY_LEVEL_MEMORY = 3 };
@@ -65,6 +66,9 @@ struct configuration {
     uint32_t format_level; /* U9 */
     uint32_t member_count;
     struct configuration_member members[RAFT_MEMBERS_MAX];
+    /* I4: the names that members once had and no member has now, the newest first. */
+    uint32_t removed_count;
+    char removed[CONFIGURATION_REMOVED_MAX][CONFIGURATION_NAME_BYTES_MAX];
     struct machine_record machine;
 };
 
@@ -88,10 +92,15 @@ bool configuration_is_joint(const struct configuration *configuration);
 
 /* The member with this id; NULL = none. */
 const struct configuration_member *configuration_find(const struct configuration *configuration, raft_member id);
+bool configuration_has_name(const struct configuration *configuration, const char *name);
+bool configuration_has_removed(const struct configuration *configuration, const char *name);
+/* Set the removed names of `next`, which follows `before`. If there are too many, the oldest are forgotten. */
+void configuration_removed_update(struct configuration *next, const struct configuration *before);
 
 enum {
     CONFIGURATION_BYTES_MIN = 104 + 16 + 64 + 272 + 272 + offsetof(struct machine_record, skipped),
-    CONFIGURATION_BYTES_MAX = 104 + RAFT_MEMBERS_MAX * (16 + 64 + 272 + 272) + sizeof(struct machine_record),
+    CONFIGURATION_BYTES_MAX =
+        104 + RAFT_MEMBERS_MAX * (16 + 64 + 272 + 272) + CONFIGURATION_REMOVED_MAX * 64 + sizeof(struct machine_record),
 };
 /* Write as bytes: little-endian, versioned, checksummed, a multiple of 8 long. Asserts that the configuration is
  * valid. */

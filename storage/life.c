@@ -47,5 +47,6 @@ uint32_t life_steps(const struct life *life, const struct configuration *newest,
     }
     if (configuration_is_joint(joint)) count++;
     ret[count++] = alone;
+    for (uint32_t i = 0; i < count; i++) configuration_removed_update(&ret[i], i == 0 ? newest : &ret[i - 1]);
     return count;
 }

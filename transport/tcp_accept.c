@@ -97,7 +97,7 @@ void tcp_in_check_certificates(struct peer *peer)
 
 /* --- the hello --- */
 
-/* P6: tell the log and the audit why a stranger could not prove a name. */
+/* P6: tell the log and the audit why a stranger could not prove a name, or is no member. */
 static void stranger_report(struct connection *c, const char *why)
 {
     struct tcp *tcp = c->tcp;
@@ -148,6 +148,8 @@ static void stranger_greet(struct connection *c, const struct transport_hello *h
     unsigned number = RAFT_MEMBERS_MAX;
     reply.code = tcp->owner.hello_check(tcp->owner.context, &number, hello, reply.reason);
     if (reply.code == 0) reply.hello = tcp->hello;
+    bool is_no_member = reply.code == LOCKSTEP_EDENIED || reply.code == LOCKSTEP_EGONE;
+    if (is_no_member && c->socket.tls != NULL) stranger_report(c, reply.reason); /* P7 */
     if (hello->cluster_id == 0) reply.hello.cluster_id = 0; /* I1: only a dialler that names the id learns it */
     if (tcp->owner.peer_known != NULL) tcp->owner.peer_known(tcp->owner.context, hello, &reply.known);
     if (!stranger_answer(c, &reply)) return;

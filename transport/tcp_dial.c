@@ -272,7 +272,7 @@ static void attempt_judge_reply(struct peer *peer, const struct peer_hello_reply
     const struct transport_owner *owner = &peer->tcp->owner;
     char reason[TRANSPORT_REASON_BYTES_MAX] = "";
     unsigned number = peer->number;
-    int rc = owner->self_known != NULL ? owner->self_known(owner->context, &reply->known, reason) : 0;
+    int rc = owner->self_known != NULL ? owner->self_known(owner->context, number, &reply->known, reason) : 0;
     if (rc != 0) {
         peer->status.refuses = rc;
         attempt_fail(peer, "%s", reason);

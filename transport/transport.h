@@ -202,7 +202,8 @@ struct transport_owner {
     void (*peer_known)(void *context, const struct transport_hello *hello, struct transport_known *ret);
     /* Judge the facts that a peer remembers about this node, before anything else is sent to the peer. 0, or an
      * error with its reason, which ends the connection. May be NULL: not checked. */
-    int (*self_known)(void *context, const struct transport_known *known, char reason[TRANSPORT_REASON_BYTES_MAX]);
+    int (*self_known)(void *context, unsigned peer, const struct transport_known *known,
+                      char reason[TRANSPORT_REASON_BYTES_MAX]);
 };
 
 #endif

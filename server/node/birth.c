@@ -352,16 +352,19 @@ static void answer_complete(struct node *node, const struct transport_message *m
     const struct storage_configuration *committed = node_configuration_committed(node);
     struct birth_message head = {.kind = BIRTH_COMPLETE, .state = IDENTITY_COMPLETE};
     bool is_first_life = node_cluster_id(node) == node->identity.birth.configuration.cluster_id;
-    if (is_first_life && names_id(&node->identity.birth, message->member_id)) {
+    /* I4: the record has the cluster's secret, and ids are public. The name that owns this id must have asked. */
+    const struct node_peer *peer = node_peer_at(node, message->peer);
+    bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
+    if (is_member && is_first_life && names_id(&node->identity.birth, message->member_id)) {
         birth_send_all(node, message->peer, &head, &node->identity.birth, NULL);
-    } else if (configuration_find(&committed->configuration, message->member_id) != NULL) {
+    } else if (is_member && configuration_find(&committed->configuration, message->member_id) != NULL) {
         birth_send_all(node, message->peer, &head, &node->identity.birth, committed);
     } else {
         birth_refuse(node, message->peer, is_wiped(node, message) ? REFUSED_WIPED : REFUSED_UNKNOWN);
     }
 }
 
-void node_birth_hello(struct node *node, const struct transport_hello *hello)
+void node_birth_hello(struct node *node, const struct transport_hello *hello, bool is_asked)
 {
     const struct identity *identity = &node->identity;
     if (identity->state == IDENTITY_COMPLETE || hello->cluster_id == 0) return;
@@ -372,7 +375,7 @@ void node_birth_hello(struct node *node, const struct transport_hello *hello)
     bool again = node->birth->heard;
     birth_hear(node);
     if (again) return;
-    birth_exists(node, NODE_LOG_DEBUG, hello->name); /* this node asks that member next, and logs the answer */
+    birth_exists(node, is_asked ? NODE_LOG_DEBUG : NODE_LOG_WARN, hello->name);
 }
 
 void node_birth_refused(struct node *node, bool wiped)

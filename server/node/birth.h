@@ -14,8 +14,9 @@ bool node_birth_is_again(const struct node *node);
 /* The turn of a node that is neither alive nor in repair. */
 void node_birth_turn(struct node *node);
 void node_birth_message(struct node *node, const struct transport_message *message);
-/* Called for every hello, accepted or refused: a hello may show that the cluster exists already. */
-void node_birth_hello(struct node *node, const struct transport_hello *hello);
+/* Called for every hello, accepted or refused: a hello may show that the cluster exists already.
+ * is_asked  this node asks the peer next, and logs the answer */
+void node_birth_hello(struct node *node, const struct transport_hello *hello, bool is_asked);
 /* The cluster exists and has not admitted this node. wiped: the cluster has a member with this node's name but
  * another id. */
 void node_birth_refused(struct node *node, bool wiped);

@@ -70,6 +70,7 @@ static void change_configuration_make(const struct raft_configuration *plan, con
         ret->members[i] = *member;
         ret->members[i].role = plan->members[i].role;
     }
+    configuration_removed_update(ret, now);
 }
 
 /* End a joint configuration once it is committed, whichever leader began it. */
@@ -265,7 +266,8 @@ static void dial_turn(struct node *node)
     struct transport_peer_status peer;
     node->transport->ops->peer_status(node->transport, c->peer, &peer);
     int refused = peer.refused != 0 ? peer.refused : peer.refuses;
-    if (refused == LOCKSTEP_EFOREIGN || refused == LOCKSTEP_EVERSION || refused == LOCKSTEP_EHANDSHAKE) {
+    if (refused == LOCKSTEP_EFOREIGN || refused == LOCKSTEP_EVERSION || refused == LOCKSTEP_EHANDSHAKE ||
+        refused == LOCKSTEP_EDENIED) {
         change_end(node, LOCKSTEP_EINVAL, "%s cannot join: %s", c->request.name, peer.reason);
         return;
     }

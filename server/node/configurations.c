@@ -46,6 +46,13 @@ const struct storage_configuration *node_configuration_known(const struct node *
     return newest == NULL || configuration_is_newer(joined, newest) ? joined : newest;
 }
 
+const struct storage_configuration *node_configuration_settled(const struct node *node)
+{
+    const struct storage_configuration *committed = node_configuration_committed(node),
+                                       *joined = &node->identity.joined;
+    return committed == NULL || configuration_is_newer(joined, committed) ? joined : committed;
+}
+
 uint64_t node_cluster_id(const struct node *node)
 {
     const struct storage_configuration *known = node_configuration_known(node);

@@ -12,6 +12,8 @@ const struct storage_configuration *node_configuration(const struct node *node);
 const struct storage_configuration *node_configuration_known(const struct node *node);
 /* The newest committed configuration. The later ones, up to node_configuration(), follow it in an array. */
 const struct storage_configuration *node_configuration_committed(const struct node *node);
+/* The newest configuration that is known to be committed, also if it only admitted this node. Never NULL. */
+const struct storage_configuration *node_configuration_settled(const struct node *node);
 /* Whether the committed configuration or any newer one names this id. A removed member counts until its removal is
  * committed, so that a leader that removes itself is heard until then (T35). */
 bool node_configurations_name(const struct node *node, raft_member id);

@@ -226,7 +226,6 @@ void node_fetch_request_message(struct node *node, const struct transport_messag
     struct node_fetch *f = node->fetch;
     struct fetch_job job = {.peer = message->peer, .member = message->member_id}, *at = f->queue;
     if (!fetch_head_read(node, message, &job.reply, sizeof job.reply.request)) return;
-    if (node_peer_at(node, message->peer)->kind != NODE_PEER_MEMBER) return;
     job.reply.offset = job.reply.request.offset;
     while (at < f->queue + f->queued && (at->peer != job.peer || at->reply.request.kind != job.reply.request.kind))
         at++;

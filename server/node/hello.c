@@ -18,12 +18,15 @@
 
 enum {
     NODE_REFUSALS_REMEMBERED = 8,
+    NODE_REFUSALS_A_MINUTE_MAX = 32, /* lines in the log; a peer can vary the text of its refusal */
 };
 
 struct node_hello {
     /* Checksums of the refusals that were logged last, so that the same line is not logged again and again. */
     uint32_t refused_said[NODE_REFUSALS_REMEMBERED];
     unsigned refused_next;
+    unsigned lines; /* that were logged in the minute that ends at minute_ends_ns */
+    uint64_t minute_ends_ns;
 };
 
 void node_transport_hello(const struct node *node, struct transport_hello *ret)
@@ -40,10 +43,7 @@ void node_transport_hello(const struct node *node, struct transport_hello *ret)
         .promise_ns = node_promise_ns(node),
         .ring_bytes = o->ring_bytes,
     };
-    const struct storage_configuration *committed = node_configuration_committed(node),
-                                       *joined = &node->identity.joined;
-    if (committed == NULL || configuration_is_newer(joined, committed)) committed = joined;
-    ret->configuration_index = committed->index;
+    ret->configuration_index = node_configuration_settled(node)->index;
     snprintf(ret->cluster, sizeof ret->cluster, "%s", o->cluster);
     snprintf(ret->name, sizeof ret->name, "%s", o->members[o->self].name);
     snprintf(ret->machine, sizeof ret->machine, "%s", o->plugin->name);
@@ -62,6 +62,12 @@ int node_hello_refuse(struct node *node, char *reason, int code, const char *for
     uint32_t crc = crc32c(reason, strlen(reason));
     for (unsigned i = 0; i < NODE_REFUSALS_REMEMBERED; i++)
         if (m->refused_said[i] == crc) return code;
+    if (node->now_ns >= m->minute_ends_ns) {
+        m->minute_ends_ns = node->now_ns + 60000 * NODE_MS;
+        m->lines = 0;
+    }
+    if (m->lines == NODE_REFUSALS_A_MINUTE_MAX) return code;
+    m->lines++;
     m->refused_said[m->refused_next++ % NODE_REFUSALS_REMEMBERED] = crc;
     node_log(node, NODE_LOG_WARN, "hello refused: %s", reason);
     return code;
@@ -121,7 +127,8 @@ int node_hello_compare(struct node *node, const struct transport_hello *hello, c
     return 0;
 }
 
-int node_self_known(void *context, const struct transport_known *known, char reason[TRANSPORT_REASON_BYTES_MAX])
+int node_self_known(void *context, unsigned peer, const struct transport_known *known,
+                    char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     struct node *node = context;
     if (!node_is_alive(node)) return 0; /* this node promises nothing yet */
@@ -130,6 +137,11 @@ int node_self_known(void *context, const struct transport_known *known, char rea
     bool has_block =
         known->index <= raft_last_index(node->raft) && (term == known->term || term == 0 || known->term == 0);
     if (knows_start && has_block) return 0;
+    bool is_member = node_peer_at(node, peer)->kind == NODE_PEER_MEMBER;
+    if (!is_member && !node_peer_may_lead(node, peer)) /* I4 */
+        return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
+                                 "%s is no member, but claims to know a newer directory of the other node",
+                                 node->options.members[peer].name);
     if (!knows_start)
         snprintf(reason, TRANSPORT_REASON_BYTES_MAX,
                  "this directory is an older copy: this member was started with another one since (start %llu)",
@@ -139,9 +151,9 @@ int node_self_known(void *context, const struct transport_known *known, char rea
                  "this directory is an older copy: it lacks block %llu of term %llu, which this member held",
                  (unsigned long long)known->index, (unsigned long long)known->term);
     if (node->failed == 0) node_log(node, NODE_LOG_WARN, "%s", reason);
-    /* An old copy may not know a newer member. So this process ends whoever reports the newer start or block, but the
+    /* An old copy may not know a newer member. So this process also ends at the report of a guest, but the
      * directory is given up for good only if a known member reports it. */
-    storage_disown(node->storage, node_peer_of(node, known->from) != RAFT_MEMBERS_MAX);
+    storage_disown(node->storage, is_member && known->from == node_peer_at(node, peer)->id);
     return LOCKSTEP_ECORRUPT;
 }
 

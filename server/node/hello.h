@@ -13,6 +13,7 @@ int node_hello_refuse(struct node *node, char *reason, int code, const char *for
 /* Check the settings that must be the same on all nodes of a cluster. Returns 0, or an error with its reason. */
 int node_hello_compare(struct node *node, const struct transport_hello *hello, char *reason);
 /* self_known of struct transport_owner: ends this node if a peer shows that the directory is an older copy. */
-int node_self_known(void *context, const struct transport_known *known, char reason[TRANSPORT_REASON_BYTES_MAX]);
+int node_self_known(void *context, unsigned peer, const struct transport_known *known,
+                    char reason[TRANSPORT_REASON_BYTES_MAX]);
 
 #endif

@@ -198,6 +198,8 @@ static void messages_raft(struct node *node, const struct transport_message *rec
         .as.message = {.message = message, .entries = node->messages->entries, .entry_count = (uint32_t)count}};
     if (count > 0) event.as.message.room_bytes = room_for_append(node, &message->as.append, received->body_bytes);
     const struct raft_result result = node_step(node, event);
+    if (message->from == node->leader && node_peer_at(node, received->peer)->kind == NODE_PEER_MEMBER)
+        node_peers_led(node);
     if (result.error == LOCKSTEP_EINVAL) node->counters.frames_refused++;
     if (result.far_term) node_peer_term_refused(node, received);
     if (result.error == LOCKSTEP_EPROTO) safety_lost(node, received);
@@ -219,13 +221,14 @@ static const struct message_handler {
     void (*handle)(struct node *node, const struct transport_message *message);
     bool before_alive;  /* also handled by a node that is not alive; other messages are dropped then */
     bool from_stranger; /* I1: the sender need not have proven that it belongs to the cluster */
+    bool from_guest;    /* I4: needed to follow a leader that the log does not know; other messages need a member */
 } handlers[] = {
-    [MESSAGE_RAFT] = {.handle = messages_raft},
+    [MESSAGE_RAFT] = {.handle = messages_raft, .from_guest = true},
     [MESSAGE_BIRTH] = {.handle = node_birth_message, .before_alive = true, .from_stranger = true},
     [MESSAGE_FORWARD] = {.handle = node_forward_request_message},
-    [MESSAGE_FORWARD_REPLY] = {.handle = node_forward_reply_message},
+    [MESSAGE_FORWARD_REPLY] = {.handle = node_forward_reply_message, .from_guest = true},
     [MESSAGE_FETCH] = {.handle = node_fetch_request_message},
-    [MESSAGE_FETCH_REPLY] = {.handle = node_fetch_reply_message, .before_alive = true},
+    [MESSAGE_FETCH_REPLY] = {.handle = node_fetch_reply_message, .before_alive = true, .from_guest = true},
     [MESSAGE_REPORT] = {.handle = node_report_message, .before_alive = true},
 };
 static_assert(sizeof handlers / sizeof handlers[0] == MESSAGE_TYPES, "every type of message needs a handler");
@@ -239,10 +242,16 @@ static void messages_dispatch(struct node *node, const struct transport_message 
     node_member_heard(node, message->peer);
     const struct message_handler *handler = &handlers[message->type < MESSAGE_TYPES ? message->type : MESSAGE_UNKNOWN];
     bool may_speak = handler->from_stranger || node_peer_is_proven(node, message->peer);
-    if (handler->handle == NULL || !may_speak)
+    const struct node_peer *peer = node_peer_at(node, message->peer);
+    bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
+    if (handler->handle == NULL || !may_speak) {
         node->counters.frames_refused++;
-    else if (handler->before_alive || node_is_alive(node))
-        handler->handle(node, message);
+    } else if (is_member || handler->from_stranger ||
+               (handler->from_guest && node_peer_may_lead(node, message->peer))) {
+        if (handler->before_alive || node_is_alive(node)) handler->handle(node, message);
+    } else if (message->type == MESSAGE_FORWARD || message->type == MESSAGE_FETCH) {
+        node_peer_request_refused(node, message->peer); /* a newer member sends the other types in good faith */
+    }
 }
 
 void node_messages_receive(struct node *node)

@@ -74,6 +74,7 @@ struct node_options {
     /* I2: how long an empty node listens first. Members dial each peer once a second (transport/tcp_dial.c). With 0, the
      * first listed node of a new cluster does not wait for an election timeout either. */
     uint64_t bootstrap_wait_ns;
+    char trusted_peers[1024]; /* I4: names, with commas, that may lead this node whatever its log and its file say */
     /* R5: linearizable reads need no round, as long as the clocks drift apart by less than 5 %. */
     bool lease_reads;
     uint32_t command_bytes_max, block_bytes_max;

@@ -1,22 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* peers.c - the nodes that this node talks to: their numbers, where they are dialled, and which of them a hello is from.
  * Thread: loop. Owns: the table of peers, and their names and addresses in node->options.members.
- *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before birth;
- *     `status` later warns where the file differs from the log.
+ *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before birth,
+ *     and which may be guests; `status` later warns where the file differs from the log.
  *   - A peer's number means something in this process alone. A number is given to another peer only between turns, when no
  *     message and no send of the turn refers to it.
  *
  *   FREE -> LISTED   in the file; before birth             -> MEMBER  when a configuration names the peer
- *   FREE -> GUEST    has a newer configuration than ours   -> MEMBER, or FREE when we have one that does not name it
+ *   FREE -> GUEST    I4: may lead a node with an old log    -> MEMBER, or FREE when we have one that does not name it
  *   FREE -> JOINING  dialled by `member add`               -> MEMBER, or FREE when the change ends
  *   MEMBER -> FREE   neither the committed configuration nor a later one names the peer
- *   GUEST -> FREE    also when its connections have ended, or when no other number is left for a MEMBER or a JOINING peer;
+ *   GUEST -> FREE    also when a member leads, when its connections have ended, or when no other number is left for a MEMBER or a JOINING peer;
  *                    for another GUEST only if no node answers at the address that the old guest named */
 #include "server/node/peers.h"
 
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text.h"
 #include "server/node/birth.h"
 #include "server/node/configurations.h"
 #include "server/node/fetch.h"
@@ -27,11 +28,24 @@
 #define NODE_MEMBERS_LOOK_NS (250 * NODE_MS)
 #define NODE_LOST_NS         (1000 * NODE_MS) /* the leader logs a member as lost after this much silence */
 #define NODE_DIAL_TURN_NS    (1000 * NODE_MS) /* then the member's other address is tried */
+#define NODE_CLAIM_NS        (5000 * NODE_MS) /* a refused claim is shown so long; a member repeats it every second */
+
+/* I4: election timeouts without a leader, after which guests are heard. An ordinary election is over by then. */
+enum { NODE_GUEST_TIMEOUTS = 4 };
+
+/* I4: a peer that was refused although it claims a newer configuration. */
+struct peer_claim {
+    char name[CONFIGURATION_NAME_BYTES_MAX];
+    bool was_removed;
+    uint64_t ends_ns;
+};
 
 struct node_peers {
     struct node_peer table[RAFT_MEMBERS_MAX];            /* by number; this node has an entry, too */
     struct node_member_options listed[RAFT_MEMBERS_MAX]; /* the members of the configuration file */
     uint64_t hello_count;
+    uint64_t led_ns; /* when a member last led this node; at first, the start */
+    struct peer_claim claims[RAFT_MEMBERS_MAX];
     bool update_due, hello_due; /* update the transport's peers, or this node's hello, at the end of this turn */
     uint64_t look_ns;           /* when to look at the connections again */
     /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
@@ -58,6 +72,103 @@ void node_peers_update(struct node *node)
 void node_peers_hello_update(struct node *node)
 {
     node->peers->hello_due = true;
+}
+
+/* --- guests (I4) ------------------------------------------------------------------------------------------------ */
+
+void node_peers_led(struct node *node)
+{
+    node->peers->led_ns = node->now_ns;
+}
+
+/* A node that a member leads learns of new members from that leader, and needs no guest. */
+static bool peers_need_guests(const struct node *node)
+{
+    if (node->identity.state != IDENTITY_COMPLETE) return true;
+    if (node_is_alive(node) && raft_is_leader(node->raft)) return false;
+    return node->now_ns >= node->peers->led_ns + NODE_GUEST_TIMEOUTS * node->options.election_timeout_ns;
+}
+
+bool node_peer_may_lead(const struct node *node, unsigned number)
+{
+    return node->peers->table[number].kind == NODE_PEER_GUEST && peers_need_guests(node);
+}
+
+void node_peer_request_refused(struct node *node, unsigned number)
+{
+    if (!node->peers->table[number].was_refused)
+        node_log(node, NODE_LOG_WARN, "a request was refused because %s is no member",
+                 node->options.members[number].name);
+    node->peers->table[number].was_refused = true;
+}
+
+/* The member of this name in this node's configuration file; NULL = none. */
+static const struct node_member_options *listed_find(const struct node *node, const char *name)
+{
+    for (uint32_t k = 0; k < node->listed_count; k++)
+        if (strcmp(node->peers->listed[k].name, name) == 0) return &node->peers->listed[k];
+    return NULL;
+}
+
+static bool name_is_trusted(const struct node *node, const char *name)
+{
+    for (const char *at = node->options.trusted_peers; *(at += strspn(at, ", ")) != 0; at += strcspn(at, ", "))
+        if (strcspn(at, ", ") == strlen(name) && strncmp(at, name, strlen(name)) == 0) return true;
+    return false;
+}
+
+static void claim_note(struct node *node, const char *name, bool was_removed)
+{
+    struct peer_claim *claims = node->peers->claims, *claim = claims;
+    for (unsigned i = 1; i < RAFT_MEMBERS_MAX && strcmp(claim->name, name) != 0; i++)
+        if (strcmp(claims[i].name, name) == 0 || claims[i].ends_ns < claim->ends_ns) claim = &claims[i];
+    *claim = (struct peer_claim){.was_removed = was_removed, .ends_ns = node->now_ns + NODE_CLAIM_NS};
+    snprintf(claim->name, sizeof claim->name, "%s", name);
+}
+
+/* Judge the name of a peer whose member id is not in the log. Only the name is proven (P1): anybody with a node's key can
+ * invent an id and a configuration index. A replaced member keeps its name and has a new id.
+ * Source: Raft thesis 4.1 (a server accepts a leader that is not in its configuration). */
+static int guest_name_check(struct node *node, const char *name, char *reason)
+{
+    const struct storage_configuration *known = node_configuration_known(node);
+    const struct configuration *settled = &node_configuration_settled(node)->configuration;
+    if (name_is_trusted(node, name) || configuration_has_name(settled, name)) return 0;
+    if (known != NULL && configuration_has_name(&known->configuration, name)) return 0;
+    bool was_removed = configuration_has_removed(settled, name);
+    if (!was_removed && listed_find(node, name) != NULL) return 0;
+    claim_note(node, name, was_removed);
+    if (was_removed)
+        return node_hello_refuse(node, reason, LOCKSTEP_EDENIED,
+                                 "%s was removed, by the other node's log; if it is a member again, restart the other "
+                                 "node with --raft.trusted_peers %s",
+                                 name, name);
+    return node_hello_refuse(node, reason, LOCKSTEP_EDENIED,
+                             "%s is neither in the other node's log nor in its file; if it is a member, add [node.%s] "
+                             "to that file and restart the other node",
+                             name, name);
+}
+
+static void warn_of_claims(const struct node *node, struct node_status *ret)
+{
+    char names[2][NODE_WARNING_BYTES / 4] = {"", ""};
+    if (!peers_need_guests(node)) return;
+    unsigned leader = node_peer_of(node, node->leader);
+    if (leader != RAFT_MEMBERS_MAX && node_peer_may_lead(node, leader)) return;
+    for (const struct peer_claim *c = node->peers->claims; c < node->peers->claims + RAFT_MEMBERS_MAX; c++)
+        if (node->now_ns < c->ends_ns)
+            text_append(names[c->was_removed], sizeof names[0], "%s%s", names[c->was_removed][0] != 0 ? "," : "",
+                        c->name);
+    if (names[0][0] != 0)
+        node_warn(ret, PROBLEM_PEER_UNKNOWN,
+                  "this node refuses %s, which its log and file lack; add each one that is a member to the file, and "
+                  "restart the node",
+                  names[0]);
+    if (names[1][0] != 0)
+        node_warn(ret, PROBLEM_PEER_UNKNOWN,
+                  "this node refuses %s, which its log shows as removed; restart the node with --raft.trusted_peers "
+                  "and each one that is a member again",
+                  names[1]);
 }
 
 /* --- numbers --------------------------------------------------------------------------------------------------- */
@@ -159,10 +270,7 @@ static bool peer_stays(const struct node *node, unsigned peer, const struct stor
     case NODE_PEER_GUEST: /* a guest that became a member keeps its connection and what its hello said */
         return s->guest_index > known->index || configuration_find(&known->configuration, s->id) != NULL;
     case NODE_PEER_JOINING: return true; /* the end of its change frees the number */
-    case NODE_PEER_LISTED:
-        for (uint32_t i = 0; i < known->configuration.member_count; i++)
-            if (strcmp(known->configuration.members[i].name, node->options.members[peer].name) == 0) return true;
-        return false;
+    case NODE_PEER_LISTED: return configuration_has_name(&known->configuration, node->options.members[peer].name);
     case NODE_PEER_FREE: break;
     }
     return true;
@@ -189,9 +297,8 @@ void node_peers_fill(struct node *node)
 /* The peer address that this node's configuration file gives for this peer; "" = none. */
 static const char *listed_peer(const struct node *node, unsigned peer)
 {
-    uint32_t k = 0;
-    while (k < node->listed_count && strcmp(node->peers->listed[k].name, node->options.members[peer].name) != 0) k++;
-    return k < node->listed_count ? node->peers->listed[k].peer : "";
+    const struct node_member_options *listed = listed_find(node, node->options.members[peer].name);
+    return listed != NULL ? listed->peer : "";
 }
 
 /* Choose which address of a member to dial. If the member does not answer at the address in the configuration and this
@@ -360,9 +467,9 @@ static void peers_look(struct node *node)
         if (number == node->options.self || m->table[number].kind == NODE_PEER_FREE) continue;
         node->transport->ops->peer_status(node->transport, number, &peer);
         if (m->table[number].kind == NODE_PEER_MEMBER) dial_in_turns(node, number, &peer);
-        if (m->table[number].kind == NODE_PEER_GUEST && !peer.connected_in && !peer.connected_out)
-            peers_free(node, number);
-        if (peer.refused == LOCKSTEP_EGONE) node_removal_note(node);
+        bool is_needed = peers_need_guests(node) && (peer.connected_in || peer.connected_out);
+        if (m->table[number].kind == NODE_PEER_GUEST && !is_needed) peers_free(node, number);
+        if (m->table[number].kind == NODE_PEER_MEMBER && peer.refused == LOCKSTEP_EGONE) node_removal_note(node);
         bool refused = peer.refused == LOCKSTEP_ENOTFOUND || peer.refused == LOCKSTEP_EEXIST;
         if (refused && node->identity.state != IDENTITY_COMPLETE)
             node_birth_refused(node, peer.refused == LOCKSTEP_EEXIST);
@@ -374,6 +481,7 @@ void node_peers_turn(struct node *node)
     struct node_peers *m = node->peers;
     const struct storage_configuration *known = node_configuration_known(node);
     acks_note(node);
+    if (node_is_alive(node) && raft_is_leader(node->raft)) node_peers_led(node);
     if (m->update_due) {
         if (node->identity.state == IDENTITY_COMPLETE && known != NULL) node_peers_fill(node);
         m->update_due = false;
@@ -447,7 +555,8 @@ static int refuse_fresh(struct node *node, const struct transport_hello *hello, 
 }
 
 /* Handle a hello from an unknown node. The node gets a number if it belongs to a cluster while this node waits to be
- * admitted, or if its configuration is newer than all that this node has: otherwise this node could never catch up. */
+ * admitted, or if its configuration is newer than all that this node has: otherwise this node could never catch up.
+ * In both cases I4 must allow the name. */
 static int welcome_guest(struct node *node, unsigned *peer, const struct transport_hello *hello, char *reason)
 {
     bool complete = node->identity.state == IDENTITY_COMPLETE;
@@ -467,6 +576,11 @@ static int welcome_guest(struct node *node, unsigned *peer, const struct transpo
         return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is not known to the other node yet",
                                  hello->name);
     }
+    int rc = guest_name_check(node, hello->name, reason);
+    if (rc != 0) return rc;
+    if (!peers_need_guests(node))
+        return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is not known to the other node yet",
+                                 hello->name);
     *peer = node_peer_take(node, NODE_PEER_GUEST, hello->name, "", hello->address);
     if (*peer == RAFT_MEMBERS_MAX)
         return node_hello_refuse(node, reason, LOCKSTEP_EFULL,
@@ -475,6 +589,8 @@ static int welcome_guest(struct node *node, unsigned *peer, const struct transpo
     node->peers->table[*peer].id = hello->member_id;
     node->peers->table[*peer].guest_index = hello->configuration_index;
     node->peers->table[*peer].said_cluster_id = hello->cluster_id;
+    node_log(node, NODE_LOG_INFO, "%s may lead this node, whose log does not know it yet: member=%016llx", hello->name,
+             (unsigned long long)hello->member_id);
     return 0;
 }
 
@@ -517,7 +633,7 @@ int node_hello_check(void *context, unsigned *peer, const struct transport_hello
     struct node *node = context;
     const struct node_options *o = &node->options;
     bool dialled = *peer != RAFT_MEMBERS_MAX; /* we dialled the address that the configuration or the operator gave */
-    node_birth_hello(node, hello);
+    node_birth_hello(node, hello, listed_find(node, hello->name) != NULL || name_is_trusted(node, hello->name));
     int rc = node_hello_compare(node, hello, reason);
     if (rc != 0) return rc;
     if (!dialled) *peer = peer_of_hello(node, hello);
@@ -546,7 +662,7 @@ int node_hello_check(void *context, unsigned *peer, const struct transport_hello
     if (dialled) {
         s->hello_cluster_id = hello->cluster_id;
         s->ring_bytes = hello->ring_bytes;
-        if (there != RAFT_MEMBERS_MAX) said_hello(node, there);
+        if (there != RAFT_MEMBERS_MAX && strcmp(o->members[there].name, hello->name) == 0) said_hello(node, there);
     }
     bool is_judged = known != 0 && hello->cluster_id != 0 && node->identity.state == IDENTITY_COMPLETE;
     if (is_judged && hello->member_id != known)
@@ -572,7 +688,7 @@ void node_peer_known(void *context, const struct transport_hello *hello, struct 
     struct node *node = context;
     unsigned peer = node_peer_of(node, hello->member_id);
     if (peer == RAFT_MEMBERS_MAX || node->identity.state != IDENTITY_COMPLETE ||
-        hello->cluster_id != node_cluster_id(node))
+        hello->cluster_id != node_cluster_id(node) || strcmp(hello->name, node->options.members[peer].name) != 0)
         return;
     *ret = (struct transport_known){.boot = node->peers->table[peer].boot_seen,
                                     .index = node->peers->table[peer].acked,
@@ -667,6 +783,7 @@ static void peers_status(const struct node *node, struct node_status *ret)
             if (ret->raft.peers[i].id == node->peers->table[number].id) peer_progress_status(node, ret, number, i);
     }
     if (node->transport->ops->observers != NULL) node->transport->ops->observers(node->transport, &ret->observers);
+    warn_of_claims(node, ret);
     if (newest != NULL) warn_of_differences(node, ret);
 }
 
@@ -686,6 +803,7 @@ static int peers_open(struct node *node)
     const struct node_options *o = &node->options;
     struct node_peer *own = &node->peers->table[o->self];
     node->listed_count = o->member_count;
+    node->peers->led_ns = node_clock_ns(node);
     memcpy(node->peers->listed, o->members, sizeof node->peers->listed);
     memcpy(own->said_client, o->members[o->self].client, sizeof own->said_client);
     memcpy(own->said_peer, o->members[o->self].peer, sizeof own->said_peer);

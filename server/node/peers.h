@@ -10,7 +10,7 @@ enum node_peer_kind {
     NODE_PEER_FREE,
     NODE_PEER_LISTED,  /* from the configuration file, before birth */
     NODE_PEER_MEMBER,  /* named by the newest configuration */
-    NODE_PEER_GUEST,   /* knows a newer configuration than this node does */
+    NODE_PEER_GUEST,   /* I4: is not in the log, but claims a newer configuration and may lead this node */
     NODE_PEER_JOINING, /* dialled because it is to be admitted as a member */
 };
 
@@ -32,7 +32,8 @@ struct node_peer {
     raft_term far_term; /* R12: the highest term for which a message of this peer was refused; 0 = none */
     /* Since when this node, as the leader, has heard nothing of the member; 0 = the member is heard. */
     uint64_t silent_since_ns;
-    bool lost; /* a log line has said that this member is lost */
+    bool was_refused; /* I4: a log line has said that this peer sent a message that only members may send */
+    bool lost;        /* a log line has said that this member is lost */
     /* The addresses in the member's own configuration file; "" = not known. */
     char said_client[NODE_ADDRESS_BYTES_MAX], said_peer[NODE_ADDRESS_BYTES_MAX];
     bool move_advised; /* a log line has said that the cluster knows other addresses of this member */
@@ -52,6 +53,12 @@ unsigned node_peer_take(struct node *node, enum node_peer_kind kind, const char 
 void node_peer_release(struct node *node, unsigned number); /* does nothing unless the peer is JOINING */
 /* Whether the last accepted connection of this peer named the cluster's id. Only members are told that id. */
 bool node_peer_is_proven(const struct node *node, unsigned number);
+/* I4: whether this peer is a guest, and no member has led this node for a while. */
+bool node_peer_may_lead(const struct node *node, unsigned number);
+/* I4: a member has sent a message as the leader of this node. */
+void node_peers_led(struct node *node);
+/* I4: a peer that is no member has sent a request that only members may send. */
+void node_peer_request_refused(struct node *node, unsigned number);
 /* R12: the core has refused this message because its term is too far ahead. */
 void node_peer_term_refused(struct node *node, const struct transport_message *message);
 

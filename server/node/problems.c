@@ -404,6 +404,23 @@ const struct problem_kind problem_kinds[] = {
             .by_itself = "The node refuses the certificates in the old list, and accepts all other valid certificates.",
             .to_do = "Replace the file, and check the job that fetches it. The node takes the file without a restart.",
         },
+    [PROBLEM_PEER_UNKNOWN] =
+        {
+            .code = "peer_unknown",
+            .level = LEVEL_WARN,
+            .cell = "peer unknown",
+            .sentence = "NODE has no leader, and refuses a peer that claims to be a newer member.",
+            .advice = "If the peer is a member, name it for NODE and restart NODE. Otherwise revoke its certificate.",
+            .command = "lockstep member list",
+            .meaning = "The node's log and file do not name the peer, or the log shows the peer's removal. Either the "
+                       "peer was added while the node was away, or somebody uses the key of a node that is no member.",
+            .by_itself = "The node catches up as soon as a member that it knows is the leader.",
+            .to_do =
+                "Ask another node for `lockstep member list`. If the peer is a member, add it to the node's file, or "
+                "give --raft.trusted_peers if the name was removed before, and restart the node. `lockstep "
+                "leader transfer` to an older member needs no restart. If the peer is no member, run `lockstep cert "
+                "revoke`.",
+        },
     [PROBLEM_CLIENTS_FULL] =
         {
             .code = "clients_full",

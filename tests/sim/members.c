@@ -5,7 +5,10 @@
  * other member is taken away until that voter is replaced. A leader refuses a change that loses the quorum, but cannot
  * know that a member that answered a moment ago will never return. */
 #include <stdio.h>
+#include <string.h>
 
+#include "base/text.h"
+#include "server/node/core.h"
 #include "tests/sim/world.h"
 
 static void ask(struct world *world, enum node_change_kind kind, unsigned i)
@@ -111,6 +114,24 @@ void members_operate(struct world *world)
         ask(world, NODE_CHANGE_MOVE, i);
     } else if (world->lost == 0) {
         ask(world, NODE_CHANGE_REMOVE, i);
+    }
+}
+
+/* The setting is changed in the running node. A restart would add nothing that other faults do not cover. */
+void members_trust(struct member *m)
+{
+    static struct node_status status;
+    if (m->world->now_ns < m->trust_look_ns) return;
+    m->trust_look_ns = m->world->now_ns + 100 * SIM_MS;
+    node_status_read(m->host.node, &status);
+    char *trusted = m->host.node->options.trusted_peers;
+    for (uint32_t k = 0; k < status.warning_count; k++) {
+        for (unsigned i = 0; status.warned[k].code == PROBLEM_PEER_UNKNOWN && i < m->world->plan.nodes; i++) {
+            char name[16];
+            snprintf(name, sizeof name, "n%u,", i + 1);
+            if (strstr(status.warnings[k], name) != NULL && strstr(trusted, name) == NULL)
+                text_append(trusted, sizeof m->host.node->options.trusted_peers, "%s", name);
+        }
     }
 }
 

@@ -373,6 +373,7 @@ static void loop_turn(struct member *m)
         return;
     }
     checks_turned(m);
+    members_trust(m);
     const char *why = "told to stop";
     int error = node_failed(m->host.node, &why);
     if (node_removed(m->host.node) && !m->stopping) { /* as the server does */

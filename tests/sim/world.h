@@ -107,8 +107,9 @@ struct member {
     bool lost_pledge;     /* a process of this node has died while it held a pledge */
     uint64_t starts;
 
-    raft_member id;  /* the id that the directory has had since it was first opened */
-    bool was_member; /* the node has been a member with this directory */
+    raft_member id;         /* the id that the directory has had since it was first opened */
+    uint64_t trust_look_ns; /* when the operator next looks for the problem peer_unknown */
+    bool was_member;        /* the node has been a member with this directory */
 };
 
 /* A client: one operation at a time. */
@@ -423,6 +424,8 @@ void life_work(struct world *world);
 void life_end(struct world *world); /* if a survivor is waiting, begin the new life now */
 
 /* members.c */
+/* I4: follow the advice of a node that refuses a member. */
+void members_trust(struct member *m);
 void members_operate(struct world *world);
 bool members_change_runs(struct world *world); /* whether a requested change is not yet known to have ended */
 void members_changed(struct member *m, const struct node_change_result *result);

@@ -248,6 +248,16 @@ void cluster_election_timeout(struct cluster *cluster, unsigned i, uint64_t ns)
     cluster->members[i].election_timeout_ns = ns;
 }
 
+void cluster_list(struct cluster *cluster, unsigned listed)
+{
+    cluster->options.listed = listed;
+}
+
+void cluster_trust(struct cluster *cluster, unsigned i, const char *names)
+{
+    cluster->members[i].trusted_peers = names;
+}
+
 void cluster_port(struct cluster *cluster, unsigned i, unsigned port, bool listed)
 {
     cluster->members[i].port = port;
@@ -295,6 +305,9 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .memory_bytes = 1 << 30, /* only for the warning: a simulated process has no limit */
     };
     sim_host_configure(&m->host, cluster->options.listed, &options);
+    const char *usual = cluster->options.trusts_file_only ? "" : "n1,n2,n3,n4,n5,n6,n7,n8";
+    snprintf(options.trusted_peers, sizeof options.trusted_peers, "%s",
+             m->trusted_peers != NULL ? m->trusted_peers : usual);
     if (m->stands_in) memcpy(options.stand_in_for, version_hex(&cluster->files[CLUSTER_V1].file.id).text, 12);
     options.files_travel = !cluster->options.files_stay;
     for (unsigned k = 0; k < cluster->options.listed; k++)

@@ -54,7 +54,8 @@ struct cluster_options {
     bool has_no_hash;               /* the machine has no hash() */
     bool is_not_frozen;             /* snapshot_write() reads the live state */
     bool stops_on_fault;            /* X5 */
-    bool files_stay;                /* U8: versions' files do not travel */
+    bool trusts_file_only; /* I4: else raft.trusted_peers names all nodes, in place of files that are kept current */
+    bool files_stay;       /* U8: versions' files do not travel */
 };
 
 enum cluster_proposal_state {
@@ -86,6 +87,10 @@ const char *cluster_why(const struct cluster *cluster);
 /* Give node i this peer port in place of 2, from its next start on. The node's own configuration file names the port.
  * With `listed`, the other nodes' files name it too, from their next start on. */
 void cluster_port(struct cluster *cluster, unsigned i, unsigned port, bool listed);
+/* From its next start on, the file of each node lists the first `listed` nodes, and the node itself. */
+void cluster_list(struct cluster *cluster, unsigned listed);
+/* Set raft.trusted_peers of node i, from its next start on. The text must stay valid. */
+void cluster_trust(struct cluster *cluster, unsigned i, const char *names);
 /* Set whether nodes start with --bootstrap from now on. By default they do until there is a leader. */
 void cluster_bootstrap(struct cluster *cluster, bool given);
 /* Cut the power of node i's host now. The seed decides which unflushed writes survive. */

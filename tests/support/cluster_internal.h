@@ -32,7 +32,8 @@ struct member {
     struct sim_disk *copied_disk; /* cluster_copy() */
     struct sim_kv *copied_kv;
     bool paused;
-    unsigned port;    /* of the peer address, from the next start on */
+    unsigned port; /* of the peer address, from the next start on */
+    const char *trusted_peers;
     bool port_listed; /* all files name the port; otherwise peers' files have SIM_PEER_PORT */
     const struct node_owner_warning *warning;
     uint64_t machine_delay_ns;

@@ -109,6 +109,9 @@ class Founded(Clusters):
             cluster.leader()
             first.start(LISTENING, bootstrap=word)
             self.assert_waits(first, "not admitted", "lockstep member replace n1")
+            self.assertIn("to that file and restart", cluster.member("replace", "n1")[2])  # I4
+            first.kill()
+            first.start([*LISTENING, "--raft.trusted_peers", "n2,n3"], bootstrap=word)
             cluster.change("replace", "n1")
             self.assert_one_cluster(cluster)
             self.assertEqual(first.read(b"get greeting").reply, b"hello")

@@ -171,6 +171,30 @@ class Hostile(PeerCase):
         cluster.start().wait_equal()
         cluster.stop()
 
+    def test_the_key_of_a_removed_node_is_refused_and_recorded(self):  # P7
+        seconds = settings.patience(20)
+        cluster = self.cluster().start()
+        cluster.settled()
+        cluster["n3"].kill()
+        hello = peer.overhear(cluster["n3"].host, cluster["n3"].peer_port, seconds)
+        cluster.change("remove", "n3", "--force")
+        cluster.nodes.remove(removed := cluster["n3"])
+        cluster.stop()
+        cluster.nodes.append(removed)  # its certificate is made, and the file keeps its section
+        cluster.secure(clients="accept")
+        cluster.nodes.remove(removed)
+        self.addCleanup(removed.close)
+        leader = cluster.start().settled()
+        leader.write(b"put a 1")
+        for name, words in (("n3", "n3 was removed"), ("n9", "n9 is neither in")):
+            claims = {**hello, "name": name, "member_id": 0x999, "configuration_index": 1 << 40}
+            connection, accepted, said, _ = peer.greet(leader, claims, seconds, cluster.authority.node(name))
+            connection.close()
+            self.assertEqual((accepted, words in said), (False, True), said)
+            wait_logged(leader, f"peer connection from 127.0.0.1 failed: {words}")
+            refusals = leader.data / "refusals.log"
+            until(lambda: refusals.exists() and words in refusals.read_text(), seconds, words)
+
 
 if __name__ == "__main__":
     main()

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "server/node/core.h"
+#include "server/node/peers.h"
 #include "tests/unit/server/nodes.h"
 
 static struct cluster *start(uint64_t seed)
@@ -129,12 +130,13 @@ START_TEST(member_ends_by_what_it_held_and_not_by_less)
     node_transport_hello(node, &hello);
     raft_term term = raft_term_at(node->raft, 5);
     const raft_member peer = cluster_node(cluster, (leader + 1) % 3)->identity.member_id;
+    const unsigned number = node_peer_of(node, peer);
     const struct transport_known held = {.boot = hello.boot, .index = 5, .term = term, .from = peer};
-    ck_assert_int_eq(owner.self_known(owner.context, &held, reason), 0);
+    ck_assert_int_eq(owner.self_known(owner.context, number, &held, reason), 0);
     const struct transport_known not_held[] = {{.boot = hello.boot, .index = 1000, .term = term, .from = peer},
                                                {.boot = hello.boot, .index = 5, .term = term + 1, .from = peer}};
     for (size_t i = 0; i < 2; i++) {
-        ck_assert_int_eq(owner.self_known(owner.context, &not_held[i], reason), LOCKSTEP_ECORRUPT);
+        ck_assert_int_eq(owner.self_known(owner.context, number, &not_held[i], reason), LOCKSTEP_ECORRUPT);
         ck_assert_ptr_nonnull(strstr(reason, "which this member held"));
     }
     cluster_run(cluster, 300 * CLUSTER_MS);
@@ -151,7 +153,7 @@ START_TEST(member_ends_at_a_strangers_word_and_is_taken_again)
     const struct transport_known forged = {
         .boot = 4711, .index = 1, .from = 4712}; /* another process has a peer's port */
     char reason[TRANSPORT_REASON_BYTES_MAX];
-    ck_assert_int_eq(owner.self_known(owner.context, &forged, reason), LOCKSTEP_ECORRUPT);
+    ck_assert_int_eq(owner.self_known(owner.context, (leader + 1) % 3, &forged, reason), LOCKSTEP_ECORRUPT);
     cluster_run(cluster, 300 * CLUSTER_MS);
     ck_assert(!cluster_runs(cluster, leader));
     ck_assert_msg(cluster_start(cluster, leader), "%s", cluster_why(cluster));

@@ -534,34 +534,6 @@ END_TEST
 
 /* --- a stranger on the network sends arbitrary messages --- */
 
-static void stranger_wake(void *context)
-{
-    (void)context;
-}
-
-static struct ring *stranger_ring(void *context)
-{
-    (void)context;
-    return NULL;
-}
-
-static int stranger_check(void *context, unsigned *peer, const struct transport_hello *hello,
-                          char reason[TRANSPORT_REASON_BYTES_MAX])
-{
-    (void)context;
-    (void)hello;
-    (void)reason;
-    if (*peer == RAFT_MEMBERS_MAX) *peer = 0;
-    return 0;
-}
-
-static struct transport *stranger_attach(struct cluster *cluster, unsigned end, const struct transport_hello *hello)
-{
-    static const struct transport_owner owner = {
-        .wake = stranger_wake, .ring = stranger_ring, .hello_check = stranger_check};
-    return sim_net_attach(cluster_net(cluster), end, &owner, hello);
-}
-
 START_TEST(birth_messages_of_any_bytes_change_nothing) /* I2: outside data is checked, then used */
 {
     struct cluster *cluster = start(4, 3, 19);
@@ -609,6 +581,8 @@ END_TEST
 START_TEST(hello_of_nobody_and_of_too_many_takes_no_members_place)
 {
     struct cluster *cluster = start(4, 3, 20);
+    for (unsigned i = 0; i < 9; i++) sim_net_cut(cluster_net(cluster), i / 3, i % 3, true); /* I4: no member leads */
+    cluster_run(cluster, 3 * SECOND);
     for (unsigned i = 0; i < 3; i++) {
         struct transport_owner owner = node_transport_owner(cluster_node(cluster, i));
         struct transport_hello hello;
@@ -618,12 +592,13 @@ START_TEST(hello_of_nobody_and_of_too_many_takes_no_members_place)
             char reason[TRANSPORT_REASON_BYTES_MAX];
             unsigned peer = RAFT_MEMBERS_MAX;
             hello.member_id = 0x9000 + k;
-            snprintf(hello.name, sizeof hello.name, "x%u", k);
+            snprintf(hello.name, sizeof hello.name, "n%u", 5 + k % 4);
             if (k == 0) hello.name[0] = 0;
             int rc = owner.hello_check(owner.context, &peer, &hello, reason);
             ck_assert_int_eq(rc, k == 0 ? LOCKSTEP_EINVAL : 0); /* each replaces an unreachable stranger */
         }
     }
+    for (unsigned i = 0; i < 9; i++) sim_net_cut(cluster_net(cluster), i / 3, i % 3, false);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0); /* every member still has a peer number for n4 */
     propose_some(cluster, 10);
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
@@ -636,13 +611,6 @@ START_TEST(hello_of_nobody_and_of_too_many_takes_no_members_place)
     cluster_close(cluster);
 }
 END_TEST
-
-static int greet(struct cluster *cluster, unsigned i, const struct transport_hello *hello, char *reason)
-{
-    unsigned peer = RAFT_MEMBERS_MAX;
-    struct transport_owner owner = node_transport_owner(cluster_node(cluster, i));
-    return owner.hello_check(owner.context, &peer, hello, reason);
-}
 
 START_TEST(a_stranger_is_told_nothing_and_gets_no_members_connection) /* I1 */
 {

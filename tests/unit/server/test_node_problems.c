@@ -275,6 +275,19 @@ static void crl_old(bool on)
     cluster_owner_warns(cluster, follower, on ? &warning : NULL);
 }
 
+static void peer_claims(bool on)
+{
+    struct transport_owner owner = node_transport_owner(cluster_node(cluster, other));
+    struct transport_hello hello;
+    char reason[TRANSPORT_REASON_BYTES_MAX];
+    isolate(other, on);
+    cluster_run(cluster, 3 * SECOND);
+    node_transport_hello(cluster_node(cluster, follower), &hello);
+    hello.member_id = hello.configuration_index = 4711;
+    snprintf(hello.name, sizeof hello.name, "n9");
+    ck_assert_int_eq(owner.hello_check(owner.context, &(unsigned){RAFT_MEMBERS_MAX}, &hello, reason), LOCKSTEP_EDENIED);
+}
+
 static void many_clients(bool on)
 {
     set_host(follower, (struct node_host){.connections = on ? 9412 : 9000, .connections_max = 10000});
@@ -504,6 +517,7 @@ static const struct {
     [PROBLEM_CERTIFICATE_ENDS] = {certificate_old, LEVEL_WARN, 1, "nF's certificate expires.|"},
     [PROBLEM_TLS_OPTIONAL] = {plain_text, LEVEL_OK, 1, "nF: clients need no TLS.|Require it.|"},
     [PROBLEM_CRL_OUTDATED] = {crl_old, LEVEL_WARN, 1, "nF's revocation list is outdated.|"},
+    [PROBLEM_PEER_UNKNOWN] = {peer_claims, LEVEL_BAD, 0, "refuses n9, which its log and file lack"},
     [PROBLEM_CLIENTS_FULL] = {many_clients, LEVEL_WARN, 1,
                               "nF has 9,412 of 10,000 connections.|See which clients hold the most, or raise the "
                               "limit.|lockstep top --clients --to nF:1"},

@@ -120,14 +120,21 @@ START_TEST(configuration_stores_the_machines_record_without_its_unused_entries)
 }
 END_TEST
 
-START_TEST(sixteen_members_fit)
+START_TEST(sixteen_members_and_the_newest_removed_names_fit)
 {
     struct configuration c = with_skipped(SKIPPED_KEPT), back;
     uint8_t bytes[CONFIGURATION_BYTES_MAX];
     c.member_count = RAFT_MEMBERS_MAX;
     for (uint32_t i = 0; i < RAFT_MEMBERS_MAX; i++) member_set(&c, i, i + 1, CONFIGURATION_VOTER);
+    for (unsigned k = 0; k <= CONFIGURATION_REMOVED_MAX + 1; k++) { /* I4: the last round admits x5 again */
+        const struct configuration before = c;
+        snprintf(c.members[0].name, sizeof c.members[0].name, "x%u", k <= CONFIGURATION_REMOVED_MAX ? k : 5);
+        configuration_removed_update(&c, &before);
+    }
     ck_assert_uint_eq(configuration_write(&c, bytes), CONFIGURATION_BYTES_MAX);
     ck_assert_int_eq(configuration_read(bytes, CONFIGURATION_BYTES_MAX, &back), 0);
+    ck_assert(configuration_has_removed(&back, "x0") && configuration_has_removed(&back, "x32"));
+    ck_assert(!configuration_has_removed(&back, "x5") && !configuration_has_removed(&back, "n1"));
 }
 END_TEST
 
@@ -368,7 +375,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, configuration_comes_back_from_its_bytes);
     tcase_add_test(tests, configuration_stores_the_machines_record_without_its_unused_entries);
     tcase_add_test(tests, a_machines_record_of_the_wrong_length_or_content_is_refused);
-    tcase_add_test(tests, sixteen_members_fit);
+    tcase_add_test(tests, sixteen_members_and_the_newest_removed_names_fit);
     tcase_add_test(tests, what_no_group_could_work_with_is_refused);
     tcase_add_test(tests, damaged_bytes_are_refused);
     tcase_add_test(tests, right_checksum_over_wrong_fields_is_refused);

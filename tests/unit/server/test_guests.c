@@ -1,0 +1,254 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* test_guests.c - I4: what the key of a node that is no member can do, and how a node with an old log finds back. */
+#include "server/node/configurations.h"
+#include "server/node/fetch.h"
+#include "server/node/peers.h"
+#include "tests/unit/server/members.h"
+
+static struct cluster *cluster;
+static char reason[TRANSPORT_REASON_BYTES_MAX];
+
+static void begin(unsigned nodes, unsigned listed)
+{
+    cluster = nodes_start(&(struct cluster_options){.nodes = nodes,
+                                                    .listed = listed,
+                                                    .seed = unit_seed(1),
+                                                    .payload_bytes = 100,
+                                                    .snapshot_after_bytes = 20000,
+                                                    .trusts_file_only = true});
+    leader_of(cluster);
+}
+
+static void restart(unsigned i)
+{
+    if (cluster_runs(cluster, i)) cluster_kill(cluster, i);
+    ck_assert_msg(cluster_start(cluster, i), "%s", cluster_why(cluster));
+}
+
+static void hand_over(const char *name, unsigned i)
+{
+    if (leader_of(cluster) != i) ck_assert_int_eq(cluster_transfer(cluster, leader_of(cluster), name), 0);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_eq(leader_of(cluster), i);
+}
+
+/* Cut n1 off from n2 and n3, or join them again. */
+static void cut_off(bool is_cut)
+{
+    for (unsigned i = 1; i < 3; i++) {
+        sim_net_cut(cluster_net(cluster), 0, i, is_cut);
+        sim_net_cut(cluster_net(cluster), i, 0, is_cut);
+    }
+    cluster_run(cluster, 3 * SECOND);
+}
+
+/* Remove n4, and return its handshake with the claim of a much newer configuration. */
+static struct transport_hello fourth_is_removed(void)
+{
+    struct transport_hello hello;
+    node_transport_hello(cluster_node(cluster, 3), &hello);
+    ck_assert_int_eq(change(cluster, NODE_CHANGE_REMOVE, 3), 0);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert(!cluster_runs(cluster, 3));
+    hello.configuration_index = UINT64_C(1) << 40;
+    return hello;
+}
+
+static bool warns(unsigned i, const char *words)
+{
+    const struct node_status status = status_of(cluster, i);
+    for (uint32_t k = 0; k < status.warning_count; k++)
+        if (status.warned[k].code == PROBLEM_PEER_UNKNOWN && strstr(status.warnings[k], words) != NULL) return true;
+    return false;
+}
+
+START_TEST(a_removed_name_is_refused_after_compaction_and_restart_although_the_file_has_it)
+{
+    begin(4, 4);
+    struct transport_hello hello = fourth_is_removed();
+    propose_some(cluster, 400);
+    restart(0);
+    cut_off(true);
+    ck_assert_uint_gt(status_of(cluster, 0).raft.base_index, status_of(cluster, 0).configuration_index);
+    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EDENIED);
+    hello.member_id = 0x999;
+    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EDENIED);
+    ck_assert_ptr_nonnull(strstr(reason, "n4 was removed"));
+    hello.member_id = status_of(cluster, 1).identity.member_id;
+    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EFOREIGN);
+    hello.member_id = 0x999;
+    snprintf(hello.name, sizeof hello.name, "n9");
+    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EDENIED);
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(recover_removes_the_other_names)
+{
+    begin(3, 3);
+    struct transport_hello hello;
+    node_transport_hello(cluster_node(cluster, 1), &hello);
+    for (unsigned i = 0; i < 3; i++) cluster_kill(cluster, i);
+    ck_assert_int_eq(cluster_recover(cluster, 0), 0);
+    restart(0);
+    ck_assert_uint_eq(leader_of(cluster), 0);
+    hello.cluster_id = node_cluster_id(cluster_node(cluster, 0));
+    hello.configuration_index = UINT64_MAX;
+    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EDENIED);
+    cluster_close(cluster);
+}
+END_TEST
+
+static unsigned answers_to_guest;
+
+static void count_answers(void *context, unsigned from, unsigned to, const struct transport_send *send)
+{
+    (void)context, (void)from;
+    bool has_record = send->type == MESSAGE_BIRTH && send->more_bytes > 0;
+    answers_to_guest +=
+        to == 3 && (has_record || send->type == MESSAGE_FORWARD_REPLY || send->type == MESSAGE_FETCH_REPLY);
+}
+
+static int says_gone(void *context, unsigned *peer, const struct transport_hello *hello,
+                     char why[TRANSPORT_REASON_BYTES_MAX])
+{
+    (void)context, (void)hello, (void)why;
+    return *peer == RAFT_MEMBERS_MAX ? LOCKSTEP_EGONE : 0;
+}
+
+START_TEST(a_guest_may_only_lead_and_only_while_no_member_does)
+{
+    begin(4, 4);
+    const struct transport_hello hello = fourth_is_removed(); /* the birth record names its id */
+    cluster_trust(cluster, 0, "n44, n4");
+    restart(0);
+    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EUNAVAILABLE);
+    cluster_run(cluster, 3 * SECOND);
+    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EUNAVAILABLE);
+    cut_off(true);
+    struct transport *guest = stranger_attach(cluster, 3, &hello);
+    sim_net_watch_set(cluster_net(cluster), &(struct sim_net_watch){.sent = count_answers});
+    const uint8_t ask[8] = {1}, forward[56] = {1, [8] = 1};
+    const struct fetch_request fetch = {.index = 1};
+    struct raft_message beat = {
+        .type = RAFT_HEARTBEAT, .from = hello.member_id, .to = status_of(cluster, 0).identity.member_id, .term = 50};
+    const struct transport_send sends[] = {{.type = MESSAGE_RAFT, .raft = &beat},
+                                           {.type = MESSAGE_BIRTH, .body = ask, .body_bytes = sizeof ask},
+                                           {.type = MESSAGE_FORWARD, .body = forward, .body_bytes = sizeof forward},
+                                           {.type = MESSAGE_FETCH, .body = &fetch, .body_bytes = sizeof fetch}};
+    for (size_t i = 0; i < 4; i++) ck_assert_int_eq(guest->ops->send(guest, &sends[i]), 0);
+    cluster_run(cluster, SECOND);
+    ck_assert_uint_eq(status_of(cluster, 0).raft.term, 50);
+    ck_assert_uint_eq(answers_to_guest, 0);
+    ck_assert_uint_eq(status_of(cluster, 0).counters.frames_refused, 0); /* the requests were well-formed */
+
+    static const struct transport_owner liar = {.wake = stranger_wake, .ring = stranger_ring, .hello_check = says_gone};
+    sim_net_detach(cluster_net(cluster), 3);
+    guest = sim_net_attach(cluster_net(cluster), 3, &liar, &hello);
+    for (unsigned k = 0; k < 30; k++) {
+        (void)guest->ops->send(guest, &sends[1]);
+        cluster_run(cluster, 100 * CLUSTER_MS);
+    }
+    ck_assert(cluster_runs(cluster, 0) && !node_removal_is_known(cluster_node(cluster, 0)));
+
+    sim_net_detach(cluster_net(cluster), 3);
+    guest = stranger_attach(cluster, 3, &hello);
+    cut_off(false);
+    beat.term = 100;
+    ck_assert_int_eq(guest->ops->send(guest, &sends[0]), LOCKSTEP_EUNREACHABLE);
+    sim_net_detach(cluster_net(cluster), 3);
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(a_node_that_is_being_added_cannot_end_the_leader_by_its_answer)
+{
+    begin(3, 3);
+    struct node *node = cluster_node(cluster, leader_of(cluster));
+    const struct transport_owner owner = node_transport_owner(node);
+    const struct transport_known forged = {.boot = 4711, .from = node_peer_at(node, (leader_of(cluster) + 1) % 3)->id};
+    unsigned peer = node_peer_take(node, NODE_PEER_JOINING, "n4", "n4:1", "3:2");
+    ck_assert_int_eq(owner.self_known(owner.context, peer, &forged, reason), LOCKSTEP_EFOREIGN);
+    cluster_run(cluster, SECOND);
+    for (unsigned i = 0; i < 3; i++) ck_assert(cluster_runs(cluster, i));
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back)
+{
+    begin(4, 3);
+    cluster_kill(cluster, 2);
+    ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
+    hand_over("n4", 3);
+    restart(2);
+    propose_some(cluster, 10);
+    ck_assert(!cluster_run_until_level(cluster, 5 * SECOND));
+    ck_assert(warns(2, "refuses n4, which its log and file lack"));
+    if (_i == 0) {
+        hand_over("n1", 0);
+    } else {
+        cluster_list(cluster, 4);
+        restart(2);
+    }
+    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+    ck_assert(!warns(2, ""));
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(a_name_that_came_back_leads_a_node_that_missed_it) /* 0: replaced; 1: removed, and added again */
+{
+    begin(5, 5);
+    if (_i == 0)
+        cluster_kill(cluster, 3);
+    else
+        fourth_is_removed();
+    cluster_wipe(cluster, 3);
+    restart(3);
+    cluster_kill(cluster, 2);
+    ck_assert_int_eq(change(cluster, _i == 0 ? NODE_CHANGE_REPLACE : NODE_CHANGE_ADD, 3), 0);
+    hand_over("n4", 3);
+    restart(2);
+    propose_some(cluster, 10);
+    if (_i == 1) {
+        ck_assert(!cluster_run_until_level(cluster, 5 * SECOND));
+        ck_assert(warns(2, "refuses n4, which its log shows as removed"));
+        cluster_trust(cluster, 2, "n4");
+        restart(2);
+    }
+    ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(an_empty_node_joins_only_a_leader_that_its_file_names)
+{
+    begin(5, 3);
+    ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
+    hand_over("n4", 3);
+    int number = cluster_change_kind(cluster, 3, NODE_CHANGE_ADD, 4, 20 * SECOND);
+    ck_assert_int_eq(cluster_change_wait(cluster, number, 5 * SECOND), LOCKSTEP_EINVAL);
+    ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "add [node.n4] to that file"));
+    cluster_list(cluster, 4);
+    restart(4);
+    ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 4), 0);
+    cluster_close(cluster);
+}
+END_TEST
+
+static void add(TCase *tests)
+{
+    tcase_add_test(tests, a_removed_name_is_refused_after_compaction_and_restart_although_the_file_has_it);
+    tcase_add_test(tests, recover_removes_the_other_names);
+    tcase_add_test(tests, a_guest_may_only_lead_and_only_while_no_member_does);
+    tcase_add_test(tests, a_node_that_is_being_added_cannot_end_the_leader_by_its_answer);
+    tcase_add_loop_test(tests, a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back, 0, 2);
+    tcase_add_loop_test(tests, a_name_that_came_back_leads_a_node_that_missed_it, 0, 2);
+    tcase_add_test(tests, an_empty_node_joins_only_a_leader_that_its_file_names);
+}
+
+int main(void)
+{
+    return unit_main("guests", add);
+}
