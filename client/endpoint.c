@@ -21,6 +21,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/dial.h"
 #include "base/text.h"
 #include "client/call.h"
 #include "client/internal.h"
@@ -269,8 +270,8 @@ static void connect_to(struct endpoint *endpoint, const struct addrinfo *list, u
     endpoint->state = ENDPOINT_DIALLING;
     if (connect_to_own_socket(endpoint, list)) return;
     endpoint->socket.fd = socket(to->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    int rc = endpoint->socket.fd < 0 ? -1 : connect(endpoint->socket.fd, to->ai_addr, to->ai_addrlen);
-    if (rc != 0 && errno != EINPROGRESS) {
+    int rc = endpoint->socket.fd < 0 ? -1 : dial_begin(endpoint->socket.fd, to->ai_addr, to->ai_addrlen);
+    if (rc != 0) {
         endpoint_fail(endpoint, "connect", strerror(errno), now_ns);
         return;
     }

@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "base/assert.h"
+#include "base/dial.h"
 #include "base/little.h"
 #include "lockstep/errors.h"
 #include "transport/tcp_internal.h"
@@ -122,7 +123,7 @@ static void peer_connect(struct peer *peer, const struct sockaddr *address, sock
     }
     tcp_socket_tune(fd);
     peer->host = tcp_host_of(address);
-    if (connect(fd, address, bytes) != 0 && errno != EINPROGRESS) {
+    if (dial_begin(fd, address, bytes) != 0) {
         attempt_fail(peer, "cannot connect to %s: %s", peer->address, strerror(errno));
         close(fd);
         return;
