@@ -337,8 +337,12 @@ static bool tls_begin(struct tls *tls)
         return true;
     }
     SSL_set_connect_state(tls->ssl);
-    if (SSL_set_alpn_protos(tls->ssl, (const uint8_t *)role->protocols, (unsigned)strlen(role->protocols)) != 0)
-        return false;
+    const char *pass = tls->context->pass;
+    char offered[64] = "";
+    text_append(offered, sizeof offered, "%s", role->protocols);
+    if (role == &roles[TLS_PEER_DIALS] && pass[0] != 0)
+        text_append(offered, sizeof offered, "%c%s", (int)strlen(pass), pass);
+    if (SSL_set_alpn_protos(tls->ssl, (const uint8_t *)offered, (unsigned)strlen(offered)) != 0) return false;
     tls_handshake(tls);
     return tls->error == 0;
 }

@@ -70,6 +70,12 @@ bool tls_context_equals(const struct tls_context *one, const struct tls_context 
 int tls_context_check_node(const struct tls_context *context, const char *cluster, const char *node,
                            int64_t *ret_ca_expires_s, char why[TLS_WHY_BYTES_MAX]);
 
+/* P3: the pass is a one-way digest of the cluster's secret, which a dialling peer offers as a second ALPN protocol. So the
+ * first packet tells a member from a flood, before any costly work. The pass proves no name and allows nothing. */
+void tls_context_use_secret(struct tls_context *context, const void *secret, size_t bytes);
+/* Whether the first bytes of a connection contain the pass. False without a secret. */
+bool tls_context_finds_pass(const struct tls_context *context, const void *first, size_t bytes);
+
 /* ACCEPT: accept both kinds of connection, dial in plain text. PREFER: accept both, dial with TLS. */
 enum tls_mode { TLS_OFF, TLS_ACCEPT, TLS_PREFER, TLS_REQUIRE };
 

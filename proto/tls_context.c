@@ -3,6 +3,7 @@
  * Only the CA file is trusted, never the system's CAs. Sessions are not resumed, so each connection shows a certificate. */
 #include <string.h>
 
+#include "base/text.h"
 #include "proto/tls_internal.h"
 
 enum { CHAIN_BYTES_MAX = 16384, INTERMEDIATES_MAX = 3 };
@@ -110,6 +111,25 @@ uint64_t tls_context_digest_cas(const struct tls_context *context)
         if (first == i && X509_digest(cas->at[i], EVP_sha256(), (uint8_t *)words, NULL)) sum += words[0];
     }
     return sum;
+}
+
+void tls_context_use_secret(struct tls_context *context, const void *secret, size_t bytes)
+{
+    static const char purpose[] = "lockstep peer pass";
+    uint8_t digest[EVP_MAX_MD_SIZE];
+    if (context->pass[0] != 0) return; /* the secret never changes */
+    if (EVP_Q_mac(NULL, "HMAC", NULL, "SHA256", NULL, secret, bytes, (const uint8_t *)purpose, sizeof purpose, digest,
+                  sizeof digest, NULL) == NULL) {
+        ERR_clear_error();
+        return;
+    }
+    text_append(context->pass, sizeof context->pass, "pass/");
+    for (unsigned i = 0; i < 12; i++) text_append(context->pass, sizeof context->pass, "%02x", digest[i]);
+}
+
+bool tls_context_finds_pass(const struct tls_context *context, const void *first, size_t bytes)
+{
+    return context->pass[0] != 0 && memmem(first, bytes, context->pass, strlen(context->pass)) != NULL;
 }
 
 static bool x509_list_equals(const struct x509_list *one, const struct x509_list *other)

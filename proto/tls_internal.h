@@ -29,6 +29,7 @@ struct tls_context {
     struct x509_list authorities;
     struct x509_list chain; /* our certificate, then intermediate CAs; empty = we have no certificate */
     struct certificate own;
+    char pass[32]; /* P3; "" = none */
     struct crl_list crls;
     struct tls_revocations revocations;
     const struct certificate_map *map; /* NULL = only lockstep names count */

@@ -36,6 +36,7 @@ enum {
     KEEPALIVE_INTERVAL_S = 1,
     KEEPALIVE_PROBES = 3,
     BACKLOG = 1024,
+    SILENCE_S = 1,
     LOOK_MS = 250,
     GRACE_MS = 5000, /* P4: nodes read new files at slightly different times, and a renewal needs a moment */
     COMPLAINTS_MS = 60000,
@@ -113,6 +114,14 @@ void tcp_socket_tune(int fd)
 void tcp_wake(struct tcp *tcp)
 {
     tcp->owner.wake(tcp->owner.context);
+}
+
+struct tls_context *tcp_context(struct tcp *tcp)
+{
+    size_t bytes = 0;
+    const void *secret = tcp->owner.secret != NULL ? tcp->owner.secret(tcp->owner.context, &bytes) : NULL;
+    if (secret != NULL) tls_context_use_secret(tcp->tls->context, secret, bytes);
+    return tcp->tls->context;
 }
 
 void tcp_complain(struct tcp *tcp, struct complaints *said, const char *format, ...)
@@ -492,6 +501,8 @@ static int listen_on(const char *address, int *ret, char *why, size_t why_room)
     if (fd < 0) goto fail;
     /* Old connections may still be in TIME_WAIT when a node starts again on the same port. */
     (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
+    /* P3: the kernel keeps a connection until its first bytes have come, so that a member is known when it is accepted. */
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_DEFER_ACCEPT, &(int){SILENCE_S}, sizeof(int));
     if (bind(fd, found->ai_addr, found->ai_addrlen) != 0) goto fail;
     if (listen(fd, BACKLOG) != 0) goto fail;
     freeaddrinfo(found);

@@ -238,7 +238,7 @@ static void attempt_connected(struct peer *peer)
         attempt_fail(peer, "cannot connect to %s: %s", peer->address, strerror(error));
     else if (plain)
         attempt_say_hello(peer);
-    else if (tls_socket_dial(socket, socket->fd, policy->context, TLS_PEER_DIALS, peer->name) != 0) /* P1 */
+    else if (tls_socket_dial(socket, socket->fd, tcp_context(peer->tcp), TLS_PEER_DIALS, peer->name) != 0) /* P1 */
         attempt_fail(peer, "no memory for TLS");
     else
         peer->attempt->state = CONNECTION_HANDSHAKING;

@@ -65,7 +65,7 @@ struct connection {
     uint64_t invalid_since_ms; /* P4; 0 = the other end's certificate is valid */
 
     struct in6_addr host; /* of a STRANGER */
-    bool from_peer_host;
+    bool from_peer_host, has_pass;
     enum stranger_stage stage;
 };
 
@@ -142,6 +142,8 @@ struct tcp {
 /* The IP address; IPv4 is mapped into IPv6. */
 struct in6_addr tcp_host_of(const struct sockaddr *address);
 void tcp_socket_tune(int fd);
+/* The current context, which knows the pass if the owner knows the secret. Only with [tls]. */
+struct tls_context *tcp_context(struct tcp *tcp);
 void tcp_wake(struct tcp *tcp);
 void tcp_handle_gone(struct tcp *tcp);
 /* Start the timer for the earliest deadline. */

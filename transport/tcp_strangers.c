@@ -41,15 +41,26 @@ void tcp_stranger_refuse(struct connection *c)
     tcp_connection_close(&c);
 }
 
-/* A member comes alone, and usually from a host that we dial. A flood has many connections at the same stage. */
+/* A member has the pass, unless it is just joining. It comes alone, and usually from a host that we dial. A flood has many
+ * connections at the same stage. */
 static unsigned stranger_suspicion(const struct connection *c)
 {
-    unsigned suspicion = c->from_peer_host ? 0 : STRANGERS_MAX / 2;
+    unsigned suspicion = (c->has_pass ? 0u : 2 * STRANGERS_MAX) + (c->from_peer_host ? 0u : STRANGERS_MAX / 2);
     for (unsigned i = 0; i < c->tcp->stranger_count; i++) {
         const struct connection *other = c->tcp->strangers[i];
-        suspicion += other->stage == c->stage && IN6_ARE_ADDR_EQUAL(&other->host, &c->host);
+        suspicion +=
+            other->stage == c->stage && other->has_pass == c->has_pass && IN6_ARE_ADDR_EQUAL(&other->host, &c->host);
     }
     return suspicion;
+}
+
+/* Look for the pass in the bytes that have come, without taking them. */
+static void stranger_peek(struct connection *c)
+{
+    uint8_t first[1024];
+    if (c->tcp->tls == NULL || c->has_pass) return;
+    ssize_t got = recv(c->socket.fd, first, sizeof first, MSG_PEEK);
+    c->has_pass = got > 0 && tls_context_finds_pass(tcp_context(c->tcp), first, (size_t)got);
 }
 
 /* --- places --- */
@@ -75,6 +86,7 @@ static void stranger_add(struct tcp *tcp, int fd, const struct sockaddr *from)
     tcp->strangers[tcp->stranger_count++] = c;
     c->deadline_ms = uv_now(tcp->loop) + HELLO_MS;
     c->host = tcp_host_of(from);
+    stranger_peek(c);
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
         c->from_peer_host |= IN6_ARE_ADDR_EQUAL(&tcp->peers[i].host, &c->host);
 }
@@ -138,7 +150,10 @@ static void strangers_serve(struct tcp *tcp)
 
 void tcp_stranger_event(struct connection *c)
 {
-    if (c->stage == STRANGER_SILENT) c->stage = STRANGER_HEARD;
+    if (c->stage == STRANGER_SILENT) {
+        c->stage = STRANGER_HEARD;
+        stranger_peek(c);
+    }
     tcp_connection_poll(c, 0);
     strangers_serve(c->tcp);
 }

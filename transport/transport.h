@@ -198,6 +198,8 @@ struct transport_owner {
                        char reason[TRANSPORT_REASON_BYTES_MAX]);
     /* A connection with this peer has opened, in either direction, and has not carried a message yet. May be NULL. */
     void (*connected)(void *context, unsigned peer);
+    /* P3: the cluster's secret and its size; NULL = not known yet. May be NULL. */
+    const void *(*secret)(void *context, size_t *ret_bytes);
     /* Get the facts that the owner remembers about the peer with this hello. May be NULL: nothing is remembered. */
     void (*peer_known)(void *context, const struct transport_hello *hello, struct transport_known *ret);
     /* Judge the facts that a peer remembers about this node, before anything else is sent to the peer. 0, or an

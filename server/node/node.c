@@ -153,6 +153,13 @@ static struct ring *owner_ring(void *context)
     return node->ring;
 }
 
+static const void *owner_secret(void *context, size_t *ret_bytes)
+{
+    const struct identity *identity = &((struct node *)context)->identity;
+    *ret_bytes = CONFIGURATION_SECRET_BYTES;
+    return identity->state == IDENTITY_COMPLETE ? identity->birth.configuration.constants.secret : NULL;
+}
+
 struct transport_owner node_transport_owner(struct node *node)
 {
     return (struct transport_owner){.context = node,
@@ -160,6 +167,7 @@ struct transport_owner node_transport_owner(struct node *node)
                                     .ring = owner_ring,
                                     .hello_check = node_hello_check,
                                     .connected = node_reads_connected,
+                                    .secret = owner_secret,
                                     .peer_known = node_peer_known,
                                     .self_known = node_self_known};
 }

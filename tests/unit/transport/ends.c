@@ -23,12 +23,14 @@ raft_member end_member(unsigned peer)
 }
 
 struct ends_user_timeout ends_user_timeout;
+bool ends_defer_accept;
 
 int __real_setsockopt(int fd, int level, int name, const void *value, socklen_t bytes);
 int __wrap_setsockopt(int fd, int level, int name, const void *value, socklen_t bytes);
 
 int __wrap_setsockopt(int fd, int level, int name, const void *value, socklen_t bytes)
 {
+    if (level == IPPROTO_TCP && name == TCP_DEFER_ACCEPT && !ends_defer_accept) return 0;
     if (level != IPPROTO_TCP || name != TCP_USER_TIMEOUT) return __real_setsockopt(fd, level, name, value, bytes);
     ends_user_timeout = (struct ends_user_timeout){.fd = fd, .ms = *(const int *)value};
     return 0;
@@ -43,6 +45,7 @@ void ends_user_timeout_expire(void)
 void ends_open(struct ends *ends, unsigned count)
 {
     memset(ends, 0, sizeof *ends);
+    ends_defer_accept = false;
     ck_assert_int_eq(uv_loop_init(&ends->loop), 0);
     ends->count = count;
     ends->queued_bytes_max = 16 << 20;
@@ -105,6 +108,13 @@ static void owner_connected(void *context, unsigned peer)
     ((struct end *)context)->connections[peer]++;
 }
 
+static const void *owner_secret_of_end(void *context, size_t *ret_bytes)
+{
+    const char *secret = ((struct end *)context)->secret;
+    *ret_bytes = secret != NULL ? strlen(secret) : 0;
+    return secret;
+}
+
 static void owner_log(void *context, const char *text)
 {
     struct end *end = context;
@@ -120,6 +130,7 @@ struct tcp_options end_options(struct end *end)
                   .wake = owner_wake,
                   .ring = owner_ring,
                   .hello_check = owner_hello_check,
+                  .secret = owner_secret_of_end,
                   .connected = owner_connected},
         .hello = {.protocol = 1, .cluster_id = 7, .member_id = end_member(end->peer), .boot = 1},
         .self = end->peer,

@@ -32,6 +32,7 @@ struct end {
     uint32_t last_crc;
     log_position next_position;
     const char *refuse;    /* if set, refuse every hello with this reason */
+    const char *secret;    /* of the cluster; NULL = not known */
     bool takes_fresh;      /* also accept a hello that names no cluster */
     bool deaf;             /* take no messages from the transport */
     struct tls_policy tls; /* used if it has a context, which ends_close() closes */
@@ -54,6 +55,9 @@ extern struct ends_user_timeout {
 } ends_user_timeout;
 /* Let the last request take effect, with a timeout of 1 ms. */
 void ends_user_timeout_expire(void);
+
+/* TCP_DEFER_ACCEPT runs on the kernel's clock too, and has no effect unless this is set before end_open(). */
+extern bool ends_defer_accept;
 
 /* Pick the ports. No transport is opened yet. */
 void ends_open(struct ends *ends, unsigned count);

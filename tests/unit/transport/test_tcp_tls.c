@@ -3,6 +3,7 @@
 #include "tests/unit/transport/ends.h"
 
 #include <fcntl.h>
+#include <netinet/tcp.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -172,6 +173,43 @@ START_TEST(flood_does_not_displace_the_handshake_of_a_member) /* P3 */
 }
 END_TEST
 
+START_TEST(flood_from_a_members_own_address_does_not_keep_the_member_out) /* P3 */
+{
+    int flood[3 * STRANGERS_MAX];
+    struct tls_context *outsider = certificates_context(&certificates, HOLDER_NODE, "n9");
+    tls_context_use_secret(outsider, "guess", 5);
+    n1->secret = n2->secret = "secret";
+    end_open(n2);
+    inside(n2)->strangers_rest_until_ms = UINT64_MAX; /* the flood has used up the time for handshakes */
+    end_open(n1);
+    RUN_UNTIL(inside(n2)->stranger_count == 1 && inside(n2)->strangers[0]->stage == STRANGER_HEARD);
+    const struct connection *member = inside(n2)->strangers[0];
+    for (unsigned i = 0; i < sizeof flood / sizeof *flood; i++) {
+        struct tls_socket socket;
+        flood[i] = stranger_from(1);
+        ck_assert_int_eq(tls_socket_dial(&socket, flood[i], outsider, TLS_PEER_DIALS, NULL), 0);
+        tls_socket_close(&socket);
+        ck_assert_ptr_eq(inside(n2)->strangers[0], member);
+    }
+    inside(n2)->strangers_rest_until_ms = 0;
+    tcp_strangers_tick(inside(n2));
+    RUN_UNTIL(ends_connected(&ends, NULL));
+    for (unsigned i = 0; i < sizeof flood / sizeof *flood; i++) close(flood[i]);
+    tls_context_close(outsider);
+}
+END_TEST
+
+START_TEST(the_kernel_is_asked_to_keep_silent_connections) /* P3 */
+{
+    int seconds = 0;
+    ends_defer_accept = true;
+    ends_connect(&ends);
+    ck_assert_int_eq(
+        getsockopt(inside(n2)->listen_fd, IPPROTO_TCP, TCP_DEFER_ACCEPT, &seconds, &(socklen_t){sizeof seconds}), 0);
+    ck_assert_int_gt(seconds, 0);
+}
+END_TEST
+
 START_TEST(handshakes_are_spread_over_turns_and_a_member_comes_first) /* P3 */
 {
     enum { MEMBER = STRANGERS_MAX - 1 };
@@ -260,6 +298,8 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, neighbouring_modes_connect, 0, 16);
     tcase_add_test(tests, bad_certificate_does_not_lead_to_plain_text);
     tcase_add_loop_test(tests, flood_does_not_displace_the_handshake_of_a_member, 0, 3);
+    tcase_add_test(tests, flood_from_a_members_own_address_does_not_keep_the_member_out);
+    tcase_add_test(tests, the_kernel_is_asked_to_keep_silent_connections);
     tcase_add_test(tests, handshakes_are_spread_over_turns_and_a_member_comes_first);
     tcase_add_test(tests, failed_renewal_keeps_the_connection_until_the_certificate_is_distrusted);
     tcase_add_loop_test(tests, renewal_loses_no_message_and_the_node_notices_nothing, 0, 2);
