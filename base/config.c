@@ -95,7 +95,41 @@ static int fail_at(struct parser *p, struct config_place place, const char *form
     return LOCKSTEP_EINVAL;
 }
 
-#define fail(p, ...) fail_at(p, place_of(p, (p)->at), __VA_ARGS__)
+/* The character at `at`, which clean() has checked; 0 = the end. */
+static uint32_t parser_character(const struct parser *p)
+{
+    const uint8_t *at = (const uint8_t *)p->at;
+    size_t bytes = p->at < p->end ? text_utf8_bytes(at, (size_t)(p->end - p->at)) : 0;
+    if (bytes < 2) return bytes == 1 ? at[0] : 0;
+    uint32_t code = at[0] & (0x7fu >> bytes);
+    for (size_t i = 1; i < bytes; i++) code = code << 6 | (at[i] & 0x3fu);
+    return code;
+}
+
+/* Refuse a character that an editor shows as nothing or as a blank. Such characters come with text that was copied from
+ * a web page, and make a wrong line look right. ret  0, or EINVAL */
+static int refuse_invisible(struct parser *p)
+{
+    static const uint16_t ranges[][2] = {{0x80, 0xa0},     {0xad, 0xad},     {0x2000, 0x200f}, {0x2028, 0x202f},
+                                         {0x205f, 0x206f}, {0x3000, 0x3000}, {0xfeff, 0xfeff}};
+    uint32_t code = parser_character(p);
+    for (size_t i = 0; i < sizeof ranges / sizeof *ranges; i++)
+        if (code >= ranges[i][0] && code <= ranges[i][1])
+            return fail_at(p, place_of(p, p->at),
+                           "the invisible character U+%04X is not supported; delete it, or type a plain blank", code);
+    return 0;
+}
+
+/* The same, and for the quotation marks of a word processor. */
+static int refuse_lookalike(struct parser *p)
+{
+    uint32_t code = parser_character(p);
+    if (code < 0x2018 || code > 0x201f) return refuse_invisible(p);
+    return fail_at(p, place_of(p, p->at), "a typographic quotation mark; type a plain \" or '");
+}
+
+/* An error at `at`. If the character there is not what it seems to be, the error says that instead. */
+#define fail(p, ...) (refuse_lookalike(p) != 0 ? LOCKSTEP_EINVAL : fail_at(p, place_of(p, (p)->at), __VA_ARGS__))
 
 /* The next character, or NUL at the end. The text itself contains no NUL: clean() refuses it. */
 static char peek(const struct parser *p)
@@ -259,6 +293,7 @@ static int parse_string(struct parser *p, const char **ret, size_t *ret_bytes)
             int rc = parse_escape(p, text + bytes, &piece);
             if (rc != 0) return rc;
         } else {
+            if (refuse_invisible(p) != 0) return LOCKSTEP_EINVAL;
             text[bytes] = *p->at++;
         }
         bytes += piece;
@@ -481,14 +516,13 @@ static int parse_lines(struct parser *p)
 
 /* ---- the whole text ---- */
 
-/* The length of the valid UTF-8 character at `at`, or 0. Overlong forms, surrogates and values above
- * U+10FFFF are invalid. */
-/* Refuse bytes that are not allowed anywhere in the file; replace \r\n by \n in place. */
+/* Refuse bytes that are not allowed anywhere in the file. Drop a byte order mark and replace \r\n by \n, in place. */
 static int clean(struct parser *p, char *text, size_t bytes, size_t *ret_bytes)
 {
     size_t kept = 0;
     p->line_start = text;
-    for (size_t i = 0; i < bytes;) {
+    if (text_is_utf16(text, bytes)) return fail_at(p, place_of(p, text), TEXT_UTF16_ERROR);
+    for (size_t i = text_mark_bytes(text, bytes); i < bytes;) {
         if (text[i] == '\r' && i + 1 < bytes && text[i + 1] == '\n') i++;
         unsigned char c = (unsigned char)text[i];
         size_t length = text_utf8_bytes((const unsigned char *)text + i, bytes - i);

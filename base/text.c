@@ -241,6 +241,17 @@ size_t text_utf8_bytes(const uint8_t *at, size_t room)
     return length;
 }
 
+size_t text_mark_bytes(const char *text, size_t bytes)
+{
+    return bytes >= 3 && memcmp(text, "\xef\xbb\xbf", 3) == 0 ? 3 : 0;
+}
+
+bool text_is_utf16(const char *text, size_t bytes)
+{
+    if (bytes < 2) return false;
+    return memcmp(text, "\xff\xfe", 2) == 0 || memcmp(text, "\xfe\xff", 2) == 0 || (text[0] == 0) != (text[1] == 0);
+}
+
 size_t text_utf8_write(char *to, uint32_t code)
 {
     if (code < 0x80) {

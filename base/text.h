@@ -60,6 +60,12 @@ size_t text_utf8_bytes(const uint8_t *at, size_t room);
 /* Write a code point as UTF-8, and return its size: 1 to 4 bytes. */
 size_t text_utf8_write(char *to, uint32_t code);
 
+/* The size of the byte order mark that some editors put before UTF-8 text: 3, or 0 if there is none. */
+size_t text_mark_bytes(const char *text, size_t bytes);
+/* Whether a file begins as UTF-16 does: with its byte order mark, or with ASCII and a zero byte. */
+bool text_is_utf16(const char *text, size_t bytes);
+#define TEXT_UTF16_ERROR "the text is in UTF-16; save the file as UTF-8"
+
 /* The word of the list that is most similar to `word`, or NULL if no word is similar enough. The difference counts
  * letters that are inserted, left out, changed or swapped with their neighbour. A word of up to 5 letters may have 1
  * difference; a longer word, 1 for every 3 letters. Words over 63 bytes are skipped. */

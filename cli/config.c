@@ -56,7 +56,7 @@ static enum check_result config_check_machine(struct checker *c)
     struct server_options *o = &c->options;
     char path[4096];
     int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, c->text, sizeof c->text);
-    if (rc == 0) rc = folders_check_plugin(path, c->text, sizeof c->text);
+    if (rc == 0) rc = folders_check_plugin(o, path, c->text, sizeof c->text);
     if (rc == 0) rc = plugin_describe(path, o->confines, &c->plugin, c->text, sizeof c->text);
     if (rc != 0) return CHECK_FAILED;
     o->node.plugin = &c->plugin;
@@ -214,7 +214,7 @@ static enum check_result config_check_directory(struct checker *c)
     if (!checker_find_place(c, o->data_directory, place)) return CHECK_FAILED;
     if (o->journal_directory[0] != 0 && !checker_find_place(c, o->journal_directory, place)) return CHECK_FAILED;
     memcpy(c->journal_place, place, sizeof place);
-    int rc = folders_check_writers(o, c->text, sizeof c->text);
+    int rc = folders_check_writers(&c->options, c->text, sizeof c->text);
     if (rc == 0)
         rc = identity_peek(disk_posix(), o->data_directory, o->members[o->self].name, &identity, c->text,
                            sizeof c->text);

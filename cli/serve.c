@@ -27,7 +27,9 @@ int serve_options_read(const struct cli *cli, struct server_options *ret)
     char why[SERVER_WHY_BYTES_MAX];
     int rc = server_options_read(config, cli->values[SERVE_NODE], overrides, count, ret, why);
     if (rc == 0) return EXIT_OK;
-    return cli_fail(cli, rc == LOCKSTEP_ENOMEM ? EXIT_FAILED : EXIT_USAGE, cli->command->name, "", "%s", why);
+    /* A service manager tries again after EXIT_FAILED, and by then the file may have come. */
+    bool may_pass = rc == LOCKSTEP_ENOMEM || (rc == LOCKSTEP_EIO && cli->command == &command_serve);
+    return cli_fail(cli, may_pass ? EXIT_FAILED : EXIT_USAGE, cli->command->name, "", "%s", why);
 }
 
 static int serve_run(struct cli *cli)
@@ -57,7 +59,9 @@ const struct command command_serve = {
         "first start says that the cluster is new. Not for service files: an emptied node has to be admitted.\n"
         "A changed machine file does not run before 'lockstep machine upgrade --configured'.\n"
         "Use --stand-in-for only for a file that gives every old command the same effect, reply and hash.\n"
-        "Exit: 2 where flags, file or machine are wrong: nothing was created; 7 where data are damaged.\n",
+        "Exit: 2 where flags, file or machine are wrong: nothing was created; 7 where data are damaged; 1 where a "
+        "later\n"
+        "start may succeed: a file, a disk, an address or a valid certificate is missing.\n",
     .overrides = true,
     .flags = flags,
     .run = serve_run,

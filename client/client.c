@@ -62,7 +62,7 @@ static void say_no_memory(size_t bytes, char *why, size_t why_room)
 static int client_identify(struct lockstep_client *client, char *why, size_t why_room)
 {
     struct lockstep_client_options *o = &client->options;
-    int rc = client_identity_open(&client->identity, (struct tls_files){o->ca, o->certificate, o->key, o->crl},
+    int rc = client_identity_open(&client->identity, (struct tls_files){o->ca, o->certificate, o->key, o->crl, false},
                                   o->node_uris);
     o->ca = o->certificate = o->key = o->crl = o->node_uris = NULL; /* the strings belong to the caller */
     if (rc == 0) rc = client_identity_read(&client->identity);

@@ -35,7 +35,7 @@ int client_identity_open(struct client_identity *identity, struct tls_files give
 int client_identity_read(struct client_identity *identity)
 {
     const struct tls_files files = {identity_path_or_null(identity->ca), identity_path_or_null(identity->certificate),
-                                    identity_path_or_null(identity->key), identity_path_or_null(identity->crl)};
+                                    identity_path_or_null(identity->key), identity_path_or_null(identity->crl), false};
     struct tls_context *context;
     const char *uris = identity->node_uris;
     if (files.ca == NULL && files.certificate == NULL && files.key == NULL && files.crl == NULL && uris[0] == 0)

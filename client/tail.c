@@ -527,7 +527,7 @@ int lockstep_tail_open(const struct lockstep_tail_options *given, struct lockste
     if (tail_reader_open(&tail->reader, options.from_position) != 0 || tail->packet == NULL || tail->epoll_fd < 0)
         goto fail;
     rc = client_identity_open(&tail->identity,
-                              (struct tls_files){options.ca, options.certificate, options.key, options.crl},
+                              (struct tls_files){options.ca, options.certificate, options.key, options.crl, false},
                               options.node_uris);
     if (rc == 0) rc = endpoint_read(tail, options.endpoint, why, why_room);
     if (rc != 0) goto fail;

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
+#include "base/volume.h"
 #include "proto/tls_internal.h"
 
 enum { PEM_BYTES_MAX = 1 << 20 };
@@ -203,6 +204,7 @@ int x509_verify(X509_STORE_CTX *store, int64_t *ret_ca_expires_s, char *why)
 FILE *pem_open(const char *path, bool is_secret, char *why)
 {
     struct stat about;
+    char start[2];
     FILE *file = NULL;
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
     if (fd < 0 || fstat(fd, &about) != 0)
@@ -211,8 +213,11 @@ FILE *pem_open(const char *path, bool is_secret, char *why)
                                     : "check the file's owner and mode");
     else if (!S_ISREG(about.st_mode) || about.st_size > PEM_BYTES_MAX)
         tls_explain(why, 0, "%s is no regular file of at most 1 MiB; name a PEM file", path);
-    else if (is_secret && (about.st_mode & (S_IROTH | S_IWOTH)) != 0)
-        tls_explain(why, 0, "the key %s is open to other users; run: chmod 600 %s", path, path);
+    else if (is_secret && (about.st_mode & (S_IROTH | S_IWOTH)) != 0 && !volume_is_secret(path))
+        tls_explain(why, 0, "the key %s is open to other users; give its volume the mode 0440, or run: chmod 600 %s",
+                    path, path);
+    else if (pread(fd, start, sizeof start, 0) == sizeof start && text_is_utf16(start, sizeof start))
+        tls_explain(why, 0, "%s: " TEXT_UTF16_ERROR, path);
     else if ((file = fdopen(fd, "r")) == NULL)
         tls_explain(why, 0, "%s cannot be read: %s", path, strerror(errno));
     if (file == NULL && fd >= 0) close(fd);
@@ -249,9 +254,9 @@ void x509_list_close(struct x509_list *list)
     while (list->count > 0) X509_free(list->at[--list->count]);
 }
 
-int x509_key_read(const char *path, EVP_PKEY **ret, char *why)
+int x509_key_read(const char *path, bool may_be_open, EVP_PKEY **ret, char *why)
 {
-    FILE *file = pem_open(path, true, why);
+    FILE *file = pem_open(path, !may_be_open, why);
     if (file == NULL) return LOCKSTEP_EINVAL;
     *ret = PEM_read_PrivateKey(file, NULL, NULL, no_passphrase);
     (void)fclose(file);

@@ -121,7 +121,7 @@ static int authority_read(struct pem_pair *ca, char *why)
                            "there is no %s; run this where the CA's key is, or make a CA with 'lockstep cert ca'",
                            ca->key_path);
     int rc = x509_list_read(ca->list_path, &ca->list, why);
-    if (rc == 0) rc = x509_key_read(ca->key_path, &ca->key, why);
+    if (rc == 0) rc = x509_key_read(ca->key_path, false, &ca->key, why);
     if (rc != 0) return rc;
     for (unsigned i = 0; i < ca->list.count; i++)
         if (EVP_PKEY_eq(X509_get0_pubkey(ca->list.at[i]), ca->key) == 1) ca->certificate = ca->list.at[i];
@@ -313,7 +313,7 @@ static int authority_sign(struct pem_pair *ca, struct certificate_request reques
     rc = renewal_check(pair.list_path, request.kind, why);
     if (rc == 0) rc = renewal_avoid_revoked_key(pair.list_path, &request, why);
     if (rc == 0 && !request.new_key && access(pair.key_path, F_OK) == 0)
-        rc = x509_key_read(pair.key_path, &pair.key, why);
+        rc = x509_key_read(pair.key_path, false, &pair.key, why);
     if (rc == 0) rc = pem_pair_issue(&pair, ca, &request, why);
     pem_pair_close(&pair);
     return rc;
@@ -424,7 +424,7 @@ static int revocation_consider(struct revocation *r, X509 *x509, char *why)
     if (at < r->crls.count && crl_names_certificate(r->crls.at[at], x509)) return 0;
     EVP_PKEY *old_key = NULL;
     const struct folder_path path = old_key_path(r->request->folder, ca);
-    if (ca != r->ca.certificate && x509_key_read(path.text, &old_key, why) != 0)
+    if (ca != r->ca.certificate && x509_key_read(path.text, false, &old_key, why) != 0)
         return tls_explain(why, LOCKSTEP_EINVAL,
                            "an earlier CA has signed the certificate, and its key %s cannot be read; end the rotation "
                            "with 'lockstep cert ca --retire' instead",

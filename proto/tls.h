@@ -36,6 +36,7 @@ struct tls_files {
     const char *ca;
     const char *certificate, *key; /* both NULL: a client that connects as nobody */
     const char *crl;               /* revocation lists; NULL = none */
+    bool key_may_be_open;          /* accept a key whose mode lets other users read it */
 };
 
 /* T6: a summary of a context's revocation lists. */

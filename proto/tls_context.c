@@ -56,7 +56,7 @@ static int tls_context_read(struct tls_context *context, const struct tls_files 
     if (files->certificate == NULL) return 0;
     EVP_PKEY *key = NULL;
     rc = x509_list_read(files->certificate, &context->chain, why);
-    if (rc == 0) rc = x509_key_read(files->key, &key, why);
+    if (rc == 0) rc = x509_key_read(files->key, files->key_may_be_open, &key, why);
     if (rc == 0) rc = tls_context_use(context, files, key, why);
     EVP_PKEY_free(key);
     return rc;

@@ -46,7 +46,7 @@ int64_t x509_seconds(const ASN1_TIME *time);
 
 /* These return 0 or LOCKSTEP_EINVAL. The list must be empty before, and closed also after a failure. */
 int x509_list_read(const char *path, struct x509_list *list, char *why);
-int x509_key_read(const char *path, EVP_PKEY **ret, char *why);
+int x509_key_read(const char *path, bool may_be_open, EVP_PKEY **ret, char *why);
 void x509_list_close(struct x509_list *list);
 struct certificate x509_describe(const X509 *x509);
 bool uri_is_ours(const void *uri, size_t bytes);

@@ -64,7 +64,8 @@ static const char *credentials_crl_path(const struct credentials *credentials)
 static bool credentials_read_certificates(struct credentials *credentials, struct outcome_text *outcome)
 {
     const struct server_options *o = credentials->options;
-    const struct tls_files files = {o->tls.ca, o->tls.certificate, o->tls.key, credentials_crl_path(credentials)};
+    const struct tls_files files = {o->tls.ca, o->tls.certificate, o->tls.key, credentials_crl_path(credentials),
+                                    !o->checks_file_modes};
     struct tls_policy *policy = &credentials->policy;
     struct tls_context *context;
     int64_t ca_expires_s;
@@ -218,8 +219,10 @@ int credentials_open(const struct server_options *options, struct credentials **
         (void)credentials_source_changed(source);
         source->read_ns = UINT64_MAX;
         if (source->read(credentials, &outcome)) continue;
+        /* Every fault of a certificate can pass by itself: the clock is set, or an agent brings or renews the files. */
+        int error = source->read == credentials_read_certificates ? LOCKSTEP_EIO : LOCKSTEP_EINVAL;
         credentials_close(credentials);
-        return text_fail(LOCKSTEP_EINVAL, why, why_room, "%s", outcome.text);
+        return text_fail(error, why, why_room, "%s", outcome.text);
     }
     *ret = credentials;
     return 0;

@@ -16,6 +16,7 @@
 #include <uv.h>
 
 #include "base/text.h"
+#include "base/volume.h"
 #include "lockstep/errors.h"
 
 static const char *user_name(uid_t id)
@@ -57,36 +58,45 @@ int folder_check_mount(const char *directory, char *why, size_t why_room)
         existing, existing);
 }
 
-/* Many systems give each user a group with the user's name and no other members, and let that group write. */
+/* Z5: whether a group stands for this node alone. Many systems give each user a group with the user's name and no other
+ * members. Kubernetes gives a pod and its volumes a group that has only a number (fsGroup). */
 static bool group_is_private(const struct stat *about)
 {
     const struct group *group = getgrgid(about->st_gid);
-    return group != NULL && group->gr_mem[0] == NULL && strcmp(group->gr_name, user_name(about->st_uid)) == 0;
+    if (group == NULL) return about->st_gid == getegid() || group_member(about->st_gid);
+    return group->gr_mem[0] == NULL &&
+           (strcmp(group->gr_name, user_name(about->st_uid)) == 0 || strcmp(group->gr_name, user_name(geteuid())) == 0);
 }
 
 /* A user who may write the node's data or plugins can run code as the node. */
 static int writers_check(const char *what, const char *path, char *why, size_t why_room)
 {
     struct stat about;
-    if (stat(path, &about) != 0) return 0;
+    if (stat(path, &about) != 0 || volume_is_read_only(path)) return 0;
     if ((about.st_mode & S_IWOTH) == 0 && ((about.st_mode & S_IWGRP) == 0 || group_is_private(&about))) return 0;
     bool is_public = (about.st_mode & S_ISVTX) != 0; /* like /tmp, which must stay as it is */
-    return text_fail(
-        LOCKSTEP_EINVAL, why, why_room, "%s %.400s: other users may write it; %s: chmod go-w %.400s", what, path,
-        is_public ? "use a folder of your own, or if no other program uses this folder" : "forbid that", path);
+    return text_fail(LOCKSTEP_EINVAL, why, why_room,
+                     "%s %.300s: other users may write it; on a volume that only this node can reach, set "
+                     "check_file_modes = false; otherwise %s: chmod go-w %.300s",
+                     what, path,
+                     is_public ? "use a folder of your own, or if no other program uses this folder" : "forbid that",
+                     path);
 }
 
-int folders_check_plugin(const char *path, char *why, size_t why_room)
+int folders_check_plugin(const struct server_options *options, const char *path, char *why, size_t why_room)
 {
     char copy[4096];
+    if (!options->checks_file_modes) return 0;
     (void)snprintf(copy, sizeof copy, "%s", path);
     int rc = writers_check("plug-in folder", dirname(copy), why, why_room);
     return rc != 0 ? rc : writers_check("machine", path, why, why_room);
 }
 
-int folders_check_writers(const struct node_options *o, char *why, size_t why_room)
+int folders_check_writers(const struct server_options *options, char *why, size_t why_room)
 {
+    const struct node_options *o = &options->node;
     char stored[4096 + 16];
+    if (!options->checks_file_modes) return 0;
     (void)snprintf(stored, sizeof stored, "%s/plugins", o->data_directory);
     int rc = writers_check("data directory", o->data_directory, why, why_room);
     if (rc == 0) rc = writers_check("plug-in folder", stored, why, why_room);

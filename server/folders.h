@@ -4,12 +4,12 @@
 #ifndef LOCKSTEP_SERVER_FOLDERS_H
 #define LOCKSTEP_SERVER_FOLDERS_H
 
-#include "server/node/node.h"
+#include "server/server.h"
 
-/* No other user may write the machine's file or its folder. EINVAL. */
-int folders_check_plugin(const char *path, char *why, size_t why_room);
+/* Z5: no other user may write the machine's file or its folder, unless the options turn the check off. EINVAL. */
+int folders_check_plugin(const struct server_options *options, const char *path, char *why, size_t why_room);
 /* The same for the folders of the data and the journal. */
-int folders_check_writers(const struct node_options *o, char *why, size_t why_room);
+int folders_check_writers(const struct server_options *options, char *why, size_t why_room);
 /* U8: whether this data directory and its machines' files can only have been written by this user. Any thread. */
 bool folder_is_own(const char *directory);
 /* An earlier start by another user, often root, leaves files that this user cannot open. Name the first of them and

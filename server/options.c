@@ -80,6 +80,7 @@ enum {
     MACHINE,
     DURABILITY,
     INSECURE,
+    CHECK_FILE_MODES,
     ELECTION_TIMEOUT,
     HEARTBEAT,
     LEASE_READS,
@@ -132,6 +133,9 @@ static const struct setting settings[SETTINGS] = {
                     "replaces that node by itself. Fixed when the cluster is founded."},
     [INSECURE] = {"insecure", KIND_SWITCH, PLACE(insecure), 0, 1, "false",
                   "Allow addresses other than loopback without [tls]. Anybody who reaches them controls the cluster."},
+    [CHECK_FILE_MODES] = {"check_file_modes", KIND_SWITCH, PLACE(checks_file_modes), 0, 1, "true",
+                          "Refuse data and machines that other users may write, and a key that they may read. Turn "
+                          "this off only for volumes that no other user can reach."},
     [ELECTION_TIMEOUT] = {"raft.election_timeout", KIND_DURATION, PLACE(node.election_timeout_ns), 10 * MS, 60000 * MS,
                           "300ms", "A follower that hears no leader for at least this long begins an election."},
     [HEARTBEAT] = {"raft.heartbeat", KIND_DURATION, PLACE(node.heartbeat_ns), MS, 30000 * MS, "60ms",

@@ -276,8 +276,8 @@ static int server_files_prepare(struct server *server, char *why, size_t why_roo
     const char *data = o->node.data_directory;
     char path[4096];
     int rc = plugin_find(o->machine, o->base_directory, path, sizeof path, why, why_room);
-    if (rc == 0) rc = folders_check_plugin(path, why, why_room);
-    if (rc == 0) rc = folders_check_writers(&o->node, why, why_room);
+    if (rc == 0) rc = folders_check_plugin(o, path, why, why_room);
+    if (rc == 0) rc = folders_check_writers(o, why, why_room);
     if (rc == 0) rc = plugin_describe(path, o->confines, &server->plugin, why, why_room);
     /* Only now, because plugin_describe() runs the machine's file in a copy of this process. */
     if (rc == 0) rc = credentials_open(o, &server->credentials, why, why_room);
@@ -516,7 +516,8 @@ int server_run(const struct server_options *options)
     system_describe(server->system);
 
     int rc = server_files_prepare(server, why, sizeof why);
-    if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM)
+    /* A file that is missing may still come, for example with its disk. */
+    if (rc == LOCKSTEP_EIO || rc == LOCKSTEP_ENOSPC || rc == LOCKSTEP_ENOMEM || rc == LOCKSTEP_ENOTFOUND)
         return server_close(server, SERVER_EXIT_FAILED, why);
     if (rc != 0) return server_close(server, SERVER_EXIT_USAGE, why); /* a wrong configuration or machine */
     rc = diagnostics_open(o->members[o->self].name, STDERR_FILENO, debug != NULL && *debug != 0, &server->log);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* server.h - a node as a process: the work of `lockstep serve`.
- * Exit codes: 0 stopped by SIGTERM or SIGINT after draining · 1 failed · 2 wrong usage or configuration, nothing was
- * created · 7 damage in the data directory, or states that differ between nodes. */
+ * Exit codes: 0 stopped by SIGTERM or SIGINT after draining · 1 failed, and a later start may succeed · 2 wrong usage or
+ * configuration, nothing was created · 7 damage in the data directory, or states that differ between nodes. */
 #ifndef LOCKSTEP_SERVER_SERVER_H
 #define LOCKSTEP_SERVER_SERVER_H
 
@@ -38,8 +38,9 @@ struct server_options {
     char base_directory[4096];
     char config_path[4096]; /* credentials.c reads [access] from this file */
     struct server_tls_options tls;
-    bool confines; /* X12; server_run() derives node.confinement */
-    bool insecure; /* T5: any address may be bound without TLS */
+    bool confines;          /* X12; server_run() derives node.confinement */
+    bool checks_file_modes; /* Z5 */
+    bool insecure;          /* T5: any address may be bound without TLS */
     char listen_client[NODE_ADDRESS_BYTES_MAX];
     char listen_peer[NODE_ADDRESS_BYTES_MAX];
     char listen_monitor[NODE_ADDRESS_BYTES_MAX]; /* "" = no monitor port */
@@ -66,7 +67,7 @@ enum { SERVER_WHY_BYTES_MAX = 1024 };
  * node_name  the [node.NAME] that this process runs; NULL: LOCKSTEP_NODE, or the file's only node
  * ret        filled on success; contains no pointers to other memory
  * why        on error a line for people, `file:line:column: what; what instead`
- * EINVAL: exit 2 · EIO: the file cannot be read, exit 2 · ENOMEM. Allocates temporarily. Call before any thread
+ * EINVAL: exit 2 · EIO: the file cannot be read, exit 1 · ENOMEM. Allocates temporarily. Call before any thread
  * starts. */
 int server_options_read(const char *path, const char *node_name, const struct server_override *overrides,
                         size_t override_count, struct server_options *ret, char why[SERVER_WHY_BYTES_MAX]);

@@ -135,9 +135,11 @@ static int journal_absent_or_own(struct opening *o)
         return opening_refuse(o, rc, "cannot look for a journal in %s: %s; %s", o->journal_directory,
                               lockstep_error_text(rc), ADVICE_DISK);
     return opening_refuse(
-        o, LOCKSTEP_ECORRUPT,
+        o,
+        o->journal_directory != o->options->directory ? LOCKSTEP_EIO : LOCKSTEP_ECORRUPT, /* the disk may still come */
         "this node has no log yet, but there is a journal in %s that it did not make, and nothing was written "
-        "to it: name another journal_dir; or, if it is what is left of this node, move it away, and %s",
+        "to it: mount the data's disk, or name another journal_dir; or, if it is what is left of this node, move it "
+        "away, and %s",
         o->journal_directory, ADVICE_LOST);
 }
 
@@ -395,7 +397,7 @@ static int journal_find(struct opening *o)
     case LOCKSTEP_ENOTFOUND:
         if (o->journal_directory != o->options->directory)
             return opening_refuse(
-                o, LOCKSTEP_ECORRUPT,
+                o, LOCKSTEP_EIO, /* the disk may still come */
                 "there is no journal in %s: mount its disk, or name the right journal_dir; if it is lost, so is "
                 "what was promised: give the node an empty directory and run member replace",
                 o->journal_directory);

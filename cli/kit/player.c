@@ -30,7 +30,8 @@ char *line_read(FILE *file, char **room)
     ssize_t bytes = getline(room, &room_bytes, file);
     if (bytes < 0) return NULL;
     while (bytes > 0 && isspace((unsigned char)(*room)[bytes - 1])) (*room)[--bytes] = 0;
-    char *line = *room + strspn(*room, " \t");
+    char *line = *room + text_mark_bytes(*room, (size_t)bytes);
+    line += strspn(line, " \t");
     if (line[0] == '#') line[0] = 0;
     return line;
 }
@@ -50,6 +51,7 @@ static bool line_parse_hex(const char *text, struct buffer *payload, char *why)
 static bool line_parse(const struct subject *subject, const char *text, struct line *ret, char *why)
 {
     *ret = (struct line){0};
+    if (text_is_utf16(text, strlen(text))) return why_say(why, TEXT_UTF16_ERROR);
     if (text[0] == '@') {
         size_t bytes = strcspn(++text, " ");
         if (bytes < sizeof ret->client) memcpy(ret->client, text, bytes);

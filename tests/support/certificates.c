@@ -62,7 +62,7 @@ struct tls_files certificates_files(struct certificates *certificates, enum hold
     if (access(certificates->certificate, F_OK) != 0)
         certificates_add(certificates, (struct certificate_request){.kind = kind, .name = name});
     const char *crl = access(certificates->crl, F_OK) == 0 ? certificates->crl : NULL;
-    return (struct tls_files){certificates->ca, certificates->certificate, certificates->key, crl};
+    return (struct tls_files){certificates->ca, certificates->certificate, certificates->key, crl, false};
 }
 
 struct tls_context *certificates_context(struct certificates *certificates, enum holder_kind kind, const char *name)

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """`config check` and `config show`."""
 import json
+import os
 import pathlib
+import shutil
 import socket
 
 from harness import privileges, process, settings
@@ -58,6 +60,35 @@ class Config(Case):
         self.assertIn("ReadWritePaths=", self.config("check", prefix=read_only)[1]["directory"]["advice"])
         code, _, errors = process.run([settings.PROGRAM, "serve"], settings.patience(30), directory=self.directory, prefix=read_only)
         self.assertEqual((code, "ReadWritePaths=" in errors), (1, True), errors)
+
+    def test_modes_do_not_count_on_a_read_only_volume_or_without_the_check(self):  # Z5
+        cluster = self.cluster(nodes=1, tls=True)
+        volume = cluster.directory / "host/volume"
+        volume.mkdir(parents=True)
+        shutil.copy(settings.BUILD / "kv.so", volume)
+        shutil.copy(cluster.directory / "tls/n1.key", volume)
+        volume.chmod(0o777)
+        (volume / "n1.key").chmod(0o644)
+        machine, key = ("--machine", "host/volume/kv.so"), ("--tls.key", "host/volume/n1.key")
+        as_systemd = privileges.with_mounts("mount --bind -o ro host host")
+        for prefix in ((), as_systemd):
+            self.finds("machine", "failed", "other users may write it", *machine, prefix=prefix)
+            self.finds("certificates", "failed", "open to other users", *key, prefix=prefix)
+        as_kubernetes = privileges.with_mounts("mkdir secret && mount -t tmpfs -o mode=1777 none secret && cp -p host/volume/* secret "
+                                               "&& mount --bind -o ro secret host/volume")
+        self.finds("machine", "ok", "kv", *machine, *key, prefix=as_kubernetes)
+        self.finds("machine", "ok", "kv", *machine, *key, LOCKSTEP_CHECK_FILE_MODES="false")
+
+    def test_the_group_of_a_pod_may_write_and_a_named_group_may_not(self):  # Z5
+        data = self.cluster(nodes=1)["n1"].data
+        data.mkdir()
+        data.chmod(0o2770)
+        group = os.getegid() if os.geteuid() == 0 else 0  # see privileges.with_mounts()
+        for groups, result, text in (("", "ok", "no data yet"), (f"staff:x:{group}:ann\n", "failed", "other users may write it")):
+            pathlib.Path(self.directory, "group").write_text(groups)
+            pathlib.Path(self.directory, "nsswitch").write_text("passwd: files\ngroup: files\nhosts: files\n")
+            self.finds("directory", result, text, prefix=privileges.with_mounts(
+                "mount --bind group /etc/group && mount --bind nsswitch /etc/nsswitch.conf"))
 
     def test_a_running_node_s_directory_is_compared_with_the_file(self):
         cluster = self.cluster(nodes=1).start()

@@ -36,14 +36,14 @@ class BadConfiguration(Case):
         super().setUp()
         self.file = pathlib.Path(self.directory) / "lockstep.toml"
 
-    def refuses(self, text, pattern, *arguments, environment=None, place=None, file=None):
-        """Expect exit 2, `lockstep: file:line:column: problem`, the remedy on a second line, and no new files."""
+    def refuses(self, text, pattern, *arguments, environment=None, place=None, file=None, exit_code=2):
+        """Expect the exit code, `lockstep: file:line:column: problem`, the remedy on a second line, and no new files."""
         if text is not None:
             self.file.write_bytes(text if isinstance(text, bytes) else text.encode())
         before = picture(self.directory)
         code, out, err = process.run([settings.PROGRAM, "serve", "--config", file or self.file, *arguments],
                                      seconds=settings.patience(30), environment=environment)
-        self.assertEqual(code, 2, err)
+        self.assertEqual(code, exit_code, err)
         self.assertEqual(out, "")
         self.assertRegex(err, "(?s)" + pattern)
         self.assertRegex(err, r"\Alockstep: .+\n  \S.+\n\Z")
@@ -74,8 +74,8 @@ class BadConfiguration(Case):
         self.refuses(b"cluster = \"\xff\"\n", "UTF-8", place="1")
 
     def test_what_is_missing_is_named(self):
-        self.refuses(None, "No such file", file=pathlib.Path(self.directory) / "absent.toml")
-        self.refuses(None, "directory", file=self.directory)
+        self.refuses(None, "No such file", file=pathlib.Path(self.directory) / "absent.toml", exit_code=1)
+        self.refuses(None, "directory", file=self.directory, exit_code=1)
 
     def test_environment_and_flags_beat_the_file_and_are_named_in_errors(self):
         self.refuses(self.good(), "LOCKSTEP_LIMITS_RING.*5", environment={"LOCKSTEP_LIMITS_RING": "5"})
@@ -85,22 +85,22 @@ class BadConfiguration(Case):
 
 
 class BadPlugins(Case):
-    """The error names the plugin and the problem, and the exit code is 2."""
+    """The error names the plugin and the problem, and the exit code is 2. A file that is missing may still come: 1."""
 
-    def refuses(self, machine, pattern):
+    def refuses(self, machine, pattern, exit_code=2):
         file = pathlib.Path(self.directory) / "lockstep.toml"
         file.write_text(GOOD.format(client=free_port(), peer=free_port()).replace('"kv"', f'"{machine}"'))
         code, out, err = process.run([settings.PROGRAM, "serve", "--config", file], seconds=settings.patience(30))
-        self.assertEqual(code, 2, err)
+        self.assertEqual(code, exit_code, err)
         self.assertRegex(err.replace("\n  ", "; ").splitlines()[-1], "^lockstep: .*" + pattern)
         self.assertFalse((pathlib.Path(self.directory) / "n1" / "identity").exists(), "the node was born")
 
     def test_what_is_no_plugin(self):
         (pathlib.Path(self.directory) / "text.so").write_text("this is text")
         self.refuses("./text.so", "text.so")
-        self.refuses("./", "no file")
-        self.refuses("./absent.so", "absent.so")
-        self.refuses("absent", "absent.so.*LOCKSTEP_MACHINES")
+        self.refuses("./", "no file", 1)
+        self.refuses("./absent.so", "absent.so", 1)
+        self.refuses("absent", "absent.so.*LOCKSTEP_MACHINES", 1)
 
 
 class BadDirectories(Case):

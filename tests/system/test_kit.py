@@ -41,6 +41,13 @@ class KitCase(Case):
 
 
 class Commands(KitCase):
+    def test_a_script_from_windows_is_read_or_its_encoding_is_named(self):
+        lines = "# a comment\nput a 1\n? get a\n"
+        self.file("windows.txt").write_bytes(lines.replace("\n", "\r\n").encode("utf-8-sig"))
+        self.assertEqual(self.machine("run kv windows.txt"), self.machine("run kv", 0, lines))
+        self.file("windows.txt").write_bytes(lines.encode("utf-16"))
+        self.assertIn("the text is in UTF-16", self.machine("test kv windows.txt", 2))
+
     def test_faults_are_logged_once_in_ten_seconds(self):
         self.build("entities")
         faults = 3 * "poll/1 vote weight=2000\n"

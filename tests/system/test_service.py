@@ -97,6 +97,20 @@ class Service(Case):
             self.assertEqual(node.wait_exit(), 1)
             self.assertIn("cannot resolve it", node.last_message())
 
+    def test_only_a_wrong_setting_of_tls_makes_systemd_give_up(self):
+        cluster = self.cluster(nodes=1, tls=True)
+        node, certificate = cluster["n1"], cluster.directory / "tls/n1.pem"
+        whole = certificate.read_bytes()
+        for words, spoil in (("incomplete", lambda: certificate.write_bytes(whole[:200])), ("cannot be read", certificate.unlink)):
+            spoil()
+            node.start()
+            self.assertEqual(node.wait_exit(), 1)
+            self.assertIn(words, node.last_message())
+        certificate.write_bytes(whole)
+        cluster.config.write_text(cluster.config.read_text().replace('"monitor"', '"monitr"'))
+        node.start()
+        self.assertEqual(node.wait_exit(), 2)
+
     def test_only_lines_for_the_journal_have_a_priority_and_no_time(self):
         direct, redirected = self.cluster(nodes=2).nodes
         direct.output.touch()

@@ -2,7 +2,7 @@
 """The config reader against Python's tomllib, over written and generated samples.
 
 For every sample: what we accept, tomllib accepts with the same values in the same order; what tomllib rejects, we
-reject; what only we reject is named as not supported or over a limit. Argument: the program config_print.
+reject; what only we reject is named as not supported or over a limit. We skip a byte order mark. Argument: the program config_print.
 """
 import json
 import os
@@ -12,6 +12,7 @@ import sys
 import tomllib
 
 GOOD = [
+    "\ufeff", "\ufeffa = 1\r\n", "a = 1 # \u00a0\u200d", r'a = "\u200b"', "a = '\u201cx\u201d'",
     "", "\n", "# only a comment", "a = 1", "a=1 # c\n", "\ta\t=\t1\t\r\n", "a = 1\r\nb = 2\r\n",
     'cluster = "demo"\n[node.n1]\nclient = "127.0.0.1:7401"\n[node.n2]\nclient = "x"\n[raft]\nheartbeat = "60ms"\n',
     "[a.b.c]\nx = 1\n[a]\ny = 2\n[a.b]\nz = 3\n", '["quoted name"]\n"a b" = 1\n\'c.d\' = 2\n', "[ a . b ]\n",
@@ -27,7 +28,7 @@ BAD = [
     r'a = "\ud800"', r'a = "\U00110000"', r'a = "\x41"', "a = 01", "a = 1__0", "a = _1", "a = 1_", "a = +", "a = --1",
     "a = True", "a = truex", "a = yes", "a = [1 2]", "a = [1, 2", "a = [,]", "a = [1,,2]", "a b = 1", "a : 1", "a = 1 junk",
     "a = \"\x01\"", "# \x00", "a = '\x7f'", "a = 1\r", "\r", b"a = \"\xff\"", b"a = \"\xc0\x80\"", b"a = \"\xed\xa0\x80\"",
-    b"a = \"\xf4\x90\x80\x80\"", b"a = \"\xe2\x82\"", b"\xef\xbb\xbfa = 1", "a = \"x\\\ny\"", "a = 0x", "a = 1.",
+    b"a = \"\xf4\x90\x80\x80\"", b"a = \"\xe2\x82\"", "\ufeff\ufeffa = 1", "a = \"x\\\ny\"", "a = 0x", "a = 1.",
     "'a\nb' = 1", "é = 1", "a = [1]\n[a.b]", "a\n= 1", "a =\n1",
 ]
 NOT_SUPPORTED = [
@@ -36,8 +37,15 @@ NOT_SUPPORTED = [
     "a = 9223372036854775808", "a = -9223372036854775809", "a = " + "[" * 17 + "]" * 17,
     "[" + ".".join("abcdefghijklmnopq") + "]", "a = [" + "1," * 16384 + "]", "#" * (1 << 20) + "#",
 ]
+INVISIBLE = "the invisible character U+{} is not supported; delete it, or type a plain blank"
 # The place and the two halves of the message, word for word: people read them.
 MESSAGES = [
+    ("\ufeffa = ", "sample:1:5: a value is missing; write one after the ="),
+    ("a = 1\n\ufeffb = 1", "sample:2:1: " + INVISIBLE.format("FEFF")),
+    ("a\u00a0= 1", "sample:1:2: " + INVISIBLE.format("00A0")),
+    ("a = 'n1\u200b'", "sample:1:8: " + INVISIBLE.format("200B")),
+    ("a = \u201cx\u201d", "sample:1:5: a typographic quotation mark; type a plain \" or '"),
+    *(("a = 1".encode(name), "sample:1:1: the text is in UTF-16; save the file as UTF-8") for name in ("utf-16", "utf-16-be")),
     ("a = 1\nb = ", "sample:2:5: a value is missing; write one after the ="),
     ("ä = 1", "sample:1:1: a name is missing; write letters, digits, - and _, or a \"quoted name\""),
     ("'ä' = 1 x", "sample:1:9: unexpected text after the value; begin a new line, or write # before a comment"),
@@ -96,7 +104,7 @@ def generate(rng):
 def judge(sample):
     """tomllib's tree, or its error."""
     try:
-        return tomllib.loads(sample.decode("utf-8")), None
+        return tomllib.loads(sample.decode("utf-8-sig")), None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         return None, error
     except RecursionError as error:

@@ -269,9 +269,41 @@ END_TEST
 static void files_fail(const char *ca, const char *certificate, const char *key, const char *words)
 {
     struct tls_context *context;
-    ck_assert_int_eq(tls_context_open(&(struct tls_files){ca, certificate, key, NULL}, &context, why), LOCKSTEP_EINVAL);
+    ck_assert_int_eq(
+        tls_context_open(&(struct tls_files){.ca = ca, .certificate = certificate, .key = key}, &context, why),
+        LOCKSTEP_EINVAL);
     assert_says(why, words);
 }
+
+/* Rewrite a file as editors on Windows do. */
+static void file_convert(const char *path, bool to_utf16)
+{
+    char text[4096];
+    FILE *file = fopen(path, "r+");
+    size_t bytes = fread(text, 1, sizeof text, file);
+    rewind(file);
+    fputs(to_utf16 ? "\xff\xfe" : "\xef\xbb\xbf", file);
+    for (size_t i = 0; i < bytes; i++) {
+        if (text[i] == '\n') fputc('\r', file);
+        fputc(text[i], file);
+        if (to_utf16) fputc(0, file);
+    }
+    fclose(file);
+}
+
+START_TEST(files_from_windows_are_read_or_their_encoding_is_named)
+{
+    const struct tls_files f = certificates_files(&made, HOLDER_NODE, "n1");
+    struct tls_context *context;
+    file_convert(f.ca, false);
+    file_convert(f.certificate, false);
+    file_convert(f.key, false);
+    ck_assert_msg(tls_context_open(&f, &context, why) == 0, "%s", why);
+    tls_context_close(context);
+    file_convert(f.key, true);
+    files_fail(f.ca, f.certificate, f.key, "n1.key: the text is in UTF-16");
+}
+END_TEST
 
 START_TEST(each_wrong_file_has_a_sentence)
 {
@@ -304,6 +336,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_huge_handshake_is_refused);
     tcase_add_loop_test(tests, tls_1_2_and_a_flood_of_key_updates_are_refused, 0, 2);
     tcase_add_loop_test(tests, an_idle_connection_holds_no_buffer, 0, 2);
+    tcase_add_test(tests, files_from_windows_are_read_or_their_encoding_is_named);
     tcase_add_test(tests, each_wrong_file_has_a_sentence);
 }
 

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 #include <time.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "server/digests.h"
@@ -88,6 +89,18 @@ START_TEST(a_wrong_start_is_refused_with_the_reason)
         ck_assert_msg(!starts(wrong[i][0]) && strstr(why, wrong[i][1]) != NULL, "%zu: %s", i, why);
     ck_assert(starts("insecure = true\n" NODE "listen_peer = '0.0.0.0:2'\n"));
     ck_assert_ptr_null(credentials_policy(credentials));
+}
+END_TEST
+
+START_TEST(a_certificate_from_the_future_is_no_usage_error)
+{
+    certificates_add(&made, (struct certificate_request){.kind = HOLDER_NODE,
+                                                         .name = "n1",
+                                                         .begins_s = time(NULL) + 86400,
+                                                         .expires_s = time(NULL) + 2 * 86400});
+    ck_assert(!starts(SECURED));
+    ck_assert_int_eq(credentials_open(&options, &credentials, why, sizeof why), LOCKSTEP_EIO);
+    ck_assert_ptr_nonnull(strstr(why, "check the clocks"));
 }
 END_TEST
 
@@ -243,6 +256,7 @@ static void add(TCase *tests)
 {
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_test(tests, a_wrong_start_is_refused_with_the_reason);
+    tcase_add_test(tests, a_certificate_from_the_future_is_no_usage_error);
     tcase_add_test(tests, only_a_good_and_different_certificate_replaces_the_context);
     tcase_add_test(tests, a_revocation_list_may_appear_but_not_disappear);
     tcase_add_test(tests, rights_follow_a_settled_and_whole_file_even_beside_a_bad_key);

@@ -267,11 +267,11 @@ START_TEST(clients_get_the_files_that_the_node_does_not_need)
 }
 END_TEST
 
-START_TEST(machine_that_is_nowhere_exits_2_and_creates_nothing)
+START_TEST(machine_that_is_nowhere_exits_1_and_creates_nothing)
 {
     char data[128];
     snprintf(options.machine, sizeof options.machine, "nosuch");
-    ends_with(start("log"), "log", 2, "lockstep: machine nosuch: ");
+    ends_with(start("log"), "log", 1, "lockstep: machine nosuch: ");
     snprintf(data, sizeof data, "%s/n1", folder);
     ck_assert_int_eq(access(data, F_OK), -1);
 }
@@ -379,7 +379,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, single_node_is_born_leads_and_exits_0_on_sigterm);
     tcase_add_test(tests, node_outlives_its_machine_but_no_machine_outlives_its_node);
     tcase_add_test(tests, clients_get_the_files_that_the_node_does_not_need);
-    tcase_add_test(tests, machine_that_is_nowhere_exits_2_and_creates_nothing);
+    tcase_add_test(tests, machine_that_is_nowhere_exits_1_and_creates_nothing);
     tcase_add_test(tests, plugin_that_is_none_exits_2);
     tcase_add_test(tests, data_directory_that_cannot_be_made_exits_1);
     tcase_add_test(tests, peer_port_in_use_exits_1);

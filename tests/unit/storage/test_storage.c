@@ -557,7 +557,7 @@ START_TEST(
              elsewhere, directory, directory);
     ck_assert_int_eq(system(command), 0);
     store.options.journal_directory = elsewhere;
-    ck_assert_int_eq(store_open(&store), LOCKSTEP_ECORRUPT);
+    ck_assert_int_eq(store_open(&store), LOCKSTEP_EIO);
     ck_assert_msg(strstr(store.why, elsewhere) != NULL && strstr(store.why, "journal_dir") != NULL, "%s", store.why);
     snprintf(command, sizeof command, "rm -r %s", elsewhere);
     ck_assert_int_eq(system(command), 0);

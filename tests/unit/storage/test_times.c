@@ -287,7 +287,7 @@ START_TEST(the_second_try_of_a_first_start_leaves_the_journal_of_another_node_al
         int rc = start_elsewhere(data, attempt == 0 ? own : others, 0x222 + (uint64_t)attempt);
         ck_assert_int_ne(rc, 0);
         if (attempt == 0) continue;
-        ck_assert_int_eq(rc, LOCKSTEP_ECORRUPT);
+        ck_assert_int_eq(rc, LOCKSTEP_EIO);
         ck_assert_msg(strstr(store.why, others) != NULL && strstr(store.why, "journal_dir") != NULL, "%s", store.why);
     }
     struct content after = file_content(others, "journal");
