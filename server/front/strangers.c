@@ -78,13 +78,14 @@ void strangers_enqueue(struct connection *connection)
     TAILQ_INSERT_TAIL(&address->waiting, connection, stranger.slot_link);
 }
 
-/* F2: close the stalest stranger whose grace is over. A handshake with unread input waits for this node, and stays. */
+/* F2: close the stalest stranger whose grace is over. A handshake or a preface that is unread waits for this node,
+ * and stays. */
 static bool strangers_free_slot(struct front *front)
 {
     for (struct connection *c = TAILQ_FIRST(&front->strangers.in_slots); c != NULL;
          c = TAILQ_NEXT(c, stranger.slot_link)) {
         if (front_now_ns(front) - c->stranger.since_ns < (uint64_t)STRANGER_GRACE_MS * FRONT_MS) break;
-        if (c->kind == CONNECTION_HANDSHAKE && c->unread) continue;
+        if (c->unread && (c->kind == CONNECTION_HANDSHAKE || c->kind == CONNECTION_SNIFFING)) continue;
         if (c->kind == CONNECTION_HANDSHAKE)
             gate_refuse(c, "the other end did not go on with the handshake while other callers waited");
         connection_evict(c);

@@ -152,7 +152,7 @@ START_TEST(strangers_at_a_clients_address_neither_keep_it_out_nor_displace_it) /
     rig.front->shares.limits[SHARE_CONNECTIONS] = 2;
     rig.front->strangers.slots = 4;
     const struct client *idle = served_client_open(0);
-    for (int i = 0; i < 30; i++) crowd_add(_i, 0);
+    for (int i = 0; i < 30; i++) crowd_add((enum stall)_i, 0);
     ck_assert_uint_eq(rig.front->strangers.count, 1 + FRONT_SPARE(2));
     ck_assert_uint_eq(rig.front->strangers.slots_used > 0, _i >= STALL_HELLO);
     ck_assert_uint_le(rig.front->strangers.slots_used, 4);
