@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_front_machine.c - the operator's requests about the machine on the client port, with a fake node. */
+#include <errno.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -113,8 +114,12 @@ START_TEST(the_unix_socket_closes_for_another_user) /* U8 */
     int fd = rig_connect(&rig);
     if (is_root) ck_assert_int_eq(seteuid(0), 0);
     node_user_offset = 1;
+    static const char request[] = "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
     char byte;
-    RIG_IDLE_UNTIL(&rig, recv(fd, &byte, 1, 0) == 0);
+    ssize_t got;
+    ck_assert_int_gt(send(fd, request, sizeof request - 1, 0), 0);
+    RIG_IDLE_UNTIL(&rig, (got = recv(fd, &byte, 1, 0)) >= 0 || errno != EAGAIN);
+    ck_assert_msg(got <= 0, "another user got an answer");
     if (is_root) ck_assert_int_eq(action_status(client_open(&rig, 0), NODE_MACHINE_STORE, 1), GRPC_OK);
     node_user_offset = 0;
     close(fd);
