@@ -9,9 +9,10 @@
  * A node that is admitted later stores the same complete record and also the committed configuration that names its
  * id. The node repeats its request until that configuration is committed. Then any member sends both.
  *
- * Messages: {kind u8, state u8, 2 reserved, record_bytes u32}, then a birth record if the kind has one. COMPLETE to a
- * joining node also contains {index u64} and the configuration of that index.
- *   ASK       from a node without a complete record to every peer, again and again
+ * Messages: {kind u8, state u8, 2 reserved, record_bytes u32}, then a birth record if the kind has one. COMPLETE in answer
+ * to ASK also contains {index u64} and the committed configuration of that index.
+ *   ASK       from a node without a complete record to every peer, again and again; also from a node that has no leader
+ *             and meets an unknown peer (I4)
  *   STATE     the answer of a fresh node that has listened long enough and has heard of no cluster
  *   STORE     from the first node to all listed nodes: store this record as pending
  *   STORED    the record is stored durably. The message repeats the record, so that an old acknowledgement does not
@@ -83,6 +84,11 @@ static void birth_send(struct node *node, unsigned peer, enum birth_kind kind, c
 {
     const struct birth_message head = {.kind = (uint8_t)kind, .state = (uint8_t)node->identity.state};
     birth_send_all(node, peer, &head, record, NULL);
+}
+
+void node_birth_ask(struct node *node, unsigned peer)
+{
+    birth_send(node, peer, BIRTH_ASK, NULL);
 }
 
 static void birth_refuse(struct node *node, unsigned peer, enum birth_refusal why)
@@ -352,12 +358,11 @@ static void answer_complete(struct node *node, const struct transport_message *m
     const struct storage_configuration *committed = node_configuration_committed(node);
     struct birth_message head = {.kind = BIRTH_COMPLETE, .state = IDENTITY_COMPLETE};
     bool is_first_life = node_cluster_id(node) == node->identity.birth.configuration.cluster_id;
+    bool is_founder = is_first_life && names_id(&node->identity.birth, message->member_id);
     /* I4: the record has the cluster's secret, and ids are public. The name that owns this id must have asked. */
     const struct node_peer *peer = node_peer_at(node, message->peer);
     bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
-    if (is_member && is_first_life && names_id(&node->identity.birth, message->member_id)) {
-        birth_send_all(node, message->peer, &head, &node->identity.birth, NULL);
-    } else if (is_member && configuration_find(&committed->configuration, message->member_id) != NULL) {
+    if (is_member && (is_founder || configuration_find(&committed->configuration, message->member_id) != NULL)) {
         birth_send_all(node, message->peer, &head, &node->identity.birth, committed);
     } else {
         birth_refuse(node, message->peer, is_wiped(node, message) ? REFUSED_WIPED : REFUSED_UNKNOWN);
@@ -455,6 +460,7 @@ void node_birth_message(struct node *node, const struct transport_message *messa
         return;
     case BIRTH_COMPLETE:
         if (!has_record) goto refuse;
+        if (complete) node_peers_vouch(node, message, &joined);
         if (complete || strcmp(record.cluster, node->options.cluster) != 0) return;
         if (node->birth->old_cluster_id != 0 && node->birth->old_cluster_id != record.cluster_id) return;
         if (names_id(&record, node->identity.member_id))

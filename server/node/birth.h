@@ -13,6 +13,8 @@ void node_birth_again(struct node *node, const struct identity *identity);
 bool node_birth_is_again(const struct node *node);
 /* The turn of a node that is neither alive nor in repair. */
 void node_birth_turn(struct node *node);
+/* Ask a peer for the birth record and its committed configuration. */
+void node_birth_ask(struct node *node, unsigned peer);
 void node_birth_message(struct node *node, const struct transport_message *message);
 /* Called for every hello, accepted or refused: a hello may show that the cluster exists already.
  * is_asked  this node asks the peer next, and logs the answer */

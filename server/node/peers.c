@@ -46,6 +46,7 @@ struct node_peers {
     uint64_t hello_count;
     uint64_t led_ns; /* when a member last led this node; at first, the start */
     struct peer_claim claims[RAFT_MEMBERS_MAX];
+    struct storage_configuration vouched; /* the newest committed configuration that a member has sent */
     bool update_due, hello_due; /* update the transport's peers, or this node's hello, at the end of this turn */
     uint64_t look_ns;           /* when to look at the connections again */
     /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
@@ -94,6 +95,23 @@ bool node_peer_may_lead(const struct node *node, unsigned number)
     return node->peers->table[number].kind == NODE_PEER_GUEST && peers_need_guests(node);
 }
 
+void node_peers_vouch(struct node *node, const struct transport_message *message,
+                      const struct storage_configuration *committed)
+{
+    const struct node_peer *from = &node->peers->table[message->peer];
+    if (from->kind != NODE_PEER_MEMBER || from->id != message->member_id || !node_peer_is_proven(node, message->peer))
+        return;
+    if (configuration_is_newer(committed, &node->peers->vouched)) node->peers->vouched = *committed;
+}
+
+/* Whether the members should be asked about a peer that was refused. */
+static bool claims_are_open(const struct node *node)
+{
+    bool any = false;
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) any |= node->now_ns < node->peers->claims[i].ends_ns;
+    return any && peers_need_guests(node);
+}
+
 void node_peer_request_refused(struct node *node, unsigned number)
 {
     if (!node->peers->table[number].was_refused)
@@ -132,7 +150,8 @@ static void claim_note(struct node *node, const char *name, bool was_removed)
 static int guest_name_check(struct node *node, const char *name, char *reason)
 {
     const struct storage_configuration *known = node_configuration_known(node);
-    const struct configuration *settled = &node_configuration_settled(node)->configuration;
+    const struct storage_configuration *own = node_configuration_settled(node), *vouched = &node->peers->vouched;
+    const struct configuration *settled = &(configuration_is_newer(vouched, own) ? vouched : own)->configuration;
     if (name_is_trusted(node, name) || configuration_has_name(settled, name)) return 0;
     if (known != NULL && configuration_has_name(&known->configuration, name)) return 0;
     bool was_removed = configuration_has_removed(settled, name);
@@ -152,7 +171,7 @@ static int guest_name_check(struct node *node, const char *name, char *reason)
 static void warn_of_claims(const struct node *node, struct node_status *ret)
 {
     char names[2][NODE_WARNING_BYTES / 4] = {"", ""};
-    if (!peers_need_guests(node)) return;
+    if (!claims_are_open(node)) return;
     unsigned leader = node_peer_of(node, node->leader);
     if (leader != RAFT_MEMBERS_MAX && node_peer_may_lead(node, leader)) return;
     for (const struct peer_claim *c = node->peers->claims; c < node->peers->claims + RAFT_MEMBERS_MAX; c++)
@@ -467,6 +486,7 @@ static void peers_look(struct node *node)
         if (number == node->options.self || m->table[number].kind == NODE_PEER_FREE) continue;
         node->transport->ops->peer_status(node->transport, number, &peer);
         if (m->table[number].kind == NODE_PEER_MEMBER) dial_in_turns(node, number, &peer);
+        if (m->table[number].kind == NODE_PEER_MEMBER && claims_are_open(node)) node_birth_ask(node, number);
         bool is_needed = peers_need_guests(node) && (peer.connected_in || peer.connected_out);
         if (m->table[number].kind == NODE_PEER_GUEST && !is_needed) peers_free(node, number);
         if (m->table[number].kind == NODE_PEER_MEMBER && peer.refused == LOCKSTEP_EGONE) node_removal_note(node);

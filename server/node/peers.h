@@ -57,6 +57,9 @@ bool node_peer_is_proven(const struct node *node, unsigned number);
 bool node_peer_may_lead(const struct node *node, unsigned number);
 /* I4: a member has sent a message as the leader of this node. */
 void node_peers_led(struct node *node);
+/* I4: a peer has sent its committed configuration. If the peer is a member, the names in it may be guests. */
+void node_peers_vouch(struct node *node, const struct transport_message *message,
+                      const struct storage_configuration *committed);
 /* I4: a peer that is no member has sent a request that only members may send. */
 void node_peer_request_refused(struct node *node, unsigned number);
 /* R12: the core has refused this message because its term is too far ahead. */

@@ -414,12 +414,12 @@ const struct problem_kind problem_kinds[] = {
             .command = "lockstep member list",
             .meaning = "The node's log and file do not name the peer, or the log shows the peer's removal. Either the "
                        "peer was added while the node was away, or somebody uses the key of a node that is no member.",
-            .by_itself = "The node catches up as soon as a member that it knows is the leader.",
+            .by_itself =
+                "The node asks the members that it knows, and catches up as soon as one of them confirms the peer.",
             .to_do =
                 "Ask another node for `lockstep member list`. If the peer is a member, add it to the node's file, or "
-                "give --raft.trusted_peers if the name was removed before, and restart the node. `lockstep "
-                "leader transfer` to an older member needs no restart. If the peer is no member, run `lockstep cert "
-                "revoke`.",
+                "give --raft.trusted_peers if the name was removed before, and restart the node. If the peer is no "
+                "member, run `lockstep cert revoke`.",
         },
     [PROBLEM_CLIENTS_FULL] =
         {

@@ -78,6 +78,7 @@ class Founded(Clusters):
         """Add members without changing the configuration files of the existing nodes."""
         for name in names:
             node = cluster.newcomer(name)
+            node.environment["LOCKSTEP_RAFT_TRUSTED_PEERS"] = ",".join(names)  # an earlier newcomer may be the leader
             node.start()
             node.status_now()
             cluster.change("add", name, "--client", node.client_endpoint, "--peer", node.peer_endpoint)

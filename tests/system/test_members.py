@@ -49,6 +49,7 @@ class GrowAndShrink(Members):
         cluster = self.cluster(nodes=3).start()
         cluster.leader()
         more = [self.newcomer(cluster, name) for name in ("n4", "n5")]
+        more[1].environment["LOCKSTEP_RAFT_TRUSTED_PEERS"] = "n4"  # the file of n5 lacks n4, which may be the leader
         with self.load_on(cluster, *more) as load:
             load.wait_acknowledged(200)
             for node in more:

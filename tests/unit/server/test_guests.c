@@ -42,6 +42,13 @@ static void cut_off(bool is_cut)
     cluster_run(cluster, 3 * SECOND);
 }
 
+/* Let n3 hear only n4, or all nodes again. */
+static void third_hears_only_fourth(bool only)
+{
+    for (unsigned i = 0; i < 5; i++)
+        if (i != 2 && i != 3) sim_net_cut(cluster_net(cluster), i, 2, only);
+}
+
 /* Remove n4, and return its handshake with the claim of a much newer configuration. */
 static struct transport_hello fourth_is_removed(void)
 {
@@ -161,6 +168,28 @@ START_TEST(a_guest_may_only_lead_and_only_while_no_member_does)
 }
 END_TEST
 
+START_TEST(only_a_member_confirms_a_name)
+{
+    begin(3, 3);
+    struct transport_hello hello;
+    node_transport_hello(cluster_node(cluster, 1), &hello);
+    cut_off(true);
+    struct node *node = cluster_node(cluster, 0);
+    struct storage_configuration forged = *node_configuration(node);
+    hello.member_id = hello.configuration_index = forged.index = 4711;
+    ck_assert_int_eq(greet(cluster, 0, &hello, reason), 0); /* a guest that calls itself n2 */
+    snprintf(forged.configuration.members[1].name, CONFIGURATION_NAME_BYTES_MAX, "n9");
+    const raft_member senders[] = {hello.member_id++, node_peer_at(node, 2)->id};
+    snprintf(hello.name, sizeof hello.name, "n9");
+    for (unsigned i = 0; i < 2; i++) {
+        const struct transport_message message = {.peer = node_peer_of(node, senders[i]), .member_id = senders[i]};
+        node_peers_vouch(node, &message, &forged);
+        ck_assert_int_eq(greet(cluster, 0, &hello, reason), i == 0 ? LOCKSTEP_EDENIED : 0);
+    }
+    cluster_close(cluster);
+}
+END_TEST
+
 START_TEST(a_node_that_is_being_added_cannot_end_the_leader_by_its_answer)
 {
     begin(3, 3);
@@ -181,12 +210,13 @@ START_TEST(a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back)
     cluster_kill(cluster, 2);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
     hand_over("n4", 3);
+    third_hears_only_fourth(true);
     restart(2);
     propose_some(cluster, 10);
     ck_assert(!cluster_run_until_level(cluster, 5 * SECOND));
     ck_assert(warns(2, "refuses n4, which its log and file lack"));
     if (_i == 0) {
-        hand_over("n1", 0);
+        third_hears_only_fourth(false); /* n1 and n2 confirm n4 */
     } else {
         cluster_list(cluster, 4);
         restart(2);
@@ -197,7 +227,7 @@ START_TEST(a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back)
 }
 END_TEST
 
-START_TEST(a_name_that_came_back_leads_a_node_that_missed_it) /* 0: replaced; 1: removed, and added again */
+START_TEST(a_name_that_came_back_leads_a_node_that_missed_it) /* 0: replaced; else: removed, and added again */
 {
     begin(5, 5);
     if (_i == 0)
@@ -209,14 +239,18 @@ START_TEST(a_name_that_came_back_leads_a_node_that_missed_it) /* 0: replaced; 1:
     cluster_kill(cluster, 2);
     ck_assert_int_eq(change(cluster, _i == 0 ? NODE_CHANGE_REPLACE : NODE_CHANGE_ADD, 3), 0);
     hand_over("n4", 3);
+    third_hears_only_fourth(true);
     restart(2);
     propose_some(cluster, 10);
-    if (_i == 1) {
+    if (_i > 0) {
         ck_assert(!cluster_run_until_level(cluster, 5 * SECOND));
         ck_assert(warns(2, "refuses n4, which its log shows as removed"));
+    }
+    if (_i == 1) {
         cluster_trust(cluster, 2, "n4");
         restart(2);
     }
+    if (_i == 2) third_hears_only_fourth(false);
     ck_assert(cluster_run_until_level(cluster, 5 * SECOND));
     cluster_close(cluster);
 }
@@ -242,9 +276,10 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_removed_name_is_refused_after_compaction_and_restart_although_the_file_has_it);
     tcase_add_test(tests, recover_removes_the_other_names);
     tcase_add_test(tests, a_guest_may_only_lead_and_only_while_no_member_does);
+    tcase_add_test(tests, only_a_member_confirms_a_name);
     tcase_add_test(tests, a_node_that_is_being_added_cannot_end_the_leader_by_its_answer);
     tcase_add_loop_test(tests, a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back, 0, 2);
-    tcase_add_loop_test(tests, a_name_that_came_back_leads_a_node_that_missed_it, 0, 2);
+    tcase_add_loop_test(tests, a_name_that_came_back_leads_a_node_that_missed_it, 0, 3);
     tcase_add_test(tests, an_empty_node_joins_only_a_leader_that_its_file_names);
 }
 
