@@ -15,6 +15,7 @@ enum {
     FORMAT(FRAME, 1, 1),         /* storage/frame.h */
     FORMAT(SNAPSHOT_FILE, 1, 1), /* storage/snapshot_file.h */
     FORMAT(BACKUP, 3, 3),        /* storage/backup.h */
+    FORMAT(BACKUP_LOG, 1, 1),    /* storage/archive.h */
 
     /* Records that are stored in files and also sent to peers. */
     FORMAT(BLOCK, 1, 1),          /* proto/block.h */

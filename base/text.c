@@ -7,6 +7,7 @@
 #include <stddef.h>
 #include <stdio.h>
 #include <string.h>
+#include <time.h>
 
 struct unit {
     const char *name;
@@ -263,4 +264,22 @@ size_t text_utf8_write(char *to, uint32_t code)
     to[0] = (char)(first[more] | code >> (6 * more));
     for (size_t i = 1; i <= more; i++) to[i] = (char)(0x80 | (code >> (6 * (more - i)) & 0x3f));
     return more + 1;
+}
+
+bool text_parse_time(const char *text, uint64_t *ret_ns)
+{
+    struct tm given = {0}, zone = {0};
+    uint64_t fraction_ns = 0;
+    const char *at = strptime(text, "%Y-%m-%d", &given);
+    at = at != NULL && (*at == 'T' || *at == ' ') ? strptime(at + 1, "%H:%M:%S", &given) : NULL;
+    if (at == NULL) return false;
+    if (*at == '.')
+        for (uint64_t unit_ns = 100000000; *++at >= '0' && *at <= '9'; unit_ns /= 10)
+            fraction_ns += unit_ns * (uint64_t)(*at - '0');
+    at = strptime(at, "%z", &zone);
+    int day = given.tm_mday;
+    int64_t seconds = timegm(&given) - zone.tm_gmtoff;
+    if (at == NULL || *at != 0 || given.tm_mday != day || seconds < 0 || given.tm_year > 600) return false;
+    *ret_ns = (uint64_t)seconds * 1000000000 + fraction_ns;
+    return true;
 }

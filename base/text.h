@@ -28,6 +28,10 @@ bool text_parse_duration(const char *text, uint64_t *ret_ns);
 /* Like text_write_bytes(), for a duration: "15m", "1500ms". */
 struct text_bytes text_write_duration(uint64_t ns);
 
+/* A time of RFC 3339 from 1970 to 2500, such as 2031-05-17T09:30:00Z or "2031-05-17 11:30:00.25+02:00". The zone is
+ * required. ret_ns  since 1970 */
+bool text_parse_time(const char *text, uint64_t *ret_ns);
+
 /* For sentences, and not to be read back: "48,211", "1.2 GiB", "95 s", "9 days". */
 struct text_bytes text_write_count(uint64_t count);
 struct text_bytes text_about_bytes(uint64_t bytes);

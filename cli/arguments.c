@@ -86,7 +86,8 @@ int cli_fail_result(const struct cli *cli, const char *what, const struct lockst
     const char *advice = "";
     if (result->error == LOCKSTEP_EHANDSHAKE) advice = "--ca, --certificate and --key name our files";
     if (result->error == LOCKSTEP_EUNREACHABLE)
-        advice = "is it running? --to HOST:PORT or LOCKSTEP_ENDPOINTS says where";
+        advice = cli->command->reads_from ? "is it running? --from HOST:PORT or LOCKSTEP_ENDPOINTS says where"
+                                          : "is it running? --to HOST:PORT or LOCKSTEP_ENDPOINTS says where";
     if (code == EXIT_NOT_READY) advice = "nothing was changed; 'lockstep status' says what is missing";
     if (result->error == LOCKSTEP_ESKIPPED || result->error == LOCKSTEP_EBARRED || result->error == LOCKSTEP_EMACHINE)
         advice = "repair the machine before you send it again";
@@ -306,7 +307,7 @@ uint64_t cli_wall_ns(void)
 
 void cli_wait(const struct cli *cli, struct lockstep_client *client)
 {
-    uint64_t say_ns = cli_now_ns() + 900 * UINT64_C(1000000);
+    uint64_t say_ns = cli == NULL ? UINT64_MAX : cli_now_ns() + 900 * UINT64_C(1000000);
     while (lockstep_client_running(client) > 0) {
         if (lockstep_client_poll(client, say_ns == UINT64_MAX ? -1 : 100) != 0) break;
         if (cli_now_ns() < say_ns || lockstep_client_running(client) == 0) continue;

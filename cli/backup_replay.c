@@ -184,21 +184,20 @@ static int replay_on_entry(void *context, const uint8_t *entry, const struct blo
     }
 }
 
-int backup_replay(const char *path, uint64_t patience_ns, struct backup_replay *ret, char *why, size_t why_room)
+int backup_replay(struct backup_plan *backup, uint64_t patience_ns, struct backup_replay *ret, char *why,
+                  size_t why_room)
 {
-    static struct backup_summary summary;
     static struct replay r; /* large */
     const struct backup_sink plan = {
         .context = &r, .head = replay_plan_head, .block = replay_plan_entry, .file = replay_plan_file};
     const struct backup_sink run = {
         .context = &r, .piece = replay_on_chunk, .snapshot_end = replay_on_snapshot_end, .block = replay_on_entry};
-    uint64_t offset;
     r = (struct replay){.patience_ns = patience_ns};
     snprintf(why, why_room, "not enough memory");
     int rc = expand_open(&r.stream);
-    if (rc == 0) rc = backup_read_file(disk_posix(), path, &plan, &summary, &offset, why, why_room);
+    if (rc == 0) rc = backup_plan_read(backup, &plan, why, why_room);
     if (rc == 0) rc = replay_start_version(&r, &r.writer);
-    if (rc == 0) rc = backup_read_file(disk_posix(), path, &run, &summary, &offset, why, why_room);
+    if (rc == 0) rc = backup_plan_read(backup, &run, why, why_room);
     if (rc == 0 && !guest_work(r.guest)) rc = replay_check(&r, r.guest);
     if (rc == 0)
         *ret =

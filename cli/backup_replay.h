@@ -5,7 +5,7 @@
 #define LOCKSTEP_CLI_BACKUP_REPLAY_H
 
 #include "lockstep/machine.h"
-#include "storage/backup.h"
+#include "storage/backup_plan.h"
 
 struct backup_replay {
     bool compared_hash;         /* the restored state has the hash() that the snapshot names */
@@ -14,10 +14,11 @@ struct backup_replay {
     struct lockstep_hash hash;  /* of the final state; zero = the machine has none */
 };
 
-/* Restore the snapshot of a backup that backup_read_file() has accepted, and apply the log with its versions and its skips.
+/* Restore the snapshot of a backup, and apply the log with its versions and its skips.
  * patience_ns  a call into the machine that takes longer counts as hanging
- * ECORRUPT: the machine fails; EABI: a version's file cannot be loaded on this computer; the errors of backup_read_file().
+ * ECORRUPT: the machine fails; EABI: a version's file cannot be loaded on this computer; the errors of backup_plan_read().
  * `why` has a sentence for the user. */
-int backup_replay(const char *path, uint64_t patience_ns, struct backup_replay *ret, char *why, size_t why_room);
+int backup_replay(struct backup_plan *backup, uint64_t patience_ns, struct backup_replay *ret, char *why,
+                  size_t why_room);
 
 #endif

@@ -23,7 +23,7 @@ enum {
     EXIT_DIVERGED = 7,    /* damaged data, or nodes with different states */
 };
 
-enum { CLI_COMMANDS_MAX = 64, CLI_FLAGS_MAX = 16, CLI_OVERRIDES_MAX = 64 };
+enum { CLI_COMMANDS_MAX = 96, CLI_FLAGS_MAX = 16, CLI_OVERRIDES_MAX = 64 };
 
 struct cli_flag {
     const char *name;  /* without the dashes; NULL ends a list of flags */
@@ -58,6 +58,7 @@ struct command {
     const char *text;             /* one line for help, at most 60 characters */
     const char *details;          /* NULL, or paragraphs for `help NAME` (prose.h), ending in a newline */
     bool talks;                   /* takes --to, --timeout and cli_tls_flags */
+    bool reads_from;              /* with `talks`: the members are named by --from, and not by --to */
     bool overrides;               /* takes --TABLE.KEY VALUE */
     const char *timeout;          /* the default of --timeout, for help; NULL = 10s */
     const struct cli_flag *flags; /* NULL = none */
@@ -119,6 +120,8 @@ struct command {
     X(command_snapshot_list)                                                                                           \
     X(command_snapshot_verify)                                                                                         \
     X(command_backup_create)                                                                                           \
+    X(command_backup_follow)                                                                                           \
+    X(command_backup_list)                                                                                             \
     X(command_backup_verify)                                                                                           \
     X(command_backup_restore)                                                                                          \
     X(command_recover)                                                                                                 \
@@ -185,6 +188,12 @@ extern const struct cli_tls_flag {
     const char *local_file; /* in the folder tls of a cluster that this program makes; NULL = none */
 } cli_tls_flags[CLI_TLS_FLAGS];
 
+/* The flag that names the members: "to" or "from". */
+static inline const char *cli_endpoints_flag(const struct command *command)
+{
+    return command->reads_from ? "from" : "to";
+}
+
 /* Write why a client or a tail could not be opened. ret  the exit code */
 int cli_fail_open(const struct cli *cli, int error, const char *why);
 /* Whether waiting is useless: no endpoint can be used, or the client lacks a right. */
@@ -192,7 +201,7 @@ bool cli_is_shut_out(int error);
 /* Open a client for the endpoints in --to. ret  EXIT_OK, or the exit code after writing the error */
 int cli_connect(const struct cli *cli, struct lockstep_client **ret);
 /* Poll the client until all operations have ended. After 900 ms, say once on standard error why it takes so
- * long. */
+ * long, unless cli is NULL. */
 void cli_wait(const struct cli *cli, struct lockstep_client *client);
 
 /* Block SIGINT, SIGTERM, SIGHUP and SIGCHLD. ret  a signalfd for them that never waits, or -1 */

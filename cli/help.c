@@ -17,8 +17,8 @@ enum { COMMAND_TEXT_COLUMN = 20, FLAG_TEXT_COLUMN = 26 };
 const struct cli_flag *help_flags(const struct command *command)
 {
     static char timeout[128];
-    static const struct cli_flag talking[] = {
-        {"to", "HOST:PORT,...", "members to ask; else LOCKSTEP_ENDPOINTS, else 127.0.0.1:7401"},
+    const struct cli_flag talking[] = {
+        {cli_endpoints_flag(command), "HOST:PORT,...", "members to ask; else LOCKSTEP_ENDPOINTS, else 127.0.0.1:7401"},
         {"timeout", "TIME", timeout},
         {"ca", "FILE", "connect with TLS, and trust this CA; else LOCKSTEP_CA"},
         {"certificate", "FILE", "this client's certificate; else LOCKSTEP_CERTIFICATE"},

@@ -93,7 +93,8 @@ static int no_such_flag(const struct cli *cli, const char *given)
         names[count] = command->flags[count].name;
     for (size_t i = 0; i < sizeof common_names / sizeof common_names[0]; i++) {
         bool talking = strcmp(common_names[i], "to") == 0 || strcmp(common_names[i], "timeout") == 0;
-        if (command->talks || !talking) names[count++] = common_names[i];
+        if (command->talks || !talking)
+            names[count++] = strcmp(common_names[i], "to") == 0 ? cli_endpoints_flag(command) : common_names[i];
     }
     for (int i = 0; command->talks && i < CLI_TLS_FLAGS; i++) names[count++] = cli_tls_flags[i].name;
     char advice[128];
@@ -155,7 +156,8 @@ static int read_flag(struct cli *cli, char **argv, int argc, int *at)
         exit(EXIT_OK);
     }
     int flag = find_flag(command, name, bytes);
-    bool is_output = IS("output"), is_to = command->talks && IS("to"), is_timeout = command->talks && IS("timeout");
+    bool is_output = IS("output"), is_to = command->talks && (command->reads_from ? IS("from") : IS("to")),
+         is_timeout = command->talks && IS("timeout");
 #undef IS
     const char *variable = command->talks ? find_tls_variable(name, bytes) : NULL;
     bool is_override = flag < 0 && command->overrides && memchr(name, '.', bytes) != NULL;

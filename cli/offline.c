@@ -37,6 +37,7 @@ int offline_exit_of(int error)
     case LOCKSTEP_ECORRUPT: return EXIT_DIVERGED;
     case LOCKSTEP_ELOCKED:
     case LOCKSTEP_EEXIST:
+    case LOCKSTEP_EGONE:
     case LOCKSTEP_EFOREIGN: return EXIT_REFUSED;
     case LOCKSTEP_ENOTFOUND:
     case LOCKSTEP_EINVAL: return EXIT_USAGE;

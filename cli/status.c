@@ -144,6 +144,11 @@ static void status_print_verdict(const Lockstep__V1__OverviewResponse *overview)
         status_say("%s", about);
     }
     if (overview->verdict->sentence[0] != 0) status_say("%s", overview->verdict->sentence);
+    if (cluster->backup_ms != 0)
+        status_say("The %s backup is %s old.", cluster->backup_is_continuous ? "continuous" : "newest",
+                   text_about_duration(overview->time_ms - cluster->backup_ms).text);
+    else if (cluster->id[0] != 0)
+        status_say("No backup is known.");
     if (cluster->change[0] != 0) status_say("Members are being changed: %s.", cluster->change);
     if (cluster->joint)
         status_say("Configuration %" PRIu64 " is joint: old and new voters have to agree.", cluster->configuration);

@@ -19,4 +19,9 @@ int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *req
 /* U8: from now on, dial the nodes that this user runs on this computer by their Unix sockets, and other nodes by TCP. */
 void client_prefer_own_sockets(struct lockstep_client *client, uid_t user);
 
+/* Add a member's address, to be used when the listed endpoints fail. A bad address is ignored. */
+void client_endpoint_learn(struct lockstep_client *client, const char *address);
+/* Send the next calls to the next endpoint that works. Returns the number of endpoints. */
+uint32_t client_endpoint_leave(struct lockstep_client *client);
+
 #endif

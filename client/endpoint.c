@@ -24,6 +24,7 @@
 #include "base/dial.h"
 #include "base/text.h"
 #include "client/call.h"
+#include "client/call.h"
 #include "client/internal.h"
 #include "proto/own_socket.h"
 
@@ -543,4 +544,17 @@ uint64_t endpoint_deadline_ns(const struct endpoint *endpoint)
     /* Bytes were queued since the last turn. */
     if (endpoint->codec != NULL && !endpoint->watched_for_writing && grpc_client_wants_write(endpoint->codec)) return 0;
     return UINT64_MAX;
+}
+
+void client_endpoint_learn(struct lockstep_client *client, const char *address)
+{
+    char why[CLIENT_WHY_BYTES_MAX];
+    struct endpoint *endpoint;
+    (void)endpoint_add(client, address, false, &endpoint, why, sizeof why);
+}
+
+uint32_t client_endpoint_leave(struct lockstep_client *client)
+{
+    client->current = (client->current + 1) % client->endpoint_count;
+    return client->endpoint_count;
 }

@@ -89,6 +89,7 @@ groups:
         {{- else if eq $code "clients_full" -}} See which clients hold the most, or raise the limit.
         {{- else if eq $code "build_too_old" -}} Restart {{ $node }} with the newest build.
         {{- else if eq $code "reload_refused" -}} Mend the file that `lockstep status` names.
+        {{- else if eq $code "backup_stalled" -}} Look at the log of `lockstep backup follow` on its computer.
         {{- else if eq $code "unknown" -}} Ask {{ $node }} itself for its status.
         {{- end }} See `lockstep explain {{ $code }}`.
 
@@ -167,3 +168,12 @@ groups:
     annotations:
       summary: 'The {{ $labels.use }} disk of {{ $labels.instance }} will be full within a day.'
       description: Free some space, or move its directory.
+
+  # A cluster without any backup has the time 0. Remove this rule for a cluster that needs no backups.
+  - alert: LockstepBackupOld
+    expr: time() - max by (job) (lockstep_backup_timestamp_seconds) > 26 * 3600
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: No backup of the last 26 hours is known.
+      description: Run `lockstep backup follow`, or `lockstep backup create` once a day.

@@ -58,6 +58,7 @@ enum { RIGHTS_ALL = 2 * RIGHT_BACKUP - 1 };
     X(RPC_DESCRIBE_MACHINE, method_describe_machine, "/lockstep.v1.Admin/DescribeMachine", RIGHT_MONITOR,              \
       RPC_IDEMPOTENT)                                                                                                  \
     X(RPC_SUPPORT, method_support, "/lockstep.v1.Admin/Support", RIGHT_OPERATE, RPC_IDEMPOTENT)                        \
+    X(RPC_BACKUP, method_backup, "/lockstep.v1.Admin/Backup", RIGHT_BACKUP, RPC_IDEMPOTENT)                            \
     X(RPC_HEALTH_CHECK, method_health_check, "/grpc.health.v1.Health/Check", RIGHT_MONITOR, RPC_IDEMPOTENT)            \
     X(RPC_HEALTH_WATCH, method_health_watch, "/grpc.health.v1.Health/Watch", RIGHT_MONITOR, RPC_STREAMING)             \
     X(RPC_REFLECTION, method_reflection, "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", RIGHT_MONITOR,   \

@@ -85,7 +85,7 @@ static void *host_thread_run(void *context)
     return NULL;
 }
 
-/* A backup is made of a stopped node, so this time does not change while the process runs. */
+/* Only the time at the start counts: the node itself knows of later backups. */
 static int64_t host_backup_s(const struct host_disk *data)
 {
     char path[sizeof data->path + sizeof BACKUP_MARK];

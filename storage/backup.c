@@ -3,6 +3,7 @@
 #include "storage/backup.h"
 
 #include <assert.h>
+#include <errno.h>
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -11,8 +12,8 @@
 
 #include "base/assert.h"
 #include "base/crc32c.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
-#include "storage/record_file.h"
 #include "storage/snapshot_file.h"
 
 enum {
@@ -51,10 +52,7 @@ struct end_bytes {
 };
 static_assert(sizeof(struct end_bytes) == 48, "as documented");
 
-enum {
-    HEAD_BYTES_MAX = (int)sizeof(struct head_bytes) + (int)BIRTH_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX,
-    PART_BYTES_MAX = BLOCK_BYTES_MAX,
-};
+enum { PART_BYTES_MAX = BLOCK_BYTES_MAX };
 
 static bool base_same(const struct block_base *a, const struct block_base *b)
 {
@@ -62,38 +60,12 @@ static bool base_same(const struct block_base *a, const struct block_base *b)
            a->time_ns == b->time_ns && a->crc == b->crc;
 }
 
-static bool is_configuration_there(const struct backup_head *head)
+/* --- head and summary --------------------------------------------------------------------------------------------- */
+
+uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEAD_BYTES_MAX])
 {
-    return head->configuration.index != 0;
-}
-
-/* --- writing ------------------------------------------------------------------------------------------------------ */
-
-struct writing {
-    const struct disk *disk;
-    struct disk_file *file;
-    uint64_t offset, flushed, number;
-    int error; /* from writing the file */
-};
-
-static int backup_write_bytes(struct writing *w, const void *first, size_t first_bytes, const void *second,
-                              size_t second_bytes)
-{
-    const struct iovec parts[] = {{.iov_base = (void *)(uintptr_t)first, .iov_len = first_bytes},
-                                  {.iov_base = (void *)(uintptr_t)second, .iov_len = second_bytes}};
-    w->error = w->disk->pwritev(w->file, parts, 2, w->offset);
-    if (w->error != 0) return w->error;
-    w->offset += first_bytes + second_bytes;
-    if (w->offset - w->flushed < FLUSH_BYTES) return 0;
-    w->flushed = w->offset;
-    return w->error = w->disk->flush(w->file, false);
-}
-
-static int backup_write_head(struct writing *w, const struct backup_head *head)
-{
-    uint8_t bytes[HEAD_BYTES_MAX];
     struct head_bytes h = {.magic = HEAD_MAGIC,
-                           .version = head->version,
+                           .version = BACKUP_VERSION,
                            .made_ns = head->made_ns,
                            .member_id = head->member_id,
                            .snapshot_base = base_to_bytes(&head->snapshot.base),
@@ -102,15 +74,191 @@ static int backup_write_head(struct writing *w, const struct backup_head *head)
                            .last = head->last,
                            .configuration_index = head->configuration.index};
     memcpy(h.node, head->node, strlen(head->node));
-    h.birth_bytes = birth_record_write(&head->birth, bytes + sizeof h);
-    if (is_configuration_there(head))
-        h.configuration_bytes =
-            configuration_write(&head->configuration.configuration, bytes + sizeof h + h.birth_bytes);
+    h.birth_bytes = birth_record_write(&head->birth, to + sizeof h);
+    if (head->configuration.index != 0)
+        h.configuration_bytes = configuration_write(&head->configuration.configuration, to + sizeof h + h.birth_bytes);
     h.bytes = (uint32_t)sizeof h + h.birth_bytes + h.configuration_bytes;
-    memcpy(bytes, &h, sizeof h);
-    h.crc = crc32c(bytes + CRC_FROM, h.bytes - CRC_FROM);
-    memcpy(bytes, &h, sizeof h);
-    return backup_write_bytes(w, bytes, h.bytes, NULL, 0);
+    memcpy(to, &h, sizeof h);
+    h.crc = crc32c(to + CRC_FROM, h.bytes - CRC_FROM);
+    memcpy(to, &h, sizeof h);
+    return h.bytes;
+}
+
+static bool name_valid(const char *name, size_t room)
+{
+    size_t bytes = strnlen(name, room);
+    for (size_t i = 0; i < bytes; i++)
+        if (name[i] <= ' ' || name[i] > '~') return false;
+    return bytes != 0 && bytes < room;
+}
+
+int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret)
+{
+    struct head_bytes h;
+    if (count < sizeof h) return LOCKSTEP_ECORRUPT;
+    memcpy(&h, bytes, sizeof h);
+    if (h.magic != HEAD_MAGIC || h.bytes < sizeof h || h.bytes > count) return LOCKSTEP_ECORRUPT;
+    if (h.crc != crc32c(bytes + CRC_FROM, h.bytes - CRC_FROM)) return LOCKSTEP_ECORRUPT;
+    *ret = (struct backup_head){.version = h.version,
+                                .made_ns = h.made_ns,
+                                .member_id = h.member_id,
+                                .snapshot = {.base = base_from_bytes(&h.snapshot_base),
+                                             .bytes = h.snapshot_bytes,
+                                             .checksum = h.snapshot_checksum},
+                                .last = h.last,
+                                .configuration.index = h.configuration_index};
+    if (!FORMAT_IS_READ(BACKUP, h.version)) return LOCKSTEP_EVERSION;
+    if ((uint64_t)sizeof h + h.birth_bytes + h.configuration_bytes != h.bytes || h.zero != 0 || h.base_zero != 0 ||
+        !name_valid(h.node, sizeof h.node) || (h.configuration_index != 0) != (h.configuration_bytes != 0))
+        return LOCKSTEP_ECORRUPT;
+    memcpy(ret->node, h.node, sizeof ret->node);
+    int rc = birth_record_read(bytes + sizeof h, h.birth_bytes, &ret->birth);
+    if (rc == 0 && h.configuration_bytes != 0)
+        rc = configuration_read(bytes + sizeof h + h.birth_bytes, h.configuration_bytes,
+                                &ret->configuration.configuration);
+    raft_index base = ret->snapshot.base.index;
+    bool is_possible = (base == 0) == (h.snapshot_bytes == 0) && base <= h.last && h.configuration_index <= base;
+    return rc == 0 && is_possible ? 0 : LOCKSTEP_ECORRUPT;
+}
+
+void backup_summary_begin(struct backup_summary *summary, const struct backup_head *head)
+{
+    *summary = (struct backup_summary){.head = *head,
+                                       .base = head->snapshot.base,
+                                       .configuration = head->configuration,
+                                       .versions.base = head->snapshot.base.index};
+    if (head->configuration.index == 0) summary->configuration.configuration = head->birth.configuration;
+    if (summary->base.index == 0) summary->base = birth_record_base(&head->birth);
+    version_needs_follow(&summary->versions, &summary->configuration);
+}
+
+int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct block_header *header)
+{
+    if (block_chain_check(&summary->base, header) != 0) return LOCKSTEP_ECORRUPT;
+    if (header->type == BLOCK_CONFIGURATION) {
+        struct storage_configuration *next = &summary->configuration;
+        if (configuration_read(entry + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES, &next->configuration) !=
+            0)
+            return LOCKSTEP_ECORRUPT;
+        next->index = header->index;
+        version_needs_follow(&summary->versions, next);
+    }
+    summary->base = block_base_after(header);
+    summary->blocks++;
+    return 0;
+}
+
+int backup_entry_read(const uint8_t *bytes, size_t count, struct block_header *ret)
+{
+    int rc = block_header_read(bytes, count, ret);
+    return rc != 0 ? rc : ret->bytes > count ? LOCKSTEP_EINVAL : block_body_check(bytes, ret);
+}
+
+/* --- writing ------------------------------------------------------------------------------------------------------ */
+
+struct unfinished_path {
+    char text[STORAGE_PATH_BYTES_MAX + sizeof ".new"];
+};
+
+static struct unfinished_path backup_unfinished_path(const struct backup_target *target)
+{
+    struct unfinished_path path;
+    snprintf(path.text, sizeof path.text, "%s.new", target->path);
+    return path;
+}
+
+int backup_writer_open(struct backup_writer *w, const struct backup_target *target, char *why, size_t why_room)
+{
+    const struct disk *disk = target->disk;
+    const struct unfinished_path unfinished = backup_unfinished_path(target);
+    bool there = false;
+    *w = (struct backup_writer){.target = *target};
+    if (target->stream != NULL) return 0;
+    if (strlen(unfinished.text) >= STORAGE_PATH_BYTES_MAX)
+        return text_fail(LOCKSTEP_EINVAL, why, why_room,
+                         "the file's path is longer than %zu bytes; choose a shorter one",
+                         STORAGE_PATH_BYTES_MAX - sizeof ".new");
+    int rc = disk->exists(disk->context, target->path, &there);
+    if (rc != 0)
+        return text_fail(rc, why, why_room, "%s: cannot be looked for: %s; check the folder and its permissions",
+                         target->path, lockstep_error_text(rc));
+    if (there)
+        return text_fail(LOCKSTEP_EEXIST, why, why_room, "%s: is there already; name another file", target->path);
+    /* A crash during an earlier backup may have left the file. A backup that is still running holds its lock. */
+    rc = disk->open(disk->context, unfinished.text, DISK_READ_ONLY | DISK_LOCK, &w->file);
+    if (rc == LOCKSTEP_ELOCKED)
+        return text_fail(rc, why, why_room, "%s: another process is writing this backup; name another file",
+                         target->path);
+    if (rc == 0) disk->close(w->file);
+    rc = disk->unlink(disk->context, unfinished.text);
+    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND)
+        rc = disk->open(disk->context, unfinished.text, DISK_CREATE | DISK_EXCLUSIVE | DISK_LOCK, &w->file);
+    if (rc == 0) return 0;
+    return text_fail(rc, why, why_room, "%s: cannot be made: %s; check the folder and its permissions", unfinished.text,
+                     lockstep_error_text(rc));
+}
+
+static int backup_stream_error(FILE *stream)
+{
+    return ferror(stream) == 0 ? 0
+           : errno == ENOSPC   ? LOCKSTEP_ENOSPC
+           : errno == EPIPE    ? LOCKSTEP_ECLOSED
+                               : LOCKSTEP_EIO;
+}
+
+int backup_write_bytes(struct backup_writer *w, const void *first, size_t first_bytes, const void *second,
+                       size_t second_bytes)
+{
+    const struct iovec parts[] = {{.iov_base = (void *)(uintptr_t)first, .iov_len = first_bytes},
+                                  {.iov_base = (void *)(uintptr_t)second, .iov_len = second_bytes}};
+    uint64_t offset = w->offset;
+    if (w->error != 0) return w->error;
+    w->offset += first_bytes + second_bytes;
+    if (w->target.stream != NULL) {
+        fwrite(first, 1, first_bytes, w->target.stream);
+        if (second_bytes > 0) fwrite(second, 1, second_bytes, w->target.stream);
+        return w->error = backup_stream_error(w->target.stream);
+    }
+    w->error = w->target.disk->pwritev(w->file, parts, 2, offset);
+    if (w->error != 0 || w->offset - w->flushed < FLUSH_BYTES) return w->error;
+    w->flushed = w->offset;
+    return w->error = w->target.disk->flush(w->file, false);
+}
+
+/* Flush the file, and give it its name. */
+static int backup_writer_publish(struct backup_writer *w)
+{
+    const struct disk *disk = w->target.disk;
+    const char *path = w->target.path, *slash = strrchr(path, '/');
+    char directory[STORAGE_PATH_BYTES_MAX];
+    if (w->target.stream != NULL) return fflush(w->target.stream) == 0 ? 0 : backup_stream_error(w->target.stream);
+    snprintf(directory, sizeof directory, "%.*s", slash == NULL ? 1 : (int)(slash - path + 1),
+             slash == NULL ? "." : path);
+    int rc = disk->flush(w->file, true);
+    if (rc == 0) rc = disk->rename(disk->context, backup_unfinished_path(&w->target).text, path);
+    if (rc != 0) return rc;
+    rc = disk->flush_directory(disk->context, directory);
+    if (rc != 0) (void)disk->unlink(disk->context, path);
+    return rc;
+}
+
+int backup_writer_close(struct backup_writer *w, int error, char *why, size_t why_room)
+{
+    const struct disk *disk = w->target.disk;
+    if (error == 0 && w->error == 0) w->error = backup_writer_publish(w);
+    if (w->error != 0)
+        error = text_fail(w->error, why, why_room, "%s: cannot be written: %s; check the %s", w->target.path,
+                          lockstep_error_text(w->error), w->file != NULL ? "disk" : "program that reads the backup");
+    if (w->file == NULL) return error;
+    if (error != 0) (void)disk->unlink(disk->context, backup_unfinished_path(&w->target).text);
+    disk->close(w->file);
+    return error;
+}
+
+int backup_write_head(struct backup_writer *w, const struct backup_head *head)
+{
+    uint8_t bytes[BACKUP_HEAD_BYTES_MAX];
+    return backup_write_bytes(w, bytes, backup_head_write(head, bytes), NULL, 0);
 }
 
 static uint32_t part_crc(const struct part_head *part, const void *bytes)
@@ -118,7 +266,7 @@ static uint32_t part_crc(const struct part_head *part, const void *bytes)
     return crc32c_extend(crc32c((const uint8_t *)part + CRC_FROM, sizeof *part - CRC_FROM), bytes, part->bytes);
 }
 
-static int write_part(struct writing *w, enum part_kind kind, const void *bytes, size_t count)
+static int write_part(struct backup_writer *w, enum part_kind kind, const void *bytes, size_t count)
 {
     struct part_head part = {
         .magic = PART_MAGIC, .kind = (uint32_t)kind, .bytes = (uint32_t)count, .number = ++w->number};
@@ -126,12 +274,17 @@ static int write_part(struct writing *w, enum part_kind kind, const void *bytes,
     return backup_write_bytes(w, &part, sizeof part, bytes, count);
 }
 
-static int backup_write_piece(void *context, const uint8_t *bytes, size_t count)
+int backup_write_chunk(void *writer, const uint8_t *bytes, size_t count)
 {
-    return write_part(context, PART_PIECE, bytes, count);
+    return write_part(writer, PART_PIECE, bytes, count);
 }
 
-static int backup_write_file(struct writing *w, const struct version_file *file)
+int backup_write_entry(struct backup_writer *w, const uint8_t *entry, size_t bytes)
+{
+    return write_part(w, PART_BLOCK, entry, bytes);
+}
+
+int backup_write_file(struct backup_writer *w, const struct version_file *file)
 {
     int rc = 0;
     for (size_t at = 0; rc == 0 && at < file->count; at += FILE_PIECE_BYTES)
@@ -140,14 +293,24 @@ static int backup_write_file(struct writing *w, const struct version_file *file)
     return rc == 0 ? write_part(w, PART_FILE_END, &file->id, sizeof file->id) : rc;
 }
 
-static int backup_write_all(struct writing *w, struct inspection *inspection, struct backup_summary *summary, char *why,
-                            size_t why_room)
+int backup_write_end(struct backup_writer *w, struct backup_summary *summary)
+{
+    const struct end_bytes end = {.blocks = summary->blocks, .base = base_to_bytes(&summary->base)};
+    int rc = write_part(w, PART_END, &end, sizeof end);
+    summary->bytes = w->offset;
+    return rc;
+}
+
+/* --- a backup of a stopped node ----------------------------------------------------------------------------------- */
+
+static int backup_write_all(struct backup_writer *w, struct inspection *inspection, struct backup_summary *summary,
+                            char *why, size_t why_room)
 {
     const struct backup_head *head = &summary->head;
     uint64_t offset = 0;
     int rc = backup_write_head(w, head);
     if (rc == 0 && head->snapshot.base.index != 0) {
-        rc = inspect_snapshot_read(inspection, STORAGE_SNAPSHOT_NEWEST, backup_write_piece, w, &offset);
+        rc = inspect_snapshot_read(inspection, STORAGE_SNAPSHOT_NEWEST, backup_write_chunk, w, &offset);
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) {
             snprintf(why, why_room, "its snapshot is damaged at byte %" PRIu64 "; make the backup from another node",
                      offset);
@@ -165,15 +328,13 @@ static int backup_write_all(struct writing *w, struct inspection *inspection, st
         const uint8_t *block;
         struct block_header header;
         rc = inspect_block(inspection, index, &block, &header, NULL, NULL);
-        if (rc == 0) rc = block_chain_check(&summary->base, &header);
+        if (rc == 0) rc = backup_summary_add(summary, block, &header);
         if (rc != 0) {
             snprintf(why, why_room, "block %" PRIu64 ": %s; make the backup from another node", index,
                      lockstep_error_text(rc));
             return rc;
         }
-        rc = write_part(w, PART_BLOCK, block, header.bytes);
-        summary->base = block_base_after(&header);
-        summary->blocks++;
+        rc = backup_write_entry(w, block, header.bytes);
     }
     for (unsigned i = 0; rc == 0 && i < summary->versions.count; i++) {
         const struct machine_version *version = &summary->versions.of[i].version;
@@ -189,14 +350,10 @@ static int backup_write_all(struct writing *w, struct inspection *inspection, st
         rc = backup_write_file(w, &file);
         free(file.bytes);
     }
-    const struct end_bytes end = {.blocks = summary->blocks, .base = base_to_bytes(&summary->base)};
-    if (rc == 0) rc = write_part(w, PART_END, &end, sizeof end);
-    if (rc == 0) rc = w->disk->flush(w->file, true);
-    if (rc != 0) snprintf(why, why_room, "cannot be written: %s; check the disk", lockstep_error_text(rc));
-    return rc;
+    return rc == 0 ? backup_write_end(w, summary) : rc;
 }
 
-int backup_create(struct inspection *inspection, const struct disk *disk, const char *path, uint64_t now_ns,
+int backup_create(struct inspection *inspection, const struct backup_target *target, uint64_t now_ns,
                   struct backup_summary *ret, char *why, size_t why_room)
 {
     const struct inspect_view *v = inspect_view(inspection);
@@ -218,68 +375,23 @@ int backup_create(struct inspection *inspection, const struct disk *disk, const 
                  v->versions.outdated);
         return LOCKSTEP_ECORRUPT;
     }
-    struct backup_summary summary = {.head = {.made_ns = now_ns,
-                                              .version = BACKUP_VERSION,
-                                              .member_id = v->identity.member_id,
-                                              .birth = v->identity.birth,
-                                              .last = v->commit},
-                                     .configuration = v->committed,
-                                     .versions = v->versions};
-    memcpy(summary.head.node, v->identity.name, sizeof summary.head.node);
-    uint64_t held;
-    inspect_snapshot(inspection, STORAGE_SNAPSHOT_NEWEST, &summary.head.snapshot, &held);
-    summary.base = summary.head.snapshot.base;
-    if (summary.base.index == 0) summary.base = birth_record_base(&summary.head.birth);
-    inspect_configuration(inspection, summary.base.index, &summary.head.configuration);
-
-    char path_new[STORAGE_PATH_BYTES_MAX], directory[STORAGE_PATH_BYTES_MAX];
-    bool there = false, has_name = false;
-    int count = snprintf(path_new, sizeof path_new, "%s.new", path);
-    if (count < 0 || (size_t)count >= sizeof path_new) {
-        snprintf(why, why_room, "the file's path is longer than %zu bytes; choose a shorter one",
-                 sizeof path_new - sizeof ".new");
-        return LOCKSTEP_EINVAL;
-    }
-    int rc = disk->exists(disk->context, path, &there);
-    if (rc != 0) {
-        snprintf(why, why_room, "%s: cannot be looked for: %s; check the folder and its permissions", path,
-                 lockstep_error_text(rc));
-        return rc;
-    }
-    if (there) {
-        snprintf(why, why_room, "%s: is there already; name another file", path);
-        return LOCKSTEP_EEXIST;
-    }
-    const char *slash = strrchr(path, '/');
-    snprintf(directory, sizeof directory, "%.*s", slash == NULL ? 1 : (int)(slash - path + 1),
-             slash == NULL ? "." : path);
-    rc = disk->unlink(disk->context, path_new); /* from a crash during an earlier backup */
-    struct writing w = {.disk = disk};
-    if (rc == 0 || rc == LOCKSTEP_ENOTFOUND)
-        rc = disk->open(disk->context, path_new, DISK_CREATE | DISK_EXCLUSIVE, &w.file);
-    if (rc != 0) {
-        snprintf(why, why_room, "%s: cannot be made: %s; check the folder and its permissions", path_new,
-                 lockstep_error_text(rc));
-        return rc;
-    }
+    struct backup_head head = {.made_ns = now_ns,
+                               .version = BACKUP_VERSION,
+                               .member_id = v->identity.member_id,
+                               .birth = v->identity.birth,
+                               .last = v->commit};
+    struct backup_writer writer;
     char reason[512] = "";
-    rc = backup_write_all(&w, inspection, &summary, reason, sizeof reason);
-    disk->close(w.file);
-    if (rc == 0) {
-        rc = disk->rename(disk->context, path_new, path);
-        has_name = rc == 0;
-        if (rc == 0) rc = disk->flush_directory(disk->context, directory);
-        if (rc != 0)
-            snprintf(reason, sizeof reason, "cannot be given its name: %s; check the disk", lockstep_error_text(rc));
-    }
-    if (rc != 0) {
-        (void)disk->unlink(disk->context, has_name ? path : path_new);
-        snprintf(why, why_room, "%s: %s", path, reason);
-        return rc;
-    }
-    summary.bytes = w.offset;
-    *ret = summary;
-    return 0;
+    uint64_t held;
+    memcpy(head.node, v->identity.name, sizeof head.node);
+    inspect_snapshot(inspection, STORAGE_SNAPSHOT_NEWEST, &head.snapshot, &held);
+    inspect_configuration(inspection, head.snapshot.base.index, &head.configuration);
+    backup_summary_begin(ret, &head);
+    int rc = backup_writer_open(&writer, target, why, why_room);
+    if (rc != 0) return rc;
+    rc = backup_write_all(&writer, inspection, ret, reason, sizeof reason);
+    if (rc != 0) snprintf(why, why_room, "%s: %s", target->path, reason);
+    return backup_writer_close(&writer, rc, why, why_room);
 }
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
@@ -342,61 +454,29 @@ static int read_exactly(struct reading *r, void *to, size_t bytes, uint64_t offs
     return count == bytes ? 0 : backup_damaged(r, "it ends here: it was cut off, or never finished");
 }
 
-static bool name_valid(const char *name, size_t room)
-{
-    size_t bytes = strnlen(name, room);
-    for (size_t i = 0; i < bytes; i++)
-        if (name[i] <= ' ' || name[i] > '~') return false;
-    return bytes != 0 && bytes < room;
-}
-
 static int backup_read_head(struct reading *r)
 {
-    struct backup_head *head = &r->summary.head;
+    struct backup_head head;
     struct head_bytes h;
     int rc = read_exactly(r, &h, sizeof h, 0);
     if (rc != 0) return rc;
     if (h.magic != HEAD_MAGIC)
         return backup_refuse(r, LOCKSTEP_ECORRUPT, "this is no backup of lockstep; name another file");
-    if (h.bytes < sizeof h || h.bytes > HEAD_BYTES_MAX) return backup_damaged(r, "its head is damaged");
+    if (h.bytes < sizeof h || h.bytes > BACKUP_HEAD_BYTES_MAX) return backup_damaged(r, "its head is damaged");
     rc = reserve(r, h.bytes);
     if (rc == 0) rc = read_exactly(r, r->buffer, h.bytes, 0);
     if (rc != 0) return rc;
-    const uint8_t *bytes = r->buffer;
-    memcpy(&h, bytes, sizeof h);
-    if (h.crc != crc32c(bytes + CRC_FROM, h.bytes - CRC_FROM)) return backup_damaged(r, "its head is damaged");
-    head->version = h.version;
-    if (!FORMAT_IS_READ(BACKUP, h.version))
-        return backup_refuse(r, LOCKSTEP_EVERSION,
-                             "made by another version of lockstep (format %" PRIu32
-                             ", this one knows %d); use that version",
-                             h.version, BACKUP_VERSION);
-    if ((uint64_t)sizeof h + h.birth_bytes + h.configuration_bytes != h.bytes || h.zero != 0 || h.base_zero != 0 ||
-        !name_valid(h.node, sizeof h.node) || (h.configuration_index != 0) != (h.configuration_bytes != 0))
-        return backup_damaged(r, "its head is damaged");
-    head->made_ns = h.made_ns;
-    head->member_id = h.member_id;
-    memcpy(head->node, h.node, sizeof head->node);
-    head->snapshot = (struct storage_snapshot){
-        .base = base_from_bytes(&h.snapshot_base), .bytes = h.snapshot_bytes, .checksum = h.snapshot_checksum};
-    head->last = h.last;
-    head->configuration.index = h.configuration_index;
-    rc = birth_record_read(bytes + sizeof h, h.birth_bytes, &head->birth);
-    if (rc == 0 && h.configuration_bytes != 0)
-        rc = configuration_read(bytes + sizeof h + h.birth_bytes, h.configuration_bytes,
-                                &head->configuration.configuration);
-    if (rc != 0) return backup_damaged(r, "the birth record or the configuration in its head is damaged");
-    if ((head->snapshot.base.index == 0) != (head->snapshot.bytes == 0) || head->snapshot.base.index > head->last)
-        return backup_damaged(r, "its head is damaged");
-    r->summary.configuration = head->configuration;
-    if (head->configuration.index > head->snapshot.base.index) return backup_damaged(r, "its head is damaged");
-    if (head->configuration.index == 0) r->summary.configuration.configuration = head->birth.configuration;
-    r->summary.versions.base = head->snapshot.base.index;
-    version_needs_follow(&r->summary.versions, &r->summary.configuration);
-    r->summary.base = head->snapshot.base;
-    if (r->summary.base.index == 0) r->summary.base = birth_record_base(&head->birth);
+    rc = backup_head_read(r->buffer, h.bytes, &head);
+    if (rc == LOCKSTEP_EVERSION) {
+        r->summary.head.version = head.version;
+        return backup_refuse(
+            r, rc, "made by another version of lockstep (format %" PRIu32 ", this one knows %d); use that version",
+            head.version, BACKUP_VERSION);
+    }
+    if (rc != 0) return backup_damaged(r, "its head is damaged");
+    backup_summary_begin(&r->summary, &head);
     if (r->sink != NULL && r->sink->head != NULL) {
-        rc = r->sink->head(r->sink->context, head);
+        rc = r->sink->head(r->sink->context, &head);
         if (rc != 0) return backup_sink_refused(r, rc);
     }
     r->offset = h.bytes;
@@ -427,26 +507,18 @@ static int backup_take_block(struct reading *r, uint32_t count)
     if (r->snapshot_bytes != r->summary.head.snapshot.bytes)
         return backup_damaged(r, "the end of the snapshot is missing");
     if (r->blocks_ended) return backup_damaged(r, "a block follows a machine's file");
-    int rc = block_header_read(r->buffer, count, &header);
+    int rc = backup_entry_read(r->buffer, count, &header);
     if (rc == LOCKSTEP_EVERSION)
         return backup_refuse(
             r, rc, "a block of a newer version of lockstep (format %d, this one reads up to %d); use that version",
             header.version, BLOCK_VERSION);
-    if (rc != 0 || header.bytes != count || block_body_check(r->buffer, &header) != 0)
-        return backup_damaged(r, "a block is damaged");
+    if (rc != 0 || header.bytes != count) return backup_damaged(r, "a block is damaged");
     if (block_chain_check(&r->summary.base, &header) != 0)
         return backup_refuse(r, LOCKSTEP_ECORRUPT,
                              "block %" PRIu64 " does not follow block %" PRIu64 "; take another backup", header.index,
                              r->summary.base.index);
-    if (header.type == BLOCK_CONFIGURATION) {
-        rc = configuration_read(r->buffer + BLOCK_HEADER_BYTES, count - BLOCK_HEADER_BYTES,
-                                &r->summary.configuration.configuration);
-        if (rc != 0) return backup_damaged(r, "a configuration is damaged");
-        r->summary.configuration.index = header.index;
-        version_needs_follow(&r->summary.versions, &r->summary.configuration);
-    }
-    r->summary.base = block_base_after(&header);
-    r->summary.blocks++;
+    if (backup_summary_add(&r->summary, r->buffer, &header) != 0)
+        return backup_damaged(r, "a configuration is damaged");
     if (r->sink == NULL || r->sink->block == NULL) return 0;
     rc = r->sink->block(r->sink->context, r->buffer, &header);
     return rc == 0 ? 0 : backup_sink_refused(r, rc);

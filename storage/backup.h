@@ -19,16 +19,18 @@
 
 #include <stddef.h>
 #include <stdint.h>
+#include <stdio.h>
 
 #include "base/formats.h"
 #include "storage/disk.h"
 #include "storage/identity.h"
 #include "storage/inspect.h"
+#include "storage/record_file.h"
 #include "storage/snapshot.h"
 
 enum { BACKUP_SNAPSHOT_PIECE_BYTES_MAX = SNAPSHOT_PIECE_BYTES_MAX };
 
-/* An empty file in a data directory, as old as the newest backup of that directory. Only a metric depends on the file. */
+/* An empty file in a data directory, as old as the newest backup that was made at this node. It is only shown. */
 #define BACKUP_MARK "backed-up"
 
 struct backup_head {
@@ -50,11 +52,53 @@ struct backup_summary {
     struct version_needs versions;
 };
 
-/* Write the directory's committed state to a new file: first as PATH.new, then flushed and renamed.
+/* Begin a summary with a head, and continue it with each checked log entry.
+ * ECORRUPT: the entry does not follow the summary's last entry, or its configuration cannot be read. */
+void backup_summary_begin(struct backup_summary *summary, const struct backup_head *head);
+int backup_summary_add(struct backup_summary *summary, const uint8_t *entry, const struct block_header *header);
+/* Read and check the log entry at the beginning of these bytes. EINVAL: the entry is incomplete; ECORRUPT, EVERSION. */
+int backup_entry_read(const uint8_t *bytes, size_t count, struct block_header *ret);
+
+enum { BACKUP_HEAD_BYTES_MAX = 176 + (int)BIRTH_RECORD_BYTES_MAX + (int)CONFIGURATION_BYTES_MAX };
+/* Returns the number of bytes. */
+uint32_t backup_head_write(const struct backup_head *head, uint8_t to[BACKUP_HEAD_BYTES_MAX]);
+/* Read the head at the beginning of these bytes. ECORRUPT; EVERSION: see ret->version. */
+int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret);
+
+/* The place of a new backup: a file, which is written as PATH.new, flushed and renamed; or a stream. */
+struct backup_target {
+    const struct disk *disk;
+    const char *path;
+    FILE *stream; /* not NULL: `path` is only a name for messages */
+};
+
+/* Writes the parts of a backup, which the caller gives in the right order. After an error, all writes return that error. */
+struct backup_writer {
+    struct backup_target target;
+    struct disk_file *file;
+    uint64_t offset, flushed, number;
+    int error;
+};
+
+/* EEXIST, EINVAL, EIO, ENOSPC. why: a sentence for the user. */
+int backup_writer_open(struct backup_writer *writer, const struct backup_target *target, char *why, size_t why_room);
+int backup_write_head(struct backup_writer *writer, const struct backup_head *head);
+int backup_write_chunk(void *writer, const uint8_t *bytes, size_t count);
+int backup_write_entry(struct backup_writer *writer, const uint8_t *entry, size_t bytes);
+int backup_write_file(struct backup_writer *writer, const struct version_file *file);
+int backup_write_end(struct backup_writer *writer, struct backup_summary *summary); /* sets summary->bytes */
+/* Write bytes without a frame, for files of another format. */
+int backup_write_bytes(struct backup_writer *writer, const void *first, size_t first_bytes, const void *second,
+                       size_t second_bytes);
+/* With error 0, make the file durable under its name; otherwise remove the file. Returns `error`, or the writer's own
+ * error. `why` is only changed in the second case. */
+int backup_writer_close(struct backup_writer *writer, int error, char *why, size_t why_room);
+
+/* Write the committed state of a stopped node's directory.
  * Refuses a directory with findings (inspect.h), or without a needed file. ret: a summary of the backup.
  * EEXIST, ECORRUPT, EINVAL (the node was never part of a cluster), EIO, ENOSPC, ENOMEM. why: a sentence for the
  * user. */
-int backup_create(struct inspection *inspection, const struct disk *disk, const char *path, uint64_t now_ns,
+int backup_create(struct inspection *inspection, const struct backup_target *target, uint64_t now_ns,
                   struct backup_summary *ret, char *why, size_t why_room);
 
 /* Receives the content of a backup. An error from a function ends the reading and is returned. Each function may be

@@ -96,6 +96,20 @@ bool configuration_is_newer(const struct storage_configuration *a, const struct 
     return a->index > b->index;
 }
 
+void configuration_end_joint(struct configuration *joint)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < joint->member_count; i++) {
+        uint8_t role = joint->members[i].role;
+        if (role == CONFIGURATION_LEAVING) continue;
+        struct configuration_member *to = &joint->members[count++];
+        *to = joint->members[i];
+        to->role =
+            role == CONFIGURATION_VOTER || role == CONFIGURATION_INCOMING ? CONFIGURATION_VOTER : CONFIGURATION_LEARNER;
+    }
+    joint->member_count = count;
+}
+
 const struct configuration_member *configuration_find(const struct configuration *c, raft_member id)
 {
     for (uint32_t i = 0; i < c->member_count; i++)

@@ -89,6 +89,8 @@ bool configuration_is_newer(const struct storage_configuration *a, const struct 
  * same name. */
 bool configuration_valid(const struct configuration *configuration);
 bool configuration_is_joint(const struct configuration *configuration);
+/* Turn a joint configuration into the configuration that follows it. Any other configuration stays as it is. */
+void configuration_end_joint(struct configuration *joint);
 
 /* The member with this id; NULL = none. */
 const struct configuration_member *configuration_find(const struct configuration *configuration, raft_member id);

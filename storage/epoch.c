@@ -128,8 +128,8 @@ static int journal_directory_make(const struct storage_options *storage, char *w
     return rc;
 }
 
-int epoch_restore(const struct epoch_options *options, const char *backup, struct backup_summary *ret_backup,
-                  struct epoch_result *ret, char *why, size_t why_room)
+int epoch_restore(const struct epoch_options *options, struct backup_plan *backup, struct epoch_result *ret, char *why,
+                  size_t why_room)
 {
     const struct disk *disk = options->storage.disk;
     struct identity_directory *directory = NULL;
@@ -140,23 +140,15 @@ int epoch_restore(const struct epoch_options *options, const char *backup, struc
                                      .snapshot_end = take_snapshot_end,
                                      .block = epoch_take_block,
                                      .file = epoch_take_file};
-    char reason[512] = "";
-    uint64_t offset;
     lk_assert(options->random_id != 0 && options->cluster_id != 0);
-    int rc = backup_read_file(disk, backup, NULL, ret_backup, &offset, reason, sizeof reason);
-    if (rc != 0) {
-        snprintf(why, why_room, "%s: %s", backup, reason);
-        return rc;
-    }
-    rc = storage_journal_absent(options->storage.disk, options->storage.directory, options->storage.journal_directory,
-                                why, why_room);
+    int rc =
+        storage_journal_absent(disk, options->storage.directory, options->storage.journal_directory, why, why_room);
     if (rc == 0) rc = journal_directory_make(&options->storage, why, why_room);
     if (rc == 0) rc = identity_claim(disk, options->storage.directory, &directory, why, why_room);
     if (rc != 0) return rc;
     r.identity = (struct identity){.member_id = options->random_id, .state = IDENTITY_COMPLETE};
     snprintf(r.identity.name, sizeof r.identity.name, "%s", options->node);
-    rc = backup_read_file(disk, backup, &sink, ret_backup, &offset, reason, sizeof reason);
-    if (rc != 0 && reason[0] != 0) snprintf(why, why_room, "%s: %s", backup, reason);
+    rc = backup_plan_read(backup, &sink, why, why_room);
     struct block_base last;
     if (rc == 0) rc = took(&r, builder_finish(r.builder, &last));
     builder_close(r.builder);

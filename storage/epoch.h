@@ -11,7 +11,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "storage/backup.h"
+#include "storage/backup_plan.h"
 #include "storage/storage.h"
 
 struct epoch_options {
@@ -30,9 +30,9 @@ struct epoch_result {
 
 /* Make a data directory from a backup. The directory must be new, or hold no files of a node. Its identity is written
  * in the last step, so every start refuses a half-built directory.
- * EEXIST; ECORRUPT: the backup is damaged and no directory was made; EVERSION, EIO, ENOSPC, EINVAL, ENOMEM. */
-int epoch_restore(const struct epoch_options *options, const char *backup, struct backup_summary *ret_backup,
-                  struct epoch_result *ret, char *why, size_t why_room);
+ * EEXIST, EIO, ENOSPC, EINVAL, ENOMEM; ECORRUPT: the backup has changed since the plan was made. */
+int epoch_restore(const struct epoch_options *options, struct backup_plan *backup, struct epoch_result *ret, char *why,
+                  size_t why_room);
 
 /* Make the directory's node the only member. After an error or a crash, either nothing has changed or the new life has
  * fully begun. Also accepts a directory that counts as wiped at level os or memory.

@@ -2,21 +2,6 @@
 /* life.c - see life.h. */
 #include "storage/life.h"
 
-/* Turn a joint configuration into the configuration that follows it. */
-static void joint_end(struct configuration *joint)
-{
-    uint32_t count = 0;
-    for (uint32_t i = 0; i < joint->member_count; i++) {
-        uint8_t role = joint->members[i].role;
-        if (role == CONFIGURATION_LEAVING) continue;
-        struct configuration_member *to = &joint->members[count++];
-        *to = joint->members[i];
-        to->role =
-            role == CONFIGURATION_VOTER || role == CONFIGURATION_INCOMING ? CONFIGURATION_VOTER : CONFIGURATION_LEARNER;
-    }
-    joint->member_count = count;
-}
-
 uint32_t life_steps(const struct life *life, const struct configuration *newest,
                     struct configuration ret[LIFE_STEPS_MAX])
 {
@@ -25,7 +10,7 @@ uint32_t life_steps(const struct life *life, const struct configuration *newest,
     now.cluster_id = life->cluster_id;
     now.life = before + 1;
     if (configuration_is_joint(&now)) {
-        joint_end(&now);
+        configuration_end_joint(&now);
         ret[count++] = now;
     }
     /* Any step may remove learners. Voters leave through a joint configuration. */

@@ -166,6 +166,11 @@ bool storage_snapshot_busy(const struct storage *s)
     return atomic_load_explicit(&s->taken, memory_order_acquire) != TAKEN_NONE;
 }
 
+void storage_keep_more(struct storage *s, uint64_t bytes)
+{
+    s->keep_more_bytes = bytes;
+}
+
 void storage_keep_set(struct storage *s, uint64_t keep_bytes)
 {
     s->keep_bytes = keep_bytes;
@@ -336,6 +341,7 @@ static void compact_begin(struct storage *s)
 {
     const struct table_state *table = &s->table;
     uint64_t keep_bytes = s->keep_bytes;
+    if (keep_bytes != UINT64_MAX) keep_bytes += s->keep_more_bytes;
     s->compact_bytes_due = table->blocks_bytes > keep_bytes ? table->blocks_bytes - keep_bytes : 0;
     s->compact_due = table->base.index < table->snapshot.base.index && (s->compact_bytes_due > 0 || s->keep_ns != 0);
 }

@@ -50,6 +50,8 @@ bool storage_snapshot_busy(const struct storage *storage);
 
 /* Change the option keep_bytes, from the next snapshot on. Any thread. */
 void storage_keep_set(struct storage *storage, uint64_t keep_bytes);
+/* From the next snapshot on, keep so many bytes in addition. They reduce no reserve of space (J8). Any thread. */
+void storage_keep_more(struct storage *storage, uint64_t bytes);
 
 /* --- reading --- */
 
@@ -64,6 +66,9 @@ enum storage_which { STORAGE_SNAPSHOT_NEWEST, STORAGE_SNAPSHOT_INCOMING, STORAGE
  * it. */
 int storage_piece_read(struct storage_reader *reader, enum storage_which which, uint64_t offset,
                        struct storage_snapshot *ret_snapshot, void *to, size_t *ret_count);
+
+/* The configuration in force at the block of a snapshot. If that is the birth record's, *ret is unchanged. ECORRUPT, EIO. */
+int storage_configuration_at(struct storage_reader *reader, raft_index at, struct storage_configuration *ret);
 
 /* Drop the newest snapshot from the page cache, so that the next reads come from the disk. Any thread. */
 void storage_snapshot_uncache(struct storage_reader *reader);

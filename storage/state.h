@@ -104,7 +104,8 @@ struct storage {
     uint32_t group;
     uint32_t piece_bytes;        /* of snapshots that this node takes */
     _Atomic uint64_t keep_bytes; /* of blocks to keep before a snapshot */
-    uint64_t keep_ns;            /* but none that is older than the snapshot by more log time; 0 = no limit */
+    _Atomic uint64_t keep_more_bytes;
+    uint64_t keep_ns; /* but none that is older than the snapshot by more log time; 0 = no limit */
     void (*wake)(void *context, enum storage_part part);
     void *wake_context;
     struct durations *flush_times;

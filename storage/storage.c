@@ -363,6 +363,17 @@ int storage_read(struct storage_reader *reader, raft_index index, const uint8_t 
     return rc;
 }
 
+int storage_configuration_at(struct storage_reader *reader, raft_index at, struct storage_configuration *ret)
+{
+    const struct kv *kv = reader->storage->kv;
+    storage_read_end(reader);
+    int rc = kv->renew(reader->txn);
+    if (rc != 0) return rc;
+    rc = table_configuration_at(kv, reader->txn, at, ret);
+    kv->reset(reader->txn);
+    return rc;
+}
+
 /* The newest snapshot. ENOTFOUND: none. */
 static int snapshot_newest(struct storage_reader *reader, struct storage_snapshot *ret)
 {

@@ -224,3 +224,14 @@ fail:
     free(runs);
     return rc;
 }
+
+int table_configuration_at(const struct kv *kv, struct kv_txn *txn, raft_index at, struct storage_configuration *ret)
+{
+    uint64_t found = 0, next = 0;
+    int rc;
+    while ((rc = kv->seek(txn, TABLE_CONFIGURATIONS, found + 1, &next)) == 0 && next <= at) found = next;
+    if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc;
+    rc = found != 0 ? table_configuration_read(kv, txn, found, &ret->configuration) : 0;
+    if (rc == 0 && found != 0) ret->index = found;
+    return rc;
+}

@@ -72,5 +72,7 @@ int table_configuration_put(const struct kv *kv, struct kv_txn *txn, raft_index 
                             uint32_t bytes);
 /* ECORRUPT: damaged or missing; EVERSION; EIO. */
 int table_configuration_read(const struct kv *kv, struct kv_txn *txn, raft_index index, struct configuration *ret);
+/* The configuration in force at block `at`. Without a row up to there, *ret is unchanged. Errors as above. */
+int table_configuration_at(const struct kv *kv, struct kv_txn *txn, raft_index at, struct storage_configuration *ret);
 
 #endif

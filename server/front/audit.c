@@ -208,7 +208,8 @@ static void audit_put_status(struct audit_text *to, enum grpc_status status, con
 
 static bool audit_covers(const struct call *call)
 {
-    return (rpc_right(call->rpc) & (RIGHT_OPERATE | RIGHT_RECOVER)) != 0 && !call->audited &&
+    if (call->rpc == RPC_BACKUP && call->audit == NULL && call->connection->has_read_backup) return false;
+    return (rpc_right(call->rpc) & (RIGHT_OPERATE | RIGHT_BACKUP | RIGHT_RECOVER)) != 0 && !call->audited &&
            call->connection->front->options.audit_folder != NULL;
 }
 

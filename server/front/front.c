@@ -809,6 +809,12 @@ static void on_member_changed(void *front, uint64_t tag, const struct node_chang
     if (call != NULL) change_answered(call, result);
 }
 
+static void on_backup_answered(void *front, uint64_t tag, int error, const struct backup_answer *answer)
+{
+    struct call *call = work_conclude(front, tag);
+    if (call != NULL) backup_call_answered(call, error, answer);
+}
+
 static void on_changed(void *context)
 {
     struct front *front = context;
@@ -822,6 +828,7 @@ struct node_owner front_node_owner(struct front *front)
                                .queried = on_queried,
                                .transferred = on_transferred,
                                .member_changed = on_member_changed,
+                               .backup_answered = on_backup_answered,
                                .changed = on_changed,
                                .warnings = gate_warnings};
 }

@@ -98,6 +98,7 @@ struct connection {
     bool closing;     /* uv_close() was called */
     /* The socket is closed; the struct stays until the node has finished its commands and queries. */
     bool closed;
+    bool has_read_backup;
     bool said_goodbye; /* TLS: nothing more may be sent */
     char address[64];  /* the client's HOST:PORT; on the Unix socket, its user and process */
     struct tls *tls;   /* NULL: plain text */
@@ -130,6 +131,7 @@ enum work_kind {
     WORK_OUTCOME,
     WORK_TRANSFER,
     WORK_REWIND,
+    WORK_BACKUP,
     WORK_CHANGE
 };
 #define WORK_NONE UINT32_MAX
@@ -355,6 +357,9 @@ void rewind_answered(struct call *call, const struct reply *outcome);
 /* service_machine.c */
 /* A version's id as a field of a response, which points into the id; empty if there is no version. */
 ProtobufCBinaryData response_version(struct version_id *id);
+
+/* service_backup.c */
+void backup_call_answered(struct call *call, int error, const struct backup_answer *answer);
 
 /* service_members.c */
 void change_answered(struct call *call, const struct node_change_result *result);

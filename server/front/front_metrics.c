@@ -102,6 +102,13 @@ static struct label label_of(const char *name)
     return ret;
 }
 
+static void backup_metrics(struct backup_ages ages, struct buffer *to)
+{
+    uint64_t now_s = (uint64_t)time(NULL), age_s = ages.newest_ms / 1000;
+    gauge(to, "backup_timestamp_seconds", "When the newest backup of the cluster began; 0 = none is known.",
+          ages.newest_ms != 0 && age_s < now_s ? now_s - age_s : 0);
+}
+
 static void overview_metrics(const struct overview *o, struct buffer *to)
 {
     gauge(to, "cluster_works", "0 while the cluster refuses commands, as this node sees it.",
@@ -396,8 +403,6 @@ static void disk_metrics(const struct node_host *host, struct buffer *to)
     metric_head(to, "gauge", "disk_size_bytes", "Size of that file system.");
     if (has_data) labelled(to, "disk_size_bytes", "use", "data", (double)host->data.size_bytes);
     if (has_journal) labelled(to, "disk_size_bytes", "use", "journal", (double)host->journal.size_bytes);
-    gauge(to, "backup_timestamp_seconds", "When the newest backup was made of this node; 0 = never.",
-          (uint64_t)host->backup_s);
 }
 
 /* These names are the same in all programs, so they have no prefix. */
@@ -430,6 +435,7 @@ void front_metrics_write(struct front *front, struct buffer *to)
     node_status_read(front->node, &front->status);
     const struct overview *overview = node_overview(front->node);
     overview_metrics(overview, to);
+    backup_metrics(overview->backups, to);
     node_metrics(front, to);
     machine_metrics(front, to);
     app_metrics(front, to);

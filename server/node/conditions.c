@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/text.h"
+#include "server/node/backups.h"
 #include "server/node/chronicle.h"
 #include "server/node/configurations.h"
 #include "server/node/health.h"
@@ -108,6 +109,7 @@ void node_condition_take(struct node *node, const struct transport_message *mess
         node_chronicle_add(node, LEVEL_INFO, name, "%s has started again.", name);
     if (!news->is_heard || memcmp(&news->said.condition.news, &body->condition.news, sizeof body->condition.news) != 0)
         node->changed = true;
+    node_backups_hear(node, body->condition.figures.backups);
     memcpy(&news->said, body, condition_body_bytes(body));
     news->has_reported = news->is_heard = true;
     news->is_silent = false;
@@ -159,6 +161,7 @@ static void conditions_describe_self(struct node *node, const struct node_status
     struct condition_news *news = &own->condition.news;
     own->condition = (struct condition){.bytes = sizeof own->condition, .figures = node_health_figures(node, status)};
     own->condition.settings = node_host_of(node)->settings;
+    own->condition.figures.backups = node_backups_own(node);
     news->role = (uint8_t)condition_role_of(status);
     if (node->stopping || node_removal_is_known(node))
         news->phase = PHASE_STOPS;

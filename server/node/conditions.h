@@ -28,7 +28,7 @@ struct condition {
     struct overview_figures figures;
     struct setting_digests settings;
 };
-static_assert(sizeof(struct condition) == 24 + 8 * RAFT_MEMBERS_MAX + 256 + 128, "no padding on the wire");
+static_assert(sizeof(struct condition) == 24 + 8 * RAFT_MEMBERS_MAX + 272 + 128, "no padding on the wire");
 
 struct condition_problem {
     uint32_t code, level;

@@ -18,10 +18,11 @@ enum {
     NODE_PERSIST_ROOM_TO_READ = 8,
     /* A leader needs more room to seal a block than to read messages. So it still reads them when its disk hangs. */
     NODE_PERSIST_ROOM_TO_SEAL = 2 * NODE_PERSIST_ROOM_TO_READ,
-    NODE_ORIGIN_HERE = 0xff,   /* the request came from a client of this node, not from a peer */
-    NODE_ORIGIN_TICKS = 0xfe,  /* the command is this leader's own tick */
-    NODE_ORIGIN_EVENTS = 0xfd, /* the read index is for this node's watchers */
-    NODE_ALLOCATIONS_MAX = 64, /* calls of node_alloc() */
+    NODE_ORIGIN_HERE = 0xff,    /* the request came from a client of this node, not from a peer */
+    NODE_ORIGIN_TICKS = 0xfe,   /* the command is this leader's own tick */
+    NODE_ORIGIN_EVENTS = 0xfd,  /* the read index is for this node's watchers */
+    NODE_ORIGIN_BACKUPS = 0xfc, /* the read index is for a backup */
+    NODE_ALLOCATIONS_MAX = 64,  /* calls of node_alloc() */
 };
 
 #define NODE_MS UINT64_C(1000000)
@@ -76,6 +77,7 @@ struct node {
     /* Each of these structs is defined in the file of its name, and only there. */
     struct node_answers *answers;
     struct node_application *application;
+    struct node_backups *backups;
     struct node_birth *birth;
     struct node_change *change;
     struct node_children *children;
@@ -145,15 +147,16 @@ struct node_part {
     void (*status)(const struct node *node, struct node_status *ret);
 };
 
-extern const struct node_part node_answers_part, node_application_part, node_birth_part, node_change_begin_part,
-    node_change_part, node_children_part, node_clock_part, node_clocks_part, node_chronicle_part, node_conditions_part,
-    node_configurations_part, node_decisions_part, node_disk_part, node_divergence_part, node_effects_part,
-    node_events_part, node_fetch_part, node_findings_part, node_forwards_part, node_health_part, node_hello_part,
-    node_holds_part, node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part,
-    node_machine_part, node_measures_part, node_messages_part, node_observers_part, node_overview_part, node_peers_part,
-    node_pledges_part, node_promise_part, node_proposals_part, node_read_round_part, node_reads_part, node_repair_part,
-    node_replays_part, node_reports_part, node_settings_part, node_snapshots_part, node_stop_part, node_ticks_part,
-    node_trial_part, node_upgrade_part, node_verification_part, node_versions_part, node_watchdog_part;
+extern const struct node_part node_answers_part, node_application_part, node_backups_part, node_birth_part,
+    node_change_begin_part, node_change_part, node_children_part, node_clock_part, node_clocks_part,
+    node_chronicle_part, node_conditions_part, node_configurations_part, node_decisions_part, node_disk_part,
+    node_divergence_part, node_effects_part, node_events_part, node_fetch_part, node_findings_part, node_forwards_part,
+    node_health_part, node_hello_part, node_holds_part, node_install_part, node_joint_part, node_leadership_part,
+    node_limits_part, node_loads_part, node_machine_part, node_measures_part, node_messages_part, node_observers_part,
+    node_overview_part, node_peers_part, node_pledges_part, node_promise_part, node_proposals_part,
+    node_read_round_part, node_reads_part, node_repair_part, node_replays_part, node_reports_part, node_settings_part,
+    node_snapshots_part, node_stop_part, node_ticks_part, node_trial_part, node_upgrade_part, node_verification_part,
+    node_versions_part, node_watchdog_part;
 
 static inline bool node_is_alive(const struct node *node)
 {

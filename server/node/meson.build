@@ -3,6 +3,7 @@
 lib_node = static_library('node',
   'answers.c',
   'application.c',
+  'backups.c',
   'birth.c',
   'change.c',
   'children.c',

@@ -76,6 +76,7 @@ static const struct node_part *const parts[] = {
 
     /* 5. Answer the callers, and tidy up. */
     &node_reads_part,       /* run the queries whose index is committed */
+    &node_backups_part,     /* give the parts of backups */
     &node_forwards_part,    /* give up requests that the leader did not answer */
     &node_promise_part,     /* end the previous process's lease promise */
     &node_holds_part,       /* free space in the ring */

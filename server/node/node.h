@@ -26,6 +26,7 @@
 #include "statemachine/topics.h"
 #include "statemachine/plugin.h"
 #include "statemachine/runner.h"
+#include "storage/backup_fetch.h"
 #include "storage/identity.h"
 #include "storage/storage.h"
 #include "transport/transport.h"
@@ -177,6 +178,12 @@ struct node_owner {
     void (*changed)(void *context);
     /* O3: the problems that only the owner can see; returns their count. Called whenever the status is read. May be NULL. */
     size_t (*warnings)(void *context, struct node_owner_warning ret[NODE_OWNER_WARNINGS_MAX]);
+    /* The answer to node_backup(), valid during the call. The errors:
+     * EGONE         this node no longer has the part, or has no snapshot that is new enough
+     * EFULL         a snapshot is being written; ask for the head again
+     * EUNAVAILABLE  ask another member
+     * EINVAL        the offset is not within the entry */
+    void (*backup_answered)(void *context, uint64_t tag, int error, const struct backup_answer *answer);
 };
 
 struct node;
@@ -280,6 +287,10 @@ int node_transfer(struct node *node, const char *target, uint64_t tag);
  * Returns 0: `member_changed` will be called exactly once with this tag. Otherwise ENOTLEADER, or EUNAVAILABLE:
  * there is no leader, this node starts or stops, or another change runs. */
 int node_change_members(struct node *node, const struct node_change_request *request, uint64_t tag);
+
+/* Ask for a part of a backup. Returns 0: `backup_answered` will be called exactly once with this tag. Otherwise EINVAL,
+ * EFULL or EUNAVAILABLE. */
+int node_backup(struct node *node, const struct backup_request *request, uint64_t tag);
 
 enum node_machine_action {
     NODE_MACHINE_STORE = 1,  /* any node: store a piece of a version's file; the caller checks U8 */

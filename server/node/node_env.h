@@ -36,7 +36,7 @@ struct node_process {
 struct node_env {
     void *context;
     uint64_t (*now_ns)(void *context);  /* CLOCK_BOOTTIME: elections, leases, timeouts (R9) */
-    uint64_t (*wall_ns)(void *context); /* CLOCK_REALTIME: for the majority's time (M11) alone */
+    uint64_t (*wall_ns)(void *context); /* CLOCK_REALTIME: for the majority's time (M11), and the age of a backup */
     uint64_t (*random)(void *context);  /* 64 bits, good enough for a secret */
     /* There is something to do for `thread`. Any thread; cheap when it is awake already. */
     void (*wake)(void *context, enum node_thread thread);

@@ -11,6 +11,7 @@
 
 #include "base/text.h"
 #include "server/node/application.h"
+#include "server/node/backups.h"
 #include "server/node/chronicle.h"
 #include "server/node/conditions.h"
 #include "server/node/findings.h"
@@ -120,6 +121,7 @@ static void overview_look(struct node *node)
     node_application_look(node, &o->application);
     node_findings_collect(node, status, &presence, o);
     overview_list(node, status, presence.present, o);
+    o->backups = node_backups_known(node);
     o->may_fail = presence.may_fail;
     o->leader_ms = overview_leader_ms(node, o);
     o->leader_changes = node_leader_changes(node);

@@ -15,6 +15,11 @@ enum {
     OVERVIEW_NOBODY = RAFT_MEMBERS_MAX,
 };
 
+/* BK5: how long ago the newest backup began, and the newest one that is continuous; 0 = none is known. */
+struct backup_ages {
+    uint64_t newest_ms, continuous_ms;
+};
+
 /* O1: the figures that a member reports about itself; 0 = not known. This is a part of the report's wire format. */
 struct overview_figures {
     char version[48], machine_version[32]; /* of the build, and of the machine that runs */
@@ -29,6 +34,7 @@ struct overview_figures {
     /* Of the last second. */
     uint32_t commands_per_second, commit_p50_us, commit_p99_us, flush_p99_us, processor_percent;
     uint32_t queue_percent;
+    struct backup_ages backups; /* of those that were made at this member */
 };
 
 struct overview_node {
@@ -104,6 +110,7 @@ struct overview {
     struct overview_problem problems[OVERVIEW_PROBLEMS_MAX]; /* the worst first */
     struct overview_event events[OVERVIEW_EVENTS_MAX];       /* the newest first */
     struct overview_application application;
+    struct backup_ages backups;
     /* Row n, for rows_first <= n < rows_next, is rows[n % OVERVIEW_ROWS_MAX]. Each process counts from 0. */
     const struct overview_row *rows;
     uint64_t rows_first, rows_next;

@@ -692,6 +692,21 @@ const struct problem_kind problem_kinds[] = {
                          "change, and every 30 s.",
             .to_do = "Mend the file. `lockstep config check` on that host tries all files.",
         },
+    [PROBLEM_BACKUP_STALLED] =
+        {
+            .code = "backup_stalled",
+            .level = LEVEL_WARN,
+            .cell = "backup stalled",
+            .sentence = "The continuous backup has stalled.",
+            .advice = "Look at the log of `lockstep backup follow` on its computer.",
+            .meaning =
+                "`lockstep backup follow` has reported to this cluster before, but not for five minutes. Its "
+                "process has ended, its disk is full, or it cannot reach the cluster. The leader shows the problem.",
+            .by_itself = "The members keep more of the log for an hour, so that the backup can go on without a gap. "
+                         "After a day the problem is no longer shown.",
+            .to_do = "Start the backup again, or mend the cause that its log names. `lockstep backup list` shows "
+                     "whether a gap was left.",
+        },
     [PROBLEM_UNKNOWN] =
         {
             .code = "unknown",

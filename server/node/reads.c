@@ -20,6 +20,7 @@
 #include <string.h>
 
 #include "server/node/answers.h"
+#include "server/node/backups.h"
 #include "server/node/events.h"
 #include "server/node/forwards.h"
 #include "server/node/machine.h"
@@ -139,6 +140,8 @@ static void read_settle(struct node *node, uint32_t query, const struct reply *a
         node->owner.queried(node->owner.context, entry.tag, answer);
     else if (entry.origin == NODE_ORIGIN_EVENTS)
         node_events_index(node, answer);
+    else if (entry.origin == NODE_ORIGIN_BACKUPS)
+        node_backups_index(node, entry.tag, answer);
     else
         node_forward_answer(node, entry.origin, entry.tag, answer);
 }
@@ -329,7 +332,7 @@ int node_query_from(struct node *node, const struct node_query *query, uint8_t o
 
 int node_index_from(struct node *node, uint8_t origin, uint64_t tag)
 {
-    const struct node_query query = {.consistency = origin == NODE_ORIGIN_EVENTS ? NODE_FOLLOWER : NODE_LINEARIZABLE};
+    const struct node_query query = {.consistency = origin < RAFT_MEMBERS_MAX ? NODE_LINEARIZABLE : NODE_FOLLOWER};
     return query_take(node, &query, true, origin, tag);
 }
 

@@ -7,7 +7,7 @@
 
 /* As node_query(), but never forwards. origin: the peer that gets the answer, or NODE_ORIGIN_HERE. */
 int node_query_from(struct node *node, const struct node_query *query, uint8_t origin, uint64_t tag);
-/* A follower, or events.c, asks for the index that the leader has committed. The answer's index is the result. */
+/* A follower, events.c or backups.c asks for the index that the leader has committed. The answer's index is the result. */
 int node_index_from(struct node *node, uint8_t origin, uint64_t tag);
 /* The leader's answer to the request with this ticket, or an error. term: the leader's term when it answered. */
 void node_reads_index(struct node *node, uint64_t ticket, int error, raft_index index, raft_term term);

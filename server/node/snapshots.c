@@ -5,7 +5,7 @@
  *   take     the machine writes ──> mailbox ──> thread snapshots writes a file ──> verification.c
  *            ──> log thread moves the log's base ──> core gets COMPACTED
  *
- * - While a peer receives a snapshot from this node, no new one is taken: the peer still needs the present snapshot and the log
+ * - While a peer or a backup receives a snapshot from this node, no new one is taken: the peer still needs the present snapshot and the log
  *   after it. If the log has meanwhile grown to HOLD_MAX snapshot intervals, it is not kept for the peer any longer (T63). */
 #include "server/node/snapshots.h"
 
@@ -15,6 +15,7 @@
 #include <sys/param.h>
 
 #include "base/crc32c.h"
+#include "server/node/backups.h"
 #include "server/node/decisions.h"
 #include "server/node/divergence.h"
 #include "server/node/fetch.h"
@@ -81,6 +82,7 @@ struct node_snapshots {
     struct node_heal heal;
     struct node_look look;
     uint64_t space_again_ns;  /* a snapshot that failed for lack of space is not tried again before then */
+    uint64_t kept_bytes;      /* BK6, as told to the storage */
     raft_index base_told;     /* the start of the log that the core knows */
     raft_index snapshot_told; /* the newest snapshot that a log line has named */
 };
@@ -348,10 +350,14 @@ static void snapshots_turn(struct node *node)
     snapshots_log(node, &status);
     if (node->snapshots->abort_due) node_snapshots_abort(node);
     struct child *child = node_machine_child(node);
+    uint64_t kept_bytes = node_backups_keep_bytes(node);
+    if (kept_bytes != node->snapshots->kept_bytes)
+        storage_keep_more(node->storage, node->snapshots->kept_bytes = kept_bytes);
     if (!child_runs(child)) return;
     node_decisions_forget(node, status.snapshot < child->status.applied_index ? status.snapshot
                                                                               : child->status.applied_index);
-    bool needed = node_fetch_holds_snapshot(node) && status.log_bytes < HOLD_MAX * child->status.snapshot_interval;
+    bool needed = (node_fetch_holds_snapshot(node) || node_backups_hold_snapshot(node)) &&
+                  status.log_bytes < kept_bytes + HOLD_MAX * child->status.snapshot_interval;
     bool allowed = !needed && !node_snapshots_busy(node) && !node_install_runs(node) && node_machine_may_snapshot(node);
     bool pauses = node_verification_needs_pause(node);
     snapshots_schedule(node, child);

@@ -13,6 +13,7 @@ fuzz_targets = {
   'configuration': [dep_storage],
   'journal_frame': [dep_storage],
   'backup': [dep_storage],
+  'archive': [dep_storage, dep_sim],
   'kv_text': [dep_kv_inside, dep_direct],
   'entity_text': [dep_zoo],
   'entity_state': [dep_zoo],

@@ -39,7 +39,7 @@ static const struct storage_patch *find(const struct storage_missing *missing, c
     return &archive[a];
 }
 
-int archive_open(struct store *store, uint32_t *ret_asked)
+int archive_open_store(struct store *store, uint32_t *ret_asked)
 {
     static struct storage_patch patches[ARCHIVE_MAX];
     uint32_t count = 0;

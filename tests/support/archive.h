@@ -12,6 +12,6 @@ void archive_forget(void);
 
 /* Call store_open() and supply missing blocks as a peer would: the named block, and the blocks that it leads to.
  * Returns the last attempt's code. ret_asked is the number of blocks that were missing. */
-int archive_open(struct store *store, uint32_t *ret_asked);
+int archive_open_store(struct store *store, uint32_t *ret_asked);
 
 #endif

@@ -160,6 +160,29 @@ static void owner_transferred(void *context, uint64_t tag, int error)
     m->cluster->transfer_result = error;
 }
 
+static void owner_backup_answered(void *context, uint64_t tag, int error, const struct backup_answer *answer)
+{
+    struct cluster *cluster = ((struct member *)context)->cluster;
+    if (tag != cluster->backup_tag) return;
+    if (cluster->backup_error != 1) violated(cluster, "a request for a backup was answered twice");
+    cluster->backup_error = error;
+    cluster->backup_answer = *answer;
+    buffer_clear(&cluster->backup_bytes);
+    if (error == 0) buffer_append(&cluster->backup_bytes, answer->bytes, answer->count);
+    cluster->backup_answer.bytes = buffer_bytes(&cluster->backup_bytes);
+}
+
+int cluster_backup(struct cluster *cluster, unsigned i, const struct backup_request *request, struct backup_answer *ret)
+{
+    if (!cluster_runs(cluster, i)) return LOCKSTEP_EUNREACHABLE;
+    int rc = node_backup(cluster_node(cluster, i), request, ++cluster->backup_tag);
+    if (rc != 0) return rc;
+    cluster->backup_error = 1;
+    for (unsigned step = 0; cluster->backup_error == 1 && step < 5000; step++) cluster_run(cluster, CLUSTER_MS / 2);
+    *ret = cluster->backup_answer;
+    return cluster->backup_error == 1 ? LOCKSTEP_ETIMEDOUT : cluster->backup_error;
+}
+
 static void owner_member_changed(void *context, uint64_t tag, const struct node_change_result *result)
 {
     struct member *m = context;
@@ -196,6 +219,7 @@ struct cluster *cluster_open(const struct cluster_options *options)
     random_seed(&cluster->random, options->seed);
     cluster->now_ns = 1000 * CLUSTER_MS;
     cluster->bootstrap = true;
+    buffer_open(&cluster->backup_bytes, 4 << 20);
     cluster->net = sim_net_open(&cluster->random, &cluster->now_ns);
     sim_net_faults_set(cluster->net, &(struct sim_net_faults){.delay_ns_min = 20000, .delay_ns_max = 200000});
     for (unsigned thread = 0; thread < NODE_THREADS; thread++) cluster->wake_ns_max[thread] = WAKE_NS_MAX;
@@ -237,6 +261,7 @@ void cluster_close(struct cluster *cluster)
         cluster_replica_free(m->replica);
     }
     sim_net_close(cluster->net);
+    buffer_close(&cluster->backup_bytes);
     free(cluster->proposals);
     free(cluster->queries);
     free(cluster->leader_of_term);
@@ -321,6 +346,7 @@ bool cluster_start(struct cluster *cluster, unsigned i)
                                .queried = owner_queried,
                                .transferred = owner_transferred,
                                .member_changed = owner_member_changed,
+                               .backup_answered = owner_backup_answered,
                                .changed = owner_changed,
                                .warnings = owner_warnings};
     m->paused = false;
@@ -388,7 +414,21 @@ static void leaders_forget(struct cluster *cluster)
     cluster->cluster_id = 0;
 }
 
+void cluster_inherit(struct cluster *cluster, const struct cluster *from)
+{
+    lk_assert(cluster->proposals == NULL && from->proposal_count > 0);
+    cluster->proposal_room = cluster->proposal_count = from->proposal_count;
+    cluster->proposals = malloc(from->proposal_count * sizeof *from->proposals);
+    lk_assert(cluster->proposals != NULL);
+    memcpy(cluster->proposals, from->proposals, from->proposal_count * sizeof *from->proposals);
+}
+
 int cluster_recover(struct cluster *cluster, unsigned i)
+{
+    return cluster_restore(cluster, i, NULL);
+}
+
+int cluster_restore(struct cluster *cluster, unsigned i, struct backup_plan *backup)
 {
     struct member *m = &cluster->members[i];
     struct node_member_options self;
@@ -409,7 +449,8 @@ int cluster_recover(struct cluster *cluster, unsigned i)
                                           .peer = self.peer,
                                           .cluster_id = random_u64(&cluster->random),
                                           .random_id = random_u64(&cluster->random)};
-    int rc = epoch_recover(&options, &result, cluster->why, sizeof cluster->why);
+    int rc = backup != NULL ? epoch_restore(&options, backup, &result, cluster->why, sizeof cluster->why)
+                            : epoch_recover(&options, &result, cluster->why, sizeof cluster->why);
     if (rc == 0) leaders_forget(cluster);
     for (unsigned k = 0; rc == 0 && k < cluster->options.nodes; k++) {
         cluster_replica_free(cluster->members[k].replica);

@@ -104,6 +104,14 @@ void cluster_wipe(struct cluster *cluster, unsigned i);
 /* Run `recover` on node i; no node may run. Node i becomes the only member in a new life of the cluster, so
  * acknowledged commands may be lost. Returns the error of `recover`. */
 int cluster_recover(struct cluster *cluster, unsigned i);
+/* Likewise `backup restore`, into the empty directory of node i. */
+struct backup_plan;
+int cluster_restore(struct cluster *cluster, unsigned i, struct backup_plan *backup);
+/* Before a restore: take over the proposals of the cluster whose backup it is. */
+void cluster_inherit(struct cluster *cluster, const struct cluster *from);
+/* Ask node i for a part of a backup, and run until the answer. Its bytes are valid until the next request. */
+int cluster_backup(struct cluster *cluster, unsigned i, const struct backup_request *request,
+                   struct backup_answer *ret);
 /* cluster_copy() copies the data directory of node i, which may be running. cluster_put_back() replaces the directory
  * with the newest copy; the node must not run then. */
 void cluster_copy(struct cluster *cluster, unsigned i);

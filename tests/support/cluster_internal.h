@@ -79,6 +79,10 @@ struct cluster {
     uint32_t query_count, query_room;
     struct cluster_change changes[CHANGES_MAX];
     uint32_t change_count;
+    uint64_t backup_tag;
+    int backup_error; /* 1 = the request is under way */
+    struct backup_answer backup_answer;
+    struct buffer backup_bytes;
     int transfer_result;      /* 1 = the transfer is under way */
     uint64_t *leader_of_term; /* by term: member id, 0 = not seen */
     uint64_t terms_room, cluster_id;

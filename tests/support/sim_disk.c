@@ -407,6 +407,7 @@ static int disk_list(void *context, const char *path, void (*each)(void *each_co
     struct sim_disk *sim = context;
     size_t bytes = strlen(path);
     if (!sim->powered) return LOCKSTEP_EIO;
+    if (sim_disk_bytes(sim, path, &(uint64_t){0}) != NULL) return LOCKSTEP_EINVAL;
     for (size_t i = 0; i < sim->now.count; i++) {
         const char *name = sim->now.list[i].path;
         if (strncmp(name, path, bytes) != 0 || name[bytes] != '/') continue;

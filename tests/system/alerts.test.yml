@@ -101,3 +101,13 @@ tests:
       exp_annotations:
         summary: A job of queue payments has been open for 16m 0s.
         description: Start a worker, or see why the jobs do not end. See `lockstep jobs payments`.
+
+- name: a backup that one node knows of counts for 26 hours
+  interval: 5m
+  input_series:
+  - {series: 'lockstep_cluster_works{job="lockstep", instance="a"}', values: 1x360}
+  - {series: 'lockstep_backup_timestamp_seconds{job="lockstep", instance="a"}', values: 7200x360}
+  - {series: 'lockstep_backup_timestamp_seconds{job="lockstep", instance="b"}', values: 0x360}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 28h}
+  - {expr: *firing, eval_time: 30h, exp_samples: [{labels: '{alertname="LockstepBackupOld"}', value: 1}]}

@@ -103,6 +103,19 @@ class TlsManifest(Case):
         return lambda text: re.sub(r"lockstep-\d\.lockstep:\d+", lambda address: f"localhost:{self.ports[address[0]]}",
                                    text.replace(path, str(volume)))
 
+    def run_backup_pod(self, folder):
+        documents = list(yaml.safe_load_all((settings.SOURCE / "dist/kubernetes-backup.yaml").read_text()))
+        self.assertEqual([flaw for d in documents for flaw in flaws(d, "V1" + d["kind"], d["kind"])], [])
+        pod = documents[-1]["spec"]["template"]["spec"]
+        container, = pod["containers"]
+        self.assertEqual(container["image"], CONTAINER["image"])
+        moved = self.mount(pod, "backup")
+        words = [word.replace(container["volumeMounts"][0]["mountPath"], str(folder)) for word in container["args"]]
+        variables = {variable["name"]: moved(variable["value"]) for variable in container["env"]}
+        self.addCleanup(process.end, process.start([settings.PROGRAM, *words], folder / "backup.log", variables))
+        until(lambda: "position 1," in process.run([settings.PROGRAM, "backup", "verify", words[2]])[1], settings.patience(60),
+              "the backup has the command", pause=0.1)
+
     def test_the_pods_know_each_other_and_follow_switched_links(self):
         folder, text = pathlib.Path(self.directory), self.by_kind["ConfigMap"]["data"]["lockstep.toml"]
         self.issuer = Issuer(folder / "issuer")
@@ -123,6 +136,7 @@ class TlsManifest(Case):
             return process.run([settings.PROGRAM, "propose", "put a 1", "--timeout", "1h"], settings.patience(120), ops)
         code, _, errors = propose()
         self.assertEqual(code, 0, errors)
+        self.run_backup_pod(folder)
         for name in NAMES:
             renamed = self.mount(self.node_pod, name)(text).replace("CN:lockstep-ops", "CN:somebody-else")
             project(folder / f"{name}-config", {"lockstep.toml": renamed.encode()})

@@ -189,6 +189,25 @@ START_TEST(merged_histograms_answer_as_one)
 }
 END_TEST
 
+START_TEST(a_time_needs_its_zone)
+{
+    static const char *const bad[] = {"",
+                                      "2001-09-09",
+                                      "2001-09-09T01:46:40",
+                                      "2001-02-30T01:46:40Z",
+                                      "1969-12-31T23:59:59Z",
+                                      "9999-01-01T00:00:00Z",
+                                      "2001-09-09T01:46:40Z!",
+                                      "2001-09-09T25:00:00Z"};
+    uint64_t ns;
+    ck_assert(text_parse_time("2001-09-09T01:46:40Z", &ns));
+    ck_assert_uint_eq(ns, UINT64_C(1000000000000000000));
+    ck_assert(text_parse_time("2001-09-08 23:16:40.2500000019-02:30", &ns));
+    ck_assert_uint_eq(ns, UINT64_C(1000000000250000001));
+    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) ck_assert_msg(!text_parse_time(bad[i], &ns), "%s", bad[i]);
+}
+END_TEST
+
 START_TEST(sizes_and_durations_are_read_as_written)
 {
     static const struct {
@@ -381,6 +400,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, merged_histograms_answer_as_one);
     tcase_add_test(tests, duration_is_rounded_up_to_two_digits);
     tcase_add_test(tests, summary_has_the_quantiles_of_the_new_durations);
+    tcase_add_test(tests, a_time_needs_its_zone);
     tcase_add_test(tests, sizes_and_durations_are_read_as_written);
     tcase_add_test(tests, numbers_that_are_not_quite_right_are_refused_and_change_nothing);
     tcase_add_test(tests, numbers_in_sentences_are_short);

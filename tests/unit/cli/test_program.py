@@ -58,7 +58,7 @@ class Program(unittest.TestCase):
 
     def test_help_of_a_noun_lists_its_commands(self):
         for noun, verbs in (("member", ("list", "add", "promote", "remove", "replace", "move")), ("log", ("inspect", "verify")),
-                            ("backup", ("create", "verify", "restore")),
+                            ("backup", ("create", "follow", "list", "verify", "restore")),
                             ("machine", ("new", "build", "run", "check", "test", "graph",
                                          "try", "upgrade", "store", "versions", "skipped", "skip"))):
             code, out, err = run("help", noun)

@@ -88,6 +88,12 @@ bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
     return !node->queries_run;
 }
 
+int node_backup(struct node *node, const struct backup_request *request, uint64_t tag)
+{
+    (void)node, (void)request, (void)tag;
+    return LOCKSTEP_EUNAVAILABLE;
+}
+
 int node_transfer(struct node *node, const char *target, uint64_t tag)
 {
     struct fake_asked *asked;

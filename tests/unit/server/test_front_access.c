@@ -240,6 +240,7 @@ START_TEST(each_rpc_needs_exactly_its_right_before_any_message) /* F3 */
                                         [RPC_CHANGE_MACHINE] = "operate or deploy",
                                         [RPC_SUPPORT] = "operate",
                                         [RPC_RECOVER] = "recover",
+                                        [RPC_BACKUP] = "backup",
                                         [RPC_STATUS] = "monitor",
                                         [RPC_DESCRIBE_MACHINE] = "monitor",
                                         [RPC_OVERVIEW] = "monitor",

@@ -288,6 +288,16 @@ static void peer_claims(bool on)
     ck_assert_int_eq(owner.hello_check(owner.context, &(unsigned){RAFT_MEMBERS_MAX}, &hello, reason), LOCKSTEP_EDENIED);
 }
 
+static void backup_silent(bool on)
+{
+    struct backup_answer answer;
+    const struct backup_request done = {.part = BACKUP_DONE,
+                                        .is_continuous = true,
+                                        .cluster_id = node_cluster_id(cluster_node(cluster, follower)),
+                                        .age_ms = on ? 300000 : 0};
+    ck_assert_int_eq(cluster_backup(cluster, follower, &done, &answer), 0);
+}
+
 static void many_clients(bool on)
 {
     set_host(follower, (struct node_host){.connections = on ? 9412 : 9000, .connections_max = 10000});
@@ -544,6 +554,8 @@ static const struct {
     [PROBLEM_SETTINGS_DIFFER] = {file_forgotten, LEVEL_WARN, 1, "The nodes still differ in [access] (n"},
     [PROBLEM_RELOAD_REFUSED] = {file_mistyped, LEVEL_WARN, 1,
                                 "nF keeps its previous rights: a.toml:3:1: no such key.|Leave"},
+    [PROBLEM_BACKUP_STALLED] = {backup_silent, LEVEL_WARN, 1,
+                                "continuous backup has stored nothing for 5 min.|Look at"},
     [PROBLEM_UNKNOWN] = {new_build, LEVEL_WARN, 1, "nF has 9,412 of 10,000 connections.|Ask nF itself"},
 };
 

@@ -74,7 +74,7 @@ static void changed(void *context)
 
 struct node_owner front_node_owner(struct front *front)
 {
-    return (struct node_owner){front, proposed, queried, transferred, member_changed, changed, NULL};
+    return (struct node_owner){front, proposed, queried, transferred, member_changed, changed, NULL, NULL};
 }
 
 void front_attach(struct front *front, struct node *node)

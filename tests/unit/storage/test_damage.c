@@ -358,7 +358,7 @@ START_TEST(no_flipped_bit_in_the_journal_is_served_as_good_and_others_repair_it)
             if (bit >= ((uint64_t)header.header_bytes + header.blocks_bytes) * 8) break;
             flip(at + bit / 8, bit % 8);
             uint32_t asked;
-            int rc = archive_open(&store, &asked);
+            int rc = archive_open_store(&store, &asked);
             if (rc != 0) {
                 ck_assert_msg(rc == LOCKSTEP_ECORRUPT, "frame %d bit %lu: %d %s", n, (unsigned long)bit, rc, store.why);
                 ck_assert_ptr_nonnull(strstr(store.why, "damaged"));
@@ -474,7 +474,7 @@ START_TEST(damage_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
         store_close(&store);
         random_damage(&dice, journal_end);
         uint32_t asked;
-        int rc = archive_open(&store, &asked);
+        int rc = archive_open_store(&store, &asked);
         if (rc != 0) {
             ck_assert_msg(rc == LOCKSTEP_ECORRUPT, "round %lu: %d %s", (unsigned long)round, rc, store.why);
             refused++;
@@ -487,7 +487,7 @@ START_TEST(damage_anywhere_is_harmless_repaired_or_refused) /* T53, T54, J7 */
             repaired += asked != 0;
             harmless += asked == 0;
             store_close(&store); /* the next start misses nothing */
-            ck_assert_int_eq(archive_open(&store, &asked), 0);
+            ck_assert_int_eq(archive_open_store(&store, &asked), 0);
             ck_assert_uint_eq(asked, 0);
             ck_assert_uint_eq(store.recovered.last.crc, last.crc);
         }

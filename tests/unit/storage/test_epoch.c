@@ -158,11 +158,23 @@ static struct inspection *look(const char *directory)
     return inspection;
 }
 
+static int restore_file(const struct epoch_options *options, const char *file, struct backup_summary *ret_summary,
+                        struct epoch_result *ret)
+{
+    static struct backup_plan plan;
+    int rc = backup_plan_open(&plan, disk_posix(), file, (struct backup_until){BACKUP_UNTIL_END, 0}, why, sizeof why);
+    if (rc == 0) rc = epoch_restore(options, &plan, ret, why, sizeof why);
+    *ret_summary = plan.summary;
+    backup_plan_close(&plan);
+    return rc;
+}
+
 static void backup_make(const char *directory, const char *file)
 {
     struct backup_summary summary;
     struct inspection *inspection = look(directory);
-    int rc = backup_create(inspection, disk_posix(), file, 5000, &summary, why, sizeof why);
+    int rc =
+        backup_create(inspection, &(struct backup_target){disk_posix(), file, NULL}, 5000, &summary, why, sizeof why);
     ck_assert_msg(rc == 0, "%s", why);
     ck_assert_uint_eq(summary.head.last, BLOCKS);
     inspect_close(inspection);
@@ -223,7 +235,7 @@ START_TEST(a_restored_directory_holds_all_that_was_committed_and_is_another_clus
         old_directory(old, snapshot != 0, &birth.configuration);
         backup_make(old, file);
         const struct epoch_options options = epoch_of(again);
-        int rc = epoch_restore(&options, file, &summary, &result, why, sizeof why);
+        int rc = restore_file(&options, file, &summary, &result);
         ck_assert_msg(rc == 0, "%s", why);
         struct inspection *before = look(old), *after = look(again);
         const struct inspect_view *v = inspect_view(after);
@@ -263,12 +275,11 @@ START_TEST(a_restore_makes_the_folder_of_the_journal_on_its_disk)
     backup_make(old, file);
     struct epoch_options options = epoch_of(again);
     options.storage.journal_directory = journals;
-    ck_assert_int_ne(epoch_restore(&options, file, &summary, &result, why, sizeof why),
-                     0); /* the disk is not mounted */
+    ck_assert_int_ne(restore_file(&options, file, &summary, &result), 0); /* the disk is not mounted */
     ck_assert_msg(strstr(why, "make the folder above it") != NULL, "%s", why);
     ck_assert_int_ne(access(again, F_OK), 0);
     ck_assert_int_eq(mkdir(disk, 0700), 0);
-    int rc = epoch_restore(&options, file, &summary, &result, why, sizeof why);
+    int rc = restore_file(&options, file, &summary, &result);
     ck_assert_msg(rc == 0, "%s", why);
     snprintf(disk, sizeof disk, "%.100s/journal", journals);
     ck_assert_int_eq(access(disk, F_OK), 0);
@@ -290,7 +301,7 @@ START_TEST(the_members_that_a_backups_snapshot_stands_for_are_those_who_leave) /
     old_directory_at(old, true, &later, SNAPSHOT_AT - 2);
     backup_make(old, file);
     const struct epoch_options options = epoch_of(again);
-    int rc = epoch_restore(&options, file, &summary, &result, why, sizeof why);
+    int rc = restore_file(&options, file, &summary, &result);
     ck_assert_msg(rc == 0, "%s", why);
     struct inspection *after = look(again);
     struct configuration joint = configuration_in(after, BLOCKS + 1), alone = configuration_in(after, BLOCKS + 2);
@@ -315,7 +326,7 @@ START_TEST(a_directory_that_holds_a_node_is_not_restored_into)
     old_directory(old, false, &birth.configuration);
     backup_make(old, file);
     const struct epoch_options options = epoch_of(old);
-    ck_assert_int_eq(epoch_restore(&options, file, &summary, &result, why, sizeof why), LOCKSTEP_EEXIST);
+    ck_assert_int_eq(restore_file(&options, file, &summary, &result), LOCKSTEP_EEXIST);
     ck_assert_ptr_nonnull(strstr(why, "nothing was changed"));
     struct inspection *inspection = look(old);
     ck_assert_uint_eq(inspect_view(inspection)->identity.birth.cluster_id, 42);
@@ -380,7 +391,7 @@ START_TEST(without_flushes_what_restore_and_recover_wrote_still_outlives_the_hos
     old_directory(old, true, &birth.configuration);
     backup_make(old, file);
     struct epoch_options options = epoch_of(again);
-    ck_assert_int_eq(epoch_restore(&options, file, &summary, &result, why, sizeof why), 0);
+    ck_assert_int_eq(restore_file(&options, file, &summary, &result), 0);
     options = epoch_of(old);
     ck_assert_int_eq(epoch_recover(&options, &result, why, sizeof why), 0);
     ck_assert_int_eq(boot_read(disk_posix(), again, &boot), 0);
@@ -507,7 +518,7 @@ START_TEST(a_damaged_backup_makes_no_directory)
     free(backup_bytes(&count));
     ck_assert_int_eq(truncate(file, (off_t)count - 1), 0);
     const struct epoch_options options = epoch_of(again);
-    ck_assert_int_eq(epoch_restore(&options, file, &summary, &result, why, sizeof why), LOCKSTEP_ECORRUPT);
+    ck_assert_int_eq(restore_file(&options, file, &summary, &result), LOCKSTEP_ECORRUPT);
     ck_assert_int_ne(stat(again, &status), 0);
 }
 END_TEST
@@ -525,7 +536,8 @@ START_TEST(a_backup_that_cannot_get_its_name_leaves_nothing) /* so that the next
         bool there = false;
         sim_disk_full_at(disk, full[i]);
         why[0] = 0;
-        int rc = backup_create(inspection, sim_disk(disk), "b/file", 1, &summary, why, sizeof why);
+        int rc = backup_create(inspection, &(struct backup_target){sim_disk(disk), "b/file", NULL}, 1, &summary, why,
+                               sizeof why);
         ck_assert_msg(rc == (i < 2 ? LOCKSTEP_ENOSPC : 0), "%d: %d %s", i, rc, why);
         ck_assert_int_eq(sim_disk(disk)->exists(sim_disk(disk)->context, "b/file", &there), 0);
         ck_assert_msg(there == (i == 2), "%d: %s", i, why);
@@ -558,7 +570,8 @@ START_TEST(a_snapshot_that_cannot_be_read_is_not_called_a_file_that_cannot_be_wr
     old_directory(old, true, &birth.configuration);
     ck_assert_int_eq(inspect_open(&options, &inspection, why, sizeof why), 0);
     disk.pread = no_pread;
-    ck_assert_int_eq(backup_create(inspection, disk_posix(), path_of("file"), 1, &summary, why, sizeof why),
+    ck_assert_int_eq(backup_create(inspection, &(struct backup_target){disk_posix(), path_of("file"), NULL}, 1,
+                                   &summary, why, sizeof why),
                      LOCKSTEP_EIO);
     ck_assert_msg(strstr(why, "its snapshot cannot be read") != NULL && strstr(why, "another node") != NULL, "%s", why);
     inspect_close(inspection);
@@ -578,7 +591,9 @@ START_TEST(a_damaged_directory_is_not_backed_up)
     ck_assert_int_eq(truncate(why, 10), 0);
     const struct inspect_options options = {.directory = old, .disk = disk_posix(), .kv = kv_lmdb()};
     ck_assert_int_eq(inspect_open(&options, &inspection, why, sizeof why), 0);
-    ck_assert_int_eq(backup_create(inspection, disk_posix(), file, 1, &summary, why, sizeof why), LOCKSTEP_ECORRUPT);
+    ck_assert_int_eq(
+        backup_create(inspection, &(struct backup_target){disk_posix(), file, NULL}, 1, &summary, why, sizeof why),
+        LOCKSTEP_ECORRUPT);
     inspect_close(inspection);
     ck_assert_int_ne(stat(file, &status), 0);
 }
@@ -619,7 +634,7 @@ START_TEST(restore_and_recover_keep_the_machines_record_and_files) /* U2 */
     struct epoch_options options = epoch_of(directories[0]);
     ck_assert_msg(epoch_recover(&options, &result, why, sizeof why) == 0, "%s", why);
     options = epoch_of(directories[1]);
-    ck_assert_msg(epoch_restore(&options, path_of("file"), &summary, &result, why, sizeof why) == 0, "%s", why);
+    ck_assert_msg(restore_file(&options, path_of("file"), &summary, &result) == 0, "%s", why);
     for (int i = 0; i < 2; i++) {
         struct inspection *inspection = look(directories[i]);
         size_t findings;
@@ -648,7 +663,8 @@ START_TEST(a_directory_from_which_no_machine_can_start_is_not_backed_up)
         snprintf(plugin, sizeof plugin, "%s/plugins/%s.so", old, version_hex(&first_file.id).text);
         if (i < 2) ck_assert_int_eq(i == 0 ? unlink(plugin) : truncate(plugin, 8), 0);
         struct inspection *inspection = look(old);
-        ck_assert_int_eq(backup_create(inspection, disk_posix(), path_of("file"), 1, &summary, why, sizeof why),
+        ck_assert_int_eq(backup_create(inspection, &(struct backup_target){disk_posix(), path_of("file"), NULL}, 1,
+                                       &summary, why, sizeof why),
                          LOCKSTEP_ECORRUPT);
         ck_assert_msg(strstr(why, reasons[i]) != NULL, "%s", why);
         ck_assert_int_ne(access(path_of("file"), F_OK), 0);

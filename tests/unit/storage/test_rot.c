@@ -146,7 +146,7 @@ static void flip_bits(struct file *file, const struct file *files, size_t file_c
         int fd = file_open(file);
         ck_assert_int_eq(pwrite(fd, &byte, 1, (off_t)(bit / 8)), 1);
         close(fd);
-        int rc = archive_open(&store, &asked);
+        int rc = archive_open_store(&store, &asked);
         if (rc == 0) {
             check_content();
             repaired += asked > 0;
