@@ -121,8 +121,8 @@ class Installed(Case):
         make_older(self.debian.root / "packages/older.deb")
         self.debian.install("/packages/older.deb")
         self.debian.boot()
-        for step in (self.refuse_to_start, self.start, self.show_manuals, self.confine, self.survive_kills, self.upgrade,
-                     self.serve_libraries, self.reboot, self.recover_alone, self.found_own_cluster, self.purge):
+        for step in (self.refuse_to_start, self.start, self.show_manuals, self.confine, self.back_up, self.survive_kills,
+                     self.upgrade, self.serve_libraries, self.reboot, self.recover_alone, self.found_own_cluster, self.purge):
             say(step.__name__.replace("_", " "))
             step()
 
@@ -153,6 +153,12 @@ class Installed(Case):
         say(self.sh("systemd-analyze security --threshold=20 lockstep@n1 | tail -n 1"))
         self.assertIn("Seccomp:\t2", self.sh(f"cat /proc/{self.pids()[0]}/status"))
         self.wait("test $(lockstep status --wide | grep -c -w memory) = 2")  # the followers still share memory
+
+    def back_up(self):
+        self.assertEqual(self.sh("systemd-analyze verify lockstep-backup.service"), "")
+        self.sh("echo 'BACKUP_FLAGS=--keep 30d' >/etc/lockstep/backup.env; systemctl enable --now lockstep-backup")
+        self.wait("lockstep status | grep 'The continuous backup is'")
+        self.sh("lockstep backup verify --restore /var/lib/lockstep-backup")
 
     def survive_kills(self):
         before = self.pids()
