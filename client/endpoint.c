@@ -361,7 +361,7 @@ static void read_socket(struct endpoint *endpoint, uint64_t now_ns)
         endpoint_give_up(endpoint, now_ns);
     } else if (greeting && grpc_client_greeted(endpoint->codec)) {
         endpoint->state = ENDPOINT_READY;
-        endpoint->failures = 0;
+        endpoint->failures = endpoint->late_greetings = 0;
         endpoint->handshake_failed = false;
         endpoint->cause[0] = 0;
     }
@@ -524,9 +524,19 @@ int endpoint_all_failed_error(const struct lockstep_client *client)
     return LOCKSTEP_EUNREACHABLE;
 }
 
+/* C4: a flooded node lets new connections wait in a queue, and each dial begins at the end of that queue. So the time for
+ * a greeting doubles whenever it was too short. */
+static uint64_t endpoint_dial_end_ns(const struct endpoint *endpoint)
+{
+    uint32_t doublings = endpoint->state == ENDPOINT_GREETING ? endpoint->late_greetings : 0;
+    uint64_t dial_ms = (uint64_t)endpoint->client->dial_ms << (doublings < 8 ? doublings : 8);
+    return endpoint->dialled_ns + (dial_ms < CLIENT_DIAL_MS_MAX ? dial_ms : CLIENT_DIAL_MS_MAX) * CLIENT_MS_NS;
+}
+
 void endpoint_turn(struct endpoint *endpoint, uint64_t now_ns)
 {
-    if (is_dialling(endpoint) && now_ns >= endpoint->dialled_ns + endpoint->client->dial_ms * CLIENT_MS_NS) {
+    if (is_dialling(endpoint) && now_ns >= endpoint_dial_end_ns(endpoint)) {
+        endpoint->late_greetings += endpoint->state == ENDPOINT_GREETING;
         if (endpoint->state == ENDPOINT_GREETING)
             endpoint_fail(endpoint, "protocol",
                           "connected, but no greeting in time: the node hangs, or this is no lockstep server", now_ns);
@@ -539,7 +549,7 @@ void endpoint_turn(struct endpoint *endpoint, uint64_t now_ns)
 
 uint64_t endpoint_deadline_ns(const struct endpoint *endpoint)
 {
-    if (is_dialling(endpoint)) return endpoint->dialled_ns + endpoint->client->dial_ms * CLIENT_MS_NS;
+    if (is_dialling(endpoint)) return endpoint_dial_end_ns(endpoint);
     if (endpoint->codec != NULL && grpc_client_finished(endpoint->codec)) return 0;
     /* Bytes were queued since the last turn. */
     if (endpoint->codec != NULL && !endpoint->watched_for_writing && grpc_client_wants_write(endpoint->codec)) return 0;

@@ -38,10 +38,11 @@ enum {
     CLIENT_DIAL_NEXT_MS = 200,       /* after this time, the next endpoint is dialled as well */
     CLIENT_DIAL_BACKOFF_MS_MIN = 20, /* pause between dials of the same endpoint; doubles */
     CLIENT_DIAL_BACKOFF_MS_MAX = 500,
-    CLIENT_RETRY_MS_MIN = 10,     /* pause between attempts of an operation; doubles */
-    CLIENT_RETRY_MS_MAX = 160,    /* short compared to an election, so that the new leader is found soon */
-    CLIENT_LAST_ATTEMPT_MS = 50,  /* no attempt begins later than this before the deadline */
-    CLIENT_FORWARD_FAILURES = 6,  /* after so many failed dials of the leader (about 600 ms), a follower may forward */
+    CLIENT_RETRY_MS_MIN = 10,    /* pause between attempts of an operation; doubles */
+    CLIENT_RETRY_MS_MAX = 160,   /* short compared to an election, so that the new leader is found soon */
+    CLIENT_LAST_ATTEMPT_MS = 50, /* no attempt begins later than this before the deadline */
+    CLIENT_FORWARD_FAILURES = 6, /* after so many failed dials of the leader (about 600 ms), a follower may forward */
+    CLIENT_FORWARD_LATE_GREETINGS = 3, /* or after so many late greetings, which take as long as six timeouts */
     CLIENT_REDIRECTS_AT_ONCE = 2, /* redirects followed without a pause; more redirects mean that the nodes disagree */
     CLIENT_QUIET_MS = 1000,       /* a connection that owes answers and is silent for so long is avoided */
     /* how many commands of a session may run at the same time, even if the cluster allows more */
@@ -74,12 +75,13 @@ struct endpoint {
     struct lookup *lookup;     /* the running lookup. In state IDLE: a lookup that took longer than its dial */
     struct grpc_client *codec; /* in states GREETING and READY */
     uint64_t dialled_ns;
-    uint32_t owed;      /* how many answers the server owes, for calls and stream messages */
-    uint64_t heard_ns;  /* when bytes last arrived, or when the first owed answer was requested */
-    uint64_t failed_ns; /* when the last dial failed; 0 = never */
-    uint64_t retry_ns;  /* no dial before this time */
-    uint32_t failures;  /* failed dials in a row */
-    uint8_t *out;       /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
+    uint32_t owed;           /* how many answers the server owes, for calls and stream messages */
+    uint64_t heard_ns;       /* when bytes last arrived, or when the first owed answer was requested */
+    uint64_t failed_ns;      /* when the last dial failed; 0 = never */
+    uint64_t retry_ns;       /* no dial before this time */
+    uint32_t failures;       /* failed dials in a row */
+    uint32_t late_greetings; /* those of them that connected, but got no greeting in time */
+    uint8_t *out;            /* CLIENT_IO_BYTES; the socket has not yet taken the bytes from out_at to out_end */
     size_t out_at, out_end;
     char cause[CLIENT_WHY_BYTES_MAX]; /* the current problem, for people. "" = none is known */
 };

@@ -296,7 +296,9 @@ void operation_free_all(struct lockstep_client *client)
  * contacts the leader directly: that is one hop less, and a forwarded command can be lost on two connections. */
 bool client_may_be_forwarded(const struct lockstep_client *client)
 {
-    return client->leader_hint != NULL && client->leader_hint->failures >= CLIENT_FORWARD_FAILURES;
+    const struct endpoint *leader = client->leader_hint;
+    return leader != NULL &&
+           (leader->failures >= CLIENT_FORWARD_FAILURES || leader->late_greetings >= CLIENT_FORWARD_LATE_GREETINGS);
 }
 
 /* Look at the operation again when the connection may have been silent for quiet_ms. */

@@ -456,6 +456,25 @@ START_TEST(deaf_server_is_named_in_about_a_second_and_got_no_command) /* C1, C4 
 }
 END_TEST
 
+START_TEST(a_late_greeting_gives_the_next_greeting_more_time) /* C4 */
+{
+    int fd;
+    char endpoint[32];
+    snprintf(endpoint, sizeof endpoint, "127.0.0.1:%d", listen_on(&fd));
+    struct lockstep_client *client = client_of(endpoint);
+    const struct endpoint *silent = &client->endpoints[0];
+    client_clock_silence(only_the_first_endpoint_owes_a_greeting);
+    for (unsigned i = 0; i < 3; i++) {
+        ck_assert_int_eq(propose(client, "echo x", 0).error, LOCKSTEP_EUNREACHABLE);
+        ck_assert_uint_ge(silent->failed_ns - silent->dialled_ns, (CLIENT_DIAL_MS * CLIENT_MS_NS) << i);
+        clock_advance_ms(CLIENT_DIAL_BACKOFF_MS_MAX);
+    }
+    client_clock_silence(NULL);
+    lockstep_client_close(client);
+    close(fd);
+}
+END_TEST
+
 START_TEST(a_long_deadline_gives_a_dial_more_time) /* C4 */
 {
     static const uint32_t deadline_and_dial_ms[][2] = {{0, 900}, {100, 900}, {60000, 5000}, {3600000, 10000}};
@@ -980,6 +999,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, refused_connections_are_named_one_by_one_in_under_a_second);
     tcase_add_test(tests, what_fails_at_once_ends_the_poll_that_found_it);
     tcase_add_test(tests, deaf_server_is_named_in_about_a_second_and_got_no_command);
+    tcase_add_test(tests, a_late_greeting_gives_the_next_greeting_more_time);
     tcase_add_test(tests, a_long_deadline_gives_a_dial_more_time);
     tcase_add_test(tests, server_of_another_protocol_is_named_and_got_no_command);
     tcase_add_test(tests, slow_endpoint_does_not_hold_up_a_good_one);
