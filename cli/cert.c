@@ -266,7 +266,8 @@ const struct command command_cert_ca = {
         "Writes ca.pem and ca.key, and never overwrites a CA (exit 5). To use TLS, run this beside lockstep.toml:\n"
         "\n  lockstep cert ca\n  lockstep cert node n1\n  lockstep cert client ops\n\n"
         "and add to that file:\n"
-        "\n  [tls]\n  [access]\n  ops = [\"monitor\", \"read\", \"write\", \"operate\", \"recover\"]\n\n"
+        "\n  [tls]\n  [access]\n  ops = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"recover\", "
+        "\"backup\"]\n\n"
         "To replace the CA: --rotate, hand out ca.pem, renew every certificate, --retire, hand out ca.pem.\n",
     .flags = ca_flags,
     .run = cert_ca_run,

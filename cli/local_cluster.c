@@ -180,7 +180,9 @@ static int write_config(const struct local_cluster *cluster, const struct cluste
         if (node->monitor[0] != 0) fprintf(file, "listen_monitor = \"%s\"\n", node->monitor);
     }
     if (cluster->tls)
-        fputs("\n[tls]\n\n[access]\nadmin = [\"monitor\", \"read\", \"write\", \"operate\", \"recover\"]\n", file);
+        fputs("\n[tls]\n\n[access]\nadmin = [\"monitor\", \"read\", \"write\", \"tail\", \"operate\", \"recover\", "
+              "\"backup\", \"deploy\"]\n",
+              file);
     bool written = ferror(file) == 0;
     if (fclose(file) == 0 && written && rename(path, cluster->config) == 0) return 0;
 fail:

@@ -225,6 +225,7 @@ class Commands(ClientCase):
             exports = filter(re.compile(" +export").match, local.stdout)
             endpoints, identity, propose = next(exports), next(exports), f"{settings.PROGRAM} propose put a 1 --timeout 1h"
             self.finish(self.spawn(["sh", "-c", endpoints + identity + propose]))
+            self.finish(self.spawn(["sh", "-c", f"{endpoints}{identity}{settings.PROGRAM} tail --results --from 1 --count 1 --timeout 1h"]))
             self.assertIn("requires TLS", self.finish(self.spawn(["sh", "-c", endpoints + propose]), 4))
             local.terminate()
             self.finish(local)
