@@ -96,6 +96,12 @@ struct in6_addr tcp_host_of(const struct sockaddr *address)
     return (struct in6_addr){.s6_addr32 = {0, 0, htonl(0xffff), ((const struct sockaddr_in *)any)->sin_addr.s_addr}};
 }
 
+struct in6_addr tcp_network_of(struct in6_addr host)
+{
+    if (!IN6_IS_ADDR_V4MAPPED(&host)) host.s6_addr32[2] = host.s6_addr32[3] = 0;
+    return host;
+}
+
 void tcp_socket_tune(int fd)
 {
     /* Not checked: a failure costs latency or delays the detection of a dead host, but never correctness. */

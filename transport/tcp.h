@@ -50,5 +50,10 @@ bool tcp_address_split(const char *address, char host[256], char port[8]);
 bool tcp_address_is_any(const char *address);
 /* Whether only this computer can reach the address: localhost, 127.x.x.x or [::1]. */
 bool tcp_address_is_loopback(const char *address);
+/* The IP address; IPv4 is mapped into IPv6. */
+struct in6_addr tcp_host_of(const struct sockaddr *address);
+/* The key by which strangers are counted: an IPv4 address, or the /64 of an IPv6 address, because a single host can use
+ * every address of its /64. */
+struct in6_addr tcp_network_of(struct in6_addr host);
 
 #endif

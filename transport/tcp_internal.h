@@ -139,8 +139,6 @@ struct tcp {
 
 /* --- tcp.c --- */
 
-/* The IP address; IPv4 is mapped into IPv6. */
-struct in6_addr tcp_host_of(const struct sockaddr *address);
 void tcp_socket_tune(int fd);
 /* The current context, which knows the pass if the owner knows the secret. Only with [tls]. */
 struct tls_context *tcp_context(struct tcp *tcp);

@@ -46,10 +46,12 @@ void tcp_stranger_refuse(struct connection *c)
 static unsigned stranger_suspicion(const struct connection *c)
 {
     unsigned suspicion = (c->has_pass ? 0u : 2 * STRANGERS_MAX) + (c->from_peer_host ? 0u : STRANGERS_MAX / 2);
+    const struct in6_addr network = tcp_network_of(c->host);
     for (unsigned i = 0; i < c->tcp->stranger_count; i++) {
         const struct connection *other = c->tcp->strangers[i];
+        const struct in6_addr other_network = tcp_network_of(other->host);
         suspicion +=
-            other->stage == c->stage && other->has_pass == c->has_pass && IN6_ARE_ADDR_EQUAL(&other->host, &c->host);
+            other->stage == c->stage && other->has_pass == c->has_pass && IN6_ARE_ADDR_EQUAL(&other_network, &network);
     }
     return suspicion;
 }

@@ -282,10 +282,8 @@ static bool records_take(struct connection *connection, const uint8_t *bytes, si
     struct front *front = connection->front;
     int rc = tls_decrypt(connection->tls, &(struct tls_input){bytes, n}, front->decrypted, sizeof front->decrypted, &n);
     const char *why = tls_why(connection->tls);
-    if (tls_has_output(connection->tls)) {
-        strangers_note_answer(connection);
-        connection_touch(connection);
-    }
+    strangers_note_read(connection);
+    if (tls_has_output(connection->tls)) connection_touch(connection);
     if (connection->kind == CONNECTION_HANDSHAKE) {
         if (why != NULL) gate_refuse(connection, why);
         if (!tls_is_ready(connection->tls)) return true;
@@ -551,7 +549,7 @@ static void connection_log_refusal(struct front *front, const char *why)
 bool connection_admit(struct connection *connection, const char *name)
 {
     struct front *front = connection->front;
-    if (!share_join(connection, name != NULL ? name : connection->share->client,
+    if (!share_join(connection, name != NULL ? name : connection->host,
                     name != NULL ? SHARE_OF_NAME : SHARE_OF_ADDRESS))
         return false;
     front->connection_count++;
@@ -568,46 +566,50 @@ bool connection_admit(struct connection *connection, const char *name)
     return idle != NULL;
 }
 
-/* Accept the connection, and fill its `address`. */
-static bool connection_accept(struct connection *connection, uv_stream_t *listener, char ret_host[INET6_ADDRSTRLEN])
+/* Accept the connection, and fill its `address`, `host` and `network`. */
+static bool connection_accept(struct connection *connection, uv_stream_t *listener)
 {
     struct sockaddr_storage address;
     int bytes = sizeof address;
     if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0) return false;
     if (uv_tcp_getpeername(&connection->tcp, (struct sockaddr *)&address, &bytes) != 0) return false;
-    if (uv_ip_name((struct sockaddr *)&address, ret_host, INET6_ADDRSTRLEN) != 0) return false;
+    if (uv_ip_name((struct sockaddr *)&address, connection->host, sizeof connection->host) != 0) return false;
+    connection->network = tcp_network_of(tcp_host_of((struct sockaddr *)&address));
     bool is_v6 = address.ss_family == AF_INET6;
     uint16_t port = is_v6 ? ((struct sockaddr_in6 *)&address)->sin6_port : ((struct sockaddr_in *)&address)->sin_port;
-    snprintf(connection->address, sizeof connection->address, is_v6 ? "[%s]:%d" : "%s:%d", ret_host, ntohs(port));
+    snprintf(connection->address, sizeof connection->address, is_v6 ? "[%s]:%d" : "%s:%d", connection->host,
+             ntohs(port));
     return true;
 }
 
 static bool connection_accept_client(struct connection *connection, uv_stream_t *listener)
 {
-    char host[INET6_ADDRSTRLEN];
-    if (!connection_accept(connection, listener, host) || !share_join(connection, host, SHARE_OF_STRANGERS))
-        return false;
+    char network[INET6_ADDRSTRLEN];
+    if (!connection_accept(connection, listener)) return false;
+    if (IN6_IS_ADDR_V4MAPPED(&connection->network))
+        strcpy(network, connection->host);
+    else
+        (void)uv_inet_ntop(AF_INET6, &connection->network, network, sizeof network);
+    if (!share_join(connection, network, SHARE_OF_STRANGERS)) return false;
     strangers_add(connection);
     connection->front->counters.accepted++;
     return true;
 }
 
-/* O6: the oldest connection makes room, busy or not, so that nobody keeps a probe out by holding connections. A host
- * with more than a quarter of the connections replaces its own. */
+/* O6: the oldest connection makes room, busy or not, so that nobody keeps a probe out by holding connections. A host,
+ * or an IPv6 /64, with more than a quarter of the connections replaces its own. */
 static bool connection_accept_monitor(struct connection *connection, uv_stream_t *listener)
 {
     struct front *front = connection->front;
-    char host[INET6_ADDRSTRLEN];
     connection->kind = CONNECTION_HTTP1;
     share_join_monitor(connection);
     TAILQ_INSERT_TAIL(&front->monitors, connection, monitor_link);
-    if (!connection_accept(connection, listener, host)) return false;
+    if (!connection_accept(connection, listener)) return false;
     if (connection->share->used[SHARE_CONNECTIONS] <= FRONT_MONITOR_CONNECTIONS_MAX) return true;
-    size_t host_bytes = (size_t)(strrchr(connection->address, ':') + 1 - connection->address);
     struct connection *oldest_own = NULL;
     unsigned own = 0;
     for (struct connection *c = TAILQ_FIRST(&front->monitors); c != connection; c = TAILQ_NEXT(c, monitor_link))
-        if (strncmp(c->address, connection->address, host_bytes) == 0 && own++ == 0) oldest_own = c;
+        if (IN6_ARE_ADDR_EQUAL(&c->network, &connection->network) && own++ == 0) oldest_own = c;
     front_connection_close(own > FRONT_MONITOR_CONNECTIONS_MAX / 4 ? oldest_own : TAILQ_FIRST(&front->monitors));
     return true;
 }
@@ -624,7 +626,8 @@ static bool connection_accept_own(struct connection *connection, uv_stream_t *li
         getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &client, &bytes) != 0 || (client.uid != geteuid() && client.uid != 0))
         return false;
     snprintf(connection->address, sizeof connection->address, "user %u, process %d", client.uid, client.pid);
-    return share_join(connection, "unix", SHARE_OF_STRANGERS) && connection_admit(connection, NULL);
+    strcpy(connection->host, "unix");
+    return share_join(connection, connection->host, SHARE_OF_STRANGERS) && connection_admit(connection, NULL);
 }
 
 static const struct {

@@ -99,9 +99,11 @@ struct connection {
     /* The socket is closed; the struct stays until the node has finished its commands and queries. */
     bool closed;
     bool has_read_backup;
-    bool said_goodbye; /* TLS: nothing more may be sent */
-    char address[64];  /* the client's HOST:PORT; on the Unix socket, its user and process */
-    struct tls *tls;   /* NULL: plain text */
+    bool said_goodbye;           /* TLS: nothing more may be sent */
+    char address[64];            /* the client's HOST:PORT; on the Unix socket, its user and process */
+    char host[INET6_ADDRSTRLEN]; /* names a client without a certificate */
+    struct in6_addr network;     /* tcp_network_of() the host */
+    struct tls *tls;             /* NULL: plain text */
     struct gate_pass pass;
     struct stranger stranger;
     struct grpc_conn *grpc;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* strangers.c - see strangers.h. A stranger can make itself fresher only twice: by its first record or request, and by
- * a whole ClientHello. Further bytes buy no time. */
+/* strangers.c - see strangers.h. A stranger can make itself fresher only twice: by its first record or request, and when
+ * this node first reads its handshake. Further bytes buy no time. */
 #include "server/front/strangers.h"
 
 #include "server/front/front_internal.h"
@@ -108,11 +108,11 @@ void strangers_seat(struct front *front)
     }
 }
 
-void strangers_note_answer(struct connection *connection)
+void strangers_note_read(struct connection *connection)
 {
     struct connection_list *in_slots = &connection->front->strangers.in_slots;
-    if (!connection->stranger.has_slot || connection->stranger.was_answered) return;
-    connection->stranger.was_answered = true;
+    if (!connection->stranger.has_slot || connection->stranger.was_read) return;
+    connection->stranger.was_read = true;
     connection->stranger.since_ns = front_now_ns(connection->front);
     TAILQ_REMOVE(in_slots, connection, stranger.slot_link);
     TAILQ_INSERT_TAIL(in_slots, connection, stranger.slot_link);

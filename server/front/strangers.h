@@ -5,7 +5,8 @@
  *   strangers_add() -> silent -> strangers_enqueue() -> waits -> strangers_seat() -> has a slot -> strangers_remove()
  *
  * Only a stranger with a slot holds memory: a TLS codec, a request, a gRPC session. An address proves nothing, because
- * a proxy gives its address to all callers. So an address only decides the order, and is never a reason to refuse. */
+ * a proxy gives its address to all callers. So an address only decides the order, and is never a reason to refuse.
+ * All IPv6 addresses of a /64 count as one address. */
 #ifndef LOCKSTEP_SERVER_FRONT_STRANGERS_H
 #define LOCKSTEP_SERVER_FRONT_STRANGERS_H
 
@@ -36,7 +37,7 @@ struct stranger {
     TAILQ_ENTRY(connection) slot_link; /* in share.waiting, then in strangers.in_slots */
     bool is_listed, waits, has_slot;
     bool speaks_tls;
-    bool was_answered; /* the handshake has had output */
+    bool was_read;     /* the handshake has had input */
     int bytes_awaited; /* of the first TLS record */
     uint64_t since_ns; /* when the grace began */
     struct pool memory;
@@ -49,8 +50,9 @@ void strangers_add(struct connection *connection);
 void strangers_enqueue(struct connection *connection);
 /* Hand out slots, and close stale strangers for that. Call once a turn. */
 void strangers_seat(struct front *front);
-/* The handshake has output. The first output starts the grace again, because the stranger had to wait until now. */
-void strangers_note_answer(struct connection *connection);
+/* The handshake has input. The first input starts the grace again, because it has waited for this node. Later input does
+ * not, even if it completes the ClientHello: the stranger chooses when that input comes. */
+void strangers_note_read(struct connection *connection);
 /* Give up the slot or the place in the queue. Takes any connection. */
 void strangers_release(struct connection *connection);
 /* The connection is closed, or belongs to a client now. Takes any connection. */

@@ -820,6 +820,20 @@ START_TEST(addresses_that_only_this_computer_reaches_are_known)
 }
 END_TEST
 
+START_TEST(strangers_count_by_ipv4_address_or_by_ipv6_network) /* F11, P3 */
+{
+    static const char *const hosts_and_networks[][2] = {{"2001:db8:1:2:ffff:4:5:6", "2001:db8:1:2::"},
+                                                        {"::ffff:192.0.2.7", "::ffff:192.0.2.7"}};
+    for (size_t i = 0; i < sizeof hosts_and_networks / sizeof *hosts_and_networks; i++) {
+        struct in6_addr host;
+        char text[INET6_ADDRSTRLEN];
+        ck_assert_int_eq(inet_pton(AF_INET6, hosts_and_networks[i][0], &host), 1);
+        const struct in6_addr network = tcp_network_of(host);
+        ck_assert_str_eq(inet_ntop(AF_INET6, &network, text, sizeof text), hosts_and_networks[i][1]);
+    }
+}
+END_TEST
+
 START_TEST(address_in_use_and_bad_addresses_are_named)
 {
     char why[256];
@@ -885,6 +899,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, addresses_are_split_or_refused);
     tcase_add_test(tests, addresses_that_nobody_can_connect_to_are_known);
     tcase_add_test(tests, addresses_that_only_this_computer_reaches_are_known);
+    tcase_add_test(tests, strangers_count_by_ipv4_address_or_by_ipv6_network);
     tcase_add_test(tests, address_in_use_and_bad_addresses_are_named);
     tcase_add_test(tests, host_name_is_resolved_when_dialled);
 }
