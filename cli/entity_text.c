@@ -108,14 +108,6 @@ static bool word_read_number(struct word word, uint64_t *ret)
            text_parse_u64(digits, ret);
 }
 
-struct word word_cut(struct word *rest, char separator)
-{
-    const char *found = rest->bytes > 0 ? memchr(rest->text, separator, rest->bytes) : NULL;
-    struct word first = {rest->text, found != NULL ? (size_t)(found - rest->text) : rest->bytes};
-    *rest = found != NULL ? (struct word){found + 1, rest->bytes - first.bytes - 1} : word_of("");
-    return first;
-}
-
 /* Take the rest of the text, which must be an object. */
 static bool fields_read(struct scan *scan, struct word *ret)
 {

@@ -48,8 +48,6 @@ struct listed_job {
     uint64_t since_ns;
 };
 
-/* Cut off the text in front of the separator, or all of it. */
-struct word word_cut(struct word *rest, char separator);
 /* Cut the first line off `rest`, without its newline. Returns false if nothing is left. */
 bool entity_text_next_line(struct word *rest, struct word *ret_line);
 

@@ -126,8 +126,8 @@ static bool task_report_failure(struct work *work, const struct task *task)
     uint64_t again_ms;
     snprintf(why, sizeof why, "%.*s", FAIL_WHY_BYTES - 1, task->program.failure);
     *spell_string(quoted, why) = 0;
-    (void)entity_call(work->entities, ENTITY_COMMAND, NULL, ".fail %.*s {\"attempt\":%" PRIu64 ",\"why\":%s}",
-                      WORD_WHOLE(task->job.id), task->job.attempt, quoted);
+    (void)entity_call(work->entities, ENTITY_COMMAND, NULL, ".fail %s/%.*s {\"attempt\":%" PRIu64 ",\"why\":%s}",
+                      work->cli->words[0], WORD_WHOLE(task->job.id), task->job.attempt, quoted);
     if (!work_was_answered(work)) return false;
     if (!entity_text_read_number(work->entities->reply, "again_ms", &again_ms))
         snprintf(end.why, sizeof end.why, "%s; %.*s", why, WORD_WHOLE(work->entities->reply));
@@ -194,7 +194,8 @@ static bool task_report_answer(struct work *work, struct task *task, const char 
 {
     struct entity_client *entities = work->entities;
     struct task_end end = {.outcome = "done"};
-    int rc = entity_call(entities, ENTITY_COMMAND, NULL, ".done %.*s %s", WORD_WHOLE(task->job.id), answer);
+    int rc = entity_call(entities, ENTITY_COMMAND, NULL, ".done %s/%.*s %s", work->cli->words[0],
+                         WORD_WHOLE(task->job.id), answer);
     if (!work_was_answered(work)) return false;
     if (entities->result.code == LOCKSTEP_ABSENT) {
         end = (struct task_end){.outcome = "late", .why = "the job had ended already"};
@@ -230,8 +231,8 @@ static bool task_report(struct work *work, struct task *task)
 static void task_keep(struct work *work, struct task *task)
 {
     int rc = entity_call(work->entities, ENTITY_COMMAND, NULL,
-                         ".keep %.*s {\"attempt\":%" PRIu64 ",\"lease_ms\":%" PRIu64 "}", WORD_WHOLE(task->job.id),
-                         task->job.attempt, work->lease_ns / LOCKSTEP_MILLISECONDS(1));
+                         ".keep %s/%.*s {\"attempt\":%" PRIu64 ",\"lease_ms\":%" PRIu64 "}", work->cli->words[0],
+                         WORD_WHOLE(task->job.id), task->job.attempt, work->lease_ns / LOCKSTEP_MILLISECONDS(1));
     if (work_was_answered(work)) task->keep_ns = rc == EXIT_OK ? cli_now_ns() + work->lease_ns / 3 : UINT64_MAX;
 }
 

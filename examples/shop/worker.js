@@ -32,7 +32,7 @@ async function take(client, queue, count, leaseMs) {
   const { waiting } = JSON.parse((await client.query(`.queue ${queue}`)).reply); // a query adds nothing to the log
   if (waiting === 0) return [];
   const { reply } = await client.propose(`.take ${queue} ${JSON.stringify({ count, lease_ms: leaseMs })}`);
-  return reply.toString().split('\n').filter(Boolean).map(readJob);
+  return reply.toString().split('\n').filter(Boolean).map((line) => ({ queue, ...readJob(line) }));
 }
 
 // Send a command until the cluster has answered. Resolves to false if the cluster cannot take the command.
@@ -60,15 +60,15 @@ async function attemptJob(client, job, handler) {
     answer = await handler(job);
   } catch (error) {
     const why = printable(String(error), 199);
-    return tell(client, job, `.fail ${job.id} ${JSON.stringify({ attempt: job.attempt, why })}`);
+    return tell(client, job, `.fail ${job.queue}/${job.id} ${JSON.stringify({ attempt: job.attempt, why })}`);
   }
   try {
-    if (await tell(client, job, `.done ${job.id}${answer ? ` ${answer[0]} ${JSON.stringify(answer[1])}` : ''}`)) return true;
+    if (await tell(client, job, `.done ${job.queue}/${job.id}${answer ? ` ${answer[0]} ${JSON.stringify(answer[1])}` : ''}`)) return true;
   } catch (error) {
     report(error);
   }
   // No machine can read this text, so it is kept as a dead letter.
-  return tell(client, job, `.done ${job.id} (not taken) ${printable(inspect(answer, { breakLength: Infinity }), 900)}`);
+  return tell(client, job, `.done ${job.queue}/${job.id} (not taken) ${printable(inspect(answer, { breakLength: Infinity }), 900)}`);
 }
 
 // A job without an answer is offered again when its lease ends.

@@ -10,7 +10,7 @@ import time
 
 from lockstep_client import Client, Denied, Error, HandshakeFailed, OutcomeUnknown, Refused, ReplyGone, Skipped
 
-Job = collections.namedtuple("Job", "id attempt entity message fields")
+Job = collections.namedtuple("Job", "queue id attempt entity message fields")
 TROUBLES = (Error, OutcomeUnknown, Refused, ReplyGone)
 ABSENT, ANSWER_BYTES_MAX = 1004, 90000
 
@@ -30,7 +30,7 @@ def take(client, queue, lease_ms):
     if not line:
         return None
     job_id, attempt, entity, message, fields = line.split(" ", 4)
-    return Job(job_id, int(attempt), entity, message, json.loads(fields))
+    return Job(queue, job_id, int(attempt), entity, message, json.loads(fields))
 
 
 def tell(client, command):
@@ -57,13 +57,13 @@ def attempt_job(client, job, handler):
     try:
         answer = handler(job)
     except Exception as error:
-        command = f".fail {job.id} " + json.dumps({"attempt": job.attempt, "why": ascii(error)[:199]})
+        command = f".fail {job.queue}/{job.id} " + json.dumps({"attempt": job.attempt, "why": ascii(error)[:199]})
         return command, tell(client, command)
     with contextlib.suppress(TypeError, ValueError, LookupError):
-        command = f".done {job.id} {answer[0]} {json.dumps(answer[1])}" if answer else f".done {job.id}"
+        command = f".done {job.queue}/{job.id} {answer[0]} {json.dumps(answer[1])}" if answer else f".done {job.queue}/{job.id}"
         if (reply := tell(client, command)) is not None:
             return command, reply
-    command = f".done {job.id} (not taken) {ascii(answer)[:900]}"  # no machine can read this, so it is kept as a dead letter
+    command = f".done {job.queue}/{job.id} (not taken) {ascii(answer)[:900]}"  # no machine can read this, so it is kept as a dead letter
     return command, tell(client, command)
 
 

@@ -203,7 +203,7 @@ bool access_row_has(const struct access_row *row, const char *word, const char *
     size_t bytes = strlen(word);
     for (unsigned i = 0; i < row->limited_count; i++) {
         const char *text = row->limited[i];
-        if (strncmp(text, word, bytes) == 0 && (name == NULL || strcmp(text + bytes + 1, name) == 0)) return true;
+        if (strncmp(text, word, bytes) == 0 && strcmp(text + bytes + 1, name) == 0) return true;
     }
     return false;
 }

@@ -36,7 +36,7 @@ void access_close(struct access *access);
 
 /* The holder's row; a row without rights if the holder has none. Valid until the next access_read(). O(log count). */
 const struct access_row *access_row_of(const struct access *access, const struct holder *holder);
-/* Whether the row has a limited permission with this word and this name. name  NULL = any */
+/* Whether the row has a limited permission with this word and this name. */
 bool access_row_has(const struct access_row *row, const char *word, const char *name);
 /* The holder's set of rights, without the limited ones. Only clients have rights. O(log count). */
 unsigned access_rights(const struct access *access, const struct holder *holder);

@@ -154,11 +154,10 @@ static int gate_check_scope(struct call *call, enum right right, struct entities
         return gate_deny_request(call, word, ", and the request is not limited to one TYPE/ or queue");
     if (scope.reach == REACH_NOTHING) return 0;
     if (scope.reach != REACH_TYPE) word = "work";
-    const char *name = scope.reach != REACH_OWN_JOB ? scope.name : NULL;
-    if (access_row_has(access_row_of(connection->front->options.access, tls_other(connection->tls)), word, name))
+    if (access_row_has(access_row_of(connection->front->options.access, tls_other(connection->tls)), word, scope.name))
         return 0;
     char permission[ACCESS_LIMITED_BYTES];
-    snprintf(permission, sizeof permission, "%s:%s", word, name != NULL ? name : "QUEUE");
+    snprintf(permission, sizeof permission, "%s:%s", word, scope.name);
     return gate_deny_request(call, permission, "");
 }
 

@@ -144,9 +144,9 @@ static struct entities_scope verbs_scope(const struct verb *verbs, struct scan s
     struct word name, key;
     const struct verb *verb = verbs_find(verbs, &scan, &name);
     enum entities_reach reach = verb != NULL ? verb->reach : REACH_ALL;
-    if (reach != REACH_TYPE && reach != REACH_QUEUE) return (struct entities_scope){.reach = reach};
+    if (reach == REACH_ALL || reach == REACH_NOTHING) return (struct entities_scope){.reach = reach};
     name = scan_word(&scan);
-    if (reach == REACH_TYPE) address_split(name, &name, &key);
+    if (reach != REACH_QUEUE) address_split(name, &name, &key); /* TYPE/KEY or QUEUE/ID */
     return scope_named(reach, name);
 }
 

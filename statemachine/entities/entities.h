@@ -24,7 +24,7 @@ struct entities_scope {
         REACH_NOTHING,
         REACH_TYPE,
         REACH_QUEUE,
-        REACH_OWN_JOB, /* a job that the client has taken (Y30) */
+        REACH_OWN_JOB, /* a job of the queue that the client has taken (Y30) */
     } reach;
     char name[LOCKSTEP_WORD_BYTES]; /* of the type or the queue, which need not exist */
 };

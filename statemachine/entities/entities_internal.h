@@ -15,6 +15,7 @@ enum {
     ADDRESS_BYTES = LOCKSTEP_WORD_BYTES + LOCKSTEP_KEY_BYTES_MAX + 1,
     REPLY_BYTES_FULL = 256 << 10, /* a reply of this size takes no further line */
     LAYOUTS_REMEMBERED = 61,
+    CLIENT_NAME_BYTES = 64,           /* with the final zero */
     TURNS_MAX = 10000,                /* of a command or a tick */
     CAUSE_MESSAGES_DEFAULT = 1000000, /* that a command or a timer may cause in all */
 };
@@ -92,7 +93,7 @@ struct cause {
     uint64_t messages; /* and jobs that the cause has led to */
     uint64_t number;   /* of the note. 0 = there is none, and the members below have no meaning */
     uint64_t waiting, waiting_bytes;
-    char client[64];
+    char client[CLIENT_NAME_BYTES];
 };
 
 #define CAUSE_FILLED_STATE (UINT64_C(1) << 63) /* in cause.messages: beyond every total */
@@ -147,6 +148,7 @@ struct entities {
     /* For the present command or query. */
     struct lockstep_replies *events; /* NULL = the runner takes no events */
     const char *client;
+    char letter_client[CLIENT_NAME_BYTES]; /* `client` points here during .again */
     struct mail mail;
     bool is_for_operator;  /* the command names LOCKSTEP_ENTITY_OPERATOR */
     bool defers_answer;    /* Y26: a worker's answer becomes a waiting message */

@@ -7,7 +7,7 @@
  *        FAILED <── after the last attempt, unless a rule of the entity takes the job's message back
  *
  * A job is a note: a struct job_head and the text "ADDRESS NAME {FIELDS}", then a tab and the reason of its last failure.
- * The note's timer ends a lease or a pause. A second note has the name of the client that took the job last, if it has a name.
+ * The note's timer ends a lease or a pause. A second note has the names of the clients that took the job, if any has a name.
  * Rules, worded in README.md: Y16 a-worker-does; Y17 at-least-once; Y25 address-is-no-identity; Y30 own-jobs. */
 #include <inttypes.h>
 #include <stdio.h>
@@ -18,7 +18,8 @@ enum {
     COMMAND_JOBS_MAX = 1024, /* that one command takes, retries or discards */
     LEASE_MS_DEFAULT = 30000,
     LEASE_MS_RESUMED_AGAIN = 300000, /* after further outages, so that a long lease ends although leaders change */
-    WORKER_BYTES_MAX = 64,           /* a name with its final zero */
+    TAKERS_MAX = 64,                 /* different names that a job remembers */
+    TAKERS_BYTES = TAKERS_MAX * CLIENT_NAME_BYTES + 1,
     ANSWER_BYTES_KEPT = 6 * LOCKSTEP_RECORD_BYTES_MAX,
 };
 
@@ -94,24 +95,44 @@ static int32_t job_find(struct entities *e, struct word id, struct job *ret)
     return 0;
 }
 
-/* worker  "" = a client without a name, or none */
-static void job_assign(struct entities *e, const struct job *job, const char *worker)
+/* The clients that took a job, the latest first, with a newline after each name. Without a note that is the empty name. */
+static struct word job_takers(const struct entities *e, const struct job *job, char room[TAKERS_BYTES])
 {
-    if (worker[0] != 0)
-        note_write(e, NOTE_WORKER, NUMBER_KEY(job->number), worker, strlen(worker));
-    else if (cells_count(e->notes, NOTE_WORKER) != 0)
-        note_remove(e, NOTE_WORKER, NUMBER_KEY(job->number));
+    bool has_note = cells_count(e->notes, NOTE_WORKER) != 0 &&
+                    note_read(e, NOTE_WORKER, NUMBER_KEY(job->number), room, TAKERS_BYTES - 1);
+    room[TAKERS_BYTES - 1] = 0;
+    return word_of(has_note ? room : "\n");
 }
 
-/* Y30: for all other clients than its worker and operators, a job does not exist. */
-static int32_t job_find_own(struct entities *e, struct word id, struct job *ret)
+/* Put the present client first among the job's takers. Call this before the attempt is counted. */
+static void job_assign(struct entities *e, const struct job *job)
 {
-    char worker[WORKER_BYTES_MAX] = "";
-    int32_t code = job_find(e, id, ret);
+    char room[TAKERS_BYTES];
+    struct word earlier = job->head.attempt != 0 ? job_takers(e, job, room) : word_of("");
+    char *end = stpcpy(stpcpy(e->line, e->client), "\n");
+    for (unsigned count = 1; earlier.bytes > 0 && count < TAKERS_MAX;) {
+        struct word name = word_cut(&earlier, '\n');
+        if (word_is(name, e->client)) continue;
+        end = stpcpy(mempcpy(end, name.text, name.bytes), "\n");
+        count++;
+    }
+    if (end - e->line > 1) note_write(e, NOTE_WORKER, NUMBER_KEY(job->number), e->line, (size_t)(end - e->line));
+}
+
+/* Y30: a job exists only for operators, and for so many of its latest takers.
+ * word  ID or QUEUE/ID. The API server checks a limited permission against QUEUE (Y29), so QUEUE must be the job's. */
+static int32_t job_find_own(struct entities *e, struct word word, unsigned takers_max, struct job *ret)
+{
+    char room[TAKERS_BYTES];
+    struct word queue, id;
+    address_split(word, &queue, &id);
+    bool names_queue = queue.bytes < word.bytes;
+    int32_t code = job_find(e, names_queue ? id : word, ret);
+    if (code == 0 && names_queue && !word_is(queue, ret->queue.name)) return job_refuse_absent(e, id);
     if (code != 0 || e->is_for_operator) return code;
-    if (cells_count(e->notes, NOTE_WORKER) != 0)
-        (void)note_read(e, NOTE_WORKER, NUMBER_KEY(ret->number), worker, sizeof worker - 1);
-    return strcmp(worker, e->client) == 0 ? 0 : job_refuse_absent(e, id);
+    for (struct word takers = job_takers(e, ret, room); takers.bytes > 0 && takers_max > 0; takers_max--)
+        if (word_is(word_cut(&takers, '\n'), e->client)) return 0;
+    return job_refuse_absent(e, names_queue ? id : word);
 }
 
 static struct list *job_list(struct job *job)
@@ -159,7 +180,7 @@ static void job_offer(struct entities *e, struct job *job)
 static void job_remove(struct entities *e, struct job *job)
 {
     job_delist(e, job);
-    job_assign(e, job, "");
+    if (cells_count(e->notes, NOTE_WORKER) != 0) note_remove(e, NOTE_WORKER, NUMBER_KEY(job->number));
     note_remove(e, NOTE_JOB, NUMBER_KEY(job->number));
 }
 
@@ -276,8 +297,8 @@ int32_t jobs_take(struct entities *e, struct scan *scan)
     for (uint32_t i = 0; i < (take.count != 0 ? take.count : 1) && i < COMMAND_JOBS_MAX; i++) {
         if (e->reply_end - e->reply >= REPLY_BYTES_FULL || !job_load(e, job.queue.waiting.first, &job)) break;
         job_leave_waiting(e, &job);
+        job_assign(e, &job);
         job.head.attempt++;
-        job_assign(e, &job, e->client);
         job_lease(e, &job, take.lease_ms);
         struct word text = word_before(job.text, '\t');
         char *to = spell_number(spell_word(job_spell_id(e->reply_end, &job), " "), job.head.attempt);
@@ -290,7 +311,7 @@ int32_t jobs_take(struct entities *e, struct scan *scan)
 /* Only the worker that has the lease may prolong the lease or report a failure. */
 static int32_t job_find_leased(struct entities *e, struct word id, uint32_t attempt, struct job *ret)
 {
-    int32_t code = job_find_own(e, id, ret);
+    int32_t code = job_find_own(e, id, 1, ret);
     if (code != 0 || (ret->head.state == JOB_TAKEN && ret->head.attempt == attempt)) return code;
     return REFUSE(e, LOCKSTEP_ABSENT, "attempt %" PRIu32 " has no lease on job %.*s", attempt, WORD_SHOWN(id));
 }
@@ -361,7 +382,7 @@ int32_t jobs_done(struct entities *e, struct scan *scan)
 {
     struct envelope envelope;
     struct job job;
-    int32_t code = job_find_own(e, scan_word(scan), &job);
+    int32_t code = job_find_own(e, scan_word(scan), TAKERS_MAX, &job);
     if (code != 0) return code;
     struct word answer = scan_rest(scan);
     (void)job_envelope(e, &job, MAIL_ANSWER, &envelope);

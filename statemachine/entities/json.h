@@ -44,6 +44,15 @@ static inline struct word word_before(struct word word, char mark)
     return end != NULL ? word_between(word.text, end) : word;
 }
 
+/* Cut off the text in front of the separator, or all of it. */
+static inline struct word word_cut(struct word *rest, char separator)
+{
+    const char *found = rest->bytes > 0 ? memchr(rest->text, separator, rest->bytes) : NULL;
+    struct word first = {rest->text, found != NULL ? (size_t)(found - rest->text) : rest->bytes};
+    *rest = found != NULL ? (struct word){found + 1, rest->bytes - first.bytes - 1} : word_of("");
+    return first;
+}
+
 /* The number with these decimal digits; 0 = the word is no number of 64 bits, or begins with a 0. */
 uint64_t word_to_number(struct word word);
 

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* letters.c - keeps dead letters until a person sends them again or drops them.
  *
- * A dead letter is a note: a struct letter_head, the text of envelope_spell(), a tab and the reason. As text, a letter needs no
+ * A dead letter is a note: a struct letter_head, the text of envelope_spell(), a tab and the reason. If the client that caused it
+ * has a name, a zero byte and the name follow. As text, a letter needs no
  * layout, and outlives every upgrade. A second note finds the letter by the hash of that text, so that equal letters are counted.
  * Rules, worded in README.md: Y8 comes-back; Y14 no-retry. */
 #include <inttypes.h>
@@ -42,7 +43,7 @@ static char *letter_spell(struct entities *e, char *to, uint64_t number)
     struct letter letter;
     (void)letter_load(e, number, &letter);
     to += sprintf(to, "%" PRIu64 " %" PRIu64 " ", number, letter.head.copies);
-    return mempcpy(to, letter.text.text, letter.text.bytes);
+    return mempcpy(to, letter.text.text, word_before(letter.text, 0).bytes);
 }
 
 /* Replace a new letter by the kept letter that equals it. false = there is none. */
@@ -61,6 +62,7 @@ static bool letter_find_equal(struct entities *e, struct letter *letter)
 void letters_add(struct entities *e, const struct envelope *envelope, int32_t code, struct word message)
 {
     char *end = stpcpy(stpcpy(envelope_spell(e->line, envelope, code, message), "\t"), e->why);
+    if (e->client[0] != 0) end = stpcpy(end + 1, e->client);
     struct letter letter = {.head.incarnation = envelope->incarnation, .text = word_between(e->line, end)};
     if (!letter_find_equal(e, &letter)) {
         letter.number = note_new_number(e, NOTE_LETTER);
@@ -100,6 +102,16 @@ static void letter_settle(struct entities *e, struct letter *letter, const struc
     note_remove(e, NOTE_LETTER_HASH, NUMBER_KEY(letter_hash(letter)));
 }
 
+/* Y14: the rest of the command runs under the name of the client that caused the letter. That client may have chosen the
+ * text, so the text must not get the operator's name. */
+static void letter_restore_client(struct entities *e, const struct letter *letter)
+{
+    struct word name = letter->text;
+    (void)word_cut(&name, 0);
+    snprintf(e->letter_client, sizeof e->letter_client, "%.*s", (int)name.bytes, name.text);
+    e->client = e->letter_client;
+}
+
 /* The letter stays if its message fails again. Y11: the missed periods of a timer count once. */
 int32_t letters_again(struct entities *e, struct scan *scan)
 {
@@ -108,6 +120,7 @@ int32_t letters_again(struct entities *e, struct scan *scan)
     struct word message;
     int32_t code = letter_find(e, scan, &letter, &envelope, &message);
     if (code == 0 && !scan_is_at_end(scan)) return REFUSE(e, LOCKSTEP_MALFORMED, "name a single letter");
+    if (code == 0) letter_restore_client(e, &letter);
     if (code == 0) code = message_read_kept(e, message, &envelope);
     if (code == 0) code = turn_take(e, &envelope);
     if (code != 0) return code;

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_transcripts.c - each transcript of this folder shows what really happens. With LOCKSTEP_RECORD set, the real results are
  * written into the transcripts: read the difference before you keep it. */
+#include <stdlib.h>
+#include <string.h>
+
 #include "tests/entities/zoo.h"
 #include "tests/support/unit.h"
 
@@ -13,9 +16,26 @@ START_TEST(transcript_is_true)
 }
 END_TEST
 
+START_TEST(a_job_remembers_its_last_64_takers) /* Y30 */
+{
+    char steps[4096], *results;
+    size_t bytes;
+    char *to = stpcpy(steps, "! .configure keepers {\"attempts\":100}\n> cat/1 act {\"as\":\"job\"}\n");
+    for (int i = 0; i < 65; i++) to += sprintf(to, "as w%d\nneglect 1\n", i);
+    to = stpcpy(to, "as w0\n> .done 1-100000\nas w1\n> .done 1-100000\n? .jobs keepers\n");
+    FILE *out = open_memstream(&results, &bytes);
+    zoo_play_on(NULL, steps, (size_t)(to - steps), out);
+    fclose(out);
+    ck_assert_ptr_nonnull(strstr(results, "as w0\n> .done 1-100000\n  1004: there is no job"));
+    ck_assert_ptr_nonnull(strstr(results, "as w1\n> .done 1-100000\n? .jobs keepers\n  {\"next\":0}"));
+    free(results);
+}
+END_TEST
+
 static void add(TCase *tests)
 {
     tcase_add_loop_test(tests, transcript_is_true, 0, sizeof names / sizeof names[0]);
+    tcase_add_test(tests, a_job_remembers_its_last_64_takers);
 }
 
 int main(void)

@@ -54,6 +54,7 @@ static int animal_act(struct lockstep_turn *turn, void *record, const void *mess
     if (strstr(act->as, "code")) animal->n = turn->code;
     if (strstr(act->as, "resumed")) animal->n = (int32_t)(turn->resumed_ns / LOCKSTEP_SECONDS(1) % 1000000);
     if (strstr(act->as, "plan")) strcpy(animal->plan, act->then);
+    if (strstr(act->as, "who")) snprintf(animal->plan, sizeof animal->plan, "%s", turn->client);
     if (strstr(act->as, "litter")) animal->plan[20] = 'x';
     if (strstr(act->as, "overrun")) memset(animal->plan, 'x', sizeof animal->plan);
     if (strstr(act->as, "answer")) lockstep_answer(turn, &seen_layout, &seen);

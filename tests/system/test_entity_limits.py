@@ -139,8 +139,8 @@ class Operator(LimitCase):
                              (["tail", "--results"], "tail"), (["ask", "valve/1", ".restart"], "operate")):
             self.assertIn(f'lacks the right "{lacks}"', run(stranger, *words, code=5))
         job = run(worker, "propose", ".take mechanics").split()[0]
-        self.assertIn("there is no job", run(stranger, "propose", f".done {job}", code=5))
-        run(worker, "propose", f".done {job}")
+        self.assertIn("there is no job", run(stranger, "propose", f".done others/{job}", code=5))
+        run(worker, "propose", f".done mechanics/{job}")
         run(worker, "work", "mechanics", "--exec", "true", "--drain")
         self.assertIn("session open", run(tailer, "tail", "--results", "--from", "1", "--count", "1"))
 

@@ -182,6 +182,28 @@ START_TEST(a_slot_is_given_for_a_whole_hello_and_taken_from_the_stalest_after_it
 }
 END_TEST
 
+START_TEST(a_hello_that_is_completed_later_buys_no_time) /* F2 */
+{
+    const struct iovec hello = client_hello();
+    const uint8_t *bytes = hello.iov_base;
+    const size_t rest = hello.iov_len - 6;
+    rig.front->strangers.slots = 2;
+    int split = crowd_add(STALL_SILENT, 0);
+    ck_assert_int_eq(send(split, (uint8_t[]){0x16, 3, 1, 0, 1, bytes[5]}, 6, 0), 6);
+    RIG_IDLE_UNTIL(&rig, rig.front->gate.handshakes == 1);
+    rig_settle(&rig);
+    int later = crowd_add(STALL_HELLO, 0);
+    RIG_IDLE_UNTIL(&rig, recv(later, &(char){0}, 1, 0) == 1);
+    ck_assert_int_eq(send(split, (uint8_t[]){0x16, 3, 1, (uint8_t)(rest >> 8), (uint8_t)rest}, 5, 0), 5);
+    ck_assert_int_eq(send(split, bytes + 6, rest, 0), (ssize_t)rest);
+    RIG_IDLE_UNTIL(&rig, recv(split, &(char){0}, 1, 0) == 1);
+    crowd_add(STALL_HELLO, 0);
+    RIG_RUN_UNTIL(&rig, was_closed(split) || was_closed(later));
+    ck_assert(!was_closed(later));
+    crowd_leave();
+}
+END_TEST
+
 START_TEST(a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another) /* F2, F11 */
 {
     rig.front->options.connections_max = 10;
@@ -365,7 +387,10 @@ static const struct limited_request {
     {RPC_PROPOSE, ".take pay{}", "", NULL},
     {RPC_PROPOSE, ".take order", "", "work:order"},
     {RPC_PROPOSE, ".take pay/x", "", "write"},
-    {RPC_PROPOSE, ".done 1-2 charged", "", NULL},
+    {RPC_PROPOSE, ".done pay/1-2 charged", "", NULL},
+    {RPC_PROPOSE, ".keep mail/1-2", "", "work:mail"},
+    {RPC_PROPOSE, ".done mail/pay/1-2", "", "work:mail"},
+    {RPC_PROPOSE, ".fail 1-2", "", "write"},
     {RPC_PROPOSE, ".discard pay", "", "write"},
     {RPC_PROPOSE, ".unknown order/1", "", "write"},
     {RPC_PROPOSE_STREAM, "order/1 place", "", NULL},
@@ -601,6 +626,7 @@ static void add(TCase *tests)
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_loop_test(tests, strangers_at_a_clients_address_neither_keep_it_out_nor_displace_it, 0, STALLS);
     tcase_add_test(tests, a_slot_is_given_for_a_whole_hello_and_taken_from_the_stalest_after_its_grace);
+    tcase_add_test(tests, a_hello_that_is_completed_later_buys_no_time);
     tcase_add_test(tests, a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another);
     tcase_add_test(tests, a_late_handshake_is_ended);
     tcase_add_test(tests, a_stranger_that_opens_calls_without_end_is_closed_at_its_limit_of_memory);
