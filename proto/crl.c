@@ -56,8 +56,20 @@ bool crl_is_signed_by(X509_CRL *crl, const X509 *ca)
     return is_signed;
 }
 
-/* 1: a CA of the CA file or of our own chain has signed the list. -1: such a CA has the issuer's name, but has not
- * signed. 0: the issuer is a retired CA, or an intermediate CA that only the other end's chain will show. */
+/* A CA may get a new key and keep its name, so only the key id tells which CA a list claims to be from. */
+static bool crl_names_key(const X509_CRL *crl, X509 *ca)
+{
+    AUTHORITY_KEYID *claimed = X509_CRL_get_ext_d2i(crl, NID_authority_key_identifier, NULL, NULL);
+    const ASN1_OCTET_STRING *own = X509_get0_subject_key_id(ca);
+    bool is_named =
+        claimed != NULL && claimed->keyid != NULL && own != NULL && ASN1_OCTET_STRING_cmp(claimed->keyid, own) == 0;
+    AUTHORITY_KEYID_free(claimed);
+    ERR_clear_error();
+    return is_named;
+}
+
+/* 1: a CA of the CA file or of our own chain has signed the list. -1: the list has the name and key id of such a CA, which
+ * has not signed. 0: the issuer is a retired CA, or an intermediate CA that only the other end's chain will show. */
 static int crl_signature_judge(const struct tls_context *context, X509_CRL *crl)
 {
     const struct x509_list *const known[] = {&context->authorities, &context->chain};
@@ -65,7 +77,7 @@ static int crl_signature_judge(const struct tls_context *context, X509_CRL *crl)
     for (unsigned k = 0; k < 2; k++) {
         for (unsigned i = 0; i < known[k]->count; i++) {
             if (crl_is_signed_by(crl, known[k]->at[i])) return 1;
-            if (crl_names_issuer(crl, known[k]->at[i])) verdict = -1;
+            if (crl_names_issuer(crl, known[k]->at[i]) && crl_names_key(crl, known[k]->at[i])) verdict = -1;
         }
     }
     return verdict;
@@ -93,6 +105,14 @@ int crl_list_load(struct tls_context *context, const char *path, char *why)
     }
     summary->has_file = path != NULL;
     return rc;
+}
+
+void tls_context_keep_revocations(struct tls_context *context, const struct tls_context *previous)
+{
+    crl_list_close(&context->crls);
+    context->crls = previous->crls;
+    context->revocations = previous->revocations;
+    for (unsigned i = 0; i < context->crls.count; i++) (void)X509_CRL_up_ref(context->crls.at[i]);
 }
 
 bool crl_list_equals(const struct crl_list *one, const struct crl_list *other)

@@ -54,6 +54,8 @@ void tls_context_close(struct tls_context *context);
 /* Let the map name the holders of our certificate and of the other ends (T7). Call before the first connection. The map
  * must outlive the context's connections. Its owner may change it at any time. */
 void tls_context_use_map(struct tls_context *context, const struct certificate_map *map);
+/* T6: use the revocation lists of an earlier context. Call before the first connection. */
+void tls_context_keep_revocations(struct tls_context *context, const struct tls_context *previous);
 /* Check that our certificate would be this node's by another map. Returns 0 or EHANDSHAKE. */
 int tls_context_check_map(const struct tls_context *context, const struct certificate_map *map, const char *cluster,
                           const char *node, char why[TLS_WHY_BYTES_MAX]);

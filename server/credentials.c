@@ -31,6 +31,7 @@ struct file_stamp {
 
 struct outcome_text {
     char text[SERVER_WHY_BYTES_MAX];
+    char lists_why[TLS_WHY_BYTES_MAX]; /* T6: all files but the revocation lists are in force; "" = no such fault */
 };
 
 struct credentials_source {
@@ -39,8 +40,9 @@ struct credentials_source {
     bool (*read)(struct credentials *credentials, struct outcome_text *outcome);
     const char *paths[SOURCE_FILES_MAX];
     struct file_stamp stamps[SOURCE_FILES_MAX];
-    uint64_t read_ns;            /* when to read the files; UINT64_MAX = they are in force */
-    struct outcome_text refusal; /* of the last reading; "" = none */
+    uint64_t read_ns;                   /* when to read the files; UINT64_MAX = they are in force */
+    char refusal[SERVER_WHY_BYTES_MAX]; /* of the last reading; "" = none */
+    const char *refused;                /* the name of the files that the refusal is about */
 };
 
 struct credentials {
@@ -61,6 +63,18 @@ static const char *credentials_crl_path(const struct credentials *credentials)
     return is_needed || stat(tls->crl, &about) == 0 || errno != ENOENT ? tls->crl : NULL;
 }
 
+/* T6: a fault of the revocation lists must not block a renewal, or all certificates would expire. */
+static bool credentials_open_context(const struct credentials *credentials, struct tls_files files,
+                                     struct tls_context **ret, struct outcome_text *outcome)
+{
+    const struct tls_context *previous = credentials->policy.context;
+    if (tls_context_open(&files, ret, previous != NULL ? outcome->lists_why : outcome->text) == 0) return true;
+    files.crl = NULL;
+    if (previous == NULL || tls_context_open(&files, ret, outcome->text) != 0) return false;
+    tls_context_keep_revocations(*ret, previous);
+    return true;
+}
+
 static bool credentials_read_certificates(struct credentials *credentials, struct outcome_text *outcome)
 {
     const struct server_options *o = credentials->options;
@@ -70,7 +84,7 @@ static bool credentials_read_certificates(struct credentials *credentials, struc
     struct tls_context *context;
     int64_t ca_expires_s;
     char why[TLS_WHY_BYTES_MAX];
-    if (tls_context_open(&files, &context, outcome->text) != 0) return false;
+    if (!credentials_open_context(credentials, files, &context, outcome)) return false;
     tls_context_use_map(context, &credentials->access.map);
     if (tls_context_check_node(context, o->node.cluster, o->node.members[o->node.self].name, &ca_expires_s, why) != 0) {
         text_append(outcome->text, sizeof outcome->text, "%s: %s", files.certificate, why);
@@ -157,15 +171,19 @@ uint64_t credentials_look(struct credentials *credentials, struct diagnostics *l
         struct credentials_source *source = &credentials->sources[i];
         if (credentials_source_changed(source)) source->read_ns = credentials->look_ns;
         if (!forced && now_ns < source->read_ns) continue;
-        struct outcome_text outcome = {""};
+        struct outcome_text outcome = {0};
         bool good = source->read(credentials, &outcome);
-        source->read_ns = good ? UINT64_MAX : now_ns + RETRY_NS;
-        source->refusal = good ? (struct outcome_text){""} : outcome;
+        source->refused = good ? "revocation lists" : source->name;
+        source->refusal[0] = 0;
+        text_append(source->refusal, sizeof source->refusal, "%s", good ? outcome.lists_why : outcome.text);
+        source->read_ns = source->refusal[0] == 0 ? UINT64_MAX : now_ns + RETRY_NS;
         credentials->generation += good;
         struct credentials_source *other = &credentials->sources[(i + 1) % SOURCES];
         if (good && other->read_ns != UINT64_MAX) other->read_ns = MIN(other->read_ns, credentials->look_ns);
-        diagnostics_format(log, good ? NODE_LOG_INFO : NODE_LOG_WARN, "tls", "%s %s: %s", source->name,
-                           good ? "reloaded" : "refused, the previous ones stay in force", outcome.text);
+        if (good) diagnostics_format(log, NODE_LOG_INFO, "tls", "%s reloaded: %s", source->name, outcome.text);
+        if (source->refusal[0] != 0)
+            diagnostics_format(log, NODE_LOG_WARN, "tls", "%s refused, the previous ones stay in force: %s",
+                               source->refused, source->refusal);
     }
     return credentials->look_ns;
 }
@@ -179,9 +197,9 @@ void credentials_refusals(const struct credentials *credentials, char ret[NODE_R
 {
     for (unsigned i = 0; i < SOURCES; i++) {
         ret[i][0] = 0;
-        if (credentials == NULL || credentials->sources[i].refusal.text[0] == 0) continue;
-        text_append(ret[i], NODE_WARNING_BYTES, "this node keeps its previous %s: %s", credentials->sources[i].name,
-                    credentials->sources[i].refusal.text);
+        if (credentials == NULL || credentials->sources[i].refusal[0] == 0) continue;
+        text_append(ret[i], NODE_WARNING_BYTES, "this node keeps its previous %s: %s", credentials->sources[i].refused,
+                    credentials->sources[i].refusal);
     }
 }
 
@@ -215,7 +233,7 @@ int credentials_open(const struct server_options *options, struct credentials **
                              }};
     for (unsigned i = 0; i < SOURCES; i++) {
         struct credentials_source *source = &credentials->sources[i];
-        struct outcome_text outcome = {""};
+        struct outcome_text outcome = {0};
         (void)credentials_source_changed(source);
         source->read_ns = UINT64_MAX;
         if (source->read(credentials, &outcome)) continue;

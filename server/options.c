@@ -212,7 +212,7 @@ static const struct setting settings[SETTINGS] = {
     [TLS_KEY] = {"tls.key", KIND_TEXT, PLACE(tls.key), 0, 0, "tls/{node}.key",
                  "The file with the certificate's private key."},
     [TLS_CRL] = {"tls.crl", KIND_TEXT, PLACE(tls.crl), 0, 0, "tls/ca.crl",
-                 "The file with the lists of revoked certificates. It may be missing only if this key is not set."},
+                 "The file of revoked certificates. Without this key it is ca.crl beside tls.ca, and may be missing."},
     [TLS_PEERS] = {"tls.peers", KIND_TLS_MODE, PLACE(tls.peers), 0, 0, "require",
                    "TLS between members. accept and prefer also allow plain text, while TLS is being turned on."},
     [TLS_CLIENTS] = {"tls.clients", KIND_TLS_MODE, PLACE(tls.clients), 0, 0, "require",
@@ -783,7 +783,12 @@ static int tls_options_finish(struct reader *reader)
     int rc = 0;
     for (unsigned i = TLS_CA; tls->on && rc == 0 && i <= TLS_CRL; i++) rc = tls_path_resolve(reader, i);
     tls->needs_crl = reader->sources[TLS_CRL].origin != ORIGIN_USUAL;
-    return rc;
+    if (!tls->on || tls->needs_crl || rc != 0) return rc;
+    /* T6: `lockstep cert revoke` writes the list beside the CA file. */
+    const char *slash = strrchr(tls->ca, '/');
+    char beside[sizeof tls->ca + sizeof "ca.crl"] = "";
+    text_append(beside, sizeof beside, "%.*sca.crl", slash != NULL ? (int)(slash + 1 - tls->ca) : 0, tls->ca);
+    return text_store(reader, &reader->sources[TLS_CA], "tls.crl", beside, tls->crl, sizeof tls->crl);
 }
 
 /* --- the settings, for people --- */

@@ -51,7 +51,7 @@ class Certificates(Case):
             self.run_here("openssl", *words.split())
 
         def make(name, signer, *extensions):
-            openssl(f"req -x509 -config empty -newkey ed25519 -nodes -keyout {name}.key -out {name}.pem -subj /CN={name.rstrip('2')} "
+            openssl(f"req -x509 -config empty -newkey ed25519 -nodes -keyout {name}.key -out {name}.pem -subj /CN={name.rstrip('23')} "
                     + (f"-CA {signer}.pem -CAkey {signer}.key " if signer else "") + " ".join("-addext " + e for e in extensions))
 
         def publish(signer):
@@ -68,10 +68,12 @@ class Certificates(Case):
         cluster, here = self.cluster(nodes=1, tls=True), pathlib.Path(self.directory)
         node = cluster["n1"]
         (here / "empty").touch()
-        (here / "ca.cnf").write_text("[ca]\ndefault_ca = c\n[c]\ndatabase = index\ndefault_md = default\n")
+        (here / "ca.cnf").write_text("[ca]\ndefault_ca = c\n[c]\ndatabase = index\ndefault_md = default\n"
+                                     "crl_extensions = e\n[e]\nauthorityKeyIdentifier = keyid:always\n")
         (here / "index").touch()
-        for name, signer in (("root", None), ("root2", None), ("issuing", "root")):
-            make(name, signer, "basicConstraints=critical,CA:TRUE")
+        # root2 forges the name and key id of root; root3 is an earlier key under the same name.
+        for name, signer, key_id in (("root", None, "01"), ("root2", None, "01"), ("root3", None, "03"), ("issuing", "root", "04")):
+            make(name, signer, "basicConstraints=critical,CA:TRUE", f"subjectKeyIdentifier={key_id}")
         make("admin", "issuing", f"subjectAltName=URI:lockstep://{cluster.name}/client/admin", "extendedKeyUsage=clientAuth")
         for file, more in ((here / "admin.pem", "issuing.pem"), (cluster.identity.ca, "root.pem")):
             file.write_text(file.read_text() + (here / more).read_text())
@@ -80,10 +82,11 @@ class Certificates(Case):
         self.assertIn("revocation list is outdated", " ".join(node.status_now().warnings))
         status(0)
         openssl("ca -config ca.cnf -cert root.pem -keyfile root.key -revoke issuing.pem")
-        for signer, words in (("root2", "has a list that its CA has not signed"), ("root", "revoked=1")):
+        for signer, words, times, code in (("root2", "has a list that its CA has not signed", 1, 0), ("root3", "revoked=1", 1, 0),
+                                           ("root", "revoked=1", 2, 4)):
             publish(signer)
-            until(lambda: words in node.output.read_text(), settings.patience(20), node.tail)
-        self.assertIn("as revoked", status(4))
+            until(lambda: node.output.read_text().count(words) >= times, settings.patience(20), node.tail)
+            self.assertEqual("as revoked" in status(code), code == 4)
         cluster.stop()
 
     def test_mistakes_change_no_file(self):

@@ -126,9 +126,6 @@ END_TEST
 
 START_TEST(a_revocation_list_may_appear_but_not_disappear) /* T6 */
 {
-    char usual[128];
-    snprintf(usual, sizeof usual, "%s/tls", made.folder);
-    ck_assert_int_eq(symlink(".", usual), 0);
     ck_assert(!starts(SECURED "crl = 'ca.crl'\n") && strstr(why, "ca.crl cannot be read") != NULL);
     ck_assert_msg(starts(SECURED), "%s", why);
     const struct tls_policy *policy = credentials_policy(credentials);
@@ -206,6 +203,29 @@ START_TEST(a_refused_reload_is_told_until_it_is_mended) /* T4 */
 }
 END_TEST
 
+START_TEST(a_bad_revocation_list_does_not_block_a_renewal) /* T6 */
+{
+    certificates_files(&made, HOLDER_NODE, "n2");
+    certificates_revoke(&made, "n2", false);
+    ck_assert_msg(starts(SECURED), "%s", why);
+    const struct tls_policy *policy = credentials_policy(credentials);
+    const int64_t expires_s = policy->expires_s + 5;
+    certificates_add(&made, (struct certificate_request){.kind = HOLDER_NODE, .name = "n1", .expires_s = expires_s});
+    struct tls_context *revoked = certificates_context(&made, HOLDER_NODE, "n2");
+    ck_assert_int_eq(_i == 0 ? unlink(made.crl) : truncate(made.crl, 100), 0);
+    ck_assert(reload_is_refused(SECURED, "previous revocation lists"));
+    ck_assert_int_eq(policy->expires_s, expires_s);
+    struct tls *dialler, *port;
+    ck_assert_int_eq(tls_open(revoked, TLS_PEER_DIALS, "n1", &dialler), 0);
+    ck_assert_int_eq(tls_open(policy->context, TLS_PEER_PORT, NULL, &port), 0);
+    certificates_handshake(dialler, port);
+    ck_assert_ptr_nonnull(strstr(tls_why(port), "is revoked"));
+    tls_close(dialler);
+    tls_close(port);
+    tls_context_close(revoked);
+}
+END_TEST
+
 /* A bit for each setting whose digest differs after a start with this file. */
 static unsigned differences_from(const struct setting_digests *before, const char *text)
 {
@@ -248,7 +268,7 @@ START_TEST(digests_follow_the_meaning_of_the_files) /* O10 */
     ck_assert_uint_eq(certificates_revoke(&made, "a", false), 1);
     ck_assert_uint_eq(differences_from(&first, SECURED "crl = 'ca.crl'\n" ROWS_AB), 1 << EQUAL_REVOCATIONS);
     certificates_add(&made, (struct certificate_request){.kind = HOLDER_CA, .new_key = true});
-    ck_assert_uint_eq(differences_from(&first, SECURED ROWS_AB), 1 << EQUAL_CAS);
+    ck_assert_uint_eq(differences_from(&first, SECURED ROWS_AB), 1 << EQUAL_CAS | 1 << EQUAL_REVOCATIONS);
 }
 END_TEST
 
@@ -262,6 +282,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, rights_follow_a_settled_and_whole_file_even_beside_a_bad_key);
     tcase_add_loop_test(tests, an_open_connection_loses_its_name_with_the_mapping, 0, 2);
     tcase_add_test(tests, a_refused_reload_is_told_until_it_is_mended);
+    tcase_add_loop_test(tests, a_bad_revocation_list_does_not_block_a_renewal, 0, 2);
     tcase_add_test(tests, digests_follow_the_meaning_of_the_files);
 }
 
