@@ -55,7 +55,7 @@ class Certificates(Case):
                     + (f"-CA {signer}.pem -CAkey {signer}.key " if signer else "") + " ".join("-addext " + e for e in extensions))
 
         def publish(signer):
-            openssl(f"ca -config ca.cnf -cert {signer}.pem -keyfile {signer}.key -gencrl -out list.pem "
+            openssl(f"ca -config ca.cnf -cert {signer}.pem -keyfile {signer}.key -gencrl -crlexts {signer} -out list.pem "
                     "-crl_lastupdate 20010101000000Z -crl_nextupdate 20010102000000Z")
             openssl(f"crl -in list.pem -outform DER -out {cluster.authority.folder}/ca.crl")
 
@@ -68,12 +68,12 @@ class Certificates(Case):
         cluster, here = self.cluster(nodes=1, tls=True), pathlib.Path(self.directory)
         node = cluster["n1"]
         (here / "empty").touch()
-        (here / "ca.cnf").write_text("[ca]\ndefault_ca = c\n[c]\ndatabase = index\ndefault_md = default\n"
-                                     "crl_extensions = e\n[e]\nauthorityKeyIdentifier = keyid:always\n")
+        key_ids = {"root": "01", "root2": "01", "root3": "03", "issuing": "04"}  # root2 forges root; root3 is its earlier key
+        (here / "ca.cnf").write_text("[ca]\ndefault_ca = c\n[c]\ndatabase = index\ndefault_md = default\n" + "".join(
+            f"[{name}]\nauthorityKeyIdentifier = DER:30038001{key_id}\n" for name, key_id in key_ids.items()))
         (here / "index").touch()
-        # root2 forges the name and key id of root; root3 is an earlier key under the same name.
-        for name, signer, key_id in (("root", None, "01"), ("root2", None, "01"), ("root3", None, "03"), ("issuing", "root", "04")):
-            make(name, signer, "basicConstraints=critical,CA:TRUE", f"subjectKeyIdentifier={key_id}")
+        for name, key_id in key_ids.items():
+            make(name, "root" if name == "issuing" else None, "basicConstraints=critical,CA:TRUE", f"subjectKeyIdentifier={key_id}")
         make("admin", "issuing", f"subjectAltName=URI:lockstep://{cluster.name}/client/admin", "extendedKeyUsage=clientAuth")
         for file, more in ((here / "admin.pem", "issuing.pem"), (cluster.identity.ca, "root.pem")):
             file.write_text(file.read_text() + (here / more).read_text())
