@@ -116,7 +116,7 @@ struct storage_recovered {
     /* After ECORRUPT: the newest readable configuration. Its members may have the missing data. Index 0 = the birth
      * record's. */
     struct storage_configuration members;
-    bool counts_as_wiped; /* after ECORRUPT: boot_counts_as_wiped() was true, and no other file was read */
+    bool counts_as_wiped; /* after ECORRUPT: boot_counts_as_wiped() was true, and only `members` was read */
 };
 
 /* Open the storage, recover the log, and make the result durable. Blocks after `stored` are published in the ring.

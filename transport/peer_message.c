@@ -176,7 +176,9 @@ void peer_hello_reply_write(const struct peer_hello_reply *reply, uint8_t to[PEE
     little_put64(to + 16, reply->known.index);
     little_put64(to + 24, reply->known.term);
     little_put64(to + 32, reply->known.from);
-    peer_hello_write(&reply->hello, to + REPLY_HELLO_AT);
+    struct transport_hello hello = reply->hello;
+    if (!reply->accepted) memcpy(hello.name, reply->known.leader, sizeof hello.name);
+    peer_hello_write(&hello, to + REPLY_HELLO_AT);
     put_text(to + REPLY_HELLO_AT + PEER_HELLO_BYTES, reply->reason, TRANSPORT_REASON_BYTES_MAX);
 }
 
@@ -192,6 +194,10 @@ int peer_hello_reply_read(const uint8_t *at, size_t bytes, struct peer_hello_rep
     if ((!r.accepted && little_get32(at) != 0) || r.code > 0 || r.accepted != (r.code == 0)) return LOCKSTEP_EPROTO;
     int rc = peer_hello_read(at + REPLY_HELLO_AT, PEER_HELLO_BYTES, &r.hello);
     if (rc != 0) return rc;
+    if (!r.accepted) {
+        memcpy(r.known.leader, r.hello.name, sizeof r.known.leader);
+        memset(r.hello.name, 0, sizeof r.hello.name);
+    }
     memcpy(r.reason, at + REPLY_HELLO_AT + PEER_HELLO_BYTES, sizeof r.reason);
     if (!text_ok(r.reason, sizeof r.reason)) return LOCKSTEP_EPROTO;
     *ret = r;

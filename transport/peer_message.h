@@ -8,7 +8,8 @@
  *             40 configuration_index  48 promise_ns  56 ring_bytes  64 cluster, name, machine, machine_version: 64 bytes
  *             each, padded with at least one zero  320 address, client: 272 bytes each, padded in the same way
  *   reply     0 accepted u32  4 error code of a refusal, i32  8 known.boot  16 known.index  24 known.term
- *             32 known.from  40 hello of the answering node, zeros if refused  904 reason: 256 bytes
+ *             32 known.from  40 hello of the answering node, or if refused zeros with known.leader as the name
+ *             904 reason: 256 bytes
  *
  * The length of a message is determined by its type; any other length is an error. Any thread; pure functions. */
 #ifndef LOCKSTEP_TRANSPORT_PEER_MESSAGE_H

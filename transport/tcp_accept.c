@@ -144,7 +144,7 @@ static void in_begin(struct peer *peer, struct connection *c, const struct trans
 static void stranger_greet(struct connection *c, const struct transport_hello *hello)
 {
     struct tcp *tcp = c->tcp;
-    struct peer_hello_reply reply = {0}; /* I1: a refusal gives the reason but no facts about this node */
+    struct peer_hello_reply reply = {0}; /* I1: a refusal gives the reason, but not this node's hello */
     unsigned number = RAFT_MEMBERS_MAX;
     reply.code = tcp->owner.hello_check(tcp->owner.context, &number, hello, reply.reason);
     if (reply.code == 0) reply.hello = tcp->hello;

@@ -75,7 +75,8 @@ struct transport_known {
     uint64_t boot;    /* newest start that answered at the peer's address; 0 = none */
     raft_index index; /* newest committed block that the peer acknowledged; 0 = none */
     raft_term term;
-    raft_member from; /* member id of the node that remembers; 0 = nothing is remembered */
+    raft_member from;                      /* member id of the node that remembers; 0 = nothing is remembered */
+    char leader[TRANSPORT_NAME_BYTES_MAX]; /* I4: only in a refusal, the leader of the answering node; "" = not told */
 };
 
 /* A received message. Its pointers are valid until `consume`. A large message is handed out twice: first with

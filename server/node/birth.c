@@ -42,6 +42,7 @@ struct node_birth {
     /* Not 0: node_restarts_begin() gave this node a new member id, and the directory still holds the old member's
      * log. This is the id of the cluster of that log. */
     uint64_t old_cluster_id;
+    uint8_t old_secret[CONFIGURATION_SECRET_BYTES]; /* with old_cluster_id: the secret of that cluster */
     struct {
         bool answered; /* the peer belongs to no cluster and has heard of none */
         raft_member id;
@@ -412,6 +413,15 @@ void node_birth_refused(struct node *node, bool wiped)
                     o->cluster, self->name, self->client, self->peer);
 }
 
+/* I4: admission deletes the old log. The cluster's id is public, but only a member can have learnt the secret. */
+static bool record_is_of_old_cluster(const struct node *node, const struct birth_record *record)
+{
+    uint8_t differences = 0; /* the time of the comparison tells nothing about the secret */
+    for (size_t i = 0; i < CONFIGURATION_SECRET_BYTES; i++)
+        differences |= record->configuration.constants.secret[i] ^ node->birth->old_secret[i];
+    return differences == 0 && record->cluster_id == node->birth->old_cluster_id;
+}
+
 void node_birth_message(struct node *node, const struct transport_message *message)
 {
     struct birth_message head;
@@ -462,7 +472,7 @@ void node_birth_message(struct node *node, const struct transport_message *messa
         if (!has_record) goto refuse;
         if (complete) node_peers_vouch(node, message, &joined);
         if (complete || strcmp(record.cluster, node->options.cluster) != 0) return;
-        if (node->birth->old_cluster_id != 0 && node->birth->old_cluster_id != record.cluster_id) return;
+        if (node_birth_is_again(node) && !record_is_of_old_cluster(node, &record)) return;
         if (names_id(&record, node->identity.member_id))
             become_complete(node, &record, NULL);
         else if (joined.index != 0 && configuration_find(&joined.configuration, node->identity.member_id) != NULL)
@@ -485,6 +495,7 @@ refuse:
 void node_birth_again(struct node *node, const struct identity *identity)
 {
     node->birth->old_cluster_id = node->identity.birth.cluster_id;
+    memcpy(node->birth->old_secret, node_birth_secret(node), CONFIGURATION_SECRET_BYTES);
     node->identity = *identity;
     node_birth_refused(node, true);
 }
@@ -492,6 +503,12 @@ void node_birth_again(struct node *node, const struct identity *identity)
 bool node_birth_is_again(const struct node *node)
 {
     return node->birth->old_cluster_id != 0;
+}
+
+const uint8_t *node_birth_secret(const struct node *node)
+{
+    if (node->identity.state == IDENTITY_COMPLETE) return node->identity.birth.configuration.constants.secret;
+    return node_birth_is_again(node) ? node->birth->old_secret : NULL;
 }
 
 static uint64_t birth_deadline_ns(const struct node *node)

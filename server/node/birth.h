@@ -11,6 +11,8 @@ void node_birth_begin(struct node *node);
  * node_birth_is_again() is true until then. */
 void node_birth_again(struct node *node, const struct identity *identity);
 bool node_birth_is_again(const struct node *node);
+/* The CONFIGURATION_SECRET_BYTES of this node's cluster, also while the node waits to be admitted again; NULL = none. */
+const uint8_t *node_birth_secret(const struct node *node);
 /* The turn of a node that is neither alive nor in repair. */
 void node_birth_turn(struct node *node);
 /* Ask a peer for the birth record and its committed configuration. */

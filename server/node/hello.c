@@ -131,6 +131,7 @@ int node_self_known(void *context, unsigned peer, const struct transport_known *
                     char reason[TRANSPORT_REASON_BYTES_MAX])
 {
     struct node *node = context;
+    node_peer_names_leader(node, peer, known->leader);
     if (!node_is_alive(node)) return 0; /* this node promises nothing yet */
     bool knows_start = known->boot == 0 || storage_knows_start(node->storage, known->boot);
     raft_term term = raft_term_at(node->raft, known->index); /* 0 on either side: compacted, so committed */

@@ -156,9 +156,8 @@ static struct ring *owner_ring(void *context)
 
 static const void *owner_secret(void *context, size_t *ret_bytes)
 {
-    const struct identity *identity = &((struct node *)context)->identity;
     *ret_bytes = CONFIGURATION_SECRET_BYTES;
-    return identity->state == IDENTITY_COMPLETE ? identity->birth.configuration.constants.secret : NULL;
+    return node_birth_secret(context);
 }
 
 struct transport_owner node_transport_owner(struct node *node)

@@ -29,6 +29,7 @@
 #define NODE_LOST_NS         (1000 * NODE_MS) /* the leader logs a member as lost after this much silence */
 #define NODE_DIAL_TURN_NS    (1000 * NODE_MS) /* then the member's other address is tried */
 #define NODE_CLAIM_NS        (5000 * NODE_MS) /* a refused claim is shown so long; a member repeats it every second */
+#define NODE_CONFIRM_NS      (3000 * NODE_MS) /* in this time a node without a cluster has dialled all listed nodes again */
 
 /* I4: election timeouts without a leader, after which guests are heard. An ordinary election is over by then. */
 enum { NODE_GUEST_TIMEOUTS = 4 };
@@ -37,7 +38,7 @@ enum { NODE_GUEST_TIMEOUTS = 4 };
 struct peer_claim {
     char name[CONFIGURATION_NAME_BYTES_MAX];
     bool was_removed;
-    uint64_t ends_ns;
+    uint64_t began_ns, ends_ns;
 };
 
 struct node_peers {
@@ -46,7 +47,10 @@ struct node_peers {
     uint64_t hello_count;
     uint64_t led_ns; /* when a member last led this node; at first, the start */
     struct peer_claim claims[RAFT_MEMBERS_MAX];
-    struct storage_configuration vouched; /* the newest committed configuration that a member has sent */
+    /* A committed configuration from outside the log: the newest that a member has sent while this node had no leader, or
+     * the last one that this node stored before its host went down. Life 0 = none. */
+    struct storage_configuration vouched;
+    raft_member voucher;        /* the member that has sent it; 0 = none */
     bool update_due, hello_due; /* update the transport's peers, or this node's hello, at the end of this turn */
     uint64_t look_ns;           /* when to look at the connections again */
     /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
@@ -77,8 +81,14 @@ void node_peers_hello_update(struct node *node)
 
 /* --- guests (I4) ------------------------------------------------------------------------------------------------ */
 
+static void vouched_forget(struct node_peers *peers)
+{
+    peers->voucher = peers->vouched.index = peers->vouched.configuration.life = 0;
+}
+
 void node_peers_led(struct node *node)
 {
+    vouched_forget(node->peers);
     node->peers->led_ns = node->now_ns;
 }
 
@@ -95,21 +105,47 @@ bool node_peer_may_lead(const struct node *node, unsigned number)
     return node->peers->table[number].kind == NODE_PEER_GUEST && peers_need_guests(node);
 }
 
-void node_peers_vouch(struct node *node, const struct transport_message *message,
-                      const struct storage_configuration *committed)
-{
-    const struct node_peer *from = &node->peers->table[message->peer];
-    if (from->kind != NODE_PEER_MEMBER || from->id != message->member_id || !node_peer_is_proven(node, message->peer))
-        return;
-    if (configuration_is_newer(committed, &node->peers->vouched)) node->peers->vouched = *committed;
-}
-
 /* Whether the members should be asked about a peer that was refused. */
 static bool claims_are_open(const struct node *node)
 {
     bool any = false;
     for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) any |= node->now_ns < node->peers->claims[i].ends_ns;
     return any && peers_need_guests(node);
+}
+
+void node_peers_vouch(struct node *node, const struct transport_message *message,
+                      const struct storage_configuration *committed)
+{
+    const struct node_peer *from = &node->peers->table[message->peer];
+    if (from->kind != NODE_PEER_MEMBER || from->id != message->member_id || !node_peer_is_proven(node, message->peer))
+        return;
+    const struct configuration *own = &node_configuration_known(node)->configuration, *sent = &committed->configuration;
+    if (!claims_are_open(node) || sent->life != own->life || sent->cluster_id != own->cluster_id) return;
+    if (!configuration_is_newer(committed, &node->peers->vouched)) return;
+    node->peers->vouched = *committed;
+    node->peers->voucher = from->id;
+}
+
+void node_peers_remember(struct node *node, const struct storage_configuration *committed)
+{
+    if (configuration_is_newer(committed, &node->peers->vouched)) node->peers->vouched = *committed;
+}
+
+void node_peer_names_leader(struct node *node, unsigned number, const char *leader)
+{
+    struct node_peer *peer = &node->peers->table[number];
+    const struct configuration *former = &node->peers->vouched.configuration;
+    if (former->life == 0 || configuration_has_name(former, node->options.members[number].name))
+        snprintf(peer->named_leader, sizeof peer->named_leader, "%s", leader);
+}
+
+/* Whether this node has no cluster, and a node of its file has named this leader. */
+static bool name_is_of_leader(const struct node *node, const char *name)
+{
+    for (unsigned i = 0; node->identity.state != IDENTITY_COMPLETE && i < RAFT_MEMBERS_MAX; i++)
+        if (node->peers->table[i].kind == NODE_PEER_LISTED && strcmp(node->peers->table[i].named_leader, name) == 0)
+            return true;
+    return false;
 }
 
 void node_peer_request_refused(struct node *node, unsigned number)
@@ -135,13 +171,17 @@ static bool name_is_trusted(const struct node *node, const char *name)
     return false;
 }
 
-static void claim_note(struct node *node, const char *name, bool was_removed)
+/* Returns for how long the claim has been repeated. */
+static uint64_t claim_note(struct node *node, const char *name, bool was_removed)
 {
     struct peer_claim *claims = node->peers->claims, *claim = claims;
     for (unsigned i = 1; i < RAFT_MEMBERS_MAX && strcmp(claim->name, name) != 0; i++)
         if (strcmp(claims[i].name, name) == 0 || claims[i].ends_ns < claim->ends_ns) claim = &claims[i];
-    *claim = (struct peer_claim){.was_removed = was_removed, .ends_ns = node->now_ns + NODE_CLAIM_NS};
+    if (strcmp(claim->name, name) != 0 || claim->ends_ns <= node->now_ns) claim->began_ns = node->now_ns;
+    claim->ends_ns = node->now_ns + NODE_CLAIM_NS;
+    claim->was_removed = was_removed;
     snprintf(claim->name, sizeof claim->name, "%s", name);
+    return node->now_ns - claim->began_ns;
 }
 
 /* Judge the name of a peer whose member id is not in the log. Only the name is proven (P1): anybody with a node's key can
@@ -152,17 +192,19 @@ static int guest_name_check(struct node *node, const char *name, char *reason)
     const struct storage_configuration *known = node_configuration_known(node);
     const struct storage_configuration *own = node_configuration_settled(node), *vouched = &node->peers->vouched;
     const struct configuration *settled = &(configuration_is_newer(vouched, own) ? vouched : own)->configuration;
-    if (name_is_trusted(node, name) || configuration_has_name(settled, name)) return 0;
+    if (name_is_trusted(node, name) || configuration_has_name(settled, name) || name_is_of_leader(node, name)) return 0;
     if (known != NULL && configuration_has_name(&known->configuration, name)) return 0;
     bool was_removed = configuration_has_removed(settled, name);
     if (!was_removed && listed_find(node, name) != NULL) return 0;
-    claim_note(node, name, was_removed);
+    /* A denial ends a `member add`, so the listed nodes first get the time to name their leader. */
+    bool is_early = claim_note(node, name, was_removed) < NODE_CONFIRM_NS && node->identity.state != IDENTITY_COMPLETE;
+    int code = is_early ? LOCKSTEP_EUNAVAILABLE : LOCKSTEP_EDENIED;
     if (was_removed)
-        return node_hello_refuse(node, reason, LOCKSTEP_EDENIED,
+        return node_hello_refuse(node, reason, code,
                                  "%s was removed, by the other node's log; if it is a member again, restart the other "
                                  "node with --raft.trusted_peers %s",
                                  name, name);
-    return node_hello_refuse(node, reason, LOCKSTEP_EDENIED,
+    return node_hello_refuse(node, reason, code,
                              "%s is neither in the other node's log nor in its file; if it is a member, add [node.%s] "
                              "to that file and restart the other node",
                              name, name);
@@ -213,6 +255,7 @@ static void peers_assign(struct node *node, unsigned number, enum node_peer_kind
 
 static void peers_free(struct node *node, unsigned peer)
 {
+    if (node->peers->voucher != 0 && node->peers->voucher == node->peers->table[peer].id) vouched_forget(node->peers);
     peers_assign(node, peer, NODE_PEER_FREE, 0, "", "", "");
     node->peers->table[peer] = (struct node_peer){.kind = NODE_PEER_FREE};
     node_peers_update(node); /* the transport is told at the end of the turn */
@@ -671,6 +714,8 @@ int node_hello_check(void *context, unsigned *peer, const struct transport_hello
         return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
                                  "%s has the member id of a node with another name; give each node its own directory",
                                  hello->name);
+    /* I4: the file may still list a name whose removal this node has stored before its host went down. */
+    if (!dialled && s->kind == NODE_PEER_LISTED && (rc = guest_name_check(node, hello->name, reason)) != 0) return rc;
     if (!dialled && hello->cluster_id == 0 && node_peer_is_proven(node, *peer))
         return node_hello_refuse(
             node, reason, LOCKSTEP_EFOREIGN,
@@ -706,7 +751,11 @@ int node_hello_check(void *context, unsigned *peer, const struct transport_hello
 void node_peer_known(void *context, const struct transport_hello *hello, struct transport_known *ret)
 {
     struct node *node = context;
-    unsigned peer = node_peer_of(node, hello->member_id);
+    unsigned peer = node_peer_of(node, hello->member_id), leader = node_peer_of(node, node->leader);
+    /* I4: the file of a node without a cluster may lack the leader that will admit the node. */
+    if (hello->cluster_id == 0 && strcmp(hello->cluster, node->options.cluster) == 0 && leader != RAFT_MEMBERS_MAX &&
+        node->peers->table[leader].kind == NODE_PEER_MEMBER)
+        snprintf(ret->leader, sizeof ret->leader, "%s", node->options.members[leader].name);
     if (peer == RAFT_MEMBERS_MAX || node->identity.state != IDENTITY_COMPLETE ||
         hello->cluster_id != node_cluster_id(node) || strcmp(hello->name, node->options.members[peer].name) != 0)
         return;

@@ -36,6 +36,7 @@ struct node_peer {
     bool lost;        /* a log line has said that this member is lost */
     /* The addresses in the member's own configuration file; "" = not known. */
     char said_client[NODE_ADDRESS_BYTES_MAX], said_peer[NODE_ADDRESS_BYTES_MAX];
+    char named_leader[CONFIGURATION_NAME_BYTES_MAX]; /* I4, LISTED: the leader by this peer's last answer; "" = none */
     bool move_advised; /* a log line has said that the cluster knows other addresses of this member */
     /* The member is dialled at the address in this node's configuration file, not at the one in the cluster's
      * configuration. */
@@ -57,9 +58,14 @@ bool node_peer_is_proven(const struct node *node, unsigned number);
 bool node_peer_may_lead(const struct node *node, unsigned number);
 /* I4: a member has sent a message as the leader of this node. */
 void node_peers_led(struct node *node);
-/* I4: a peer has sent its committed configuration. If the peer is a member, the names in it may be guests. */
+/* I4: a peer has sent its committed configuration. If the peer is a member that was asked, the names in it may be
+ * guests until a member leads this node, or the peer is removed. */
 void node_peers_vouch(struct node *node, const struct transport_message *message,
                       const struct storage_configuration *committed);
+/* I4: this node gives up its log. Until it is admitted again, it judges names by the newest of these configurations. */
+void node_peers_remember(struct node *node, const struct storage_configuration *committed);
+/* I4: a dialled peer has answered with the name of its leader; "" = none. */
+void node_peer_names_leader(struct node *node, unsigned number, const char *leader);
 /* I4: a peer that is no member has sent a request that only members may send. */
 void node_peer_request_refused(struct node *node, unsigned number);
 /* R12: the core has refused this message because its term is too far ahead. */

@@ -50,7 +50,7 @@ static raft_member restart_newcomer(const struct node *node, unsigned number)
     return other && (peer.connected_in || peer.connected_out) ? peer.member_id : 0;
 }
 
-void node_restarts_begin(struct node *node)
+void node_restarts_begin(struct node *node, const struct storage_configuration *stored)
 {
     struct identity next = {.member_id = node->env.random(node->env.context), .state = IDENTITY_FRESH};
     memcpy(next.name, node->identity.name, sizeof next.name);
@@ -60,6 +60,9 @@ void node_restarts_begin(struct node *node)
         "deleted there before the cluster has admitted this node as a new member: member=%016" PRIx64
         " before=%016" PRIx64,
         node->options.data_directory, next.member_id, node->identity.member_id);
+    node_peers_remember(node, &(struct storage_configuration){.configuration = node->identity.birth.configuration});
+    node_peers_remember(node, &node->identity.joined);
+    node_peers_remember(node, stored);
     node_birth_again(node, &next);
 }
 

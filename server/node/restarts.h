@@ -5,8 +5,9 @@
 
 #include "server/node/core.h"
 
-/* The data is lost: take a new member id and wait to be admitted. */
-void node_restarts_begin(struct node *node);
+/* The data is lost: take a new member id and wait to be admitted.
+ * stored  the newest configuration in data.mdb; zeros = none */
+void node_restarts_begin(struct node *node, const struct storage_configuration *stored);
 void node_restarts_look(struct node *node); /* the leader replaces members that lost their data */
 
 #endif

@@ -145,7 +145,7 @@ int node_come_alive(struct node *node, char *why, size_t why_room)
     int rc = storage_open(&storage_options, &node->storage, &recovered, why, why_room);
     if (rc == LOCKSTEP_ECORRUPT) rc = node_repair_begin(node, &recovered, why, why_room);
     if (rc == LOCKSTEP_ECORRUPT && recovered.counts_as_wiped && storage_options.level == DURABILITY_LEVEL_MEMORY) {
-        node_restarts_begin(node);
+        node_restarts_begin(node, &recovered.members);
         return LOCKSTEP_EUNAVAILABLE;
     }
     if (rc != 0) return rc;

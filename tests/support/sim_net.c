@@ -209,6 +209,7 @@ static bool hello_accepted(struct end *end, unsigned peer, unsigned *ret_peer)
     if (end->hello.cluster_id == 0) answer.cluster_id = 0; /* as transport/tcp_accept.c answers */
     end->refused[peer] = to->owner.hello_check(to->owner.context, ret_peer, &end->hello, reason);
     if (to->owner.peer_known != NULL) to->owner.peer_known(to->owner.context, &end->hello, &known);
+    if (end->refused[peer] == 0) known.leader[0] = 0; /* only a refusal has room for the name */
     if (end->owner.self_known != NULL)
         end->refuses[peer] = end->owner.self_known(end->owner.context, peer, &known, reason);
     if (end->refused[peer] == 0 && end->refuses[peer] == 0)

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_guests.c - I4: what the key of a node that is no member can do, and how a node with an old log finds back. */
+#include "server/node/birth.h"
 #include "server/node/configurations.h"
 #include "server/node/fetch.h"
 #include "server/node/peers.h"
@@ -8,15 +9,21 @@
 static struct cluster *cluster;
 static char reason[TRANSPORT_REASON_BYTES_MAX];
 
-static void begin(unsigned nodes, unsigned listed)
+static void begin_at(enum durability_level level, unsigned nodes, unsigned listed)
 {
     cluster = nodes_start(&(struct cluster_options){.nodes = nodes,
                                                     .listed = listed,
+                                                    .level = level,
                                                     .seed = unit_seed(1),
                                                     .payload_bytes = 100,
                                                     .snapshot_after_bytes = 20000,
                                                     .trusts_file_only = true});
     leader_of(cluster);
+}
+
+static void begin(unsigned nodes, unsigned listed)
+{
+    begin_at(DURABILITY_LEVEL_FSYNC, nodes, listed);
 }
 
 static void restart(unsigned i)
@@ -181,6 +188,7 @@ START_TEST(only_a_member_confirms_a_name)
     snprintf(forged.configuration.members[1].name, CONFIGURATION_NAME_BYTES_MAX, "n9");
     const raft_member senders[] = {hello.member_id++, node_peer_at(node, 2)->id};
     snprintf(hello.name, sizeof hello.name, "n9");
+    ck_assert_int_eq(greet(cluster, 0, &hello, reason), LOCKSTEP_EDENIED);
     for (unsigned i = 0; i < 2; i++) {
         const struct transport_message message = {.peer = node_peer_of(node, senders[i]), .member_id = senders[i]};
         node_peers_vouch(node, &message, &forged);
@@ -256,17 +264,115 @@ START_TEST(a_name_that_came_back_leads_a_node_that_missed_it) /* 0: replaced; el
 }
 END_TEST
 
-START_TEST(an_empty_node_joins_only_a_leader_that_its_file_names)
+/* A member confirms n9, and then n9 says hello. Returns the answer to that hello. */
+static int greet_after_vouch(unsigned member, const struct storage_configuration *forged)
+{
+    struct node *node = cluster_node(cluster, 0);
+    struct transport_hello hello;
+    node_transport_hello(cluster_node(cluster, 1), &hello);
+    snprintf(hello.name, sizeof hello.name, "n9");
+    hello.member_id = hello.configuration_index = 4711;
+    if (forged != NULL)
+        node_peers_vouch(node, &(struct transport_message){.peer = member, .member_id = node_peer_at(node, member)->id},
+                         forged);
+    return greet(cluster, 0, &hello, reason);
+}
+
+START_TEST(a_confirmation_counts_only_if_asked_for_and_only_until_a_member_leads)
+{
+    begin(3, 3);
+    struct storage_configuration forged = *node_configuration(cluster_node(cluster, 0));
+    forged.index = 4711;
+    snprintf(forged.configuration.members[1].name, CONFIGURATION_NAME_BYTES_MAX, "n9");
+    cut_off(true);
+    ck_assert_int_eq(greet_after_vouch(2, &forged), LOCKSTEP_EDENIED); /* this hello opens the claim */
+    struct storage_configuration other_life = forged, other_cluster = forged;
+    other_life.configuration.life = UINT32_MAX;
+    other_cluster.configuration.cluster_id++;
+    ck_assert_int_eq(greet_after_vouch(2, &other_life), LOCKSTEP_EDENIED);
+    ck_assert_int_eq(greet_after_vouch(2, &other_cluster), LOCKSTEP_EDENIED);
+    ck_assert_int_eq(greet_after_vouch(2, &forged), 0);
+    cut_off(false);
+    cut_off(true);
+    ck_assert_int_eq(greet_after_vouch(2, NULL), LOCKSTEP_EDENIED);
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(an_empty_node_joins_a_leader_that_a_node_of_its_file_names)
 {
     begin(5, 3);
     ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
     hand_over("n4", 3);
+    for (unsigned i = 0; i < 3; i++) sim_net_cut(cluster_net(cluster), i, 4, true);
+    restart(4);
     int number = cluster_change_kind(cluster, 3, NODE_CHANGE_ADD, 4, 20 * SECOND);
     ck_assert_int_eq(cluster_change_wait(cluster, number, 5 * SECOND), LOCKSTEP_EINVAL);
     ck_assert_ptr_nonnull(strstr(why_of(cluster, number), "add [node.n4] to that file"));
-    cluster_list(cluster, 4);
     restart(4);
-    ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 4), 0);
+    number = cluster_change_kind(cluster, 3, NODE_CHANGE_ADD, 4, 20 * SECOND);
+    cluster_run(cluster, SECOND);
+    for (unsigned i = 0; i < 3; i++) sim_net_cut(cluster_net(cluster), i, 4, false);
+    ck_assert_int_eq(cluster_change_wait(cluster, number, 20 * SECOND), 0);
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(at_level_memory_a_leader_that_the_file_lacks_replaces_a_node) /* 1: the directory is gone, too */
+{
+    begin_at(DURABILITY_LEVEL_MEMORY, 4, 3);
+    ck_assert_int_eq(change(cluster, NODE_CHANGE_ADD, 3), 0);
+    hand_over("n4", 3);
+    cluster_crash(cluster, 0);
+    if (_i == 1) cluster_wipe(cluster, 0);
+    restart(0);
+    cluster_run(cluster, 10 * SECOND);
+    ck_assert_uint_eq(leader_of(cluster), 3);
+    ck_assert(status_of(cluster, 0).born);
+    cluster_close(cluster);
+}
+END_TEST
+
+/* All hosts go down, and only n1 starts again. Its file lists n4. */
+static void first_is_left_alone(void)
+{
+    for (unsigned i = 0; i < 4; i++)
+        if (cluster_runs(cluster, i)) cluster_crash(cluster, i);
+    cluster_list(cluster, 4);
+    restart(0);
+}
+
+START_TEST(a_removed_name_stays_removed_after_the_host_went_down)
+{
+    begin_at(DURABILITY_LEVEL_MEMORY, 4, 4);
+    struct transport_hello hello = fourth_is_removed();
+    first_is_left_alone();
+    node_peer_names_leader(cluster_node(cluster, 0), 3, "n4");
+    for (unsigned i = 0; i < 2; i++, hello.cluster_id = 0) {
+        ck_assert_int_ne(greet(cluster, 0, &hello, reason), 0);
+        ck_assert_ptr_nonnull(strstr(reason, "n4 was removed"));
+    }
+    node_peer_names_leader(cluster_node(cluster, 0), 1, "n4"); /* the name was admitted again */
+    ck_assert_int_eq(greet(cluster, 0, &hello, reason), 0);
+    cluster_close(cluster);
+}
+END_TEST
+
+START_TEST(a_listed_name_without_the_secret_cannot_make_a_node_delete_its_log)
+{
+    begin_at(DURABILITY_LEVEL_MEMORY, 4, 3);
+    struct birth_record record = status_of(cluster, 0).identity.birth;
+    first_is_left_alone();
+    struct node *node = cluster_node(cluster, 0);
+    record.configuration.members[0].id = node->identity.member_id;
+    for (unsigned has_secret = 0; has_secret < 2; has_secret++) {
+        uint8_t complete[8 + BIRTH_RECORD_BYTES_MAX] = {5};
+        record.configuration.constants.secret[0] ^= 1;
+        const uint32_t bytes = birth_record_write(&record, complete + 8);
+        memcpy(complete + 4, &bytes, sizeof bytes);
+        node_birth_message(node, &(struct transport_message){.peer = 3, .body = complete, .body_bytes = 8 + bytes});
+        ck_assert(node_birth_is_again(node) == !has_secret);
+    }
     cluster_close(cluster);
 }
 END_TEST
@@ -280,7 +386,11 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_node_that_is_being_added_cannot_end_the_leader_by_its_answer);
     tcase_add_loop_test(tests, a_node_whose_file_lacks_the_new_leader_says_so_and_finds_back, 0, 2);
     tcase_add_loop_test(tests, a_name_that_came_back_leads_a_node_that_missed_it, 0, 3);
-    tcase_add_test(tests, an_empty_node_joins_only_a_leader_that_its_file_names);
+    tcase_add_test(tests, a_confirmation_counts_only_if_asked_for_and_only_until_a_member_leads);
+    tcase_add_test(tests, an_empty_node_joins_a_leader_that_a_node_of_its_file_names);
+    tcase_add_loop_test(tests, at_level_memory_a_leader_that_the_file_lacks_replaces_a_node, 0, 2);
+    tcase_add_test(tests, a_removed_name_stays_removed_after_the_host_went_down);
+    tcase_add_test(tests, a_listed_name_without_the_secret_cannot_make_a_node_delete_its_log);
 }
 
 int main(void)

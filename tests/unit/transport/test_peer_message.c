@@ -139,9 +139,11 @@ START_TEST(hello_and_reply_are_read_as_they_were_written)
     ck_assert_mem_eq(&read.hello, &written.hello, sizeof read.hello);
     written.accepted = false;
     written.code = LOCKSTEP_EGONE;
+    strcpy(written.known.leader, "n4");
     peer_hello_reply_write(&written, bytes);
     ck_assert_int_eq(peer_hello_reply_read(bytes, sizeof bytes, &read), 0);
     ck_assert_int_eq(read.code, LOCKSTEP_EGONE);
+    ck_assert_str_eq(read.known.leader, "n4");
 }
 END_TEST
 
