@@ -6,11 +6,11 @@
 
 #include <stdbool.h>
 
-/* Whether the path is mounted read-only on its own, or is a file directly in such a folder. A path that merely lies
- * somewhere on a read-only mount does not count: systemd shows a service the whole host that way, while other users
- * can still write the host's files. */
-bool volume_is_read_only(const char *path);
-/* The same, and the volume is in memory, as a Secret of Kubernetes is. So the file is no ordinary file of the host. */
+/* Whether no other user can write this folder, whatever its mode: the folder is a read-only volume that the kubelet has
+ * made, or a file system in memory that is read-only in all its mounts. A read-only mount alone does not count: systemd
+ * and Docker show the host's folders that way, while the host's users can still write them. */
+bool volume_is_read_only(const char *folder);
+/* Whether the file lies directly in a Secret of Kubernetes, which the host's other users cannot reach. */
 bool volume_is_secret(const char *path);
 
 #endif

@@ -72,7 +72,7 @@ static bool group_is_private(const struct stat *about)
 static int writers_check(const char *what, const char *path, char *why, size_t why_room)
 {
     struct stat about;
-    if (stat(path, &about) != 0 || volume_is_read_only(path)) return 0;
+    if (stat(path, &about) != 0 || (S_ISDIR(about.st_mode) && volume_is_read_only(path))) return 0;
     if ((about.st_mode & S_IWOTH) == 0 && ((about.st_mode & S_IWGRP) == 0 || group_is_private(&about))) return 0;
     bool is_public = (about.st_mode & S_ISVTX) != 0; /* like /tmp, which must stay as it is */
     return text_fail(LOCKSTEP_EINVAL, why, why_room,

@@ -71,12 +71,19 @@ class Config(Case):
         (volume / "n1.key").chmod(0o644)
         machine, key = ("--machine", "host/volume/kv.so"), ("--tls.key", "host/volume/n1.key")
         as_systemd = privileges.with_mounts("mount --bind -o ro host host")
-        for prefix in ((), as_systemd):
+        in_memory = "mkdir -p memory && mount -t tmpfs -o mode=1777 none memory && cp -p host/volume/* memory && "
+        show = "mount --bind -o ro memory host/volume"
+        for prefix in ((), as_systemd, privileges.with_mounts(in_memory + show)):
             self.finds("machine", "failed", "other users may write it", *machine, prefix=prefix)
             self.finds("certificates", "failed", "open to other users", *key, prefix=prefix)
-        as_kubernetes = privileges.with_mounts("mkdir secret && mount -t tmpfs -o mode=1777 none secret && cp -p host/volume/* secret "
-                                               "&& mount --bind -o ro secret host/volume")
-        self.finds("machine", "ok", "kv", *machine, *key, prefix=as_kubernetes)
+        frozen = privileges.with_mounts(in_memory + "mount --options-mode ignore -o remount,ro memory && " + show)
+        self.finds("machine", "ok", "kv", *machine, prefix=frozen)
+        self.finds("certificates", "failed", "open to other users", *key, prefix=frozen)
+        as_kubernetes = in_memory + ("(cd memory && mkdir ..2026_01 && mv * ..2026_01 && ln -s ..2026_01 ..data && ln -s ..data/* .) && "
+                                     + show)
+        self.finds("machine", "ok", "kv", *machine, *key, prefix=privileges.with_mounts(as_kubernetes))
+        (volume / "kv.so").chmod(0o666)
+        self.finds("machine", "failed", "kv.so: other users may write it", *machine, prefix=privileges.with_mounts(as_kubernetes))
         self.finds("machine", "ok", "kv", *machine, *key, LOCKSTEP_CHECK_FILE_MODES="false")
 
     def test_the_group_of_a_pod_may_write_and_a_named_group_may_not(self):  # Z5
