@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* runner_internal.h - the private parts of a runner. Only the files runner*.c include this header.
+/* runner_internal.h - the private parts of a runner. Only the files runner*.c include this header, and a hostile
+ * machine of the tests.
  *   runner.c            applies blocks, answers queries, publishes hashes
  *   runner_events.c     passes events and commands to the node, for watchers
  *   runner_snapshot.c   freezes, writes and restores the state */

@@ -360,6 +360,9 @@ static bool stream_begin(struct node *node, struct child_private *c, const struc
     if (record->count == sizeof begin) memcpy(&begin, record->bytes, sizeof begin);
     c->child.channel.state.broken = begin.purpose == STATE_UNWANTED || begin.purpose > STATE_FOR_SUCCESSOR ||
                                     begin.base_crc != channel_base_crc(&begin.base);
+    /* X1: a child cannot be ahead of the entries that it has got, and a dry run stores nothing. */
+    c->child.channel.state.broken |=
+        begin.base.index > c->child.granted || (c->child.plan.is_trial && begin.purpose < STATE_FOR_TRIAL);
     if (c->child.channel.state.broken) return false;
     if (begin.purpose < STATE_FOR_TRIAL && !node_snapshots_begin(node, &begin, &c->sink)) return false;
     for (unsigned i = 0; i < CHILDREN_MAX; i++) {

@@ -54,6 +54,13 @@ struct node_look {
     uint8_t *piece; /* SNAPSHOT_PIECE_BYTES_MAX, allocated during a check */
 };
 
+/* X1: what the log has at a snapshot's last entry. The loop fills in what data.mdb may still lack, before it begins the
+ * snapshot; then the thread "snapshots" owns this struct. An index of 0 means that data.mdb has the answer. */
+struct node_logged {
+    struct block_base base;
+    struct storage_configuration configuration;
+};
+
 /* The snapshot that is being written. Only the thread "snapshots" uses this struct. */
 struct node_taking {
     struct mailbox records;
@@ -61,6 +68,8 @@ struct node_taking {
     bool is_open;               /* the storage has begun a snapshot */
     bool is_finished;           /* the next record says whether the snapshot is kept */
     struct storage_snapshot is; /* the loop reads this in step TAKING_WRITTEN */
+    bool contradicts_log;       /* the same */
+    uint8_t head[RUNNER_PEEK_BYTES];
     struct disk_file *evidence;
     uint64_t offset;
     uint32_t content_crc;
@@ -78,6 +87,7 @@ struct node_snapshots {
     _Atomic int step;    /* enum taking_step */
     uint64_t began_ns, cost_ns;
     bool abort_due;
+    struct node_logged logged;
     struct node_taking taking;
     struct node_heal heal;
     struct node_look look;
@@ -129,15 +139,38 @@ bool node_snapshot_want(struct node *node)
     return true;
 }
 
+/* The ring has every entry that data.mdb lacks. */
+static void logged_read_ring(struct node *node, raft_index index, struct node_logged *ret)
+{
+    raft_index stored = storage_stored(node->storage);
+    struct block_base last = ring_last(node->ring);
+    struct block_header header;
+    struct ring_slot slot;
+    ret->base = last.index == index ? last : (struct block_base){0};
+    ret->configuration.index = 0;
+    for (raft_index at = index; (at == index || at > stored) && ring_find(node->ring, at, &slot) == 0; at--) {
+        const uint8_t *entry = ring_at(node->ring, slot.pos);
+        memcpy(&header, entry, sizeof header);
+        if (at == index) ret->base = block_base_after(&header);
+        if (header.type != BLOCK_CONFIGURATION) continue;
+        if (configuration_read(entry + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES,
+                               &ret->configuration.configuration) == 0)
+            ret->configuration.index = at;
+        return;
+    }
+}
+
 bool node_snapshots_begin(struct node *node, const struct state_begin *begin, struct mailbox **ret_sink)
 {
     struct node_snapshots *s = node->snapshots;
     *ret_sink = NULL;
     if (node_state_differs(node) != (begin->purpose == STATE_FOR_EVIDENCE)) return true;
+    if (begin->base.index == 0 || begin->base.index > raft_commit_index(node->raft)) return true;
     int step = s->step;
     if (step != TAKING_NONE) return step == TAKING_WRITTEN; /* the machine does not wait for a verification */
     s->step = TAKING_WRITING;
     s->began_ns = node->now_ns;
+    logged_read_ring(node, begin->base.index, &s->logged);
     bool fits = mailbox_put(&s->sink, RECORD_STATE_BEGIN, begin, sizeof *begin);
     lk_assert(fits); /* the mailbox is empty between two snapshots */
     *ret_sink = &s->sink;
@@ -155,6 +188,11 @@ const struct storage_snapshot *node_snapshot_written(const struct node *node, ui
     if (node->snapshots->step != TAKING_WRITTEN) return NULL;
     *ret_content_crc = node->snapshots->taking.content_crc;
     return &node->snapshots->taking.is;
+}
+
+bool node_snapshot_contradicts_log(const struct node *node)
+{
+    return node->snapshots->taking.contradicts_log;
 }
 
 void node_snapshot_conclude(struct node *node, bool keep)
@@ -196,6 +234,8 @@ static void taking_begin(struct node *node, struct node_taking *t, const struct 
 static int taking_write(struct node *node, struct node_taking *t, const struct mailbox_record *record)
 {
     t->content_crc = crc32c_extend(t->content_crc, record->bytes, record->count);
+    if (t->offset < sizeof t->head)
+        memcpy(t->head + t->offset, record->bytes, MIN(record->count, sizeof t->head - t->offset));
     for (size_t at = 0, step; at < record->count; at += step, t->offset += step) {
         step = record->count - at < SNAPSHOT_STEP_BYTES ? record->count - at : SNAPSHOT_STEP_BYTES;
         const struct iovec part = {(void *)(uintptr_t)(record->bytes + at), step};
@@ -207,6 +247,38 @@ static int taking_write(struct node *node, struct node_taking *t, const struct m
         if (!node->env.pause(node->env.context, rest_ns)) return LOCKSTEP_ECLOSED;
         t->since_ns = node_clock_ns(node);
     }
+    return 0;
+}
+
+/* ECLOSED: a snapshot of the same or a later entry has replaced this part of the log. */
+static int logged_read_storage(struct storage_reader *reader, raft_index index, struct node_logged *logged)
+{
+    const uint8_t *entry;
+    struct block_header header;
+    int rc = logged->configuration.index == 0 ? storage_configuration_at(reader, index, &logged->configuration) : 0;
+    if (rc != 0 || logged->base.index != 0) return rc;
+    rc = storage_read(reader, index, &entry, &header);
+    storage_read_end(reader);
+    if (rc == 0) logged->base = block_base_after(&header);
+    return rc == LOCKSTEP_EGONE ? LOCKSTEP_ECLOSED : rc;
+}
+
+/* X1: the machine can write any bytes, and the nodes take the log's base and the members from a snapshot's head. */
+static int taking_compare_with_log(struct node *node, struct node_taking *t)
+{
+    struct node_logged *logged = &node->snapshots->logged;
+    struct block_base base;
+    struct runner_configuration named;
+    uint8_t expected[CONFIGURATION_BYTES_MAX];
+    int rc = logged_read_storage(node->snapshot_reader, t->begin.base.index, logged);
+    if (rc != 0) return rc;
+    if (t->begin.base.index < node_snapshot_index(node)) return LOCKSTEP_ECLOSED; /* T41: an install was faster */
+    uint32_t count =
+        logged->configuration.index != 0 ? configuration_write(&logged->configuration.configuration, expected) : 0;
+    t->contradicts_log =
+        runner_snapshot_peek(t->head, MIN(t->offset, sizeof t->head), node->options.plugin->name, &base, &named) != 0 ||
+        !node_base_same(&base, &logged->base) || !node_base_same(&t->begin.base, &logged->base) ||
+        named.index != logged->configuration.index || named.count != count || memcmp(named.bytes, expected, count) != 0;
     return 0;
 }
 
@@ -237,7 +309,8 @@ static void snapshots_take(struct node *node)
         if (record.type == RECORD_STATE_BEGIN) taking_begin(node, t, &record);
         if (record.type == RECORD_STATE && t->error == 0) t->error = taking_write(node, t, &record);
         bool finishes = record.type == RECORD_STATE_END && t->is_open && !t->is_finished;
-        if (finishes) t->error = storage_snapshot_finish(node->storage, &t->is);
+        if (finishes) t->error = taking_compare_with_log(node, t);
+        if (finishes && t->error == 0) t->error = storage_snapshot_finish(node->storage, &t->is);
         t->is_finished = finishes && t->error == 0;
         if ((is_last && !t->is_finished) || t->error != 0) taking_end(node, t, record.type == RECORD_STATE_END);
         mailbox_pass(&t->records);

@@ -27,6 +27,8 @@ void node_snapshots_abort(struct node *node);
 /* N5: the snapshot that is on the disk and waits for node_snapshot_conclude(); NULL = there is none.
  * ret_content_crc  the CRC-32C of its bytes before compression; not set with NULL */
 const struct storage_snapshot *node_snapshot_written(const struct node *node, uint32_t *ret_content_crc);
+/* X1: whether that written snapshot names another last entry or another configuration than the log has there. */
+bool node_snapshot_contradicts_log(const struct node *node);
 /* Put that snapshot into force, or delete it. */
 void node_snapshot_conclude(struct node *node, bool keep);
 /* About how long it takes to write and verify a snapshot. */

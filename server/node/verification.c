@@ -145,6 +145,11 @@ static void verification_turn(struct node *node)
     bool is_urgent = node->stopping || !node_machine_status(node)->started;
     if (node_state_differs(node) || node_decisions_reach_back(node, index, index)) { /* D2, X6 */
         verification_set(node, SNAPSHOT_REJECTED);
+    } else if (node_snapshot_contradicts_log(node)) { /* X1: no word of the machine or of a member outweighs this */
+        strcpy(v->why, "its last log entry or its members differ from the log, so the machine is faulty or hostile");
+        node_log(node, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", index, v->why);
+        node->counters.snapshots_rejected++;
+        verification_set(node, SNAPSHOT_REJECTED);
     } else if (v->is_checked || elsewhere == SNAPSHOT_VERIFIED || child_runs(v->child)) {
         bool is_alone = v->needs_twin && v->child != NULL && node_configuration(node)->configuration.member_count > 1;
         if (is_alone && node->now_ns - v->expected_ns < VERIFICATION_WAIT_NS + 2 * v->child->start_ns && !is_urgent)

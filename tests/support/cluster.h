@@ -189,6 +189,11 @@ struct cluster_fault {
         CLUSTER_DEVOURS_UNTIL_KILLED,
         CLUSTER_FORGETS,   /* snapshot_write() leaves out the last command */
         CLUSTER_SCRIBBLES, /* the machine overwrites the 8 bytes at `offset` of its channel, and goes on */
+        /* snapshot_begin() changes what the runner writes about the log */
+        CLUSTER_FORGES_MEMBERS,
+        CLUSTER_FORGES_TERM,
+        CLUSTER_FORGES_EARLIER_INDEX,
+        CLUSTER_FORGES_LATER_INDEX,
     } how;
     size_t offset;
     enum cluster_version version; /* 0 = every version has the fault */

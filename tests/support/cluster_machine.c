@@ -4,7 +4,9 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "server/node/configurations.h"
 #include "server/node/machine.h"
+#include "statemachine/runner_internal.h"
 #include "tests/support/cluster_internal.h"
 
 void cluster_replica_free(struct replica *replica)
@@ -19,6 +21,23 @@ static enum cluster_version version_with(const struct cluster *cluster, const st
     for (enum cluster_version version = CLUSTER_V1; version < CLUSTER_VERSIONS; version++)
         if (version_same(&cluster->files[version].file.id, id)) return version;
     abort(); /* a file is loaded only if its content has the id */
+}
+
+/* The runner computes its checksums afterwards, so the snapshot has a correct form. */
+static void machine_forge(const struct member *m)
+{
+    struct runner *runner = sim_process_runner();
+    struct state_begin *begin = &runner->frozen_is.begin;
+    struct runner_configuration *named = &runner->frozen_is.configuration;
+    begin->base.term += m->fault.how == CLUSTER_FORGES_TERM;
+    begin->base.index -= m->fault.how == CLUSTER_FORGES_EARLIER_INDEX;
+    begin->base.index += m->fault.how == CLUSTER_FORGES_LATER_INDEX ? 1000000 : 0;
+    begin->base_crc = channel_base_crc(&begin->base);
+    if (m->fault.how != CLUSTER_FORGES_MEMBERS) return;
+    struct configuration forged = node_configuration(m->host.node)->configuration;
+    forged.members[0].peer[0] = 'X';
+    named->count = configuration_write(&forged, named->bytes);
+    if (named->index == 0) named->index = 1;
 }
 
 /* Act out the member's fault, if this call has it. Returns the call's result. */
@@ -41,6 +60,10 @@ static int machine_misbehave(struct member *m, enum machine_call call)
     case CLUSTER_IS_KILLED: sim_processes_kill(&m->host); sim_process_hang();
     case CLUSTER_FORGETS: return 1;
     case CLUSTER_SCRIBBLES: memset((uint8_t *)board + fault->offset, 0x5b, 8); break;
+    case CLUSTER_FORGES_MEMBERS:
+    case CLUSTER_FORGES_TERM:
+    case CLUSTER_FORGES_EARLIER_INDEX:
+    case CLUSTER_FORGES_LATER_INDEX: machine_forge(m); break;
     }
     return 0;
 }
@@ -179,7 +202,7 @@ static struct lockstep_hash machine_hash(void *machine)
     return hash;
 }
 
-struct frozen {
+struct frozen_numbers {
     uint64_t count;
     uint32_t numbers[];
 };
@@ -189,7 +212,7 @@ static int machine_snapshot_begin(void *machine, void **ret_snapshot)
     const struct replica *replica = machine;
     if (!replica->member->fault.in_writer && machine_misbehave(replica->member, CALL_SNAPSHOT) != 0) return -1;
     sim_host_block(&replica->member->host, NODE_SNAPSHOTS, replica->member->cluster->options.writer_delay_ns);
-    struct frozen *frozen = malloc(sizeof *frozen + replica->count * sizeof frozen->numbers[0]);
+    struct frozen_numbers *frozen = malloc(sizeof *frozen + replica->count * sizeof frozen->numbers[0]);
     lk_assert(frozen != NULL);
     frozen->count = replica->count;
     if (replica->count > 0) memcpy(frozen->numbers, replica->numbers, replica->count * sizeof frozen->numbers[0]);
@@ -200,7 +223,7 @@ static int machine_snapshot_begin(void *machine, void **ret_snapshot)
 static int machine_snapshot_write(void *machine, void *snapshot, struct lockstep_writer *writer)
 {
     const struct replica *replica = machine;
-    const struct frozen *frozen = snapshot;
+    const struct frozen_numbers *frozen = snapshot;
     int rc = replica->member->fault.in_writer ? machine_misbehave(replica->member, CALL_SNAPSHOT) : 0;
     if (rc < 0) return rc;
     if (replica->member->cluster->options.is_not_frozen)

@@ -42,6 +42,11 @@ static void process_end(struct sim_process *process, int signal)
     sim_host_wake(process->host, NODE_LOOP);
 }
 
+struct runner *sim_process_runner(void)
+{
+    return working->runner;
+}
+
 const struct node_process *sim_process_self(void)
 {
     return working != NULL ? &working->face : NULL;

@@ -23,6 +23,7 @@ void sim_processes_kill(struct sim_host *host);
 /* For a machine, in any of its calls but close(): its process, a crash of that process, and a call that never returns.
  * The machine's close() is still called, and must free everything. */
 const struct node_process *sim_process_self(void);
+struct runner *sim_process_runner(void);
 _Noreturn void sim_process_crash(void);
 _Noreturn void sim_process_hang(void);
 /* The present call takes so much simulated time. The runner's clock shows that at once, and the calling thread of the

@@ -50,6 +50,30 @@ START_TEST(snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot)
 }
 END_TEST
 
+START_TEST(snapshot_that_contradicts_the_log_does_not_come_into_force) /* X1 */
+{
+    struct cluster_fault forgery = {.call = CALL_SNAPSHOT, .how = _i};
+    begin();
+    expect_done(upgrade(CLUSTER_V2)); /* the log has a configuration now */
+    fill_log();
+    raft_index before = snapshot_of(leader);
+    ck_assert_uint_eq(sum_of(rejected), 0);
+    forgery.times = _i == CLUSTER_FORGES_LATER_INDEX;
+    fault_everywhere(forgery);
+    fill_log();
+    if (_i == CLUSTER_FORGES_LATER_INDEX) {
+        ck_assert_uint_eq(status_of(cluster, leader).counters.machine_faults, 1);
+    } else {
+        ck_assert_uint_eq(snapshot_of(leader), before);
+        expect_words(warnings_of(leader), "its last log entry or its members differ from the log");
+    }
+    fault_everywhere(no_fault);
+    fill_log();
+    ck_assert_uint_gt(snapshot_of(leader), before);
+    expect_healthy(CLUSTER_V2);
+}
+END_TEST
+
 START_TEST(snapshot_call_that_returns_an_error_is_a_warning)
 {
     begin();
@@ -319,6 +343,8 @@ static void add(TCase *tests)
     tcase_add_loop_test(tests, snapshot_that_cannot_be_restored_replaces_neither_log_nor_snapshot, 0, 2);
     tcase_add_loop_test(tests, machine_that_forgets_to_freeze_gets_good_snapshots_with_a_pause, 0, ROWS(not_frozen));
     tcase_add_loop_test(tests, snapshot_call_that_returns_an_error_is_a_warning, 0, 2);
+    tcase_add_loop_test(tests, snapshot_that_contradicts_the_log_does_not_come_into_force, CLUSTER_FORGES_MEMBERS,
+                        CLUSTER_FORGES_LATER_INDEX + 1);
     tcase_add_test(tests, verifier_that_is_killed_causes_no_pause);
     tcase_add_test(tests, leader_without_a_hash_relies_on_the_equal_snapshot_of_a_follower);
     tcase_add_test(tests, machine_that_forgets_to_freeze_is_tried_with_its_stored_snapshot);
