@@ -128,6 +128,7 @@ static void machine_process_load(struct channel_board *board, const char *direct
     snprintf(name, sizeof name, "%.12s", version_hex(&setup->file).text);
     int rc = version_file_read(disk_posix(), directory, &setup->file, &file);
     if (rc != 0) machine_process_fail(board, CAUSE_FILE, rc, name);
+    if (!setup->is_unconfined) confinement_guard_pipes();
     if (!setup->is_unconfined && (rc = confinement_enter(why, sizeof why)) != 0)
         machine_process_fail(board, CAUSE_PROCESS, rc, why);
     (void)atexit(machine_process_confess); /* only now, because a confined process runs no earlier handler */

@@ -11,13 +11,17 @@
 #include <fcntl.h>
 #include <linux/capability.h>
 #include <linux/landlock.h>
+#include <linux/magic.h>
 #include <sched.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
+#include <sys/vfs.h>
+#include <time.h>
 #include <unistd.h>
 
 #include <seccomp.h>
@@ -74,6 +78,9 @@ static void environment_erase(void)
         char *equals = strchr(*variable, '=');
         if (!is_kept && equals != NULL) explicit_bzero(equals + 1, strlen(equals + 1));
     }
+    /* Without TZ, local time would follow /etc/localtime, which differs between members. */
+    (void)setenv("TZ", "UTC", 1);
+    tzset();
 }
 
 /* --- Landlock --- */
@@ -81,10 +88,10 @@ static void environment_erase(void)
 /* Returns 0 or an errno. */
 static int landlock_enter(void)
 {
-    /* The loader's files; the process itself, for backtraces; and the limits of memory (X11). */
-    static const char *const readable[] = {"/proc/self",    "/proc/self/exe", "/etc/ld.so.cache", "/lib",
-                                           "/lib64",        "/usr/lib",       "/usr/lib64",       "/usr/local/lib",
-                                           "/proc/meminfo", "/sys/fs/cgroup"};
+    /* The loader's files; the process itself, for backtraces; the limits of memory (X11); and the time zones. */
+    static const char *const readable[] = {"/proc/self",    "/proc/self/exe", "/etc/ld.so.cache",   "/lib",
+                                           "/lib64",        "/usr/lib",       "/usr/lib64",         "/usr/local/lib",
+                                           "/proc/meminfo", "/sys/fs/cgroup", "/usr/share/zoneinfo"};
     const uint64_t all = 2 * LANDLOCK_ACCESS_FS_MAKE_SYM - 1;
     const uint64_t for_core_dumps =
         LANDLOCK_ACCESS_FS_WRITE_FILE | LANDLOCK_ACCESS_FS_MAKE_REG | LANDLOCK_ACCESS_FS_REMOVE_FILE;
@@ -103,6 +110,13 @@ static int landlock_enter(void)
     int error = syscall(SYS_landlock_restrict_self, ruleset, 0) == 0 ? 0 : errno;
     (void)close(ruleset);
     return error;
+}
+
+void confinement_guard_pipes(void)
+{
+    struct statfs about;
+    for (int fd = STDOUT_FILENO; fd <= STDERR_FILENO; fd++) /* fails for another user's pipe, which is closed to us */
+        if (fstatfs(fd, &about) == 0 && about.f_type == PIPEFS_MAGIC) (void)fchmod(fd, S_IWUSR);
 }
 
 /* --- seccomp --- */

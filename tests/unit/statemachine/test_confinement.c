@@ -7,6 +7,7 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/ioctl.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
@@ -52,7 +53,8 @@ static bool landlock_hide(void)
            confinement_available() == CONFINEMENT_NO_LANDLOCK;
 }
 
-/* Run `attempts` in a confined child whose standard error is the key's file. It returns the line of its failure, or 0. */
+/* Run `attempts` in a confined child whose standard output is a pipe, and whose standard error is the key's file. It
+ * returns the line of its failure, or 0. */
 static void confined_run(int (*attempts)(void), bool hides_landlock)
 {
     int *line = mmap(NULL, sizeof *line, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0), status;
@@ -61,6 +63,9 @@ static void confined_run(int (*attempts)(void), bool hides_landlock)
     pid_t child = fork();
     if (child == 0) {
         char why[256];
+        int output[2];
+        if (pipe(output) != 0 || dup2(output[1], STDOUT_FILENO) < 0) _exit(1);
+        confinement_guard_pipes();
         if (setenv("PASSWORD", "x", 1) != 0 || setenv("MACHINE_COLOUR", "red", 1) != 0) _exit(1);
         if (dup2(open(key, O_RDWR), STDERR_FILENO) < 0 || (hides_landlock && !landlock_hide())) _exit(1);
         if (confinement_enter(why, sizeof why) == 0) *line = attempts();
@@ -150,6 +155,19 @@ START_TEST(a_machine_reads_no_secret_unless_the_lack_of_landlock_is_reported)
 }
 END_TEST
 
+static int read_output(void)
+{
+    FAILS(open("/proc/self/fd/1", O_RDONLY | O_NONBLOCK), EACCES);
+    HOLDS(write(STDOUT_FILENO, "s", 1) == 1);
+    return 0;
+}
+
+START_TEST(a_machine_does_not_read_the_pipe_of_the_node_s_output)
+{
+    confined_run(read_output, false);
+}
+END_TEST
+
 static int do_work(void)
 {
     struct rlimit limit;
@@ -160,6 +178,8 @@ static int do_work(void)
     HOLDS(signal(SIGUSR1, SIG_IGN) != SIG_ERR && raise(SIGUSR1) == 0);
     HOLDS(write(STDERR_FILENO, "s", 1) == 1);
     HOLDS(*getenv("MACHINE_COLOUR") == 'r');
+    HOLDS(open("/usr/share/zoneinfo/Asia/Tokyo", O_RDONLY) >= 0 || errno == ENOENT);
+    HOLDS(getenv("TZ") != NULL && strcmp(getenv("TZ"), "UTC") == 0);
     return 0;
 }
 
@@ -174,6 +194,7 @@ static void add(TCase *tests)
     tcase_add_unchecked_fixture(tests, key_make, key_remove);
     tcase_add_loop_test(tests, a_machine_changes_no_file_and_reaches_no_process_even_without_landlock, 0, 2);
     tcase_add_test(tests, a_machine_reads_no_secret_unless_the_lack_of_landlock_is_reported);
+    tcase_add_test(tests, a_machine_does_not_read_the_pipe_of_the_node_s_output);
     tcase_add_test(tests, a_machine_keeps_what_it_needs);
 }
 
