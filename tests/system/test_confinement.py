@@ -38,6 +38,7 @@ class Reach(MachineCase):
         status = lambda: " ".join(self.lockstep("status", to=confined.client_endpoint).split())
         self.nodes.settled()
         self.wait(lambda: "The machine is not confined, because runner.confinement is off on n2." in status())
+        self.assertIn("The machine is not confined, because runner.confinement is off on n2.", self.json("status")["notes"])
         self.assertEqual("because Landlock is missing or forbidden on n1." in status(), not HAS_LANDLOCK)
 
     def test_commands_confine_a_file_that_they_only_look_at(self):

@@ -146,7 +146,10 @@ class Views(PageCase):
         self.assertEqual(self.see_problem(cluster.nodes[4], SILENT[0], "five-long-names").links, pages[1:])
 
     def test_a_single_idle_node_works_normally(self):
-        self.open(self.cluster(name="notes", nodes=1).start().leader())
+        cluster = self.cluster(name="notes", nodes=1)
+        cluster["n1"].environment.update(LOCKSTEP_RUNNER_CONFINEMENT="off")
+        self.open(cluster.start().leader())
+        self.see(lambda view: "runner.confinement is off on n1." in view.text)
         self.see(lambda view: view.seconds > 2 and view.captions[0] == "Commands per second 0")
         self.assertEqual(self.see_health("one-idle-node").nodes["n1"][:3], ["leader", "up to date", "only copy"])
 
