@@ -3,6 +3,9 @@
 #include "base/fds.h"
 
 #include <errno.h>
+#include <fcntl.h>
+#include <stdint.h>
+#include <stdlib.h>
 #include <stdbool.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -102,9 +105,33 @@ ssize_t fds_receive(int socket, void *to, size_t room, int *ret_fds, unsigned fd
     return no_descriptor ? LOCKSTEP_ENOMEM : LOCKSTEP_EPROTO;
 }
 
+/* The number after `skipped` other numbers at the beginning of a file. */
+static unsigned long file_number_read(const char *path, unsigned skipped, unsigned long otherwise)
+{
+    char text[64] = "", *at = text;
+    int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0) return otherwise;
+    ssize_t got = read(fd, text, sizeof text - 1);
+    (void)close(fd);
+    for (; skipped > 0; skipped--) (void)strtoul(at, &at, 10);
+    return got > 0 ? strtoul(at, NULL, 10) : otherwise;
+}
+
+bool fds_user_is_known(uid_t user)
+{
+    enum { OVERFLOW_UID_DEFAULT = 65534 };
+    return user != file_number_read("/proc/sys/kernel/overflowuid", 0, OVERFLOW_UID_DEFAULT) ||
+           file_number_read("/proc/self/uid_map", 2, 0) == UINT32_MAX; /* the first range has all users */
+}
+
+bool fds_peer_read(int socket, struct ucred *ret)
+{
+    socklen_t bytes = sizeof *ret;
+    return getsockopt(socket, SOL_SOCKET, SO_PEERCRED, ret, &bytes) == 0 && fds_user_is_known(ret->uid);
+}
+
 bool fds_is_same_user(int socket)
 {
-    struct ucred user;
-    socklen_t bytes = sizeof user;
-    return getsockopt(socket, SOL_SOCKET, SO_PEERCRED, &user, &bytes) == 0 && user.uid == geteuid();
+    struct ucred peer;
+    return fds_peer_read(socket, &peer) && peer.uid == geteuid();
 }

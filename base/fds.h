@@ -31,6 +31,12 @@ int fds_send(int socket, const void *bytes, size_t count, const int *fds, unsign
  *          EIO           any other error */
 ssize_t fds_receive(int socket, void *to, size_t room, int *ret_fds, unsigned fd_count);
 
+/* Whether this id, as the kernel reports it, names one user. In a user namespace, all unmapped users have the same id,
+ * usually 65534. Reads /proc. Source: user_namespaces(7). */
+bool fds_user_is_known(uid_t user);
+/* The process at the other end (SO_PEERCRED). false: its user is not known. */
+struct ucred;
+bool fds_peer_read(int socket, struct ucred *ret);
 /* Whether the process at the other end runs as the same effective user as this process (SO_PEERCRED). Only such a
  * process may read the log, or is trusted to provide a log. */
 bool fds_is_same_user(int socket);

@@ -16,7 +16,8 @@
 int client_call(struct lockstep_client *client, enum rpc rpc, const uint8_t *request, size_t request_bytes,
                 lockstep_result_callback *callback, void *context);
 
-/* U8: from now on, dial the nodes that this user runs on this computer by their Unix sockets, and other nodes by TCP. */
+/* U8: from now on, dial the nodes that this user runs on this computer by their Unix sockets, and other nodes by TCP.
+ * For root in a client without TLS, that user is the owner of the node's TCP port. */
 void client_prefer_own_sockets(struct lockstep_client *client, uid_t user);
 
 /* Add a member's address, to be used when the listed endpoints fail. A bad address is ignored. */

@@ -248,7 +248,8 @@ static void greet(struct endpoint *endpoint, uint64_t now_ns)
 void client_prefer_own_sockets(struct lockstep_client *client, uid_t user)
 {
     client->prefers_own_sockets = true;
-    client->own_user = user;
+    /* Plain text believes the owner of the TCP port anyway. TLS does not, so there the node must name its user. */
+    client->own_user = user == 0 && client->identity.context == NULL ? OWN_SOCKET_PORT_OWNER : user;
 }
 
 static bool connect_to_own_socket(struct endpoint *endpoint, const struct addrinfo *list)

@@ -12,6 +12,9 @@
  * Returns the descriptor, non-blocking and close-on-exec; or -1 with errno. */
 int own_socket_bind(int tcp_socket);
 
+/* As `user`: the user who listens on the TCP port, or the caller's user if the kernel does not tell. */
+#define OWN_SOCKET_PORT_OWNER ((uid_t)-1)
+
 /* Connect to the node that a TCP connection to this address would reach, if that node runs in this network namespace
  * as `user`. Returns the connected descriptor, non-blocking and close-on-exec; -1: there is no such node. */
 int own_socket_dial(const struct sockaddr *address, socklen_t address_bytes, uid_t user);

@@ -15,6 +15,7 @@
 
 #include <uv.h>
 
+#include "base/fds.h"
 #include "base/text.h"
 #include "base/volume.h"
 #include "lockstep/errors.h"
@@ -115,7 +116,7 @@ bool folder_is_own(const char *directory)
             (about.st_mode & (S_IWGRP | S_IWOTH)) != 0)
             return false;
     }
-    return true;
+    return fds_user_is_known(geteuid());
 }
 
 /* --- flushes --- */

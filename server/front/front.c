@@ -33,6 +33,7 @@
 #include <sys/param.h>
 #include <unistd.h>
 
+#include "base/fds.h"
 #include "base/text.h"
 #include "proto/own_socket.h"
 #include "server/front/front_internal.h"
@@ -618,12 +619,11 @@ static bool connection_accept_monitor(struct connection *connection, uv_stream_t
 static bool connection_accept_own(struct connection *connection, uv_stream_t *listener)
 {
     struct ucred client;
-    socklen_t bytes = sizeof client;
     uv_os_fd_t fd;
     connection->kind = CONNECTION_SNIFFING;
     if (uv_accept(listener, (uv_stream_t *)&connection->tcp) != 0 ||
-        uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0 ||
-        getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &client, &bytes) != 0 || (client.uid != geteuid() && client.uid != 0))
+        uv_fileno((uv_handle_t *)&connection->tcp, &fd) != 0 || !fds_peer_read(fd, &client) ||
+        (client.uid != geteuid() && client.uid != 0))
         return false;
     snprintf(connection->address, sizeof connection->address, "user %u, process %d", client.uid, client.pid);
     strcpy(connection->host, "unix");

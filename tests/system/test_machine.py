@@ -10,15 +10,17 @@ import re
 import resource
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
 import time
+import unittest.mock
 import urllib.request
 
 import grpc
 
-from harness import network, ports, process, settings
+from harness import network, ports, privileges, process, settings
 from harness import node as node_client
 from harness.api import CALL_SECONDS, pb, trailers
 from harness.case import Case, main, say
@@ -628,6 +630,43 @@ class Metrics(MachineCase):
         self.wait(lambda: follower.status_now().machine_version == "2" and entities_of(follower, "account") == 1)
         self.lockstep("propose", "account/1 save")  # the timer pays into a new vault
         self.wait(lambda: entities_of(follower, "vault") == 1)
+
+
+class OtherUsers(BankCase):
+    def test_root_reaches_the_node_of_another_user_and_no_socket_of_a_third(self):  # U8
+        privileges.require_root("to run a node as another user")
+        self.nodes = self.cluster(nodes=1, machine=str(self.first))
+        self.nodes.secure()
+        node = self.nodes["n1"]
+        node.environment.update(LOCKSTEP_LISTEN_CLIENT=f"0.0.0.0:{node.client_port}")
+        node.prefix += ("setpriv", "--reuid=54321", "--regid=54321", "--clear-groups")
+        program = shutil.copy(settings.PROGRAM, self.directory)  # that user may not reach the build
+        subprocess.run(["chown", "-R", "54321", self.directory], check=True)
+        third = self.enterContext(socket.socket(socket.AF_UNIX))
+        third.bind(f"\0lockstep/client/{node.client_endpoint}")  # a client tries this name before the node's
+        os.seteuid(54322)
+        try:
+            third.listen()
+        finally:
+            os.seteuid(0)
+        with unittest.mock.patch.object(settings, "PROGRAM", program):
+            node.start()
+        self.wait(lambda: process.run(self.command("machine", "store", self.second))[0] == 0)
+        for verb in ("try", "upgrade"):
+            self.lockstep("machine", verb, self.second)
+        self.assertEqual(self.enterContext(third.accept()[0]).recv(1), b"")
+
+    def test_a_node_with_the_id_of_all_unmapped_users_takes_no_code(self):  # U8
+        privileges.require_namespaces()
+        self.nodes = self.cluster(nodes=1, machine=str(self.first))
+        overflow = int(pathlib.Path("/proc/sys/kernel/overflowuid").read_text())
+        node = self.nodes["n1"]
+        node.prefix += ("unshare", f"--map-user={overflow}")
+        self.nodes.start().settled()
+        with socket.socket(socket.AF_UNIX) as own, contextlib.suppress(ConnectionError):
+            own.connect(f"\0lockstep/client/{node.client_endpoint}")
+            own.sendall(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            self.assertEqual(own.recv(1), b"")
 
 
 class OtherComputers(BankCase):
