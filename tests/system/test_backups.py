@@ -150,6 +150,8 @@ class Continuous(BackupCase):
         self.assertNotIn("gap", self.said.read_text())
         self.assertIn("every byte was checked", self.lockstep("backup", "verify", self.folder, "--restore"))
 
+        cluster.sections["raft"].update(election_timeout="1s")  # a restored node waits for its first election
+        cluster.write_config()
         end, applied = self.reached(), [command for command in load.commands if command.outcome == APPLIED]
         lost = [command.ended for command in applied if command.position > end]
         say(f"{len(applied)} commands; the backup lacks the last {len(lost)}, of {max(lost, default=0) - min(lost, default=0):.2f} s")
