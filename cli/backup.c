@@ -195,6 +195,8 @@ static int backup_open_input(const struct cli *cli, const char *path, struct bac
 {
     int rc = backup_plan_open(plan, disk_posix(), path, until, why, BACKUP_WHY_BYTES);
     if (rc == 0 && plan->avoided[0] != 0) cli_complain(cli->command->name, plan->avoided, "an older base is used");
+    for (char *rest = plan->doubts, *line; rc == 0 && (line = strsep(&rest, "\n"))[0] != 0;)
+        cli_complain(cli->command->name, line, NULL);
     return rc;
 }
 
@@ -226,6 +228,23 @@ static void backup_replay_show(struct json *json, const struct backup_head *head
            hash[0] != 0 ? "; final hash() " : "", hash);
 }
 
+/* Check the folders of all incarnations, or the one folder that was named. */
+static int backup_verify_folders(const char *path, char why[BACKUP_WHY_BYTES])
+{
+    struct buffer folders;
+    int rc = archive_folders(disk_posix(), path, &folders, why, BACKUP_WHY_BYTES);
+    for (size_t i = 0, count = ARCHIVE_COUNT(struct archive_folder, folders); rc == 0 && (i < count || i == 0); i++) {
+        struct archive archive;
+        archive_open(&archive, disk_posix(),
+                     count > 0 ? ARCHIVE_ITEMS(struct archive_folder, folders)[i].path.text : path);
+        rc = archive_load(&archive, why, BACKUP_WHY_BYTES);
+        if (rc == 0) rc = archive_verify(&archive, why, BACKUP_WHY_BYTES);
+        archive_close(&archive);
+    }
+    buffer_close(&folders);
+    return rc;
+}
+
 static int backup_verify_run(struct cli *cli)
 {
     static struct backup_plan plan;
@@ -240,8 +259,7 @@ static int backup_verify_run(struct cli *cli)
     const char *path = cli->words[0], *input = backup_input_path(cli);
     if (input == NULL) return EXIT_FAILED;
     int rc = backup_open_input(cli, input, until, &plan, why);
-    if (rc == 0 && plan.is_folder && until.kind == BACKUP_UNTIL_END)
-        rc = archive_verify(&plan.archive, why, sizeof why);
+    if (rc == 0 && plan.is_folder && until.kind == BACKUP_UNTIL_END) rc = backup_verify_folders(path, why);
     if (rc == 0 && restores) rc = backup_replay(&plan, patience_ns, &replay, why, sizeof why);
     backup_plan_close(&plan);
     if (rc != 0) {
@@ -259,7 +277,8 @@ static int backup_verify_run(struct cli *cli)
     struct json json = json_to(stdout);
     if (cli->json) json_object(&json, NULL);
     backup_summary_show(cli, &json, plan.is_folder ? plan.archive.folder.text : path, &plan.summary);
-    if (!cli->json) printf("whole     every byte was checked\n");
+    if (!cli->json)
+        printf("whole     every byte %swas checked\n", until.kind != BACKUP_UNTIL_END ? "that is needed " : "");
     if (restores)
         backup_replay_show(cli->json ? &json : NULL, &plan.summary.head, &replay);
     else if (!cli->json)

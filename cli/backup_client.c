@@ -65,19 +65,23 @@ static int link_ask(void *context, const struct backup_request *request, struct 
     message.checksum = request->checksum;
     message.age_ms = request->age_ms;
     if (request->part == BACKUP_FILE) message.sha256 = (ProtobufCBinaryData){sizeof id.sha256, id.sha256};
+    bool is_gone = false;
     for (uint32_t refusals = 0;;) {
         int rc = link_call(link, &message, why, why_room);
         if (rc != 0) return rc;
         const Lockstep__V1__BackupResponse *r = link->response;
         *ret =
             (struct backup_answer){r->cluster_id, r->index, r->total_bytes, r->chunk_bytes, r->data.data, r->data.len};
-        if (r->busy) {
+        /* A member of an earlier incarnation may still run. */
+        bool is_foreign = request->part != BACKUP_NEWEST && r->cluster_id != request->cluster_id;
+        is_gone |= r->gone && !is_foreign;
+        if (r->busy && !is_foreign) {
             link_say(link, "waiting", 0, 1, "for the member's new snapshot");
             (void)poll(NULL, 0, BUSY_PAUSE_MS);
-        } else if (!r->gone || r->cluster_id != request->cluster_id) {
+        } else if (!r->gone && !is_foreign) {
             return 0;
         } else if (++refusals >= client_endpoint_leave(link->client)) {
-            return LOCKSTEP_EGONE;
+            return is_gone ? LOCKSTEP_EGONE : 0;
         }
     }
 }

@@ -87,7 +87,8 @@ static bool follower_step(void *context)
     /* A wrong certificate or a missing permission is told at once. Later it may be a mistake that is soon mended. */
     bool is_refused = !f->has_begun && (rc == LOCKSTEP_EDENIED || rc == LOCKSTEP_EHANDSHAKE);
     f->has_begun |= rc == 0;
-    if (is_refused || rc == LOCKSTEP_EEXIST || rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EVERSION) f->final = rc;
+    if (is_refused || f->stops || rc == LOCKSTEP_EEXIST || rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_EVERSION)
+        f->final = rc;
     if (f->final == 0) follower_judge(f, false, rc, f->why);
     f->stops |= f->final != 0;
     return !f->stops;
@@ -161,7 +162,7 @@ const struct command command_backup_follow = {
         "Copies a base, which is a member's snapshot, and from then on the log. It goes on across failovers and its\n"
         "own restarts. If the members no longer have the next entries, it reports the gap and goes on with a new\n"
         "base. A file never changes once it has its name, so any tool can copy DIR. Needs the permission \"backup\".\n"
-        "It runs until SIGTERM or Ctrl-C, and then copies the log a last time.\n"
+        "It runs until SIGTERM or Ctrl-C, and then copies the log a last time; exit 0 means that this has worked.\n"
         "Exit: 5 DIR is in use or has another cluster's backup; 7 the cluster has lost entries that DIR has.\n\n"
         "  lockstep backup follow /backup --from 10.0.0.2:7401 --keep 30d\n",
     .talks = true,

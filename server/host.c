@@ -86,12 +86,14 @@ static void *host_thread_run(void *context)
 }
 
 /* Only the time at the start counts: the node itself knows of later backups. */
-static int64_t host_backup_s(const struct host_disk *data)
+static void host_read_backup_mark(const struct host_disk *data, struct node_host *facts)
 {
     char path[sizeof data->path + sizeof BACKUP_MARK];
     struct stat about;
     (void)snprintf(path, sizeof path, "%s/" BACKUP_MARK, data->path);
-    return stat(path, &about) == 0 ? about.st_mtime : 0;
+    if (stat(path, &about) != 0) return;
+    facts->backup_s = about.st_mtime;
+    facts->backup_is_continuous = about.st_size > 0;
 }
 
 int host_open(const struct node_options *options, struct host **ret)
@@ -103,7 +105,7 @@ int host_open(const struct node_options *options, struct host **ret)
     (void)snprintf(host->facts.version, sizeof host->facts.version, "%s", build_version);
     (void)snprintf(host->facts.commit, sizeof host->facts.commit, "%s", build_commit);
     host->facts.started_ns = host_clock_ns(CLOCK_REALTIME);
-    host->facts.backup_s = host_backup_s(&host->data);
+    host_read_backup_mark(&host->data, &host->facts);
     host->facts.memory_bytes_max = system_memory_bytes();
     host_look(host);
     park_open(&host->park);

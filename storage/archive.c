@@ -216,6 +216,7 @@ static int archive_base_load(struct archive *a, const char *name, struct archive
     a->disk->close(file);
     if (rc == 0) rc = backup_head_read(bytes, count, &head);
     if (rc == 0 && (head.snapshot.base.index != index || head.last != index)) rc = LOCKSTEP_ECORRUPT;
+    if (rc == LOCKSTEP_ECORRUPT) a->corrupt_base = MAX(a->corrupt_base, index + 1);
     return rc == 0 ? archive_base_add(a, &head) : rc;
 }
 
@@ -244,6 +245,7 @@ int archive_load(struct archive *a, char *why, size_t why_room)
         rc = archive_log_read(a, log, NULL, why, why_room);
         for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;)
             rc = archive_change_add(a, entry, &header);
+        if (rc == LOCKSTEP_ECORRUPT) a->corrupt_change = log->last;
         if (rc == LOCKSTEP_ECORRUPT || rc == LOCKSTEP_ENOTFOUND) rc = 0;
     }
     return rc == 0 ? 0 : archive_fail(rc, path.text, why, why_room);

@@ -56,7 +56,10 @@ struct archive {
     struct archive_path folder;
     /* Of struct archive_base, archive_log and archive_change, each in the order of the log. */
     struct buffer bases, logs, changes;
-    struct buffer strays;  /* names of unfinished files, and of bases without a readable head; each ends with a zero */
+    struct buffer strays; /* names of unfinished files, and of bases without a readable head; each ends with a zero */
+    /* Indexes after the newest base without a readable head, and at the end of the newest corrupt log file with a change;
+     * 0 = there is no such file. */
+    raft_index corrupt_base, corrupt_change;
     struct buffer entries; /* of the log file that was read last, or is written next */
 };
 

@@ -30,7 +30,8 @@
 
 enum { BACKUP_SNAPSHOT_PIECE_BYTES_MAX = SNAPSHOT_PIECE_BYTES_MAX };
 
-/* An empty file in a data directory, as old as the newest backup that was made at this node. It is only shown. */
+/* A file in a data directory, as old as the newest backup that was made at this node; empty unless that backup is
+ * continuous. It is only shown. */
 #define BACKUP_MARK "backed-up"
 
 struct backup_head {

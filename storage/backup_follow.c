@@ -179,10 +179,12 @@ static int follow_attach(struct backup_follow *f)
     bool is_new = true;
     f->folder.cluster_id = 0;
     int rc = archive_folders(o->disk, o->directory, &folders, why, why_room);
-    for (size_t i = 0; is_new && i < ARCHIVE_COUNT(struct archive_folder, folders); i++) {
-        const struct archive_folder *known = &ARCHIVE_ITEMS(struct archive_folder, folders)[i];
-        is_new = known->cluster_id != f->fetch.cluster_id;
-        folder = archive_folder_of(o->directory, known->number + is_new, f->fetch.cluster_id);
+    /* A restore takes the last folder. So an incarnation that comes back after another one gets a new folder, too. */
+    if (buffer_count(&folders) > 0) {
+        const struct archive_folder *last =
+            &ARCHIVE_ITEMS(struct archive_folder, folders)[ARCHIVE_COUNT(struct archive_folder, folders) - 1];
+        is_new = last->cluster_id != f->fetch.cluster_id;
+        folder = archive_folder_of(o->directory, last->number + is_new, f->fetch.cluster_id);
     }
     if (rc == 0 && is_new) rc = backup_fetch_head(&f->fetch, 0, &head);
     if (rc == 0 && is_new) rc = follow_check_owner(f, &folders, &head);
@@ -237,11 +239,16 @@ static int follow_write_log(struct backup_follow *f)
     buffer_clear(&a->entries);
     int rc = backup_fetch_entries(&f->fetch, &cursor, f->fetch.newest, ARCHIVE_LOG_BYTES, &a->entries);
     if (buffer_count(&a->entries) == 0) return rc;
-    rc =
-        0; /* what has come is stored even if the cluster has failed meanwhile; the next request meets the error again */
-    for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;)
+    /* The entries before an error are stored, and the next request meets the error again. */
+    size_t whole = 0;
+    for (size_t at = 0; (entry = archive_entry_next(a, &at, &header)) != NULL; whole = at) {
         rc = follow_store_version(f, entry, &header);
-    if (rc == 0) rc = archive_log_write(a, f->fetch.why, f->fetch.why_room);
+        if (rc != 0) break;
+        cursor = block_base_after(&header);
+    }
+    if (whole == 0) return rc;
+    buffer_truncate(&a->entries, whole);
+    rc = archive_log_write(a, f->fetch.why, f->fetch.why_room);
     if (rc == LOCKSTEP_EEXIST) { /* the file of an earlier attempt has stayed */
         f->folder.cluster_id = 0;
         rc = LOCKSTEP_EIO;
@@ -262,7 +269,7 @@ static int follow_leap(struct backup_follow *f)
     follow_begin_after(f, &head);
     if (f->cursor.next_position > lost)
         follow_tell(f, FOLLOW_GAP,
-                    "gap: the members no longer keep the log from position %" PRIu64
+                    "gap: the members no longer have the log, or a version that applies it, from position %" PRIu64
                     " on; the backup goes on with a new "
                     "base at position %" PRIu64 ", and no point between the two can be restored",
                     lost, f->cursor.next_position - 1);
@@ -338,7 +345,7 @@ static void follow_find_expired(struct backup_follow *f)
 {
     const struct backup_client *client = f->options.for_log;
     uint64_t now_ns = MIN(client->wall_ns(client->context), f->cursor.time_ns);
-    if (now_ns < f->options.keep_ns || follow_base(f) == NULL) return;
+    if (now_ns < f->options.keep_ns) return;
     for (size_t i = ARCHIVE_COUNT(struct archive_base, f->archive.bases); i-- > 0;) {
         const struct archive_base base = ARCHIVE_ITEMS(struct archive_base, f->archive.bases)[i];
         struct buffer folders;
@@ -399,6 +406,10 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_room)
         count > 0 ? ARCHIVE_ITEMS(struct archive_base, f->archive.bases)[count - 1].snapshot.index + 1 : 0;
     bool has_base = base != NULL;
     int rc = follow_fetch_base(f, MAX(newer, f->unbroken), why, why_room);
-    if (rc != 0 && has_base) f->base_again_ns = now_ns + MIN(SNAPSHOT_WAIT_NS, o->base_every_ns);
+    uint64_t ended_ns = o->for_bases->now_ns(o->for_bases->context);
+    /* A base that cannot be stored must leave disk and members to the log for most of the time. */
+    if (rc != 0)
+        f->base_again_ns =
+            ended_ns + MAX(2 * (ended_ns - now_ns), has_base ? MIN(SNAPSHOT_WAIT_NS, o->base_every_ns) : 0);
     return rc == LOCKSTEP_EGONE && has_base ? 0 : rc;
 }

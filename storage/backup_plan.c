@@ -132,6 +132,9 @@ static int plan_give_change(struct plan_reading *r, const struct archive_change 
         record->active_index = base->index + 1;
         record->active_from = change->active_from;
     }
+    if (!configuration_valid(&next))
+        return text_fail(LOCKSTEP_ECORRUPT, r->why, r->why_room,
+                         "%s: has an impossible machine change; take another backup", r->plan->archive.folder.text);
     struct block_header header = {.bytes = BLOCK_HEADER_BYTES + configuration_write(&next, entry + BLOCK_HEADER_BYTES),
                                   .type = BLOCK_CONFIGURATION,
                                   .index = base->index + 1,
@@ -183,7 +186,11 @@ static int plan_give_all(struct plan_reading *r)
     const struct log_point end = {summary->base.index, summary->base.next_position - 1};
     for (size_t i = 0; rc == 0 && i < ARCHIVE_COUNT(struct archive_change, plan->archive.changes); i++) {
         const struct archive_change *change = &ARCHIVE_ITEMS(struct archive_change, plan->archive.changes)[i];
-        if (change->is.index > end.index && log_point_compare(change->is.at, end) <= 0)
+        /* U6: an upgrade of a machine without snapshots counts from the log's beginning, but has changed no answer. So it
+         * is undone, if the backup has the old version. */
+        bool is_undone = plan->is_folder && change->is.kind == DECISION_VERSION &&
+                         log_point_compare(change->is.at, (struct log_point){1, 0}) == 0;
+        if (change->is.index > end.index && log_point_compare(change->is.at, end) <= 0 && !is_undone)
             rc = plan_give_change(r, change);
     }
     for (unsigned i = 0; rc == 0 && i < summary->versions.count; i++)
@@ -254,10 +261,11 @@ static int plan_load_folder(struct backup_plan *plan, const struct disk *disk, c
                      left > 0 ? ARCHIVE_ITEMS(struct archive_folder, *folders)[--left].path.text : path);
         int rc = archive_load(&plan->archive, why, why_room);
         if (rc != 0 || buffer_count(&plan->archive.bases) > 0) return rc;
-        if (left > 0 && buffer_count(&plan->archive.logs) > 0)
-            return text_fail(LOCKSTEP_EGONE, why, why_room,
-                             "%s: the newest incarnation has no base; name the folder of an earlier one: " PLAN_ADVICE,
-                             plan->archive.folder.text);
+        if (left > 0 && (buffer_count(&plan->archive.logs) > 0 || plan->archive.corrupt_base != 0))
+            return text_fail(
+                LOCKSTEP_EGONE, why, why_room,
+                "%s: the newest incarnation has no good base; name the folder of an earlier one: " PLAN_ADVICE,
+                plan->archive.folder.text);
     } while (left > 0);
     return text_fail(LOCKSTEP_ENOTFOUND, why, why_room,
                      "%s: has no complete base; name a folder that `lockstep backup follow` has written", path);
@@ -274,6 +282,7 @@ static int plan_find_end(struct backup_plan *plan, struct backup_until until, ch
         const struct block_base *snapshot = &ARCHIVE_ITEMS(struct archive_base, a->bases)[i].snapshot;
         plan_scan_point(&scan, snapshot->index, snapshot->time_ns);
     }
+    if (a->corrupt_base != 0) scan.last = MAX(scan.last, a->corrupt_base - 1);
     if (rc == 0) rc = plan_scan_logs(&scan, until.kind == BACKUP_UNTIL_TIME, why, why_room);
     plan->end = (struct log_point){scan.last, UINT64_MAX};
     if (until.kind == BACKUP_UNTIL_POSITION)
@@ -281,6 +290,10 @@ static int plan_find_end(struct backup_plan *plan, struct backup_until until, ch
     if (rc != 0 || until.kind != BACKUP_UNTIL_TIME) return rc;
     plan->end.index = scan.timely;
     bool is_in_gap = plan->is_folder && scan.timely < scan.last && archive_log_find(a, scan.timely + 1) == NULL;
+    if (scan.timely == scan.last)
+        text_append(
+            plan->doubts, sizeof plan->doubts,
+            "the backup has nothing after that time; if the cluster was not idle, the backup had stopped earlier\n");
     if (scan.timely != 0 && !is_in_gap) return 0;
     return text_fail(LOCKSTEP_EGONE, why, why_room, "%s: that time is %s the backup; " PLAN_ADVICE, a->folder.text,
                      scan.timely != 0 ? "in a gap of" : "before the beginning of");
@@ -305,6 +318,28 @@ static int plan_choose_base(struct backup_plan *plan, bool is_strict, char *why,
     return rc;
 }
 
+static void plan_find_doubts(struct backup_plan *plan, struct backup_until until)
+{
+    const struct machine_record *record = &plan->summary.configuration.configuration.machine;
+    if (plan->archive.corrupt_base > plan->summary.head.snapshot.base.index + 1 &&
+        plan->archive.corrupt_base - 1 <= plan->summary.base.index)
+        snprintf(plan->avoided, sizeof plan->avoided, "%s: is corrupt",
+                 archive_base_path(&plan->archive, plan->archive.corrupt_base - 1).text);
+    if (plan->archive.corrupt_change > plan->summary.base.index)
+        text_append(plan->doubts, sizeof plan->doubts,
+                    "a later log file with a skip or an upgrade is corrupt; if the restored machine is halted at a "
+                    "command, skip it again\n");
+    bool is_in_base =
+        until.kind == BACKUP_UNTIL_POSITION && record->active_index != 0 && record->active_from > until.value;
+    bool is_from_start = until.kind != BACKUP_UNTIL_END && !plan->is_folder &&
+                         record->active_index == plan->summary.base.index && record->active_from == 1;
+    if (is_in_base || is_from_start)
+        text_append(plan->doubts, sizeof plan->doubts,
+                    "the backup has that point only with version %s of the machine, which came later; `lockstep "
+                    "machine upgrade` can go back\n",
+                    record->active.text);
+}
+
 int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const char *path, struct backup_until until,
                      char *why, size_t why_room)
 {
@@ -319,6 +354,7 @@ int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const ch
     snprintf(why, why_room, "%s: that point is before the beginning of the backup; " PLAN_ADVICE, path);
     rc = plan_choose_base(plan, true, why, why_room);
     if (rc != 0 && until.kind == BACKUP_UNTIL_POSITION) rc = plan_choose_base(plan, false, why, why_room);
+    if (rc == 0) plan_find_doubts(plan, until);
     if (rc == LOCKSTEP_EGONE && plan->avoided[0] != 0)
         return text_fail(LOCKSTEP_ECORRUPT, why, why_room, "%s", plan->avoided);
     return rc == LOCKSTEP_ENOTFOUND ? LOCKSTEP_EGONE : rc;

@@ -20,8 +20,9 @@ struct backup_plan {
     struct archive_path base;      /* the file with the snapshot */
     bool is_folder;
     char avoided[STORAGE_PATH_BYTES_MAX + 512]; /* why a newer base is not used; "" = there is no such reason */
-    uint64_t offset;                            /* after an error in the file `base`: the place */
-    struct log_point end;                       /* the last entry and the last command; UINT64_MAX = no limit */
+    char doubts[1024];    /* lines "problem; advice" about what may differ from what the user has asked for */
+    uint64_t offset;      /* after an error in the file `base`: the place */
+    struct log_point end; /* the last entry and the last command; UINT64_MAX = no limit */
 };
 
 /* Choose the base, and check every byte that is needed. backup_plan_close() must follow, also after an error.

@@ -33,6 +33,8 @@ enum {
 #define BACKUP_SPARE_NS      (3600000 * NODE_MS) /* BK6: after a lack of space, no more log is kept for so long */
 #define BACKUP_MARK_NS       (60000 * NODE_MS)
 
+enum backup_mark { MARK_NONE, MARK_SINGLE, MARK_CONTINUOUS };
+
 struct backup_job {
     struct backup_request request;
     uint64_t tag, number, due_ns;
@@ -54,7 +56,7 @@ struct node_backups {
     struct backup_head head;
     uint8_t *buffer; /* allocated at the first request */
     uint64_t hold_until_ns, keep_until_ns, spare_until_ns, mark_again_ns;
-    _Atomic bool mark_is_due;
+    _Atomic int mark_due; /* enum backup_mark */
     bool has_read_mark;
     struct backup_age own[2], known[2]; /* any backup; a continuous backup */
 };
@@ -105,7 +107,7 @@ static void backups_done(struct node *node, const struct backup_request *request
     backups_note(node, request->age_ms, request->is_continuous);
     if (request->is_continuous && node->now_ns < b->mark_again_ns) return;
     b->mark_again_ns = node->now_ns + BACKUP_MARK_NS;
-    b->mark_is_due = true;
+    b->mark_due = request->is_continuous ? MARK_CONTINUOUS : MARK_SINGLE;
     node_wake(node, NODE_CONTROL);
 }
 
@@ -115,18 +117,20 @@ static void backups_read_mark(struct node *node)
     if (node->backups->has_read_mark || made_s <= 0) return;
     uint64_t now_ms = node->env.wall_ns(node->env.context) / NODE_MS;
     node->backups->has_read_mark = true;
-    if ((uint64_t)made_s <= now_ms / 1000) backups_note(node, now_ms - (uint64_t)made_s * 1000, false);
+    if ((uint64_t)made_s <= now_ms / 1000)
+        backups_note(node, now_ms - (uint64_t)made_s * 1000, node_host_of(node)->backup_is_continuous);
 }
 
 /* Thread: control. The mark is only shown, so it needs no flush, and an error does not matter. */
-static void backups_write_mark(const struct node *node)
+static void backups_write_mark(const struct node *node, enum backup_mark mark)
 {
     const struct disk *disk = node->options.disk;
     struct disk_file *file = NULL;
     char path[STORAGE_PATH_BYTES_MAX];
     if (storage_path(path, node->options.data_directory, BACKUP_MARK) != 0) return;
     (void)disk->unlink(disk->context, path);
-    (void)disk->open(disk->context, path, DISK_CREATE | DISK_EXCLUSIVE, &file);
+    if (disk->open(disk->context, path, DISK_CREATE | DISK_EXCLUSIVE, &file) == 0 && mark == MARK_CONTINUOUS)
+        (void)disk->pwritev(file, &(struct iovec){(char[]){'\n'}, 1}, 1, 0);
     disk->close(file);
 }
 
@@ -218,7 +222,8 @@ static void backups_control_work(struct node *node)
         [BACKUP_FILE] = backup_read_version,
     };
     struct node_backups *b = node->backups;
-    if (atomic_exchange(&b->mark_is_due, false)) backups_write_mark(node);
+    int mark = atomic_exchange(&b->mark_due, MARK_NONE);
+    if (mark != MARK_NONE) backups_write_mark(node, (enum backup_mark)mark);
     /* acquire and release: pair with those in backups_turn() */
     if (atomic_load_explicit(&b->state, memory_order_acquire) != NODE_LOAD_READING) return;
     int rc = readers[b->job.request.part](node, &b->job, b->buffer);

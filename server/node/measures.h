@@ -28,6 +28,7 @@ struct node_host {
     uint32_t connections, connections_max;       /* of clients */
     uint32_t descriptors, descriptors_max;
     int64_t backup_s; /* when the newest backup was made at this node, before this process began */
+    bool backup_is_continuous;
     uint64_t log_lines_dropped;
     struct setting_digests settings;
     char refused[NODE_RELOADS][NODE_WARNING_BYTES]; /* a line for node_warn() while a reload is refused */

@@ -140,13 +140,17 @@ class Continuous(BackupCase):
                 if number % 2 == 1:
                     process.end(follower)
                     follower = self.follow(cluster, "--base-every", "1s")
+                    self.wait(lambda: self.said.read_text().count("copying the log") > number, "the backup goes on")
+                    follower.send_signal(signal.SIGTERM)
+                    self.assertEqual(follower.wait(settings.patience(60)), 0)
+                    follower = self.follow(cluster, "--base-every", "1s")
             self.assertIn("The continuous backup is ", self.lockstep("status", "--to", ",".join(cluster.endpoints())))
             time.sleep(self.random.uniform(0, 1))
             load.wait_in_flight()
             for node in cluster.nodes:
                 node.kill()
         follower.send_signal(signal.SIGTERM)
-        self.assertEqual(follower.wait(settings.patience(60)), 0)
+        self.assertIn(follower.wait(settings.patience(60)), (3, 4), "the last copy has failed")
         self.assertNotIn("gap", self.said.read_text())
         self.assertIn("every byte was checked", self.lockstep("backup", "verify", self.folder, "--restore"))
 

@@ -500,6 +500,67 @@ START_TEST(a_corrupt_base_gives_way_and_a_corrupt_log_file_is_named)
 }
 END_TEST
 
+START_TEST(a_corrupt_file_that_a_restore_leaves_out_is_not_passed_over_in_silence)
+{
+    begin();
+    expect_ok(follow_round());
+    expect_ok(follow_round());
+    expect_done(upgrade(CLUSTER_V2));
+    expect_ok(follow_round());
+    struct archive *a = archive_now();
+    corrupt(archive_log_path(a, archive_log_find(a, plan.end.index)), 2);
+    expect_ok(plan_for("b", position(1)));
+    expect_words(plan.doubts, "a later log file with a skip or an upgrade is corrupt");
+
+    for (int i = 0; i < 2; i++) fill_log();
+    let_hold_end();
+    fill_log();
+    expect_ok(follow_round()); /* a gap, and a new base */
+    a = archive_now();
+    const struct archive_path base = plan.base;
+    const struct archive_log *after = archive_log_find(a, plan.summary.head.snapshot.base.index + 1);
+    if (after != NULL)
+        ck_assert_int_eq(sim_disk(disk)->unlink(sim_disk(disk)->context, archive_log_path(a, after).text), 0);
+    corrupt(base, 0);
+    ck_assert_int_ne(plan_for("b", the_end), 0);
+}
+END_TEST
+
+START_TEST(an_upgrade_from_the_beginning_of_the_log_is_undone)
+{
+    begin_with((struct cluster_options){.version = CLUSTER_V1_PLAIN});
+    expect_ok(follow_round());
+    expect_done(upgrade(CLUSTER_V1));
+    expect_healthy(CLUSTER_V1);
+    expect_ok(follow_round());
+    expect_ok(plan_for("b", position(1)));
+    ck_assert(
+        version_same(&plan.summary.versions.of[0].version.id, &cluster_version_file(cluster, CLUSTER_V1_PLAIN)->id));
+    expect_restored("b", the_end, last_position());
+}
+END_TEST
+
+START_TEST(a_full_disk_gets_space_from_expired_files_also_after_a_gap)
+{
+    options.base_every_ns = SECOND;
+    begin();
+    for (int i = 0; i < 4; i++) {
+        write_and_follow();
+        let_hold_end();
+    }
+    follow_stop();
+    fill_log();
+    options.keep_ns = SECOND;
+    sim_disk_capacity(disk, 1);
+    for (int i = 0; i < 2; i++) {
+        ck_assert_int_eq(follow_round(), LOCKSTEP_ENOSPC);
+        (void)backup_follow_tend(follow, why, sizeof why);
+    }
+    ck_assert_uint_eq(events[FOLLOW_GAP], 1);
+    ck_assert_uint_eq(ARCHIVE_COUNT(struct archive_base, archive_now()->bases), 1);
+}
+END_TEST
+
 static void go_on_meanwhile(const struct backup_request *request, bool for_bases)
 {
     struct random *random = cluster_random(cluster);
@@ -544,6 +605,8 @@ START_TEST(what_a_round_has_stored_survives_faults_of_members_and_of_the_backup_
     sim_disk_full_at(disk, SIM_DISK_FULL_NOWHERE);
     log_position last = last_position();
     expect_ok(follow_round());
+    let_hold_end();
+    expect_ok(follow_round());
     expect_ok(archive_verify(archive_now(), why, sizeof why));
     ck_assert_uint_eq(events[FOLLOW_GAP] + events[FOLLOW_CORRUPT], 0);
     expect_restored("b", the_end, last);
@@ -569,6 +632,9 @@ static void add(TCase *tests)
     tcase_add_test(tests, files_expire_by_both_clocks_and_the_kept_time_stays_whole);
     tcase_add_test(tests, each_incarnation_has_its_folder_and_another_cluster_is_refused);
     tcase_add_test(tests, a_corrupt_base_gives_way_and_a_corrupt_log_file_is_named);
+    tcase_add_test(tests, a_corrupt_file_that_a_restore_leaves_out_is_not_passed_over_in_silence);
+    tcase_add_test(tests, an_upgrade_from_the_beginning_of_the_log_is_undone);
+    tcase_add_test(tests, a_full_disk_gets_space_from_expired_files_also_after_a_gap);
     tcase_add_test(tests, what_a_round_has_stored_survives_faults_of_members_and_of_the_backup_host);
 }
 
