@@ -113,8 +113,8 @@ class TlsManifest(Case):
         words = [word.replace(container["volumeMounts"][0]["mountPath"], str(folder)) for word in container["args"]]
         variables = {variable["name"]: moved(variable["value"]) for variable in container["env"]}
         self.addCleanup(process.end, process.start([settings.PROGRAM, *words], folder / "backup.log", variables))
-        until(lambda: "position 1," in process.run([settings.PROGRAM, "backup", "verify", words[2]])[1], settings.patience(60),
-              "the backup has the command", pause=0.1)
+        verify = [settings.PROGRAM, "backup", "verify", words[2], "--until", "2"]  # position 1 opens the session
+        until(lambda: process.run(verify)[0] == 0, settings.patience(60), "the backup has the command", pause=0.1)
 
     def test_the_pods_know_each_other_and_follow_switched_links(self):
         folder, text = pathlib.Path(self.directory), self.by_kind["ConfigMap"]["data"]["lockstep.toml"]
