@@ -18,6 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/vfs.h>
@@ -89,9 +90,10 @@ static void environment_erase(void)
 static int landlock_enter(void)
 {
     /* The loader's files; the process itself, for backtraces; the limits of memory (X11); and the time zones. */
-    static const char *const readable[] = {"/proc/self",    "/proc/self/exe", "/etc/ld.so.cache",   "/lib",
-                                           "/lib64",        "/usr/lib",       "/usr/lib64",         "/usr/local/lib",
-                                           "/proc/meminfo", "/sys/fs/cgroup", "/usr/share/zoneinfo"};
+    static const char *const readable[] = {
+        "/etc/ld.so.cache",  "/lib",           "/lib64",          "/usr/lib",           "/usr/lib64",
+        "/usr/local/lib",    "/proc/self/exe", "/proc/self/maps", "/proc/self/statm",   "/proc/self/status",
+        "/proc/self/cgroup", "/proc/meminfo",  "/sys/fs/cgroup",  "/usr/share/zoneinfo"};
     const uint64_t all = 2 * LANDLOCK_ACCESS_FS_MAKE_SYM - 1;
     const uint64_t for_core_dumps =
         LANDLOCK_ACCESS_FS_WRITE_FILE | LANDLOCK_ACCESS_FS_MAKE_REG | LANDLOCK_ACCESS_FS_REMOVE_FILE;
@@ -104,8 +106,7 @@ static int landlock_enter(void)
         if (rule.parent_fd < 0) continue;
         (void)syscall(SYS_landlock_add_rule, ruleset, LANDLOCK_RULE_PATH_BENEATH, &rule, 0);
         /* /proc forgets an entry that nobody holds, and the rule would not match the entry's next inode. */
-        if (strcmp(readable[i], "/proc/self") != 0 && strcmp(readable[i], "/proc/meminfo") != 0)
-            (void)close(rule.parent_fd);
+        if (strncmp(readable[i], "/proc/", 6) != 0) (void)close(rule.parent_fd);
     }
     int error = syscall(SYS_landlock_restrict_self, ruleset, 0) == 0 ? 0 : errno;
     (void)close(ruleset);
@@ -219,6 +220,10 @@ int confinement_enter(char *why, size_t why_room)
 {
     struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
     const struct __user_cap_data_struct none[_LINUX_CAPABILITY_U32S_3] = {{0}};
+    struct rlimit core;
+    /* A core dump is a file, so the machine must not allow itself a larger one. */
+    if (getrlimit(RLIMIT_CORE, &core) == 0)
+        (void)setrlimit(RLIMIT_CORE, &(struct rlimit){core.rlim_cur, core.rlim_cur});
     environment_erase();
     (void)on_exit(confinement_exit, NULL);
     (void)syscall(SYS_capset, &header,

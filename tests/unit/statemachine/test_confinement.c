@@ -119,6 +119,7 @@ static int reach_out(void)
     FAILS(syscall(SYS_read, UINT64_C(1) << 32 | STDERR_FILENO, &byte, 1), EPERM);
     HOLDS(mmap(NULL, 1, PROT_READ, MAP_SHARED, STDERR_FILENO, 0) == MAP_FAILED);
     HOLDS(*getenv("PASSWORD") == 0);
+    HOLDS(getrlimit(RLIMIT_CORE, &limit) == 0 && limit.rlim_max == limit.rlim_cur);
     return 0;
 }
 
@@ -133,6 +134,7 @@ static int read_secrets(void)
     char path[96];
     FAILS(open(key, O_RDONLY), EACCES);
     FAILS(open(folder, O_RDONLY | O_DIRECTORY), EACCES);
+    FAILS(open("/proc/self/net/tcp", O_RDONLY), EACCES);
     FAILS(open("/proc/self/fd/2", O_RDONLY), EACCES);
     snprintf(path, sizeof path, "/proc/self/root%s", key);
     FAILS(open(path, O_RDONLY), EACCES);
