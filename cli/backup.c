@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -113,6 +114,15 @@ static int create_online(const struct cli *cli, const struct backup_target *targ
     return rc == 0 ? EXIT_OK : backup_link_fail(&link, rc, why);
 }
 
+static char unfinished_path[STORAGE_PATH_BYTES_MAX];
+
+static void create_on_signal(int number)
+{
+    unlink(unfinished_path);
+    signal(number, SIG_DFL);
+    raise(number);
+}
+
 static int create_run(struct cli *cli)
 {
     static struct backup_summary summary;
@@ -141,6 +151,11 @@ static int create_run(struct cli *cli)
             return cli_fail(cli, EXIT_FAILED, what, "name a file", "standard output cannot be used: %s",
                             strerror(errno));
     }
+    if (target.stream == NULL &&
+        snprintf(unfinished_path, sizeof unfinished_path, "%s.new", path) < (int)sizeof unfinished_path) {
+        signal(SIGINT, create_on_signal);
+        signal(SIGTERM, create_on_signal);
+    }
     int code = (is_offline ? create_offline : create_online)(cli, &target, &summary);
     if (target.stream != NULL && fclose(target.stream) != 0 && code == EXIT_OK)
         code = cli_fail(cli, EXIT_FAILED, what, "check the disk", "standard output cannot be written: %s",
@@ -163,7 +178,13 @@ static int backup_until_read(const struct cli *cli, int flag, struct backup_unti
     *ret = (struct backup_until){BACKUP_UNTIL_END, 0};
     if (text == NULL) return EXIT_OK;
     ret->kind = text_parse_u64(text, &ret->value) ? BACKUP_UNTIL_POSITION : BACKUP_UNTIL_TIME;
-    if (ret->kind == BACKUP_UNTIL_POSITION || text_parse_time(text, &ret->value)) return EXIT_OK;
+    if (ret->kind == BACKUP_UNTIL_POSITION) return EXIT_OK;
+    if (text_parse_time(text, &ret->value)) {
+        const char *dot = strchr(text, '.');
+        if (dot != NULL && strspn(dot + 1, "0123456789") == 3)
+            ret->value += 999999; /* printed times are rounded down */
+        return EXIT_OK;
+    }
     return cli_fail(cli, EXIT_USAGE, "--until",
                     "give a position, or a time with its zone: 2031-05-17T09:30:00Z or 2031-05-17T11:30:00+02:00",
                     "'%.60s' is neither a position nor a time", text);
@@ -194,6 +215,11 @@ static int backup_open_input(const struct cli *cli, const char *path, struct bac
                              struct backup_plan *plan, char why[BACKUP_WHY_BYTES])
 {
     int rc = backup_plan_open(plan, disk_posix(), path, until, why, BACKUP_WHY_BYTES);
+    if (rc != 0 && path != cli->words[0] && strncmp(why, path, strlen(path)) == 0) {
+        char rest[BACKUP_WHY_BYTES];
+        snprintf(rest, sizeof rest, "%s", why + strlen(path));
+        (void)text_fail(rc, why, BACKUP_WHY_BYTES, "standard input%s", rest);
+    }
     if (rc == 0 && plan->avoided[0] != 0) cli_complain(cli->command->name, plan->avoided, "an older base is used");
     for (char *rest = plan->doubts, *line; rc == 0 && (line = strsep(&rest, "\n"))[0] != 0;)
         cli_complain(cli->command->name, line, NULL);

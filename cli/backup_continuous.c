@@ -105,7 +105,10 @@ static int follower_loop(struct follower *f)
         if (now_ns < f->due_ns)
             (void)poll(&(struct pollfd){f->signals, POLLIN, 0}, 1, (int)((f->due_ns - now_ns) / 1000000 + 1));
     }
-    return f->final == 0 ? EXIT_OK : backup_link_fail(&f->for_log, f->final, f->why);
+    if (f->final != 0) return backup_link_fail(&f->for_log, f->final, f->why);
+    if (backup_follow_is_whole(f->follow)) return EXIT_OK;
+    return cli_fail(f->cli, EXIT_FAILED, f->cli->command->name, "start it again, and wait for the base",
+                    "stopped without a base, so the newest log cannot be restored");
 }
 
 static int backup_follow_run(struct cli *cli)
@@ -120,12 +123,13 @@ static int backup_follow_run(struct cli *cli)
                                      .keep_ns = 7 * day_ns,
                                      .base_after_bytes = UINT64_C(1) << 30,
                                      .context = &f,
-                                     .tell = follower_on_event};
+                                     .tell = follower_on_event,
+                                     .meanwhile = follower_step};
     f = (struct follower){.cli = cli, .every_ns = LOCKSTEP_SECONDS(1)};
     if (cli_duration(cli, FOLLOW_EVERY, LOCKSTEP_MILLISECONDS(50), LOCKSTEP_SECONDS(120), &f.every_ns) != EXIT_OK ||
         cli_duration(cli, FOLLOW_BASE_EVERY, LOCKSTEP_SECONDS(1), 365 * day_ns, &options.base_every_ns) != EXIT_OK ||
         cli_bytes(cli, FOLLOW_BASE_AFTER, 4096, UINT64_C(1) << 39, &options.base_after_bytes) != EXIT_OK ||
-        cli_duration(cli, FOLLOW_KEEP, LOCKSTEP_SECONDS(1), 36500 * day_ns, &options.keep_ns) != EXIT_OK)
+        cli_duration(cli, FOLLOW_KEEP, LOCKSTEP_SECONDS(1), 3650 * day_ns, &options.keep_ns) != EXIT_OK)
         return EXIT_USAGE;
     f.signals = cli_signals_open();
     if (f.signals < 0)
@@ -225,7 +229,8 @@ static int archive_show(struct json *json, const char *folder, char why[BACKUP_W
             puts(folder);
         }
         for (size_t i = 0; i < count; i++) range_show(json, &range[i], i > 0);
-        if (json == NULL && lacks_base) printf("  %sthe newest log files have no base yet\n", count > 0 ? "GAP: " : "");
+        if (json == NULL && lacks_base)
+            puts(count > 0 ? "  GAP: the later log files are corrupt, or have no base yet" : "  no base yet");
         for (int i = 0; json != NULL && i < 2; i++) json_end(json);
     }
     buffer_close(&ranges);

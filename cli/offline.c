@@ -216,7 +216,7 @@ const char *offline_time(uint64_t time_ns)
     time_t seconds = (time_t)(time_ns / 1000000000u);
     struct tm parts;
     char date[32];
-    if (gmtime_r(&seconds, &parts) == NULL) return "-";
+    if (time_ns == 0 || gmtime_r(&seconds, &parts) == NULL) return "-";
     strftime(date, sizeof date, "%Y-%m-%dT%H:%M:%S", &parts);
     snprintf(to, sizeof buffers[0], "%s.%03uZ", date, (unsigned)(time_ns / 1000000 % 1000));
     return to;

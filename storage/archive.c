@@ -26,7 +26,9 @@ static int archive_fail(int rc, const char *path, char *why, size_t why_room)
 {
     const char *advice = rc == LOCKSTEP_ENOMEM ? "free some" : "check its path, its permissions and the disk";
     if (rc == LOCKSTEP_EVERSION)
-        return text_fail(rc, why, why_room, "%s: made by another version of lockstep; use that version", path);
+        return text_fail(rc, why, why_room,
+                         "%s: made by another version of lockstep, or corrupt; use that version, or move the file away",
+                         path);
     if (rc == LOCKSTEP_ECORRUPT)
         return text_fail(rc, why, why_room, "%s: is corrupt; take the file from a copy of the backup", path);
     return text_fail(rc, why, why_room, "%s: cannot be read: %s; %s", path, lockstep_error_text(rc), advice);
@@ -131,9 +133,8 @@ void archive_close(struct archive *a)
 
 int archive_base_add(struct archive *a, const struct backup_head *head)
 {
-    const struct archive_base base = {head->snapshot.base.index != 0 ? head->snapshot.base
-                                                                     : birth_record_base(&head->birth),
-                                      head->made_ns, head->snapshot.bytes, head->birth.cluster_id};
+    const struct archive_base base = {backup_head_base(head), head->made_ns, head->snapshot.bytes,
+                                      head->birth.cluster_id};
     if (!buffer_append(&a->bases, &base, sizeof base)) return LOCKSTEP_ENOMEM;
     archive_sort(&a->bases, sizeof base);
     return 0;
@@ -372,9 +373,13 @@ int archive_ranges(struct archive *a, struct buffer *ret, char *why, size_t why_
         if (archive_base_is_outdated(a, &bases[i])) continue;
         struct archive_range range = {bases[i].snapshot, bases[i].snapshot, 1, 0};
         raft_index reach = archive_reach(a, range.from.index);
-        if (reach > range.from.index) {
+        while (reach > range.from.index && range.logs == 0) {
             const struct archive_log *last = archive_log_find(a, reach);
             int rc = archive_log_read(a, last, &range.to, why, why_room);
+            if (rc == LOCKSTEP_ECORRUPT) {
+                reach = last->first - 1;
+                continue;
+            }
             if (rc != 0) return rc;
             range.logs = (size_t)(last - archive_log_find(a, range.from.index + 1)) + 1;
         }

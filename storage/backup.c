@@ -121,14 +121,18 @@ int backup_head_read(const uint8_t *bytes, size_t count, struct backup_head *ret
     return rc == 0 && is_possible ? 0 : LOCKSTEP_ECORRUPT;
 }
 
+struct block_base backup_head_base(const struct backup_head *head)
+{
+    return head->snapshot.base.index != 0 ? head->snapshot.base : birth_record_base(&head->birth);
+}
+
 void backup_summary_begin(struct backup_summary *summary, const struct backup_head *head)
 {
     *summary = (struct backup_summary){.head = *head,
-                                       .base = head->snapshot.base,
+                                       .base = backup_head_base(head),
                                        .configuration = head->configuration,
                                        .versions.base = head->snapshot.base.index};
     if (head->configuration.index == 0) summary->configuration.configuration = head->birth.configuration;
-    if (summary->base.index == 0) summary->base = birth_record_base(&head->birth);
     version_needs_follow(&summary->versions, &summary->configuration);
 }
 

@@ -53,6 +53,8 @@ struct backup_summary {
     struct version_needs versions;
 };
 
+/* What the first log entry of the backup follows: the snapshot, or the bootstrap. */
+struct block_base backup_head_base(const struct backup_head *head);
 /* Begin a summary with a head, and continue it with each checked log entry.
  * ECORRUPT: the entry does not follow the summary's last entry, or its configuration cannot be read. */
 void backup_summary_begin(struct backup_summary *summary, const struct backup_head *head);

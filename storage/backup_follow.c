@@ -23,6 +23,7 @@ struct backup_follow {
     struct block_base cursor; /* the next log file begins after this entry */
     raft_index unbroken;      /* the log has no gap from the entry after this one on */
     uint64_t bytes_since_base, base_again_ns;
+    raft_index checked;    /* after the index of the newest base that this process has written or read; 0 = none */
     bool has_earlier;      /* the directory may have earlier incarnations */
     struct buffer expired; /* paths to remove, in this order; each ends with a zero */
 };
@@ -41,7 +42,7 @@ __attribute__((format(printf, 3, 4))) static void follow_tell(struct backup_foll
 static int follow_disk_fail(int rc, const char *path, char *why, size_t why_room)
 {
     return text_fail(rc, why, why_room, "%s: cannot be written: %s; check the folder, its permissions and the disk",
-                     path, lockstep_error_text(rc));
+                     path, rc == LOCKSTEP_EINVAL ? "it is no folder, or access is denied" : lockstep_error_text(rc));
 }
 
 static int follow_make_folder(const struct disk *disk, const char *path, char *why, size_t why_room)
@@ -62,6 +63,13 @@ int backup_follow_open(const struct follow_options *options, struct backup_follo
     buffer_open(&f->expired, SIZE_MAX / 4);
     int rc = follow_make_folder(disk, options->directory, why, why_room);
     if (rc != 0) goto fail;
+    archive_open(&f->archive, disk, options->directory);
+    if (archive_load(&f->archive, why, why_room) == 0 &&
+        buffer_count(&f->archive.bases) + buffer_count(&f->archive.logs) > 0) {
+        rc = text_fail(LOCKSTEP_EEXIST, why, why_room, "%s: is the folder of one incarnation; name the folder above it",
+                       options->directory);
+        goto fail;
+    }
     rc = storage_path(path, options->directory, "lock");
     if (rc == 0) rc = disk->open(disk->context, path, DISK_CREATE | DISK_LOCK, &f->lock);
     if (rc == 0) {
@@ -96,6 +104,11 @@ static const struct archive_base *follow_base(const struct backup_follow *f)
     return NULL;
 }
 
+bool backup_follow_is_whole(const struct backup_follow *f)
+{
+    return follow_base(f) != NULL;
+}
+
 /* BK5: only a backup that can be restored counts. */
 static void follow_report(struct backup_follow *f, char *why, size_t why_room)
 {
@@ -128,7 +141,7 @@ static int follow_check_owner(struct backup_follow *f, const struct buffer *fold
 
 static void follow_begin_after(struct backup_follow *f, const struct backup_head *head)
 {
-    f->cursor = head->snapshot.base.index != 0 ? head->snapshot.base : birth_record_base(&head->birth);
+    f->cursor = backup_head_base(head);
     f->unbroken = f->cursor.index;
     f->base_again_ns = 0;
 }
@@ -206,6 +219,7 @@ static int follow_attach(struct backup_follow *f)
     if (rc != 0) return rc;
     f->folder = folder;
     f->has_earlier = true;
+    f->checked = 0;
     f->bytes_since_base = f->base_again_ns = 0;
     follow_tell(f, FOLLOW_BEGINS, "copying the log to %s, from position %" PRIu64 " on", folder.path.text,
                 f->cursor.next_position);
@@ -230,14 +244,14 @@ static int follow_store_version(struct backup_follow *f, const uint8_t *entry, c
     return rc == 0 ? 0 : follow_disk_fail(rc, f->folder.path.text, f->fetch.why, f->fetch.why_room);
 }
 
-static int follow_write_log(struct backup_follow *f)
+static int follow_write_log(struct backup_follow *f, raft_index last)
 {
     struct archive *a = &f->archive;
     struct block_base cursor = f->cursor;
     struct block_header header;
     const uint8_t *entry;
     buffer_clear(&a->entries);
-    int rc = backup_fetch_entries(&f->fetch, &cursor, f->fetch.newest, ARCHIVE_LOG_BYTES, &a->entries);
+    int rc = backup_fetch_entries(&f->fetch, &cursor, last, ARCHIVE_LOG_BYTES, &a->entries);
     if (buffer_count(&a->entries) == 0) return rc;
     /* The entries before an error are stored, and the next request meets the error again. */
     size_t whole = 0;
@@ -249,7 +263,7 @@ static int follow_write_log(struct backup_follow *f)
     if (whole == 0) return rc;
     buffer_truncate(&a->entries, whole);
     rc = archive_log_write(a, f->fetch.why, f->fetch.why_room);
-    if (rc == LOCKSTEP_EEXIST) { /* the file of an earlier attempt has stayed */
+    if (rc == LOCKSTEP_EEXIST || rc == LOCKSTEP_ENOTFOUND) { /* the folder is not as this process knows it */
         f->folder.cluster_id = 0;
         rc = LOCKSTEP_EIO;
     }
@@ -257,6 +271,42 @@ static int follow_write_log(struct backup_follow *f)
     f->cursor = cursor;
     f->bytes_since_base += buffer_count(&a->entries);
     return 0;
+}
+
+/* Fetch the entries from the end of the unbroken log after `start` up to the next file. Returns whether any have come. */
+static bool follow_fill_gap(struct backup_follow *f, struct block_base start)
+{
+    struct archive *a = &f->archive;
+    const struct block_base end = f->cursor;
+    const raft_index reach = archive_reach(a, start.index);
+    const struct archive_log *before = archive_log_find(a, reach), *next = ARCHIVE_ITEMS(struct archive_log, a->logs);
+    if (reach >= f->unbroken) return false;
+    while (next->first <= reach) next++;
+    const raft_index last = next->first - 1;
+    f->cursor = start;
+    int rc = before != NULL ? archive_log_read(a, before, &f->cursor, f->fetch.why, f->fetch.why_room) : 0;
+    while (rc == 0 && f->cursor.index < last) rc = follow_write_log(f, last);
+    bool has_fetched = f->cursor.index > reach;
+    f->cursor = end;
+    if (has_fetched)
+        follow_tell(f, FOLLOW_CORRUPT, "%s lacked the log after entry %" PRIu64 ", which was fetched again",
+                    f->folder.path.text, reach);
+    return has_fetched;
+}
+
+/* Open the archive. If no base follows its newest gap, files may have been lost, and the members may still have their entries. */
+static int follow_attach_whole(struct backup_follow *f)
+{
+    for (;;) {
+        struct backup_head head;
+        int rc = follow_attach(f);
+        if (rc != 0 || follow_base(f) != NULL || buffer_count(&f->archive.logs) == 0) return rc;
+        size_t bases = ARCHIVE_COUNT(struct archive_base, f->archive.bases);
+        if (bases == 0 && backup_fetch_head(&f->fetch, 0, &head) != 0) return 0;
+        if (!follow_fill_gap(f, bases > 0 ? ARCHIVE_ITEMS(struct archive_base, f->archive.bases)[bases - 1].snapshot
+                                          : backup_head_base(&head)))
+            return 0;
+    }
 }
 
 /* Go on after a snapshot, which will be the next base. */
@@ -281,18 +331,53 @@ int backup_follow_log(struct backup_follow *f, char *why, size_t why_room)
     f->fetch.why = why;
     f->fetch.why_room = why_room;
     int rc = backup_fetch_newest(&f->fetch, false);
-    if (rc == 0 && f->fetch.cluster_id != f->folder.cluster_id) rc = follow_attach(f);
+    if (rc == 0 && f->fetch.cluster_id != f->folder.cluster_id) rc = follow_attach_whole(f);
     if (rc == 0 && f->fetch.newest < f->cursor.index)
         return text_fail(LOCKSTEP_ECORRUPT, why, why_room,
                          "the cluster's log ends at entry %" PRIu64 ", and the backup at %" PRIu64
                          ": the cluster has lost committed entries; keep this backup, and begin another one",
                          f->fetch.newest, f->cursor.index);
     while (rc == 0 && f->cursor.index < f->fetch.newest) {
-        rc = follow_write_log(f);
+        rc = follow_write_log(f, f->fetch.newest);
         if (rc == LOCKSTEP_EGONE) rc = follow_leap(f);
     }
     if (rc == 0) follow_report(f, why, why_room);
     return rc;
+}
+
+/* --- checking a base --- */
+
+static int follow_on_chunk(void *context, const uint8_t *bytes, size_t count)
+{
+    const struct follow_options *o = context;
+    (void)bytes, (void)count;
+    return o->meanwhile == NULL || o->meanwhile(o->context) ? 0 : LOCKSTEP_ECLOSED;
+}
+
+/* Read a whole base, or only look for its file. A base that is corrupt or gone leaves the archive. The archive's lists may have
+ * moved afterwards. */
+static bool follow_base_is_good(struct backup_follow *f, raft_index index, bool reads)
+{
+    const struct disk *disk = f->options.disk;
+    const struct archive_path path = archive_base_path(&f->archive, index);
+    const struct archive_folder folder = f->folder;
+    struct backup_summary summary;
+    char why[512];
+    uint64_t offset;
+    bool is_there = true;
+    int rc = reads ? backup_read_file(disk, path.text, &(struct backup_sink){&f->options, .piece = follow_on_chunk},
+                                      &summary, &offset, why, sizeof why)
+                   : disk->exists(disk->context, path.text, &is_there);
+    if (folder.number != f->folder.number || folder.cluster_id != f->folder.cluster_id) return false;
+    if (rc != LOCKSTEP_ECORRUPT && rc != LOCKSTEP_ENOTFOUND && is_there) return rc == 0;
+    follow_tell(f, FOLLOW_CORRUPT, "%s is corrupt or gone, and no longer counts", path.text);
+    (void)disk->unlink(disk->context, path.text);
+    struct archive_base *bases = ARCHIVE_ITEMS(struct archive_base, f->archive.bases);
+    size_t kept = 0;
+    for (size_t i = 0; i < ARCHIVE_COUNT(struct archive_base, f->archive.bases); i++)
+        if (bases[i].snapshot.index != index) bases[kept++] = bases[i];
+    buffer_truncate(&f->archive.bases, kept * sizeof *bases);
+    return false;
 }
 
 /* --- expiry --- */
@@ -340,7 +425,8 @@ static void follow_expire_incarnation(struct backup_follow *f, const char *folde
     archive_close(&old);
 }
 
-/* BK3: the newest base that is older than `keep` by both clocks, the local one and the log's, stays with all that follows. */
+/* BK3: the newest base that is older than `keep` by both clocks, the local one and the log's, stays with all that follows.
+ * It is read before anything else is removed. */
 static void follow_find_expired(struct backup_follow *f)
 {
     const struct backup_client *client = f->options.for_log;
@@ -352,6 +438,7 @@ static void follow_find_expired(struct backup_follow *f)
         char why[1];
         if (MAX(base.snapshot.time_ns, base.made_ns) > now_ns - f->options.keep_ns) continue;
         if (base.snapshot.index > f->cursor.index || archive_base_is_outdated(&f->archive, &base)) continue;
+        if ((i == 0 && !f->has_earlier) || !follow_base_is_good(f, base.snapshot.index, true)) return;
         follow_expire_before(f, &f->archive, base.snapshot.index);
         if (!f->has_earlier) return;
         f->has_earlier = archive_folders(f->options.disk, f->options.directory, &folders, why, sizeof why) != 0;
@@ -379,6 +466,7 @@ static int follow_fetch_base(struct backup_follow *f, raft_index index_min, char
     if (archive_base_add(&f->archive, &head) != 0)
         return text_fail(LOCKSTEP_ENOMEM, why, why_room, "out of memory; free some");
     f->bytes_since_base = 0;
+    f->checked = head.last + 1;
     follow_tell(f, FOLLOW_BASE, "%s has the state after position %" PRIu64 ", %" PRIu64 " bytes", path.text,
                 summary.base.next_position - 1, summary.bytes);
     follow_report(f, why, why_room);
@@ -396,6 +484,12 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_room)
         buffer_consume(&f->expired, strlen(path) + 1);
     }
     const struct archive_base *base = follow_base(f);
+    if (base != NULL) {
+        raft_index index = base->snapshot.index;
+        if (follow_base_is_good(f, index, f->checked != index + 1)) f->checked = index + 1;
+        base = follow_base(f);
+    }
+    if (f->folder.cluster_id == 0) return 0;
     uint64_t now_ns = o->for_bases->now_ns(o->for_bases->context);
     /* A base from the future counts as old, too. */
     bool is_due = base == NULL || o->for_bases->wall_ns(o->for_bases->context) - base->made_ns >= o->base_every_ns ||
@@ -411,5 +505,10 @@ int backup_follow_tend(struct backup_follow *f, char *why, size_t why_room)
     if (rc != 0)
         f->base_again_ns =
             ended_ns + MAX(2 * (ended_ns - now_ns), has_base ? MIN(SNAPSHOT_WAIT_NS, o->base_every_ns) : 0);
-    return rc == LOCKSTEP_EGONE && has_base ? 0 : rc;
+    if (rc != LOCKSTEP_EGONE) return rc;
+    return has_base
+               ? 0
+               : text_fail(
+                     rc, why, why_room,
+                     "no member has a snapshot that is new enough yet; the newest log cannot be restored until then");
 }

@@ -27,11 +27,13 @@ struct follow_options {
     uint64_t base_after_bytes;
     void *context;
     void (*tell)(void *context, enum follow_event event, const char *text);
+    /* Called while a base is read, and may call backup_follow_log(). false: give the reading up. May be NULL. */
+    bool (*meanwhile)(void *context);
 };
 
 struct backup_follow;
 
-/* Make and lock the directory. The options' pointers must stay valid. ELOCKED, EINVAL, EIO, ENOSPC, ENOMEM. */
+/* Make and lock the directory. The options' pointers must stay valid. EEXIST: it is one incarnation's folder; ELOCKED, EINVAL, EIO, ENOSPC, ENOMEM. */
 int backup_follow_open(const struct follow_options *options, struct backup_follow **ret, char *why, size_t why_room);
 void backup_follow_close(struct backup_follow *follow); /* takes NULL */
 
@@ -41,5 +43,7 @@ void backup_follow_close(struct backup_follow *follow); /* takes NULL */
 int backup_follow_log(struct backup_follow *follow, char *why, size_t why_room);
 /* Remove a few expired files, and fetch a base if one is due. After an error, call again later. */
 int backup_follow_tend(struct backup_follow *follow, char *why, size_t why_room);
+/* Whether the end of the copied log can be restored, which needs a base. */
+bool backup_follow_is_whole(const struct backup_follow *follow);
 
 #endif

@@ -103,6 +103,9 @@ static int plan_give_logs(struct plan_reading *r)
                              a->folder.text, plan->end.index == UINT64_MAX ? "ends, or has a gap," : "has a gap",
                              base->next_position - 1, base->next_position - 1);
         int rc = archive_log_read(a, log, NULL, r->why, r->why_room);
+        if (rc == LOCKSTEP_ENOTFOUND)
+            return text_fail(LOCKSTEP_EGONE, r->why, r->why_room,
+                             "%s: is gone, and may have expired just now; " PLAN_ADVICE, archive_log_path(a, log).text);
         if (rc != 0) text_append(r->why, r->why_room, ", or restore with --until %" PRIu64, base->next_position - 1);
         for (size_t at = 0; rc == 0 && (entry = archive_entry_next(a, &at, &header)) != NULL;)
             rc = plan_on_entry(r, entry, &header);
@@ -334,10 +337,11 @@ static void plan_find_doubts(struct backup_plan *plan, struct backup_until until
     bool is_from_start = until.kind != BACKUP_UNTIL_END && !plan->is_folder &&
                          record->active_index == plan->summary.base.index && record->active_from == 1;
     if (is_in_base || is_from_start)
-        text_append(plan->doubts, sizeof plan->doubts,
-                    "the backup has that point only with version %s of the machine, which came later; `lockstep "
-                    "machine upgrade` can go back\n",
-                    record->active.text);
+        text_append(
+            plan->doubts, sizeof plan->doubts,
+            "the backup has that point only with version %s (%.12s) of the machine, which came later; `lockstep "
+            "machine upgrade` can go back\n",
+            record->active.text, version_hex(&record->active.id).text);
 }
 
 int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const char *path, struct backup_until until,
@@ -348,10 +352,17 @@ int backup_plan_open(struct backup_plan *plan, const struct disk *disk, const ch
     archive_open(&plan->archive, disk, path);
     plan->base = plan->archive.folder;
     int rc = plan->is_folder ? plan_load_folder(plan, disk, path, &folders, why, why_room) : 0;
+    bool has_earlier = ARCHIVE_COUNT(struct archive_folder, folders) > 1;
     buffer_close(&folders);
     if (rc == 0) rc = plan_find_end(plan, until, why, why_room);
     if (rc != 0) return rc;
-    snprintf(why, why_room, "%s: that point is before the beginning of the backup; " PLAN_ADVICE, path);
+    snprintf(why, why_room, "%s: that point is before the beginning of the backup; " PLAN_ADVICE,
+             plan->archive.folder.text);
+    if (has_earlier && until.kind == BACKUP_UNTIL_TIME &&
+        until.value < ARCHIVE_ITEMS(struct archive_base, plan->archive.bases)->made_ns)
+        text_append(plan->doubts, sizeof plan->doubts,
+                    "at that time the cluster was in an earlier incarnation, which may have had more commands; name "
+                    "that one's folder: " PLAN_ADVICE "\n");
     rc = plan_choose_base(plan, true, why, why_room);
     if (rc != 0 && until.kind == BACKUP_UNTIL_POSITION) rc = plan_choose_base(plan, false, why, why_room);
     if (rc == 0) plan_find_doubts(plan, until);

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/assert.h"
+#include "base/text.h"
 #include "lockstep/errors.h"
 #include "storage/builder.h"
 #include "storage/record_file.h"
@@ -161,6 +162,8 @@ int epoch_restore(const struct epoch_options *options, struct backup_plan *backu
             snprintf(why, why_room, "data directory %s: its identity cannot be stored: %s; check the disk",
                      options->storage.directory, lockstep_error_text(rc));
     }
+    if (rc != 0)
+        text_append(why, why_room, ". Delete the unfinished %s before you try again", options->storage.directory);
     identity_close(directory);
     return rc;
 }

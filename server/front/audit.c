@@ -115,6 +115,7 @@ void audit_open(struct front *front)
     if (front->options.audit_folder == NULL) return;
     audit_file_open(&front->audit.calls, front, "audit.log");
     audit_file_open(&front->audit.refusals, front, "refusals.log");
+    audit_file_open(&front->audit.backups, front, "backups.log");
     front->audit.refusals_left = AUDIT_REFUSALS_BURST;
 }
 
@@ -122,6 +123,8 @@ void audit_close(struct audit *audit)
 {
     buffer_close(&audit->calls.waiting);
     buffer_close(&audit->calls.writing);
+    buffer_close(&audit->backups.waiting);
+    buffer_close(&audit->backups.writing);
     buffer_close(&audit->refusals.waiting);
     buffer_close(&audit->refusals.writing);
 }
@@ -213,12 +216,19 @@ static bool audit_covers(const struct call *call)
            call->connection->front->options.audit_folder != NULL;
 }
 
+/* A client that may only make backups must not push the operators' lines out of their file. */
+static struct audit_file *audit_file_of(const struct call *call)
+{
+    struct audit *audit = &call->connection->front->audit;
+    return call->rpc == RPC_BACKUP ? &audit->backups : &audit->calls;
+}
+
 bool audit_request(struct call *call, const ProtobufCMessage *request)
 {
     struct connection *connection = call->connection;
     if (!audit_covers(call)) return true;
     /* F7: the other half is kept for the calls that run already. */
-    if (buffer_count(&connection->front->audit.calls.waiting) > AUDIT_WAITING_BYTES_MAX / 2) return false;
+    if (buffer_count(&audit_file_of(call)->waiting) > AUDIT_WAITING_BYTES_MAX / 2) return false;
     call->audit = pool_take(&connection->budget, sizeof *call->audit);
     if (call->audit == NULL) return false;
     call->audit->text[0] = 0;
@@ -240,7 +250,7 @@ void audit_outcome(struct call *call, enum grpc_status status, const char *messa
         audit->previous = *call->audit;
         audit_put_status(call->audit, status, message);
         if (response != NULL) audit_put_message(call->audit, "result", response);
-        audit_file_add(&audit->calls, call->audit);
+        audit_file_add(audit_file_of(call), call->audit);
     }
     pool_give(&call->connection->budget, call->audit);
 }

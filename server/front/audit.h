@@ -34,7 +34,7 @@ struct audit_file {
 };
 
 struct audit {
-    struct audit_file calls, refusals;
+    struct audit_file calls, backups, refusals;
     uint32_t refusals_left;     /* lines that may be written now */
     uint64_t omitted;           /* refusals since the last second that got no line */
     struct audit_text previous; /* the client, path and arguments of the last call */

@@ -82,7 +82,7 @@ class Single(BackupCase):
         self.assertIn("--stale", self.lockstep(*create, f"{file}.2", "--timeout", "1s", *keeper.flags(), code=3))
         self.assertEqual(self.json(*create, f"{file}.2", "--stale", *keeper.flags())["last_position"], position)
         cluster.stop()
-        lines = [json.loads(line) for line in (source.data / "audit.log").read_text().splitlines()]
+        lines = [json.loads(line) for line in (source.data / "backups.log").read_text().splitlines()]
         self.assertLessEqual({line["name"] for line in lines}, {"keeper"})
         self.assertIn(len(lines), range(2, 8), "a line for each connection, not for each request")
 
@@ -168,6 +168,9 @@ class Continuous(BackupCase):
         node, timed = self.restored(cluster, self.folder, "--until", text)
         self.assertEqual(timed["last_time_ns"], result["last_time_ns"])
         self.check_state(node, applied, timed["last_position"])
+        listed = self.lockstep("backup", "list", self.folder).splitlines()[-1].split()[3]
+        self.assertIn(f"position {end},", self.lockstep("backup", "verify", self.folder, "--until", listed))
+        self.assertIn("the folder above", self.lockstep("backup", "follow", next(self.folder.glob("0001-*")), code=5))
         self.assertIn("with its zone", self.lockstep("backup", "verify", self.folder, "--until", text[:19], code=2))
 
     def check_state(self, node, applied, position):

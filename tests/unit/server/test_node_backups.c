@@ -450,6 +450,10 @@ START_TEST(each_incarnation_has_its_folder_and_another_cluster_is_refused)
     start_node(0);
     write_and_follow();
     ck_assert_uint_eq(incarnation_count(&first), 2);
+    expect_ok(
+        plan_for("b", (struct backup_until){BACKUP_UNTIL_TIME,
+                                            ARCHIVE_ITEMS(struct archive_base, archive_now()->bases)->made_ns - 1}));
+    expect_words(plan.doubts, "earlier incarnation");
     expect_restored(first.text, the_end, before);
     expect_restored("b", the_end, last_position());
     let_hold_end();
@@ -493,9 +497,10 @@ START_TEST(a_corrupt_base_gives_way_and_a_corrupt_log_file_is_named)
     corrupt(last_path, 2);
     ck_assert_int_eq(plan_for("b", the_end), LOCKSTEP_ECORRUPT);
     expect_words(why, last_path.text);
+    ck_assert_uint_eq(range_count(NULL), 2);
     follow_stop();
     expect_ok(follow_round());
-    ck_assert_uint_eq(events[FOLLOW_CORRUPT], 1);
+    ck_assert_uint_eq(events[FOLLOW_CORRUPT], 2);
     expect_restored("b", the_end, last_position());
 }
 END_TEST
@@ -558,6 +563,50 @@ START_TEST(a_full_disk_gets_space_from_expired_files_also_after_a_gap)
     }
     ck_assert_uint_eq(events[FOLLOW_GAP], 1);
     ck_assert_uint_eq(ARCHIVE_COUNT(struct archive_base, archive_now()->bases), 1);
+}
+END_TEST
+
+START_TEST(no_base_expires_for_a_corrupt_one)
+{
+    options.base_every_ns = SECOND;
+    options.keep_ns = 50 * SECOND;
+    begin();
+    write_and_follow();
+    let_hold_end();
+    write_and_follow();
+    ck_assert_uint_eq(ARCHIVE_COUNT(struct archive_base, archive_now()->bases), 2);
+    corrupt(plan.base, 3);
+    for (int i = 0; i < 2; i++) {
+        let_hold_end();
+        (void)outcome_of(propose_to(0));
+        expect_ok(follow_round());
+    }
+    ck_assert_uint_eq(events[FOLLOW_CORRUPT], 1);
+    ck_assert_uint_eq(events[FOLLOW_EXPIRED], 0);
+    expect_restored("b", the_end, last_position());
+}
+END_TEST
+
+static void remove_file(struct archive_path path)
+{
+    ck_assert_int_eq(sim_disk(disk)->unlink(sim_disk(disk)->context, path.text), 0);
+}
+
+START_TEST(files_that_were_lost_are_fetched_again)
+{
+    begin_with((struct cluster_options){.snapshot_after_bytes = KEEPS_LOG});
+    for (int i = 0; i < 4; i++) write_and_follow();
+    (void)archive_now();
+    remove_file(plan.base);
+    expect_ok(follow_round());
+    ck_assert_uint_eq(events[FOLLOW_BASE], 2);
+    follow_stop();
+    struct archive *a = archive_now();
+    for (int i = 0; i <= 2; i += 2) remove_file(archive_log_path(a, &ARCHIVE_ITEMS(struct archive_log, a->logs)[i]));
+    corrupt(plan.base, 3);
+    expect_ok(follow_round());
+    ck_assert(backup_follow_is_whole(follow));
+    expect_restored("b", the_end, last_position());
 }
 END_TEST
 
@@ -635,6 +684,8 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_corrupt_file_that_a_restore_leaves_out_is_not_passed_over_in_silence);
     tcase_add_test(tests, an_upgrade_from_the_beginning_of_the_log_is_undone);
     tcase_add_test(tests, a_full_disk_gets_space_from_expired_files_also_after_a_gap);
+    tcase_add_test(tests, no_base_expires_for_a_corrupt_one);
+    tcase_add_test(tests, files_that_were_lost_are_fetched_again);
     tcase_add_test(tests, what_a_round_has_stored_survives_faults_of_members_and_of_the_backup_host);
 }
 
