@@ -129,6 +129,9 @@ class Installed(Case):
     def refuse_to_start(self):
         self.sh("systemctl start lockstep@n1", code=1)
         self.wait("journalctl --unit lockstep@n1 | grep 'lockstep: serve: /etc/lockstep/lockstep.toml'")
+        self.wait("test $(systemctl show --value --property NRestarts lockstep@n1) -gt 0")  # a missing file may still come
+        self.sh("echo 'no setting' >/etc/lockstep/lockstep.toml")
+        self.wait("systemctl is-failed lockstep@n1")
         self.assertEqual([self.unit("lockstep@n1", field) for field in ("ExecMainStatus", "SubState")], ["2", "failed"])
 
     def start(self):
