@@ -91,8 +91,8 @@ class Single(BackupCase):
 
 
 class Continuous(BackupCase):
-    def follow(self, cluster, *flags):
-        command = [settings.PROGRAM, "backup", "follow", self.folder, "--from", cluster.endpoints()[0], *flags]
+    def follow(self, endpoints):
+        command = [settings.PROGRAM, "backup", "follow", self.folder, "--from", ",".join(endpoints), "--base-every", "1s"]
         popen = process.start(command, self.said)
         self.addCleanup(process.end, popen)
         return popen
@@ -121,7 +121,7 @@ class Continuous(BackupCase):
                         machines / "kv_snapshot.c"], check=True)
         self.folder, self.said = cluster.directory / "backup", cluster.directory / "follow.txt"
         cluster.start_steady()
-        follower = self.follow(cluster, "--base-every", "1s")
+        follower = self.follow(cluster.endpoints()[:1])
         self.wait(lambda: self.reached() >= 0, "the first base")
         self.assertIn("in use", self.lockstep("backup", "follow", self.folder, code=5))
         with self.load(cluster) as load:
@@ -139,11 +139,12 @@ class Continuous(BackupCase):
                 cluster.settled()
                 if number % 2 == 1:
                     process.end(follower)
-                    follower = self.follow(cluster, "--base-every", "1s")
-                    self.wait(lambda: self.said.read_text().count("copying the log") > number, "the backup goes on")
+                    starts = self.said.read_text().count("copying the log")
+                    follower = self.follow(cluster.endpoints())
+                    self.wait(lambda: self.said.read_text().count("copying the log") > starts, "the backup goes on")
                     follower.send_signal(signal.SIGTERM)
                     self.assertEqual(follower.wait(settings.patience(60)), 0)
-                    follower = self.follow(cluster, "--base-every", "1s")
+                    follower = self.follow(cluster.endpoints())
             self.assertIn("The continuous backup is ", self.lockstep("status", "--to", ",".join(cluster.endpoints())))
             time.sleep(self.random.uniform(0, 1))
             load.wait_in_flight()
