@@ -201,11 +201,15 @@ START_TEST(keys_that_collide_under_one_secret_spread_under_another) /* M10 */
     char key[UINT8_MAX] = "";
     const size_t key_bytes = (size_t[]){4, 12, 23, 200, UINT8_MAX}[_i]; /* XXH3 has other code for each */
     unsigned shared = 0;
-    for (uint32_t number = 0, found = 0; found < 64; number++) {
+    uint64_t first = 0;
+    for (uint32_t number = 0, found = 0; found < 65; number++) {
         memcpy(key, &number, sizeof number);
         if (cells_address_hash(cells, 0, key, key_bytes) >> INDEX_TAG_BITS != 0) continue;
-        shared += cells_address_hash(other, 0, key, key_bytes) >> INDEX_TAG_BITS == 0;
-        found++;
+        uint64_t place = cells_address_hash(other, 0, key, key_bytes) >> INDEX_TAG_BITS;
+        if (found++ == 0)
+            first = place;
+        else
+            shared += place == first;
     }
     ck_assert_uint_le(shared, 3);
     cells_close(other);
