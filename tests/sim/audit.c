@@ -184,6 +184,14 @@ int64_t audit_begin(struct audit *audit, const struct lockstep_command *command,
     return dropped.cents;
 }
 
+const struct lockstep_command *audit_mark(struct audit *audit, const struct lockstep_command *command)
+{
+    if (!audit->command.is_open) return command;
+    audit->marked = *command;
+    audit->marked.resumed_ns = command->resumed_ns / 2 * 2 + (audit->command.kind == AUDIT_AGAIN);
+    return &audit->marked;
+}
+
 void audit_event(struct audit *audit, struct lockstep_payload name, struct lockstep_payload content)
 {
     uint64_t *counts = audit->m->world->counts;

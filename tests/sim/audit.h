@@ -33,11 +33,14 @@ struct audit {
         struct audit_usage usage; /* before the command */
         struct lockstep_hash hash;
     } command;
+    struct lockstep_command marked;
 };
 
 /* The machine gets this command next. Returns the money that the command deletes at an operator's request.
  * counts  the machine must agree with the truth */
 int64_t audit_begin(struct audit *audit, const struct lockstep_command *command, bool counts);
+/* The command as the machine must get it, after audit_begin(): resumed_ns is odd if and only if a dead letter is sent again. */
+const struct lockstep_command *audit_mark(struct audit *audit, const struct lockstep_command *command);
 void audit_event(struct audit *audit, struct lockstep_payload name, struct lockstep_payload content);
 /* The command is applied, and the witness has set its code. */
 void audit_end(struct audit *audit);

@@ -228,7 +228,7 @@ static const struct lockstep_command *next(struct lockstep_batch *batch)
     sim_process_spend(w->m->world->plan.command_ns);
     witness_advance(w, command->position);
     witness_taint_replay(w, command);
-    return command;
+    return audit_mark(&w->audit, command);
 }
 
 static size_t peek(struct lockstep_batch *batch, struct lockstep_payload *ret, size_t room)
