@@ -334,7 +334,7 @@ static int server_node_start(struct server *server, char *why, size_t why_room)
     o->plugin = &server->plugin;
     const struct tls_policy *tls = credentials_policy(server->credentials);
     /* U8: anybody can be a peer without TLS, also on loopback. The address only says that the members are near. */
-    o->files_travel = tls != NULL && tls->peers == TLS_REQUIRE;
+    o->names_are_proven = o->files_travel = tls != NULL && tls->peers == TLS_REQUIRE;
     if (!o->files_travel && tcp_address_is_loopback(server->options.listen_peer)) o->trusts_directory = folder_is_own;
     o->confinement = server->options.confines ? confinement_available() : CONFINEMENT_OFF;
     if (o->confinement != CONFINEMENT_FULL)

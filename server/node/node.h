@@ -100,6 +100,7 @@ struct node_options {
     /* The configured file. The log decides whether this file runs (U1). Must stay valid until node_close(). */
     const struct plugin_file *plugin;
     char stand_in_for[65]; /* U7: `plugin` runs in place of the version whose SHA-256 begins so; "" = none */
+    bool names_are_proven; /* I4: every peer has shown a certificate with its name */
     bool files_travel;     /* U8: versions' files may be sent to peers and taken from them */
     /* U8: whether a file may be copied from this data directory of another node; NULL = from none. Thread: control. */
     bool (*trusts_directory)(const char *path);

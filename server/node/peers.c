@@ -752,8 +752,9 @@ void node_peer_known(void *context, const struct transport_hello *hello, struct 
 {
     struct node *node = context;
     unsigned peer = node_peer_of(node, hello->member_id), leader = node_peer_of(node, node->leader);
-    /* I4: the file of a node without a cluster may lack the leader that will admit the node. */
-    if (hello->cluster_id == 0 && strcmp(hello->cluster, node->options.cluster) == 0 && leader != RAFT_MEMBERS_MAX &&
+    /* I4: the file of a node without a cluster may lack the leader that will admit the node. I1: a stranger is told nothing. */
+    if (node->options.names_are_proven && hello->cluster_id == 0 &&
+        strcmp(hello->cluster, node->options.cluster) == 0 && leader != RAFT_MEMBERS_MAX &&
         node->peers->table[leader].kind == NODE_PEER_MEMBER)
         snprintf(ret->leader, sizeof ret->leader, "%s", node->options.members[leader].name);
     if (peer == RAFT_MEMBERS_MAX || node->identity.state != IDENTITY_COMPLETE ||

@@ -137,7 +137,7 @@ void sim_host_configure(const struct sim_host *host, unsigned listed, struct nod
 {
     options->disk = sim_disk(host->disk);
     options->kv = sim_kv(host->kv);
-    options->files_travel = true;
+    options->names_are_proven = options->files_travel = true;
     snprintf(options->data_directory, sizeof options->data_directory, "n%u", host->end + 1);
     options->self = host->end < listed ? host->end : listed;
     options->member_count = host->end < listed ? listed : listed + 1;
