@@ -52,7 +52,7 @@ END_TEST
 
 START_TEST(snapshot_that_contradicts_the_log_does_not_come_into_force) /* X1 */
 {
-    struct cluster_fault forgery = {.call = CALL_SNAPSHOT, .how = _i};
+    struct cluster_fault forgery = {.call = CALL_SNAPSHOT, .how = (unsigned)_i};
     begin();
     expect_done(upgrade(CLUSTER_V2)); /* the log has a configuration now */
     fill_log();
