@@ -630,7 +630,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, a_crowd_at_one_address_neither_closes_nor_delays_a_caller_at_another);
     tcase_add_test(tests, a_late_handshake_is_ended);
     tcase_add_test(tests, a_stranger_that_opens_calls_without_end_is_closed_at_its_limit_of_memory);
-    tcase_add_loop_test(tests, each_rpc_needs_exactly_its_right_before_any_message, 0, 5);
+    tcase_add_loop_test(tests, each_rpc_needs_exactly_its_right_before_any_message, 0, __builtin_popcount(RIGHTS_ALL));
     tcase_add_loop_test(tests, the_operators_entity_needs_operate_on_every_way_in, 0, 3);
     tcase_add_loop_test(tests, a_limited_permission_allows_only_its_type_or_queue, 0,
                         sizeof limited_requests / sizeof *limited_requests);
