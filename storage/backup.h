@@ -83,7 +83,8 @@ struct backup_writer {
     int error;
 };
 
-/* EEXIST, EINVAL, EIO, ENOSPC. why: a sentence for the user. */
+/* After success, backup_writer_close() must follow. The target's pointers must stay valid until then; a stream stays open.
+ * EEXIST; ELOCKED: another process writes this file; EINVAL, EIO, ENOSPC. why: a sentence for the user. */
 int backup_writer_open(struct backup_writer *writer, const struct backup_target *target, char *why, size_t why_room);
 int backup_write_head(struct backup_writer *writer, const struct backup_head *head);
 int backup_write_chunk(void *writer, const uint8_t *bytes, size_t count);

@@ -37,9 +37,10 @@ struct backup_follow;
 int backup_follow_open(const struct follow_options *options, struct backup_follow **ret, char *why, size_t why_room);
 void backup_follow_close(struct backup_follow *follow); /* takes NULL */
 
-/* Make durable all that was acknowledged before the call. Two errors need a person; after others, call again later.
+/* Make durable all that was acknowledged before the call. Three errors need a person; after others, call again later.
  * EEXIST    the directory has the backup of another cluster
- * ECORRUPT  the cluster has lost entries that the backup has */
+ * ECORRUPT  the cluster has lost entries that the backup has
+ * EVERSION  the cluster or the directory has a format that this build does not read */
 int backup_follow_log(struct backup_follow *follow, char *why, size_t why_room);
 /* Remove a few expired files, and fetch a base if one is due. After an error, call again later. */
 int backup_follow_tend(struct backup_follow *follow, char *why, size_t why_room);

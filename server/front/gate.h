@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* gate.h - TLS and rights on the client port: handshakes, and what a connection may do, for how long.
- * Thread: loop. front.c does the reading and writing. The rules F1 to F9 are worded in docs/security.md. */
+ * Thread: loop. front.c does the reading and writing. The rules F1 to F11 are worded in docs/security.md. */
 #ifndef LOCKSTEP_SERVER_FRONT_GATE_H
 #define LOCKSTEP_SERVER_FRONT_GATE_H
 
