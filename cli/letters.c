@@ -5,8 +5,8 @@
 #include "base/buffer.h"
 #include "base/text.h"
 #include "cli/entity_client.h"
-#include "lockstep/machine.h"
 #include "lockstep/entity.h"
+#include "lockstep/machine.h"
 
 enum { AGAIN, DROP, CONFIRM };
 static const struct cli_flag flags[] = {

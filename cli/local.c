@@ -11,10 +11,10 @@
 #include <sys/signalfd.h>
 #include <unistd.h>
 
-#include "statemachine/confinement.h"
 #include "cli/admin.h"
 #include "cli/local_cluster.h"
 #include "cli/output.h"
+#include "statemachine/confinement.h"
 #include "statemachine/plugin.h"
 
 enum { LOCAL_WRITABLE_MS = 30000, LOCAL_STOP_MS = 12000, LOCAL_ASK_MS = 2000 };

@@ -9,12 +9,12 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "statemachine/confinement.h"
 #include "base/text.h"
 #include "cli/admin.h"
 #include "cli/kit/check.h"
 #include "cli/output.h"
 #include "client/call.h"
+#include "statemachine/confinement.h"
 #include "statemachine/plugin.h"
 
 #define ACTION(name) LOCKSTEP__V1__MACHINE_ACTION__MACHINE_ACTION_##name

@@ -12,11 +12,11 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "statemachine/confinement.h"
 #include "cli/cli.h"
 #include "cli/embedded.h"
 #include "cli/local_cluster.h"
 #include "cli/output.h"
+#include "statemachine/confinement.h"
 #include "statemachine/plugin.h"
 
 enum { FLAG_NATIVE, FLAG_OUT, FLAG_FLAGS };

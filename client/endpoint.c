@@ -24,7 +24,6 @@
 #include "base/dial.h"
 #include "base/text.h"
 #include "client/call.h"
-#include "client/call.h"
 #include "client/internal.h"
 #include "proto/own_socket.h"
 

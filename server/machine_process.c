@@ -16,10 +16,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "statemachine/confinement.h"
 #include "lockstep/errors.h"
 #include "server/processes.h"
 #include "server/system.h"
+#include "statemachine/confinement.h"
 #include "statemachine/plugin.h"
 
 static struct machine_page *page;

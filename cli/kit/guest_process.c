@@ -9,10 +9,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "statemachine/confinement.h"
 #include "base/random.h"
 #include "cli/kit/guest.h"
 #include "server/processes.h"
+#include "statemachine/confinement.h"
 #include "statemachine/entities/entities.h"
 
 #define GUEST_MEMORY_BYTES (2ull << 30)

@@ -16,13 +16,13 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "statemachine/confinement.h"
 #include "base/ids.h"
 #include "base/reply.h"
 #include "lockstep/errors.h"
 #include "raft/raft.h"
 #include "server/node/node_env.h"
 #include "server/node/problems.h"
+#include "statemachine/confinement.h"
 #include "statemachine/topics.h"
 #include "statemachine/plugin.h"
 #include "statemachine/runner.h"
