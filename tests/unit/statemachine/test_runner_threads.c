@@ -140,7 +140,7 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
             write_block(&history);
             written++;
             appended = rig.last.next_position - 1;
-            if (random_below(&way, 3) == 0 || written == blocks_of_history) rig_commit(&rig);
+            if (random_below(&way, 3) == 0) (void)rig_give(&rig, rig.last.index); /* the inbox may be full */
             char query[24];
             snprintf(query, sizeof query, "echo:%llu", (unsigned long long)queries_asked);
             raft_index min_index = random_below(&way, rig_status(&rig).applied_index + 1);
@@ -148,6 +148,7 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
                 queries_asked++;
             if (random_below(&way, 10) != 0) continue;
         } else {
+            (void)rig_give(&rig, rig.last.index);
             sem_wait(&rig.node_bell);
         }
         struct runner_answer answer;
@@ -164,6 +165,7 @@ START_TEST(two_threads_answer_everything_in_order_and_end_with_the_hashes_of_one
             }
         }
     }
+    while (!rig_give(&rig, rig.last.index)) sem_wait(&rig.node_bell);
     while (rig_status(&rig).hash_index < blocks_of_history) sched_yield(); /* the hashes follow the answers */
     end_machine(machine);
     pthread_join(observer, NULL);
