@@ -192,6 +192,11 @@ static void run_lag(struct world *world)
 static void run_release(struct world *world)
 {
     phase(world, "release", 8);
+    /* X9: a call that has hung since the faults fails a trial, until the node or the operator has ended it. */
+    const uint64_t end_ns = world->now_ns + bound_ns(world);
+    for (unsigned i = 0; i < world->plan.nodes; i++)
+        while (sim_processes_hang(&world->members[i].host) && world_step(world, end_ns)) {
+        }
     run_wake_clients(world);
     admin_roll_back(world, bound_ns(world));
     run_until_progress(world, "L9: the nodes that went back");

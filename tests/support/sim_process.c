@@ -134,6 +134,14 @@ bool sim_processes_work(struct sim_host *host, enum runner_thread thread)
     return more;
 }
 
+bool sim_processes_hang(const struct sim_host *host)
+{
+    for (const struct sim_process *process = host->processes; process != NULL; process = process->next)
+        if (process->face.ended == CAUSE_NONE && (process->hangs[RUNNER_MACHINE] || process->hangs[RUNNER_WRITER]))
+            return true;
+    return false;
+}
+
 static void process_wake(struct node_process *face, enum runner_thread thread)
 {
     env_wake(face, thread);

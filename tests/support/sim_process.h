@@ -17,6 +17,8 @@ int sim_process_start(void *context, const char *directory, const struct runner_
                       struct node_process **ret);
 /* Let this thread of each of the host's processes work once. true = there is more to do at once. */
 bool sim_processes_work(struct sim_host *host, enum runner_thread thread);
+/* Whether a thread of a running process is in sim_process_hang(). */
+bool sim_processes_hang(const struct sim_host *host);
 /* Kill all processes of the host, as the memory killer would. */
 void sim_processes_kill(struct sim_host *host);
 
