@@ -10,7 +10,7 @@
 #include "cli/cli.h"
 #include "cli/output.h"
 #include "cli/prose.h"
-#include "server/node/problems.h"
+#include "server/node/common/problems.h"
 
 #define CLIENT_RETRIES      "The client tries again until its deadline."
 #define SESSION_RESENDS     "With a session, the client sends the command again until its deadline, and it is applied once."

@@ -13,7 +13,7 @@
 #include <unistd.h>
 
 #include "base/text.h"
-#include "server/node/overview.h"
+#include "server/node/health/overview.h"
 
 enum { NOTIFY_EVERY_US = 1000000, NOTIFY_MESSAGE_BYTES = 2048 };
 

@@ -12,7 +12,7 @@
 #include "proto/json.h"
 #include "proto/lockstep.pb-c.h"
 #include "server/front/front_internal.h"
-#include "server/node/overview.h"
+#include "server/node/health/overview.h"
 #include "transport/tcp.h"
 
 enum {

@@ -8,18 +8,18 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "server/node/birth.h"
-#include "server/node/children.h"
+#include "server/node/membership/birth.h"
+#include "server/node/apply/children.h"
 #include "server/node/core.h"
-#include "server/node/health.h"
-#include "server/node/hello.h"
-#include "server/node/machine.h"
-#include "server/node/messages.h"
-#include "server/node/peers.h"
-#include "server/node/reads.h"
-#include "server/node/repair.h"
-#include "server/node/snapshots.h"
-#include "server/node/start.h"
+#include "server/node/health/health.h"
+#include "server/node/replication/hello.h"
+#include "server/node/apply/machine.h"
+#include "server/node/replication/messages.h"
+#include "server/node/replication/peers.h"
+#include "server/node/requests/reads.h"
+#include "server/node/membership/repair.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/membership/start.h"
 
 enum { NODE_QUEUE_BYTES = 16 << 20 }; /* the usual size of the machine's queues */
 

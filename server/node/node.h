@@ -21,7 +21,7 @@
 #include "lockstep/errors.h"
 #include "raft/raft.h"
 #include "server/node/node_env.h"
-#include "server/node/problems.h"
+#include "server/node/common/problems.h"
 #include "statemachine/confinement.h"
 #include "statemachine/topics.h"
 #include "statemachine/plugin.h"

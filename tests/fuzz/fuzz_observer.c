@@ -10,7 +10,7 @@
 #include "base/assert.h"
 #include "lockstep/errors.h"
 #include "proto/ring_reader.h"
-#include "server/node/observers.c" /* the part's private state and functions */
+#include "server/node/requests/observers.c" /* the part's private state and functions */
 #include "tests/fuzz/input.h"
 #include "tests/support/cluster.h"
 #include "transport/local.h"

@@ -4,13 +4,13 @@
  * The operator confirms a decision only if the simulator knows that no replica can ever pass the place. */
 #include <string.h>
 
-#include "server/node/configurations.h"
-#include "server/node/decisions.h"
-#include "server/node/divergence.h"
-#include "server/node/machine.h"
-#include "server/node/pledges.h"
-#include "server/node/upgrade.h"
-#include "server/node/versions.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/divergence.h"
+#include "server/node/apply/machine.h"
+#include "server/node/requests/pledges.h"
+#include "server/node/requests/upgrade.h"
+#include "server/node/apply/versions.h"
 #include "tests/sim/world.h"
 
 enum { PIECE_BYTES = 5 }; /* so a version's file has two pieces */

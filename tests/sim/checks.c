@@ -15,9 +15,9 @@
 
 #include "base/assert.h"
 #include "lockstep/client.h"
-#include "server/node/birth.h"
-#include "server/node/pledges.h"
-#include "server/node/repair.h"
+#include "server/node/membership/birth.h"
+#include "server/node/requests/pledges.h"
+#include "server/node/membership/repair.h"
 #include "storage/table.h"
 #include "tests/sim/world.h"
 

@@ -2,7 +2,7 @@
 /* clocks.c - compares log time with the true wall clocks of the voters (M8, M11).
  * A25: no leader writes a log time that the clocks of a majority have not reached, so no timer goes off early. A clock that
  * was set back counts with its highest offset, because log time does not follow it back. */
-#include "server/node/configurations.h"
+#include "server/node/replication/configurations.h"
 #include "tests/sim/world.h"
 
 /* The highest offset that the clocks of a majority of the leader's voters have reached; INT64_MIN = no majority runs.

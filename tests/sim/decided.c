@@ -7,9 +7,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/decisions.h"
-#include "server/node/divergence.h"
-#include "server/node/machine.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/divergence.h"
+#include "server/node/apply/machine.h"
 #include "tests/sim/world.h"
 
 struct decided {

@@ -5,7 +5,7 @@
  *   - a command that one replica cannot apply, as long as another member can give its state. */
 #include <stdio.h>
 
-#include "server/node/machine.h"
+#include "server/node/apply/machine.h"
 #include "tests/sim/world.h"
 
 enum { EVERY = 0xff }; /* as a set of nodes or of versions */

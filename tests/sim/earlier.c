@@ -11,7 +11,7 @@
 
 #include "base/ids.h"
 #include "lockstep/errors.h"
-#include "server/node/peers.h"
+#include "server/node/replication/peers.h"
 #include "storage/boot.h"
 #include "storage/frame.h"
 #include "tests/sim/world.h"

@@ -10,7 +10,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "server/node/repair.h"
+#include "server/node/membership/repair.h"
 #include "storage/frame.h"
 #include "storage/snapshot_file.h"
 #include "storage/table.h"

@@ -12,8 +12,8 @@
  *   outage     at level memory, in half of the seeds instead: all hosts go down, and nothing may be deleted */
 #include <string.h>
 
-#include "server/node/machine.h"
-#include "server/node/replays.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/replays.h"
 #include "tests/sim/audit.h"
 #include "tests/sim/workload.h"
 

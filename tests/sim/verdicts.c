@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* verdicts.c - A22, A23: compares the nodes' verdicts (O2) with the world, and takes voters away. run.c gives the order. */
 #include "server/node/core.h"
-#include "server/node/machine.h"
-#include "server/node/overview.h"
+#include "server/node/apply/machine.h"
+#include "server/node/health/overview.h"
 #include "tests/sim/world.h"
 
 /* The problems that outlast their fault, or that come from the plan's small limits. */

@@ -8,9 +8,9 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "server/node/decisions.h"
-#include "server/node/machine.h"
-#include "server/node/replays.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/replays.h"
 #include "statemachine/entities/entities.h"
 #include "tests/sim/audit.h"
 

@@ -18,7 +18,7 @@ HELLO_AT = 40  # offset in a reply, after {accepted, code, known start, index an
 REPLY_BYTES = HEADER_BYTES + HELLO_AT + HELLO_FORM.size + REASON_BYTES
 REPORT_BYTES, CONDITION_BYTES = 896, 552  # struct report, and the struct condition that follows it
 CONDITION_HEAD = struct.pack("<II", CONDITION_BYTES, 0)  # no problems follow
-FETCH_REQUEST = struct.Struct("<IIQQQ32s")  # kind, crc, index, needed, offset, SHA-256 (server/node/fetch.h)
+FETCH_REQUEST = struct.Struct("<IIQQQ32s")  # kind, crc, index, needed, offset, SHA-256 (server/node/replication/fetch.h)
 FETCH_CHUNK = struct.Struct("<QQ48x")  # follows the request in a reply: offset, size of the file, a snapshot
 FETCH_FILE, FETCH_KINDS = 2, 3  # enum fetch_kind
 

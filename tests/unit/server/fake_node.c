@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "server/node/measures.h"
+#include "server/node/health/measures.h"
 
 void fake_node_init(struct node *node)
 {

@@ -4,7 +4,7 @@
 #ifndef LOCKSTEP_TESTS_UNIT_SERVER_FAKE_NODE_H
 #define LOCKSTEP_TESTS_UNIT_SERVER_FAKE_NODE_H
 
-#include "server/node/overview.h"
+#include "server/node/health/overview.h"
 
 enum { FAKE_ASKED_MAX = 4096 };
 

@@ -26,7 +26,7 @@ endif
 process_env = environment({'CK_FORK': 'no', 'LOCKSTEP_MACHINES': meson.project_build_root()})
 test('server_process', executable('test_server_process', 'test_server.c', dependencies: [dep_server, dep_unit]),
   depends: machine_kv, suite: 'unit', env: process_env, timeout: 120)
-front_rig = static_library('front_rig', 'front_rig.c', 'fake_node.c', '../../../server/node/problems.c',
+front_rig = static_library('front_rig', 'front_rig.c', 'fake_node.c', '../../../server/node/common/problems.c',
   dependencies: [dep_front, dep_unit])
 foreach name : ['front', 'front_access', 'front_http', 'front_machine', 'front_shares', 'front_watch', 'stream']
   test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c', link_with: front_rig,

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "server/node/core.h"
-#include "server/node/peers.h"
+#include "server/node/replication/peers.h"
 #include "tests/unit/server/nodes.h"
 
 static struct cluster *start(uint64_t seed)

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_guests.c - I4: what the key of a node that is no member can do, and how a node with an old log finds back. */
-#include "server/node/birth.h"
-#include "server/node/configurations.h"
-#include "server/node/fetch.h"
-#include "server/node/peers.h"
+#include "server/node/membership/birth.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/fetch.h"
+#include "server/node/replication/peers.h"
 #include "tests/unit/server/members.h"
 
 static struct cluster *cluster;

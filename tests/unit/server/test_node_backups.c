@@ -5,7 +5,7 @@
 
 #include "base/random.h"
 #include "base/text.h"
-#include "server/node/overview.h"
+#include "server/node/health/overview.h"
 #include "storage/backup_follow.h"
 #include "storage/backup_plan.h"
 #include "tests/support/sim_disk.h"

@@ -4,8 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/node/fetch.h"
-#include "server/node/loads.c" /* two tests look at the part's private state */
+#include "server/node/replication/fetch.h"
+#include "server/node/replication/loads.c" /* two tests look at the part's private state */
 #include "tests/unit/server/nodes.h"
 
 enum { ASKER = 2 }; /* the node that the test replaces on the network */

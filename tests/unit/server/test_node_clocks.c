@@ -2,7 +2,7 @@
 /* test_node_clocks.c - log time with wrong clocks (M8, M11, M12), with whole nodes. */
 #include <stdlib.h>
 
-#include "server/node/clocks.h"
+#include "server/node/replication/clocks.h"
 #include "tests/unit/server/machines.h"
 
 #define DAY ((int64_t)(24 * HOUR))

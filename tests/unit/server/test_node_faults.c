@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_faults.c - X1 to X9 on whole simulated nodes. Unless a test opens a session, the faulty command has
  * position 2. */
-#include "server/node/install.h"
+#include "server/node/apply/install.h"
 #include "tests/unit/server/machines.h"
 
 static uint64_t skipped_count(void)

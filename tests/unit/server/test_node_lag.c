@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_lag.c - O7, X10: the apply lag, and what it decides, on whole simulated nodes. */
-#include "server/node/upgrade.h"
+#include "server/node/requests/upgrade.h"
 #include "tests/unit/server/overviews.h"
 
 static double lag_s(unsigned i)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_measures.c - what simulated nodes measure. */
-#include "server/node/measures.h"
-#include "server/node/overview.h"
+#include "server/node/health/measures.h"
+#include "server/node/health/overview.h"
 #include "tests/unit/server/machines.h"
 
 static uint64_t commands_above(enum node_stage stage, uint64_t ms)

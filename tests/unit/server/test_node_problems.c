@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* O3: a simulated cluster meets every problem of the table, shows it, and gets rid of it. */
-#include "server/node/machine.h"
+#include "server/node/apply/machine.h"
 #include "tests/unit/server/overviews.h"
 
 /* Each function brings a problem about, or with `on` = false does what the advice says. */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_reports.c - D1 to D5: members compare their hashes, and repair a replica that differs. The simulator checks
  * that equal replicas raise no alarm. */
-#include "server/node/replays.h"
+#include "server/node/apply/replays.h"
 #include "tests/unit/server/machines.h"
 
 static void expect_alarm_only(unsigned i, const char *words)

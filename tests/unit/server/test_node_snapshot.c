@@ -5,7 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/fetch.h"
+#include "server/node/replication/fetch.h"
 #include "tests/unit/server/nodes.h"
 
 enum { AFTER_BYTES = 20000 };

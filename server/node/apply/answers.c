@@ -1,0 +1,220 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* answers.c - see answers.h.
+ * Owns: the open queries, in the node's own memory. The machine's process gets copies and answers them in order. So no
+ * tag passes through memory that the machine can overwrite, and a new process can be asked again. */
+#include "server/node/apply/answers.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/node/apply/divergence.h"
+#include "server/node/apply/machine.h"
+#include "server/node/health/measures.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/requests/reads.h"
+
+enum {
+    /* Answers of the machine handled in one turn; one answer is always handled. */
+    ANSWERS_BYTES_MAX = 1 << 20,
+    ANSWER_BYTES_MIN = 64, /* a shorter answer counts as this many bytes */
+    BARRED_MAX = 64,
+};
+#define BARRED_NS (60000 * NODE_MS)
+
+/* The newest requests that broke the machine. */
+struct barred {
+    struct command_mark marks[BARRED_MAX];
+    uint64_t until_ns[BARRED_MAX];
+    unsigned newest;
+};
+
+struct node_answers {
+    /* Three views of one mailbox: open <= given <= added. A record's type is the query's tag. */
+    struct mailbox_counters counters;
+    struct mailbox added, given, open;
+    struct barred commands, queries;
+};
+
+static void barred_add(const struct node *node, struct barred *barred, struct command_mark mark)
+{
+    barred->newest = (barred->newest + 1) % BARRED_MAX;
+    barred->marks[barred->newest] = mark;
+    barred->until_ns[barred->newest] = node->now_ns + BARRED_NS;
+}
+
+/* A repetition of the skipped command itself is not barred: its session knows the answer. */
+static bool barred_has(const struct node *node, const struct barred *barred, const struct node_command *request)
+{
+    if (node->now_ns >= barred->until_ns[barred->newest]) return false;
+    uint64_t hash = channel_request_hash(request->entity, request->client != NULL ? request->client : "",
+                                         request->payload, request->payload_bytes);
+    bool found = false;
+    for (unsigned i = 0; i < BARRED_MAX; i++) {
+        const struct command_mark *mark = &barred->marks[i];
+        if (mark->hash != hash) continue;
+        if (request->session != 0 && mark->session == request->session && mark->seq == request->seq) return false;
+        found |= node->now_ns < barred->until_ns[i];
+    }
+    return found;
+}
+
+void node_bar_command(struct node *node, const struct command_mark *mark)
+{
+    barred_add(node, &node->answers->commands, *mark);
+}
+
+void node_bars_lift(struct node *node)
+{
+    node->answers->commands = node->answers->queries = (struct barred){.newest = 0};
+}
+
+bool node_command_is_barred(const struct node *node, const struct node_command *command)
+{
+    return command->kind == COMMAND_MACHINE && barred_has(node, &node->answers->commands, command);
+}
+
+/* --- queries ---------------------------------------------------------------------------------------------------- */
+
+static void queries_give(struct node *node)
+{
+    struct node_answers *a = node->answers;
+    struct child *child = node_machine_child(node);
+    struct mailbox_record record;
+    uint64_t before = a->given.position;
+    while (child_runs(child) && !node_machine_refuses(node) && mailbox_peek(&a->given, &record)) {
+        struct query_record query;
+        uint8_t *room = mailbox_claim(&child->channel.queries, record.count);
+        if (room == NULL) break;
+        /* A machine that has started again must not show an older state than its predecessor did. */
+        memcpy(&query, record.bytes, sizeof query);
+        if (query.min_index < node_machine_reached(node).index) query.min_index = node_machine_reached(node).index;
+        memcpy(room, record.bytes, record.count);
+        memcpy(room, &query, sizeof query);
+        mailbox_publish(&child->channel.queries, RECORD_QUERY, record.count);
+        mailbox_pass(&a->given);
+    }
+    if (a->given.position != before) child->process->wake(child->process, RUNNER_MACHINE);
+}
+
+int node_queries_add(struct node *node, uint32_t tag, const struct query_record *record, const uint8_t *bytes,
+                     uint32_t count)
+{
+    struct node_answers *a = node->answers;
+    const struct node_command request = {
+        .entity = record->entity, .client = record->client, .payload = bytes, .payload_bytes = count};
+    if (record->session == 0 && barred_has(node, &a->queries, &request)) return LOCKSTEP_EMACHINE;
+    if (sizeof *record + count > mailbox_record_bytes_max(a->added.capacity)) return LOCKSTEP_ETOOBIG;
+    uint8_t *room = mailbox_claim(&a->added, sizeof *record + count);
+    if (room == NULL) return LOCKSTEP_EFULL;
+    memcpy(room, record, sizeof *record);
+    if (count > 0) memcpy(room + sizeof *record, bytes, count);
+    mailbox_publish(&a->added, tag, sizeof *record + count);
+    queries_give(node);
+    return 0;
+}
+
+void node_queries_rewind(struct node *node)
+{
+    node->answers->given = node->answers->open;
+}
+
+/* Answer the oldest open query. false = there is none. */
+static bool queries_answer(struct node *node, const struct reply *reply)
+{
+    struct mailbox_record record;
+    if (!mailbox_peek(&node->answers->open, &record)) return false;
+    mailbox_pass(&node->answers->open);
+    (void)mailbox_release(&node->answers->open);
+    node_reads_answer(node, record.type, reply);
+    return true;
+}
+
+bool node_queries_blame(struct node *node, struct machine_fault fault)
+{
+    struct node_answers *a = node->answers;
+    struct mailbox_record record;
+    struct query_record query;
+    if (a->open.position == a->given.position || !mailbox_peek(&a->open, &record)) return false;
+    memcpy(&query, record.bytes, sizeof query);
+    barred_add(
+        node, &a->queries,
+        (struct command_mark){.hash = channel_request_hash(query.entity, query.client, record.bytes + sizeof query,
+                                                           record.count - sizeof query)});
+    struct fault_text why = fault_text(fault);
+    return queries_answer(
+        node,
+        &(struct reply){.error = LOCKSTEP_EMACHINE, .body = (const uint8_t *)why.text, .body_bytes = strlen(why.text)});
+}
+
+/* --- answers ---------------------------------------------------------------------------------------------------- */
+
+static bool answers_peek(struct node *node, struct runner_answer *ret)
+{
+    struct child *child = node_machine_child(node);
+    if (child == NULL || child->process == NULL || node_state_differs(node)) return false;
+    return child->fault.cause != CAUSE_OUTDATED && child->fault.cause != CAUSE_GARBAGE &&
+           channel_peek_answer(&child->channel, ret);
+}
+
+bool node_answers_wait(struct node *node)
+{
+    struct runner_answer answer;
+    return answers_peek(node, &answer);
+}
+
+static void answer_hand_out(struct node *node, struct runner_answer *answer)
+{
+    struct reply reply = answer->reply;
+    struct fault_text why;
+    struct machine_fault fault;
+    if (reply.error == LOCKSTEP_ESKIPPED && reply.body_bytes == sizeof fault) {
+        memcpy(&fault, reply.body, sizeof fault);
+        why = fault_text(fault);
+        reply.body = (const uint8_t *)why.text;
+        reply.body_bytes = strlen(why.text);
+    }
+    if (answer->query_ns != 0) durations_add(&node_durations_of(node)->query, answer->query_ns, 1);
+    if (answer->position != 0)
+        node_proposals_answer(node, answer->position, &reply);
+    else if (node->answers->open.position != node->answers->given.position)
+        (void)queries_answer(node, &reply);
+}
+
+/* The machine can produce long replies faster than clients receive them. Replies beyond the limit wait for the next
+ * turn, so that peers and timers are served in time. */
+static void answers_turn(struct node *node)
+{
+    struct child *child = node_machine_child(node);
+    struct runner_answer answer;
+    size_t bytes = 0;
+    while (bytes < ANSWERS_BYTES_MAX && answers_peek(node, &answer)) {
+        bytes += ANSWER_BYTES_MIN + answer.reply.body_bytes;
+        answer_hand_out(node, &answer);
+        mailbox_pass(&child->channel.answers);
+    }
+    if (bytes > 0) child_answers_release(child);
+    if (bytes >= ANSWERS_BYTES_MAX) node_wake(node, NODE_LOOP);
+    if (node_machine_refuses(node)) { /* the process that has these queries never answers again */
+        while (queries_answer(node, &(struct reply){.error = LOCKSTEP_EUNAVAILABLE})) continue;
+        node_queries_rewind(node);
+    }
+    queries_give(node);
+}
+
+static void answers_close(struct node *node)
+{
+    free(node->answers->added.bytes);
+}
+
+static int answers_open(struct node *node)
+{
+    struct node_answers *a = node->answers;
+    /* The queue is large and need not be zeroed. */
+    a->added = a->given = a->open = (struct mailbox){.counters = &a->counters,
+                                                     .bytes = malloc(node->options.queries_bytes),
+                                                     .capacity = node->options.queries_bytes};
+    return a->added.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_answers_part = {
+    .state = NODE_STATE(answers), .open = answers_open, .close = answers_close, .turn = answers_turn};

@@ -1,0 +1,748 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* children.c - see children.h.
+ * Owns: the children, their processes, and the node's end of their channels, except queries and answers.
+ *
+ *   read the snapshot's head ─> choose the version ─> get its file ─> start the process ─> send the snapshot ─> send blocks
+ *
+ * - The loop copies blocks from the ring into the inbox, so a machine that hangs holds no part of the ring (M4).
+ * - Reading from the disk is a job for the thread NODE_MACHINE. During a job, that thread owns the inbox and the
+ *   fields marked so. A job is short and never waits for the child.
+ * - A child's view of the decisions is fixed at its start. A decision about an earlier block ends all children (X6). */
+#include "server/node/apply/children.h"
+
+#include <inttypes.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/replays.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/verification.h"
+#include "server/node/apply/versions.h"
+
+enum {
+    CHILDREN_MAX = 8,         /* the machine, its successor, two readers of snapshots, three for a trial, a spare */
+    TURN_BYTES_MAX = 1 << 20, /* copied for a child in one turn, and in one job; a single block is always allowed */
+    TURN_LINES_MAX = 64,
+    LAST_LINES_MAX = 8192, /* of a child that has failed: all that its mailbox can hold */
+    FAULTS_TO_GIVE_UP = 2, /* X8 */
+};
+
+/* Waking another process costs as much as applying dozens of commands. While no client waits for a child's answers, the
+ * child is woken for new blocks only this often. A query wakes the child at once. */
+#define CHILD_WAKE_NS (2 * NODE_MS)
+
+enum child_job { JOB_NONE, JOB_HEAD, JOB_STATE, JOB_BLOCKS };
+enum child_step { STEP_HEAD, STEP_FILE, STEP_STATE, STEP_BLOCKS };
+
+struct child_private {
+    struct child child; /* must be first: owners get a pointer to this member */
+    enum child_step step;
+    bool closed;
+    uint64_t opened_ns;
+    raft_index decided;            /* the newest decision that this child respects */
+    struct machine_version writer; /* the version that wrote the snapshot */
+    struct skipped_command *skips;
+    size_t skip_count;
+    uint64_t woken_ns; /* when the child was last woken for new blocks */
+    bool wake_due;     /* the inbox has got blocks since */
+    bool has_written;  /* the child has written a whole snapshot */
+
+    /* The snapshot that this child is writing. */
+    enum state_purpose wanted, streaming;
+    raft_index streaming_index;
+    uint64_t paused_ns;         /* for how long the paused runner has written nothing */
+    struct mailbox *sink;       /* NULL: the bytes are dropped */
+    struct child_private *heir; /* the child to which `sink` belongs; NULL = the sink belongs to snapshots.c */
+
+    /* These fields belong to the job while one runs. A JOB_HEAD also fills child.base and child.configuration. */
+    bool job_ran;
+    int error;
+    struct storage_content *content; /* NULL: the whole snapshot has been sent */
+    uint8_t head[RUNNER_PEEK_BYTES];
+    size_t head_bytes;
+    raft_index given; /* the last block in the inbox */
+};
+
+struct node_children {
+    struct child_private *of[CHILDREN_MAX];
+    _Atomic int jobs[CHILDREN_MAX]; /* enum child_job; the loop begins a job, NODE_MACHINE ends it */
+    /* X8: the faults of one version in calls that the node can do without. */
+    struct version_id faulty;
+    unsigned hash_faults, snapshot_faults;
+};
+
+static struct child_private *child_private(struct child *child)
+{
+    return (struct child_private *)child;
+}
+
+/* --- jobs: thread NODE_MACHINE --------------------------------------------------------------------------------- */
+
+static int job_head(struct node *node, struct child_private *c)
+{
+    static const enum storage_which files[] = {[CHILD_FROM_NEWEST] = STORAGE_SNAPSHOT_NEWEST,
+                                               [CHILD_FROM_INCOMING] = STORAGE_SNAPSHOT_INCOMING,
+                                               [CHILD_FROM_WRITTEN] = STORAGE_SNAPSHOT_WRITTEN};
+    int rc = storage_content_open(node->machine_reader, files[c->child.plan.source], &c->content);
+    if (rc == 0) rc = storage_content_read(c->content, c->head, sizeof c->head, &c->head_bytes);
+    return rc != 0 ? rc
+                   : runner_snapshot_peek(c->head, c->head_bytes, node->options.plugin->name, &c->child.base,
+                                          &c->child.configuration);
+}
+
+static int job_state(struct child_private *c)
+{
+    struct mailbox *inbox = &c->child.channel.inbox;
+    for (size_t sent = 0, count = 0; sent < TURN_BYTES_MAX && c->content != NULL; sent += count) {
+        uint8_t *room = mailbox_claim(inbox, CHANNEL_STATE_BYTES_MAX);
+        if (room == NULL) break;
+        int rc = storage_content_read(c->content, room, CHANNEL_STATE_BYTES_MAX, &count);
+        if (rc != 0) return rc;
+        mailbox_publish(inbox, count > 0 ? RECORD_STATE : RECORD_STATE_END, count);
+        if (count > 0) continue;
+        storage_content_close(c->content);
+        c->content = NULL;
+    }
+    return 0;
+}
+
+static int job_blocks(struct node *node, struct child_private *c)
+{
+    const uint8_t *block;
+    struct block_header header;
+    int rc = 0;
+    for (size_t sent = 0; sent < TURN_BYTES_MAX && c->given < c->child.granted; sent += header.bytes, c->given++) {
+        rc = storage_read(node->machine_reader, c->given + 1, &block, &header);
+        if (rc != 0 || !channel_put_block(&c->child.channel, block, &header, c->skips, c->skip_count)) break;
+    }
+    storage_read_end(node->machine_reader);
+    return rc;
+}
+
+void node_children_work(struct node *node)
+{
+    for (unsigned i = 0; i < CHILDREN_MAX; i++) {
+        /* acquire and release: pair with those in children_turn() */
+        int job = atomic_load_explicit(&node->children->jobs[i], memory_order_acquire);
+        if (job == JOB_NONE) continue;
+        struct child_private *c = node->children->of[i];
+        c->error = job == JOB_HEAD ? job_head(node, c) : job == JOB_STATE ? job_state(c) : job_blocks(node, c);
+        c->job_ran = true;
+        atomic_store_explicit(&node->children->jobs[i], JOB_NONE, memory_order_release);
+        node_wake(node, NODE_LOOP);
+    }
+}
+
+/* --- the end of a child ---------------------------------------------------------------------------------------- */
+
+static void child_end(struct node *node, struct child *child, struct machine_fault fault, const char *details)
+{
+    if (child_has_ended(child)) return;
+    child->fault = fault;
+    bool is_quote = fault.cause == CAUSE_FATAL || fault.cause == CAUSE_POISON || fault.cause == CAUSE_RETURNED;
+    snprintf(child->why, sizeof child->why, "%s", fault_text(fault).text);
+    if (details[0] != 0)
+        text_append(child->why, sizeof child->why, "%s%.380s", is_quote ? NODE_MACHINE_SAYS : ": ", details);
+    /* An error is split at a semicolon, and the machine's words must not pass for our advice. */
+    for (char *at = child->why; is_quote && (at = strchr(at, ';')) != NULL;) *at = ',';
+    node_wake(node, NODE_LOOP);
+}
+
+/* End a child for a reason outside the machine. */
+static void child_give_up(struct node *node, struct child *child, enum fault_cause cause, int error,
+                          const char *details)
+{
+    child_end(node, child, (struct machine_fault){.cause = (uint16_t)cause, .detail = error}, details);
+}
+
+static void child_job_failed(struct node *node, struct child_private *c)
+{
+    char block[32];
+    snprintf(block, sizeof block, "block %" PRIu64, c->given + 1);
+    if (c->error == LOCKSTEP_EGONE || c->error == LOCKSTEP_ENOTFOUND)
+        child_give_up(node, &c->child, CAUSE_OUTDATED, 0, "");
+    else if (c->step == STEP_BLOCKS)
+        child_give_up(node, &c->child, CAUSE_LOG, c->error, block);
+    else
+        child_give_up(node, &c->child, CAUSE_STATE, c->error,
+                      c->error == LOCKSTEP_ECORRUPT ? "its file is corrupt" : "");
+}
+
+static enum memory_fault child_memory_fault(const struct child *child, struct machine_fault fault)
+{
+    const struct channel_board *board = child->channel.board;
+    bool is_killed = fault.cause == CAUSE_SIGNAL && fault.detail == SIGKILL;
+    if (!is_killed && (!board->out_of_memory || fault.cause == CAUSE_GARBAGE)) return MEMORY_FAULT_NONE;
+    bool is_suspect = fault.call == CALL_APPLY && child->status.call.at.position == child->plan.suspects_last;
+    if (is_suspect && board->had_memory) return MEMORY_FAULT_COMMAND;
+    return is_killed ? MEMORY_FAULT_KILLED : MEMORY_FAULT_FULL;
+}
+
+/* End a child for a fault of its machine. X8: the writer's thread is to blame if the child says so, or if the
+ * child was killed while only that thread was in the machine. */
+static void child_blame(struct node *node, struct child *child, struct machine_fault fault, const char *details)
+{
+    struct node_children *all = node->children;
+    bool writes_alone = child->status.writer_steps % 2 == 1 && fault.call == CALL_NONE;
+    if ((fault.cause == CAUSE_SIGNAL || fault.cause == CAUSE_EXIT) &&
+        (child->channel.board->writer_failed || writes_alone))
+        fault.call = CALL_SNAPSHOT;
+    if (fault.cause == CAUSE_NONE) fault.cause = CAUSE_GARBAGE;
+    if (fault.cause == CAUSE_FILE && (fault.detail == LOCKSTEP_ECORRUPT || fault.detail == LOCKSTEP_ENOTFOUND))
+        node_version_lost(node, &child->version);
+    child->memory_fault = child_memory_fault(child, fault);
+    child_end(node, child, fault, details);
+    if (child->plan.is_trial) return;
+    if (!version_same(&all->faulty, &child->version.id)) all->hash_faults = all->snapshot_faults = 0;
+    all->faulty = child->version.id;
+    /* Earlier faults are forgiven when a snapshot has worked, but snapshot_end() fails after the snapshot is whole. */
+    bool failed_to_release = child->status.call.kind == CALL_SNAPSHOT && fault.call == CALL_SNAPSHOT;
+    if (child_private(child)->has_written && !failed_to_release) all->snapshot_faults = 0;
+    all->hash_faults += fault.call == CALL_HASH;
+    all->snapshot_faults += fault.call == CALL_SNAPSHOT;
+}
+
+bool child_is_blamed(const struct child *child)
+{
+    enum fault_cause cause = child->fault.cause;
+    if (cause == CAUSE_SIGNAL) return child->fault.detail != SIGKILL;
+    return cause != CAUSE_NONE && cause != CAUSE_PROCESS && cause != CAUSE_FILE && cause != CAUSE_OUTDATED;
+}
+
+bool node_child_fails_snapshots(const struct node *node, const struct child *child)
+{
+    return node->children->snapshot_faults >= FAULTS_TO_GIVE_UP &&
+           version_same(&node->children->faulty, &child->version.id);
+}
+
+bool node_child_writes_slowly(const struct node *node, const struct child *child)
+{
+    return child->writer_stuck_ns >= node->options.patience_ns;
+}
+
+static bool child_fails_hash(const struct node *node, const struct child *child)
+{
+    return node->children->hash_faults >= FAULTS_TO_GIVE_UP &&
+           version_same(&node->children->faulty, &child->version.id);
+}
+
+/* End the runner's pause for the snapshot of this block. Returns whether the runner was paused until now. */
+static bool child_resume(struct child *child, raft_index index)
+{
+    if (!atomic_compare_exchange_strong(&child->channel.board->paused_index, &index, 0)) return false;
+    child->process->wake(child->process, RUNNER_MACHINE);
+    return true;
+}
+
+/* Read the board, and count the time without progress (X9). */
+static void child_look(const struct node *node, struct child_private *c)
+{
+    struct child *child = &c->child;
+    const struct runner_status before = child->status, *now = &child->status;
+    channel_status_read(&child->channel, &child->status);
+    const struct channel_board *board = child->channel.board;
+    if (now->started && !before.started && child->plan.runs_candidate)
+        text_printable(child->version.text, sizeof child->version.text, board->version,
+                       strnlen(board->version, sizeof board->version));
+    if (now->started && !before.started) child->start_ns = node->now_ns - c->opened_ns;
+    raft_index paused_index = board->paused_index;
+    c->paused_ns = paused_index != 0 && now->writer_steps == before.writer_steps ? c->paused_ns + node->passed_ns : 0;
+    if (c->paused_ns >= node->options.patience_ns) (void)child_resume(child, paused_index);
+    bool has_input = board->inbox.head != board->inbox.tail && now->started && !now->parked && !now->at_end &&
+                     board->answers.wanted == 0 && paused_index == 0;
+    bool moved = now->call.number != before.call.number || now->commands != before.commands ||
+                 now->applied_index != before.applied_index;
+    child->stuck_ns = !moved && (has_input || now->call.kind != CALL_NONE) ? child->stuck_ns + node->passed_ns : 0;
+    bool writer_stalls = now->writer_steps % 2 == 1 && now->writer_steps == before.writer_steps;
+    child->writer_stuck_ns = writer_stalls ? child->writer_stuck_ns + node->passed_ns : 0;
+}
+
+/* X1: whether the words that only the node writes are unchanged. Otherwise answers could be missing for ever. */
+static bool child_orders_are_intact(const struct child *child)
+{
+    const struct channel_board *board = child->channel.board;
+    return board->answer_from == child->plan.answer_from && board->end_index == child->end.index &&
+           board->end_position == child->end.position;
+}
+
+/* Whether the board shows something that no runner would write. */
+static bool child_shows_garbage(const struct node *node, const struct child *child, bool had_started)
+{
+    const struct runner_status *status = &child->status;
+    if (status->applied_index > child->granted || status->call.at.index > child->granted) return true;
+    if (child->plan.applies && status->applied_position >= ring_last(node->ring).next_position) return true;
+    return (had_started && !status->started) || (status->at_end && child->end.index == 0);
+}
+
+static void child_judge(struct node *node, struct child_private *c, bool had_started)
+{
+    struct child *child = &c->child;
+    const struct channel *channel = &child->channel;
+    uint16_t call = (uint16_t)child->status.call.kind;
+    if (child_shows_garbage(node, child, had_started)) {
+        child->status = (struct runner_status){.started = false};
+        child_blame(node, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
+    } else if (child->status.failed) {
+        char why[CHANNEL_TEXT_BYTES_MAX];
+        text_printable(why, sizeof why, channel->board->why, strnlen(channel->board->why, sizeof why));
+        child_blame(node, child, channel->board->fault, why);
+    } else if (child->process->ended != CAUSE_NONE) {
+        child_blame(node, child, (struct machine_fault){call, (uint16_t)child->process->ended, child->process->detail},
+                    "");
+    } else if (channel->answers.broken || channel->events.broken || channel->state.broken || channel->lines.broken ||
+               !child_orders_are_intact(child)) {
+        child_blame(node, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
+    } else if (child->stuck_ns >= node->options.patience_ns) {
+        child_blame(node, child, (struct machine_fault){call, CAUSE_PATIENCE, 0}, "");
+    } else if (node_child_writes_slowly(node, child) && (child->status.at_end || child->plan.is_trial)) {
+        /* X9: a slow snapshot is a fault only while a successor or the end of a trial waits for that snapshot. */
+        child_blame(node, child, (struct machine_fault){CALL_SNAPSHOT, CAUSE_PATIENCE, 0}, "");
+    }
+}
+
+static void child_log_lines(struct node *node, struct child *child)
+{
+    struct mailbox_record record;
+    bool is_last_look = child->status.failed || child->process->ended != CAUSE_NONE;
+    for (unsigned count = 0; count < (is_last_look ? LAST_LINES_MAX : TURN_LINES_MAX); count++) {
+        char line[CHANNEL_TEXT_BYTES_MAX];
+        if (!mailbox_peek(&child->channel.lines, &record)) return;
+        size_t bytes = record.count < sizeof line ? record.count : sizeof line - 1;
+        memcpy(line, record.bytes, bytes);
+        line[bytes] = 0;
+        node->env.log(node->env.context, child->plan.source == CHILD_FROM_WRITTEN ? NODE_LOG_DEBUG : NODE_LOG_INFO,
+                      child->plan.is_trial ? NODE_PART_TRIAL : NODE_PART_MACHINE, line);
+        mailbox_pass(&child->channel.lines);
+        (void)mailbox_release(&child->channel.lines);
+    }
+    node_wake(node, NODE_LOOP);
+}
+
+/* --- snapshots that a child writes ------------------------------------------------------------------------------- */
+
+void child_want_state(struct child *child, enum state_purpose purpose)
+{
+    struct child_private *c = child_private(child);
+    if (purpose <= c->wanted || purpose == c->streaming) return;
+    child->channel.board->snapshot_wanted = c->wanted = purpose;
+    child->process->wake(child->process, RUNNER_MACHINE);
+}
+
+static enum state_purpose heir_purpose(const struct child_private *heir)
+{
+    return heir->child.plan.is_trial ? STATE_FOR_TRIAL : STATE_FOR_SUCCESSOR;
+}
+
+/* Let restore() begin. */
+static void child_state_ready(struct child *child)
+{
+    child->channel.board->state_ready = true;
+    child->process->wake(child->process, RUNNER_MACHINE);
+}
+
+/* Drop the rest of the snapshot that this child is writing. */
+static void stream_drop(struct node *node, struct child_private *c)
+{
+    if (c->sink != NULL && c->heir == NULL) node_snapshots_abort(node);
+    c->sink = NULL;
+    c->heir = NULL;
+}
+
+/* Find the receiver of a snapshot. false = not yet. */
+static bool stream_begin(struct node *node, struct child_private *c, const struct mailbox_record *record)
+{
+    struct state_begin begin = {.purpose = STATE_UNWANTED};
+    if (record->count == sizeof begin) memcpy(&begin, record->bytes, sizeof begin);
+    c->child.channel.state.broken = begin.purpose == STATE_UNWANTED || begin.purpose > STATE_FOR_SUCCESSOR ||
+                                    begin.base_crc != channel_base_crc(&begin.base);
+    /* X1: a child cannot be ahead of the entries that it has got, and a dry run stores nothing. */
+    c->child.channel.state.broken |=
+        begin.base.index > c->child.granted || (c->child.plan.is_trial && begin.purpose < STATE_FOR_TRIAL);
+    if (c->child.channel.state.broken) return false;
+    if (begin.purpose < STATE_FOR_TRIAL && !node_snapshots_begin(node, &begin, &c->sink)) return false;
+    for (unsigned i = 0; i < CHILDREN_MAX; i++) {
+        struct child_private *heir = node->children->of[i];
+        if (heir == NULL || heir->child.plan.parent != &c->child || heir->step != STEP_STATE ||
+            heir_purpose(heir) != begin.purpose)
+            continue;
+        c->heir = heir;
+        c->sink = &heir->child.channel.inbox;
+        heir->child.base = begin.base;
+        heir->child.granted = heir->given = begin.base.index;
+    }
+    c->streaming = (enum state_purpose)begin.purpose;
+    c->streaming_index = begin.base.index;
+    if (c->streaming == STATE_FOR_STORAGE) c->child.saved_ns = c->child.status.apply_ns;
+    if (c->wanted == c->streaming) c->wanted = STATE_UNWANTED;
+    return true;
+}
+
+/* Pass a record of the snapshot on. false = the receiver has no room. */
+static bool stream_forward(struct node *node, struct child_private *c, const struct mailbox_record *record)
+{
+    struct child *heir = c->heir != NULL ? &c->heir->child : NULL;
+    c->child.channel.state.broken =
+        record->count > CHANNEL_STATE_BYTES_MAX || record->type < RECORD_STATE || record->type > RECORD_STATE_ABORT;
+    if (c->child.channel.state.broken) return false;
+    bool fits = c->sink == NULL || mailbox_put(c->sink, record->type, record->bytes, record->count);
+    if (heir == NULL && c->sink != NULL) node_wake(node, NODE_SNAPSHOTS);
+    if (heir != NULL && (!fits || record->type == RECORD_STATE_END || heir->channel.board->state_ready))
+        child_state_ready(heir);
+    if (heir != NULL && fits) heir->state_bytes += record->count;
+    if (!fits || record->type == RECORD_STATE) return fits;
+
+    if (heir != NULL && record->type == RECORD_STATE_ABORT)
+        child_give_up(node, heir, CAUSE_STATE, LOCKSTEP_ENOTFOUND, "the running version could not take a snapshot");
+    if (heir != NULL) heir->plan.parent = NULL;
+    if (record->type == RECORD_STATE_END) c->has_written = true;
+    bool was_paused = c->streaming == STATE_FOR_STORAGE && child_resume(&c->child, c->streaming_index);
+    if (c->streaming == STATE_FOR_STORAGE && c->sink != NULL)
+        node_verification_expect(node, &c->child, record->type == RECORD_STATE_END, was_paused);
+    c->streaming = STATE_UNWANTED;
+    c->sink = NULL;
+    c->heir = NULL;
+    node_wake(node, NODE_LOOP);
+    return true;
+}
+
+static void child_stream(struct node *node, struct child_private *c)
+{
+    struct mailbox *state = &c->child.channel.state;
+    struct mailbox_record record;
+    size_t bytes = 0;
+    /* Commands wait for the successor, so a snapshot for the disk must give way. */
+    if (c->wanted == STATE_FOR_SUCCESSOR && c->streaming == STATE_FOR_STORAGE) stream_drop(node, c);
+    for (; bytes < TURN_BYTES_MAX && mailbox_peek(state, &record);
+         bytes += MAILBOX_RECORD_HEADER_BYTES + record.count) {
+        if (c->streaming == STATE_UNWANTED ? !stream_begin(node, c, &record) : !stream_forward(node, c, &record)) break;
+        mailbox_pass(state);
+    }
+    if (bytes > 0 && mailbox_release(state)) c->child.process->wake(c->child.process, RUNNER_WRITER);
+    if (bytes >= TURN_BYTES_MAX) node_wake(node, NODE_LOOP);
+}
+
+/* --- starting and feeding ------------------------------------------------------------------------------------- */
+
+/* U1: the log names the version, whichever file is configured. */
+static void child_choose_version(struct node *node, struct child_private *c)
+{
+    struct child *child = &c->child;
+    const struct child *parent = child->plan.parent;
+    if (parent != NULL) {
+        c->writer = parent->version;
+        child->start = parent->end;
+    } else {
+        struct configuration configuration;
+        node_snapshot_configuration(node, &child->configuration, &configuration);
+        c->writer = configuration.machine.active;
+        child->start = (struct log_point){child->base.index + 1, 0};
+        child->granted = c->given = child->base.index;
+        if (node_decisions_reach_back(node, child->base.index, child->base.index))
+            child_give_up(node, child, CAUSE_STATE, LOCKSTEP_EINVAL, "a later decision has changed a command in it");
+    }
+    child->version = c->writer;
+    if (child->plan.source != CHILD_FROM_WRITTEN)
+        node_version_at(node, child->base.index, child->start, &child->version);
+    if (child->plan.runs_candidate) child->version = (struct machine_version){.id = child->plan.candidate};
+    if (node_decisions_skips(node, child->base.index, &c->skips, &c->skip_count) != 0)
+        child_give_up(node, child, CAUSE_PROCESS, LOCKSTEP_ENOMEM, "");
+    c->step = STEP_FILE;
+}
+
+static void child_set_end(struct node *node, struct child *child)
+{
+    child->end =
+        child->plan.runs_candidate ? child->plan.end : node_version_end(node, child->start, &child->version.id);
+    if (child->end.index == 0) child->end = child->plan.end;
+    child->channel.board->end_position = child->end.position;
+    child->channel.board->end_index = child->end.index;
+}
+
+static void child_spawn(struct node *node, struct child_private *c, const struct version_id *file)
+{
+    const struct node_options *o = &node->options;
+    struct child *child = &c->child;
+    bool verifies = child->plan.source == CHILD_FROM_WRITTEN;
+    const struct version_id *writer = child->plan.parent != NULL ? node_version_file(node, &c->writer) : &c->writer.id;
+    raft_index before = child->plan.suspect_index - 1;
+    bool saves_replay = child->plan.suspect_index != 0 && !node_child_fails_snapshots(node, child) &&
+                        !node_decisions_reach_back(node, before, before);
+    struct runner_setup setup = {
+        .file = *file,
+        .memory_bytes = o->memory_bytes,
+        .is_unconfined = o->confinement == CONFINEMENT_OFF,
+        .has_reserve = child->plan.follows_fault || child->plan.is_trial,
+        .replies_bytes = o->replies_bytes,
+        .queries_bytes = o->queries_bytes,
+        .sessions = *node_sessions(node),
+        .constants = node->identity.birth.configuration.constants,
+        .cluster_id = node->identity.birth.cluster_id,
+        .restores = c->content != NULL || child->plan.parent != NULL,
+        .converts = !verifies && !version_same(writer, file),
+        .first_position = child->plan.is_trial ? 0 : child->start.position,
+        .snapshot_after_bytes = o->snapshot_after_bytes,
+        .log_bytes_max = o->map_bytes / NODE_MAP_PER_LOG,
+        .snapshot_age_ns = o->snapshot_age_ns,
+        .snapshot_index = saves_replay ? before : 0,
+        .snapshot_worth_ns = node_snapshot_worth_ns(node),
+        .verifies = verifies,
+        .suspects_first = child->plan.suspects_first,
+        .suspects_last = child->plan.suspects_last,
+        .replay_goal = node_replay_goal(node),
+        .keeps_events = !child->plan.is_trial,
+        .without_hash = child_fails_hash(node, child),
+        .is_trial = child->plan.is_trial,
+        .checks_libraries = child->plan.runs_candidate,
+    };
+    memcpy(setup.machine, o->plugin->name, sizeof setup.machine);
+    memcpy(setup.written_by, c->writer.text, sizeof setup.written_by);
+    int rc = node->env.process_start(node->env.context, o->data_directory, &setup, &child->process);
+    if (rc != 0) {
+        child_give_up(node, child, CAUSE_PROCESS, rc, "");
+        return;
+    }
+    ++*(verifies ? &node->counters.snapshots_restored : &node->counters.machine_starts);
+    child->channel = channel_at(child->process->memory, &setup);
+    child_answer_from(child, child->plan.answer_from);
+    child_set_end(node, child);
+    if (c->content != NULL) (void)mailbox_put(&child->channel.inbox, RECORD_STATE, c->head, c->head_bytes);
+    c->step = STEP_STATE;
+}
+
+static void child_find_file(struct node *node, struct child_private *c)
+{
+    const struct version_id *file = node_version_file(node, &c->child.version);
+    char why[NODE_WHY_BYTES_MAX];
+    int rc = node_version_want(node, file, c->opened_ns, why);
+    if (rc == 0)
+        child_spawn(node, c, file);
+    else if (rc != LOCKSTEP_EUNAVAILABLE)
+        child_give_up(node, &c->child, CAUSE_FILE, rc, why);
+}
+
+static bool child_has_room_for_job(struct child *child)
+{
+    return mailbox_claim(&child->channel.inbox, BLOCK_BYTES_MAX) != NULL;
+}
+
+static enum child_job child_send_state(struct child_private *c)
+{
+    struct child *child = &c->child;
+    if (child->plan.parent != NULL) {
+        child_want_state(child->plan.parent, heir_purpose(c));
+        return JOB_NONE;
+    }
+    if (c->content != NULL && child_has_room_for_job(child)) return JOB_STATE;
+    child_state_ready(child);
+    if (c->content == NULL) c->step = STEP_BLOCKS;
+    return JOB_NONE;
+}
+
+/* The last block that this child may get. No client sees the answers of a trial, so a pledge does not bind a trial. */
+static raft_index child_limit(const struct node *node, const struct child *child)
+{
+    return child->plan.is_trial && !node_decision_is_open(node) ? node->effects.commit : node_machine_limit(node);
+}
+
+/* Copy committed blocks from the ring. The ring drops a block only after the log has stored it. */
+static enum child_job child_send_blocks(struct node *node, struct child_private *c)
+{
+    struct child *child = &c->child;
+    raft_index limit = child_limit(node, child), in_ring = ring_first_index(node->ring);
+    if (child->end.index != 0 && limit > child->end.index) limit = child->end.index;
+    if (c->given >= limit) return JOB_NONE;
+    if (c->given + 1 < in_ring) {
+        child->granted = limit < in_ring ? limit : in_ring - 1;
+        return child_has_room_for_job(child) ? JOB_BLOCKS : JOB_NONE;
+    }
+    size_t bytes = 0;
+    struct ring_slot slot;
+    while (bytes < TURN_BYTES_MAX && c->given < limit && ring_find(node->ring, c->given + 1, &slot) == 0) {
+        const uint8_t *block = ring_at(node->ring, slot.pos);
+        struct block_header header;
+        memcpy(&header, block, sizeof header);
+        if (!channel_put_block(&child->channel, block, &header, c->skips, c->skip_count)) break;
+        bytes += header.bytes;
+        child->granted = ++c->given;
+    }
+    c->wake_due |= bytes > 0;
+    if (bytes >= TURN_BYTES_MAX) node_wake(node, NODE_LOOP);
+    return JOB_NONE;
+}
+
+/* Take the child's next steps, while no job runs. Returns the job to begin. */
+static enum child_job child_advance(struct node *node, struct child_private *c)
+{
+    struct child *child = &c->child;
+    if (c->error != 0) child_job_failed(node, c);
+    if (c->job_ran && child->process != NULL) child->process->wake(child->process, RUNNER_MACHINE);
+    c->job_ran = false;
+    if (c->step == STEP_HEAD && !child_has_ended(child)) {
+        bool is_stored =
+            child->plan.source == CHILD_FROM_NEWEST ? child->start.index > 1 : child->plan.source != CHILD_FROM_PARENT;
+        if (is_stored && c->content == NULL) return JOB_HEAD;
+        child_choose_version(node, c);
+    }
+    if (c->step == STEP_FILE && !child_has_ended(child)) child_find_file(node, c);
+    if (child_has_ended(child)) return JOB_NONE;
+    enum child_job job = c->step == STEP_STATE ? child_send_state(c) : JOB_NONE;
+    return c->step == STEP_BLOCKS && child->plan.applies ? child_send_blocks(node, c) : job;
+}
+
+/* X6: a child must not go on with a history that a decision has changed, or is about to change. */
+static void child_follow_decisions(struct node *node, struct child_private *c)
+{
+    struct child *child = &c->child;
+    if (c->step != STEP_HEAD && child->plan.source != CHILD_FROM_WRITTEN) {
+        raft_index known = c->decided > child->base.index ? c->decided : child->base.index;
+        bool is_ahead = child->granted > child->base.index && child->granted > child_limit(node, child);
+        bool has_news = c->decided != node_decided(node);
+        struct machine_version version = child->version;
+        if (has_news && !child->plan.runs_candidate) node_version_at(node, known, child->start, &version);
+        if (is_ahead || (has_news && node_decisions_reach_back(node, known, UINT64_MAX)) ||
+            !version_same(&version.id, &child->version.id))
+            child_give_up(node, child, CAUSE_OUTDATED, 0, "");
+        else if (has_news && child->process != NULL)
+            child_set_end(node, child);
+    }
+    c->decided = node_decided(node);
+}
+
+/* --- the part ------------------------------------------------------------------------------------------------- */
+
+static void child_free(struct child_private **place)
+{
+    struct child_private *c = *place;
+    if (c == NULL) return;
+    if (c->child.process != NULL) c->child.process->close(c->child.process);
+    storage_content_close(c->content);
+    free(c->skips);
+    free(c);
+    *place = NULL;
+}
+
+static void child_wake_for_blocks(struct node *node, struct child_private *c)
+{
+    if (!c->wake_due || (c->child.plan.answer_from == UINT64_MAX && node->now_ns < c->woken_ns + CHILD_WAKE_NS)) return;
+    c->wake_due = false;
+    c->woken_ns = node->now_ns;
+    c->child.process->wake(c->child.process, RUNNER_MACHINE);
+}
+
+static uint64_t children_deadline_ns(const struct node *node)
+{
+    uint64_t first_ns = UINT64_MAX;
+    for (unsigned i = 0; i < CHILDREN_MAX; i++) {
+        const struct child_private *c = node->children->of[i];
+        if (c != NULL && c->wake_due && !c->closed && !child_has_ended(&c->child) &&
+            c->woken_ns + CHILD_WAKE_NS < first_ns)
+            first_ns = c->woken_ns + CHILD_WAKE_NS;
+    }
+    return first_ns;
+}
+
+static void children_turn(struct node *node)
+{
+    struct node_children *all = node->children;
+    for (unsigned i = 0; i < CHILDREN_MAX && node->failed == 0; i++) {
+        struct child_private *c = all->of[i];
+        if (c == NULL) continue;
+        bool is_idle = atomic_load_explicit(&all->jobs[i], memory_order_acquire) == JOB_NONE;
+        if (c->closed && is_idle) child_free(&all->of[i]);
+        if (all->of[i] == NULL || c->closed || child_has_ended(&c->child)) continue;
+        child_follow_decisions(node, c);
+        if (c->child.process != NULL && !child_has_ended(&c->child)) {
+            bool had_started = c->child.status.started;
+            child_look(node, c);
+            if (c->child.status.started && !had_started)
+                node_wake(node, NODE_LOOP); /* the owner may have had its turn */
+            child_log_lines(node, &c->child);
+            child_stream(node, c);
+            child_judge(node, c, had_started);
+        }
+        enum child_job job = is_idle ? child_advance(node, c) : JOB_NONE;
+        child_wake_for_blocks(node, c);
+        if (job == JOB_NONE) continue;
+        atomic_store_explicit(&all->jobs[i], job, memory_order_release);
+        node_wake(node, NODE_MACHINE);
+    }
+}
+
+struct child *node_child_open(struct node *node, const struct child_plan *plan)
+{
+    unsigned i = 0;
+    while (i < CHILDREN_MAX && node->children->of[i] != NULL) i++;
+    struct child_private *c = i < CHILDREN_MAX ? calloc(1, sizeof *c) : NULL;
+    if (c == NULL) return NULL;
+    c->child.plan = *plan;
+    c->child.start.index = node_snapshot_index(node) + 1; /* until the snapshot's head is read */
+    c->opened_ns = node->now_ns;
+    node->children->of[i] = c;
+    node_wake(node, NODE_LOOP);
+    return &c->child;
+}
+
+void node_child_close(struct node *node, struct child **child)
+{
+    if (*child == NULL) return;
+    struct child_private *c = child_private(*child);
+    stream_drop(node, c);
+    for (unsigned i = 0; i < CHILDREN_MAX; i++) {
+        struct child_private *other = node->children->of[i];
+        if (other != NULL && other->heir == c) stream_drop(node, other);
+        if (other == NULL || other->child.plan.parent != *child) continue;
+        other->child.plan.parent = NULL;
+        child_give_up(node, &other->child, CAUSE_OUTDATED, 0, "");
+    }
+    c->child.plan.parent = NULL;
+    c->closed = true; /* the next turn without a job frees the child */
+    *child = NULL;
+    node_wake(node, NODE_LOOP);
+}
+
+void child_answer_from(struct child *child, log_position first)
+{
+    child->plan.answer_from = first;
+    if (child->process != NULL) child->channel.board->answer_from = first;
+}
+
+void child_answers_release(struct child *child)
+{
+    if (mailbox_release(&child->channel.answers)) child->process->wake(child->process, RUNNER_MACHINE);
+}
+
+static void children_status(const struct node *node, struct node_status *ret)
+{
+    const struct child *child = node_machine_child(node);
+    if (child == NULL) return;
+    if (child_fails_hash(node, child))
+        node_warn(
+            ret, PROBLEM_MACHINE_IMPAIRED,
+            "the machine has failed twice in hash(), so only its replies are compared; upgrade to a repaired machine");
+    if (node_child_writes_slowly(node, child))
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+                  "the machine's snapshot_write() has written nothing for %s, and the log grows meanwhile; if the call "
+                  "hangs, restart this node; if it hangs again, " NODE_STAND_IN,
+                  text_about_duration(child->writer_stuck_ns / NODE_MS).text, version_hex(&child->version.id).text);
+    if (node_child_fails_snapshots(node, child))
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+                  "the machine has failed twice in a snapshot call, so it takes no snapshots and the log "
+                  "grows; " NODE_STAND_IN,
+                  version_hex(&child->version.id).text);
+}
+
+static void children_close(struct node *node)
+{
+    for (unsigned i = 0; i < CHILDREN_MAX; i++) child_free(&node->children->of[i]);
+}
+
+const struct node_part node_children_part = {.state = NODE_STATE(children),
+                                             .close = children_close,
+                                             .turn = children_turn,
+                                             .deadline_ns = children_deadline_ns,
+                                             .status = children_status};

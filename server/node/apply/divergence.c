@@ -1,0 +1,167 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* divergence.c - see divergence.h.
+ *
+ *   differs ──> answers nothing ──> writes divergence-INDEX/ ──> its machine ends ──> install.c brings another state
+ *
+ * The folder has `hashes.txt`, and `state`, an uncompressed snapshot of the differing state. A full disk costs only the evidence. */
+#include "server/node/apply/divergence.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/node/apply/machine.h"
+#include "server/node/apply/replays.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+
+#define DIVERGENCE_AGAIN_NS (3600 * 1000 * NODE_MS) /* D4 */
+#define DIVERGENCE_GIVER_NS (5000 * NODE_MS)        /* D5 */
+enum { EVIDENCE_FOLDERS_MAX = 3 };
+
+struct node_divergence {
+    raft_index index;
+    uint64_t repaired_ns; /* when the last divergence ended; 0 = there was none */
+    uint64_t giver_ns;    /* when a member may last have had the state that this replica needs */
+    bool stays;           /* D4 */
+    _Atomic bool kept;    /* the thread "snapshots" has finished with the evidence */
+    /* For the thread "snapshots". These two change once an hour at most. */
+    raft_index evidence_index;
+    char hashes[DIVERGENCE_TEXT_BYTES];
+    char why[NODE_WHY_BYTES_MAX];
+};
+
+raft_index node_divergence_index(const struct node *node)
+{
+    return node->divergence->index;
+}
+
+bool node_divergence_wants_state(const struct node *node)
+{
+    return node_state_differs(node) && !node->divergence->stays && node_machine_child(node) == NULL;
+}
+
+void node_divergence_begin(struct node *node, raft_index index, const char *names, const char *hashes)
+{
+    struct node_divergence *d = node->divergence;
+    d->index = index;
+    d->giver_ns = node->now_ns;
+    d->stays = d->repaired_ns != 0 && node->now_ns - d->repaired_ns < DIVERGENCE_AGAIN_NS;
+    if (!d->stays) {
+        d->kept = false;
+        d->evidence_index = index;
+        snprintf(d->hashes, sizeof d->hashes, "%s", hashes);
+    }
+    snprintf(
+        d->why, sizeof d->why, "%s's state differs from that of %.512s at block %" PRIu64 "%s divergence-%" PRIu64 "/",
+        node->identity.name, names, index,
+        d->stays
+            ? " again within an hour, so it stays stopped; make the machine deterministic, then restart this node; see"
+            : "; it refuses requests until it has another state, and keeps the evidence in",
+        d->evidence_index);
+    node_log(node, NODE_LOG_ERROR, "%s", d->why);
+    node_reports_soon(node);
+}
+
+void node_divergence_end(struct node *node)
+{
+    struct node_divergence *d = node->divergence;
+    if (d->stays) return;
+    if (d->index != 0) d->repaired_ns = node->now_ns;
+    d->index = 0;
+    node_reports_forget(node);
+    node->changed = true;
+}
+
+struct evidence_search {
+    raft_index after, oldest; /* only folders after this index count; the oldest of them */
+    unsigned count;
+};
+
+static void evidence_found(void *context, const char *name)
+{
+    struct evidence_search *search = context;
+    raft_index index = strncmp(name, "divergence-", 11) == 0 ? strtoull(name + 11, NULL, 10) : 0;
+    if (index > search->after && (search->count++ == 0 || index < search->oldest)) search->oldest = index;
+}
+
+/* Make room for another folder. Files that the operator has added stay. */
+static void evidence_delete_old(const struct disk *disk, const char *directory)
+{
+    static const char *const names[] = {"/hashes.txt", "/state", ""};
+    char path[4096 + 64];
+    for (struct evidence_search search = {0};
+         disk->list(disk->context, directory, evidence_found, &search) == 0 && search.count >= EVIDENCE_FOLDERS_MAX;
+         search = (struct evidence_search){.after = search.oldest})
+        for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+            snprintf(path, sizeof path, "%s/divergence-%" PRIu64 "%s", directory, search.oldest, names[i]);
+            (void)disk->unlink(disk->context, path);
+        }
+}
+
+static int evidence_create(const struct disk *disk, const char *folder, const char *name, struct disk_file **ret)
+{
+    char path[4096 + 128];
+    snprintf(path, sizeof path, "%s/%s", folder, name);
+    (void)disk->unlink(disk->context, path);
+    return disk->open(disk->context, path, DISK_CREATE, ret);
+}
+
+int node_evidence_open(struct node *node, raft_index index, struct disk_file **ret)
+{
+    struct node_divergence *d = node->divergence;
+    const struct disk *disk = node->options.disk;
+    struct disk_file *file = NULL;
+    char folder[4096 + 64], line[48];
+    snprintf(folder, sizeof folder, "%s/divergence-%" PRIu64, node->options.data_directory, d->evidence_index);
+    snprintf(line, sizeof line, "state: index=%" PRIu64 "\n", index);
+    evidence_delete_old(disk, node->options.data_directory);
+    const struct iovec parts[] = {{d->hashes, strlen(d->hashes)}, {line, strlen(line)}};
+    int rc = disk->make_directory(disk->context, folder);
+    if (rc == 0) rc = evidence_create(disk, folder, "hashes.txt", &file);
+    if (rc == 0) rc = disk->pwritev(file, parts, 2, 0);
+    disk->close(file);
+    return rc == 0 ? evidence_create(disk, folder, "state", ret) : rc;
+}
+
+void node_evidence_done(struct node *node)
+{
+    node->divergence->kept = true;
+}
+
+static void divergence_turn(struct node *node)
+{
+    struct node_divergence *d = node->divergence;
+    struct child *child = node_machine_child(node);
+    struct runner_answer answer;
+    if (d->index == 0) return;
+    if (child_runs(child) && !child->status.at_end && !d->kept && !d->stays && !node_child_writes_slowly(node, child)) {
+        /* The runner takes a snapshot only at the end of a block, and needs room for its answers to get there. */
+        child->plan.applies = false;
+        while (channel_peek_answer(&child->channel, &answer)) mailbox_pass(&child->channel.answers);
+        child_answers_release(child);
+        if (!node_snapshots_busy(node)) child_want_state(child, STATE_FOR_EVIDENCE);
+        return;
+    }
+    if (child != NULL) node_machine_end(node);
+    if (node_replay_differs(node) == 0 || node->leader == 0 ||
+        node_member_past(node, (struct log_point){d->index, 0}, false) != 0)
+        d->giver_ns = node->now_ns;
+    bool is_lost =
+        node->now_ns - d->giver_ns > DIVERGENCE_GIVER_NS; /* D5: waiting would not bring the old state back */
+    if (is_lost) d->stays = false;
+    /* Without snapshots there is no state to take over, so the machine applies the whole log again. */
+    if (is_lost || !node_machine_can_snapshot(node) || node->options.snapshot_after_bytes == 0)
+        node_divergence_end(node);
+}
+
+static void divergence_status(const struct node *node, struct node_status *ret)
+{
+    ret->state_differs = node_state_differs(node);
+    if (!ret->state_differs) return;
+    node_warn(ret, PROBLEM_STATE_DIFFERS, "%s", node->divergence->why);
+}
+
+const struct node_part node_divergence_part = {
+    .state = NODE_STATE(divergence), .turn = divergence_turn, .status = divergence_status};

@@ -1,0 +1,283 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* install.c - see install.h.
+ * Owns: the incoming snapshot, and the child that restores it.
+ *
+ *   FETCH the chunks ──> RESTORE: a second machine starts from them ──> PLACE the snapshot, and adopt that machine
+ *
+ * - A follower that lags behind the leader's log fetches from the leader. If the core agrees, one transaction replaces
+ *   the log, and ring, core and machine continue after the snapshot. This reason comes first.
+ * - D3: a replica that is halted or differs fetches from a healthy member. Its log stays.
+ * - Until PLACE the node works as if no snapshot had come. A snapshot is placed only after its giver has confirmed the
+ *   stored checksum, and a machine has read it completely with the right hash.
+ * - The node goes on asking during RESTORE, so that the giver keeps the log after the snapshot (T63). */
+#include "server/node/apply/install.h"
+
+#include <inttypes.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/replication/disk.h"
+#include "server/node/apply/divergence.h"
+#include "server/node/apply/machine.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+
+#define INSTALL_PAUSE_NS     (500 * NODE_MS) /* after a failure; for D3 the pause doubles */
+#define INSTALL_PAUSE_NS_MAX (60000 * NODE_MS)
+#define INSTALL_SILENCE_NS   (5000 * NODE_MS) /* D3: without a chunk, before the next member is asked */
+
+enum install_step { INSTALL_IDLE, INSTALL_FETCH, INSTALL_RESTORE, INSTALL_PLACE };
+
+struct node_install {
+    struct raft_message announced; /* the newest InstallSnapshot */
+    enum install_step step;
+    bool for_log; /* the snapshot is the leader's, and is to replace the log */
+    raft_member giver;
+    raft_index needed;                /* the snapshot must contain this block */
+    struct storage_snapshot snapshot; /* that the newest chunk belongs to */
+    uint64_t chunk_ns;                /* when that chunk came; for D3 also when FETCH began */
+    struct child *child;
+    uint64_t installs; /* the storage's count before PLACE */
+    uint64_t failed_ns, pause_ns;
+    char why[CHANNEL_TEXT_BYTES_MAX]; /* why the last machine did not start from a leader's snapshot; "" = it started */
+};
+
+void node_install_announced(struct node *node, const struct raft_message *message)
+{
+    node->install->announced = *message;
+}
+
+static bool install_log_lags(const struct node *node)
+{
+    return node->install->announced.as.install.index > raft_commit_index(node->raft);
+}
+
+/* D3: the block that another member's snapshot must contain; 0 = this replica needs no other state, or may take none. */
+static raft_index install_state_needed(const struct node *node)
+{
+    raft_index needed = node_state_differs(node) ? node_divergence_index(node) : node_machine_stand(node)->at.index;
+    if (needed == 0 || (node_state_differs(node) && !node_divergence_wants_state(node))) return 0;
+    if (node_pledge(node)->at.index != 0 || node_decision_is_open(node) || node->options.snapshot_after_bytes == 0)
+        return 0;
+    if (needed > node->effects.commit) needed = node->effects.commit;
+    if (needed < node_decided(node)) needed = node_decided(node);
+    return needed > node_snapshot_index(node) ? needed : node_snapshot_index(node);
+}
+
+static void install_cancel(struct node *node, bool drops_chunks)
+{
+    node_child_close(node, &node->install->child);
+    node->install->step = INSTALL_IDLE;
+    if (drops_chunks) storage_install_drop(node->storage);
+}
+
+static void install_fail(struct node *node, const char *why)
+{
+    struct node_install *in = node->install;
+    /* If the snapshot is not to blame, its chunks stay. */
+    bool is_blamed = in->child->fault.cause != CAUSE_FILE && in->child->fault.cause != CAUSE_PROCESS;
+    if (is_blamed || !in->for_log)
+        node_log(node, NODE_LOG_WARN, "install given up: index=%" PRIu64 ": %s; it is asked for again",
+                 in->snapshot.base.index, why);
+    in->failed_ns = node->now_ns;
+    in->pause_ns = in->pause_ns == 0 || in->for_log ? INSTALL_PAUSE_NS : 2 * in->pause_ns;
+    if (in->pause_ns > INSTALL_PAUSE_NS_MAX) in->pause_ns = INSTALL_PAUSE_NS_MAX;
+    install_cancel(node, is_blamed);
+}
+
+int node_install_chunk(struct node *node, const struct fetch_chunk *chunk)
+{
+    struct node_install *in = node->install;
+    struct storage_snapshot is = snapshot_from_bytes(&chunk->head.snapshot);
+    struct storage_incoming held;
+    if (in->step != INSTALL_FETCH || is.base.index < in->needed || !storage_incoming(node->storage, &held))
+        return LOCKSTEP_EFULL;
+    if (!snapshot_same(&in->snapshot, &is))
+        node_log(node, NODE_LOG_INFO, "install: index=%" PRIu64 " bytes=%" PRIu64 " held=%" PRIu64, is.base.index,
+                 is.bytes, chunk->head.offset);
+    in->snapshot = is;
+    in->chunk_ns = node->now_ns;
+    if (chunk->count == 0) {
+        if (held.complete && snapshot_same(&held.snapshot, &is))
+            in->child = node_child_open(node, &(struct child_plan){.source = CHILD_FROM_INCOMING});
+        if (in->child != NULL) in->step = INSTALL_RESTORE;
+        return 0;
+    }
+    int rc = storage_install_piece(node->storage, &is, chunk->head.offset, chunk->bytes, chunk->count);
+    if (rc != 0) storage_install_drop(node->storage); /* the chunk does not fit the chunks that are stored */
+    return rc;
+}
+
+/* Ask the core whether the snapshot may replace the log, and begin that. */
+static void install_replace_log(struct node *node, const struct block_base *base)
+{
+    const struct runner_configuration *from = &node->install->child->configuration;
+    struct storage_install_configuration configuration = {.index = from->index, .count = from->count};
+    const struct raft_event event = {.type = RAFT_EVENT_INSTALL,
+                                     .as.install = {.index = base->index, .term = base->term}};
+    const struct raft_result result = node_step(node, event);
+    if (result.error == LOCKSTEP_EPROTO)
+        node_fail(node, LOCKSTEP_ECORRUPT,
+                  "a snapshot of block %" PRIu64
+                  " contradicts what is committed here: the group's safety is lost; keep "
+                  "all data directories as they are and find the damaged one",
+                  base->index);
+    if (result.error != 0 && result.error != LOCKSTEP_EUNAVAILABLE) install_cancel(node, true);
+    if (result.error != 0) return;
+    memcpy(configuration.bytes, from->bytes, from->count);
+    storage_install(node->storage, &configuration);
+    node->install->step = INSTALL_PLACE;
+}
+
+static void install_restore(struct node *node, const struct storage_status *status)
+{
+    struct node_install *in = node->install;
+    const struct block_base *base = &in->snapshot.base;
+    if (!child_runs(in->child) && !child_has_ended(in->child)) return;
+    if (in->for_log) memcpy(in->why, in->child->why, sizeof in->why);
+    if (child_has_ended(in->child)) {
+        install_fail(node, in->child->why);
+    } else if (!node_base_same(&in->child->base, base)) {
+        install_fail(node, "the snapshot is not what its sender says that it is");
+    } else if (in->for_log) {
+        install_replace_log(node, base);
+    } else if (base->index <= status->stored && base->index >= status->snapshot && !node_snapshots_busy(node)) {
+        node_machine_end(node); /* a try of the halted machine must not store a snapshot meanwhile */
+        in->installs = status->installs;
+        in->step = INSTALL_PLACE;
+        storage_install_beside(node->storage);
+    }
+}
+
+/* The snapshot has replaced the log on the disk: ring and core continue after it. False: the disk has failed. */
+static bool install_log_replaced(struct node *node)
+{
+    struct node_install *in = node->install;
+    raft_index configuration_index = in->child->configuration.index;
+    struct configuration configuration;
+    struct raft_configuration core;
+    struct block_base base;
+    struct raft_result result;
+    node_take_and_perform(node); /* perform what refers to the old log while the log still exists */
+    ring_epoch_begin(node->ring);
+    bool done = storage_install_done(node->storage, &base);
+    ring_epoch_end(node->ring, node->ring_term, node->ring_leads);
+    if (!done) return false;
+    node_snapshot_configuration(node, &in->child->configuration, &configuration);
+    node_configuration_install(node, configuration_index, &configuration);
+    node_configuration_core(&configuration, &core);
+    const struct raft_event event = {.type = RAFT_EVENT_INSTALLED,
+                                     .now_ns = node->now_ns,
+                                     .as.install = {base.index, base.term, &core, configuration_index}};
+    raft_step(node->raft, &event, &result);
+    node_snapshots_installed(node, base.index);
+    node_proposals_begin_at(node, base.next_position);
+    node_log(node, NODE_LOG_INFO, "installed: index=%" PRIu64 " term=%" PRIu64 " bytes=%" PRIu64, base.index, base.term,
+             in->snapshot.bytes);
+    return true;
+}
+
+static void install_placed(struct node *node, const struct storage_status *status)
+{
+    struct node_install *in = node->install;
+    if (in->for_log) {
+        if (!install_log_replaced(node)) return;
+    } else if (status->installs == in->installs) {
+        install_fail(node, "the disk is full");
+        return;
+    } else {
+        node_log(node, NODE_LOG_INFO, "the state of another member is taken over: member=%016" PRIx64 " index=%" PRIu64,
+                 in->giver, in->snapshot.base.index);
+        node->counters.states_taken++;
+    }
+    node_machine_adopt(node, &in->child);
+    in->step = INSTALL_IDLE;
+    in->pause_ns = 0;
+}
+
+static void install_begin(struct node *node, bool for_log, raft_index needed)
+{
+    struct node_install *in = node->install;
+    if (in->pause_ns != 0 && node->now_ns - in->failed_ns < (for_log ? INSTALL_PAUSE_NS : in->pause_ns)) return;
+    in->giver = for_log ? in->announced.from : node_member_past(node, (struct log_point){needed, 0}, false);
+    if (in->giver == 0) return;
+    in->step = INSTALL_FETCH;
+    in->chunk_ns = for_log ? 0 : node->now_ns;
+    in->for_log = for_log;
+    in->needed = needed;
+}
+
+/* Whether the running install still serves this need. The leader's log may have been compacted since it began. */
+static bool install_is_useful(const struct node *node, bool for_log, raft_index needed)
+{
+    const struct node_install *in = node->install;
+    if (needed == 0 || for_log != in->for_log) return false;
+    if (in->step == INSTALL_RESTORE) return needed <= (for_log ? in->snapshot.base.index : in->needed);
+    if (for_log) return needed == in->needed && in->giver == in->announced.from;
+    return needed <= in->needed && node->now_ns - in->chunk_ns <= INSTALL_SILENCE_NS;
+}
+
+static void install_turn(struct node *node)
+{
+    struct node_install *in = node->install;
+    struct storage_incoming held;
+    struct storage_status status;
+    /* A new leader may still have the blocks, so fetching waits for its InstallSnapshot. */
+    bool for_log =
+        install_log_lags(node) && (in->announced.term == raft_current_term(node->raft) || node_install_runs(node));
+    raft_index needed = for_log ? in->announced.as.install.index : install_state_needed(node);
+    if ((needed == 0 && in->step == INSTALL_IDLE) || !storage_incoming(node->storage, &held)) return;
+    storage_status_read(node->storage, &status);
+    if (in->step == INSTALL_PLACE) {
+        install_placed(node, &status);
+        return;
+    }
+    if (in->step != INSTALL_IDLE && !install_is_useful(node, for_log, needed))
+        install_cancel(node, needed == 0 && !install_log_lags(node));
+    if (in->step == INSTALL_IDLE && needed != 0) install_begin(node, for_log, needed);
+    if (in->step != INSTALL_IDLE)
+        node_fetch_snapshot(node, &held, in->needed, for_log ? in->announced.from : in->giver);
+    if (in->step == INSTALL_RESTORE) install_restore(node, &status);
+}
+
+bool node_install_runs(const struct node *node)
+{
+    return node->install->for_log && node->install->step >= INSTALL_RESTORE;
+}
+
+bool node_install_replaces_log(const struct node *node)
+{
+    return node->install->for_log && node->install->step == INSTALL_PLACE;
+}
+
+bool node_install_restores(const struct node *node)
+{
+    return node->install->child != NULL;
+}
+
+uint64_t node_install_chunk_ns(const struct node *node)
+{
+    return node->install->for_log ? node->install->chunk_ns : 0;
+}
+
+uint64_t node_install_bytes(const struct node *node)
+{
+    return node->install->snapshot.bytes;
+}
+
+static void install_status(const struct node *node, struct node_status *ret)
+{
+    const struct node_install *in = node->install;
+    if (!ret->born || !install_log_lags(node) || in->snapshot.bytes == 0) return;
+    if (in->why[0] != 0)
+        node_warn(ret, PROBLEM_SNAPSHOT_REFUSED, "this node cannot take the leader's snapshot: %s", in->why);
+    else if (node_disk_trouble(node) == NULL) /* otherwise the disk is the problem to name */
+        node_warn(ret, PROBLEM_NEEDS_SNAPSHOT, "this node stores no commands until it has the leader's snapshot of %s",
+                  text_about_bytes(in->snapshot.bytes).text);
+}
+
+const struct node_part node_install_part = {
+    .state = NODE_STATE(install), .turn = install_turn, .status = install_status};

@@ -1,0 +1,459 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* machine.c - keeps the user's machine running: starts it, starts it again after a fault, and replaces it where the log
+ * names another version.
+ * Thread: loop. Owns: the child that answers clients, and its successor.
+ *
+ *   a fault ──> start again ──> the same fault at the same place ──> stands (X3, X4)
+ *   stands  ──> a decision, a member's state, or a later try that passes the place ──> runs
+ *   the child reaches the end of its version ──> a successor starts from the child's snapshot ──> replaces the child (U3)
+ *
+ * Nothing here is stored. After a restart the node meets the same faults again. */
+#include "server/node/health/chronicle.h"
+#include "server/node/apply/machine.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/apply/answers.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/divergence.h"
+#include "server/node/requests/events.h"
+#include "server/node/health/health.h"
+#include "server/node/apply/install.h"
+#include "server/node/health/measures.h"
+#include "server/node/requests/pledges.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/requests/reads.h"
+#include "server/node/apply/replays.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+
+#define MACHINE_RETRY_NS_MIN (500 * NODE_MS)
+#define MACHINE_RETRY_NS_MAX (60000 * NODE_MS)
+enum { MACHINE_QUICK_TRIES = 4 }; /* faults at different places, before the node waits between tries */
+
+struct node_machine {
+    struct session_limits sessions; /* the limits that all members share */
+    struct child *child, *successor;
+    bool can_snapshot;
+    enum node_machine_kind kind;
+    bool answers;             /* this node leads, and waits for answers */
+    struct log_point reached; /* see node_machine_reached() */
+    uint64_t skipped;         /* see node_machine_skipped() */
+    raft_index replay_index;  /* the commit index at the node's start */
+    raft_index decided;       /* the newest decision that this part has seen */
+    bool snapshot_owed;       /* a snapshot would spare the next start a fault or an old version */
+
+    /* The faults since the machine last made progress. */
+    unsigned faults;
+    struct log_point fault_at; /* of the newest fault */
+    log_position suspects_first, suspects_last;
+    raft_index suspect_index;    /* the block of the suspect command, or the first block after the suspect query */
+    uint64_t retry_ns, pause_ns; /* no start before retry_ns; the pause before that start */
+    struct machine_stand stand;
+    char advice[NODE_WHY_BYTES_MAX];
+};
+
+struct child *node_machine_child(const struct node *node)
+{
+    return node->machine->child;
+}
+
+const struct runner_status *node_machine_status(const struct node *node)
+{
+    static const struct runner_status none = {.session_due_ns = UINT64_MAX, .tick_due_ns = UINT64_MAX};
+    return child_runs(node->machine->child) ? &node->machine->child->status : &none;
+}
+
+void node_machine_status_read(const struct node *node, struct runner_status *ret)
+{
+    *ret = *node_machine_status(node);
+    if (ret->started) channel_status_read(&node->machine->child->channel, ret);
+}
+
+const struct machine_stand *node_machine_stand(const struct node *node)
+{
+    return &node->machine->stand;
+}
+
+bool node_machine_lacks_memory(const struct node *node)
+{
+    const struct machine_stand *stand = &node->machine->stand;
+    return stand->at.index != 0 &&
+           (stand->memory_fault == MEMORY_FAULT_FULL || stand->memory_fault == MEMORY_FAULT_KILLED);
+}
+
+struct log_point node_machine_reached(const struct node *node)
+{
+    return node->machine->reached;
+}
+
+uint64_t node_machine_skipped(const struct node *node)
+{
+    uint64_t decisions = node_record(node)->skipped_count;
+    return node->machine->skipped > decisions ? node->machine->skipped : decisions;
+}
+
+bool node_machine_refuses(const struct node *node)
+{
+    return node->machine->stand.at.index != 0 || node_state_differs(node);
+}
+
+enum node_machine_kind node_machine_kind_of(const struct node *node)
+{
+    return node->machine->kind;
+}
+
+bool node_machine_fails(const struct node *node)
+{
+    return node->machine->suspects_last != 0 || node_machine_refuses(node);
+}
+
+bool node_machine_is_starting(const struct node *node)
+{
+    const struct runner_status *status = node_machine_status(node);
+    return !status->started || status->at_end || status->applied_index < node->machine->reached.index ||
+           (status->applied_index < node->machine->replay_index && !status->parked);
+}
+
+bool node_machine_can_snapshot(const struct node *node)
+{
+    return node->machine->can_snapshot;
+}
+
+bool node_machine_may_snapshot(const struct node *node)
+{
+    const struct node_machine *m = node->machine;
+    return child_runs(m->child) && m->child->status.can_snapshot && !node_child_fails_snapshots(node, m->child) &&
+           !node_state_differs(node) && !node_decision_is_open(node) && m->faults == 0 &&
+           m->child->status.applied_index >= node_decided(node); /* X6 */
+}
+
+raft_index node_machine_limit(const struct node *node)
+{
+    raft_index limit = node->effects.commit, pledged = node_pledge(node)->at.index, open = node_decisions_limit(node);
+    if (pledged != 0 && pledged <= limit) limit = pledged - 1;
+    return open < limit ? open : limit;
+}
+
+const struct session_limits *node_sessions(const struct node *node)
+{
+    return node_is_alive(node) ? &node->machine->sessions : &node->options.sessions;
+}
+
+uint64_t node_machine_resident_bytes(const struct node *node)
+{
+    const struct child *child = node->machine->child;
+    return child != NULL && child->process != NULL ? child->process->resident_bytes(child->process) : 0;
+}
+
+uint64_t node_machine_allocated_bytes(const struct node *node)
+{
+    const struct child *child = node->machine->child;
+    return child != NULL && child->process != NULL ? child->process->allocated_bytes(child->process) : 0;
+}
+
+size_t node_machine_metrics(const struct node *node, struct metric ret[METRICS_MAX])
+{
+    const struct child *child = node->machine->child;
+    return child_runs(child) ? metrics_read(child->channel.metrics, ret) : 0;
+}
+
+void node_machine_answer_from(struct node *node, log_position first)
+{
+    node->machine->answers = first != UINT64_MAX;
+    if (node->machine->child != NULL) child_answer_from(node->machine->child, first);
+}
+
+/* --- replacing the child ---------------------------------------------------------------------------------------- */
+
+static void machine_note_progress(struct node_machine *m, const struct runner_status *status)
+{
+    if (m->reached.index < status->applied_index) m->reached.index = status->applied_index;
+    if (m->reached.position < status->applied_position) m->reached.position = status->applied_position;
+}
+
+void node_machine_end(struct node *node)
+{
+    struct node_machine *m = node->machine;
+    struct runner_status status;
+    if (m->child != NULL && m->child->process != NULL && m->child->fault.cause != CAUSE_GARBAGE) {
+        /* X5: clients may have got answers since this turn's look at the board. */
+        channel_status_read(&m->child->channel, &status);
+        if (status.applied_index <= m->child->granted) machine_note_progress(m, &status);
+    }
+    node_child_close(node, &m->successor);
+    node_child_close(node, &m->child);
+    node_queries_rewind(node);
+    node_events_rewind(node);
+    if (!node_state_differs(node)) node_reports_drop_hashes(node);
+    node->changed = true;
+}
+
+static void machine_replace(struct node *node, struct child **by)
+{
+    struct child *child = *by;
+    *by = NULL;
+    node_machine_end(node);
+    node->machine->child = child;
+    child->plan.applies = true;
+    child_answer_from(child, node->machine->answers ? node_proposals_unanswered(node) : UINT64_MAX);
+    node_wake(node, NODE_LOOP);
+}
+
+static void machine_forget_faults(struct node *node)
+{
+    struct node_machine *m = node->machine;
+    if (m->stand.at.index != 0) node_log(node, NODE_LOG_INFO, "the machine no longer stands");
+    if (m->faults > 0) m->retry_ns = 0;
+    m->stand.at = m->fault_at = (struct log_point){0, 0};
+    m->faults = 0;
+    m->pause_ns = m->suspects_first = m->suspects_last = m->suspect_index = 0;
+    node_reports_soon(node);
+    node->changed = true;
+}
+
+void node_machine_adopt(struct node *node, struct child **child)
+{
+    node_decisions_forget(node, (*child)->base.index);
+    node_proposals_give_up(node, (*child)->base.next_position);
+    machine_replace(node, child);
+    machine_forget_faults(node);
+    if (node_state_differs(node)) node_replay_settle(node, false);
+    node_divergence_end(node);
+    node_events_distrust(node);
+    node_reads_end_era(node);
+}
+
+void node_machine_retry(struct node *node)
+{
+    if (node->machine->faults > 0) node->machine->retry_ns = 0;
+}
+
+/* --- faults ----------------------------------------------------------------------------------------------------- */
+
+static struct log_point machine_fault_point(const struct child *child)
+{
+    if (!child->status.started) return child->start;
+    if (child->fault.call == CALL_APPLY) return child->status.call.at;
+    return child->status.at_end ? child->end : (struct log_point){child->status.applied_index + 1, 0};
+}
+
+/* X11: the advice is never a skip, because the command may have been acknowledged where memory sufficed. */
+static void machine_advise_memory(struct node *node)
+{
+    static const char *const facts[] = {
+        [MEMORY_FAULT_FULL] = "has run out of memory",
+        [MEMORY_FAULT_KILLED] = "was killed twice, probably for a lack of memory,",
+        [MEMORY_FAULT_COMMAND] = "needs far more memory than its whole state",
+    };
+    struct node_machine *m = node->machine;
+    const struct machine_stand *stand = &m->stand;
+    bool has_command = stand->fault.call == CALL_APPLY;
+    snprintf(m->advice, sizeof m->advice, "%s's machine %s at %s %" PRIu64 ", and tries again; ", node->identity.name,
+             facts[stand->memory_fault], has_command ? "command" : "log entry",
+             has_command ? stand->at.position : stand->at.index);
+    if (stand->memory_fault != MEMORY_FAULT_KILLED && node->options.memory_bytes < node_host_of(node)->memory_bytes_max)
+        text_append(m->advice, sizeof m->advice, "raise runner.memory, which is %s, and restart the node",
+                    text_about_bytes(node->options.memory_bytes).text);
+    else
+        text_append(m->advice, sizeof m->advice, "give the node's computer or container more memory");
+    text_append(m->advice, sizeof m->advice, ". No command is lost by waiting");
+}
+
+static void machine_stand_at(struct node *node, const struct child *child, struct log_point at)
+{
+    struct node_machine *m = node->machine;
+    bool is_new = log_point_compare(m->stand.at, at) != 0;
+    m->stand = (struct machine_stand){.at = at,
+                                      .fault = child->fault,
+                                      .memory_fault = child->memory_fault,
+                                      .version = child->version,
+                                      .mark = child->status.call.suspect};
+    memcpy(m->stand.why, child->why, sizeof m->stand.why);
+    if (child->memory_fault != MEMORY_FAULT_NONE)
+        machine_advise_memory(node);
+    else if (child->fault.call != CALL_APPLY)
+        snprintf(m->advice, sizeof m->advice, "%s stands in front of block %" PRIu64 ", and tries again: %s",
+                 node->identity.name, at.index, child->why);
+    else
+        snprintf(m->advice, sizeof m->advice,
+                 "%s stands in front of command %" PRIu64 ": %s; if that lasts, run `lockstep machine skip %" PRIu64
+                 "`, or upgrade to a repaired machine",
+                 node->identity.name, at.position, fault_text(child->fault).text, at.position);
+    if (is_new) node_log(node, NODE_LOG_ERROR, "%s", m->advice);
+    node_reports_soon(node);
+}
+
+/* X3: count the fault of a child that has ended. */
+static void machine_count_fault(struct node *node, const struct child *child)
+{
+    struct node_machine *m = node->machine;
+    struct log_point at = machine_fault_point(child);
+    /* X8: the next start does without hashes or snapshots, unless a successor needs the snapshot. */
+    bool is_optional = child->fault.call == CALL_HASH || (child->fault.call == CALL_SNAPSHOT && !child->status.at_end);
+    /* A new version may have failed to start at this very command. That fault does not count against the command. */
+    bool is_first = child->fault.call == CALL_APPLY && at.position != child->plan.suspects_last;
+    if (!is_optional && !is_first && log_point_compare(at, m->fault_at) == 0) machine_stand_at(node, child, at);
+    m->fault_at = at;
+    if (child->fault.call == CALL_APPLY) {
+        m->suspects_first = child->status.call.batch_position;
+        m->suspects_last = at.position;
+    }
+    if (++m->faults < MACHINE_QUICK_TRIES && m->stand.at.index == 0) return;
+    m->pause_ns = m->pause_ns == 0 ? MACHINE_RETRY_NS_MIN : 2 * m->pause_ns;
+    if (m->pause_ns > MACHINE_RETRY_NS_MAX) m->pause_ns = MACHINE_RETRY_NS_MAX;
+    m->retry_ns = node->now_ns + m->pause_ns;
+}
+
+static void machine_child_ended(struct node *node, const struct child *child)
+{
+    if (child->fault.cause == CAUSE_OUTDATED) return;
+    if (child->fault.cause == CAUSE_LOG &&
+        (child->fault.detail == LOCKSTEP_ECORRUPT || child->fault.detail == LOCKSTEP_EIO)) {
+        node_fail(node, child->fault.detail,
+                  "%s: %s; start the node again: it gets the block back from the others; and look at its disk",
+                  node->options.data_directory, child->why);
+        return;
+    }
+    char command[48] = "";
+    if (child->fault.call == CALL_APPLY)
+        snprintf(command, sizeof command, " at command %" PRIu64, child->status.call.at.position);
+    node_log(node, NODE_LOG_WARN, "machine %s %s failed%s: %s", node->options.plugin->name, child->version.text,
+             command, child->why);
+    node_chronicle_add(node, LEVEL_WARN, node->identity.name, "The machine of %s failed%s: %s.", node->identity.name,
+                       command, child->why);
+    node->counters.machine_faults++;
+    if (child->fault.call == CALL_APPLY || child->fault.call == CALL_QUERY)
+        node->machine->suspect_index = machine_fault_point(child).index;
+    if (child->fault.call != CALL_QUERY || !node_queries_blame(node, child->fault)) machine_count_fault(node, child);
+}
+
+static bool machine_has_passed(const struct node *node, struct log_point point)
+{
+    const struct runner_status *status = node_machine_status(node);
+    return status->started && (status->applied_index >= node->effects.commit ||
+                               log_point_is_passed(point, status->applied_index, status->applied_position));
+}
+
+/* --- the turn --------------------------------------------------------------------------------------------------- */
+
+static struct child *machine_open_child(struct node *node, struct child *parent)
+{
+    const struct node_machine *m = node->machine;
+    if (node->now_ns < m->retry_ns || node_state_differs(node) || node_install_replaces_log(node)) return NULL;
+    if (parent == NULL && node_verification_is_awaited(node)) return NULL;
+    /* A standing machine does not try again while a decision is being made, or another state needs the memory. */
+    if (m->stand.at.index != 0 && (node_machine_limit(node) < node->effects.commit || node_install_restores(node)))
+        return NULL;
+    return node_child_open(node, &(struct child_plan){.source = parent != NULL ? CHILD_FROM_PARENT : CHILD_FROM_NEWEST,
+                                                      .parent = parent,
+                                                      .suspects_first = m->suspects_first,
+                                                      .suspects_last = m->suspects_last,
+                                                      .suspect_index = m->suspect_index,
+                                                      .follows_fault = m->faults > 0});
+}
+
+/* U3, U4: only a successor that has started replaces the old version. The old version never passes its end. */
+static void machine_succeed(struct node *node)
+{
+    struct node_machine *m = node->machine;
+    if (child_has_ended(m->successor)) {
+        machine_child_ended(node, m->successor);
+        node_child_close(node, &m->successor);
+        if (m->stand.at.index != 0) node_machine_end(node);
+    } else if (m->successor == NULL) {
+        m->successor = machine_open_child(node, m->child);
+    } else if (child_runs(m->successor) && !node_answers_wait(node) && !node_events_wait(node)) {
+        node_log(node, NODE_LOG_INFO, "machine %s %s has taken over: state_bytes=%" PRIu64 " after_ms=%" PRIu64,
+                 node->options.plugin->name, m->successor->version.text, m->successor->state_bytes,
+                 node_apply_lag_ns(node) / NODE_MS);
+        machine_replace(node, &m->successor);
+        m->snapshot_owed = true;
+    }
+}
+
+static void machine_follow_child(struct node *node)
+{
+    struct node_machine *m = node->machine;
+    const struct runner_status *status = &m->child->status;
+    machine_note_progress(m, status);
+    if (!node_machine_is_starting(node)) m->skipped = status->skipped;
+    if (m->faults > 0 && machine_has_passed(node, m->fault_at) && machine_has_passed(node, m->stand.at)) {
+        machine_forget_faults(node);
+        m->snapshot_owed = true;
+    }
+    if (m->snapshot_owed && node_snapshot_want(node)) m->snapshot_owed = false;
+    if (status->at_end) machine_succeed(node);
+}
+
+static void machine_turn(struct node *node)
+{
+    struct node_machine *m = node->machine;
+    if (m->decided != node_decided(node)) {
+        if (node_decisions_reach_back(node, m->decided, UINT64_MAX)) machine_forget_faults(node);
+        /* X5: a skip has taken back all that a machine had applied from there on. */
+        const struct decision *newest = &node_record(node)->newest;
+        if (newest->kind == DECISION_SKIP && m->reached.position >= newest->at.position)
+            m->reached = (struct log_point){newest->at.index - 1, newest->at.position - 1};
+        m->decided = node_decided(node);
+        m->snapshot_owed = true;
+        node_reports_soon(node);
+    }
+    if (m->child != NULL && m->child->status.started)
+        m->kind = m->child->status.has_entities ? NODE_MACHINE_ENTITIES : NODE_MACHINE_PLAIN;
+    if (m->child != NULL && m->child->status.started && m->can_snapshot != m->child->status.can_snapshot) {
+        m->can_snapshot = m->child->status.can_snapshot;
+        storage_keep_set(node->storage, node_snapshots_keep_bytes(node));
+    }
+    if (child_has_ended(m->child) && !node_answers_wait(node)) {
+        machine_child_ended(node, m->child);
+        node_machine_end(node);
+    }
+    struct child *first = m->child == NULL ? machine_open_child(node, NULL) : NULL;
+    if (first != NULL) machine_replace(node, &first);
+    if (child_runs(m->child)) machine_follow_child(node);
+}
+
+void node_machine_start(struct node *node, raft_index commit)
+{
+    struct node_machine *m = node->machine;
+    const struct configuration *first = &node->identity.birth.configuration;
+    m->sessions = (struct session_limits){.window = first->session_window,
+                                          .sessions_max = first->sessions_max,
+                                          .replies_bytes = first->session_replies_bytes,
+                                          .expiry_ns = first->session_expiry_ms * NODE_MS};
+    m->replay_index = commit;
+    m->decided = node_decided(node);
+    m->snapshot_owed = m->decided > node_snapshot_index(node);
+    m->retry_ns = node->now_ns + node->options.machine_delay_ns;
+}
+
+static void machine_status(const struct node *node, struct node_status *ret)
+{
+    const struct node_machine *m = node->machine;
+    ret->version.id = node->options.plugin->file.id;
+    snprintf(ret->version.text, sizeof ret->version.text, "%s", node->options.plugin->version);
+    if (ret->born) ret->version = child_runs(m->child) ? m->child->version : node_record(node)->active;
+    ret->machine_stands = m->stand.at.index != 0;
+    if (ret->machine_stands)
+        node_warn(ret, m->stand.memory_fault != MEMORY_FAULT_NONE ? PROBLEM_OUT_OF_MEMORY : PROBLEM_MACHINE_STANDS,
+                  "%s", m->advice);
+    else if (m->faults == 0 && m->child == NULL && node->now_ns < m->retry_ns)
+        node_warn(ret, PROBLEM_MACHINE_DELAYED,
+                  "this node was killed three times while its machine started, so it only votes for a minute; "
+                  "give it more memory, or set runner.memory");
+    else if (ret->runner.parked)
+        node_warn(ret, PROBLEM_BUILD_TOO_OLD, "the machine is parked at a block it does not know; upgrade this node");
+}
+
+static int machine_open(struct node *node)
+{
+    node->machine->can_snapshot = node->options.plugin->can_snapshot;
+    return 0;
+}
+
+const struct node_part node_machine_part = {
+    .state = NODE_STATE(machine), .open = machine_open, .turn = machine_turn, .status = machine_status};

@@ -1,0 +1,430 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* reports.c - D1: the members tell each other their hashes once a second, and raise an alarm if the hashes differ.
+ * Thread: loop. Owns: the newest report of each member.
+ *   - Hashes can be compared only at the same index. Replicas at rest have the same newest index. Busy replicas share
+ *     their checkpoints (H3), so a report also carries the last few of those.
+ *   - Every member judges for itself. That needs no leader, and the leader may be the replica that differs.
+ *   - A replica reports no hash from before the newest decision that it knows. So equal indexes mean equal versions
+ *     and equal skipped commands (U3, X6).
+ *   - A replay reports no hash until it has been compared with the first run (D5).
+ *   - A report says how things are, not what has changed. A lost report only delays. */
+#include "server/node/health/conditions.h"
+#include "server/node/apply/reports.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/divergence.h"
+#include "server/node/apply/machine.h"
+#include "server/node/replication/peers.h"
+#include "server/node/apply/replays.h"
+#include "server/node/apply/versions.h"
+#include "server/node/apply/watchdog.h"
+
+#define REPORT_NS        (1000 * NODE_MS)
+#define REPORT_URGENT_NS (100 * NODE_MS) /* while a machine stands, or hashes differ */
+#define REPORT_VALID_NS  (3000 * NODE_MS)
+
+/* D2: on which side of a difference a majority of the voters is. With several differences, the highest value counts. */
+enum majority { MAJORITY_NOWHERE, MAJORITY_HERE, MAJORITY_ELSEWHERE };
+
+struct report_peer {
+    raft_member from;
+    struct report report;
+    uint64_t heard_ns;
+    uint64_t boot_seen; /* the member's start by its hello, when the report came */
+    raft_index known_since;
+    /* The newest comparison with this member. A difference stays until a comparison at the same or a later index. */
+    struct runner_hashes ours, theirs;
+    enum majority majority;
+    bool agreed; /* D5: at the last comparison before this node's replay differed */
+};
+
+struct node_reports {
+    struct report own;
+    struct report_peer peers[RAFT_MEMBERS_MAX]; /* by peer number */
+    uint64_t due_ns;                            /* when to report and compare again */
+    uint64_t forgot_ns; /* the time of the last node_reports_forget(), and the commit index then */
+    raft_index forgot_commit;
+    unsigned named;     /* node_member_past() begins behind this peer */
+                        /* The alarm. */
+    uint32_t differing; /* a bit for each peer that differs from this node; 0 = no alarm */
+    enum majority majority;
+    char why[NODE_WHY_BYTES_MAX];
+};
+
+/* Whether this node's machine is behind all checkpoints of the new report, and has yet to pass those of the old report.
+ * Then the old hashes must stay, or a replica that always lags would never be compared. A machine that has just started
+ * has no checkpoint, and gets none in an idle cluster, so its newest hashes count, too. */
+static bool report_comes_too_early(const struct node *node, const struct report *old, const struct report *newer)
+{
+    const struct runner_hashes *own = node->reports->own.hashes;
+    raft_index reached = own[0].index > own[1].index ? own[0].index : own[1].index;
+    return newer->boot == old->boot && newer->decided == old->decided &&
+           reached < newer->hashes[REPORT_HASHES - 1].index && reached < old->hashes[1].index;
+}
+
+static void report_take(struct node *node, const struct transport_message *message, const struct report_body *body)
+{
+    struct report report = body->report;
+    struct report_peer *peer = &node->reports->peers[message->peer];
+    if (peer->from != message->member_id) *peer = (struct report_peer){.from = message->member_id};
+    if (report.boot == peer->report.boot && report.number < peer->report.number) return;
+    node_condition_take(node, message, body);
+    if (node_clock_take(node, message, &report.clock)) node_reports_soon(node);
+    if (report.boot != peer->report.boot) peer->known_since = raft_last_index(node->raft);
+    /* A new process has heard nothing yet, and a member that stands needs to know how far this node is. */
+    if (report.boot != peer->report.boot || log_point_compare(report.stands, peer->report.stands) != 0)
+        node_reports_soon(node);
+    /* D2: this node's next hashes may decide a difference between two other members. */
+    if ((report.flags & REPORT_ALARM) != 0 && node->reports->due_ns > node->now_ns + REPORT_URGENT_NS)
+        node->reports->due_ns = node->now_ns + REPORT_URGENT_NS;
+    text_printable(report.trial.why, sizeof report.trial.why, report.trial.why,
+                   strnlen(report.trial.why, sizeof report.trial.why));
+    if (report_comes_too_early(node, &peer->report, &report))
+        memcpy(report.hashes, peer->report.hashes, sizeof report.hashes);
+    peer->report = report;
+    peer->heard_ns = node->now_ns;
+    peer->boot_seen = node_peer_at(node, message->peer)->boot_seen;
+}
+
+void node_report_message(struct node *node, const struct transport_message *message)
+{
+    static const struct report empty;
+    struct report_body body;
+    if (message->partial) return;
+    if (!condition_read(message->body, message->body_bytes, &body)) {
+        node->counters.frames_refused++;
+    } else if (node_is_alive(node) && body.condition.news.role != ROLE_UNBORN) {
+        report_take(node, message, &body);
+    } else { /* A node in repair has no machine, but a condition, which it sends in answer to a report. */
+        node_condition_take(node, message, &body);
+        if (body.condition.news.role != ROLE_UNBORN) node_condition_send(node, message->peer, &empty);
+    }
+}
+
+bool node_report_is_due(const struct node *node)
+{
+    return node_is_alive(node) && node->now_ns >= node->reports->due_ns;
+}
+
+void node_reports_soon(struct node *node)
+{
+    node->reports->due_ns = 0;
+    node_wake(node, NODE_LOOP);
+}
+
+void node_reports_drop_hashes(struct node *node)
+{
+    memset(node->reports->own.hashes, 0, sizeof node->reports->own.hashes);
+}
+
+void node_reports_forget(struct node *node)
+{
+    struct node_reports *r = node->reports;
+    node_reports_drop_hashes(node);
+    node_reports_soon(node);
+    r->forgot_ns = node->now_ns;
+    r->forgot_commit = raft_commit_index(node->raft);
+    r->differing = 0;
+    r->majority = MAJORITY_NOWHERE;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        r->peers[peer].ours = r->peers[peer].theirs = (struct runner_hashes){.index = 0};
+}
+
+/* This member's newest report; an empty report if the member has sent none. */
+static const struct report *report_of(const struct node *node, raft_member id)
+{
+    static const struct report none;
+    if (id == node->identity.member_id) return &node->reports->own;
+    unsigned peer = node_peer_of(node, id);
+    if (peer == RAFT_MEMBERS_MAX || node->reports->peers[peer].from != id) return &none;
+    return &node->reports->peers[peer].report;
+}
+
+const struct report *node_report_of(const struct node *node, raft_member id)
+{
+    const struct report *report = report_of(node, id);
+    if (report->format_level == 0) return NULL;
+    if (id == node->identity.member_id) return report;
+    return node->now_ns - node->reports->peers[node_peer_of(node, id)].heard_ns < REPORT_VALID_NS ? report : NULL;
+}
+
+bool node_report_is_awaited(const struct node *node, raft_member id)
+{
+    unsigned peer = node_peer_of(node, id);
+    if (peer == RAFT_MEMBERS_MAX || peer == node->options.self || node_peer_at(node, peer)->lost) return false;
+    return node_report_of(node, id) == NULL ||
+           node->reports->peers[peer].boot_seen != node_peer_at(node, peer)->boot_seen;
+}
+
+raft_index node_report_known_since(const struct node *node, unsigned peer)
+{
+    return node->reports->peers[peer].known_since;
+}
+
+bool node_reports_majority(const struct node *node, bool (*holds)(const struct node *node, const struct report *report))
+{
+    const struct configuration *c = &node_configuration(node)->configuration;
+    unsigned voters = 0, holding = 0;
+    for (uint32_t i = 0; i < c->member_count; i++) {
+        const struct report *report = node_report_of(node, c->members[i].id);
+        if (c->members[i].role == CONFIGURATION_LEARNER) continue;
+        voters++;
+        holding += report != NULL && holds(node, report);
+    }
+    return holding > voters / 2;
+}
+
+/* D2: the member may not have noticed yet that it is in the minority. A node that stands cannot compare again, so the
+ * difference counts only while the member still reports those hashes. */
+static bool report_is_outvoted(const struct report_peer *peer)
+{
+    if (!runner_hashes_differ(&peer->ours, &peer->theirs) || peer->majority != MAJORITY_HERE) return false;
+    for (unsigned i = 0; i < REPORT_HASHES; i++)
+        if (memcmp(&peer->report.hashes[i], &peer->theirs, sizeof peer->theirs) == 0) return true;
+    return false;
+}
+
+raft_member node_member_past(struct node *node, struct log_point point, bool to_lead)
+{
+    struct node_reports *r = node->reports;
+    for (unsigned k = 1; k <= RAFT_MEMBERS_MAX; k++) {
+        unsigned number = (r->named + k) % RAFT_MEMBERS_MAX;
+        const struct report_peer *peer = &r->peers[number];
+        const struct configuration_member *member =
+            configuration_find(&node_configuration(node)->configuration, peer->from);
+        if (member == NULL || (to_lead && member->role != CONFIGURATION_VOTER) ||
+            node_report_of(node, member->id) != &peer->report)
+            continue;
+        if ((peer->report.flags & REPORT_HEALTHY) == 0 || peer->report.decided < node_decided(node)) continue;
+        if (report_is_outvoted(peer)) continue;
+        if (node_state_differs(node) && (r->own.flags & peer->report.flags & REPORT_REPLAY_DIFFERS) != 0) continue;
+        if (to_lead && !node_lag_is_worse(node, node_lag_as_leader_ns(node), peer->report.lag_ns)) continue;
+        if (!log_point_is_passed(point, peer->report.applied_index, peer->report.applied_position)) continue;
+        r->named = number;
+        return member->id;
+    }
+    return 0;
+}
+
+/* The hashes of `a` at the newest index that `b` has, too; NULL = the reports have no index in common. */
+static const struct runner_hashes *report_common(const struct report *a, const struct report *b)
+{
+    const struct runner_hashes *newest = NULL;
+    /* A report is input, so its hashes may be in any order. */
+    for (const struct runner_hashes *x = a->hashes; x < a->hashes + REPORT_HASHES; x++)
+        for (unsigned k = 0; k < REPORT_HASHES && x->index > (newest != NULL ? newest->index : 0); k++)
+            if (x->index == b->hashes[k].index) newest = x;
+    return newest;
+}
+
+/* The oldest index at which the two reports have different hashes; UINT64_MAX = there is none. */
+static raft_index report_first_difference(const struct report *a, const struct report *b)
+{
+    raft_index first = UINT64_MAX;
+    for (const struct runner_hashes *x = a->hashes; x < a->hashes + REPORT_HASHES; x++)
+        for (const struct runner_hashes *y = b->hashes; y < b->hashes + REPORT_HASHES; y++)
+            if (x->index != 0 && x->index == y->index && x->index < first && runner_hashes_differ(x, y))
+                first = x->index;
+    return first;
+}
+
+/* Whether most voters agree with this report at the index `from` or later. A member that agreed before a difference
+ * began proves nothing. In a joint configuration, old and new voters count alike. */
+static bool report_has_majority(const struct node *node, const struct report *report, raft_index from)
+{
+    const struct configuration *c = &node_configuration(node)->configuration;
+    unsigned voters = 0, agreeing = 0;
+    for (uint32_t i = 0; i < c->member_count; i++) {
+        if (c->members[i].role == CONFIGURATION_LEARNER) continue;
+        voters++;
+        const struct report *other = report_of(node, c->members[i].id);
+        const struct runner_hashes *common = report_common(report, other);
+        /* A member without a state hash contradicts nobody, but cannot vouch for a state either. */
+        agreeing += common != NULL && common->index >= from && (other->flags & REPORT_ABSTAINS) == 0 &&
+                    memcmp(common, report_common(other, report), sizeof *common) == 0;
+    }
+    return agreeing > voters / 2;
+}
+
+/* Whether this node must give in if its hashes differ from those of the member.
+ * D5: after a replay that differed, a single member suffices. That member must still run, and must have passed the command
+ * that may have crashed this node's machine. If its hash() has never agreed, its state may be the same. */
+static bool report_prevails(const struct node *node, const struct report_peer *peer, raft_index from)
+{
+    const struct node_reports *r = node->reports;
+    if (node_replay_differs(node) == 0) return report_has_majority(node, &peer->report, from);
+    if (peer->heard_ns <= r->forgot_ns || peer->report.applied_index < r->forgot_commit ||
+        (peer->report.flags & REPORT_REPLAY_DIFFERS) != 0)
+        return false;
+    return peer->agreed || memcmp(&peer->ours.replies, &peer->theirs.replies, sizeof peer->ours.replies) != 0 ||
+           report_has_majority(node, &peer->report, from);
+}
+
+static void report_compare(const struct node *node, struct report_peer *peer)
+{
+    const struct report *own = &node->reports->own;
+    const struct runner_hashes *ours = report_common(own, &peer->report);
+    if (ours == NULL || ours->index < peer->ours.index) return;
+    peer->ours = *ours;
+    peer->theirs = *report_common(&peer->report, own);
+    raft_index from = report_first_difference(own, &peer->report);
+    if (node_replay_differs(node) == 0) peer->agreed = !runner_hashes_differ(&peer->ours, &peer->theirs);
+    if (report_prevails(node, peer, from))
+        peer->majority = MAJORITY_ELSEWHERE;
+    else
+        peer->majority = report_has_majority(node, own, from) ? MAJORITY_HERE : MAJORITY_NOWHERE;
+}
+
+/* Log the evidence: the hashes that `name` reported at the index in question. */
+static void report_log(struct node *node, const char *name, const struct runner_hashes *h,
+                       char evidence[DIVERGENCE_TEXT_BYTES])
+{
+    char line[256];
+    snprintf(line, sizeof line,
+             "member=%s index=%" PRIu64 " state=%016" PRIx64 "%016" PRIx64 " replies=%016" PRIx64 "%016" PRIx64, name,
+             h->index, h->state.high, h->state.low, h->replies.high, h->replies.low);
+    node_log(node, NODE_LOG_WARN, "hashes: %s", line);
+    text_append(evidence, DIVERGENCE_TEXT_BYTES, "%s\n", line);
+}
+
+static void reports_alarm(struct node *node)
+{
+    static const char *const advice[] = {
+        [MAJORITY_NOWHERE] = "no majority agrees; check that the machine and its hash() are deterministic",
+        [MAJORITY_HERE] = "a majority agrees with this node; check that the machine is deterministic",
+        [MAJORITY_ELSEWHERE] = "this node is in the minority",
+    };
+    struct node_reports *r = node->reports;
+    char names[RAFT_MEMBERS_MAX * (IDENTITY_NAME_BYTES_MAX + 2)] = "", evidence[DIVERGENCE_TEXT_BYTES] = "";
+    raft_index index = 0;
+    for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
+        if ((r->differing >> number & 1) == 0) continue;
+        const struct report_peer *peer = &r->peers[number];
+        const char *name = node->options.members[number].name;
+        if (peer->ours.index != index) report_log(node, node->identity.name, &peer->ours, evidence);
+        report_log(node, name, &peer->theirs, evidence);
+        index = peer->ours.index;
+        /* D3: ask the majority first. A member without a state hash may have the same wrong state as this node. */
+        if (peer->majority == MAJORITY_ELSEWHERE) r->named = number + RAFT_MEMBERS_MAX - 1;
+        text_append(names, sizeof names, "%s%s", names[0] != 0 ? ", " : "", name);
+    }
+    if (node_replay_differs(node) != 0) r->named = node_leader(node) + RAFT_MEMBERS_MAX - 1; /* it gave the answers */
+    snprintf(r->why, sizeof r->why, "state or replies differ from those of %.512s at block %" PRIu64 ": %s", names,
+             index,
+             node_replay_differs(node) != 0 ? "this node's replay differs from its first run" : advice[r->majority]);
+    node_log(node, NODE_LOG_ERROR, "%s", r->why);
+    if (r->majority == MAJORITY_ELSEWHERE) node_divergence_begin(node, index, names, evidence);
+}
+
+static void reports_judge(struct node *node)
+{
+    struct node_reports *r = node->reports;
+    uint32_t differing = 0, agreeing = 1;
+    enum majority majority = MAJORITY_NOWHERE;
+    for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
+        struct report_peer *peer = &r->peers[number];
+        if (peer->from == 0 || peer->from != node_peer_at(node, number)->id) continue;
+        report_compare(node, peer);
+        /* D5: a member without a state hash cannot vouch for a state. */
+        agreeing += peer->ours.index >= node_replay_abstains(node) &&
+                    memcmp(&peer->ours, &peer->theirs, sizeof peer->ours) == 0;
+        if (!runner_hashes_differ(&peer->ours, &peer->theirs)) continue;
+        differing |= 1u << number;
+        if (peer->majority > majority) majority = peer->majority;
+    }
+    if (differing == 0 && agreeing >= node_configuration(node)->configuration.member_count)
+        node_replay_settle(node, true);
+    if (differing == r->differing && majority == r->majority) return;
+    if (r->differing == 0) node->counters.state_differs++;
+    r->differing = differing;
+    r->majority = majority;
+    node->changed = true;
+    if (differing != 0)
+        reports_alarm(node);
+    else
+        node_log(node, NODE_LOG_INFO, "no member's report differs from this node's any more");
+}
+
+static void report_make(struct node *node, struct report *own)
+{
+    const struct runner_status *runner = node_machine_status(node);
+    /* A replica that differs keeps showing the hashes by which the others can name it. */
+    if (runner->started && !node_state_differs(node))
+        own->hashes[0] = (struct runner_hashes){runner->hash_index, runner->state_hash, runner->reply_hash};
+    own->decided = node_decided(node);
+    for (unsigned i = 0; i < REPORT_HASHES; i++)
+        if (own->hashes[i].index < own->decided || node_replay_goal(node) != 0)
+            own->hashes[i] = (struct runner_hashes){.index = 0};
+    own->applied_position = runner->applied_position;
+    own->applied_index = runner->applied_index;
+    own->format_level = node->options.format_level_max;
+    own->flags = (runner->started && !node_machine_refuses(node) ? REPORT_HEALTHY : 0u) |
+                 (node_replay_differs(node) != 0 ? REPORT_REPLAY_DIFFERS : 0u) |
+                 (node_replay_abstains(node) != 0 ? REPORT_ABSTAINS : 0u) |
+                 (node_machine_lacks_memory(node) ? REPORT_LACKS_MEMORY : 0u) |
+                 (node->reports->differing != 0 ? REPORT_ALARM : 0u) |
+                 (node_version_is_stored(node, &node_record(node)->active.id) ? REPORT_HAS_ACTIVE : 0u);
+    own->flags |= (uint32_t)node->options.confinement << REPORT_CONFINEMENT_SHIFT;
+    own->lag_ns = node_lag_as_leader_ns(node);
+    own->boot = node->boot;
+    own->number++;
+    own->reached = node_machine_reached(node);
+    own->stands = node_machine_stand(node)->at;
+    own->pledge = *node_pledge(node);
+    own->configured = node->options.plugin->file.id;
+    own->snapshot = *node_verification_report(node);
+    own->trial = *node_trial_report(node);
+}
+
+static void reports_turn(struct node *node)
+{
+    struct node_reports *r = node->reports;
+    struct runner_hashes *hashes = r->own.hashes, checkpoint = node_machine_status(node)->checkpoint;
+    if (checkpoint.index > hashes[1].index) {
+        memmove(&hashes[2], &hashes[1], (REPORT_HASHES - 2) * sizeof *hashes);
+        hashes[1] = checkpoint;
+    }
+    if (!node_report_is_due(node)) return; /* peers.c asks for several turns a second */
+    report_make(node, &r->own);
+    r->due_ns = node->now_ns + (r->own.stands.index != 0 || r->differing != 0 ? REPORT_URGENT_NS : REPORT_NS);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        if (peer == node->options.self || node_peer_at(node, peer)->kind != NODE_PEER_MEMBER) continue;
+        r->own.clock = node_clock_report(node, peer);
+        node_condition_send(node, peer, &r->own);
+    }
+    if (!node_state_differs(node)) reports_judge(node);
+}
+
+static void reports_status(const struct node *node, struct node_status *ret)
+{
+    const struct node_reports *r = node->reports;
+    uint32_t differing = node_state_differs(node) ? 0 : r->differing;
+    if (differing != 0 && r->majority != MAJORITY_HERE) node_warn(ret, PROBLEM_STATES_DISAGREE, "%s", r->why);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX && r->majority == MAJORITY_HERE; peer++) {
+        if ((differing >> peer & 1) == 0) continue;
+        char line[NODE_WARNING_BYTES];
+        snprintf(line, sizeof line,
+                 "%s's state or replies differ at block %" PRIu64 ": a majority agrees with this node",
+                 node->options.members[peer].name, r->peers[peer].ours.index);
+        node_warn_about(ret, peer, PROBLEM_STATE_DIFFERS, line);
+    }
+    /* U9: an older build refuses the hello of a raised cluster, but it may have connected just before the raise. */
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct report *report = node_report_of(node, node_peer_at(node, peer)->id);
+        if (report == NULL || report->format_level >= node_format_level(node)) continue;
+        char line[NODE_WARNING_BYTES];
+        snprintf(line, sizeof line,
+                 "%s runs a build that cannot read format level %u, so it stays behind; restart it with this build",
+                 node->options.members[peer].name, node_format_level(node));
+        node_warn_about(ret, peer, PROBLEM_BUILD_TOO_OLD, line);
+    }
+}
+
+const struct node_part node_reports_part = {
+    .state = NODE_STATE(reports), .turn = reports_turn, .status = reports_status};

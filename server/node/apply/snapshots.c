@@ -1,0 +1,518 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* snapshots.c - takes this node's snapshots, and replaces a damaged snapshot or block.
+ * Thread: loop, except functions marked control or snapshots. Owns: the log's base as the core knows it.
+ *
+ *   take     the machine writes ──> mailbox ──> thread snapshots writes a file ──> verification.c
+ *            ──> log thread moves the log's base ──> core gets COMPACTED
+ *
+ * - While a peer or a backup receives a snapshot from this node, no new one is taken: the peer still needs the present snapshot and the log
+ *   after it. If the log has meanwhile grown to HOLD_MAX snapshot intervals, it is not kept for the peer any longer (T63). */
+#include "server/node/apply/snapshots.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/crc32c.h"
+#include "server/node/requests/backups.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/divergence.h"
+#include "server/node/replication/fetch.h"
+#include "server/node/apply/install.h"
+#include "server/node/apply/machine.h"
+#include "server/node/health/measures.h"
+#include "server/node/common/pace.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/apply/verification.h"
+#include "storage/snapshot_file.h"
+
+#define NODE_HEAL_RETRY_NS  (1000 * NODE_MS)
+#define NODE_SPACE_RETRY_NS (10000 * NODE_MS)
+
+/* N1: applying may take so many times as long as the snapshots. A replica waits as long again for the leader's marker,
+ * and at least for a short replay: a part of the interval that is not worth a snapshot of its own. */
+enum { WORK_PER_COST = 4, WORK_PER_SHORT_REPLAY = 20 };
+enum { HOLD_MAX = 4, SINK_BYTES = 8 * CHANNEL_STATE_BYTES_MAX };
+/* How often the newest snapshot is read to find damage. Damage that is not found before the process ends costs a
+ * cluster of one node its state; any other node has to wait until the others have sent the state again. */
+#define LOOK_NS (3600 * 1000 * NODE_MS)
+
+/* J7: damage on this node's disk that a new snapshot can replace, because the machine still has the state. */
+struct node_heal {
+    bool is_snapshot;  /* true: the snapshot is damaged; false: a block of the log */
+    raft_index index;  /* the damaged block, or the last block of the damaged snapshot; 0 = no damage is left */
+    uint64_t again_ns; /* no new snapshot is requested before then */
+    /* For people, kept until the process ends; "" = there was no damage. */
+    char why[TRANSPORT_REASON_BYTES_MAX];
+};
+
+/* The regular check that the newest snapshot can still be read. Only the thread "snapshots" uses this struct. */
+struct node_look {
+    uint64_t due_ns; /* when to read the next piece; 0 = not decided yet */
+    uint64_t offset;
+    uint8_t *piece; /* SNAPSHOT_PIECE_BYTES_MAX, allocated during a check */
+};
+
+/* X1: what the log has at a snapshot's last entry. The loop fills in what data.mdb may still lack, before it begins the
+ * snapshot; then the thread "snapshots" owns this struct. An index of 0 means that data.mdb has the answer. */
+struct node_logged {
+    struct block_base base;
+    struct storage_configuration configuration;
+};
+
+/* The snapshot that is being written. Only the thread "snapshots" uses this struct. */
+struct node_taking {
+    struct mailbox records;
+    struct state_begin begin;
+    bool is_open;               /* the storage has begun a snapshot */
+    bool is_finished;           /* the next record says whether the snapshot is kept */
+    struct storage_snapshot is; /* the loop reads this in step TAKING_WRITTEN */
+    bool contradicts_log;       /* the same */
+    uint8_t head[RUNNER_PEEK_BYTES];
+    struct disk_file *evidence;
+    uint64_t offset;
+    uint32_t content_crc;
+    int error;
+    uint64_t began_ns;
+    uint64_t since_ns; /* start of the present stretch of work without a pause */
+};
+
+/* The thread "snapshots" leaves WRITING, and the loop leaves the other steps. */
+enum taking_step { TAKING_NONE, TAKING_WRITING, TAKING_WRITTEN };
+
+struct node_snapshots {
+    struct mailbox_counters counters;
+    struct mailbox sink; /* the loop's end of taking.records */
+    _Atomic int step;    /* enum taking_step */
+    uint64_t began_ns, cost_ns;
+    bool abort_due;
+    struct node_logged logged;
+    struct node_taking taking;
+    struct node_heal heal;
+    struct node_look look;
+    uint64_t space_again_ns;  /* a snapshot that failed for lack of space is not tried again before then */
+    uint64_t kept_bytes;      /* BK6, as told to the storage */
+    raft_index base_told;     /* the start of the log that the core knows */
+    raft_index snapshot_told; /* the newest snapshot that a log line has named */
+};
+
+bool node_base_same(const struct block_base *a, const struct block_base *b)
+{
+    return a->index == b->index && a->term == b->term && a->crc == b->crc && a->next_position == b->next_position &&
+           a->time_ns == b->time_ns;
+}
+
+void node_snapshot_configuration(const struct node *node, const struct runner_configuration *from,
+                                 struct configuration *ret)
+{
+    *ret = node->identity.birth.configuration;
+    int rc = from->index != 0 ? configuration_read(from->bytes, from->count, ret) : 0;
+    lk_assert(rc == 0);
+}
+
+raft_index node_snapshot_index(const struct node *node)
+{
+    struct storage_status status;
+    storage_status_read(node->storage, &status);
+    return status.snapshot;
+}
+
+uint64_t node_snapshots_keep_bytes(const struct node *node)
+{
+    return node_machine_can_snapshot(node) ? node->options.snapshot_after_bytes / 4 : UINT64_MAX;
+}
+
+/* --- taking: loop --------------------------------------------------------------------------------------------------- */
+
+bool node_snapshots_busy(const struct node *node)
+{
+    return node->snapshots->step != TAKING_NONE || storage_snapshot_busy(node->storage);
+}
+
+bool node_snapshot_want(struct node *node)
+{
+    if (node->options.snapshot_after_bytes == 0 || !node_machine_may_snapshot(node) || node_snapshots_busy(node))
+        return false;
+    node_machine_child(node)->channel.board->snapshot_pauses = node_verification_needs_pause(node);
+    child_want_state(node_machine_child(node), STATE_FOR_STORAGE);
+    return true;
+}
+
+/* The ring has every entry that data.mdb lacks. */
+static void logged_read_ring(struct node *node, raft_index index, struct node_logged *ret)
+{
+    raft_index stored = storage_stored(node->storage);
+    struct block_base last = ring_last(node->ring);
+    struct block_header header;
+    struct ring_slot slot;
+    ret->base = last.index == index ? last : (struct block_base){0};
+    ret->configuration.index = 0;
+    for (raft_index at = index; (at == index || at > stored) && ring_find(node->ring, at, &slot) == 0; at--) {
+        const uint8_t *entry = ring_at(node->ring, slot.pos);
+        memcpy(&header, entry, sizeof header);
+        if (at == index) ret->base = block_base_after(&header);
+        if (header.type != BLOCK_CONFIGURATION) continue;
+        if (configuration_read(entry + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES,
+                               &ret->configuration.configuration) == 0)
+            ret->configuration.index = at;
+        return;
+    }
+}
+
+bool node_snapshots_begin(struct node *node, const struct state_begin *begin, struct mailbox **ret_sink)
+{
+    struct node_snapshots *s = node->snapshots;
+    *ret_sink = NULL;
+    if (node_state_differs(node) != (begin->purpose == STATE_FOR_EVIDENCE)) return true;
+    if (begin->base.index == 0 || begin->base.index > raft_commit_index(node->raft)) return true;
+    int step = s->step;
+    if (step != TAKING_NONE) return step == TAKING_WRITTEN; /* the machine does not wait for a verification */
+    s->step = TAKING_WRITING;
+    s->began_ns = node->now_ns;
+    logged_read_ring(node, begin->base.index, &s->logged);
+    bool fits = mailbox_put(&s->sink, RECORD_STATE_BEGIN, begin, sizeof *begin);
+    lk_assert(fits); /* the mailbox is empty between two snapshots */
+    *ret_sink = &s->sink;
+    return true;
+}
+
+void node_snapshots_abort(struct node *node)
+{
+    node->snapshots->abort_due = !mailbox_put(&node->snapshots->sink, RECORD_STATE_ABORT, NULL, 0);
+    node_wake(node, NODE_SNAPSHOTS);
+}
+
+const struct storage_snapshot *node_snapshot_written(const struct node *node, uint32_t *ret_content_crc)
+{
+    if (node->snapshots->step != TAKING_WRITTEN) return NULL;
+    *ret_content_crc = node->snapshots->taking.content_crc;
+    return &node->snapshots->taking.is;
+}
+
+bool node_snapshot_contradicts_log(const struct node *node)
+{
+    return node->snapshots->taking.contradicts_log;
+}
+
+void node_snapshot_conclude(struct node *node, bool keep)
+{
+    struct node_snapshots *s = node->snapshots;
+    /* The estimate rises in steps, so that a disk that stalled once does not put off the next snapshots. */
+    s->cost_ns = MIN(node->now_ns - s->began_ns, 2 * s->cost_ns + node->options.snapshot_work_ns);
+    s->step = TAKING_WRITING;
+    bool fits = mailbox_put(&s->sink, keep ? RECORD_STATE_END : RECORD_STATE_ABORT, NULL, 0);
+    lk_assert(fits);
+    node_wake(node, NODE_SNAPSHOTS);
+}
+
+uint64_t node_snapshot_cost_ns(const struct node *node)
+{
+    return node->snapshots->cost_ns;
+}
+
+uint64_t node_snapshot_worth_ns(const struct node *node)
+{
+    uint64_t work_ns = node->options.snapshot_work_ns;
+    return work_ns != 0 ? MAX(work_ns / WORK_PER_SHORT_REPLAY, node->snapshots->cost_ns) : UINT64_MAX;
+}
+
+/* --- taking: thread snapshots --------------------------------------------------------------------------------------- */
+
+static void taking_begin(struct node *node, struct node_taking *t, const struct mailbox_record *record)
+{
+    memcpy(&t->begin, record->bytes, sizeof t->begin);
+    bool is_evidence = t->begin.purpose == STATE_FOR_EVIDENCE;
+    t->error = is_evidence ? node_evidence_open(node, t->begin.base.index, &t->evidence)
+                           : storage_snapshot_begin(node->storage, &t->begin.base);
+    t->is_open = !is_evidence && t->error == 0;
+    t->offset = t->content_crc = 0;
+    t->began_ns = t->since_ns;
+}
+
+/* ECLOSED: the process ends, so the rest of the work is not worth doing. */
+static int taking_write(struct node *node, struct node_taking *t, const struct mailbox_record *record)
+{
+    t->content_crc = crc32c_extend(t->content_crc, record->bytes, record->count);
+    if (t->offset < sizeof t->head)
+        memcpy(t->head + t->offset, record->bytes, MIN(record->count, sizeof t->head - t->offset));
+    for (size_t at = 0, step; at < record->count; at += step, t->offset += step) {
+        step = record->count - at < SNAPSHOT_STEP_BYTES ? record->count - at : SNAPSHOT_STEP_BYTES;
+        const struct iovec part = {(void *)(uintptr_t)(record->bytes + at), step};
+        int rc = t->is_open ? storage_snapshot_write(node->storage, part.iov_base, step)
+                            : node->options.disk->pwritev(t->evidence, &part, 1, t->offset);
+        if (rc != 0) return rc;
+        uint64_t rest_ns = pace_rest_ns(node_clock_ns(node) - t->since_ns);
+        if (rest_ns == 0) continue;
+        if (!node->env.pause(node->env.context, rest_ns)) return LOCKSTEP_ECLOSED;
+        t->since_ns = node_clock_ns(node);
+    }
+    return 0;
+}
+
+/* ECLOSED: a snapshot of the same or a later entry has replaced this part of the log. */
+static int logged_read_storage(struct storage_reader *reader, raft_index index, struct node_logged *logged)
+{
+    const uint8_t *entry;
+    struct block_header header;
+    int rc = logged->configuration.index == 0 ? storage_configuration_at(reader, index, &logged->configuration) : 0;
+    if (rc != 0 || logged->base.index != 0) return rc;
+    rc = storage_read(reader, index, &entry, &header);
+    storage_read_end(reader);
+    if (rc == 0) logged->base = block_base_after(&header);
+    return rc == LOCKSTEP_EGONE ? LOCKSTEP_ECLOSED : rc;
+}
+
+/* X1: the machine can write any bytes, and the nodes take the log's base and the members from a snapshot's head. */
+static int taking_compare_with_log(struct node *node, struct node_taking *t)
+{
+    struct node_logged *logged = &node->snapshots->logged;
+    struct block_base base;
+    struct runner_configuration named;
+    uint8_t expected[CONFIGURATION_BYTES_MAX];
+    int rc = logged_read_storage(node->snapshot_reader, t->begin.base.index, logged);
+    if (rc != 0) return rc;
+    if (t->begin.base.index < node_snapshot_index(node)) return LOCKSTEP_ECLOSED; /* T41: an install was faster */
+    uint32_t count =
+        logged->configuration.index != 0 ? configuration_write(&logged->configuration.configuration, expected) : 0;
+    t->contradicts_log =
+        runner_snapshot_peek(t->head, MIN(t->offset, sizeof t->head), node->options.plugin->name, &base, &named) != 0 ||
+        !node_base_same(&base, &logged->base) || !node_base_same(&t->begin.base, &logged->base) ||
+        named.index != logged->configuration.index || named.count != count || memcmp(named.bytes, expected, count) != 0;
+    return 0;
+}
+
+/* Close the file. After an error that happens at once, to free the space. */
+static void taking_end(struct node *node, struct node_taking *t, bool is_whole)
+{
+    int rc = t->is_open ? storage_snapshot_end(node->storage, is_whole && t->error == 0) : 0;
+    if (t->is_open && is_whole && t->error == 0 && rc == 0)
+        durations_add(&node_durations_of(node)->snapshot, node_clock_ns(node) - t->began_ns, 1);
+    node->options.disk->close(t->evidence);
+    t->evidence = NULL;
+    t->is_open = t->is_finished = false;
+    if (t->error != 0) rc = t->error;
+    t->error = LOCKSTEP_ECLOSED;
+    if (t->begin.purpose == STATE_FOR_EVIDENCE) node_evidence_done(node);
+    if (rc != 0 && rc != LOCKSTEP_ECLOSED)
+        node_log(node, NODE_LOG_WARN, "snapshot given up: index=%llu: %s; the log is kept and the next one is tried",
+                 (unsigned long long)t->begin.base.index, lockstep_error_text(rc));
+}
+
+static void snapshots_take(struct node *node)
+{
+    struct node_taking *t = &node->snapshots->taking;
+    struct mailbox_record record;
+    t->since_ns = node_clock_ns(node);
+    while (mailbox_peek(&t->records, &record)) {
+        bool is_last = record.type == RECORD_STATE_END || record.type == RECORD_STATE_ABORT;
+        if (record.type == RECORD_STATE_BEGIN) taking_begin(node, t, &record);
+        if (record.type == RECORD_STATE && t->error == 0) t->error = taking_write(node, t, &record);
+        bool finishes = record.type == RECORD_STATE_END && t->is_open && !t->is_finished;
+        if (finishes) t->error = taking_compare_with_log(node, t);
+        if (finishes && t->error == 0) t->error = storage_snapshot_finish(node->storage, &t->is);
+        t->is_finished = finishes && t->error == 0;
+        if ((is_last && !t->is_finished) || t->error != 0) taking_end(node, t, record.type == RECORD_STATE_END);
+        mailbox_pass(&t->records);
+        bool loop_waits = mailbox_release(&t->records);
+        if (is_last) node->snapshots->step = t->is_finished ? TAKING_WRITTEN : TAKING_NONE;
+        if (is_last || loop_waits) node_wake(node, NODE_LOOP);
+    }
+}
+
+/* --- the turn ------------------------------------------------------------------------------------------------------ */
+
+static void snapshots_tell_base(struct node *node, const struct storage_status *status)
+{
+    if (node_install_replaces_log(node) || status->base <= node->snapshots->base_told) return;
+    node->snapshots->base_told = status->base;
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_COMPACTED, .as.compacted.index = status->base});
+}
+
+/* Log when a new snapshot is complete. */
+static void snapshots_log(struct node *node, const struct storage_status *status)
+{
+    if (status->snapshot > node->snapshots->snapshot_told && !node_install_replaces_log(node)) {
+        node->snapshots->snapshot_told = status->snapshot;
+        node_log(node, NODE_LOG_INFO, "snapshot: index=%llu log_bytes=%llu cost_ms=%llu",
+                 (unsigned long long)status->snapshot, (unsigned long long)status->log_bytes,
+                 (unsigned long long)(node->snapshots->cost_ns / NODE_MS));
+    }
+}
+
+/* --- damage that a new snapshot repairs ----------------------------------------------------------------------------- */
+
+/* Report damage in the log, and in the status from now on. index 0: the damage reported before has been repaired. */
+static void heal_say(struct node *node, bool is_snapshot, raft_index index)
+{
+    struct node_heal *heal = &node->snapshots->heal;
+    bool healed = index == 0;
+    if (healed) {
+        is_snapshot = heal->is_snapshot;
+        index = heal->index;
+    }
+    snprintf(heal->why, sizeof heal->why, "%s %llu%s cannot be read from the disk of %.90s: %s; look at that disk",
+             is_snapshot ? "the snapshot of block" : "block", (unsigned long long)index,
+             is_snapshot ? "" : " of the log", node->options.data_directory,
+             healed ? "a snapshot has taken its place" : "a snapshot of the machine's state will take its place");
+    node_log(node, NODE_LOG_WARN, "%s", heal->why);
+    heal->is_snapshot = is_snapshot;
+    heal->index = healed ? 0 : index;
+    node->changed = true;
+}
+
+/* J7: if the disk cannot return a block or the newest snapshot, take a new snapshot: the machine still has the state. */
+static void heal_turn(struct node *node, const struct storage_status *status)
+{
+    struct node_heal *heal = &node->snapshots->heal;
+    bool is_snapshot = status->damaged_snapshot != 0;
+    raft_index index = is_snapshot ? status->damaged_snapshot : status->damaged_block;
+    if (index != heal->index || (index != 0 && is_snapshot != heal->is_snapshot)) heal_say(node, is_snapshot, index);
+    if (!is_snapshot && index <= status->snapshot)
+        return; /* no damage, or a snapshot covers the block and the log thread erases it */
+    if (node->now_ns < heal->again_ns || node_snapshots_busy(node)) return;
+    if (node_install_runs(node) || node_machine_status(node)->applied_index < index) return;
+    heal->again_ns = node->now_ns + NODE_HEAL_RETRY_NS;
+    /* X8: beside a damaged snapshot, a machine that has given up snapshots may have the only state, so the node goes on. */
+    if (node->options.snapshot_after_bytes != 0 && node_machine_can_snapshot(node) &&
+        (is_snapshot || !node_child_fails_snapshots(node, node_machine_child(node))))
+        (void)node_snapshot_want(node);
+    else
+        node_fail(
+            node, LOCKSTEP_ECORRUPT,
+            "%s: block %llu of the log cannot be read, and machine %s takes no snapshot that could stand for it; start "
+            "the node again: it gets the block back from the others; and look at its disk",
+            node->options.data_directory, (unsigned long long)index, node->options.plugin->name);
+}
+
+/* J8: if the log finds no space, take a snapshot early, provided that the log is large enough to free space that way. */
+static void space_turn(struct node *node, const struct storage_status *status)
+{
+    if (!status->log_stalled || status->log_bytes <= node->options.snapshot_after_bytes / 4) return;
+    if (node_snapshots_busy(node) || node_install_runs(node)) return;
+    if (status->snapshot_failed && node->now_ns < node->snapshots->space_again_ns) return;
+    node->snapshots->space_again_ns = node->now_ns + NODE_SPACE_RETRY_NS;
+    (void)node_snapshot_want(node);
+}
+
+/* N1: the leader marks the log whenever its machine has worked for an interval, and each replica watches for the case
+ * that the markers do not keep up with its own work. */
+static void snapshots_schedule(struct node *node, struct child *child)
+{
+    struct node_snapshots *s = node->snapshots;
+    if (node->options.snapshot_work_ns == 0 || node->options.snapshot_after_bytes == 0) return;
+    if (s->cost_ns == 0) s->cost_ns = 2 * child->start_ns; /* writing takes about as long as restoring */
+    uint64_t interval_ns = MAX(node->options.snapshot_work_ns, WORK_PER_COST * s->cost_ns);
+    uint64_t overdue_ns = interval_ns + MAX(WORK_PER_COST * s->cost_ns, node_snapshot_worth_ns(node));
+    if (child->channel.board->snapshot_overdue_ns != overdue_ns) child->channel.board->snapshot_overdue_ns = overdue_ns;
+    if (!raft_is_leader(node->raft))
+        child->marked_ns = child->saved_ns;
+    else if (child->status.can_snapshot && child->status.apply_ns - child->marked_ns >= interval_ns) {
+        node_propose_snapshot(node);
+        child->marked_ns = child->status.apply_ns;
+    }
+}
+
+static void snapshots_turn(struct node *node)
+{
+    struct storage_status status;
+    storage_status_read(node->storage, &status);
+    heal_turn(node, &status);
+    space_turn(node, &status);
+    snapshots_tell_base(node, &status);
+    snapshots_log(node, &status);
+    if (node->snapshots->abort_due) node_snapshots_abort(node);
+    struct child *child = node_machine_child(node);
+    uint64_t kept_bytes = node_backups_keep_bytes(node);
+    if (kept_bytes != node->snapshots->kept_bytes)
+        storage_keep_more(node->storage, node->snapshots->kept_bytes = kept_bytes);
+    if (!child_runs(child)) return;
+    node_decisions_forget(node, status.snapshot < child->status.applied_index ? status.snapshot
+                                                                              : child->status.applied_index);
+    bool needed = (node_fetch_holds_snapshot(node) || node_backups_hold_snapshot(node)) &&
+                  status.log_bytes < kept_bytes + HOLD_MAX * child->status.snapshot_interval;
+    bool allowed = !needed && !node_snapshots_busy(node) && !node_install_runs(node) && node_machine_may_snapshot(node);
+    bool pauses = node_verification_needs_pause(node);
+    snapshots_schedule(node, child);
+    if (child->channel.board->snapshot_pauses != pauses) child->channel.board->snapshot_pauses = pauses;
+    if (child->channel.board->snapshot_allowed != allowed) child->channel.board->snapshot_allowed = allowed;
+}
+
+/* --- checking the newest snapshot: thread snapshots ----------------------------------------------------------------- */
+
+/* Read the next piece of the newest snapshot from the disk, not from the page cache. The storage notes damage, and
+ * heal_turn() acts on it. A snapshot that replaces this one meanwhile is checked after the next interval. Returns the
+ * ns until the next piece is due. */
+static uint64_t snapshots_scrub(struct node *node)
+{
+    struct node_look *look = &node->snapshots->look;
+    uint64_t interval_ns = node->options.snapshot_look_ns != 0 ? node->options.snapshot_look_ns : LOOK_NS;
+    uint64_t began_ns = node_clock_ns(node);
+    if (look->due_ns == 0) look->due_ns = began_ns + interval_ns; /* the machine read the snapshot at the start */
+    if (began_ns < look->due_ns) return look->due_ns - began_ns;
+    if (look->piece == NULL) look->piece = malloc(SNAPSHOT_PIECE_BYTES_MAX);
+    if (look->offset == 0) storage_snapshot_uncache(node->snapshot_reader);
+    struct storage_snapshot is = {0};
+    size_t count = 0;
+    int rc = look->piece == NULL ? LOCKSTEP_ENOMEM
+                                 : storage_piece_read(node->snapshot_reader, STORAGE_SNAPSHOT_NEWEST, look->offset, &is,
+                                                      look->piece, &count);
+    look->offset += count;
+    uint64_t now_ns = node_clock_ns(node);
+    if (rc == 0 && look->offset < is.bytes) return pace_rest_ns(now_ns - began_ns);
+    storage_snapshot_uncache(node->snapshot_reader); /* free the page cache for others */
+    free(look->piece);
+    *look = (struct node_look){.due_ns = now_ns + interval_ns};
+    return interval_ns;
+}
+
+/* Thread: snapshots. This work takes long, so it has a thread of its own: loads for peers never wait for it. */
+uint64_t node_snapshots_work(struct node *node)
+{
+    snapshots_take(node);
+    return snapshots_scrub(node);
+}
+
+/* --- the part ------------------------------------------------------------------------------------------------------ */
+
+void node_snapshots_start(struct node *node, const struct storage_recovered *recovered)
+{
+    node->snapshots->base_told = recovered->base.index;
+    node->snapshots->snapshot_told = recovered->snapshot.base.index;
+}
+
+void node_snapshots_installed(struct node *node, raft_index base)
+{
+    node->snapshots->base_told = base;
+}
+
+const char *node_snapshots_healing(const struct node *node)
+{
+    return node->snapshots->heal.index != 0 ? node->snapshots->heal.why : NULL;
+}
+
+static void snapshots_status(const struct node *node, struct node_status *ret)
+{
+    if (node->snapshots->heal.why[0] != 0) node_warn(ret, PROBLEM_DISK_DAMAGED, "%s", node->snapshots->heal.why);
+}
+
+static void snapshots_close(struct node *node)
+{
+    free(node->snapshots->look.piece);
+    free(node->snapshots->sink.bytes);
+    node->options.disk->close(node->snapshots->taking.evidence);
+}
+
+static int snapshots_open(struct node *node)
+{
+    struct node_snapshots *s = node->snapshots;
+    s->sink = s->taking.records =
+        (struct mailbox){.counters = &s->counters, .bytes = malloc(SINK_BYTES), .capacity = SINK_BYTES};
+    return s->sink.bytes != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_snapshots_part = {.state = NODE_STATE(snapshots),
+                                              .open = snapshots_open,
+                                              .close = snapshots_close,
+                                              .turn = snapshots_turn,
+                                              .status = snapshots_status};

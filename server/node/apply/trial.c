@@ -1,0 +1,323 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* trial.c - see trial.h.
+ * Owns: the candidate's child, a child that restores the candidate's own snapshot, and a child with the active version.
+ *   - Without a comparison, the candidate starts from a snapshot of the running machine, as it will at the upgrade. The
+ *     candidate cannot compare the hash of that snapshot, so the active version restores such a snapshot first (N5).
+ *   - In a comparison, both children start from the newest snapshot on the disk and get the same blocks. */
+#include "server/node/apply/trial.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/versions.h"
+
+enum {
+    TRIAL_TURN_BYTES_MAX = 256 << 10,
+    TRIAL_ANSWER_BYTES_MIN = 64,
+    TRIAL_LINE_BYTES = 512,
+    TRIAL_LINES_BYTES = 4000,
+    TRIAL_STARTS_MAX = 3
+};
+#define TRIAL_UNASKED_NS (5000 * NODE_MS) /* `machine try` ends when nobody has asked for so long */
+
+struct node_trial {
+    struct trial_report is;
+    bool is_own;       /* this node asks the others for the trial */
+    bool is_try;       /* `machine try` runs, and is.number is its ticket */
+    uint64_t asked_ns; /* when its result was last asked for */
+    raft_index try_to; /* the last block that `machine try` must compare */
+    bool compares;
+    struct log_point end;
+    struct child *candidate, *reader, *active;
+    unsigned starts;
+    struct machine_version version;
+    raft_index compared;
+    uint64_t commands, differences;
+    char lines[TRIAL_LINES_BYTES]; /* the differences that nobody has been told yet, as far as they fit */
+};
+
+const struct trial_report *node_trial_report(const struct node *node)
+{
+    static const struct trial_report none;
+    return node->trial->is_try ? &none : &node->trial->is;
+}
+
+struct machine_version node_trial_version(const struct node *node)
+{
+    return node->trial->version;
+}
+
+raft_index node_trial_compared(const struct node *node)
+{
+    return node->trial->compared;
+}
+
+static void trial_close_children(struct node *node)
+{
+    node_child_close(node, &node->trial->reader);
+    node_child_close(node, &node->trial->candidate);
+    node_child_close(node, &node->trial->active);
+}
+
+void node_trial_end(struct node *node)
+{
+    trial_close_children(node);
+    *node->trial = (struct node_trial){.is.number = 0};
+    node_reports_soon(node);
+}
+
+static void trial_set(struct node *node, uint64_t number, const struct version_id *id)
+{
+    node_trial_end(node);
+    node->trial->is = (struct trial_report){.number = number, .id = *id};
+}
+
+void node_trial_begin(struct node *node, const struct version_id *id, bool compares, struct log_point end)
+{
+    trial_set(node, node->env.random(node->env.context) | 1, id);
+    node->trial->is_own = true;
+    node->trial->compares = compares;
+    node->trial->end = end;
+}
+
+static void trial_fail(struct node *node, const char *prefix, const char *why)
+{
+    struct trial_report *is = &node->trial->is;
+    is->state = TRIAL_FAILED;
+    text_append(is->why, sizeof is->why, "%s%s", prefix, why);
+    trial_close_children(node);
+    node_reports_soon(node);
+}
+
+static void trial_fail_active(struct node *node, const char *why)
+{
+    trial_fail(node, "the active version ", why);
+    text_append(node->trial->is.why, sizeof node->trial->is.why, "; " NODE_STAND_IN,
+                version_hex(&node_record(node)->active.id).text);
+}
+
+static void trial_start(struct node *node)
+{
+    struct node_trial *t = node->trial;
+    const struct runner_status *running = node_machine_status(node);
+    struct child_plan plan = {.is_trial = true, .applies = t->compares, .end = t->end};
+    /* The upgrade will need a snapshot of the running machine, so a trial without that snapshot would prove less.
+     * But a machine that fails at a command may never take that snapshot, so then the newest snapshot must do. */
+    if (!t->compares && !running->started && !node_machine_fails(node)) return;
+    if (t->active != NULL && !child_runs(t->active) && !child_has_ended(t->active)) return;
+    bool is_verified = child_runs(t->active) || (t->active != NULL && child_is_blamed(t->active));
+    bool writes = !t->compares && running->can_snapshot && node_snapshot_flaw(node) != FLAW_NOT_FROZEN &&
+                  running->applied_index != 0 && !running->at_end && !node_machine_fails(node);
+    bool loses = is_verified ? child_found_state_wrong(t->active)
+                             : !writes && !t->compares && node_snapshot_flaw(node) == FLAW_LOSES_STATE;
+    node_child_close(node, &t->active);
+    if (loses || (!is_verified && t->starts++ == TRIAL_STARTS_MAX)) {
+        trial_fail_active(node, loses
+                                    ? "cannot write its whole state (if it only forgets to freeze it, try without load)"
+                                    : "has ended in each try, perhaps in a snapshot");
+        return;
+    }
+    if (t->compares) {
+        t->active = node_child_open(node, &plan);
+    } else if (writes) {
+        plan.source = CHILD_FROM_PARENT;
+        plan.parent = node_machine_child(node);
+        if (running->has_state_hash && !running->has_entities && !is_verified) {
+            t->active = node_child_open(node, &plan);
+            return;
+        }
+    }
+    plan.runs_candidate = true;
+    plan.candidate = t->is.id;
+    t->candidate = node_child_open(node, &plan);
+    if (t->candidate == NULL || (t->compares && t->active == NULL)) trial_close_children(node);
+}
+
+/* Whether the candidate has restored a snapshot of its own, or has nothing to write. */
+static bool trial_reads_own_snapshot(struct node *node)
+{
+    struct node_trial *t = node->trial;
+    const struct runner_status *status = &t->candidate->status;
+    if (!status->can_snapshot || status->at_end || child_runs(t->reader)) return true;
+    if (status->applied_index == 0) return !t->compares;
+    struct child_plan plan = {.source = CHILD_FROM_PARENT,
+                              .parent = t->candidate,
+                              .is_trial = true,
+                              .runs_candidate = true,
+                              .candidate = t->is.id};
+    if (t->reader == NULL) t->reader = node_child_open(node, &plan);
+    return false;
+}
+
+static void trial_pass(struct node *node)
+{
+    struct node_trial *t = node->trial;
+    t->version = t->candidate->version;
+    t->is.state = TRIAL_PASSED;
+    t->is.start_ns = t->candidate->start_ns;
+    t->is.resident_bytes = t->candidate->process->resident_bytes(t->candidate->process);
+    t->is.state_bytes = t->candidate->state_bytes;
+    node_child_close(node, &t->reader);
+    if (!t->compares) trial_close_children(node);
+    node_reports_soon(node);
+}
+
+/* --- comparing ---------------------------------------------------------------------------------------------------- */
+
+static void trial_describe(const struct node *node, const struct child *child, const struct reply *reply,
+                           char line[TRIAL_LINE_BYTES])
+{
+    char body[48];
+    text_printable(body, sizeof body, reply->body, reply->body_bytes);
+    text_append(line, TRIAL_LINE_BYTES, "%s %s ", node->options.plugin->name, child->version.text);
+    if (reply->error != 0)
+        text_append(line, TRIAL_LINE_BYTES, "says: %s", lockstep_error_text(reply->error));
+    else if (reply->code != 0)
+        text_append(line, TRIAL_LINE_BYTES, "refuses it (%d: %s)", reply->code, body);
+    else
+        text_append(line, TRIAL_LINE_BYTES, "answers \"%s\"%s", body, reply->body_bytes >= sizeof body ? "..." : "");
+}
+
+static void trial_note_difference(struct node *node, const struct runner_answer *old, const struct runner_answer *newer)
+{
+    struct node_trial *t = node->trial;
+    char line[TRIAL_LINE_BYTES], command[CHANNEL_ECHO_BYTES_MAX + 1];
+    t->differences++;
+    if (strlen(t->lines) + sizeof line >= sizeof t->lines) return;
+    text_printable(command, sizeof command, old->echo, old->echo_bytes);
+    snprintf(line, sizeof line, "position %" PRIu64 " \"%s\": ", old->position, command);
+    trial_describe(node, t->active, &old->reply, line);
+    text_append(line, sizeof line, ", ");
+    trial_describe(node, t->candidate, &newer->reply, line);
+    text_append(t->lines, sizeof t->lines, "%s\n", line);
+}
+
+static bool trial_replies_equal(const struct reply *a, const struct reply *b)
+{
+    return a->error == b->error && a->code == b->code && a->body_bytes == b->body_bytes &&
+           memcmp(a->body, b->body, a->body_bytes) == 0;
+}
+
+static void trial_compare(struct node *node)
+{
+    struct node_trial *t = node->trial;
+    struct child *a = t->active, *b = t->candidate;
+    struct runner_answer old, newer;
+    size_t bytes = 0;
+    while (bytes < TRIAL_TURN_BYTES_MAX && channel_peek_answer(&a->channel, &old) &&
+           channel_peek_answer(&b->channel, &newer)) {
+        bytes += TRIAL_ANSWER_BYTES_MIN + old.reply.body_bytes;
+        t->commands++;
+        if (!trial_replies_equal(&old.reply, &newer.reply)) trial_note_difference(node, &old, &newer);
+        mailbox_pass(&a->channel.answers);
+        mailbox_pass(&b->channel.answers);
+    }
+    child_answers_release(a);
+    child_answers_release(b);
+    /* Each status is older than the answers, so every command of a block that both have applied is compared now. */
+    raft_index applied =
+        a->status.applied_index < b->status.applied_index ? a->status.applied_index : b->status.applied_index;
+    if (a->status.at_end && b->status.at_end) applied = UINT64_MAX;
+    if (bytes >= TRIAL_TURN_BYTES_MAX || applied != t->compared) node_wake(node, NODE_LOOP);
+    if (bytes < TRIAL_TURN_BYTES_MAX && !a->channel.answers.broken && !b->channel.answers.broken) t->compared = applied;
+
+    if (t->differences > 0 && !t->is_try) {
+        t->lines[strcspn(t->lines, "\n")] = 0;
+        trial_fail(node,
+                   "a machine without snapshots must keep all its answers, but the comparison failed" NODE_MACHINE_SAYS,
+                   t->lines);
+    } else if (a->status.at_end && log_point_compare(a->end, t->end) != 0) {
+        trial_fail(node, "", "the active version has changed since the newest snapshot; try again in a moment");
+    }
+}
+
+/* --- the turn ----------------------------------------------------------------------------------------------------- */
+
+static void trial_child_ended(struct node *node, const struct child *child)
+{
+    char prefix[80] = "";
+    if (child == node->trial->active)
+        text_append(prefix, sizeof prefix, "the active version: ");
+    else if (child == node->trial->reader)
+        text_append(prefix, sizeof prefix, "the file cannot read its own snapshot: ");
+    else if (child->fault.call == CALL_RESTORE)
+        text_append(prefix, sizeof prefix, "the file cannot read the active version's state: ");
+    if (child->fault.call == CALL_APPLY)
+        text_append(prefix, sizeof prefix, "at position %" PRIu64 ", ", child->status.call.at.position);
+    /* Two faults deserve another start. If the active version fails at a command, the running machine will soon be
+     * halted there, and the upgrade then compares up to that command. A file that was corrupt is fetched again (U5). */
+    struct node_trial *t = node->trial;
+    bool may_pass = child == t->active ? child->fault.call == CALL_APPLY && t->is_own
+                                       : child->process != NULL && !node_version_is_stored(node, &t->is.id);
+    may_pass &= t->starts < TRIAL_STARTS_MAX;
+    if (may_pass) t->is.state = TRIAL_RUNS;
+    if (may_pass || (child->fault.cause == CAUSE_OUTDATED && t->is.state == TRIAL_RUNS))
+        trial_close_children(node);
+    else
+        trial_fail(node, prefix, child->why);
+}
+
+/* A member runs the trial that its leader reports. That trial comes before `machine try`. */
+static void trial_follow_leader(struct node *node)
+{
+    struct node_trial *t = node->trial;
+    const struct report *leader =
+        node->leader != 0 && !raft_is_leader(node->raft) ? node_report_of(node, node->leader) : NULL;
+    uint64_t asked = leader != NULL ? leader->trial.number : 0;
+    if (asked != 0 && asked != t->is.number)
+        trial_set(node, asked, &leader->trial.id);
+    else if (asked != t->is.number && (!t->is_try || node->now_ns - t->asked_ns > TRIAL_UNASKED_NS))
+        node_trial_end(node);
+}
+
+static void trial_turn(struct node *node)
+{
+    struct node_trial *t = node->trial;
+    if (!t->is_own) trial_follow_leader(node);
+    if (t->is.number != 0 && t->is.state == TRIAL_RUNS && t->candidate == NULL) trial_start(node);
+    if (child_has_ended(t->candidate)) trial_child_ended(node, t->candidate);
+    if (child_has_ended(t->reader)) trial_child_ended(node, t->reader);
+    if (child_has_ended(t->active) && t->compares) trial_child_ended(node, t->active);
+    const struct child *heir = t->candidate != NULL ? t->candidate : t->active;
+    if (heir != NULL && heir->plan.parent != NULL && node_child_writes_slowly(node, heir->plan.parent))
+        trial_fail_active(node, "writes nothing in snapshot_write() (if the call is only slow, raise runner.patience)");
+    if (!child_runs(t->candidate) || (t->compares && !child_runs(t->active))) return;
+    if (t->compares && t->active->base.index != t->candidate->base.index) {
+        trial_close_children(node); /* a new snapshot came between the two starts */
+        return;
+    }
+    if (t->is.state == TRIAL_RUNS && trial_reads_own_snapshot(node)) trial_pass(node);
+    if (t->compares) trial_compare(node);
+}
+
+void node_trial_request(struct node *node, const struct node_machine_request *request, struct node_machine_result *ret)
+{
+    struct node_trial *t = node->trial;
+    if (t->is.number != 0 && (!t->is_try || t->is.number != request->ticket)) {
+        ret->error = LOCKSTEP_EINVAL;
+        snprintf(ret->text, sizeof ret->text, "%s is trying another version; try again in a few seconds",
+                 node->identity.name);
+        return;
+    }
+    if (t->is.number == 0) {
+        trial_set(node, request->ticket, &request->id);
+        t->is_try = t->compares = true;
+        t->end = node_machine_stand(node)->at;
+        t->try_to = node_machine_limit(node);
+    }
+    t->asked_ns = node->now_ns;
+    ret->commands = t->commands;
+    ret->differences = t->differences;
+    snprintf(ret->text, sizeof ret->text, "%s", t->lines[0] != 0 ? t->lines : t->is.why);
+    if (t->is.state == TRIAL_FAILED && t->lines[0] == 0) ret->error = LOCKSTEP_EINVAL;
+    t->lines[0] = 0;
+    ret->done = t->is.state == TRIAL_PASSED && t->compared >= (request->follows ? UINT64_MAX : t->try_to);
+    if (ret->done || ret->error != 0) node_trial_end(node);
+}
+
+const struct node_part node_trial_part = {.state = NODE_STATE(trial), .turn = trial_turn};

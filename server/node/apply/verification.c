@@ -1,0 +1,192 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* verification.c - see verification.h. Owns: the child that restores the written snapshot.
+ *
+ *   WRITTEN ──> VERIFYING: a child restores the file, and compares hash() ──> VERIFIED, or REJECTED
+ *      └──────> the machine has checked the bytes, or another member has ───> VERIFIED
+ *
+ * - Members write equal snapshots at the same time. The first member to begin verifies for all of them.
+ * - Without hash(), a restore cannot show that the state was frozen. Such a snapshot is good only if the machine was
+ *   paused while it wrote, here or on a member with the same bytes. So followers pause, and the leader relies on them.
+ *   Nor can a restore show that the state is whole, so a snapshot that only contradicts the other members is rejected.
+ * - A rejected snapshot is taken again at once with a pause, which gives a good snapshot of a state that is not frozen. */
+#include "server/node/apply/verification.h"
+
+#include <inttypes.h>
+#include <string.h>
+
+#include "server/node/replication/configurations.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/divergence.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/snapshots.h"
+
+#define VERIFICATION_WAIT_NS (1000 * NODE_MS) /* added to the cost of a snapshot, in each wait for a snapshot */
+
+struct node_verification {
+    struct snapshot_report is;
+    struct child *child;
+    uint64_t expected_ns;
+    bool has_hash, is_checked, was_paused;
+    bool pauses, is_owed; /* the next snapshot is taken with a pause; that snapshot is not requested yet */
+    /* Why a snapshot was rejected; "" = a snapshot has passed since, in a way that clears the machine. */
+    char why[CHANNEL_TEXT_BYTES_MAX];
+    enum snapshot_flaw flaw;
+    struct version_id version;  /* that wrote the snapshot */
+    bool needs_twin, has_rival; /* no member has written the same content yet; one trusts other content of that entry */
+};
+
+const struct snapshot_report *node_verification_report(const struct node *node)
+{
+    return &node->verification->is;
+}
+
+void node_verification_expect(struct node *node, const struct child *writer, bool is_whole, bool was_paused)
+{
+    struct node_verification *v = node->verification;
+    v->expected_ns = node->now_ns;
+    if (!version_same(&v->version, &writer->version.id)) v->flaw = FLAW_NONE;
+    v->version = writer->version.id;
+    v->has_hash = writer->status.has_state_hash;
+    v->is_checked = writer->status.has_entities;
+    v->was_paused = was_paused;
+    v->needs_twin = !v->has_hash && !writer->channel.board->setup.without_hash; /* X8: the others write a hash */
+    v->has_rival = false;
+    if (!is_whole) strcpy(v->why, "snapshot_begin() or snapshot_write() has returned an error");
+}
+
+static bool verification_is_young(const struct node *node)
+{
+    uint64_t since_ns = node->verification->expected_ns;
+    return since_ns != 0 && node->now_ns - since_ns < VERIFICATION_WAIT_NS + node_snapshot_cost_ns(node);
+}
+
+bool node_verification_is_awaited(const struct node *node)
+{
+    return verification_is_young(node) && node_snapshots_busy(node);
+}
+
+bool node_verification_needs_pause(const struct node *node)
+{
+    bool relies_on_followers = raft_is_leader(node->raft) && node_configuration(node)->configuration.member_count > 1;
+    return node->verification->pauses || (!node_machine_status(node)->has_state_hash && !relies_on_followers);
+}
+
+enum snapshot_flaw node_snapshot_flaw(const struct node *node)
+{
+    const struct node_verification *v = node->verification;
+    return v->flaw != FLAW_NONE && version_same(&v->version, &node_record(node)->active.id) ? v->flaw : FLAW_NONE;
+}
+
+static void verification_set(struct node *node, enum verification_state state)
+{
+    struct node_verification *v = node->verification;
+    if (v->is.state == state) return;
+    v->is.state = state;
+    node_child_close(node, &v->child);
+    if (state == SNAPSHOT_VERIFIED || state == SNAPSHOT_REJECTED)
+        node_snapshot_conclude(node, state == SNAPSHOT_VERIFIED);
+    node_reports_soon(node);
+}
+
+static void verification_pass(struct node *node)
+{
+    struct node_verification *v = node->verification;
+    bool needed_pause = v->was_paused && (v->flaw == FLAW_NOT_FROZEN || (v->pauses && v->has_hash));
+    v->flaw = needed_pause ? FLAW_NOT_FROZEN : FLAW_NONE;
+    if (v->flaw == FLAW_NONE) v->why[0] = 0;
+    v->pauses = false;
+    verification_set(node, SNAPSHOT_VERIFIED);
+}
+
+static void verification_fail(struct node *node, const struct child *child)
+{
+    struct node_verification *v = node->verification;
+    if (strcmp(v->why, child->why) != 0)
+        node_log(node, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", v->is.index, child->why);
+    memcpy(v->why, child->why, sizeof v->why);
+    v->pauses = v->is_owed = child_is_blamed(child) && !v->was_paused && !v->pauses;
+    if (v->was_paused && child_found_state_wrong(child)) v->flaw = FLAW_LOSES_STATE;
+    node->counters.snapshots_rejected++;
+    verification_set(node, SNAPSHOT_REJECTED);
+}
+
+/* The furthest state of the same bytes at another member. Of two members that verify, the lower id goes on. */
+static enum verification_state verification_elsewhere(struct node *node)
+{
+    struct node_verification *v = node->verification;
+    const struct configuration *c = &node_configuration(node)->configuration;
+    enum verification_state furthest = SNAPSHOT_REJECTED;
+    for (const struct configuration_member *member = c->members; member < c->members + c->member_count; member++) {
+        const struct report *report = node_report_of(node, member->id);
+        if (member->id == node->identity.member_id || report == NULL || report->snapshot.index != v->is.index) continue;
+        v->needs_twin &= report->snapshot.content_crc != v->is.content_crc;
+        v->has_rival |= report->snapshot.state >= SNAPSHOT_VERIFYING; /* counts only without a twin */
+        if (report->snapshot.bytes != v->is.bytes || report->snapshot.checksum != v->is.checksum) continue;
+        if (report->snapshot.state == SNAPSHOT_VERIFIED) return SNAPSHOT_VERIFIED;
+        if (report->snapshot.state == SNAPSHOT_VERIFYING && (v->child == NULL || member->id < node->identity.member_id))
+            furthest = SNAPSHOT_VERIFYING;
+    }
+    return furthest;
+}
+
+static void verification_turn(struct node *node)
+{
+    struct node_verification *v = node->verification;
+    uint32_t content_crc;
+    const struct storage_snapshot *written = node_snapshot_written(node, &content_crc);
+    if (v->is_owed && node_snapshot_want(node)) v->is_owed = false;
+    if (written == NULL) return;
+    raft_index index = written->base.index;
+    if (v->is.state == SNAPSHOT_VERIFIED || v->is.state == SNAPSHOT_REJECTED)
+        v->is = (struct snapshot_report){index, written->bytes, written->checksum, SNAPSHOT_WRITTEN, content_crc};
+    enum verification_state elsewhere = verification_elsewhere(node);
+    bool is_provable = v->has_hash || v->was_paused;
+    bool is_urgent = node->stopping || !node_machine_status(node)->started;
+    if (node_state_differs(node) || node_decisions_reach_back(node, index, index)) { /* D2, X6 */
+        verification_set(node, SNAPSHOT_REJECTED);
+    } else if (node_snapshot_contradicts_log(node)) { /* X1: no word of the machine or of a member outweighs this */
+        strcpy(v->why, "its last log entry or its members differ from the log, so the machine is faulty or hostile");
+        node_log(node, NODE_LOG_ERROR, "snapshot rejected: index=%" PRIu64 ": %s", index, v->why);
+        node->counters.snapshots_rejected++;
+        verification_set(node, SNAPSHOT_REJECTED);
+    } else if (v->is_checked || elsewhere == SNAPSHOT_VERIFIED || child_runs(v->child)) {
+        bool is_alone = v->needs_twin && v->child != NULL && node_configuration(node)->configuration.member_count > 1;
+        if (is_alone && node->now_ns - v->expected_ns < VERIFICATION_WAIT_NS + 2 * v->child->start_ns && !is_urgent)
+            return;
+        if (is_alone && v->has_rival) {
+            strcpy(v->why, "the machine has no hash(), and another member has written other bytes for the same state");
+            verification_set(node, SNAPSHOT_REJECTED);
+        } else if (index <= node_decisions_limit(node)) {
+            verification_pass(node);
+        }
+    } else if (child_has_ended(v->child)) {
+        verification_fail(node, v->child);
+    } else if (verification_is_young(node) && (!is_provable || (elsewhere == SNAPSHOT_VERIFYING && !is_urgent))) {
+        verification_set(node, SNAPSHOT_WRITTEN);
+    } else if (!is_provable) {
+        if (v->pauses) strcpy(v->why, "the machine has no hash(), and wrote nothing for runner.patience");
+        v->pauses = v->is_owed = !v->pauses;
+        verification_set(node, SNAPSHOT_REJECTED);
+    } else if (v->child == NULL) {
+        verification_set(node, SNAPSHOT_VERIFYING);
+        v->child = node_child_open(node, &(struct child_plan){.source = CHILD_FROM_WRITTEN, .is_trial = true});
+    }
+}
+
+static void verification_status(const struct node *node, struct node_status *ret)
+{
+    const struct node_verification *v = node->verification;
+    if (node_snapshot_flaw(node) == FLAW_LOSES_STATE)
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED, "the machine's snapshots lose state, so the log grows; " NODE_STAND_IN,
+                  version_hex(&v->version).text);
+    else if (v->flaw == FLAW_NOT_FROZEN)
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+                  "the machine cannot restore a snapshot that it writes beside commands, so commands wait for its "
+                  "snapshots; upgrade to a machine whose snapshot_begin() freezes the state");
+    else if (v->why[0] != 0)
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED, "the newest snapshot is not used, so the log grows: %s", v->why);
+}
+
+const struct node_part node_verification_part = {
+    .state = NODE_STATE(verification), .turn = verification_turn, .status = verification_status};

@@ -1,0 +1,333 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* versions.c - see versions.h.
+ * Thread: loop, except versions_control_work(). Owns: the folder of the files, and the one file that is arriving.
+ *
+ * A file arrives in memory, from an operator, from any members, or from a member's directory on this computer (U8). It is
+ * stored only if its SHA-256 is right. The control thread does one job at a time: it stores, seeks or removes a file. */
+#include "server/node/apply/versions.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/trial.h"
+
+#define FILE_SILENCE_NS (3000 * NODE_MS)        /* without a piece, before a file counts as missing */
+#define FILE_SEEK_NS    (500 * NODE_MS)         /* between two searches in the members' directories */
+#define FILE_UNUSED_NS  (3600 * 1000 * NODE_MS) /* U2: an upgrade that has stored a file is over after this time */
+
+struct file_piece {
+    struct version_id id;
+    uint64_t offset, total_bytes;
+};
+
+enum version_job { VERSION_JOB_NONE, VERSION_JOB_STORE, VERSION_JOB_SEEK, VERSION_JOB_REMOVE };
+
+struct node_versions {
+    struct version_list stored;
+    uint64_t used_ns; /* when a file was last stored or wanted */
+
+    /* The file that is arriving; bytes NULL = none. */
+    struct version_file arriving;
+    uint64_t arrived_bytes, piece_ns;
+    char source[NODE_SOURCE_BYTES_MAX]; /* who sent the first chunk */
+    int store_error;                    /* of the file arriving.id; 0 = none */
+
+    bool seeks; /* the file `sought` is wanted from a member's directory */
+    struct version_id sought;
+    uint64_t seek_ns; /* no search begins before this time */
+
+    /* enum node_load_state. In state READING the fields below belong to the control thread, which also reads a complete
+     * arriving file. */
+    _Atomic int state;
+    enum version_job job;
+    struct version_file file;                              /* SEEK, REMOVE: the id; after SEEK, the bytes, or NULL */
+    char names[RAFT_MEMBERS_MAX][IDENTITY_NAME_BYTES_MAX]; /* SEEK: of the other members; "" = none */
+    unsigned found_at;                                     /* SEEK: index of `names` */
+    int error;
+};
+
+const struct version_list *node_versions_stored(const struct node *node)
+{
+    return &node->versions->stored;
+}
+
+bool node_version_is_stored(const struct node *node, const struct version_id *id)
+{
+    const struct version_list *stored = &node->versions->stored;
+    for (unsigned i = 0; i < stored->count; i++)
+        if (version_same(&stored->ids[i], id)) return true;
+    return false;
+}
+
+static void stored_remove(struct version_list *stored, struct version_id id)
+{
+    for (unsigned i = stored->count; i-- > 0;)
+        if (version_same(&stored->ids[i], &id)) stored->ids[i] = stored->ids[--stored->count];
+}
+
+static void stored_add(struct version_list *stored, struct version_id id)
+{
+    stored_remove(stored, id);
+    if (stored->count < VERSION_FILES_MAX) stored->count++;
+    stored->ids[stored->count - 1] = id;
+}
+
+const struct version_id *node_version_file(const struct node *node, const struct machine_version *version)
+{
+    const struct node_options *o = &node->options;
+    size_t digits = strlen(o->stand_in_for);
+    bool is_named = digits > 0 && strncmp(o->stand_in_for, version_hex(&version->id).text, digits) == 0;
+    return is_named && strcmp(version->text, o->plugin->version) == 0 ? &o->plugin->file.id : &version->id;
+}
+
+void node_version_lost(struct node *node, const struct machine_version *version)
+{
+    stored_remove(&node->versions->stored, *node_version_file(node, version));
+}
+
+int node_versions_start(struct node *node, char *why, size_t why_room)
+{
+    const struct node_options *o = &node->options;
+    const struct version_file *configured = &o->plugin->file;
+    struct node_versions *v = node->versions;
+    int rc = version_files_list(o->disk, o->data_directory, &v->stored);
+    if (rc == 0) rc = version_file_store(o->disk, o->data_directory, configured);
+    stored_add(&v->stored, configured->id);
+    if (rc != 0)
+        snprintf(why, why_room,
+                 "%s/" VERSION_FOLDER ": the machine's file cannot be stored: %s; check the disk and its permissions",
+                 o->data_directory, lockstep_error_text(rc));
+    const struct machine_version *active = &node_record(node)->active;
+    if (o->stand_in_for[0] != 0 && !version_same(node_version_file(node, active), &configured->id))
+        node_log(node, NODE_LOG_WARN, "--stand-in-for does not replace the active version, %.12s with the text \"%s\"",
+                 version_hex(&active->id).text, active->text);
+    v->used_ns = node->now_ns;
+    return rc;
+}
+
+/* --- a file that arrives ------------------------------------------------------------------------------------------ */
+
+static bool arriving_is_complete(const struct node_versions *v)
+{
+    return v->arriving.bytes != NULL && v->arrived_bytes == v->arriving.count;
+}
+
+static uint64_t arriving_offset(const struct node_versions *v, const struct version_id *id)
+{
+    return v->arriving.bytes != NULL && version_same(&v->arriving.id, id) ? v->arrived_bytes : 0;
+}
+
+static void arriving_drop(struct node_versions *v)
+{
+    free(v->arriving.bytes);
+    v->arriving.bytes = NULL;
+}
+
+/* Returns 0; EFULL: this is not the next piece, or another file is arriving; EINVAL, ENOMEM. */
+static int arriving_add(struct node *node, const struct file_piece *piece, const uint8_t *bytes, uint64_t count,
+                        const char *source)
+{
+    struct node_versions *v = node->versions;
+    if (piece->total_bytes > VERSION_FILE_BYTES_MAX || piece->offset > piece->total_bytes ||
+        count > piece->total_bytes - piece->offset)
+        return LOCKSTEP_EINVAL;
+    if (count == 0 || piece->offset != arriving_offset(v, &piece->id)) return LOCKSTEP_EFULL;
+    if (v->arriving.bytes == NULL) {
+        v->arriving =
+            (struct version_file){.id = piece->id, .bytes = malloc(piece->total_bytes), .count = piece->total_bytes};
+        v->arrived_bytes = 0;
+        v->store_error = 0;
+        snprintf(v->source, sizeof v->source, "%s", source);
+        if (v->arriving.bytes == NULL) return LOCKSTEP_ENOMEM;
+    }
+    if (!version_same(&v->arriving.id, &piece->id) || v->arriving.count != piece->total_bytes) return LOCKSTEP_EFULL;
+    memcpy(v->arriving.bytes + piece->offset, bytes, count);
+    v->arrived_bytes += count;
+    v->piece_ns = node->now_ns;
+    return 0;
+}
+
+/* The error with which this file could not be stored. It is returned once. */
+static int arriving_error(struct node_versions *v, const struct version_id *id)
+{
+    int error = version_same(&v->arriving.id, id) ? v->store_error : 0;
+    if (error != 0) v->store_error = 0;
+    return error;
+}
+
+void node_version_store_request(struct node *node, const struct node_machine_request *request,
+                                struct node_machine_result *ret)
+{
+    struct node_versions *v = node->versions;
+    v->used_ns = node->now_ns;
+    ret->done = node_version_is_stored(node, &request->id);
+    if (ret->done) return;
+    int rc = v->stored.count >= VERSION_FILES_MAX - 1 ? LOCKSTEP_ENOSPC : arriving_error(v, &request->id);
+    if (rc == 0)
+        rc = arriving_add(node, &(struct file_piece){request->id, request->offset, request->total_bytes},
+                          request->piece, request->piece_bytes, request->client);
+    ret->offset = arriving_offset(v, &request->id);
+    if (rc == 0 || rc == LOCKSTEP_EFULL) return;
+    ret->error = LOCKSTEP_EINVAL;
+    snprintf(ret->text, sizeof ret->text, "%s cannot store the file beside its %u others: %s", node->identity.name,
+             v->stored.count, lockstep_error_text(rc));
+}
+
+int node_version_want(struct node *node, const struct version_id *id, uint64_t since_ns, char why[NODE_WHY_BYTES_MAX])
+{
+    const struct version_file *configured = &node->options.plugin->file;
+    struct node_versions *v = node->versions;
+    v->used_ns = node->now_ns;
+    if (node_version_is_stored(node, id)) return 0;
+    bool may_come = node->options.files_travel || node->options.trusts_directory != NULL;
+    int rc = arriving_error(v, id);
+    if (rc == 0 && version_same(id, &configured->id))
+        (void)arriving_add(node, &(struct file_piece){.id = *id, .total_bytes = configured->count}, configured->bytes,
+                           configured->count, "the configuration");
+    if (rc == 0 && v->arriving.bytes == NULL && (!may_come || node->now_ns - since_ns > FILE_SILENCE_NS))
+        rc = LOCKSTEP_ENOTFOUND;
+    if (rc != 0) {
+        snprintf(why, NODE_WHY_BYTES_MAX, "run `lockstep machine store FILE` with version %.12s on the computer of %s",
+                 version_hex(id).text, node->identity.name);
+        return rc;
+    }
+    bool is_next = v->arriving.bytes == NULL || (version_same(&v->arriving.id, id) && !arriving_is_complete(v));
+    const struct fetch_request request = {.kind = FETCH_FILE, .sha256 = *id, .offset = arriving_offset(v, id)};
+    if (node->options.files_travel && is_next) node_fetch(node, &request, 0); /* U8 */
+    v->seeks = node->options.trusts_directory != NULL && v->arriving.bytes == NULL;
+    v->sought = *id;
+    return LOCKSTEP_EUNAVAILABLE;
+}
+
+int node_version_chunk(struct node *node, const struct fetch_chunk *chunk)
+{
+    const struct file_piece piece = {chunk->head.request.sha256, chunk->head.offset, chunk->head.total_bytes};
+    if (chunk->count == 0 || node_version_is_stored(node, &piece.id)) return 0;
+    return arriving_add(node, &piece, chunk->bytes, chunk->count, node->options.members[chunk->peer].name);
+}
+
+/* --- jobs ------------------------------------------------------------------------------------------------------- */
+
+/* U8: nodes of one computer usually have directories with their names, side by side. */
+static void versions_seek(const struct node_options *o, struct node_versions *v)
+{
+    for (v->found_at = 0; v->found_at < RAFT_MEMBERS_MAX; v->found_at++) {
+        char path[sizeof o->data_directory + sizeof "/../" + IDENTITY_NAME_BYTES_MAX];
+        const struct version_id id = v->file.id;
+        if (v->names[v->found_at][0] == 0) continue;
+        snprintf(path, sizeof path, "%s/../%s", o->data_directory, v->names[v->found_at]);
+        if (o->trusts_directory(path) && version_file_read(o->disk, path, &id, &v->file) == 0) return;
+    }
+}
+
+static void versions_seek_begin(struct node *node)
+{
+    struct node_versions *v = node->versions;
+    v->seeks = false;
+    v->seek_ns = node->now_ns + FILE_SEEK_NS;
+    v->file.id = v->sought;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        strcpy(v->names[peer], peer != node->options.self ? node->options.members[peer].name : "");
+}
+
+static void versions_seek_done(struct node *node)
+{
+    struct node_versions *v = node->versions;
+    char source[NODE_SOURCE_BYTES_MAX];
+    if (v->file.bytes == NULL) return;
+    snprintf(source, sizeof source, "the directory of %s", v->names[v->found_at]);
+    (void)arriving_add(node, &(struct file_piece){.id = v->file.id, .total_bytes = v->file.count}, v->file.bytes,
+                       v->file.count, source);
+    free(v->file.bytes);
+    v->file.bytes = NULL;
+    v->seeks = false;
+}
+
+static void versions_control_work(struct node *node)
+{
+    const struct node_options *o = &node->options;
+    struct node_versions *v = node->versions;
+    /* acquire and release: pair with those in versions_turn() */
+    if (atomic_load_explicit(&v->state, memory_order_acquire) != NODE_LOAD_READING) return;
+    if (v->job == VERSION_JOB_STORE) v->error = version_file_store(o->disk, o->data_directory, &v->arriving);
+    if (v->job == VERSION_JOB_SEEK) versions_seek(o, v);
+    if (v->job == VERSION_JOB_REMOVE) (void)version_file_remove(o->disk, o->data_directory, &v->file.id);
+    atomic_store_explicit(&v->state, NODE_LOAD_DONE, memory_order_release);
+    node_wake(node, NODE_LOOP);
+}
+
+static void versions_store_done(struct node *node)
+{
+    struct node_versions *v = node->versions;
+    arriving_drop(v);
+    v->store_error = v->error;
+    v->piece_ns = node->now_ns;
+    node_wake(node, NODE_LOOP);
+    if (v->error == LOCKSTEP_EIO) /* R8 */
+        node_fail(node, v->error,
+                  "%s: a machine's file could not be written or flushed; replace the disk, then start again",
+                  node->options.data_directory);
+    if (v->error != 0) return;
+    stored_add(&v->stored, v->arriving.id);
+    node_log(node, NODE_LOG_INFO, "stored the file %s with %zu bytes, from %s", version_hex(&v->arriving.id).text,
+             v->arriving.count, v->source);
+    node_machine_retry(node);
+}
+
+/* U2: a file that neither the newest snapshot nor a later block needs; NULL = there is none. */
+static const struct version_id *versions_unused(const struct node *node)
+{
+    const struct node_versions *v = node->versions;
+    const struct machine_record *record = node_record(node);
+    if (v->stored.count < 2 || node->now_ns - v->used_ns < FILE_UNUSED_NS || node->leader == 0) return NULL;
+    if (node_decision_is_open(node) || node_machine_status(node)->applied_index < record->newest.index) return NULL;
+    if (node_machine_can_snapshot(node) && node_snapshot_index(node) < record->active_index) return NULL;
+    for (const struct version_id *id = v->stored.ids; id < v->stored.ids + v->stored.count; id++)
+        if (!version_same(id, &record->active.id) && !version_same(id, &record->previous.id) &&
+            !version_same(id, &node->options.plugin->file.id))
+            return id;
+    return NULL;
+}
+
+static void versions_turn(struct node *node)
+{
+    struct node_versions *v = node->versions;
+    if (node_trial_report(node)->number != 0) v->used_ns = node->now_ns;
+    int state = atomic_load_explicit(&v->state, memory_order_acquire);
+    if (state == NODE_LOAD_READING) return;
+    if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_STORE) versions_store_done(node);
+    if (state == NODE_LOAD_DONE && v->job == VERSION_JOB_SEEK) versions_seek_done(node);
+    if (!arriving_is_complete(v) && node->now_ns - v->piece_ns > FILE_SILENCE_NS) {
+        arriving_drop(v);
+        v->store_error = 0; /* nobody waits for this error any more, and a later upgrade must not get it */
+    }
+    const struct version_id *unused;
+    v->job = VERSION_JOB_NONE;
+    if (arriving_is_complete(v)) {
+        v->job = VERSION_JOB_STORE;
+    } else if (v->seeks && node->now_ns >= v->seek_ns) {
+        v->job = VERSION_JOB_SEEK;
+        versions_seek_begin(node);
+    } else if ((unused = versions_unused(node)) != NULL) {
+        v->job = VERSION_JOB_REMOVE;
+        stored_remove(&v->stored, v->file.id = *unused);
+    }
+    bool has_job = v->job != VERSION_JOB_NONE;
+    atomic_store_explicit(&v->state, has_job ? NODE_LOAD_READING : NODE_LOAD_IDLE, memory_order_release);
+    if (has_job) node_wake(node, NODE_CONTROL);
+}
+
+static void versions_close(struct node *node)
+{
+    arriving_drop(node->versions);
+    free(node->versions->file.bytes);
+}
+
+const struct node_part node_versions_part = {.state = NODE_STATE(versions),
+                                             .close = versions_close,
+                                             .turn = versions_turn,
+                                             .control_work = versions_control_work};

@@ -1,0 +1,190 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* watchdog.c - see watchdog.h.
+ * A node whose machine lags can answer no client. But all machines may have the same trouble, and a decision needs a
+ * leader. So lags are only compared with each other, and leadership moves only to a member that has come further (X10). */
+#include "server/node/apply/watchdog.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/disk.h"
+#include "server/node/apply/divergence.h"
+#include "server/node/health/health.h"
+#include "server/node/apply/machine.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/apply/reports.h"
+#include "server/node/requests/upgrade.h"
+
+#define WATCHDOG_SLOW_NS  (5000 * NODE_MS)
+#define WATCHDOG_OFFER_NS (1000 * NODE_MS) /* between two offers of leadership */
+
+struct node_watchdog {
+    bool stands_back;                      /* the core was told not to lead */
+    raft_member avoided[RAFT_MEMBERS_MAX]; /* as told to the core */
+    uint64_t leader_ns;                    /* when a leader was last known */
+    uint64_t offer_ns;                     /* leadership is not offered before then */
+    uint64_t level_ns;                     /* when this leader last knew no member that had come further */
+    char why[NODE_WHY_BYTES_MAX];          /* "" = the machine is not slow */
+};
+
+static uint64_t watchdog_stuck_ns(const struct node *node)
+{
+    return node_machine_child(node) != NULL ? node_machine_child(node)->stuck_ns : 0;
+}
+
+uint64_t node_lag_as_leader_ns(const struct node *node)
+{
+    bool cannot_serve = node_machine_refuses(node) || node_machine_status(node)->parked || node->stopping ||
+                        node_disk_trouble(node) != NULL;
+    return cannot_serve ? UINT64_MAX : node_apply_lag_ns(node);
+}
+
+bool node_lag_is_worse(const struct node *node, uint64_t lag_ns, uint64_t other_ns)
+{
+    return lag_ns / 2 > other_ns && lag_ns - 2 * other_ns > node->options.election_timeout_ns;
+}
+
+/* The member's lag as a leader; `unknown` if the member has not reported lately. */
+static uint64_t watchdog_lag_ns(const struct node *node, raft_member id, uint64_t unknown)
+{
+    if (id == node->identity.member_id) return node_lag_as_leader_ns(node);
+    const struct report *report = node_report_of(node, id);
+    return report != NULL ? report->lag_ns : unknown;
+}
+
+/* A follower does not compare itself with the leader, because only the leader knows at once that it must leave. */
+bool node_member_lags(const struct node *node, raft_member id)
+{
+    const struct configuration *c = &node_configuration(node)->configuration;
+    uint64_t lag_ns = watchdog_lag_ns(node, id, 0);
+    for (uint32_t i = 0; i < c->member_count && lag_ns > node->options.election_timeout_ns; i++)
+        if (c->members[i].role == CONFIGURATION_VOTER &&
+            (c->members[i].id != node->leader || raft_is_leader(node->raft)) &&
+            node_lag_is_worse(node, lag_ns, watchdog_lag_ns(node, c->members[i].id, UINT64_MAX)))
+            return true;
+    return false;
+}
+
+bool node_machine_stands_back(const struct node *node)
+{
+    return node->watchdog->stands_back;
+}
+
+static void watchdog_alarm(struct node *node)
+{
+    struct node_watchdog *w = node->watchdog;
+    bool is_slow = watchdog_stuck_ns(node) >= WATCHDOG_SLOW_NS;
+    if (is_slow == (w->why[0] != 0)) return;
+    node->changed = true;
+    w->why[0] = 0;
+    if (!is_slow) {
+        if (child_runs(node_machine_child(node))) node_log(node, NODE_LOG_INFO, "the machine goes on");
+        return;
+    }
+    const struct runner_call *call = &node_machine_child(node)->status.call;
+    char command[48] = "";
+    if (call->kind == CALL_APPLY) snprintf(command, sizeof command, " at command %" PRIu64, call->at.position);
+    snprintf(w->why, sizeof w->why,
+             "machine %s does not return from %s%s; this node still replicates and votes, and starts the machine again "
+             "after runner.patience",
+             node->options.plugin->name, machine_call_text(call->kind), command);
+    node_log(node, NODE_LOG_WARN, "%s", w->why);
+}
+
+/* The place that another member must have passed to do better than this node; index 0 = this node is not in trouble.
+ * A slow query moves nothing, because its client would take it to the next leader. The same holds for an upgrade. */
+static struct log_point watchdog_trouble(const struct node *node)
+{
+    const struct runner_status *status = node_machine_status(node);
+    raft_index next = node_machine_reached(node).index + 1, commit = raft_commit_index(node->raft);
+    if (node_state_differs(node)) return (struct log_point){node_divergence_index(node), 0};
+    if (node_machine_stand(node)->at.position != 0) return node_machine_stand(node)->at;
+    if (node->watchdog->why[0] != 0 && status->call.kind == CALL_APPLY) return status->call.at;
+    if (status->call.kind == CALL_QUERY && watchdog_stuck_ns(node) > node->options.election_timeout_ns)
+        return (struct log_point){0, 0};
+    if (node_machine_refuses(node) || (node_machine_is_late(node) && !node_upgrade_holds_commands(node)))
+        return (struct log_point){next < commit ? next : commit, 0};
+    return (struct log_point){0, 0};
+}
+
+/* Whether both members stand, and the first at a later command. Only that member could decide about its command. */
+static bool watchdog_stands_further(const struct node *node, raft_member id, raft_member other_id)
+{
+    const struct report *a = node_report_of(node, id), *b = node_report_of(node, other_id);
+    return a != NULL && b != NULL && a->decided == b->decided && a->stands.position != 0 && b->stands.index != 0 &&
+           log_point_compare(a->stands, b->stands) > 0;
+}
+
+/* A voter that would be a better leader; 0 = none. */
+static raft_member watchdog_better_leader(struct node *node, struct log_point trouble)
+{
+    const struct configuration *c = &node_configuration(node)->configuration;
+    raft_member healthy = node_member_past(node, trouble, true);
+    for (uint32_t i = 0; i < c->member_count && healthy == 0; i++)
+        if (c->members[i].role == CONFIGURATION_VOTER &&
+            watchdog_stands_further(node, c->members[i].id, node->identity.member_id))
+            return c->members[i].id;
+    return healthy;
+}
+
+static void watchdog_hand_over(struct node *node, struct log_point trouble)
+{
+    struct node_watchdog *w = node->watchdog;
+    raft_member target = trouble.index != 0 && raft_is_leader(node->raft) ? watchdog_better_leader(node, trouble) : 0;
+    if (target == 0) w->level_ns = node->now_ns;
+    if (target == 0 || node->now_ns < w->offer_ns) return;
+    /* A transfer leaves the outcome of waiting commands unknown, so a machine that only lags gets more time. */
+    bool only_lags = !node_machine_refuses(node) && w->why[0] == 0;
+    uint64_t wait_ns = node_proposals_waiting(node) == 0 ? node->options.election_timeout_ns : WATCHDOG_SLOW_NS;
+    if (only_lags && node->now_ns - w->level_ns < wait_ns) return;
+    w->offer_ns = node->now_ns + WATCHDOG_OFFER_NS;
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_TRANSFER, .as.transfer.target = target});
+}
+
+/* X4, X10: a node in trouble declines a transfer, and campaigns an election timeout later than the others. M5: a parked
+ * machine never goes on, so its node does not lead at all. */
+static void watchdog_stand_back(struct node *node, bool in_trouble)
+{
+    struct node_watchdog *w = node->watchdog;
+    if (node->leader != 0 || w->leader_ns == 0) w->leader_ns = node->now_ns;
+    bool waits = node->effects.role == RAFT_FOLLOWER && node->now_ns - w->leader_ns < node->options.election_timeout_ns;
+    bool stands_back = node_machine_status(node)->parked ||
+                       (in_trouble && waits && !watchdog_stands_further(node, node->identity.member_id, node->leader));
+    if (stands_back == w->stands_back) return;
+    w->stands_back = stands_back;
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_STAND_BACK, .as.stand_back.stands_back = stands_back});
+    node_wake(node, NODE_LOOP); /* the next turn hands leadership over */
+    node->changed = true;
+}
+
+/* The core chooses a successor when this leader stops, is removed or has a lower priority. */
+static void watchdog_avoid(struct node *node)
+{
+    const struct configuration *c = &node_configuration(node)->configuration;
+    raft_member lagging[RAFT_MEMBERS_MAX] = {0};
+    for (uint32_t i = 0; i < c->member_count; i++)
+        if (node_member_lags(node, c->members[i].id)) lagging[i] = c->members[i].id;
+    if (memcmp(lagging, node->watchdog->avoided, sizeof lagging) == 0) return;
+    memcpy(node->watchdog->avoided, lagging, sizeof lagging);
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_AVOID, .as.avoid.members = lagging});
+}
+
+static void watchdog_turn(struct node *node)
+{
+    watchdog_alarm(node);
+    watchdog_avoid(node);
+    watchdog_hand_over(node, watchdog_trouble(node));
+    watchdog_stand_back(node, node_machine_refuses(node) || node_member_lags(node, node->identity.member_id));
+}
+
+static void watchdog_status(const struct node *node, struct node_status *ret)
+{
+    ret->machine_is_slow = node->watchdog->why[0] != 0;
+    if (!ret->machine_is_slow) return;
+    node_warn(ret, PROBLEM_MACHINE_SLOW, "%s", node->watchdog->why);
+}
+
+const struct node_part node_watchdog_part = {
+    .state = NODE_STATE(watchdog), .turn = watchdog_turn, .status = watchdog_status};

@@ -1,0 +1,721 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* problems.c - see problems.h. docs/operate.md lists the rows, and test_node_problems.c raises each of them. */
+#include "server/node/common/problems.h"
+
+#include <assert.h>
+
+static_assert(PROBLEM_CODES <= 64, "a set of codes is a uint64_t");
+
+const char *const problem_level_names[] = {"ok", "info", "warn", "bad"};
+
+const struct problem_kind problem_kinds[] = {
+    [PROBLEM_NO_LEADER] =
+        {
+            .code = "no_leader",
+            .level = LEVEL_BAD,
+            .cell = "no leader",
+            .sentence = "NODE knows no leader.",
+            .advice = "Start the missing nodes. If they run, check the network between the nodes.",
+            .meaning = "The node has known no leader for two election timeouts. A leader needs a majority of the "
+                       "voters that run, reach each other and can write to their disks. A node that is cut off "
+                       "reports the same, although the others may work: ask another node, too.",
+            .by_itself = "Commands and linearizable queries are refused. No acknowledged command is lost by waiting. "
+                         "The voters elect a leader as soon as a majority is back.",
+            .to_do = "Mend the other problems that `lockstep status` shows. Only if a majority is lost for good, read "
+                     "`lockstep help recover`.",
+        },
+    [PROBLEM_MEMBER_SILENT] =
+        {
+            .code = "member_silent",
+            .level = LEVEL_WARN,
+            .cell = "does not answer",
+            .sentence = "NODE does not answer.",
+            .advice = "Look at the node on its computer.",
+            .command = "systemctl status lockstep@NODE",
+            .meaning = "The member's connections have ended, or no report has come from the member for 2 s (an "
+                       "election timeout, if that is longer). Its process has ended or hangs, its computer is down, "
+                       "or the network is cut.",
+            .by_itself = "The other members go on while a majority of the voters is left. The member catches up when "
+                         "it returns.",
+            .to_do = "Start the node, or mend the network. If its data is lost for good, start it with an empty "
+                     "directory and run `lockstep member replace`.",
+        },
+    [PROBLEM_LINK_CUT] =
+        {
+            .code = "link_cut",
+            .level = LEVEL_WARN,
+            .cell = "link cut",
+            .sentence = "NODE does not hear a member that runs.",
+            .advice = "Check routes and firewalls between the peer addresses, in both directions.",
+            .meaning = "The asked node hears two members, but one of them does not hear the other. Two such voters "
+                       "cannot elect each other, so only one of them counts as present.",
+            .by_itself = "The members dial each other at least once a second.",
+            .to_do = "Each member must reach the peer address of every other member. The log lines of the two members "
+                     "say why a connection fails.",
+        },
+    [PROBLEM_NOT_FOUNDED] =
+        {
+            .code = "not_founded",
+            .level = LEVEL_INFO,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "waits",
+            .sentence = "NODE waits for the cluster to be founded.",
+            .advice = "Start all nodes of the configuration file.",
+            .meaning = "The node's data directory is new, and the node has heard of no cluster.",
+            .by_itself = "The cluster is founded 2 s after all nodes of the configuration file run and reach each "
+                         "other.",
+            .to_do = "Start the other nodes. A node that is listed alone needs `lockstep serve --bootstrap`, once.",
+        },
+    [PROBLEM_NOT_ADMITTED] =
+        {
+            .code = "not_admitted",
+            .level = LEVEL_WARN,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "not admitted",
+            .sentence = "NODE has an empty directory and does not vote.",
+            .advice = "Admit the node to the cluster.",
+            .command = "lockstep member replace NODE",
+            .meaning = "The cluster exists, but does not know the node's data directory. A node whose directory was "
+                       "emptied has forgotten its votes and its blocks, so it must not count as the old member.",
+            .by_itself = "The node waits. At level memory the leader replaces the old member unasked.",
+            .to_do = "If the directory is only not mounted, mount it and restart the node. Otherwise run `lockstep "
+                     "member replace`, or `lockstep member add` for a new name.",
+        },
+    [PROBLEM_REPAIRING] =
+        {
+            .code = "repairing",
+            .level = LEVEL_WARN,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "repairing",
+            .sentence = "NODE found damaged data at its start.",
+            .advice = "Keep the other members running, and check that disk.",
+            .meaning = "A block or the snapshot on the node's disk has a wrong checksum. The node neither votes nor "
+                       "leads without that data.",
+            .by_itself = "The node gets the data back from the other members, and then goes on. No leader is needed "
+                         "for that.",
+            .to_do = "Check the disk. If no member has the data, start the node with an empty directory and run "
+                     "`lockstep member replace`.",
+        },
+    [PROBLEM_DISK_FULL] =
+        {
+            .code = "disk_full",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "disk full",
+            .sentence = "NODE cannot write: its disk is full.",
+            .advice = "Free some space. NODE then goes on by itself.",
+            .meaning = "A write to the journal, the log or a snapshot found no space. The node stores new commands "
+                       "only while its ring and its journal have room.",
+            .by_itself = "A leader offers leadership to the other voters. The node looks for space once a second, and "
+                         "goes on when there is some.",
+            .to_do = "Free some space, or enlarge the file system. Never delete a file in the data directory.",
+        },
+    [PROBLEM_DISK_STALLED] =
+        {
+            .code = "disk_stalled",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "disk hangs",
+            .sentence = "The disk of NODE does not complete a write.",
+            .advice = "Look for errors of that disk in the kernel's log.",
+            .meaning = "The journal or the log has completed no write for ten election timeouts.",
+            .by_itself = "A leader hands leadership over. The node goes on when the write returns.",
+            .to_do = "Look for errors of the disk in the kernel's log. If the disk is broken, start the node on a new "
+                     "disk and run `lockstep member replace`.",
+        },
+    [PROBLEM_DISK_LOW] =
+        {
+            .code = "disk_low",
+            .level = LEVEL_WARN,
+            .cell = "disk low",
+            .sentence = "NODE has little disk space left.",
+            .advice = "Free some space, or move its directory.",
+            .meaning = "Less than 10 % of the disk of the data directory or of the journal is free, or less than the "
+                       "next snapshot needs.",
+            .by_itself = "The node works normally until a write finds no space. Without space for a snapshot, the log "
+                         "grows.",
+            .to_do = "Free some space. Or stop the node, move its directory to a larger disk, and start it again.",
+        },
+    [PROBLEM_DISK_SLOW] =
+        {
+            .code = "disk_slow",
+            .level = LEVEL_WARN,
+            .cell = "disk slow",
+            .sentence = "NODE needs more than 100 ms to flush.",
+            .advice = "See what else uses that disk.",
+            .meaning = "For a minute, the slowest flushes (p99) of every second have taken more than 100 ms.",
+            .by_itself = "A command waits only for the fastest majority. So clients may notice nothing until another "
+                         "voter fails.",
+            .to_do = "See what else uses the disk, or give the journal a disk of its own with journal_dir.",
+        },
+    [PROBLEM_DISK_DAMAGED] =
+        {
+            .code = "disk_damaged",
+            .level = LEVEL_WARN,
+            .cell = "disk damaged",
+            .sentence = "NODE could not read data back from its disk.",
+            .advice = "Check that disk, then restart NODE.",
+            .meaning = "The running node has found a damaged block or snapshot on its disk.",
+            .by_itself = "The machine still has the state, so the node replaces the damaged data by a new snapshot. "
+                         "The problem is shown until the node restarts, because the disk may fail again.",
+            .to_do = "Check the disk, and replace it if it reports errors. Then restart the node.",
+        },
+    [PROBLEM_BEHIND] =
+        {
+            .code = "behind",
+            .level = LEVEL_WARN,
+            .cell = "behind",
+            .sentence = "NODE has an apply lag of 2 s or more.",
+            .advice = "If the lag does not end, lower the load, or look at processor, disk and network.",
+            .command = "lockstep top",
+            .meaning =
+                "A log entry has waited 2 s for the node's machine. On the leader, commands wait that long. On a "
+                "follower, local queries see an old state. The machine may be replaying the log after a start, "
+                "changing its version, or too slow for the load. Or entries are slow to arrive or to commit.",
+            .by_itself = "The node is not ready from a lag of 5 s on. Leadership goes to a voter with a much smaller "
+                         "lag, if there is such a voter.",
+            .to_do = "Wait if the node or its machine has just started. Otherwise lower the load, or give the node a "
+                     "faster computer.",
+        },
+    [PROBLEM_SNAPSHOT_REFUSED] =
+        {
+            .code = "snapshot_refused",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "snapshot fails",
+            .sentence = "NODE cannot take the leader's snapshot.",
+            .advice = "See the log lines of NODE for the reason.",
+            .meaning = "The node needs the leader's snapshot to catch up, but its machine does not start from that "
+                       "snapshot.",
+            .by_itself = "The node tries again.",
+            .to_do = "Give the node the memory or the machine's file that it lacks. If the machine cannot read its "
+                     "own snapshots, upgrade to a repaired machine.",
+        },
+    [PROBLEM_MACHINE_SLOW] =
+        {
+            .code = "machine_slow",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_MACHINE,
+            .cell = "machine hangs",
+            .sentence = "The machine of NODE does not return from a call.",
+            .advice = "NODE starts the machine again after runner.patience.",
+            .meaning = "A call into the machine has lasted 5 s. The node applies no commands meanwhile, but it still "
+                       "stores blocks and votes.",
+            .by_itself = "Leadership moves to a member that has come further. After runner.patience (30 s), the node "
+                         "ends the machine's process and starts it again.",
+            .to_do = "Look for an endless loop in the machine. If the call is meant to take so long, raise "
+                     "runner.patience.",
+        },
+    [PROBLEM_MACHINE_STANDS] =
+        {
+            .code = "machine_stands",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_MACHINE,
+            .cell = "machine stands",
+            .sentence = "The machine of NODE cannot apply a command.",
+            .advice = "Mend the cause that `lockstep status` names, or upgrade to a repaired machine.",
+            .meaning = "The machine has failed twice at the same place in the log. The node applies nothing behind "
+                       "that place, but it still stores blocks and votes.",
+            .by_itself = "The node tries again, and takes over the state of a member that has passed the command. If "
+                         "no member can apply the command, the leader skips it, unless the configuration forbids that "
+                         "or a client may have seen a result.",
+            .to_do = "Run `lockstep machine upgrade` with a repaired machine, or `lockstep machine skip` with the "
+                     "position that `lockstep status` shows.",
+        },
+    [PROBLEM_MACHINE_DELAYED] =
+        {
+            .code = "machine_delayed",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_MACHINE,
+            .cell = "machine waits",
+            .sentence = "NODE was killed three times while its machine started.",
+            .advice = "Give NODE more memory, or set runner.memory.",
+            .meaning = "The node's process was killed three times before its machine had caught up. The usual cause "
+                       "is a lack of memory.",
+            .by_itself = "The node only stores blocks and votes for a minute. Then it starts the machine again.",
+            .to_do = "Give the node more memory. Or set runner.memory, so that only the machine's process ends.",
+        },
+    [PROBLEM_MACHINE_IMPAIRED] =
+        {
+            .code = "machine_impaired",
+            .level = LEVEL_WARN,
+            .cell = "machine impaired",
+            .sentence = "The machine of NODE runs without its hash, its snapshots or its timers.",
+            .advice = "Upgrade to a repaired machine.",
+            .meaning = "The machine has failed in hash(), in a snapshot call or at a timer, or its snapshot is late or "
+                       "cannot be restored.",
+            .by_itself = "Commands are applied as usual. Without hash() only replies are compared, without snapshots "
+                         "the log grows, and timers pause for up to a minute.",
+            .to_do = "Repair the machine. `lockstep status` names the failed call and the next step.",
+        },
+    [PROBLEM_MEMORY_LOW] =
+        {
+            .code = "memory_low",
+            .level = LEVEL_WARN,
+            .cell = "little memory",
+            .sentence = "The machine of NODE has used most of runner.memory.",
+            .advice = "Raise runner.memory, or make the state smaller.",
+            .meaning = "The machine's process holds more than nine tenths of runner.memory.",
+            .by_itself = "At the limit the machine starts again with a quarter more. Beyond that, it is halted.",
+            .to_do = "Raise runner.memory, and restart one node after the other. Or look for a leak in the machine.",
+        },
+    [PROBLEM_BAD_RELEASE] =
+        {
+            .code = "bad_release",
+            .level = LEVEL_WARN,
+            .cell = "bad release",
+            .sentence = "NODE has skipped several commands in a row since the last upgrade.",
+            .advice = "Go back to the previous version of the machine.",
+            .meaning = "The active version has failed at three or more commands, less than ten minutes apart.",
+            .by_itself = "The leader skips each of these commands, and all clients wait meanwhile.",
+            .to_do = "Run the `lockstep machine upgrade` that `lockstep status` shows. Clients may go on sending.",
+        },
+    [PROBLEM_SKIP_IN_DOUBT] =
+        {
+            .code = "skip_in_doubt",
+            .level = LEVEL_WARN,
+            .cell = "needs a decision",
+            .sentence = "NODE does not skip a failing command, because a client may have seen a result.",
+            .advice = "Bring all members back, or skip the command yourself.",
+            .meaning = "The leader's machine stands in front of a command, and the leader cannot prove that no member "
+                       "has applied that command.",
+            .by_itself = "The leader decides when the reports of the members remove the doubt.",
+            .to_do = "Start the missing members. Otherwise run `lockstep machine skip`, which says what is at stake.",
+        },
+    [PROBLEM_STATE_DIFFERS] =
+        {
+            .code = "state_differs",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_MACHINE,
+            .cell = "state differs",
+            .sentence = "NODE's state differs from that of the majority.",
+            .advice = "NODE refuses requests and takes over a state. Check that the machine is deterministic.",
+            .meaning = "After the same commands, the node has other hashes than a majority of the voters. The machine "
+                       "is not deterministic, or the computer's memory is faulty.",
+            .by_itself = "The node stops its machine, keeps the evidence in its data directory, and takes over the "
+                         "state of another member. After a second difference within an hour, the machine stays "
+                         "stopped.",
+            .to_do = "Read the evidence in the folder divergence-N, make the machine deterministic, and restart the "
+                     "node.",
+        },
+    [PROBLEM_STATES_DISAGREE] =
+        {
+            .code = "states_disagree",
+            .level = LEVEL_BAD,
+            .cell = "states disagree",
+            .sentence = "The states of the members differ, and no majority agrees.",
+            .advice = "Check that the machine and its hash() are deterministic.",
+            .meaning = "After the same commands, members have different hashes, and no majority of the voters shares "
+                       "one hash. Clients may get different answers from different nodes.",
+            .by_itself = "All members go on, because none can tell which state is right.",
+            .to_do = "Start the missing voters, so that a majority can form. Make the machine and its hash() "
+                     "deterministic. If the states still differ, replace the members whose state is wrong.",
+        },
+    [PROBLEM_ADDRESS_DIFFERS] =
+        {
+            .code = "address_differs",
+            .level = LEVEL_WARN,
+            .cell = "has moved",
+            .sentence = "NODE runs at another address than the cluster knows.",
+            .advice = "Tell the cluster the new address.",
+            .meaning = "The addresses in the node's configuration file differ from those in the cluster's log. "
+                       "Clients are sent to the addresses in the log.",
+            .by_itself = "A member whose own file has the new address dials both addresses in turns.",
+            .to_do = "Run the `lockstep member move` that `lockstep status` shows, or correct the node's file and "
+                     "restart the node.",
+        },
+    [PROBLEM_FILE_DIFFERS] =
+        {
+            .code = "file_differs",
+            .level = LEVEL_INFO,
+            .cell = "file differs",
+            .sentence = "The configuration file of NODE differs from the cluster.",
+            .advice = "Bring the configuration files up to date before the next restart.",
+            .meaning = "The file lists other members or addresses than the cluster's log, or allows larger blocks "
+                       "than the ring of another member.",
+            .by_itself = "The log decides, so the cluster works normally.",
+            .to_do = "Give all nodes the same file, with the members that `lockstep member list` shows. The problem "
+                     "ends at the node's next start.",
+        },
+    [PROBLEM_CLOCK_WRONG] =
+        {
+            .code = "clock_wrong",
+            .level = LEVEL_WARN,
+            .cell = "clock wrong",
+            .sentence = "The clock of NODE differs from the majority's clocks.",
+            .advice = "Set the clock of that host, and run NTP on all hosts.",
+            .meaning = "The host's clock is more than 10 s ahead of the clocks of a majority of the voters, or behind "
+                       "them. If no majority agrees, as in a cluster of two, each side has this problem.",
+            .by_itself = "Log time follows the majority, also while this node leads, so no timer goes off early. If no "
+                         "majority agrees, log time leaps only to the earlier clock, and timers may be late.",
+            .to_do = "Compare the hosts' clocks with a clock that you trust. Set the wrong ones, and run NTP on all "
+                     "hosts. The node needs no restart.",
+        },
+    [PROBLEM_LOG_TIME_AHEAD] =
+        {
+            .code = "log_time_ahead",
+            .level = LEVEL_WARN,
+            .cell = "log time ahead",
+            .sentence = "Log time is ahead of the majority's clocks.",
+            .advice = "Check the clocks of all hosts. If they are right, wait, or rewind log time.",
+            .command = "lockstep time rewind",
+            .meaning = "Log time is more than 10 s ahead of the clocks of a majority of the voters. These clocks were "
+                       "ahead and have been corrected, or they are behind now. The leader reports this problem.",
+            .by_itself = "Log time runs a tenth slower until it is right, which takes ten times as long as it is "
+                         "ahead. Timers take a ninth longer meanwhile, and the machine sees a wrong time of day.",
+            .to_do = "Set the clocks of all hosts, and run NTP. If the problem stays and you cannot wait, `lockstep "
+                     "time rewind` sets log time back.",
+        },
+    [PROBLEM_CERTIFICATE_ENDS] =
+        {
+            .code = "certificate_ends",
+            .level = LEVEL_WARN,
+            .cell = "certificate ends",
+            .sentence = "The certificate of NODE or its CA expires soon.",
+            .advice = "Renew the certificate.",
+            .command = "lockstep cert node NODE",
+            .meaning = "The node's certificate or the CA expires soon, or has expired. Members and clients refuse an "
+                       "expired certificate.",
+            .by_itself = "Lockstep renews no certificate. The node takes new files without a restart.",
+            .to_do = "Run `lockstep cert node` and copy the files to the node. For the CA, run `lockstep cert ca "
+                     "--rotate`. If a program such as cert-manager renews the certificate, see why it has not.",
+        },
+    [PROBLEM_TLS_OPTIONAL] =
+        {
+            .code = "tls_optional",
+            .level = LEVEL_INFO,
+            .cell = "TLS optional",
+            .sentence = "NODE accepts connections without TLS.",
+            .advice = "Set tls.clients and tls.peers to \"require\".",
+            .meaning = "The node has certificates, but still accepts clients or peers without TLS. Such a connection "
+                       "has all rights.",
+            .by_itself = "Nothing changes. The setting is meant for the time in which a running cluster moves to TLS.",
+            .to_do = "When all clients and nodes have certificates, set tls.clients and tls.peers to \"require\".",
+        },
+    [PROBLEM_CRL_OUTDATED] =
+        {
+            .code = "crl_outdated",
+            .level = LEVEL_WARN,
+            .cell = "CRL outdated",
+            .sentence = "The revocation list of NODE is outdated.",
+            .advice = "Get the current revocation list from the CA.",
+            .meaning = "The date for the next update of a list in tls.crl has passed. The CA may have revoked more "
+                       "certificates since.",
+            .by_itself = "The node refuses the certificates in the old list, and accepts all other valid certificates.",
+            .to_do = "Replace the file, and check the job that fetches it. The node takes the file without a restart.",
+        },
+    [PROBLEM_PEER_UNKNOWN] =
+        {
+            .code = "peer_unknown",
+            .level = LEVEL_WARN,
+            .cell = "peer unknown",
+            .sentence = "NODE has no leader, and refuses a peer that claims to be a newer member.",
+            .advice = "If the peer is a member, name it for NODE and restart NODE. Otherwise revoke its certificate.",
+            .command = "lockstep member list",
+            .meaning = "The node's log and file do not name the peer, or the log shows the peer's removal. Either the "
+                       "peer was added while the node was away, or somebody uses the key of a node that is no member.",
+            .by_itself =
+                "The node asks the members that it knows, and catches up as soon as one of them confirms the peer.",
+            .to_do =
+                "Ask another node for `lockstep member list`. If the peer is a member, add it to the node's file, or "
+                "give --raft.trusted_peers if the name was removed before, and restart the node. If the peer is no "
+                "member, run `lockstep cert revoke`.",
+        },
+    [PROBLEM_CLIENTS_FULL] =
+        {
+            .code = "clients_full",
+            .level = LEVEL_WARN,
+            .cell = "many clients",
+            .sentence = "NODE is near a limit for clients.",
+            .advice = "See which clients hold the most, or raise the limit.",
+            .command = "lockstep top --clients",
+            .meaning = "More than 90 % of the node's connections, file descriptors or sessions are in use.",
+            .by_itself = "At the limit, further clients are refused. A session that is not kept alive expires.",
+            .to_do = "Look for a client that opens connections or sessions and never closes them. Otherwise raise the "
+                     "limit.",
+        },
+    [PROBLEM_VERSIONS_DIFFER] =
+        {
+            .code = "versions_differ",
+            .level = LEVEL_INFO,
+            .cell = "other build",
+            .sentence = "The members have run different builds for an hour.",
+            .advice = "Restart the nodes with the same build, one after the other.",
+            .meaning = "A rolling upgrade of lockstep was begun and not finished.",
+            .by_itself = "The builds work together, so the cluster works normally.",
+            .to_do = "Restart the remaining nodes with the new build. Wait for /readyz of each node before you stop "
+                     "the next.",
+        },
+    [PROBLEM_BUILD_TOO_OLD] =
+        {
+            .code = "build_too_old",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_MACHINE,
+            .cell = "build too old",
+            .sentence = "NODE runs a build that cannot read the cluster's log.",
+            .advice = "Restart NODE with the newest build.",
+            .meaning = "The log has a format level or a type of block that the node's build does not know.",
+            .by_itself = "The node applies nothing from that block on, and does not lead.",
+            .to_do = "Restart the node with the build that the other members run.",
+        },
+    [PROBLEM_UPGRADE_WAITS] =
+        {
+            .code = "upgrade_waits",
+            .level = LEVEL_INFO,
+            .cell = "upgrade waits",
+            .sentence = "The cluster writes an older format level than NODE can.",
+            .advice = "Run `lockstep cluster raise` when no member will return to an older build.",
+            .meaning = "The leader's build has a newer format level than the cluster.",
+            .by_itself = "The cluster works as before, and the older build can still be started.",
+            .to_do = "Restart all members with the new build. To stay with it, run `lockstep cluster raise`.",
+        },
+    [PROBLEM_NEEDS_SNAPSHOT] =
+        {
+            .code = "needs_snapshot",
+            .level = LEVEL_INFO,
+            .effects = PROBLEM_STOPS_LOG,
+            .cell = "needs snapshot",
+            .sentence = "NODE stores no commands until it has the leader's snapshot.",
+            .advice = "Wait for NODE before you stop another node.",
+            .meaning = "The node is new or was away, and the leader's log no longer has the blocks that the node "
+                       "lacks. The node does not count for the majority that a command needs.",
+            .by_itself = "The leader sends its snapshot. The node's machine starts from that snapshot, and then the "
+                         "node takes blocks again.",
+            .to_do = "Wait. A large state takes as long as the network, the disk and the machine's restore() need.",
+        },
+    [PROBLEM_REPLAY_DIFFERS] =
+        {
+            .code = "replay_differs",
+            .level = LEVEL_BAD,
+            .cell = "replay differs",
+            .sentence = "The machine of NODE gave other results when it applied the log again.",
+            .advice = "Make the machine and its hash() deterministic, then restart NODE.",
+            .meaning = "The machine depends on something outside the log, such as a clock, or the computer's memory is "
+                       "faulty. Answers that clients have got may no longer hold.",
+            .by_itself =
+                "The node takes the state of a member that still has the first results. If no member has them, "
+                "the node goes on with the new results. The problem is shown until the node restarts.",
+            .to_do =
+                "Run `lockstep machine check` and `lockstep machine test`, and upgrade to a repaired machine. Check "
+                "what clients were told since the last snapshot.",
+        },
+    [PROBLEM_OUT_OF_MEMORY] =
+        {
+            .code = "out_of_memory",
+            .level = LEVEL_BAD,
+            .effects = PROBLEM_STOPS_MACHINE,
+            .cell = "out of memory",
+            .sentence = "The machine of NODE has run out of memory.",
+            .advice = "Give NODE more memory, or raise runner.memory.",
+            .meaning = "Twice at the same place in the log, the machine could not allocate memory, or its process was "
+                       "killed. The node applies nothing after that place, but it still stores log entries and votes.",
+            .by_itself = "The node tries again, at least once a minute. No acknowledged command is lost by waiting.",
+            .to_do = "Raise runner.memory, or give the computer or container more memory, and restart the node. Then "
+                     "lower the quota, if the machine has one. If the machine leaks, or a command allocates without "
+                     "end, run `lockstep machine upgrade` with a repaired machine.",
+        },
+    [PROBLEM_QUOTA_TOO_HIGH] =
+        {
+            .code = "quota_too_high",
+            .level = LEVEL_WARN,
+            .cell = "quota too high",
+            .sentence = "The memory of NODE cannot hold the state that the quota allows.",
+            .advice = "Give NODE more memory, or lower the quota with `lockstep state quota SIZE`.",
+            .command = "lockstep state usage",
+            .meaning = "The quota is more than half of runner.memory, or of the memory of the node's computer or "
+                       "container. Timers and messages may make the state twice as large as the quota.",
+            .by_itself = "Nothing happens while the state is small. If it grows, the machine runs out of memory and is "
+                         "halted before the quota refuses a command.",
+            .to_do = "Raise runner.memory, or give the node more memory. Or lower the quota. A quarter of the memory "
+                     "also leaves space for snapshots and upgrades.",
+        },
+    [PROBLEM_QUOTA_NEAR] =
+        {
+            .code = "quota_near",
+            .level = LEVEL_WARN,
+            .cell = "quota near",
+            .sentence = "The state has reached 80 % of its quota.",
+            .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
+            .command = "lockstep state usage",
+            .meaning = "Entities, jobs, dead letters and waiting messages together take 80 % of the quota, or more.",
+            .by_itself = "All commands pass until the quota is reached.",
+            .to_do = "End entities that are no longer needed, and let workers finish the jobs. Or raise the quota, if "
+                     "every member has the memory.",
+        },
+    [PROBLEM_QUOTA_REACHED] =
+        {
+            .code = "quota_reached",
+            .level = LEVEL_BAD,
+            .cell = "quota reached",
+            .sentence = "The state is larger than its quota.",
+            .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
+            .command = "lockstep state usage",
+            .meaning = "Commands of clients that would make the state grow are refused with the code 1007.",
+            .by_itself =
+                "Queries, commands that add no data, timers and the answers of workers go on. No data is removed.",
+            .to_do = "End entities that are no longer needed, and let workers finish the jobs. Or raise the quota, if "
+                     "every member has the memory.",
+        },
+    [PROBLEM_QUOTA_DOUBLED] =
+        {
+            .code = "quota_doubled",
+            .level = LEVEL_BAD,
+            .cell = "timers wait",
+            .sentence = "The state is more than twice as large as its quota.",
+            .advice = "Remove data, or raise the quota with `lockstep state quota SIZE`.",
+            .command = "lockstep state usage",
+            .meaning = "The timers of entities and the waiting messages are held back, and commands that would make "
+                       "the state grow are refused. Either the quota was lowered, or timers keep adding data.",
+            .by_itself = "No timer and no message is lost. They go on when the state is below twice the quota.",
+            .to_do = "Look for a timer that adds jobs or entities without end. Remove data, or raise the quota. If "
+                     "waiting messages fill the state and go in a circle, `lockstep state limits --messages 100` makes "
+                     "them dead letters.",
+        },
+    [PROBLEM_JOBS_FAILED] =
+        {
+            .code = "jobs_failed",
+            .level = LEVEL_WARN,
+            .cell = "jobs failed",
+            .sentence = "Jobs have used up their attempts.",
+            .advice = "Mend the cause, then run `lockstep jobs --retry QUEUE`.",
+            .command = "lockstep jobs",
+            .meaning = "A job has failed at its last attempt, and no rule of its entity takes the job back. No worker "
+                       "gets such a job.",
+            .by_itself = "The job is kept until an operator retries or drops it.",
+            .to_do = "Read the reasons in `lockstep jobs QUEUE --failed`. Run `lockstep jobs --retry` or `lockstep "
+                     "jobs --drop`, with the id of a job or the name of a queue.",
+        },
+    [PROBLEM_JOBS_STUCK] =
+        {
+            .code = "jobs_stuck",
+            .level = LEVEL_WARN,
+            .cell = "jobs stuck",
+            .sentence = "A job has been open for a long time.",
+            .advice = "Start a worker, or see why the jobs do not end.",
+            .command = "lockstep jobs",
+            .meaning = "The oldest open job of a queue is older than runner.stuck_after (5 min). The queue has no "
+                       "worker or too few, a worker has misspelt its name, or the job fails again and again.",
+            .by_itself = "The job stays open until a worker finishes it, or its attempts are used up.",
+            .to_do = "Look at `lockstep jobs QUEUE`, and start workers, for example with `lockstep work QUEUE`. If "
+                     "jobs are meant to take so long, raise runner.stuck_after.",
+        },
+    [PROBLEM_MESSAGES_STUCK] =
+        {
+            .code = "messages_stuck",
+            .level = LEVEL_WARN,
+            .cell = "messages stuck",
+            .sentence = "Messages between entities have waited for a long time.",
+            .advice = "Raise the quota if it is reached. Otherwise lower the load.",
+            .command = "lockstep state usage",
+            .meaning = "The oldest waiting message is older than runner.stuck_after (5 min). The state is above twice "
+                       "its quota, or entities send messages faster than the ticks deliver them.",
+            .by_itself = "The messages are kept, and ticks deliver them in their order.",
+            .to_do = "Mend the other problems first. Then look for entities that send messages in a circle, or lower "
+                     "the load.",
+        },
+    [PROBLEM_TIMERS_LATE] =
+        {
+            .code = "timers_late",
+            .level = LEVEL_WARN,
+            .cell = "timers late",
+            .sentence = "Timers of entities go off late.",
+            .advice = "Lower the load, or give the timers longer periods.",
+            .meaning = "A timer has been due for longer than runner.stuck_after (5 min). Timers become due faster than "
+                       "the ticks run them, or the cluster is catching up after an outage.",
+            .by_itself = "Ticks run the timers in the order of their times. Missed periods count once.",
+            .to_do = "Mend the other problems first. Then look for timers with short periods or slow handlers.",
+        },
+    [PROBLEM_DEAD_LETTERS] =
+        {
+            .code = "dead_letters",
+            .level = LEVEL_WARN,
+            .cell = "dead letters",
+            .sentence = "Messages have become dead letters.",
+            .advice = "Read the reasons, then deliver each dead letter again, or drop it.",
+            .command = "lockstep letters",
+            .meaning =
+                "An entity could not take a message, a timer or the answer to a job, and no rule has handled that.",
+            .by_itself = "A dead letter is kept until an operator delivers or drops it.",
+            .to_do = "Read the reasons in `lockstep letters`, and mend the cause. Then run `lockstep letters --again "
+                     "ID` or `lockstep letters --drop ID`.",
+        },
+    [PROBLEM_ENTITIES_STOPPED] =
+        {
+            .code = "entities_stopped",
+            .level = LEVEL_WARN,
+            .cell = "entities stopped",
+            .sentence = "Entities were stopped after a fault.",
+            .advice = "Repair the machine, then send each entity .resume, .restart or .end.",
+            .meaning = "A handler had a fault, and its behaviour stops the entity then. A stopped entity takes no "
+                       "messages, and its timer does not go off.",
+            .by_itself = "The entity keeps its record, and stays stopped.",
+            .to_do = "Find the entities with `lockstep list TYPE --stopped`, and the faults in the node's log. Repair "
+                     "the machine. Then run `lockstep ask ADDRESS .resume`, or send .restart or .end.",
+        },
+    [PROBLEM_SETTINGS_CHANGING] =
+        {
+            .code = "settings_changing",
+            .level = LEVEL_INFO,
+            .cell = "settings change",
+            .sentence = "A changed setting has not reached all nodes yet.",
+            .advice = "Finish the rollout: give all nodes the same files.",
+            .meaning = "The nodes differ in a setting that must be equal, as they do while a change is rolled out.",
+            .by_itself = "Each node follows its own files. After three minutes the problem becomes settings_differ; "
+                         "after an hour, if the setting needs a restart.",
+            .to_do = "Copy the files to the remaining nodes. They read [access], certificate_name, the CA file and the "
+                     "revocation list by themselves. For other settings, restart one node after the other.",
+        },
+    [PROBLEM_SETTINGS_DIFFER] =
+        {
+            .code = "settings_differ",
+            .level = LEVEL_WARN,
+            .cell = "settings differ",
+            .sentence = "The nodes differ in a setting that must be equal.",
+            .advice = "Give all nodes the same files, and restart those that still differ.",
+            .meaning = "The difference has lasted longer than a rollout takes. A permission that was taken away, or a "
+                       "certificate that was revoked, may still work at some nodes.",
+            .by_itself = "Each node follows its own files, so the answer to a client depends on the node that it asks.",
+            .to_do =
+                "Compare `lockstep config show` on the named nodes, or their CA files and revocation lists. A node "
+                "whose files are right may show reload_refused, or need a restart for this setting.",
+        },
+    [PROBLEM_RELOAD_REFUSED] =
+        {
+            .code = "reload_refused",
+            .level = LEVEL_WARN,
+            .cell = "reload refused",
+            .sentence = "NODE has refused a changed file.",
+            .advice = "Mend the file that `lockstep status` names.",
+            .meaning = "The node's configuration file, certificate, key, CA file or revocation list has a fault. The "
+                       "change is not in force, and the node may not be able to start again with these files.",
+            .by_itself = "The node keeps the previous permissions and certificates. It reads the files again when they "
+                         "change, and every 30 s.",
+            .to_do = "Mend the file. `lockstep config check` on that host tries all files.",
+        },
+    [PROBLEM_BACKUP_STALLED] =
+        {
+            .code = "backup_stalled",
+            .level = LEVEL_WARN,
+            .cell = "backup stalled",
+            .sentence = "The continuous backup has stalled.",
+            .advice = "Look at the log of `lockstep backup follow` on its computer.",
+            .meaning =
+                "`lockstep backup follow` has reported to this cluster before, but not for five minutes. Its "
+                "process has ended, its disk is full, or it cannot reach the cluster. The leader shows the problem.",
+            .by_itself = "The members keep more of the log for an hour, so that the backup can go on without a gap. "
+                         "After a day the problem is no longer shown.",
+            .to_do = "Start the backup again, or mend the cause that its log names. `lockstep backup list` shows "
+                     "whether a gap was left.",
+        },
+    [PROBLEM_UNKNOWN] =
+        {
+            .code = "unknown",
+            .level = LEVEL_WARN,
+            .cell = "has a problem",
+            .sentence = "NODE reports a problem that this build does not know.",
+            .advice = "Ask NODE itself for its status.",
+            .meaning = "The member runs a newer build, which knows more problems than the asked node.",
+            .by_itself = "The asked node shows the member's own words, and counts the member as the member says.",
+            .to_do = "Run `lockstep status` and `lockstep explain` of the newer build against that member.",
+        },
+};

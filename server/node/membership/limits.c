@@ -1,0 +1,113 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* limits.c - R10: the members agree on how much a leader may append.
+ * Thread: loop.
+ *   - A follower can never take a block for which its ring has no room. So the newest configuration says how many
+ *     bytes may be uncommitted, which is also the size of the largest block: a quarter of the smallest ring among the
+ *     members.
+ *   - A node whose ring is too small for this number does not start (storage/open.c) and is not admitted
+ *     (change.c).
+ *   - A rolling restart raises the limits. Each node says the size of its ring in its hello. When all members have
+ *     room for more, the leader appends a configuration with the larger number.
+ *   - The number never falls, because the log holds blocks of that size. */
+#include "server/node/membership/limits.h"
+
+#include <stdio.h>
+
+#include "base/text.h"
+#include "server/node/membership/change.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/peers.h"
+#include "server/node/requests/proposals.h"
+
+struct node_limits {
+    bool due; /* check in the next turn whether the rings of all members have become larger */
+};
+
+static uint64_t agreed_bytes(const struct node *node)
+{
+    const struct storage_configuration *newest = node_configuration(node);
+    return newest != NULL ? newest->configuration.uncommitted_bytes_max : UINT64_MAX;
+}
+
+uint32_t node_block_bytes_max(const struct node *node)
+{
+    uint64_t agreed = agreed_bytes(node);
+    return agreed < node->options.block_bytes_max ? (uint32_t)agreed : node->options.block_bytes_max;
+}
+
+uint32_t node_command_bytes_max(const struct node *node)
+{
+    uint32_t fits = (node_block_bytes_max(node) & ~7u) - BLOCK_HEADER_BYTES - (uint32_t)command_bytes(0);
+    return fits < node->options.command_bytes_max ? fits : node->options.command_bytes_max;
+}
+
+/* The size of this member's ring; 0 = the member is not connected, so nobody knows. */
+static uint64_t ring_bytes_of(const struct node *node, raft_member id)
+{
+    struct transport_peer_status peer;
+    if (id == node->identity.member_id) return node->options.ring_bytes;
+    unsigned number = node_peer_of(node, id);
+    if (number == RAFT_MEMBERS_MAX) return 0;
+    node->transport->ops->peer_status(node->transport, number, &peer);
+    return peer.connected_out && peer.member_id == id ? node_peer_at(node, number)->ring_bytes : 0;
+}
+
+/* The member with the smallest ring. A member that is not connected counts as 0 bytes. */
+static const struct configuration_member *smallest_ring(const struct node *node, uint64_t *ret_bytes)
+{
+    const struct configuration *c = &node_configuration(node)->configuration;
+    const struct configuration_member *smallest = NULL;
+    *ret_bytes = UINT64_MAX;
+    for (uint32_t i = 0; i < c->member_count; i++) {
+        uint64_t bytes = ring_bytes_of(node, c->members[i].id);
+        if (bytes >= *ret_bytes) continue;
+        smallest = &c->members[i];
+        *ret_bytes = bytes;
+    }
+    return smallest;
+}
+
+bool node_limits_why(const struct node *node, char ret[TRANSPORT_REASON_BYTES_MAX])
+{
+    uint64_t bytes, agreed = agreed_bytes(node);
+    if (node_ring_share(node->options.ring_bytes) <= agreed) return false;
+    const struct configuration_member *smallest = smallest_ring(node, &bytes);
+    if (node_ring_share(bytes) > agreed) return false; /* the leader is about to append the larger number */
+    snprintf(ret, TRANSPORT_REASON_BYTES_MAX,
+             "blocks have %s at most, a quarter of the smallest limits.ring: ", text_write_bytes(agreed).text);
+    if (bytes != 0)
+        text_append(ret, TRANSPORT_REASON_BYTES_MAX, "%s has %s, this node %s", smallest->name,
+                    text_write_bytes(bytes).text, text_write_bytes(node->options.ring_bytes).text);
+    else
+        text_append(ret, TRANSPORT_REASON_BYTES_MAX, "%s is not connected, so its ring is not known", smallest->name);
+    return true;
+}
+
+static void limits_turn(struct node *node)
+{
+    struct configuration next;
+    uint64_t bytes;
+    if (!node->limits->due || !raft_is_leader(node->raft)) return;
+    node->limits->due = false;
+    /* Let a change of members end first: the ring of the new node may have room for the present limit only. */
+    if (node_change_runs(node)) return;
+    (void)smallest_ring(node, &bytes);
+    if (node_ring_share(bytes) <= agreed_bytes(node) || node_configuration_prepare(node, &next) != 0) return;
+    next.uncommitted_bytes_max = node_ring_share(bytes);
+    if (node_propose_configuration(node, &next) != 0) return;
+    node_log(node, NODE_LOG_INFO, "all members have larger rings now, so larger blocks are accepted: block<=%s",
+             text_write_bytes(next.uncommitted_bytes_max).text);
+}
+
+void node_limits_look(struct node *node)
+{
+    node->limits->due = true;
+}
+
+static void limits_status(const struct node *node, struct node_status *ret)
+{
+    char why[TRANSPORT_REASON_BYTES_MAX];
+    if (node_is_alive(node) && node_limits_why(node, why)) node_warn(ret, PROBLEM_FILE_DIFFERS, "%s", why);
+}
+
+const struct node_part node_limits_part = {.state = NODE_STATE(limits), .turn = limits_turn, .status = limits_status};

@@ -1,0 +1,50 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* recover.c - decides whether a running node may begin a new life of its cluster alone (`recover --online`).
+ * Thread: loop. server.c carries the recovery out. */
+
+#include "base/text.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/core.h"
+#include "server/node/replication/peers.h"
+#include "server/node/apply/snapshots.h"
+
+/* Whether this node is connected to a majority of the voters: of those after the running change if `after`, else of
+ * those before. */
+static bool hears_majority(const struct node *node, const struct configuration *c, bool after)
+{
+    unsigned voters = 0, heard = 0;
+    for (uint32_t i = 0; i < c->member_count; i++) {
+        struct transport_peer_status peer = {0};
+        uint8_t role = c->members[i].role;
+        bool votes =
+            role == CONFIGURATION_VOTER ||
+            (after ? role == CONFIGURATION_INCOMING : role == CONFIGURATION_OUTGOING || role == CONFIGURATION_LEAVING);
+        if (!votes) continue;
+        voters++;
+        unsigned number = node_peer_of(node, c->members[i].id);
+        bool self = c->members[i].id == node->identity.member_id;
+        if (!self && number < RAFT_MEMBERS_MAX) node->transport->ops->peer_status(node->transport, number, &peer);
+        heard += self || (peer.connected_in && peer.connected_out && peer.member_id == c->members[i].id);
+    }
+    return heard > voters / 2;
+}
+
+int node_recover_check(const struct node *node, char *why, size_t why_room)
+{
+    const struct node_options *o = &node->options;
+    if (!node_is_alive(node) || node_removal_is_known(node) || node->failed != 0)
+        return text_fail(LOCKSTEP_EINVAL, why, why_room, "%s is no member that runs: recover another one",
+                         o->members[o->self].name);
+    if (node_snapshots_healing(node) != NULL)
+        return text_fail(LOCKSTEP_EINVAL, why, why_room, "%s; recover when that is done", node_snapshots_healing(node));
+    const struct configuration *c = &node_configuration(node)->configuration;
+    unsigned leader = node_leader(node);
+    if (leader < RAFT_MEMBERS_MAX)
+        return text_fail(LOCKSTEP_EINVAL, why, why_room, "the cluster has a leader, %s: nothing is lost",
+                         o->members[leader].name);
+    if (hears_majority(node, c, false) && hears_majority(node, c, true))
+        return text_fail(LOCKSTEP_EINVAL, why, why_room,
+                         "%s is connected to a majority of the voters: they will choose a leader, nothing is lost",
+                         o->members[o->self].name);
+    return 0;
+}

@@ -1,0 +1,349 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* repair.c - J7: gets damaged data back from other members before this node is alive: blocks of the journal or
+ * the log, and the newest snapshot.
+ * Thread: loop. The other members read the data in their control threads. Owns: the received data, until the storage
+ * is open.
+ *
+ * The storage says which data is missing, and opens only when all of this data is here. Until then the node is not
+ * alive: it neither votes, leads nor acknowledges blocks, and its status says why. The node fetches the data from any
+ * member; no leader is needed. When all data is here, the node opens the storage again.
+ *
+ *   blocks    A block is requested by {index, header_crc}, kept in memory and given to the storage as a patch.
+ *             Checksums alone prove that the block is right: header_crc covers the header, and the header covers the
+ *             body and the previous block.
+ *   snapshot  The pieces of a member's newest snapshot are stored like those of a leader's snapshot. The whole snapshot
+ *             is checked, and then replaces the damaged snapshot (builder_heal()). The node's votes and
+ *             the log behind the snapshot stay.
+ *
+ * Blocks come first: a snapshot is requested when nothing else is missing. */
+#include "server/node/membership/repair.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/peers.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/membership/start.h"
+#include "storage/advice.h"
+#include "storage/builder.h"
+
+struct node_repair {
+    bool opening; /* a repair runs: the storage is damaged and not open yet */
+    /* Not NULL: only the newest snapshot is damaged, and the builder stores the snapshot that another member sends.
+     * NULL: blocks are missing. */
+    struct builder *builder;
+    raft_index needed; /* the new snapshot must contain the log up to this block at least */
+    struct storage_missing missing[STORAGE_MISSING_MAX];
+    uint32_t missing_count;
+    struct storage_patch *patches; /* the blocks that other members gave; each is allocated by itself */
+    uint32_t patch_count;
+    uint64_t repaired; /* blocks and snapshots repaired since the start */
+    uint64_t due_ns;   /* of the next turn */
+    char why[NODE_WHY_BYTES_MAX];
+};
+
+static const struct storage_patch *repair_patch_find(const struct node_repair *repair, raft_index index, uint32_t crc)
+{
+    for (uint32_t i = 0; i < repair->patch_count; i++)
+        if (repair->patches[i].index == index && repair->patches[i].crc == crc) return &repair->patches[i];
+    return NULL;
+}
+
+static void repair_forget(struct node_repair *repair)
+{
+    for (uint32_t i = 0; i < repair->patch_count; i++) free((void *)(uintptr_t)repair->patches[i].block);
+    free(repair->patches);
+    repair->patches = NULL;
+    repair->patch_count = 0;
+}
+
+/* Returns 0, ENOMEM, or ECORRUPT if there is no other member to ask. */
+static int blocks_begin(struct node *node, const struct storage_recovered *recovered)
+{
+    struct node_repair *repair = node->repair;
+    int rc = node_configurations_assume(node, &recovered->members);
+    if (rc != 0) return rc;
+    if (node_configuration(node)->configuration.member_count < 2 && node->listed_count < 2) return LOCKSTEP_ECORRUPT;
+    memcpy(repair->missing, recovered->missing, sizeof repair->missing);
+    repair->missing_count = recovered->missing_count;
+    snprintf(repair->why, sizeof repair->why,
+             "block %" PRIu64
+             " in %.512s is damaged: this node neither votes nor leads until another one has given it back",
+             repair->missing[0].index, node->options.data_directory);
+    return 0;
+}
+
+/* Returns 0, ENOMEM, ECORRUPT if there is no other member to ask, or an error of storage_open() with its sentence in
+ * `why`. */
+static int snapshot_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room)
+{
+    struct node_repair *repair = node->repair;
+    struct storage_options options;
+    int rc = node_configurations_assume(node, &recovered->members);
+    if (rc != 0) return rc;
+    if (node_configuration(node)->configuration.member_count < 2) return LOCKSTEP_ECORRUPT;
+    node_storage_options(node, &options);
+    options.without_snapshot = true;
+    rc = builder_open(&options, &repair->builder, why, why_room);
+    if (rc != 0) return rc;
+    repair->missing_count = 0;
+    repair->needed = recovered->base.index != 0 ? recovered->base.index : 1;
+    snprintf(repair->why, sizeof repair->why,
+             "the snapshot in %.512s is damaged: this node neither votes nor leads until another one has given it the "
+             "state; if no other member is left, restore a backup",
+             node->options.data_directory);
+    return 0;
+}
+
+int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room)
+{
+    struct node_repair *repair = node->repair;
+    bool blocks = recovered->missing_count != 0;
+    if (!blocks && !recovered->snapshot_damaged) return LOCKSTEP_ECORRUPT;
+    int rc = blocks ? blocks_begin(node, recovered) : snapshot_begin(node, recovered, why, why_room);
+    if (rc != 0) return rc;
+    /* Log the damage without the advice that follows it. That advice is for the case that no repair can begin. */
+    const char *advice = strstr(why, "; " ADVICE_LOST);
+    if (!repair->opening)
+        node_log(node, NODE_LOG_WARN, "%.*s", (int)(advice != NULL ? (size_t)(advice - why) : strlen(why)), why);
+    if (blocks)
+        node_log(node, NODE_LOG_WARN, "repair: asks the others: blocks=%u first=%llu crc=%08x", repair->missing_count,
+                 (unsigned long long)repair->missing[0].index, repair->missing[0].crc);
+    else
+        node_log(node, NODE_LOG_WARN, "repair: asks the others for a snapshot: of block %llu or a later one",
+                 (unsigned long long)repair->needed);
+    repair->due_ns = node->now_ns;
+    node->boot = recovered->boot; /* the previous start's number; this start gets one when the storage opens */
+    repair->opening = true;
+    node->changed = true;
+    return LOCKSTEP_EUNAVAILABLE;
+}
+
+/* Find the next block to ask for. Each received block names the block before it. Returns false if none is missing. */
+static bool next_name(const struct node_repair *repair, struct fetch_request *ret)
+{
+    for (uint32_t i = 0; i < repair->missing_count; i++) {
+        const struct storage_missing *missing = &repair->missing[i];
+        *ret = (struct fetch_request){.kind = FETCH_BLOCK, .index = missing->index, .crc = missing->crc};
+        while (ret->index >= missing->first) {
+            const struct storage_patch *patch = repair_patch_find(repair, ret->index, ret->crc);
+            struct block_header header;
+            if (patch == NULL) return true;
+            memcpy(&header, patch->block, sizeof header);
+            ret->crc = header.previous_crc;
+            ret->index--;
+        }
+    }
+    return false;
+}
+
+/* All requested data is here. The storage may find now that more is missing. */
+static void open_again(struct node *node)
+{
+    struct node_repair *repair = node->repair;
+    char why[NODE_WHY_BYTES_MAX] = "";
+    uint32_t count = repair->patch_count;
+    int rc = node_come_alive(node, why, sizeof why);
+    if (rc == LOCKSTEP_EUNAVAILABLE) return;
+    if (rc != 0) {
+        node_fail(node, rc, "%s", why);
+        return;
+    }
+    node_log(node, NODE_LOG_INFO, "repair: done: blocks=%u", count);
+    repair->opening = false;
+    repair->repaired += count;
+    repair->missing_count = 0;
+    repair_forget(repair);
+    node_peers_hello_update(node); /* the hello contains the number of this start */
+    node->changed = true;
+}
+
+/* --- a snapshot ------------------------------------------------------------------------------------------------ */
+
+/* The part of another member's snapshot that is stored here, perhaps since an earlier start. */
+static struct storage_incoming repair_incoming(const struct node *node)
+{
+    struct storage_incoming ret;
+    bool idle = storage_incoming(builder_storage(node->repair->builder), &ret);
+    lk_assert(idle); /* the builder has completed each command */
+    return ret;
+}
+
+/* Check that the received snapshot can be expanded, and is of this machine and the block that its sender names. If the
+ * machine then fails to start from the snapshot, the node stands and takes another state (D3). */
+static int repair_snapshot_read(struct node *node, struct storage_install_configuration *ret)
+{
+    struct storage_reader *reader = NULL;
+    struct storage_content *content = NULL;
+    struct block_base said = repair_incoming(node).snapshot.base, base;
+    struct runner_configuration configuration;
+    uint8_t bytes[RUNNER_PEEK_BYTES];
+    size_t count = 0;
+    int rc = storage_reader_open(builder_storage(node->repair->builder), &reader);
+    if (rc == 0) rc = storage_content_open(reader, STORAGE_SNAPSHOT_INCOMING, &content);
+    if (rc == 0) rc = storage_content_read(content, bytes, sizeof bytes, &count);
+    if (rc == 0) rc = runner_snapshot_peek(bytes, count, node->options.plugin->name, &base, &configuration);
+    if (rc == 0 && !node_base_same(&base, &said)) rc = LOCKSTEP_ECORRUPT;
+    if (rc == 0) {
+        *ret = (struct storage_install_configuration){.index = configuration.index, .count = configuration.count};
+        memcpy(ret->bytes, configuration.bytes, configuration.count);
+    }
+    while (rc == 0 && count > 0) rc = storage_content_read(content, bytes, sizeof bytes, &count);
+    storage_content_close(content);
+    storage_reader_close(reader);
+    return rc;
+}
+
+/* The whole snapshot is here: check it, then replace the damaged one. */
+static void snapshot_place(struct node *node)
+{
+    struct node_repair *repair = node->repair;
+    struct storage_install_configuration configuration;
+    raft_index index = repair_incoming(node).snapshot.base.index;
+    int rc = repair_snapshot_read(node, &configuration);
+    if (rc != 0) {
+        node_log(node, NODE_LOG_WARN, "repair: the snapshot of block %llu cannot be used: %s; it is asked for again",
+                 (unsigned long long)index, lockstep_error_text(rc));
+        rc = builder_snapshot_drop(repair->builder);
+        if (rc == 0) return;
+    }
+    if (rc == 0) rc = builder_heal(repair->builder, &configuration);
+    if (rc != 0) {
+        node_fail(node, rc, "%s: %s", node->options.data_directory, builder_why(repair->builder));
+        return;
+    }
+    builder_close(repair->builder);
+    repair->builder = NULL;
+    repair->repaired++;
+    node_log(node, NODE_LOG_INFO, "repair: the snapshot of block %llu has taken the damaged one's place",
+             (unsigned long long)index);
+    open_again(node);
+}
+
+static void snapshot_turn(struct node *node)
+{
+    struct storage_incoming held = repair_incoming(node);
+    if (held.complete && held.snapshot.base.index >= node->repair->needed)
+        snapshot_place(node);
+    else
+        node_fetch_snapshot(node, &held, node->repair->needed, 0);
+}
+
+int node_repair_chunk(struct node *node, const struct fetch_chunk *chunk)
+{
+    struct node_repair *repair = node->repair;
+    struct storage_snapshot is = snapshot_from_bytes(&chunk->head.snapshot);
+    if (repair->builder == NULL || node->failed != 0) return 0;
+    if (chunk->count == 0) {
+        snprintf(
+            repair->why, sizeof repair->why,
+            "the snapshot in %.512s is damaged, and %s has none yet that reaches block %" PRIu64
+            "; if no member gets one, give the node an empty directory and run member replace, or restore a backup",
+            node->options.data_directory, node->options.members[chunk->peer].name, repair->needed);
+        return 0;
+    }
+    int rc = builder_snapshot(repair->builder, &is, chunk->bytes, chunk->count);
+    if (rc == LOCKSTEP_EIO) node_fail(node, rc, "%s: %s", node->options.data_directory, builder_why(repair->builder));
+    /* There is no space, or the pieces do not belong to this snapshot. In the second case the node asks for the
+     * snapshot again, from its first piece. */
+    if (rc != 0) {
+        node_log(node, NODE_LOG_WARN, "repair: %s", builder_why(repair->builder));
+        if (rc == LOCKSTEP_ECORRUPT) (void)builder_snapshot_drop(repair->builder);
+        return 0;
+    }
+    snprintf(repair->why, sizeof repair->why,
+             "the snapshot in %.512s is damaged: this node neither votes nor leads until %s has given it another one, "
+             "%" PRIu64 " of %" PRIu64 " bytes have come",
+             node->options.data_directory, node->options.members[chunk->peer].name, chunk->head.offset + chunk->count,
+             is.bytes);
+    return 0;
+}
+
+/* --- the turn, and blocks -------------------------------------------------------------------------------------- */
+
+void node_repair_turn(struct node *node)
+{
+    struct node_repair *repair = node->repair;
+    struct fetch_request name;
+    repair->due_ns = node->now_ns + FETCH_RETRY_NS_MIN;
+    if (node->failed != 0) return; /* after a disk error the builder cannot go on */
+    if (repair->builder != NULL)
+        snapshot_turn(node);
+    else if (!next_name(repair, &name))
+        open_again(node);
+    else
+        node_fetch(node, &name, 0);
+}
+
+static int add_patch(struct node_repair *repair, const uint8_t *block, const struct block_header *header)
+{
+    struct storage_patch *more = realloc(repair->patches, (repair->patch_count + 1) * sizeof *more);
+    if (more == NULL) return LOCKSTEP_ENOMEM;
+    repair->patches = more;
+    uint8_t *copy = malloc(header->bytes);
+    if (copy == NULL) return LOCKSTEP_ENOMEM;
+    memcpy(copy, block, header->bytes);
+    repair->patches[repair->patch_count++] = (struct storage_patch){
+        .index = header->index, .crc = header->header_crc, .bytes = header->bytes, .block = copy};
+    return 0;
+}
+
+int node_repair_block(struct node *node, const struct fetch_chunk *chunk)
+{
+    struct node_repair *repair = node->repair;
+    const struct fetch_request *name = &chunk->head.request;
+    struct block_header header;
+    if (chunk->count == 0) {
+        snprintf(repair->why, sizeof repair->why,
+                 "block %" PRIu64 " in %.512s is damaged and %s does not have it any more; if none has, give the node "
+                 "an empty directory and run member replace",
+                 name->index, node->options.data_directory, node->options.members[chunk->peer].name);
+        return 0;
+    }
+    if (block_header_read(chunk->bytes, chunk->count, &header) != 0 || header.bytes != chunk->count ||
+        header.index != name->index || header.header_crc != name->crc || block_body_check(chunk->bytes, &header) != 0)
+        return LOCKSTEP_EINVAL;
+    if (add_patch(repair, chunk->bytes, &header) != 0)
+        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the blocks that repair %.512s",
+                  node->options.data_directory);
+    return 0;
+}
+
+bool node_repair_runs(const struct node *node)
+{
+    return node->repair->opening;
+}
+
+uint64_t node_repair_count(const struct node *node)
+{
+    return node->repair->repaired;
+}
+
+const struct storage_patch *node_repair_patches(const struct node *node, uint32_t *ret_count)
+{
+    *ret_count = node->repair->patch_count;
+    return node->repair->patches;
+}
+
+static uint64_t repair_deadline_ns(const struct node *node)
+{
+    return node->repair->opening ? node->repair->due_ns : UINT64_MAX;
+}
+
+static void repair_status(const struct node *node, struct node_status *ret)
+{
+    if (!node->repair->opening) return;
+    node_warn(ret, PROBLEM_REPAIRING, "%s", node->repair->why);
+}
+
+static void repair_close(struct node *node)
+{
+    builder_close(node->repair->builder);
+    repair_forget(node->repair);
+}
+
+const struct node_part node_repair_part = {
+    .state = NODE_STATE(repair), .close = repair_close, .deadline_ns = repair_deadline_ns, .status = repair_status};

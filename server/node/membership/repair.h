@@ -1,0 +1,23 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* repair.h - a node gets damaged data back from other members before it is alive (J7). Thread: loop. */
+#ifndef LOCKSTEP_SERVER_NODE_REPAIR_H
+#define LOCKSTEP_SERVER_NODE_REPAIR_H
+
+#include "server/node/replication/fetch.h"
+
+/* Begin a repair after storage_open() returned ECORRUPT and the sentence `why`: ask other members for the missing
+ * data.
+ * Always returns an error:
+ * EUNAVAILABLE  the repair has begun
+ * ECORRUPT      there is no other member to ask
+ * others        the repair cannot begin, for the reason in `why` */
+int node_repair_begin(struct node *node, const struct storage_recovered *recovered, char *why, size_t why_room);
+bool node_repair_runs(const struct node *node);
+void node_repair_turn(struct node *node); /* during a repair */
+fetch_take node_repair_block, node_repair_chunk;
+/* The blocks that other members have given, for storage_open(). The repair owns them until the node is alive. */
+const struct storage_patch *node_repair_patches(const struct node *node, uint32_t *ret_count);
+/* The number of blocks and snapshots that were repaired since the start. */
+uint64_t node_repair_count(const struct node *node);
+
+#endif

@@ -1,0 +1,137 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* restarts.c - level memory: a node that lost its data takes its own place again as a new member, without an
+ * operator.
+ * A node has lost its data when its host went down without a clean stop of the node, because this level flushes
+ * nothing. The same is true when its data directory is gone, for example because the directory was in memory (tmpfs)
+ * and the host was restarted.
+ * Thread: loop. Owns nothing. The next step follows from the configuration and from the nodes that are connected, so
+ * a new leader continues where the previous one stopped.
+ *
+ *   the node    deletes nothing. It draws a new member id, which it keeps in memory only, and asks the other members
+ *               with this id. When a committed configuration names the id, the node stores it and then removes the old
+ *               files (become_complete() in birth.c, storage/forget.h). Until then every start begins here again.
+ *   the leader  acts when a member is not heard:
+ *               - A node without a record of the cluster asks under the member's name. Then the leader replaces the
+ *                 member: it adds the node as a learner first, and one joint configuration makes the learner a voter
+ *                 and removes the old member (change.c).
+ *               - The same happens, but a learner with this name exists and is not heard either, because the node has
+ *                 drawn a third id since. Then the leader removes that learner first.
+ *               - A learner with the member's name is heard, because another leader began the replacement. Then this
+ *                 leader continues it.
+ *
+ * Why this is safe: the old id never sends a message again, so it counts as a voter that is gone. The new id gets a
+ * vote only by a configuration that a majority of the old voters committed. Without that majority nothing happens,
+ * and every directory stays as it is. So `lockstep recover` can still begin with the best one. */
+#include "server/node/membership/restarts.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "server/node/membership/birth.h"
+#include "server/node/membership/change.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/peers.h"
+
+#define NODE_RESTARTS_NS (60000 * NODE_MS) /* for one attempt to replace a member that lost its data */
+
+/* The id of a node that is connected under this member's name, but has another id and no record of the cluster. 0 =
+ * there is no such node. */
+static raft_member restart_newcomer(const struct node *node, unsigned number)
+{
+    struct transport_peer_status peer;
+    const struct node_peer *s = node_peer_at(node, number);
+    /* A peer that is being admitted has the id of its last hello. The change knows the learner's id. */
+    raft_member known = s->kind == NODE_PEER_JOINING ? node_change_member(node) : node_peer_at(node, number)->id;
+    if (number == node->options.self || s->hello_cluster_id != 0) return 0;
+    if (s->kind != NODE_PEER_MEMBER && s->kind != NODE_PEER_JOINING) return 0;
+    node->transport->ops->peer_status(node->transport, number, &peer);
+    bool other = peer.member_id != 0 && peer.member_id != known;
+    return other && (peer.connected_in || peer.connected_out) ? peer.member_id : 0;
+}
+
+void node_restarts_begin(struct node *node, const struct storage_configuration *stored)
+{
+    struct identity next = {.member_id = node->env.random(node->env.context), .state = IDENTITY_FRESH};
+    memcpy(next.name, node->identity.name, sizeof next.name);
+    node_log(
+        node, NODE_LOG_WARN,
+        "the host went down without a clean stop of this node, so the last of its log may be missing in %s: nothing is "
+        "deleted there before the cluster has admitted this node as a new member: member=%016" PRIx64
+        " before=%016" PRIx64,
+        node->options.data_directory, next.member_id, node->identity.member_id);
+    node_peers_remember(node, &(struct storage_configuration){.configuration = node->identity.birth.configuration});
+    node_peers_remember(node, &node->identity.joined);
+    node_peers_remember(node, stored);
+    node_birth_again(node, &next);
+}
+
+static bool restart_is_heard(const struct raft_status *status, raft_member id)
+{
+    for (uint32_t i = 0; i < status->peer_count; i++)
+        if (status->peers[i].id == id) return status->peers[i].recently_active;
+    return true; /* this node itself */
+}
+
+/* Whether a node without a record of the cluster asks under this name. */
+static bool restart_is_asked(const struct node *node, const char *name)
+{
+    unsigned peer = 0;
+    while (peer < RAFT_MEMBERS_MAX &&
+           (strcmp(node->options.members[peer].name, name) != 0 || restart_newcomer(node, peer) == 0))
+        peer++;
+    return peer < RAFT_MEMBERS_MAX;
+}
+
+/* The other member with the same name; NULL = there is none. */
+static const struct configuration_member *restart_namesake(const struct configuration *c,
+                                                           const struct configuration_member *m)
+{
+    for (uint32_t i = 0; i < c->member_count; i++)
+        if (&c->members[i] != m && strcmp(c->members[i].name, m->name) == 0) return &c->members[i];
+    return NULL;
+}
+
+static void restart_replace(struct node *node, const struct configuration_member *old)
+{
+    struct node_change_request request = {.kind = NODE_CHANGE_REPLACE, .timeout_ns = NODE_RESTARTS_NS};
+    snprintf(request.name, sizeof request.name, "%s", old->name);
+    snprintf(request.old_name, sizeof request.old_name, "%016" PRIx64, old->id);
+    if (node_change_own(node, &request))
+        node_log(node, NODE_LOG_INFO,
+                 "%s lost what it held: it takes its own place as a new member: before=%016" PRIx64, old->name,
+                 old->id);
+}
+
+static void restart_drop(struct node *node, const struct configuration_member *learner)
+{
+    struct node_change_request request = {.kind = NODE_CHANGE_REMOVE, .timeout_ns = NODE_RESTARTS_NS};
+    snprintf(request.name, sizeof request.name, "%016" PRIx64, learner->id);
+    (void)node_change_own(node, &request);
+}
+
+void node_restarts_look(struct node *node)
+{
+    struct raft_status status;
+    bool alive = node_is_alive(node);
+    if (!alive || node->options.level != DURABILITY_LEVEL_MEMORY || !raft_is_leader(node->raft)) return;
+    const struct storage_configuration *newest = node_configuration(node);
+    const struct configuration *c = &newest->configuration;
+    raft_status_read(node->raft, &status);
+    if (newest->index > status.commit || configuration_is_joint(c)) return;
+    for (uint32_t i = 0; i < c->member_count; i++) {
+        const struct configuration_member *m = &c->members[i], *other = restart_namesake(c, m);
+        if (restart_is_heard(&status, m->id)) continue;
+        bool other_heard = other != NULL && restart_is_heard(&status, other->id);
+        if (!other_heard && !restart_is_asked(node, m->name)) continue;
+        if (other == NULL || (other_heard && other->role == CONFIGURATION_LEARNER)) {
+            restart_replace(node, m);
+        } else {
+            const struct configuration_member *gone = m->role == CONFIGURATION_LEARNER ? m : other;
+            if (node_change_member(node) == m->id || node_change_member(node) == other->id)
+                node_change_own_end(node, "it lost what it held once more");
+            restart_drop(node, gone);
+        }
+        return; /* one change at a time */
+    }
+}

@@ -1,0 +1,241 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* start.c - takes a node from its data directory to being alive: checks the identity, then opens storage and
+ * Raft core. The first turn starts the machine.
+ * Thread: loop. These functions block on the disk.
+ *
+ *   no complete birth record ──> birth.c ────────────────┐
+ *   damaged blocks or snapshot ──> repair.c ─────────────┼──> node_come_alive() ──> alive
+ *   level memory, data lost ──> restarts.c ──> birth.c ──┘ */
+#include "server/node/membership/start.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/membership/birth.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine.h"
+#include "server/node/health/measures.h"
+#include "server/node/replication/promise.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/membership/repair.h"
+#include "server/node/membership/restarts.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/versions.h"
+#include "storage/forget.h"
+
+static void storage_wake(void *context, enum storage_part part)
+{
+    static const enum node_thread threads[] = {
+        [STORAGE_LOOP] = NODE_LOOP, [STORAGE_JOURNAL] = NODE_JOURNAL, [STORAGE_LOG] = NODE_LOG};
+    struct node *node = context;
+    node_wake(node, threads[part]);
+}
+
+static uint64_t storage_clock_ns(void *context)
+{
+    return node_clock_ns(context);
+}
+
+static uint64_t pack_from_ring(void *context, raft_index first, raft_index last, uint64_t budget_bytes,
+                               raft_index *ret_last)
+{
+    struct node *node = context;
+    return ring_pack(node->ring, first, last, budget_bytes, ret_last);
+}
+
+static int core_open(struct node *node, const struct storage_recovered *recovered)
+{
+    const struct node_options *o = &node->options;
+    struct raft_options options = {
+        .self = node->identity.member_id,
+        .election_timeout_ns_min = o->election_timeout_ns,
+        .heartbeat_ns = o->heartbeat_ns,
+        .append_bytes_max = TRANSPORT_APPEND_BYTES_MAX,
+        .append_inflight_bytes_max = o->append_inflight_bytes_max,
+        .uncommitted_bytes_max = node_configuration(node)->configuration.uncommitted_bytes_max,
+        /* If the leader's clock is 5 % slow and a voter's clock is 5 % fast, the lease still ends before the
+         * promise. */
+        .lease_ns = o->lease_reads ? o->election_timeout_ns - o->election_timeout_ns / 10 : 0,
+        .random_seed = node->env.random(node->env.context),
+        .blocks_pack = pack_from_ring,
+        .blocks_context = node,
+    };
+    struct raft_start start = {
+        .hard_state = {.term = recovered->hard_state.term, .vote = recovered->hard_state.vote},
+        .base_index = recovered->base.index,
+        .base_term = recovered->base.term,
+        .last_index = recovered->last.index,
+        .commit = recovered->commit,
+        .run_count = recovered->run_count,
+        .promise_ns = node_promise_inherit(node, recovered->promise_ns),
+        .campaigns_at_once = o->bootstrap_wait_ns == 0 && o->self == 0,
+    };
+    const struct storage_configuration *newest = node_configuration(node);
+    node_configuration_core(&newest->configuration, &start.configuration);
+    start.configuration_index = newest->index;
+    if (newest != node_configuration_committed(node)) { /* the newest configuration may still be cut */
+        node_configuration_core(&newest[-1].configuration, &start.configuration_before);
+        start.configuration_before_index = newest[-1].index;
+    }
+    struct raft_term_run *runs = calloc(recovered->run_count + 1, sizeof *runs);
+    node->raft_memory = aligned_alloc(64, (raft_bytes() + 63) & ~(size_t)63);
+    if (runs == NULL || node->raft_memory == NULL) {
+        free(runs);
+        return LOCKSTEP_ENOMEM;
+    }
+    for (uint32_t i = 0; i < recovered->run_count; i++)
+        runs[i] = (struct raft_term_run){recovered->runs[i].first_index, recovered->runs[i].term};
+    start.runs = runs;
+    node->raft = raft_open(node->raft_memory, &options, &start, node->now_ns);
+    free(runs);
+    return 0;
+}
+
+void node_storage_options(struct node *node, struct storage_options *ret)
+{
+    const struct node_options *o = &node->options;
+    const struct birth_record *birth = &node->identity.birth;
+    const struct storage_configuration *joined = &node->identity.joined;
+    *ret = (struct storage_options){
+        .directory = o->data_directory,
+        .journal_directory = o->journal_directory[0] != 0 ? o->journal_directory : NULL,
+        .ring_bytes = o->ring_bytes,
+        .journal_bytes = o->journal_bytes,
+        .map_bytes = o->map_bytes,
+        .block_bytes_max = BLOCK_BYTES_MAX,
+        .uncommitted_bytes_max =
+            (joined->index != 0 ? &joined->configuration : &birth->configuration)->uncommitted_bytes_max,
+        .member_id = node->identity.member_id,
+        .random_id = node->env.random(node->env.context),
+        .start_random = (uint32_t)node->env.random(node->env.context),
+        .level = (enum durability_level)birth->configuration.level,
+        .promise_ns = node_promise_ns(node),
+        .birth = birth_record_base(birth),
+        .disk = o->disk,
+        .kv = o->kv,
+        .piece_bytes = o->piece_bytes,
+        .keep_bytes = node_snapshots_keep_bytes(node),
+        .keep_ns = o->snapshot_age_ns,
+        .wake = storage_wake,
+        .wake_context = node,
+        .flush_times = &node_durations_of(node)->flush,
+        .clock_ns = storage_clock_ns,
+    };
+    ret->patches = node_repair_patches(node, &ret->patch_count);
+}
+
+int node_come_alive(struct node *node, char *why, size_t why_room)
+{
+    const struct node_options *o = &node->options;
+    const struct birth_record *birth = &node->identity.birth;
+    if (node->identity.joined.index == 0 && configuration_find(&birth->configuration, node->identity.member_id) == NULL)
+        return text_fail(
+            LOCKSTEP_EFOREIGN, why, why_room,
+            "%s: the cluster's birth record does not know %s by this directory; start it with its own name",
+            o->data_directory, o->members[o->self].name);
+    if (node->identity.has_old_files) {
+        int rc = storage_forget(o->disk, o->kv, o->data_directory, node->directory, &node->identity, why, why_room);
+        if (rc != 0) return rc;
+    }
+    struct storage_options storage_options;
+    node_storage_options(node, &storage_options);
+    struct storage_recovered recovered;
+    int rc = storage_open(&storage_options, &node->storage, &recovered, why, why_room);
+    if (rc == LOCKSTEP_ECORRUPT) rc = node_repair_begin(node, &recovered, why, why_room);
+    if (rc == LOCKSTEP_ECORRUPT && recovered.counts_as_wiped && storage_options.level == DURABILITY_LEVEL_MEMORY) {
+        node_restarts_begin(node, &recovered.members);
+        return LOCKSTEP_EUNAVAILABLE;
+    }
+    if (rc != 0) return rc;
+    node->ring = storage_ring(node->storage);
+    node->boot = recovered.boot;
+    rc = storage_reader_open(node->storage, &node->control_reader);
+    if (rc == 0) rc = storage_reader_open(node->storage, &node->snapshot_reader);
+    if (rc == 0) rc = storage_reader_open(node->storage, &node->machine_reader);
+    if (rc == 0) rc = node_configurations_recover(node, &recovered);
+    if (rc == 0) rc = node_decisions_recover(node, recovered.snapshot.base.index);
+    if (rc != 0)
+        return text_fail(rc, why, why_room, "%s: the log cannot be read: %s; check the disk and its permissions",
+                         o->data_directory, lockstep_error_text(rc));
+    if (node_format_level(node) > o->format_level_max) /* U9 */
+        return text_fail(LOCKSTEP_EVERSION, why, why_room,
+                         "%s: this build cannot read format level %u; install the newer build again", o->data_directory,
+                         node_format_level(node));
+    rc = node_versions_start(node, why, why_room);
+    if (rc != 0) return rc;
+    node_snapshots_start(node, &recovered);
+    rc = core_open(node, &recovered);
+    if (rc != 0) return text_fail(rc, why, why_room, "not enough memory for the core: %zu bytes", raft_bytes());
+    node_proposals_begin_at(node, recovered.last.next_position);
+    node_machine_start(node, recovered.commit);
+    storage_commit(node->storage, recovered.commit);
+    ring_commit(node->ring, recovered.commit);
+    node_ring_follow_raft(node, 0);
+    ring_cluster_set(node->ring, node_cluster_id(node));
+    node->changed = true;
+    node_log(node, NODE_LOG_INFO,
+             "alive: member=%016llx start=%llu term=%llu base=%llu snapshot=%llu last=%llu commit=%llu stored=%llu",
+             (unsigned long long)node->identity.member_id, (unsigned long long)boot_counter(recovered.boot),
+             (unsigned long long)recovered.hard_state.term, (unsigned long long)recovered.base.index,
+             (unsigned long long)recovered.snapshot.base.index, (unsigned long long)recovered.last.index,
+             (unsigned long long)recovered.commit, (unsigned long long)recovered.stored);
+    /* release: pairs with the acquire load in node_work(); the storage must be visible before the flag */
+    atomic_store_explicit(&node->alive, true, memory_order_release);
+    for (enum node_thread thread = NODE_JOURNAL; thread < NODE_THREADS; thread++) node_wake(node, thread);
+    return 0;
+}
+
+static const char *level_name(uint32_t level)
+{
+    switch (level) {
+    case DURABILITY_LEVEL_FSYNC: return "fsync";
+    case DURABILITY_LEVEL_OS: return "os";
+    case DURABILITY_LEVEL_MEMORY: return "memory";
+    default: return "a newer one";
+    }
+}
+
+int node_check_birth(const struct node_options *options, const struct birth_record *birth, char *why, size_t why_room)
+{
+    if (strcmp(birth->cluster, options->cluster) != 0)
+        return text_fail(LOCKSTEP_EFOREIGN, why, why_room,
+                         "%s: belongs to cluster \"%s\", the configuration says \"%s\"; give it its own configuration",
+                         options->data_directory, birth->cluster, options->cluster);
+    if (strcmp(birth->machine, options->plugin->name) != 0)
+        return text_fail(LOCKSTEP_EFOREIGN, why, why_room,
+                         "%s: its log is for machine \"%s\", the configuration names \"%s\"; name the same one",
+                         options->data_directory, birth->machine, options->plugin->name);
+    if (birth->configuration.level != (uint32_t)options->level)
+        return text_fail(LOCKSTEP_EFOREIGN, why, why_room,
+                         "%s: born with durability \"%s\", the configuration says \"%s\"; write the former",
+                         options->data_directory, level_name(birth->configuration.level), level_name(options->level));
+    return 0;
+}
+
+int node_start(struct node *node, char *why, size_t why_room)
+{
+    const struct node_options *options = &node->options;
+    int rc = identity_open(options->disk, options->data_directory, options->members[options->self].name,
+                           node->env.random(node->env.context), &node->directory, &node->identity, why, why_room);
+    if (rc != 0) return rc;
+    /* R5: the previous process held the lock of the directory until it ended. So it made all its promises before
+     * now. */
+    node->now_ns = node_clock_ns(node);
+    if (node->identity.state != IDENTITY_COMPLETE) {
+        const char *journal = options->journal_directory[0] != 0 ? options->journal_directory : NULL;
+        rc = storage_journal_absent(options->disk, options->data_directory, journal, why, why_room);
+        if (rc == 0) node_birth_begin(node);
+        return rc;
+    }
+    rc = node_check_birth(options, &node->identity.birth, why, why_room);
+    if (rc == 0) rc = node_come_alive(node, why, why_room);
+    if (rc != 0 && rc != LOCKSTEP_EUNAVAILABLE) return rc;
+    if (options->bootstrap)
+        node_log(node, NODE_LOG_WARN,
+                 "--bootstrap changes nothing: this node belongs to cluster \"%s\" already; leave it out, because it "
+                 "would let this node found another cluster if its directory were lost",
+                 options->cluster);
+    return 0;
+}

@@ -1,0 +1,110 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* clocks.c - see clocks.h. Owns: the newest clock report of each member.
+ *   - A report's age is added by this node's monotonic clock. The time on the way is not added, so a clock is never taken to be
+ *     later than it is.
+ *   - A report may wait in a socket for as long as this process is paused. So a report counts only while the report that it
+ *     echoes is recent.
+ * Rule, worded in README.md: M11 majority-time. */
+#include "server/node/replication/clocks.h"
+
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/peers.h"
+
+#define CLOCKS_SILENT_NS   (1500 * NODE_MS)              /* members report once a second */
+#define CLOCKS_ECHO_NS     (3000 * NODE_MS)              /* the age of an echo, without the time on the way */
+#define CLOCKS_WALL_NS_MAX UINT64_C(4000000000000000000) /* in 2096; a snapshot holds no log time after 2116 */
+
+struct node_clocks {
+    struct member_clock {
+        raft_member id;
+        struct clock_report report;
+        uint64_t heard_ns;
+    } of[RAFT_MEMBERS_MAX]; /* by peer number */
+};
+
+static uint64_t clocks_own_ns(const struct node *node)
+{
+    uint64_t wall_ns = node->env.wall_ns(node->env.context);
+    return MIN(wall_ns, CLOCKS_WALL_NS_MAX);
+}
+
+struct clock_report node_clock_report(const struct node *node, unsigned peer)
+{
+    return (struct clock_report){.wall_ns = clocks_own_ns(node),
+                                 .sent_ns = node_clock_ns(node),
+                                 .echo_ns = node->clocks->of[peer].report.sent_ns};
+}
+
+bool node_clock_take(struct node *node, const struct transport_message *message, const struct clock_report *report)
+{
+    struct member_clock *clock = &node->clocks->of[message->peer];
+    bool was_silent = report->sent_ns - clock->report.sent_ns > CLOCKS_SILENT_NS;
+    *clock = (struct member_clock){.id = message->member_id, .report = *report, .heard_ns = node->now_ns};
+    clock->report.wall_ns = MIN(report->wall_ns, CLOCKS_WALL_NS_MAX);
+    return was_silent;
+}
+
+/* The wall clock of a member at now_ns. false = the clock is not known. */
+static bool clocks_read_member(const struct node *node, raft_member id, uint64_t now_ns, uint64_t *ret_ns)
+{
+    if (id == node->identity.member_id) {
+        *ret_ns = clocks_own_ns(node);
+        return true;
+    }
+    unsigned peer = node_peer_of(node, id);
+    if (peer == RAFT_MEMBERS_MAX) return false;
+    const struct member_clock *clock = &node->clocks->of[peer];
+    if (clock->id != id || clock->report.echo_ns == 0) return false;
+    if (now_ns - clock->report.echo_ns > CLOCKS_ECHO_NS + node->options.election_timeout_ns) return false;
+    *ret_ns = clock->report.wall_ns + (now_ns - clock->heard_ns);
+    return true;
+}
+
+/* The time by the voters before a change of members, or by the voters after it. */
+static struct majority_time clocks_of_voters(const struct node *node, bool after_change)
+{
+    const struct configuration *c = &node_configuration(node)->configuration;
+    uint64_t sorted_ns[RAFT_MEMBERS_MAX], now_ns = node_clock_ns(node), wall_ns;
+    unsigned voters = 0, count = 0;
+    for (const struct configuration_member *m = c->members; m < c->members + c->member_count; m++) {
+        if (m->role == CONFIGURATION_LEARNER) continue;
+        if (m->role != CONFIGURATION_VOTER && (m->role == CONFIGURATION_INCOMING) != after_change) continue;
+        voters++;
+        if (!clocks_read_member(node, m->id, now_ns, &wall_ns)) continue;
+        unsigned at = count++;
+        for (; at > 0 && sorted_ns[at - 1] > wall_ns; at--) sorted_ns[at] = sorted_ns[at - 1];
+        sorted_ns[at] = wall_ns;
+    }
+    unsigned majority = voters / 2 + 1;
+    if (count < majority) return (struct majority_time){.limit_ns = UINT64_MAX};
+    return (struct majority_time){true, sorted_ns[count - majority], sorted_ns[majority - 1]};
+}
+
+struct majority_time node_majority_time(const struct node *node)
+{
+    struct majority_time old = clocks_of_voters(node, false);
+    if (!configuration_is_joint(&node_configuration(node)->configuration)) return old;
+    struct majority_time new = clocks_of_voters(node, true);
+    return (struct majority_time){old.is_known && new.is_known, MIN(old.reached_ns, new.reached_ns),
+                                  MAX(old.limit_ns, new.limit_ns)};
+}
+
+static void clocks_status(const struct node *node, struct node_status *ret)
+{
+    if (!node_is_alive(node)) return;
+    struct majority_time time = node_majority_time(node);
+    uint64_t own_ns = clocks_own_ns(node);
+    if (!time.is_known) return;
+    uint64_t ahead_ns = own_ns - MIN(own_ns, time.reached_ns), behind_ns = time.limit_ns - MIN(own_ns, time.limit_ns);
+    if (MAX(ahead_ns, behind_ns) <= CLOCKS_APART_NS) return;
+    node_warn(
+        ret, PROBLEM_CLOCK_WRONG, "this node's clock is %s %s %s",
+        text_about_duration(MAX(ahead_ns, behind_ns) / NODE_MS).text, ahead_ns > behind_ns ? "ahead of" : "behind",
+        time.limit_ns - time.reached_ns > CLOCKS_APART_NS ? "another voter's clock, and no majority agrees on the time"
+                                                          : "the majority's clocks");
+}
+
+const struct node_part node_clocks_part = {.state = NODE_STATE(clocks), .status = clocks_status};

@@ -1,0 +1,276 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* disk.c - hands the core's writes to the journal, reports their completion, and reacts to a disk that is full or
+ * does not complete its writes (J8).
+ * Thread: loop. Nothing here waits for a disk. Its state is judged by the progress of journal and log.
+ *
+ *   full      data.mdb cannot grow. New blocks stay in ring and journal until both are full. Then commands are
+ *             refused, but votes and reads go on. A leader offers leadership to the other voters, one after the
+ *             other, and keeps leading if none of them takes it. The node does the same if the journal finds no
+ *             space, which happens on file systems that copy on write. But then no vote becomes durable either.
+ *             The disk counts as full until NODE_SPACE_NS have passed without a lack of space. Under load, one write
+ *             may find a little space and the next one fails again.
+ *   stalled   The journal completed no write for NODE_STALL_TIMEOUTS election timeouts although it had work. A
+ *             leader offers leadership once, then gives it up. Until a write completes, this node neither leads nor
+ *             votes.
+ *   slow log  The same for data.mdb. Commands are accepted while the ring has room, so the node reacts as to a full
+ *             disk.
+ *
+ * Each of these states ends by itself. Only the time in which turns run is counted, so a disk does not count as
+ * stalled because the process was stopped. */
+#include "server/node/replication/disk.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "server/node/replication/configurations.h"
+#include "server/node/apply/install.h"
+#include "server/node/apply/watchdog.h"
+
+#define NODE_STALL_TIMEOUTS   10                /* election timeouts without a completed write: disk is stalled */
+#define NODE_SPACE_NS         (2500 * NODE_MS)  /* above 1 s: the storage looks for free space once a second */
+#define NODE_HAND_OVER_NS_MAX (60000 * NODE_MS) /* longest pause between two offers of leadership */
+
+enum trouble {
+    TROUBLE_NONE,
+    TROUBLE_LOG_FULL,
+    TROUBLE_JOURNAL_FULL,
+    TROUBLE_SNAPSHOT_FULL,
+    TROUBLE_JOURNAL_STALLED,
+    TROUBLE_LOG_STALLED,
+};
+
+/* Which trouble the disk has, and since when. */
+struct node_disk {
+    uint64_t asked_seq;     /* number of the newest persist that was requested */
+    uint64_t persisted_seq; /* number of the newest persist that the core knows to be durable */
+    uint64_t done_seq;      /* number of the newest persist that was durable at the last turn */
+    /* How long the journal, or the log, has made no progress although it had work. */
+    uint64_t journal_ns, log_ns;
+    raft_index stored; /* the last block that the log had stored at the last turn */
+    uint64_t turn_ns;  /* when the last turn was */
+    uint64_t since_ns; /* when the present trouble began */
+    bool abstains;     /* the core was told neither to vote nor to lead */
+    bool handing_over; /* the journal is stalled, and this leader has offered leadership to another member */
+    enum trouble trouble;
+    enum trouble full; /* the last lack of space, seen at full_ns; TROUBLE_NONE = there is space again */
+    uint64_t full_ns;
+    uint32_t offers;              /* how often leadership was offered during this trouble */
+    uint64_t offer_ns;            /* when to offer leadership again */
+    char why[NODE_WHY_BYTES_MAX]; /* the trouble as a sentence for people; "" = the disk works */
+};
+
+void node_disk_persist(struct node *node, const struct raft_effects *fx)
+{
+    struct storage_persist persist = {
+        .seq = fx->persist_seq,
+        .has_hard_state = fx->persist_hard_state,
+        .hard_state = {.term = fx->hard_state.term, .vote = fx->hard_state.vote},
+        .first = fx->persist_first,
+        .last = fx->persist_last,
+        .commit = fx->commit,
+    };
+    storage_persist(node->storage, &persist);
+    node->disk->asked_seq = fx->persist_seq;
+}
+
+/* Tell the core how far the journal has come, or that the disk has failed (R8). */
+static void disk_completions(struct node *node)
+{
+    const char *why;
+    int error = storage_failed(node->storage, &why);
+    if (error != 0 && node->failed == 0) {
+        node_fail(node, error, "%s: %s", node->options.data_directory, why);
+        node_step(node, (struct raft_event){.type = RAFT_EVENT_DISK_FAILED});
+    }
+    uint64_t seq = storage_persisted(node->storage);
+    if (seq == node->disk->persisted_seq) return;
+    node->disk->persisted_seq = seq;
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_PERSISTED, .as.persisted.seq = seq});
+}
+
+static uint64_t disk_stall_ns(const struct node *node)
+{
+    return NODE_STALL_TIMEOUTS * node->options.election_timeout_ns;
+}
+
+/* Measure for how long journal and log have made no progress although they had work. */
+static void disk_measure(struct node *node, const struct storage_status *status)
+{
+    struct node_disk *d = node->disk;
+    uint64_t passed = node->now_ns - d->turn_ns, most = node->options.election_timeout_ns;
+    if (d->turn_ns == 0) passed = 0;
+    if (passed > most) passed = most; /* turns are closer together than this, unless the process was stopped */
+    d->turn_ns = node->now_ns;
+    bool journal_idle = node->disk->persisted_seq >= d->asked_seq;
+    d->journal_ns = journal_idle || node->disk->persisted_seq != d->done_seq ? 0 : d->journal_ns + passed;
+    d->done_seq = node->disk->persisted_seq;
+    /* Only blocks that are durable here can be stored in the log. */
+    raft_index may = raft_commit_index(node->raft);
+    if (raft_durable_index(node->raft) < may) may = raft_durable_index(node->raft);
+    bool log_idle = status->stored >= may || storage_installing(node->storage);
+    d->log_ns = log_idle || status->stored != d->stored ? 0 : d->log_ns + passed;
+    d->stored = status->stored;
+}
+
+/* Which lack of space there is now. A snapshot needs no space any more when the leader has stopped sending it. */
+static enum trouble disk_space_judge(const struct node *node, const struct storage_status *status)
+{
+    if (status->journal_full) return TROUBLE_JOURNAL_FULL;
+    bool comes = storage_installing(node->storage) || node->now_ns - node_install_chunk_ns(node) < disk_stall_ns(node);
+    /* This comes first: the snapshot would replace the log, and then the log has space again. */
+    if (status->install_full && comes) return TROUBLE_SNAPSHOT_FULL;
+    return status->log_stalled ? TROUBLE_LOG_FULL : TROUBLE_NONE;
+}
+
+static enum trouble disk_trouble_judge(struct node *node, const struct storage_status *status)
+{
+    struct node_disk *d = node->disk;
+    enum trouble full = disk_space_judge(node, status);
+    if (full != TROUBLE_NONE) {
+        d->full = full;
+        d->full_ns = node->now_ns;
+    }
+    if (node->now_ns - d->full_ns >= NODE_SPACE_NS) d->full = TROUBLE_NONE;
+    if (d->full != TROUBLE_NONE) return d->full;
+    if (d->journal_ns >= disk_stall_ns(node)) return TROUBLE_JOURNAL_STALLED;
+    return d->log_ns >= disk_stall_ns(node) ? TROUBLE_LOG_STALLED : TROUBLE_NONE;
+}
+
+static void disk_trouble_say(struct node *node, enum trouble trouble)
+{
+    struct node_disk *d = node->disk;
+    const struct node_options *o = &node->options;
+    const char *journal = o->journal_directory[0] != 0 ? o->journal_directory : o->data_directory;
+    char why[NODE_WHY_BYTES_MAX] = "";
+    switch (trouble) {
+    case TROUBLE_NONE: break;
+    case TROUBLE_LOG_FULL:
+        snprintf(why, sizeof why,
+                 "the disk is full: the log in %.512s cannot grow, so this node stores commands only while its ring "
+                 "and journal have room; free some space, and this node goes on by itself",
+                 o->data_directory);
+        break;
+    case TROUBLE_JOURNAL_FULL:
+        snprintf(
+            why, sizeof why,
+            "the disk is full: the journal in %.512s cannot be written, so this node refuses commands and casts no "
+            "vote; free some space, and this node goes on by itself",
+            journal);
+        break;
+    case TROUBLE_SNAPSHOT_FULL:
+        snprintf(why, sizeof why,
+                 "the disk is full: the snapshot of %llu bytes that the leader sends finds no room in %.512s; free so "
+                 "much, and this node goes on by itself",
+                 (unsigned long long)node_install_bytes(node), o->data_directory);
+        break;
+    case TROUBLE_JOURNAL_STALLED:
+        snprintf(
+            why, sizeof why,
+            "the disk of the journal in %.512s does not complete a write; until it does this node neither leads nor "
+            "votes",
+            journal);
+        break;
+    case TROUBLE_LOG_STALLED:
+        snprintf(why, sizeof why,
+                 "the disk of the log in %.512s does not complete a write; until it does this node gives leadership to "
+                 "others, and commands are refused once the ring is full",
+                 o->data_directory);
+        break;
+    }
+    if (strcmp(why, d->why) == 0) return;
+    if (why[0] != 0) {
+        if (d->why[0] == 0) d->since_ns = node->now_ns;
+        node_log(node, NODE_LOG_WARN, "%s", why);
+    } else {
+        node_log(node, NODE_LOG_INFO, "the disk is well again: after_ms=%llu",
+                 (unsigned long long)((node->now_ns - d->since_ns) / NODE_MS));
+        d->offers = 0;
+    }
+    snprintf(d->why, sizeof d->why, "%s", why);
+    d->offer_ns = node->now_ns;
+    node->changed = true;
+}
+
+/* Offer leadership to another voter. This node does not know which of them has free space, so each call begins with
+ * the next member. Nothing happens if no voter can take leadership now. */
+static void disk_offer_leadership(struct node *node)
+{
+    struct node_disk *d = node->disk;
+    const struct configuration *c = &node_configuration(node)->configuration;
+    uint32_t self = 0;
+    while (self < c->member_count && c->members[self].id != node->identity.member_id) self++;
+    uint64_t wait_ns = disk_stall_ns(node) << (d->offers < 16 ? d->offers : 16);
+    d->offer_ns = node->now_ns + (wait_ns < NODE_HAND_OVER_NS_MAX ? wait_ns : NODE_HAND_OVER_NS_MAX);
+    for (uint32_t i = 1; i <= c->member_count; i++) {
+        uint32_t next = (self + i + d->offers) % c->member_count;
+        if (next == self || node_member_lags(node, c->members[next].id)) continue;
+        const struct raft_event event = {.type = RAFT_EVENT_TRANSFER, .as.transfer.target = c->members[next].id};
+        if (node_step(node, event).error != 0) continue; /* a learner, or a member that is not heard */
+        d->offers++;
+        return;
+    }
+}
+
+static void disk_abstain(struct node *node, bool abstains)
+{
+    if (node->disk->abstains == abstains) return;
+    node->disk->abstains = abstains;
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_ABSTAIN, .as.abstain.abstains = abstains});
+}
+
+/* A node with a stalled journal can promise nothing. A leader first offers leadership, once. */
+static void disk_withdraw(struct node *node)
+{
+    bool leads = raft_is_leader(node->raft);
+    if (leads && raft_is_transferring(node->raft)) return;
+    if (leads && !node->disk->handing_over) {
+        disk_offer_leadership(node);
+        node->disk->handing_over = true;
+    } else {
+        disk_abstain(node, true);
+    }
+}
+
+static void disk_turn(struct node *node)
+{
+    struct node_disk *d = node->disk;
+    struct storage_status status;
+    disk_completions(node);
+    if (node->failed != 0) return;
+    storage_status_read(node->storage, &status);
+    disk_measure(node, &status);
+    d->trouble = disk_trouble_judge(node, &status);
+    disk_trouble_say(node, d->trouble);
+    if (d->trouble == TROUBLE_JOURNAL_STALLED) {
+        disk_withdraw(node);
+        return;
+    }
+    d->handing_over = false;
+    disk_abstain(node, false);
+    /* With any other trouble this node can still lead, but another voter may do better. */
+    bool may_offer = raft_is_leader(node->raft) && !raft_is_transferring(node->raft) && node->now_ns >= d->offer_ns;
+    if (d->trouble != TROUBLE_NONE && may_offer) disk_offer_leadership(node);
+}
+
+bool node_disk_refuses(const struct node *node)
+{
+    return node->disk->trouble == TROUBLE_JOURNAL_FULL;
+}
+
+bool node_disk_abstains(const struct node *node)
+{
+    return node->disk->abstains;
+}
+
+const char *node_disk_trouble(const struct node *node)
+{
+    return node->disk->trouble != TROUBLE_NONE ? node->disk->why : NULL;
+}
+
+static void disk_status(const struct node *node, struct node_status *ret)
+{
+    enum problem_code code = node->disk->full != TROUBLE_NONE ? PROBLEM_DISK_FULL : PROBLEM_DISK_STALLED;
+    if (node->disk->trouble != TROUBLE_NONE) node_warn(ret, code, "%s", node->disk->why);
+}
+
+const struct node_part node_disk_part = {.state = NODE_STATE(disk), .turn = disk_turn, .status = disk_status};

@@ -1,0 +1,295 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* fetch.c - see fetch.h.
+ * Thread: loop, except the functions that read. Owns: this node's open requests, and those of the other members.
+ *
+ *   asker  node_fetch() ── FETCH ──> giver  queue ──> find ──> read [control] ── FETCH_REPLY ──> asker  take
+ *
+ * - Any member that holds the bytes gives them; no leader is needed. The asker checks them by their checksum.
+ * - The asker has one open request of each kind, and repeats it. The giver needs no memory of earlier requests.
+ * - The giver reads one chunk at a time, and a member's newer request replaces its older request of that kind. So
+ *   members that ask often delay only each other. */
+#include "server/node/replication/fetch.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/node/apply/divergence.h"
+#include "server/node/apply/install.h"
+#include "server/node/apply/machine.h"
+#include "server/node/replication/peers.h"
+#include "server/node/membership/repair.h"
+#include "server/node/apply/snapshots.h"
+#include "server/node/apply/versions.h"
+
+enum {
+    FILE_CHUNK_BYTES = 32 << 10,
+    RETRY_TIMEOUTS_MAX = 4, /* the longest wait for a reply, in election timeouts */
+    HOLD_TIMEOUTS = 32, /* a leader keeps its snapshot for so many election timeouts without a follower's progress */
+};
+#define HOLD_NS (2000 * NODE_MS) /* the same time if the peer has another reason than its log */
+static_assert((int)SNAPSHOT_PIECE_BYTES_MAX <= (int)BLOCK_BYTES_MAX, "the buffer holds any chunk");
+
+/* This node's newest request of one kind. */
+struct fetch_asking {
+    struct fetch_request request;
+    raft_member from;
+    unsigned peer; /* was asked last */
+    bool is_open;  /* no bytes have come for the request */
+    uint64_t sent_ns, wait_ns;
+};
+
+/* A request of another member, and its reply. */
+struct fetch_job {
+    unsigned peer;
+    raft_member member;
+    struct fetch_reply reply;
+    size_t count; /* of the bytes in the buffer */
+};
+
+struct node_fetch {
+    struct fetch_asking asking[FETCH_KINDS];
+    struct fetch_job queue[RAFT_MEMBERS_MAX * FETCH_KINDS]; /* the oldest first */
+    unsigned queued;
+    _Atomic int state; /* enum node_load_state. In state READING, job and buffer belong to the control thread. */
+    struct fetch_job job;
+    uint8_t *buffer; /* BLOCK_BYTES_MAX, allocated at the first request */
+    struct fetch_progress progress[RAFT_MEMBERS_MAX];
+};
+
+/* --- the kinds -------------------------------------------------------------------------------------------------- */
+
+/* header_crc covers a block's body, term and chain, so even an uncommitted block may be given. */
+static bool fetch_block_find(struct node *node, struct fetch_job *job)
+{
+    const struct fetch_request *request = &job->reply.request;
+    struct ring_slot at;
+    if (ring_find(node->ring, request->index, &at) != 0)
+        return request->index != 0 && request->index <= storage_stored(node->storage);
+    if (at.header_crc == request->crc) memcpy(node->fetch->buffer, ring_at(node->ring, at.pos), job->count = at.bytes);
+    return false;
+}
+
+static size_t fetch_block_read(struct node *node, struct fetch_reply *reply, uint8_t *to)
+{
+    const uint8_t *block;
+    struct block_header header;
+    int rc = storage_read(node->control_reader, reply->request.index, &block, &header);
+    bool same = rc == 0 && header.header_crc == reply->request.crc;
+    if (same) memcpy(to, block, header.bytes);
+    storage_read_end(node->control_reader);
+    return same ? header.bytes : 0;
+}
+
+/* If the newest snapshot ends before the needed block, this node takes a new one first. A replica that
+ * differs gives nothing, except as the leader to a follower that could store no commands otherwise. */
+static bool fetch_snapshot_find(struct node *node, struct fetch_job *job)
+{
+    const struct fetch_request *request = &job->reply.request;
+    struct fetch_progress *before = &node->fetch->progress[job->peer];
+    struct storage_status status;
+    storage_status_read(node->storage, &status);
+    bool is_for_log = raft_peer_needs_snapshot(node->raft, job->member);
+    if ((node_state_differs(node) && !is_for_log) || request->needed == 0) return false;
+    if (status.snapshot < request->needed) {
+        if (node_machine_status(node)->applied_index >= request->needed) (void)node_snapshot_want(node);
+        return false;
+    }
+    struct fetch_progress now = {status.snapshot,
+                                 request->index == status.snapshot ? request->offset : 0,
+                                 status.snapshot_bytes,
+                                 node->now_ns,
+                                 is_for_log,
+                                 false};
+    now.has_failed = now.index == before->index && (before->has_failed || (now.offset == 0 && before->offset != 0));
+    if (now.index != before->index)
+        node_log(node, NODE_LOG_INFO, "snapshot for %s: index=%" PRIu64 " bytes=%" PRIu64,
+                 node->options.members[job->peer].name, now.index, now.bytes);
+    /* A peer that holds all bytes is restoring them, which is progress, too. */
+    if (now.index == before->index && now.offset == before->offset && now.offset != now.bytes)
+        now.moved_ns = before->moved_ns;
+    *before = now;
+    return true;
+}
+
+static size_t fetch_snapshot_read(struct node *node, struct fetch_reply *reply, uint8_t *to)
+{
+    struct storage_snapshot is = {0};
+    size_t count = 0;
+    int rc = storage_piece_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, reply->offset, &is, to, &count);
+    bool same = is.base.index == reply->request.index && is.checksum == reply->request.crc;
+    bool is_held = same && reply->offset == is.bytes;
+    if (reply->offset != 0 && !is_held && (rc == 0 ? !same : rc == LOCKSTEP_ENOTFOUND))
+        rc = storage_piece_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, reply->offset = 0, &is, to, &count);
+    if (rc == 0 || is_held) reply->snapshot = snapshot_to_bytes(&is);
+    return rc == 0 ? count : 0; /* 0 also if the snapshot is corrupt: snapshots.c then has a new one taken */
+}
+
+static int fetch_snapshot_take(struct node *node, const struct fetch_chunk *chunk)
+{
+    const struct fetch_reply *head = &chunk->head;
+    if (chunk->count > 0 && (head->snapshot.base.index < head->request.needed || head->offset > head->snapshot.bytes ||
+                             chunk->count > head->snapshot.bytes - head->offset))
+        return LOCKSTEP_EINVAL;
+    return node_is_alive(node) ? node_install_chunk(node, chunk) : node_repair_chunk(node, chunk);
+}
+
+static size_t fetch_file_read(struct node *node, struct fetch_reply *reply, uint8_t *to)
+{
+    size_t count = 0;
+    if (!node->options.files_travel) return 0; /* U8 */
+    int rc = version_file_piece(node->options.disk, node->options.data_directory, &reply->request.sha256, reply->offset,
+                                to, FILE_CHUNK_BYTES, &count, &reply->total_bytes);
+    return rc == 0 ? count : 0;
+}
+
+static const struct fetch_row {
+    /* Whether the chunk must be read from the disk; NULL = always. Otherwise the job is complete. */
+    bool (*find)(struct node *node, struct fetch_job *job);
+    /* Returns the size of the chunk; 0 = none. Thread: control. */
+    size_t (*read)(struct node *node, struct fetch_reply *reply, uint8_t *to);
+    fetch_take *take;
+} kinds[] = {
+    [FETCH_BLOCK] = {fetch_block_find, fetch_block_read, node_repair_block},
+    [FETCH_SNAPSHOT] = {fetch_snapshot_find, fetch_snapshot_read, fetch_snapshot_take},
+    [FETCH_FILE] = {NULL, fetch_file_read, node_version_chunk},
+};
+static_assert(sizeof kinds / sizeof kinds[0] == FETCH_KINDS, "every kind needs a row");
+
+/* --- asking ----------------------------------------------------------------------------------------------------- */
+
+/* A request for the next chunk goes at once to the member that gave the last chunk. A request that is repeated, or that
+ * begins again, waits and goes to the next member. The wait doubles while the same member is asked, because the copies
+ * of a large chunk would fill a slow link. */
+void node_fetch(struct node *node, const struct fetch_request *request, raft_member from)
+{
+    struct fetch_asking *a = &node->fetch->asking[request->kind];
+    struct transport_send send = {.type = MESSAGE_FETCH, .body = request, .body_bytes = sizeof *request};
+    bool repeats = memcmp(request, &a->request, sizeof *request) == 0;
+    bool advances = !repeats && !a->is_open && request->offset >= a->request.offset;
+    if (!advances && from == a->from && node->now_ns - a->sent_ns < FETCH_RETRY_NS_MIN + a->wait_ns) return;
+    *a = (struct fetch_asking){*request, from, a->peer, true, node->now_ns, from == a->from ? a->wait_ns : 0};
+    for (unsigned k = 0; k < RAFT_MEMBERS_MAX; k++) {
+        send.peer = (a->peer + !advances + k) % RAFT_MEMBERS_MAX;
+        if (send.peer == node->options.self || node->options.members[send.peer].name[0] == 0) continue;
+        if (from != 0 && node_peer_at(node, send.peer)->id != from) continue;
+        if (node->transport->ops->send(node->transport, &send) != 0) continue;
+        if (repeats && send.peer == a->peer && a->wait_ns < RETRY_TIMEOUTS_MAX / 2 * node->options.election_timeout_ns)
+            a->wait_ns = 2 * a->wait_ns + FETCH_RETRY_NS_MIN;
+        a->peer = send.peer;
+        return;
+    }
+}
+
+void node_fetch_snapshot(struct node *node, const struct storage_incoming *held, raft_index needed, raft_member from)
+{
+    const struct fetch_request request = {.kind = FETCH_SNAPSHOT,
+                                          .crc = held->snapshot.checksum,
+                                          .index = held->snapshot.base.index,
+                                          .needed = needed,
+                                          .offset = held->offset};
+    node_fetch(node, &request, from);
+}
+
+/* Copy the first `bytes` of a message, which begin with a request. False: the message is incomplete or malformed. */
+static bool fetch_head_read(struct node *node, const struct transport_message *message, struct fetch_reply *ret,
+                            size_t bytes)
+{
+    if (message->partial) return false;
+    if (message->body_bytes >= bytes) memcpy(ret, message->body, bytes);
+    if (message->body_bytes >= bytes && ret->request.kind < FETCH_KINDS) return true;
+    node->counters.frames_refused++;
+    return false;
+}
+
+void node_fetch_reply_message(struct node *node, const struct transport_message *message)
+{
+    struct fetch_chunk chunk = {.peer = message->peer};
+    if (!fetch_head_read(node, message, &chunk.head, sizeof chunk.head)) return;
+    struct fetch_asking *a = &node->fetch->asking[chunk.head.request.kind];
+    if (!a->is_open || memcmp(&chunk.head.request, &a->request, sizeof a->request) != 0) return;
+    if (a->from != 0 && message->member_id != a->from) return;
+    chunk.bytes = message->body + sizeof chunk.head;
+    chunk.count = message->body_bytes - sizeof chunk.head;
+    int rc = kinds[a->request.kind].take(node, &chunk);
+    if (rc == LOCKSTEP_EINVAL) node->counters.frames_refused++;
+    a->wait_ns = chunk.count > 0 ? a->wait_ns / 4 * 3 : 0;
+    if (rc != 0 || chunk.count == 0) return;
+    a->is_open = false;
+    a->peer = message->peer;
+}
+
+/* --- giving ----------------------------------------------------------------------------------------------------- */
+
+void node_fetch_request_message(struct node *node, const struct transport_message *message)
+{
+    struct node_fetch *f = node->fetch;
+    struct fetch_job job = {.peer = message->peer, .member = message->member_id}, *at = f->queue;
+    if (!fetch_head_read(node, message, &job.reply, sizeof job.reply.request)) return;
+    job.reply.offset = job.reply.request.offset;
+    while (at < f->queue + f->queued && (at->peer != job.peer || at->reply.request.kind != job.reply.request.kind))
+        at++;
+    if (at == f->queue + f->queued) f->queued++;
+    *at = job;
+}
+
+/* If the member is not connected or the transport has no room, the reply is lost and the member asks again. */
+static void fetch_reply_send(struct node *node, const struct fetch_job *job)
+{
+    if (node_peer_at(node, job->peer)->id != job->member) return;
+    (void)node_send(node, job->peer, MESSAGE_FETCH_REPLY, &job->reply, sizeof job->reply, node->fetch->buffer,
+                    job->count);
+}
+
+static void fetch_turn(struct node *node)
+{
+    struct node_fetch *f = node->fetch;
+    /* acquire and release: pair with those in fetch_control_work() */
+    int state = atomic_load_explicit(&f->state, memory_order_acquire);
+    if (state == NODE_LOAD_READING) return;
+    if (state == NODE_LOAD_DONE) fetch_reply_send(node, &f->job);
+    if (f->queued > 0 && f->buffer == NULL) f->buffer = malloc(BLOCK_BYTES_MAX);
+    bool reads = false;
+    while (!reads && f->queued > 0 && f->buffer != NULL) {
+        f->job = f->queue[0];
+        memmove(f->queue, f->queue + 1, --f->queued * sizeof f->job);
+        const struct fetch_row *kind = &kinds[f->job.reply.request.kind];
+        reads = kind->find == NULL || kind->find(node, &f->job);
+        if (!reads) fetch_reply_send(node, &f->job);
+    }
+    atomic_store_explicit(&f->state, reads ? NODE_LOAD_READING : NODE_LOAD_IDLE, memory_order_release);
+    if (reads) node_wake(node, NODE_CONTROL);
+}
+
+static void fetch_control_work(struct node *node)
+{
+    struct node_fetch *f = node->fetch;
+    if (atomic_load_explicit(&f->state, memory_order_acquire) != NODE_LOAD_READING) return;
+    f->job.count = kinds[f->job.reply.request.kind].read(node, &f->job.reply, f->buffer);
+    atomic_store_explicit(&f->state, NODE_LOAD_DONE, memory_order_release);
+    node_wake(node, NODE_LOOP);
+}
+
+const struct fetch_progress *node_fetch_progress(const struct node *node, unsigned peer)
+{
+    return &node->fetch->progress[peer];
+}
+
+bool node_fetch_holds_snapshot(const struct node *node)
+{
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct fetch_progress *p = &node->fetch->progress[peer];
+        uint64_t hold_ns = p->is_for_log ? HOLD_TIMEOUTS * node->options.election_timeout_ns : HOLD_NS;
+        if (p->index == 0 || p->has_failed || node->now_ns - p->moved_ns >= hold_ns) continue;
+        if (!p->is_for_log || raft_peer_needs_snapshot(node->raft, node_peer_at(node, peer)->id)) return true;
+    }
+    return false;
+}
+
+static void fetch_close(struct node *node)
+{
+    free(node->fetch->buffer);
+}
+
+const struct node_part node_fetch_part = {
+    .state = NODE_STATE(fetch), .close = fetch_close, .turn = fetch_turn, .control_work = fetch_control_work};

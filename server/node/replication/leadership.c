@@ -1,0 +1,153 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* leadership.c - follows which member leads, logs why that changed, and hands leadership over on request.
+ * Thread: loop. Owns: node->leader, and the transfer that a caller waits for. */
+#include "server/node/health/chronicle.h"
+#include "server/node/replication/leadership.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "server/node/membership/change.h"
+#include "server/node/replication/disk.h"
+#include "server/node/requests/forwards.h"
+#include "server/node/replication/peers.h"
+#include "server/node/apply/reports.h"
+#include "server/node/apply/watchdog.h"
+
+struct node_leadership {
+    raft_term leader_term; /* the term in which node->leader was last set */
+    bool leader_hung_up;   /* the leader's connection ended */
+    bool transfer_waits;   /* a caller waits for the result of a transfer */
+    /* This node has given up leadership for the transfer, and does not know the new leader yet. */
+    bool transfer_left;
+    raft_member transfer_target; /* 0 = the most caught-up member */
+    uint64_t transfer_tag;
+    /* The newest term with a known leader, since when that leader is known, and the count of such terms before. */
+    raft_term led_term;
+    uint64_t led_since_ns, changes;
+    char ended[NODE_WHY_BYTES_MAX]; /* ": NAME REASON" of the leader that was lost last */
+};
+
+unsigned node_leader(const struct node *node)
+{
+    return node_peer_of(node, node->leader);
+}
+
+/* Why the previous leader no longer leads, as far as this node can see. */
+static const char *leader_end(const struct node *node, const struct raft_effects *effects)
+{
+    bool higher_term = effects->term > node->leadership->leader_term;
+    if (node->leader == node->identity.member_id) {
+        if (effects->transfer_done > 0) return "handed leadership over";
+        if (node->failed != 0 || node_disk_abstains(node)) return "cannot write to its disk";
+        if (node_machine_stands_back(node)) return "cannot apply what is committed";
+        return higher_term ? "gave way to a higher term" : "heard no majority of the voters for an election timeout";
+    }
+    if (effects->role == RAFT_CANDIDATE) return "handed leadership over";
+    if (node->leadership->leader_hung_up) return "ended its connection";
+    return higher_term ? "gave way to a higher term" : "was silent for an election timeout";
+}
+
+uint64_t node_leader_age_ns(const struct node *node)
+{
+    return node->leader != 0 ? node->now_ns - node->leadership->led_since_ns : 0;
+}
+
+uint64_t node_leader_changes(const struct node *node)
+{
+    return node->leadership->changes;
+}
+
+/* A leader that is heard again in the same term is no new leader. */
+static void leader_note(struct node *node, raft_term term)
+{
+    struct node_leadership *l = node->leadership;
+    unsigned peer = node_leader(node);
+    if (peer == RAFT_MEMBERS_MAX) return;
+    if (term != l->led_term) {
+        const char *name = node->options.members[peer].name;
+        node_chronicle_add(node, LEVEL_INFO, name, "%s leads in term %llu%s.", name, (unsigned long long)term,
+                           l->ended);
+        l->changes += l->led_term != 0;
+        l->led_term = term;
+        l->led_since_ns = node->now_ns;
+    }
+    l->ended[0] = 0;
+}
+
+void node_leader_changed(struct node *node, const struct raft_effects *effects)
+{
+    const struct node_options *o = &node->options;
+    if (effects->role == RAFT_CANDIDATE) node->counters.elections++;
+    bool other = effects->leader != node->leader;
+    if (other) {
+        unsigned peer = node_peer_of(node, effects->leader), before = node_peer_of(node, node->leader);
+        char why[NODE_WHY_BYTES_MAX] = "";
+        if (before < RAFT_MEMBERS_MAX)
+            snprintf(why, sizeof why, ": %s %s", o->members[before].name, leader_end(node, effects));
+        node_log(node, NODE_LOG_INFO, "leader: term=%llu leader=%s%s", (unsigned long long)effects->term,
+                 peer < RAFT_MEMBERS_MAX ? o->members[peer].name : "none", why);
+        node->leadership->leader_hung_up = false;
+        if (why[0] != 0) memcpy(node->leadership->ended, why, sizeof why);
+    }
+    node->leader = effects->leader;
+    node->leadership->leader_term = effects->term;
+    if (other) node_forwards_leader_changed(node);
+    if (other) node_reports_soon(node); /* X5: the leader must know this process before a command fails */
+    leader_note(node, effects->term);
+    node->changed = true;
+}
+
+void node_leader_hangup(struct node *node)
+{
+    node->leadership->leader_hung_up = true;
+}
+
+static void transfer_settle(struct node *node, int error)
+{
+    if (!node->leadership->transfer_waits) return;
+    node->leadership->transfer_waits = false;
+    node->owner.transferred(node->owner.context, node->leadership->transfer_tag, error);
+}
+
+void node_transfer_follow(struct node *node, const struct raft_effects *fx)
+{
+    if (fx->transfer_done < 0) transfer_settle(node, LOCKSTEP_ETIMEDOUT);
+    if (fx->transfer_done > 0) node->leadership->transfer_left = true;
+    /* The transfer ended our leadership. The new leader's first message tells who won; answer the caller then. */
+    if (node->leadership->transfer_left && node->leader != 0) {
+        node->leadership->transfer_left = false;
+        raft_member target = node->leadership->transfer_target;
+        bool done = target != 0 ? node->leader == target : node->leader != node->identity.member_id;
+        transfer_settle(node, done ? 0 : LOCKSTEP_ETIMEDOUT);
+    }
+}
+
+bool node_hands_over(const struct node *node)
+{
+    return node_is_alive(node) && !node->stopping && raft_is_transferring(node->raft);
+}
+
+int node_transfer(struct node *node, const char *target, uint64_t tag)
+{
+    lk_assert(!node->in_turn);
+    node_wake(node, NODE_LOOP);
+    if (!node_is_alive(node)) return LOCKSTEP_EUNAVAILABLE;
+    if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+    if (node->leadership->transfer_waits) return LOCKSTEP_EUNAVAILABLE;
+    struct raft_event event = {.type = RAFT_EVENT_TRANSFER};
+    if (target[0] != 0) {
+        event.as.transfer.target = node_member_named(node, target);
+        if (event.as.transfer.target == 0) return LOCKSTEP_ENOTFOUND;
+        if (event.as.transfer.target == node->identity.member_id) return LOCKSTEP_EEXIST;
+        if (node_member_lags(node, event.as.transfer.target)) return LOCKSTEP_EUNAVAILABLE;
+    }
+    int rc = node_step(node, event).error;
+    if (rc != 0) return rc;
+    node->leadership->transfer_waits = true;
+    node->leadership->transfer_target = event.as.transfer.target;
+    node->leadership->transfer_tag = tag;
+    return 0;
+}
+
+const struct node_part node_leadership_part = {.state = NODE_STATE(leadership)};

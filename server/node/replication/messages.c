@@ -1,0 +1,314 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* messages.c - receives the messages of peers, hands each to its part, and sends the core's messages.
+ * Thread: loop.
+ *   - The blocks of an APPEND are checked one by one (header, body, chain) in the receive buffer. The core then decides, and only
+ *     accepted blocks are copied into the ring. So no claim in the ring ever waits for a socket.
+ *   - A send refers to blocks by their ring position. Blocks that have left the ring come from loads.c.
+ *   - A node with a full ring continues to read messages: without room the core drops the blocks and tells the leader so (R10). */
+#include "server/node/replication/messages.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/node/membership/birth.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/fetch.h"
+#include "server/node/requests/forwards.h"
+#include "server/node/apply/install.h"
+#include "server/node/replication/leadership.h"
+#include "server/node/replication/loads.h"
+#include "server/node/replication/peers.h"
+#include "server/node/requests/reads.h"
+#include "server/node/apply/reports.h"
+
+enum {
+    NODE_ENTRIES_MAX = 16384, /* blocks in one APPEND */
+    NODE_MESSAGES_A_TURN_MAX = 256,
+    NODE_ENTRY_CONFIGURATIONS_MAX = TRANSPORT_APPEND_BYTES_MAX / (BLOCK_HEADER_BYTES + CONFIGURATION_BYTES_MIN) + 1,
+};
+
+static_assert(NODE_ENTRIES_MAX >= TRANSPORT_APPEND_BYTES_MAX / BLOCK_HEADER_BYTES, "an APPEND of empty blocks");
+
+/* The blocks of the APPEND that is being handled, as the core sees them. */
+struct node_messages {
+    struct raft_entry entries[NODE_ENTRIES_MAX];
+    struct raft_configuration configurations[NODE_ENTRY_CONFIGURATIONS_MAX];
+};
+
+/* --- receiving ----------------------------------------------------------------------------------------------- */
+
+static void safety_lost(struct node *node, const struct transport_message *received)
+{
+    const struct raft_message *message = &received->raft;
+    node_fail(node, LOCKSTEP_ECORRUPT,
+              "a message from %s (type %u, term %llu) proves that the group's safety is lost: two leaders in a term "
+              "or a committed block contradicted; keep all data directories as they are and find the damaged one",
+              node->options.members[received->peer].name, message->type, (unsigned long long)message->term);
+}
+
+/* Check an APPEND's blocks and list them in node->messages->entries. Returns their count, or -1: a block is invalid, or this
+ * node has failed. */
+static int entries_read(struct node *node, const struct transport_message *message)
+{
+    const struct raft_append *append = &message->raft.as.append;
+    const uint8_t *at = message->body;
+    size_t left = message->body_bytes;
+    int count = 0;
+    struct block_base previous;
+    struct ring_slot slot;
+    struct block_header header;
+    struct configuration configuration;
+    uint32_t configurations = 0;
+    bool chained = false;
+    if (append->last_index < append->previous_index) return -1;
+    /* If this node holds the block before the first one, the first one must chain to it. */
+    struct block_base last = ring_last(node->ring);
+    if (last.index == append->previous_index && last.term == append->previous_term) {
+        previous = last;
+        chained = true;
+    } else if (ring_find(node->ring, append->previous_index, &slot) == 0 && slot.term == append->previous_term &&
+               block_header_read(ring_at(node->ring, slot.pos), slot.bytes, &header) == 0) {
+        previous = block_base_after(&header);
+        chained = true;
+    }
+    while (left > 0) {
+        if (count == NODE_ENTRIES_MAX || block_header_read(at, left, &header) != 0 || header.bytes > left) return -1;
+        if (header.index != append->previous_index + 1 + (uint64_t)count) return -1;
+        if (chained && block_chain_check(&previous, &header) != 0) return -1;
+        if (header.term > message->raft.term || block_body_check(at, &header) != 0) return -1;
+        /* The core identifies a block by index and term, because only one leader can have made it. Two different
+         * blocks with the same index and term prove that safety is lost. */
+        if (ring_find(node->ring, header.index, &slot) == 0 && slot.term == header.term &&
+            slot.header_crc != header.header_crc) {
+            safety_lost(node, message);
+            return -1;
+        }
+        const struct raft_configuration *carried = NULL;
+        if (header.type == BLOCK_CONFIGURATION) {
+            if (configuration_read(at + BLOCK_HEADER_BYTES, header.bytes - BLOCK_HEADER_BYTES, &configuration) != 0)
+                return -1;
+            if (configurations == NODE_ENTRY_CONFIGURATIONS_MAX) return -1;
+            node_configuration_core(&configuration, &node->messages->configurations[configurations]);
+            carried = &node->messages->configurations[configurations++];
+        }
+        node->messages->entries[count++] = (struct raft_entry){
+            .index = header.index, .term = header.term, .bytes = header.bytes, .configuration = carried};
+        previous = block_base_after(&header);
+        chained = true;
+        at += header.bytes;
+        left -= header.bytes;
+    }
+    return append->last_index == append->previous_index + (uint64_t)count ? count : -1;
+}
+
+/* R6: the configuration counts from now on, committed or not. entries_read() has checked it. */
+static void configuration_appended(struct node *node, const uint8_t *block, const struct block_header *header)
+{
+    struct configuration configuration;
+    int rc = configuration_read(block + BLOCK_HEADER_BYTES, header->bytes - BLOCK_HEADER_BYTES, &configuration);
+    lk_assert(rc == 0);
+    if (node_configuration_push(node, header->index, &configuration) != 0)
+        node_fail(node, LOCKSTEP_ENOMEM, "not enough memory for the configuration of block %llu",
+                  (unsigned long long)header->index);
+}
+
+/* Copy the accepted blocks first..last of the message into the ring. The core has checked that the ring has room for
+ * them. */
+static void entries_copy(struct node *node, const struct transport_message *message, raft_index first, raft_index last)
+{
+    const uint8_t *at = message->body;
+    for (raft_index index = message->raft.as.append.previous_index + 1; index <= last; index++) {
+        struct block_header header;
+        memcpy(&header, at, sizeof header);
+        if (index >= first) {
+            uint8_t *to;
+            int rc = ring_claim(node->ring, header.bytes, &to);
+            lk_assert(rc == 0);
+            memcpy(to, at, header.bytes);
+            ring_publish(node->ring, &header);
+            if (header.type == BLOCK_CONFIGURATION) configuration_appended(node, at, &header);
+            if (header.type == BLOCK_SILENCE &&
+                memcmp(at + BLOCK_HEADER_BYTES, &node->identity.member_id, sizeof(raft_member)) == 0)
+                node_reads_end_era(node);
+        }
+        at += header.bytes;
+    }
+}
+
+/* Room for new blocks, in bytes. If a follower's ring is full only because of dead bytes, its live blocks are
+ * published again behind them, which frees the dead bytes (R10). */
+static uint64_t room_for(struct node *node, uint64_t bytes)
+{
+    if (bytes == 0) return 0;
+    if (!storage_persist_fits(node->storage, bytes)) return 0;
+    uint64_t room = ring_room(node->ring, bytes);
+    if (room >= bytes || raft_is_leader(node->raft)) return room;
+    struct ring_status status;
+    ring_status_read(node->ring, &status);
+    if (status.dead_bytes > 0) {
+        ring_epoch_begin(node->ring);
+        (void)ring_republish(node->ring, raft_commit_index(node->raft) + 1);
+        ring_epoch_end(node->ring, node->ring_term, node->ring_leads);
+        room = ring_room(node->ring, bytes);
+    }
+    return room;
+}
+
+/* Room for an APPEND, in bytes. Blocks that may replace others need more room: the replaced blocks stay in the ring as
+ * dead bytes, and there must still be room to publish every block again that is not stored yet. Without that much room
+ * nothing is accepted, and the leader sends again. */
+static uint64_t room_for_append(struct node *node, const struct raft_append *append, uint64_t bytes)
+{
+    uint64_t room = room_for(node, bytes);
+    if (append->previous_index >= raft_last_index(node->raft)) return room;
+    if (room < bytes) return 0; /* a part of the blocks may replace others, too */
+    struct ring_status status;
+    ring_status_read(node->ring, &status);
+    uint64_t need =
+        2 * bytes + status.live_bytes; /* blocks that are published again keep their places in the index map */
+    return ring_room_bytes(node->ring, need) >= need ? room : 0;
+}
+
+static void messages_raft(struct node *node, const struct transport_message *received)
+{
+    const struct raft_message *message = &received->raft;
+    if (message->from != received->member_id || message->to != node->identity.member_id) {
+        node->counters.frames_refused++;
+        return;
+    }
+    if (received->partial) {
+        node_step(node, (struct raft_event){.type = RAFT_EVENT_CONTACT,
+                                            .as.contact = {.from = message->from, .term = message->term}});
+        return;
+    }
+    int count = 0;
+    if (message->type == RAFT_APPEND) {
+        count = entries_read(node, received);
+        if (node->failed != 0) return;
+        if (count < 0) {
+            node->counters.frames_refused++;
+            node_log(node, NODE_LOG_WARN, "append refused: damaged or out of chain: from=%s first=%llu",
+                     node->options.members[received->peer].name,
+                     (unsigned long long)message->as.append.previous_index + 1);
+            return;
+        }
+    }
+    struct raft_event event = {
+        .type = RAFT_EVENT_MESSAGE,
+        .as.message = {.message = message, .entries = node->messages->entries, .entry_count = (uint32_t)count}};
+    if (count > 0) event.as.message.room_bytes = room_for_append(node, &message->as.append, received->body_bytes);
+    const struct raft_result result = node_step(node, event);
+    if (message->from == node->leader && node_peer_at(node, received->peer)->kind == NODE_PEER_MEMBER)
+        node_peers_led(node);
+    if (result.error == LOCKSTEP_EINVAL) node->counters.frames_refused++;
+    if (result.far_term) node_peer_term_refused(node, received);
+    if (result.error == LOCKSTEP_EPROTO) safety_lost(node, received);
+    if (result.accept_first != 0) entries_copy(node, received, result.accept_first, result.accept_last);
+    if (result.install) node_install_announced(node, message);
+}
+
+/* A peer's connection has ended. If the peer was the leader, the core soon asks the other members about an election.
+ * Raft repeats any other message that was lost. */
+static void messages_hangup(struct node *node, const struct transport_message *message)
+{
+    if (message->member_id == node->leader) node_leader_hangup(node);
+    node_step(node, (struct raft_event){.type = RAFT_EVENT_HANGUP, .as.hangup.from = message->member_id});
+    node_forwards_hangup(node, message->peer);
+}
+
+/* The handler of each message that the transport delivers. The transport itself handles the two hellos. */
+static const struct message_handler {
+    void (*handle)(struct node *node, const struct transport_message *message);
+    bool before_alive;  /* also handled by a node that is not alive; other messages are dropped then */
+    bool from_stranger; /* I1: the sender need not have proven that it belongs to the cluster */
+    bool from_guest;    /* I4: needed to follow a leader that the log does not know; other messages need a member */
+} handlers[] = {
+    [MESSAGE_RAFT] = {.handle = messages_raft, .from_guest = true},
+    [MESSAGE_BIRTH] = {.handle = node_birth_message, .before_alive = true, .from_stranger = true},
+    [MESSAGE_FORWARD] = {.handle = node_forward_request_message},
+    [MESSAGE_FORWARD_REPLY] = {.handle = node_forward_reply_message, .from_guest = true},
+    [MESSAGE_FETCH] = {.handle = node_fetch_request_message},
+    [MESSAGE_FETCH_REPLY] = {.handle = node_fetch_reply_message, .before_alive = true, .from_guest = true},
+    [MESSAGE_REPORT] = {.handle = node_report_message, .before_alive = true},
+};
+static_assert(sizeof handlers / sizeof handlers[0] == MESSAGE_TYPES, "every type of message needs a handler");
+
+static void messages_dispatch(struct node *node, const struct transport_message *message)
+{
+    if (message->type == MESSAGE_HANGUP) {
+        if (node_is_alive(node)) messages_hangup(node, message);
+        return;
+    }
+    node_member_heard(node, message->peer);
+    const struct message_handler *handler = &handlers[message->type < MESSAGE_TYPES ? message->type : MESSAGE_UNKNOWN];
+    bool may_speak = handler->from_stranger || node_peer_is_proven(node, message->peer);
+    const struct node_peer *peer = node_peer_at(node, message->peer);
+    bool is_member = peer->kind == NODE_PEER_MEMBER && peer->id == message->member_id;
+    if (handler->handle == NULL || !may_speak) {
+        node->counters.frames_refused++;
+    } else if (is_member || handler->from_stranger ||
+               (handler->from_guest && node_peer_may_lead(node, message->peer))) {
+        if (handler->before_alive || node_is_alive(node)) handler->handle(node, message);
+    } else if (message->type == MESSAGE_FORWARD || message->type == MESSAGE_FETCH) {
+        node_peer_request_refused(node, message->peer); /* a newer member sends the other types in good faith */
+    }
+}
+
+void node_messages_receive(struct node *node)
+{
+    struct transport_message message;
+    const struct transport_ops *ops = node->transport->ops;
+    for (int i = 0; i < NODE_MESSAGES_A_TURN_MAX; i++) {
+        /* A step may need a persist. Without room for one, messages wait in the transport. */
+        if (node_is_alive(node) && raft_persist_room(node->raft) < NODE_PERSIST_ROOM_TO_READ) return;
+        if (!ops->next(node->transport, &message)) return;
+        /* R5: promises made because of a message count from now. Shared memory may deliver messages that arrived after the
+         * turn began. */
+        node->now_ns = node_clock_ns(node);
+        messages_dispatch(node, &message);
+        ops->consume(node->transport);
+        if (node->failed != 0) return;
+    }
+    node_wake(node, NODE_LOOP); /* more messages are waiting for the next turn */
+}
+
+/* --- sending ------------------------------------------------------------------------------------------------- */
+
+void node_messages_send(struct node *node, const struct raft_effects *effects)
+{
+    for (uint32_t i = 0; i < effects->send_count; i++) {
+        const struct raft_send *s = &effects->sends[i];
+        struct transport_send send = {.type = MESSAGE_RAFT, .raft = &s->message};
+        send.peer = node_peer_of(node, s->message.to);
+        if (send.peer == RAFT_MEMBERS_MAX) continue; /* the peer is in no configuration of ours */
+        if (s->first != 0 && node_member_is_silent(node, send.peer)) continue;
+        if (s->first != 0) node->counters.appends_sent++;
+        if (s->loaded) {
+            node_load_lend(node, s, &send);
+        } else if (s->first != 0) {
+            struct ring_slot slot;
+            raft_index last;
+            int rc = ring_find(node->ring, s->first, &slot);
+            lk_assert(rc == 0); /* the core packed it in this turn, so the ring has it */
+            send.ring_from = slot.pos;
+            send.ring_bytes = ring_pack(node->ring, s->first, s->last, UINT64_MAX, &last);
+            lk_assert(last == s->last);
+        }
+        /* If the peer is not connected or the transport has no room, the message is lost. Raft repeats what matters. */
+        (void)node->transport->ops->send(node->transport, &send);
+    }
+}
+
+static void messages_close(struct node *node)
+{
+    free(node->messages);
+}
+
+static int messages_open(struct node *node)
+{
+    node->messages = malloc(sizeof *node->messages); /* the lists are large and need not be zeroed */
+    return node->messages != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_messages_part = {
+    .open = messages_open, .close = messages_close, .turn = node_messages_receive};

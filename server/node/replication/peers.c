@@ -1,0 +1,890 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* peers.c - the nodes that this node talks to: their numbers, where they are dialled, and which of them a hello is from.
+ * Thread: loop. Owns: the table of peers, and their names and addresses in node->options.members.
+ *   - Members and their addresses come from the log. The configuration file only says which nodes to contact before birth,
+ *     and which may be guests; `status` later warns where the file differs from the log.
+ *   - A peer's number means something in this process alone. A number is given to another peer only between turns, when no
+ *     message and no send of the turn refers to it.
+ *
+ *   FREE -> LISTED   in the file; before birth             -> MEMBER  when a configuration names the peer
+ *   FREE -> GUEST    I4: may lead a node with an old log    -> MEMBER, or FREE when we have one that does not name it
+ *   FREE -> JOINING  dialled by `member add`               -> MEMBER, or FREE when the change ends
+ *   MEMBER -> FREE   neither the committed configuration nor a later one names the peer
+ *   GUEST -> FREE    also when a member leads, when its connections have ended, or when no other number is left for a MEMBER or a JOINING peer;
+ *                    for another GUEST only if no node answers at the address that the old guest named */
+#include "server/node/replication/peers.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/membership/birth.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/fetch.h"
+#include "server/node/replication/hello.h"
+#include "server/node/membership/limits.h"
+#include "server/node/membership/restarts.h"
+
+#define NODE_MEMBERS_LOOK_NS (250 * NODE_MS)
+#define NODE_LOST_NS         (1000 * NODE_MS) /* the leader logs a member as lost after this much silence */
+#define NODE_DIAL_TURN_NS    (1000 * NODE_MS) /* then the member's other address is tried */
+#define NODE_CLAIM_NS        (5000 * NODE_MS) /* a refused claim is shown so long; a member repeats it every second */
+#define NODE_CONFIRM_NS      (3000 * NODE_MS) /* in this time a node without a cluster has dialled all listed nodes again */
+
+/* I4: election timeouts without a leader, after which guests are heard. An ordinary election is over by then. */
+enum { NODE_GUEST_TIMEOUTS = 4 };
+
+/* I4: a peer that was refused although it claims a newer configuration. */
+struct peer_claim {
+    char name[CONFIGURATION_NAME_BYTES_MAX];
+    bool was_removed;
+    uint64_t began_ns, ends_ns;
+};
+
+struct node_peers {
+    struct node_peer table[RAFT_MEMBERS_MAX];            /* by number; this node has an entry, too */
+    struct node_member_options listed[RAFT_MEMBERS_MAX]; /* the members of the configuration file */
+    uint64_t hello_count;
+    uint64_t led_ns; /* when a member last led this node; at first, the start */
+    struct peer_claim claims[RAFT_MEMBERS_MAX];
+    /* A committed configuration from outside the log: the newest that a member has sent while this node had no leader, or
+     * the last one that this node stored before its host went down. Life 0 = none. */
+    struct storage_configuration vouched;
+    raft_member voucher;        /* the member that has sent it; 0 = none */
+    bool update_due, hello_due; /* update the transport's peers, or this node's hello, at the end of this turn */
+    uint64_t look_ns;           /* when to look at the connections again */
+    /* The advice to run `member move`, if the cluster knows another address of this node; "" = the address is right. */
+    char moved[NODE_WHY_BYTES_MAX];
+};
+
+const struct node_peer *node_peer_at(const struct node *node, unsigned number)
+{
+    return &node->peers->table[number];
+}
+
+unsigned node_peer_of(const struct node *node, raft_member id)
+{
+    for (unsigned peer = 0; id != 0 && peer < RAFT_MEMBERS_MAX; peer++)
+        if (node->peers->table[peer].id == id) return peer;
+    return RAFT_MEMBERS_MAX;
+}
+
+void node_peers_update(struct node *node)
+{
+    node->peers->update_due = true;
+}
+
+void node_peers_hello_update(struct node *node)
+{
+    node->peers->hello_due = true;
+}
+
+/* --- guests (I4) ------------------------------------------------------------------------------------------------ */
+
+static void vouched_forget(struct node_peers *peers)
+{
+    peers->voucher = peers->vouched.index = peers->vouched.configuration.life = 0;
+}
+
+void node_peers_led(struct node *node)
+{
+    vouched_forget(node->peers);
+    node->peers->led_ns = node->now_ns;
+}
+
+/* A node that a member leads learns of new members from that leader, and needs no guest. */
+static bool peers_need_guests(const struct node *node)
+{
+    if (node->identity.state != IDENTITY_COMPLETE) return true;
+    if (node_is_alive(node) && raft_is_leader(node->raft)) return false;
+    return node->now_ns >= node->peers->led_ns + NODE_GUEST_TIMEOUTS * node->options.election_timeout_ns;
+}
+
+bool node_peer_may_lead(const struct node *node, unsigned number)
+{
+    return node->peers->table[number].kind == NODE_PEER_GUEST && peers_need_guests(node);
+}
+
+/* Whether the members should be asked about a peer that was refused. */
+static bool claims_are_open(const struct node *node)
+{
+    bool any = false;
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++) any |= node->now_ns < node->peers->claims[i].ends_ns;
+    return any && peers_need_guests(node);
+}
+
+void node_peers_vouch(struct node *node, const struct transport_message *message,
+                      const struct storage_configuration *committed)
+{
+    const struct node_peer *from = &node->peers->table[message->peer];
+    if (from->kind != NODE_PEER_MEMBER || from->id != message->member_id || !node_peer_is_proven(node, message->peer))
+        return;
+    const struct configuration *own = &node_configuration_known(node)->configuration, *sent = &committed->configuration;
+    if (!claims_are_open(node) || sent->life != own->life || sent->cluster_id != own->cluster_id) return;
+    if (!configuration_is_newer(committed, &node->peers->vouched)) return;
+    node->peers->vouched = *committed;
+    node->peers->voucher = from->id;
+}
+
+void node_peers_remember(struct node *node, const struct storage_configuration *committed)
+{
+    if (configuration_is_newer(committed, &node->peers->vouched)) node->peers->vouched = *committed;
+}
+
+void node_peer_names_leader(struct node *node, unsigned number, const char *leader)
+{
+    struct node_peer *peer = &node->peers->table[number];
+    const struct configuration *former = &node->peers->vouched.configuration;
+    if (former->life == 0 || configuration_has_name(former, node->options.members[number].name))
+        snprintf(peer->named_leader, sizeof peer->named_leader, "%s", leader);
+}
+
+/* Whether this node has no cluster, and a node of its file has named this leader. */
+static bool name_is_of_leader(const struct node *node, const char *name)
+{
+    for (unsigned i = 0; node->identity.state != IDENTITY_COMPLETE && i < RAFT_MEMBERS_MAX; i++)
+        if (node->peers->table[i].kind == NODE_PEER_LISTED && strcmp(node->peers->table[i].named_leader, name) == 0)
+            return true;
+    return false;
+}
+
+void node_peer_request_refused(struct node *node, unsigned number)
+{
+    if (!node->peers->table[number].was_refused)
+        node_log(node, NODE_LOG_WARN, "a request was refused because %s is no member",
+                 node->options.members[number].name);
+    node->peers->table[number].was_refused = true;
+}
+
+/* The member of this name in this node's configuration file; NULL = none. */
+static const struct node_member_options *listed_find(const struct node *node, const char *name)
+{
+    for (uint32_t k = 0; k < node->listed_count; k++)
+        if (strcmp(node->peers->listed[k].name, name) == 0) return &node->peers->listed[k];
+    return NULL;
+}
+
+static bool name_is_trusted(const struct node *node, const char *name)
+{
+    for (const char *at = node->options.trusted_peers; *(at += strspn(at, ", ")) != 0; at += strcspn(at, ", "))
+        if (strcspn(at, ", ") == strlen(name) && strncmp(at, name, strlen(name)) == 0) return true;
+    return false;
+}
+
+/* Returns for how long the claim has been repeated. */
+static uint64_t claim_note(struct node *node, const char *name, bool was_removed)
+{
+    struct peer_claim *claims = node->peers->claims, *claim = claims;
+    for (unsigned i = 1; i < RAFT_MEMBERS_MAX && strcmp(claim->name, name) != 0; i++)
+        if (strcmp(claims[i].name, name) == 0 || claims[i].ends_ns < claim->ends_ns) claim = &claims[i];
+    if (strcmp(claim->name, name) != 0 || claim->ends_ns <= node->now_ns) claim->began_ns = node->now_ns;
+    claim->ends_ns = node->now_ns + NODE_CLAIM_NS;
+    claim->was_removed = was_removed;
+    snprintf(claim->name, sizeof claim->name, "%s", name);
+    return node->now_ns - claim->began_ns;
+}
+
+/* Judge the name of a peer whose member id is not in the log. Only the name is proven (P1): anybody with a node's key can
+ * invent an id and a configuration index. A replaced member keeps its name and has a new id.
+ * Source: Raft thesis 4.1 (a server accepts a leader that is not in its configuration). */
+static int guest_name_check(struct node *node, const char *name, char *reason)
+{
+    const struct storage_configuration *known = node_configuration_known(node);
+    const struct storage_configuration *own = node_configuration_settled(node), *vouched = &node->peers->vouched;
+    const struct configuration *settled = &(configuration_is_newer(vouched, own) ? vouched : own)->configuration;
+    if (name_is_trusted(node, name) || configuration_has_name(settled, name) || name_is_of_leader(node, name)) return 0;
+    if (known != NULL && configuration_has_name(&known->configuration, name)) return 0;
+    bool was_removed = configuration_has_removed(settled, name);
+    if (!was_removed && listed_find(node, name) != NULL) return 0;
+    /* A denial ends a `member add`, so the listed nodes first get the time to name their leader. */
+    bool is_early = claim_note(node, name, was_removed) < NODE_CONFIRM_NS && node->identity.state != IDENTITY_COMPLETE;
+    int code = is_early ? LOCKSTEP_EUNAVAILABLE : LOCKSTEP_EDENIED;
+    if (was_removed)
+        return node_hello_refuse(node, reason, code,
+                                 "%s was removed, by the other node's log; if it is a member again, restart the other "
+                                 "node with --raft.trusted_peers %s",
+                                 name, name);
+    return node_hello_refuse(node, reason, code,
+                             "%s is neither in the other node's log nor in its file; if it is a member, add [node.%s] "
+                             "to that file and restart the other node",
+                             name, name);
+}
+
+static void warn_of_claims(const struct node *node, struct node_status *ret)
+{
+    char names[2][NODE_WARNING_BYTES / 4] = {"", ""};
+    if (!claims_are_open(node)) return;
+    unsigned leader = node_peer_of(node, node->leader);
+    if (leader != RAFT_MEMBERS_MAX && node_peer_may_lead(node, leader)) return;
+    for (const struct peer_claim *c = node->peers->claims; c < node->peers->claims + RAFT_MEMBERS_MAX; c++)
+        if (node->now_ns < c->ends_ns)
+            text_append(names[c->was_removed], sizeof names[0], "%s%s", names[c->was_removed][0] != 0 ? "," : "",
+                        c->name);
+    if (names[0][0] != 0)
+        node_warn(ret, PROBLEM_PEER_UNKNOWN,
+                  "this node refuses %s, which its log and file lack; add each one that is a member to the file, and "
+                  "restart the node",
+                  names[0]);
+    if (names[1][0] != 0)
+        node_warn(ret, PROBLEM_PEER_UNKNOWN,
+                  "this node refuses %s, which its log shows as removed; restart the node with --raft.trusted_peers "
+                  "and each one that is a member again",
+                  names[1]);
+}
+
+/* --- numbers --------------------------------------------------------------------------------------------------- */
+
+static bool peer_is_free(const struct node *node, unsigned peer)
+{
+    return peer != node->options.self && node->peers->table[peer].kind == NODE_PEER_FREE;
+}
+
+static void peers_assign(struct node *node, unsigned number, enum node_peer_kind kind, raft_member id, const char *name,
+                         const char *client, const char *address)
+{
+    struct node_member_options *options = &node->options.members[number];
+    struct node_peer *s = &node->peers->table[number];
+    if (s->kind != kind || s->id != id) node->changed = true;
+    if (s->id != id) s->boot_seen = s->acked = s->hello_number = s->far_term = 0;
+    s->kind = (uint8_t)kind;
+    s->id = id;
+    snprintf(options->name, sizeof options->name, "%s", name);
+    snprintf(options->client, sizeof options->client, "%s", client);
+    snprintf(options->peer, sizeof options->peer, "%s", address);
+}
+
+static void peers_free(struct node *node, unsigned peer)
+{
+    if (node->peers->voucher != 0 && node->peers->voucher == node->peers->table[peer].id) vouched_forget(node->peers);
+    peers_assign(node, peer, NODE_PEER_FREE, 0, "", "", "");
+    node->peers->table[peer] = (struct node_peer){.kind = NODE_PEER_FREE};
+    node_peers_update(node); /* the transport is told at the end of the turn */
+}
+
+/* Whether a node answers at the address that this guest named. At an invented address, none does. */
+static bool guest_answers(const struct node *node, unsigned number)
+{
+    struct transport_peer_status peer;
+    node->transport->ops->peer_status(node->transport, number, &peer);
+    return peer.connected_out;
+}
+
+/* Free the number of a guest and end its connections. For a member or a joining node any guest may lose its number; for
+ * another guest, only a guest that does not answer. Returns the number, or RAFT_MEMBERS_MAX: no guest may lose its number. */
+static unsigned guest_evict(struct node *node, bool for_guest)
+{
+    unsigned peer = 0;
+    while (peer < RAFT_MEMBERS_MAX &&
+           (node->peers->table[peer].kind != NODE_PEER_GUEST || (for_guest && guest_answers(node, peer))))
+        peer++;
+    if (peer == RAFT_MEMBERS_MAX) return peer;
+    peers_free(node, peer);
+    int rc = node->transport->ops->peer_set(node->transport, peer, "", "");
+    lk_assert(rc == 0); /* an empty address only closes connections, which cannot fail */
+    return peer;
+}
+
+unsigned node_peer_take(struct node *node, enum node_peer_kind kind, const char *name, const char *client,
+                        const char *address)
+{
+    unsigned number = 0;
+    while (number < RAFT_MEMBERS_MAX && !peer_is_free(node, number)) number++;
+    if (number == RAFT_MEMBERS_MAX) number = guest_evict(node, kind == NODE_PEER_GUEST);
+    if (number == RAFT_MEMBERS_MAX) return number;
+    peers_assign(node, number, kind, 0, name, client, address);
+    if (node->transport != NULL && node->transport->ops->peer_set(node->transport, number, name, address) != 0) {
+        peers_free(node, number);
+        return RAFT_MEMBERS_MAX;
+    }
+    return number;
+}
+
+void node_peer_release(struct node *node, unsigned peer)
+{
+    if (peer < RAFT_MEMBERS_MAX && node->peers->table[peer].kind == NODE_PEER_JOINING) peers_free(node, peer);
+}
+
+/* The number for a configured member: the number with the member's id, else a number that waits for a node of this name,
+ * else a free one. RAFT_MEMBERS_MAX: no number is left. */
+static unsigned peers_number_for(const struct node *node, const struct configuration_member *member)
+{
+    const struct node_member_options *options = node->options.members;
+    unsigned self = node->options.self;
+    if (member->id == node->identity.member_id) return self;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (peer != self && node->peers->table[peer].id == member->id) return peer;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        enum node_peer_kind kind = node->peers->table[peer].kind;
+        if (peer == self || kind == NODE_PEER_FREE || kind == NODE_PEER_MEMBER || node->peers->table[peer].id != 0)
+            continue;
+        if (strcmp(options[peer].name, member->name) == 0) return peer;
+    }
+    unsigned peer = 0;
+    while (peer < RAFT_MEMBERS_MAX && !peer_is_free(node, peer)) peer++;
+    return peer;
+}
+
+static bool peer_stays(const struct node *node, unsigned peer, const struct storage_configuration *known)
+{
+    const struct node_peer *s = &node->peers->table[peer];
+    switch (s->kind) {
+    case NODE_PEER_MEMBER: return node_configurations_name(node, s->id);
+    case NODE_PEER_GUEST: /* a guest that became a member keeps its connection and what its hello said */
+        return s->guest_index > known->index || configuration_find(&known->configuration, s->id) != NULL;
+    case NODE_PEER_JOINING: return true; /* the end of its change frees the number */
+    case NODE_PEER_LISTED: return configuration_has_name(&known->configuration, node->options.members[peer].name);
+    case NODE_PEER_FREE: break;
+    }
+    return true;
+}
+
+void node_peers_fill(struct node *node)
+{
+    const struct storage_configuration *known = node_configuration_known(node);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (peer != node->options.self && !peer_stays(node, peer, known)) peers_free(node, peer);
+    for (uint32_t i = 0; i < known->configuration.member_count; i++) {
+        const struct configuration_member *member = &known->configuration.members[i];
+        unsigned peer = peers_number_for(node, member);
+        if (peer == RAFT_MEMBERS_MAX) peer = guest_evict(node, false);
+        /* only while this node is no member itself: the members then need one number more than there are */
+        if (peer == RAFT_MEMBERS_MAX) continue;
+        peers_assign(node, peer, NODE_PEER_MEMBER, member->id, member->name, member->client, member->peer);
+    }
+    /* Free the numbers that still wait for a listed node: its member has another number. */
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (peer != node->options.self && node->peers->table[peer].kind == NODE_PEER_LISTED) peers_free(node, peer);
+}
+
+/* The peer address that this node's configuration file gives for this peer; "" = none. */
+static const char *listed_peer(const struct node *node, unsigned peer)
+{
+    const struct node_member_options *listed = listed_find(node, node->options.members[peer].name);
+    return listed != NULL ? listed->peer : "";
+}
+
+/* Choose which address of a member to dial. If the member does not answer at the address in the configuration and this
+ * node's file has a different one, both are tried in turns until the member itself says which is right. Without this,
+ * a cluster that moved as a whole, with all its files changed, could never elect a leader to commit the new addresses. */
+static void dial_in_turns(struct node *node, unsigned number, const struct transport_peer_status *peer)
+{
+    struct node_peer *s = &node->peers->table[number];
+    const char *listed = listed_peer(node, number);
+    bool differs = listed[0] != 0 && strcmp(listed, node->options.members[number].peer) != 0, next = false;
+    if (peer->connected_out) s->dial_ns = node->now_ns;
+    if (differs && peer->connected_out) return;
+    if (differs && s->said_peer[0] != 0)
+        next = strcmp(s->said_peer, listed) == 0;
+    else if (differs)
+        next = node->now_ns - s->dial_ns < NODE_DIAL_TURN_NS ? s->dials_listed : !s->dials_listed;
+    if (next == s->dials_listed) return;
+    s->dials_listed = next;
+    s->dial_ns = node->now_ns;
+    node_peers_update(node);
+}
+
+/* A replaced node and its replacement may share an address. Whether the member `rival` is more likely to run there than
+ * the peer with this number. */
+static bool peer_yields_address(const struct node *node, unsigned number, const struct configuration_member *rival)
+{
+    const struct node_peer *table = node->peers->table;
+    unsigned other = node_peer_of(node, rival->id);
+    /* The member that said hello last runs there, also if the old directory came back before the change was over. */
+    uint64_t rival_hello = other < RAFT_MEMBERS_MAX ? table[other].hello_number : 0;
+    if (rival_hello != table[number].hello_number) return rival_hello > table[number].hello_number;
+    /* Neither has said hello. A node that knows only the joint configuration must be able to answer the replacement.
+     * So prefer the member that stays, and then the newer member. */
+    const struct configuration_member *own =
+        configuration_find(&node_configuration_known(node)->configuration, table[number].id);
+    if (own == NULL) return true;
+    bool leaves = own->role == CONFIGURATION_LEAVING, rival_leaves = rival->role == CONFIGURATION_LEAVING;
+    return leaves != rival_leaves ? leaves : rival > own;
+}
+
+/* The address at which to dial this peer; "" = do not dial, because another node is expected at that address. */
+static const char *address_to_dial(const struct node *node, unsigned number)
+{
+    const struct storage_configuration *known = node_configuration_known(node);
+    const struct node_peer *table = node->peers->table;
+    const char *address = node->options.members[number].peer;
+    if (table[number].kind != NODE_PEER_MEMBER || known == NULL) return address;
+    if (table[number].dials_listed) address = listed_peer(node, number);
+    for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++) {
+        bool comes_first = other == node->options.self || table[other].kind == NODE_PEER_JOINING;
+        if (comes_first && strcmp(node->options.members[other].peer, address) == 0) return "";
+    }
+    for (uint32_t i = 0; i < known->configuration.member_count; i++) {
+        const struct configuration_member *rival = &known->configuration.members[i];
+        if (rival->id == table[number].id || strcmp(rival->peer, address) != 0) continue;
+        if (peer_yields_address(node, number, rival)) return "";
+    }
+    return address;
+}
+
+/* I1: note what each member acknowledged. node_peer_known() needs this also after this node's leadership ended. */
+static void acks_note(struct node *node)
+{
+    if (!node_is_alive(node) || !raft_is_leader(node->raft)) return;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        struct node_peer *s = &node->peers->table[peer];
+        raft_index index = s->id != 0 ? raft_acked_index(node->raft, s->id) : 0;
+        if (index <= s->acked) continue;
+        s->acked = index;
+        s->acked_term = raft_term_at(node->raft, index);
+    }
+}
+
+/* R12: count a refused term. The log reports it once per peer, and again only after this node has reached the refused
+ * term: a flood of forged messages gives one line. */
+void node_peer_term_refused(struct node *node, const struct transport_message *message)
+{
+    struct node_peer *peer = &node->peers->table[message->peer];
+    raft_term term = message->raft.term, ours = raft_current_term(node->raft);
+    node->counters.terms_refused++;
+    if (peer->far_term <= ours)
+        node_log(
+            node, NODE_LOG_WARN,
+            "a message was refused because its term is too far ahead: from=%s term=%llu our_term=%llu; it is forged or "
+            "damaged, unless one of the two nodes was away for very long",
+            node->options.members[message->peer].name, (unsigned long long)term, (unsigned long long)ours);
+    if (peer->far_term < term) peer->far_term = term;
+}
+
+/* The leader logs when a member is lost, and when it is back. */
+static void presence_look(struct node *node)
+{
+    struct raft_status status;
+    if (!node_is_alive(node)) return;
+    raft_status_read(node->raft, &status);
+    for (unsigned at = 0; at < RAFT_MEMBERS_MAX && status.role != RAFT_LEADER; at++) {
+        node->peers->table[at].silent_since_ns = 0;
+        node->peers->table[at].lost = false;
+    }
+    for (uint32_t i = 0; i < status.peer_count; i++) {
+        unsigned at = node_peer_of(node, status.peers[i].id);
+        if (at == RAFT_MEMBERS_MAX || at == node->options.self) continue;
+        struct node_peer *member = &node->peers->table[at];
+        const char *name = node->options.members[at].name;
+        if (status.peers[i].recently_active) {
+            if (member->lost)
+                node_log(node, NODE_LOG_INFO, "member %s is back: after_ms=%llu", name,
+                         (unsigned long long)((node->now_ns - member->silent_since_ns) / NODE_MS));
+            member->silent_since_ns = 0;
+            member->lost = false;
+        } else if (member->silent_since_ns == 0) {
+            member->silent_since_ns = node->now_ns;
+        } else if (!member->lost && node->now_ns - member->silent_since_ns >= NODE_LOST_NS) {
+            struct transport_peer_status peer;
+            node->transport->ops->peer_status(node->transport, at, &peer);
+            node_log(node, NODE_LOG_WARN, "member %s is lost: %s", name,
+                     peer.reason[0] != 0 ? peer.reason : "it is connected, but does not answer");
+            member->lost = true;
+        }
+    }
+}
+
+/* If a member's own addresses differ from the configuration's, write the command that corrects them. False: they
+ * agree, or the member's addresses are not known. */
+static bool advise_move(const struct node *node, unsigned peer, char *ret, size_t ret_room)
+{
+    const struct node_peer *s = &node->peers->table[peer];
+    const struct storage_configuration *known = node_configuration_known(node);
+    const struct configuration_member *m = known != NULL ? configuration_find(&known->configuration, s->id) : NULL;
+    if (m == NULL || s->said_peer[0] == 0) return false;
+    bool same_peer = strcmp(m->peer, s->said_peer) == 0;
+    if (same_peer && strcmp(m->client, s->said_client) == 0) return false;
+    snprintf(ret, ret_room, "%s is at %s, the cluster knows %s: lockstep member move %s --client %s --peer %s", m->name,
+             same_peer ? s->said_client : s->said_peer, same_peer ? m->client : m->peer, m->name, s->said_client,
+             s->said_peer);
+    return true;
+}
+
+/* Log a warning when a member runs at another address than the configuration says. The member itself and the leader
+ * both log it. */
+static void moves_look(struct node *node)
+{
+    char text[sizeof node->peers->moved];
+    bool leads = node_is_alive(node) && raft_is_leader(node->raft);
+    node->peers->moved[0] = 0;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        struct node_peer *s = &node->peers->table[peer];
+        bool is_self = peer == node->options.self;
+        bool advised = (is_self || leads) && advise_move(node, peer, text, sizeof text);
+        if (advised && !s->move_advised) node_log(node, NODE_LOG_WARN, "%s", text);
+        if (advised && is_self) memcpy(node->peers->moved, text, sizeof text);
+        s->move_advised = advised;
+    }
+}
+
+/* The regular look at the connections of all peers. */
+static void peers_look(struct node *node)
+{
+    struct node_peers *m = node->peers;
+    node_limits_look(node);
+    node_restarts_look(node);
+    presence_look(node);
+    moves_look(node);
+    for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
+        struct transport_peer_status peer;
+        if (number == node->options.self || m->table[number].kind == NODE_PEER_FREE) continue;
+        node->transport->ops->peer_status(node->transport, number, &peer);
+        if (m->table[number].kind == NODE_PEER_MEMBER) dial_in_turns(node, number, &peer);
+        if (m->table[number].kind == NODE_PEER_MEMBER && claims_are_open(node)) node_birth_ask(node, number);
+        bool is_needed = peers_need_guests(node) && (peer.connected_in || peer.connected_out);
+        if (m->table[number].kind == NODE_PEER_GUEST && !is_needed) peers_free(node, number);
+        if (m->table[number].kind == NODE_PEER_MEMBER && peer.refused == LOCKSTEP_EGONE) node_removal_note(node);
+        bool refused = peer.refused == LOCKSTEP_ENOTFOUND || peer.refused == LOCKSTEP_EEXIST;
+        if (refused && node->identity.state != IDENTITY_COMPLETE)
+            node_birth_refused(node, peer.refused == LOCKSTEP_EEXIST);
+    }
+}
+
+void node_peers_turn(struct node *node)
+{
+    struct node_peers *m = node->peers;
+    const struct storage_configuration *known = node_configuration_known(node);
+    acks_note(node);
+    if (node_is_alive(node) && raft_is_leader(node->raft)) node_peers_led(node);
+    if (m->update_due) {
+        if (node->identity.state == IDENTITY_COMPLETE && known != NULL) node_peers_fill(node);
+        m->update_due = false;
+        for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
+            if (number == node->options.self) continue;
+            int rc = node->transport->ops->peer_set(node->transport, number, node->options.members[number].name,
+                                                    address_to_dial(node, number));
+            if (rc != 0) /* addresses are checked before they enter the log */
+                node_log(node, NODE_LOG_WARN, "member %s cannot be connected to: address=%s: %s",
+                         node->options.members[number].name, node->options.members[number].peer,
+                         lockstep_error_text(rc));
+        }
+    }
+    if (m->hello_due) {
+        struct transport_hello hello;
+        m->hello_due = false;
+        node_transport_hello(node, &hello);
+        node->transport->ops->hello_set(node->transport, &hello);
+    }
+    if (node->now_ns < m->look_ns) return;
+    m->look_ns = node->now_ns + NODE_MEMBERS_LOOK_NS;
+    peers_look(node);
+}
+
+/* --- hello --------------------------------------------------------------------------------------------------- */
+
+/* Note that this member runs at its address, even if another member was dialled there. */
+static void said_hello(struct node *node, unsigned peer)
+{
+    struct node_peers *m = node->peers;
+    uint64_t before = m->table[peer].hello_number;
+    m->table[peer].hello_number = ++m->hello_count;
+    for (unsigned other = 0; other < RAFT_MEMBERS_MAX; other++)
+        if (other != peer && m->table[other].kind == NODE_PEER_MEMBER && m->table[other].hello_number >= before &&
+            strcmp(node->options.members[other].peer, node->options.members[peer].peer) == 0)
+            m->update_due = true; /* two members share the address: choose again which to dial */
+}
+
+static unsigned peer_named(const struct node *node, enum node_peer_kind kind, const char *name)
+{
+    unsigned peer = 0;
+    while (peer < RAFT_MEMBERS_MAX && (peer == node->options.self || node->peers->table[peer].kind != kind ||
+                                       strcmp(node->options.members[peer].name, name) != 0))
+        peer++;
+    return peer;
+}
+
+/* The number of the node that said hello on an accepted connection. Before birth no ids are known, so the name counts. */
+static unsigned peer_of_hello(const struct node *node, const struct transport_hello *hello)
+{
+    unsigned peer = node_peer_of(node, hello->member_id);
+    if (peer != RAFT_MEMBERS_MAX || node->identity.state == IDENTITY_COMPLETE) return peer;
+    return peer_named(node, NODE_PEER_LISTED, hello->name);
+}
+
+/* Refuse a node that has no cluster yet and whose id was never admitted. The reason tells its operator what to do. */
+static int refuse_fresh(struct node *node, const struct transport_hello *hello, char *reason)
+{
+    const char *name = hello->name;
+    if (peer_named(node, NODE_PEER_JOINING, name) != RAFT_MEMBERS_MAX)
+        return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE,
+                                 "%s is being asked at the address that was given for it", name);
+    if (peer_named(node, NODE_PEER_MEMBER, name) != RAFT_MEMBERS_MAX)
+        return node_hello_refuse(node, reason, LOCKSTEP_EEXIST,
+                                 "%s is a member of cluster \"%s\" with another directory", name, hello->cluster);
+    return node_hello_refuse(
+        node, reason, LOCKSTEP_ENOTFOUND,
+        "%s is no member of cluster \"%s\"; admit it: lockstep member add %s --client HOST:PORT --peer "
+        "HOST:PORT",
+        name, hello->cluster, name);
+}
+
+/* Handle a hello from an unknown node. The node gets a number if it belongs to a cluster while this node waits to be
+ * admitted, or if its configuration is newer than all that this node has: otherwise this node could never catch up.
+ * In both cases I4 must allow the name. */
+static int welcome_guest(struct node *node, unsigned *peer, const struct transport_hello *hello, char *reason)
+{
+    bool complete = node->identity.state == IDENTITY_COMPLETE;
+    if (complete && hello->cluster_id == 0) return refuse_fresh(node, hello, reason);
+    if (hello->cluster_id == 0)
+        return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
+                                 "%s is not in the other node's configuration file; give all nodes the same file",
+                                 hello->name);
+    if (complete && hello->configuration_index <= node_configuration_known(node)->index) {
+        if (node_configurations_name(node, hello->member_id))
+            return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is being admitted", hello->name);
+        if (hello->configuration_index < node_configuration_committed(node)->index)
+            return node_hello_refuse(
+                node, reason, LOCKSTEP_EGONE,
+                "%s (member %016llx) was removed from cluster \"%s\"; its directory is of no more use", hello->name,
+                (unsigned long long)hello->member_id, hello->cluster);
+        return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is not known to the other node yet",
+                                 hello->name);
+    }
+    int rc = guest_name_check(node, hello->name, reason);
+    if (rc != 0) return rc;
+    if (!peers_need_guests(node))
+        return node_hello_refuse(node, reason, LOCKSTEP_EUNAVAILABLE, "%s is not known to the other node yet",
+                                 hello->name);
+    *peer = node_peer_take(node, NODE_PEER_GUEST, hello->name, "", hello->address);
+    if (*peer == RAFT_MEMBERS_MAX)
+        return node_hello_refuse(node, reason, LOCKSTEP_EFULL,
+                                 "there is no room for %s: the other node knows %d others", hello->name,
+                                 RAFT_MEMBERS_MAX - 1);
+    node->peers->table[*peer].id = hello->member_id;
+    node->peers->table[*peer].guest_index = hello->configuration_index;
+    node->peers->table[*peer].said_cluster_id = hello->cluster_id;
+    node_log(node, NODE_LOG_INFO, "%s may lead this node, whose log does not know it yet: member=%016llx", hello->name,
+             (unsigned long long)hello->member_id);
+    return 0;
+}
+
+bool node_peer_is_proven(const struct node *node, unsigned peer)
+{
+    return node->identity.state == IDENTITY_COMPLETE &&
+           node->peers->table[peer].said_cluster_id == node_cluster_id(node);
+}
+
+/* Check a member's start number against the newest known one. Only a hello from the member's own address changes the
+ * known number; otherwise any node could use the member's name to make the others refuse the member. A member that
+ * runs in an older copy of its directory finds that out itself, from the answers to its hello (node_self_known). */
+static int start_check(struct node *node, unsigned number, const struct transport_hello *hello, bool dialled,
+                       char *reason)
+{
+    uint64_t seen = node->peers->table[number].boot_seen;
+    struct transport_peer_status peer;
+    if (hello->boot == 0 || hello->boot == seen) return 0; /* 0: the node has no log yet and promises nothing */
+    if (boot_counter(hello->boot) <= boot_counter(seen))
+        return node_hello_refuse(
+            node, reason, LOCKSTEP_EFOREIGN,
+            "%s runs in an older copy of its directory: it says start %llu, and another start %llu was met",
+            hello->name, (unsigned long long)boot_counter(hello->boot), (unsigned long long)boot_counter(seen));
+    if (dialled) {
+        node->peers->table[number].boot_seen = hello->boot;
+        return 0;
+    }
+    node->transport->ops->peer_status(node->transport, number, &peer);
+    if (!peer.connected_out || seen == 0) return 0;
+    return node_hello_refuse(
+        node, reason, LOCKSTEP_EUNAVAILABLE,
+        "%s is connected with its start %llu, and says hello with start %llu: the former has just ended, or one "
+        "of the two runs in a copy of the directory",
+        hello->name, (unsigned long long)boot_counter(seen), (unsigned long long)boot_counter(hello->boot));
+}
+
+int node_hello_check(void *context, unsigned *peer, const struct transport_hello *hello,
+                     char reason[TRANSPORT_REASON_BYTES_MAX])
+{
+    struct node *node = context;
+    const struct node_options *o = &node->options;
+    bool dialled = *peer != RAFT_MEMBERS_MAX; /* we dialled the address that the configuration or the operator gave */
+    node_birth_hello(node, hello, listed_find(node, hello->name) != NULL || name_is_trusted(node, hello->name));
+    int rc = node_hello_compare(node, hello, reason);
+    if (rc != 0) return rc;
+    if (!dialled) *peer = peer_of_hello(node, hello);
+    if (*peer == RAFT_MEMBERS_MAX || *peer == o->self) {
+        if (strcmp(hello->name, o->members[o->self].name) == 0 && hello->cluster_id == 0 &&
+            node->identity.state != IDENTITY_COMPLETE)
+            return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
+                                     "two nodes call themselves %s; start each with its own --node", hello->name);
+        *peer = RAFT_MEMBERS_MAX;
+        return welcome_guest(node, peer, hello, reason);
+    }
+    struct node_peer *s = &node->peers->table[*peer];
+    /* P1: a certificate proves the name, so the member id must belong to that name. */
+    if (!dialled && strcmp(hello->name, o->members[*peer].name) != 0)
+        return node_hello_refuse(node, reason, LOCKSTEP_EFOREIGN,
+                                 "%s has the member id of a node with another name; give each node its own directory",
+                                 hello->name);
+    /* I4: the file may still list a name whose removal this node has stored before its host went down. */
+    if (!dialled && s->kind == NODE_PEER_LISTED && (rc = guest_name_check(node, hello->name, reason)) != 0) return rc;
+    if (!dialled && hello->cluster_id == 0 && node_peer_is_proven(node, *peer))
+        return node_hello_refuse(
+            node, reason, LOCKSTEP_EFOREIGN,
+            "%s has lost its record of the cluster: its directory is an old copy, or another node has its id",
+            hello->name);
+    if (dialled && s->kind == NODE_PEER_JOINING) node->peers->table[*peer].id = hello->member_id;
+    raft_member known = node->peers->table[*peer].id;
+    unsigned there = node_peer_of(node, hello->member_id);
+    if (dialled) {
+        s->hello_cluster_id = hello->cluster_id;
+        s->ring_bytes = hello->ring_bytes;
+        if (there != RAFT_MEMBERS_MAX && strcmp(o->members[there].name, hello->name) == 0) said_hello(node, there);
+    }
+    bool is_judged = known != 0 && hello->cluster_id != 0 && node->identity.state == IDENTITY_COMPLETE;
+    if (is_judged && hello->member_id != known)
+        return node_hello_refuse(
+            node, reason, LOCKSTEP_EFOREIGN,
+            "%s has the directory of member %016llx, the cluster knows it as %016llx; start it with its "
+            "own directory, or with an empty one and run member replace",
+            hello->name, (unsigned long long)hello->member_id, (unsigned long long)known);
+    if (is_judged) rc = start_check(node, *peer, hello, dialled, reason);
+    if (rc == 0 && is_judged) {
+        memcpy(s->said_client, hello->client, sizeof s->said_client);
+        memcpy(s->said_peer, hello->address, sizeof s->said_peer);
+    }
+    if (rc != 0 || dialled) return rc;
+    /* A refused hello changes nothing above: an earlier connection may still be the real member's. */
+    s->said_cluster_id = hello->cluster_id;
+    if (there != RAFT_MEMBERS_MAX) said_hello(node, there);
+    return 0;
+}
+
+void node_peer_known(void *context, const struct transport_hello *hello, struct transport_known *ret)
+{
+    struct node *node = context;
+    unsigned peer = node_peer_of(node, hello->member_id), leader = node_peer_of(node, node->leader);
+    /* I4: the file of a node without a cluster may lack the leader that will admit the node. I1: a stranger is told nothing. */
+    if (node->options.names_are_proven && hello->cluster_id == 0 &&
+        strcmp(hello->cluster, node->options.cluster) == 0 && leader != RAFT_MEMBERS_MAX &&
+        node->peers->table[leader].kind == NODE_PEER_MEMBER)
+        snprintf(ret->leader, sizeof ret->leader, "%s", node->options.members[leader].name);
+    if (peer == RAFT_MEMBERS_MAX || node->identity.state != IDENTITY_COMPLETE ||
+        hello->cluster_id != node_cluster_id(node) || strcmp(hello->name, node->options.members[peer].name) != 0)
+        return;
+    *ret = (struct transport_known){.boot = node->peers->table[peer].boot_seen,
+                                    .index = node->peers->table[peer].acked,
+                                    .term = node->peers->table[peer].acked_term,
+                                    .from = node->identity.member_id};
+}
+
+/* --- status -------------------------------------------------------------------------------------------------- */
+
+/* Warn where the configuration file, or a member itself, contradicts the log. The log counts. */
+static void warn_of_differences(const struct node *node, struct node_status *ret)
+{
+    const struct configuration *known = &node_configuration_known(node)->configuration;
+    for (uint32_t i = 0; i < known->member_count; i++) {
+        const struct configuration_member *m = &known->members[i];
+        unsigned peer = node_peer_of(node, m->id);
+        char move[NODE_WHY_BYTES_MAX];
+        uint32_t k = 0;
+        if (peer != RAFT_MEMBERS_MAX && advise_move(node, peer, move, sizeof move)) {
+            node_warn_about(ret, peer == node->options.self ? NODE_WARNING_OWN : peer, PROBLEM_ADDRESS_DIFFERS, move);
+            continue;
+        }
+        while (k < node->listed_count && strcmp(node->peers->listed[k].name, m->name) != 0) k++;
+        if (k == node->listed_count)
+            node_warn(ret, PROBLEM_FILE_DIFFERS, "member %.63s is not in the configuration file", m->name);
+        else if (strcmp(node->peers->listed[k].peer, m->peer) != 0)
+            node_warn(ret, PROBLEM_FILE_DIFFERS,
+                      "the file says that %.63s has peer address %.80s, the cluster says %.80s", m->name,
+                      node->peers->listed[k].peer, m->peer);
+        else if (strcmp(node->peers->listed[k].client, m->client) != 0)
+            node_warn(ret, PROBLEM_FILE_DIFFERS,
+                      "the file says that %.63s has client address %.80s, the cluster says %.80s", m->name,
+                      node->peers->listed[k].client, m->client);
+    }
+    for (uint32_t k = 0; k < node->listed_count; k++) {
+        uint32_t i = 0;
+        while (i < known->member_count && strcmp(known->members[i].name, node->peers->listed[k].name) != 0) i++;
+        if (i == known->member_count)
+            node_warn(ret, PROBLEM_FILE_DIFFERS, "%.63s is in the configuration file, but no member of the cluster",
+                      node->peers->listed[k].name);
+    }
+}
+
+/* Add what only the leader knows about a peer. */
+static void peer_progress_status(const struct node *node, struct node_status *ret, unsigned number, uint32_t at)
+{
+    const struct fetch_progress *given = node_fetch_progress(node, number);
+    ret->members[number].match = ret->raft.peers[at].match;
+    if (ret->raft.peers[at].state != RAFT_PROGRESS_SNAPSHOT || ret->members[number].note[0] != 0) return;
+    snprintf(
+        ret->members[number].note, sizeof ret->members[number].note,
+        "is behind the log, which begins at block %llu: it is brought the snapshot of block %llu, %llu of %llu bytes",
+        (unsigned long long)ret->raft.base_index + 1, (unsigned long long)given->index,
+        (unsigned long long)given->offset, (unsigned long long)given->bytes);
+}
+
+static void peers_status(const struct node *node, struct node_status *ret)
+{
+    const struct node_options *o = &node->options;
+    const struct storage_configuration *newest = node_configuration(node);
+    for (unsigned number = 0; number < RAFT_MEMBERS_MAX; number++) {
+        struct transport_peer_status peer;
+        if (o->members[number].name[0] == 0) continue;
+        ret->members[number].id = node->peers->table[number].id;
+        ret->members[number].joining = node->peers->table[number].kind == NODE_PEER_JOINING;
+        const struct configuration_member *member =
+            newest != NULL ? configuration_find(&newest->configuration, ret->members[number].id) : NULL;
+        if (member != NULL) {
+            ret->members[number].role = member->role;
+            ret->members[number].priority = member->priority;
+            ret->members[number].voter = member->role != CONFIGURATION_LEARNER;
+        }
+        if (number == o->self) {
+            ret->members[number].connected = true;
+            ret->members[number].match = ret->raft.durable_index;
+            continue;
+        }
+        node->transport->ops->peer_status(node->transport, number, &peer);
+        ret->members[number].connected = peer.connected_in && peer.connected_out;
+        ret->members[number].shared_memory = peer.shared_memory;
+        ret->members[number].lag_bytes = peer.lag_bytes;
+        ret->members[number].lapped = peer.lapped;
+        ret->members[number].bells = peer.bells;
+        ret->members[number].bells_spared = peer.bells_spared;
+        if (node->peers->table[number].far_term > ret->raft.term) /* R12 */
+            snprintf(ret->members[number].note, sizeof ret->members[number].note,
+                     "a message in its name was refused: its term %llu is too far above this node's",
+                     (unsigned long long)node->peers->table[number].far_term);
+        else
+            snprintf(ret->members[number].note, sizeof ret->members[number].note, "%s", peer.reason);
+        for (uint32_t i = 0; i < ret->raft.peer_count; i++)
+            if (ret->raft.peers[i].id == node->peers->table[number].id) peer_progress_status(node, ret, number, i);
+    }
+    if (node->transport->ops->observers != NULL) node->transport->ops->observers(node->transport, &ret->observers);
+    warn_of_claims(node, ret);
+    if (newest != NULL) warn_of_differences(node, ret);
+}
+
+const char *node_peers_move_advice(const struct node *node)
+{
+    return node->peers->moved[0] != 0 ? node->peers->moved : NULL;
+}
+
+static uint64_t peers_deadline_ns(const struct node *node)
+{
+    return node->peers->look_ns;
+}
+
+/* Give a number to each member in the configuration file. */
+static int peers_open(struct node *node)
+{
+    const struct node_options *o = &node->options;
+    struct node_peer *own = &node->peers->table[o->self];
+    node->listed_count = o->member_count;
+    node->peers->led_ns = node_clock_ns(node);
+    memcpy(node->peers->listed, o->members, sizeof node->peers->listed);
+    memcpy(own->said_client, o->members[o->self].client, sizeof own->said_client);
+    memcpy(own->said_peer, o->members[o->self].peer, sizeof own->said_peer);
+    for (unsigned peer = 0; peer < o->member_count; peer++) node->peers->table[peer].kind = NODE_PEER_LISTED;
+    node->options.member_count = RAFT_MEMBERS_MAX;
+    node_peers_update(node);
+    return 0;
+}
+
+const struct node_part node_peers_part = {.state = NODE_STATE(peers),
+                                          .open = peers_open,
+                                          .turn = node_peers_turn,
+                                          .deadline_ns = peers_deadline_ns,
+                                          .status = peers_status};

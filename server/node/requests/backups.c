@@ -1,0 +1,378 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* backups.c - see backups.h. docs/backups.md words the rules.
+ * Thread: loop, except the functions that read. Owns: the waiting requests, and the buffer of the one that is read.
+ *
+ *   NEWEST   the leader's read index ──> committed here ──> answer
+ *   others   queue ──> ring [loop], or disk [control] ──> answer
+ *
+ * A request says where to begin, so the node keeps no state for a backup. An answer has about a megabyte, and the control
+ * thread reads one at a time, in turns with its work for peers. */
+#include "server/node/requests/backups.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "server/node/apply/divergence.h"
+#include "server/node/health/measures.h"
+#include "server/node/requests/reads.h"
+#include "server/node/apply/snapshots.h"
+
+enum {
+    BACKUP_JOBS_MAX = 32,
+    BACKUP_BUFFER_BYTES = BACKUP_ANSWER_BYTES + SNAPSHOT_PIECE_BYTES_MAX,
+    KEEP_INTERVALS = 3,      /* BK6, in units of snapshot_after_bytes */
+    KEEP_PARTS_OF_MAP = 32,  /* BK6: but the map must never become full */
+    KEEP_MS = 3600000,       /* BK6: after a continuous backup's last report */
+    STALLED_MS = 300000,     /* a continuous backup of this age is a problem, */
+    FORGOTTEN_MS = 86400000, /* up to this age */
+};
+#define BACKUP_INDEX_WAIT_NS (1000 * NODE_MS)    /* then the client had better ask another member */
+#define BACKUP_HOLD_NS       (30000 * NODE_MS)   /* BK6: after a request */
+#define BACKUP_SPARE_NS      (3600000 * NODE_MS) /* BK6: after a lack of space, no more log is kept for so long */
+#define BACKUP_MARK_NS       (60000 * NODE_MS)
+
+enum backup_mark { MARK_NONE, MARK_SINGLE, MARK_CONTINUOUS };
+
+struct backup_job {
+    struct backup_request request;
+    uint64_t tag, number, due_ns;
+    int error;
+    bool waits; /* for the leader's index */
+    struct backup_answer answer;
+};
+
+struct backup_age {
+    uint64_t age_ms, at_ns; /* the age at that time; age_ms 0 = there is no backup */
+};
+
+struct node_backups {
+    struct backup_job jobs[BACKUP_JOBS_MAX]; /* the oldest first */
+    unsigned job_count;
+    uint64_t numbered;
+    _Atomic int state; /* enum node_load_state. In state READING, job and buffer belong to the control thread. */
+    struct backup_job job;
+    struct backup_head head;
+    uint8_t *buffer; /* allocated at the first request */
+    uint64_t hold_until_ns, keep_until_ns, spare_until_ns, mark_again_ns;
+    _Atomic int mark_due; /* enum backup_mark */
+    bool has_read_mark;
+    struct backup_age own[2], known[2]; /* any backup; a continuous backup */
+};
+
+/* --- the age of backups --- */
+
+static uint64_t backup_age_ms(const struct node *node, const struct backup_age *age)
+{
+    return age->age_ms == 0 ? 0 : age->age_ms + (node->now_ns - age->at_ns) / NODE_MS;
+}
+
+static void backup_age_lower(const struct node *node, struct backup_age *age, uint64_t age_ms)
+{
+    if (age_ms == 0 || (age->age_ms != 0 && backup_age_ms(node, age) <= age_ms)) return;
+    *age = (struct backup_age){MIN(age_ms, UINT64_C(1) << 40), node->now_ns};
+}
+
+struct backup_ages node_backups_own(const struct node *node)
+{
+    return (struct backup_ages){backup_age_ms(node, &node->backups->own[0]),
+                                backup_age_ms(node, &node->backups->own[1])};
+}
+
+struct backup_ages node_backups_known(const struct node *node)
+{
+    return (struct backup_ages){backup_age_ms(node, &node->backups->known[0]),
+                                backup_age_ms(node, &node->backups->known[1])};
+}
+
+/* An age is never passed on: each trip between two members would make the backup look a little younger. */
+void node_backups_hear(struct node *node, struct backup_ages ages)
+{
+    backup_age_lower(node, &node->backups->known[0], ages.newest_ms);
+    backup_age_lower(node, &node->backups->known[1], ages.continuous_ms);
+}
+
+static void backups_note(struct node *node, uint64_t age_ms, bool is_continuous)
+{
+    for (unsigned kind = 0; kind <= is_continuous; kind++)
+        backup_age_lower(node, &node->backups->own[kind], MAX(age_ms, 1));
+    node_backups_hear(node, node_backups_own(node));
+}
+
+static void backups_done(struct node *node, const struct backup_request *request)
+{
+    struct node_backups *b = node->backups;
+    if (request->cluster_id != node_cluster_id(node)) return;
+    backups_note(node, request->age_ms, request->is_continuous);
+    if (request->is_continuous && node->now_ns < b->mark_again_ns) return;
+    b->mark_again_ns = node->now_ns + BACKUP_MARK_NS;
+    b->mark_due = request->is_continuous ? MARK_CONTINUOUS : MARK_SINGLE;
+    node_wake(node, NODE_CONTROL);
+}
+
+static void backups_read_mark(struct node *node)
+{
+    int64_t made_s = node_host_of(node)->backup_s;
+    if (node->backups->has_read_mark || made_s <= 0) return;
+    uint64_t now_ms = node->env.wall_ns(node->env.context) / NODE_MS;
+    node->backups->has_read_mark = true;
+    if ((uint64_t)made_s <= now_ms / 1000)
+        backups_note(node, now_ms - (uint64_t)made_s * 1000, node_host_of(node)->backup_is_continuous);
+}
+
+/* Thread: control. The mark is only shown, so it needs no flush, and an error does not matter. */
+static void backups_write_mark(const struct node *node, enum backup_mark mark)
+{
+    const struct disk *disk = node->options.disk;
+    struct disk_file *file = NULL;
+    char path[STORAGE_PATH_BYTES_MAX];
+    if (storage_path(path, node->options.data_directory, BACKUP_MARK) != 0) return;
+    (void)disk->unlink(disk->context, path);
+    if (disk->open(disk->context, path, DISK_CREATE | DISK_EXCLUSIVE, &file) == 0 && mark == MARK_CONTINUOUS)
+        (void)disk->pwritev(file, &(struct iovec){(char[]){'\n'}, 1}, 1, 0);
+    disk->close(file);
+}
+
+/* --- what the node keeps --- */
+
+bool node_backups_hold_snapshot(const struct node *node)
+{
+    return node->now_ns < node->backups->hold_until_ns;
+}
+
+uint64_t node_backups_keep_bytes(const struct node *node)
+{
+    const struct node_backups *b = node->backups;
+    uint64_t age_ms = backup_age_ms(node, &b->known[1]);
+    bool is_wanted = node->now_ns < b->keep_until_ns || (age_ms != 0 && age_ms < KEEP_MS);
+    if (!is_wanted || node->now_ns < b->spare_until_ns) return 0;
+    return MIN(KEEP_INTERVALS * node->options.snapshot_after_bytes, node->options.map_bytes / KEEP_PARTS_OF_MAP);
+}
+
+/* --- reading the parts. Thread: control --- */
+
+/* Add an entry, or as much of it as fits. Returns whether the answer has room for more. */
+static bool backup_put_entry(struct backup_job *job, uint8_t *buffer, const uint8_t *entry, uint32_t bytes)
+{
+    uint64_t from = job->answer.count == 0 ? job->request.offset : 0;
+    if (from >= bytes) job->error = LOCKSTEP_EINVAL;
+    if (job->error != 0) return false;
+    size_t count = MIN(bytes - from, BACKUP_ANSWER_BYTES - job->answer.count);
+    memcpy(buffer + job->answer.count, entry + from, count);
+    job->answer.count += count;
+    return job->answer.count < BACKUP_ANSWER_BYTES;
+}
+
+static int backup_read_entries(struct node *node, struct backup_job *job, uint8_t *buffer)
+{
+    const uint8_t *entry;
+    struct block_header header;
+    int rc = 0;
+    for (raft_index index = job->request.index; rc == 0 && index <= job->request.last; index++) {
+        rc = storage_read(node->control_reader, index, &entry, &header);
+        if (rc == 0 && !backup_put_entry(job, buffer, entry, header.bytes)) break;
+    }
+    storage_read_end(node->control_reader);
+    return job->answer.count > 0 || job->error != 0 ? job->error : rc;
+}
+
+static int backup_read_snapshot_head(struct node *node, struct backup_job *job, uint8_t *buffer)
+{
+    struct backup_head *head = &node->backups->head;
+    size_t count;
+    int rc = storage_piece_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, 0, &head->snapshot, buffer, &count);
+    head->last = head->snapshot.base.index;
+    if (rc == 0) rc = storage_configuration_at(node->control_reader, head->last, &head->configuration);
+    if (rc != 0 && rc != LOCKSTEP_ENOTFOUND) return rc;
+    job->answer.count = backup_head_write(head, buffer);
+    return 0;
+}
+
+static int backup_read_chunks(struct node *node, struct backup_job *job, uint8_t *buffer)
+{
+    struct backup_answer *a = &job->answer;
+    struct storage_snapshot is = {.bytes = UINT64_MAX};
+    while (a->count < BACKUP_ANSWER_BYTES && job->request.offset + a->count < is.bytes) {
+        size_t count = 0;
+        int rc = storage_piece_read(node->control_reader, STORAGE_SNAPSHOT_NEWEST, job->request.offset + a->count, &is,
+                                    buffer + a->count, &count);
+        if (rc != 0 || is.base.index != job->request.index || is.checksum != job->request.checksum)
+            return LOCKSTEP_EGONE;
+        if (a->count == 0) a->chunk_bytes = (uint32_t)count;
+        a->count += count;
+    }
+    return 0;
+}
+
+static int backup_read_version(struct node *node, struct backup_job *job, uint8_t *buffer)
+{
+    int rc =
+        version_file_piece(node->options.disk, node->options.data_directory, &job->request.sha256, job->request.offset,
+                           buffer, BACKUP_ANSWER_BYTES, &job->answer.count, &job->answer.total_bytes);
+    return rc == 0 ? 0 : LOCKSTEP_EGONE;
+}
+
+static void backups_control_work(struct node *node)
+{
+    static int (*const readers[])(struct node *, struct backup_job *, uint8_t *) = {
+        [BACKUP_HEAD] = backup_read_snapshot_head,
+        [BACKUP_SNAPSHOT] = backup_read_chunks,
+        [BACKUP_ENTRIES] = backup_read_entries,
+        [BACKUP_FILE] = backup_read_version,
+    };
+    struct node_backups *b = node->backups;
+    int mark = atomic_exchange(&b->mark_due, MARK_NONE);
+    if (mark != MARK_NONE) backups_write_mark(node, (enum backup_mark)mark);
+    /* acquire and release: pair with those in backups_turn() */
+    if (atomic_load_explicit(&b->state, memory_order_acquire) != NODE_LOAD_READING) return;
+    int rc = readers[b->job.request.part](node, &b->job, b->buffer);
+    b->job.error = rc == 0 || rc == LOCKSTEP_EGONE || rc == LOCKSTEP_EINVAL ? rc : LOCKSTEP_EUNAVAILABLE;
+    atomic_store_explicit(&b->state, NODE_LOAD_DONE, memory_order_release);
+    node_wake(node, NODE_LOOP);
+}
+
+/* --- the loop --- */
+
+int node_backup(struct node *node, const struct backup_request *request, uint64_t tag)
+{
+    struct node_backups *b = node->backups;
+    if (request->part < BACKUP_NEWEST || request->part > BACKUP_DONE) return LOCKSTEP_EINVAL;
+    if (request->part == BACKUP_ENTRIES && (request->index == 0 || request->last < request->index))
+        return LOCKSTEP_EINVAL;
+    if (!node_is_alive(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
+    if (b->buffer == NULL) b->buffer = malloc(BACKUP_BUFFER_BYTES);
+    if (b->buffer == NULL || b->job_count == BACKUP_JOBS_MAX) return LOCKSTEP_EFULL;
+    const struct backup_job job = {.request = *request,
+                                   .tag = tag,
+                                   .number = ++b->numbered,
+                                   .due_ns = node_clock_ns(node) + BACKUP_INDEX_WAIT_NS,
+                                   .waits = request->part == BACKUP_NEWEST && !request->is_stale,
+                                   .answer.index = raft_commit_index(node->raft)};
+    int rc = job.waits ? node_index_from(node, NODE_ORIGIN_BACKUPS, job.number) : 0;
+    if (rc != 0) return rc;
+    b->jobs[b->job_count++] = job;
+    node_wake(node, NODE_LOOP);
+    return 0;
+}
+
+void node_backups_index(struct node *node, uint64_t tag, const struct reply *answer)
+{
+    for (struct backup_job *job = node->backups->jobs; job < node->backups->jobs + node->backups->job_count; job++) {
+        if (job->number != tag) continue;
+        job->waits = false;
+        job->answer.index = answer->index;
+        job->error = answer->error != 0 ? LOCKSTEP_EUNAVAILABLE : 0;
+        node_wake(node, NODE_LOOP);
+    }
+}
+
+/* The newest entries are not in data.mdb yet. */
+static void backup_copy_from_ring(struct node *node, struct backup_job *job)
+{
+    struct ring_slot at;
+    for (raft_index index = job->request.index; index <= job->request.last; index++)
+        if (ring_find(node->ring, index, &at) != 0 ||
+            !backup_put_entry(job, node->backups->buffer, ring_at(node->ring, at.pos), at.bytes))
+            break;
+    if (job->answer.count == 0 && job->error == 0) job->error = LOCKSTEP_EUNAVAILABLE;
+}
+
+/* Answer as far as that needs no disk. Returns whether the control thread must read the part. */
+static bool backup_begin(struct node *node, struct backup_job *job)
+{
+    struct node_backups *b = node->backups;
+    struct backup_request *request = &job->request;
+    if (request->part == BACKUP_DONE) backups_done(node, request);
+    if (request->part == BACKUP_NEWEST || request->part == BACKUP_DONE) return false;
+    /* D2: the log of a replica that differs is good, but its snapshot is not. */
+    if (request->part == BACKUP_HEAD && (node_state_differs(node) || node_snapshot_index(node) < request->index)) {
+        job->error = node_state_differs(node) ? LOCKSTEP_EUNAVAILABLE : LOCKSTEP_EGONE;
+        return false;
+    }
+    b->keep_until_ns = node->now_ns + BACKUP_HOLD_NS;
+    if (!request->is_continuous || request->part == BACKUP_HEAD || request->part == BACKUP_SNAPSHOT)
+        b->hold_until_ns = b->keep_until_ns;
+    if (request->part == BACKUP_HEAD) {
+        b->head = (struct backup_head){.member_id = node->identity.member_id, .birth = node->identity.birth};
+        memcpy(b->head.node, node->identity.name, sizeof b->head.node);
+        if (node_snapshots_busy(node)) job->error = LOCKSTEP_EFULL;
+    }
+    if (request->part != BACKUP_ENTRIES) return job->error == 0;
+    request->last = MIN(request->last, raft_commit_index(node->raft));
+    if (request->index <= MIN(request->last, storage_stored(node->storage))) return true;
+    backup_copy_from_ring(node, job);
+    return false;
+}
+
+static void backup_answer_send(struct node *node, struct backup_job *job)
+{
+    job->answer.cluster_id = node_cluster_id(node);
+    job->answer.bytes = node->backups->buffer;
+    node->owner.backup_answered(node->owner.context, job->tag, job->error, &job->answer);
+}
+
+/* Whether the job can be begun now. */
+static bool backup_is_ready(const struct node *node, struct backup_job *job, bool has_buffer)
+{
+    if (job->request.part != BACKUP_NEWEST) return has_buffer;
+    if (job->error != 0 || (!job->waits && job->answer.index <= raft_commit_index(node->raft))) return true;
+    if (node->now_ns >= job->due_ns) job->error = LOCKSTEP_EUNAVAILABLE;
+    return job->error != 0;
+}
+
+static void backups_turn(struct node *node)
+{
+    struct node_backups *b = node->backups;
+    /* acquire and release: pair with those in backups_control_work() */
+    int state = atomic_load_explicit(&b->state, memory_order_acquire);
+    if (state == NODE_LOAD_DONE) {
+        backup_answer_send(node, &b->job);
+        atomic_store_explicit(&b->state, NODE_LOAD_IDLE, memory_order_relaxed);
+    }
+    bool has_buffer = state != NODE_LOAD_READING;
+    for (unsigned i = 0; i < b->job_count;) {
+        struct backup_job job = b->jobs[i];
+        if (!backup_is_ready(node, &job, has_buffer)) {
+            i++;
+            continue;
+        }
+        memmove(&b->jobs[i], &b->jobs[i + 1], (--b->job_count - i) * sizeof job);
+        if (backup_begin(node, &job)) {
+            b->job = job;
+            atomic_store_explicit(&b->state, NODE_LOAD_READING, memory_order_release);
+            node_wake(node, NODE_CONTROL);
+            has_buffer = false;
+            continue;
+        }
+        backup_answer_send(node, &job);
+        if (job.answer.count == 0) continue;
+        has_buffer = false; /* a turn copies a single answer */
+        node_wake(node, NODE_LOOP);
+    }
+    backups_read_mark(node);
+    if (node_backups_keep_bytes(node) != 0) {
+        struct storage_status status;
+        storage_status_read(node->storage, &status);
+        if (status.log_stalled || status.snapshot_failed) b->spare_until_ns = node->now_ns + BACKUP_SPARE_NS;
+    }
+}
+
+static void backups_status(const struct node *node, struct node_status *ret)
+{
+    uint64_t age_ms = node_backups_known(node).continuous_ms;
+    if (node_is_alive(node) && raft_is_leader(node->raft) && age_ms >= STALLED_MS && age_ms < FORGOTTEN_MS)
+        node_warn(ret, PROBLEM_BACKUP_STALLED, "the continuous backup has stored nothing for %s",
+                  text_about_duration(age_ms).text);
+}
+
+static void backups_close(struct node *node)
+{
+    free(node->backups->buffer);
+}
+
+const struct node_part node_backups_part = {.state = NODE_STATE(backups),
+                                            .close = backups_close,
+                                            .turn = backups_turn,
+                                            .control_work = backups_control_work,
+                                            .status = backups_status};

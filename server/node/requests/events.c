@@ -1,0 +1,183 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* events.c - see events.h.
+ * Owns: the history and its topics, which outlive the machine's processes.
+ *
+ *   the mailbox `events` ──> history:  oldest ... shown ... finished ... newest
+ *
+ * All watchers together are like one follower read that never ends. While there are any, the node asks the leader for a
+ * read index twice a second. That tells the node of all skipped commands (W3), and that it is not cut off (W6).
+ * Rules, worded in docs/watch.md: W2 seen-when-finished; W3 never-taken-back; W4 rewritten-by-replay; W6 progress. */
+#include "server/node/requests/events.h"
+
+#include "server/node/apply/divergence.h"
+#include "server/node/apply/machine.h"
+#include "server/node/requests/reads.h"
+
+enum { EVENTS_KEPT_BYTES = 64 << 20, EVENTS_TURN_BYTES_MAX = 4 << 20 };
+
+#define EVENTS_ASK_NS   (500 * NODE_MS)
+#define EVENTS_RETRY_NS (20 * NODE_MS)
+#define EVENTS_FRESH_NS (2000 * NODE_MS) /* for so long a read index counts, and so does a watcher's last call */
+
+struct events_question {
+    uint64_t era, asked_ns; /* asked_ns 0 = there is no such question */
+    raft_index index;       /* the leader's answer; UINT64_MAX = none yet */
+};
+
+struct node_events {
+    struct topics *topics;
+    bool continues; /* the running machine has begun to write the history */
+    bool distrusted;
+    log_position finished;                  /* the history has got all records up to this command */
+    log_position shown;                     /* watchers may read up to this command */
+    struct events_question open, confirmed; /* confirmed: the newest question whose index the machine has applied */
+    uint64_t watched_until_ns, retry_ns;
+};
+
+/* --- from the machine into the history --- */
+
+void node_events_rewind(struct node *node)
+{
+    node->events->continues = false;
+}
+
+void node_events_distrust(struct node *node)
+{
+    node->events->distrusted = true;
+    node->events->shown = 0;
+}
+
+bool node_events_wait(struct node *node)
+{
+    struct child *child = node_machine_child(node);
+    struct mailbox_record record;
+    return child_runs(child) && mailbox_peek(&child->channel.events, &record);
+}
+
+/* W4: a machine has started. */
+static void events_begin(struct node_events *e, const struct child *child)
+{
+    log_position first = child->base.index != 0 ? child->base.next_position : 1;
+    if (first < child->start.position) first = child->start.position;
+    if (e->distrusted) topics_rewind(e->topics, 1);
+    topics_rewind(e->topics, first);
+    e->finished = first - 1;
+    if (e->shown > e->finished) e->shown = e->finished;
+    e->continues = true;
+    e->distrusted = false;
+}
+
+static void events_collect(struct node *node, struct child *child)
+{
+    struct node_events *e = node->events;
+    struct mailbox *box = &child->channel.events;
+    struct mailbox_record record;
+    size_t bytes = 0;
+    while (bytes < EVENTS_TURN_BYTES_MAX && mailbox_peek(box, &record)) {
+        box->broken = !topics_add(e->topics, &record, &bytes);
+        bytes += MAILBOX_RECORD_HEADER_BYTES + record.count;
+        mailbox_pass(box);
+    }
+    if (bytes > 0 && mailbox_release(box)) child->process->wake(child->process, RUNNER_MACHINE);
+    if (bytes >= EVENTS_TURN_BYTES_MAX || box->broken) node_wake(node, NODE_LOOP);
+    if (box->broken) return;
+    /* W2. The status was read first, so an empty mailbox has given all records up to applied_position. */
+    log_position whole = history_newest(topics_history(e->topics)), applied = child->status.applied_position;
+    if (bytes >= EVENTS_TURN_BYTES_MAX && whole > 0) whole--;
+    e->finished = applied < whole ? applied : whole;
+}
+
+/* --- from the history to watchers --- */
+
+static bool events_are_watched(const struct node *node)
+{
+    return node->now_ns < node->events->watched_until_ns;
+}
+
+/* W3: whether this node knows of every decision about the commands that its machine has applied. */
+static bool events_are_confirmed(const struct node *node)
+{
+    const struct node_events *e = node->events;
+    return e->confirmed.asked_ns != 0 && e->confirmed.era == node_reads_era(node) && !e->distrusted;
+}
+
+static bool events_are_fresh(const struct node *node)
+{
+    return events_are_confirmed(node) && node->now_ns < node->events->confirmed.asked_ns + EVENTS_FRESH_NS;
+}
+
+static uint64_t events_deadline_ns(const struct node *node)
+{
+    const struct node_events *e = node->events;
+    if (!events_are_watched(node) || e->open.asked_ns != 0) return UINT64_MAX;
+    uint64_t due_ns = events_are_confirmed(node) ? e->confirmed.asked_ns + EVENTS_ASK_NS : 0;
+    return due_ns > e->retry_ns ? due_ns : e->retry_ns;
+}
+
+static void events_ask(struct node *node)
+{
+    struct node_events *e = node->events;
+    e->retry_ns = node->now_ns + EVENTS_RETRY_NS;
+    if (node_index_from(node, NODE_ORIGIN_EVENTS, 0) != 0) return;
+    e->open = (struct events_question){node_reads_era(node), node->now_ns, UINT64_MAX};
+    node_wake(node, NODE_LOOP);
+}
+
+void node_events_index(struct node *node, const struct reply *answer)
+{
+    node->events->open.index = answer->index;
+    if (answer->error != 0) node->events->open.asked_ns = 0;
+}
+
+static void events_turn(struct node *node)
+{
+    struct node_events *e = node->events;
+    struct child *child = node_machine_child(node);
+    if (node->now_ns >= events_deadline_ns(node)) events_ask(node);
+    topics_expire(e->topics, node->now_ns);
+    if (node_state_differs(node)) node_events_distrust(node);
+    if (!child_runs(child)) return;
+    if (!e->continues) events_begin(e, child);
+    if (child->channel.board->watched != events_are_watched(node)) {
+        child->channel.board->watched = events_are_watched(node);
+        node_wake(node, NODE_LOOP); /* the machine may have finished a command without seeing the word */
+    }
+    events_collect(node, child);
+    if (e->open.asked_ns != 0 && child->status.applied_index >= e->open.index) {
+        e->confirmed = e->open;
+        e->open.asked_ns = 0;
+        if (events_are_confirmed(node)) e->shown = e->finished; /* a machine that lags is never fresh */
+    }
+    if (events_are_fresh(node)) e->shown = e->finished;
+}
+
+struct node_watch_view node_watch_view(struct node *node)
+{
+    struct node_events *e = node->events;
+    if (!node_is_alive(node)) return (struct node_watch_view){.topics = e->topics};
+    if (!events_are_watched(node)) node_wake(node, NODE_LOOP);
+    e->watched_until_ns = node_clock_ns(node) + EVENTS_FRESH_NS;
+    return (struct node_watch_view){
+        .topics = e->topics,
+        .last = e->shown,
+        .is_current = events_are_fresh(node) && !node_machine_is_starting(node),
+    };
+}
+
+static void events_close(struct node *node)
+{
+    topics_close(node->events->topics);
+}
+
+static int events_open(struct node *node)
+{
+    node->events->topics =
+        topics_open(node->options.events_bytes != 0 ? node->options.events_bytes : EVENTS_KEPT_BYTES);
+    return node->events->topics != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_events_part = {.state = NODE_STATE(events),
+                                           .open = events_open,
+                                           .close = events_close,
+                                           .turn = events_turn,
+                                           .deadline_ns = events_deadline_ns};

@@ -1,0 +1,318 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* forwards.c - what a follower asks of the leader over the peer link: it forwards commands and queries, and asks
+ * for the index that its own reads have to wait for.
+ * Thread: loop. Owns: the table of forwards that wait for the leader's answer.
+ *   request  {id u64, kind u8, zero u8, client_bytes u16, command_kind u16, zero u16, session u64, seq u64, entity u64,
+ *             min_index u64}, the client's name as in a block, and the payload
+ *   reply    {id u64, error i32, code i32, index u64, position u64} and the machine's reply; for FORWARD_INDEX, `position` holds
+ *             the leader's term
+ * The leader answers every request except a cancel, if only with a refusal, and never forwards a request again.
+ * If no answer can come any more, a command's outcome is unknown; a query ends with an error and may be repeated, since reading
+ * twice does no harm. This happens at once when the connection that carries the answers ends, or when another node becomes
+ * leader. If a request or an answer was lost, it happens after NODE_FORWARD_TIMEOUT_NS. */
+#include "server/node/requests/forwards.h"
+
+#include <string.h>
+
+#include "server/node/replication/peers.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/requests/reads.h"
+
+#define NODE_FORWARD_TIMEOUT_NS (15000 * NODE_MS) /* longer than any default deadline, so the client has given up */
+#define NODE_FORWARD_SWEEP_NS   (100 * NODE_MS)
+
+enum {
+    FORWARD_COMMAND = 1,
+    FORWARD_QUERY = 2,
+    FORWARD_INDEX = 3,  /* asks for the leader's committed index */
+    FORWARD_CANCEL = 4, /* ends the query with this id, whose caller is gone; not answered */
+};
+
+struct forward_request {
+    uint64_t id;
+    uint8_t kind;
+    uint8_t zero8;
+    uint16_t client_bytes;
+    uint16_t command_kind;
+    uint16_t zero16;
+    uint64_t session, seq, entity;
+    uint64_t min_index;
+};
+static_assert(sizeof(struct forward_request) == 48, "no padding on the wire");
+
+struct forward_named {
+    struct forward_request request;
+    char client[COMMAND_CLIENT_BYTES_MAX];
+};
+
+struct forward_reply {
+    uint64_t id;
+    int32_t error;
+    int32_t code;
+    uint64_t index;
+    uint64_t position;
+};
+static_assert(sizeof(struct forward_reply) == 32, "no padding on the wire");
+
+/* A command or query that was sent to the leader and waits for its answer. */
+struct node_forward_entry {
+    uint64_t id; /* 0 = this entry is free. The leader's answer repeats the id. No id is used twice. */
+    uint64_t tag;
+    uint64_t sent_ns;
+    uint8_t kind;
+    uint8_t peer;
+};
+
+struct node_forwards {
+    struct node_forward_entry table[NODE_FORWARDS_MAX];
+    uint32_t count;    /* entries in use */
+    uint64_t id;       /* the id of the newest request */
+    uint64_t sweep_ns; /* when to look for requests that have waited too long */
+    /* At the leader, by peer and request id: the place of a forwarded query, so that the peer can cancel the query. */
+    uint32_t places[RAFT_MEMBERS_MAX][NODE_FORWARDS_MAX];
+};
+
+/* Take a free entry. Ids count up, and an entry's place is its id modulo the table's size, so that a reply finds it at
+ * once. Places still used by older forwards are skipped. */
+static struct node_forward_entry *forward_entry_take(struct node *node)
+{
+    if (node->forwards->count == NODE_FORWARDS_MAX) return NULL;
+    for (;;) {
+        struct node_forward_entry *entry = &node->forwards->table[++node->forwards->id % NODE_FORWARDS_MAX];
+        if (entry->id == 0 && node->forwards->id != 0) return entry;
+    }
+}
+
+static void forward_settle(struct node *node, struct node_forward_entry *entry, const struct reply *reply)
+{
+    struct node_forward_entry done = *entry;
+    entry->id = 0;
+    node->forwards->count--;
+    if (done.kind == FORWARD_COMMAND)
+        node->owner.proposed(node->owner.context, done.tag, reply);
+    else if (done.kind == FORWARD_INDEX)
+        node_reads_index(node, done.tag, reply->error, reply->index, reply->position);
+    else
+        node->owner.queried(node->owner.context, done.tag, reply);
+}
+
+/* End a forward that will get no answer. query_error: the error for a query; ECLOSED if the query itself may have
+ * ended the leader. */
+static void forward_give_up(struct node *node, struct node_forward_entry *entry, int query_error)
+{
+    struct reply reply = {.error = LOCKSTEP_EUNAVAILABLE};
+    if (entry->kind == FORWARD_COMMAND) reply.error = LOCKSTEP_EUNKNOWN;
+    if (entry->kind == FORWARD_QUERY) reply.error = query_error;
+    forward_settle(node, entry, &reply);
+}
+
+/* A request with client_bytes must be part of a struct forward_named. */
+static int forward_send(struct node *node, struct forward_request *request, const uint8_t *payload, uint32_t bytes,
+                        uint64_t tag)
+{
+    unsigned peer = node_peer_of(node, node->leader);
+    if (peer == RAFT_MEMBERS_MAX) return LOCKSTEP_EUNAVAILABLE;
+    struct node_forward_entry *entry = forward_entry_take(node);
+    if (entry == NULL) return LOCKSTEP_EFULL;
+    request->id = node->forwards->id;
+    int rc = node_send(node, peer, MESSAGE_FORWARD, request, sizeof *request + request->client_bytes, payload, bytes);
+    if (rc == LOCKSTEP_EUNREACHABLE) return LOCKSTEP_ENOTLEADER; /* the caller may still reach the leader itself */
+    if (rc != 0) return rc;
+    *entry = (struct node_forward_entry){
+        .id = request->id, .tag = tag, .sent_ns = node->now_ns, .kind = request->kind, .peer = (uint8_t)peer};
+    node->forwards->count++;
+    return 0;
+}
+
+/* client  NULL = no name */
+static void forward_name(struct forward_named *named, const char *client)
+{
+    if (client == NULL) return;
+    size_t bytes = strlen(client) + 1;
+    lk_assert(bytes <= sizeof named->client);
+    memcpy(named->client, client, bytes);
+    named->request.client_bytes = (uint16_t)bytes;
+}
+
+int node_forward_command(struct node *node, const struct node_command *command, uint64_t tag)
+{
+    struct forward_named named;
+    named.request = (struct forward_request){
+        .kind = FORWARD_COMMAND,
+        .command_kind = command->kind,
+        .session = command->session,
+        .seq = command->seq,
+        .entity = command->entity,
+    };
+    forward_name(&named, command->client);
+    return forward_send(node, &named.request, command->payload, command->payload_bytes, tag);
+}
+
+int node_forward_query(struct node *node, const struct node_query *query, uint64_t tag)
+{
+    struct forward_named named;
+    named.request = (struct forward_request){.kind = FORWARD_QUERY,
+                                             .session = query->session,
+                                             .seq = query->seq,
+                                             .entity = query->entity,
+                                             .min_index = query->min_index};
+    forward_name(&named, query->client);
+    int rc = forward_send(node, &named.request, query->query, query->query_bytes, tag);
+    if (rc == 0 && query->ret_place != NULL)
+        *query->ret_place = node->options.queries_max + (uint32_t)(named.request.id % NODE_FORWARDS_MAX);
+    return rc;
+}
+
+bool node_forward_cancel(struct node *node, uint32_t place)
+{
+    struct node_forward_entry *entry = &node->forwards->table[place];
+    lk_assert(entry->id != 0 && entry->kind == FORWARD_QUERY);
+    struct forward_request request = {.id = entry->id, .kind = FORWARD_CANCEL};
+    if (node_send(node, entry->peer, MESSAGE_FORWARD, &request, sizeof request, NULL, 0) != 0) return false;
+    entry->id = 0;
+    node->forwards->count--;
+    return true;
+}
+
+int node_forward_index(struct node *node, uint64_t ticket)
+{
+    struct forward_request request = {.kind = FORWARD_INDEX};
+    return forward_send(node, &request, NULL, 0, ticket);
+}
+
+void node_forward_answer(struct node *node, uint8_t origin, uint64_t id, const struct reply *answer)
+{
+    struct forward_reply head = {
+        .id = id, .error = answer->error, .code = answer->code, .index = answer->index, .position = answer->position};
+    /* If the transport has no room, the answer is lost. The asking node then gives up after its own timeout, and a
+     * command's outcome is unknown there. */
+    (void)node_send(node, origin, MESSAGE_FORWARD_REPLY, &head, sizeof head, answer->body, answer->body_bytes);
+}
+
+/* Copy a request and its name. Returns false if the request is malformed, or has fields that this version does not know. */
+static bool forward_request_read(const struct transport_message *message, struct forward_request *ret,
+                                 char ret_client[COMMAND_CLIENT_BYTES_MAX])
+{
+    if (message->body_bytes < sizeof *ret) return false;
+    memcpy(ret, message->body, sizeof *ret);
+    if (ret->client_bytes > COMMAND_CLIENT_BYTES_MAX || ret->client_bytes > message->body_bytes - sizeof *ret)
+        return false;
+    memcpy(ret_client, message->body + sizeof *ret, ret->client_bytes);
+    return ret->zero8 == 0 && ret->zero16 == 0 && command_client_is_valid(ret_client, ret->client_bytes);
+}
+
+void node_forward_request_message(struct node *node, const struct transport_message *message)
+{
+    struct forward_request request;
+    char client[COMMAND_CLIENT_BYTES_MAX];
+    if (message->partial) return;
+    if (!forward_request_read(message, &request, client)) {
+        node->counters.frames_refused++;
+        return;
+    }
+    const uint8_t *payload = message->body + sizeof request + request.client_bytes;
+    size_t bytes = message->body_bytes - sizeof request - request.client_bytes;
+    int rc;
+    if (bytes > node->options.command_bytes_max) {
+        rc = LOCKSTEP_ETOOBIG;
+    } else if (request.kind == FORWARD_COMMAND) {
+        struct node_command command = {
+            .kind = request.command_kind,
+            .client = request.client_bytes != 0 ? client : NULL,
+            .session = request.session,
+            .seq = request.seq,
+            .entity = request.entity,
+            .payload = payload,
+            .payload_bytes = (uint32_t)bytes,
+        };
+        rc = node_propose_from(node, &command, (uint8_t)message->peer, request.id);
+    } else if (request.kind == FORWARD_QUERY) {
+        struct node_query query = {
+            .entity = request.entity,
+            .client = request.client_bytes != 0 ? client : NULL,
+            .min_index = request.min_index,
+            .session = request.session,
+            .seq = request.seq,
+            .query = payload,
+            .query_bytes = (uint32_t)bytes,
+            .ret_place = &node->forwards->places[message->peer][request.id % NODE_FORWARDS_MAX],
+        };
+        rc = node_query_from(node, &query, (uint8_t)message->peer, request.id);
+    } else if (request.kind == FORWARD_CANCEL) {
+        uint32_t place = node->forwards->places[message->peer][request.id % NODE_FORWARDS_MAX];
+        (void)node_reads_cancel(node, place, (uint8_t)message->peer, request.id);
+        return;
+    } else if (request.kind == FORWARD_INDEX) {
+        rc = node_index_from(node, (uint8_t)message->peer, request.id);
+    } else {
+        node->counters.frames_refused++;
+        return;
+    }
+    if (rc != 0) node_forward_answer(node, (uint8_t)message->peer, request.id, &(struct reply){.error = rc});
+}
+
+void node_forward_reply_message(struct node *node, const struct transport_message *message)
+{
+    struct forward_reply head;
+    if (message->partial) return;
+    if (message->body_bytes < sizeof head) {
+        node->counters.frames_refused++;
+        return;
+    }
+    memcpy(&head, message->body, sizeof head);
+    struct node_forward_entry *entry = &node->forwards->table[head.id % NODE_FORWARDS_MAX];
+    /* this forward has ended already */
+    if (head.id == 0 || entry->id != head.id || entry->peer != message->peer) return;
+    const struct reply reply = {.error = head.error,
+                                .code = head.code,
+                                .index = head.index,
+                                .position = head.position,
+                                .body = message->body + sizeof head,
+                                .body_bytes = message->body_bytes - sizeof head};
+    forward_settle(node, entry, &reply);
+}
+
+void node_forwards_leader_changed(struct node *node)
+{
+    for (uint32_t i = 0; node->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++)
+        if (node->forwards->table[i].id != 0) forward_give_up(node, &node->forwards->table[i], LOCKSTEP_EUNAVAILABLE);
+}
+
+void node_forwards_hangup(struct node *node, unsigned peer)
+{
+    for (uint32_t i = 0; node->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++)
+        if (node->forwards->table[i].id != 0 && node->forwards->table[i].peer == peer)
+            forward_give_up(node, &node->forwards->table[i], LOCKSTEP_ECLOSED);
+}
+
+static void forwards_turn(struct node *node)
+{
+    if (node->now_ns < node->forwards->sweep_ns) return;
+    node->forwards->sweep_ns = node->now_ns + NODE_FORWARD_SWEEP_NS;
+    for (uint32_t i = 0; node->forwards->count > 0 && i < NODE_FORWARDS_MAX; i++) {
+        struct node_forward_entry *entry = &node->forwards->table[i];
+        if (entry->id != 0 && node->now_ns - entry->sent_ns > NODE_FORWARD_TIMEOUT_NS)
+            forward_give_up(node, entry, LOCKSTEP_EUNAVAILABLE);
+    }
+}
+
+bool node_forwards_idle(const struct node *node)
+{
+    return node->forwards->count == 0;
+}
+
+static uint64_t forwards_deadline_ns(const struct node *node)
+{
+    return node_forwards_idle(node) ? UINT64_MAX : node->forwards->sweep_ns;
+}
+
+static int forwards_open(struct node *node)
+{
+    /* Begin with a random id: the leader may still answer requests of this node's previous process, and those ids must
+     * not match (T59). */
+    node->forwards->id = node->env.random(node->env.context);
+    return 0;
+}
+
+const struct node_part node_forwards_part = {
+    .state = NODE_STATE(forwards), .open = forwards_open, .turn = forwards_turn, .deadline_ns = forwards_deadline_ns};

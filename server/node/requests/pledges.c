@@ -1,0 +1,266 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* pledges.c - see pledges.h.
+ * Owns: this node's pledge, and the leader's knowledge of which blocks each member can have.
+ *
+ *   a majority stands ──> the leader pledges ──> each member that may have the command pledges ──> decision
+ *
+ * - A pledge says two things: no machine of this process has passed the place, and none will. An earlier process of the
+ *   member may have, so only a process that the leader knew before it appended the command can pledge.
+ * - A pledge ends when a decision or a block of a later term is committed. Before that, a decision of the old leader
+ *   may still be committed. The leader can also take its request back, as long as it has appended no decision.
+ * - Pledges are not stored. A restarted member has no queries from before, and a standing leader gives it no read index.
+ * - A member that is connected but silent is not waited for at the commands after a log entry that names the member.
+ *   The leader sends it no entries, and sees whether it reads the ring. Any sign of life makes it count again.
+ * - A member that is not waited for may have an open read from before; see node_reads_era().
+ * tests/explore/skip.c is a model of this file. */
+#include "server/node/requests/pledges.h"
+
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine.h"
+#include "server/node/replication/peers.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/apply/reports.h"
+#include "server/node/requests/upgrade.h"
+
+#define PLEDGES_LOOK_NS   (100 * NODE_MS)
+#define PLEDGES_ALONE_NS  (5000 * NODE_MS) /* the operator may decide when a majority has not joined for so long */
+#define PLEDGES_ANSWER_NS (5000 * NODE_MS) /* a member that hears the leader pledges within this time */
+#define PLEDGES_SILENT_NS (2000 * NODE_MS) /* a member that runs sends at least a report a second */
+
+struct exposure {
+    raft_member id;
+    bool connected;   /* at the last look */
+    raft_index index; /* this leader cannot have given the member a later block */
+    uint64_t heard_ns;
+    raft_term silent_term; /* the term in which the member counts as disconnected; 0 = none */
+    uint64_t read_to;      /* the member's position in the ring when it fell silent */
+};
+
+struct node_pledges {
+    struct pledge own;
+    uint64_t own_ns;                             /* when this node last pledged a place */
+    raft_index decided;                          /* the newest decision when the pledge was made */
+    struct exposure exposures[RAFT_MEMBERS_MAX]; /* by peer number */
+    raft_index removed_index;                    /* the highest exposure of all former members */
+    log_position unanswered; /* the first command without an answer when this leader last appended a skip */
+    uint64_t look_ns;
+    uint64_t stands_ns; /* since when this leader has stood */
+    enum pledge_verdict verdict;
+    char why[NODE_WHY_BYTES_MAX];
+};
+
+const struct pledge *node_pledge(const struct node *node)
+{
+    return &node->pledges->own;
+}
+
+enum pledge_verdict node_verdict(const struct node *node, const char **ret_why)
+{
+    *ret_why = node->pledges->why;
+    return raft_is_leader(node->raft) ? node->pledges->verdict : VERDICT_NONE;
+}
+
+static bool reach_passes(struct log_point reached, struct log_point at)
+{
+    return log_point_is_passed(at, reached.index, reached.position);
+}
+
+static void pledge_set(struct node *node, struct pledge pledge)
+{
+    const struct child *child = node_machine_child(node);
+    /* A machine that already has the block could apply the command at any moment. */
+    if (pledge.at.index != 0 && child != NULL && child->granted >= pledge.at.index &&
+        !reach_passes(node_machine_reached(node), pledge.at))
+        node_machine_end(node);
+    if (reach_passes(node_machine_reached(node), pledge.at)) pledge.at = (struct log_point){0, 0};
+    node->pledges->own = pledge;
+    if (pledge.at.index != 0) node->pledges->own_ns = node->now_ns;
+    node->pledges->decided = node_decided(node);
+    node_reports_soon(node);
+}
+
+static void pledge_expire(struct node *node)
+{
+    struct node_pledges *p = node->pledges;
+    if (p->own.at.index == 0) return;
+    if (p->decided != node_decided(node) || raft_term_at(node->raft, node->effects.commit) > p->own.term)
+        pledge_set(node, (struct pledge){.term = p->own.term, .round = p->own.round});
+}
+
+static void pledge_follow_leader(struct node *node)
+{
+    const struct pledge *own = &node->pledges->own;
+    const struct report *leader = node_report_of(node, node->leader);
+    if (leader == NULL || leader->pledge.term != raft_current_term(node->raft) || leader->decided != node_decided(node))
+        return;
+    if (leader->pledge.term == own->term ? leader->pledge.round > own->round : own->at.index == 0)
+        pledge_set(node, leader->pledge);
+}
+
+/* --- the leader ------------------------------------------------------------------------------------------------- */
+
+void node_member_heard(struct node *node, unsigned peer)
+{
+    node->pledges->exposures[peer].heard_ns = node->now_ns;
+    node->pledges->exposures[peer].silent_term = 0;
+}
+
+bool node_member_is_silent(const struct node *node, unsigned peer)
+{
+    return node->pledges->exposures[peer].silent_term == raft_current_term(node->raft);
+}
+
+static void exposures_update(struct node *node)
+{
+    struct node_pledges *p = node->pledges;
+    bool is_due = node->now_ns >= p->look_ns;
+    if (is_due) p->look_ns = node->now_ns + PLEDGES_LOOK_NS;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        struct exposure *e = &p->exposures[peer];
+        struct transport_peer_status status;
+        raft_member id = node_peer_at(node, peer)->kind == NODE_PEER_MEMBER ? node_peer_at(node, peer)->id : 0;
+        bool is_silent = node_member_is_silent(node, peer);
+        if (e->connected && !is_silent) e->index = raft_last_index(node->raft);
+        if (e->id != id) {
+            if (p->removed_index < e->index) p->removed_index = e->index;
+            *e = (struct exposure){.id = id, .heard_ns = node->now_ns};
+        }
+        /* A new connection must be noticed at once; its end may be noticed later. */
+        if (id == 0 || peer == node->options.self || (e->connected && !is_silent && !is_due)) continue;
+        node->transport->ops->peer_status(node->transport, peer, &status);
+        e->connected = status.connected_in || status.connected_out || status.shared_memory;
+        bool has_read = is_silent && status.read_to != e->read_to;
+        if (has_read) node_member_heard(node, peer);
+        if (!has_read && (!e->connected || node_member_is_silent(node, peer))) continue;
+        if (node->now_ns - e->heard_ns > PLEDGES_SILENT_NS && node_propose_silence(node, id)) {
+            e->silent_term = raft_current_term(node->raft);
+            e->read_to = status.read_to;
+        }
+        e->index = raft_last_index(node->raft);
+    }
+}
+
+/* Whether the machine stands because the newest version does not start. */
+static bool pledges_stand_at_version(const struct node *node)
+{
+    const struct machine_record *record = node_record(node);
+    const struct machine_stand *stand = node_machine_stand(node);
+    return stand->fault.call != CALL_APPLY && node_upgrade_begins_at(node, stand->at) &&
+           !version_same(&record->previous.id, &record->active.id);
+}
+
+/* X11: a lack of memory is no reason for a skip. Another version may still take over, or be taken back. */
+static bool pledges_are_for_skip(const struct node *node)
+{
+    return node_machine_stand(node)->fault.call == CALL_APPLY && !node_upgrade_has_priority(node);
+}
+
+static bool report_stands_here(const struct node *node, const struct report *report)
+{
+    if ((report->flags & REPORT_LACKS_MEMORY) != 0 && pledges_are_for_skip(node)) return false;
+    return report->decided == node_decided(node) &&
+           log_point_compare(report->stands, node_machine_stand(node)->at) == 0;
+}
+
+static void pledges_doubt(struct node_pledges *p, const char *name, const char *reason)
+{
+    text_append(p->why, sizeof p->why, "%s%s %s", p->why[0] != 0 ? ", " : "", name, reason);
+}
+
+/* Returns whether all members that can have the command have pledged. Names those that never will. */
+static bool pledges_collect(struct node *node, struct log_point at)
+{
+    struct node_pledges *p = node->pledges;
+    /* Over a link that works one way, a member reports but follows neither a request nor its withdrawal. */
+    bool is_overdue = p->own.term == raft_current_term(node->raft) && node->now_ns - p->own_ns > PLEDGES_ANSWER_NS;
+    bool complete = p->own.term == raft_current_term(node->raft) && log_point_compare(p->own.at, at) == 0;
+    /* The skip of an earlier command has taken all results of this command back. A new result needs that decision. */
+    const struct decision *d = &node_record(node)->newest;
+    bool follows_skip = d->kind == DECISION_SKIP && log_point_compare(d->at, at) < 0 && at.index < d->index;
+    raft_index since = follows_skip ? d->index : at.index;
+    log_position unanswered = follows_skip && p->unanswered > at.position ? p->unanswered : at.position;
+    if (raft_term_at(node->raft, since) != raft_current_term(node->raft))
+        pledges_doubt(p, "a leader of an earlier term", "accepted the command");
+    else if (reach_passes(node_machine_reached(node), at) ||
+             (at.position != 0 && node_proposals_unanswered(node) > unanswered))
+        pledges_doubt(p, node->identity.name, "has applied it before");
+    if (p->removed_index >= since) pledges_doubt(p, "a member", "was removed since");
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct exposure *e = &p->exposures[peer];
+        const char *name = node->options.members[peer].name;
+        if (e->index < since) continue;
+        const struct report *report = node_report_of(node, e->id);
+        if (report == NULL)
+            pledges_doubt(p, name, "does not answer");
+        else if (node_report_known_since(node, peer) >= since)
+            pledges_doubt(p, name, "was restarted since");
+        else if (reach_passes(report->reached, at))
+            pledges_doubt(p, name, "has applied it");
+        else if (is_overdue && (report->pledge.term != p->own.term || report->pledge.round != p->own.round))
+            pledges_doubt(p, name, "does not hear the leader");
+        else if (memcmp(&report->pledge, &p->own, sizeof p->own) != 0)
+            complete = false;
+    }
+    return complete;
+}
+
+int node_skip_stand(struct node *node)
+{
+    int rc = node_decide_skip(node);
+    if (rc == 0) node->pledges->unanswered = node_proposals_unanswered(node);
+    return rc;
+}
+
+static void pledges_lead(struct node *node)
+{
+    struct node_pledges *p = node->pledges;
+    const struct machine_stand *stand = node_machine_stand(node);
+    struct pledge wanted = {.term = raft_current_term(node->raft), .round = p->own.round + 1};
+    if (node_decision_is_open(node) || (p->own.at.index != 0 && p->own.term != wanted.term)) return;
+    if (stand->at.index != 0 && (stand->fault.call == CALL_APPLY || pledges_stand_at_version(node))) {
+        bool complete = pledges_collect(node, stand->at);
+        bool has_majority = node_reports_majority(node, report_stands_here);
+        /* Without a pledge the members keep trying, so they go on when memory is free again. */
+        if (node_machine_lacks_memory(node) && pledges_are_for_skip(node))
+            pledges_doubt(p, node->identity.name, "only lacks memory");
+        else if (!has_majority && node->now_ns - p->stands_ns > PLEDGES_ALONE_NS)
+            pledges_doubt(p, "most voters", "have not failed there yet");
+        if (p->why[0] == 0 && has_majority) wanted.at = stand->at;
+        p->verdict = p->why[0] != 0 ? VERDICT_DOUBT : complete && wanted.at.index != 0 ? VERDICT_CLEAR : VERDICT_WAIT;
+    }
+    if (log_point_compare(wanted.at, p->own.at) != 0) pledge_set(node, wanted);
+    if (p->verdict != VERDICT_CLEAR || node->options.stops_on_fault || node_upgrade_has_priority(node)) return;
+    if (stand->fault.call == CALL_APPLY)
+        (void)node_skip_stand(node); /* if this fails, the next turn tries again */
+    else
+        (void)node_decide_version(node, DECISION_RETURN, node_record(node)->previous, stand->at,
+                                  node_record(node)->active_from);
+}
+
+static void pledges_turn(struct node *node)
+{
+    if (node->pledges->verdict == VERDICT_NONE) node->pledges->stands_ns = node->now_ns;
+    node->pledges->verdict = VERDICT_NONE;
+    node->pledges->why[0] = 0;
+    pledge_expire(node);
+    if (raft_is_leader(node->raft)) {
+        exposures_update(node);
+        pledges_lead(node);
+    } else if (node->leader != 0) {
+        pledge_follow_leader(node);
+    }
+}
+
+static void pledges_status(const struct node *node, struct node_status *ret)
+{
+    if (node->pledges->verdict == VERDICT_DOUBT && node_machine_stand(node)->memory_fault == MEMORY_FAULT_NONE)
+        node_warn(ret, PROBLEM_SKIP_IN_DOUBT,
+                  "the leader does not decide by itself, because a client may have seen a result: %s",
+                  node->pledges->why);
+}
+
+const struct node_part node_pledges_part = {
+    .state = NODE_STATE(pledges), .turn = pledges_turn, .status = pledges_status};

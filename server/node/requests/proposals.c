@@ -1,0 +1,491 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* proposals.c - collect commands in the open block, seal blocks, and report the outcome of every proposal.
+ * Thread: loop. Owns: the ring's open claim while this node leads, and the table of waiting proposals.
+ *   - A proposed command is copied once, into the open block. Consensus begins when the block is sealed.
+ *   - A full block is sealed at once. Any other block is sealed at the end of a turn if fewer than NODE_SEALED_MAX sealed blocks
+ *     are neither committed nor durable here; else it stays open and grows. So at low load a command does not wait, and under
+ *     load the blocks become larger.
+ *   - Positions have no gaps, so the table of waiting proposals is a ring indexed by position.
+ *   - M8: log time advances while the leader can take commands. If nothing else is appended, an empty block takes log time past
+ *     the end of a session, so that the session can end. After an outage, no command is sealed until the majority's time is known.
+ *   - Every accepted proposal gets exactly one outcome. When leadership ends, the outcome of sealed commands is unknown; commands
+ *     in the open block were certainly not appended. */
+#include "server/node/requests/proposals.h"
+
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/apply/answers.h"
+#include "server/node/replication/clocks.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/disk.h"
+#include "server/node/requests/forwards.h"
+#include "server/node/health/health.h"
+#include "server/node/membership/limits.h"
+#include "server/node/apply/machine.h"
+#include "server/node/health/measures.h"
+#include "server/node/requests/ticks.h"
+#include "server/node/requests/upgrade.h"
+
+enum {
+    /* A leader has at most this many sealed blocks that are neither committed nor durable here. Until one of them
+     * is, the open block grows. */
+    NODE_SEALED_MAX = 4,
+};
+
+#define NODE_LOG_LATE_NS (1000 * NODE_MS) /* M8: log time further behind the majority's time leaps forward */
+
+/* A proposal in the log or in the open block. Its client waits for the outcome. */
+struct node_pending {
+    uint64_t tag;
+    uint8_t origin; /* the number of the peer that forwarded the proposal, or a NODE_ORIGIN_ */
+};
+
+struct node_proposals {
+    struct node_pending *table; /* a ring of proposals_max entries, indexed by position */
+    log_position answered;      /* every position below this one has had its outcome */
+    log_position next;          /* position of the next command; answered to next - 1 wait for their outcome */
+    uint8_t *open;              /* the open block, claimed in the ring; NULL = none is open */
+    uint32_t open_bytes;
+    uint32_t open_count;
+    log_position open_first; /* position of the first command in the open block */
+    uint64_t open_came_ns;   /* when that command came */
+    bool term_block_due;     /* this leader still has to publish the first block of its term */
+    bool marker_due;         /* N1 */
+    uint64_t log_ns;         /* M8: log time; kept only while this node leads */
+    uint64_t log_at_ns;      /* the now_ns at which log_ns was computed */
+    bool log_was_stopped;    /* log time has missed an outage, and was not compared with the majority's time since */
+    raft_index commit_index; /* as log_time_pass() last saw it, */
+    uint64_t committed_ns;   /* and when it last moved or had no entry to wait for */
+    uint64_t rewind_ns;      /* M12: the open block sets log time back by so much */
+};
+
+uint64_t node_proposals_waiting(const struct node *node)
+{
+    return node->proposals->next - node->proposals->answered;
+}
+
+uint64_t node_proposals_log_ns(const struct node *node)
+{
+    return node->proposals->log_ns;
+}
+
+/* M8: whether commands enter the log, but get no answers. A machine that works through a queue does not count as stopped. */
+static bool log_time_is_stopped(struct node *node)
+{
+    struct node_proposals *p = node->proposals;
+    raft_index commit_index = raft_commit_index(node->raft);
+    if (commit_index != p->commit_index || commit_index == raft_last_index(node->raft)) p->committed_ns = p->log_at_ns;
+    p->commit_index = commit_index;
+    if (p->log_at_ns - p->committed_ns > 2 * node->options.election_timeout_ns) return true;
+    const struct child *child = node_machine_child(node);
+    return node_machine_is_late(node) &&
+           (node_machine_is_starting(node) || child->stuck_ns > node->options.election_timeout_ns ||
+            child->channel.board->paused_index != 0);
+}
+
+/* M8: log time runs a tenth slower while it is ahead of the majority's clocks, and a tenth faster while it is clearly late. So
+ * a monotonic clock with a wrong rate causes no leaps, each of which would renew all leases. */
+static uint64_t log_time_slew_ns(uint64_t log_ns, uint64_t passed_ns, struct majority_time time)
+{
+    if (log_ns + passed_ns > time.limit_ns) return passed_ns - passed_ns / 10;
+    return log_ns + passed_ns + NODE_LOG_LATE_NS / 2 < time.reached_ns ? passed_ns + passed_ns / 10 : passed_ns;
+}
+
+/* M8: advance log time to now. Called whenever a command can be taken. If no command could be taken for an election
+ * timeout or longer, that time does not count, because no client could renew a lease. Returns the majority's time. */
+static struct majority_time log_time_pass(struct node *node)
+{
+    struct node_proposals *p = node->proposals;
+    struct majority_time time = node_majority_time(node);
+    uint64_t passed_ns = node_clock_ns(node) - p->log_at_ns;
+    p->log_at_ns += passed_ns;
+    if (!log_time_is_stopped(node) && passed_ns < node->options.election_timeout_ns)
+        p->log_ns += log_time_slew_ns(p->log_ns, passed_ns, time);
+    else
+        p->log_was_stopped = true;
+    if (time.is_known) p->log_was_stopped = false;
+    return time;
+}
+
+static bool log_time_is_late(const struct node *node, struct majority_time time)
+{
+    return time.reached_ns > node->proposals->log_ns + NODE_LOG_LATE_NS;
+}
+
+/* M8: whether log time may be late by a whole outage. A timer that a command sets then would go off with the next leap. */
+static bool log_time_is_in_doubt(const struct node *node)
+{
+    const struct node_proposals *p = node->proposals;
+    bool was_stopped = p->log_was_stopped || node_clock_ns(node) - p->log_at_ns >= node->options.election_timeout_ns;
+    return was_stopped && !node_majority_time(node).is_known;
+}
+
+/* Bring log time to the time of the next block. Returns the block's flags. */
+static uint8_t log_time_stamp(struct node *node, enum block_type type)
+{
+    struct node_proposals *p = node->proposals;
+    struct majority_time time = log_time_pass(node);
+    if (p->rewind_ns != 0) {
+        node_log(node, NODE_LOG_WARN, "log time goes back by %s, at an operator's request",
+                 text_about_duration(p->rewind_ns / NODE_MS).text);
+        p->log_ns -= p->rewind_ns;
+        p->rewind_ns = 0;
+        return BLOCK_RESUMES | BLOCK_REWINDS;
+    }
+    if (type != BLOCK_TERM && !log_time_is_late(node, time)) return 0;
+    if (p->log_ns < time.reached_ns) p->log_ns = time.reached_ns;
+    return BLOCK_RESUMES;
+}
+
+/* M12: how far log time is ahead of the majority's clocks; 0 = not so far that it is wrong. */
+static uint64_t log_time_excess_ns(const struct node *node)
+{
+    uint64_t log_ns = node->proposals->log_ns, limit_ns = node_majority_time(node).limit_ns;
+    return log_ns > limit_ns && log_ns - limit_ns > CLOCKS_APART_NS ? log_ns - limit_ns : 0;
+}
+
+static void proposal_settle(struct node *node, const struct node_pending *pending, const struct reply *outcome)
+{
+    if (pending->origin == NODE_ORIGIN_HERE)
+        node->owner.proposed(node->owner.context, pending->tag, outcome);
+    else if (pending->origin == NODE_ORIGIN_TICKS)
+        node_ticks_answer(node, outcome);
+    else
+        node_forward_answer(node, pending->origin, pending->tag, outcome);
+}
+
+static struct node_pending *pending_at(struct node *node, log_position position)
+{
+    return &node->proposals->table[position & (node->options.proposals_max - 1)];
+}
+
+/* Publish the claimed block as the next block of this term, and tell the core. */
+static void proposals_publish(struct node *node, uint8_t *block, enum block_type type, uint32_t bytes, uint32_t count,
+                              const struct raft_configuration *configuration)
+{
+    struct block_base last = ring_last(node->ring);
+    uint8_t flags = log_time_stamp(node, type);
+    struct block_header header = {
+        .bytes = bytes,
+        .flags = flags,
+        .type = (uint16_t)type,
+        .count = count,
+        .index = last.index + 1,
+        .term = raft_current_term(node->raft),
+        .time_ns = node->proposals->log_ns,
+        .first_position = last.next_position,
+        .previous_crc = last.crc,
+    };
+    lk_assert(header.index == raft_last_index(node->raft) + 1);
+    block_seal(block, &header);
+    ring_publish(node->ring, &header);
+    node->counters.blocks_appended++;
+    node->counters.bytes_appended += bytes;
+    node->counters.commands_appended += count;
+    struct raft_event event = {.type = RAFT_EVENT_PROPOSE,
+                               .as.propose = {.index = header.index, .bytes = bytes, .configuration = configuration}};
+    const struct raft_result result = node_step(node, event);
+    lk_assert(result.error == 0); /* the callers checked raft_may_propose() and raft_persist_room() */
+}
+
+/* Publish the open block, which may be empty. */
+static void proposals_seal(struct node *node)
+{
+    struct node_proposals *p = node->proposals;
+    uint8_t *block = p->open;
+    lk_assert(block != NULL);
+    lk_assert(p->open_first == ring_last(node->ring).next_position);
+    p->open = NULL;
+    proposals_publish(node, block, BLOCK_COMMANDS, p->open_bytes, p->open_count, NULL);
+    if (p->open_count > 0) node_measures_sealed(node, p->open_count, p->open_came_ns);
+}
+
+static bool may_seal(const struct node *node)
+{
+    return raft_persist_room(node->raft) > NODE_PERSIST_ROOM_TO_SEAL &&
+           storage_persist_fits(node->storage, node->proposals->open_bytes) &&
+           raft_may_propose(node->raft, node->proposals->open_bytes) && !log_time_is_in_doubt(node);
+}
+
+/* Make room in the open block for a command with so many bytes of payload and name. Returns 0, EUNAVAILABLE, ETOOBIG or EFULL. A full open
+ * block is sealed at once, perhaps in the middle of a turn's input. This is safe: the core has not changed since the
+ * last turn, so the commands count as earlier than all input that still waits. */
+static int command_room(struct node *node, uint32_t payload_bytes)
+{
+    struct node_proposals *p = node->proposals;
+    uint32_t bytes = (uint32_t)command_bytes(payload_bytes);
+    if (p->term_block_due || raft_is_transferring(node->raft) || node_machine_refuses(node))
+        return LOCKSTEP_EUNAVAILABLE;
+    if (node_upgrade_holds_commands(node)) return LOCKSTEP_EFULL;
+    if (p->next - p->answered >= node->options.proposals_max || node_disk_refuses(node)) return LOCKSTEP_EFULL;
+    uint32_t block_bytes_max = node_block_bytes_max(node);
+    if (BLOCK_HEADER_BYTES + bytes > block_bytes_max) return LOCKSTEP_ETOOBIG;
+    if (p->open != NULL && p->open_bytes + bytes > block_bytes_max) {
+        if (!may_seal(node)) return LOCKSTEP_EFULL;
+        proposals_seal(node);
+    }
+    if (p->open == NULL) {
+        if (!raft_may_propose(node->raft, BLOCK_HEADER_BYTES + bytes)) return LOCKSTEP_EFULL;
+        if (!storage_persist_fits(node->storage, block_bytes_max)) return LOCKSTEP_EFULL;
+        int rc = ring_claim(node->ring, block_bytes_max, &p->open);
+        if (rc != 0) {
+            p->open = NULL;
+            return rc;
+        }
+        p->open_bytes = BLOCK_HEADER_BYTES;
+        p->open_count = 0;
+        p->open_first = ring_last(node->ring).next_position;
+    }
+    return raft_may_propose(node->raft, p->open_bytes + bytes) ? 0 : LOCKSTEP_EFULL;
+}
+
+struct command_header node_command_header(const struct node_command *command)
+{
+    return (struct command_header){
+        .bytes = command->payload_bytes,
+        .client_bytes = (uint16_t)(command->client != NULL ? strlen(command->client) + 1 : 0),
+        .kind = command->kind,
+        .session = command->session,
+        .seq = command->seq,
+        .entity = command->entity,
+    };
+}
+
+int node_propose_from(struct node *node, const struct node_command *command, uint8_t origin, uint64_t tag)
+{
+    struct node_proposals *p = node->proposals;
+    if (!node_is_alive(node) || node->stopping) return LOCKSTEP_EUNAVAILABLE;
+    if (!raft_is_leader(node->raft)) return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+    if (command->payload_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
+    if (command->kind > COMMAND_SESSION_CLOSE && origin != NODE_ORIGIN_TICKS && !command->rewinds)
+        return LOCKSTEP_EINVAL;
+    if (command->kind == COMMAND_MACHINE && (command->session == 0) != (command->seq == 0)) return LOCKSTEP_EINVAL;
+    if (node_command_is_barred(node, command)) return LOCKSTEP_EBARRED;
+    struct command_header header = node_command_header(command);
+    if (header.client_bytes != 0 && !command_client_is_valid(command->client, header.client_bytes))
+        return LOCKSTEP_EINVAL;
+    int rc = command_room(node, header.bytes + header.client_bytes);
+    if (rc == LOCKSTEP_EFULL && !command->waits) node->counters.rejected_full++;
+    if (rc != 0) return rc;
+    if (command->rewinds) {
+        if (!node_majority_time(node).is_known) return LOCKSTEP_EUNAVAILABLE;
+        uint64_t excess_ns = log_time_excess_ns(node);
+        if (excess_ns == 0) return LOCKSTEP_EEXIST;
+        p->rewind_ns = excess_ns;
+    }
+    if (command->kind == COMMAND_SESSION_OPEN) header.session = session_id(node_cluster_id(node), p->next);
+    p->open_bytes += (uint32_t)command_write_named(p->open + p->open_bytes, &header, command->payload, command->client);
+    lk_assert(p->open_bytes <= node_block_bytes_max(node));
+    lk_assert(p->next == p->open_first + p->open_count);
+    *pending_at(node, p->next) = (struct node_pending){.tag = tag, .origin = origin};
+    if (p->open_count == 0) p->open_came_ns = node_clock_ns(node);
+    p->open_count++;
+    p->next++;
+    return 0;
+}
+
+/* Claim room for a block that is not filled with commands. NULL = no room now. */
+static uint8_t *proposals_claim(struct node *node, uint32_t bytes)
+{
+    uint8_t *block;
+    if (raft_persist_room(node->raft) < 2 || !storage_persist_fits(node->storage, bytes)) return NULL;
+    return ring_claim(node->ring, bytes, &block) == 0 ? block : NULL;
+}
+
+void node_propose_snapshot(struct node *node)
+{
+    node->proposals->marker_due = true;
+}
+
+static void marker_append(struct node *node)
+{
+    if (raft_is_transferring(node->raft) || node_proposals_clear(node) != 0 ||
+        raft_persist_room(node->raft) <= NODE_PERSIST_ROOM_TO_SEAL || !raft_may_propose(node->raft, BLOCK_HEADER_BYTES))
+        return;
+    uint8_t *block = proposals_claim(node, BLOCK_HEADER_BYTES);
+    node->proposals->marker_due = block == NULL;
+    if (block != NULL) proposals_publish(node, block, BLOCK_SNAPSHOT, BLOCK_HEADER_BYTES, 0, NULL);
+}
+
+static void term_begin(struct node *node)
+{
+    struct node_proposals *p = node->proposals;
+    p->log_ns = ring_last(node->ring).time_ns;
+    p->log_at_ns = p->committed_ns = node_clock_ns(node);
+    p->log_was_stopped = true;
+    if (p->log_ns == 0 && log_time_is_in_doubt(node)) return; /* a new log has no time to continue from */
+    uint8_t *block = proposals_claim(node, BLOCK_HEADER_BYTES);
+    if (block == NULL) return; /* the next turn tries again */
+    p->term_block_due = false;
+    proposals_publish(node, block, BLOCK_TERM, BLOCK_HEADER_BYTES, 0, NULL);
+    p->answered = p->next = ring_last(node->ring).next_position;
+    node_machine_answer_from(node, p->next);
+}
+
+static void proposals_turn(struct node *node)
+{
+    struct node_proposals *p = node->proposals;
+    if (!raft_is_leader(node->raft)) return;
+    if (p->term_block_due) {
+        term_begin(node);
+        return;
+    }
+    raft_index settled = raft_commit_index(node->raft);
+    if (raft_durable_index(node->raft) > settled) settled = raft_durable_index(node->raft);
+    if (raft_last_index(node->raft) - settled >= NODE_SEALED_MAX) return;
+    if (p->open != NULL && p->open_count > 0) {
+        if (!may_seal(node)) return;
+        proposals_seal(node);
+    }
+    if (p->marker_due && !node->stopping) marker_append(node);
+    /* M8: log time may advance only if a keep-alive that arrived now would enter the log at once. */
+    if (node->stopping || command_room(node, 0) != 0 || !may_seal(node)) return;
+    bool is_late = log_time_is_late(node, log_time_pass(node));
+    uint64_t session_due_ns = node_machine_status(node)->session_due_ns;
+    if (is_late || (session_due_ns <= p->log_ns && ring_last(node->ring).time_ns < session_due_ns))
+        proposals_seal(node);
+}
+
+int node_proposals_clear(struct node *node)
+{
+    struct node_proposals *p = node->proposals;
+    if (p->term_block_due) return LOCKSTEP_EUNAVAILABLE;
+    if (p->open == NULL) return 0;
+    if (p->open_count > 0) {
+        if (!may_seal(node)) return LOCKSTEP_EFULL;
+        proposals_seal(node);
+        return 0;
+    }
+    ring_abandon(node->ring);
+    p->open = NULL;
+    return 0;
+}
+
+int node_configuration_prepare(struct node *node, struct configuration *ret)
+{
+    struct raft_configuration now, plan;
+    raft_member about;
+    int rc = node_proposals_clear(node);
+    if (rc != 0) return rc;
+    *ret = node_configuration(node)->configuration;
+    node_configuration_core(ret, &now);
+    /* SAME: this leader may change the configuration now, and no other change is under way. */
+    return raft_change_plan(node->raft, &now, false, &plan, &about) == RAFT_CHANGE_SAME ? 0 : LOCKSTEP_EUNAVAILABLE;
+}
+
+int node_propose_configuration(struct node *node, const struct configuration *configuration)
+{
+    uint8_t body[CONFIGURATION_BYTES_MAX];
+    struct raft_configuration core;
+    uint32_t body_bytes = configuration_write(configuration, body), bytes = BLOCK_HEADER_BYTES + body_bytes;
+    lk_assert(node->proposals->open == NULL && raft_is_leader(node->raft));
+    if (raft_is_transferring(node->raft))
+        return LOCKSTEP_EUNAVAILABLE; /* the next leader appends it, or this node if the transfer fails */
+    uint8_t *block = proposals_claim(node, bytes);
+    if (block == NULL) return LOCKSTEP_EFULL;
+    int rc = node_configuration_push(node, ring_last(node->ring).index + 1, configuration);
+    if (rc != 0) {
+        ring_abandon(node->ring);
+        return rc;
+    }
+    memcpy(block + BLOCK_HEADER_BYTES, body, body_bytes);
+    node_configuration_core(configuration, &core);
+    proposals_publish(node, block, BLOCK_CONFIGURATION, bytes, 0, &core);
+    return 0;
+}
+
+bool node_propose_silence(struct node *node, raft_member id)
+{
+    uint32_t bytes = BLOCK_HEADER_BYTES + sizeof id;
+    if (node_proposals_clear(node) != 0 || !raft_may_propose(node->raft, bytes)) return false;
+    uint8_t *block = proposals_claim(node, bytes);
+    if (block == NULL) return false;
+    memcpy(block + BLOCK_HEADER_BYTES, &id, sizeof id);
+    proposals_publish(node, block, BLOCK_SILENCE, bytes, 0, NULL);
+    node_wake(node, NODE_LOOP);
+    return true;
+}
+
+void node_proposals_begin_at(struct node *node, log_position next)
+{
+    node->proposals->answered = node->proposals->next = next;
+}
+
+void node_proposals_lead(struct node *node)
+{
+    struct node_proposals *p = node->proposals;
+    lk_assert(p->open == NULL && p->next == p->answered);
+    p->term_block_due = true;
+}
+
+void node_proposals_lose(struct node *node)
+{
+    struct node_proposals *p = node->proposals;
+    log_position sealed_end = p->next;
+    if (p->open != NULL) {
+        sealed_end = p->open_first;
+        ring_abandon(node->ring);
+        p->open = NULL;
+    }
+    node_measures_lose(node);
+    node_machine_answer_from(node, UINT64_MAX);
+    node_proposals_give_up(node, sealed_end);
+    while (p->answered != p->next)
+        proposal_settle(node, pending_at(node, p->answered++), &(struct reply){.error = LOCKSTEP_ENOTLEADER});
+    p->term_block_due = p->marker_due = false;
+    p->rewind_ns = 0;
+}
+
+log_position node_proposals_unanswered(const struct node *node)
+{
+    return node->proposals->answered;
+}
+
+void node_proposals_give_up(struct node *node, log_position position)
+{
+    struct node_proposals *p = node->proposals;
+    while (p->answered < position && p->answered < p->next)
+        proposal_settle(node, pending_at(node, p->answered++), &(struct reply){.error = LOCKSTEP_EUNKNOWN});
+}
+
+void node_proposals_answer(struct node *node, log_position position, const struct reply *reply)
+{
+    struct node_proposals *p = node->proposals;
+    /* the answer belongs to an earlier leadership */
+    if (position < p->answered || position >= p->next) return;
+    node_proposals_give_up(node, position); /* the machine has started again from a snapshot that contains those */
+    struct node_pending pending = *pending_at(node, p->answered++);
+    proposal_settle(node, &pending, reply);
+}
+
+int node_propose(struct node *node, const struct node_command *command, bool may_forward, uint64_t tag)
+{
+    lk_assert(!node->in_turn);
+    int rc = node_propose_from(node, command, NODE_ORIGIN_HERE, tag);
+    /* A stream repeats a refused command after every turn. A full disk may last for hours, so the loop must sleep. */
+    if (rc != LOCKSTEP_EFULL || node_disk_trouble(node) == NULL) node_wake(node, NODE_LOOP);
+    if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
+    if (command->payload_bytes > node->options.command_bytes_max) return LOCKSTEP_ETOOBIG;
+    return node_forward_command(node, command, tag);
+}
+
+static void proposals_status(const struct node *node, struct node_status *ret)
+{
+    if (!node_is_alive(node) || !raft_is_leader(node->raft) || node->proposals->term_block_due) return;
+    uint64_t excess_ns = log_time_excess_ns(node);
+    if (excess_ns != 0)
+        node_warn(ret, PROBLEM_LOG_TIME_AHEAD, "log time is %s ahead of the majority's clocks",
+                  text_about_duration(excess_ns / NODE_MS).text);
+}
+
+static int proposals_open(struct node *node)
+{
+    lk_assert((node->options.proposals_max & (node->options.proposals_max - 1)) == 0);
+    struct node_proposals *p = node->proposals;
+    p->table = node_alloc(node, node->options.proposals_max * sizeof *p->table);
+    return p->table != NULL ? 0 : LOCKSTEP_ENOMEM;
+}
+
+const struct node_part node_proposals_part = {
+    .state = NODE_STATE(proposals), .open = proposals_open, .turn = proposals_turn, .status = proposals_status};

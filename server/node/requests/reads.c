@@ -1,0 +1,522 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* reads.c - queries: what each query has to wait for, and how fresh the state is that answers it.
+ * Thread: loop. Owns: the table of queries, and three queues of waiting queries.
+ *
+ *   LINEARIZABLE ─(leader)──> ROUNDS ── a round or the lease confirms: index ─┐
+ *   FOLLOWER ─┬──(leader)──>                                                  ├─> index committed here?
+ *             └─(follower)─> INDEXES ── the leader was asked for an index ────┤    yes: the machine answers, once applied
+ *   BOUNDED_STALE ── an index known recently enough, else as FOLLOWER ────────┤    no:  PARKED until committed, or too late
+ *   LOCAL ── min_index, or none ──────────────────────────────────────────────┘
+ *
+ * R5  A read may only use a round, or a question for an index, that is sent after the read arrived. All queries of a turn share
+ *     one ticket, requested after the turn's messages were stepped. A read runs once its index is applied.
+ * An index includes everything that was acknowledged before the index was asked for. So BOUNDED_STALE needs only this node's
+ * clock: the age of an index counts from when it was asked for, never from when the answer arrived.
+ * Queries whose index is not committed here yet wait in a queue of their own, because they may wait long and must not delay
+ * other queries. */
+#include "server/node/requests/reads.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/node/apply/answers.h"
+#include "server/node/requests/backups.h"
+#include "server/node/requests/events.h"
+#include "server/node/requests/forwards.h"
+#include "server/node/apply/machine.h"
+#include "server/node/replication/peers.h"
+
+#define NODE_READ_WAIT_NS (10000 * NODE_MS) /* for min_index, unless the query has its own timeout */
+
+enum node_query_state { NODE_QUERY_FREE, NODE_QUERY_WAITING, NODE_QUERY_CANCELLED, NODE_QUERY_RUNNING };
+
+struct node_query_entry {
+    uint64_t tag;
+    uint64_t era;         /* node_reads_era() when the query arrived */
+    raft_index shows_max; /* the last block that an answer may show in a later era */
+    uint8_t origin;
+    uint8_t state;
+    uint32_t next_free;
+};
+
+/* A query that waits in a queue. The bytes of the query follow this struct. */
+struct node_read {
+    uint64_t ticket;      /* the read round, or the request for an index, that this query joined; 0 = none yet */
+    uint64_t asked_ns;    /* when that round or request began */
+    uint64_t deadline_ns; /* the query fails if min_index is not committed here by then */
+    struct query_record record;
+    uint32_t query; /* entry in the table of queries; UINT32_MAX = this record is empty, skip it */
+    uint32_t bytes;
+    bool index_only; /* a follower asked for the committed index alone, there is no query to run */
+};
+
+enum { NODE_READS_ROUNDS, NODE_READS_INDEXES, NODE_READS_PARKED, NODE_READ_QUEUES };
+
+struct node_read_queue {
+    uint8_t *bytes;                /* a ring of records: a struct node_read and its query. No record wraps around. */
+    uint64_t head, tail, ticketed; /* positions in the ring; ticketed = the first record without a ticket */
+};
+
+struct node_reads {
+    struct node_query_entry *table; /* queries_max entries */
+    uint32_t free;                  /* first free entry, UINT32_MAX = none */
+    uint32_t taken;                 /* entries that are not free */
+    struct node_read_queue queues[NODE_READ_QUEUES];
+    uint64_t index_ticket; /* ticket of the newest request for the leader's index */
+    /* When to repeat that request, because a message may be lost; UINT64_MAX = no request is open. */
+    uint64_t index_due_ns;
+    /* A state with this index applied shows all that was acknowledged before known_ns; 0 = no index is known. */
+    raft_index known_index;
+    uint64_t known_ns;
+    raft_index parked_commit; /* the commit index when the parked queries were last checked */
+    uint64_t parked_due_ns;   /* the earliest deadline of a parked query */
+    /* Total size of the queries that are still parked. The queue also holds records of queries that have left it. */
+    uint64_t parked_bytes;
+    uint64_t connections; /* that were opened with a leader */
+};
+
+enum { INDEX_HEARTBEATS = 2 /* heartbeats without an answer before the leader is asked again */ };
+
+/* Size of each queue in bytes; a power of two. */
+static uint64_t reads_capacity(const struct node *node)
+{
+    uint64_t bytes = 1 << 16;
+    while (bytes < 4 * (uint64_t)node->options.command_bytes_max + (1 << 20)) bytes *= 2;
+    return bytes;
+}
+
+/* X5: a leader skips a command without a pledge from a member that is not connected. That member may later get the
+ * command before the decision, and apply the command while an old read is still open. So a read may show blocks behind
+ * its index only in the era in which the read arrived. A new term or a new connection with the leader ends an era.
+ * So does the log entry that calls this member silent, and a snapshot that may contain that entry. */
+uint64_t node_reads_era(const struct node *node)
+{
+    return raft_current_term(node->raft) + node->reads->connections;
+}
+
+void node_reads_end_era(struct node *node)
+{
+    node->reads->connections++;
+}
+
+void node_reads_connected(void *context, unsigned peer)
+{
+    struct node *node = context;
+    if (node->leader == 0 || node->leader == node_peer_at(node, peer)->id) node->reads->connections++;
+}
+
+uint32_t node_reads_waiting(const struct node *node)
+{
+    return node->reads->taken;
+}
+
+static uint32_t read_entry_take(struct node *node, uint8_t origin, uint64_t tag)
+{
+    struct node_reads *r = node->reads;
+    uint32_t query = r->free;
+    r->free = r->table[query].next_free;
+    r->taken++;
+    r->table[query] = (struct node_query_entry){.tag = tag,
+                                                .era = node_reads_era(node),
+                                                .shows_max = UINT64_MAX,
+                                                .origin = origin,
+                                                .state = NODE_QUERY_WAITING};
+    return query;
+}
+
+static void read_entry_free(struct node *node, uint32_t query)
+{
+    node->reads->table[query].state = NODE_QUERY_FREE;
+    node->reads->table[query].next_free = node->reads->free;
+    node->reads->free = query;
+    node->reads->taken--;
+}
+
+static void read_settle(struct node *node, uint32_t query, const struct reply *answer)
+{
+    struct node_query_entry entry = node->reads->table[query];
+    read_entry_free(node, query);
+    if (entry.origin == NODE_ORIGIN_HERE)
+        node->owner.queried(node->owner.context, entry.tag, answer);
+    else if (entry.origin == NODE_ORIGIN_EVENTS)
+        node_events_index(node, answer);
+    else if (entry.origin == NODE_ORIGIN_BACKUPS)
+        node_backups_index(node, entry.tag, answer);
+    else
+        node_forward_answer(node, entry.origin, entry.tag, answer);
+}
+
+/* --- the queues --- */
+
+static uint64_t read_room(uint32_t bytes)
+{
+    return (sizeof(struct node_read) + bytes + 7) & ~UINT64_C(7);
+}
+
+/* Append a record. A record never wraps: the unused bytes at the end of the memory are skipped by a record with query
+ * UINT32_MAX, or by nothing if not even a record's head fits there. False: no room. */
+static bool read_put(struct node *node, struct node_read_queue *q, const struct node_read *read, const uint8_t *query)
+{
+    uint64_t capacity = reads_capacity(node), room = read_room(read->bytes);
+    uint64_t to_end = capacity - (q->tail & (capacity - 1));
+    uint64_t skip = to_end < room ? to_end : 0;
+    if (room > capacity || q->tail + skip + room - q->head > capacity) return false;
+    if (skip >= sizeof(struct node_read)) {
+        struct node_read filler = {.query = UINT32_MAX, .bytes = (uint32_t)(skip - sizeof(struct node_read))};
+        memcpy(q->bytes + (q->tail & (capacity - 1)), &filler, sizeof filler);
+    }
+    uint8_t *at = q->bytes + ((q->tail + skip) & (capacity - 1));
+    memcpy(at, read, sizeof *read);
+    /* memmove: parked_compact() moves records within the queue */
+    if (read->bytes > 0) memmove(at + sizeof *read, query, read->bytes);
+    q->tail += skip + room;
+    return true;
+}
+
+/* The first record at or after *position, without skipped ones; *position becomes the record's own. NULL: the tail is
+ * reached. */
+static struct node_read *read_queue_at(struct node *node, struct node_read_queue *q, uint64_t *position)
+{
+    uint64_t capacity = reads_capacity(node);
+    while (*position != q->tail) {
+        uint64_t to_end = capacity - (*position & (capacity - 1));
+        struct node_read *read = (struct node_read *)(void *)(q->bytes + (*position & (capacity - 1)));
+        if (to_end < sizeof *read)
+            *position += to_end;
+        else if (read->query == UINT32_MAX)
+            *position += read_room(read->bytes);
+        else
+            return read;
+    }
+    return NULL;
+}
+
+/* --- one query --- */
+
+/* The last block that the running machine will apply without waiting for anybody. U3: queries for later blocks are
+ * parked, so the old version still answers the others while its successor starts. */
+static raft_index reads_limit(const struct node *node)
+{
+    const struct child *child = node_machine_child(node);
+    return child != NULL && child->end.index != 0 ? child->end.index - 1 : raft_commit_index(node->raft);
+}
+
+/* Run a read whose index is known. If the index is not committed here yet, the read is parked: the machine's mailbox
+ * keeps its order, so the read would hold up all others there. Error: the mailbox or the queue is full. */
+static int read_run(struct node *node, const struct node_read *read, const uint8_t *query)
+{
+    struct node_reads *r = node->reads;
+    int rc;
+    if (read->record.min_index <= reads_limit(node)) {
+        rc = node_queries_add(node, read->query, &read->record, query, read->bytes);
+        if (rc == 0) r->table[read->query].state = NODE_QUERY_RUNNING;
+    } else {
+        rc = read_put(node, &r->queues[NODE_READS_PARKED], read, query) ? 0 : LOCKSTEP_EFULL;
+        if (rc == 0) r->parked_bytes += read_room(read->bytes);
+        if (rc == 0 && read->deadline_ns < r->parked_due_ns) r->parked_due_ns = read->deadline_ns;
+    }
+    return rc;
+}
+
+/* Continue a read with the index that the leader gave for the time read->asked_ns, or end it with an error. */
+static void read_release(struct node *node, struct node_read *read, int error, raft_index index)
+{
+    struct node_reads *r = node->reads;
+    if (error == 0 && read->asked_ns > r->known_ns) {
+        r->known_ns = read->asked_ns;
+        r->known_index = index;
+    }
+    if (r->table[read->query].state == NODE_QUERY_CANCELLED) {
+        read_entry_free(node, read->query);
+        return;
+    }
+    if (error == 0 && read->index_only) {
+        read_settle(node, read->query, &(struct reply){.index = index, .position = raft_current_term(node->raft)});
+        return;
+    }
+    r->table[read->query].shows_max = r->table[read->query].era == node_reads_era(node) ? index : 0;
+    if (read->record.min_index < index) read->record.min_index = index;
+    if (error == 0) error = read_run(node, read, (const uint8_t *)(read + 1));
+    if (error == LOCKSTEP_EFULL) node->counters.rejected_full++;
+    if (error != 0) read_settle(node, read->query, &(struct reply){.error = error});
+}
+
+static void queue_release(struct node *node, struct node_read_queue *q, uint64_t ready_ticket, uint64_t failed_ticket,
+                          raft_index index)
+{
+    while (q->head != q->ticketed) {
+        struct node_read *read = read_queue_at(node, q, &q->head);
+        if (read == NULL || q->head >= q->ticketed) break;
+        bool ready = read->ticket != 0 && read->ticket <= ready_ticket;
+        if (!ready && read->ticket > failed_ticket) break;
+        /* For a linearizable query the caller is told to ask the leader; a follower read may be repeated at this node. */
+        bool other_leads = node->leader != 0 && node->leader != node->identity.member_id;
+        bool go_there = other_leads && q == &node->reads->queues[NODE_READS_ROUNDS];
+        q->head += read_room(read->bytes);
+        read_release(node, read, ready ? 0 : go_there ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE, index);
+    }
+}
+
+/* Choose the queue that a query joins first. NODE_READ_QUEUES: none, the query only waits for its min_index and
+ * *ret_index. */
+static int queue_choose(const struct node *node, const struct node_query *query, uint64_t now_ns, unsigned *ret_queue,
+                        raft_index *ret_index)
+{
+    const struct node_reads *r = node->reads;
+    bool leads = raft_is_leader(node->raft);
+    *ret_queue = leads ? NODE_READS_ROUNDS : NODE_READS_INDEXES;
+    *ret_index = 0;
+    switch (query->consistency) {
+    case NODE_LINEARIZABLE:
+        if (leads) return 0;
+        return node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+    case NODE_LOCAL: *ret_queue = NODE_READ_QUEUES; return 0;
+    case NODE_BOUNDED_STALE:
+        if (r->known_ns != 0 && now_ns - r->known_ns <= query->max_staleness_ns) {
+            *ret_queue = NODE_READ_QUEUES;
+            *ret_index = r->known_index;
+            return 0;
+        }
+        break;
+    case NODE_FOLLOWER: break;
+    }
+    return leads || node->leader != 0 ? 0 : LOCKSTEP_EUNAVAILABLE;
+}
+
+static int query_take(struct node *node, const struct node_query *query, bool index_only, uint8_t origin, uint64_t tag)
+{
+    struct node_reads *r = node->reads;
+    if (!node_is_alive(node)) return LOCKSTEP_EUNAVAILABLE;
+    if (query->query_bytes > node_command_bytes_max(node)) return LOCKSTEP_ETOOBIG;
+    bool checks_cluster = query->min_index != 0 && query->cluster_id != 0;
+    if (checks_cluster && query->cluster_id != node_cluster_id(node)) return LOCKSTEP_ENOTFOUND;
+    uint64_t now_ns = node_clock_ns(node);
+    unsigned queue;
+    raft_index index;
+    int rc = queue_choose(node, query, now_ns, &queue, &index);
+    if (rc != 0) return rc;
+    if (node_machine_refuses(node)) return LOCKSTEP_EUNAVAILABLE; /* X4: a follower gets no index either */
+    if (r->free == UINT32_MAX) {
+        node->counters.rejected_full++;
+        return LOCKSTEP_EFULL;
+    }
+    struct node_read read = {
+        .record = {.entity = query->entity,
+                   .min_index = query->min_index > index ? query->min_index : index,
+                   .session = query->session,
+                   .seq = query->seq},
+        .deadline_ns = now_ns + (query->timeout_ns != 0 ? query->timeout_ns : NODE_READ_WAIT_NS),
+        .query = read_entry_take(node, origin, tag),
+        .bytes = query->query_bytes,
+        .index_only = index_only,
+    };
+    if (query->client != NULL)
+        memcpy(read.record.client, query->client, strnlen(query->client, sizeof read.record.client - 1));
+    if (queue == NODE_READ_QUEUES) {
+        rc = read_run(node, &read, query->query);
+    } else if (!read_put(node, &r->queues[queue], &read, query->query)) {
+        rc = LOCKSTEP_EFULL;
+    }
+    if (rc == LOCKSTEP_EFULL) node->counters.rejected_full++;
+    if (rc != 0)
+        read_entry_free(node, read.query);
+    else if (query->ret_place != NULL)
+        *query->ret_place = read.query;
+    return rc;
+}
+
+int node_query_from(struct node *node, const struct node_query *query, uint8_t origin, uint64_t tag)
+{
+    return query_take(node, query, false, origin, tag);
+}
+
+int node_index_from(struct node *node, uint8_t origin, uint64_t tag)
+{
+    const struct node_query query = {.consistency = origin < RAFT_MEMBERS_MAX ? NODE_LINEARIZABLE : NODE_FOLLOWER};
+    return query_take(node, &query, true, origin, tag);
+}
+
+/* --- the turn --- */
+
+static void read_round_turn(struct node *node)
+{
+    struct node_read_queue *q = &node->reads->queues[NODE_READS_ROUNDS];
+    struct node_read *read = read_queue_at(node, q, &q->ticketed);
+    if (read == NULL) return;
+    /* Read the clock after the reads arrived: a lease that is valid now was valid when they arrived. */
+    struct raft_event event = {.type = RAFT_EVENT_READ, .now_ns = node_clock_ns(node)};
+    const struct raft_result result = node_step(node, event);
+    if (result.error == LOCKSTEP_EFULL) return; /* the next turn asks again */
+    for (; read != NULL; read = read_queue_at(node, q, &q->ticketed)) {
+        /* Without leadership there is no ticket. Ticket 0 is released below as failed, with all reads before it. */
+        read->ticket = result.error == 0 ? result.read_ticket : 0;
+        read->asked_ns = event.now_ns;
+        q->ticketed += read_room(read->bytes);
+    }
+    if (result.error != 0) queue_release(node, q, 0, UINT64_MAX, 0);
+}
+
+void node_reads_release(struct node *node, uint64_t ready_ticket, uint64_t failed_ticket, raft_index index)
+{
+    queue_release(node, &node->reads->queues[NODE_READS_ROUNDS], ready_ticket, failed_ticket, index);
+}
+
+/* Ask the leader for an index. Only one question is open at a time; reads that arrive meanwhile share the next one. */
+static void ask_index(struct node *node)
+{
+    struct node_reads *r = node->reads;
+    struct node_read_queue *q = &r->queues[NODE_READS_INDEXES];
+    if (node->now_ns >= r->index_due_ns) { /* the question or the answer may be lost */
+        r->index_due_ns = node->now_ns + INDEX_HEARTBEATS * node->options.heartbeat_ns;
+        (void)node_forward_index(node, r->index_ticket);
+    }
+    struct node_read *read = read_queue_at(node, q, &q->ticketed);
+    if (read == NULL || r->index_due_ns != UINT64_MAX) return;
+    uint64_t ticket = r->index_ticket + 1, now_ns = node_clock_ns(node);
+    bool may_ask = !raft_is_leader(node->raft) && !node->stopping;
+    int rc = may_ask ? node_forward_index(node, ticket) : LOCKSTEP_EUNAVAILABLE;
+    if (rc == LOCKSTEP_EFULL) return; /* the next turn tries again */
+    r->index_ticket = ticket;
+    if (rc == 0) r->index_due_ns = now_ns + INDEX_HEARTBEATS * node->options.heartbeat_ns;
+    for (; read != NULL; read = read_queue_at(node, q, &q->ticketed)) {
+        read->ticket = ticket;
+        read->asked_ns = now_ns;
+        q->ticketed += read_room(read->bytes);
+    }
+    if (rc != 0) queue_release(node, q, 0, ticket, 0);
+}
+
+void node_reads_index(struct node *node, uint64_t ticket, int error, raft_index index, raft_term term)
+{
+    struct node_reads *r = node->reads;
+    if (ticket != r->index_ticket || r->index_due_ns == UINT64_MAX) return; /* answered before */
+    r->index_due_ns = UINT64_MAX;
+    const struct raft_event event = {.type = RAFT_EVENT_COMMITTED, .as.committed = {.index = index, .term = term}};
+    if (error == 0) node_step(node, event);
+    queue_release(node, &r->queues[NODE_READS_INDEXES], error == 0 ? ticket : 0, ticket, index);
+}
+
+/* Close the gaps of reads that ended before older ones, so that a read that waits long occupies only its own bytes. */
+static void parked_compact(struct node *node)
+{
+    struct node_read_queue *q = &node->reads->queues[NODE_READS_PARKED], old = *q;
+    q->tail = q->head;
+    for (struct node_read *read; (read = read_queue_at(node, &old, &old.head)) != NULL;) {
+        const struct node_read kept = *read;
+        bool put = read_put(node, q, &kept, (const uint8_t *)(read + 1)); /* a record only moves towards the head */
+        lk_assert(put);
+        old.head += read_room(kept.bytes);
+    }
+}
+
+/* Go through the parked reads: run those whose index is committed, end those whose deadline has passed, and free
+ * cancelled ones. If the machine's mailbox is full, that read and all after it stay. */
+static void reads_unpark(struct node *node)
+{
+    struct node_reads *r = node->reads;
+    struct node_read_queue *q = &r->queues[NODE_READS_PARKED];
+    raft_index commit = reads_limit(node);
+    bool too_late = node->now_ns >= r->parked_due_ns;
+    if (commit == r->parked_commit && !too_late && !node->stopping) return;
+    r->parked_commit = commit;
+    r->parked_due_ns = UINT64_MAX;
+    struct node_read *read;
+    for (uint64_t at = q->head; (read = read_queue_at(node, q, &at)) != NULL; at += read_room(read->bytes)) {
+        int error = node->stopping ? LOCKSTEP_EUNAVAILABLE : node->now_ns >= read->deadline_ns ? LOCKSTEP_ETIMEDOUT : 0;
+        bool cancelled = r->table[read->query].state == NODE_QUERY_CANCELLED;
+        if (!cancelled && error == 0 && read->record.min_index > commit) {
+            if (read->deadline_ns < r->parked_due_ns) r->parked_due_ns = read->deadline_ns;
+            continue;
+        }
+        if (!cancelled && error == 0) error = read_run(node, read, (const uint8_t *)(read + 1));
+        if (error == LOCKSTEP_EFULL) { /* the mailbox is full: the machine's next answers start a turn */
+            r->parked_commit = 0;
+            r->parked_due_ns = read->deadline_ns < r->parked_due_ns ? read->deadline_ns : r->parked_due_ns;
+            break;
+        }
+        if (cancelled)
+            read_entry_free(node, read->query);
+        else if (error != 0)
+            read_settle(node, read->query, &(struct reply){.error = error});
+        read->query = UINT32_MAX; /* read_queue_at() skips the record from now on */
+        r->parked_bytes -= read_room(read->bytes);
+    }
+    (void)read_queue_at(node, q, &q->head);
+    if (q->tail - q->head > r->parked_bytes + reads_capacity(node) / 2) parked_compact(node);
+}
+
+static void reads_turn(struct node *node)
+{
+    reads_unpark(node);
+    ask_index(node);
+}
+
+static uint64_t reads_deadline_ns(const struct node *node)
+{
+    const struct node_reads *r = node->reads;
+    return r->index_due_ns < r->parked_due_ns ? r->index_due_ns : r->parked_due_ns;
+}
+
+void node_reads_answer(struct node *node, uint32_t tag, const struct reply *answer)
+{
+    lk_assert(tag < node->options.queries_max);
+    const struct node_query_entry *entry = &node->reads->table[tag];
+    lk_assert(entry->state == NODE_QUERY_RUNNING);
+    bool shows_too_much = entry->era != node_reads_era(node) && answer->index > entry->shows_max;
+    read_settle(node, tag, shows_too_much ? &(struct reply){.error = LOCKSTEP_EUNAVAILABLE} : answer);
+}
+
+int node_query(struct node *node, const struct node_query *query, bool may_forward, uint64_t tag)
+{
+    lk_assert(!node->in_turn);
+    node_wake(node, NODE_LOOP);
+    int rc = node_query_from(node, query, NODE_ORIGIN_HERE, tag);
+    if (rc != LOCKSTEP_ENOTLEADER || !may_forward) return rc;
+    return node_forward_query(node, query, tag);
+}
+
+bool node_reads_cancel(struct node *node, uint32_t place, uint8_t origin, uint64_t tag)
+{
+    struct node_reads *r = node->reads;
+    struct node_query_entry *entry = &r->table[place];
+    if (entry->state != NODE_QUERY_WAITING || entry->origin != origin || entry->tag != tag) return false;
+    entry->state = NODE_QUERY_CANCELLED; /* freed when its queue reaches it; for a parked query, in the next turn */
+    r->parked_due_ns = 0;
+    return true;
+}
+
+bool node_query_cancel(struct node *node, uint32_t place, uint64_t tag)
+{
+    lk_assert(!node->in_turn);
+    node_wake(node, NODE_LOOP);
+    if (place >= node->options.queries_max) return node_forward_cancel(node, place - node->options.queries_max);
+    return node_reads_cancel(node, place, NODE_ORIGIN_HERE, tag);
+}
+
+static int reads_open(struct node *node)
+{
+    struct node_reads *r = node->reads;
+    r->table = node_alloc(node, node->options.queries_max * sizeof *r->table);
+    if (r->table == NULL) return LOCKSTEP_ENOMEM;
+    for (uint32_t i = 0; i < node->options.queries_max; i++)
+        r->table[i].next_free = i + 1 < node->options.queries_max ? i + 1 : UINT32_MAX;
+    r->parked_due_ns = r->index_due_ns = UINT64_MAX;
+    /* The queues are large and need not be zeroed. */
+    uint8_t *bytes = malloc(NODE_READ_QUEUES * reads_capacity(node));
+    if (bytes == NULL) return LOCKSTEP_ENOMEM;
+    for (unsigned i = 0; i < NODE_READ_QUEUES; i++) r->queues[i].bytes = bytes + i * reads_capacity(node);
+    return 0;
+}
+
+static void reads_close(struct node *node)
+{
+    free(node->reads->queues[0].bytes);
+}
+
+const struct node_part node_reads_part = {.state = NODE_STATE(reads),
+                                          .open = reads_open,
+                                          .close = reads_close,
+                                          .turn = reads_turn,
+                                          .deadline_ns = reads_deadline_ns};
+
+const struct node_part node_read_round_part = {.turn = read_round_turn};

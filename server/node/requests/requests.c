@@ -1,0 +1,142 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* requests.c - the operator's requests about the machine. Thread: loop.
+ * The caller repeats a request until it is done, so a skip and a raise need no state: each call looks at the log. */
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+
+#include "server/node/membership/change.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/apply/decisions.h"
+#include "server/node/apply/machine.h"
+#include "server/node/replication/peers.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/apply/reports.h"
+#include "server/node/requests/upgrade.h"
+#include "server/node/apply/versions.h"
+
+/* End a request. Error 0 = done. */
+__attribute__((format(printf, 3, 4))) static void request_end(struct node_machine_result *ret, int error,
+                                                              const char *format, ...)
+{
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(ret->text, sizeof ret->text, format, arguments);
+    va_end(arguments);
+    ret->error = error;
+    ret->done = error == 0;
+}
+
+/* Whether this node leads and has no open decision. Otherwise the caller must ask the leader, or ask again. */
+static bool request_may_decide(const struct node *node, struct node_machine_result *ret)
+{
+    if (!raft_is_leader(node->raft)) ret->error = node->leader != 0 ? LOCKSTEP_ENOTLEADER : LOCKSTEP_EUNAVAILABLE;
+    snprintf(ret->text, sizeof ret->text, "waiting for the other members");
+    return ret->error == 0 && !node_decision_is_open(node);
+}
+
+static void request_skip(struct node *node, const struct node_machine_request *request, struct node_machine_result *ret)
+{
+    const struct machine_record *record = node_record(node);
+    const struct machine_stand *stand = node_machine_stand(node);
+    for (unsigned i = 0; i < machine_record_skipped(record); i++)
+        if (record->skipped[i].position == request->position)
+            request_end(ret, 0, "%s", skipped_text(&record->skipped[i]).text);
+    if (ret->done || !request_may_decide(node, ret)) return;
+    const char *why;
+    enum pledge_verdict verdict = node_verdict(node, &why);
+    if (stand->at.index == 0 || stand->at.position != request->position || stand->fault.call != CALL_APPLY) {
+        request_end(ret, LOCKSTEP_EINVAL,
+                    "the leader does not stand in front of command %" PRIu64
+                    "; `lockstep status` says where a machine stands",
+                    request->position);
+    } else if (node_member_past(node, stand->at, false) != 0 && node_machine_can_snapshot(node)) {
+        request_end(ret, LOCKSTEP_EINVAL,
+                    "another member has applied command %" PRIu64 "; wait until the others have taken its state",
+                    request->position);
+    } else if (stand->memory_fault != MEMORY_FAULT_NONE && !request->confirmed) {
+        ret->needs_confirmation = true;
+        request_end(ret, LOCKSTEP_EINVAL,
+                    "the machine has run out of memory, and more memory lets it go on without a loss; a skip erases "
+                    "command %" PRIu64
+                    " even if it was acknowledged, and helps only if that command allocates without end",
+                    request->position);
+    } else if (verdict == VERDICT_DOUBT && !request->confirmed) {
+        ret->needs_confirmation = true;
+        request_end(ret, LOCKSTEP_EINVAL,
+                    "a client may have seen the result of command %" PRIu64
+                    " and of later commands: %s; your confirmation "
+                    "also covers the other commands up to position %" PRIu64 " that fail",
+                    request->position, why, ring_last(node->ring).next_position - 1);
+    } else if (verdict == VERDICT_DOUBT || verdict == VERDICT_CLEAR) {
+        (void)node_skip_stand(node);
+    }
+}
+
+/* U10: every member must read the new level. */
+static void request_raise(struct node *node, struct node_machine_result *ret)
+{
+    const struct configuration *c = &node_configuration(node)->configuration;
+    const uint32_t level = node->options.format_level_max;
+    struct configuration next;
+    if (node_configuration_committed(node)->configuration.format_level >= level)
+        request_end(ret, 0, "the cluster writes format level %u", level);
+    if (ret->done || !request_may_decide(node, ret) || c->format_level >= level) return;
+    if (node_change_runs(node)) request_end(ret, LOCKSTEP_EINVAL, "a change of members is under way; wait for its end");
+    for (uint32_t i = 0; i < c->member_count && ret->error == 0; i++) {
+        const struct report *report = node_report_of(node, c->members[i].id);
+        const char *name = c->members[i].name;
+        if (node_report_is_awaited(node, c->members[i].id)) return;
+        if (report == NULL)
+            request_end(ret, LOCKSTEP_EINVAL,
+                        "%s does not answer; start it, or remove it with `lockstep member remove`", name);
+        else if (report->format_level < level)
+            request_end(ret, LOCKSTEP_EINVAL,
+                        "%s runs a build that cannot read format level %u; restart it with this build", name, level);
+    }
+    if (ret->error != 0 || node_configuration_prepare(node, &next) != 0) return;
+    next.format_level = level;
+    (void)node_propose_configuration(node, &next);
+}
+
+void node_machine_request(struct node *node, const struct node_machine_request *request,
+                          struct node_machine_result *ret)
+{
+    lk_assert(!node->in_turn);
+    *ret = (struct node_machine_result){.error = 0};
+    node_wake(node, NODE_LOOP);
+    if (!node_is_alive(node) || node->stopping)
+        ret->error = LOCKSTEP_EUNAVAILABLE;
+    else if (request->action == NODE_MACHINE_RAISE)
+        request_raise(node, ret);
+    else if (request->action == NODE_MACHINE_STORE)
+        node_version_store_request(node, request, ret);
+    else if (request->action == NODE_MACHINE_SKIP)
+        request_skip(node, request, ret);
+    else if (request->ticket == 0)
+        request_end(ret, LOCKSTEP_EINVAL, "the ticket is 0; choose a random number");
+    else if (request->action == NODE_MACHINE_UPGRADE || request->action == NODE_MACHINE_CONFIGURED)
+        node_upgrade_request(node, *request, ret);
+    else if (!node_version_is_stored(node, &request->id))
+        ret->error = LOCKSTEP_ENOTFOUND;
+    else
+        node_trial_request(node, request, ret);
+}
+
+int node_machine_overview(const struct node *node, struct node_machine_overview *ret)
+{
+    if (!node_is_alive(node)) return LOCKSTEP_EUNAVAILABLE;
+    *ret = (struct node_machine_overview){
+        .format_level = node_format_level(node), .record = *node_record(node), .stored = *node_versions_stored(node)};
+    ret->commands_skipped = node_machine_skipped(node);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct report *report =
+            node_report_of(node, peer == node->options.self ? node->identity.member_id : node_peer_at(node, peer)->id);
+        if (report == NULL) continue;
+        ret->members[peer].is_heard = true;
+        ret->members[peer].has_active = (report->flags & REPORT_HAS_ACTIVE) != 0;
+        ret->members[peer].format_level = report->format_level;
+        ret->members[peer].configured = report->configured;
+    }
+    return 0;
+}

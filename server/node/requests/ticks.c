@@ -1,0 +1,93 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* ticks.c - see ticks.h. A tick is a command in the log, so it has a position, and can be skipped like any command (X5).
+ * Nothing here is stored: a new leader asks its own machine, and a needless tick does no harm.
+ * Rule, worded in README.md: M9 ticks-are-commands. */
+#include "server/node/requests/ticks.h"
+
+#include "server/node/apply/machine.h"
+#include "server/node/requests/proposals.h"
+
+#define TICKS_GAP_NS       NODE_MS /* between two ticks, so that timers that are close together share a block */
+#define TICKS_REPEAT_NS    (1000 * NODE_MS) /* for a machine whose due time has not moved past the last tick */
+#define TICKS_PAUSE_NS_MIN (1000 * NODE_MS) /* after a skipped tick, because each skip holds up all clients */
+#define TICKS_PAUSE_NS_MAX (64000 * NODE_MS)
+#define TICKS_FORGET_NS    (600000 * NODE_MS) /* the pause doubles if the previous skip is younger than this */
+
+struct node_ticks {
+    bool is_open;                  /* a tick waits for its outcome */
+    uint64_t proposed_ns;          /* the log time at which the last tick was proposed */
+    raft_term skipped_term;        /* the last tick was skipped, in this term; 0 = it was not */
+    uint64_t skipped_ns, pause_ns; /* of the last skipped tick */
+    uint64_t resume_ns;            /* no tick is proposed before then */
+};
+
+/* How long until the next tick; UINT64_MAX = no tick is wanted. */
+static uint64_t ticks_wait_ns(const struct node *node)
+{
+    const struct node_ticks *t = node->ticks;
+    uint64_t due_ns = node_machine_status(node)->tick_due_ns, log_ns = node_proposals_log_ns(node);
+    if (due_ns > INT64_MAX || t->is_open || !raft_is_leader(node->raft) || node_machine_is_starting(node))
+        return UINT64_MAX;
+    if (due_ns <= t->proposed_ns) due_ns = t->proposed_ns + TICKS_REPEAT_NS;
+    if (due_ns > log_ns) return due_ns - log_ns;
+    return t->resume_ns > node->now_ns ? t->resume_ns - node->now_ns : 0;
+}
+
+static bool ticks_follow_skip(const struct node *node)
+{
+    return node->ticks->skipped_term != 0 && node->ticks->skipped_term == raft_current_term(node->raft);
+}
+
+static void ticks_turn(struct node *node)
+{
+    struct node_ticks *t = node->ticks;
+    /* The next term's log time may be lower, and so is log time that was rewound. */
+    if (!raft_is_leader(node->raft) || t->proposed_ns > node_proposals_log_ns(node)) t->proposed_ns = 0;
+    if (ticks_wait_ns(node) != 0) return;
+    struct node_command tick = {.kind = ticks_follow_skip(node) ? COMMAND_TICK_AFTER_SKIP : COMMAND_TICK,
+                                .waits = true};
+    if (node_propose_from(node, &tick, NODE_ORIGIN_TICKS, 0) != 0) return;
+    t->is_open = true;
+    t->proposed_ns = node_proposals_log_ns(node);
+    t->resume_ns = node->now_ns + TICKS_GAP_NS;
+    node_wake(node, NODE_LOOP);
+}
+
+void node_ticks_answer(struct node *node, const struct reply *outcome)
+{
+    struct node_ticks *t = node->ticks;
+    t->is_open = false;
+    t->skipped_term = outcome->error == LOCKSTEP_ESKIPPED ? raft_current_term(node->raft) : 0;
+    if (t->skipped_term == 0) return;
+    if (t->pause_ns == 0 || node->now_ns - t->skipped_ns > TICKS_FORGET_NS)
+        t->pause_ns = TICKS_PAUSE_NS_MIN;
+    else if (t->pause_ns < TICKS_PAUSE_NS_MAX)
+        t->pause_ns *= 2;
+    t->skipped_ns = node->now_ns;
+    t->resume_ns = node->now_ns + t->pause_ns;
+}
+
+void node_ticks_forget_skips(struct node *node)
+{
+    *node->ticks = (struct node_ticks){.is_open = node->ticks->is_open};
+}
+
+/* A tick that is due here was refused in this turn. The event that makes room for the tick causes the next turn. */
+static uint64_t ticks_deadline_ns(const struct node *node)
+{
+    uint64_t wait_ns = ticks_wait_ns(node);
+    if (wait_ns == 0 || wait_ns == UINT64_MAX) return UINT64_MAX;
+    return node->now_ns + (wait_ns > TICKS_GAP_NS ? wait_ns : TICKS_GAP_NS);
+}
+
+static void ticks_status(const struct node *node, struct node_status *ret)
+{
+    if (ticks_follow_skip(node) && node->now_ns < node->ticks->resume_ns)
+        node_warn(ret, PROBLEM_MACHINE_IMPAIRED,
+                  "a timer or a waiting message has broken the machine, so all of them wait for up to a minute; see "
+                  "`lockstep machine "
+                  "skipped`, and upgrade to a repaired machine");
+}
+
+const struct node_part node_ticks_part = {
+    .state = NODE_STATE(ticks), .turn = ticks_turn, .deadline_ns = ticks_deadline_ns, .status = ticks_status};
