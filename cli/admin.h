@@ -12,7 +12,7 @@ struct admin_failure {
     char text[2048];
 };
 
-/* text  NULL = the error's usual text */
+/* text  NULL = the error's default text */
 void admin_failure_set(struct admin_failure *failure, int error, const char *text);
 /* Decode a reply, and make its strings safe for a terminal. Returns a response for admin_free(); NULL = malformed. */
 void *admin_unpack(const ProtobufCMessageDescriptor *type, const struct lockstep_result *result);

@@ -228,7 +228,7 @@ static int backup_open_input(const struct cli *cli, const char *path, struct bac
 
 /* --- verify ----------------------------------------------------------------------------------------------------------- */
 
-enum { VERIFY_RESTORE, VERIFY_PATIENCE, VERIFY_UNTIL };
+enum { VERIFY_RESTORE, VERIFY_CALL_TIMEOUT, VERIFY_UNTIL };
 
 static void backup_replay_show(struct json *json, const struct backup_head *head, const struct backup_replay *replay)
 {
@@ -278,15 +278,15 @@ static int backup_verify_run(struct cli *cli)
     bool restores = cli->values[VERIFY_RESTORE] != NULL;
     struct backup_replay replay;
     struct backup_until until;
-    uint64_t patience_ns = LOCKSTEP_SECONDS(30);
-    if (cli_duration(cli, VERIFY_PATIENCE, PATIENCE_NS_MIN, PATIENCE_NS_MAX, &patience_ns) != EXIT_OK ||
+    uint64_t call_timeout_ns = LOCKSTEP_SECONDS(30);
+    if (cli_duration(cli, VERIFY_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &call_timeout_ns) != EXIT_OK ||
         backup_until_read(cli, VERIFY_UNTIL, &until) != EXIT_OK)
         return EXIT_USAGE;
     const char *path = cli->words[0], *input = backup_input_path(cli);
     if (input == NULL) return EXIT_FAILED;
     int rc = backup_open_input(cli, input, until, &plan, why);
     if (rc == 0 && plan.is_folder && until.kind == BACKUP_UNTIL_END) rc = backup_verify_folders(path, why);
-    if (rc == 0 && restores) rc = backup_replay(&plan, patience_ns, &replay, why, sizeof why);
+    if (rc == 0 && restores) rc = backup_replay(&plan, call_timeout_ns, &replay, why, sizeof why);
     backup_plan_close(&plan);
     if (rc != 0) {
         if (!cli->json) return offline_fail(cli, rc, why);
@@ -374,14 +374,14 @@ static const struct cli_flag create_flags[] = {
 
 static const struct cli_flag verify_flags[] = {
     [VERIFY_RESTORE] = {"restore", NULL, "also restore the snapshot and apply the log; runs the backup's code"},
-    [VERIFY_PATIENCE] = {"patience", "TIME", "with --restore: a longer call counts as hanging; else 30s"},
+    [VERIFY_CALL_TIMEOUT] = {"call-timeout", "TIME", "with --restore: a longer call counts as hanging; default: 30s"},
     [VERIFY_UNTIL] = {UNTIL_FLAG},
     {NULL, NULL, NULL},
 };
 
 static const struct cli_flag restore_flags[] = {
     [RESTORE_CONFIG] = {"config", "FILE", "of the new cluster; lockstep.toml if not given"},
-    [RESTORE_NODE] = {"node", "NAME", "its first node, whose data directory is made; else LOCKSTEP_NODE"},
+    [RESTORE_NODE] = {"node", "NAME", "its first node, whose data directory is made; default: LOCKSTEP_NODE"},
     [RESTORE_UNTIL] = {UNTIL_FLAG},
     {NULL, NULL, NULL},
 };

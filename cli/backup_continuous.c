@@ -149,10 +149,10 @@ static int backup_follow_run(struct cli *cli)
 }
 
 static const struct cli_flag follow_flags[] = {
-    [FOLLOW_EVERY] = {"every", "TIME", "write the new log entries to a file this often; else 1s"},
-    [FOLLOW_BASE_EVERY] = {"base-every", "TIME", "fetch a new base this often; else 1d"},
-    [FOLLOW_BASE_AFTER] = {"base-after", "SIZE", "or after so much log, but no less than four bases; else 1GiB"},
-    [FOLLOW_KEEP] = {"keep", "TIME", "how far back a restore can go; else 7d"},
+    [FOLLOW_EVERY] = {"every", "TIME", "write the new log entries to a file this often; default: 1s"},
+    [FOLLOW_BASE_EVERY] = {"base-every", "TIME", "fetch a new base this often; default: 1d"},
+    [FOLLOW_BASE_AFTER] = {"base-after", "SIZE", "or after so much log, but no less than four bases; default: 1GiB"},
+    [FOLLOW_KEEP] = {"keep", "TIME", "how far back a restore can go; default: 7d"},
     {NULL, NULL, NULL},
 };
 

@@ -17,7 +17,7 @@ struct replay_version {
 
 struct replay {
     struct backup_replay result;
-    uint64_t patience_ns;
+    uint64_t call_timeout_ns;
     /* From the first reading. */
     struct runner_setup setup;
     struct machine_version writer; /* of the snapshot */
@@ -110,7 +110,7 @@ static int replay_start_version(struct replay *r, const struct machine_version *
     const struct replay_version *version = &ITEMS(struct replay_version, r->versions)[r->next];
     struct subject *subject = &r->subjects[r->next % 2];
     r->guest = &r->guests[r->next++ % 2];
-    *subject = (struct subject){.patience_ns = r->patience_ns};
+    *subject = (struct subject){.call_timeout_ns = r->call_timeout_ns};
     snprintf(subject->path, sizeof subject->path, "%.12s", version_hex(&version->is.id).text);
     memcpy(subject->facts.version, version->is.text, sizeof subject->facts.version);
     for (size_t i = 0; i < ITEM_COUNT(struct version_file, r->files); i++)
@@ -184,7 +184,7 @@ static int replay_on_entry(void *context, const uint8_t *entry, const struct blo
     }
 }
 
-int backup_replay(struct backup_plan *backup, uint64_t patience_ns, struct backup_replay *ret, char *why,
+int backup_replay(struct backup_plan *backup, uint64_t call_timeout_ns, struct backup_replay *ret, char *why,
                   size_t why_room)
 {
     static struct replay r; /* large */
@@ -192,7 +192,7 @@ int backup_replay(struct backup_plan *backup, uint64_t patience_ns, struct backu
         .context = &r, .head = replay_plan_head, .block = replay_plan_entry, .file = replay_plan_file};
     const struct backup_sink run = {
         .context = &r, .piece = replay_on_chunk, .snapshot_end = replay_on_snapshot_end, .block = replay_on_entry};
-    r = (struct replay){.patience_ns = patience_ns};
+    r = (struct replay){.call_timeout_ns = call_timeout_ns};
     snprintf(why, why_room, "not enough memory");
     int rc = expand_open(&r.stream);
     if (rc == 0) rc = backup_plan_read(backup, &plan, why, why_room);

@@ -15,10 +15,10 @@ struct backup_replay {
 };
 
 /* Restore the snapshot of a backup, and apply the log with its versions and its skips.
- * patience_ns  a call into the machine that takes longer counts as hanging
+ * call_timeout_ns  a call into the machine that takes longer counts as hanging
  * ECORRUPT: the machine fails; EABI: a version's file cannot be loaded on this computer; the errors of backup_plan_read().
  * `why` has a sentence for the user. */
-int backup_replay(struct backup_plan *backup, uint64_t patience_ns, struct backup_replay *ret, char *why,
+int backup_replay(struct backup_plan *backup, uint64_t call_timeout_ns, struct backup_replay *ret, char *why,
                   size_t why_room);
 
 #endif

@@ -62,7 +62,7 @@ static const struct cli_flag flags[] = {
     [COMMAND] = {"command", "TEXT",
                  "what to propose, for machines other than kv and counter; each # becomes a random digit"},
     [LOCAL] = {"local", "N", "nodes of the bench's own cluster; 3 if not given"},
-    [DIR] = {"dir", "DIR", "where its temporary directory is made; else $TMPDIR, else /var/tmp"},
+    [DIR] = {"dir", "DIR", "where its temporary directory is made; default: $TMPDIR, or /var/tmp"},
     [MACHINE] = {"machine", "NAME|FILE.so", "of its own cluster; kv if not given"},
     [DURABILITY] = {"durability", "LEVEL", "of its own cluster: fsync; os, memory: not flushed"},
     [TLS] = {"tls", NULL, "its own cluster requires TLS of clients and peers"},

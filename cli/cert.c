@@ -17,16 +17,16 @@
 enum { CONFIG, CLUSTER, FOLDER, VALID, NEW_KEY, HOST, ROTATE = NEW_KEY, RETIRE = HOST, OLD_KEYS = VALID };
 
 #define SHARED_FLAGS                                                                                                   \
-    [CONFIG] = {"config", "FILE", "the cluster's file; else lockstep.toml, if there is one"},                          \
-    [CLUSTER] = {"cluster", "NAME", "the cluster's name; else the file's, or the CA's"},                               \
-    [FOLDER] = {"dir", "DIR", "the folder of the CA and the certificates; else tls, beside the file"}
+    [CONFIG] = {"config", "FILE", "the cluster's file; default: lockstep.toml, if there is one"},                          \
+    [CLUSTER] = {"cluster", "NAME", "the cluster's name; default: the file's, or the CA's"},                               \
+    [FOLDER] = {"dir", "DIR", "the folder of the CA and the certificates; default: tls, beside the file"}
 #define HOLDER_FLAGS                                                                                                   \
-    [VALID] = {"valid", "DURATION", "from now; else 365d"}, [NEW_KEY] = {"new-key", NULL,                              \
+    [VALID] = {"valid", "DURATION", "from now; default: 365d"}, [NEW_KEY] = {"new-key", NULL,                              \
                                                                          "when renewing, replace the key too"}
 
 static const struct cli_flag ca_flags[] = {
     SHARED_FLAGS,
-    [VALID] = {"valid", "DURATION", "from now; else 3650d"},
+    [VALID] = {"valid", "DURATION", "from now; default: 3650d"},
     [ROTATE] = {"rotate", NULL, "add a new CA, which signs from now on; the old one stays trusted"},
     [RETIRE] = {"retire", NULL, "end a rotation: trust only the new CA"},
     {NULL, NULL, NULL},
@@ -34,7 +34,7 @@ static const struct cli_flag ca_flags[] = {
 static const struct cli_flag node_flags[] = {
     SHARED_FLAGS,
     HOLDER_FLAGS,
-    [HOST] = {"host", "HOST,...", "more DNS names and IP addresses; else those of the previous certificate"},
+    [HOST] = {"host", "HOST,...", "more DNS names and IP addresses; default: those of the previous certificate"},
     {NULL, NULL, NULL},
 };
 static const struct cli_flag client_flags[] = {SHARED_FLAGS, HOLDER_FLAGS, {NULL, NULL, NULL}};

@@ -30,7 +30,7 @@ enum { NODES, COMMANDS, DIR, KEEP };
 static const struct cli_flag flags[] = {
     [NODES] = {"nodes", "N", "3 (if not given) or 5"},
     [COMMANDS] = {"commands", "N", "how many to have acknowledged; 300000 if not given"},
-    [DIR] = {"dir", "DIR", "where its temporary directory is made; else $TMPDIR, else /var/tmp"},
+    [DIR] = {"dir", "DIR", "where its temporary directory is made; default: $TMPDIR, or /var/tmp"},
     [KEEP] = {"keep", NULL, "leave the directory there"},
     {NULL, NULL, NULL},
 };

@@ -18,17 +18,17 @@ const struct cli_flag *help_flags(const struct command *command)
 {
     static char timeout[128];
     const struct cli_flag talking[] = {
-        {cli_endpoints_flag(command), "HOST:PORT,...", "members to ask; else LOCKSTEP_ENDPOINTS, else 127.0.0.1:7401"},
+        {cli_endpoints_flag(command), "HOST:PORT,...", "members to ask; default: LOCKSTEP_ENDPOINTS, or 127.0.0.1:7401"},
         {"timeout", "TIME", timeout},
-        {"ca", "FILE", "connect with TLS, and trust this CA; else LOCKSTEP_CA"},
-        {"certificate", "FILE", "this client's certificate; else LOCKSTEP_CERTIFICATE"},
-        {"key", "FILE", "the certificate's key; else LOCKSTEP_KEY"},
-        {"crl", "FILE", "refuse nodes that this list revokes; else LOCKSTEP_CRL"},
-        {"node-uris", "URI,...", "a node must have one of these; else LOCKSTEP_NODE_URIS"},
+        {"ca", "FILE", "connect with TLS, and trust this CA; default: LOCKSTEP_CA"},
+        {"certificate", "FILE", "this client's certificate; default: LOCKSTEP_CERTIFICATE"},
+        {"key", "FILE", "the certificate's key; default: LOCKSTEP_KEY"},
+        {"crl", "FILE", "refuse nodes that this list revokes; default: LOCKSTEP_CRL"},
+        {"node-uris", "URI,...", "a node must have one of these; default: LOCKSTEP_NODE_URIS"},
     };
     static struct cli_flag flags[CLI_FLAGS_MAX + sizeof talking / sizeof talking[0] + 2];
     size_t count = 0;
-    snprintf(timeout, sizeof timeout, "give up after this long, such as 500ms; else %s",
+    snprintf(timeout, sizeof timeout, "give up after this long, such as 500ms; default: %s",
              command->timeout != NULL ? command->timeout : "10s");
     for (; command->flags != NULL && command->flags[count].name != NULL; count++) flags[count] = command->flags[count];
     for (size_t i = 0; command->talks && i < sizeof talking / sizeof talking[0]; i++) flags[count++] = talking[i];

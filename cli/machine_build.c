@@ -120,10 +120,10 @@ static int build_deliver(const struct cli *cli, const char *folder, const char *
 
 static int machine_build_run(struct cli *cli)
 {
-    char folder[PATH_MAX], usual[PATH_MAX], why[CLUSTER_WHY_BYTES_MAX];
+    char folder[PATH_MAX], default_out[PATH_MAX], why[CLUSTER_WHY_BYTES_MAX];
     const char *name = basename(cli->words[0]), *ending = strrchr(name, '.');
-    snprintf(usual, sizeof usual, "%.*s.so", ending != NULL ? (int)(ending - name) : NAME_MAX, name);
-    const char *out = cli->values[FLAG_OUT] != NULL ? cli->values[FLAG_OUT] : usual;
+    snprintf(default_out, sizeof default_out, "%.*s.so", ending != NULL ? (int)(ending - name) : NAME_MAX, name);
+    const char *out = cli->values[FLAG_OUT] != NULL ? cli->values[FLAG_OUT] : default_out;
     ending = strrchr(out, '.');
     if (ending == NULL || strcmp(ending, ".so") != 0)
         return BUILD_FAIL(cli, EXIT_USAGE, "--out needs a name that ends in .so");

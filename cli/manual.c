@@ -147,10 +147,10 @@ static void manual_settings(void)
     struct server_setting setting, previous = {.key = ""};
     for (unsigned i = 0; server_setting_describe(i, &setting); i++, previous = setting) {
         const char *dot = strchr(setting.key, '.');
-        char usual[sizeof setting.usual + 2];
-        snprintf(usual, sizeof usual, "= %s", setting.usual);
+        char assignment[sizeof setting.default_value + 2];
+        snprintf(assignment, sizeof assignment, "= %s", setting.default_value);
         manual_table(&setting, &previous);
-        roff_item(dot != NULL ? dot + 1 : setting.key, setting.usual[0] != 0 ? usual : NULL, setting.text);
+        roff_item(dot != NULL ? dot + 1 : setting.key, setting.default_value[0] != 0 ? assignment : NULL, setting.text);
         if (setting.range[0] != 0) roff_put(".br\nValues: ", setting.range);
     }
     puts(".SS [access]");

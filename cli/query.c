@@ -11,7 +11,7 @@ enum { CONSISTENCY, MAX_STALENESS, LOCAL, MIN_INDEX, CLUSTER_ID, ENTITY };
 static const struct cli_flag flags[] = {
     [CONSISTENCY] =
         {"consistency", "HOW",
-         "linearizable (usual: the leader answers), follower (the same, but the node that is asked answers), "
+         "linearizable (the default: the leader answers), follower (the same, but the node that is asked answers), "
          "bounded-stale, or local"},
     [MAX_STALENESS] = {"max-staleness", "TIME",
                        "with bounded-stale: how old the state may be, 10s at most; 1s if not given"},

@@ -164,7 +164,7 @@ static int recover_run(struct cli *cli)
 
 static const struct cli_flag flags[] = {
     [CONFIG] = {"config", "FILE", "the cluster's file; lockstep.toml if not given"},
-    [NODE] = {"node", "NAME", "the survivor, on whose host this runs; else LOCKSTEP_NODE"},
+    [NODE] = {"node", "NAME", "the survivor, on whose host this runs; default: LOCKSTEP_NODE"},
     [CONFIRM] = {"confirm", "CLUSTER", "the cluster's name, instead of typing it"},
     [ONLINE] = {"online", NULL, "the survivor runs: it is asked at --to, and keeps running"},
     {NULL, NULL, NULL},

@@ -200,7 +200,7 @@ static int bundle_run(struct cli *cli)
 }
 
 static const struct cli_flag flags[] = {
-    [BUNDLE_FILE] = {"file", "FILE", "a new file; else lockstep-support-TIME.tar"},
+    [BUNDLE_FILE] = {"file", "FILE", "a new file; default: lockstep-support-TIME.tar"},
     {NULL, NULL, NULL},
 };
 

@@ -16,7 +16,7 @@
 enum { RESULTS = FOLLOW_FLAGS };
 static const struct cli_flag flags[] = {
     [FOLLOW_FROM] = {"from", "POSITION",
-                     "begin with this command of the log, from 1; else with what is committed from now on"},
+                     "begin with this command of the log, from 1; default: what is committed from now on"},
     [FOLLOW_CLUSTER_ID] = {"cluster-id", "ID",
                            "the cluster_id that -o json showed beside that position; needed with one above 1"},
     [FOLLOW_COUNT] = {"count", "N", "end after so many commands"},

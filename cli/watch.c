@@ -12,7 +12,7 @@
 enum { EXACT = FOLLOW_FLAGS, UNTIL };
 static const struct cli_flag flags[] = {
     [FOLLOW_FROM] = {"from", "POSITION",
-                     "begin with this command (17), or with this event of it (17.2); else from now on"},
+                     "begin with this command (17), or with this event of it (17.2); default: from now on"},
     [FOLLOW_CLUSTER_ID] = {"cluster-id", "ID",
                            "the cluster_id that -o json showed beside that position; needed with one above 1"},
     [FOLLOW_COUNT] = {"count", "N", "end after so many events"},

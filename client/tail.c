@@ -44,8 +44,8 @@ enum {
     RETRY_MS = 100,
     STATUS_MS = 2000, /* deadline of a status request */
     /* how long the local socket may be missing while the client port answers: the node may have just started */
-    PATIENCE_FIRST_MS = 2000,
-    PATIENCE_AGAIN_MS = 30000, /* the same after a restart, which takes longer than a first start */
+    ATTACH_TIMEOUT_FIRST_MS = 2000,
+    ATTACH_TIMEOUT_AGAIN_MS = 30000, /* the same after a restart, which takes longer than a first start */
     BELL_MS = 1,
     BELLS_AT_ONCE_MAX = 64, /* more bells in a row are an error of the node */
     /* Limits a call after its timeout: a node may have any number of blocks without commands. */
@@ -65,9 +65,9 @@ struct lockstep_tail {
     struct lockstep_client *client;
     /* knows_member: the ids are known, so no status request is needed (tail_open_member) */
     bool asked_status, knows_member;
-    /* retry_ns: the end of state PAUSING. patience_ns: since when the node answers on its client port but not on its
+    /* retry_ns: the end of state PAUSING. refused_since_ns: since when the node answers on its client port but not on its
      * local socket; 0 = the local socket answers */
-    uint64_t retry_ns, patience_ns;
+    uint64_t retry_ns, refused_since_ns;
 
     uint64_t cluster_id; /* 0 = any */
     raft_member member_id;
@@ -123,14 +123,14 @@ static void tail_lost(struct lockstep_tail *tail, const char *why)
     pause_then_look(tail);
 }
 
-/* The node runs, but does not accept this tail now. Try again until the patience has run out. */
+/* The node runs, but does not accept this tail now. Try again until the timeout has passed. */
 static void not_yet(struct lockstep_tail *tail, int error, const char *why, const char *advice)
 {
     uint64_t now_ns = client_now_ns();
-    uint64_t patience_ns = (tail->found ? PATIENCE_AGAIN_MS : PATIENCE_FIRST_MS) * CLIENT_MS_NS;
-    if (tail->patience_ns == 0) tail->patience_ns = now_ns;
+    uint64_t timeout_ns = (tail->found ? ATTACH_TIMEOUT_AGAIN_MS : ATTACH_TIMEOUT_FIRST_MS) * CLIENT_MS_NS;
+    if (tail->refused_since_ns == 0) tail->refused_since_ns = now_ns;
     tail_say(tail, "%s: %s; %s", tail->endpoint, why, advice);
-    if (now_ns - tail->patience_ns >= patience_ns)
+    if (now_ns - tail->refused_since_ns >= timeout_ns)
         tail_fail(tail, error == LOCKSTEP_EFULL ? error : LOCKSTEP_EUNREACHABLE);
     else
         pause_then_look(tail);
@@ -175,7 +175,7 @@ static void tail_status_came(void *context, const struct lockstep_result *result
     struct lockstep_tail *tail = context;
     tail->asked_status = false;
     if (result->error == LOCKSTEP_ECLOSED) return; /* the tail is being closed */
-    if (result->error != 0 || status->cluster_id == 0) tail->patience_ns = 0;
+    if (result->error != 0 || status->cluster_id == 0) tail->refused_since_ns = 0;
     if (result->error == LOCKSTEP_EHANDSHAKE || result->error == LOCKSTEP_EDENIED) {
         tail_say(tail, "%s", result->text);
         tail_fail(tail, result->error);
@@ -268,7 +268,7 @@ static void attach(struct lockstep_tail *tail, const struct local_reply *reply, 
         tail->found = true;
         lockstep_client_close(tail->client); /* no more status requests are needed */
         tail->client = NULL;
-        tail->patience_ns = 0;
+        tail->refused_since_ns = 0;
         tail->boot = reply->boot;
         tail->status.attached = true;
         tail->text[0] = 0;

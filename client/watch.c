@@ -29,7 +29,7 @@ struct lockstep_watch {
     struct operation *asking;              /* the running status request; NULL = none */
     struct grpc_client_call *call;         /* NULL = none */
     struct endpoint *at;                   /* valid with `call` */
-    uint64_t due_ns;     /* the end of the pause, or of the patience with `call`; UINT64_MAX = neither */
+    uint64_t due_ns;     /* the end of the pause, or of the timeout of `call`; UINT64_MAX = neither */
     uint64_t give_up_ns; /* UINT64_MAX after the first response */
     /* Since the last response: */
     uint32_t failures, quiet_periods;

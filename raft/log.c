@@ -10,7 +10,7 @@
 static uint32_t run_of(const struct raft_log *log, raft_index index)
 {
     uint32_t low = 0, high = log->run_count - 1;
-    if (log->runs[high].first_index <= index) return high; /* usual: most look-ups are near the end */
+    if (log->runs[high].first_index <= index) return high; /* the common case: most look-ups are near the end */
     while (low < high) {                                   /* find the last run with first_index <= index */
         uint32_t middle = low + (high - low + 1) / 2;
         if (log->runs[middle].first_index <= index)

@@ -64,7 +64,7 @@ struct setting {
     size_t offset; /* the value's place in struct server_options */
     size_t room;   /* size of the text, or of the number: 4 or 8 */
     uint64_t min, max;
-    const char *usual; /* the default; NULL = none, or not a constant */
+    const char *default_value; /* NULL = none, or not a constant */
     const char *text;  /* for the manual */
 };
 
@@ -104,7 +104,7 @@ enum {
     SNAPSHOT_WORK,
     SHARED_MEMORY,
     SPIN,
-    PATIENCE,
+    CALL_TIMEOUT,
     MEMORY,
     CONFINEMENT,
     ON_FAULT,
@@ -139,7 +139,7 @@ static const struct setting settings[SETTINGS] = {
     [ELECTION_TIMEOUT] = {"raft.election_timeout", KIND_DURATION, PLACE(node.election_timeout_ns), 10 * MS, 60000 * MS,
                           "300ms", "A follower that hears no leader for at least this long begins an election."},
     [HEARTBEAT] = {"raft.heartbeat", KIND_DURATION, PLACE(node.heartbeat_ns), MS, 30000 * MS, "60ms",
-                   "How often an idle leader sends to its followers. A fifth of the election timeout is usual."},
+                   "How often an idle leader sends to its followers. A fifth of the election timeout is typical."},
     [LEASE_READS] = {"raft.lease_reads", KIND_SWITCH, PLACE(node.lease_reads), 0, 1, "false",
                      "Let the leader answer queries without asking a majority, which relies on the speed of clocks. "
                      "Must be the same on all nodes; change it while no node runs."},
@@ -192,7 +192,7 @@ static const struct setting settings[SETTINGS] = {
                        "Let members of the same computer and user replicate through shared memory instead of TCP."},
     [SPIN] = {"transport.spin", KIND_DURATION, PLACE(spin_ns), 0, MS, "0us",
               "How long a node polls the shared memory before it sleeps. Polling costs a processor."},
-    [PATIENCE] = {"runner.patience", KIND_DURATION, PLACE(node.patience_ns), 1000 * MS, 86400000 * MS, "30s",
+    [CALL_TIMEOUT] = {"runner.call_timeout", KIND_DURATION, PLACE(node.call_timeout_ns), 1000 * MS, 86400000 * MS, "30s",
                   "End the machine's process after this long in one call. Choose more than the slowest command needs."},
     [MEMORY] = {"runner.memory", KIND_BYTES, PLACE(node.memory_bytes), 16 * MIB, 64 * TIB, "64TiB",
                 "Beyond this much memory, malloc() fails in the machine."},
@@ -231,7 +231,7 @@ static_assert((int)SETTINGS <= SERVER_SETTINGS_MAX, "each setting has an origin"
 
 enum { PROPOSALS_MAX = 65536, QUERIES_MAX = 16384 };
 
-enum origin { ORIGIN_USUAL, ORIGIN_FILE, ORIGIN_ENVIRONMENT, ORIGIN_FLAG };
+enum origin { ORIGIN_DEFAULT, ORIGIN_FILE, ORIGIN_ENVIRONMENT, ORIGIN_FLAG };
 
 struct source {
     enum origin origin;
@@ -276,14 +276,14 @@ __attribute__((format(printf, 3, 4))) static int complain(struct reader *reader,
         (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "%s: %s", name, text);
         break;
     case ORIGIN_FLAG: (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "--%s: %s", source->key, text); break;
-    case ORIGIN_USUAL: /* a default conflicts with another value; the user can set both in the file */
+    case ORIGIN_DEFAULT: /* a default conflicts with another value; the user can set both in the file */
         (void)snprintf(reader->why, SERVER_WHY_BYTES_MAX, "%s: %s", config_name(reader->config), text);
         break;
     }
     return LOCKSTEP_EINVAL;
 }
 
-static const struct source whole_file = {.origin = ORIGIN_USUAL};
+static const struct source whole_file = {.origin = ORIGIN_DEFAULT};
 
 static struct source in_file(struct config_place place)
 {
@@ -384,7 +384,7 @@ static int setting_apply(struct reader *reader, unsigned number, const char *tex
 
     if (setting->kind == KIND_NAME && !text_is_name(text))
         return complain(reader, &source, "%s is \"%s\"; " TEXT_NAME_FORM, setting->key, text);
-    if (setting->kind == KIND_TEXT && *text == 0 && source.origin != ORIGIN_USUAL)
+    if (setting->kind == KIND_TEXT && *text == 0 && source.origin != ORIGIN_DEFAULT)
         return complain(reader, &source, "%s is empty; leave it out or give it a value", setting->key);
     int rc = setting->kind == KIND_ADDRESS ? address_check(reader, &source, setting->key, text) : 0;
     return rc != 0 ? rc : text_store(reader, &source, setting->key, text, to, setting->room);
@@ -667,7 +667,7 @@ static int together_check(struct reader *reader)
     const struct node_options *n = &o->node;
     if (n->heartbeat_ns >= n->election_timeout_ns)
         return complain(reader, blame(reader, HEARTBEAT, ELECTION_TIMEOUT),
-                        "raft.heartbeat %s is not below raft.election_timeout %s; a fifth of it is usual",
+                        "raft.heartbeat %s is not below raft.election_timeout %s; a fifth of it is typical",
                         number_write(KIND_DURATION, n->heartbeat_ns).text,
                         number_write(KIND_DURATION, n->election_timeout_ns).text);
     if (BLOCK_HEADER_BYTES + command_bytes(n->command_bytes_max) > n->block_bytes_max)
@@ -712,7 +712,7 @@ static int data_default_apply(struct reader *reader)
     const struct config_value *table = reader->nodes[reader->options->node.self];
     const struct source source = in_file(table->place);
     const char *folders = getenv(variable.key);
-    if (reader->sources[DATA].origin != ORIGIN_USUAL) return 0;
+    if (reader->sources[DATA].origin != ORIGIN_DEFAULT) return 0;
     if (folders == NULL || folders[0] != '/')
         return complain(reader, &source,
                         "[node.%s] has no data; write data = \"FOLDER\", or set STATE_DIRECTORY=/var/lib/lockstep/%s "
@@ -774,7 +774,7 @@ static int tls_options_finish(struct reader *reader)
     struct server_tls_options *tls = &reader->options->tls;
     const struct config_value *root = config_root(reader->config), *access = config_find(root, "access");
     tls->on = config_find(root, "tls") != NULL;
-    for (unsigned i = TLS_CA; i <= TLS_CLIENTS; i++) tls->on |= reader->sources[i].origin != ORIGIN_USUAL;
+    for (unsigned i = TLS_CA; i <= TLS_CLIENTS; i++) tls->on |= reader->sources[i].origin != ORIGIN_DEFAULT;
     if (!tls->on && access != NULL) {
         const struct source source = in_file(access->key_place);
         return complain(reader, &source,
@@ -782,7 +782,7 @@ static int tls_options_finish(struct reader *reader)
     }
     int rc = 0;
     for (unsigned i = TLS_CA; tls->on && rc == 0 && i <= TLS_CRL; i++) rc = tls_path_resolve(reader, i);
-    tls->needs_crl = reader->sources[TLS_CRL].origin != ORIGIN_USUAL;
+    tls->needs_crl = reader->sources[TLS_CRL].origin != ORIGIN_DEFAULT;
     if (!tls->on || tls->needs_crl || rc != 0) return rc;
     /* T6: `lockstep cert revoke` writes the list beside the CA file. */
     const char *slash = strrchr(tls->ca, '/');
@@ -797,7 +797,7 @@ static struct server_origin origin_of(const struct source *source)
 {
     struct server_origin ret = {"default"};
     switch (source->origin) {
-    case ORIGIN_USUAL: break;
+    case ORIGIN_DEFAULT: break;
     case ORIGIN_FILE: (void)snprintf(ret.text, sizeof ret.text, "line %u", source->place.line); break;
     case ORIGIN_ENVIRONMENT: environment_name(source->key, ret.text); break;
     case ORIGIN_FLAG: (void)snprintf(ret.text, sizeof ret.text, "flag"); break;
@@ -881,8 +881,8 @@ bool server_setting_describe(unsigned number, struct server_setting *ret)
     const char *quote = setting->kind == KIND_COUNT || setting->kind == KIND_SWITCH ? "" : "\"";
     *ret =
         (struct server_setting){.key = setting->key, .text = setting->text, .is_of_node = number >= SETTINGS_IN_FILE};
-    if (setting->usual != NULL && setting->usual[0] != 0)
-        text_append(ret->usual, sizeof ret->usual, "%s%s%s", quote, setting->usual, quote);
+    if (setting->default_value != NULL && setting->default_value[0] != 0)
+        text_append(ret->default_value, sizeof ret->default_value, "%s%s%s", quote, setting->default_value, quote);
     if (setting_is_number(setting))
         text_append(ret->range, sizeof ret->range, "%s to %s", number_write(setting->kind, setting->min).text,
                     number_write(setting->kind, setting->max).text);
@@ -898,7 +898,7 @@ bool server_setting_describe(unsigned number, struct server_setting *ret)
 static int required_check(struct reader *reader, unsigned number)
 {
     const char *key = settings[number].key;
-    if (reader->sources[number].origin != ORIGIN_USUAL) return 0;
+    if (reader->sources[number].origin != ORIGIN_DEFAULT) return 0;
     return complain(reader, &whole_file, "no %s; write %s = \"NAME\" before the first table", key, key);
 }
 
@@ -920,10 +920,10 @@ int server_options_read(const char *path, const char *node_name, const struct se
     struct reader reader = {.config = config, .options = options, .why = why};
     options->node.proposals_max = PROPOSALS_MAX;
     options->node.queries_max = QUERIES_MAX;
-    options->node.sessions = session_limits_usual();
+    options->node.sessions = session_limits_default();
     for (unsigned i = 0; i < SETTINGS; i++) {
-        if (settings[i].usual == NULL) continue;
-        rc = setting_apply(&reader, i, settings[i].usual, (struct source){.origin = ORIGIN_USUAL});
+        if (settings[i].default_value == NULL) continue;
+        rc = setting_apply(&reader, i, settings[i].default_value, (struct source){.origin = ORIGIN_DEFAULT});
         lk_assert(rc == 0);
     }
     rc = file_read(&reader);
@@ -939,7 +939,7 @@ int server_options_read(const char *path, const char *node_name, const struct se
     if (rc == 0) rc = tls_options_finish(&reader);
     if (rc != 0) goto out;
     /* Such a node has only local clients, which all have the same address. */
-    if (!options->tls.on && !options->insecure && reader.sources[CLIENT_SHARE].origin == ORIGIN_USUAL)
+    if (!options->tls.on && !options->insecure && reader.sources[CLIENT_SHARE].origin == ORIGIN_DEFAULT)
         options->client_share_percent = 100;
     origins_keep(&reader);
     why[0] = 0;

@@ -88,7 +88,7 @@ server_value_visitor server_value_print;
 struct server_setting {
     const char *key, *text;
     bool is_of_node; /* the key stands in [node.NAME] */
-    char usual[32];  /* the default as written in the file; "" = none */
+    char default_value[32]; /* as written in the file; "" = none */
     char range[80];  /* "" = any text */
 };
 /* number  from 0 on. ret  false: there are no more settings */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* name_log.h - the names of the newest events, without their contents. A usual name takes about 7 bytes, so this log
+/* name_log.h - the names of the newest events, without their contents. A typical name takes about 7 bytes, so this log
  * reaches much further back than the history. It can prove that a watcher with an old bookmark has missed nothing.
  * Thread: the node's loop. */
 #ifndef LOCKSTEP_STATEMACHINE_NAME_LOG_H

@@ -114,7 +114,7 @@ static int write_content(int fd, const struct version_file *content)
 /* The first library that the plugin needs and that might change under the same SHA-256. */
 static const char *find_foreign_library(void *handle)
 {
-    static const char *const usual[] = {"libc.so",       "libm.so",  "libstdc++.so", "libgcc_s.so",
+    static const char *const standard[] = {"libc.so",       "libm.so",  "libstdc++.so", "libgcc_s.so",
                                         "libpthread.so", "libdl.so", "ld-linux"};
     struct link_map *map = NULL;
     uintptr_t strings = 0;
@@ -125,10 +125,10 @@ static const char *find_foreign_library(void *handle)
     for (const ElfW(Dyn) *entry = map->l_ld; entry->d_tag != DT_NULL; entry++) {
         if (entry->d_tag != DT_NEEDED) continue;
         const char *name = (const char *)(strings + entry->d_un.d_val);
-        bool is_usual = false;
-        for (size_t i = 0; i < sizeof usual / sizeof usual[0]; i++)
-            is_usual |= strncmp(name, usual[i], strlen(usual[i])) == 0;
-        if (!is_usual) return name;
+        bool is_standard = false;
+        for (size_t i = 0; i < sizeof standard / sizeof standard[0]; i++)
+            is_standard |= strncmp(name, standard[i], strlen(standard[i])) == 0;
+        if (!is_standard) return name;
     }
     return NULL;
 }

@@ -7,7 +7,7 @@
 
 #include "statemachine/runner_internal.h"
 
-enum { EVENTS_USUAL_BYTES_MAX = 256 << 10 }; /* a command with more may have to wait for the node within apply() */
+enum { EVENTS_TYPICAL_BYTES_MAX = 256 << 10 }; /* a command with more may have to wait for the node within apply() */
 
 static uint8_t *events_claim(struct runner *runner, size_t bytes)
 {
@@ -18,7 +18,7 @@ static uint8_t *events_claim(struct runner *runner, size_t bytes)
 
 bool runner_events_have_room(struct runner *runner)
 {
-    return !runner->setup.keeps_events || events_claim(runner, EVENTS_USUAL_BYTES_MAX) != NULL;
+    return !runner->setup.keeps_events || events_claim(runner, EVENTS_TYPICAL_BYTES_MAX) != NULL;
 }
 
 /* The node empties the mailbox in every turn, whatever its watchers do (W5). */

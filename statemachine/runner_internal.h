@@ -128,7 +128,7 @@ struct lockstep_hash runner_state_hash(struct runner *runner);
 void runner_stop(struct runner *runner, enum fault_cause cause, int detail, const char *why);
 
 /* runner_events.c; for the machine's thread */
-/* Whether the events of a usual command fit now. If not, the node wakes this thread later. */
+/* Whether the events of a typical command fit now. If not, the node wakes this thread later. */
 bool runner_events_have_room(struct runner *runner);
 /* `event` of runner->replies. */
 void runner_events_add(struct lockstep_replies *replies, const void *name, size_t name_bytes, const void *bytes,

@@ -38,7 +38,7 @@
 
 enum {
     SEEN_WORDS = SESSIONS_WINDOW_MAX / 64,
-    REPLY_BYTES_USUAL = 128, /* one bucket for so many bytes of the ring */
+    REPLY_BYTES_TYPICAL = 128, /* one bucket for so many bytes of the ring */
     COPIED_ITEMS = 64,
     STATE_MAGIC = 0x53534b4c,
     FIRST_OFFSET = 8, /* because 0 means "no offset" */
@@ -200,7 +200,7 @@ int sessions_open(const struct session_limits *limits, uint64_t hash_key, struct
     struct sessions *s = calloc(1, sizeof *s);
     if (s == NULL) return LOCKSTEP_ENOMEM;
     uint64_t buckets = power_of_two_above(limits->sessions_max);
-    uint64_t reply_buckets = limits->replies_bytes / REPLY_BYTES_USUAL;
+    uint64_t reply_buckets = limits->replies_bytes / REPLY_BYTES_TYPICAL;
     s->limits = *limits;
     s->hash_key = hash_key;
     s->free = s->oldest = s->newest = NONE;

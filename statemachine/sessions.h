@@ -37,7 +37,7 @@ struct session_limits {
 };
 
 /* The default limits. */
-static inline struct session_limits session_limits_usual(void)
+static inline struct session_limits session_limits_default(void)
 {
     return (struct session_limits){.window = SESSIONS_WINDOW_MAX,
                                    .sessions_max = 65536,

@@ -61,7 +61,7 @@ struct fault_text fault_text(struct machine_fault fault)
         [CAUSE_NONE] = {"failed", DETAIL_NONE},
         [CAUSE_SIGNAL] = {"ended with signal", DETAIL_SIGNAL},
         [CAUSE_EXIT] = {"ended with exit status", DETAIL_NUMBER},
-        [CAUSE_PATIENCE] = {"did not return within runner.patience", DETAIL_NONE},
+        [CAUSE_CALL_TIMEOUT] = {"did not return within runner.call_timeout", DETAIL_NONE},
         [CAUSE_RETURNED] = {"returned", DETAIL_NUMBER},
         [CAUSE_FATAL] = {"answered FATAL with code", DETAIL_NUMBER},
         [CAUSE_POISON] = {"answered POISON with code", DETAIL_NUMBER},

@@ -19,7 +19,7 @@
 struct storage;
 struct storage_reader;
 
-/* All pieces but the last have the same size. A piece is also flushed at once, so the usual size limits how long a
+/* All pieces but the last have the same size. A piece is also flushed at once, so the default size limits how long a
  * commit's flush has to wait. */
 enum { SNAPSHOT_PIECE_BYTES = 128 << 10, SNAPSHOT_PIECE_BYTES_MAX = 1 << 20 };
 /* The size of a storage_snapshot_write() call for callers that must return quickly. */

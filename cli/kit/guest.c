@@ -18,8 +18,8 @@
 #include "base/text.h"
 #include "lockstep/errors.h"
 
-#define PATIENCE_NS_USUAL LOCKSTEP_SECONDS(5)  /* X9: a node with such a call is not ready */
-#define PATIENCE_NS_START LOCKSTEP_SECONDS(10) /* in addition, for the calls of a start */
+#define CALL_TIMEOUT_NS_DEFAULT LOCKSTEP_SECONDS(5)  /* X9: a node with such a call is not ready */
+#define CALL_TIMEOUT_NS_START LOCKSTEP_SECONDS(10) /* in addition, for the calls of a start */
 enum { GUEST_QUEUE_BYTES = 16 << 20, GUEST_TAIL_BYTES = 2 };
 
 /* --- failures --- */
@@ -76,15 +76,15 @@ static bool guest_blame(struct guest *guest, enum guest_order order, bool is_lat
 
 /* --- taking turns --- */
 
-/* Wait for the process. false = a call has made no progress within the patience. */
+/* Wait for the process. false = a call has made no progress within the call timeout. */
 static bool guest_wait(struct guest *guest)
 {
     const struct channel_board *board = guest->channel.board;
-    uint64_t patience_ns = guest->subject->patience_ns + (guest->status.started ? 0 : PATIENCE_NS_START);
+    uint64_t call_timeout_ns = guest->subject->call_timeout_ns + (guest->status.started ? 0 : CALL_TIMEOUT_NS_START);
     for (uint64_t seen = UINT64_MAX, since_ns = 0; poll(&(struct pollfd){guest->socket, POLLIN, 0}, 1, 20) <= 0;) {
         uint64_t progress = board->call_number + board->commands;
         if (progress != seen) since_ns = cli_now_ns();
-        if (cli_now_ns() - since_ns >= patience_ns) return false;
+        if (cli_now_ns() - since_ns >= call_timeout_ns) return false;
         seen = progress;
     }
     return true;
@@ -434,7 +434,7 @@ int subject_open(struct subject *subject, const struct cli *cli, const char *nam
     const char *ending = strrchr(name, '.');
     struct guest guest = {0};
     int rc = EXIT_OK;
-    *subject = (struct subject){.patience_ns = PATIENCE_NS_USUAL};
+    *subject = (struct subject){.call_timeout_ns = CALL_TIMEOUT_NS_DEFAULT};
     if (ending != NULL && strcmp(ending, ".c") == 0)
         return cli_fail(cli, EXIT_USAGE, name, "'lockstep machine build' makes the .so file", "this is source text");
     if (subject_read(subject, name, guest.failure, sizeof guest.failure) &&

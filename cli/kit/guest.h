@@ -43,13 +43,13 @@ struct subject {
     struct version_file file; /* read once, so a build that runs meanwhile changes nothing */
     struct subject_facts facts;
     struct buffer rules;  /* of struct subject_rule */
-    uint64_t patience_ns; /* a call that takes longer counts as hanging */
+    uint64_t call_timeout_ns; /* a call that takes longer counts as hanging */
     bool is_heard;        /* the machine's output and log lines go to standard error */
 };
 
-#define PATIENCE_HELP   "a call that takes longer counts as hanging; else 5s"
-#define PATIENCE_NS_MIN LOCKSTEP_MILLISECONDS(1)
-#define PATIENCE_NS_MAX LOCKSTEP_HOURS(24)
+#define CALL_TIMEOUT_HELP   "a call that takes longer counts as hanging; default: 5s"
+#define CALL_TIMEOUT_NS_MIN LOCKSTEP_MILLISECONDS(1)
+#define CALL_TIMEOUT_NS_MAX LOCKSTEP_HOURS(24)
 
 /* name  a file, or a shipped machine such as "kv"
  * ret   EXIT_OK, or EXIT_USAGE after writing the error. Close the subject in both cases. */

@@ -7,7 +7,7 @@
 
 #include "base/text.h"
 
-enum { TICKS_USUAL = 1000 };
+enum { TICKS_DEFAULT = 1000 };
 
 /* --- lines --- */
 
@@ -232,7 +232,7 @@ bool player_revive(struct player *player)
 
 bool player_open(struct player *player, const struct subject *subject)
 {
-    *player = (struct player){.subject = subject, .now.time_ns = PLAYER_START_NS, .ticks_left = TICKS_USUAL};
+    *player = (struct player){.subject = subject, .now.time_ns = PLAYER_START_NS, .ticks_left = TICKS_DEFAULT};
     return player_revive(player);
 }
 

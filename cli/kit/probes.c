@@ -370,10 +370,10 @@ static bool rerun_list(struct rerun *r, size_t at, struct buffer *to, bool *has_
 }
 
 /* Y7. Another order gives jobs and letters other ids, which is no mistake. So at a different hash only the entities are
- * compared, and a guest with the usual order takes over, because later commands name those ids. */
+ * compared, and a guest with the default order takes over, because later commands name those ids. */
 static bool probe_order(struct rerun *r)
 {
-    struct buffer mixed = {0}, usual = {0};
+    struct buffer mixed = {0}, in_order = {0};
     unsigned comparisons = 0;
     bool passes = rerun_start(r, 0, r->subject);
     for (size_t at = 0; passes && at < r->count && comparisons < CUTS_MAX; at++) {
@@ -384,10 +384,10 @@ static bool probe_order(struct rerun *r)
         bool has_waiting = false;
         passes =
             rerun_list(r, at, &mixed, &has_waiting) && rerun_start(r, at, r->subject) && rerun_singly(r, 0, at + 1) &&
-            rerun_list(r, at, &usual, &has_waiting) &&
-            (has_waiting || rerun_expect(r, at, "an entity differs", word_of_buffer(&usual), word_of_buffer(&mixed)));
+            rerun_list(r, at, &in_order, &has_waiting) &&
+            (has_waiting || rerun_expect(r, at, "an entity differs", word_of_buffer(&in_order), word_of_buffer(&mixed)));
         buffer_close(&mixed);
-        buffer_close(&usual);
+        buffer_close(&in_order);
     }
     return passes;
 }

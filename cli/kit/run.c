@@ -8,7 +8,7 @@
 #include "base/text.h"
 #include "cli/kit/player.h"
 
-enum { FLAG_PATIENCE };
+enum { FLAG_CALL_TIMEOUT };
 enum { TICKS_PER_LINE = 100000 };
 
 static void prompt_print_bytes(struct word bytes)
@@ -185,7 +185,7 @@ static int prompt_run(struct cli *cli)
     if (input == NULL) return cli_fail(cli, EXIT_USAGE, cli->words[1], "", "cannot be read: %s", strerror(errno));
     int rc = subject_open(&subject, cli, cli->words[0]);
     subject.is_heard = true;
-    if (rc == EXIT_OK) rc = cli_duration(cli, FLAG_PATIENCE, PATIENCE_NS_MIN, PATIENCE_NS_MAX, &subject.patience_ns);
+    if (rc == EXIT_OK) rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &subject.call_timeout_ns);
     if (rc == EXIT_OK) rc = prompt_loop(cli, &subject, input);
     subject_close(&subject);
     if (input != stdin) fclose(input);
@@ -201,6 +201,6 @@ const struct command command_machine_run = {
     .details = "Reads the file LINES, or standard input. A line is one of these:\n" LINES_HELP
                "Prints each reply, and each event behind a *. The clock begins at 2025-01-01 00:00 UTC and moves only\n"
                "with +, so the same lines always give the same output. Nothing is stored.\n",
-    .flags = (const struct cli_flag[]){[FLAG_PATIENCE] = {"patience", "TIME", PATIENCE_HELP}, {0}},
+    .flags = (const struct cli_flag[]){[FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", CALL_TIMEOUT_HELP}, {0}},
     .run = prompt_run,
 };

@@ -48,16 +48,16 @@ static void shrink_blame(struct shrinker *s, uint32_t wanted)
             if ((wanted >> (probe - probes) & 1) != 0) (void)shrink_try(s, probe, 0, 0);
 }
 
-/* Each attempt at a hanging machine costs the whole patience, so that search has less of it. A busy host may then look like
- * a hanging machine. Therefore the result counts only if it also fails with the whole patience. Returns whether it does. */
+/* Each attempt at a hanging machine costs the whole call timeout, so that search uses a shorter one. A busy host may then look like
+ * a hanging machine. Therefore the result counts only if it also fails with the full timeout. Returns whether it does. */
 static bool shrink_in_a_hurry(struct shrinker *s)
 {
     struct failure whole = {s->failure->probe, s->failure->finding, {0}};
-    uint64_t patience_ns = s->subject->patience_ns;
+    uint64_t call_timeout_ns = s->subject->call_timeout_ns;
     kit_append(&whole.lines, word_of_buffer(&s->failure->lines));
-    s->subject->patience_ns /= HURRY;
+    s->subject->call_timeout_ns /= HURRY;
     shrink_search(s);
-    s->subject->patience_ns = patience_ns;
+    s->subject->call_timeout_ns = call_timeout_ns;
     bool is_confirmed = shrink_try(s, whole.probe, 0, 0);
     buffer_close(is_confirmed ? &whole.lines : &s->failure->lines);
     if (!is_confirmed) *s->failure = whole;

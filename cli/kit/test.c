@@ -9,7 +9,7 @@
 #include "cli/kit/shrink.h"
 #include "cli/kit/simulate.h"
 
-enum { FLAG_FROM, FLAG_ROUNDS, FLAG_LENGTH, FLAG_SKIP, FLAG_SIMULATE, FLAG_PATIENCE, FLAG_SEED };
+enum { FLAG_FROM, FLAG_ROUNDS, FLAG_LENGTH, FLAG_SKIP, FLAG_SIMULATE, FLAG_CALL_TIMEOUT, FLAG_SEED };
 #define SKIP_NAMES                                                                                                     \
     "faults, addresses, circles, processes, queries, batches, snapshots, order, limits, upgrade, answers, symbols"
 
@@ -60,7 +60,7 @@ static int exam_open_old(struct exam *exam, const char *name)
 {
     const struct subject_facts *old = &exam->old.facts, *new = &exam->subject.facts;
     int rc = subject_open(&exam->old, exam->cli, name);
-    exam->old.patience_ns = exam->subject.patience_ns;
+    exam->old.call_timeout_ns = exam->subject.call_timeout_ns;
     if (rc != EXIT_OK || (strcmp(old->name, new->name) == 0 && (old->type_count > 0) == (new->type_count > 0)))
         return rc;
     return cli_fail(exam->cli, EXIT_USAGE, name, "both files must have the same machine's name and kind",
@@ -78,7 +78,7 @@ static int exam_open(struct exam *exam, const struct cli *cli)
     if (rc == EXIT_OK) rc = cli_number(cli, FLAG_LENGTH, 1, 100000, &exam->length);
     if (rc == EXIT_OK) rc = cli_number(cli, FLAG_SIMULATE, 1, 1000000, &exam->simulations);
     if (rc == EXIT_OK)
-        rc = cli_duration(cli, FLAG_PATIENCE, PATIENCE_NS_MIN, PATIENCE_NS_MAX, &exam->subject.patience_ns);
+        rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &exam->subject.call_timeout_ns);
     if (rc == EXIT_OK && cli->values[FLAG_FROM] != NULL) rc = exam_open_old(exam, cli->values[FLAG_FROM]);
     if (rc == EXIT_OK) rc = exam_choose_probes(exam);
     if (rc == EXIT_OK && cli->word_count > 1) rc = script_read(&exam->patterns, cli, &exam->subject, cli->words[1]);
@@ -321,11 +321,11 @@ static int exam_run(struct cli *cli)
 
 static const struct cli_flag exam_flags[] = {
     [FLAG_FROM] = {"from", "OLD.so", "also test the upgrade from this version, and compare the answers"},
-    [FLAG_ROUNDS] = {"rounds", "N", "each round begins with an empty machine; else 20"},
-    [FLAG_LENGTH] = {"length", "N", "the random lines of a round; else 200"},
+    [FLAG_ROUNDS] = {"rounds", "N", "each round begins with an empty machine; default: 20"},
+    [FLAG_LENGTH] = {"length", "N", "the random lines of a round; default: 200"},
     [FLAG_SKIP] = {"skip", "NAME,...", "leave out: " SKIP_NAMES},
     [FLAG_SIMULATE] = {"simulate", "N", "afterwards, run N simulated clusters with faults (lockstep-sim)"},
-    [FLAG_PATIENCE] = {"patience", "TIME", PATIENCE_HELP},
+    [FLAG_CALL_TIMEOUT] = {"call-timeout", "TIME", CALL_TIMEOUT_HELP},
     [FLAG_SEED] = {"seed", "N", "repeat the test that printed this seed"},
     {0},
 };

@@ -101,8 +101,8 @@ class Watch {
       this.call = stub.Watch({ ...this.request, start: this.bookmark });
       this.responses = this.call[Symbol.asyncIterator]();
     }
-    const patience = setTimeout(() => this.call.cancel(), SILENCE);
-    return (await this.responses.next().finally(() => clearTimeout(patience))).value;
+    const timer = setTimeout(() => this.call.cancel(), SILENCE);
+    return (await this.responses.next().finally(() => clearTimeout(timer))).value;
   }
 
   // Resolves to the next response from any node; to null if the watch was closed.
@@ -140,8 +140,8 @@ class Watch {
 
 class Client {
   // endpoints: ['HOST:PORT', ...]; timeout: milliseconds for one call, everything included
-  // files: the paths {ca, certificate, key} for TLS; else $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE, $LOCKSTEP_KEY
-  // files.nodeUris: "URI,..." for nodes whose certificates name no host; else $LOCKSTEP_NODE_URIS
+  // files: the paths {ca, certificate, key} for TLS; default: $LOCKSTEP_CA, $LOCKSTEP_CERTIFICATE, $LOCKSTEP_KEY
+  // files.nodeUris: "URI,..." for nodes whose certificates name no host; default: $LOCKSTEP_NODE_URIS
   constructor(endpoints, timeout = 10000, files = {}) {
     this.identity = new Identity(files);
     this.endpoints = endpoints;

@@ -117,12 +117,12 @@ class Watch:
                 return None
             self._request.start.CopyFrom(self.bookmark)
             self._call = rpc.LockstepStub(channel).Watch(self._request)
-        patience = threading.Timer(SILENCE, self._call.cancel)
-        patience.start()
+        timer = threading.Timer(SILENCE, self._call.cancel)
+        timer.start()
         try:
             return next(self._call, None)
         finally:
-            patience.cancel()
+            timer.cancel()
 
     def _response(self, end):
         """Return the next response from any node; None if the watch or its client was closed."""

@@ -21,7 +21,7 @@ enum {
     WATCH_RESPONSE_BYTES = 2048,
     WATCH_PROGRESS_MS = 900,
     WATCH_PROGRESS_MS_COMMANDS = 100, /* the log of names has no commands, so these bookmarks are gone sooner */
-    WATCH_PATIENCE_MS = 2000,         /* longer than an election, and shorter than the patience of clients */
+    WATCH_CATCH_UP_MS = 2000,         /* longer than an election, and shorter than the timeout of clients */
 };
 
 struct watcher {
@@ -163,7 +163,7 @@ static int watcher_visit(struct front *front, struct watcher *watcher, const str
     if (watcher->blocked) return 0;
     if (!view->is_current && (cursor->position == 0 || cursor->position > view->last)) {
         if (cursor->position != 0) topics_wait(view->topics, subscriber, view->last);
-        return front_now_ns(front) - watcher->told_ns < (uint64_t)WATCH_PATIENCE_MS * FRONT_MS ? 0
+        return front_now_ns(front) - watcher->told_ns < (uint64_t)WATCH_CATCH_UP_MS * FRONT_MS ? 0
                                                                                                : LOCKSTEP_EUNAVAILABLE;
     }
     if (cursor->position == 0) cursor->position = view->last + 1;

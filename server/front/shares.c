@@ -48,7 +48,7 @@ void shares_open(struct front *front)
         [SHARE_COMMANDS] = front->options.proposals_max,
         [SHARE_COMMAND_BYTES] = node_ring_share(node_options_of(front->node)->ring_bytes),
         [SHARE_QUERIES] = front->options.queries_max,
-        [SHARE_QUERY_BYTES] = 4 << 20, /* the usual room for parked queries */
+        [SHARE_QUERY_BYTES] = 4 << 20, /* the default room for parked queries */
         [SHARE_FORWARDS] = NODE_FORWARDS_MAX,
         [SHARE_MEMORY] = FRONT_POOL_BYTES_MAX,
     };

@@ -41,7 +41,7 @@ void entities_report(const void *machine, struct application *ret);
 void entities_example(const struct lockstep_entities *definition, char *ret, size_t room);
 
 /* For an author's tests: from now on this open machine delivers messages in any order that Y7 allows. The order depends only
- * on the seed and on the command's position. Seed 0 = the usual order. */
+ * on the seed and on the command's position. Seed 0 = the default order. */
 void entities_mix(void *machine, uint64_t seed);
 
 #endif

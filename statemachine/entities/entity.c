@@ -4,7 +4,7 @@
 
 #include "statemachine/entities/entities_internal.h"
 
-enum { ENTITIES_MAX_USUAL = 100000000 };
+enum { ENTITIES_MAX_DEFAULT = 100000000 };
 
 struct spot entity_find(const struct entities *e, const struct address *address)
 {
@@ -75,7 +75,7 @@ uint64_t entity_repeat_ns(const struct entities *e, const struct cell *cell)
 int32_t entity_check_room(struct entities *e, const struct spot *spot)
 {
     const struct lockstep_behaviour *behaviour = e->types[spot->type].behaviour;
-    uint64_t limit = behaviour->count_max != 0 ? behaviour->count_max : ENTITIES_MAX_USUAL;
+    uint64_t limit = behaviour->count_max != 0 ? behaviour->count_max : ENTITIES_MAX_DEFAULT;
     if (spot->cell != NULL || cells_count(e->cells, spot->type) < limit) return 0;
     return REFUSE(e, LOCKSTEP_TOO_MANY,
                   "type %s has reached its limit of %" PRIu64 " entities; end some, or upgrade to a higher count_max",

@@ -8,7 +8,7 @@
 #include "statemachine/entities/entities.h"
 #include "tests/support/direct.h"
 
-/* Version 0 is the usual version. The others differ in the type `box`; see zoo.c. */
+/* Version 0 is the default version. The others differ in the type `box`; see zoo.c. */
 enum { ZOO_VERSIONS = 6 };
 extern const struct lockstep_entities zoo_versions[ZOO_VERSIONS];
 

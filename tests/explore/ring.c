@@ -42,7 +42,7 @@ enum {
     WORDS_GHOST = WORDS_SLOT + READERS * SLOT_WORDS,
 };
 
-enum size { SHORT, USUAL, FULL, SIZES };
+enum size { SHORT, NORMAL, FULL, SIZES };
 
 /* Shared words of this test that are no part of the protocol. */
 static struct ghost {
@@ -75,7 +75,7 @@ static uint32_t committed[INDEX_MAX];
 static uint64_t beat_round[BEATS_MAX], beat_epoch[BEATS_MAX], beats;
 static raft_index first_kept; /* the ring's first block at the end */
 static bool rehearses;
-static enum size size = USUAL;
+static enum size size = NORMAL;
 static const char *plant = "";
 
 static struct ring *ring;

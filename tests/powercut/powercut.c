@@ -553,8 +553,8 @@ static bool parse(int count, char **words, bool *ret_canary)
 /* A short run checks only every seventh point, to reach more than one or two worlds. */
 static void choose_length(void)
 {
-    uint64_t usual = getenv("LOCKSTEP_FULL") != NULL ? 10000 : getenv("LOCKSTEP_SHORT") != NULL ? 60 : 250;
-    if (run.images_wanted == 0) run.images_wanted = usual;
+    uint64_t images_default = getenv("LOCKSTEP_FULL") != NULL ? 10000 : getenv("LOCKSTEP_SHORT") != NULL ? 60 : 250;
+    if (run.images_wanted == 0) run.images_wanted = images_default;
     if (run.every == 0) run.every = run.images_wanted < 2000 ? 7 : 1;
 }
 

@@ -166,9 +166,9 @@ static bool is_number_next(void)
     return at < word_count && words[at][0] >= '0' && words[at][0] <= '9' && strchr(words[at], '>') == NULL;
 }
 
-static uint64_t number_or(uint64_t usual)
+static uint64_t number_or(uint64_t fallback)
 {
-    return is_number_next() ? next_number() : usual;
+    return is_number_next() ? next_number() : fallback;
 }
 
 static struct cores_core *next_core(void)

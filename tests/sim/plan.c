@@ -227,14 +227,14 @@ static void plan_machine(struct sim_plan *plan, struct random *r)
     plan->gets_new_build = random_chance(r, 1, 5);
     plan->hides_snapshots = random_chance(r, 1, 10);
     plan->stops_on_fault = random_chance(r, 1, 6);
-    plan->patience_ns = spread(r, 1 * SIM_S, 7 * SIM_S);
+    plan->call_timeout_ns = spread(r, 1 * SIM_S, 7 * SIM_S);
 }
 
 void plan_spare_machine(struct sim_plan *plan)
 {
     for (enum plan_fault kind = FAULT_CALL; kind < FAULTS; kind++) plan->fault_ns[kind] = 0;
     plan->troubles_machine = plan->gets_new_build = plan->hides_snapshots = plan->stops_on_fault = false;
-    plan->patience_ns = 0;
+    plan->call_timeout_ns = 0;
 }
 
 void plan_of_seed(struct sim_plan *plan, uint64_t seed)
@@ -294,7 +294,7 @@ void plan_print(const struct sim_plan *plan, FILE *to)
             plan->hears + 1, plan->keeps_word ? " bootstrap" : "");
     if (plan->grow_ns != 0) fprintf(to, " larger from %" PRIu64 "s", plan->grow_ns / SIM_S);
     if (plan->troubles_machine)
-        fprintf(to, " patience=%" PRIu64 "ms%s%s%s", plan->patience_ns / SIM_MS,
+        fprintf(to, " call_timeout=%" PRIu64 "ms%s%s%s", plan->call_timeout_ns / SIM_MS,
                 plan->gets_new_build ? " new-build" : "", plan->hides_snapshots ? " no-snapshots" : "",
                 plan->stops_on_fault ? " on_fault=stop" : "");
     if (plan->shares_memory) {

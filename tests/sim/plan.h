@@ -104,7 +104,7 @@ struct sim_plan {
     bool gets_new_build;   /* the operator installs a build with the next format level */
     bool hides_snapshots;  /* the machine's snapshot functions are left out */
     bool stops_on_fault;
-    uint64_t patience_ns;
+    uint64_t call_timeout_ns;
 
     bool lying_disk; /* the canary */
 };

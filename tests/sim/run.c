@@ -26,8 +26,8 @@ const struct trace *run_trace(void)
 
 static uint64_t bound_ns(const struct world *world)
 {
-    /* A machine that stands tries again after a minute at most. A command that hangs costs two patiences. */
-    uint64_t machine_ns = world->plan.troubles_machine ? 60 * SIM_S + 4 * world->plan.patience_ns : 0;
+    /* A machine that stands tries again after a minute at most. A command that hangs costs two call timeouts. */
+    uint64_t machine_ns = world->plan.troubles_machine ? 60 * SIM_S + 4 * world->plan.call_timeout_ns : 0;
     return machine_ns + 20 * SIM_S + 20 * world->plan.election_timeout_ns + 4 * world->plan.client_timeout_ns;
 }
 
@@ -180,7 +180,7 @@ static void run_until_progress(struct world *world, const char *whose)
 
 static void run_lag(struct world *world)
 {
-    if (world->plan.patience_ns != 0 && world->plan.patience_ns < 2 * SIM_SLOW_NS) return;
+    if (world->plan.call_timeout_ns != 0 && world->plan.call_timeout_ns < 2 * SIM_SLOW_NS) return;
     if (world->plan.drift_ppm_max > 50000) return; /* the canary of leases: such clocks cannot measure a lag */
     phase(world, "lag", 7);
     run_wake_clients(world);

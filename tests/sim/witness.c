@@ -134,7 +134,7 @@ static enum failure witness_failure(const struct witness *w, enum machine_call c
                 command != NULL ? command->position : 0, w->state.version + 1, w->is_trial);
     world->counts[COUNT_FAILURES]++;
     if (failure != FAILURE_SLOW) return failure;
-    sim_host_block(&w->m->host, NODE_MACHINE, random_below(&world->random, world->plan.patience_ns));
+    sim_host_block(&w->m->host, NODE_MACHINE, random_below(&world->random, world->plan.call_timeout_ns));
     return FAILURE_NONE;
 }
 

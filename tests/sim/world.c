@@ -152,7 +152,7 @@ static void options_of(const struct member *m, struct node_options *options)
         .level = plan->level,
         .plugin = &m->world->files[m->configured],
         .format_level_max = FORMAT_LEVEL + m->world->admin.has_new_build,
-        .patience_ns = plan->patience_ns,
+        .call_timeout_ns = plan->call_timeout_ns,
         .stops_on_fault = plan->stops_on_fault,
     };
     sim_host_configure(&m->host, plan->listed, options);

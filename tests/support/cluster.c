@@ -330,9 +330,9 @@ bool cluster_start(struct cluster *cluster, unsigned i)
         .memory_bytes = 1 << 30, /* only for the warning: a simulated process has no limit */
     };
     sim_host_configure(&m->host, cluster->options.listed, &options);
-    const char *usual = cluster->options.trusts_file_only ? "" : "n1,n2,n3,n4,n5,n6,n7,n8";
+    const char *default_peers = cluster->options.trusts_file_only ? "" : "n1,n2,n3,n4,n5,n6,n7,n8";
     snprintf(options.trusted_peers, sizeof options.trusted_peers, "%s",
-             m->trusted_peers != NULL ? m->trusted_peers : usual);
+             m->trusted_peers != NULL ? m->trusted_peers : default_peers);
     if (m->stands_in) memcpy(options.stand_in_for, version_hex(&cluster->files[CLUSTER_V1].file.id).text, 12);
     options.files_travel = !cluster->options.files_stay;
     for (unsigned k = 0; k < cluster->options.listed; k++)

@@ -157,7 +157,7 @@ void cluster_writer_works(struct cluster *cluster, unsigned i, uint64_t ns, bool
 uint64_t cluster_writer_rested_ns(const struct cluster *cluster, unsigned i);
 
 /* Make the machine of node i hang inside apply at the next command. hangs = false, a crash or cluster_close() releases
- * the machine, which must happen before the node's patience ends. */
+ * the machine, which must happen before the call timeout passes. */
 void cluster_machine_hang(struct cluster *cluster, unsigned i, bool hangs);
 /* After each batch of commands, the present and future machines of node i stand still for so long. */
 void cluster_machine_slow(struct cluster *cluster, unsigned i, uint64_t ns);
@@ -251,7 +251,7 @@ uint32_t cluster_propose_kind(struct cluster *cluster, unsigned i, enum command_
 uint32_t cluster_propose_again(struct cluster *cluster, uint32_t number, unsigned i, bool may_forward);
 /* The same, but another client sends the command. */
 uint32_t cluster_propose_again_as(struct cluster *cluster, uint32_t number, unsigned i, const char *client);
-/* Propose this command with the usual payload. A follower forwards it. */
+/* Propose this command with the default payload. A follower forwards it. */
 uint32_t cluster_propose_as(struct cluster *cluster, unsigned i, struct node_command command);
 uint32_t cluster_proposal_count(const struct cluster *cluster);
 const struct cluster_proposal *cluster_proposal(const struct cluster *cluster, uint32_t number);

@@ -411,9 +411,9 @@ static int op_dial(struct local_link *link, const struct local_hello *hello, uns
     wire->next = links->wires;
     links->wires = wire;
     news_send(news_new(wire, LISTENED, NEWS_HELLO, NULL, 0));
-    struct news *patience = news_new(wire, DIALLED, NEWS_NO_ANSWER, NULL, 0);
-    patience->due_ns = *links->now_ns + (uint64_t)SIM_LINK_HELLO_MS * MS;
-    news_queue(patience); /* a local timeout, so not ordered with the connection's events */
+    struct news *timeout = news_new(wire, DIALLED, NEWS_NO_ANSWER, NULL, 0);
+    timeout->due_ns = *links->now_ns + (uint64_t)SIM_LINK_HELLO_MS * MS;
+    news_queue(timeout); /* a local timeout, so not ordered with the connection's events */
     *ret_connection = wire->sides[DIALLED].number;
     return 0;
 }

@@ -40,19 +40,19 @@ uint64_t unit_real_seconds(void)
     return (uint64_t)now.tv_sec;
 }
 
-uint64_t unit_seed(uint64_t usual)
+uint64_t unit_seed(uint64_t default_seed)
 {
     const char *text = getenv("LOCKSTEP_SEED");
-    uint64_t seed = text != NULL ? strtoull(text, NULL, 0) : usual;
+    uint64_t seed = text != NULL ? strtoull(text, NULL, 0) : default_seed;
     printf("LOCKSTEP_SEED=0x%" PRIx64 "\n", seed);
     return seed;
 }
 
-uint64_t unit_rounds(uint64_t usual)
+uint64_t unit_rounds(uint64_t rounds)
 {
-    if (getenv("LOCKSTEP_FULL") != NULL) return usual * 10;
-    if (getenv("LOCKSTEP_SHORT") != NULL) return usual < 10 ? 1 : usual / 10;
-    return usual;
+    if (getenv("LOCKSTEP_FULL") != NULL) return rounds * 10;
+    if (getenv("LOCKSTEP_SHORT") != NULL) return rounds < 10 ? 1 : rounds / 10;
+    return rounds;
 }
 
 /* Returns a socket bound to this port, or -1 if the port is taken. As in the server, connections in TIME_WAIT do not

@@ -29,13 +29,13 @@ uint64_t unit_real_seconds(void);
  * ret     EXIT_SUCCESS or EXIT_FAILURE */
 int unit_main(const char *suite_name, void (*add)(TCase *tests));
 
-/* The seed of a randomised test: LOCKSTEP_SEED (decimal or 0x...) if set, otherwise `usual`. The seed is printed, so
+/* The seed of a randomised test: LOCKSTEP_SEED (decimal or 0x...) if set, otherwise `default_seed`. The seed is printed, so
  * that a failure can be replayed. It never comes from the clock: search for rare failures by changing the seed. */
-uint64_t unit_seed(uint64_t usual);
+uint64_t unit_seed(uint64_t default_seed);
 
-/* Rounds of a long loop: usual; a tenth (at least 1) under LOCKSTEP_SHORT (sanitizer runs); ten times as many under
+/* Rounds of a long loop: default_seed; a tenth (at least 1) under LOCKSTEP_SHORT (sanitizer runs); ten times as many under
  * LOCKSTEP_FULL, which beats LOCKSTEP_SHORT. */
-uint64_t unit_rounds(uint64_t usual);
+uint64_t unit_rounds(uint64_t rounds);
 
 /* Reserve a port of 127.0.0.1 until this process ends, even while nothing listens on it. The port is below the kernel's
  * ephemeral range, and is marked as taken in the same way as in tests/system/harness/ports.py. */

@@ -19,7 +19,7 @@ class Access(Case):
         self.node = cluster.start().leader()
 
     def run_tool(self, *command, stdin=b""):
-        _, output, errors = process.run(command, settings.patience(30), stdin=stdin)
+        _, output, errors = process.run(command, settings.timeout(30), stdin=stdin)
         return output + errors
 
     def curl(self, path, *flags, scheme="https"):
@@ -44,10 +44,10 @@ class Access(Case):
             lines = [json.loads(line) for line in file.read_text().split("\n")[:-1]] if file.exists() else []
             lines = [line for line in lines if re.search(pattern, line.get("why", ""))]
             return lines if len(lines) >= count else None
-        return until(found, settings.patience(20), pattern)
+        return until(found, settings.timeout(20), pattern)
 
     def logged(self, words):
-        until(lambda: words in self.node.output.read_text(), settings.patience(20), words)
+        until(lambda: words in self.node.output.read_text(), settings.timeout(20), words)
 
     def test_each_bad_certificate_has_its_own_sentence(self):
         cluster = self.cluster(nodes=1, tls=True)
@@ -81,7 +81,7 @@ class Access(Case):
             self.assertEqual([self.node.get(path, identity)[0] for path in ("/livez", "/metrics")], [200, 403])
         self.assertIn("requires TLS", self.grpc_error(None).details())
         self.assertIn("requires TLS", self.curl("/metrics", scheme="http"))
-        until(lambda: self.curl("/readyz", scheme="http") == "ok\n", settings.patience(20), "a plain probe")
+        until(lambda: self.curl("/readyz", scheme="http") == "ok\n", settings.timeout(20), "a plain probe")
         self.assertEqual([text for text in self.node.status_now().warnings if "expire" in text], [])
         cluster.stop()
 
@@ -121,10 +121,10 @@ class Access(Case):
         brief = cluster.authority.client("brief", "--valid", "8s")  # time for the first handshake
         valid_until = brief.expires_s()
         with Client(self.node.client_endpoint, identity=brief) as client:
-            watch = client.lockstep.Watch(pb.WatchRequest(), timeout=settings.patience(60))
+            watch = client.lockstep.Watch(pb.WatchRequest(), timeout=settings.timeout(60))
             next(watch)
             with self.assertRaises(grpc.RpcError) as caught:
-                while time.time() < valid_until + settings.patience(30):  # with a GOAWAY at each half of the time
+                while time.time() < valid_until + settings.timeout(30):  # with a GOAWAY at each half of the time
                     client.propose(b"put a 1")
                     time.sleep(0.05)
             self.assertGreaterEqual(time.time(), valid_until, caught.exception)

@@ -25,7 +25,7 @@ class BackupCase(Case):
 
     def lockstep(self, *words, code=0, **options):
         options.setdefault("environment", self.environment)
-        ended, out, errors = process.run([settings.PROGRAM, *words], settings.patience(120), **options)
+        ended, out, errors = process.run([settings.PROGRAM, *words], settings.timeout(120), **options)
         self.assertEqual(ended, code, out + errors)
         return out + errors
 
@@ -33,7 +33,7 @@ class BackupCase(Case):
         return json.loads(self.lockstep(*words, "-o", "json").splitlines()[0])
 
     def wait(self, condition, what):
-        return until(condition, settings.patience(60), what, pause=0.05)
+        return until(condition, settings.timeout(60), what, pause=0.05)
 
     def restored(self, cluster, backup, *flags, **options):
         """Put the backup in the place of the stopped cluster. Returns its running node, and the command's result."""
@@ -70,7 +70,7 @@ class Single(BackupCase):
 
         ours, theirs = pty.openpty()
         piped = subprocess.run([settings.PROGRAM, *create, "-", *keeper.flags()], stdout=subprocess.PIPE, stderr=theirs,
-                               env=process.clean_environment(), timeout=settings.patience(60), check=True).stdout
+                               env=process.clean_environment(), timeout=settings.timeout(60), check=True).stdout
         self.assertRegex(os.read(ours, 65536).decode(), r"(?s)snapshot \[#+\] 100%.*standard output: cluster")
         os.close(ours)
         os.close(theirs)
@@ -106,7 +106,7 @@ class Continuous(BackupCase):
         """Let the cluster skip a command, and return its position."""
         def skipped():
             try:
-                cluster.settled().client.propose(b"put poison%d yes" % number, timeout=settings.patience(60))
+                cluster.settled().client.propose(b"put poison%d yes" % number, timeout=settings.timeout(60))
             except grpc.RpcError as error:
                 self.assertTrue(fate(error) == NOT_APPENDED or "lockstep-position" in trailers(error), error)
                 return int(trailers(error).get("lockstep-position", 0))
@@ -143,7 +143,7 @@ class Continuous(BackupCase):
                     follower = self.follow(cluster.endpoints())
                     self.wait(lambda: self.said.read_text().count("copying the log") > starts, "the backup goes on")
                     follower.send_signal(signal.SIGTERM)
-                    self.assertEqual(follower.wait(settings.patience(60)), 0)
+                    self.assertEqual(follower.wait(settings.timeout(60)), 0)
                     follower = self.follow(cluster.endpoints())
             self.assertIn("The continuous backup is ", self.lockstep("status", "--to", ",".join(cluster.endpoints())))
             time.sleep(self.random.uniform(0, 1))
@@ -151,7 +151,7 @@ class Continuous(BackupCase):
             for node in cluster.nodes:
                 node.kill()
         follower.send_signal(signal.SIGTERM)
-        self.assertIn(follower.wait(settings.patience(60)), (3, 4), "the last copy has failed")
+        self.assertIn(follower.wait(settings.timeout(60)), (3, 4), "the last copy has failed")
         self.assertNotIn("gap", self.said.read_text())
         self.assertIn("every byte was checked", self.lockstep("backup", "verify", self.folder, "--restore"))
 

@@ -40,14 +40,14 @@ class BadDisks(Case):
             old = cluster.leader()
             with bad_disk(old, "HANG"):
                 code, text = until(lambda: "does not complete a write" in (answer := old.readyz())[1] and answer,
-                                   settings.patience(60), lambda: f"{old.readyz()}")
+                                   settings.timeout(60), lambda: f"{old.readyz()}")
                 self.assertEqual(code, 503)
                 self.assertIn(str(old.data), text)
                 until(lambda: (s := old.status_now()).role != "leader" and "does not complete a write" in str(s.warnings),
-                      settings.patience(60), old.tail)
+                      settings.timeout(60), old.tail)
                 cluster.leader(among=cluster.followers(old))
                 load.wait_acknowledged(100)
-            until(lambda: old.readyz()[0] == 200 and "the disk is well again" in old.tail(200), settings.patience(60), old.tail)
+            until(lambda: old.readyz()[0] == 200 and "the disk is well again" in old.tail(200), settings.timeout(60), old.tail)
             load.wait_acknowledged(100)
         self.judge(cluster, load)
 

@@ -51,7 +51,7 @@ class Births(Clusters):
         for node in cluster.nodes[:2]:
             node.start()
         until(lambda: any(m.name == "n2" and m.connected for m in cluster["n1"].status_now().members),
-              settings.patience(20), cluster.tails)
+              settings.timeout(20), cluster.tails)
         cluster["n2"].kill()
         shutil.rmtree(cluster["n2"].data)
         cluster.start()
@@ -67,7 +67,7 @@ class Founded(Clusters):
             code, text = node.readyz()
             known = code == 503 and all(word in text for word in words) and text.strip()
             return known and known in node.output.read_text() and known in node.status_now().warnings and known
-        text = until(said, settings.patience(30), lambda: f"{node.readyz()}: {words}\n{node.tail()}")
+        text = until(said, settings.timeout(30), lambda: f"{node.readyz()}: {words}\n{node.tail()}")
         say(f"{node.name}: {text}")
         self.assertEqual(node.status_now().role, "unborn")
         with self.assertRaises(grpc.RpcError) as caught:

@@ -18,7 +18,7 @@ class Counting:
     def __init__(self, cluster):
         self.cluster, self.sent, self.answers = cluster, 0, []
         self._stopping = threading.Event()
-        command = [settings.PROGRAM, "propose", "-", "--to", ",".join(cluster.endpoints()), "--timeout", f"{settings.patience(30)}s"]
+        command = [settings.PROGRAM, "propose", "-", "--to", ",".join(cluster.endpoints()), "--timeout", f"{settings.timeout(30)}s"]
         self._client = subprocess.Popen(process.dies_with_us(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE,
                                         env=process.clean_environment())
         self._thread = threading.Thread(target=self._count, daemon=True)
@@ -33,7 +33,7 @@ class Counting:
 
     def goes_on(self):
         sent = self.sent
-        until(lambda: len(self.answers) > sent, settings.patience(40), "the client gets more answers")
+        until(lambda: len(self.answers) > sent, settings.timeout(40), "the client gets more answers")
 
     def __enter__(self):
         self._thread.start()
@@ -42,7 +42,7 @@ class Counting:
 
     def __exit__(self, failure, *_):
         self._stopping.set()
-        self._thread.join(0 if failure else settings.patience(40))
+        self._thread.join(0 if failure else settings.timeout(40))
         code = process.end(self._client)
         if failure:
             return
@@ -60,7 +60,7 @@ class RollingRestart(Case):
     def lockstep(self, nodes, *words):
         """Return the exit code and all that the program prints."""
         code, out, errors = process.run([settings.PROGRAM, *words, "--to", ",".join(node.client_endpoint for node in nodes),
-                                         "--timeout", f"{settings.patience(30)}s"], seconds=settings.patience(60))
+                                         "--timeout", f"{settings.timeout(30)}s"], seconds=settings.timeout(60))
         return code, out + errors
 
     def done(self, cluster, *words):
@@ -72,7 +72,7 @@ class RollingRestart(Case):
         if node.running():
             self.assertEqual(node.terminate(), 0, node.tail())
         node.start()
-        until(lambda: node.cluster.check_alive() or node.readyz()[0] == 200, settings.patience(30), node.tail)
+        until(lambda: node.cluster.check_alive() or node.readyz()[0] == 200, settings.timeout(30), node.tail)
 
     def other_kv(self):
         """Return a file with kv's rules and another SHA-256."""
@@ -91,7 +91,7 @@ class RollingRestart(Case):
                     counting.goes_on()
                 self.done(cluster, *words)
                 counting.goes_on()
-        until(lambda: not any(node.status_now().warnings for node in cluster.nodes), settings.patience(30), cluster.tails)
+        until(lambda: not any(node.status_now().warnings for node in cluster.nodes), settings.timeout(30), cluster.tails)
         self.assertIn(hashlib.sha256(other.read_bytes()).hexdigest()[:12], self.lockstep(cluster.nodes, "machine", "versions")[1])
 
 

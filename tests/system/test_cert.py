@@ -11,7 +11,7 @@ from harness.waiting import until
 
 class Certificates(Case):
     def run_here(self, *command, code=0):
-        result = process.run(command, settings.patience(30), directory=self.directory)
+        result = process.run(command, settings.timeout(30), directory=self.directory)
         self.assertEqual(result[0], code, result)
         return result[1]
 
@@ -85,7 +85,7 @@ class Certificates(Case):
         for signer, words, times, code in (("root2", "has a list that its CA has not signed", 1, 0), ("root3", "revoked=1", 1, 0),
                                            ("root", "revoked=1", 2, 4)):
             publish(signer)
-            until(lambda: node.output.read_text().count(words) >= times, settings.patience(20), node.tail)
+            until(lambda: node.output.read_text().count(words) >= times, settings.timeout(20), node.tail)
             self.assertEqual("as revoked" in status(code), code == 4)
         cluster.stop()
 
@@ -113,7 +113,7 @@ class Certificates(Case):
         node = cluster["n1"]
 
         def logs(words):
-            until(lambda: words in node.output.read_text(), settings.patience(20), words)
+            until(lambda: words in node.output.read_text(), settings.timeout(20), words)
         logs("started:")
         node.popen.send_signal(signal.SIGHUP)
         logs("rights reloaded: clients=1")

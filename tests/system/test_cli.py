@@ -14,12 +14,12 @@ from harness.case import Case, SharedCase, main
 from harness.cluster import until
 
 LOCKSTEP = settings.PROGRAM
-PATIENT = "--timeout", "2m"
+LONG_TIMEOUT = "--timeout", "2m"
 NO_NAME = "x" * 64 + ".invalid"  # a label has at most 63 letters: no name server is asked
 
 
 def run(*words, stdin=b"", **environment):
-    return process.run([LOCKSTEP, *words], seconds=settings.patience(60), stdin=stdin, environment=environment)
+    return process.run([LOCKSTEP, *words], seconds=settings.timeout(60), stdin=stdin, environment=environment)
 
 
 def lines(text):
@@ -105,7 +105,7 @@ class WithoutCluster(Case):
 
 class WithCluster(SharedCase):
     def run_to(self, *words, **options):
-        return run(*words, "--to", ",".join(self.nodes.endpoints()), *PATIENT, **options)
+        return run(*words, "--to", ",".join(self.nodes.endpoints()), *LONG_TIMEOUT, **options)
 
     def test_proposals_and_queries(self):
         self.assertEqual(self.run_to("propose", "put", "colour", "light blue")[:2], (0, "ok\n"))
@@ -130,7 +130,7 @@ class WithCluster(SharedCase):
 
         def sessions():
             return [n.status_now().counters.sessions for n in self.nodes.nodes]
-        until(lambda: sessions() == [0, 0, 0], settings.patience(20), "every program has said goodbye to its session")
+        until(lambda: sessions() == [0, 0, 0], settings.timeout(20), "every program has said goodbye to its session")
         answer = lines(self.run_to("query", "get n", "-o", "json")[1])[0]
         self.assertEqual((answer["code"], answer["reply"]), (0, "7"))
 
@@ -147,10 +147,10 @@ class WithCluster(SharedCase):
             for node in self.nodes.nodes:
                 for how in (["--consistency", "follower"], ["--consistency", "linearizable"],
                             ["--consistency", "bounded-stale", "--max-staleness", "1ms"]):
-                    answer = run("query", *how, "get fresh", "--to", node.client_endpoint, *PATIENT)
+                    answer = run("query", *how, "get fresh", "--to", node.client_endpoint, *LONG_TIMEOUT)
                     self.assertEqual(answer[:2], (0, f"{number}\n"), (how, node.name, answer))
         code, out, _ = run("query", "get fresh", "--consistency", "follower", "-o", "json", "--to",
-                           self.follower.client_endpoint, *PATIENT)
+                           self.follower.client_endpoint, *LONG_TIMEOUT)
         self.assertEqual(code, 0)
         self.assertNotEqual(lines(out)[0]["endpoint"], self.leader.client_endpoint)
         code, _, err = self.run_to("query", "--consistency", "bounded", "get fresh")
@@ -159,7 +159,7 @@ class WithCluster(SharedCase):
         self.assertEqual(self.run_to("query", "--max-staleness", "1s", "get fresh")[0], 2)
         answer = lines(self.run_to("query", "get fresh", "-o", "json")[1])[0]
         future = "query", "--local", "--min-index", answer["index"] + 1000, "--cluster-id", answer["cluster_id"], "get fresh"
-        until(lambda: run(*future, "--to", self.leader.client_endpoint, "--timeout", "1s")[0] == 3, settings.patience(20),
+        until(lambda: run(*future, "--to", self.leader.client_endpoint, "--timeout", "1s")[0] == 3, settings.timeout(20),
               "the node says that it has not reached the index")
 
     def test_lines_of_standard_input_are_applied_in_order(self):
@@ -194,7 +194,7 @@ class WithTrouble(Case):
     def test_an_unknown_outcome_exits_6_and_names_the_line(self):
         """The node dies after the second line was sent, so a client without a session cannot learn that line's outcome."""
         node = self.cluster(nodes=1).start().leader()
-        with subprocess.Popen([LOCKSTEP, "propose", "-", "--no-session", "--to", node.client_endpoint, *PATIENT],
+        with subprocess.Popen([LOCKSTEP, "propose", "-", "--no-session", "--to", node.client_endpoint, *LONG_TIMEOUT],
                               stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
                               env=process.clean_environment()) as client:
             self.addCleanup(process.end, client)
@@ -202,9 +202,9 @@ class WithTrouble(Case):
             self.assertEqual(client.stdout.readline(), "ok\n")
             node.pause()
             print("put a " + 1000 * "2", file=client.stdin, flush=True)
-            until(lambda: max(ports.accepted(node.client_port).values()) > 1000, settings.patience(20), "the line is sent")
+            until(lambda: max(ports.accepted(node.client_port).values()) > 1000, settings.timeout(20), "the line is sent")
             node.kill()
-            self.assertEqual(client.wait(settings.patience(20)), 6)
+            self.assertEqual(client.wait(settings.timeout(20)), 6)
             self.assertRegex(client.stderr.read(), "line 2: .*\n  it may have been applied")
 
 
@@ -221,20 +221,20 @@ class Local(Case):
             self.assertIsNone(local.poll() if "writable" not in text else None, text)
             return [json.loads(line) for line in text.splitlines(keepends=True) if line.startswith("{") and line.endswith("\n")]
 
-        until(lambda: any(e["event"] == "writable" for e in events()), settings.patience(30), "writable")
+        until(lambda: any(e["event"] == "writable" for e in events()), settings.timeout(30), "writable")
         return local, events
 
     def test_a_cluster_is_made_continued_and_ended_in_order(self):
         port = str(ports.free_base())
         local, events = self.start_local("--nodes", "1", port=port)
         to = f"127.0.0.1:{port}"
-        self.assertEqual(run("propose", "put a 1", "--to", to, *PATIENT)[0], 0)
+        self.assertEqual(run("propose", "put a 1", "--to", to, *LONG_TIMEOUT)[0], 0)
         code, _, err = run("local", "--dir", os.path.join(self.directory, "other"), "--port", port)
         self.assertEqual(code, 2)
         self.assertIn("in use", err)
         self.assertFalse(os.path.exists(os.path.join(self.directory, "other")))
         local.send_signal(signal.SIGINT)
-        self.assertEqual(local.wait(settings.patience(20)), 0)
+        self.assertEqual(local.wait(settings.timeout(20)), 0)
         self.assertFalse(any(process.is_alive(e["pid"]) for e in events() if e["event"] == "started"))
         code, _, err = run("local", "--dir", os.path.join(self.directory, "data"), "--nodes", "3")
         self.assertEqual(code, 2)
@@ -245,9 +245,9 @@ class Local(Case):
         self.assertIn("machine upgrade", err)
         os.remove(os.path.join(self.directory, "local.out"))
         local, _ = self.start_local(port=port)
-        self.assertEqual(run("query", "get a", "--to", to, *PATIENT)[1], "1\n")
+        self.assertEqual(run("query", "get a", "--to", to, *LONG_TIMEOUT)[1], "1\n")
         local.terminate()
-        self.assertEqual(local.wait(settings.patience(20)), 0)
+        self.assertEqual(local.wait(settings.timeout(20)), 0)
 
     def test_a_dead_node_is_started_again_and_all_die_with_local(self):
         local, events = self.start_local(port=str(ports.free_base()))
@@ -260,23 +260,23 @@ class Local(Case):
                     held[fd] = os.readlink(f"/proc/{pid}/fd/{fd}")
             self.assertEqual(sorted(fd for fd, name in held.items() if name.endswith(f"/{node}.log")), ["1", "2"], held)
         os.kill(pids["n2"], signal.SIGKILL)
-        until(lambda: sum(e["event"] == "started" and e["node"] == "n2" for e in events()) == 2, settings.patience(20),
+        until(lambda: sum(e["event"] == "started" and e["node"] == "n2" for e in events()) == 2, settings.timeout(20),
               "n2 again")
         ended = next(e for e in events() if e["event"] == "ended")
         self.assertEqual((ended["node"], ended["exit_code"]), ("n2", -signal.SIGKILL))
         local.kill()
-        local.wait(settings.patience(15))
+        local.wait(settings.timeout(15))
         started = [e["pid"] for e in events() if e["event"] == "started"]
-        until(lambda: not any(process.is_alive(pid) for pid in started), settings.patience(20), "no node left")
+        until(lambda: not any(process.is_alive(pid) for pid in started), settings.timeout(20), "no node left")
 
     def test_no_restart_leaves_a_dead_node_dead(self):
         local, events = self.start_local("--no-restart", port=str(ports.free_base()))
         os.kill(next(e["pid"] for e in events() if e["event"] == "started"), signal.SIGKILL)
-        until(lambda: any(e["event"] == "ended" for e in events()), settings.patience(20), "ended")
+        until(lambda: any(e["event"] == "ended" for e in events()), settings.timeout(20), "ended")
         time.sleep(3)  # a restart would come after 2 s
         self.assertEqual(sum(e["event"] == "started" for e in events()), 3)
         local.terminate()
-        self.assertEqual(local.wait(settings.patience(20)), 0)
+        self.assertEqual(local.wait(settings.timeout(20)), 0)
 
     def test_an_unknown_machine_is_named_before_anything_is_made(self):
         code, _, err = run("local", "--dir", os.path.join(self.directory, "data"), "--machine", "nonesuch")

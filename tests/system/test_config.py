@@ -14,7 +14,7 @@ CHECKS = ["file", "machine", "addresses", "directory", "certificates", "disk"]
 
 class Config(Case):
     def config(self, *words, prefix=(), **environment):
-        code, out, _ = process.run([settings.PROGRAM, "config", *words, "-o", "json"], settings.patience(120), environment,
+        code, out, _ = process.run([settings.PROGRAM, "config", *words, "-o", "json"], settings.timeout(120), environment,
                                    self.directory, prefix)
         return code, json.loads(out)
 
@@ -58,7 +58,7 @@ class Config(Case):
         self.cluster(nodes=1)
         read_only = privileges.with_mounts('mount --bind -o ro . . && cd "$PWD"')
         self.assertIn("ReadWritePaths=", self.config("check", prefix=read_only)[1]["directory"]["advice"])
-        code, _, errors = process.run([settings.PROGRAM, "serve"], settings.patience(30), directory=self.directory, prefix=read_only)
+        code, _, errors = process.run([settings.PROGRAM, "serve"], settings.timeout(30), directory=self.directory, prefix=read_only)
         self.assertEqual((code, "ReadWritePaths=" in errors), (1, True), errors)
 
     def test_modes_do_not_count_on_a_read_only_volume_or_without_the_check(self):  # Z5

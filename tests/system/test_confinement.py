@@ -46,7 +46,7 @@ class Reach(MachineCase):
         for words in (["machine", "run", self.file], ["machine", "store", self.file, "--to", "127.0.0.1:1"]):
             for setting, reach in (("auto", CONFINED), ("off", FREE)):
                 errors = process.run([*inherit, "env", "PASSWORD=x", f"LOCKSTEP_RUNNER_CONFINEMENT={setting}", settings.PROGRAM, *words],
-                                     seconds=settings.patience(60), stdin=b"open alice\n")[2]
+                                     seconds=settings.timeout(60), stdin=b"open alice\n")[2]
                 self.assertEqual(set(findings(errors)), {reach}, errors)
 
 

@@ -22,7 +22,7 @@ class Damage(Case):
             load.wait_acknowledged(commands)
         cluster.wait_equal()
         node = cluster.followers(cluster.leader())[0]
-        until(lambda: BLOCK_MAGIC in (node.data / "data.mdb").read_bytes(), settings.patience(30), "blocks in the log")
+        until(lambda: BLOCK_MAGIC in (node.data / "data.mdb").read_bytes(), settings.timeout(30), "blocks in the log")
         node.kill()
         copy = cluster.directory / "copy"
         shutil.copytree(node.data, copy)
@@ -51,7 +51,7 @@ class Damage(Case):
                 return True
             seen = [n.status(0.5) for n in cluster.nodes]
             return all(s is not None for s in seen) and len({s.applied_index for s in seen}) == 1
-        until(settled, settings.patience(60), lambda: f"{node.name} is ready or ends\n{node.tail()}")
+        until(settled, settings.timeout(60), lambda: f"{node.name} is ready or ends\n{node.tail()}")
         return None if node.running() else node.wait_exit()
 
     def test_damages_of_a_minority_are_repaired_by_the_others_or_named(self):
@@ -106,7 +106,7 @@ class Damage(Case):
             self.assertIn("give the node an empty directory and run member replace", node.output.read_text())
         shutil.rmtree(node.data)
         node.start()
-        until(lambda: "no voter" in node.tail() and f"lockstep member replace {node.name}" in node.tail(), settings.patience(30),
+        until(lambda: "no voter" in node.tail() and f"lockstep member replace {node.name}" in node.tail(), settings.timeout(30),
               node.tail)
         self.assertEqual(node.status_now().role, "unborn")
         code, out, errors = cluster.member("replace", node.name)

@@ -11,7 +11,7 @@ COMMANDS = str(settings.by_length(20000, 20000, 1600000))
 
 
 def run(*words, seconds=120, **environment):
-    return process.run([settings.PROGRAM, *words], seconds=settings.patience(seconds), environment=environment)
+    return process.run([settings.PROGRAM, *words], seconds=settings.timeout(seconds), environment=environment)
 
 
 class Demo(Case):

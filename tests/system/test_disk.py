@@ -39,12 +39,12 @@ def says_full(node):
 
 
 def wait_full(node, full=True):
-    until(lambda: says_full(node) == full, settings.patience(60), node.tail)
+    until(lambda: says_full(node) == full, settings.timeout(60), node.tail)
 
 
 def wait_refused(load):
     """Wait until the ring is full too, so that commands are refused. Queries must still be answered."""
-    load.wait(lambda: any("RESOURCE_EXHAUSTED" in c.why for c in load.commands[-100:]), settings.patience(60), "a refusal")
+    load.wait(lambda: any("RESOURCE_EXHAUSTED" in c.why for c in load.commands[-100:]), settings.timeout(60), "a refusal")
     load.wait_reads(10)
 
 
@@ -112,7 +112,7 @@ class CopyingDisks(DiskCase):
 
         value = b"v" * 100_000
         node.write(b"put before " + value)
-        until(all_is_stored, settings.patience(30), node.tail)
+        until(all_is_stored, settings.timeout(30), node.tail)
         with open(node.data / "data.mdb", "rb") as original, open(node.data / "copy", "wb") as copy:
             for page in pages:
                 fcntl.ioctl(copy, FICLONERANGE, struct.pack("qQQQ", original.fileno(), page * PAGE, PAGE, page * PAGE))
@@ -121,7 +121,7 @@ class CopyingDisks(DiskCase):
         node.write(b"put behind " + value)
         wait_full(node)
         filler.unlink()
-        until(all_is_stored, settings.patience(60), node.tail)
+        until(all_is_stored, settings.timeout(60), node.tail)
 
     def test_on_xfs_when_only_the_meta_page_of_a_commit_finds_no_space(self):
         self.goes_on_with_shared_pages([0, 1])
@@ -155,10 +155,10 @@ class SmallDisks(DiskCase):
         away.start()
         words = "that the leader sends finds no room"
         until(lambda: (answer := away.readyz())[0] == 503 and words in answer[1] and words in away.tail() and says_full(away),
-              settings.patience(60), lambda: f"{away.readyz()}\n{away.tail()}")
+              settings.timeout(60), lambda: f"{away.readyz()}\n{away.tail()}")
         privileges.resize_tmpfs(away.data, "1g")
         cluster.wait_equal()
-        until(lambda: away.readyz()[0] == 200, settings.patience(30), lambda: f"{away.readyz()}\n{away.tail()}")
+        until(lambda: away.readyz()[0] == 200, settings.timeout(30), lambda: f"{away.readyz()}\n{away.tail()}")
 
     def test_a_log_that_finds_no_space_gets_a_snapshot_and_goes_on(self):
         """The disk fills up before a snapshot is due. The test writes twice the free space to a few keys."""
@@ -179,7 +179,7 @@ class FullDisks(DiskCase):
     def test_full_disks_refuse_commands_and_answer_queries_until_a_majority_has_room(self):
         cluster = self.make(3, {name: "size=40m" for name in ("n1", "n2", "n3")}).start()
         with self.load(cluster, **LARGE) as load:
-            until(lambda: sum(map(says_full, cluster.nodes)) >= 2, settings.patience(60), cluster.tails)
+            until(lambda: sum(map(says_full, cluster.nodes)) >= 2, settings.timeout(60), cluster.tails)
             wait_refused(load)
             cluster.leader().kill()  # the others still vote, and a start needs no space
             full = cluster.leader()
@@ -188,7 +188,7 @@ class FullDisks(DiskCase):
                 privileges.resize_tmpfs(node.data, "1g")
             load.wait_acknowledged(30)
             wait_full(full)
-            until(lambda: cluster.leader() is not full, settings.patience(60), "a node with room leads")
+            until(lambda: cluster.leader() is not full, settings.timeout(60), "a node with room leads")
             load.wait_writable(time.monotonic())
         privileges.resize_tmpfs(full.data, "1g")
         for node in cluster.nodes:
@@ -202,18 +202,18 @@ class FullDisks(DiskCase):
         one, *others = cluster.nodes
         for node in others:
             node.kill()
-        until(lambda: (s := one.status()) is not None and not s.leader, settings.patience(30), one.tail)
+        until(lambda: (s := one.status()) is not None and not s.leader, settings.timeout(30), one.tail)
         before = one.status_now()
         recover = [settings.PROGRAM, "recover", "--online", "--to", one.client_endpoint, "--confirm", cluster.name]
         filler = one.data / "somebody-elses"
         fill(filler)
-        code, out, errors = process.run([*recover, "--timeout", "6s"], seconds=settings.patience(60))
+        code, out, errors = process.run([*recover, "--timeout", "6s"], seconds=settings.timeout(60))
         self.assertEqual(code, 6, f"{out}{errors}\n{one.tail()}")
-        until(lambda: b"opens again when there is space" in one.output.read_bytes(), settings.patience(30), one.tail)
+        until(lambda: b"opens again when there is space" in one.output.read_bytes(), settings.timeout(30), one.tail)
         filler.unlink()
-        after = until(one.status, settings.patience(30), one.tail)
+        after = until(one.status, settings.timeout(30), one.tail)
         self.assertEqual((after.cluster_id, after.member_id), (before.cluster_id, before.member_id))
-        code, out, errors = process.run([*recover, "--timeout", "60s"], seconds=settings.patience(90))
+        code, out, errors = process.run([*recover, "--timeout", "60s"], seconds=settings.timeout(90))
         self.assertEqual(code, 0, f"{out}{errors}\n{one.tail()}")
         self.assertEqual(one.read(b"get a").reply, b"1")
 

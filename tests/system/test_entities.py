@@ -26,7 +26,7 @@ def pumps(directory, version):
 
 class EntityCase(MachineCase):
     def command(self, *words, to=None):
-        timeout = [] if "--timeout" in words else ["--timeout", f"{settings.patience(30)}s"]
+        timeout = [] if "--timeout" in words else ["--timeout", f"{settings.timeout(30)}s"]
         return super().command(*words, *timeout, to=to)
 
     def objects(self, *words, **options):
@@ -51,7 +51,7 @@ class EntityCase(MachineCase):
         pathlib.Path(self.directory, "go").touch()
 
     def output_of(self, worker, code=0):
-        self.assertEqual(worker.wait(settings.patience(60)), code)
+        self.assertEqual(worker.wait(settings.timeout(60)), code)
         return worker.stdout.read()
 
 
@@ -307,7 +307,7 @@ class Faults(EntityCase):
 
     def test_a_restored_cluster_keeps_open_jobs_and_gives_new_jobs_new_ids(self):  # Y17
         def offline(*words):
-            code, out, errors = process.run([settings.PROGRAM, "backup", *words], seconds=settings.patience(30))
+            code, out, errors = process.run([settings.PROGRAM, "backup", *words], seconds=settings.timeout(30))
             self.assertEqual(code, 0, out + errors)
 
         def ids_of_a_life():

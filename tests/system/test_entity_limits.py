@@ -125,7 +125,7 @@ class Operator(LimitCase):
         self.wait(lambda: follower.get("/readyz", self.nodes.identity)[0] == 200)
 
         def run(flags, *words, code=0):
-            found, out, errors = process.run([settings.PROGRAM, *words, "--to", follower.client_endpoint, *flags], settings.patience(60))
+            found, out, errors = process.run([settings.PROGRAM, *words, "--to", follower.client_endpoint, *flags], settings.timeout(60))
             self.assertEqual(found, code, errors)
             return out + errors
 
@@ -160,7 +160,7 @@ class Secret(LimitCase):
         return self.lockstep("query", '.list {"count":50}')
 
     def offline(self, *words):
-        code, out, errors = process.run([settings.PROGRAM, *words], seconds=settings.patience(60))
+        code, out, errors = process.run([settings.PROGRAM, *words], seconds=settings.timeout(60))
         self.assertEqual(code, 0, out + errors)
         return out + errors
 

@@ -28,7 +28,7 @@ class Examples(Case):
 
     def check(self, command, directory=None):
         for visit in (1, 2):
-            code, out, err = process.run([*command, self.endpoints()], seconds=settings.patience(30), directory=directory)
+            code, out, err = process.run([*command, self.endpoints()], seconds=settings.timeout(30), directory=directory)
             self.assertEqual(code, 0, err)
             self.assertRegex(out, re.compile(rf"^visit {visit}, at position \d+.*\nthe cluster says: {visit}\n.*code 3", re.M))
 
@@ -38,7 +38,7 @@ class Examples(Case):
         shutil.copytree(folder, copy, ignore=shutil.ignore_patterns("node_modules"))
         if (folder / "node_modules").exists():
             (copy / "node_modules").symlink_to(folder / "node_modules")
-        _, _, err = process.run([*command, "127.0.0.1:1"], seconds=settings.patience(30), directory=copy)
+        _, _, err = process.run([*command, "127.0.0.1:1"], seconds=settings.timeout(30), directory=copy)
         self.assertIn("copy the folder proto/ of its tree to", err)
         shutil.copytree(settings.SOURCE / "proto", copy / "proto")
         self.check(command, directory=copy)
@@ -65,7 +65,7 @@ class BehindAForwardedPort(Case):
         self.follower = cluster.followers(cluster.settled())[0]
 
     def run_to(self, *command, directory=None):
-        code, out, err = process.run([*command, self.follower.client_endpoint], seconds=settings.patience(30), directory=directory,
+        code, out, err = process.run([*command, self.follower.client_endpoint], seconds=settings.timeout(30), directory=directory,
                                      environment={"PYTHONDONTWRITEBYTECODE": "1"})
         self.assertEqual(code, 0, out + err)
         return out
@@ -77,14 +77,14 @@ class BehindAForwardedPort(Case):
     def test_a_stream_is_forwarded_in_order(self):
         lines = "".join(f"append log {number}.\n" for number in range(300)) + "get log\n"
         code, out, err = process.run([settings.PROGRAM, "propose", "-", "--to", self.follower.client_endpoint],
-                                     seconds=settings.patience(30), stdin=lines.encode())
+                                     seconds=settings.timeout(30), stdin=lines.encode())
         self.assertEqual(code, 0, err)
         self.assertEqual(out.splitlines()[-1], "".join(f"{number}." for number in range(300)))
 
     def test_status_shows_what_the_follower_knows(self):
         wanted = r"(?m)^n\d has led for .*\. Any 1 of the 3 nodes may fail"
         command = [settings.PROGRAM, "status", "--to", self.follower.client_endpoint]
-        found = until(lambda: (done := process.run(command))[0] == 0 and re.search(wanted, done[1]), settings.patience(30), wanted)
+        found = until(lambda: (done := process.run(command))[0] == 0 and re.search(wanted, done[1]), settings.timeout(30), wanted)
         self.assertNotIn("does not answer", found.string)
 
 
@@ -150,7 +150,7 @@ class Reads(Case):
 
     def run_in(self, language, *arguments, seconds=20):
         program, directory = self.commands[language][:2]
-        return process.run([*program, *arguments, self.endpoint, seconds], seconds=settings.patience(30), directory=directory,
+        return process.run([*program, *arguments, self.endpoint, seconds], seconds=settings.timeout(30), directory=directory,
                            environment={"PYTHONDONTWRITEBYTECODE": "1"})
 
     def check(self, language):

@@ -12,7 +12,7 @@ NO_NAME = "x" * 64 + ".invalid"  # a label has at most 63 letters: no name serve
 
 
 def lockstep(*arguments):
-    return process.run([settings.PROGRAM, *arguments], seconds=settings.patience(30))
+    return process.run([settings.PROGRAM, *arguments], seconds=settings.timeout(30))
 
 
 class ExitCodes(Case):
@@ -75,7 +75,7 @@ class ExitCodes(Case):
         long = "put a " + 2000 * "x"
         code, _, err = lockstep("propose", "--to", to, long)
         self.assertEqual(code, 5, err)
-        code, out, err = process.run([settings.PROGRAM, "propose", "-", "--to", to], seconds=settings.patience(20),
+        code, out, err = process.run([settings.PROGRAM, "propose", "-", "--to", to], seconds=settings.timeout(20),
                                      stdin=f"put b 1\n{long}\n".encode())
         self.assertEqual((code, out), (5, "ok\n"), err)
         self.assertIn("line 2: the command is over the limit of 1024 bytes", err)

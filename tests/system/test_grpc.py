@@ -221,9 +221,9 @@ class Conformance(SharedCase):
         def all_match():  # a follower may apply a block before its own flush, and acknowledges only after the flush
             leader = self.leader.status_now()
             return {m.match for m in leader.members if m.name != leader.name} == {leader.last_index}
-        until(all_match, settings.patience(20), self.leader.status_now)
+        until(all_match, settings.timeout(20), self.leader.status_now)
         until(lambda: all(m.connected or m.name == n.name for n in self.nodes.nodes for m in n.status_now().members),
-              settings.patience(20), self.nodes.tails)
+              settings.timeout(20), self.nodes.tails)
 
     def test_leadership_goes_to_the_member_that_is_named(self):
         answer = self.leader.client.transfer(self.follower.name)
@@ -305,17 +305,17 @@ class Conformance(SharedCase):
                 except grpc.RpcError:
                     pass
             threading.Thread(target=follow, daemon=True).start()
-        until(lambda: all(seen.values()), settings.patience(20), lambda: f"each watch begins with an answer: {seen}")
+        until(lambda: all(seen.values()), settings.timeout(20), lambda: f"each watch begins with an answer: {seen}")
         self.assertEqual({name: s[0] for name, s in seen.items()},
                          {n.name: SERVING if n is self.leader else NOT_SERVING for n in self.nodes.nodes})
         self.leader.client.transfer(self.follower.name)
         until(lambda: seen[self.follower.name][-1] == SERVING and seen[self.leader.name][-1] == NOT_SERVING,
-              settings.patience(20), lambda: f"the watches saw the transfer: {seen}")
+              settings.timeout(20), lambda: f"the watches saw the transfer: {seen}")
         for call in calls:
             call.cancel()
 
     def test_a_health_watch_of_an_unknown_service_says_so_and_stays(self):
-        call = self.health(self.leader).Watch(health_pb2.HealthCheckRequest(service="nothing"), timeout=settings.patience(60))
+        call = self.health(self.leader).Watch(health_pb2.HealthCheckRequest(service="nothing"), timeout=settings.timeout(60))
         self.assertEqual(next(call).status, SERVICE_UNKNOWN)
         self.check(self.leader, "")  # on the same connection, so an end of the watch would have arrived before this answer
         self.assertTrue(call.cancel(), "the watch has ended")
@@ -365,7 +365,7 @@ class Conformance(SharedCase):
     def curl(self, node, path, *arguments):
         code, out, err = process.run(["curl", "--silent", "--show-error", "--noproxy", "*",
                                       "--write-out", "\n%{http_code} %{content_type}", *arguments,
-                                      f"http://{node.client_endpoint}{path}"], seconds=settings.patience(30))
+                                      f"http://{node.client_endpoint}{path}"], seconds=settings.timeout(30))
         self.assertEqual(code, 0, err)
         body, _, line = out.rpartition("\n")
         status, _, kind = line.partition(" ")
@@ -408,7 +408,7 @@ class WithoutQuorum(Case):
         for node in cluster.followers(leader):
             node.pause()
         request = pb.ProposeRequest(command=b"put k " + b"x" * (500 << 10))
-        calls = [leader.client.lockstep.Propose.future(request, timeout=settings.patience(60)) for _ in range(30)]
+        calls = [leader.client.lockstep.Propose.future(request, timeout=settings.timeout(60)) for _ in range(30)]
         errors = [call.exception() for call in calls]
         self.assertEqual({(error.code().name, api.fate(error)) for error in errors},
                          {("ABORTED", api.UNKNOWN), ("RESOURCE_EXHAUSTED", api.NOT_APPENDED)})

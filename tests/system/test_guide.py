@@ -35,13 +35,13 @@ class Guide(Case):
     def setUp(self):
         super().setUp()
         self.environment = {"TREE": str(settings.SOURCE), "PATH": f"{settings.BUILD}:{os.environ['PATH']}",
-                            "LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{settings.patience(5)}s"}  # the leader outlasts a stall of the host
+                            "LOCKSTEP_RAFT_ELECTION_TIMEOUT": f"{settings.timeout(5)}s"}  # the leader outlasts a stall of the host
         self.local = None
 
     def stop_local(self):
         if self.local is not None:
             self.local.terminate()
-            self.assertEqual(self.local.wait(settings.patience(20)), 0)
+            self.assertEqual(self.local.wait(settings.timeout(20)), 0)
 
     def start_local(self, command):
         self.stop_local()
@@ -50,7 +50,7 @@ class Guide(Case):
         self.environment["LOCKSTEP_ENDPOINTS"] = f"127.0.0.1:{port}"
         self.local = process.start([*command.split(), "--port", port], output, self.environment, self.directory)
         self.addCleanup(process.end, self.local)
-        until(lambda: "Ctrl-C" in output.read_text(), settings.patience(30), output.read_text)
+        until(lambda: "Ctrl-C" in output.read_text(), settings.timeout(30), output.read_text)
         return output.read_text()
 
     def follow(self, shown_steps):
@@ -61,7 +61,7 @@ class Guide(Case):
             if command.startswith("lockstep local"):
                 code, out = 0, self.start_local(command)
             else:
-                code, out, _ = process.run(["bash", "-c", f"{command} 2>&1"], settings.patience(60), self.environment, self.directory)
+                code, out, _ = process.run(["bash", "-c", f"{command} 2>&1"], settings.timeout(60), self.environment, self.directory)
             say(f"$ {command}\n{out.rstrip()}")
             pattern = ".*".join(map(re.escape, VARYING.sub("#", shown.rstrip()).split("...")))
             self.assertRegex(VARYING.sub("#", out.rstrip()), rf"(?s)\A{pattern}\Z")
@@ -71,8 +71,8 @@ class Guide(Case):
     def wait_for_output(self, command, shown):
         """For an output that needs time to become true, such as the status of all members."""
         def output():
-            return process.run(command.split(), settings.patience(60), self.environment, self.directory)[1]
-        until(lambda: blurred(output()) == blurred(shown), settings.patience(60), lambda: f"{shown}\n{output()}", pause=0.5)
+            return process.run(command.split(), settings.timeout(60), self.environment, self.directory)[1]
+        until(lambda: blurred(output()) == blurred(shown), settings.timeout(60), lambda: f"{shown}\n{output()}", pause=0.5)
 
     def test_the_guides_show_what_a_cluster_of_kv_does(self):
         (local, shown), *first_steps = steps("docs/start.md")

@@ -44,10 +44,10 @@ class LoadEnds(Case):
         said, gone = [], threading.Event()
 
         def use():
-            load = kind([self.endpoint], self.seed(), unary=MANY, deadline=settings.patience(60))
+            load = kind([self.endpoint], self.seed(), unary=MANY, deadline=settings.timeout(60))
             try:
                 with load:
-                    load.wait(lambda: False, settings.patience(20), "never")
+                    load.wait(lambda: False, settings.timeout(20), "never")
             except BaseException as trouble:
                 said.append(trouble)
             said[0].__traceback__ = None
@@ -55,7 +55,7 @@ class LoadEnds(Case):
             gc.collect()  # releases gRPC's last channel
             gone.set()
         threading.Thread(target=use, daemon=True).start()
-        self.assertTrue(gone.wait(settings.patience(60)), f"it is given up; said until now: {said}")
+        self.assertTrue(gone.wait(settings.timeout(60)), f"it is given up; said until now: {said}")
         return said[0]
 
     def test_with_commands_in_flight_after_a_workers_failure(self):
@@ -97,7 +97,7 @@ class Machines(Case):
         node = cluster.leader()
         node.write(b"put k v")
         os.kill(*process.machines(node.data), signal.SIGKILL)
-        until(lambda: "signal 9" in node.tail(), settings.patience(20), node.tail)
+        until(lambda: "signal 9" in node.tail(), settings.timeout(20), node.tail)
         with self.assertRaisesRegex(AssertionError, "machine kv .* failed"):
             cluster.close()
         cluster.machine_may_fail = True

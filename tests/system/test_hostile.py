@@ -30,7 +30,7 @@ class Hostile(SharedCase):
     def setUp(self):
         super().setUp()
         self.others = self.load(self.nodes, unary=1, streams=1, messages=2, per_message=4, readers=1,
-                                deadline=settings.patience(30)).__enter__()
+                                deadline=settings.timeout(30)).__enter__()
         self.addCleanup(self.others.stop)
         self.others.wait_found()  # commands may fail only until the leader is found
         self.memory = {n.name: n.resident_bytes() for n in self.nodes.nodes}
@@ -55,10 +55,10 @@ class Hostile(SharedCase):
         return connection
 
     def assert_closed(self, connection, what):
-        self.assertTrue(connection.read_until_close(settings.patience(30))[1], f"not closed: {what}")
+        self.assertTrue(connection.read_until_close(settings.timeout(30))[1], f"not closed: {what}")
 
     def wait_counted(self, counter):
-        until(lambda: any(getattr(n.status_now().counters, counter) for n in self.nodes.nodes), settings.patience(30), counter)
+        until(lambda: any(getattr(n.status_now().counters, counter) for n in self.nodes.nodes), settings.timeout(30), counter)
 
     # ---- the client port ----
 
@@ -71,7 +71,7 @@ class Hostile(SharedCase):
                 connection.send(http2.call(1, STREAM, None) + 8 * message)
                 self.assertTrue(connection.is_read())
                 connection.send(8 * message + message[:self.random.randrange(len(message))])
-        until(lambda: self.leader.status_now().counters.connections < 10, settings.patience(20), "their connections are closed")
+        until(lambda: self.leader.status_now().counters.connections < 10, settings.timeout(20), "their connections are closed")
         self.assert_nobody_noticed()
 
     def test_garbage(self):
@@ -127,7 +127,7 @@ class Hostile(SharedCase):
                 for client in (leader, follower):
                     for method in methods:
                         try:
-                            client.channel.unary_unary("/" + method)(payload, timeout=settings.patience(30))
+                            client.channel.unary_unary("/" + method)(payload, timeout=settings.timeout(30))
                             seen.append("OK")
                         except grpc.RpcError as error:
                             seen.append(error.code().name)
@@ -135,7 +135,7 @@ class Hostile(SharedCase):
                 for method in streams:
                     try:
                         answers = list(leader.channel.stream_stream("/" + method)(iter([payload]),
-                                                                                  timeout=settings.patience(20)))
+                                                                                  timeout=settings.timeout(20)))
                         seen.append(f"{len(answers)} answers")
                     except grpc.RpcError as error:
                         seen.append(error.code().name)
@@ -253,9 +253,9 @@ class ForgedPeers(SharedCase):
         self.member_id = self.follower.status_now().member_id
         # R12: a leader keeps its term against a forged term only if it has lately heard the member in question.
         until(lambda: all(member.match for member in self.leader.status_now().members if member.name == self.follower.name),
-              settings.patience(20), "the follower has answered the leader")
+              settings.timeout(20), "the follower has answered the leader")
         self.follower.kill()
-        self.known = peer.overhear(self.follower.host, self.follower.peer_port, settings.patience(20))
+        self.known = peer.overhear(self.follower.host, self.follower.peer_port, settings.timeout(20))
         self.nodes.check_alive()
         self.office = Office(self.leader)
         self.addCleanup(self.come_back)
@@ -265,7 +265,7 @@ class ForgedPeers(SharedCase):
             self.follower.start()
 
     def greet(self, **claims):
-        connection, *answer = peer.greet(self.leader, dict(self.known, **claims), settings.patience(30))
+        connection, *answer = peer.greet(self.leader, dict(self.known, **claims), settings.timeout(30))
         self.addCleanup(connection.close)
         return connection, *answer
 
@@ -295,7 +295,7 @@ class ForgedPeers(SharedCase):
 
         def notes():
             return [member.note for member in self.leader.status_now().members if member.name == self.follower.name]
-        until(lambda: "is too far above" in notes()[0], settings.patience(20), lambda: f"the leader says so: {notes()}")
+        until(lambda: "is too far above" in notes()[0], settings.timeout(20), lambda: f"the leader says so: {notes()}")
         self.office.check_kept()
         # The true member is still admitted, elections still work, and no restart brings the forged term back.
         self.follower.start()
@@ -318,7 +318,7 @@ class ForgedPeers(SharedCase):
         request = peer.FETCH_REQUEST.pack(peer.FETCH_FILE, 0, 0, 0, 0, bytes(32))
         piece = peer.frame(peer.FETCH_REPLY, body=request + peer.FETCH_CHUNK.pack(0, 1 << 30) + b"code")
         connection.sendall(piece + peer.frame(peer.FETCH_REPLY))
-        until(lambda: self.leader.status_now().counters.frames_refused > refused, settings.patience(20),
+        until(lambda: self.leader.status_now().counters.frames_refused > refused, settings.timeout(20),
               "the empty message behind the piece is counted")
         self.assertLess(data_bytes() - before, 1 << 29)
 
@@ -343,7 +343,7 @@ class ForgedPeers(SharedCase):
         for kind, size in ((peer.REPORT, peer.REPORT_BYTES + peer.CONDITION_BYTES), (peer.FETCH, peer.FETCH_REQUEST.size),
                            (peer.FETCH_REPLY, peer.FETCH_REQUEST.size + peer.FETCH_CHUNK.size)):
             connection.sendall(peer.frame(kind, body=bytes(size - 1)))
-        until(lambda: self.leader.status_now().counters.frames_refused == refused + 3, settings.patience(20),
+        until(lambda: self.leader.status_now().counters.frames_refused == refused + 3, settings.timeout(20),
               "only the three short messages are refused; are the sizes in harness/peer.py those of this build?")
         self.assertEqual({file: file.read_bytes() for file in (self.leader.data / "plugins").iterdir()}, files)
         self.follower.start()

@@ -63,10 +63,10 @@ class Hosts(Case):
         cluster.start()
         for node in nodes:
             until(lambda: any(f"{ours}, the other node does not" in m.note for m in node.status_now().members),
-                  settings.patience(20), node.tail)
+                  settings.timeout(20), node.tail)
             self.assertEqual(node.status_now().role, "unborn")
-            until(lambda: f"hello refused: n3 {theirs}" in node.output.read_text(), settings.patience(20), node.tail)
-        until(lambda: f"hello refused: n1 {ours.removesuffix(' 1')}" in stranger.output.read_text(), settings.patience(20), stranger.tail)
+            until(lambda: f"hello refused: n3 {theirs}" in node.output.read_text(), settings.timeout(20), node.tail)
+        until(lambda: f"hello refused: n1 {ours.removesuffix(' 1')}" in stranger.output.read_text(), settings.timeout(20), stranger.tail)
         return cluster
 
 

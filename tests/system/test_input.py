@@ -42,7 +42,7 @@ class BadConfiguration(Case):
             self.file.write_bytes(text if isinstance(text, bytes) else text.encode())
         before = picture(self.directory)
         code, out, err = process.run([settings.PROGRAM, "serve", "--config", file or self.file, *arguments],
-                                     seconds=settings.patience(30), environment=environment)
+                                     seconds=settings.timeout(30), environment=environment)
         self.assertEqual(code, exit_code, err)
         self.assertEqual(out, "")
         self.assertRegex(err, "(?s)" + pattern)
@@ -90,7 +90,7 @@ class BadPlugins(Case):
     def refuses(self, machine, pattern, exit_code=2):
         file = pathlib.Path(self.directory) / "lockstep.toml"
         file.write_text(GOOD.format(client=free_port(), peer=free_port()).replace('"kv"', f'"{machine}"'))
-        code, out, err = process.run([settings.PROGRAM, "serve", "--config", file], seconds=settings.patience(30))
+        code, out, err = process.run([settings.PROGRAM, "serve", "--config", file], seconds=settings.timeout(30))
         self.assertEqual(code, exit_code, err)
         self.assertRegex(err.replace("\n  ", "; ").splitlines()[-1], "^lockstep: .*" + pattern)
         self.assertFalse((pathlib.Path(self.directory) / "n1" / "identity").exists(), "the node was born")

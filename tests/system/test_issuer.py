@@ -40,10 +40,10 @@ class IssuerCase(Case):
         return cluster
 
     def lockstep(self, identity, to, *words):
-        return process.run([settings.PROGRAM, *words, "--to", to, "--timeout", "1h"], settings.patience(60), identity.environment())
+        return process.run([settings.PROGRAM, *words, "--to", to, "--timeout", "1h"], settings.timeout(60), identity.environment())
 
     def wait_logged(self, member, words):
-        until(lambda: words in member.output.read_text(), settings.patience(30), member.tail)
+        until(lambda: words in member.output.read_text(), settings.timeout(30), member.tail)
 
 
 class Clients(IssuerCase):
@@ -51,7 +51,7 @@ class Clients(IssuerCase):
         environment = {**identity.environment(), "LOCKSTEP_NODE_URIS": uris, "PYTHONPATH": str(settings.SOURCE / "examples/python")}
         for command in ([settings.PROGRAM, "propose", "put a 1", "--timeout", "1h", "--to"], ["/usr/bin/python3", "-B", "-c", PYTHON],
                         ["node", "-e", NODE]):
-            code, _, errors = process.run([*command, to], settings.patience(60), environment, node.example())
+            code, _, errors = process.run([*command, to], settings.timeout(60), environment, node.example())
             self.assertEqual(code == 0, refusal is None, f"{command[0]}: {errors}")
             self.assertRegex(errors, refusal or "^", command[0])
 
@@ -64,7 +64,7 @@ class Clients(IssuerCase):
         self.wait_logged(server, "none of its names (DNS:shop.corp, CN:service) is listed")
 
         self.issuer.issue("n1", "URI:spiffe://corp/n1", common_name="localhost")
-        until(lambda: self.lockstep(admin, to, "status")[0] == 4, settings.patience(30), server.tail)
+        until(lambda: self.lockstep(admin, to, "status")[0] == 4, settings.timeout(30), server.tail)
         self.check_all(admin, to.replace("127.0.0.1", "localhost"), "mismatch|ALTNAME")
         self.check_all(admin, to, "mismatch", uris="spiffe://corp/n2")
         self.check_all(admin, to, uris="spiffe://corp/n2,spiffe://corp/n1")
@@ -101,7 +101,7 @@ class Nodes(IssuerCase):
                 problems = json.loads(cluster["n1"].get("/status.json")[1]).get("problems", [])
                 return [problem["text"] for problem in problems if problem["code"].startswith(("settings", "reload"))]
             until(lambda: len(texts := said()) == len(expected) and all(map(str.__contains__, texts, expected)),
-                  settings.patience(60), lambda: f"{expected} in {said()}", pause=0.2)
+                  settings.timeout(60), lambda: f"{expected} in {said()}", pause=0.2)
         cluster.config.write_text(after)
         difference = "The nodes differ in [access] (n1, n2 against n3)."
         wait_problems(difference)

@@ -77,7 +77,7 @@ class JournalDir(Case):
             text = text.replace(endpoint, f"127.0.0.1:{free_port()}")
         config.write_text(text)
         code, _, errors = process.run([settings.PROGRAM, "serve", "--config", config, "--node", one.name],
-                                      seconds=settings.patience(30))
+                                      seconds=settings.timeout(30))
         self.assertEqual(code, 1, errors)
         self.assertIn("is in use by another process, which runs in a copy of this directory", errors)
         self.values(cluster)
@@ -99,7 +99,7 @@ class JournalDir(Case):
         self.assertEqual(left.read_bytes(), before)
         left.unlink()
         lost.start()
-        until(lambda: b"no voter" in lost.output.read_bytes(), settings.patience(30), lost.tail)
+        until(lambda: b"no voter" in lost.output.read_bytes(), settings.timeout(30), lost.tail)
         code, out, errors = cluster.member("replace", lost.name)
         self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")
         self.assertTrue((self.journals / lost.name / "journal").exists())

@@ -47,7 +47,7 @@ class Kills:
         load.wait_acknowledged(200)
         victim.start()
         goal = cluster.leader().status_now().commit_index
-        until(lambda: (s := victim.status()) is not None and s.applied_index >= goal, settings.patience(30),
+        until(lambda: (s := victim.status()) is not None and s.applied_index >= goal, settings.timeout(30),
               lambda: f"{victim.name} has caught up with index {goal}: {victim.status()}\n{cluster.tails()}")
         return seconds
 

@@ -14,7 +14,7 @@ LINES = "add {1..9}\nmark\nrecall\n? mark\n"
 class KitCase(Case):
     def machine(self, words, code=0, lines="", mistake=""):
         """Run `lockstep machine WORDS`, and return its output followed by its errors."""
-        found, out, err = process.run([settings.PROGRAM, "machine", *words.split()], settings.patience(60),
+        found, out, err = process.run([settings.PROGRAM, "machine", *words.split()], settings.timeout(60),
                                       {"MACHINE_MISTAKE": mistake}, self.directory, stdin=lines.encode())
         self.assertEqual(found, code, f"{words}\n{out}{err}")
         return out + err
@@ -94,7 +94,7 @@ class Commands(KitCase):
 
     def test_run_keeps_the_state_after_a_crash_or_a_hang(self):
         self.build("machine")
-        out = self.machine("run machine.so --patience 4s", 1, "add 1\nmark\nrecall\n", "hang")
+        out = self.machine("run machine.so --call-timeout 4s", 1, "add 1\nmark\nrecall\n", "hang")
         self.assertIn("> recall\n0\nlockstep: line 2: apply() hangs", out)
         self.build("entities")
         out = self.machine("run entities.so", 1, "poll/1 start\n+ 2h\n? poll/1\n", "timer")
@@ -186,7 +186,7 @@ class Commands(KitCase):
 class Mistakes(KitCase):
     def test_each_mistake_of_a_plain_machine_is_found_and_named(self):
         self.build("machine")
-        self.finds("machine.so - --patience 4s", "hang", "crashes", "apply() hangs", 4)
+        self.finds("machine.so - --call-timeout 4s", "hang", "crashes", "apply() hangs", 4)
         for row in [("open", "crashes", "open() returned -3", 0), ("exit", "crashes", "exit status 3", 2),
                     ("fatal", "crashes", "FATAL with code 9: broken", 2), ("code", "crashes", "REJECT without a code", 2),
                     ("twice", "crashes", "a command twice", 2), ("early", "crashes", "returned before", 1),

@@ -114,7 +114,7 @@ class TlsManifest(Case):
         variables = {variable["name"]: moved(variable["value"]) for variable in container["env"]}
         self.addCleanup(process.end, process.start([settings.PROGRAM, *words], folder / "backup.log", variables))
         verify = [settings.PROGRAM, "backup", "verify", words[2], "--until", "2"]  # position 1 opens the session
-        until(lambda: process.run(verify)[0] == 0, settings.patience(60), "the backup has the command", pause=0.1)
+        until(lambda: process.run(verify)[0] == 0, settings.timeout(60), "the backup has the command", pause=0.1)
 
     def test_the_pods_know_each_other_and_follow_switched_links(self):
         folder, text = pathlib.Path(self.directory), self.by_kind["ConfigMap"]["data"]["lockstep.toml"]
@@ -133,7 +133,7 @@ class TlsManifest(Case):
         ops = {variable["name"]: moved(variable["value"]) for variable in self.ops_pod["containers"][0]["env"]}
 
         def propose():
-            return process.run([settings.PROGRAM, "propose", "put a 1", "--timeout", "1h"], settings.patience(120), ops)
+            return process.run([settings.PROGRAM, "propose", "put a 1", "--timeout", "1h"], settings.timeout(120), ops)
         code, _, errors = propose()
         self.assertEqual(code, 0, errors)
         self.run_backup_pod(folder)
@@ -141,7 +141,7 @@ class TlsManifest(Case):
             renamed = self.mount(self.node_pod, name)(text).replace("CN:lockstep-ops", "CN:somebody-else")
             project(folder / f"{name}-config", {"lockstep.toml": renamed.encode()})
         for log in (folder / f"{name}.log" for name in NAMES):
-            until(lambda: all(f"{files} reloaded" in log.read_text() for files in ("certificates", "rights")), settings.patience(30),
+            until(lambda: all(f"{files} reloaded" in log.read_text() for files in ("certificates", "rights")), settings.timeout(30),
                   log.read_text)
         self.assertIn("refused our certificate", propose()[2])
 
@@ -212,7 +212,7 @@ class Pods(Case):
         pod = self.pods.pop(name)
         first = pathlib.Path(f"/proc/{pod.pid}/task/{pod.pid}/children").read_text().strip()
         process.run(["kill", first])
-        self.assertEqual(pod.wait(settings.patience(30)), 0)
+        self.assertEqual(pod.wait(settings.timeout(30)), 0)
 
     def probe(self, name, kind):
         get = CONTAINER[kind + "Probe"]["httpGet"]
@@ -221,11 +221,11 @@ class Pods(Case):
         return process.run(["curl", "--noproxy", "*", "--fail", "--max-time", "2", url])[0] == 0
 
     def wait(self, name, kind):
-        until(lambda: self.probe(name, kind), settings.patience(60), f"the {kind} probe of {name} passes", pause=0.1)
+        until(lambda: self.probe(name, kind), settings.timeout(60), f"the {kind} probe of {name} passes", pause=0.1)
 
     def execute(self, *words, codes=(0,)):
         """kubectl exec, in the first pod."""
-        code, out, errors = process.run(self.contained(NAMES[0], *words, "--timeout", "2m"), seconds=settings.patience(90))
+        code, out, errors = process.run(self.contained(NAMES[0], *words, "--timeout", "2m"), seconds=settings.timeout(90))
         self.assertIn(code, codes, errors)
         return out.strip()
 
@@ -250,7 +250,7 @@ class Pods(Case):
             self.wait(name, "readiness")
         self.assertEqual(self.execute("query", "get", "restarts"), "3")
         advice = "lockstep machine upgrade --configured"
-        until(lambda: advice in self.execute("status", codes=(0, 3)), settings.patience(30), advice, pause=0.2)
+        until(lambda: advice in self.execute("status", codes=(0, 3)), settings.timeout(30), advice, pause=0.2)
         self.assertIn("starts on " + ", ".join(NAMES), self.execute(*advice.split()[1:]))
 
         self.stop(NAMES[2])
@@ -258,7 +258,7 @@ class Pods(Case):
         self.start(NAMES[2], free)
         self.wait(NAMES[2], "liveness")
         advice = f"lockstep member replace {NAMES[2]}"
-        until(lambda: advice in self.execute("status", codes=(0, 3)), settings.patience(30), advice, pause=0.2)
+        until(lambda: advice in self.execute("status", codes=(0, 3)), settings.timeout(30), advice, pause=0.2)
         self.assertFalse(self.probe(NAMES[2], "readiness"))
         self.execute(*advice.split()[1:])
         self.wait(NAMES[2], "readiness")

@@ -137,7 +137,7 @@ class LevelOs(WithoutFlushes, Level):
         code, out, errors = process.run([*recover, "--confirm", cluster.name], prefix=best.prefix)
         self.assertEqual(code, 0, errors)
         best.start()
-        until(lambda: (s := best.status()) is not None and s.role == "leader", settings.patience(30), best.tail)
+        until(lambda: (s := best.status()) is not None and s.role == "leader", settings.timeout(30), best.tail)
         self.assertEqual(best.read(b"get last").reply, b"1")
         for node in others:
             shutil.rmtree(node.data)
@@ -163,7 +163,7 @@ class LevelMemory(WithoutFlushes, Level):
         def whole():
             now = {n.name: s.member_id for n in cluster.nodes if (s := n.status()) is not None}
             return len(now) == len(cluster.nodes) and self.member_ids(cluster) == now and now
-        return until(whole, settings.patience(60), lambda: f"the members are those that run\n{cluster.tails()}")
+        return until(whole, settings.timeout(60), lambda: f"the members are those that run\n{cluster.tails()}")
 
     def test_a_node_whose_host_went_down_takes_its_own_place_and_nothing_acknowledged_is_lost(self):
         cluster = self.make()
@@ -198,7 +198,7 @@ class LevelMemory(WithoutFlushes, Level):
                 node.start()
             for node in down:
                 until(lambda: (s := node.status()) is not None and any("lockstep recover" in w for w in s.warnings),
-                      settings.patience(30), cluster.tails)
+                      settings.timeout(30), cluster.tails)
                 self.assertEqual(node.status_now().role, "unborn")
             for node in down:
                 node.kill()

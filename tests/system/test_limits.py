@@ -49,11 +49,11 @@ class Limits(Case):
             node.start()
             cluster.wait_equal()
             if node is not cluster.nodes[-1]:
-                until(first_names_the_smaller_ring, settings.patience(30), cluster.tails)
+                until(first_names_the_smaller_ring, settings.timeout(30), cluster.tails)
                 self.assertEqual(first.write(b"put small x").code, 0)
-        until(lambda: self.refusal(cluster.leader()) == "", settings.patience(30), "the leader finds that all members have room")
+        until(lambda: self.refusal(cluster.leader()) == "", settings.timeout(30), "the leader finds that all members have room")
         cluster.wait_equal()
-        until(lambda: not any(node.status_now().warnings for node in cluster.nodes), settings.patience(30), cluster.tails)
+        until(lambda: not any(node.status_now().warnings for node in cluster.nodes), settings.timeout(30), cluster.tails)
 
         # Lowering the limits again is refused, and changes nothing.
         self.set(cluster, OLD)

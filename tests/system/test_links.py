@@ -29,7 +29,7 @@ class Links(Case):
                 cluster.leader(among=others)
                 load.wait_acknowledged(300)
                 load.wait_reads(10)
-                until(lambda: leader.status_now().role != "leader", settings.patience(20), f"{leader.name} steps down")
+                until(lambda: leader.status_now().role != "leader", settings.timeout(20), f"{leader.name} steps down")
                 links.heal()
             load.wait_acknowledged(100)
         cluster.wait_equal(60)

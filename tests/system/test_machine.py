@@ -98,7 +98,7 @@ class MachineCase(Case):
 
     def lockstep(self, *words, code=0, to=None, **options):
         """Run a command and check its exit code. Returns standard output, then standard error."""
-        ended, out, errors = process.run(self.command(*words, to=to), seconds=settings.patience(140), **options)
+        ended, out, errors = process.run(self.command(*words, to=to), seconds=settings.timeout(140), **options)
         self.assertEqual(ended, code, out + errors)
         return out + errors
 
@@ -113,7 +113,7 @@ class MachineCase(Case):
         return popen
 
     def wait(self, condition, seconds=20):
-        return until(condition, settings.patience(seconds), "the condition of this test", pause=0.05)
+        return until(condition, settings.timeout(seconds), "the condition of this test", pause=0.05)
 
     def wait_warning(self, node, text):
         say(self.wait(lambda: next((w for w in node.status_now().warnings if text in w), None)))
@@ -135,7 +135,7 @@ class MachineCase(Case):
         load = self.background([settings.IN_FLIGHT, ",".join(self.nodes.endpoints())])
         self.assertEqual(load.stdout.readline(), "ready\n")
         yield
-        out = load.communicate(timeout=settings.patience(120))[0]
+        out = load.communicate(timeout=settings.timeout(120))[0]
         self.assertEqual(load.returncode, 0, out)
         applied, longest_ms = map(int, out.split())
         say(f"{what}: the longest pause of {applied} other commands was {longest_ms} ms")
@@ -237,7 +237,7 @@ class BadRelease(SharedFaulty):
         problems = self.wait(lambda: [p for p in json.loads(process.run(self.command("status", "-o", "json"))[1])["problems"]
                                       if p["code"] == "bad_release"])
         self.assertIn("faulty bad is a bad release", problems[0]["text"])
-        ended, out, errors = process.run([settings.PROGRAM, *problems[0]["command"].split()[1:]], seconds=settings.patience(60))
+        ended, out, errors = process.run([settings.PROGRAM, *problems[0]["command"].split()[1:]], seconds=settings.timeout(60))
         self.assertEqual(ended, 0, out + errors)
         self.lockstep("propose", "order 0")
         self.assertIn("has no such version", self.lockstep("machine", "upgrade", "0" * 12, code=5))
@@ -306,7 +306,7 @@ class FaultyCommands(SharedFaulty):
 
     def test_an_endless_loop_costs_one_error(self):
         """The short limit has a node to itself, because a stalled host would trip it in the other tests."""
-        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections={"runner": {"patience": "1s"}}))
+        self.nodes = start_faulty(self.cluster(nodes=1, machine="./faulty.so", sections={"runner": {"call_timeout": "1s"}}))
         self.check_costs_one_error("loop", "did not return")
 
     def test_a_leak_costs_a_new_start_each_time_the_memory_is_used_up(self):  # X3
@@ -437,7 +437,7 @@ class OneReplica(SharedFaulty):
             if settings.FULL:
                 time.sleep(11)  # longer than the default deadline of a call
             self.leader.kill()
-        self.assertIn("active from position", upgrade.communicate(timeout=settings.patience(60))[0])
+        self.assertIn("active from position", upgrade.communicate(timeout=settings.timeout(60))[0])
         self.leader.start()
         self.wait_level()
         self.assertEqual(self.leader.status_now().machine_version, "2")
@@ -454,7 +454,7 @@ class Backups(MachineCase):
         self.assertEqual(process.run([settings.PROGRAM, "backup", "create", self.node.data, "--to", self.backup])[0], 0)
 
     def verify(self, *words, code=0):
-        ended, out, errors = process.run([settings.PROGRAM, "backup", "verify", self.backup, *words], settings.patience(60),
+        ended, out, errors = process.run([settings.PROGRAM, "backup", "verify", self.backup, *words], settings.timeout(60),
                                          self.node.environment)
         self.assertEqual(ended, code, out + errors)
         return out + errors
@@ -488,7 +488,7 @@ class Backups(MachineCase):
             self.wait(lambda: all(metric(node, STANDS) == 1 for node in self.nodes.running()))
             position = re.search(r"machine skip (\d+)", str(self.nodes.leader().status_now().warnings))[1]
             self.lockstep("machine", *(("upgrade", cure) if cure else ("skip", position, "--confirm", self.nodes.name)))
-            stream.wait(settings.patience(60))
+            stream.wait(settings.timeout(60))
         self.lockstep("machine", "upgrade", third)
         index = self.nodes.leader().write(b"add").index
         count = self.count()
@@ -589,14 +589,14 @@ class Versions(BankCase):
                 shutil.copy(self.second, self.first)
             self.assertNotIn(hint, self.lockstep("status", to=to))
             local.send_signal(signal.SIGINT)
-            self.assertEqual(local.wait(settings.patience(30)), 0)
+            self.assertEqual(local.wait(settings.timeout(30)), 0)
 
     def test_upgrade_shows_the_warnings_of_the_check(self):
         self.start_bank(nodes=1)
         source = pathlib.Path(self.directory, "clock.c")
         source.write_text(f'#include "{BANK}"\n#include <time.h>\nlong now(void) {{ return time(NULL); }}\n')
         code, _, errors = process.run(self.command("machine", "upgrade", build(source, f"{self.directory}/clock.so")),
-                                      seconds=settings.patience(60))
+                                      seconds=settings.timeout(60))
         self.assertEqual(code, 0, errors)
         self.assertIn("warning: the machine uses a clock (time)", errors)
         for words in ([], ["--configured", self.second]):

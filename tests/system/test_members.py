@@ -38,7 +38,7 @@ class Members(Case):
         def members():
             seen = cluster.leader().status_now().members
             return sorted((m.name, m.role) for m in seen) == sorted((n.name, "voter") for n in cluster.nodes) and seen
-        return until(members, settings.patience(30), lambda: f"every node is a voter\n{cluster.tails()}")
+        return until(members, settings.timeout(30), lambda: f"every node is a voter\n{cluster.tails()}")
 
     def load_on(self, cluster, *more):
         return Load(cluster.endpoints() + [n.client_endpoint for n in more], self.seed())
@@ -78,7 +78,7 @@ class Replace(Members):
                 shutil.rmtree(victim.data)
                 victim.start()
                 load.wait_writable(time.monotonic())
-                until(lambda: b"no voter" in victim.output.read_bytes(), settings.patience(20), victim.tail)
+                until(lambda: b"no voter" in victim.output.read_bytes(), settings.timeout(20), victim.tail)
                 cluster.change("replace", victim.name)
                 victim.output.write_bytes(b"")
                 load.wait_acknowledged(200)
@@ -114,7 +114,7 @@ class Move(Members):
 
         def suggests(who):
             return command in who.output.read_text() and any(command in warning for warning in who.status_now().warnings)
-        until(lambda: suggests(node) and command in node.readyz()[1] and suggests(cluster.leader()), settings.patience(30),
+        until(lambda: suggests(node) and command in node.readyz()[1] and suggests(cluster.leader()), settings.timeout(30),
               cluster.tails)
         cluster.change(*command.split()[2:])
 
@@ -126,7 +126,7 @@ class Move(Members):
                 load.wait_acknowledged(200)
                 self.move(cluster, node)
                 load.wait_writable(time.monotonic())
-                until(lambda: node.readyz()[0] == 200, settings.patience(30), node.tail)
+                until(lambda: node.readyz()[0] == 200, settings.timeout(30), node.tail)
             load.wait_acknowledged(200)
         cluster.wait_equal()
         cluster.stop()
@@ -147,7 +147,7 @@ class Move(Members):
         node.output.write_bytes(b"")
         node.start()
         command = f"lockstep member replace n4 --client {node.client_endpoint} --peer {node.peer_endpoint}"
-        until(lambda: command in node.output.read_text(), settings.patience(20), node.tail)
+        until(lambda: command in node.output.read_text(), settings.timeout(20), node.tail)
         code, _, errors = cluster.member("replace", "n4", timeout=5)  # tries the old address until the timeout
         self.assertEqual(code, 3)
         self.assertIn("if it is elsewhere, give --client and --peer", errors)
@@ -216,7 +216,7 @@ class Refusals(Members):
 
         dead.kill()
         lost = f"member {dead.name} is lost: cannot connect to {dead.peer_endpoint}: "
-        until(lambda: lost in cluster.leader().output.read_text(), settings.patience(30), cluster.tails)
+        until(lambda: lost in cluster.leader().output.read_text(), settings.timeout(30), cluster.tails)
         refused(5, ("remove", dead.name), "is not heard", "--force")
         answer = json.loads(cluster.change("remove", dead.name, "--force", "-o", "json"))
         self.assertEqual((answer["member"], answer["exit"]), (dead.name, 0))

@@ -21,7 +21,7 @@ def metrics(node):
 
 
 def wait_for(node, name, holds):
-    until(lambda: (value := metrics(node).get(name)) is not None and holds(value), settings.patience(20),
+    until(lambda: (value := metrics(node).get(name)) is not None and holds(value), settings.timeout(20),
           lambda: f"another {name} than {metrics(node).get(name)}", pause=0.1)
 
 
@@ -137,7 +137,7 @@ class Scraped(Case):
         def evaluated():
             rules = self.prometheus.get("rules")["groups"][0]["rules"]
             return all(rule["health"] != "unknown" for rule in rules) and rules
-        for rule in until(evaluated, settings.patience(30), "every rule is evaluated"):
+        for rule in until(evaluated, settings.timeout(30), "every rule is evaluated"):
             self.assertEqual(rule["health"], "ok", rule)
             shown = set(re.findall(r"\$labels\.(\w+)", str(rule["annotations"])))
             self.assertLessEqual(shown, self.check_names(rule["query"]), rule["name"])

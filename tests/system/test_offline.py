@@ -20,7 +20,7 @@ LACK_OF_FUNDS = 'reject(replies, REJECT_LACK_OF_FUNDS, "lack of funds");'
 
 
 def lockstep(*words, stdin=b""):
-    return process.run([settings.PROGRAM, *words], seconds=settings.patience(60), stdin=stdin)
+    return process.run([settings.PROGRAM, *words], seconds=settings.timeout(60), stdin=stdin)
 
 
 def as_json(*words):
@@ -59,7 +59,7 @@ class Offline(Case):
         cluster.leader()
         self.put(cluster, 0, PUTS // 2)
         index = cluster.wait_equal()["n1"].last_index
-        until(lambda: all((t := n.status()) and t.stored_index >= index for n in cluster.nodes), settings.patience(30),
+        until(lambda: all((t := n.status()) and t.stored_index >= index for n in cluster.nodes), settings.timeout(30),
               "blocks in every data.mdb")
         self.put(cluster, PUTS // 2, PUTS - PUTS // 2)  # the journal alone holds the newest of these
         for node in cluster.nodes:
@@ -182,7 +182,7 @@ class Epochs(Offline):
 
     def leads_alone(self, node):
         return until(lambda: (s := node.status()) is not None and s.role == "leader" and s.commit_index == s.last_index
-                     and s, settings.patience(30), lambda: f"{node.name} leads\n{node.tail()}")
+                     and s, settings.timeout(30), lambda: f"{node.name} leads\n{node.tail()}")
 
     def is_stranger(self, node):
         """Return whether a peer has refused the node for belonging to another cluster."""
@@ -192,7 +192,7 @@ class Epochs(Offline):
     def check_refused(self, node, old):
         """The old member must be refused, because its directory belongs to another cluster."""
         old.start()
-        until(lambda: self.is_stranger(old), settings.patience(30), lambda: f"a refusal\n{node.tail()}\n{old.tail()}")
+        until(lambda: self.is_stranger(old), settings.timeout(30), lambda: f"a refusal\n{node.tail()}\n{old.tail()}")
         self.assertEqual(node.status_now().role, "leader")
         self.assertNotEqual(old.status_now().role, "leader")
         old.terminate()
@@ -207,7 +207,7 @@ class Epochs(Offline):
                                          other.peer_endpoint, "--to", node.client_endpoint, "--timeout", "60s")
             self.assertEqual(code, 0, errors)
             self.assertIn("is a voter now", out)
-        cluster.wait_equal(settings.patience(60))
+        cluster.wait_equal(settings.timeout(60))
 
     def test_a_backup_becomes_a_cluster_and_the_old_members_are_refused(self):
         cluster = self.cluster(nodes=3, sections={"storage": {"snapshot_after": "8KiB"}}).start()
@@ -215,7 +215,7 @@ class Epochs(Offline):
         cluster.wait_equal()  # a machine that is still starting takes no snapshot of the entries that wait for it
         self.put(cluster, 0, PUTS)
         one, two, three = cluster.nodes
-        until(lambda: (s := three.status()) and s.snapshot_index > 0, settings.patience(30), "a snapshot")
+        until(lambda: (s := three.status()) and s.snapshot_index > 0, settings.timeout(30), "a snapshot")
         cluster.wait_equal()
         self.assertEqual(three.terminate(), 0)
         self.put(cluster, PUTS, 100)  # these commands are not in the backup
@@ -300,7 +300,7 @@ class Epochs(Offline):
         code, out, errors = lockstep("machine", "upgrade", strict, *to)
         self.assertEqual(code, 0, out + errors)
         decision = cluster.leader().status_now().configuration_index
-        until(lambda: all(n.status_now().snapshot_index >= decision for n in cluster.nodes), settings.patience(30),
+        until(lambda: all(n.status_now().snapshot_index >= decision for n in cluster.nodes), settings.timeout(30),
               "the snapshots of the new version")
         self.assertEqual(cluster.leader().write(b"transfer alice bob 500").code, 4)
         cluster.wait_equal()

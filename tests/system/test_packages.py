@@ -66,7 +66,7 @@ class Debian:
     def boot(self):
         self.nspawn = process.start(["systemd-nspawn", "--boot", "--private-network", "--register=no", "--keep-unit",
                                      "--link-journal=no", "--directory", self.root], self.console)
-        self.init = until(self._find_init, settings.patience(60), self.console.read_text, pause=0.2)
+        self.init = until(self._find_init, settings.timeout(60), self.console.read_text, pause=0.2)
         self.wait("systemctl is-active multi-user.target")
 
     def _find_init(self):
@@ -76,7 +76,7 @@ class Debian:
     def halt(self):
         if self.nspawn is not None:
             self.nspawn.send_signal(signal.SIGTERM)
-            self.nspawn.wait(settings.patience(60))
+            self.nspawn.wait(settings.timeout(60))
             self.nspawn = None
 
     def _shell(self, line):
@@ -86,7 +86,7 @@ class Debian:
         return succeed(*self._shell(line), code=code).strip()
 
     def wait(self, line):
-        until(lambda: process.run(self._shell(line), 60, ENVIRONMENT)[0] == 0, settings.patience(60),
+        until(lambda: process.run(self._shell(line), 60, ENVIRONMENT)[0] == 0, settings.timeout(60),
               lambda: line + "\n" + self.sh("journalctl --lines 30"), pause=0.2)
 
     def unit(self, name, field):
@@ -192,7 +192,7 @@ class Installed(Case):
         self.wait("lockstep status | grep 'machine upgrade --configured'")
         self.assertEqual(self.active_machine(), machine)
         self.sh("lockstep machine upgrade --configured")
-        until(lambda: self.active_machine() != machine, settings.patience(60), "the new kv is active", pause=0.5)
+        until(lambda: self.active_machine() != machine, settings.timeout(60), "the new kv is active", pause=0.5)
         self.assertEqual(self.sh("lockstep query get restarts"), "3")
 
     def serve_libraries(self):

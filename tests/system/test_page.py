@@ -43,7 +43,7 @@ class PageCase(Case):
 
     def see(self, condition, screenshot=None):
         """Wait until the page's view meets the condition, and return that view. A view with a name must fit the screen."""
-        seen = until(lambda: condition(view := self.view()) and view, settings.patience(40), lambda: self.view().text, pause=0.3)
+        seen = until(lambda: condition(view := self.view()) and view, settings.timeout(40), lambda: self.view().text, pause=0.3)
         if screenshot:
             self.browser.do("layOut", settings.FULL and str(SCREENSHOTS / screenshot))
         return seen
@@ -191,7 +191,7 @@ class Views(PageCase):
         def with_problem():
             answer = json.loads(n1.get("/status.json?since=0")[1])
             return answer["problems"] and answer["events"] and answer
-        self.open(n1, with_hostile_texts(until(with_problem, settings.patience(30), n1.tail, pause=0.2)))
+        self.open(n1, with_hostile_texts(until(with_problem, settings.timeout(30), n1.tail, pause=0.2)))
         view = self.see(lambda view: view.problems)
         for text in (view.headline, *view.problems, *view.nodes, *view.events):
             self.assertIn(HOSTILE, text)

@@ -31,7 +31,7 @@ class Pauses(Case):
                 term = cluster.leader(among=others).status_now().term
                 load.wait_acknowledged(200)
                 leader.resume()
-                until(lambda: (s := leader.status()) is not None and s.term >= term, settings.patience(30),
+                until(lambda: (s := leader.status()) is not None and s.term >= term, settings.timeout(30),
                       f"{leader.name} learns of term {term}")
                 load.wait_reads(20)
         self.judge(cluster, load)
@@ -48,7 +48,7 @@ class Pauses(Case):
             behind = max(c.index for c in load.commands)
             follower.resume()
             began = time.monotonic()
-            until(lambda: (s := follower.status()) is not None and s.applied_index >= behind, settings.patience(60),
+            until(lambda: (s := follower.status()) is not None and s.applied_index >= behind, settings.timeout(60),
                   lambda: f"{follower.name} has caught up\n{cluster.tails()}")
             say(f"caught up with index {behind} after {time.monotonic() - began:.2f} s, under load")
         self.judge(cluster, load)

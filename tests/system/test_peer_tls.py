@@ -11,7 +11,7 @@ from harness.tls import Authority, Identity
 
 
 def wait_logged(node, text, times=1):
-    until(lambda: node.output.read_text().count(text) >= times, settings.patience(60), lambda: f"{text}\n{node.tail()}",
+    until(lambda: node.output.read_text().count(text) >= times, settings.timeout(60), lambda: f"{text}\n{node.tail()}",
           pause=0.05)
 
 
@@ -20,7 +20,7 @@ def links(node):
 
 
 def wait_connected(cluster):
-    until(lambda: all(m.connected for n in cluster.nodes for m in links(n).values()), settings.patience(30), cluster.tails)
+    until(lambda: all(m.connected for n in cluster.nodes for m in links(n).values()), settings.timeout(30), cluster.tails)
 
 
 def connections(cluster):
@@ -47,7 +47,7 @@ class Changes(PeerCase):
                 cluster.leader().write(f"put {mode} {node.name}".encode())  # needs both other nodes
                 node.start()
                 wait_connected(cluster)
-            until(lambda: ("tls.peers" in " ".join(node.status_now().warnings)) == (mode != "require"), settings.patience(30), mode)
+            until(lambda: ("tls.peers" in " ".join(node.status_now().warnings)) == (mode != "require"), settings.timeout(30), mode)
         cluster.wait_equal()
         cluster.wait_hashes()
 
@@ -61,7 +61,7 @@ class Changes(PeerCase):
         for node, count in zip(cluster.nodes, counts):
             node.popen.send_signal(signal.SIGHUP)
             wait_logged(node, "certificates reloaded", count + 1)
-        until(lambda: not before & connections(cluster), settings.patience(30), cluster.tails, pause=0.1)
+        until(lambda: not before & connections(cluster), settings.timeout(30), cluster.tails, pause=0.1)
 
     def test_replacing_the_ca_and_all_certificates_fails_no_call(self):  # P5
         cluster = self.secured()
@@ -70,7 +70,7 @@ class Changes(PeerCase):
         authority.folder = shutil.copytree(authority.folder, cluster.directory / "new")
         office = Office(cluster.start_steady())
         wait_connected(cluster)
-        with self.load(cluster, unary=0, streams=0, readers=1, deadline=settings.patience(30)) as load:  # followers forward
+        with self.load(cluster, unary=0, streams=0, readers=1, deadline=settings.timeout(30)) as load:  # followers forward
             load.wait_found()
             authority.cert("ca", "--rotate")
             self.reload(cluster)
@@ -107,13 +107,13 @@ class Expiry(PeerCase):
         cluster = self.secured().start()
         expiring = cluster.settled()
         others = cluster.followers(expiring)
-        until(lambda: all(m.path == "shared memory" for m in links(cluster.leader()).values()), settings.patience(30), cluster.tails)
+        until(lambda: all(m.path == "shared memory" for m in links(cluster.leader()).values()), settings.timeout(30), cluster.tails)
         cluster.authority.node(expiring.name, "--valid", "8s")  # time for the nodes to renew their connections
         expiring.popen.send_signal(signal.SIGHUP)
         for node in others:
             wait_logged(node, f"{expiring.name} is disconnected: the certificate of node {expiring.name}")
-            until(lambda: "expired" in links(node)[expiring.name].note, settings.patience(30), node.tail)
-        until(lambda: not any(m.connected or m.path == "shared memory" for m in links(expiring).values()), settings.patience(30),
+            until(lambda: "expired" in links(node)[expiring.name].note, settings.timeout(30), node.tail)
+        until(lambda: not any(m.connected or m.path == "shared memory" for m in links(expiring).values()), settings.timeout(30),
               expiring.tail)
         written = cluster.leader(among=others).write(b"put a 1")
         self.assertLess(expiring.status_now().commit_index, written.index)
@@ -138,7 +138,7 @@ class Expiry(PeerCase):
 
 class Hostile(PeerCase):
     def test_a_true_hello_is_worthless_without_the_certificate_of_its_member(self):  # P1, P6
-        seconds = settings.patience(20)
+        seconds = settings.timeout(20)
         cluster = self.cluster(nodes=2).start()
         cluster.wait_equal()
         victim = cluster["n1"]
@@ -172,7 +172,7 @@ class Hostile(PeerCase):
         cluster.stop()
 
     def test_the_key_of_a_removed_node_is_refused_and_recorded(self):  # P7
-        seconds = settings.patience(20)
+        seconds = settings.timeout(20)
         cluster = self.cluster().start()
         cluster.settled()
         cluster["n3"].kill()

@@ -89,7 +89,7 @@ class PowerCuts(Case):
         folder = node.cluster.directory / f"{node.name}.image"
         folder.mkdir()
         code, _, errors = process.run([settings.CUT, trace, folder, f"@{moment}", self.seed()], stdin=b"\n",
-                                      seconds=settings.patience(60))
+                                      seconds=settings.timeout(60))
         self.assertEqual(code, 0, errors)
         shutil.rmtree(node.data)
         (folder / "0" / node.name).rename(node.data)
@@ -120,7 +120,7 @@ class PowerCuts(Case):
         acknowledged = sum(command.outcome == APPLIED for command in then)
         dump = node.cluster.directory / "image.dump"
         code, _, errors = process.run([settings.DUMP_LOG, image / node.name, node.name, dump, node.cluster.ring,
-                                       node.cluster.journal], seconds=settings.patience(60))
+                                       node.cluster.journal], seconds=settings.timeout(60))
         if code != 0:
             self.assertEqual(acknowledged, 0, f"{acknowledged} commands were acknowledged: {errors}")
             self.assertRegex(errors, "holds no complete birth record|cannot be made")

@@ -25,7 +25,7 @@ class RecoverOnline(Case):
     def recover(self, node, *flags, to=None):
         """lockstep recover --online: exit code, standard output, standard error."""
         return process.run([settings.PROGRAM, "recover", "--online", "--to", to or node.client_endpoint, *flags],
-                           seconds=settings.patience(90))
+                           seconds=settings.timeout(90))
 
     def typed(self, node, name, after, *flags):
         """Run recover --online on a terminal, and type `name` after `after` seconds."""
@@ -37,7 +37,7 @@ class RecoverOnline(Case):
         try:
             time.sleep(after)
             os.write(terminal, name.encode() + b"\n")
-            out = popen.communicate(timeout=settings.patience(90))[0].decode()
+            out = popen.communicate(timeout=settings.timeout(90))[0].decode()
         finally:
             process.end(popen)
             os.close(terminal)
@@ -46,7 +46,7 @@ class RecoverOnline(Case):
     def lose(self, lost, keep):
         for node in lost:
             node.kill()
-        until(lambda: (s := keep.status()) is not None and not s.leader, settings.patience(30), keep.tail)
+        until(lambda: (s := keep.status()) is not None and not s.leader, settings.timeout(30), keep.tail)
 
     def recovered(self, cluster, keep):
         """Recover `keep` without a restart of the process. Return the two output objects, plan and done."""
@@ -56,7 +56,7 @@ class RecoverOnline(Case):
         plan, done = map(json.loads, out.splitlines())
         self.assertEqual((plan["step"], done["step"], keep.pid), ("plan", "done", pid))
         self.assertEqual(plan["last"], before.last_index)
-        after = until(lambda: (s := keep.status()) is not None and s.role == "leader" and s, settings.patience(30), keep.tail)
+        after = until(lambda: (s := keep.status()) is not None and s.role == "leader" and s, settings.timeout(30), keep.tail)
         self.assertEqual(f"{after.cluster_id:016x}", done["cluster_id"])
         self.assertNotEqual(after.cluster_id, before.cluster_id)
         self.assertEqual(after.member_id, before.member_id)
@@ -75,10 +75,10 @@ class RecoverOnline(Case):
             words = line.split()
             self.assertEqual(words[:3], ["lockstep", "member", "add"])
             code, out, errors = process.run([settings.PROGRAM, *words[1:], "--timeout", "60s"],
-                                            seconds=settings.patience(90))
+                                            seconds=settings.timeout(90))
             self.assertEqual(code, 0, f"{out}{errors}\n{cluster.tails()}")
         cluster.leader().write(b"put more 1")
-        cluster.wait_equal(settings.patience(60))
+        cluster.wait_equal(settings.timeout(60))
         cluster.wait_hashes()
 
     def test_at_level_memory_the_one_whose_host_lives_goes_on_with_all_that_it_has(self):
@@ -90,11 +90,11 @@ class RecoverOnline(Case):
             node.restart_host()
             node.start()
         until(lambda: all((s := n.status()) is not None and any("lockstep recover" in w for w in s.warnings) for n in others),
-              settings.patience(30), cluster.tails)
+              settings.timeout(30), cluster.tails)
         plan, done = self.recovered(cluster, keep)
         self.assertEqual(sorted(plan["left_behind"]), sorted(n.name for n in others))
         for node in others:  # these nodes hold the old cluster's data, so the operator empties them
-            until(lambda: b"the cluster began again without it" in node.output.read_bytes(), settings.patience(20), node.tail)
+            until(lambda: b"the cluster began again without it" in node.output.read_bytes(), settings.timeout(20), node.tail)
             node.kill()
             shutil.rmtree(node.data)
             node.start()
@@ -104,7 +104,7 @@ class RecoverOnline(Case):
         keep.kill()
         keep.start()
         cluster.leader()
-        cluster.wait_equal(settings.patience(60))
+        cluster.wait_equal(settings.timeout(60))
         self.values(keep)
 
     def test_at_level_fsync_it_goes_on_and_is_there_after_a_restart(self):
@@ -124,11 +124,11 @@ class RecoverOnline(Case):
         keep.write(b"put alone 1")
         self.assertEqual(keep.terminate(), 0)
         keep.start()
-        until(lambda: (s := keep.status()) is not None and s.role == "leader", settings.patience(20), keep.tail)
+        until(lambda: (s := keep.status()) is not None and s.role == "leader", settings.timeout(20), keep.tail)
         self.values(keep)
         self.assertEqual(keep.read(b"get alone").reply, b"1")
         others[0].start()  # is refused, because the directory belongs to the old cluster
-        until(lambda: b"belongs to cluster" in keep.output.read_bytes(), settings.patience(20), keep.tail)
+        until(lambda: b"belongs to cluster" in keep.output.read_bytes(), settings.timeout(20), keep.tail)
         self.assertEqual(keep.status_now().role, "leader")
 
     def test_nothing_is_changed_where_nothing_is_lost_or_nobody_confirmed_it(self):

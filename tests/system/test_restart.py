@@ -21,7 +21,7 @@ class Restarts(Case):
                 for node in cluster.nodes:  # no wait in between
                     node.popen.send_signal(signal.SIGKILL)
                 for node in cluster.nodes:
-                    node.popen.wait(settings.patience(15))
+                    node.popen.wait(settings.timeout(15))
                     node.popen = None
                 started = time.monotonic()
                 cluster.start()
@@ -75,14 +75,14 @@ class Restarts(Case):
         cluster = self.cluster(nodes=3).start()
         cluster.leader().write(b"put k a-value-to-damage")
         follower = cluster.followers(cluster.leader())[0]
-        until(lambda: b"a-value-to-damage" in (follower.data / "data.mdb").read_bytes(), settings.patience(30), "it is stored")
+        until(lambda: b"a-value-to-damage" in (follower.data / "data.mdb").read_bytes(), settings.timeout(30), "it is stored")
         follower.kill()
         for name in ("data.mdb", "journal"):
             path = follower.data / name
             path.write_bytes(path.read_bytes().replace(b"a-value-to-damage", b"a-value-damaged.."))
         follower.output.write_bytes(b"")
         follower.start()
-        until(lambda: "repair: done" in follower.output.read_text(), settings.patience(30), follower.tail)
+        until(lambda: "repair: done" in follower.output.read_text(), settings.timeout(30), follower.tail)
         self.assertRegex(follower.output.read_text(), r"is damaged|damaged: block \d+ ")  # in data.mdb, or still in the journal
         self.assertNotIn("member replace", follower.output.read_text())
 

@@ -11,7 +11,7 @@ from harness.waiting import until
 
 
 def wait_for_line(node, text):
-    until(lambda: text in node.output.read_text(), settings.patience(30), node.tail)
+    until(lambda: text in node.output.read_text(), settings.timeout(30), node.tail)
 
 
 class Manager:
@@ -20,7 +20,7 @@ class Manager:
     def __init__(self, node, name, **variables):
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self.socket.bind(name.replace("@", "\0"))
-        self.socket.settimeout(settings.patience(30))
+        self.socket.settimeout(settings.timeout(30))
         node.environment = {"NOTIFY_SOCKET": name, **variables}
 
     def receive(self):
@@ -28,7 +28,7 @@ class Manager:
 
     def wait(self, status):
         """Return the first message whose status begins with this pattern."""
-        return until(lambda: re.match(status, (message := self.receive())["STATUS"]) and message, settings.patience(30), status)
+        return until(lambda: re.match(status, (message := self.receive())["STATUS"]) and message, settings.timeout(30), status)
 
 
 class Service(Case):
@@ -50,7 +50,7 @@ class Service(Case):
             cluster.hand_over(n2)
             return manager.receive()["STATUS"] == "Working normally; n1 follows n2"
         cluster.start()
-        until(follows, settings.patience(30), n1.tail)
+        until(follows, settings.timeout(30), n1.tail)
         n1.popen.send_signal(signal.SIGHUP)  # systemctl reload; there is nothing to read again without TLS
         n3.kill()
         manager.wait(r"Working, with a problem.*\. n3 does not answer")

@@ -72,7 +72,7 @@ class Installed(Case):
     def apply(self, session, seq, number):
         """Resend an increment to random nodes until one answers."""
         request = pb.ProposeRequest(command=b"incr n%d 1" % number, session=session, seq=seq)
-        end = time.monotonic() + settings.patience(30)
+        end = time.monotonic() + settings.timeout(30)
         while True:
             try:
                 return self.random.choice(self.nodes.running()).client.lockstep.Propose(request, timeout=3)
@@ -93,7 +93,7 @@ class Installed(Case):
             victim = self.random.choice(self.nodes.followers(leader))
             victim.kill()
             behind = max(node.status_now().last_index for node in self.nodes.running())
-            end = time.monotonic() + settings.patience(60)
+            end = time.monotonic() + settings.timeout(60)
             while any(node.status_now().base_index <= behind for node in self.nodes.running()):  # until compacted
                 self.assertLess(time.monotonic(), end, "no snapshot is taken")
                 i = self.random.randrange(self.SESSIONS)
@@ -102,7 +102,7 @@ class Installed(Case):
                 self.assertEqual(answers[i, seqs[i]].reply, b"%d" % seqs[i])
             victim.output.write_bytes(b"")
             victim.start()
-            until(lambda: b"installed: index=" in victim.output.read_bytes(), settings.patience(30), victim.tail)
+            until(lambda: b"installed: index=" in victim.output.read_bytes(), settings.timeout(30), victim.tail)
             self.nodes.wait_equal()
             self.nodes.hand_over(victim)
             within = [(i, seq) for i, seq in sorted(answers) if seq > seqs[i] - 1000]  # inside the session's window
@@ -144,7 +144,7 @@ class Sessions(Case):
 
     def await_more(self, progress, count):
         goal = progress() + count
-        until(lambda: progress() >= goal, settings.patience(60), lambda: f"{goal} increments: {progress()}")
+        until(lambda: progress() >= goal, settings.timeout(60), lambda: f"{goal} increments: {progress()}")
 
     def judge_counters(self, counted):
         """counted: name -> replies, in the order answered to one worker."""
@@ -183,7 +183,7 @@ class Sessions(Case):
         finally:
             stopped.set()
             for thread in threads:
-                thread.join(settings.patience(90))
+                thread.join(settings.timeout(90))
         self.assertEqual(errors, [])
         self.judge_counters(counted)
 
@@ -203,7 +203,7 @@ class Sessions(Case):
                 return max([0, *(line["done"] for line in said() if "done" in line)])
             self.kill_leaders(progress)
             client.stdin.close()
-            self.assertEqual(client.wait(settings.patience(90)), 0)
+            self.assertEqual(client.wait(settings.timeout(90)), 0)
         workers = said()[-1]["workers"]
         self.assertEqual([w["errors"] for w in workers], [[]] * 4)
         self.judge_counters({f"node{i}": worker["replies"] for i, worker in enumerate(workers)})
@@ -229,8 +229,8 @@ class Sessions(Case):
                 self.kill_leaders(lambda: os.path.getsize(output) // 8)
             finally:
                 stopped.set()
-            feeder.join(settings.patience(30))
-            self.assertEqual(client.wait(settings.patience(90)), 0)
+            feeder.join(settings.timeout(30))
+            self.assertEqual(client.wait(settings.timeout(90)), 0)
         with open(output, encoding="utf-8") as file:
             self.judge_counters({"stream": [int(line) for line in file.read().split()]})
 
@@ -245,7 +245,7 @@ class Lives(Case):
         self.addCleanup(sys.path.remove, str(EXAMPLES / "python"))
 
     def lockstep(self, *words):
-        code, _, errors = process.run([settings.PROGRAM, *words], seconds=settings.patience(60))
+        code, _, errors = process.run([settings.PROGRAM, *words], seconds=settings.timeout(60))
         self.assertEqual(code, 0, errors)
 
     def live_on(self, cluster, begin_again):
@@ -261,7 +261,7 @@ class Lives(Case):
         self.addCleanup(process.end, stream)
         stream.stdin.write(b"put before 3\n")
         stream.stdin.flush()
-        until(lambda: os.path.getsize(output) > 0, settings.patience(60), "the stream is answered")
+        until(lambda: os.path.getsize(output) > 0, settings.timeout(60), "the stream is answered")
 
         begin_again()
         leader = cluster.settled()
@@ -288,7 +288,7 @@ class Lives(Case):
             self.assertEqual(leader.read(b"get payment").reply, b"100")
         except lockstep_client.OutcomeUnknown:
             pass  # an attempt was lost with the old cluster
-        stream.communicate(b"put payment 200\n", settings.patience(90))  # may have exited during the outage
+        stream.communicate(b"put payment 200\n", settings.timeout(90))  # may have exited during the outage
         with open(errors, encoding="utf-8") as file:
             self.assertEqual(stream.returncode == 0, leader.read(b"get payment").reply == b"200", file.read())
 

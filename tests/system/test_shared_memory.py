@@ -35,7 +35,7 @@ class SharedMemory(Case):
             leader = cluster.leader()
             paths = self.paths(leader)
             return paths is not None and all(path == expected(leader.name, name) for name, path in paths.items())
-        until(so, settings.patience(30), lambda: f"the paths are as they should be: "
+        until(so, settings.timeout(30), lambda: f"the paths are as they should be: "
                                                  f"{[(n.name, self.paths(n)) for n in cluster.nodes]}\n{cluster.tails()}")
 
     def wait_shared(self, cluster):
@@ -83,7 +83,7 @@ class OfOneHost(SharedMemory):
             """Returns whether the leader granted its memory. The leader may hang up at any moment."""
             fds = []
             with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as s, contextlib.suppress(OSError):
-                s.settimeout(settings.patience(10))
+                s.settimeout(settings.timeout(10))
                 s.connect(address(status.cluster_id, status.member_id))
                 s.send(hello)
                 fds = socket.recv_fds(s, 4096, 2)[1]
@@ -93,14 +93,14 @@ class OfOneHost(SharedMemory):
                     self.assertRaises(OSError, os.pwrite, fds[0], b"mine", 0)
                     goal = load.acknowledged + 200
                     load.wait(lambda: os.pwrite(fds[1], self.random.randbytes(4096), 0) and load.acknowledged >= goal,
-                              settings.patience(60), "acknowledgements beside the garbage", hurry=True)
+                              settings.timeout(60), "acknowledgements beside the garbage", hurry=True)
                     for size in (1, 1, 2, 300):
                         s.send(self.random.randbytes(size))
             return len(fds) == 2
 
         with self.load(cluster) as load:
             for _ in range(ATTACKS):
-                until(attack, settings.patience(30), "the attacker is let in")
+                until(attack, settings.timeout(30), "the attacker is let in")
             self.wait_shared(cluster)
             load.wait_acknowledged(100)
         office.check_kept()
@@ -110,7 +110,7 @@ class OfOneHost(SharedMemory):
 class WhereNot(SharedMemory):
     def shown(self, node):
         """Return the PATH column of `lockstep status --wide` at this node, by member name."""
-        _, out, _ = process.run([settings.PROGRAM, "status", "--wide", "--to", node.client_endpoint], seconds=settings.patience(30))
+        _, out, _ = process.run([settings.PROGRAM, "status", "--wide", "--to", node.client_endpoint], seconds=settings.timeout(30))
         return dict(re.findall(r"^[* ] +(n\d) .* (memory|tcp|-) +\S+@\d+ +\S+@\d+$", out, re.M))
 
     def test_nodes_of_one_host_use_it_by_themselves_and_those_that_are_told_not_to_do_not(self):
@@ -122,13 +122,13 @@ class WhereNot(SharedMemory):
             self.wait_paths(cluster, lambda leader, name: TCP if "n3" in (leader, name) else SHARED)
             self.assertEqual(cluster.leader().write(b"put a 1").code, 0)
         follower = cluster["n1"]
-        until(lambda: self.paths(follower) == {"n2": SHARED, "n3": TCP}, settings.patience(20), "a follower says the same")
-        until(lambda: self.shown(follower) == {"n1": "memory", "n2": "-", "n3": "tcp"}, settings.patience(30),
+        until(lambda: self.paths(follower) == {"n2": SHARED, "n3": TCP}, settings.timeout(20), "a follower says the same")
+        until(lambda: self.shown(follower) == {"n1": "memory", "n2": "-", "n3": "tcp"}, settings.timeout(30),
               lambda: f"whoever is asked, what is shown is how the leader is followed: {self.shown(follower)}")
         cluster.wait_equal()
-        until(lambda: {(m.lapped, m.lag_bytes) for m in cluster["n2"].status_now().members} == {(0, 0)}, settings.patience(20),
+        until(lambda: {(m.lapped, m.lag_bytes) for m in cluster["n2"].status_now().members} == {(0, 0)}, settings.timeout(20),
               lambda: f"no member lags or was lapped: {cluster['n2'].status()}")
-        metrics = until(lambda: (answer := cluster["n2"].get("/metrics"))[0] == 200 and answer[1], settings.patience(20), "/metrics")
+        metrics = until(lambda: (answer := cluster["n2"].get("/metrics"))[0] == 200 and answer[1], settings.timeout(20), "/metrics")
         values = dict(line.rsplit(" ", 1) for line in metrics.splitlines() if not line.startswith("#"))
         self.assertEqual(values['lockstep_peer_shared_memory{peer="n1"}'], "1")
         self.assertEqual(values['lockstep_peer_shared_memory{peer="n3"}'], "0")
@@ -136,7 +136,7 @@ class WhereNot(SharedMemory):
         self.assertEqual(int(values["lockstep_ring_size_bytes"]), cluster.ring)
         for holder in ("journal", "log", "peers"):
             self.assertIn(f'lockstep_ring_held_bytes{{by="{holder}"}}', values)
-            self.assertLess(float(values[f'lockstep_ring_held_seconds{{by="{holder}"}}']), settings.patience(60))
+            self.assertLess(float(values[f'lockstep_ring_held_seconds{{by="{holder}"}}']), settings.timeout(60))
 
     def test_a_name_that_somebody_has_is_said_and_tcp_goes_on_until_it_is_free(self):
         cluster = self.cluster()
@@ -153,7 +153,7 @@ class WhereNot(SharedMemory):
             cluster.leader().write(b"put a 0")
             cluster.wait_equal()
             cluster.hand_over(node)
-            until(lambda: "another process has this node's local name" in node.tail(100), settings.patience(20),
+            until(lambda: "another process has this node's local name" in node.tail(100), settings.timeout(20),
                   lambda: f"it says so\n{node.tail()}")
             self.wait_paths(cluster, lambda leader, name: TCP if leader == "n2" else SHARED)
             self.assertEqual(cluster.leader().write(b"put a 1").code, 0)

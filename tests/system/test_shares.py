@@ -32,7 +32,7 @@ class Shares(Case):
         return client
 
     def lockstep(self, *words, code=0):
-        ended, out, errors = process.run([settings.PROGRAM, *words], settings.patience(30))
+        ended, out, errors = process.run([settings.PROGRAM, *words], settings.timeout(30))
         self.assertEqual(ended, code, out + errors)
         return out if code == 0 else errors
 
@@ -60,7 +60,7 @@ class Shares(Case):
         context = greedy.ssl(["h2"])
         kept = [connection for _ in range(share + 20) if (connection := self.open_stream(node, context))]
         self.assertEqual(len(kept), share - 1)
-        until(lambda: f"client greedy has its share of {share} connections" in node.output.read_text(), settings.patience(20), node.tail)
+        until(lambda: f"client greedy has its share of {share} connections" in node.output.read_text(), settings.timeout(20), node.tail)
 
         calls = b"".join(http2.call(2 * number + 3, LOCKSTEP + method, data, (b"grpc-timeout", b"600S"))
                          for number, (method, data) in enumerate(CALLS))
@@ -73,7 +73,7 @@ class Shares(Case):
             "100 sessions": lambda: probe.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS),
         }.items():
             expected = f"RESOURCE_EXHAUSTED: client greedy has its share of {limit};"
-            until(lambda: expected in refusal(call), settings.patience(20), lambda: f"{expected} and not {refusal(call)}")
+            until(lambda: expected in refusal(call), settings.timeout(20), lambda: f"{expected} and not {refusal(call)}")
 
         client = self.connect(node, honest)  # no call is repeated, so a single refusal fails the test
         session = client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=CALL_SECONDS).session

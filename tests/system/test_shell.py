@@ -23,7 +23,7 @@ class Terminal(Case):
             self.skipTest(f"this test needs {program}: install the package {package}")
 
     def output(self, *command, stdin="", **environment):
-        code, out, err = process.run(command, settings.patience(60), environment, self.directory, stdin=stdin.encode())
+        code, out, err = process.run(command, settings.timeout(60), environment, self.directory, stdin=stdin.encode())
         self.assertEqual((code, err), (0, ""), command)
         return out
 
@@ -68,7 +68,7 @@ class Completion(Terminal):
                              ("member remove --to 127.0.0.1:1 ", ""), ("serve --config absent --node ", ""),
                              (f"member remove --to={to} ", "n1")]:
             # On a busy host the program offers nothing rather than keep a person waiting.
-            until(lambda: self.offers(line) == wanted.split(), settings.patience(30), lambda: f"{line}: {self.offers(line)}")
+            until(lambda: self.offers(line) == wanted.split(), settings.timeout(30), lambda: f"{line}: {self.offers(line)}")
         self.assertEqual(json.loads(self.lockstep("complete", "-o", "json", "me")), ["member"])
 
     def test_neither_a_silent_node_nor_a_blocking_file_makes_it_hang(self):
@@ -94,7 +94,7 @@ class Completion(Terminal):
                 screen.extend(os.read(ours, 4096))
             return text in screen
         os.write(ours, f"{setup}\rlockstep mem\tprom\t--to a:1 --time\t1s --ca some\t\x01printf %s, \r".encode())
-        until(lambda: shows(b"lockstep,member,promote,--to,a:1,--timeout,1s,--ca,some.pem,"), settings.patience(30),
+        until(lambda: shows(b"lockstep,member,promote,--to,a:1,--timeout,1s,--ca,some.pem,"), settings.timeout(30),
               lambda: f"{shell}: {screen}")
 
     def test_the_tab_key_completes_commands_flags_and_files(self):
@@ -118,7 +118,7 @@ class Tables(Terminal):
         node = cluster.settled()
         to = ("--to", node.client_endpoint, "--timeout", "2m")
         # A machine that is still starting takes no snapshot of the entries that wait for it.
-        until(lambda: node.write(b"put a " + 5000 * b"x") and node.status_now().snapshot_index > 0, settings.patience(30), "a snapshot")
+        until(lambda: node.write(b"put a " + 5000 * b"x") and node.status_now().snapshot_index > 0, settings.timeout(30), "a snapshot")
         self.fits("machine", "versions", *to)
         self.fits("config", "show")
         self.fits("config", "check")

@@ -113,7 +113,7 @@ class Shop(EntityCase):
         with futures.ThreadPoolExecutor() as pool:
             placing = pool.submit(self.place_and_ship, numbers)
             position += self.random.randrange(len(numbers))
-            until(lambda: placing.done() or victim.status_now().applied_position > position, settings.patience(60), "orders", 0.001)
+            until(lambda: placing.done() or victim.status_now().applied_position > position, settings.timeout(60), "orders", 0.001)
             victim.kill()
             placing.result()
         victim.start()
@@ -159,7 +159,7 @@ class Shop(EntityCase):
         self.place_and_ship(first)
         self.wait(lambda: self.json("show", "order/10")["phase"] == "cancelled")
         for kind in WORKERS:  # in turn, so that a worker of each kind dies
-            self.start_worker(kind, fatal=7).wait(settings.patience(60))
+            self.start_worker(kind, fatal=7).wait(settings.timeout(60))
         for number, wave in enumerate(waves):
             self.work_until("waiting", size // 2)
             leader = self.nodes.settled()

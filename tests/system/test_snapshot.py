@@ -26,7 +26,7 @@ class Snapshots(Case):
         lines = b"".join(b"put key%d %d %s\n" % (n, n, VALUE) for n in range(first, first + count))
         code, _, errors = process.run(
             [settings.PROGRAM, "propose", "--to", ",".join(cluster.endpoints()), "--timeout", "60s", "-"],
-            seconds=settings.patience(seconds), stdin=lines)
+            seconds=settings.timeout(seconds), stdin=lines)
         self.assertEqual(code, 0, errors)
 
     def check_keys(self, cluster, count):
@@ -43,7 +43,7 @@ class Snapshots(Case):
         away.kill()
         last = max(node.status_now().last_index for node in cluster.running())
         until(lambda: self.put(cluster, 0, 1000) or all(node.status_now().base_index > last for node in cluster.running()),
-              settings.patience(60), lambda: f"logs that begin after index {last}\n{cluster.tails()}")
+              settings.timeout(60), lambda: f"logs that begin after index {last}\n{cluster.tails()}")
 
     def test_a_node_behind_a_dropped_log_comes_back_while_commands_go_on(self):
         cluster = self.make()
@@ -54,7 +54,7 @@ class Snapshots(Case):
         with futures.ThreadPoolExecutor() as pool:
             more = pool.submit(self.put, cluster, KEYS, 500)
             away.start()
-            until(lambda: b"installed: index=" in away.output.read_bytes(), settings.patience(60),
+            until(lambda: b"installed: index=" in away.output.read_bytes(), settings.timeout(60),
                   lambda: f"an install\n{cluster.tails()}")
             more.result()
         self.check_equal(cluster)
@@ -81,7 +81,7 @@ class Snapshots(Case):
         cluster = self.make()
         self.put(cluster, 0, KEYS)
         until(lambda: all(n.status_now().base_index > 0 for n in cluster.nodes) or self.put(cluster, 0, 1000),
-              settings.patience(60), lambda: f"logs without their beginnings\n{cluster.tails()}")
+              settings.timeout(60), lambda: f"logs without their beginnings\n{cluster.tails()}")
         cluster.wait_equal()
         cluster.stop()  # from now on no regular snapshot may replace a damaged snapshot before that is read
         for node in cluster.nodes:
@@ -97,12 +97,12 @@ class Snapshots(Case):
         lost.status_now()
         cluster.change("replace", lost.name)
         until(lambda: any("a snapshot has taken its place" in str(node.status_now().warnings) for node in (leader, other)),
-              settings.patience(30), cluster.tails)
+              settings.timeout(30), cluster.tails)
         self.check_equal(cluster)
         lost.kill()
         self.damage_snapshot(lost)
         lost.start()
-        until(lambda: b"has taken the damaged one's place" in lost.output.read_bytes(), settings.patience(60),
+        until(lambda: b"has taken the damaged one's place" in lost.output.read_bytes(), settings.timeout(60),
               lambda: f"a snapshot from another node\n{cluster.tails()}")
         self.check_equal(cluster)
         self.check_keys(cluster, KEYS)
@@ -112,7 +112,7 @@ class Snapshots(Case):
         node = cluster.leader()
         first = node.write(b"put old kept").index
         status = until(lambda: node.write(b"put new 1") and (s := node.status_now()).base_index >= first and s,
-                       settings.patience(60), lambda: f"a log that begins after index {first}\n{node.tail()}")
+                       settings.timeout(60), lambda: f"a log that begins after index {first}\n{node.tail()}")
         self.assertGreaterEqual(status.snapshot_index, status.base_index)
         cluster.stop()
         self.assertEqual(cluster.start().leader().read(b"get old").reply, b"kept")
@@ -125,7 +125,7 @@ class Snapshots(Case):
             self.kill_and_compact(cluster, away)
             begun = away.output.read_bytes().count(b"install: index=")
             away.start()
-            until(lambda: away.output.read_bytes().count(b"install: index=") > begun, settings.patience(60),
+            until(lambda: away.output.read_bytes().count(b"install: index=") > begun, settings.timeout(60),
                   lambda: f"an install begins\n{cluster.tails()}", pause=0.005)
             time.sleep(self.random.uniform(0, KEYS / 100000))
             if number % 2 == 1:  # kill the snapshot's sender; the other two nodes elect a leader

@@ -22,8 +22,8 @@ TAKEN, GIVEN_BACK = "\033[?1049h", "\033[?25h\033[?1049l"
 
 
 def run(to, *words, **environment):
-    return process.run([settings.PROGRAM, *words, "--to", to, "--timeout", f"{settings.patience(30)}s"],
-                       seconds=settings.patience(60), environment=environment)
+    return process.run([settings.PROGRAM, *words, "--to", to, "--timeout", f"{settings.timeout(30)}s"],
+                       seconds=settings.timeout(60), environment=environment)
 
 
 def fetch(node, query=""):
@@ -32,7 +32,7 @@ def fetch(node, query=""):
 
 
 def wait(condition, what):
-    return until(condition, settings.patience(30), what, pause=0.05)
+    return until(condition, settings.timeout(30), what, pause=0.05)
 
 
 def shape(value):
@@ -155,7 +155,7 @@ class RealNodes(Case):
         terminal.shows("n1 does not answer")
         terminal.top.terminate()
         terminal.is_given_back()
-        self.assertEqual(terminal.top.wait(settings.patience(30)), 0)
+        self.assertEqual(terminal.top.wait(settings.timeout(30)), 0)
 
 
 class FakeNode(Case):
@@ -232,7 +232,7 @@ class FakeNode(Case):
         terminal.shows(TAKEN)
         os.write(terminal.master, b"q")
         terminal.is_given_back()
-        self.assertEqual(terminal.top.wait(settings.patience(30)), 0)
+        self.assertEqual(terminal.top.wait(settings.timeout(30)), 0)
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ FILES = ["log.txt", "settings.txt", "system.txt", "status.json", "metrics.txt"]
 
 class Bundle(Case):
     def lockstep(self, node, *words, identity=None):
-        return process.run([settings.PROGRAM, *words, "--to", node.client_endpoint, "--timeout", "2m"], settings.patience(120),
+        return process.run([settings.PROGRAM, *words, "--to", node.client_endpoint, "--timeout", "2m"], settings.timeout(120),
                            identity and identity.environment(), self.directory)
 
     def bundle(self, node, *words, **options):
@@ -51,7 +51,7 @@ class Bundle(Case):
         self.assertEqual((code, "File exists" in err), (1, True), err)
         self.assertGreater(time.monotonic() - began, 0.9, "a node answers only once a second")
         for audit in (n1.data / "audit.log", n2.data / "audit.log"):
-            until(lambda: audit.exists() and "Admin/Support" in audit.read_text(), settings.patience(30), "an audit line")
+            until(lambda: audit.exists() and "Admin/Support" in audit.read_text(), settings.timeout(30), "an audit line")
 
     def test_a_command_stays_out_even_if_the_machine_quotes_it(self):
         cluster = start_faulty(self.cluster(nodes=2, machine="./faulty.so", sections={"runner": {"on_fault": "stop"}}))
@@ -61,8 +61,8 @@ class Bundle(Case):
                                  "--timeout", "2m"], cluster.directory / "propose.out")
         self.addCleanup(process.end, quoting)
         until(lambda: all("saying: quote CANARY" in node.output.read_text() for node in cluster.nodes) and
-              "machine_stands" in self.lockstep(leader, "status", "-o", "json")[1], settings.patience(60), "the machines stand")
-        until(lambda: "machine: quote CANARY" in leader.output.read_text(), settings.patience(30), leader.tail)
+              "machine_stands" in self.lockstep(leader, "status", "-o", "json")[1], settings.timeout(60), "the machines stand")
+        until(lambda: "machine: quote CANARY" in leader.output.read_text(), settings.timeout(30), leader.tail)
         self.assertIn("printed quote CANARY", leader.output.read_text())
         out, files = self.bundle(leader, "-o", "json")
         self.assertEqual([node["files"] for node in json.loads(out)["nodes"]], [FILES, FILES])

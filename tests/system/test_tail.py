@@ -22,7 +22,7 @@ from harness.case import Case, main, say
 from harness.cluster import Office, until
 
 OBSERVERS = 16
-PATIENT = ("--timeout", "600s")  # longer than any test: time to find the node on a busy host
+LONG_TIMEOUT = ("--timeout", "600s")  # longer than any test: time to find the node on a busy host
 EAGER = settings.by_length(1, 1, 10)
 
 
@@ -32,7 +32,7 @@ class Tail:
     def __init__(self, node, name, *arguments):
         self.node, self.output = node, node.cluster.directory / f"tail-{name}"
         self.errors = node.cluster.directory / f"tail-{name}.errors"
-        command = [settings.PROGRAM, "tail", "--to", node.client_endpoint, "-o", "json", *PATIENT, *arguments]
+        command = [settings.PROGRAM, "tail", "--to", node.client_endpoint, "-o", "json", *LONG_TIMEOUT, *arguments]
         with open(self.output, "wb") as out, open(self.errors, "wb") as errors:
             self.popen = subprocess.Popen(process.dies_with_us(command), stdout=out, stderr=errors)
 
@@ -49,14 +49,14 @@ class Tail:
         return json.loads(lines[-1])["position"] if lines else 0
 
     def reaches(self, position, seconds=60):
-        until(lambda: self.last() >= position or self.popen.poll() is not None, settings.patience(seconds),
+        until(lambda: self.last() >= position or self.popen.poll() is not None, settings.timeout(seconds),
               lambda: f"{self.output.name} sees position {position}: it is at {self.last()}: {self.errors.read_text()}")
         assert self.last() >= position, f"ended with {self.popen.poll()}: {self.errors.read_text()}"
 
     def end(self, number=signal.SIGKILL):
         if self.popen.poll() is None:
             self.popen.send_signal(number)
-        return self.popen.wait(settings.patience(10))
+        return self.popen.wait(settings.timeout(10))
 
 
 def payload(record):
@@ -74,13 +74,13 @@ class TailCase(Case):
 
     def run_tail(self, node, *arguments, seconds=60):
         """Run a tail to the end. Return exit code, standard output and standard error."""
-        return process.run([settings.PROGRAM, "tail", "--to", node.client_endpoint, *PATIENT, *arguments],
-                           seconds=settings.patience(seconds))
+        return process.run([settings.PROGRAM, "tail", "--to", node.client_endpoint, *LONG_TIMEOUT, *arguments],
+                           seconds=settings.timeout(seconds))
 
     def put(self, cluster, count, size=10, first=0):
         lines = b"".join(b"put key%d %s\n" % (n, b"v" * size) for n in range(first, first + count))
         code, _, errors = process.run([settings.PROGRAM, "propose", "--to", ",".join(cluster.endpoints()), "--timeout", "60s", "-"],
-                                      seconds=settings.patience(120), stdin=lines)
+                                      seconds=settings.timeout(120), stdin=lines)
         self.assertEqual(code, 0, errors)
 
     def check_gapless(self, records, first=1):
@@ -128,18 +128,18 @@ class Following(TailCase):
         self.put(cluster, 10)
         tail.reaches(10)
         tail.popen.send_signal(signal.SIGSTOP)
-        until(lambda: process.is_stopped(tail.popen.pid), settings.patience(10), "it stands still")
+        until(lambda: process.is_stopped(tail.popen.pid), settings.timeout(10), "it stands still")
         before = node.status_now().counters.bytes_appended
         self.put(cluster, 60, size=300 << 10, first=10)  # blocks larger than a packet, too
         self.assertGreater(node.status_now().counters.bytes_appended - before, 16 << 20, "twice round the ring")
         self.put(cluster, 10, first=100)
         last = node.status_now().applied_position
-        until(lambda: (s := node.status_now()).observers == 1 and s.observer_lag_bytes > 16 << 20, settings.patience(20), "its lag")
+        until(lambda: (s := node.status_now()).observers == 1 and s.observer_lag_bytes > 16 << 20, settings.timeout(20), "its lag")
         tail.popen.send_signal(signal.SIGCONT)
         tail.reaches(last)
-        until(lambda: node.status_now().observer_lag_bytes == 0, settings.patience(20), "it says that it is there")
+        until(lambda: node.status_now().observer_lag_bytes == 0, settings.timeout(20), "it says that it is there")
         self.assertGreater(node.status_now().observer_lapped, 0)
-        _, out, _ = process.run([settings.PROGRAM, "status", "--to", node.client_endpoint], seconds=settings.patience(20))
+        _, out, _ = process.run([settings.PROGRAM, "status", "--to", node.client_endpoint], seconds=settings.timeout(20))
         self.assertRegex(out, r"\nn1: 1 observer, at most 0 bytes behind, lapped [1-9]\d* times\n")
         metrics = self.metrics(node)
         self.assertEqual(metrics["lockstep_observers"], 1)
@@ -147,11 +147,11 @@ class Following(TailCase):
         self.assertGreater(metrics["lockstep_observer_lapped_total"], 0)
         self.assertIn("lockstep_observer_lag_bytes", metrics)
         self.assertIn("lockstep_observer_bells_spared_total", metrics)
-        until(lambda: node.write(b"put bell 1") and self.metrics(node)["lockstep_observer_bells_total"] > 0, settings.patience(20),
+        until(lambda: node.write(b"put bell 1") and self.metrics(node)["lockstep_observer_bells_total"] > 0, settings.timeout(20),
               "it was rung")
         tail.reaches(node.status_now().applied_position)
         tail.end()
-        until(lambda: node.status_now().observers == 0, settings.patience(20), "it is gone")
+        until(lambda: node.status_now().observers == 0, settings.timeout(20), "it is gone")
         self.assertGreater(node.status_now().observer_lapped, 0)
         records = tail.records()
         self.check_gapless(records)
@@ -166,7 +166,7 @@ class Following(TailCase):
             self.put(cluster, 300, size=1000, first=300 * number)
             if node.status_now().base_index > 0:
                 break
-        until(lambda: node.status_now().base_index > 0, settings.patience(60), "a log without its beginning")
+        until(lambda: node.status_now().base_index > 0, settings.timeout(60), "a log without its beginning")
         code, _, errors = self.run_tail(node, "--from", "1")
         self.assertEqual(code, 5, errors)
         oldest = self.oldest_of(errors)
@@ -188,7 +188,7 @@ class Following(TailCase):
             self.check_gapless([json.loads(line) for line in out.splitlines()], first)
 
     def metrics(self, node):
-        text = urllib.request.urlopen(f"http://{node.client_endpoint}/metrics", timeout=settings.patience(20)).read().decode()
+        text = urllib.request.urlopen(f"http://{node.client_endpoint}/metrics", timeout=settings.timeout(20)).read().decode()
         return {name: int(value) for name, value in (line.rsplit(" ", 1) for line in text.splitlines())
                 if name.startswith("lockstep_observer")}
 
@@ -207,7 +207,7 @@ class NoEffect(TailCase):
                 for tail in tails:
                     time.sleep(self.random.uniform(0, 0.1))
                     tail.end()
-            until(lambda: leader.status_now().observers == 0, settings.patience(20), "the killed observers are gone")
+            until(lambda: leader.status_now().observers == 0, settings.timeout(20), "the killed observers are gone")
             tails = [self.tail(leader, f"one{n}", "--from", "1") for n in range(OBSERVERS)]
             for tail in tails:
                 tail.reaches(1)
@@ -217,7 +217,7 @@ class NoEffect(TailCase):
             load.wait_acknowledged(100)
             for tail in tails:
                 tail.end()
-            until(lambda: self.run_tail(leader, "--from", "1", "--count", "1")[0] == 0, settings.patience(30), "room again")
+            until(lambda: self.run_tail(leader, "--from", "1", "--count", "1")[0] == 0, settings.timeout(30), "room again")
         office.check_kept()
         self.judge(cluster, load)
 
@@ -243,9 +243,9 @@ class NoEffect(TailCase):
         s = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.addCleanup(s.close)
         # connect() waits for room too
-        s.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("ll", settings.patience(10), 0))
+        s.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("ll", settings.timeout(10), 0))
         s.connect(f"\0lockstep/{status.cluster_id:016x}/{status.member_id:016x}")
-        s.settimeout(settings.patience(10))
+        s.settimeout(settings.timeout(10))
         return s
 
     def greet(self, status):
@@ -256,7 +256,7 @@ class NoEffect(TailCase):
                 s.send(struct.pack("<4I6Q", 0x4c48534c, 1, 2, 0, status.cluster_id, 0, 0, status.member_id, 0, 0))
                 reply, fds, _, _ = socket.recv_fds(s, 4096, 4)
                 return reply and (s, reply, fds)
-        s, reply, fds = until(answered, settings.patience(20), "the node answers the handshake")
+        s, reply, fds = until(answered, settings.timeout(20), "the node answers the handshake")
         self.assertEqual(struct.unpack_from("<i", reply, 8), (0,), reply)
         self.assertEqual(len(fds), 2)
         ring, slot = (open(fd, "r+b", buffering=0, closefd=True) for fd in fds)
@@ -297,7 +297,7 @@ class NoEffect(TailCase):
             except ConnectionError:
                 return True
             return False
-        end = time.monotonic() + settings.patience(20)
+        end = time.monotonic() + settings.timeout(20)
         while not is_closed():  # the unread answers fill the socket
             self.assertLess(time.monotonic(), end, "a flood ends the connection")
 
@@ -335,7 +335,7 @@ class Ends(TailCase):
         self.addCleanup(program.kill)
         self.assertIn(b"session open", program.stdout.readline())
         program.stdout.close()  # no further commit wakes the tail
-        self.assertEqual(program.wait(settings.patience(20)), 0)
+        self.assertEqual(program.wait(settings.timeout(20)), 0)
         with program.stderr:
             self.check_got_over(program.stderr.read().decode())
 
@@ -345,7 +345,7 @@ class Ends(TailCase):
         for number, program, _ in readers:
             program.send_signal(number)
         for number, program, _ in readers:
-            self.assertEqual(program.wait(settings.patience(20)), 0, number)
+            self.assertEqual(program.wait(settings.timeout(20)), 0, number)
 
     def test_a_signal_ends_it_amid_records_that_are_there_already(self):
         node = self.make_full()
@@ -355,7 +355,7 @@ class Ends(TailCase):
             signalled = time.monotonic()
             program.send_signal(number)  # the tail still has output to write, because the pipe is full
             lines = reader.read()
-            self.assertEqual(program.wait(settings.patience(20)), 0, number)
+            self.assertEqual(program.wait(settings.timeout(20)), 0, number)
             if time.monotonic() < signalled + 1:  # the tail waits only one second for a reader
                 self.assertEqual(lines[-1:], b"\n")
             lines = lines[:lines.rfind(b"\n") + 1]
@@ -365,10 +365,10 @@ class Ends(TailCase):
 
     def test_it_ends_when_its_time_is_over(self):
         node = self.make(nodes=1).leader()
-        timeout = ("--timeout", f"{settings.patience(3)}s")  # includes the time to find the node
+        timeout = ("--timeout", f"{settings.timeout(3)}s")  # includes the time to find the node
         endless, counting = self.tail(node, "endless", *timeout), self.tail(node, "counting", "--count", "1", *timeout)
         for tail, code, said in ((endless, 0, ""), (counting, 3, "did not come")):
-            self.assertEqual(tail.popen.wait(settings.patience(30)), code, tail.errors.read_text())
+            self.assertEqual(tail.popen.wait(settings.timeout(30)), code, tail.errors.read_text())
             self.assertIn(said, tail.errors.read_text())
 
     def test_a_command_is_a_line_whatever_it_holds(self):
@@ -377,7 +377,7 @@ class Ends(TailCase):
         words = "put k \x1b[1m\x9b1m\xe9\t\n9 machine index=9", "put k \udcff"
         for word in words:
             process.run([settings.PROGRAM, "propose", "--to", node.client_endpoint, "--timeout", "60s", "--", word],
-                        seconds=settings.patience(120))
+                        seconds=settings.timeout(120))
         last = node.status_now().applied_position
         code, out, errors = self.run_tail(node, "--from", "1", "--count", str(last))
         self.assertEqual(code, 0, errors)
@@ -398,7 +398,7 @@ class Ends(TailCase):
         for form in ("table", "json"):
             with open("/dev/full", "wb") as full:
                 done = subprocess.run([settings.PROGRAM, "tail", "--to", node.client_endpoint, "--from", "1", "-o", form,
-                                       *PATIENT], stdout=full, stderr=subprocess.PIPE, timeout=settings.patience(60))
+                                       *LONG_TIMEOUT], stdout=full, stderr=subprocess.PIPE, timeout=settings.timeout(60))
             self.assertEqual(done.returncode, 1, (form, done.stderr))
             self.assertIn(b"standard output: cannot be written", done.stderr)
 
@@ -415,10 +415,10 @@ class Ends(TailCase):
         reader = self.enterContext(open(read_end, "rb"))
         errors = node.cluster.directory / "tail-piped.errors"
         with open(write_end, "wb") as writer, open(errors, "ab") as error_file:
-            program = subprocess.Popen([settings.PROGRAM, "tail", "--to", node.client_endpoint, "--from", "1", *PATIENT,
+            program = subprocess.Popen([settings.PROGRAM, "tail", "--to", node.client_endpoint, "--from", "1", *LONG_TIMEOUT,
                                         *arguments], stdout=writer, stderr=error_file)
             self.addCleanup(process.end, program)
-            until(lambda: not select.select([], [writer], [], 0)[1] or program.poll() is not None, settings.patience(60),
+            until(lambda: not select.select([], [writer], [], 0)[1] or program.poll() is not None, settings.timeout(60),
                   lambda: f"it fills the pipe: {errors.read_text()}")
             self.assertIsNone(program.poll(), errors.read_text())
         return program, reader
@@ -437,7 +437,7 @@ class Ends(TailCase):
         node.kill()
         shutil.rmtree(node.data)
         node.start()
-        self.assertEqual(tail.popen.wait(settings.patience(60)), 5, tail.errors.read_text())
+        self.assertEqual(tail.popen.wait(settings.timeout(60)), 5, tail.errors.read_text())
         self.assertIn("the cluster began again", tail.errors.read_text())
         # A saved position with the old cluster id is refused too.
         kept = ("--from", "6", "--cluster-id", tail.records()[0]["cluster_id"])

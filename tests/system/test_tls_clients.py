@@ -25,7 +25,7 @@ import lockstep_client  # noqa: E402
 
 DEAD = "127.0.0.1:1"
 FOR_EVER_S = 3600  # a client that retried until this deadline would hang its test
-PATIENT = "--timeout", f"{FOR_EVER_S}s"
+LONG_TIMEOUT = "--timeout", f"{FOR_EVER_S}s"
 DATE = r"20\d\d-\d\d-\d\d \d\d:\d\d:\d\d UTC"
 NODE_REFUSED = """
 const client = new (require('./client').Client)(process.argv[1].split(','), 3600000);
@@ -36,8 +36,8 @@ Promise.all(['propose', 'query', 'watch'].map((call) => client[call]('get a').th
 
 
 def lockstep(identity, to, *words, stdin=b""):
-    return process.run([settings.PROGRAM, *words, "--to", to, *PATIENT, *(identity.flags() if identity else [])],
-                       settings.patience(60), stdin=stdin)
+    return process.run([settings.PROGRAM, *words, "--to", to, *LONG_TIMEOUT, *(identity.flags() if identity else [])],
+                       settings.timeout(60), stdin=stdin)
 
 
 def files(identity):
@@ -59,7 +59,7 @@ class ClientCase(Case):
         return child
 
     def finish(self, child, code=0):
-        out = child.communicate(timeout=settings.patience(60))[0]
+        out = child.communicate(timeout=settings.timeout(60))[0]
         self.assertEqual(child.returncode, code, out)
         return out
 
@@ -99,7 +99,7 @@ class Refusals(ClientCase):
         client.close()
 
     def check_node(self, identity, to, sentence, error):
-        code, out, err = process.run(["node", "-e", NODE_REFUSED, to], settings.patience(60), identity and identity.environment(),
+        code, out, err = process.run(["node", "-e", NODE_REFUSED, to], settings.timeout(60), identity and identity.environment(),
                                      node.example())
         self.assertEqual((code, err), (0, ""))
         texts = json.loads(out)
@@ -132,7 +132,7 @@ class Refusals(ClientCase):
             for check in (self.check_python, self.check_node):
                 check(cluster.identity, secure.replace("127.0.0.1", "0.0.0.0"), "(mismatch|ALTNAME)", "HandshakeFailed")
         with self.subTest("another endpoint works"):
-            for command in ([settings.PROGRAM, "propose", "put a 1", *PATIENT, "--to"], ["node", node.example() / "example.js"],
+            for command in ([settings.PROGRAM, "propose", "put a 1", *LONG_TIMEOUT, "--to"], ["node", node.example() / "example.js"],
                             ["/usr/bin/python3", EXAMPLES / "python" / "example.py"]):
                 self.finish(self.spawn([*command, f"{plain},{secure}"], cluster.identity))
 
@@ -154,8 +154,8 @@ class Renewal(ClientCase):
         to = server.client_endpoint
         in_c = self.spawn([settings.IN_FLIGHT, to, *files(app)])
         in_node = self.spawn(["node", settings.SOURCE / "tests" / "system" / "counting.js", client_js, to, 2, 50], app)
-        unnumbered = self.spawn([settings.PROGRAM, "propose", "-", "--no-session", *PATIENT, "--to", to], app)
-        watch = self.spawn([settings.PROGRAM, "watch", "last", "--count", "2", "--from", "1", *PATIENT, "--to", to], app)
+        unnumbered = self.spawn([settings.PROGRAM, "propose", "-", "--no-session", *LONG_TIMEOUT, "--to", to], app)
+        watch = self.spawn([settings.PROGRAM, "watch", "last", "--count", "2", "--from", "1", *LONG_TIMEOUT, "--to", to], app)
         in_python = self.enterContext(futures.ThreadPoolExecutor()).submit(self.count_in_python, app, to, stopped)
         self.addCleanup(stopped.set)
 
@@ -167,11 +167,11 @@ class Renewal(ClientCase):
         self.assertEqual(in_c.stdout.readline(), "ready\n")
         self.succeed(app, to, "propose", "put last.but.one 1")
         self.assertIn("last.but.one", watch.stdout.readline())
-        until(lambda: all(server.read(b"get " + key).code == 0 for key in (b"python", b"node0")), settings.patience(60), "all clients count")
+        until(lambda: all(server.read(b"get " + key).code == 0 for key in (b"python", b"node0")), settings.timeout(60), "all clients count")
 
         def reload(count):
             server.popen.send_signal(signal.SIGHUP)
-            until(lambda: server.output.read_text().count("certificates reloaded") >= count, settings.patience(30), server.tail)
+            until(lambda: server.output.read_text().count("certificates reloaded") >= count, settings.timeout(30), server.tail)
         old = ports.accepted(server.client_port).keys()
         cluster.authority.cert("ca", "--rotate")
         reload(1)
@@ -179,7 +179,7 @@ class Renewal(ClientCase):
         cluster.authority.node(server.name, "--new-key")
         reload(2)
         cluster.authority.cert("ca", "--retire")
-        until(lambda: count_a_line() and not old & ports.accepted(server.client_port).keys(), settings.patience(30),
+        until(lambda: count_a_line() and not old & ports.accepted(server.client_port).keys(), settings.timeout(30),
               "all connections are replaced")
         count_a_line()
 
@@ -199,7 +199,7 @@ class Commands(ClientCase):
         app, reader = cluster.grant("app", ["read", "write"]), cluster.grant("reader", ["read"])
         leader, to = cluster.start().settled(), ",".join(cluster.endpoints())
         self.succeed(app, to, "ask", "order/1", "place", "customer=7", "cents=1")
-        watch = self.spawn([settings.PROGRAM, "watch", "order/", "--from", "1", *PATIENT, "--to", leader.client_endpoint], reader)
+        watch = self.spawn([settings.PROGRAM, "watch", "order/", "--from", "1", *LONG_TIMEOUT, "--to", leader.client_endpoint], reader)
         self.assertIn("order/1", watch.stdout.readline())
         reader.key.write_bytes(app.key.read_bytes())  # half replaced: the watch must keep its previous files
         leader.kill()
@@ -213,7 +213,7 @@ class Commands(ClientCase):
         shop = shutil.copytree(EXAMPLES / "shop", cluster.directory / "shop")
         (shop / "client.js").symlink_to(node.example() / "client.js")
         for worker in (["node", "worker.js"], ["env", f"PYTHONPATH={EXAMPLES / 'python'}", "/usr/bin/python3", "worker.py"]):
-            code, _, err = process.run([*worker, to], settings.patience(60), reader.environment(), shop)
+            code, _, err = process.run([*worker, to], settings.timeout(60), reader.environment(), shop)
             self.assertEqual((code, err.count('reader lacks the right "write"')), (1, 1), err)
         self.assertEqual(self.succeed(app, to, *work).count("-> charged"), 2)
 
@@ -234,7 +234,7 @@ class Commands(ClientCase):
         stranger = Authority(f"{self.directory}/tls", "other").client("eve")
         for flags in (["--tls"], []):
             bench = self.spawn([settings.PROGRAM, "bench", "--local", 1, "--durability", "memory", "--inflight", 1, "--warmup", "0s",
-                                "--duration", "100ms", *PATIENT, "--dir", self.directory, "-o", "json", *flags], stranger)
+                                "--duration", "100ms", *LONG_TIMEOUT, "--dir", self.directory, "-o", "json", *flags], stranger)
             self.assertEqual(json.loads(self.finish(bench))["tls"], bool(flags))
 
     def test_unusable_files_are_an_error_of_usage(self):

@@ -34,7 +34,7 @@ class WatchCase(Case):
         return [settings.PROGRAM, *words, "--to", self.leader.client_endpoint]
 
     def lockstep(self, *words, code=0):
-        ended, out, errors = process.run(self.command(*words), seconds=settings.patience(30))
+        ended, out, errors = process.run(self.command(*words), seconds=settings.timeout(30))
         self.assertEqual(ended, code, errors)
         return out if code == 0 else errors
 
@@ -48,7 +48,7 @@ class WatchCase(Case):
         return popen, output
 
     def wait_for(self, words, output):
-        until(lambda: words in output.read_text(), settings.patience(30), lambda: f"{output.name}: {output.read_text()[-500:]}")
+        until(lambda: words in output.read_text(), settings.timeout(30), lambda: f"{output.name}: {output.read_text()[-500:]}")
 
 
 class Clients(WatchCase):
@@ -92,7 +92,7 @@ class Clients(WatchCase):
         self.nodes.wait_equal()
         # A member may keep the event for the prefix above, if a client came before the event (W7).
         for name, command in self.clients(self.nodes.nodes, "ke").items():
-            code, out, errors = process.run(command, seconds=settings.patience(30))
+            code, out, errors = process.run(command, seconds=settings.timeout(30))
             self.assertEqual((code, out), (5 if name == "c" else 1, ""), errors)
             self.assertIn(f"the oldest position is {last + 1}", errors)
 
@@ -127,7 +127,7 @@ for await (const event of watches[0]) { console.log(String(event.data)); process
         for folder, command in ((settings.SOURCE / "examples/python", [sys.executable, "-B", "-c", python]),
                                 (node_client.example(), ["node", "-e", node])):
             _, out, errors = process.run(["env", "-C", folder, *command, self.leader.client_endpoint],
-                                         seconds=settings.patience(100))
+                                         seconds=settings.timeout(100))
             self.assertRegex(out, r"^this client has \d+ watches; close one, or open another client\nput 2\n$", errors)
 
     def test_client_waits_for_the_member_that_keeps_its_position(self):  # W1
@@ -155,7 +155,7 @@ for await (const event of watches[0]) { console.log(String(event.data)); process
 class LargeAndSkipped(WatchCase):
     def numbers(self, count, **start):
         request = pb.WatchRequest(start=pb.Bookmark(cluster_id=self.cluster_id, **start))
-        call = self.leader.client.lockstep.Watch(request, timeout=settings.patience(30))
+        call = self.leader.client.lockstep.Watch(request, timeout=settings.timeout(30))
         self.addCleanup(call.cancel)
         return list(itertools.islice((event.number for response in call for event in response.events), count))
 
@@ -174,7 +174,7 @@ class LargeAndSkipped(WatchCase):
         self.begin(FAULTY, nodes=1)
         self.nodes.machine_may_fail = True
         self.leader.write(b"first")
-        self.assertRaises(grpc.RpcError, self.leader.client.propose, b"return", timeout=settings.patience(30))
+        self.assertRaises(grpc.RpcError, self.leader.client.propose, b"return", timeout=settings.timeout(30))
         self.leader.write(b"last")
         self.assertRegex(self.lockstep("tail", "--results", "--from", "1", "--count", "3"),
                          r"first  -> applied\n.*return  -> skipped: apply\(\) returned -1\n.*last  -> applied\n")
@@ -196,22 +196,22 @@ class Commands(WatchCase):
     def test_until_waits_for_the_phase_of_one_entity(self):
         self.begin(settings.SOURCE / "examples/shop/order.c", events="64KiB", nodes=1)
         self.leader.write(b'order/420 place {"customer":7,"cents":1}')
-        session = self.leader.client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=settings.patience(30)).session
+        session = self.leader.client.lockstep.OpenSession(pb.OpenSessionRequest(), timeout=settings.timeout(30)).session
         for _ in range(2):  # the machine does not see the repetition, which pushes the position of `.show` out of the history
             self.leader.write(b"x" * 100000, session=session, seq=1)
         popen, output = self.spawn("until", self.command("watch", "order/42", "--until", "paid,cancelled"))
         self.wait_for("order/42 does not exist yet", output)
         for command in (b"order/420 cancel", b'order/42 place {"customer":7,"cents":1}', b"order/42 cancel"):
             self.leader.write(command)
-        self.assertEqual(popen.wait(settings.patience(30)), 0)
+        self.assertEqual(popen.wait(settings.timeout(30)), 0)
         self.assertRegex(output.read_text(), r"^.*waiting\n.* order/42  placed .*\n.* order/42  cancelled .*\n$")
 
         self.assertEqual(self.records("watch", "order/42", "--until", "cancelled")[0]["phase"], "cancelled")
         self.assertIn("its phases are new placed", self.lockstep("watch", "order/42", "--until", "paid,payed", code=2))
-        timeout = ("--timeout", f"{settings.patience(3)}s")  # includes the time to connect
+        timeout = ("--timeout", f"{settings.timeout(3)}s")  # includes the time to connect
         for popen, output in [self.spawn(words[1], self.command("watch", *words, *timeout))
                               for words in (["order", "--count", "1"], ["order/42", "--until", "paid"])]:
-            self.assertEqual(popen.wait(settings.patience(30)), 3, output.read_text())
+            self.assertEqual(popen.wait(settings.timeout(30)), 3, output.read_text())
 
     def test_until_fails_at_a_signal_even_if_nobody_reads_its_output(self):
         self.begin(settings.SOURCE / "examples/shop/order.c", nodes=1)
@@ -225,9 +225,9 @@ class Commands(WatchCase):
         self.addCleanup(process.end, popen)
         status = pathlib.Path(f"/proc/{popen.pid}/status")
         until(lambda: int(re.search(r"SigCgt:\s*(\w+)", status.read_text())[1], 16) >> signal.SIGTERM - 1 & 1,
-              settings.patience(30), "a handler for SIGTERM")
+              settings.timeout(30), "a handler for SIGTERM")
         popen.terminate()
-        self.assertEqual(popen.wait(settings.patience(30)), 3)
+        self.assertEqual(popen.wait(settings.timeout(30)), 3)
 
     def test_until_ends_with_its_entity(self):
         self.begin(settings.SOURCE / "tests/sandbox/zoo.c", events="64KiB", nodes=1)
@@ -239,7 +239,7 @@ class Commands(WatchCase):
             self.wait_for("awake", output)
             self.leader.write(b"cat/1 act " + last)
             self.wait_for(words, output)
-            self.assertEqual(popen.wait(settings.patience(30)), code)
+            self.assertEqual(popen.wait(settings.timeout(30)), code)
 
     def test_until_looks_again_after_a_gap(self):
         self.begin(settings.SOURCE / "tests/sandbox/zoo.c", events="64KiB", nodes=1)
@@ -251,7 +251,7 @@ class Commands(WatchCase):
         self.leader.start()
         self.nodes.settled().write(b'cat/1 act {"as":"end"}' + b" " * 100000)
         popen.send_signal(signal.SIGCONT)
-        self.assertEqual(popen.wait(settings.patience(30)), 5)
+        self.assertEqual(popen.wait(settings.timeout(30)), 5)
         self.assertRegex(output.read_text(), "looking at cat/1 again\n.*its last phase is no longer kept")
 
 

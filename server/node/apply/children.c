@@ -222,7 +222,7 @@ bool node_child_fails_snapshots(const struct node *node, const struct child *chi
 
 bool node_child_writes_slowly(const struct node *node, const struct child *child)
 {
-    return child->writer_stuck_ns >= node->options.patience_ns;
+    return child->writer_stuck_ns >= node->options.call_timeout_ns;
 }
 
 static bool child_fails_hash(const struct node *node, const struct child *child)
@@ -252,7 +252,7 @@ static void child_look(const struct node *node, struct child_private *c)
     if (now->started && !before.started) child->start_ns = node->now_ns - c->opened_ns;
     raft_index paused_index = board->paused_index;
     c->paused_ns = paused_index != 0 && now->writer_steps == before.writer_steps ? c->paused_ns + node->passed_ns : 0;
-    if (c->paused_ns >= node->options.patience_ns) (void)child_resume(child, paused_index);
+    if (c->paused_ns >= node->options.call_timeout_ns) (void)child_resume(child, paused_index);
     bool has_input = board->inbox.head != board->inbox.tail && now->started && !now->parked && !now->at_end &&
                      board->answers.wanted == 0 && paused_index == 0;
     bool moved = now->call.number != before.call.number || now->commands != before.commands ||
@@ -297,11 +297,11 @@ static void child_judge(struct node *node, struct child_private *c, bool had_sta
     } else if (channel->answers.broken || channel->events.broken || channel->state.broken || channel->lines.broken ||
                !child_orders_are_intact(child)) {
         child_blame(node, child, (struct machine_fault){CALL_NONE, CAUSE_GARBAGE, 0}, "");
-    } else if (child->stuck_ns >= node->options.patience_ns) {
-        child_blame(node, child, (struct machine_fault){call, CAUSE_PATIENCE, 0}, "");
+    } else if (child->stuck_ns >= node->options.call_timeout_ns) {
+        child_blame(node, child, (struct machine_fault){call, CAUSE_CALL_TIMEOUT, 0}, "");
     } else if (node_child_writes_slowly(node, child) && (child->status.at_end || child->plan.is_trial)) {
         /* X9: a slow snapshot is a fault only while a successor or the end of a trial waits for that snapshot. */
-        child_blame(node, child, (struct machine_fault){CALL_SNAPSHOT, CAUSE_PATIENCE, 0}, "");
+        child_blame(node, child, (struct machine_fault){CALL_SNAPSHOT, CAUSE_CALL_TIMEOUT, 0}, "");
     }
 }
 

@@ -90,7 +90,7 @@ void child_answer_from(struct child *child, log_position first);
 void child_answers_release(struct child *child);
 /* Ask a running child for a snapshot, unless a more urgent request is open. */
 void child_want_state(struct child *child, enum state_purpose purpose);
-/* X9: whether snapshot_write() has written nothing for runner.patience. */
+/* X9: whether snapshot_write() has written nothing for runner.call_timeout. */
 bool node_child_writes_slowly(const struct node *node, const struct child *child);
 /* X8: whether this child's version has failed twice in snapshot calls. */
 bool node_child_fails_snapshots(const struct node *node, const struct child *child);

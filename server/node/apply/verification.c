@@ -165,7 +165,7 @@ static void verification_turn(struct node *node)
     } else if (verification_is_young(node) && (!is_provable || (elsewhere == SNAPSHOT_VERIFYING && !is_urgent))) {
         verification_set(node, SNAPSHOT_WRITTEN);
     } else if (!is_provable) {
-        if (v->pauses) strcpy(v->why, "the machine has no hash(), and wrote nothing for runner.patience");
+        if (v->pauses) strcpy(v->why, "the machine has no hash(), and wrote nothing for runner.call_timeout");
         v->pauses = v->is_owed = !v->pauses;
         verification_set(node, SNAPSHOT_REJECTED);
     } else if (v->child == NULL) {

@@ -88,7 +88,7 @@ static void watchdog_alarm(struct node *node)
     if (call->kind == CALL_APPLY) snprintf(command, sizeof command, " at command %" PRIu64, call->at.position);
     snprintf(w->why, sizeof w->why,
              "machine %s does not return from %s%s; this node still replicates and votes, and starts the machine again "
-             "after runner.patience",
+             "after runner.call_timeout",
              node->options.plugin->name, machine_call_text(call->kind), command);
     node_log(node, NODE_LOG_WARN, "%s", w->why);
 }

@@ -25,7 +25,7 @@ OPTIONS = (
     ("grpc.use_local_subchannel_pool", 1),  # else two channels to one address share its connection
 )
 NO_FORWARD = (("lockstep-forward", "no"),)
-CALL_SECONDS = settings.patience(10)  # the deadline of a call that must be answered; detects only a hang
+CALL_SECONDS = settings.timeout(10)  # the deadline of a call that must be answered; detects only a hang
 
 
 def channel(library, endpoint, options, identity):
@@ -77,7 +77,7 @@ def is_passing(error):
 
 def again(call, seconds=30, may_repeat=is_passing):
     """Retry the call across leader changes and full rings, within a time limit. The request may take effect twice."""
-    end = time.monotonic() + settings.patience(seconds)
+    end = time.monotonic() + settings.timeout(seconds)
     while True:
         try:
             return call()

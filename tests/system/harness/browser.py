@@ -29,5 +29,5 @@ class Browser:
         return answer.get("result")
 
     def close(self):
-        self._driver.communicate(timeout=settings.patience(60))
+        self._driver.communicate(timeout=settings.timeout(60))
         shutil.rmtree(self._profile, ignore_errors=True)

@@ -86,7 +86,7 @@ class SharedCase(Case):
             kind.shared.start_steady()
         self.nodes = kind.shared
         self.leader = self.nodes.settled()
-        until(lambda: all(node.readyz()[0] == 200 for node in self.nodes.nodes), settings.patience(30), self.nodes.tails)
+        until(lambda: all(node.readyz()[0] == 200 for node in self.nodes.nodes), settings.timeout(30), self.nodes.tails)
         self.follower = self.nodes.followers(self.leader)[0]
         self.addCleanup(lambda: say(self.nodes.tails()) if self.failed() else None)
 

@@ -74,7 +74,7 @@ class Node:
         """kill -9. Checks that the node was still running, because an unexpected exit is a bug."""
         assert self.running(), f"{self.name} ended by itself with {self.popen and self.popen.poll()}\n{self.tail()}"
         self.popen.send_signal(signal.SIGKILL)
-        self.popen.wait(settings.patience(15))
+        self.popen.wait(settings.timeout(15))
         self.popen = None
 
     def terminate(self, seconds=15):
@@ -84,7 +84,7 @@ class Node:
         return self.wait_exit(seconds)
 
     def wait_exit(self, seconds=15):
-        code = self.popen.wait(settings.patience(seconds))
+        code = self.popen.wait(settings.timeout(seconds))
         self.popen = None
         return code
 
@@ -99,7 +99,7 @@ class Node:
     def pause(self):
         """Send SIGSTOP and wait until every thread has stopped."""
         self.popen.send_signal(signal.SIGSTOP)
-        until(lambda: process.is_stopped(self.pid), settings.patience(15), f"{self.name} stands still")
+        until(lambda: process.is_stopped(self.pid), settings.timeout(15), f"{self.name} stands still")
 
     def resume(self):
         self.popen.send_signal(signal.SIGCONT)
@@ -124,7 +124,7 @@ class Node:
 
     def status_now(self, seconds=20):
         """Return the node's status; retry until the node answers."""
-        return until(self.status, settings.patience(seconds), lambda: f"{self.name} says its status\n{self.tail()}")
+        return until(self.status, settings.timeout(seconds), lambda: f"{self.name} says its status\n{self.tail()}")
 
     def readyz(self):
         return self.get("/readyz")
@@ -134,7 +134,7 @@ class Node:
         identity = identity or self.cluster.identity
         url = f"{'https' if identity else 'http'}://{self.client_endpoint}{path}"
         try:
-            with urllib.request.urlopen(url, timeout=settings.patience(10), context=identity and identity.ssl()) as answer:
+            with urllib.request.urlopen(url, timeout=settings.timeout(10), context=identity and identity.ssl()) as answer:
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()
@@ -170,7 +170,7 @@ class Node:
         assert not self.running()
         output = self.cluster.directory / f"{self.name}.dump"
         code, _, errors = process.run([settings.DUMP_LOG, self.data, self.name, output, self.cluster.ring, self.cluster.journal],
-                                      seconds=settings.patience(60))
+                                      seconds=settings.timeout(60))
         assert code == 0, f"dump_log of {self.name}: exit {code}: {errors}"
         return parse_dump(output.read_bytes())
 
@@ -180,9 +180,9 @@ class Node:
             self._client = None
         if self.popen is not None:
             self.popen.send_signal(signal.SIGKILL) if self.popen.poll() is None else None
-            self.popen.wait(settings.patience(15))
+            self.popen.wait(settings.timeout(15))
             self.popen = None
-        until(lambda: not process.machines(self.data), settings.patience(15), f"the machine of {self.name} ends with its node")
+        until(lambda: not process.machines(self.data), settings.timeout(15), f"the machine of {self.name} ends with its node")
 
 
 class Office:
@@ -293,7 +293,7 @@ class Cluster:
     def start_steady(self):
         """Start with a leader that outlasts a stall of several seconds, and return that leader. The long timeout costs
         no time: with bootstrap_wait = 0, the first node of a new cluster campaigns at once."""
-        self.sections["raft"].update(election_timeout=f"{settings.patience(5)}s", heartbeat="200ms")
+        self.sections["raft"].update(election_timeout=f"{settings.timeout(5)}s", heartbeat="200ms")
         self.write_config()
         return self.start().settled()
 
@@ -318,7 +318,7 @@ class Cluster:
             term, leader = max(leaders, key=lambda pair: pair[0])
             agree = sum(1 for _, s in seen if s.term == term and s.leader == leader.name)
             return leader if agree * 2 > len(self.nodes) else None
-        return until(find, settings.patience(seconds), lambda: f"a leader\n{self.tails()}")
+        return until(find, settings.timeout(seconds), lambda: f"a leader\n{self.tails()}")
 
     def settled(self, seconds=20):
         """Return the leader, once every running node knows the leader and so can forward and redirect."""
@@ -328,7 +328,7 @@ class Cluster:
             if any(s is None for _, s in seen) or len({(s.term, s.leader) for _, s in seen}) != 1:
                 return None
             return next((n for n, s in seen if s.role == "leader"), None)
-        return until(find, settings.patience(seconds), lambda: f"a leader that every node names\n{self.tails()}")
+        return until(find, settings.timeout(seconds), lambda: f"a leader that every node names\n{self.tails()}")
 
     def followers(self, leader):
         return [n for n in self.running() if n is not leader]
@@ -343,12 +343,12 @@ class Cluster:
                 except grpc.RpcError:  # the next attempt checks which node leads
                     pass
             return leader is node
-        until(leads, settings.patience(seconds), lambda: f"{node.name} leads\n{self.tails()}")
+        until(leads, settings.timeout(seconds), lambda: f"{node.name} leads\n{self.tails()}")
 
     def member(self, *words, timeout=60):
         """lockstep member ...: exit code, standard output, standard error."""
         endpoints = ",".join(n.client_endpoint for n in self.running())
-        seconds = settings.patience(timeout)
+        seconds = settings.timeout(timeout)
         flags = self.identity.flags() if self.identity else []
         return process.run([settings.PROGRAM, "member", *words, *flags, "--to", endpoints, "--timeout", f"{seconds}s"],
                            seconds=seconds + 20)
@@ -359,7 +359,7 @@ class Cluster:
         def decided():
             code, out, errors = self.member(*words)
             return None if code == 5 and "is not heard" in errors else (code, out, errors)
-        code, out, errors = until(decided, settings.patience(60), lambda: f"every member is heard for {words}\n{self.tails()}")
+        code, out, errors = until(decided, settings.timeout(60), lambda: f"every member is heard for {words}\n{self.tails()}")
         assert code == 0, f"{words}: exit {code}: {out}{errors}\n{self.tails()}"
         return out
 
@@ -381,7 +381,7 @@ class Cluster:
             lines = [f"{n.name}: {s and (s.role, s.term, s.last_index, s.commit_index, s.applied_index)}"
                      for n in self.nodes for s in [n.status()]]
             return "all nodes equal\n" + "\n".join(lines) + "\n" + self.tails()
-        return until(equal, settings.patience(seconds), shown)
+        return until(equal, settings.timeout(seconds), shown)
 
     def wait_hashes(self, seconds=15):
         """Check that state and reply hashes are equal at an equal index. No client may propose meanwhile."""
@@ -390,7 +390,7 @@ class Cluster:
             if any(s is None for s in seen) or len({s.hash_index for s in seen}) != 1:
                 return None
             return seen if seen[0].hash_index > 0 else None
-        seen = until(equal, settings.patience(seconds), "hashes at an equal index")
+        seen = until(equal, settings.timeout(seconds), "hashes at an equal index")
         for what in ("state_hash", "reply_hash"):
             values = {s.name: getattr(s, what).hex() for s in seen}
             assert len(set(values.values())) == 1, f"{what} differs at index {seen[0].hash_index}: {values}"

@@ -48,7 +48,7 @@ def call(stream, path, data, *fields):
 
 
 class Connection:
-    def __init__(self, host, port, seconds=settings.patience(30)):
+    def __init__(self, host, port, seconds=settings.timeout(30)):
         self.socket = socket.create_connection((host, port), seconds)
         self.socket.settimeout(seconds)
 
@@ -83,7 +83,7 @@ class Connection:
         """Wait until the server has read all that was sent so far. Return False if it closes the connection instead."""
         mark = b"all read"
         self.send(frame(PING, 0, 0, mark))
-        data, closed = self.read_until_close(settings.patience(30), lambda data: mark in data)
+        data, closed = self.read_until_close(settings.timeout(30), lambda data: mark in data)
         assert closed or mark in data, "the server does not answer a ping"
         return not closed
 

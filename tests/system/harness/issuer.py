@@ -25,7 +25,7 @@ class Issuer:
                    "-nodes", "-days", "1", "-subj", f"/CN={common_name}", "-keyout", f"{file}.key", "-out", f"{file}.pem", *signer]
         for extension in extensions:
             command += ["-addext", extension]
-        code, _, errors = process.run(command, settings.patience(30), directory=self.folder)
+        code, _, errors = process.run(command, settings.timeout(30), directory=self.folder)
         assert code == 0, errors
 
     def issue(self, file, *names, common_name="service", usages="serverAuth,clientAuth"):

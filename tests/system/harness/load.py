@@ -26,7 +26,7 @@ from harness.history import REGISTER, Command, Read
 from harness.waiting import until
 
 COMMAND_SECONDS = 5.0  # deadline of a unary command; a stream's answer may take twice as long
-WAIT_SECONDS = settings.patience(60)  # detects only a hang
+WAIT_SECONDS = settings.timeout(60)  # detects only a hang
 REST_SECONDS = 0.05
 HURRY_SECONDS = 0.05  # full speed outlasts a wait by this time, so that the fault that follows meets commands in flight
 PAUSE_SECONDS = 0.005  # after a failure, to avoid a busy loop while there is no leader
@@ -70,7 +70,7 @@ class Load:
     def stop(self, seconds=60):
         """Stop sending, and wait a limited time for the commands in flight."""
         self._stopping = True
-        seconds = settings.patience(seconds)
+        seconds = settings.timeout(seconds)
         self._thread.join(seconds)
         if self._thread.is_alive():
             raise AssertionError(f"{self.in_flight} commands got no answer within {seconds} s of the last one sent")

@@ -37,14 +37,14 @@ def start_on(command, descriptor, environment=None):
                             stderr=descriptor, env=clean_environment(environment))
 
 
-def run(command, seconds=settings.patience(30), environment=None, directory=None, prefix=(), stdin=b""):
+def run(command, seconds=settings.timeout(30), environment=None, directory=None, prefix=(), stdin=b""):
     """Run the command with a time limit. Returns (exit code, stdout text, stderr text)."""
     done = subprocess.run([*map(str, prefix), *dies_with_us(command)], input=stdin, capture_output=True,
                           timeout=seconds, env=clean_environment(environment), cwd=directory, check=False)
     return done.returncode, done.stdout.decode("utf-8", "replace"), done.stderr.decode("utf-8", "replace")
 
 
-def end(popen, seconds=settings.patience(30)):
+def end(popen, seconds=settings.timeout(30)):
     """Kill the process by pid, if still running, and wait for the exit."""
     if popen.poll() is None:
         popen.send_signal(signal.SIGCONT)

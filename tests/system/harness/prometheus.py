@@ -51,7 +51,7 @@ def unpack(folder):
 
 
 def promtool(*words, stdin=""):
-    code, out, errors = process.run([program("promtool"), *words], settings.patience(60), stdin=stdin.encode())
+    code, out, errors = process.run([program("promtool"), *words], settings.timeout(60), stdin=stdin.encode())
     assert code == 0, out + errors
 
 
@@ -70,11 +70,11 @@ class Prometheus:
         self.output.unlink(missing_ok=True)
         self.popen = process.start([program("prometheus"), f"--config.file={folder}/prometheus.yml",
                                     f"--storage.tsdb.path={folder}/tsdb", f"--web.listen-address={self.endpoint}"], self.output)
-        until(lambda: "Server is ready" in self.output.read_text(), settings.patience(30), self.output.read_text, pause=0.1)
+        until(lambda: "Server is ready" in self.output.read_text(), settings.timeout(30), self.output.read_text, pause=0.1)
 
     def get(self, path, **fields):
         url = f"http://{self.endpoint}/api/v1/{path}?{urllib.parse.urlencode(fields)}"
-        with urllib.request.urlopen(url, timeout=settings.patience(15)) as answer:
+        with urllib.request.urlopen(url, timeout=settings.timeout(15)) as answer:
             return json.load(answer)["data"]
 
     def series(self, selector):
@@ -86,7 +86,7 @@ class Prometheus:
         return [series["metric"] for series in self.get("query", query=expression)["result"] if series["value"][1] != "NaN"]
 
     def wait(self, expression):
-        return until(lambda: self.labels(expression), settings.patience(30), f"a result of {expression}", pause=0.2)
+        return until(lambda: self.labels(expression), settings.timeout(30), f"a result of {expression}", pause=0.2)
 
     def close(self):
         process.end(self.popen)

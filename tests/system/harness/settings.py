@@ -47,9 +47,9 @@ def by_length(short, normal, full):
     return short if SHORT else full if FULL else normal
 
 
-def patience(seconds):
+def timeout(seconds):
     """Turn the seconds that a busy host needs into a limit that only a hang reaches. Sanitizer builds get more."""
     return seconds * (4 if SLOW else 2)
 
 
-HANG_SECONDS = patience(150)  # limit for one test, except at full length; longer than any single wait
+HANG_SECONDS = timeout(150)  # limit for one test, except at full length; longer than any single wait

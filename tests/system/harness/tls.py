@@ -53,7 +53,7 @@ class Authority:
         self.cert("ca", "--cluster", cluster)
 
     def cert(self, *words):
-        code, _, errors = process.run([settings.PROGRAM, "cert", *words, "--dir", self.folder], settings.patience(30))
+        code, _, errors = process.run([settings.PROGRAM, "cert", *words, "--dir", self.folder], settings.timeout(30))
         assert code == 0, errors
 
     def node(self, name, *flags, host="127.0.0.1"):

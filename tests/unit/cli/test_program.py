@@ -17,7 +17,7 @@ from harness import ports, process, settings
 from harness.waiting import until
 
 LOCKSTEP = sys.argv.pop(1)
-WAIT_SECONDS = settings.patience(50)
+WAIT_SECONDS = settings.timeout(50)
 os.environ["LOCKSTEP_RAFT_BOOTSTRAP_WAIT"] = "0s"
 
 

@@ -649,9 +649,9 @@ static void tail_says(struct lockstep_tail *tail, const char *text)
     UNIT_WAIT_UNTIL(strstr(lockstep_tail_text(tail), text) != NULL, tail_run_once(tail));
 }
 
-START_TEST(tail_is_patient_anew_with_a_node_that_was_not_ready_meanwhile)
+START_TEST(tail_restarts_its_timeout_for_a_node_that_was_not_ready_meanwhile)
 {
-    static const uint32_t patience_ms = 2000; /* how long a tail looks for a node that it has never found */
+    static const uint32_t timeout_ms = 2000; /* how long a tail looks for a node that it has never found */
     char endpoint[32], why[256];
     snprintf(endpoint, sizeof endpoint, "127.0.0.1:%d", fake.ports[1]);
     const struct lockstep_tail_options options = {.size = sizeof options, .endpoint = endpoint, .deadline_ms = 60000};
@@ -660,7 +660,7 @@ START_TEST(tail_is_patient_anew_with_a_node_that_was_not_ready_meanwhile)
     tail_says(tail, "shares no memory");
     tell("cluster 0");
     tail_says(tail, "waits for the other nodes");
-    clock_advance_ms(patience_ms);
+    clock_advance_ms(timeout_ms);
     tell("cluster %llu", 1ull << 63);
     tail_says(tail, "shares no memory");
     lockstep_tail_close(tail);
@@ -1009,7 +1009,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, query_is_repeated_even_when_the_server_does_not_say_why);
     tcase_add_test(tests, query_that_ends_its_node_is_sent_to_one_more_alone);
     tcase_add_test(tests, status_is_read_whole);
-    tcase_add_test(tests, tail_is_patient_anew_with_a_node_that_was_not_ready_meanwhile);
+    tcase_add_test(tests, tail_restarts_its_timeout_for_a_node_that_was_not_ready_meanwhile);
     tcase_add_test(tests, transfer_moves_the_leader_and_names_it);
     tcase_add_test(tests, health_says_serving_not_serving_or_unknown_service);
     tcase_add_test(tests, an_answer_whose_call_fails_after_all_is_dropped_and_asked_for_again);

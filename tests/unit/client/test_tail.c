@@ -678,8 +678,8 @@ START_TEST(a_node_that_is_not_on_this_host_is_named_with_what_to_do)
     ck_assert_int_eq(lockstep_tail_next(tail, &record, -1), LOCKSTEP_ETIMEDOUT);
     ck_assert_ptr_nonnull(strstr(lockstep_tail_text(tail), "run this on the node's host"));
     lockstep_tail_close(tail);
-    const struct lockstep_tail_options patient = {.size = sizeof patient, .endpoint = NOWHERE};
-    ck_assert_int_eq(tail_open_member(&patient, cluster_id, member_id + 1, &tail, why, sizeof why), 0);
+    const struct lockstep_tail_options no_deadline = {.size = sizeof no_deadline, .endpoint = NOWHERE};
+    ck_assert_int_eq(tail_open_member(&no_deadline, cluster_id, member_id + 1, &tail, why, sizeof why), 0);
     ck_assert_int_eq(lockstep_tail_next(tail, &record, -1), LOCKSTEP_EUNREACHABLE);
 }
 END_TEST

@@ -7,7 +7,7 @@
  * - Priorities change. Removed members keep asking for votes or come back.
  * - Rings are full or have lost old blocks. Logs are compacted, so that peers need snapshots.
  * - In every fourth seed, forged messages carry terms that are far ahead.
- * LOCKSTEP_SEED=N runs that seed alone; LOCKSTEP_SEEDS=N runs N seeds from the usual first seed. */
+ * LOCKSTEP_SEED=N runs that seed alone; LOCKSTEP_SEEDS=N runs N seeds from the default first seed. */
 #include <inttypes.h>
 #include <signal.h>
 #include <stdio.h>

@@ -591,7 +591,7 @@ START_TEST(cancelled_queries_leave_their_room_to_others)
     struct cluster *cluster = start(3, 35);
     unsigned follower = (leader_of(cluster) + 1) % 3;
     struct node_query never = {.min_index = UINT64_MAX, .consistency = NODE_LOCAL, .timeout_ns = 600 * SECOND};
-    uint32_t patient = cluster_query_with(cluster, follower, &never, false);
+    uint32_t waiting = cluster_query_with(cluster, follower, &never, false);
     never.query = bytes;
     for (unsigned round = 0; round <= ROUNDS; round++) {
         unsigned count = round < ROUNDS ? QUERIES : SMALL;
@@ -612,7 +612,7 @@ START_TEST(cancelled_queries_leave_their_room_to_others)
     cluster_run(cluster, SECOND);
     ck_assert(cluster_query_result(cluster, other)->done);
     ck_assert_int_eq(cluster_query_result(cluster, other)->error, 0);
-    ck_assert(!cluster_query_result(cluster, patient)->done);
+    ck_assert(!cluster_query_result(cluster, waiting)->done);
     cluster_close(cluster);
 }
 END_TEST

@@ -186,7 +186,7 @@ START_TEST(repaired_version_gets_the_same_bytes_at_once) /* X7 */
 }
 END_TEST
 
-START_TEST(endless_loop_costs_one_error_after_two_patiences_and_no_session) /* X7, X9 */
+START_TEST(endless_loop_costs_one_error_after_two_call_timeouts_and_no_session) /* X7, X9 */
 {
     begin();
     uint64_t session = session_open();
@@ -196,7 +196,7 @@ START_TEST(endless_loop_costs_one_error_after_two_patiences_and_no_session) /* X
     ck_assert_uint_eq(skipped_count(), 0);
     uint32_t waiting = cluster_propose_in(cluster, leader, false, session, 1);
     run_until(cluster_proposal(cluster, faulty)->state == PROPOSAL_SKIPPED, 3 * SECOND);
-    expect_words(cluster_reason(cluster), "apply() did not return within runner.patience");
+    expect_words(cluster_reason(cluster), "apply() did not return within runner.call_timeout");
     ck_assert_int_eq(outcome_of(waiting).state, PROPOSAL_APPLIED);
     expect_healthy(CLUSTER_V1);
 }
@@ -844,7 +844,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, repetition_gets_the_same_error_and_the_same_bytes_are_refused_for_a_minute);
     tcase_add_test(tests, repaired_version_gets_the_same_bytes_at_once);
     tcase_add_test(tests, a_request_that_broke_the_machine_is_refused_only_to_its_own_client);
-    tcase_add_test(tests, endless_loop_costs_one_error_after_two_patiences_and_no_session);
+    tcase_add_test(tests, endless_loop_costs_one_error_after_two_call_timeouts_and_no_session);
     tcase_add_loop_test(tests, full_memory_skips_nothing_and_the_command_is_applied_when_memory_is_back, 0, 4);
     tcase_add_loop_test(tests, command_that_takes_all_memory_is_skipped_unless_it_was_acknowledged, 0, 4);
     tcase_add_loop_test(tests, operator_can_pass_a_command_for_which_no_memory_suffices, 0, 2);

@@ -104,7 +104,7 @@ START_TEST(leader_that_lags_gives_way_to_a_level_voter)
     begin();
     slow_down(leader);
     slow_down(follower);
-    trickle(9); /* 3 s for the first command, 1 s for a report, 5 s of patience */
+    trickle(9); /* 3 s for the first command, 1 s for a report, 5 s until the timeout */
     ck_assert_uint_eq(leader_of(cluster), other);
 }
 END_TEST

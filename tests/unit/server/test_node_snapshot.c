@@ -90,10 +90,10 @@ START_TEST(a_snapshots_writer_rests_as_long_as_it_works)
     cluster_writer_works(cluster, (leader + 2) % 3, 3600 * SECOND, false);
     propose_many(cluster, leader, 300, 4);
     check_level(cluster);
-    uint64_t usual_ns = cluster_writer_rested_ns(cluster, leader);
+    uint64_t normal_ns = cluster_writer_rested_ns(cluster, leader);
     uint64_t long_ns = cluster_writer_rested_ns(cluster, (leader + 2) % 3), rest_max_ns = 100 * CLUSTER_MS;
-    ck_assert_uint_eq(usual_ns % CLUSTER_MS, 0);
-    ck_assert_uint_ge(usual_ns / CLUSTER_MS, 10); /* one rest after the header, each section header and each run */
+    ck_assert_uint_eq(normal_ns % CLUSTER_MS, 0);
+    ck_assert_uint_ge(normal_ns / CLUSTER_MS, 10); /* one rest after the header, each section header and each run */
     ck_assert_uint_eq(cluster_writer_rested_ns(cluster, (leader + 1) % 3), 0); /* finished before a rest was due */
     ck_assert_uint_eq(long_ns % rest_max_ns, 0);
     ck_assert_uint_ge(long_ns / rest_max_ns, 10);

@@ -83,7 +83,7 @@ START_TEST(defaults_are_as_documented)
     ck_assert_str_eq(options.faults, "");
     ck_assert(options.shared_memory);
     ck_assert_uint_eq(options.spin_ns, 0);
-    ck_assert_uint_eq(options.node.patience_ns, UINT64_C(30000000000));
+    ck_assert_uint_eq(options.node.call_timeout_ns, UINT64_C(30000000000));
     ck_assert_uint_eq(options.node.memory_bytes, (uint64_t)64 << 40);
     ck_assert(!options.node.stops_on_fault);
 }
@@ -112,7 +112,7 @@ START_TEST(all_keys_are_read)
             "ring = \"8MiB\"\nappend_inflight = \"1MiB\"\nconnections = 50\nsessions = 7\nsession_expiry = \"5s\"\n"
             "[storage]\nmap = \"16GiB\"\njournal = \"32MiB\"\njournal_dir = \"fast\"\nsnapshot_after = \"8KiB\"\n"
             "snapshot_age = \"1h\"\n"
-            "[runner]\npatience = \"2s\"\nmemory = \"5GiB\"\non_fault = \"stop\"\n"
+            "[runner]\ncall_timeout = \"2s\"\nmemory = \"5GiB\"\non_fault = \"stop\"\n"
             "[transport]\nshared_memory = \"off\"\nspin = \"20us\"\n") == 0,
         "%s", why);
     ck_assert_uint_eq(options.node.election_timeout_ns, 1000000000);
@@ -132,7 +132,7 @@ START_TEST(all_keys_are_read)
     ck_assert_uint_eq(options.node.snapshot_age_ns, 3600 * UINT64_C(1000000000));
     ck_assert(!options.shared_memory);
     ck_assert_uint_eq(options.spin_ns, 20000);
-    ck_assert_uint_eq(options.node.patience_ns, 2000000000);
+    ck_assert_uint_eq(options.node.call_timeout_ns, 2000000000);
     ck_assert_uint_eq(options.node.memory_bytes, (uint64_t)5 << 30);
     ck_assert(options.node.stops_on_fault);
     ck_assert_str_eq(options.node.journal_directory, "/tmp/fast/n1"); /* nodes of one host do not share a journal */
@@ -306,9 +306,9 @@ START_TEST(values_that_do_not_go_together_are_named)
 {
     static const struct error errors[] = {
         {HEAD NODES "[raft]\nheartbeat = \"300ms\"\n", ":14:13",
-         "raft.heartbeat 300ms is not below raft.election_timeout 300ms; a fifth of it is usual"},
+         "raft.heartbeat 300ms is not below raft.election_timeout 300ms; a fifth of it is typical"},
         {HEAD NODES "[raft]\nelection_timeout = \"50ms\"\n", ":14:20",
-         "raft.heartbeat 60ms is not below raft.election_timeout 50ms; a fifth of it is usual"},
+         "raft.heartbeat 60ms is not below raft.election_timeout 50ms; a fifth of it is typical"},
         {HEAD NODES "[limits]\ncommand = \"2MiB\"\n", ":14:11",
          "limits.command 2MiB does not fit into limits.block 2MiB with its headers; command < block"},
         {HEAD NODES "[limits]\nblock = \"4MiB\"\n", ":14:9",
@@ -369,7 +369,7 @@ START_TEST(environment_and_flags_are_named_as_the_place)
     const struct server_override together = {"raft.heartbeat", "1s"};
     ck_assert_int_eq(read_with(HEAD NODES, "n1", &together, 1), LOCKSTEP_EINVAL);
     ck_assert_str_eq(why, "--raft.heartbeat: raft.heartbeat 1s is not below raft.election_timeout 300ms; a fifth of it "
-                          "is usual");
+                          "is typical");
 }
 END_TEST
 
