@@ -17,12 +17,12 @@
 enum { CONFIG, CLUSTER, FOLDER, VALID, NEW_KEY, HOST, ROTATE = NEW_KEY, RETIRE = HOST, OLD_KEYS = VALID };
 
 #define SHARED_FLAGS                                                                                                   \
-    [CONFIG] = {"config", "FILE", "the cluster's file; default: lockstep.toml, if there is one"},                          \
-    [CLUSTER] = {"cluster", "NAME", "the cluster's name; default: the file's, or the CA's"},                               \
+    [CONFIG] = {"config", "FILE", "the cluster's file; default: lockstep.toml, if there is one"},                      \
+    [CLUSTER] = {"cluster", "NAME", "the cluster's name; default: the file's, or the CA's"},                           \
     [FOLDER] = {"dir", "DIR", "the folder of the CA and the certificates; default: tls, beside the file"}
 #define HOLDER_FLAGS                                                                                                   \
-    [VALID] = {"valid", "DURATION", "from now; default: 365d"}, [NEW_KEY] = {"new-key", NULL,                              \
-                                                                         "when renewing, replace the key too"}
+    [VALID] = {"valid", "DURATION", "from now; default: 365d"}, [NEW_KEY] = {"new-key", NULL,                          \
+                                                                             "when renewing, replace the key too"}
 
 static const struct cli_flag ca_flags[] = {
     SHARED_FLAGS,

@@ -18,7 +18,8 @@ const struct cli_flag *help_flags(const struct command *command)
 {
     static char timeout[128];
     const struct cli_flag talking[] = {
-        {cli_endpoints_flag(command), "HOST:PORT,...", "members to ask; default: LOCKSTEP_ENDPOINTS, or 127.0.0.1:7401"},
+        {cli_endpoints_flag(command), "HOST:PORT,...",
+         "members to ask; default: LOCKSTEP_ENDPOINTS, or 127.0.0.1:7401"},
         {"timeout", "TIME", timeout},
         {"ca", "FILE", "connect with TLS, and trust this CA; default: LOCKSTEP_CA"},
         {"certificate", "FILE", "this client's certificate; default: LOCKSTEP_CERTIFICATE"},

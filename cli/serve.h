@@ -11,7 +11,7 @@ enum { SERVE_CONFIG, SERVE_NODE, SERVE_CLUSTER, SERVE_MACHINE, SERVE_DURABILITY,
 
 #define SERVE_FLAGS                                                                                                    \
     [SERVE_CONFIG] = {"config", "FILE", "the cluster's file, the same on every node; lockstep.toml if not given"},     \
-    [SERVE_NODE] = {"node", "NAME", "which [node.NAME] of the file this is; default: LOCKSTEP_NODE"},                      \
+    [SERVE_NODE] = {"node", "NAME", "which [node.NAME] of the file this is; default: LOCKSTEP_NODE"},                  \
     [SERVE_CLUSTER] = {"cluster", "NAME", "as in the file"},                                                           \
     [SERVE_MACHINE] = {"machine", "NAME|FILE.so", "as in the file"},                                                   \
     [SERVE_DURABILITY] = {"durability", "LEVEL", "as in the file"}

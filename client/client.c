@@ -105,8 +105,8 @@ int lockstep_client_open(const struct lockstep_client_options *options, struct l
     if (rc != 0) goto fail;
     rc = LOCKSTEP_ENOMEM;
     client->in = malloc(CLIENT_IO_BYTES);
-    if (client->in == NULL) {
-        say_no_memory(CLIENT_IO_BYTES, why, why_room);
+    if (client->in == NULL || !arena_open(&client->unpacked, CLIENT_UNPACK_BYTES)) {
+        say_no_memory(CLIENT_IO_BYTES + CLIENT_UNPACK_BYTES, why, why_room);
         goto fail;
     }
     client->epoll_fd = epoll_create1(EPOLL_CLOEXEC);

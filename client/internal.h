@@ -8,7 +8,8 @@
  * operation.c  a request with one answer: attempts, retries, deadlines, results
  * stream.c     many commands in a message, on a long call
  * watch.c      events on a long call, which goes on at another member
- * message.c    writes and reads the messages of lockstep.v1
+ * message.c    writes and reads the messages of the data path
+ * admin.c      the rare calls: status, transfer, recover, member change, health
  * wait.c       the functions that end in _wait
  * Thread: the owner's. Times are CLOCK_MONOTONIC ns. */
 #ifndef LOCKSTEP_CLIENT_INTERNAL_H
@@ -31,6 +32,7 @@
 enum {
     CLIENT_WHY_BYTES_MAX = 1024,
     CLIENT_IO_BYTES = 256 << 10, /* size of a read, and of a connection's send buffer */
+    CLIENT_UNPACK_BYTES = LOCKSTEP_MESSAGE_BYTES_MAX + (1 << 20),
     /* A connection without the server's settings by then has failed, so that causes are known in under 1 s. A client
      * with a long deadline allows a twelfth of that deadline instead, up to the maximum. */
     CLIENT_DIAL_MS = 900,
@@ -230,7 +232,7 @@ struct lockstep_client {
     struct lockstep_stream *streams;
     struct lockstep_watch *watches;
     uint32_t watch_count;
-    struct arena unpacked; /* the response that a watch is handling; opened with the first watch */
+    struct arena unpacked; /* the response that protobuf-c decoded last: of a watch, or of a call in admin.c */
     uint8_t *in;           /* CLIENT_IO_BYTES */
     char trouble[CLIENT_WHY_BYTES_MAX * 4];
     struct {
@@ -362,24 +364,12 @@ size_t message_proposals_write(uint8_t *to, const struct lockstep_proposal *prop
                                uint64_t first_seq);
 size_t message_query_bytes(const struct lockstep_query *query);
 size_t message_query_write(uint8_t *to, const struct lockstep_query *query);
-/* For messages with a name as their only field: TransferLeaderRequest, HealthCheckRequest. */
-size_t message_name_bytes(const char *name);
-size_t message_name_write(uint8_t *to, const char *name);
 
 /* Decode an answer into *ret, which then points into the input. LOCKSTEP_EPROTO: the bytes are not such a message. */
 int message_proposal_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
 /* text  LOCKSTEP_TEXT_BYTES_MAX bytes for the reason of a skip */
 int message_outcome_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, char *text);
 int message_query_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
-int message_status_read(const uint8_t *bytes, size_t n, struct lockstep_status *ret);
-size_t message_member_change_bytes(const struct lockstep_member_change *change);
-size_t message_member_change_write(uint8_t *to, const struct lockstep_member_change *change);
-int message_member_change_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
-int message_transfer_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
-size_t message_recover_bytes(const char *cluster, uint64_t cluster_id, uint64_t member_id);
-size_t message_recover_write(uint8_t *to, const char *cluster, uint64_t cluster_id, uint64_t member_id);
-int message_recover_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
-int message_health_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret);
 struct result_texts {
     unsigned count;
     char texts[16][LOCKSTEP_TEXT_BYTES_MAX];
@@ -389,7 +379,10 @@ struct result_texts {
  * texts  the results of failed commands point into this struct */
 int message_results_read(const uint8_t *bytes, size_t n, struct lockstep_result *ret, uint32_t count,
                          struct result_texts *texts);
-/* Copy at most room - 1 bytes and add a final zero byte. */
-void message_text(char *to, size_t room, const uint8_t *bytes, size_t n);
+
+/* Decode the answer of an operation that admin.c or operation_locate() has started. ret->reply is valid until the next
+ * response is decoded. LOCKSTEP_EPROTO: the bytes are not such a message. */
+int admin_response_read(const struct operation *operation, struct lockstep_result *ret,
+                        struct lockstep_status *ret_status);
 
 #endif

@@ -668,14 +668,8 @@ static int read_answer(const struct operation *operation, struct lockstep_result
     switch (operation->rpc) {
     case RPC_PROPOSE: return message_proposal_read(bytes, n, result);
     case RPC_QUERY: return message_query_read(bytes, n, result);
-    case RPC_LOCATE:
-    case RPC_STATUS: return message_status_read(bytes, n, status);
-    case RPC_TRANSFER: return message_transfer_read(bytes, n, result);
-    case RPC_HEALTH_CHECK: return message_health_read(bytes, n, result);
-    case RPC_CHANGE_MEMBER: return message_member_change_read(bytes, n, result);
-    case RPC_RECOVER: return message_recover_read(bytes, n, result);
     case RPC_OUTCOME: return message_outcome_read(bytes, n, result, text);
-    default: lk_unreachable(); /* the other RPCs are started as raw operations */
+    default: return admin_response_read(operation, result, status);
     }
 }
 
@@ -796,70 +790,4 @@ int lockstep_query(struct lockstep_client *client, const struct lockstep_query *
     operation->callback.result = callback;
     operation->context = context;
     return 0;
-}
-
-int lockstep_status(struct lockstep_client *client, uint32_t deadline_ms, lockstep_status_callback *callback,
-                    void *context)
-{
-    struct operation *operation;
-    int rc = operation_start(client, RPC_STATUS, 0, deadline_ms, &operation);
-    if (rc != 0) return rc;
-    operation->callback.status = callback;
-    operation->context = context;
-    return 0;
-}
-
-static int start_named(struct lockstep_client *client, enum rpc rpc, const char *name, uint32_t deadline_ms,
-                       lockstep_result_callback *callback, void *context)
-{
-    struct operation *operation;
-    int rc = operation_start(client, rpc, message_name_bytes(name), deadline_ms, &operation);
-    if (rc != 0) return rc;
-    message_name_write(operation->request, name);
-    operation->callback.result = callback;
-    operation->context = context;
-    return 0;
-}
-
-int lockstep_transfer(struct lockstep_client *client, const char *target, uint32_t deadline_ms,
-                      lockstep_result_callback *callback, void *context)
-{
-    return start_named(client, RPC_TRANSFER, target, deadline_ms, callback, context);
-}
-
-int lockstep_recover(struct lockstep_client *client, const char *cluster, uint64_t cluster_id, uint64_t member_id,
-                     uint32_t deadline_ms, lockstep_result_callback *callback, void *context)
-{
-    struct operation *operation;
-    int rc = operation_start(client, RPC_RECOVER, message_recover_bytes(cluster, cluster_id, member_id), deadline_ms,
-                             &operation);
-    if (rc != 0) return rc;
-    message_recover_write(operation->request, cluster, cluster_id, member_id);
-    operation->callback.result = callback;
-    operation->context = context;
-    return 0;
-}
-
-int lockstep_member_change(struct lockstep_client *client, const struct lockstep_member_change *change,
-                           lockstep_result_callback *callback, void *context)
-{
-    /* a caller that was compiled with an older header passes fewer members */
-    struct lockstep_member_change whole = {0};
-    struct operation *operation;
-    if (change->size < offsetof(struct lockstep_member_change, deadline_ms) || change->name == NULL)
-        return LOCKSTEP_EINVAL;
-    memcpy(&whole, change, change->size < sizeof whole ? change->size : sizeof whole);
-    int rc =
-        operation_start(client, RPC_CHANGE_MEMBER, message_member_change_bytes(&whole), whole.deadline_ms, &operation);
-    if (rc != 0) return rc;
-    message_member_change_write(operation->request, &whole);
-    operation->callback.result = callback;
-    operation->context = context;
-    return 0;
-}
-
-int lockstep_health(struct lockstep_client *client, const char *service, uint32_t deadline_ms,
-                    lockstep_result_callback *callback, void *context)
-{
-    return start_named(client, RPC_HEALTH_CHECK, service, deadline_ms, callback, context);
 }

@@ -18,7 +18,6 @@ enum {
     /* A member is given up after so many times client->quiet_ms without a response. Each of these periods begins in a
      * poll, so an application that does not poll for a while uses up only one of them. */
     WATCH_QUIET_PERIODS = 3,
-    WATCH_UNPACK_BYTES = LOCKSTEP_MESSAGE_BYTES_MAX + (1 << 20),
 };
 
 struct lockstep_watch {
@@ -29,8 +28,8 @@ struct lockstep_watch {
     struct operation *asking;              /* the running status request; NULL = none */
     struct grpc_client_call *call;         /* NULL = none */
     struct endpoint *at;                   /* valid with `call` */
-    uint64_t due_ns;     /* the end of the pause, or of the timeout of `call`; UINT64_MAX = neither */
-    uint64_t give_up_ns; /* UINT64_MAX after the first response */
+    uint64_t due_ns;                       /* the end of the pause, or of the timeout of `call`; UINT64_MAX = neither */
+    uint64_t give_up_ns;                   /* UINT64_MAX after the first response */
     /* Since the last response: */
     uint32_t failures, quiet_periods;
     uint64_t gone_endpoints; /* a bit for each endpoint that has answered OUT_OF_RANGE */
@@ -48,7 +47,6 @@ int lockstep_watch_open(struct lockstep_client *client, const struct lockstep_wa
     if (o.event == NULL || o.ended == NULL || o.prefix_bytes > WATCH_PREFIX_BYTES_MAX) return LOCKSTEP_EINVAL;
     if (o.deadline_ms == 0) o.deadline_ms = client->options.deadline_ms;
     if (client->watch_count == LOCKSTEP_WATCHES_MAX) return LOCKSTEP_EFULL;
-    if (client->unpacked.memory == NULL && !arena_open(&client->unpacked, WATCH_UNPACK_BYTES)) return LOCKSTEP_ENOMEM;
     struct lockstep_watch *watch = malloc(sizeof *watch);
     if (watch == NULL) return LOCKSTEP_ENOMEM;
     *watch = (struct lockstep_watch){.owner = CALL_WATCH,

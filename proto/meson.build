@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 # The .proto files become protobuf-c code for the cold messages, and one descriptor set for server reflection. Both are
-# made in the build folder and never committed. protoc is given the file's own folder, so that its output has no path.
+# made in the build folder and never committed. protoc is given each file's own folder, so that its output has no path.
 python = find_program('python3')
 
 lockstep_pb = custom_target('lockstep_pb',
-  input: 'lockstep/v1/lockstep.proto',
-  output: ['lockstep.pb-c.h', 'lockstep.pb-c.c'],
+  input: ['lockstep/v1/lockstep.proto', 'grpc/health/v1/health.proto'],
+  output: ['lockstep.pb-c.h', 'lockstep.pb-c.c', 'health.pb-c.h', 'health.pb-c.c'],
   command: [protoc, '--plugin=' + protoc_gen_c.full_path(), '--proto_path=@CURRENT_SOURCE_DIR@/lockstep/v1',
-    '--c_out=@OUTDIR@', '@INPUT@'])
+    '--proto_path=@CURRENT_SOURCE_DIR@/grpc/health/v1', '--c_out=@OUTDIR@', '@INPUT@'])
 lib_lockstep_pb = static_library('lockstep_pb', lockstep_pb, dependencies: dep_protobuf_c, c_args: '-w')
 
 reflection_v1alpha = custom_target(input: 'grpc/reflection/v1/reflection.proto', output: 'reflection_v1alpha.proto',
@@ -54,5 +54,5 @@ proto_sources = files(
 )
 lib_proto = static_library('proto', proto_sources, descriptor_source,
   dependencies: [dep_base, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto], include_directories: inc)
-dep_proto = declare_dependency(include_directories: inc, sources: lockstep_pb[0],
+dep_proto = declare_dependency(include_directories: inc, sources: [lockstep_pb[0], lockstep_pb[2]],
   link_with: [lib_proto, lib_lockstep_pb], dependencies: [dep_base, dep_nghttp2, dep_protobuf_c, dep_ssl, dep_crypto])

@@ -65,7 +65,7 @@ struct setting {
     size_t room;   /* size of the text, or of the number: 4 or 8 */
     uint64_t min, max;
     const char *default_value; /* NULL = none, or not a constant */
-    const char *text;  /* for the manual */
+    const char *text;          /* for the manual */
 };
 
 #define PLACE(member) offsetof(struct server_options, member), sizeof(((struct server_options *)NULL)->member)
@@ -192,8 +192,9 @@ static const struct setting settings[SETTINGS] = {
                        "Let members of the same computer and user replicate through shared memory instead of TCP."},
     [SPIN] = {"transport.spin", KIND_DURATION, PLACE(spin_ns), 0, MS, "0us",
               "How long a node polls the shared memory before it sleeps. Polling costs a processor."},
-    [CALL_TIMEOUT] = {"runner.call_timeout", KIND_DURATION, PLACE(node.call_timeout_ns), 1000 * MS, 86400000 * MS, "30s",
-                  "End the machine's process after this long in one call. Choose more than the slowest command needs."},
+    [CALL_TIMEOUT] =
+        {"runner.call_timeout", KIND_DURATION, PLACE(node.call_timeout_ns), 1000 * MS, 86400000 * MS, "30s",
+         "End the machine's process after this long in one call. Choose more than the slowest command needs."},
     [MEMORY] = {"runner.memory", KIND_BYTES, PLACE(node.memory_bytes), 16 * MIB, 64 * TIB, "64TiB",
                 "Beyond this much memory, malloc() fails in the machine."},
     [CONFINEMENT] =

@@ -115,7 +115,7 @@ static int write_content(int fd, const struct version_file *content)
 static const char *find_foreign_library(void *handle)
 {
     static const char *const standard[] = {"libc.so",       "libm.so",  "libstdc++.so", "libgcc_s.so",
-                                        "libpthread.so", "libdl.so", "ld-linux"};
+                                           "libpthread.so", "libdl.so", "ld-linux"};
     struct link_map *map = NULL;
     uintptr_t strings = 0;
     if (dlinfo(handle, RTLD_DI_LINKMAP, &map) != 0) return NULL;

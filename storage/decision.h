@@ -56,12 +56,12 @@ enum machine_call {
 
 enum fault_cause {
     CAUSE_NONE,
-    CAUSE_SIGNAL,   /* detail: the signal that ended the process */
-    CAUSE_EXIT,     /* detail: the exit status */
+    CAUSE_SIGNAL,       /* detail: the signal that ended the process */
+    CAUSE_EXIT,         /* detail: the exit status */
     CAUSE_CALL_TIMEOUT, /* X9 */
-    CAUSE_RETURNED, /* detail: the error that the call returned */
-    CAUSE_FATAL,    /* detail: the code of the answer */
-    CAUSE_POISON,   /* detail: the code of the answer */
+    CAUSE_RETURNED,     /* detail: the error that the call returned */
+    CAUSE_FATAL,        /* detail: the code of the answer */
+    CAUSE_POISON,       /* detail: the code of the answer */
     CAUSE_LONG_REPLY,
     CAUSE_BAD_ANSWER,
     CAUSE_EARLY_RETURN,

@@ -19,7 +19,7 @@
 #include "lockstep/errors.h"
 
 #define CALL_TIMEOUT_NS_DEFAULT LOCKSTEP_SECONDS(5)  /* X9: a node with such a call is not ready */
-#define CALL_TIMEOUT_NS_START LOCKSTEP_SECONDS(10) /* in addition, for the calls of a start */
+#define CALL_TIMEOUT_NS_START   LOCKSTEP_SECONDS(10) /* in addition, for the calls of a start */
 enum { GUEST_QUEUE_BYTES = 16 << 20, GUEST_TAIL_BYTES = 2 };
 
 /* --- failures --- */

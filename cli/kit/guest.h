@@ -42,9 +42,9 @@ struct subject {
     char path[PATH_MAX];
     struct version_file file; /* read once, so a build that runs meanwhile changes nothing */
     struct subject_facts facts;
-    struct buffer rules;  /* of struct subject_rule */
+    struct buffer rules;      /* of struct subject_rule */
     uint64_t call_timeout_ns; /* a call that takes longer counts as hanging */
-    bool is_heard;        /* the machine's output and log lines go to standard error */
+    bool is_heard;            /* the machine's output and log lines go to standard error */
 };
 
 #define CALL_TIMEOUT_HELP   "a call that takes longer counts as hanging; default: 5s"

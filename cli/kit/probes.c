@@ -382,10 +382,10 @@ static bool probe_order(struct rerun *r)
         if (!passes || word_equal(BYTES_OF(r->guest.state.hash), BYTES_OF(r->entries[at].state.hash))) continue;
         comparisons++;
         bool has_waiting = false;
-        passes =
-            rerun_list(r, at, &mixed, &has_waiting) && rerun_start(r, at, r->subject) && rerun_singly(r, 0, at + 1) &&
-            rerun_list(r, at, &in_order, &has_waiting) &&
-            (has_waiting || rerun_expect(r, at, "an entity differs", word_of_buffer(&in_order), word_of_buffer(&mixed)));
+        passes = rerun_list(r, at, &mixed, &has_waiting) && rerun_start(r, at, r->subject) &&
+                 rerun_singly(r, 0, at + 1) && rerun_list(r, at, &in_order, &has_waiting) &&
+                 (has_waiting ||
+                  rerun_expect(r, at, "an entity differs", word_of_buffer(&in_order), word_of_buffer(&mixed)));
         buffer_close(&mixed);
         buffer_close(&in_order);
     }

@@ -185,7 +185,8 @@ static int prompt_run(struct cli *cli)
     if (input == NULL) return cli_fail(cli, EXIT_USAGE, cli->words[1], "", "cannot be read: %s", strerror(errno));
     int rc = subject_open(&subject, cli, cli->words[0]);
     subject.is_heard = true;
-    if (rc == EXIT_OK) rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &subject.call_timeout_ns);
+    if (rc == EXIT_OK)
+        rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &subject.call_timeout_ns);
     if (rc == EXIT_OK) rc = prompt_loop(cli, &subject, input);
     subject_close(&subject);
     if (input != stdin) fclose(input);

@@ -78,7 +78,8 @@ static int exam_open(struct exam *exam, const struct cli *cli)
     if (rc == EXIT_OK) rc = cli_number(cli, FLAG_LENGTH, 1, 100000, &exam->length);
     if (rc == EXIT_OK) rc = cli_number(cli, FLAG_SIMULATE, 1, 1000000, &exam->simulations);
     if (rc == EXIT_OK)
-        rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX, &exam->subject.call_timeout_ns);
+        rc = cli_duration(cli, FLAG_CALL_TIMEOUT, CALL_TIMEOUT_NS_MIN, CALL_TIMEOUT_NS_MAX,
+                          &exam->subject.call_timeout_ns);
     if (rc == EXIT_OK && cli->values[FLAG_FROM] != NULL) rc = exam_open_old(exam, cli->values[FLAG_FROM]);
     if (rc == EXIT_OK) rc = exam_choose_probes(exam);
     if (rc == EXIT_OK && cli->word_count > 1) rc = script_read(&exam->patterns, cli, &exam->subject, cli->words[1]);

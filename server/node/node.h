@@ -105,7 +105,7 @@ struct node_options {
     /* U8: whether a file may be copied from this data directory of another node; NULL = from none. Thread: control. */
     bool (*trusts_directory)(const char *path);
     enum confinement confinement; /* X12 */
-    uint64_t call_timeout_ns;         /* X9; 0 = 30 s */
+    uint64_t call_timeout_ns;     /* X9; 0 = 30 s */
     uint64_t memory_bytes;        /* X3: how much a machine may allocate; 0 = no limit */
     uint64_t stuck_after_ns;      /* O9: a job or a waiting message of this age is a problem; 0 = 5 min */
     bool stops_on_fault;          /* X5: as the leader, never decide without the operator */

@@ -285,7 +285,8 @@ static void trial_turn(struct node *node)
     if (child_has_ended(t->active) && t->compares) trial_child_ended(node, t->active);
     const struct child *heir = t->candidate != NULL ? t->candidate : t->active;
     if (heir != NULL && heir->plan.parent != NULL && node_child_writes_slowly(node, heir->plan.parent))
-        trial_fail_active(node, "writes nothing in snapshot_write() (if the call is only slow, raise runner.call_timeout)");
+        trial_fail_active(node,
+                          "writes nothing in snapshot_write() (if the call is only slow, raise runner.call_timeout)");
     if (!child_runs(t->candidate) || (t->compares && !child_runs(t->active))) return;
     if (t->compares && t->active->base.index != t->candidate->base.index) {
         trial_close_children(node); /* a new snapshot came between the two starts */

@@ -201,8 +201,9 @@ const struct problem_kind problem_kinds[] = {
             .advice = "NODE starts the machine again after runner.call_timeout.",
             .meaning = "A call into the machine has lasted 5 s. The node applies no commands meanwhile, but it still "
                        "stores blocks and votes.",
-            .by_itself = "Leadership moves to a member that has come further. After runner.call_timeout (30 s), the node "
-                         "ends the machine's process and starts it again.",
+            .by_itself =
+                "Leadership moves to a member that has come further. After runner.call_timeout (30 s), the node "
+                "ends the machine's process and starts it again.",
             .to_do = "Look for an endless loop in the machine. If the call is meant to take so long, raise "
                      "runner.call_timeout.",
         },
