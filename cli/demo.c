@@ -273,7 +273,7 @@ static int take_back(struct demo *demo)
     return EXIT_OK;
 }
 
-/* The demo compares the hashes itself, because it must not trust the verdict that it demonstrates. */
+/* The demo compares the hashes itself, because it must not trust the comparison that it demonstrates. */
 static int compare_states(struct demo *demo)
 {
     const Lockstep__V1__NodeView *first = demo->overview->nodes[0];
@@ -356,10 +356,10 @@ static int read_log(struct demo *demo, uint32_t node, struct log_extent *ret)
         return untrue(demo, "the log of %s: %s", name_of(demo, node), why);
     const struct inspect_view *v = inspect_view(inspection);
     size_t count;
-    const struct inspect_finding *findings = inspect_findings(inspection, &count);
+    const struct inspect_issue *issues = inspect_issues(inspection, &count);
     int code = EXIT_OK;
     if (count != 0)
-        code = untrue(demo, "the log of %s: %s: %s", name_of(demo, node), findings[0].file, findings[0].text);
+        code = untrue(demo, "the log of %s: %s: %s", name_of(demo, node), issues[0].file, issues[0].text);
     else if (v->first != 1)
         code = untrue(demo, "the log of %s begins at block %" PRIu64, name_of(demo, node), v->first);
     struct block_base base = birth_record_base(&v->identity.birth);

@@ -105,7 +105,7 @@ static const struct exit_text {
     [EXIT_OK] =
         {"ok", "success",
          "The command did what was asked. 'lockstep status' also ends so if a cluster with a leader has problems.",
-         "Nothing. A script finds the verdict in 'lockstep status -o json'."},
+         "Nothing. A script finds the cluster health in 'lockstep status -o json'."},
     [EXIT_FAILED] = {"failed", "failed", "The command failed for a reason that has no exit code of its own.",
                      "Read the message on standard error."},
     [EXIT_USAGE] = {"usage", "wrong command line or configuration",

@@ -324,7 +324,7 @@ static int inspect_run(struct cli *cli)
     } else {
         log_summary_show(inspection, cli->words[0]);
     }
-    code = offline_findings(cli, inspection, NULL, &json);
+    code = offline_issues(cli, inspection, NULL, &json);
     if (cli->json) {
         json_signed(&json, "exit", code);
         json_end(&json);
@@ -362,7 +362,7 @@ static int log_verify_run(struct cli *cli)
         json_object(&json, NULL);
         summary_json(&json, inspection, cli->words[0]);
     }
-    code = offline_findings(cli, inspection, NULL, &json);
+    code = offline_issues(cli, inspection, NULL, &json);
     if (cli->json) {
         json_signed(&json, "exit", code);
         json_end(&json);
@@ -375,8 +375,8 @@ static int log_verify_run(struct cli *cli)
                v->table.snapshot.base.index != 0 ? " behind its snapshot, which is whole" : "");
     } else {
         size_t count;
-        (void)inspect_findings(inspection, &count);
-        printf("%s: not whole: %zu finding%s\n", cli->words[0], count, count == 1 ? "" : "s");
+        (void)inspect_issues(inspection, &count);
+        printf("%s: not whole: %zu issue%s\n", cli->words[0], count, count == 1 ? "" : "s");
     }
     inspect_close(inspection);
     return code;

@@ -63,14 +63,14 @@ int offline_open(const struct cli *cli, const char *directory, const char *journ
     return rc == 0 ? EXIT_OK : offline_fail(cli, rc, why);
 }
 
-int offline_findings(const struct cli *cli, const struct inspection *inspection, const char *about, struct json *json)
+int offline_issues(const struct cli *cli, const struct inspection *inspection, const char *about, struct json *json)
 {
     size_t count;
-    const struct inspect_finding *findings = inspect_findings(inspection, &count);
+    const struct inspect_issue *issues = inspect_issues(inspection, &count);
     int code = EXIT_OK;
-    if (cli->json) json_array(json, "findings");
+    if (cli->json) json_array(json, "issues");
     for (size_t i = 0; i < count; i++) {
-        const struct inspect_finding *f = &findings[i];
+        const struct inspect_issue *f = &issues[i];
         if (about != NULL && strncmp(f->file, about, strlen(about)) != 0) continue;
         int now = f->error == LOCKSTEP_EFOREIGN ? EXIT_DIVERGED : offline_exit_of(f->error);
         if (code != EXIT_DIVERGED) code = now;

@@ -26,7 +26,7 @@ int offline_fail(const struct cli *cli, int error, const char *why);
 /* Print the damage that was found: lines on standard error for people, an array for programs.
  * about  only files whose names begin with this text; NULL = all
  * ret  the exit code; EXIT_OK if nothing is damaged */
-int offline_findings(const struct cli *cli, const struct inspection *inspection, const char *about, struct json *json);
+int offline_issues(const struct cli *cli, const struct inspection *inspection, const char *about, struct json *json);
 
 /* Fill the options for beginning a new epoch on the node named by --config and --node: sizes and addresses from the
  * configuration, new random ids.

@@ -95,9 +95,9 @@ static int recover_look(const struct cli *cli, const struct epoch_options *optio
     int code = offline_open(cli, word, options->storage.journal_directory, &inspection);
     if (code != EXIT_OK) return code;
     size_t count;
-    (void)inspect_findings(inspection, &count);
+    (void)inspect_issues(inspection, &count);
     *ret = (struct plan){.directory = options->storage.directory, .view = *inspect_view(inspection)};
-    if (count > ret->view.power_lost) /* a loss of power also counts as a finding, but is no damage */
+    if (count > ret->view.power_lost) /* a loss of power also counts as an issue, but is no damage */
         code = cli_fail(cli, EXIT_DIVERGED, "recover",
                         "'lockstep log verify' says where; recover another survivor, or restore a backup",
                         "%s is damaged", word);

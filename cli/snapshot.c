@@ -65,7 +65,7 @@ static int snapshots_run(struct cli *cli, bool check)
     if (cli->json) json_end(&json);
     if (check) inspect_verify_snapshot(inspection);
     bool readable = v->has_table || !v->has_boot; /* the record that names the valid snapshot can be read */
-    code = offline_findings(cli, inspection, readable ? "snapshot" : NULL, &json);
+    code = offline_issues(cli, inspection, readable ? "snapshot" : NULL, &json);
     if (cli->json) {
         json_signed(&json, "exit", code);
         json_end(&json);

@@ -18,7 +18,7 @@ enum { STATUS_TEXT_BYTES = 1024, STATUS_INDENT = 3 };
 
 bool status_is_whole(const Lockstep__V1__OverviewResponse *overview)
 {
-    return overview->verdict != NULL && overview->cluster != NULL && overview->n_nodes <= LOCKSTEP_MEMBERS_MAX;
+    return overview->health != NULL && overview->cluster != NULL && overview->n_nodes <= LOCKSTEP_MEMBERS_MAX;
 }
 
 Lockstep__V1__OverviewResponse *status_ask(const struct cli *cli, struct lockstep_client *client,
@@ -63,9 +63,9 @@ int status_print_json(const struct cli *cli, const ProtobufCMessage *message)
 const char *status_headline(const Lockstep__V1__OverviewResponse *overview)
 {
     static char line[STATUS_TEXT_BYTES];
-    char *verdict = line + snprintf(line, sizeof line, "%.63s: ", overview->cluster->name);
-    snprintf(verdict, sizeof line - (size_t)(verdict - line), "%s", overview->verdict->text);
-    verdict[0] = (char)tolower((unsigned char)verdict[0]);
+    char *headline = line + snprintf(line, sizeof line, "%.63s: ", overview->cluster->name);
+    snprintf(headline, sizeof line - (size_t)(headline - line), "%s", overview->health->text);
+    headline[0] = (char)tolower((unsigned char)headline[0]);
     return line;
 }
 
@@ -130,7 +130,7 @@ static const char *status_durability(const char *level)
     return strcmp(level, "memory") == 0 ? ", in the memory of its hosts" : "";
 }
 
-static void status_print_verdict(const Lockstep__V1__OverviewResponse *overview)
+static void status_print_health(const Lockstep__V1__OverviewResponse *overview)
 {
     const Lockstep__V1__ClusterView *cluster = overview->cluster;
     const char *headline = status_headline(overview);
@@ -143,7 +143,7 @@ static void status_print_verdict(const Lockstep__V1__OverviewResponse *overview)
         status_say("%s", headline);
         status_say("%s", about);
     }
-    if (overview->verdict->sentence[0] != 0) status_say("%s", overview->verdict->sentence);
+    if (overview->health->sentence[0] != 0) status_say("%s", overview->health->sentence);
     if (cluster->backup_ms != 0)
         status_say("The %s backup is %s old.", cluster->backup_is_continuous ? "continuous" : "newest",
                    text_about_duration(overview->time_ms - cluster->backup_ms).text);
@@ -245,7 +245,7 @@ static int status_show(const struct cli *cli, const Lockstep__V1__OverviewRespon
     int code = status_exit(overview);
     if (cli->json) return status_print_json(cli, &overview->base) == EXIT_OK ? code : EXIT_FAILED;
     bool is_wide = cli->values[WIDE] != NULL;
-    status_print_verdict(overview);
+    status_print_health(overview);
     putchar('\n');
     status_print_nodes(overview, is_wide);
     if (is_wide) {

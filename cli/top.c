@@ -48,7 +48,7 @@ static const char *top_clock(uint64_t time_ms)
     return localtime_r(&seconds, &local) != NULL && strftime(text, sizeof text, "%T", &local) > 0 ? text : "?";
 }
 
-static void top_draw_verdict(const struct top *top, FILE *to)
+static void top_draw_health(const struct top *top, FILE *to)
 {
     const Lockstep__V1__OverviewResponse *overview = top->overview;
     if (top->failure.error != 0) {
@@ -59,7 +59,7 @@ static void top_draw_verdict(const struct top *top, FILE *to)
     char source[128];
     int room = top->screen.columns -
                snprintf(source, sizeof source, "  as %s sees it, %s", overview->node, top_clock(overview->time_ms));
-    fprintf(to, "%-*s%s\n%s\n\n", MAX(room, 0), status_headline(overview), source, overview->verdict->sentence);
+    fprintf(to, "%-*s%s\n%s\n\n", MAX(room, 0), status_headline(overview), source, overview->health->sentence);
 }
 
 static void top_draw_nodes(const struct top *top, FILE *to)
@@ -173,7 +173,7 @@ static void top_draw(struct top *top)
     size_t bytes;
     FILE *to = open_memstream(&text, &bytes);
     if (to == NULL) return;
-    top_draw_verdict(top, to);
+    top_draw_health(top, to);
     (top->cli->values[CLIENTS] != NULL ? top_draw_clients : top_draw_cluster)(top, to);
     if (fclose(to) == 0) screen_paint(&top->screen, text);
     free(text);

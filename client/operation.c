@@ -563,26 +563,26 @@ static bool is_of_session(const struct operation *operation, bool from_server)
 }
 
 /* What to do after a call that ended without an answer. */
-struct verdict {
+struct retry_plan {
     int error;           /* the error for the application */
     bool may_be_applied; /* this attempt may have appended the command */
     bool again;
 };
 
-static struct verdict attempt_judge(const struct operation *operation, const struct attempt *failed, bool from_server)
+static struct retry_plan attempt_judge(const struct operation *operation, const struct attempt *failed, bool from_server)
 {
     bool refused = failed->not_appended || (is_of_session(operation, from_server) && failed->error == LOCKSTEP_EWINDOW);
     bool passing = is_passing(failed->error);
-    struct verdict verdict = {.error = failed->error, .may_be_applied = appends(operation) && !refused};
+    struct retry_plan plan = {.error = failed->error, .may_be_applied = appends(operation) && !refused};
     /* The node cannot serve now, but does not say that nothing was appended: it may have appended the command. */
-    if (passing && verdict.may_be_applied) verdict.error = LOCKSTEP_EUNKNOWN;
+    if (passing && plan.may_be_applied) plan.error = LOCKSTEP_EUNKNOWN;
     if (is_repeatable(operation)) {
-        verdict.again = passing || failed->error == LOCKSTEP_EUNKNOWN;
+        plan.again = passing || failed->error == LOCKSTEP_EUNKNOWN;
     } else {
         bool undone = from_server || !rpc_is(operation->rpc, RPC_AT_MOST_ONCE);
-        verdict.again = passing && !verdict.may_be_applied && undone;
+        plan.again = passing && !plan.may_be_applied && undone;
     }
-    return verdict;
+    return plan;
 }
 
 /* SENT -> WAITING or SLEEPING. Choose the endpoint and the time of the next attempt. */
@@ -628,16 +628,16 @@ static void attempt_failed(struct operation *operation, const struct attempt *fa
         number_again(operation, failed);
         return;
     }
-    struct verdict verdict = attempt_judge(operation, failed, from_server);
+    struct retry_plan plan = attempt_judge(operation, failed, from_server);
     operation->retry_after_ms = failed->retry_after_ms;
-    if (from_server && (verdict.again || is_passing(failed->error)))
+    if (from_server && (plan.again || is_passing(failed->error)))
         snprintf(operation->at->cause, sizeof operation->at->cause, "%s", failed->text);
-    if (!verdict.again) {
-        end_failed(operation, verdict.error, verdict.may_be_applied, failed->text);
+    if (!plan.again) {
+        end_failed(operation, plan.error, plan.may_be_applied, failed->text);
         return;
     }
-    operation->may_be_applied = operation->may_be_applied || verdict.may_be_applied;
-    operation->last_error = verdict.error;
+    operation->may_be_applied = operation->may_be_applied || plan.may_be_applied;
+    operation->last_error = plan.error;
     try_again(operation, failed, from_server);
 }
 

@@ -73,14 +73,14 @@ static bool crl_names_key(const X509_CRL *crl, X509 *ca)
 static int crl_signature_judge(const struct tls_context *context, X509_CRL *crl)
 {
     const struct x509_list *const known[] = {&context->authorities, &context->chain};
-    int verdict = 0;
+    int result = 0;
     for (unsigned k = 0; k < 2; k++) {
         for (unsigned i = 0; i < known[k]->count; i++) {
             if (crl_is_signed_by(crl, known[k]->at[i])) return 1;
-            if (crl_names_issuer(crl, known[k]->at[i]) && crl_names_key(crl, known[k]->at[i])) verdict = -1;
+            if (crl_names_issuer(crl, known[k]->at[i]) && crl_names_key(crl, known[k]->at[i])) result = -1;
         }
     }
-    return verdict;
+    return result;
 }
 
 int crl_list_load(struct tls_context *context, const char *path, char *why)
@@ -90,12 +90,12 @@ int crl_list_load(struct tls_context *context, const char *path, char *why)
     int rc = path != NULL ? crl_list_read(path, &context->crls, why) : 0;
     for (unsigned i = 0; rc == 0 && i < context->crls.count; i++) {
         X509_CRL *crl = context->crls.at[i];
-        int verdict = crl_signature_judge(context, crl);
-        if (verdict < 0)
+        int result = crl_signature_judge(context, crl);
+        if (result < 0)
             return tls_explain(why, LOCKSTEP_EINVAL, "%s has a list that its CA has not signed; get the file again",
                                path);
         const ASN1_TIME *next = X509_CRL_get0_nextUpdate(crl);
-        if (next != NULL && verdict > 0) summary->outdated_s = MIN(summary->outdated_s, x509_seconds(next));
+        if (next != NULL && result > 0) summary->outdated_s = MIN(summary->outdated_s, x509_seconds(next));
         const STACK_OF(X509_REVOKED) *entries = X509_CRL_get_REVOKED(crl);
         for (int k = 0; k < sk_X509_REVOKED_num(entries); k++) {
             const ASN1_INTEGER *serial = X509_REVOKED_get0_serialNumber(sk_X509_REVOKED_value(entries, k));

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* notify.h - tells systemd that the node is ready, what its verdict is, and that its loop still runs.
+/* notify.h - tells systemd that the node is ready, how healthy the cluster is, and that its loop still runs.
  * "Ready" means that the ports are open and the log is read. It does not mean that there is a leader: the first node of
  * a cluster would never finish its start. Without NOTIFY_SOCKET in the environment, all functions do nothing.
  * Thread: loop. No function blocks or allocates. Source: sd_notify(3), sd_watchdog_enabled(3). */

@@ -361,9 +361,9 @@ int backup_create(struct inspection *inspection, const struct backup_target *tar
                   struct backup_summary *ret, char *why, size_t why_room)
 {
     const struct inspect_view *v = inspect_view(inspection);
-    size_t findings;
-    (void)inspect_findings(inspection, &findings);
-    if (findings != 0) {
+    size_t issues;
+    (void)inspect_issues(inspection, &issues);
+    if (issues != 0) {
         snprintf(why, why_room,
                  "the directory is damaged: 'lockstep log verify' says where; make the backup from another node");
         return LOCKSTEP_ECORRUPT;

@@ -99,7 +99,7 @@ int backup_write_bytes(struct backup_writer *writer, const void *first, size_t f
 int backup_writer_close(struct backup_writer *writer, int error, char *why, size_t why_room);
 
 /* Write the committed state of a stopped node's directory.
- * Refuses a directory with findings (inspect.h), or without a needed file. ret: a summary of the backup.
+ * Refuses a directory with issues (inspect.h), or without a needed file. ret: a summary of the backup.
  * EEXIST, ECORRUPT, EINVAL (the node was never part of a cluster), EIO, ENOSPC, ENOMEM. why: a sentence for the
  * user. */
 int backup_create(struct inspection *inspection, const struct backup_target *target, uint64_t now_ns,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* inspect.c - see inspect.h.
  * Takes the same steps as a start, but writes nothing: identity, boot, state record, journal page, replay of the
- * journal (recovery.c). A start stops at the first problem. Here each problem becomes a finding, and the steps that do
+ * journal (recovery.c). A start stops at the first problem. Here each problem becomes an issue, and the steps that do
  * not depend on the damaged part still run. */
 #include "storage/inspect.h"
 
@@ -19,7 +19,7 @@
 #include "storage/snapshot_file.h"
 #include "storage/state.h"
 
-enum { FINDINGS_MAX = 1000 };
+enum { ISSUES_MAX = 1000 };
 
 struct inspection {
     struct inspect_options options;
@@ -32,21 +32,21 @@ struct inspection {
     struct inspect_view view;
     uint8_t *block; /* BLOCK_BYTES_MAX: a block from the journal, or a piece of a snapshot */
     char snapshot_name[SNAPSHOT_NAME_BYTES];
-    struct inspect_finding *findings;
-    size_t finding_count;
+    struct inspect_issue *issues;
+    size_t issue_count;
 };
 
-/* Add a finding. Findings after the first FINDINGS_MAX are dropped: the first findings already say which steps to
+/* Add an issue. Issues after the first ISSUES_MAX are dropped: the first ones already say which steps to
  * take. */
 __attribute__((format(printf, 6, 7))) static void found(struct inspection *i, int error, const char *file,
                                                         uint64_t offset, raft_index index, const char *format, ...)
 {
-    if (i->finding_count == FINDINGS_MAX) return;
-    struct inspect_finding *finding = &i->findings[i->finding_count++];
-    *finding = (struct inspect_finding){.error = error, .file = file, .offset = offset, .index = index};
+    if (i->issue_count == ISSUES_MAX) return;
+    struct inspect_issue *issue = &i->issues[i->issue_count++];
+    *issue = (struct inspect_issue){.error = error, .file = file, .offset = offset, .index = index};
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(finding->text, sizeof finding->text, format, arguments);
+    vsnprintf(issue->text, sizeof issue->text, format, arguments);
     va_end(arguments);
 }
 
@@ -292,8 +292,8 @@ int inspect_open(const struct inspect_options *options, struct inspection **ret,
 {
     struct inspection *i = calloc(1, sizeof *i);
     if (i != NULL) i->block = malloc(BLOCK_BYTES_MAX);
-    if (i != NULL) i->findings = calloc(FINDINGS_MAX, sizeof *i->findings);
-    if (i == NULL || i->block == NULL || i->findings == NULL) {
+    if (i != NULL) i->issues = calloc(ISSUES_MAX, sizeof *i->issues);
+    if (i == NULL || i->block == NULL || i->issues == NULL) {
         snprintf(why, why_room, "out of memory; free some");
         inspect_close(i);
         return LOCKSTEP_ENOMEM;
@@ -324,7 +324,7 @@ void inspect_close(struct inspection *i)
     i->options.kv->close(i->map);
     identity_close(i->directory);
     free(i->block);
-    free(i->findings);
+    free(i->issues);
     free(i);
 }
 
@@ -333,10 +333,10 @@ const struct inspect_view *inspect_view(const struct inspection *i)
     return &i->view;
 }
 
-const struct inspect_finding *inspect_findings(const struct inspection *i, size_t *ret_count)
+const struct inspect_issue *inspect_issues(const struct inspection *i, size_t *ret_count)
 {
-    *ret_count = i->finding_count;
-    return i->findings;
+    *ret_count = i->issue_count;
+    return i->issues;
 }
 
 /* --- blocks ------------------------------------------------------------------------------------------------ */
@@ -464,7 +464,7 @@ static int verify_log(struct inspection *i)
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, last,
               "block %" PRIu64 " lies behind the last one that the state record names, %" PRIu64 "; %s", last,
               v->stored, ADVICE_LOST);
-    if (i->finding_count == 0 && bytes != v->table.blocks_bytes)
+    if (i->issue_count == 0 && bytes != v->table.blocks_bytes)
         found(i, LOCKSTEP_ECORRUPT, "data.mdb", UINT64_MAX, 0,
               "its blocks have %" PRIu64 " bytes, the state record says %" PRIu64 "; %s", bytes, v->table.blocks_bytes,
               ADVICE_LOST);

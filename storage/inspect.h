@@ -2,7 +2,7 @@
 /* inspect.h - examine a data directory while no node runs: read its content and find damage.
  *   - Nothing is written or repaired. The result is the state that the next start would find.
  *   - The directory stays locked, so no node can start there.
- *   - Damage is not an error: each damage becomes a finding, and the undamaged parts are still read.
+ *   - Damage is not an error: each damage becomes an issue, and the undamaged parts are still read.
  * Thread: the caller's; one at a time. Owns: the lock and the open files. Allocates. */
 #ifndef LOCKSTEP_STORAGE_INSPECT_H
 #define LOCKSTEP_STORAGE_INSPECT_H
@@ -32,7 +32,7 @@ struct inspect_options {
 };
 
 /* A problem in the directory. */
-struct inspect_finding {
+struct inspect_issue {
     int error; /* ECORRUPT: damage; EVERSION: a newer format; EIO: unreadable; EFOREIGN: another directory's file */
     const char *file; /* name within the directory */
     uint64_t offset;  /* within the file; UINT64_MAX = unknown, or the whole file */
@@ -40,12 +40,12 @@ struct inspect_finding {
     char text[512];   /* the problem and the next step */
 };
 
-/* The content of the directory. A part is set only if its has_ flag is; else a finding says why, or the node never
+/* The content of the directory. A part is set only if its has_ flag is; else an issue says why, or the node never
  * wrote that part. */
 struct inspect_view {
     bool has_identity, has_boot, has_table, has_journal;
     bool has_tail; /* the journal was replayed: hard_state, commit and last are as the next start will find them */
-    /* The host went down at level os or memory; also a finding. The other fields are as a new life would find them. */
+    /* The host went down at level os or memory; also an issue. The other fields are as a new life would find them. */
     bool power_lost;
     struct identity identity;
     struct boot boot;
@@ -66,9 +66,9 @@ struct inspect_view {
 int inspect_open(const struct inspect_options *options, struct inspection **ret, char *why, size_t why_room);
 void inspect_close(struct inspection *inspection); /* takes NULL */
 
-/* Both results are valid until inspect_close(). inspect_verify() may add findings. */
+/* Both results are valid until inspect_close(). inspect_verify() may add issues. */
 const struct inspect_view *inspect_view(const struct inspection *inspection);
-const struct inspect_finding *inspect_findings(const struct inspection *inspection, size_t *ret_count);
+const struct inspect_issue *inspect_issues(const struct inspection *inspection, size_t *ret_count);
 
 /* Read and check all data that is still in use: each block of the log and its link to the previous block, term runs,
  * configurations, the snapshot. O(bytes). ENOMEM. */

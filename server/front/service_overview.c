@@ -37,11 +37,11 @@ struct view {
     struct front *front;
     const struct overview *overview;
     Lockstep__V1__OverviewResponse response;
-    Lockstep__V1__Verdict verdict;
+    Lockstep__V1__ClusterHealth health;
     Lockstep__V1__ClusterView cluster;
     Lockstep__V1__Problem problems[OVERVIEW_PROBLEMS_MAX], *problem_list[OVERVIEW_PROBLEMS_MAX];
     Lockstep__V1__NodeView nodes[RAFT_MEMBERS_MAX], *node_list[RAFT_MEMBERS_MAX];
-    Lockstep__V1__Happening events[OVERVIEW_EVENTS_MAX], *event_list[OVERVIEW_EVENTS_MAX];
+    Lockstep__V1__ClusterEvent events[OVERVIEW_EVENTS_MAX], *event_list[OVERVIEW_EVENTS_MAX];
     Lockstep__V1__ClientView clients[VIEW_CLIENTS_MAX], *client_list[VIEW_CLIENTS_MAX];
     Lockstep__V1__History history;
     uint64_t columns[6][OVERVIEW_ROWS_MAX];
@@ -86,10 +86,10 @@ static char *view_level(enum problem_level level)
 
 /* --- parts --- */
 
-static void view_verdict(struct view *view)
+static void view_health(struct view *view)
 {
-    Lockstep__V1__Verdict *to = view->response.verdict = &view->verdict;
-    lockstep__v1__verdict__init(to);
+    Lockstep__V1__ClusterHealth *to = view->response.health = &view->health;
+    lockstep__v1__cluster_health__init(to);
     to->level = view_level(view->overview->level);
     to->text = response_text(view->overview->headline);
     to->sentence = response_text(view->overview->sentence);
@@ -264,8 +264,8 @@ static void view_events(struct view *view)
     view->response.n_events = view->overview->event_count;
     for (size_t i = 0; i < view->response.n_events; i++) {
         const struct overview_event *from = &view->overview->events[i];
-        Lockstep__V1__Happening *to = view->event_list[i] = &view->events[i];
-        lockstep__v1__happening__init(to);
+        Lockstep__V1__ClusterEvent *to = view->event_list[i] = &view->events[i];
+        lockstep__v1__cluster_event__init(to);
         to->seq = from->seq;
         to->time_ms = view_time_ms(view, from->age_ms);
         to->level = view_level(from->level);
@@ -395,7 +395,7 @@ static void view_fill(struct front *front, const Lockstep__V1__OverviewRequest *
     ret->response.format = VIEW_FORMAT;
     ret->response.time_ms = (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / FRONT_MS;
     ret->response.node = view_name(ret, ret->overview->self);
-    view_verdict(ret);
+    view_health(ret);
     view_cluster(ret);
     view_problems(ret);
     view_notes(ret);

@@ -29,10 +29,10 @@ static void directory_look(struct member *m, struct inspect_view *ret)
     sim_disk_full_at(m->host.disk, SIM_DISK_FULL_NOWHERE); /* an operator would retry after ENOSPC */
     int rc = inspect_open(&options, &inspection, why, sizeof why);
     if (rc != 0) world_violated(m->world, "n%u cannot be looked at: error %d: %s", m->i + 1, rc, why);
-    const struct inspect_finding *findings = inspect_findings(inspection, &count);
+    const struct inspect_issue *issues = inspect_issues(inspection, &count);
     if (count != 0)
-        world_violated(m->world, "n%u is damaged after its process died: %s: %s", m->i + 1, findings[0].file,
-                       findings[0].text);
+        world_violated(m->world, "n%u is damaged after its process died: %s: %s", m->i + 1, issues[0].file,
+                       issues[0].text);
     *ret = *inspect_view(inspection);
     inspect_close(inspection);
 }

@@ -172,14 +172,14 @@ static void list_build(struct search *s, uint32_t *ret_known)
     /* From here on `end` is NULL for a return, and also for the call of an unknown operation. */
 }
 
-enum linearizable_verdict linearizable(const struct linearizable_operation *operations, uint32_t count,
+enum linearizable_result linearizable(const struct linearizable_operation *operations, uint32_t count,
                                        uint64_t steps_max)
 {
     lk_assert(count <= LINEARIZABLE_OPERATIONS_MAX);
     struct search s = {.operations = operations, .count = count};
     uint32_t known, depth = 0;
     struct state state = {.there = false};
-    enum linearizable_verdict verdict = LINEARIZABLE_YES;
+    enum linearizable_result result = LINEARIZABLE_YES;
     s.moments = calloc(2 * (size_t)count + 1, sizeof *s.moments);
     s.stack = calloc((size_t)count + 1, sizeof *s.stack);
     lk_assert(s.moments != NULL && s.stack != NULL);
@@ -187,7 +187,7 @@ enum linearizable_verdict linearizable(const struct linearizable_operation *oper
     struct moment *at = s.head.after;
     while (known > 0) {
         if (steps_max-- == 0) {
-            verdict = LINEARIZABLE_UNDECIDED;
+            result = LINEARIZABLE_UNDECIDED;
             break;
         }
         bool is_return = at == NULL || (at->end == NULL && s.operations[at->operation].known);
@@ -223,12 +223,12 @@ enum linearizable_verdict linearizable(const struct linearizable_operation *oper
             is_choice = operations[call->operation].kind != LINEARIZABLE_GET;
         }
         if (!is_choice) {
-            verdict = LINEARIZABLE_NO;
+            result = LINEARIZABLE_NO;
             break;
         }
     }
     free(s.moments);
     free(s.stack);
     free(s.table);
-    return verdict;
+    return result;
 }

@@ -26,14 +26,14 @@ struct linearizable_operation {
     uint64_t called_ns, returned_ns;
 };
 
-enum linearizable_verdict { LINEARIZABLE_YES, LINEARIZABLE_NO, LINEARIZABLE_UNDECIDED };
+enum linearizable_result { LINEARIZABLE_YES, LINEARIZABLE_NO, LINEARIZABLE_UNDECIDED };
 
 enum { LINEARIZABLE_OPERATIONS_MAX = 512 };
 
 /* count      at most LINEARIZABLE_OPERATIONS_MAX; the register is empty at first
- * steps_max  the verdict is UNDECIDED if the search needs more steps
+ * steps_max  the result is UNDECIDED if the search needs more steps
  * Allocates. */
-enum linearizable_verdict linearizable(const struct linearizable_operation *operations, uint32_t count,
+enum linearizable_result linearizable(const struct linearizable_operation *operations, uint32_t count,
                                        uint64_t steps_max);
 
 #endif

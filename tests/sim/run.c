@@ -184,9 +184,9 @@ static void run_lag(struct world *world)
     if (world->plan.drift_ppm_max > 50000) return; /* the canary of leases: such clocks cannot measure a lag */
     phase(world, "lag", 7);
     run_wake_clients(world);
-    verdicts_slow_follower(world);
+    health_slow_follower(world);
     run_until_progress(world, "the nodes");
-    (void)verdicts_settle(world, true, bound_ns(world));
+    (void)health_settle(world, true, bound_ns(world));
 }
 
 static void run_release(struct world *world)
@@ -200,7 +200,7 @@ static void run_release(struct world *world)
     run_wake_clients(world);
     admin_roll_back(world, bound_ns(world));
     run_until_progress(world, "L9: the nodes that went back");
-    (void)verdicts_settle(world, true, bound_ns(world));
+    (void)health_settle(world, true, bound_ns(world));
 }
 
 /* A22: commands go on without may_fail voters, and not without one more. The voters go in several steps, so that
@@ -208,13 +208,13 @@ static void run_release(struct world *world)
 static void run_promise(struct world *world)
 {
     phase(world, "promise", 6);
-    for (unsigned may_fail; (may_fail = verdicts_settle(world, true, bound_ns(world))) > 0;) {
-        verdicts_take_voters(world, (unsigned)random_between(&world->random, 1, may_fail));
+    for (unsigned may_fail; (may_fail = health_settle(world, true, bound_ns(world))) > 0;) {
+        health_take_voters(world, (unsigned)random_between(&world->random, 1, may_fail));
         run_until_progress(world, "A22: the nodes that may_fail leaves");
     }
-    verdicts_take_voters(world, 1);
+    health_take_voters(world, 1);
     run_wake_clients(world);
-    verdicts_expect_refusal(world, bound_ns(world));
+    health_expect_refusal(world, bound_ns(world));
     faults_end(world);
     run_until_progress(world, "the nodes");
 }
@@ -308,7 +308,7 @@ void run_seed(const struct sim_plan *plan, struct copies *copies, struct workloa
     phase(world, "end", 3);
     faults_end(world);
     run_until_progress(world, "the nodes");
-    (void)verdicts_settle(world, true, bound_ns(world));
+    (void)health_settle(world, true, bound_ns(world));
     if (random_chance(&world->random, 1, 4) && !members_change_runs(world) && !checks_joint(world)) run_lag(world);
     /* No upgrade can succeed if every copy of a file is lost, or if the replicas differ. */
     bool may_upgrade = plan->fault_ns[FAULT_VERSION_FILE] == 0 && world->tainted == 0;

@@ -66,12 +66,12 @@ static struct linearizable_operation add(int64_t a, int64_t sum, uint64_t called
                                            .returned_ns = returned};
 }
 
-#define VERDICT(...)                                                                                                   \
+#define RESULT(...)                                                                                                   \
     linearizable((struct linearizable_operation[]){__VA_ARGS__},                                                       \
                  sizeof((struct linearizable_operation[]){__VA_ARGS__}) / sizeof(struct linearizable_operation),       \
                  STEPS)
-#define YES(...) ck_assert_int_eq(VERDICT(__VA_ARGS__), LINEARIZABLE_YES)
-#define NO(...)  ck_assert_int_eq(VERDICT(__VA_ARGS__), LINEARIZABLE_NO)
+#define YES(...) ck_assert_int_eq(RESULT(__VA_ARGS__), LINEARIZABLE_YES)
+#define NO(...)  ck_assert_int_eq(RESULT(__VA_ARGS__), LINEARIZABLE_NO)
 
 START_TEST(nothing_at_all_is_linearizable)
 {

@@ -587,16 +587,16 @@ void checks_attempt(struct world *world, uint64_t payload_hash, int change);
 void checks_told(struct world *world, log_position position, raft_index index, uint64_t payload_hash, int32_t code,
                  const void *reply, size_t reply_bytes);
 
-/* verdicts.c */
+/* health.c */
 #define SIM_SLOW_NS (2 * SIM_S)
 /* A23: slow a follower down while clients work. Check that the nodes say so, and that the follower does not lead. */
-void verdicts_slow_follower(struct world *world);
-/* Run until each node's verdict fits the world, in which the cluster `works` or not. Returns the highest may_fail. */
-unsigned verdicts_settle(struct world *world, bool works, uint64_t bound_ns);
+void health_slow_follower(struct world *world);
+/* Run until the cluster health at each node fits the world, in which the cluster `works` or not. Returns the highest may_fail. */
+unsigned health_settle(struct world *world, bool works, uint64_t bound_ns);
 /* Kill or stop so many voters, until faults_end(). */
-void verdicts_take_voters(struct world *world, unsigned count);
+void health_take_voters(struct world *world, unsigned count);
 /* Check that no new block is committed, and that every node says so. */
-void verdicts_expect_refusal(struct world *world, uint64_t bound_ns);
+void health_expect_refusal(struct world *world, uint64_t bound_ns);
 
 /* run.c */
 struct run_result {

@@ -82,7 +82,7 @@ class Status(EntityCase):
         self.wait_level()
         jobs = [self.nodes.leader().read(f".jobs q{number:02}".encode()).reply.split()[0].decode() for number in range(39)]
         self.propose_all([f".discard {name}" for name in (*jobs, "q39")], "--entity", 2**64 - 1)
-        self.assertEqual(self.see()["verdict"]["text"], "Working normally")
+        self.assertEqual(self.see()["health"]["text"], "Working normally")
         self.assertEqual(metric(self.nodes["n1"], 'app_queue_jobs{queue="q00"}'), -1)
 
 

@@ -78,7 +78,7 @@ class Log(Offline):
             code, objects, _ = as_json("log", "inspect", node.data, "--commands", "--frames")
             self.assertEqual(code, 0)
             summary = objects[0]
-            self.assertEqual((summary["node"], summary["cluster"], summary["findings"]), (node.name, "system", []))
+            self.assertEqual((summary["node"], summary["cluster"], summary["issues"]), (node.name, "system", []))
             self.assertEqual([m["name"] for m in summary["members"]], ["n1", "n2", "n3"])
             blocks = [o for o in objects if "index" in o]
             self.assertEqual([b["index"] for b in blocks], list(range(1, summary["last"] + 1)))
@@ -124,8 +124,8 @@ class Log(Offline):
         self.assertIn("member replace", errors)  # the error names the remedy
         code, objects, _ = as_json("log", "verify", data)
         self.assertEqual(code, 7)
-        finding = objects[0]["findings"][0]
-        self.assertEqual((finding["file"], finding["offset"], finding["index"], finding["error"]),
+        issue = objects[0]["issues"][0]
+        self.assertEqual((issue["file"], issue["offset"], issue["index"], issue["error"]),
                          ("data.mdb", block["offset"], block["index"], "ECORRUPT"))
 
     def test_flipped_bits_anywhere_end_in_an_answer(self):
@@ -165,10 +165,10 @@ class Epochs(Offline):
         code, objects, _ = as_json("snapshot", "verify", data)
         flip(path, bits)
         self.assertEqual(code, 7)
-        finding = objects[0]["findings"][0]
-        self.assertEqual((finding["file"], finding["index"], finding["error"]),
+        issue = objects[0]["issues"][0]
+        self.assertEqual((issue["file"], issue["index"], issue["error"]),
                          (listed[0]["file"], listed[0]["index"], "ECORRUPT"))
-        self.assertGreaterEqual(finding["offset"], 4096)
+        self.assertGreaterEqual(issue["offset"], 4096)
 
     def keys_of(self, node):
         """Return the keys written in a stopped node's log, which must not be compacted."""

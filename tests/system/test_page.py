@@ -86,7 +86,7 @@ class Outages(PageCase):
 
         n3.pause()
         self.see(lambda view: (view.level, view.headline, len(view.problems)) == ("bad", "No leader", 3), "no-leader")
-        self.browser.do("click", "#verdict li:last-child code")
+        self.browser.do("click", "#health li:last-child code")
         seconds = self.view().seconds
         self.assertRegex(self.see(lambda view: view.seconds > seconds).selection, "^systemctl status lockstep@n[23]$")
 

@@ -37,7 +37,7 @@ class Service(Case):
         self.addCleanup(manager.socket.close)
         return manager
 
-    def test_a_node_is_ready_without_a_leader_and_then_tells_its_verdict(self):
+    def test_a_node_is_ready_without_a_leader_and_then_reports_the_cluster_health(self):
         cluster = self.cluster()
         n1, n2, n3 = cluster.nodes
         manager = self.manager(n1, WATCHDOG_USEC="3000000")

@@ -85,7 +85,7 @@ class RealNodes(Case):
         stopped.pause()
 
         def is_warning(status):
-            return ((status["verdict"]["level"], status["cluster"]["may_fail"]) == ("warn", 0) and
+            return ((status["health"]["level"], status["cluster"]["may_fail"]) == ("warn", 0) and
                     status["cluster"]["leader"] == cluster.leader(among=[n1, n2]).name and
                     ("member_silent", "n3") in [(p["code"], p["node"]) for p in status["problems"]])
 
@@ -105,7 +105,7 @@ class RealNodes(Case):
 
         n2.kill()  # that was one too many
         self.wait_status(n1.client_endpoint, 3, r"(?i)connection\s+refused")
-        wait(lambda: (fetch(n1)["verdict"]["level"], n1.readyz()[0]) == ("bad", 503), n1.readyz)
+        wait(lambda: (fetch(n1)["health"]["level"], n1.readyz()[0]) == ("bad", 503), n1.readyz)
 
         def proposal_fails():
             code, _, err = process.run([settings.PROGRAM, "propose", "put a 1", "--to", n1.client_endpoint, "--timeout", "1s"])
@@ -172,7 +172,7 @@ class FakeNode(Case):
         return f"127.0.0.1:{port}"
 
     def overview(self, name="demo", **fields):
-        return self.serve(Overview=pb.OverviewResponse(time_ms=10 ** 10, node="n1", verdict={"text": "Working normally"},
+        return self.serve(Overview=pb.OverviewResponse(time_ms=10 ** 10, node="n1", health={"text": "Working normally"},
                                                        cluster={"name": name, "leader": "n1"}, **fields))
 
     def test_long_names_fit_into_80_columns(self):

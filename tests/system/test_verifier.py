@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tests the verdict: a good history passes, and each planted fault is reported with the right rule."""
+"""Tests the history checker: a good history passes, and each planted fault is reported with the right rule."""
 import unittest
 
 from harness.api import NOT_APPENDED, UNKNOWN

@@ -41,9 +41,9 @@ function view() {
   const texts = (selector, root) => all(selector, root).map(element => element.innerText.trim().replace(/\s+/g, ' '));
   return {
     text: document.body.innerText,
-    level: document.getElementById('verdict')?.classList[1],
-    headline: texts('#verdict h2')[0] ?? '',
-    problems: texts('#verdict li'),
+    level: document.getElementById('health')?.classList[1],
+    headline: texts('#health h2')[0] ?? '',
+    problems: texts('#health li'),
     nodes: Object.fromEntries(all('#nodes tbody tr').map(row => [texts('b', row)[0], texts('td', row)])),
     application: Object.fromEntries(all('#application tbody tr').map(row => [texts('b', row)[0], texts('td', row)])),
     red: texts('td.bad'),

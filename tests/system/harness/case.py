@@ -67,7 +67,7 @@ class Case(unittest.TestCase):
         cluster.stop()
         logs = {node.name: node.dump() for node in cluster.nodes}
         applied = min(s.applied_index for s in statuses.values())
-        say("verdict: " + judge(load.commands, load.reads, logs, applied))
+        say("history: " + judge(load.commands, load.reads, logs, applied))
 
 
 class SharedCase(Case):

@@ -29,14 +29,14 @@ END_TEST
 START_TEST(messages_nest_and_any_text_becomes_a_valid_string)
 {
     char hostile[] = "\"\\\n\033\xff\xc3\xa4", plain[] = "a", *notes[] = {hostile, plain};
-    Lockstep__V1__Verdict verdict = LOCKSTEP__V1__VERDICT__INIT;
+    Lockstep__V1__ClusterHealth health = LOCKSTEP__V1__CLUSTER_HEALTH__INIT;
     Lockstep__V1__OverviewResponse response = LOCKSTEP__V1__OVERVIEW_RESPONSE__INIT;
-    response.verdict = &verdict;
+    response.health = &health;
     response.notes = notes;
     response.n_notes = 2;
     expect_json(
         &response.base,
-        "{\"format\":0,\"time_ms\":0,\"node\":\"\",\"verdict\":{\"level\":\"\",\"text\":\"\",\"sentence\":\"\"},"
+        "{\"format\":0,\"time_ms\":0,\"node\":\"\",\"health\":{\"level\":\"\",\"text\":\"\",\"sentence\":\"\"},"
         "\"cluster\":null,\"problems\":[],\"notes\":[\"\\\"\\\\\\n\\u001b\xef\xbf\xbd\xc3\xa4\",\"a\"],"
         "\"nodes\":[],\"events\":[],\"history\":null,\"clients\":[],\"application\":null}\n");
 }

@@ -16,7 +16,7 @@ test('server_node_hang', executable('test_server_node_hang', 'test_node_hang.c',
 if not threads_alone
   foreach name : ['node', 'birth', 'node_sessions', 'node_blocks', 'node_observers', 'node_leases', 'node_snapshot', 'node_disk',
       'node_repair', 'node_limits', 'node_reports', 'node_versions', 'node_faults', 'node_ticks', 'node_events',
-      'members', 'guests', 'moves', 'copies', 'restarts', 'node_measures', 'node_problems', 'node_verdict', 'node_log',
+      'members', 'guests', 'moves', 'copies', 'restarts', 'node_measures', 'node_problems', 'node_health', 'node_log',
       'node_backups', 'node_lag', 'node_verification', 'node_clocks']
     test('server_' + name, executable('test_server_' + name, 'test_' + name + '.c',
         dependencies: [dep_cluster, dep_one_thread, dep_unit]), suite: 'unit', env: node_env, timeout: 600)

@@ -494,7 +494,7 @@ static void entity_faulted(bool on)
 /* The words are a part of "TEXT|ADVICE|COMMAND" at the node `other`; F and O stand for `follower` and `other`. */
 static const struct {
     void (*set)(bool on);
-    enum problem_level verdict;
+    enum problem_level cluster_level;
     unsigned may_fail;
     const char *words;
 } cases[PROBLEM_CODES] = {
@@ -581,11 +581,11 @@ START_TEST(every_problem_is_shown_and_ends)
     ck_assert_uint_eq(view(other)->problem_count, 0);
 
     cases[code].set(true);
-    run_until(shown(other, code) != NULL && view(other)->level == cases[code].verdict &&
+    run_until(shown(other, code) != NULL && view(other)->level == cases[code].cluster_level &&
                   view(other)->may_fail == cases[code].may_fail,
               10 * SECOND);
     expect_said(shown(other, code), cases[code].words);
-    if (cases[code].verdict == LEVEL_BAD) ck_assert(!status_of(cluster, other).ready);
+    if (cases[code].cluster_level == LEVEL_BAD) ck_assert(!status_of(cluster, other).ready);
 
     cases[code].set(false);
     for (unsigned i = 0; i < node_count; i++)

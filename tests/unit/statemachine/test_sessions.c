@@ -589,7 +589,7 @@ static void model_block(struct model *m, bool term, uint64_t now_ns, uint64_t id
     }
 }
 
-/* Returns the table's expected verdict on (id, seq); 1 = new. */
+/* Returns the table's expected answer to (id, seq); 1 = new. */
 static int model_judge(const struct model *m, uint64_t id, uint64_t seq)
 {
     const struct model_session *s = &m->sessions[id];

@@ -153,8 +153,8 @@ static struct inspection *look(const char *directory)
     int rc = inspect_open(&options, &inspection, why, sizeof why);
     ck_assert_msg(rc == 0, "%s", why);
     ck_assert_int_eq(inspect_verify(inspection), 0);
-    const struct inspect_finding *findings = inspect_findings(inspection, &count);
-    ck_assert_msg(count == 0, "%s: %s", findings[0].file, findings[0].text);
+    const struct inspect_issue *issues = inspect_issues(inspection, &count);
+    ck_assert_msg(count == 0, "%s: %s", issues[0].file, issues[0].text);
     return inspection;
 }
 
@@ -637,10 +637,10 @@ START_TEST(restore_and_recover_keep_the_machines_record_and_files) /* U2 */
     ck_assert_msg(restore_file(&options, path_of("file"), &summary, &result) == 0, "%s", why);
     for (int i = 0; i < 2; i++) {
         struct inspection *inspection = look(directories[i]);
-        size_t findings;
+        size_t issues;
         inspect_verify_versions(inspection);
-        (void)inspect_findings(inspection, &findings);
-        ck_assert_uint_eq(findings, 0);
+        (void)inspect_issues(inspection, &issues);
+        ck_assert_uint_eq(issues, 0);
         ck_assert_uint_eq(inspect_view(inspection)->versions.count, 2);
         for (raft_index index = BLOCKS + 1; index <= BLOCKS + LIFE_STEPS_MAX; index++) {
             struct configuration step = configuration_in(inspection, index);
@@ -669,8 +669,8 @@ START_TEST(a_directory_from_which_no_machine_can_start_is_not_backed_up)
         ck_assert_msg(strstr(why, reasons[i]) != NULL, "%s", why);
         ck_assert_int_ne(access(path_of("file"), F_OK), 0);
         inspect_verify_versions(inspection);
-        const struct inspect_finding *finding = inspect_findings(inspection, &count);
-        if (i < 2) ck_assert(count == 1 && strstr(finding->text, reasons[i]) != NULL);
+        const struct inspect_issue *issue = inspect_issues(inspection, &count);
+        if (i < 2) ck_assert(count == 1 && strstr(issue->text, reasons[i]) != NULL);
         inspect_close(inspection);
     }
 }

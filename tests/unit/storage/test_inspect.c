@@ -113,18 +113,18 @@ static const struct inspect_view *look(void)
 static void check_whole(void)
 {
     size_t count;
-    const struct inspect_finding *findings = inspect_findings(inspection, &count);
-    ck_assert_msg(count == 0, "%s: %s", findings[0].file, findings[0].text);
+    const struct inspect_issue *issues = inspect_issues(inspection, &count);
+    ck_assert_msg(count == 0, "%s: %s", issues[0].file, issues[0].text);
 }
 
-/* Return the finding about `file` that contains `words`. */
-static const struct inspect_finding *found(const char *file, const char *words)
+/* Return the issue about `file` that contains `words`. */
+static const struct inspect_issue *found(const char *file, const char *words)
 {
     size_t count;
-    const struct inspect_finding *findings = inspect_findings(inspection, &count);
+    const struct inspect_issue *issues = inspect_issues(inspection, &count);
     for (size_t i = 0; i < count; i++)
-        if (strcmp(findings[i].file, file) == 0 && strstr(findings[i].text, words) != NULL) return &findings[i];
-    for (size_t i = 0; i < count; i++) printf("found: %s: %s\n", findings[i].file, findings[i].text);
+        if (strcmp(issues[i].file, file) == 0 && strstr(issues[i].text, words) != NULL) return &issues[i];
+    for (size_t i = 0; i < count; i++) printf("found: %s: %s\n", issues[i].file, issues[i].text);
     ck_abort_msg("nothing about %s says \"%s\"", file, words);
 }
 
@@ -279,10 +279,10 @@ START_TEST(a_damaged_block_in_the_log_is_named_with_its_place_and_others_are_rea
     inspect_close(inspection);
     flip("data.mdb", offset + BLOCK_HEADER_BYTES + 50);
     look();
-    const struct inspect_finding *finding = found("data.mdb", "block 7 is damaged");
-    ck_assert_uint_eq(finding->index, 7);
-    ck_assert_uint_eq(finding->offset, offset);
-    ck_assert_int_eq(finding->error, LOCKSTEP_ECORRUPT);
+    const struct inspect_issue *issue = found("data.mdb", "block 7 is damaged");
+    ck_assert_uint_eq(issue->index, 7);
+    ck_assert_uint_eq(issue->offset, offset);
+    ck_assert_int_eq(issue->error, LOCKSTEP_ECORRUPT);
     ck_assert_int_eq(inspect_block(inspection, 7, &block, &header, NULL, NULL), LOCKSTEP_ECORRUPT);
     ck_assert_int_eq(inspect_block(inspection, 8, &block, &header, NULL, NULL), 0);
 }
@@ -301,11 +301,11 @@ START_TEST(every_damaged_block_is_named_not_the_first_alone)
     inspect_close(inspection);
     for (int i = 0; i < 3; i++) flip("data.mdb", offset[i] + 20);
     look();
-    const struct inspect_finding *findings = inspect_findings(inspection, &count);
+    const struct inspect_issue *issues = inspect_issues(inspection, &count);
     uint64_t seen = 0;
     for (size_t i = 0; i < count; i++)
         for (int k = 0; k < 3; k++)
-            if (findings[i].index == damaged[k] && findings[i].offset == offset[k]) seen |= 1u << k;
+            if (issues[i].index == damaged[k] && issues[i].offset == offset[k]) seen |= 1u << k;
     ck_assert_uint_eq(seen, 7);
 }
 END_TEST
@@ -320,9 +320,9 @@ START_TEST(a_damaged_frame_that_was_flushed_is_named_with_its_place) /* J2 */
     inspect_close(inspection);
     flip("journal", offset + 70);
     look();
-    const struct inspect_finding *finding = found("journal", "damaged");
-    ck_assert(finding->offset <= offset && offset < finding->offset + 4096);
-    ck_assert_ptr_nonnull(strstr(finding->text, "block 37"));
+    const struct inspect_issue *issue = found("journal", "damaged");
+    ck_assert(issue->offset <= offset && offset < issue->offset + 4096);
+    ck_assert_ptr_nonnull(strstr(issue->text, "block 37"));
 }
 END_TEST
 
@@ -336,7 +336,7 @@ START_TEST(files_that_are_missing_are_named)
         ck_assert_int_eq(rename(there, away), 0);
         look();
         size_t count;
-        ck_assert_ptr_nonnull(inspect_findings(inspection, &count));
+        ck_assert_ptr_nonnull(inspect_issues(inspection, &count));
         ck_assert_uint_ge(count, 1);
         ck_assert_int_eq(found(names[i], "")->error, LOCKSTEP_ECORRUPT);
         inspect_close(inspection);

@@ -120,9 +120,9 @@ static bool looks_whole(void)
     char why[512];
     size_t count;
     ck_assert_msg(inspect_open(&options, &inspection, why, sizeof why) == 0, "%s", why);
-    const struct inspect_finding *findings = inspect_findings(inspection, &count);
-    bool told = count > 0 && strstr(findings[count - 1].text, "different times") != NULL;
-    ck_assert_msg(count == 0 || told, "%s: %s", findings[0].file, findings[0].text);
+    const struct inspect_issue *issues = inspect_issues(inspection, &count);
+    bool told = count > 0 && strstr(issues[count - 1].text, "different times") != NULL;
+    ck_assert_msg(count == 0 || told, "%s: %s", issues[0].file, issues[0].text);
     inspect_close(inspection);
     return count == 0;
 }

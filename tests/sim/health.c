@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* verdicts.c - A22, A23: compares the nodes' verdicts (O2) with the world, and takes voters away. run.c gives the order. */
+/* health.c - A22, A23: compares the cluster health that the nodes report (O2) with the world, and takes voters away. run.c gives the order. */
 #include "server/node/core.h"
 #include "server/node/apply/machine.h"
 #include "server/node/health/overview.h"
@@ -40,8 +40,8 @@ static bool member_serves(const struct world *world, raft_member id)
     return false;
 }
 
-/* What is wrong with this node's verdict while nothing is broken but the members that are gone; NULL = nothing. */
-static const char *verdict_flaw(const struct member *m, bool works)
+/* What is wrong with the cluster health at this node while nothing is broken but the members that are gone; NULL = nothing. */
+static const char *health_flaw(const struct member *m, bool works)
 {
     static struct node_status status;
     const struct overview *o = node_overview(m->host.node);
@@ -60,24 +60,24 @@ static const char *verdict_flaw(const struct member *m, bool works)
     return NULL;
 }
 
-static void verdicts_pass(struct world *world, uint64_t ns)
+static void health_pass(struct world *world, uint64_t ns)
 {
     for (uint64_t end_ns = world->now_ns + ns; world_step(world, end_ns);) {
     }
 }
 
-unsigned verdicts_settle(struct world *world, bool works, uint64_t bound_ns)
+unsigned health_settle(struct world *world, bool works, uint64_t bound_ns)
 {
     uint64_t end_ns = world->now_ns + bound_ns;
     unsigned may_fail = 0;
     /* A node that the operator is restarting would count as gone, and then come back. */
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         while (!m->given_up && checks_role(world, m->i) != 0 && !world_serves(m) && world->now_ns < end_ns)
-            verdicts_pass(world, 100 * SIM_MS);
+            health_pass(world, 100 * SIM_MS);
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
-        for (const char *flaw; member_is_left(m) && (flaw = verdict_flaw(m, works)) != NULL;) {
+        for (const char *flaw; member_is_left(m) && (flaw = health_flaw(m, works)) != NULL;) {
             if (world->now_ns >= end_ns) world_violated(world, "A22: n%u still says: %s", m->i + 1, flaw);
-            verdicts_pass(world, 100 * SIM_MS);
+            health_pass(world, 100 * SIM_MS);
         }
         if (member_is_left(m) && node_overview(m->host.node)->may_fail > may_fail)
             may_fail = node_overview(m->host.node)->may_fail;
@@ -85,7 +85,7 @@ unsigned verdicts_settle(struct world *world, bool works, uint64_t bound_ns)
     return may_fail;
 }
 
-void verdicts_take_voters(struct world *world, unsigned count)
+void health_take_voters(struct world *world, unsigned count)
 {
     for (; count > 0; count--) {
         unsigned voters[SIM_NODES_MAX], left = 0;
@@ -101,13 +101,13 @@ void verdicts_take_voters(struct world *world, unsigned count)
     }
 }
 
-void verdicts_expect_refusal(struct world *world, uint64_t bound_ns)
+void health_expect_refusal(struct world *world, uint64_t bound_ns)
 {
     raft_index last = checks_committed(world);
     for (const struct member *m = world->members; m < world->members + world->plan.nodes; m++)
         if (member_is_left(m) && raft_last_index(m->host.node->raft) > last) last = raft_last_index(m->host.node->raft);
-    verdicts_pass(world, SIM_S);
-    if (verdicts_settle(world, false, bound_ns) != 0 || checks_committed(world) > last)
+    health_pass(world, SIM_S);
+    if (health_settle(world, false, bound_ns) != 0 || checks_committed(world) > last)
         world_violated(world, "A22: the cluster goes on, although one voter more than may_fail is gone");
     world->counts[COUNT_PROMISES]++;
 }
@@ -118,14 +118,14 @@ static bool member_has_applied(const struct member *m, raft_index index)
 }
 
 /* A follower that needs a snapshot has a problem of level info. */
-static bool verdict_shows_lag(const struct overview *o)
+static bool health_shows_lag(const struct overview *o)
 {
     for (const struct overview_problem *p = o->problems; p < o->problems + o->problem_count; p++)
         if (p->code == PROBLEM_NEEDS_SNAPSHOT) return true;
     return o->level != LEVEL_OK;
 }
 
-void verdicts_slow_follower(struct world *world)
+void health_slow_follower(struct world *world)
 {
     struct member *slow = NULL;
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++)
@@ -134,13 +134,13 @@ void verdicts_slow_follower(struct world *world)
             slow = m;
     if (slow == NULL) return;
     slow->slow_until_ns = SIM_NEVER;
-    verdicts_pass(world, 4 * SIM_S);
+    health_pass(world, 4 * SIM_S);
     raft_index committed = checks_committed(world);
-    verdicts_pass(world, 4 * SIM_S); /* a second for the news of the commit, two of lag, and one for the report */
+    health_pass(world, 4 * SIM_S); /* a second for the news of the commit, two of lag, and one for the report */
     struct member *leader = NULL;
     for (struct member *m = world->members; m < world->members + world->plan.nodes; m++) {
         if (!member_is_left(m) || !member_is_left(slow) || member_has_applied(slow, committed)) continue;
-        if (!verdict_shows_lag(node_overview(m->host.node)))
+        if (!health_shows_lag(node_overview(m->host.node)))
             world_violated(world, "A23: n%u sees no problem, and n%u is 4 s behind", m->i + 1, slow->i + 1);
         if (m != slow && raft_is_leader(m->host.node->raft) && member_has_applied(m, committed)) leader = m;
     }
@@ -148,7 +148,7 @@ void verdicts_slow_follower(struct world *world)
         uint64_t elections = slow->host.node->counters.elections;
         const char name[] = {'n', (char)('1' + slow->i), 0};
         (void)node_transfer(leader->host.node, random_chance(&world->random, 1, 2) ? name : "", 0);
-        verdicts_pass(world, world->plan.election_timeout_ns);
+        health_pass(world, world->plan.election_timeout_ns);
         if (member_is_left(slow) && slow->host.node->counters.elections != elections)
             world_violated(world, "A23: n%u is 4 s behind, and is made the leader", slow->i + 1);
         world->counts[COUNT_LAGS]++;

@@ -353,5 +353,5 @@ static void add(TCase *tests)
 
 int main(void)
 {
-    return unit_main("node verdict", add);
+    return unit_main("node health", add);
 }
