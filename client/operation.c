@@ -569,7 +569,8 @@ struct retry_plan {
     bool again;
 };
 
-static struct retry_plan attempt_judge(const struct operation *operation, const struct attempt *failed, bool from_server)
+static struct retry_plan attempt_judge(const struct operation *operation, const struct attempt *failed,
+                                       bool from_server)
 {
     bool refused = failed->not_appended || (is_of_session(operation, from_server) && failed->error == LOCKSTEP_EWINDOW);
     bool passing = is_passing(failed->error);

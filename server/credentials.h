@@ -6,7 +6,7 @@
 
 #include "server/diagnostics.h"
 #include "server/front/access.h"
-#include "server/node/health/measures.h"
+#include "server/node/common/telemetry.h"
 #include "server/server.h"
 
 struct credentials;

@@ -4,7 +4,7 @@
 #define LOCKSTEP_SERVER_DIGESTS_H
 
 #include "server/credentials.h"
-#include "server/node/health/settings.h"
+#include "server/node/common/telemetry.h"
 
 /* Digest the values that are in force, so that order, comments, units and a value's origin do not count.
  * credentials  NULL = the node has no [tls]. O(size of [access]). */

@@ -6,7 +6,7 @@
 
 #include <time.h>
 
-#include "server/node/health/measures.h"
+#include "server/node/common/telemetry.h"
 
 #define HOST_LOOK_NS UINT64_C(1000000000)
 

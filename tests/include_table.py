@@ -37,7 +37,7 @@ FOLDERS = {
     "statemachine": ["base/", "lockstep/", "proto/block.h", "storage/configuration.h", "storage/version_file.h"],
     "server/node": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "server/front": ["lockstep/", "base/", "proto/", "storage/", "transport/", "statemachine/", "server/node/node.h",
-                     "server/node/health/measures.h", "server/node/health/overview.h", "server/node/common/problems.h"],
+                     "server/node/common/telemetry.h", "server/node/health/overview.h", "server/node/common/problems.h"],
     "server": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/"],
     "client": ["lockstep/", "base/", "proto/"],
     "cli": ["lockstep/", "base/", "raft/", "proto/", "storage/", "transport/", "statemachine/", "server/", "client/"],

@@ -39,7 +39,7 @@ enum transport_message_type {
     MESSAGE_FORWARD_REPLY = 6,
     MESSAGE_FETCH = 7, /* asks for a block, or for a chunk of a snapshot or of a version's file */
     MESSAGE_FETCH_REPLY = 8,
-    MESSAGE_REPORT = 9, /* the hashes and the condition of the sender's machine */
+    MESSAGE_REPORT = 9, /* the hashes of the sender's machine, and the sender's health */
     MESSAGE_TYPES,      /* number of the types above, which are the types sent between nodes */
     /* Made by the transport, never sent: the peer closed the connection on which its messages came, or its process
      * died. All complete messages of that connection were handed out before. There is no MESSAGE_HANGUP if this node

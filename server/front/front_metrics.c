@@ -8,7 +8,7 @@
 #include <time.h>
 
 #include "server/front/front_internal.h"
-#include "server/node/health/measures.h"
+#include "server/node/common/telemetry.h"
 #include "server/node/health/overview.h"
 
 static void metric_head(struct buffer *to, const char *type, const char *name, const char *help)

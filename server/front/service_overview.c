@@ -41,7 +41,7 @@ struct view {
     Lockstep__V1__ClusterView cluster;
     Lockstep__V1__Problem problems[OVERVIEW_PROBLEMS_MAX], *problem_list[OVERVIEW_PROBLEMS_MAX];
     Lockstep__V1__NodeView nodes[RAFT_MEMBERS_MAX], *node_list[RAFT_MEMBERS_MAX];
-    Lockstep__V1__ClusterEvent events[OVERVIEW_EVENTS_MAX], *event_list[OVERVIEW_EVENTS_MAX];
+    Lockstep__V1__ClusterEvent events[EVENT_LOG_MAX], *event_list[EVENT_LOG_MAX];
     Lockstep__V1__ClientView clients[VIEW_CLIENTS_MAX], *client_list[VIEW_CLIENTS_MAX];
     Lockstep__V1__History history;
     uint64_t columns[6][OVERVIEW_ROWS_MAX];
@@ -263,7 +263,7 @@ static void view_events(struct view *view)
     view->response.events = view->event_list;
     view->response.n_events = view->overview->event_count;
     for (size_t i = 0; i < view->response.n_events; i++) {
-        const struct overview_event *from = &view->overview->events[i];
+        const struct logged_event *from = &view->overview->events[i];
         Lockstep__V1__ClusterEvent *to = view->event_list[i] = &view->events[i];
         lockstep__v1__cluster_event__init(to);
         to->seq = from->seq;

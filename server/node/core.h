@@ -67,32 +67,30 @@ struct node {
     void *allocations[NODE_ALLOCATIONS_MAX];
     unsigned allocation_count;
 
-    raft_member leader; /* leadership.c; 0 = no leader is known */
-    bool stopping;      /* stop.c */
+    raft_member leader;    /* leadership.c; 0 = no leader is known */
+    bool stopping;         /* stop.c */
+    uint64_t apply_lag_ns; /* member_health.c; O7, as of the last turn */
 
     /* Any part */
     bool changed; /* call the owner's `changed` at the end of this turn */
     struct node_counters counters;
 
     /* Each of these structs is defined in the file of its name, and only there. */
+    struct node_alerts *alerts;
     struct node_answers *answers;
-    struct node_application *application;
     struct node_backups *backups;
     struct node_birth *birth;
     struct node_change *change;
     struct node_children *children;
-    struct node_chronicle *chronicle;
     struct node_clocks *clocks;
-    struct node_conditions *conditions;
+    struct node_cluster_health *cluster_health;
     struct node_configurations *configurations;
     struct node_decisions *decisions;
     struct node_disk *disk;
     struct node_divergence *divergence;
     struct node_events *events;
     struct node_fetch *fetch;
-    struct node_findings *findings;
     struct node_forwards *forwards;
-    struct node_health *health;
     struct node_hello *hello;
     struct node_holds *holds;
     struct node_install *install;
@@ -100,7 +98,7 @@ struct node {
     struct node_limits *limits;
     struct node_loads *loads;
     struct node_machine *machine;
-    struct node_measures *measures;
+    struct node_member_health *member_health;
     struct node_messages *messages;
     struct node_observers *observers;
     struct node_overview *overview;
@@ -112,9 +110,9 @@ struct node {
     struct node_repair *repair;
     struct node_replays *replays;
     struct node_reports *reports;
-    struct node_settings *settings;
     struct node_snapshots *snapshots;
     struct node_stop *stop;
+    struct node_telemetry *telemetry;
     struct node_ticks *ticks;
     struct node_trial *trial;
     struct node_upgrade *upgrade;
@@ -147,20 +145,25 @@ struct node_part {
     void (*status)(const struct node *node, struct node_status *ret);
 };
 
-extern const struct node_part node_answers_part, node_application_part, node_backups_part, node_birth_part,
+extern const struct node_part node_alerts_part, node_answers_part, node_backups_part, node_birth_part,
     node_change_begin_part, node_change_part, node_children_part, node_clock_part, node_clocks_part,
-    node_chronicle_part, node_conditions_part, node_configurations_part, node_decisions_part, node_disk_part,
-    node_divergence_part, node_effects_part, node_events_part, node_fetch_part, node_findings_part, node_forwards_part,
-    node_health_part, node_hello_part, node_holds_part, node_install_part, node_joint_part, node_leadership_part,
-    node_limits_part, node_loads_part, node_machine_part, node_measures_part, node_messages_part, node_observers_part,
-    node_overview_part, node_peers_part, node_pledges_part, node_promise_part, node_proposals_part,
-    node_read_round_part, node_reads_part, node_repair_part, node_replays_part, node_reports_part, node_settings_part,
-    node_snapshots_part, node_stop_part, node_ticks_part, node_trial_part, node_upgrade_part, node_verification_part,
+    node_cluster_health_part, node_configurations_part, node_decisions_part, node_disk_part, node_divergence_part,
+    node_effects_part, node_events_part, node_fetch_part, node_forwards_part, node_hello_part, node_holds_part,
+    node_install_part, node_joint_part, node_leadership_part, node_limits_part, node_loads_part, node_machine_part,
+    node_member_health_part, node_messages_part, node_observers_part, node_overview_part, node_peers_part,
+    node_pledges_part, node_progress_part, node_promise_part, node_proposals_part, node_read_round_part,
+    node_reads_part, node_repair_part, node_replays_part, node_reports_part, node_snapshots_part, node_stop_part,
+    node_telemetry_part, node_ticks_part, node_trial_part, node_upgrade_part, node_verification_part,
     node_versions_part, node_watchdog_part;
 
 static inline bool node_is_alive(const struct node *node)
 {
     return atomic_load_explicit(&node->alive, memory_order_relaxed); /* only the loop stores the flag */
+}
+
+static inline bool node_machine_is_late(const struct node *node)
+{
+    return node->apply_lag_ns > node->options.election_timeout_ns;
 }
 
 /* The monotonic clock, for callers to which node->now_ns is too old. Thread: any. */

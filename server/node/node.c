@@ -31,11 +31,9 @@ static const struct node_part *const parts[] = {
     &node_repair_part,         /* gets damaged data back at a start */
     &node_leadership_part,     /* follows the leader; transfers */
     &node_decisions_part,      /* the versions and the skipped commands, by the log */
-    &node_conditions_part,     /* how each member is, by its reports */
     &node_clocks_part,         /* the time by the members' wall clocks */
-    &node_settings_part,       /* the settings that must be equal on all members */
-    &node_findings_part,       /* the problems of all members */
-    &node_chronicle_part,      /* recent events and figures */
+    &node_telemetry_part,      /* the event log, durations, and the facts of the host */
+    &node_alerts_part,         /* the problems of all members */
 
     /* 1. Tell the core what has happened since the last turn. */
     &node_change_begin_part, /* change.c: a change of members was requested */
@@ -64,7 +62,7 @@ static const struct node_part *const parts[] = {
     /* 4. Run the machine. */
     &node_children_part,     /* give committed blocks to the machine's processes, and notice their end */
     &node_answers_part,      /* report the machine's replies */
-    &node_measures_part,     /* note how far the sealed blocks have come */
+    &node_progress_part,     /* member_health.c: note how far the sealed blocks have come */
     &node_events_part,       /* keep the machine's events for watchers */
     &node_replays_part,      /* compare a machine that has started again with the machine before */
     &node_machine_part,      /* start the machine, again after a fault, and at a new version */
@@ -75,17 +73,17 @@ static const struct node_part *const parts[] = {
     &node_versions_part,     /* fetch and store the files of versions */
 
     /* 5. Answer the callers, and tidy up. */
-    &node_reads_part,       /* run the queries whose index is committed */
-    &node_backups_part,     /* give the parts of backups */
-    &node_forwards_part,    /* give up requests that the leader did not answer */
-    &node_promise_part,     /* end the previous process's lease promise */
-    &node_holds_part,       /* free space in the ring */
-    &node_ticks_part,       /* propose a tick that is due, before clients can take that space */
-    &node_health_part,      /* follow this node's figures */
-    &node_application_part, /* ask the machine for its figures */
-    &node_overview_part,    /* judge the cluster */
-    &node_reports_part,     /* compare the machine's hashes with those of the other members */
-    &node_peers_part,       /* update the transport's connections */
+    &node_reads_part,          /* run the queries whose index is committed */
+    &node_backups_part,        /* give the parts of backups */
+    &node_forwards_part,       /* give up requests that the leader did not answer */
+    &node_promise_part,        /* end the previous process's lease promise */
+    &node_holds_part,          /* free space in the ring */
+    &node_ticks_part,          /* propose a tick that is due, before clients can take that space */
+    &node_member_health_part,  /* follow this node's figures */
+    &node_overview_part,       /* judge the cluster */
+    &node_cluster_health_part, /* send this node's report */
+    &node_reports_part,        /* no turn; warns of hashes that differ */
+    &node_peers_part,          /* update the transport's connections */
 };
 enum { PART_COUNT = sizeof parts / sizeof parts[0] };
 
@@ -190,8 +188,8 @@ static void node_waiting_turn(struct node *node)
         node_birth_turn(node);
     if (node_is_alive(node)) node->effects.deadline_ns = node->now_ns; /* the core's first turn is due */
     node_peers_turn(node);
-    node_health_part.turn(node);
-    node_overview_part.turn(node);
+    node_member_health_part.turn(node);
+    node_overview_refresh(node);
 }
 
 void node_drain(struct node *node)

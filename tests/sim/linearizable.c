@@ -173,7 +173,7 @@ static void list_build(struct search *s, uint32_t *ret_known)
 }
 
 enum linearizable_result linearizable(const struct linearizable_operation *operations, uint32_t count,
-                                       uint64_t steps_max)
+                                      uint64_t steps_max)
 {
     lk_assert(count <= LINEARIZABLE_OPERATIONS_MAX);
     struct search s = {.operations = operations, .count = count};

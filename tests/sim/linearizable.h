@@ -34,6 +34,6 @@ enum { LINEARIZABLE_OPERATIONS_MAX = 512 };
  * steps_max  the result is UNDECIDED if the search needs more steps
  * Allocates. */
 enum linearizable_result linearizable(const struct linearizable_operation *operations, uint32_t count,
-                                       uint64_t steps_max);
+                                      uint64_t steps_max);
 
 #endif

@@ -66,7 +66,7 @@ static struct linearizable_operation add(int64_t a, int64_t sum, uint64_t called
                                            .returned_ns = returned};
 }
 
-#define RESULT(...)                                                                                                   \
+#define RESULT(...)                                                                                                    \
     linearizable((struct linearizable_operation[]){__VA_ARGS__},                                                       \
                  sizeof((struct linearizable_operation[]){__VA_ARGS__}) / sizeof(struct linearizable_operation),       \
                  STEPS)

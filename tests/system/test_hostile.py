@@ -328,9 +328,9 @@ class ForgedPeers(SharedCase):
         files = {file: file.read_bytes() for file in (self.leader.data / "plugins").iterdir()}
         [active] = [bytes.fromhex(file.stem) for file in files if file.suffix == ".so"]
         refused = self.leader.status_now().counters.frames_refused
-        for size in (peer.CONDITION_BYTES, peer.CONDITION_BYTES + 3, 4000):
+        for size in (peer.HEALTH_BYTES, peer.HEALTH_BYTES + 3, 4000):
             for fill in (bytes, lambda count: b"\xff" * count, self.random.randbytes):
-                body = fill(peer.REPORT_BYTES) + peer.CONDITION_HEAD + fill(size - len(peer.CONDITION_HEAD))
+                body = fill(peer.REPORT_BYTES) + peer.HEALTH_HEAD + fill(size - len(peer.HEALTH_HEAD))
                 connection.sendall(peer.frame(peer.REPORT, body=body))
                 self.leader.write(b"put k v")
         for sha256 in (active, bytes(32), hashlib.sha256(b"code").digest()):
@@ -340,7 +340,7 @@ class ForgedPeers(SharedCase):
                     reply = request + peer.FETCH_CHUNK.pack(offset, total) + b"code"
                     connection.sendall(peer.frame(peer.FETCH, body=request) + peer.frame(peer.FETCH_REPLY, body=reply))
                 self.leader.write(b"put k v")
-        for kind, size in ((peer.REPORT, peer.REPORT_BYTES + peer.CONDITION_BYTES), (peer.FETCH, peer.FETCH_REQUEST.size),
+        for kind, size in ((peer.REPORT, peer.REPORT_BYTES + peer.HEALTH_BYTES), (peer.FETCH, peer.FETCH_REQUEST.size),
                            (peer.FETCH_REPLY, peer.FETCH_REQUEST.size + peer.FETCH_CHUNK.size)):
             connection.sendall(peer.frame(kind, body=bytes(size - 1)))
         until(lambda: self.leader.status_now().counters.frames_refused == refused + 3, settings.timeout(20),

@@ -9,7 +9,7 @@
 
 #include "server/node/apply/divergence.h"
 #include "server/node/apply/machine.h"
-#include "server/node/health/measures.h"
+#include "server/node/common/telemetry.h"
 #include "server/node/requests/proposals.h"
 #include "server/node/requests/reads.h"
 

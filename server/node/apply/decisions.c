@@ -3,7 +3,6 @@
  * Owns: the committed decisions behind the newest snapshot.
  * A configuration holds only the newest decision, which names the block of the decision before. A start follows this
  * chain back to the snapshot, so the node knows every decision before the machine applies a block (X6). */
-#include "server/node/health/chronicle.h"
 #include "server/node/apply/decisions.h"
 
 #include <inttypes.h>
@@ -11,8 +10,9 @@
 #include <string.h>
 
 #include "server/node/apply/answers.h"
-#include "server/node/replication/configurations.h"
 #include "server/node/apply/machine.h"
+#include "server/node/common/telemetry.h"
+#include "server/node/replication/configurations.h"
 #include "server/node/requests/proposals.h"
 #include "server/node/requests/ticks.h"
 
@@ -171,14 +171,14 @@ void node_decisions_commit(struct node *node, const struct storage_configuration
         node_bar_command(node, &record->skipped[0].mark);
         struct skipped_text skipped = skipped_text(&record->skipped[0]);
         node_log(node, NODE_LOG_WARN, "%s", skipped.text);
-        node_chronicle_add(node, LEVEL_WARN, "", "C%s.", skipped.text + 1);
+        node_event_log_add(node, LEVEL_WARN, "", "C%s.", skipped.text + 1);
     } else {
         node_bars_lift(node);
         node_ticks_forget_skips(node);
         node_log(node, NODE_LOG_INFO, "%s %s (%.12s) applies the commands from position %" PRIu64 " on",
                  node->options.plugin->name, record->active.text, version_hex(&record->active.id).text,
                  record->active_from);
-        node_chronicle_add(node, LEVEL_INFO, "", "Machine %s %s is active from command %" PRIu64 " on.",
+        node_event_log_add(node, LEVEL_INFO, "", "Machine %s %s is active from command %" PRIu64 " on.",
                            node->options.plugin->name, record->active.text, record->active_from);
     }
 }

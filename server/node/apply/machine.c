@@ -8,7 +8,6 @@
  *   the child reaches the end of its version ──> a successor starts from the child's snapshot ──> replaces the child (U3)
  *
  * Nothing here is stored. After a restart the node meets the same faults again. */
-#include "server/node/health/chronicle.h"
 #include "server/node/apply/machine.h"
 
 #include <inttypes.h>
@@ -19,16 +18,15 @@
 #include "server/node/apply/answers.h"
 #include "server/node/apply/decisions.h"
 #include "server/node/apply/divergence.h"
-#include "server/node/requests/events.h"
-#include "server/node/health/health.h"
 #include "server/node/apply/install.h"
-#include "server/node/health/measures.h"
-#include "server/node/requests/pledges.h"
-#include "server/node/requests/proposals.h"
-#include "server/node/requests/reads.h"
 #include "server/node/apply/replays.h"
 #include "server/node/apply/reports.h"
 #include "server/node/apply/snapshots.h"
+#include "server/node/common/telemetry.h"
+#include "server/node/requests/events.h"
+#include "server/node/requests/pledges.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/requests/reads.h"
 
 #define MACHINE_RETRY_NS_MIN (500 * NODE_MS)
 #define MACHINE_RETRY_NS_MAX (60000 * NODE_MS)
@@ -323,7 +321,7 @@ static void machine_child_ended(struct node *node, const struct child *child)
         snprintf(command, sizeof command, " at command %" PRIu64, child->status.call.at.position);
     node_log(node, NODE_LOG_WARN, "machine %s %s failed%s: %s", node->options.plugin->name, child->version.text,
              command, child->why);
-    node_chronicle_add(node, LEVEL_WARN, node->identity.name, "The machine of %s failed%s: %s.", node->identity.name,
+    node_event_log_add(node, LEVEL_WARN, node->identity.name, "The machine of %s failed%s: %s.", node->identity.name,
                        command, child->why);
     node->counters.machine_faults++;
     if (child->fault.call == CALL_APPLY || child->fault.call == CALL_QUERY)
@@ -369,7 +367,7 @@ static void machine_succeed(struct node *node)
     } else if (child_runs(m->successor) && !node_answers_wait(node) && !node_events_wait(node)) {
         node_log(node, NODE_LOG_INFO, "machine %s %s has taken over: state_bytes=%" PRIu64 " after_ms=%" PRIu64,
                  node->options.plugin->name, m->successor->version.text, m->successor->state_bytes,
-                 node_apply_lag_ns(node) / NODE_MS);
+                 node->apply_lag_ns / NODE_MS);
         machine_replace(node, &m->successor);
         m->snapshot_owed = true;
     }

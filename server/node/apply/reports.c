@@ -8,7 +8,6 @@
  *     and equal skipped commands (U3, X6).
  *   - A replay reports no hash until it has been compared with the first run (D5).
  *   - A report says how things are, not what has changed. A lost report only delays. */
-#include "server/node/health/conditions.h"
 #include "server/node/apply/reports.h"
 
 #include <inttypes.h>
@@ -68,13 +67,12 @@ static bool report_comes_too_early(const struct node *node, const struct report 
            reached < newer->hashes[REPORT_HASHES - 1].index && reached < old->hashes[1].index;
 }
 
-static void report_take(struct node *node, const struct transport_message *message, const struct report_body *body)
+bool node_report_take(struct node *node, const struct transport_message *message, const struct report *received)
 {
-    struct report report = body->report;
+    struct report report = *received;
     struct report_peer *peer = &node->reports->peers[message->peer];
     if (peer->from != message->member_id) *peer = (struct report_peer){.from = message->member_id};
-    if (report.boot == peer->report.boot && report.number < peer->report.number) return;
-    node_condition_take(node, message, body);
+    if (report.boot == peer->report.boot && report.number < peer->report.number) return false;
     if (node_clock_take(node, message, &report.clock)) node_reports_soon(node);
     if (report.boot != peer->report.boot) peer->known_since = raft_last_index(node->raft);
     /* A new process has heard nothing yet, and a member that stands needs to know how far this node is. */
@@ -90,21 +88,7 @@ static void report_take(struct node *node, const struct transport_message *messa
     peer->report = report;
     peer->heard_ns = node->now_ns;
     peer->boot_seen = node_peer_at(node, message->peer)->boot_seen;
-}
-
-void node_report_message(struct node *node, const struct transport_message *message)
-{
-    static const struct report empty;
-    struct report_body body;
-    if (message->partial) return;
-    if (!condition_read(message->body, message->body_bytes, &body)) {
-        node->counters.frames_refused++;
-    } else if (node_is_alive(node) && body.condition.news.role != ROLE_UNBORN) {
-        report_take(node, message, &body);
-    } else { /* A node in repair has no machine, but a condition, which it sends in answer to a report. */
-        node_condition_take(node, message, &body);
-        if (body.condition.news.role != ROLE_UNBORN) node_condition_send(node, message->peer, &empty);
-    }
+    return true;
 }
 
 bool node_report_is_due(const struct node *node)
@@ -382,7 +366,7 @@ static void report_make(struct node *node, struct report *own)
     own->trial = *node_trial_report(node);
 }
 
-static void reports_turn(struct node *node)
+void node_reports_send(struct node *node, void (*send)(struct node *node, unsigned peer, const struct report *report))
 {
     struct node_reports *r = node->reports;
     struct runner_hashes *hashes = r->own.hashes, checkpoint = node_machine_status(node)->checkpoint;
@@ -396,7 +380,7 @@ static void reports_turn(struct node *node)
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         if (peer == node->options.self || node_peer_at(node, peer)->kind != NODE_PEER_MEMBER) continue;
         r->own.clock = node_clock_report(node, peer);
-        node_condition_send(node, peer, &r->own);
+        send(node, peer, &r->own);
     }
     if (!node_state_differs(node)) reports_judge(node);
 }
@@ -426,5 +410,4 @@ static void reports_status(const struct node *node, struct node_status *ret)
     }
 }
 
-const struct node_part node_reports_part = {
-    .state = NODE_STATE(reports), .turn = reports_turn, .status = reports_status};
+const struct node_part node_reports_part = {.state = NODE_STATE(reports), .status = reports_status};

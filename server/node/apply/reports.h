@@ -21,7 +21,7 @@ enum report_flag {
 enum { REPORT_CONFINEMENT_SHIFT = 30 }; /* X12: the two highest bits of the flags are an enum confinement */
 static_assert(CONFINEMENTS == 4, "all values of the two bits are valid");
 
-/* The beginning of a MESSAGE_REPORT. conditions.h has the rest. */
+/* The beginning of a MESSAGE_REPORT. health.h has the rest. */
 struct report {
     log_position applied_position;
     struct runner_hashes hashes[REPORT_HASHES]; /* the newest hashes, then checkpoints, newest first; index 0 = none */
@@ -41,7 +41,10 @@ static_assert(sizeof(struct report) ==
                   8 + REPORT_HASHES * 40 + 168 + sizeof(struct snapshot_report) + sizeof(struct trial_report),
               "no padding on the wire");
 
-void node_report_message(struct node *node, const struct transport_message *message);
+/* Returns false, and ignores the report, if a newer report of the same process has come before. */
+bool node_report_take(struct node *node, const struct transport_message *message, const struct report *received);
+/* If a report is due, make it, pass it to `send` once for each other member, and compare the members' hashes. */
+void node_reports_send(struct node *node, void (*send)(struct node *node, unsigned peer, const struct report *report));
 /* Send a report in this turn or the next, because other members wait for the news. */
 void node_reports_soon(struct node *node);
 bool node_report_is_due(const struct node *node);

@@ -15,16 +15,16 @@
 #include <sys/param.h>
 
 #include "base/crc32c.h"
-#include "server/node/requests/backups.h"
 #include "server/node/apply/decisions.h"
 #include "server/node/apply/divergence.h"
-#include "server/node/replication/fetch.h"
 #include "server/node/apply/install.h"
 #include "server/node/apply/machine.h"
-#include "server/node/health/measures.h"
-#include "server/node/common/pace.h"
-#include "server/node/requests/proposals.h"
 #include "server/node/apply/verification.h"
+#include "server/node/common/pace.h"
+#include "server/node/common/telemetry.h"
+#include "server/node/replication/fetch.h"
+#include "server/node/requests/backups.h"
+#include "server/node/requests/proposals.h"
 #include "storage/snapshot_file.h"
 
 #define NODE_HEAL_RETRY_NS  (1000 * NODE_MS)

@@ -11,7 +11,6 @@
 #include "server/node/replication/configurations.h"
 #include "server/node/replication/disk.h"
 #include "server/node/apply/divergence.h"
-#include "server/node/health/health.h"
 #include "server/node/apply/machine.h"
 #include "server/node/requests/proposals.h"
 #include "server/node/apply/reports.h"
@@ -38,7 +37,7 @@ uint64_t node_lag_as_leader_ns(const struct node *node)
 {
     bool cannot_serve = node_machine_refuses(node) || node_machine_status(node)->parked || node->stopping ||
                         node_disk_trouble(node) != NULL;
-    return cannot_serve ? UINT64_MAX : node_apply_lag_ns(node);
+    return cannot_serve ? UINT64_MAX : node->apply_lag_ns;
 }
 
 bool node_lag_is_worse(const struct node *node, uint64_t lag_ns, uint64_t other_ns)

@@ -1,21 +1,106 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* health.h - this node's apply lag and other figures, the problems that they show, and readiness. Thread: loop. */
-#ifndef LOCKSTEP_SERVER_NODE_HEALTH_H
-#define LOCKSTEP_SERVER_NODE_HEALTH_H
+/* health.h - what the files of the health layer share. Health is only shown: neither consensus nor a change of the machine
+ * may depend on it. Thread: loop.
+ *
+ *   the modules' warnings ─> member_health.c ─┐                      ┌─> alerts.c ─┐
+ *                                             ├─> cluster_health.c ──┤             ├─> overview.c
+ *   the other members' reports ───────────────┘                      └─────────────┘ */
+#ifndef LOCKSTEP_SERVER_NODE_HEALTH_HEALTH_H
+#define LOCKSTEP_SERVER_NODE_HEALTH_HEALTH_H
 
-#include "server/node/core.h"
+#include "server/node/apply/reports.h"
 #include "server/node/health/overview.h"
 
-struct overview_figures node_health_figures(const struct node *node, const struct node_status *status);
-/* O7: the apply lag, as of the last turn. */
-uint64_t node_apply_lag_ns(const struct node *node);
-static inline bool node_machine_is_late(const struct node *node)
-{
-    return node_apply_lag_ns(node) > node->options.election_timeout_ns;
-}
-/* Whether the node lacks blocks that were committed before its start, or has fallen far behind since. */
-bool node_health_catches_up(const struct node *node, const struct node_status *status);
+/* UNKNOWN: the member has not reported. UNBORN: the member is not alive, so the rest of its report is empty. */
+enum health_role { ROLE_UNKNOWN, ROLE_UNBORN, ROLE_FOLLOWER, ROLE_CANDIDATE, ROLE_LEADER, HEALTH_ROLES };
+enum health_phase { PHASE_RUNS, PHASE_CATCHES_UP, PHASE_STOPS, HEALTH_PHASES };
+enum health_path { PATH_NONE, PATH_TCP, PATH_MEMORY, HEALTH_PATHS };
+
+/* O1: how a member is, as it reports. A newer build may add fields at the end. */
+struct member_health {
+    uint32_t bytes; /* of this struct in the sender's build; the problems follow */
+    uint32_t problem_count;
+    /* A change of these fields is reported at once. */
+    struct member_state {
+        uint8_t role, phase, path;
+        uint8_t effects; /* enum problem_effect */
+        uint8_t refuses; /* not 0: the member leads, but cannot serve commands */
+        uint8_t unused[3];
+        uint64_t codes;                       /* a bit for each problem */
+        raft_member misses[RAFT_MEMBERS_MAX]; /* the members that the sender does not hear; 0 = a free place */
+    } state;
+    struct overview_figures figures;
+    struct setting_digests settings;
+};
+static_assert(sizeof(struct member_health) == 24 + 8 * RAFT_MEMBERS_MAX + 272 + 128, "no padding on the wire");
+
+struct reported_problem {
+    uint32_t code, level;
+    uint64_t age_ms;
+    char line[NODE_WARNING_BYTES]; /* see node_warn() */
+};
+static_assert(sizeof(struct reported_problem) == 528, "the size on the wire");
+
+/* The body of MESSAGE_REPORT. Only problem_count problems are sent. */
+struct report_body {
+    struct report report;
+    struct member_health health;
+    struct reported_problem problems[NODE_WARNINGS_MAX];
+};
+
+/* What this node knows about a member. All enums are in range, and all texts are printable. */
+struct member_view {
+    raft_member id;
+    bool has_reported;
+    bool is_heard;     /* O2 */
+    bool is_silent;    /* a member that has had no time to report yet is neither heard nor silent */
+    uint64_t heard_ns; /* when the last report came, or when this node began to wait for the first report */
+    struct report_body latest;
+};
+
+struct presence {
+    uint32_t present; /* a bit for each peer number */
+    /* In a joint configuration, these two counts are of the side with fewer voters to spare. */
+    unsigned voters, here;
+    unsigned may_fail;
+};
+
+/* --- cluster_health.c --- */
+
+/* By peer number, as of the last node_views_update(). This node is always heard. */
+const struct member_view *node_view_of(const struct node *node, unsigned peer);
+bool node_view_misses(const struct member_view *view, raft_member id);
+/* O2: after so long without a report, a member is silent. */
+uint64_t node_silence_ns(const struct node *node);
+/* Decide which members are heard. Returns this node's own report, for the caller to fill. */
+struct report_body *node_views_update(struct node *node);
+/* Read a whole report. Returns false if the report is malformed. */
+bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *ret);
+void node_report_message(struct node *node, const struct transport_message *message);
+struct presence node_cluster_presence(const struct node *node, const struct node_status *status);
+/* The leader's peer number; RAFT_MEMBERS_MAX = none. A node in repair knows the leader from the reports. */
+unsigned node_cluster_leader(const struct node *node);
+/* Whether this leader cannot serve commands, because of its own trouble or because too few voters can store them. */
+bool node_cluster_leader_refuses(const struct node *node, const struct node_status *status);
+/* Set level, headline and sentence of an overview that is otherwise complete. */
+void node_cluster_health_describe(const struct node *node, const struct presence *presence, struct overview *overview);
+
+/* --- member_health.c --- */
+
+/* Write this node's health into its report, and ask for the report to be sent if the node's state has changed. */
+void node_health_describe(struct node *node, const struct node_status *status, struct report_body *own);
 /* Why /readyz fails, by a status that all parts have filled; NULL = the node is ready. The node owns the text. */
 const char *node_health_not_ready(struct node *node, const struct node_status *status);
+
+/* --- alerts.c --- */
+
+/* Set the overview's problems and own_problems. A problem's `node` is a peer number; OVERVIEW_NOBODY = the cluster. */
+void node_alerts_collect(struct node *node, const struct node_status *status, const struct presence *presence,
+                         struct overview *ret);
+
+/* --- overview.c --- */
+
+/* Update the overview if that is due. */
+void node_overview_refresh(struct node *node);
 
 #endif

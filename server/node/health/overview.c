@@ -1,59 +1,187 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* overview.c - see overview.h. A look judges the cluster anew. A node looks four times a second, after a change, before
- * each report, and when a client asks.
- *
- *   the parts' warnings ─┐                  ┌─> verdict.c: who is present ─┐
- *   health.c: figures ───┼─> conditions.c ──┤                              ├─> the overview ─> chronicle.c
- *   the others' reports ─┘                  └─> findings.c: the problems ──┘ */
+/* overview.c - see overview.h. The overview is updated four times a second, after a change, before each report, and when
+ * a client asks. Owns: the overview, a checked copy of the application's figures, and ten minutes of history. */
 #include "server/node/health/overview.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/text.h"
-#include "server/node/health/application.h"
-#include "server/node/requests/backups.h"
-#include "server/node/health/chronicle.h"
-#include "server/node/health/conditions.h"
-#include "server/node/health/findings.h"
+#include "server/node/apply/machine.h"
+#include "server/node/health/health.h"
+#include "server/node/replication/clocks.h"
 #include "server/node/replication/leadership.h"
 #include "server/node/replication/peers.h"
+#include "server/node/requests/backups.h"
 
-#define OVERVIEW_LOOK_NS (240 * NODE_MS) /* peers.c asks for a turn every 250 ms */
+#define OVERVIEW_UPDATE_NS       (240 * NODE_MS) /* peers.c asks for a turn every 250 ms */
+#define APPLICATION_PAUSE_NS_MIN (100 * NODE_MS)
+#define APPLICATION_PAUSE_NS_MAX (10000 * NODE_MS)
+enum { APPLICATION_PAUSE_PER_SPENT = 100 }; /* so a machine with very many queues spends 1 % of its time on figures */
+
+/* The node asks only after the machine has applied something, so an idle machine is never woken. */
+struct application_cache {
+    raft_index asked_index; /* the machine's applied index at the last request */
+    uint64_t resume_ns;     /* no request before then */
+    uint64_t moved_ns;      /* when the figures last had a new log time */
+    struct application figures;
+};
 
 struct node_overview {
     struct node_status status;
     struct overview view;
     uint64_t due_ns;
+    struct application_cache application;
+    struct overview_row rows[OVERVIEW_ROWS_MAX]; /* a circular buffer */
+    uint64_t row_count;
 };
+
+/* --- O8: the application's figures: entities, queues, dead letters and quota --- */
+
+/* The machine that could be asked now; NULL = none. A replay would show work that was finished long ago. */
+static struct child *application_child(const struct node *node)
+{
+    return node_machine_is_starting(node) ? NULL : node_machine_child(node);
+}
+
+static bool application_is_outdated(const struct node *node, const struct child *child)
+{
+    const struct application_cache *a = &node->overview->application;
+    uint32_t step = child->channel.board->application_step;
+    if (step == APPLICATION_WANTED || step == APPLICATION_READY) return false;
+    return step != APPLICATION_TAKEN ||
+           (a->figures.totals.quota_bytes != 0 && a->asked_index != child->status.applied_index);
+}
+
+static void application_poll(struct node *node)
+{
+    struct application_cache *a = &node->overview->application;
+    struct child *child = application_child(node);
+    if (child == NULL) return;
+    if (child->channel.board->application_step == APPLICATION_READY) {
+        uint64_t before_ns = a->figures.totals.time_ns;
+        channel_application_take(&child->channel, &a->figures);
+        if (a->figures.totals.time_ns != before_ns) a->moved_ns = node->now_ns;
+        uint64_t spent_ns = MIN(a->figures.totals.spent_ns, APPLICATION_PAUSE_NS_MAX / APPLICATION_PAUSE_PER_SPENT);
+        a->resume_ns = node->now_ns + MAX(APPLICATION_PAUSE_NS_MIN, spent_ns * APPLICATION_PAUSE_PER_SPENT);
+    }
+    if (node->now_ns < a->resume_ns || !application_is_outdated(node, child)) return;
+    a->asked_index = child->status.applied_index;
+    child->channel.board->application_step = APPLICATION_WANTED;
+    child->process->wake(child->process, RUNNER_MACHINE);
+}
+
+static uint64_t application_deadline_ns(const struct node *node)
+{
+    const struct child *child = application_child(node);
+    uint64_t resume_ns = node->overview->application.resume_ns;
+    return child != NULL && resume_ns > node->now_ns && application_is_outdated(node, child) ? resume_ns : UINT64_MAX;
+}
+
+/* The log time at which the figures are true. An idle cluster appends no entries, so the newest entry may be hours old. */
+static uint64_t application_now_ns(const struct node *node)
+{
+    const struct application_cache *a = &node->overview->application;
+    uint64_t log_ns = a->figures.totals.time_ns + (node->now_ns - a->moved_ns);
+    uint64_t majority_ns = node_is_alive(node) ? node_majority_time(node).reached_ns : 0;
+    uint64_t now_ns = MAX(log_ns, majority_ns);
+    return now_ns - MIN(now_ns, node->apply_lag_ns);
+}
+
+static struct overview_wait application_wait(const struct node *node, uint64_t now_ns, uint64_t since_ns)
+{
+    uint64_t age_ns = since_ns != 0 && since_ns < now_ns ? now_ns - since_ns : 0;
+    return (struct overview_wait){age_ns / NODE_MS, age_ns >= node->options.stuck_after_ns};
+}
+
+/* The figures stay while the machine starts again. */
+static void application_describe(const struct node *node, struct overview_application *ret)
+{
+    const struct application *figures = &node->overview->application.figures;
+    ret->figures = figures->totals.quota_bytes != 0 ? figures : NULL;
+    if (ret->figures == NULL) return;
+    uint64_t now_ns = application_now_ns(node);
+    ret->timers = application_wait(node, now_ns, figures->totals.timer_ns);
+    ret->messages = application_wait(node, now_ns, figures->totals.oldest_message_ns);
+    for (size_t i = 0; i < figures->totals.queue_count; i++)
+        ret->queues[i] = application_wait(node, now_ns, figures->queues[i].oldest_ns);
+}
+
+/* Timers and messages may make the state twice as large as its quota. */
+static void application_status(const struct node *node, struct node_status *ret)
+{
+    uint64_t quota_bytes = node->overview->application.figures.totals.quota_bytes;
+    uint64_t host_bytes = node_host_of(node)->memory_bytes_max, bytes = node->options.memory_bytes;
+    bool is_host = host_bytes != 0 && (bytes == 0 || host_bytes < bytes);
+    if (is_host) bytes = host_bytes;
+    if (bytes != 0 && quota_bytes > bytes / 2)
+        node_warn(ret, PROBLEM_QUOTA_TOO_HIGH, "this node has %s %s, and the state may grow to twice its quota of %s",
+                  text_about_bytes(bytes).text, is_host ? "of memory" : "as runner.memory",
+                  text_about_bytes(quota_bytes).text);
+}
+
+/* --- the history --- */
+
+static struct overview_row history_row(const struct overview *overview)
+{
+    struct overview_row row = {
+        .leader = overview->leader != OVERVIEW_NOBODY ? overview->nodes[overview->self].figures.term : 0};
+    for (unsigned i = 0; i < overview->node_count; i++) {
+        const struct overview_figures *figures = &overview->nodes[i].figures;
+        if (!overview->nodes[i].is_heard) continue;
+        if (figures->flush_p99_us > row.flush_p99_us) row.flush_p99_us = figures->flush_p99_us;
+        if (figures->apply_lag_us > row.apply_lag_us) row.apply_lag_us = figures->apply_lag_us;
+        if (i != overview->leader) continue;
+        row.commands = figures->commands_per_second;
+        row.commit_p50_us = figures->commit_p50_us;
+        row.commit_p99_us = figures->commit_p99_us;
+    }
+    return row;
+}
+
+/* Add a row, if a new second has begun. */
+static void history_sample(struct node_overview *o)
+{
+    const struct overview *overview = &o->view;
+    uint64_t seconds = overview->nodes[overview->self].figures.running_ms / 1000;
+    if (seconds <= o->row_count) return;
+    /* The seconds in which this process was stopped get empty rows, so that a row's number tells its time. */
+    if (seconds - o->row_count > OVERVIEW_ROWS_MAX) o->row_count = seconds - OVERVIEW_ROWS_MAX;
+    const struct overview_row row = history_row(overview), empty = {.leader = row.leader};
+    for (; o->row_count < seconds; o->row_count++)
+        o->rows[o->row_count % OVERVIEW_ROWS_MAX] = o->row_count + 1 == seconds ? row : empty;
+}
+
+/* --- the overview --- */
 
 static void overview_describe(const struct node *node, const struct node_status *status, unsigned peer,
                               struct overview_node *ret)
 {
-    static const char *const roles[CONDITION_ROLES] = {"", "unborn", "follower", "candidate", "leader"};
-    static const char *const phases[CONDITION_PHASES] = {"", "catching up", "stopping"};
-    static const char *const paths[CONDITION_PATHS] = {"", "tcp", "memory"};
-    const struct member_news *news = node_news_of(node, peer);
-    const struct condition *condition = &news->said.condition;
+    static const char *const roles[HEALTH_ROLES] = {"", "unborn", "follower", "candidate", "leader"};
+    static const char *const phases[HEALTH_PHASES] = {"", "catching up", "stopping"};
+    static const char *const paths[HEALTH_PATHS] = {"", "tcp", "memory"};
+    const struct member_view *view = node_view_of(node, peer);
+    const struct member_health *health = &view->latest.health;
     *ret = (struct overview_node){
         .listed = node->options.members[peer],
         .id = status->members[peer].id,
         .member = status->members[peer].role,
         .priority = status->members[peer].priority,
-        .is_heard = news->is_heard,
-        .heard_ms = news->has_reported ? (node->now_ns - news->heard_ns) / NODE_MS : UINT64_MAX,
-        .state = news->is_heard ? phases[condition->news.phase] : "not heard yet",
-        .role = roles[condition->news.role],
-        .path = paths[condition->news.path],
-        .applied = news->said.report.applied_index,
-        .hashes = news->said.report.hashes[0],
+        .is_heard = view->is_heard,
+        .heard_ms = view->has_reported ? (node->now_ns - view->heard_ns) / NODE_MS : UINT64_MAX,
+        .state = view->is_heard ? phases[health->state.phase] : "not heard yet",
+        .role = roles[health->state.role],
+        .path = paths[health->state.path],
+        .applied = view->latest.report.applied_index,
+        .hashes = view->latest.report.hashes[0],
         .is_same = true,
         .confinement = peer == node->options.self
                            ? node->options.confinement
-                           : (enum confinement)(news->said.report.flags >> REPORT_CONFINEMENT_SHIFT),
-        .figures = condition->figures,
+                           : (enum confinement)(view->latest.report.flags >> REPORT_CONFINEMENT_SHIFT),
+        .figures = health->figures,
     };
     text_printable(ret->note, sizeof ret->note, status->members[peer].note, strlen(status->members[peer].note));
-    if (news->has_reported) ret->figures.running_ms += ret->heard_ms;
+    if (view->has_reported) ret->figures.running_ms += ret->heard_ms;
     if (peer == node->options.self && status->runner.started) { /* newer than this node's last report */
         ret->applied = status->runner.applied_index;
         ret->hashes =
@@ -80,7 +208,7 @@ static void overview_mark(struct overview_node *row, const struct overview_probl
 static void overview_list(const struct node *node, const struct node_status *status, uint32_t present,
                           struct overview *o)
 {
-    unsigned places[OVERVIEW_NOBODY + 1] = {[OVERVIEW_NOBODY] = OVERVIEW_NOBODY}, leader = node_verdict_leader(node);
+    unsigned places[OVERVIEW_NOBODY + 1] = {[OVERVIEW_NOBODY] = OVERVIEW_NOBODY}, leader = node_cluster_leader(node);
     o->node_count = o->voters = 0;
     for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
         enum node_peer_kind kind = node_peer_at(node, peer)->kind;
@@ -109,38 +237,51 @@ static uint64_t overview_leader_ms(const struct node *node, const struct overvie
                                            : node_leader_age_ns(node) / NODE_MS;
 }
 
-static void overview_look(struct node *node)
+static void overview_update(struct node *node)
 {
     struct node_status *status = &node->overview->status;
     struct overview *o = &node->overview->view;
     bool was_ready = status->ready;
     node_status_read(node, status);
     if (status->ready != was_ready) node->changed = true;
-    node_conditions_look(node, status);
-    const struct presence presence = node_verdict_presence(node, status);
-    node_application_look(node, &o->application);
-    node_findings_collect(node, status, &presence, o);
+    node_health_describe(node, status, node_views_update(node));
+    const struct presence presence = node_cluster_presence(node, status);
+    application_describe(node, &o->application);
+    node_alerts_collect(node, status, &presence, o);
     overview_list(node, status, presence.present, o);
     o->backups = node_backups_known(node);
     o->may_fail = presence.may_fail;
     o->leader_ms = overview_leader_ms(node, o);
     o->leader_changes = node_leader_changes(node);
-    node_verdict_say(node, &presence, o);
+    node_cluster_health_describe(node, &presence, o);
 }
 
 const struct overview *node_overview(struct node *node)
 {
-    overview_look(node);
-    node_chronicle_read(node, &node->overview->view);
-    return &node->overview->view;
+    struct node_overview *o = node->overview;
+    overview_update(node);
+    o->view.event_count = node_event_log_read(node, o->view.events);
+    o->view.rows = o->rows;
+    o->view.rows_first = o->row_count - MIN(o->row_count, OVERVIEW_ROWS_MAX);
+    o->view.rows_next = o->row_count;
+    return &o->view;
+}
+
+void node_overview_refresh(struct node *node)
+{
+    if (node->now_ns < node->overview->due_ns && !node->changed && !node_report_is_due(node)) return;
+    node->overview->due_ns = node->now_ns + OVERVIEW_UPDATE_NS;
+    overview_update(node);
+    history_sample(node->overview);
 }
 
 static void overview_turn(struct node *node)
 {
-    if (node->now_ns < node->overview->due_ns && !node->changed && !node_report_is_due(node)) return;
-    node->overview->due_ns = node->now_ns + OVERVIEW_LOOK_NS;
-    overview_look(node);
-    node_chronicle_sample(node, &node->overview->view);
+    application_poll(node);
+    node_overview_refresh(node);
 }
 
-const struct node_part node_overview_part = {.state = NODE_STATE(overview), .turn = overview_turn};
+const struct node_part node_overview_part = {.state = NODE_STATE(overview),
+                                             .turn = overview_turn,
+                                             .deadline_ns = application_deadline_ns,
+                                             .status = application_status};

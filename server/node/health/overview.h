@@ -1,23 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* overview.h - the whole cluster as one node sees it: verdict (O2), problems (O3), members, history and events.
+/* overview.h - the whole cluster as one node sees it: health (O2), problems (O3), members, history and events.
  * A reader only draws these values and judges nothing. All texts are printable ASCII. The clocks of hosts differ, so
  * every time is an age: so many milliseconds before the call. Thread: loop. */
 #ifndef LOCKSTEP_SERVER_NODE_OVERVIEW_H
 #define LOCKSTEP_SERVER_NODE_OVERVIEW_H
 
-#include "server/node/node.h"
+#include "server/node/common/telemetry.h"
 
 enum {
     OVERVIEW_PROBLEMS_MAX = 64, /* the worst are kept */
-    OVERVIEW_EVENTS_MAX = 32,
     OVERVIEW_ROWS_MAX = 600,
     OVERVIEW_TEXT_BYTES = 512,
     OVERVIEW_NOBODY = RAFT_MEMBERS_MAX,
-};
-
-/* BK5: how long ago the newest backup began, and the newest one that is continuous; 0 = none is known. */
-struct backup_ages {
-    uint64_t newest_ms, continuous_ms;
 };
 
 /* O1: the figures that a member reports about itself; 0 = not known. This is a part of the report's wire format. */
@@ -66,13 +60,6 @@ struct overview_problem {
     char command[OVERVIEW_TEXT_BYTES];                           /* "" = none */
 };
 
-struct overview_event {
-    uint64_t seq, age_ms; /* seq counts from 1 in each process */
-    enum problem_level level;
-    char node[IDENTITY_NAME_BYTES_MAX]; /* "" = the whole cluster */
-    char text[OVERVIEW_TEXT_BYTES];     /* a whole sentence that names the node */
-};
-
 /* One second of the whole cluster. In the three times, 0 means that nothing was measured. */
 struct overview_row {
     uint32_t commands, commit_p50_us, commit_p99_us; /* at the leader */
@@ -108,7 +95,7 @@ struct overview {
     uint32_t node_count, problem_count, event_count;
     struct overview_node nodes[RAFT_MEMBERS_MAX];
     struct overview_problem problems[OVERVIEW_PROBLEMS_MAX]; /* the worst first */
-    struct overview_event events[OVERVIEW_EVENTS_MAX];       /* the newest first */
+    struct logged_event events[EVENT_LOG_MAX];               /* the newest first */
     struct overview_application application;
     struct backup_ages backups;
     /* Row n, for rows_first <= n < rows_next, is rows[n % OVERVIEW_ROWS_MAX]. Each process counts from 0. */
@@ -118,5 +105,30 @@ struct overview {
 
 /* Judge the cluster now. The node owns the result, which is valid until the next call or turn. Never allocates. */
 const struct overview *node_overview(struct node *node);
+
+/* All that can become full. */
+enum node_queue {
+    NODE_QUEUE_RING,
+    NODE_QUEUE_JOURNAL,
+    NODE_QUEUE_PROPOSALS,
+    NODE_QUEUE_QUERIES,
+    NODE_QUEUE_REPLIES,
+    NODE_QUEUE_SESSIONS,
+    NODE_QUEUE_CONNECTIONS,
+    NODE_QUEUE_DESCRIPTORS,
+    NODE_QUEUES
+};
+extern const char *const node_queue_names[NODE_QUEUES];
+
+struct node_gauges {
+    struct queue_use {
+        uint64_t used, limit; /* used <= limit; limit 0 = not known */
+        double ratio;
+    } queues[NODE_QUEUES];
+    enum node_queue fullest;
+    uint64_t machine_call_ns; /* X9: for how long the present call into the machine has made no progress */
+};
+/* The values of this moment. The node need not be alive. */
+struct node_gauges node_gauges_read(const struct node *node);
 
 #endif

@@ -12,17 +12,17 @@
 #include <string.h>
 
 #include "base/text.h"
-#include "server/node/membership/birth.h"
-#include "server/node/replication/configurations.h"
 #include "server/node/apply/decisions.h"
 #include "server/node/apply/machine.h"
-#include "server/node/health/measures.h"
-#include "server/node/replication/promise.h"
-#include "server/node/requests/proposals.h"
-#include "server/node/membership/repair.h"
-#include "server/node/membership/restarts.h"
 #include "server/node/apply/snapshots.h"
 #include "server/node/apply/versions.h"
+#include "server/node/common/telemetry.h"
+#include "server/node/membership/birth.h"
+#include "server/node/membership/repair.h"
+#include "server/node/membership/restarts.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/promise.h"
+#include "server/node/requests/proposals.h"
 #include "storage/forget.h"
 
 static void storage_wake(void *context, enum storage_part part)

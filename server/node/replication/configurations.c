@@ -8,14 +8,15 @@
  * configuration does not name it and is newer than every configuration that did.
  * A restored or recovered cluster has a new cluster id. Nodes with the same cluster id therefore share one history, and compare
  * configurations by index. Only identity.joined, which a node stored before it had a log, may come from an older history. */
-#include "server/node/health/chronicle.h"
 #include "server/node/replication/configurations.h"
 
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/text.h"
 #include "server/node/apply/decisions.h"
+#include "server/node/common/telemetry.h"
 #include "server/node/replication/peers.h"
 
 #define NODE_REMOVED_LINGER_NS (1000 * NODE_MS)
@@ -124,13 +125,31 @@ static void look_for_removal(struct node *node)
     node_removal_note(node);
 }
 
+/* Note the members that a committed configuration adds, promotes, moves or removes. */
+static void configurations_log_events(struct node *node, const struct configuration *before,
+                                      const struct configuration *after)
+{
+    for (const struct configuration_member *m = before->members; m < before->members + before->member_count; m++)
+        if (configuration_find(after, m->id) == NULL)
+            node_event_log_add(node, LEVEL_INFO, m->name, "%s (member %016" PRIx64 ") is removed.", m->name, m->id);
+    for (const struct configuration_member *m = after->members; m < after->members + after->member_count; m++) {
+        const struct configuration_member *old = configuration_find(before, m->id);
+        if (old == NULL)
+            node_event_log_add(node, LEVEL_INFO, m->name, "%s is admitted.", m->name);
+        else if (old->role != m->role && m->role == CONFIGURATION_VOTER)
+            node_event_log_add(node, LEVEL_INFO, m->name, "%s is a voter now.", m->name);
+        else if (strcmp(old->client, m->client) != 0 || strcmp(old->peer, m->peer) != 0)
+            node_event_log_add(node, LEVEL_INFO, m->name, "%s has moved to %s and %s.", m->name, m->client, m->peer);
+    }
+}
+
 void node_configurations_commit(struct node *node, raft_index commit)
 {
     struct node_configurations *c = node->configurations;
     uint32_t old = 0;
     while (old + 1 < c->count && c->list[old + 1].index <= commit) node_decisions_commit(node, &c->list[++old]);
     if (old == 0) return;
-    if (node_is_alive(node)) node_chronicle_members(node, &c->list[0].configuration, &c->list[old].configuration);
+    if (node_is_alive(node)) configurations_log_events(node, &c->list[0].configuration, &c->list[old].configuration);
     memmove(c->list, c->list + old, (c->count - old) * sizeof *c->list);
     c->count -= old;
     node->changed = true;

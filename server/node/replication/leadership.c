@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* leadership.c - follows which member leads, logs why that changed, and hands leadership over on request.
  * Thread: loop. Owns: node->leader, and the transfer that a caller waits for. */
-#include "server/node/health/chronicle.h"
 #include "server/node/replication/leadership.h"
 
 #include <stdio.h>
 #include <string.h>
 
-#include "server/node/membership/change.h"
-#include "server/node/replication/disk.h"
-#include "server/node/requests/forwards.h"
-#include "server/node/replication/peers.h"
 #include "server/node/apply/reports.h"
 #include "server/node/apply/watchdog.h"
+#include "server/node/common/telemetry.h"
+#include "server/node/membership/change.h"
+#include "server/node/replication/disk.h"
+#include "server/node/replication/peers.h"
+#include "server/node/requests/forwards.h"
 
 struct node_leadership {
     raft_term leader_term; /* the term in which node->leader was last set */
@@ -66,7 +66,7 @@ static void leader_note(struct node *node, raft_term term)
     if (peer == RAFT_MEMBERS_MAX) return;
     if (term != l->led_term) {
         const char *name = node->options.members[peer].name;
-        node_chronicle_add(node, LEVEL_INFO, name, "%s leads in term %llu%s.", name, (unsigned long long)term,
+        node_event_log_add(node, LEVEL_INFO, name, "%s leads in term %llu%s.", name, (unsigned long long)term,
                            l->ended);
         l->changes += l->led_term != 0;
         l->led_term = term;

@@ -19,7 +19,7 @@
 #include "server/node/replication/loads.h"
 #include "server/node/replication/peers.h"
 #include "server/node/requests/reads.h"
-#include "server/node/apply/reports.h"
+#include "server/node/health/health.h"
 
 enum {
     NODE_ENTRIES_MAX = 16384, /* blocks in one APPEND */

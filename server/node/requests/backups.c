@@ -15,9 +15,9 @@
 
 #include "base/text.h"
 #include "server/node/apply/divergence.h"
-#include "server/node/health/measures.h"
-#include "server/node/requests/reads.h"
 #include "server/node/apply/snapshots.h"
+#include "server/node/common/telemetry.h"
+#include "server/node/requests/reads.h"
 
 enum {
     BACKUP_JOBS_MAX = 32,

@@ -4,8 +4,8 @@
 #ifndef LOCKSTEP_SERVER_NODE_BACKUPS_H
 #define LOCKSTEP_SERVER_NODE_BACKUPS_H
 
+#include "server/node/common/telemetry.h"
 #include "server/node/core.h"
-#include "server/node/health/overview.h"
 
 /* The answer to a question for the leader's index. */
 void node_backups_index(struct node *node, uint64_t tag, const struct reply *answer);

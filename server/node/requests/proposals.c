@@ -16,14 +16,13 @@
 
 #include "base/text.h"
 #include "server/node/apply/answers.h"
+#include "server/node/apply/machine.h"
+#include "server/node/common/telemetry.h"
+#include "server/node/membership/limits.h"
 #include "server/node/replication/clocks.h"
 #include "server/node/replication/configurations.h"
 #include "server/node/replication/disk.h"
 #include "server/node/requests/forwards.h"
-#include "server/node/health/health.h"
-#include "server/node/membership/limits.h"
-#include "server/node/apply/machine.h"
-#include "server/node/health/measures.h"
 #include "server/node/requests/ticks.h"
 #include "server/node/requests/upgrade.h"
 
@@ -198,7 +197,7 @@ static void proposals_seal(struct node *node)
     lk_assert(p->open_first == ring_last(node->ring).next_position);
     p->open = NULL;
     proposals_publish(node, block, BLOCK_COMMANDS, p->open_bytes, p->open_count, NULL);
-    if (p->open_count > 0) node_measures_sealed(node, p->open_count, p->open_came_ns);
+    if (p->open_count > 0) node_stages_begin(node, p->open_count, p->open_came_ns);
 }
 
 static bool may_seal(const struct node *node)
@@ -428,7 +427,7 @@ void node_proposals_lose(struct node *node)
         ring_abandon(node->ring);
         p->open = NULL;
     }
-    node_measures_lose(node);
+    node_stages_forget(node);
     node_machine_answer_from(node, UINT64_MAX);
     node_proposals_give_up(node, sealed_end);
     while (p->answered != p->next)

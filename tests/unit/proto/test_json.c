@@ -34,11 +34,10 @@ START_TEST(messages_nest_and_any_text_becomes_a_valid_string)
     response.health = &health;
     response.notes = notes;
     response.n_notes = 2;
-    expect_json(
-        &response.base,
-        "{\"format\":0,\"time_ms\":0,\"node\":\"\",\"health\":{\"level\":\"\",\"text\":\"\",\"sentence\":\"\"},"
-        "\"cluster\":null,\"problems\":[],\"notes\":[\"\\\"\\\\\\n\\u001b\xef\xbf\xbd\xc3\xa4\",\"a\"],"
-        "\"nodes\":[],\"events\":[],\"history\":null,\"clients\":[],\"application\":null}\n");
+    expect_json(&response.base,
+                "{\"format\":0,\"time_ms\":0,\"node\":\"\",\"health\":{\"level\":\"\",\"text\":\"\",\"sentence\":\"\"},"
+                "\"cluster\":null,\"problems\":[],\"notes\":[\"\\\"\\\\\\n\\u001b\xef\xbf\xbd\xc3\xa4\",\"a\"],"
+                "\"nodes\":[],\"events\":[],\"history\":null,\"clients\":[],\"application\":null}\n");
 }
 END_TEST
 

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "base/assert.h"
-#include "server/node/health/measures.h"
+#include "server/node/common/telemetry.h"
 
 void fake_node_init(struct node *node)
 {

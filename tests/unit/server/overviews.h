@@ -3,8 +3,8 @@
 #ifndef LOCKSTEP_TESTS_UNIT_SERVER_OVERVIEWS_H
 #define LOCKSTEP_TESTS_UNIT_SERVER_OVERVIEWS_H
 
-#include "server/node/health/conditions.h"
-#include "server/node/health/measures.h"
+#include "server/node/common/telemetry.h"
+#include "server/node/health/health.h"
 #include "tests/unit/server/machines.h"
 
 static inline const struct overview *view(unsigned i)

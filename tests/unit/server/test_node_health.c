@@ -13,7 +13,7 @@ static bool commands_go_on(void)
 
 static const char *events_of(unsigned i)
 {
-    static char text[OVERVIEW_EVENTS_MAX * OVERVIEW_TEXT_BYTES];
+    static char text[EVENT_LOG_MAX * OVERVIEW_TEXT_BYTES];
     const struct overview *o = view(i);
     text[0] = 0;
     for (uint32_t k = o->event_count; k-- > 0;) text_append(text, sizeof text, "%s\n", o->events[k].text);
@@ -281,7 +281,7 @@ static void report_garbled(uint8_t *body, size_t *bytes)
 {
     struct random *random = cluster_random(cluster);
     for (size_t at = sizeof(struct report), odds = random_between(random, 1, 20); at < *bytes; at++)
-        if (random_below(random, at < offsetof(struct report_body, condition.news) ? 40 : odds) == 0)
+        if (random_below(random, at < offsetof(struct report_body, health.state) ? 40 : odds) == 0)
             body[at] = (uint8_t)random_between(random, 1, 255);
     if (random_chance(random, 1, 4)) *bytes = random_between(random, sizeof(struct report), *bytes);
 }
@@ -292,7 +292,7 @@ static void expect_printable(const char *text)
         if (*text < ' ' || *text > '~') ck_abort_msg("byte %d", *text);
 }
 
-START_TEST(hostile_condition_yields_only_printable_text_and_plain_commands)
+START_TEST(hostile_report_yields_only_printable_text_and_plain_commands)
 {
     static const struct node_owner_warning warning = {PROBLEM_ADDRESS_DIFFERS, "run: lockstep member move $(reboot)"};
     begin();
@@ -319,13 +319,13 @@ START_TEST(problems_are_found_behind_the_fields_of_a_newer_build)
     static struct report_body got;
     const struct {
         struct report report;
-        struct condition condition;
+        struct member_health health;
         uint64_t newer;
-        struct condition_problem problem;
-    } sent = {.condition = {.bytes = sizeof(struct condition) + 8, .problem_count = 1}, .problem.line = "found"};
-    ck_assert(condition_read((const uint8_t *)&sent, sizeof sent, &got));
+        struct reported_problem problem;
+    } sent = {.health = {.bytes = sizeof(struct member_health) + 8, .problem_count = 1}, .problem.line = "found"};
+    ck_assert(report_body_read((const uint8_t *)&sent, sizeof sent, &got));
     ck_assert_str_eq(got.problems[0].line, "found");
-    ck_assert(!condition_read((const uint8_t *)&sent, sizeof sent - 1, &got));
+    ck_assert(!report_body_read((const uint8_t *)&sent, sizeof sent - 1, &got));
 }
 END_TEST
 
@@ -347,7 +347,7 @@ static void add(TCase *tests)
     tcase_add_test(tests, events_tell_why_the_leader_changed);
     tcase_add_test(tests, events_blame_only_the_replica_that_differs);
     tcase_add_test(tests, history_has_a_row_for_each_of_the_last_600_seconds);
-    tcase_add_test(tests, hostile_condition_yields_only_printable_text_and_plain_commands);
+    tcase_add_test(tests, hostile_report_yields_only_printable_text_and_plain_commands);
     tcase_add_test(tests, problems_are_found_behind_the_fields_of_a_newer_build);
 }
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* test_node_measures.c - what simulated nodes measure. */
-#include "server/node/health/measures.h"
+#include "server/node/common/telemetry.h"
 #include "server/node/health/overview.h"
 #include "tests/unit/server/machines.h"
 

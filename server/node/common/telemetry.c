@@ -1,0 +1,146 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* telemetry.c - see telemetry.h.
+ * Owns: the event log, and a ring of the sealed blocks that have not passed every stage. Blocks pass each stage in order, so a stage is a
+ * cursor in that ring. A block costs three readings of the clock, and a command costs nothing. */
+#include "server/node/common/telemetry.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "server/node/core.h"
+
+enum { FOLLOWED_MAX = 1024 }; /* while so many blocks are under way, further blocks are not measured */
+
+struct followed_block {
+    raft_index index;
+    log_position last;
+    uint64_t came_ns;
+    uint32_t count;
+};
+
+struct node_telemetry {
+    struct node_host host;
+    struct node_durations durations;
+    struct followed_block followed[FOLLOWED_MAX];
+    uint64_t passed[NODE_STAGES];              /* how many blocks have passed each stage */
+    struct logged_event events[EVENT_LOG_MAX]; /* a circular buffer */
+    uint64_t events_ns[EVENT_LOG_MAX];
+    uint64_t event_count;
+};
+
+void node_event_log_add(struct node *node, enum problem_level level, const char *name, const char *format, ...)
+{
+    struct node_telemetry *t = node->telemetry;
+    uint64_t at = t->event_count++ % EVENT_LOG_MAX;
+    struct logged_event *event = &t->events[at];
+    t->events_ns[at] = node->now_ns;
+    *event = (struct logged_event){.seq = t->event_count, .level = level};
+    va_list args;
+    va_start(args, format);
+    vsnprintf(event->text, sizeof event->text, format, args);
+    va_end(args);
+    if (node_drop_machine_words(event->text, sizeof event->text)) text_append(event->text, sizeof event->text, ".");
+    text_printable(event->text, sizeof event->text, event->text, strlen(event->text));
+    text_printable(event->node, sizeof event->node, name, strlen(name));
+}
+
+uint32_t node_event_log_read(const struct node *node, struct logged_event ret[EVENT_LOG_MAX])
+{
+    const struct node_telemetry *t = node->telemetry;
+    uint32_t count = (uint32_t)MIN(t->event_count, EVENT_LOG_MAX);
+    for (uint32_t i = 0; i < count; i++) {
+        uint64_t at = (t->event_count - 1 - i) % EVENT_LOG_MAX;
+        ret[i] = t->events[at];
+        ret[i].age_ms = (node->now_ns - t->events_ns[at]) / NODE_MS;
+    }
+    return count;
+}
+
+const struct equal_setting_kind equal_setting_kinds[] = {
+    [EQUAL_ACCESS] = {"access.*", "[access]", true},
+    [EQUAL_NODE_NAMES] = {"node.*.certificate_name", "the certificate_name of nodes", true},
+    [EQUAL_CAS] = {NULL, "the trusted CAs", true},
+    [EQUAL_REVOCATIONS] = {NULL, "the revoked certificates", true},
+    [EQUAL_TLS_PEERS] = {.keys = "tls.peers"},
+    [EQUAL_TLS_CLIENTS] = {.keys = "tls.clients"},
+    [EQUAL_ELECTION_TIMEOUT] = {.keys = "raft.election_timeout"},
+    [EQUAL_HEARTBEAT] = {.keys = "raft.heartbeat"},
+    [EQUAL_COMMAND] = {.keys = "limits.command"},
+    [EQUAL_GRPC_MESSAGE] = {.keys = "limits.grpc_message"},
+    [EQUAL_CLIENT_SHARE] = {.keys = "limits.client_share"},
+    [EQUAL_ON_FAULT] = {.keys = "runner.on_fault"},
+    [EQUAL_STUCK_AFTER] = {.keys = "runner.stuck_after"},
+};
+
+void node_host_set(struct node *node, const struct node_host *host)
+{
+    node->telemetry->host = *host;
+}
+
+const struct node_host *node_host_of(const struct node *node)
+{
+    return &node->telemetry->host;
+}
+
+struct node_durations *node_durations_of(const struct node *node)
+{
+    return &node->telemetry->durations;
+}
+
+/* --- the stages of a block --- */
+
+static void stage_pass(struct node_telemetry *t, enum node_stage stage, uint64_t now_ns)
+{
+    const struct followed_block *block = &t->followed[t->passed[stage]++ % FOLLOWED_MAX];
+    durations_add(&t->durations.commit[stage], now_ns - MIN(now_ns, block->came_ns), block->count);
+}
+
+void node_stages_begin(struct node *node, uint32_t count, uint64_t came_ns)
+{
+    struct node_telemetry *t = node->telemetry;
+    uint64_t sealed = t->passed[NODE_STAGE_SEALED];
+    for (enum node_stage stage = 0; stage < NODE_STAGES; stage++)
+        if (sealed - t->passed[stage] == FOLLOWED_MAX) return;
+    struct block_base base = ring_last(node->ring);
+    t->followed[sealed % FOLLOWED_MAX] = (struct followed_block){base.index, base.next_position - 1, came_ns, count};
+    stage_pass(t, NODE_STAGE_SEALED, node_clock_ns(node));
+}
+
+void node_stages_forget(struct node *node)
+{
+    for (enum node_stage stage = 0; stage < NODE_STAGES; stage++) node->telemetry->passed[stage] = 0;
+}
+
+/* Whether the next block in front of a stage has reached the stage. */
+static bool stage_is_reached(const struct node *node, enum node_stage stage, log_position applied,
+                             log_position unanswered)
+{
+    const struct node_telemetry *t = node->telemetry;
+    if (t->passed[stage] == t->passed[NODE_STAGE_SEALED]) return false;
+    const struct followed_block *block = &t->followed[t->passed[stage] % FOLLOWED_MAX];
+    if (stage == NODE_STAGE_DURABLE) return block->index <= raft_durable_index(node->raft);
+    if (stage == NODE_STAGE_COMMITTED) return block->index <= raft_commit_index(node->raft);
+    if (stage == NODE_STAGE_APPLIED && block->last <= applied) return true;
+    return block->last < unanswered;
+}
+
+/* Answering is the work of this turn. The other stages were reached by the time that the turn read its input. */
+void node_stages_advance(struct node *node, log_position applied, log_position unanswered)
+{
+    for (enum node_stage stage = NODE_STAGE_DURABLE; stage < NODE_STAGES; stage++)
+        while (stage_is_reached(node, stage, applied, unanswered))
+            stage_pass(node->telemetry, stage, stage == NODE_STAGE_ANSWERED ? node_clock_ns(node) : node->now_ns);
+}
+
+/* T4: the lines are about this node. */
+static void telemetry_status(const struct node *node, struct node_status *ret)
+{
+    for (unsigned i = 0; i < NODE_RELOADS; i++)
+        if (node_host_of(node)->refused[i][0] != 0)
+            node_warn(ret, PROBLEM_RELOAD_REFUSED, "%s", node_host_of(node)->refused[i]);
+}
+
+const struct node_part node_telemetry_part = {.state = NODE_STATE(telemetry), .status = telemetry_status};

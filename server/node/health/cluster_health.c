@@ -1,0 +1,359 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* cluster_health.c - O1, O2: exchanges the members' health in reports, and concludes whether the cluster works and how
+ * many voters may still fail. Owns: the newest report of each member.
+ * The two answers err in opposite directions. may_fail is a promise, so only voters that are known to work count.
+ * "Commands are refused" takes every node out of its load balancer, so that needs a member that says so. */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/text.h"
+#include "server/node/health/health.h"
+#include "server/node/replication/disk.h"
+#include "server/node/replication/peers.h"
+#include "server/node/requests/backups.h"
+
+#define CLUSTER_HEALTH_SILENCE_NS (2000 * NODE_MS)
+#define CLUSTER_HEALTH_AGE_MS_MAX (UINT64_C(1) << 40) /* 35 years; sums of ages cannot overflow */
+
+struct node_cluster_health {
+    struct member_view of[RAFT_MEMBERS_MAX]; /* by peer number */
+    uint64_t updated_ns;
+    uint64_t resumed_ns; /* when this process last went on after a pause, in which it could hear nobody */
+};
+
+const struct member_view *node_view_of(const struct node *node, unsigned peer)
+{
+    return &node->cluster_health->of[peer];
+}
+
+bool node_view_misses(const struct member_view *view, raft_member id)
+{
+    for (unsigned i = 0; i < RAFT_MEMBERS_MAX; i++)
+        if (view->latest.health.state.misses[i] == id) return true;
+    return false;
+}
+
+uint64_t node_silence_ns(const struct node *node)
+{
+    uint64_t timeout_ns = node->options.election_timeout_ns;
+    return timeout_ns > CLUSTER_HEALTH_SILENCE_NS ? timeout_ns : CLUSTER_HEALTH_SILENCE_NS;
+}
+
+/* --- reports --- */
+
+static void report_clean_text(char *text, size_t room)
+{
+    text_printable(text, room, text, strnlen(text, room));
+}
+
+static void report_clean_age(uint64_t *age_ms)
+{
+    if (*age_ms > CLUSTER_HEALTH_AGE_MS_MAX) *age_ms = CLUSTER_HEALTH_AGE_MS_MAX;
+}
+
+static void report_clean_problem(struct reported_problem *problem)
+{
+    if (problem->code >= PROBLEM_CODES) problem->code = PROBLEM_UNKNOWN;
+    if (problem->level < LEVEL_INFO || problem->level > LEVEL_BAD) problem->level = LEVEL_WARN;
+    report_clean_age(&problem->age_ms);
+    report_clean_text(problem->line, sizeof problem->line);
+}
+
+bool report_body_read(const uint8_t *bytes, size_t count, struct report_body *ret)
+{
+    struct member_health c;
+    if (count < sizeof ret->report + sizeof c) return false;
+    memcpy(&ret->report, bytes, sizeof ret->report);
+    bytes += sizeof ret->report;
+    count -= sizeof ret->report;
+    memcpy(&c, bytes, sizeof c);
+    if (c.bytes < sizeof c || c.bytes > count || c.problem_count > (count - c.bytes) / sizeof *ret->problems)
+        return false;
+    if (c.problem_count > NODE_WARNINGS_MAX) c.problem_count = NODE_WARNINGS_MAX;
+    if (c.state.role >= HEALTH_ROLES) c.state.role = ROLE_UNKNOWN;
+    if (c.state.phase >= HEALTH_PHASES) c.state.phase = PHASE_RUNS;
+    if (c.state.path >= HEALTH_PATHS) c.state.path = PATH_NONE;
+    report_clean_text(c.figures.version, sizeof c.figures.version);
+    report_clean_text(c.figures.machine_version, sizeof c.figures.machine_version);
+    report_clean_text(c.figures.queue, sizeof c.figures.queue);
+    report_clean_text(c.figures.monitor, sizeof c.figures.monitor);
+    report_clean_age(&c.figures.running_ms);
+    report_clean_age(&c.figures.leading_ms);
+    ret->health = c;
+    memcpy(ret->problems, bytes + c.bytes, c.problem_count * sizeof *ret->problems);
+    for (uint32_t i = 0; i < c.problem_count; i++) report_clean_problem(&ret->problems[i]);
+    return true;
+}
+
+static size_t report_body_bytes(const struct report_body *body)
+{
+    return offsetof(struct report_body, problems) + body->health.problem_count * sizeof *body->problems;
+}
+
+/* The view at this peer number, which is emptied if the number has gone to another member. */
+static struct member_view *cluster_health_view(struct node *node, unsigned peer, raft_member id)
+{
+    struct member_view *view = &node->cluster_health->of[peer];
+    if (view->id != id) *view = (struct member_view){.id = id, .heard_ns = node->now_ns};
+    return view;
+}
+
+static void cluster_health_take(struct node *node, const struct transport_message *message,
+                                const struct report_body *body)
+{
+    struct member_view *view = cluster_health_view(node, message->peer, message->member_id);
+    const char *name = node->options.members[message->peer].name;
+    if (view->has_reported && body->report.boot != view->latest.report.boot && body->report.boot != 0)
+        node_event_log_add(node, LEVEL_INFO, name, "%s has started again.", name);
+    if (!view->is_heard || memcmp(&view->latest.health.state, &body->health.state, sizeof body->health.state) != 0)
+        node->changed = true;
+    node_backups_hear(node, body->health.figures.backups);
+    memcpy(&view->latest, body, report_body_bytes(body));
+    view->has_reported = view->is_heard = true;
+    view->is_silent = false;
+    view->heard_ns = node->now_ns;
+}
+
+static void cluster_health_send(struct node *node, unsigned peer, const struct report *report)
+{
+    struct report_body *own = &node->cluster_health->of[node->options.self].latest;
+    own->report = *report;
+    (void)node_send(node, peer, MESSAGE_REPORT, own, report_body_bytes(own), NULL, 0);
+}
+
+void node_report_message(struct node *node, const struct transport_message *message)
+{
+    static const struct report empty;
+    struct report_body body;
+    if (message->partial) return;
+    if (!report_body_read(message->body, message->body_bytes, &body)) {
+        node->counters.frames_refused++;
+    } else if (node_is_alive(node) && body.health.state.role != ROLE_UNBORN) {
+        if (node_report_take(node, message, &body.report)) cluster_health_take(node, message, &body);
+    } else { /* A node in repair has no machine, but it answers a report with its health. */
+        cluster_health_take(node, message, &body);
+        if (body.health.state.role != ROLE_UNBORN) cluster_health_send(node, message->peer, &empty);
+    }
+}
+
+/* O2: an open connection proves nothing, because a stopped process keeps it. But no report comes without one. */
+static void cluster_health_check_silence(struct node *node, unsigned peer, struct member_view *view)
+{
+    struct transport_peer_status link;
+    node->transport->ops->peer_status(node->transport, peer, &link);
+    bool has_hung_up = view->has_reported && !link.connected_in && !link.connected_out;
+    bool is_late = node->now_ns - view->heard_ns > node_silence_ns(node);
+    bool has_excuse = node->now_ns - node->cluster_health->resumed_ns <= node_silence_ns(node);
+    if (has_hung_up || is_late) view->is_heard = false;
+    if (has_hung_up || (is_late && !has_excuse)) view->is_silent = true;
+}
+
+struct report_body *node_views_update(struct node *node)
+{
+    struct node_cluster_health *c = node->cluster_health;
+    if (node->now_ns - c->updated_ns > CLUSTER_HEALTH_SILENCE_NS / 4) c->resumed_ns = node->now_ns;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        if (peer == node->options.self) continue;
+        const struct node_peer *known = node_peer_at(node, peer);
+        struct member_view *view = cluster_health_view(node, peer, known->kind == NODE_PEER_MEMBER ? known->id : 0);
+        if (view->id != 0) cluster_health_check_silence(node, peer, view);
+    }
+    struct member_view *own = cluster_health_view(node, node->options.self, node->identity.member_id);
+    own->has_reported = own->is_heard = true;
+    own->heard_ns = c->updated_ns = node->now_ns;
+    return &own->latest;
+}
+
+/* --- who is present. A set of members is a uint32_t with a bit for each peer number. --- */
+
+static const struct member_state *cluster_health_state(const struct node *node, unsigned peer)
+{
+    return &node_view_of(node, peer)->latest.health.state;
+}
+
+static int presence_spare(struct presence presence)
+{
+    return (int)presence.here - (int)(presence.voters / 2 + 1);
+}
+
+/* R6: a joint configuration needs a majority of the old voters and a majority of the new voters. */
+static struct presence presence_count(const struct node_status *status, uint32_t set)
+{
+    struct presence before = {.present = set}, after = {.present = set};
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        enum configuration_role role = status->members[peer].role;
+        if (!status->members[peer].voter) continue;
+        if (role != CONFIGURATION_INCOMING) {
+            before.voters++;
+            before.here += set >> peer & 1;
+        }
+        if (role == CONFIGURATION_VOTER || role == CONFIGURATION_INCOMING) {
+            after.voters++;
+            after.here += set >> peer & 1;
+        }
+    }
+    return presence_spare(before) < presence_spare(after) ? before : after;
+}
+
+/* The member of the set with the most broken links inside the set; RAFT_MEMBERS_MAX = all hear each other. */
+static unsigned presence_worst_linked(const struct node *node, uint32_t set)
+{
+    unsigned broken[RAFT_MEMBERS_MAX + 1] = {0}, worst = RAFT_MEMBERS_MAX;
+    for (unsigned a = 0; a < RAFT_MEMBERS_MAX; a++) {
+        if ((set >> a & 1) == 0) continue;
+        for (unsigned b = 0; b < RAFT_MEMBERS_MAX; b++) {
+            const struct member_view *one = node_view_of(node, a), *other = node_view_of(node, b);
+            if (set >> b & 1) broken[a] += node_view_misses(one, other->id) || node_view_misses(other, one->id);
+        }
+        if (broken[a] > broken[worst]) worst = a;
+    }
+    return worst;
+}
+
+struct presence node_cluster_presence(const struct node *node, const struct node_status *status)
+{
+    uint32_t present = 0, applying = 0;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct member_state *state = cluster_health_state(node, peer);
+        if (!status->members[peer].voter || !node_view_of(node, peer)->is_heard) continue;
+        if ((state->effects & PROBLEM_STOPS_LOG) == 0 && state->phase != PHASE_STOPS) present |= 1u << peer;
+        if ((state->effects & PROBLEM_STOPS_MACHINE) == 0) applying |= 1u << peer;
+    }
+    /* Any voter may be the next to fail, so all voters that count must be able to elect each other. */
+    for (unsigned worst; (worst = presence_worst_linked(node, present)) < RAFT_MEMBERS_MAX;) present &= ~(1u << worst);
+    struct presence ret = presence_count(status, present);
+    /* One working machine must be left to answer the clients. */
+    int spare = presence_spare(ret), spare_machines = __builtin_popcount(present & applying) - 1;
+    if (spare_machines < spare) spare = spare_machines;
+    ret.may_fail = spare > 0 ? (unsigned)spare : 0;
+    return ret;
+}
+
+unsigned node_cluster_leader(const struct node *node)
+{
+    if (node_is_alive(node)) return node_leader(node);
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (node_view_of(node, peer)->is_heard && cluster_health_state(node, peer)->role == ROLE_LEADER) return peer;
+    return RAFT_MEMBERS_MAX;
+}
+
+bool node_cluster_leader_refuses(const struct node *node, const struct node_status *status)
+{
+    if (node_disk_refuses(node) || (cluster_health_state(node, node->options.self)->effects & PROBLEM_STOPS_MACHINE))
+        return true;
+    uint32_t unable = 0, silent = 0;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        if (node_view_of(node, peer)->is_silent)
+            silent |= 1u << peer;
+        else if (status->members[peer].voter && (cluster_health_state(node, peer)->effects & PROBLEM_STOPS_LOG))
+            unable |= 1u << peer;
+    }
+    /* Silence alone is left to the core, which gives up leadership without a majority. */
+    return unable != 0 && presence_spare(presence_count(status, ~(unable | silent))) < 0;
+}
+
+/* --- the headline --- */
+
+static void headline_set(struct overview *o, enum problem_level level, const char *headline, const char *sentence)
+{
+    o->level = level;
+    snprintf(o->headline, sizeof o->headline, "%s", headline);
+    snprintf(o->sentence, sizeof o->sentence, "%s", sentence);
+}
+
+static unsigned headline_count_unheard(const struct overview *o)
+{
+    unsigned count = 0;
+    for (unsigned i = 0; i < o->node_count; i++) count += !o->nodes[i].is_heard;
+    return count;
+}
+
+static void headline_leaderless(struct overview *o)
+{
+    headline_set(o, LEVEL_BAD, "No leader", "A leader needs a majority of the voters.");
+    if (o->node_count > 2 && headline_count_unheard(o) == o->node_count - 1)
+        snprintf(o->sentence, sizeof o->sentence,
+                 "%s hears no other node. If they run, it is cut off, and they may still work.",
+                 o->nodes[o->self].listed.name);
+}
+
+static void headline_unfounded(struct overview *o)
+{
+    unsigned missing = headline_count_unheard(o);
+    headline_set(o, LEVEL_INFO, missing > 0 ? "Waiting for " : "Not founded yet",
+                 "Commands are refused until the cluster is founded.");
+    for (unsigned i = 0; i < o->node_count; i++) {
+        if (o->nodes[i].is_heard) continue;
+        missing--;
+        text_append(o->headline, sizeof o->headline, "%s%s", o->nodes[i].listed.name,
+                    missing > 1    ? ", "
+                    : missing == 1 ? " and "
+                                   : "");
+    }
+}
+
+static void headline_working(const struct node *node, struct overview *o)
+{
+    unsigned count = 0;
+    for (unsigned i = 0; i < o->problem_count; i++) count += o->problems[i].level > LEVEL_INFO;
+    headline_set(o, count > 0 ? LEVEL_WARN : LEVEL_OK, count > 0 ? "Working, with a problem" : "Working normally", "");
+    if (count > 1) snprintf(o->headline, sizeof o->headline, "Working, with %u problems", count);
+    if (o->nodes[o->leader].is_heard &&
+        (cluster_health_state(node, node_cluster_leader(node))->codes >> PROBLEM_BEHIND & 1))
+        headline_set(o, LEVEL_WARN, "Commands wait", "");
+    text_append(o->sentence, sizeof o->sentence, "%s has led for %s. ", o->nodes[o->leader].listed.name,
+                text_about_duration(o->leader_ms).text);
+    if (o->may_fail > 0)
+        text_append(o->sentence, sizeof o->sentence, "Any %u of the %u %s may fail, and commands go on.", o->may_fail,
+                    o->voters, o->voters == o->node_count ? "nodes" : "voters");
+    else if (o->voters == 1)
+        text_append(o->sentence, sizeof o->sentence, "It is the only voter: if it fails, commands are refused.");
+    else
+        text_append(o->sentence, sizeof o->sentence, "If one %s fails, commands are refused.",
+                    o->voters == 2 ? "voter" : "more node");
+}
+
+static void headline_refusing(const struct presence *presence, struct overview *o)
+{
+    const struct overview_node *leader = &o->nodes[o->leader];
+    headline_set(o, LEVEL_BAD, "Commands are refused", leader->listed.name);
+    if (presence_spare(*presence) < 0 && presence->voters > 1)
+        text_append(o->sentence, sizeof o->sentence,
+                    " leads, but %u of %u voters can store commands, and %u are needed.", presence->here,
+                    presence->voters, presence->voters / 2 + 1);
+    else
+        text_append(o->sentence, sizeof o->sentence, " leads, but cannot serve commands: %s.", leader->state);
+}
+
+void node_cluster_health_describe(const struct node *node, const struct presence *presence, struct overview *o)
+{
+    if (o->own_problems >> PROBLEM_NOT_FOUNDED & 1)
+        headline_unfounded(o);
+    else if (node->identity.state != IDENTITY_COMPLETE)
+        headline_set(o, LEVEL_BAD, "Not a member", "This node refuses commands. Ask a member how the cluster is.");
+    else if (o->own_problems >> PROBLEM_NO_LEADER & 1)
+        headline_leaderless(o);
+    else if (o->leader == OVERVIEW_NOBODY)
+        headline_set(o, LEVEL_WARN, "Electing a leader", "Commands go on when a leader is known.");
+    else if (o->nodes[o->leader].is_heard && cluster_health_state(node, node_cluster_leader(node))->refuses)
+        headline_refusing(presence, o);
+    else
+        headline_working(node, o);
+    if (o->level == LEVEL_BAD || o->leader == OVERVIEW_NOBODY) o->may_fail = 0;
+}
+
+static int cluster_health_open(struct node *node)
+{
+    /* A node in repair may answer a report before its first update of the overview. */
+    node->cluster_health->of[node->options.self].latest.health = (struct member_health){
+        .bytes = sizeof(struct member_health), .state = {.role = ROLE_UNBORN, .effects = PROBLEM_STOPS_LOG}};
+    return 0;
+}
+
+static void cluster_health_turn(struct node *node)
+{
+    node_reports_send(node, cluster_health_send);
+}
+
+const struct node_part node_cluster_health_part = {
+    .state = NODE_STATE(cluster_health), .open = cluster_health_open, .turn = cluster_health_turn};

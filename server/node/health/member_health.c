@@ -1,0 +1,396 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* member_health.c - how this member is: its apply lag (O7) and other figures, the problems that they show, and whether it
+ * is ready. Its report (O1) carries all that to the other members. */
+#include <inttypes.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/text.h"
+#include "server/node/apply/machine.h"
+#include "server/node/health/health.h"
+#include "server/node/replication/configurations.h"
+#include "server/node/replication/leadership.h"
+#include "server/node/replication/peers.h"
+#include "server/node/requests/backups.h"
+#include "server/node/requests/proposals.h"
+#include "server/node/requests/reads.h"
+#include "server/node/requests/upgrade.h"
+
+#define HEALTH_SECOND_NS     (1000 * NODE_MS)
+#define HEALTH_SLOW_FLUSH_NS (100 * NODE_MS)
+#define HEALTH_MARK_NS       (100 * NODE_MS)  /* between two marks; the apply lag is too low by this much at most */
+#define HEALTH_BEHIND_NS     (2000 * NODE_MS) /* such an apply lag is a problem */
+#define HEALTH_NOT_READY_NS  (5000 * NODE_MS)
+
+enum {
+    HEALTH_SLOW_S = 60, /* flushes that are slow for so long are a problem */
+    HEALTH_IDLE_S = 10, /* a disk without a flush for so long no longer counts as slow */
+    HEALTH_MARKS = 1024,
+};
+
+struct node_member_health {
+    uint64_t opened_ns;
+    raft_index goal; /* covers all that was committed before this process started; 0 = not known yet */
+    bool was_linked; /* health_is_linked() has been true since this process started */
+    /* O7. A mark says that the entries up to `index` were waiting at `ns`, by a clock that stops with the host. */
+    struct health_mark {
+        raft_index index;
+        uint64_t ns;
+    } marks[HEALTH_MARKS]; /* a circle, from marks_first to before marks_next */
+    uint64_t marks_first, marks_next, clock_ns;
+    log_position uncounted;           /* the first command that is new to this node; 0 = not known yet */
+    uint64_t since_ns[PROBLEM_CODES]; /* when this node's problems began */
+    /* The fields below change once a second. */
+    uint64_t second; /* since opened_ns */
+    uint64_t sampled_ns, sampled_commands, commands_per_s;
+    struct durations_seen commits_seen, flushes_seen;
+    struct durations_summary commits, flushes; /* of the last second; only a leader has commits */
+    uint64_t flush_ns;                         /* p99 of the last second that had a flush */
+    uint64_t slow_s, idle_s;                   /* for how long each has been true */
+    char not_ready[NODE_WARNING_BYTES];
+};
+
+/* --- the apply lag, and how far this node has caught up --- */
+
+/* The newest report of the leader, which may be this node; NULL = there is none. */
+static const struct report_body *health_leader_report(const struct node *node)
+{
+    unsigned peer = node_leader(node);
+    return peer < RAFT_MEMBERS_MAX && node_view_of(node, peer)->is_heard ? &node_view_of(node, peer)->latest : NULL;
+}
+
+/* O7: the last entry that waits for this node's machine. A leader's clients also wait for the entries that are not
+ * committed, and for the next entry while an upgrade holds commands back. */
+static raft_index health_last_waiting(const struct node *node)
+{
+    if (raft_is_leader(node->raft)) return raft_last_index(node->raft) + node_upgrade_holds_commands(node);
+    const struct report *leader = node->leader != 0 ? node_report_of(node, node->leader) : NULL;
+    raft_index commit = raft_commit_index(node->raft);
+    return leader != NULL && leader->applied_index > commit ? leader->applied_index : commit;
+}
+
+static void health_measure_lag(struct node *node)
+{
+    struct node_member_health *h = node->member_health;
+    const struct child *child = node_machine_child(node);
+    raft_index applied = node_machine_status(node)->applied_index, last = health_last_waiting(node);
+    bool was_late = node_machine_is_late(node);
+    h->clock_ns += node->passed_ns;
+
+    while (h->marks_first < h->marks_next &&
+           (applied >= last || applied >= h->marks[h->marks_first % HEALTH_MARKS].index))
+        h->marks_first++;
+    uint64_t count = h->marks_next - h->marks_first;
+    const struct health_mark *newest = &h->marks[(h->marks_next - 1) % HEALTH_MARKS];
+    bool is_due = count == 0 || (last > newest->index && h->clock_ns - newest->ns >= HEALTH_MARK_NS);
+    if (applied < last && is_due && count < HEALTH_MARKS)
+        h->marks[h->marks_next++ % HEALTH_MARKS] = (struct health_mark){last, h->clock_ns};
+
+    node->apply_lag_ns = applied < last ? h->clock_ns - h->marks[h->marks_first % HEALTH_MARKS].ns : 0;
+    if (child != NULL && child->stuck_ns > node->apply_lag_ns) node->apply_lag_ns = child->stuck_ns;
+    if (node_machine_is_late(node) != was_late) node_reports_soon(node);
+}
+
+/* A follower's commit index ends with its own log, so the leader's report must tell how far the cluster is. A new leader
+ * knows that only when a block of its own term is committed. */
+static void health_find_goal(struct node *node)
+{
+    const struct report_body *leader = health_leader_report(node);
+    raft_index goal = raft_commit_index(node->raft);
+    if (leader == NULL || raft_term_at(node->raft, goal) != raft_current_term(node->raft)) return;
+    if (leader->health.figures.commit > goal) goal = leader->health.figures.commit;
+    /* Any such index will do, so the lowest is kept: one false report does not last. */
+    if (node->member_health->goal == 0 || goal < node->member_health->goal) node->member_health->goal = goal;
+}
+
+static bool health_votes(const struct node *node, raft_member id)
+{
+    const struct configuration_member *member = configuration_find(&node_configuration(node)->configuration, id);
+    return member != NULL && member->role != CONFIGURATION_LEARNER;
+}
+
+/* Whether this voter and each voter that the leader hears also hear each other. Otherwise the two could not elect each
+ * other, and a rolling restart must not go on. The leader must be known. */
+static bool health_is_linked(const struct node *node)
+{
+    const struct member_view *own = node_view_of(node, node->options.self);
+    const struct member_view *leader = node_view_of(node, node_leader(node));
+    if (leader == own || !health_votes(node, own->id)) return true;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++) {
+        const struct member_view *other = node_view_of(node, peer);
+        if (other == own || !health_votes(node, other->id) || node_view_misses(leader, other->id)) continue;
+        bool reads_messages = (other->latest.health.state.effects & PROBLEM_STOPS_LOG) == 0;
+        if (!other->is_heard || (reads_messages && node_view_misses(other, own->id))) return false;
+    }
+    return true;
+}
+
+/* --- figures --- */
+
+const char *const node_queue_names[NODE_QUEUES] = {
+    [NODE_QUEUE_RING] = "ring",
+    [NODE_QUEUE_JOURNAL] = "journal",
+    [NODE_QUEUE_PROPOSALS] = "proposals",
+    [NODE_QUEUE_QUERIES] = "queries",
+    [NODE_QUEUE_REPLIES] = "replies",
+    [NODE_QUEUE_SESSIONS] = "sessions",
+    [NODE_QUEUE_CONNECTIONS] = "connections",
+    [NODE_QUEUE_DESCRIPTORS] = "descriptors",
+};
+
+/* X1: `used` may come from the machine's memory, and be any number. */
+static void gauges_set(struct node_gauges *gauges, enum node_queue queue, uint64_t used, uint64_t limit)
+{
+    if (used > limit) used = limit;
+    gauges->queues[queue] = (struct queue_use){used, limit, limit > 0 ? (double)used / (double)limit : 0};
+    if (gauges->queues[queue].ratio > gauges->queues[gauges->fullest].ratio) gauges->fullest = queue;
+}
+
+struct node_gauges node_gauges_read(const struct node *node)
+{
+    const struct node_host *host = node_host_of(node);
+    struct node_gauges ret = {.fullest = NODE_QUEUE_RING};
+    gauges_set(&ret, NODE_QUEUE_CONNECTIONS, host->connections, host->connections_max);
+    gauges_set(&ret, NODE_QUEUE_DESCRIPTORS, host->descriptors, host->descriptors_max);
+    if (!node_is_alive(node)) return ret;
+
+    struct ring_status ring;
+    struct storage_status storage;
+    ring_status_read(node->ring, &ring);
+    storage_status_read(node->storage, &storage);
+    gauges_set(&ret, NODE_QUEUE_RING, ring.live_bytes, ring.bytes);
+    gauges_set(&ret, NODE_QUEUE_JOURNAL, storage.journal_used_bytes, storage.journal_bytes);
+    gauges_set(&ret, NODE_QUEUE_PROPOSALS, node_proposals_waiting(node), node->options.proposals_max);
+    gauges_set(&ret, NODE_QUEUE_QUERIES, node_reads_waiting(node), node->options.queries_max);
+    gauges_set(&ret, NODE_QUEUE_SESSIONS, node_machine_status(node)->sessions, node_sessions(node)->sessions_max);
+
+    const struct child *child = node_machine_child(node);
+    if (child == NULL || child->process == NULL || child_has_ended(child)) return ret;
+    gauges_set(&ret, NODE_QUEUE_REPLIES, mailbox_unread_bytes(&child->channel.answers),
+               child->channel.answers.capacity);
+    if (child->status.call.kind != CALL_NONE) ret.machine_call_ns = child->stuck_ns;
+    return ret;
+}
+
+/* A command is no load if it was in the log at the node's start, came in a snapshot, or is applied again. */
+static void health_count_applied(struct node *node)
+{
+    struct node_member_health *h = node->member_health;
+    const struct child *child = node_machine_child(node);
+    if (h->uncounted == 0) h->uncounted = ring_last(node->ring).next_position;
+    if (!child_runs(child)) return;
+    h->uncounted = MAX(h->uncounted, child->base.next_position);
+    uint64_t next = MAX(h->uncounted, child->status.applied_position + 1);
+    node->counters.commands_applied += next - h->uncounted;
+    h->uncounted = next;
+}
+
+static void health_measure_progress(struct node *node)
+{
+    health_count_applied(node);
+    node_stages_advance(node, node_machine_status(node)->applied_position, node_proposals_unanswered(node));
+}
+
+static void health_turn(struct node *node)
+{
+    struct node_member_health *h = node->member_health;
+    if (node_is_alive(node)) health_measure_lag(node);
+    if (node_is_alive(node) && (h->goal == 0 || h->goal > raft_commit_index(node->raft))) health_find_goal(node);
+    if (!h->was_linked && h->goal != 0 && health_leader_report(node) != NULL) h->was_linked = health_is_linked(node);
+    if (node->now_ns < h->opened_ns + (h->second + 1) * HEALTH_SECOND_NS) return;
+    h->second = (node->now_ns - h->opened_ns) / HEALTH_SECOND_NS;
+
+    struct node_durations *durations = node_durations_of(node);
+    h->commits = durations_since(&durations->commit[NODE_STAGE_ANSWERED], &h->commits_seen);
+    h->flushes = durations_since(&durations->flush, &h->flushes_seen);
+    uint64_t commands = node->counters.commands_applied - h->sampled_commands;
+    uint64_t passed_ms = (node->now_ns - h->sampled_ns) / NODE_MS;
+    h->commands_per_s = passed_ms > 0 ? (commands * 1000 + passed_ms / 2) / passed_ms : 0;
+    h->sampled_ns = node->now_ns;
+    h->sampled_commands += commands;
+    h->idle_s = h->flushes.count == 0 ? h->idle_s + 1 : 0;
+    if (h->idle_s == 0) h->flush_ns = h->flushes.p99_ns;
+    h->slow_s = h->flush_ns > HEALTH_SLOW_FLUSH_NS && h->idle_s < HEALTH_IDLE_S ? h->slow_s + 1 : 0;
+}
+
+static struct overview_figures health_figures(const struct node *node, const struct node_status *status)
+{
+    const struct node_member_health *h = node->member_health;
+    const struct node_host *host = node_host_of(node);
+    const struct node_gauges gauges = node_gauges_read(node);
+    struct overview_figures ret = {
+        .running_ms = node->now_ns > h->opened_ns ? (node->now_ns - h->opened_ns) / NODE_MS : 0,
+        .leading_ms = status->raft.role == RAFT_LEADER ? node_leader_age_ns(node) / NODE_MS : 0,
+        .term = status->raft.term,
+        .commit = status->raft.commit,
+        .durable = status->raft.durable_index,
+        .apply_lag_us = node->apply_lag_ns / 1000,
+        .disk_free_bytes = host->data.free_bytes,
+        .disk_total_bytes = host->data.size_bytes,
+        .memory_bytes = host->memory_bytes + host->machine_memory_bytes,
+        .commands_per_second = (uint32_t)h->commands_per_s,
+        .commit_p50_us = (uint32_t)((h->commits.p50_ns + 999) / 1000),
+        .commit_p99_us = (uint32_t)((h->commits.p99_ns + 999) / 1000),
+        .flush_p99_us = (uint32_t)((h->flushes.p99_ns + 999) / 1000),
+        .processor_percent = (host->cpu_permille + 5) / 10,
+        .queue_percent = (uint32_t)(gauges.queues[gauges.fullest].ratio * 100),
+    };
+    const char *queue = node_queue_names[gauges.fullest];
+    text_printable(ret.version, sizeof ret.version, host->version, strlen(host->version));
+    text_printable(ret.machine_version, sizeof ret.machine_version, status->version.text, strlen(status->version.text));
+    text_printable(ret.queue, sizeof ret.queue, queue, strlen(queue));
+    text_printable(ret.monitor, sizeof ret.monitor, host->monitor, strlen(host->monitor));
+    return ret;
+}
+
+/* --- readiness and problems --- */
+
+bool node_machine_has_caught_up(const struct node *node)
+{
+    return node->member_health->goal != 0 && node_machine_reached(node).index >= node->member_health->goal;
+}
+
+/* Whether the node lacks blocks that were committed before its start, or has fallen far behind since. */
+static bool health_catches_up(const struct node *node, const struct node_status *status)
+{
+    const struct node_member_health *h = node->member_health;
+    return h->goal == 0 || status->runner.applied_index < h->goal || status->raft.durable_index < h->goal ||
+           node->apply_lag_ns >= HEALTH_NOT_READY_NS;
+}
+
+/* The last warning of a problem that stops this node's log or machine; NULL = there is none. */
+static const char *health_stopped_by(const struct node_status *status)
+{
+    for (uint32_t i = status->warning_count; i-- > 0;)
+        if (status->warned[i].peer == NODE_WARNING_OWN && problem_kinds[status->warned[i].code].effects != 0)
+            return status->warnings[i];
+    return NULL;
+}
+
+const char *node_health_not_ready(struct node *node, const struct node_status *status)
+{
+    const char *problem = health_stopped_by(status);
+    const struct report_body *leader = health_leader_report(node);
+    if (node->failed != 0) return node->failed_why;
+    if (problem != NULL) return memcpy(node->member_health->not_ready, problem, NODE_WARNING_BYTES);
+    if (node_removal_is_known(node)) return "no member of the cluster any more: it was removed";
+    if (node->stopping) return "draining";
+    if (node->leader == 0)
+        return node_peers_move_advice(node) != NULL ? node_peers_move_advice(node) : "no leader is known";
+    if (!status->runner.started) return "the machine is starting";
+    if (health_catches_up(node, status)) return "catching up";
+    /* Only once after a start: a link that breaks later must not take two working nodes from their clients. */
+    if (!node->member_health->was_linked)
+        return "this node and another running voter do not hear each other yet; see `lockstep status`";
+    if (leader == NULL) return NULL;
+    if (node_view_misses(node_view_of(node, node_leader(node)), node->identity.member_id))
+        return "the leader does not hear this node; check the network to the leader's peer address";
+    return leader->health.state.refuses ? "the leader cannot serve commands; see `lockstep status`" : NULL;
+}
+
+static void health_check_space(struct node_status *ret, struct disk_space space, uint64_t needed_bytes,
+                               const char *directory)
+{
+    if (space.size_bytes == 0 || (space.free_bytes >= space.size_bytes / 10 && space.free_bytes >= needed_bytes))
+        return;
+    node_warn(ret, PROBLEM_DISK_LOW, "this node has %s of disk left in %s%s", text_about_bytes(space.free_bytes).text,
+              directory, space.free_bytes < needed_bytes ? ", less than a snapshot needs" : "");
+}
+
+static const char *health_lag_cause(const struct node *node, const struct node_status *status)
+{
+    if (status->runner.at_end) return "its machine changes to another version";
+    if (node_machine_is_starting(node)) return "its machine has started again and replays the log";
+    if (status->runner.applied_index < status->raft.commit || status->runner.call.kind != CALL_NONE)
+        return "its machine has not finished the committed commands";
+    if (status->raft.role != RAFT_LEADER) return "it lacks log entries that the leader has applied";
+    return node_upgrade_holds_commands(node) ? "an upgrade holds commands back" : "no majority has stored the commands";
+}
+
+static void health_status(const struct node *node, struct node_status *ret)
+{
+    static const enum node_queue limits[] = {NODE_QUEUE_CONNECTIONS, NODE_QUEUE_DESCRIPTORS, NODE_QUEUE_SESSIONS};
+    const struct node_member_health *h = node->member_health;
+    const struct node_gauges gauges = node_gauges_read(node);
+    struct node_owner_warning owners[NODE_OWNER_WARNINGS_MAX];
+    size_t count = node->owner.warnings != NULL ? node->owner.warnings(node->owner.context, owners) : 0;
+    for (size_t i = 0; i < count; i++) node_warn(ret, owners[i].code, "%s", owners[i].line);
+    for (size_t i = 0; i < sizeof limits / sizeof limits[0]; i++) {
+        const struct queue_use *use = &gauges.queues[limits[i]];
+        if (use->ratio > 0.9)
+            node_warn(ret, PROBLEM_CLIENTS_FULL, "this node has %s of %s %s", text_write_count(use->used).text,
+                      text_write_count(use->limit).text, node_queue_names[limits[i]]);
+    }
+    if (health_stopped_by(ret) != NULL) return; /* the problems below would only repeat that problem */
+    uint64_t used_bytes = node_host_of(node)->machine_allocated_bytes, limit_bytes = node->options.memory_bytes;
+    if (limit_bytes != 0 && used_bytes > limit_bytes / 10 * 9)
+        node_warn(ret, PROBLEM_MEMORY_LOW, "the machine uses %s, and runner.memory is %s",
+                  text_about_bytes(used_bytes).text, text_about_bytes(limit_bytes).text);
+    health_check_space(ret, node_host_of(node)->data, ret->storage.snapshot_bytes, node->options.data_directory);
+    health_check_space(ret, node_host_of(node)->journal, 0, node->options.journal_directory);
+    if (h->slow_s >= HEALTH_SLOW_S)
+        node_warn(ret, PROBLEM_DISK_SLOW, "this node needs %" PRIu64 " ms to flush", h->flush_ns / NODE_MS);
+    if (node->apply_lag_ns >= HEALTH_BEHIND_NS)
+        node_warn(ret, PROBLEM_BEHIND, "this node is %s behind: %s",
+                  text_about_duration(node->apply_lag_ns / NODE_MS).text, health_lag_cause(node, ret));
+}
+
+/* --- this node's report --- */
+
+static enum health_role health_role_of(const struct node_status *status)
+{
+    if (!status->born) return ROLE_UNBORN;
+    if (status->raft.role == RAFT_LEADER) return ROLE_LEADER;
+    return status->raft.role == RAFT_FOLLOWER ? ROLE_FOLLOWER : ROLE_CANDIDATE;
+}
+
+/* A warning about another member is not reported: every node finds that out for itself. */
+static void health_list_problems(struct node *node, const struct node_status *status, uint64_t old_codes,
+                                 struct report_body *own)
+{
+    uint64_t *since_ns = node->member_health->since_ns;
+    for (uint32_t i = 0; i < status->warning_count; i++) {
+        enum problem_code code = status->warned[i].code;
+        if (status->warned[i].peer != NODE_WARNING_OWN) continue;
+        if ((old_codes >> code & 1) == 0) since_ns[code] = node->now_ns;
+        own->health.state.codes |= UINT64_C(1) << code;
+        own->health.state.effects |= (uint8_t)problem_kinds[code].effects;
+        struct reported_problem *problem = &own->problems[own->health.problem_count++];
+        *problem = (struct reported_problem){
+            .code = code, .level = problem_kinds[code].level, .age_ms = (node->now_ns - since_ns[code]) / NODE_MS};
+        text_printable(problem->line, sizeof problem->line, status->warnings[i], strlen(status->warnings[i]));
+    }
+}
+
+void node_health_describe(struct node *node, const struct node_status *status, struct report_body *own)
+{
+    const struct member_state before = own->health.state;
+    struct member_state *state = &own->health.state;
+    own->health = (struct member_health){.bytes = sizeof own->health, .figures = health_figures(node, status)};
+    own->health.settings = node_host_of(node)->settings;
+    own->health.figures.backups = node_backups_own(node);
+    state->role = (uint8_t)health_role_of(status);
+    if (node->stopping || node_removal_is_known(node))
+        state->phase = PHASE_STOPS;
+    else if (status->born && node->leader != 0 && health_catches_up(node, status))
+        state->phase = PHASE_CATCHES_UP;
+    if (state->role == ROLE_FOLLOWER && status->leader_peer < RAFT_MEMBERS_MAX)
+        state->path = status->members[status->leader_peer].shared_memory ? PATH_MEMORY : PATH_TCP;
+    for (unsigned peer = 0; peer < RAFT_MEMBERS_MAX; peer++)
+        if (!node_view_of(node, peer)->is_heard) state->misses[peer] = node_view_of(node, peer)->id;
+    health_list_problems(node, status, before.codes, own);
+    state->refuses = state->role == ROLE_LEADER && node_cluster_leader_refuses(node, status);
+    if (memcmp(&before, state, sizeof before) == 0 || !status->born) return;
+    node->changed = true;
+    node_reports_soon(node);
+}
+
+static int health_open(struct node *node)
+{
+    node->member_health->opened_ns = node_clock_ns(node);
+    return 0;
+}
+
+const struct node_part node_member_health_part = {
+    .state = NODE_STATE(member_health), .open = health_open, .turn = health_turn, .status = health_status};
+const struct node_part node_progress_part = {.turn = health_measure_progress};
